@@ -7,10 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use linux::{elf, root_dir};
+use linux::{archive, elf, root_dir};
 use serde::Serialize;
-
-use linux::archive;
 
 /// Most bytes of firmware in a first stage, unpacked: it is held in memory twice while the machine starts.
 const MAX_FIRMWARE: u64 = 32 << 20;

@@ -26,6 +26,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use fabric::trust::{Arch, TrustRoot};
+use linux::archive::Unpacked;
 use linux::elf::Elf;
 use linux::module_index::ModuleIndex;
 use linux::module_index::rules::{self, Rules};
@@ -44,7 +45,6 @@ use crate::progress::{Progress, Step};
 use crate::reuse::Versions;
 use crate::root::Root;
 use crate::{Effort, cross, microcode};
-use linux::archive::Unpacked;
 
 /// The set of modules for disks.
 const STORAGE: &str = "storage";

@@ -31,6 +31,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use fabric::trust::Arch;
+use linux::archive::Unpacked;
 use linux::elf;
 use linux::root_dir::RootDir;
 use linux::squashfs::pack::{Earlier, Packed};
@@ -43,7 +44,6 @@ use crate::tar::{Kind, Member, TarError, TarReader};
 use crate::{Effort, accounts, cross, microcode, shim};
 use contents::Contents;
 use ids::{AccountFile, NewIds};
-use linux::archive::Unpacked;
 pub use pack::squashfs_options;
 pub(crate) use rules::is_left_out;
 pub use secrets::Secret;

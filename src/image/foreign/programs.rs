@@ -7,13 +7,13 @@ use std::path::Path;
 use anyhow::{Context, bail, ensure};
 use config::configuration::saved;
 use fabric::trust::Arch;
+use linux::archive::Unpacked;
 use linux::little_endian::{u16_at, u32_at};
 
 use super::files::head;
 use crate::formats;
 use crate::inputs::INITRAMFS;
 use crate::kernel::{Format, arm64, bzimage};
-use linux::archive::Unpacked;
 
 /// The longest command line of a kernel for arm64.
 const ARM64_LINE: usize = 2047;

@@ -8,12 +8,12 @@ use std::io::{Read, Write};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use linux::archive::Unpacked;
 use linux::little_endian::u32_at;
 use object::read::pe::PeFile64;
 
 use super::{Format, MAX_KERNEL};
 use crate::space::TemporaryError;
-use linux::archive::Unpacked;
 
 /// Bytes of the header.
 pub(crate) const HEAD: u64 = 64;

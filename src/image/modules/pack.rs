@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
+use linux::archive;
 use linux::module_index::{LEFT_OUT, Module, ModuleIndex};
 
 use super::select::{Selection, unpacked_path};
 use crate::cpio::Archive;
 use crate::kernel::Kernel;
 use crate::{cross, firmware};
-use linux::archive;
 
 /// Largest module, unpacked, in bytes; the largest of a distribution has 12 MB.
 const MAX_MODULE: u64 = 256 << 20;

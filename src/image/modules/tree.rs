@@ -11,14 +11,13 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use linux::module_index::{ModuleIndex, ModuleName};
 use linux::tool::DEPMOD;
-use linux::{elf, root_dir};
+use linux::{archive, elf, root_dir};
 use tempfile::TempDir;
 
 use super::family::IN_TREE;
 use crate::cross;
 use crate::kernel::Kernel;
 use crate::space::TemporaryError;
-use linux::archive;
 
 /// The precedence of modules with the same name, unless the root's `depmod.d` sets one.
 const SEARCH: &str = "search updates extra built-in weak-updates\n";

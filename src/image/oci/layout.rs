@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail, ensure};
+use linux::archive::Unpacked;
 use linux::file_head;
 use serde::Deserialize;
 
@@ -16,7 +17,6 @@ use crate::progress::{Progress, Step};
 use crate::root::RootSource;
 use crate::space;
 use crate::tar::{Kind, Member, TarError, TarReader, inside};
-use linux::archive::Unpacked;
 
 /// Bytes hashed at a time.
 const PIECE: usize = 1 << 18;
