@@ -15,7 +15,7 @@ use linux::squashfs::excerpt::Excerpt;
 /// The files with users and with groups. Those in `usr/lib` are from bootc, and those with `-` are backups.
 const USERS: [&str; 3] = ["etc/passwd", "usr/lib/passwd", "etc/passwd-"];
 const GROUPS: [&str; 3] = ["etc/group", "usr/lib/group", "etc/group-"];
-/// Most bytes that are read of such a file. A root in a tar gives no more of any file.
+/// Most bytes that are read of such a file, and of a list of SELinux labels in a tar. A distribution's list has 400 kB.
 pub(crate) const MAX_TEXT: u64 = 16 << 20;
 /// The ids that are given out on demand, to services and to people (Debian Policy section 9.2.2). All others are fixed.
 const DYNAMIC: [Range<u32>; 2] = [100..1000, 1000..60_000];

@@ -69,7 +69,7 @@ impl<'a> Contents<'a> {
                 self.findings.extend(survey::examine(name, &head).map(|finding| (place, finding)));
             }
             (Need::Text, _) => {
-                let text = archive.reader.head(selinux::MAX_TEXT).map_err(tar)?;
+                let text = archive.reader.head(accounts::MAX_TEXT).map_err(tar)?;
                 if Survey::head_size(name, size) > 0 {
                     self.findings.extend(survey::examine(name, &text).map(|finding| (place, finding)));
                 }

@@ -13,9 +13,6 @@ use super::tree::{Node, Plan};
 use super::{Root, RootSource, firmware};
 use crate::tar::{Kind, Member, attribute, without_records};
 
-/// Most bytes that are read of a list of labels; a distribution's has 400 kB.
-pub(super) const MAX_TEXT: u64 = 16 << 20;
-
 /// The keys under which tar programs store a label.
 const KEYS: [&[u8]; 3] =
     [b"SCHILY.xattr.security.selinux", b"LIBARCHIVE.xattr.security.selinux", b"RHT.security.selinux"];
