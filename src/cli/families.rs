@@ -13,11 +13,10 @@ use model::families::Prefix;
 use node::control::{Request, ask_node};
 use operator::choice::Chooser;
 use operator::publish::{Fabric, Publication};
-use operator::rollouts::borrowed;
+use operator::rollouts::{self, borrowed};
 
 use self::nodes::Nodes;
 use super::output::list;
-use super::owners;
 use super::target::{TargetArgs, has_known_peers};
 
 /// Checks a `publication` that replaces the configuration `now`, which may be unreadable, with `next`.
@@ -104,7 +103,7 @@ fn refuse_old_first_stages(
         let _ = heads.merge(head);
     }
     let settings = settings_after(fabric, publication)?;
-    let rollouts = owners::rollouts(fabric, &heads, publication);
+    let rollouts = rollouts::after(fabric, &heads, publication);
     let mut old = lacking(&heads, next, &Chooser::new(&heads, &settings, next, borrowed(&rollouts)));
     if let Ok(before) = fabric.choices()
         && !before.configuration.has_ipv4()

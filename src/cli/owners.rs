@@ -5,15 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Context;
 use config::configuration::Configuration;
 use config::configuration::names::fold;
-use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use image::accounts::PackedRoot;
 use model::arch;
 use model::text::Printable;
 use operator::choice::{Boot, Chooser};
 use operator::publish::{Fabric, Publication};
-use operator::rollouts::borrowed;
-use rollout::{HEAD, Rollout};
+use operator::rollouts::{self, borrowed};
 
 use super::output::list;
 
@@ -39,7 +37,7 @@ impl OwnerArgs {
         }
         let mut heads = fabric.heads.clone();
         publication.merge_into(&mut heads)?;
-        let rollouts = rollouts(fabric, &heads, publication);
+        let rollouts = rollouts::after(fabric, &heads, publication);
         let settings = fabric.settings()?;
         let after = Chooser::new(&heads, &settings, configuration, borrowed(&rollouts));
         let problems = problems(fabric, configuration, &choices.chooser(), &after)
@@ -112,20 +110,6 @@ fn moves<'a>(configuration: &'a Configuration, before: &Chooser<'_>, after: &Cho
         }
     }
     moves
-}
-
-/// Returns the rollouts that `heads` name. The new ones are in `publication`.
-pub(super) fn rollouts(fabric: &Fabric, heads: &Heads, publication: &Publication) -> Vec<(String, Rollout)> {
-    let mut all: BTreeMap<String, Rollout> = fabric.rollouts().into_iter().collect();
-    for object in &publication.objects {
-        let id = fabric::id::Hash::of(object);
-        if let Some(known) = heads.below(HEAD).find(|known| known.head.target == Some(id))
-            && let Ok(rollout) = Rollout::decode(object)
-        {
-            all.insert(known.head.name.trim_start_matches(HEAD).to_owned(), rollout);
-        }
-    }
-    all.into_iter().collect()
 }
 
 /// Reads the root of a release; `None` if this store lacks it.

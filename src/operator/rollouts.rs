@@ -9,7 +9,7 @@ use rollout::status::{Details, RolloutMachine, RolloutStatus};
 use rollout::{Action, HEAD, Knowledge, Progress, Reports, Rollout};
 
 use crate::choice::Chooser;
-use crate::publish::{Draft, Fabric, Intent, LEAP, Signer, leap};
+use crate::publish::{Draft, Fabric, Intent, LEAP, Publication, Signer, leap};
 
 /// The generations by which a pause or a way back is ahead: as many as 16 other decisions take.
 const CAREFUL: u64 = 16 * LEAP;
@@ -87,6 +87,20 @@ impl Fabric {
         let configuration = self.configuration(&settings)?;
         Ok(Choices { heads: &self.heads, settings, configuration, rollouts: self.rollouts() })
     }
+}
+
+/// Returns the rollouts as they will be after `publication`. `heads` already include its heads.
+pub fn after(fabric: &Fabric, heads: &Heads, publication: &Publication) -> Vec<(String, Rollout)> {
+    let mut all: BTreeMap<String, Rollout> = fabric.rollouts().into_iter().collect();
+    for object in &publication.objects {
+        let id = fabric::id::Hash::of(object);
+        if let Some(known) = heads.below(HEAD).find(|known| known.head.target == Some(id))
+            && let Ok(rollout) = Rollout::decode(object)
+        {
+            all.insert(known.head.name.trim_start_matches(HEAD).to_owned(), rollout);
+        }
+    }
+    all.into_iter().collect()
 }
 
 /// Signs a change of the rollout of a group. Its versions keep their builds.
