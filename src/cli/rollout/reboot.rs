@@ -20,7 +20,7 @@ use super::super::output::{confirm, print_json, print_line};
 use super::super::target::TargetArgs;
 use super::commands::{Commands, check_syntax};
 use super::members::octets;
-use super::sign::{node_status, publish};
+use super::sign::{is_unfinished, node_status, publish};
 use super::{POLL, patience, print};
 
 /// The first edition whose nodes take part in a reboot.
@@ -159,8 +159,7 @@ fn refuse_busy(
     rollouts: &[RolloutStatus],
     machines: &[&MachineStatus],
 ) -> anyhow::Result<()> {
-    for known in rollouts.iter().filter(|known| known.rollout.action != Action::Finished && !known.is_over())
-    {
+    for known in rollouts.iter().filter(|known| is_unfinished(known)) {
         let remedy =
             format!("wait for it, or end it with `bootfabric rollout finish --group {}`", known.group);
         ensure!(!known.rollout.is_reboot(), "another reboot is under way: {remedy}");

@@ -428,13 +428,17 @@ pub(super) fn publish(
     target.publish(fabric, signer.publication).map(drop)
 }
 
+/// Whether no operator has finished a rollout. A reboot also counts as finished once it is done.
+pub(super) fn is_unfinished(known: &RolloutStatus) -> bool {
+    known.rollout.action != Action::Finished && !known.is_over()
+}
+
 impl GroupArgs {
     /// Returns the rollout that the options select.
     fn select<'a>(&self, rollouts: &'a [RolloutStatus]) -> anyhow::Result<&'a RolloutStatus> {
-        let is_open = |known: &RolloutStatus| known.rollout.action != Action::Finished && !known.is_over();
         let is_meant = |known: &&RolloutStatus| match &self.group {
             Some(wanted) => known.group == *wanted,
-            None => is_open(known) || !known.rollout.is_reboot() && !rollouts.iter().any(is_open),
+            None => is_unfinished(known) || !known.rollout.is_reboot() && !rollouts.iter().any(is_unfinished),
         };
         match rollouts.iter().filter(is_meant).collect::<Vec<_>>().as_slice() {
             [one] => Ok(one),
