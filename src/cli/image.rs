@@ -17,8 +17,7 @@ use model::secure_boot::SHIM_HEAD;
 use model::text::Table;
 use model::units::human_bytes;
 use operator::choice::{Reason, Share};
-use operator::publish::Keep;
-use operator::publish::{Fabric, Publication, Signer};
+use operator::publish::{Fabric, Keep, Publication, Signer};
 
 use super::outlook::Outlook;
 use super::output::{print_json, print_line, print_table};
