@@ -47,7 +47,7 @@ pub(super) struct TargetArgs {
     /// What became of the command's last change.
     #[arg(skip)]
     delivery: Arc<Mutex<Option<Delivery>>>,
-    /// Whether the node had caught up when the command began; `None` inside if no node has said.
+    /// Whether the node had caught up when the command began; holds `None` if the node gave no answer.
     #[arg(skip)]
     contact: Arc<OnceLock<Option<Contact>>>,
     /// The heads as the command has last read them.

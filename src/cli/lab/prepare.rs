@@ -72,7 +72,7 @@ pub(super) fn build(
     Ok(())
 }
 
-/// Removes the installed systems of recipes after the last build. A lab's directory may be in memory.
+/// Removes the installed systems of recipes after the last build, because a lab's directory may be in memory.
 pub(super) fn clear_cache(home: &Path) -> anyhow::Result<()> {
     Cache::at(Home::at(Some(home))?.recipe_cache()?).clear().map(drop)
 }

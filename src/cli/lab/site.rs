@@ -1,4 +1,4 @@
-//! `bootfabric lab site`: checks that the fabric is a good guest in the lab's site.
+//! `bootfabric lab site`: checks that the lab's site has seen no wrong offer and no lost lease.
 
 use std::time::Duration;
 
