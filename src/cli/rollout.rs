@@ -19,6 +19,7 @@ use rollout::operator::Amount;
 use rollout::status::{RolloutStatus, Verdict};
 use rollout::{ALL, RestartBy};
 
+use self::commands::TurnArgs;
 use super::failure::Kind;
 use super::output::try_print_line;
 use super::owners::OwnerArgs;
@@ -94,18 +95,8 @@ struct StartArgs {
     /// How long each wave must stay healthy
     #[arg(long, value_name = "TIME", default_value = "0", value_parser = seconds)]
     soak: u32,
-    /// Timeout for draining and for health checks
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = patience)]
-    patience: u32,
-    /// Health check command
-    #[arg(long, value_name = "COMMAND", default_value = "")]
-    health: String,
-    /// Drain command, or slurm, kubernetes, ceph
-    #[arg(long, value_name = "COMMAND", default_value = "")]
-    drain: String,
-    /// Command that returns a machine to service
-    #[arg(long, value_name = "COMMAND", default_value = "")]
-    resume: String,
+    #[command(flatten)]
+    turn: TurnArgs,
     /// Reboot method
     #[arg(long, value_name = "HOW", value_enum, default_value = "kexec", hide_possible_values = true)]
     restart: How,

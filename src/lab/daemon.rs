@@ -238,8 +238,12 @@ impl Daemon {
         if let Err(error) = connected {
             // Otherwise its name would remain in use.
             match on {
-                On::Host(host, _) => drop(host.delete()),
-                On::Machine(machine) => drop(machine.delete()),
+                On::Host(host, _) => {
+                    let _ = host.delete();
+                }
+                On::Machine(machine) => {
+                    let _ = machine.delete();
+                }
             }
             return Err(error);
         }

@@ -3,6 +3,9 @@
 use std::process::{Command, Stdio};
 
 use anyhow::bail;
+use rollout::Rollout;
+
+use super::patience;
 
 /// The only built-in drain whose resume command an operator can replace. The others must remove their marks.
 const SLURM: &str = "slurm";
@@ -20,17 +23,51 @@ const LEAST: u32 = 5;
 /// What a node checks if a rollout has no health command.
 const USUAL_HEALTH: &str = "[ ! -d /run/systemd/system ] || systemctl is-system-running";
 
+// The options of `rollout start` and `reboot` about each machine's turn.
+#[derive(Debug, clap::Args)]
+pub(super) struct TurnArgs {
+    /// Timeout for draining and for health checks
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = patience)]
+    patience: u32,
+    /// Health check command
+    #[arg(long, value_name = "COMMAND", default_value = "")]
+    health: String,
+    /// Drain command, or slurm, kubernetes, ceph
+    #[arg(long, value_name = "COMMAND", default_value = "")]
+    drain: String,
+    /// Command that returns a machine to service
+    #[arg(long, value_name = "COMMAND", default_value = "")]
+    resume: String,
+}
+
+impl TurnArgs {
+    /// Checks the syntax of the operator's commands.
+    pub(super) fn check(&self) -> anyhow::Result<()> {
+        check_syntax("--drain", &self.drain)?;
+        check_syntax("--health", &self.health)?;
+        check_syntax("--resume", &self.resume)
+    }
+
+    /// Returns a rollout that has only what these options give.
+    pub(super) fn requested(&self) -> Rollout {
+        let typed =
+            Commands { drain: self.drain.clone(), health: self.health.clone(), resume: self.resume.clone() };
+        let Commands { drain, health, resume } = typed.expanded(self.patience);
+        Rollout { patience: self.patience, drain, health, resume, ..Rollout::default() }
+    }
+}
+
 /// The commands of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Commands {
-    pub(super) drain: String,
-    pub(super) health: String,
-    pub(super) resume: String,
+struct Commands {
+    drain: String,
+    health: String,
+    resume: String,
 }
 
 impl Commands {
     /// Replaces the name of a cluster in `drain` by its commands. The operator's health and resume commands still run.
-    pub(super) fn expanded(self, patience: u32) -> Self {
+    fn expanded(self, patience: u32) -> Self {
         let Some((name, script)) = BUILT_IN.iter().find(|(name, _)| *name == self.drain) else { return self };
         let code = script.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let functions = code.collect::<Vec<_>>().join("\n");

@@ -18,10 +18,10 @@ use rollout::{Action, REBOOT, Rollout};
 use super::super::naming;
 use super::super::output::{confirm, print_json, print_line};
 use super::super::target::TargetArgs;
-use super::commands::{Commands, check_syntax};
+use super::commands::TurnArgs;
 use super::members::octets;
 use super::sign::{is_unfinished, node_status, publish};
-use super::{POLL, patience, print};
+use super::{POLL, print};
 
 /// The first edition whose nodes take part in a reboot.
 const FIRST_EDITION: u32 = 13;
@@ -43,18 +43,8 @@ pub(crate) struct Args {
     /// Maximum machines down at once
     #[arg(long, value_name = "N|N%", default_value = "1")]
     max_down: Amount,
-    /// Timeout for draining and for health checks
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = patience)]
-    patience: u32,
-    /// Health check command
-    #[arg(long, value_name = "COMMAND", default_value = "")]
-    health: String,
-    /// Drain command, or slurm, kubernetes, ceph
-    #[arg(long, value_name = "COMMAND", default_value = "")]
-    drain: String,
-    /// Command that returns a machine to service
-    #[arg(long, value_name = "COMMAND", default_value = "")]
-    resume: String,
+    #[command(flatten)]
+    turn: TurnArgs,
     /// Return as soon as the reboot is signed
     #[arg(long)]
     no_wait: bool,
@@ -70,11 +60,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let target = &args.target;
-    for (option, command) in
-        [("--drain", &args.drain), ("--health", &args.health), ("--resume", &args.resume)]
-    {
-        check_syntax(option, command)?;
-    }
+    args.turn.check()?;
     let fabric = target.open()?;
     let status = node_status(target, &fabric)?;
     target.require_contact("it is unknown which machines run", "")?;
@@ -214,13 +200,9 @@ fn plan(args: &Args, rollouts: &[RolloutStatus], machines: &[&MachineStatus]) ->
         let mac = octets(&machine.mac).ok_or_else(unknown)?;
         candidates.push(Candidate { mac, version: machine.version.clone(), is_online: true });
     }
-    let typed =
-        Commands { drain: args.drain.clone(), health: args.health.clone(), resume: args.resume.clone() };
-    let Commands { drain, health, resume } = typed.expanded(args.patience);
-    let requested = Rollout { patience: args.patience, drain, health, resume, ..Rollout::default() };
     let situation =
         Situation { group: REBOOT, rollouts, candidates: &candidates, versions: &[], released: None };
-    Ok(situation.reboot(requested, &boots, args.max_down))
+    Ok(situation.reboot(args.turn.requested(), &boots, args.max_down))
 }
 
 fn print_plan(rollout: &Rollout, machines: &[&MachineStatus]) -> anyhow::Result<()> {

@@ -25,7 +25,7 @@ use super::super::outlook::{Outlook, architectures};
 use super::super::output::{confirm, print_json, print_line};
 use super::super::target::TargetArgs;
 use super::super::{arch, families, naming};
-use super::commands::{Commands, check_syntax};
+use super::commands::check_syntax;
 use super::members::{Known, Members, octets};
 use super::{BackArgs, FinishArgs, GroupArgs, How, SkipArgs, StartArgs, print};
 
@@ -36,11 +36,7 @@ const ALL_OFF: &str = ". If all machines of the group are off, add --all-off";
 
 pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
     let StartArgs { target, group, .. } = args;
-    for (option, command) in
-        [("--drain", &args.drain), ("--health", &args.health), ("--resume", &args.resume)]
-    {
-        check_syntax(option, command)?;
-    }
+    args.turn.check()?;
     let wave: Amount =
         args.wave.parse().map_err(|remedy| anyhow!("`{}` is not a valid wave size: {remedy}", args.wave))?;
     let fabric = target.open()?;
@@ -139,21 +135,14 @@ pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
 impl StartArgs {
     /// Returns the parts of a rollout that the options give.
     fn requested(&self, image: &str, version: &str) -> Rollout {
-        let typed =
-            Commands { drain: self.drain.clone(), health: self.health.clone(), resume: self.resume.clone() };
-        let Commands { drain, health, resume } = typed.expanded(self.patience);
         Rollout {
             image: image.to_owned(),
             to: version.to_owned(),
             canary: self.canary,
             soak: self.soak,
-            patience: self.patience,
             restart: self.restart.into(),
             soft: self.restart == How::Soft,
-            drain,
-            health,
-            resume,
-            ..Rollout::default()
+            ..self.turn.requested()
         }
     }
 }

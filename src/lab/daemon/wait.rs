@@ -63,7 +63,9 @@ impl Daemon {
         let what = format!("{name} to be {state:?}").to_lowercase();
         match (state, self.node(name)?.on) {
             (State::Off, None) => {}
-            (State::Off, Some(On::Machine(machine))) => drop(machine.wait_for_end(within)?),
+            (State::Off, Some(On::Machine(machine))) => {
+                machine.wait_for_end(within)?;
+            }
             (State::Off, Some(On::Host(..))) => {
                 wait_until(&what, within, || self.node(name).ok()?.on.is_none().then_some(()))?;
             }
@@ -90,7 +92,9 @@ impl Daemon {
                         let ended = processes.iter().find(|process| !process.is_running())?;
                         Some(Err(anyhow!("{name}: {}", ended.describe())))
                     })??,
-                    On::Machine(_) => drop(self.lab.timeline().wait_for(&what, within, is_node)?),
+                    On::Machine(_) => {
+                        self.lab.timeline().wait_for(&what, within, is_node)?;
+                    }
                 }
             }
             (_, None) => bail!("{name} is off: `bootfabric lab power on {name}`"),
