@@ -58,11 +58,11 @@ impl Site {
         self.origin.operate(&["config", "set", "--yes", &file.to_string_lossy()]).map(drop)
     }
 
-    /// Waits until `status` shows the machine at `address` as online, or as offline.
-    fn wait_for_status(&self, address: Ipv4Addr, is_online: bool) -> anyhow::Result<()> {
+    /// Waits until the status of `node` shows the machine at `address` as online, or as offline.
+    fn wait_for_status(&self, node: Ipv4Addr, address: Ipv4Addr, is_online: bool) -> anyhow::Result<()> {
         wait_until(&format!("{address} with online = {is_online}"), STEP_DEADLINE, || {
-            let output = self.origin.ask(&["status", "--json"]).output().ok()?;
-            let status: Value = serde_json::from_slice(&output.stdout).ok()?;
+            let (_, body) = get(&self.origin.host, node, "/status").ok()?;
+            let status: Value = serde_json::from_slice(&body).ok()?;
             let machine = each(&status["machines"]).find(|it| it["address"] == address.to_string())?;
             (machine["online"] == is_online).then_some(())
         })?;
@@ -105,17 +105,20 @@ fn with_microsofts_keys_a_machine_boots_from_a_neighbour_takes_a_rollout_and_boo
     first.booted(Busybox)?;
     assert_eq!(count(&first, LOCKED_DOWN), 1);
     assert_eq!(count(&first, "Secure Boot is on, through a shim"), 1);
+    let first_address = first.started()?.address;
     ensure!(first.complete("root")?.iter().all(|source| source.address == address.to_string()));
-    let hardware = get(&site.origin.host, first.started()?.address, "/hardware.json")?.1;
+    let hardware = get(&site.origin.host, first_address, "/hardware.json")?.1;
     ensure!(String::from_utf8(hardware)?.contains("through a shim"));
     neighbour.machine.kill()?;
+    // A rollout would wait for the neighbour, if it started before its death is known. Ask the machine that stays: a
+    // node that has just started may show the neighbour as offline only because it has not heard of it yet.
+    site.wait_for_status(first_address, address, false)?;
 
     let origin = site.cluster.start_host("returned", site.origin.home.clone(), &[])?;
     let site = Site { origin, ..site };
     let events = first.later_events();
-    // A rollout would wait for the neighbour, if it started before its death is known.
-    site.wait_for_status(address, false)?;
-    site.wait_for_status(first.started()?.address, true)?;
+    site.wait_for_status(site.origin.node.address, first_address, true)?;
+    site.wait_for_status(site.origin.node.address, address, false)?;
     site.origin.operate(&["rollout", "start", "busybox@3", "--yes"])?;
     is_healthy(&first, &events)?;
     assert_eq!(count(&first, LOCKED_DOWN), 2);
