@@ -4,9 +4,10 @@
 //! withdrawn. The head `archive/ID` lists hundreds of such names under one signature, each in about 25 bytes. A table
 //! with an archive holds no head that the archive covers, whichever arrived first. No clock is involved.
 //!
-//! An entry covers the archived head, and all that would have lost against it. The exception is a build that the
-//! archive's signer had not seen: nobody has withdrawn it, so it gets the name. Programs that know no archives refuse
-//! them as too long.
+//! An entry covers the archived head, and every head that would have lost against it. It does not cover a build that
+//! was unknown to the archive's signer. Nobody has withdrawn such a build, so the table accepts it under that name.
+//!
+//! Programs without support for archives refuse an archive, because it is too long for them.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
