@@ -7,7 +7,7 @@ use config::configuration::Configuration;
 use config::list::{self, Secret};
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
-use fabric::trust::{ConfigurationFiles, Head, Operator, Settings, encode_configuration};
+use fabric::trust::{Build, ConfigurationFiles, Head, Operator, Settings, encode_configuration};
 use model::arch;
 use model::builds::{self, Meant};
 use model::names::split;
@@ -69,6 +69,11 @@ pub fn set(view: &View<'_>, operator: &Operator, request: Request<'_>) -> anyhow
     }
     for label in pins(&configuration) {
         draft.builds.extend(signer.builds(label, Some(Head::CONFIG))?);
+    }
+    for build in renamed_builds_of_log(view)? {
+        if !draft.builds.contains(&build) {
+            draft.builds.push(build);
+        }
     }
     let (id, settings) = signer.next_settings_with(draft, |settings| {
         settings.configuration = Some(object);
@@ -186,6 +191,32 @@ fn pins(configuration: &Configuration) -> BTreeSet<&str> {
     let images =
         configuration.names().map(Some).chain([None]).filter_map(|name| configuration.image_of(name));
     images.filter(|image| split(image).1.is_some()).collect()
+}
+
+/// Returns the builds that pins in `config log` meant, and that have lost their names in a conflict.
+///
+/// The head of each configuration passes them on, so that the earlier files get the same builds again.
+fn renamed_builds_of_log(view: &View<'_>) -> anyhow::Result<Vec<Build>> {
+    let heads = &view.fabric.heads;
+    let mut renamed = Vec::new();
+    // Reading the log is slow in a large fabric.
+    let mut versions = builds::below(heads, "version/");
+    if versions.all(|(_, release, version)| builds::plain(&version, release) == version) {
+        return Ok(renamed);
+    }
+    let log = (view.lookups.log)()?;
+    let active = view.choices().ok().map(|choices| &choices.configuration);
+    for label in active.into_iter().chain(&log).flat_map(|configuration| pins(configuration)) {
+        let (image, Some(version)) = split(label) else { continue };
+        for arch in arch::ALL {
+            if let Some(Meant::Release(release)) = builds::meant(heads, Head::CONFIG, image, version, arch)
+                && builds::find(heads, image, version, arch) != Some(release)
+            {
+                renamed.push(Build::new(&Head::version(image, version, arch), release));
+            }
+        }
+    }
+    Ok(renamed)
 }
 
 /// Whether a version that `configuration` pins was removed and built again since the active one was signed.
