@@ -270,7 +270,7 @@ impl<'a> ColdStart<'a> {
     }
 
     /// Returns the releases that the rollout of `group` means by `label`: one for each architecture that has it.
-    fn rolled_out(&self, group: &str, label: &str) -> Vec<ObjectId> {
+    pub(crate) fn rolled_out(&self, group: &str, label: &str) -> Vec<ObjectId> {
         let head = format!("{HEAD}{group}");
         arch::ALL.into_iter().filter_map(|arch| release_meant(self.heads, &head, label, arch).ok()).collect()
     }

@@ -12,7 +12,7 @@ use rollout::{ALL, Action, RestartBy, Rollout};
 
 use super::{Harm, Refused};
 use crate::cold_start::{ColdStart, Obstacle, Prospect, Why, is_member};
-use crate::machines::{Machine, Stage};
+use crate::machines::{Machine, Stage, System};
 use crate::rollouts::Choices;
 use crate::view::View;
 
@@ -122,10 +122,12 @@ pub(super) fn compare(view: &View<'_>, after: &Choices<'_>) -> Vec<Effect> {
         if machine.is_online && new.listed_as.is_some_and(|name| other_uuids.contains(name)) {
             own.push(Change::OtherUuid);
         }
-        let stopped_before = stopped_reboot(machine, old, &rebooting_before);
-        if let Some(obstacle) =
-            stopped_reboot(machine, new, &rebooting_after).filter(|_| stopped_before.is_none())
-        {
+        // A person may have allowed that harm for one rollout, but not for the next.
+        let next_turn = machine.mac.and_then(|mac| rebooting_after.get(&mac.0));
+        let is_known =
+            next_turn.is_some_and(|turn| before.rollouts.iter().any(|(_, it)| it.id == turn.rollout.id));
+        let was_stopped = is_known && stopped_reboot(machine, old, &rebooting_before).is_some();
+        if let Some(obstacle) = stopped_reboot(machine, new, &rebooting_after).filter(|_| !was_stopped) {
             own.retain(|change| *change != Change::Obstacle(obstacle.clone()));
             own.push(Change::Reboot(obstacle));
         }
@@ -270,10 +272,21 @@ fn harm(change: &Change, machine: &Machine, prospect: &Prospect<'_>, loses_most:
     }
 }
 
-/// Returns the machines that a rollout or a reboot will still take down, each with that rollout.
-fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> BTreeMap<rollout::Mac, &'a Rollout> {
+/// A rollout or a reboot that will still take a machine down.
+struct Turn<'a> {
+    rollout: &'a Rollout,
+    /// The builds of its new version: one for each architecture.
+    targets: Vec<ObjectId>,
+}
+
+/// Returns the machines that still have a turn.
+fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> BTreeMap<rollout::Mac, Turn<'a>> {
     let mut rebooting = BTreeMap::new();
-    for (group, rollout) in choices.rollouts.iter().filter(|(_, rollout)| rollout.action == Action::Go) {
+    let mut going = Vec::from_iter(choices.rollouts.iter().filter(|(_, it)| it.action == Action::Go));
+    // A machine that two rollouts list follows the newer one.
+    going.sort_by_key(|(_, rollout)| rollout.number);
+    for (group, rollout) in going {
+        let targets = ColdStart::of(choices).rolled_out(group, &format!("{}@{}", rollout.image, rollout.to));
         let mut done = BTreeSet::new();
         for status in view.rollouts.iter().filter(|it| it.group == *group && it.rollout.id == rollout.id) {
             let machines = status.rollout.machines.iter().zip(&status.machines);
@@ -281,7 +294,7 @@ fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> BTreeMap<rollout:
         }
         for (number, mac) in rollout.machines.iter().enumerate() {
             if !rollout.is_skipped(number) && !done.contains(mac) {
-                rebooting.insert(*mac, rollout);
+                rebooting.insert(*mac, Turn { rollout, targets: targets.clone() });
             }
         }
     }
@@ -292,10 +305,15 @@ fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> BTreeMap<rollout:
 fn stopped_reboot(
     machine: &Machine,
     prospect: &Prospect<'_>,
-    rebooting: &BTreeMap<rollout::Mac, &Rollout>,
+    rebooting: &BTreeMap<rollout::Mac, Turn<'_>>,
 ) -> Option<Obstacle> {
-    let rollout = rebooting.get(&machine.mac?.0).filter(|_| machine.is_online)?;
-    if !rollout.is_reboot() && machine.system.as_ref().is_some_and(|system| system.version == rollout.to) {
+    let Turn { rollout, targets } = rebooting.get(&machine.mac?.0).filter(|_| machine.is_online)?;
+    // Two builds can have one name.
+    let is_target = |system: &System| match system.release {
+        Some(release) => targets.contains(&release),
+        None => system.version == rollout.to,
+    };
+    if !rollout.is_reboot() && machine.system.as_ref().is_some_and(is_target) {
         return None;
     }
     let needs_dhcp = rollout.restart != RestartBy::Kexec && !rollout.soft;

@@ -89,8 +89,12 @@ pub fn remove(
     if !force {
         removed.iter().try_for_each(|version| check_unread(view, version))?;
     }
-    // The option of this command is --force, and the checks above have refused what it stands for.
-    Ok((Plan::new(view, signer, Harm::ALL)?, removed))
+    // This command allows harms with --force, so it has its own words for a refusal.
+    let plan = Plan::new(view, signer, Harm::ALL)?;
+    if !force && let Some(effect) = plan.effects.iter().find(|effect| effect.harm.is_some()) {
+        bail!("nothing was removed, because {effect}. If that is what you want, add --force");
+    }
+    Ok((plan, removed))
 }
 
 /// Refuses to remove a version whose files a machine is about to request.

@@ -445,6 +445,30 @@ fn what_an_earlier_configuration_needs_stays_until_it_leaves_the_log() {
 }
 
 #[test]
+fn the_right_files_bring_back_a_build_that_has_lost_its_name() {
+    let bench = Bench::new("group.gpu = {}");
+    let build = bench.id("2");
+    let pinning = listing("group.gpu.image = 'os@2'", EVERY);
+    let fabric = bench.fabric();
+    let (removal, _) = images::remove(&bench.view(&fabric), &bench.operator, "os@2", false).unwrap();
+    bench.set(&pinning, &[]).unwrap();
+    let mut both_sides = bench.store.signed_heads().unwrap();
+    both_sides.extend(removal.publication().heads.iter().map(|head| head.clone().into()));
+    bench.store.keep_signed_heads(&both_sides).unwrap();
+    let change = bench.fabric().heads.lost().next().unwrap().basis.change.to_string();
+    bench.run(|view, operator| simple::keep_change(view, operator, &change, &[])).unwrap();
+    assert_eq!(bench.id("2"), None);
+
+    for wrong in ["group.gpu = {}", "# Again.\ngroup.gpu = {}"] {
+        bench.set(&listing(wrong, EVERY), &[]).unwrap();
+        bench.keep_one();
+    }
+    bench.set(&pinning, &[]).unwrap();
+    let meant = model::builds::meant(&bench.fabric().heads, Head::CONFIG, "os", "2", Arch::X86_64);
+    assert_eq!(meant, build.map(model::builds::Meant::Release));
+}
+
+#[test]
 fn a_version_that_a_machine_loads_needs_force() {
     let mut bench = Bench::new("");
     bench.run_everywhere("2");
@@ -490,6 +514,28 @@ fn no_machine_reboots_into_nothing() {
     let fabric = bench.fabric();
     let cycle = |allowed| reboot::power_cycle(&bench.view(&fabric), &["m2".to_owned()], allowed);
     assert!(cycle(&[]).is_err() && cycle(&[Harm::Unbootable]).is_ok());
+}
+
+#[test]
+fn a_harm_that_was_allowed_for_one_rollout_is_refused_for_the_next() {
+    let mut bench = Bench::new("");
+    bench.roll_out(ALL, "2");
+    bench
+        .run(|view, operator| Ok(rollouts::back(view, operator, &view.rollouts[0], None, &[])?.plan))
+        .unwrap();
+    bench.set(&listing("all.kernel-args = 'init=/missing'", EVERY), &[Harm::Unbootable]).unwrap();
+    assert_eq!(harms(bench.start(ALL, "3", RestartBy::Kexec)), [Harm::Unbootable]);
+}
+
+#[test]
+fn a_machine_reboots_into_another_build_with_the_name_of_its_own() {
+    let mut bench = Bench::new("");
+    bench.run_everywhere("3");
+    bench.remove("3", true).unwrap();
+    let mut again = Release { memory_needed_mib: 2, ..bench.release("3") };
+    bench.sign(|signer| versions::add_with(signer, &mut again, true).map(drop));
+    bench.set(&listing("all.kernel-args = 'init=/missing'", EVERY), &[Harm::Unbootable]).unwrap();
+    assert_eq!(harms(bench.start(ALL, "3", RestartBy::Kexec)), [Harm::Unbootable]);
 }
 
 #[test]
