@@ -41,8 +41,8 @@ impl Fault {
     /// Whether a machine that has `old` is no worse off with this fault.
     fn is_covered_by(&self, old: &Self) -> bool {
         match (self, old) {
-            (Self::NoVersion(_) | Self::Replaced(_), _) => old.is_lost_version(),
-            (Self::NoInit(..), Self::NoVersion(_)) => true,
+            (Self::Replaced(_), _) => old.is_lost_version(),
+            (Self::NoInit(..), Self::NoVersion(_)) | (Self::NotAdmitted, Self::Unanswered) => true,
             _ => discriminant(self) == discriminant(old),
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! Two operators and a CI job command five machines. They are cut off, and set empty, truncated or old files.
 //! A failure prints its seed and a shortest sequence. `SEED=N` replays one seed, and `SEQUENCES=N` sets the count.
+//! With both, the search begins at that seed.
 //!
 //! | module | owns |
 //! |---|---|
@@ -84,9 +85,11 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 fn check(sequences: u64, steps: usize) {
-    let count = number("SEQUENCES").unwrap_or(sequences);
-    let seeds = number("SEED").map_or(0..count, |seed| seed..seed + 1);
-    let is_full = seeds.end - seeds.start >= sequences;
+    let first = number("SEED");
+    let count = number("SEQUENCES").unwrap_or(if first.is_some() { 1 } else { sequences });
+    let first = first.unwrap_or(0);
+    let seeds = first..first + count;
+    let is_full = count >= sequences;
     let reached = match (Search { seeds, steps, planted: None }).run() {
         Ok(reached) => reached,
         Err(failure) => panic!("{failure}"),

@@ -140,11 +140,23 @@ impl Worlds {
 
     fn shrink(&mut self, failure: &Failure) -> Box<Failure> {
         let mut failure = self.replay(failure, failure.steps.clone()).expect("a failure can be replayed");
-        while let Some(smaller) = simpler(&failure.steps).into_iter().find_map(|it| self.replay(&failure, it))
-        {
-            failure = smaller;
+        loop {
+            let mut has_shrunk = false;
+            // What was tried in vain seldom works after another change, so it waits for the next round.
+            let mut next = 0;
+            while let Some(steps) = simpler(&failure.steps).into_iter().nth(next) {
+                match self.replay(&failure, steps) {
+                    Some(smaller) => {
+                        failure = smaller;
+                        has_shrunk = true;
+                    }
+                    None => next += 1,
+                }
+            }
+            if !has_shrunk {
+                return failure;
+            }
         }
-        failure
     }
 }
 

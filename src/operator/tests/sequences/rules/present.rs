@@ -4,6 +4,7 @@ use bootfabric_operator::cold_start::{ColdStart, Service, report};
 use bootfabric_operator::machines::{Stage, complete};
 use bootfabric_operator::publish::update_first_release;
 use bootfabric_operator::view::Sight;
+use fabric::trust::Head;
 use model::settings::RELEASE_HEAD;
 
 use super::{Rule, Verdict};
@@ -58,7 +59,10 @@ pub fn check_status(world: &mut World) -> Verdict {
             format!("{name} is reported, and has {answer:?}")
         })?;
         // An operator has chosen to admit this machine by hand, or not at all.
-        if !table.files.admits_listed || judge::is_revoked(table, name) {
+        let is_by_hand = !table.files.admits_listed || judge::is_revoked(table, name);
+        // `status` reports the conflict. Until it is settled, memberships may be those of the lost configuration.
+        let is_disputed = !table.heads().lost_of(Head::CONFIG).is_empty();
+        if is_by_hand || is_disputed {
             answer.faults.remove(&Fault::NotAdmitted);
         }
         let is_due = !answer.faults.is_empty() && in_service(world).any(|host| host.name == name);

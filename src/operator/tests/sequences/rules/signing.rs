@@ -136,7 +136,10 @@ impl Signing<'_> {
         let faults = new.new_faults(&old);
         let stays_listed = self.before.files.lists(name) && after.files.lists(name);
         let is_at_stake = stays_listed && self.standing(host) == Standing::Active;
-        if is_at_stake && !faults.is_empty() || faults.contains(&&Fault::Stranded) {
+        // A build may get the name of a removed version that a rollout still names. It only warns of that.
+        let fills_gap =
+            matches!(self.command, Command::Build { .. }) && old.faults.iter().any(Fault::is_lost_version);
+        if is_at_stake && !faults.is_empty() && !fills_gap || faults.contains(&&Fault::Stranded) {
             Rule::HarmIsRefused
                 .require(self.allows(Harm::Unbootable), || format!("{name} gets {faults:?}"))?;
             reached.insert("a harm is allowed");
@@ -206,22 +209,24 @@ impl Signing<'_> {
 
     /// Checks that a new rollout reboots no machine into nothing, and waits for no marked one that is off.
     fn check_turns(&self, after: &Table, group: &str) -> Verdict {
+        let rollout = after.rollout(group).unwrap();
         // Kexec needs no address from DHCP, and keeps the key.
         let mut stopped = self.rebooting_into_nothing(after);
         stopped.retain(|(name, fault)| {
-            let is_online = self.hosts.iter().any(|host| host.name == *name && host.is_online(self.before));
+            let host = self.hosts.iter().find(|host| host.name == *name).unwrap();
+            let target = judge::ask(self.shared, after, name, None).releases.pop();
+            let reboots = host.is_online(self.before) && (target.is_none() || host.release() != target);
             let follows = judge::deciding_rollout(after, name).is_some_and(|(own, _)| own == group);
-            let is_about_version = matches!(fault, Fault::NoVersion(_) | Fault::NoInit(..));
-            // A person has allowed that already for the rollout that this one replaces.
-            let was_due = judge::deciding_rollout(self.before, name)
-                .is_some_and(|(_, it)| it.action == Action::Go)
-                && judge::ask(self.shared, self.before, name, None).faults.contains(fault);
-            self.sight == Sight::Current && is_online && follows && is_about_version && !was_due
+            let is_about_version = match fault {
+                // A turn leads away from the old version, so a rollout is the remedy if that one is lost.
+                Fault::NoVersion(version) => *version == rollout.to,
+                fault => matches!(fault, Fault::NoInit(..)),
+            };
+            self.sight == Sight::Current && reboots && follows && is_about_version
         });
         Rule::HarmIsRefused.require(stopped.is_empty() || self.allows(Harm::Unbootable), || {
             format!("it reboots {stopped:?}")
         })?;
-        let rollout = after.rollout(group).unwrap();
         for host in
             self.hosts.iter().filter(|it| self.standing(it) == Standing::Marked && it.power == Power::Off)
         {

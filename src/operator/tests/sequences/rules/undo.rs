@@ -38,7 +38,8 @@ impl Memory {
         for (name, old) in self.answers.get(files).into_iter().flatten() {
             let new = judge::ask(shared, after, name, None);
             let latest = self.latest.get(name).cloned().unwrap_or_default();
-            let has_versions = new.releases == old.releases && new.way_back == old.way_back;
+            let has_way_back = old.way_back.is_none() || new.way_back == old.way_back;
+            let has_versions = new.releases == old.releases && has_way_back;
             let has_key = new.key == old.key;
             Rule::RightFilesUndo.require(
                 (has_versions || !old.faults.is_empty()) && (has_key || old.key.is_none()),
