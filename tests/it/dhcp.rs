@@ -390,7 +390,7 @@ fn real_clients_get_renew_and_release_their_addresses() -> anyhow::Result<()> {
     let script = link.lab.directory().join("udhcpc.sh");
     std::fs::write(
         &script,
-        "#!/bin/sh\n[ -n \"$ip\" ] && ip addr replace $ip/$mask dev $interface\nexit 0\n",
+        "#!/bin/sh\n[ -n \"$ip\" ] && ip addr replace $ip/$mask dev $interface && echo configured\nexit 0\n",
     )?;
     std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
 
@@ -398,10 +398,10 @@ fn real_clients_get_renew_and_release_their_addresses() -> anyhow::Result<()> {
     let mut command = host.command("busybox");
     let udhcpc =
         host.spawn("udhcpc", command.args(["udhcpc", "-f", "-R", "-i", "eth0", "-s"]).arg(&script))?;
-    let obtained =
-        || std::fs::read_to_string(udhcpc.log_path()).unwrap_or_default().matches(" obtained ").count();
-    wait_until("udhcpc has its lease", PATIENCE, || (obtained() == 1).then_some(()))?;
-    signal_until("udhcpc renews", &udhcpc, Signal::SIGUSR1, || obtained() >= 2)?;
+    let logged = |text| std::fs::read_to_string(udhcpc.log_path()).unwrap_or_default().matches(text).count();
+    // A signal also ends the script, and without its address the client could not send a release.
+    wait_until("udhcpc has its address", PATIENCE, || (logged("configured") == 1).then_some(()))?;
+    signal_until("udhcpc renews", &udhcpc, Signal::SIGUSR1, || logged(" obtained ") >= 2)?;
     wait(&host, DhcpKind::Ack, 2)?;
     udhcpc.terminate()?;
     wait(&host, DhcpKind::Release, 1)?;
