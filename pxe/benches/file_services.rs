@@ -1,8 +1,8 @@
 //! TFTP and HTTP on loopback, against nginx, atftpd and tftpd-hpa where they are installed.
 //!
 //! Run with `cargo bench -p pxe --bench file_services`. The environment variables `NGINX`, `ATFTPD` and `TFTPD_HPA`
-//! name programs outside the search path; `ONLY` runs the scenarios that contain its text, `ROUNDS` times (9). In each
-//! round the servers take turns. A line is one scenario with one server: medians of the throughput by the wall clock
+//! name programs outside the search path; `SCENARIO` runs the scenarios that contain its text, `ROUNDS` times (9). In
+//! each round the servers take turns. A line is one scenario with one server: medians of the throughput by the wall clock
 //! and of the CPU seconds of the server alone per GB, their ranges, and the medians of the ratios, round by round, of
 //! ours to that server's. The clients are the same for all servers. Figures of one run may be compared, those of two
 //! may not.
@@ -106,7 +106,7 @@ fn compare() {
     servers.extend(tftpd_hpa(dir.path()));
 
     let rounds = std::env::var("ROUNDS").ok().and_then(|rounds| rounds.parse().ok()).unwrap_or(ROUNDS);
-    let only = std::env::var("ONLY").unwrap_or_default();
+    let only = std::env::var("SCENARIO").unwrap_or_default();
     println!("\n| scenario | server | MB/s | CPU seconds per GB | our speed ÷ its | our CPU time ÷ its |");
     println!("|---|---|---|---|---|---|");
     for (name, run) in SCENARIOS {
