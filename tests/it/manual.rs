@@ -1,14 +1,16 @@
 //! Generates the references of commands and configuration fields, and checks the links of the manual.
 //!
-//! The modules below run the manual's examples through the program, and check that its promises have tests.
+//! The modules below run the manual's examples through the program, and check its promises and figures.
 
 mod blocks;
 mod commands;
 pub(crate) mod declared;
 mod examples;
+mod figures;
 mod interfaces;
 mod promises;
 mod shell;
+mod written_tables;
 
 use std::collections::BTreeSet;
 use std::fs;

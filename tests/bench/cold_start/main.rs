@@ -99,7 +99,9 @@ fn main() -> anyhow::Result<()> {
         megabytes(root.size),
         setup.kernel.as_secs()
     );
-    println!("\n{title}: {sizes}.");
+    table::header(&[&title, "kernel", "first stage", "root"]);
+    let blobs = [kernel, first_stage, root];
+    table::row("MB to download", &blobs.map(|blob| format!("{:.1}", megabytes(blob.size))));
     let mut columns =
         vec!["seconds until the last machine has", "its kernel", "enough for init", "the whole root"];
     columns.push("copies out of the first node");

@@ -157,7 +157,7 @@ impl fmt::Display for Storm {
             "{clients} clients started within {arrivals:.1?}; {served} were served, the slowest after {longest:.3?}; "
         )?;
         for (times, count) in self.restarts.iter().filter(|(times, _)| **times > 0) {
-            write!(f, "{count} restarted {times} times; ")?;
+            write!(f, "{count} needed {} attempts; ", times + 1)?;
         }
         let most = self.restarts.keys().last().copied().unwrap_or_default();
         write!(f, "most restarts of one client: {most}; {given_twice} addresses given to two clients")
