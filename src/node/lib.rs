@@ -33,7 +33,7 @@
 //! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `refused_by`, `heads`, `states_received`, `contradicted`, `host_keys`, `obstacles_received`, `faults_received`, `boot_sets`, `holders_received` | exit | last |
 //! | `peer-search` | `peers/search` | `has_known_peers` | restart | first |
 //! | `reach` | `peers/reach` | `obstacles` | restart | first |
-//! | `speed` | `peers/speed` | `speed_fault` | restart | first |
+//! | `speed` | `peers/speed` | `Speed` in `faults` | restart | first |
 //! | `fitness` | `peers/fitness` | `fitness` | restart | last |
 //! | `faults` | `peers/faults/writer` | this node's report of faults, in the swarm | restart | first |
 //! | `files-survey` | `serve/own_files/survey` | `own_files` | restart | first |
@@ -43,30 +43,30 @@
 //! | `rollouts` | `peers/rollouts` | `rollouts` | restart | last |
 //! | `machine-states` | `peers/machine_states/writer` | `states_written` | restart | last |
 //! | `marks` | `peers/marks` | `ended_marks` | restart | first |
-//! | `clones` | `peers/clones` | `clone_fault` | restart | first |
-//! | `clock` | `peers/clock` | `clock_fault` | restart | first |
+//! | `clones` | `peers/clones` | `Clones` in `faults` | restart | first |
+//! | `clock` | `peers/clock` | `Clock` in `faults` | restart | first |
 //! | `identity` | `peers/identities` | the source of this node's key, in the swarm | restart | first |
 //! | `lldp` | `peers/hardware/local` | | restart | first |
 //! | `download` | `own/download` | `release`, `downloaded`, `root` | restart | first |
 //! | `lazy-root` | `own/lazy_root` | `lazy` | restart | first |
 //! | `early-chunks` | `own/early_chunks` | the boot set, in the swarm | restart | first |
 //! | `root-sources` | `own/sources` | `fetched` | restart | first |
-//! | `images` | `content/images` | `in_use`, `held`, `room_fault` | restart | first |
+//! | `images` | `content/images` | `in_use`, `held`, `Room` in `faults` | restart | first |
 //! | `downloaders` | `peers/downloaders` | | restart | last |
 //! | `keeper` | `content/keeping` | `kept` | restart | first |
 //! | `copies` | `content/reporting` | `offer`, `reports` | restart | first |
 //! | `foreign-images` | `content/foreign` | `foreign` | restart | first |
 //! | `missing-files` | `serve/missing_files` | the files that DHCP does not offer here | restart | first |
 //! | `sharing` | `content/sharing` | `share` | restart | first |
-//! | `repair` | `content/repair` | `damage_fault` | restart | first |
+//! | `repair` | `content/repair` | `Damage` in `faults` | restart | first |
 //! | the main loop | `serve/boot`, `serve/http` | `services` | exit | |
 //! | `dhcp` | `serve/dhcp` | leases in the swarm | exit | last |
 //! | `boot-steps` | `serve/steps` | `boots`, through `Steps` | restart | last |
 //! | `boot-scope` | `serve/scope` | | restart | last |
 //! | `devices` | `serve/devices` | addresses of devices, in the swarm | restart | first |
 //! | `recorder` | `peers/diagnostics/journal` | the last events, for bug reports | restart | first |
-//! | `lease` | `own/lease` | `lease`, `lease_fault` | restart | first |
-//! | `lease-ipv6` | `own/lease/ipv6` | without IPv4, `lease_fault` | restart | first |
+//! | `lease` | `own/lease` | `lease`, `Lease` in `faults` | restart | first |
+//! | `lease-ipv6` | `own/lease/ipv6` | without IPv4, `Lease` in `faults` | restart | first |
 //! | `network` | `own/network` | `link`, `leased_address`, `network_problems` | restart | first |
 //! | `neighbour-table` | `own/neighbour_table` | | restart | first |
 //! | `firmware` | `own/firmware` | `firmware_problems` | restart | first |
@@ -75,7 +75,7 @@
 //! | `journal` | `own/system/background` | its problem, for `system` | restart | first |
 //! | `hosts` | `own/hosts` | | restart | first |
 //! | `upgrade` | `own/upgrade` | `step`, `staged`, `disk_problem` | restart | first |
-//! | `health-checks` | `own/health_checks` | `health_fault` | restart | first |
+//! | `health-checks` | `own/health_checks` | `Health` in `faults` | restart | first |
 //! | `crash` | `own/crash` | the log of this machine's last crash | restart | first |
 //! | `watchdog` | `own/watchdog` | | restart | first |
 //! | `commands` | `control/commands` | `phase` | exit | first |

@@ -6,6 +6,7 @@ pub(crate) mod boots;
 mod channel;
 mod fabric;
 pub(crate) mod failure;
+mod faults;
 mod fitness;
 pub(crate) mod foreign_clients;
 mod machine;
@@ -28,6 +29,7 @@ pub(crate) use self::fabric::{
     ActiveSettings, Blockage, ForeignImage, ForeignReleases, HeldReleases, History, KnownRelease,
     KnownRollout, Member, NOT_KNOWN, NotAdmitted, Obstacles, Releases, Rollouts, UefiFiles, online,
 };
+pub(crate) use self::faults::{FaultSlot, FaultSource, Faults};
 pub(crate) use self::fitness::{Fault, FilesSummary, Fitness, Harm, WITNESSES};
 pub use self::fitness::{FaultKind, Symptom};
 pub use self::machine::{ConfigProgress, Lazy};
@@ -97,14 +99,8 @@ subjects! {
         obstacles: Obstacles,
     }
     faults: FaultWriters {
-        /// The damage that this node has found in its store.
-        damage_fault: Option<Fault>,
-        /// Whether this node sends too slowly.
-        speed_fault: Option<Fault>,
-        /// The other node that has this one's hardware address or key.
-        clone_fault: Option<Fault>,
-        /// Whether this computer's clock is far from those of most other nodes.
-        clock_fault: Option<Fault>,
+        /// The faults that this node has found in itself. Each source writes its own through a [`FaultSlot`].
+        faults: Faults,
     }
     fitness: FitnessWriters {
         /// Whether this node boots machines, and what it has found wrong with itself.
@@ -147,8 +143,6 @@ subjects! {
         kept: Revision,
         /// Which nodes have written that they have which roots.
         reports: Arc<Reports>,
-        /// Why this node cannot store the boot blobs of an image in use.
-        room_fault: Option<Fault>,
         /// What this node has of its own root, and can keep for other machines.
         offer: Offer,
     }
@@ -175,8 +169,6 @@ subjects! {
         link: Link,
         /// The DHCP lease of this machine's address.
         lease: Holding,
-        /// Whether a server has refused that lease, or has let it end.
-        lease_fault: Option<Fault>,
         /// The interface's new address, with which the node must start again.
         leased_address: Option<Ipv4Net>,
         /// The problems of the network configuration that was applied last.
@@ -191,8 +183,6 @@ subjects! {
         configured: Configured,
         /// This machine's step in a rollout.
         step: OwnStep,
-        /// The health check that fails outside of a rollout.
-        health_fault: Option<Fault>,
         /// The root that this machine boots next.
         staged: Option<BlobId>,
     }

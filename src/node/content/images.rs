@@ -4,7 +4,7 @@
 //! each root, so that a machine gets it from any neighbour. Only [some nodes](super::keeping) keep the roots.
 //!
 //! [`Images`] reads `heads`, `settings`, `rollouts`, `release`, `downloaded`, `reports` and `connected`. It alone writes `in_use`,
-//! `held` and `room_fault`.
+//! `held` and its part of `faults`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use super::cleaning::{Cleaning, Deleted, is_same_image, node_facts};
 use super::fetch::{Fetcher, NoMemory, lacks_room};
 use super::keeping::rules::is_awaited;
 use crate::subjects::{
-    Client, Downloaded, Fault, HeldReleases, KnownRelease, Options, Origin, Reader, Shared, Storage, Writer,
-    any_change,
+    Client, Downloaded, Fault, FaultSlot, HeldReleases, KnownRelease, Options, Origin, Reader, Shared,
+    Storage, Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 
@@ -51,7 +51,7 @@ pub(crate) struct Images {
     pub(crate) publishing: Arc<Mutex<()>>,
     pub(crate) in_use: Writer<HeldReleases>,
     pub(crate) held: Writer<HeldReleases>,
-    pub(crate) room_fault: Writer<Option<Fault>>,
+    pub(crate) room_fault: FaultSlot,
 }
 
 impl Task for Images {

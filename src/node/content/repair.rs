@@ -3,7 +3,7 @@
 //! The store drops a damaged chunk, and the exchange stops offering it. This task then hashes the whole store, and
 //! fetches what is missing. So blobs are hashed again only after this node has seen damage.
 //!
-//! [`Repair`] reads `share` and the node's events. It alone writes `damage_fault`. It hashes on the blocking pool.
+//! [`Repair`] reads `share` and the node's events. It alone writes its part of `faults`. It hashes on the blocking pool.
 
 mod before_0_3;
 
@@ -20,7 +20,7 @@ use model::event::Event;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::fetch::Fetcher;
-use crate::subjects::{Fault, Reader, Writer};
+use crate::subjects::{Fault, FaultSlot, Reader};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 /// How long a node reports a repair, so that a person learns of a failing disk or memory module.
@@ -31,7 +31,7 @@ const RETRY: Duration = Duration::from_secs(2);
 pub(crate) struct Repair {
     pub(crate) fetcher: Fetcher,
     pub(crate) share: Reader<Option<(BlobId, ShareReport)>>,
-    pub(crate) damage_fault: Writer<Option<Fault>>,
+    pub(crate) damage_fault: FaultSlot,
 }
 
 impl Task for Repair {

@@ -1,7 +1,7 @@
 //! Runs the image's health checks after a boot and at an interval, if the configuration says so. [`rules`] decides
 //! when, and what other nodes learn.
 //!
-//! [`HealthChecker`] reads `phase`, `settings`, `configured` and `step`. It alone writes `health_fault`. It runs no
+//! [`HealthChecker`] reads `phase`, `settings`, `configured` and `step`. It alone writes its part of `faults`. It runs no
 //! check while a rollout has taken the machine out of service, or runs the checks itself.
 
 mod rules;
@@ -25,7 +25,7 @@ use self::rules::{Failure, Results};
 use super::init;
 use super::upgrade::health;
 use crate::subjects::{
-    ActiveSettings, ConfigProgress, Configured, Fault, Options, OwnStep, Phase, Reader, Shared, Writer,
+    ActiveSettings, ConfigProgress, Configured, Fault, FaultSlot, Options, OwnStep, Phase, Reader, Shared,
     any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -44,7 +44,7 @@ pub(crate) struct HealthChecker {
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) configured: Reader<Configured>,
     pub(crate) step: Reader<OwnStep>,
-    pub(crate) health_fault: Writer<Option<Fault>>,
+    pub(crate) health_fault: FaultSlot,
 }
 
 impl Task for HealthChecker {

@@ -3,8 +3,8 @@
 //! The loader has got the address, so the first request only confirms it. The state directory keeps the lease for a
 //! successor; after kexec or a soft reboot the new node confirms it again.
 //!
-//! [`LeaseKeeper`] reads `link` and `phase`. It alone writes `lease` and `lease_fault`. The tasks `network` and `system`
-//! apply the lease.
+//! [`LeaseKeeper`] reads `link` and `phase`. It alone writes `lease` and its part of `faults`.
+//! The tasks `network` and `system` apply the lease.
 
 pub(crate) mod ipv6;
 mod link;
@@ -25,7 +25,7 @@ use pxe::dhcp::interface::Interface;
 use tokio::time::sleep;
 
 use self::link::LinkWatch;
-use crate::subjects::{Fault, Link, Options, Phase, Reader, Writer};
+use crate::subjects::{Fault, FaultSlot, Link, Options, Phase, Reader, Writer};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 /// File in the state directory with the lease.
@@ -46,7 +46,7 @@ pub(crate) struct LeaseKeeper {
     pub(crate) link: Reader<Link>,
     pub(crate) phase: Reader<Phase>,
     pub(crate) lease: Writer<Holding>,
-    pub(crate) lease_fault: Writer<Option<Fault>>,
+    pub(crate) lease_fault: FaultSlot,
 }
 
 impl Task for LeaseKeeper {

@@ -3,7 +3,7 @@
 //! The node asks a few members that it picks at random, so its traffic does not grow with the fabric. It never sets
 //! the clock.
 //!
-//! [`Clock`] reads `phase` and `members`. It alone writes `clock_fault`.
+//! [`Clock`] reads `phase` and `members`. It alone writes its part of `faults`.
 
 mod rules;
 
@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use crate::poll::next_poll;
 use crate::serve::route::CLOCK;
-use crate::subjects::{Fault, Member, Phase, Reader, Writer};
+use crate::subjects::{Fault, FaultSlot, Member, Phase, Reader};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 /// The first edition whose nodes tell the time.
@@ -38,7 +38,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(600);
 pub(crate) struct Clock {
     pub(crate) phase: Reader<Phase>,
     pub(crate) members: Reader<Arc<[Member]>>,
-    pub(crate) clock_fault: Writer<Option<Fault>>,
+    pub(crate) clock_fault: FaultSlot,
 }
 
 impl Task for Clock {

@@ -1,6 +1,6 @@
 //! Finds out whether another running node has this node's key or its hardware address.
 //!
-//! [`Clones`] reads `members` and `contradicted`. It alone writes `clone_fault`. The swarm finds a node with the same key.
+//! [`Clones`] reads `members` and `contradicted`. It alone writes its part of `faults`. The swarm finds a node with the same key.
 //! A member with the same hardware address may be this machine before its last reboot, so it counts only if it goes on
 //! writing the machine's state.
 
@@ -13,7 +13,7 @@ use fabric::swarm::{Record, SwarmHandle};
 use linux::mac::Mac;
 use model::families::number_in;
 
-use crate::subjects::{Fault, Member, Reader, Revision, Writer, any_change};
+use crate::subjects::{Fault, FaultSlot, Member, Reader, Revision, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::STATES;
 
@@ -27,7 +27,7 @@ pub(crate) struct Clones {
     pub(crate) mac: Option<Mac>,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) contradicted: Reader<Revision>,
-    pub(crate) clone_fault: Writer<Option<Fault>>,
+    pub(crate) clone_fault: FaultSlot,
 }
 
 impl Task for Clones {

@@ -1,8 +1,7 @@
 //! Decides whether this node is fit to boot machines, and tells its DHCP service. [`rules`] has the decision.
 //!
-//! [`FitnessCheck`] reads `heads`, `refused`, `refused_by`, `connected`, `obstacles`, `room_fault`,
-//! `health_fault`, the group `faults`, and `services`. While the node is sick, it reads `members` and `faults_received`
-//! too. It alone writes `fitness`.
+//! [`FitnessCheck`] reads `heads`, `refused`, `refused_by`, `connected`, `obstacles`, `faults` and `services`. While
+//! the node is sick, it reads `members` and `faults_received` too. It alone writes `fitness`.
 
 mod rules;
 
@@ -20,8 +19,8 @@ use tokio::time::sleep;
 use self::rules::Membership;
 use super::faults;
 use crate::subjects::{
-    Fault, FaultKind, Fitness, Harm, Member, NotAdmitted, Obstacles, Options, Reader, Revision, Services,
-    Symptom, Writer, any_change,
+    Fault, FaultKind, Faults, Fitness, Harm, Member, NotAdmitted, Obstacles, Options, Reader, Revision,
+    Services, Symptom, Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 
@@ -37,8 +36,7 @@ pub(crate) struct FitnessCheck {
     pub(crate) refused_by: Reader<BTreeSet<NodeId>>,
     pub(crate) connected: Reader<usize>,
     pub(crate) obstacles: Reader<Obstacles>,
-    /// The subjects whose names end in `_fault`.
-    pub(crate) found: [Reader<Option<Fault>>; 7],
+    pub(crate) faults: Reader<Faults>,
     pub(crate) services: Reader<Services>,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) faults_received: Reader<Revision>,
@@ -60,7 +58,7 @@ impl Task for FitnessCheck {
             let harm = Harm::of(symptoms.iter().map(|symptom| symptom.kind));
             let is_sick = harm != Harm::None;
             let others = if is_sick { self.others().await } else { Vec::new() };
-            // Without peers it learns of no change. `connected` and `clone_fault` change with this.
+            // Without peers it learns of no change. `connected` and `faults` change with this.
             let has_withdrawn = self.swarm.watch_twin().borrow().is_some_and(|twin| twin.stays);
             let standing = if has_withdrawn {
                 Standing::Silent
@@ -82,10 +80,9 @@ impl Task for FitnessCheck {
             self.report_stop(is_stopped);
             self.report(standing, &symptoms);
 
-            let Self { heads, refused, refused_by, connected, obstacles, found, services, .. } = self;
-            let [room, damage, speed, clone, clock, health, lease] = found;
+            let Self { heads, refused, refused_by, connected, obstacles, faults, services, .. } = self;
             tokio::select! {
-                () = any_change([heads, refused, refused_by, connected, obstacles, room, damage, speed, clone, clock, health, lease, services]) => {}
+                () = any_change([heads, refused, refused_by, connected, obstacles, faults, services]) => {}
                 () = any_change([&mut self.members, &mut self.faults_received]), if is_sick => sleep(PACE).await,
             }
         }
@@ -115,7 +112,7 @@ impl FitnessCheck {
     }
 
     fn faults(&self) -> Vec<Fault> {
-        self.found.iter().filter_map(Reader::get).collect()
+        self.faults.read(Faults::all)
     }
 
     /// Returns what is wrong with this node, without the claims of a single neighbour.

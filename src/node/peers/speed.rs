@@ -4,7 +4,7 @@
 //! seconds, it asks [witnesses](witness) to measure it and others, and the [rules] judge. A slow node repeats that
 //! until it has recovered. A healthy node at rest does nothing.
 //!
-//! [`Speed`] reads `members` and `link`. It alone writes `speed_fault`.
+//! [`Speed`] reads `members` and `link`. It alone writes its part of `faults`.
 
 mod rules;
 pub(crate) mod witness;
@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 
 use self::rules::{Load, Measured, Next, Suspicion, Verdict, WITNESSES};
 use crate::serve::route::SPEED_TEST;
-use crate::subjects::{Fault, Link, Member, Options, Reader, Writer};
+use crate::subjects::{Fault, FaultSlot, Link, Member, Options, Reader};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 /// The load is measured over this many short sleeps. If they take much longer, the node is short of processor time.
@@ -47,7 +47,7 @@ pub(crate) struct Speed {
     pub(crate) upload: Option<Arc<UploadLimit>>,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) link: Reader<Link>,
-    pub(crate) speed_fault: Writer<Option<Fault>>,
+    pub(crate) speed_fault: FaultSlot,
 }
 
 impl Task for Speed {

@@ -12,19 +12,19 @@ use async_trait::async_trait;
 use pxe::files::{FileBody, FileError, ServedFile, Slice};
 use tokio::io::{AsyncRead, ReadBuf};
 
-use crate::subjects::{Fault, Member, Reader};
+use crate::subjects::{FaultSource, Faults, Member, Reader};
 
 /// Knows whether machines boot faster from other nodes. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Slowness {
-    pub(crate) speed_fault: Reader<Option<Fault>>,
+    pub(crate) faults: Reader<Faults>,
     pub(crate) members: Reader<Arc<[Member]>>,
 }
 
 impl Slowness {
     /// Whether this node is slow, and another one boots machines.
     pub(crate) fn applies(&self) -> bool {
-        self.speed_fault.read(Option::is_some)
+        self.faults.read(|faults| faults.of(FaultSource::Speed).is_some())
             && self.members.read(|members| members.iter().any(|member| member.info.boots))
     }
 
@@ -81,7 +81,7 @@ mod tests {
     use tokio::io::AsyncReadExt;
 
     use super::*;
-    use crate::subjects::Writer;
+    use crate::subjects::{Fault, FaultSlot, Writer};
 
     struct Endless;
 
@@ -105,9 +105,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_download_ends_once_and_only_if_another_node_serves() {
-        let fault = Writer::<Option<Fault>>::default();
+        let faults = Arc::new(Writer::<Faults>::default());
+        let fault = FaultSlot::new(&faults, FaultSource::Speed);
         let members = Writer::<Arc<[Member]>>::default();
-        let slowness = Slowness { speed_fault: fault.reader(), members: members.reader() };
+        let slowness = Slowness { faults: faults.reader(), members: members.reader() };
         let mut first = download(&slowness).await;
         fault.set(Some(Fault::Slow { bytes_per_second: 1 }));
         assert!(first.read_u8().await.is_ok(), "the last node serves as well as it can");

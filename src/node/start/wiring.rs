@@ -39,7 +39,7 @@ use crate::peers::hardware::local::Local;
 use crate::peers::members::OwnFacts;
 use crate::peers::settings::activate;
 use crate::serve::services::Bounds;
-use crate::subjects::{Link, Options, Readers, UefiFiles, Writers};
+use crate::subjects::{Faults, Link, Options, Readers, UefiFiles, Writer, Writers};
 use crate::supervisor::Supervisor;
 
 /// Starts a node. It boots others as soon as its main loop finds the boot blobs.
@@ -83,6 +83,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         jobs,
         requested: Arc::default(),
         publishing: Arc::default(),
+        faults: Arc::new(write.faults.faults),
         read,
         tasks,
     };
@@ -99,10 +100,10 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     wiring.start_search(write.search, SocketAddrV4::new(me.address, swarm_port));
     wiring.start_neighbours(write.neighbours, peering, me, startup.key.public(), boot.steps.clone());
     wiring.start_reach(write.reach);
-    wiring.start_repair(write.faults.damage_fault);
-    wiring.start_speed(write.faults.speed_fault, &bounds);
-    wiring.start_clones(write.faults.clone_fault);
-    wiring.start_clock(write.faults.clock_fault);
+    wiring.start_repair();
+    wiring.start_speed(&bounds);
+    wiring.start_clones();
+    wiring.start_clock();
     let (publisher, rollouts) = wiring.start_fabric(write.fabric, last_settings);
     wiring.start_machine(write.machine, write.content);
     let successors = wiring.start_control(control, views, publisher, rollouts, &stop);
@@ -190,6 +191,7 @@ struct Wiring {
     requested: Arc<Notify>,
     /// Held while an operator's change enters the store, and while the store is cleaned.
     publishing: Arc<tokio::sync::Mutex<()>>,
+    faults: Arc<Writer<Faults>>,
     read: Readers,
     tasks: Supervisor,
 }

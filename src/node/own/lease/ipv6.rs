@@ -2,7 +2,7 @@
 //!
 //! The address never changes with it. But a switch that guards addresses forwards only those whose lease it has seen.
 //!
-//! [`Ipv6LeaseKeeper`] reads `link`. In a fabric without IPv4 it alone writes `lease_fault`.
+//! [`Ipv6LeaseKeeper`] reads `link`. In a fabric without IPv4 it alone writes its part of `faults`.
 
 use std::future::pending;
 use std::net::Ipv6Addr;
@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use super::link::LinkWatch;
 use super::now;
-use crate::subjects::{Fault, Link, Options, Reader, Writer};
+use crate::subjects::{Fault, FaultSlot, Link, Options, Reader};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 pub(crate) struct Ipv6LeaseKeeper {
@@ -29,7 +29,7 @@ pub(crate) struct Ipv6LeaseKeeper {
     pub(crate) events: Events,
     pub(crate) link: Reader<Link>,
     /// `None` if the lease of IPv4 reports a refusal of the machine's number.
-    pub(crate) lease_fault: Option<Writer<Option<Fault>>>,
+    pub(crate) lease_fault: Option<FaultSlot>,
 }
 
 impl Task for Ipv6LeaseKeeper {
@@ -93,8 +93,8 @@ impl Ipv6LeaseKeeper {
             }
             Outcome::Refused(server) => Some(Fault::LeaseRefused { server: number_in(server.into()) }),
         };
-        if let Some(writer) = &self.lease_fault
-            && writer.set(fault.clone())
+        if let Some(slot) = &self.lease_fault
+            && slot.set(fault.clone())
             && let Some(fault) = fault
         {
             tracing::warn!("{}", fault.symptom().detail);

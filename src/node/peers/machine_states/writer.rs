@@ -1,7 +1,7 @@
 //! Writes the states of this machine and of those that boot from this node, whenever they change.
 //!
 //! [`StateWriter`] reads `settings`, `release`, `held`, `phase`, `configured`, `step`, `offer`, `fetched` and `lazy` for
-//! this machine, `boots` and `rollouts` for the others, `contradicted` and `clone_fault`. It alone writes `states_written`. The
+//! this machine, `boots` and `rollouts` for the others, `contradicted` and `faults`. It alone writes `states_written`. The
 //! swarm renews this machine's record.
 
 use std::collections::BTreeMap;
@@ -21,8 +21,8 @@ use super::{KnownState, MachineState, all, caught_up, next, wire};
 use crate::subjects::boots::{BootProgress, BootStage, Boots};
 use crate::subjects::failure::Failure;
 use crate::subjects::{
-    ActiveSettings, Configured, Fault, Fetched, Lazy, Offer, Options, OwnStep, Ownership, Phase, Reader,
-    Releases, Revision, Rollouts, Shared, Writer, any_change,
+    ActiveSettings, Configured, Fault, FaultSource, Faults, Fetched, Lazy, Offer, Options, OwnStep,
+    Ownership, Phase, Reader, Releases, Revision, Rollouts, Shared, Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 
@@ -49,7 +49,7 @@ pub(crate) struct StateWriter {
     pub(crate) boots: Reader<Boots>,
     pub(crate) rollouts: Reader<Rollouts>,
     pub(crate) contradicted: Reader<Revision>,
-    pub(crate) clone_fault: Reader<Option<Fault>>,
+    pub(crate) faults: Reader<Faults>,
     pub(crate) states_written: Writer<Revision>,
     /// It outlasts a restart, which would otherwise write old boots over the current states of their machines.
     pub(crate) reported: Reported,
@@ -72,7 +72,9 @@ impl Task for StateWriter {
         loop {
             // This node corrects a state that another node has written for its machine. A clone would correct that
             // again, without end. So a clone gets one last correction, from which it learns of this node.
-            let has_clone = matches!(self.clone_fault.get(), Some(Fault::SameMac { .. }));
+            let has_clone = self
+                .faults
+                .read(|faults| matches!(faults.of(FaultSource::Clones), Some(Fault::SameMac { .. })));
             let contradicted = (!has_clone).then(|| self.contradicted.get());
             let own = if has_recovered { self.own_state() } else { None };
             let changed = self.boots.read(|boots| self.reported.take_changes(boots));
@@ -92,12 +94,12 @@ impl Task for StateWriter {
                 lazy,
                 boots,
                 contradicted,
-                clone_fault,
+                faults,
                 ..
             } = self;
             let Releases { own, held } = releases;
             tokio::select! {
-                () = any_change([settings, own, held, phase, configured, step, offer, fetched, lazy, boots, contradicted, clone_fault]) => {}
+                () = any_change([settings, own, held, phase, configured, step, offer, fetched, lazy, boots, contradicted, faults]) => {}
                 () = &mut recovery, if !has_recovered => has_recovered = true,
                 _ = check_uptime.tick() => written_state = None,
             }

@@ -13,9 +13,14 @@ use crate::peers::speed::Speed;
 use crate::serve::own_files::OwnFiles;
 use crate::serve::own_files::survey::FilesSurvey;
 use crate::serve::services::Bounds;
-use crate::subjects::{Fault, FitnessWriters, ReachWriters, Writer};
+use crate::subjects::{FaultSlot, FaultSource, FitnessWriters, ReachWriters};
 
 impl Wiring {
+    /// Returns the writer for the faults of `source`. Only one task may have it.
+    pub(super) fn fault_slot(&self, source: FaultSource) -> FaultSlot {
+        FaultSlot::new(&self.faults, source)
+    }
+
     /// Starts the tasks that decide whether this node serves, and publish its faults. No service may run before this.
     pub(super) fn start_fitness(
         &mut self,
@@ -23,15 +28,6 @@ impl Wiring {
         own: Option<OwnFiles>,
     ) {
         let read = &self.read;
-        let found = [
-            &read.room_fault,
-            &read.damage_fault,
-            &read.speed_fault,
-            &read.clone_fault,
-            &read.clock_fault,
-            &read.health_fault,
-            &read.lease_fault,
-        ];
         let check = FitnessCheck {
             options: Arc::clone(&self.options),
             swarm: self.swarm.clone(),
@@ -41,7 +37,7 @@ impl Wiring {
             refused_by: read.refused_by.clone(),
             connected: read.connected.clone(),
             obstacles: read.obstacles.clone(),
-            found: found.map(Clone::clone),
+            faults: read.faults.clone(),
             services: read.services.clone(),
             members: read.members.clone(),
             faults_received: read.faults_received.clone(),
@@ -65,32 +61,36 @@ impl Wiring {
     }
 
     /// Starts the task that looks for clones of this node.
-    pub(super) fn start_clones(&mut self, clone_fault: Writer<Option<Fault>>) {
+    pub(super) fn start_clones(&mut self) {
         self.tasks.spawn(Clones {
             swarm: self.swarm.clone(),
             mac: self.options.mac,
             members: self.read.members.clone(),
             contradicted: self.read.contradicted.clone(),
-            clone_fault,
+            clone_fault: self.fault_slot(FaultSource::Clones),
         });
     }
 
     /// Starts the task that compares this computer's clock with others.
-    pub(super) fn start_clock(&mut self, clock_fault: Writer<Option<Fault>>) {
+    pub(super) fn start_clock(&mut self) {
         self.tasks.spawn(Clock {
             phase: self.read.phase.clone(),
             members: self.read.members.clone(),
-            clock_fault,
+            clock_fault: self.fault_slot(FaultSource::Clock),
         });
     }
 
     /// Starts to replace damaged chunks.
-    pub(super) fn start_repair(&mut self, damage_fault: Writer<Option<Fault>>) {
-        self.tasks.spawn(Repair { fetcher: self.fetcher(), share: self.read.share.clone(), damage_fault });
+    pub(super) fn start_repair(&mut self) {
+        self.tasks.spawn(Repair {
+            fetcher: self.fetcher(),
+            share: self.read.share.clone(),
+            damage_fault: self.fault_slot(FaultSource::Damage),
+        });
     }
 
     /// Starts to watch how fast this node sends.
-    pub(super) fn start_speed(&mut self, speed_fault: Writer<Option<Fault>>, bounds: &Bounds) {
+    pub(super) fn start_speed(&mut self, bounds: &Bounds) {
         self.tasks.spawn(Speed {
             options: Arc::clone(&self.options),
             events: self.events.clone(),
@@ -98,7 +98,7 @@ impl Wiring {
             upload: bounds.upload.clone(),
             members: self.read.members.clone(),
             link: self.read.link.clone(),
-            speed_fault,
+            speed_fault: self.fault_slot(FaultSource::Speed),
         });
     }
 

@@ -34,8 +34,8 @@ use crate::own::upgrade::tasks::Tasks;
 use crate::own::watchdog::TrialWatchdog;
 use crate::peers::downloaders::Downloaders;
 use crate::subjects::{
-    Configured, ContentWriters, Fault, MachineWriters, Options, Origin, OwnStep, Ownership, Phase, Writer,
-    requests,
+    Configured, ContentWriters, FaultSource, MachineWriters, Options, Origin, OwnStep, Ownership, Phase,
+    Writer, requests,
 };
 
 impl Wiring {
@@ -84,7 +84,7 @@ impl Wiring {
             publishing: Arc::clone(&self.publishing),
             in_use: write.in_use,
             held: write.held,
-            room_fault: write.room_fault,
+            room_fault: self.fault_slot(FaultSource::Room),
         });
         self.tasks.spawn(Keeper {
             options: Arc::clone(options),
@@ -164,7 +164,7 @@ impl Wiring {
                 settings: self.read.settings.clone(),
                 configured: self.read.configured.clone(),
                 step: self.read.step.clone(),
-                health_fault: write.health_fault,
+                health_fault: self.fault_slot(FaultSource::Health),
             });
         }
         // The first agent of a signed image applies nothing to the machine.
@@ -172,7 +172,7 @@ impl Wiring {
             && manages
             && self.options.unchecked.is_none()
         {
-            self.start_leases(identity, write.lease, write.lease_fault);
+            self.start_leases(identity, write.lease);
         }
         if ownership == Ownership::Operator {
             self.tasks.spawn(NeighbourTable { settings: self.read.settings.clone() });
@@ -189,14 +189,9 @@ impl Wiring {
     }
 
     /// Starts the DHCP client of each family that this machine has.
-    fn start_leases(
-        &mut self,
-        identity: Identity,
-        lease: Writer<Holding>,
-        lease_fault: Writer<Option<Fault>>,
-    ) {
+    fn start_leases(&mut self, identity: Identity, lease: Writer<Holding>) {
         let families = self.options.families;
-        let mut lease_fault = Some(lease_fault);
+        let mut lease_fault = Some(self.fault_slot(FaultSource::Lease));
         if let Some(lease_fault) = lease_fault.take_if(|_| families.has_ipv4()) {
             self.tasks.spawn(LeaseKeeper {
                 options: Arc::clone(&self.options),

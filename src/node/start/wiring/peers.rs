@@ -152,7 +152,7 @@ impl Wiring {
             boots: read.boots.clone(),
             rollouts: read.rollouts.clone(),
             contradicted: read.contradicted.clone(),
-            clone_fault: read.clone_fault.clone(),
+            faults: read.faults.clone(),
             states_written: write.states_written,
             reported: Reported::default(),
         });

@@ -64,7 +64,7 @@ impl Wiring {
             own: startup.own_files.clone(),
             foreign: read.foreign.clone(),
             relay: Relay { distant: self.distant(), holders: self.holders() },
-            slowness: Slowness { speed_fault: read.speed_fault.clone(), members: read.members.clone() },
+            slowness: Slowness { faults: read.faults.clone(), members: read.members.clone() },
             catalog: self.catalog(),
             releases: read.releases(),
             members: read.members.clone(),

@@ -55,6 +55,7 @@ fn a_node_answers_while_its_subjects_are_updated() {
             jobs,
             requested: Arc::default(),
             publishing: Arc::default(),
+            faults: Arc::default(),
             read,
             tasks,
         }
