@@ -5,6 +5,7 @@ mod boot_blob;
 mod client;
 pub(crate) mod devices;
 pub(crate) mod dhcp;
+pub(crate) mod dhcp_steps;
 pub(crate) mod files;
 mod foreign;
 mod hosts;

@@ -1,6 +1,6 @@
 //! Lets a node with a store on a disk find its fabric without multicast and without `--peer`.
 //!
-//! [`PeerSearch`] reads `members`, `connected`, `settings` and the node's events. It alone writes `has_known_peers`,
+//! [`PeerSearch`] reads `members`, `connected`, `settings` and DHCP steps. It alone writes `has_known_peers`,
 //! and the file of [`KnownPeers`]. While the node has no peers, it dials the remembered addresses, the fixed addresses of
 //! the configuration, and every DHCP server that it hears. These are guesses, so they are
 //! [tried once](SwarmHandle::try_address) in each round, and never delay a first peer.
@@ -13,14 +13,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fabric::swarm::SwarmHandle;
-use model::event::{self, Event, Record};
 use model::families::Families;
 use operator::home::peers::{KnownPeers, address_of, spread};
-use pxe::dhcp::Stage;
-use tokio::sync::broadcast::Receiver;
 use tokio::time::{sleep, timeout};
 
-use crate::serve::dhcp::stage_name;
+use crate::serve::dhcp_steps::DhcpSteps;
 use crate::subjects::{ActiveSettings, Member, Reader, Shared, Writer};
 use crate::supervisor::{OnFailure, Stops, Task};
 
@@ -47,7 +44,8 @@ pub(crate) struct PeerSearch {
     pub(crate) families: Families,
     /// The store's directory.
     pub(crate) store: PathBuf,
-    pub(crate) records: Receiver<Arc<Record>>,
+    /// The sightings of other DHCP servers.
+    pub(crate) other_servers: DhcpSteps,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) connected: Reader<usize>,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
@@ -66,16 +64,9 @@ impl Task for PeerSearch {
             KnownPeers::default()
         }));
         self.has_known_peers.set(!known.get().addresses().is_empty());
-        let fresh = self.records.resubscribe();
         let reader = known.reader();
-        // This run takes the receiver, which has the events since the node started. A restart gets the fresh one.
-        let records = std::mem::replace(&mut self.records, fresh);
-        tokio::select! {
-            () = self.remember(&known) => {}
-            _ = async { tokio::join!(self.search(&reader), self.warn_if_alone()) } => {}
-            () = self.dial_servers(records) => {}
-        }
-        anyhow::bail!("the node's events have ended")
+        tokio::join!(self.remember(&known), self.search(&reader), self.warn_if_alone(), self.dial_servers());
+        Ok(())
     }
 }
 
@@ -172,14 +163,13 @@ impl PeerSearch {
         }
     }
 
-    /// Dials the DHCP servers that the node reports while it is alone: they may be nodes of its own fabric.
-    async fn dial_servers(&self, mut records: Receiver<Arc<Record>>) {
-        while let Some(record) = event::next(&mut records).await {
-            if let Event::Dhcp { stage, address: Some(server), .. } = &record.event
-                && stage == stage_name(Stage::OtherServer)
+    /// Dials the DHCP servers that the node reports while it is alone: they may be nodes of its own fabric. Never returns.
+    async fn dial_servers(&self) {
+        loop {
+            if let Some(server) = self.other_servers.next().await.address
                 && self.connected.get() == 0
             {
-                self.dial(vec![SocketAddrV4::new(*server, self.own.port())]).await;
+                self.dial(vec![SocketAddrV4::new(server, self.own.port())]).await;
             }
         }
     }

@@ -3,19 +3,17 @@
 //! The leases show those that the fabric has given. One that a device takes from another server shows only in its
 //! REQUEST, so the node that sees that writes a record. It writes nothing while devices have their fixed addresses.
 //!
-//! [`DeviceAddresses`] reads the node's events, `services` and `settings`. It writes no subject.
+//! [`DeviceAddresses`] reads DHCP steps, `services` and `settings`. It writes no subject.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 
 use fabric::codec;
 use fabric::swarm::SwarmHandle;
-use model::event::{self, Event, Record};
-use pxe::dhcp::{ClientKey, Stage};
-use tokio::sync::broadcast::Receiver;
+use pxe::dhcp::ClientKey;
+use pxe::dhcp::lease::Holder;
 
-use super::dhcp::stage_name;
+use super::dhcp_steps::DhcpSteps;
 use crate::subjects::{ActiveSettings, Reader, Services, Shared};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::{self, DEVICE_ADDRESSES};
@@ -28,7 +26,8 @@ pub(crate) type Devices = BTreeMap<String, (ClientKey, Ipv4Addr)>;
 
 pub(crate) struct DeviceAddresses {
     pub(crate) swarm: SwarmHandle,
-    pub(crate) records: Receiver<Arc<Record>>,
+    /// The REQUESTs of clients.
+    pub(crate) requests: DhcpSteps,
     pub(crate) services: Reader<Services>,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
 }
@@ -39,17 +38,16 @@ impl Task for DeviceAddresses {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        while let Some(record) = event::next(&mut self.records).await {
+        loop {
+            let request = self.requests.next().await;
             // Only a REQUEST to another server has an address.
-            if let Event::Dhcp { mac, stage, address: Some(address), .. } = &record.event
-                && stage == stage_name(Stage::Request)
-                && let Ok(key) = mac.parse()
-                && let Err(error) = self.note(key, *address).await
+            if let Some(address) = request.address
+                && let Holder::Client(key) = request.client
+                && let Err(error) = self.note(key, address).await
             {
                 tracing::debug!("other nodes do not learn the address of a device: {error:#}");
             }
         }
-        anyhow::bail!("the node's events have ended")
     }
 }
 

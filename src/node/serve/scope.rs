@@ -1,20 +1,23 @@
 //! Says which machines this node boots beside another DHCP server, where other people's computers are.
 //!
-//! [`Scope`] reads the node's events, `settings`, `services` and `fitness`. It writes no subject.
+//! [`Scope`] reads the node's events, DHCP steps, `settings`, `services` and `fitness`. It writes no subject.
 
 use std::sync::Arc;
 
+use anyhow::Context;
 use model::event::{self, Event, Events, Record};
-use pxe::dhcp::{Mode, Stage};
+use pxe::dhcp::Mode;
 use tokio::sync::broadcast::Receiver;
 
-use super::dhcp::stage_name;
+use super::dhcp_steps::DhcpSteps;
 use crate::subjects::{ActiveSettings, Fitness, Reader, Services, Shared};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 pub(crate) struct Scope {
     pub(crate) events: Events,
     pub(crate) records: Receiver<Arc<Record>>,
+    /// The steps in which the DHCP service yields to another server, or resumes.
+    pub(crate) mode_changes: DhcpSteps,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) services: Reader<Services>,
     pub(crate) fitness: Reader<Fitness>,
@@ -28,31 +31,32 @@ impl Task for Scope {
     const STOPS: Stops = Stops::Last;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        while let Some(record) = event::next(&mut self.records).await {
-            if let Some(scope) = self.after(&record.event).await {
+        loop {
+            tokio::select! {
+                _ = self.mode_changes.next() => {}
+                record = event::next(&mut self.records) => {
+                    if !may_change_scope(&record.context("the node's events have ended")?.event) {
+                        continue;
+                    }
+                }
+            }
+            if let Some(scope) = self.change().await {
                 self.events.emit(scope);
             }
         }
-        anyhow::bail!("the node's events have ended")
     }
 }
 
+fn may_change_scope(event: &Event) -> bool {
+    matches!(
+        event,
+        Event::NodeStarted { .. } | Event::MachinesSet { .. } | Event::DhcpStopped | Event::DhcpResumed
+    )
+}
+
 impl Scope {
-    /// Returns the event to emit, if `event` has changed which machines the node boots as a proxy.
-    async fn after(&mut self, event: &Event) -> Option<Event> {
-        let may_change = match event {
-            Event::Dhcp { stage, .. } => {
-                [Stage::Yielded, Stage::Resumed].map(stage_name).contains(&stage.as_str())
-            }
-            Event::NodeStarted { .. }
-            | Event::MachinesSet { .. }
-            | Event::DhcpStopped
-            | Event::DhcpResumed => true,
-            _ => false,
-        };
-        if !may_change {
-            return None;
-        }
+    /// Returns the event to emit, if the node now boots other machines as a proxy than it has reported.
+    async fn change(&mut self) -> Option<Event> {
         let current = self.current().await;
         if current == self.reported {
             return None;

@@ -3,6 +3,7 @@
 //! The services send each [`Step`] to [`Steps`], which alone writes `boots`. Steps wait in order, because the task
 //! [`BootSteps`] may have to find the machine behind an address first. It reads `services` for that.
 //! A sender never waits and no step is lost: if the queue is full, the sender records the oldest step itself.
+//! Tasks that act on DHCP steps [subscribe](Steps::subscribe) to them.
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;
@@ -11,10 +12,12 @@ use std::time::Instant;
 
 use model::event::Events;
 use parking_lot::Mutex;
+use pxe::dhcp::Stage;
 use pxe::dhcp::class::ClientClass;
 use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
 
+use super::dhcp_steps::{self, DhcpSteps, Subscriber};
 use super::hosts::{Host, host_at};
 use super::progress;
 use super::signed_image::SignedBoots;
@@ -39,12 +42,25 @@ struct Queue {
     waiting: VecDeque<Step>,
     boots: Writer<Boots>,
     signed: SignedBoots,
+    subscribers: Vec<Subscriber>,
 }
 
 impl Steps {
     pub(crate) fn new(events: Events, boots: Writer<Boots>) -> Self {
-        let queue = Queue { waiting: VecDeque::new(), boots, signed: SignedBoots::default() };
+        let queue = Queue {
+            waiting: VecDeque::new(),
+            boots,
+            signed: SignedBoots::default(),
+            subscribers: Vec::new(),
+        };
         Self { events, queue: Arc::new(Mutex::new(queue)), arrived: Arc::default() }
+    }
+
+    /// Returns the DHCP steps with these `stages`, from now on.
+    pub(crate) fn subscribe(&self, stages: &'static [Stage]) -> DhcpSteps {
+        let (subscriber, steps) = dhcp_steps::queue(stages);
+        self.queue.lock().subscribers.push(subscriber);
+        steps
     }
 
     /// Emits the event of `step` now, and has it recorded after the earlier steps.
@@ -53,6 +69,11 @@ impl Steps {
             self.events.emit(event);
         }
         let mut queue = self.queue.lock();
+        if let Step::Dhcp(dhcp) = &step {
+            for subscriber in &queue.subscribers {
+                subscriber.offer(dhcp);
+            }
+        }
         if queue.waiting.len() >= MAX_WAITING {
             queue.record_oldest(&self.events);
         }
@@ -137,7 +158,6 @@ impl Task for BootSteps {
 mod tests {
     use std::time::Duration;
 
-    use pxe::dhcp::Stage;
     use pxe::http::status::Status;
     use tokio::sync::broadcast::error::TryRecvError;
 

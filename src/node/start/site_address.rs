@@ -3,24 +3,22 @@
 //! The site's machines cannot reach an address of the fabric's subnet. The node then starts again from the address that
 //! it would have [chosen](super::own_address) beside that server.
 
-use std::future::pending;
 use std::sync::Arc;
 
 use ipnet::Ipv4Net;
-use model::event::{self, Event, Events};
-use pxe::dhcp::Stage;
 use pxe::dhcp::find_server::ServerOffer;
 use pxe::dhcp::interface::Interface;
 
 use super::own_address::pick_beside;
 use crate::poll::next_poll;
-use crate::serve::dhcp::stage_name;
+use crate::serve::dhcp_steps::DhcpSteps;
 use crate::subjects::{Link, Member, Options, Reader, Services};
 
 /// Watches a node that has chosen its address itself.
 pub(super) struct SiteAddress {
     pub(super) options: Arc<Options>,
-    pub(super) events: Events,
+    /// The steps in which the DHCP service yields to another server.
+    pub(super) yields: DhcpSteps,
     pub(super) link: Reader<Link>,
     pub(super) members: Reader<Arc<[Member]>>,
     pub(super) services: Reader<Services>,
@@ -30,22 +28,12 @@ pub(super) struct SiteAddress {
 impl SiteAddress {
     /// Waits until another address of the interface serves the site better. Cancel safe.
     pub(super) async fn better(&mut self) -> Ipv4Net {
-        let mut events = self.events.subscribe();
         loop {
             if let Some(address) = self.check().await {
                 return address;
             }
-            let yielded = async {
-                while let Some(record) = event::next(&mut events).await {
-                    if matches!(&record.event, Event::Dhcp { stage, .. } if stage == stage_name(Stage::Yielded))
-                    {
-                        return;
-                    }
-                }
-                pending::<()>().await;
-            };
             tokio::select! {
-                () = yielded => {}
+                _ = self.yields.next() => {}
                 // The interface may get the site's address later, and members may leave.
                 () = next_poll() => {}
             }

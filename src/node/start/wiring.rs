@@ -18,6 +18,7 @@ use fabric::id::ObjectId;
 use fabric::store::Store;
 use fabric::swarm::{NodeKey, SwarmHandle};
 use model::event::Events;
+use pxe::dhcp::Stage;
 use tokio::sync::Notify;
 
 use self::swarm::{describe, start_swarm};
@@ -97,7 +98,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let views = Views { fleet, inventory, boot_logs, collector };
     let (boot, server) =
         wiring.start_serving(write.serve, &mut startup, views.clone(), http, &bounds, &stop)?;
-    wiring.start_search(write.search, SocketAddrV4::new(me.address, swarm_port));
+    wiring.start_search(write.search, SocketAddrV4::new(me.address, swarm_port), &boot.steps);
     wiring.start_neighbours(write.neighbours, peering, me, startup.key.public(), boot.steps.clone());
     wiring.start_reach(write.reach);
     wiring.start_repair();
@@ -114,7 +115,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let Startup { key, sockets, own_files, may_move, .. } = startup;
     let site_address = may_move.then(|| SiteAddress {
         options: Arc::clone(&options),
-        events: events.clone(),
+        yields: boot.steps.subscribe(&[Stage::Yielded]),
         link: read.link.clone(),
         members: read.members.clone(),
         services: read.services.clone(),

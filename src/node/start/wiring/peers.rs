@@ -6,6 +6,7 @@ use std::sync::Arc;
 use fabric::id::ObjectId;
 use fabric::peering::Peering;
 use fabric::swarm::{MemberInfo, NodePublicKey};
+use pxe::dhcp::Stage;
 
 use super::Wiring;
 use crate::peers::announce::Announcer;
@@ -45,6 +46,7 @@ impl Wiring {
         &mut self,
         SearchWriters { has_known_peers }: SearchWriters,
         own: SocketAddrV4,
+        steps: &Steps,
     ) {
         if self.options.storage == Storage::Disk {
             self.tasks.spawn(PeerSearch {
@@ -52,7 +54,7 @@ impl Wiring {
                 own,
                 families: self.options.families,
                 store: self.store.path().to_owned(),
-                records: self.events.subscribe(),
+                other_servers: steps.subscribe(&[Stage::OtherServer]),
                 members: self.read.members.clone(),
                 connected: self.read.connected.clone(),
                 settings: self.read.settings.clone(),

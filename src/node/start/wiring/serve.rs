@@ -3,6 +3,7 @@
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 
+use pxe::dhcp::Stage;
 use pxe::files::BootFiles;
 
 use super::{Views, Wiring};
@@ -44,6 +45,7 @@ impl Wiring {
         self.tasks.spawn(Scope {
             events: events.clone(),
             records: events.subscribe(),
+            mode_changes: steps.subscribe(&[Stage::Yielded, Stage::Resumed]),
             settings: read.settings.clone(),
             services: services.reader(),
             fitness: read.fitness.clone(),
@@ -51,7 +53,7 @@ impl Wiring {
         });
         self.tasks.spawn(DeviceAddresses {
             swarm: self.swarm.clone(),
-            records: events.subscribe(),
+            requests: steps.subscribe(&[Stage::Request]),
             services: services.reader(),
             settings: read.settings.clone(),
         });
