@@ -122,7 +122,6 @@ use model::event::Events;
 
 pub use self::start::begin::Start;
 pub use self::start::running::Ended;
-use self::subjects::Origin;
 
 /// Runs a node until a signal or a successor ends it.
 ///
@@ -132,7 +131,7 @@ pub async fn run(start: Start, events: Events) -> anyhow::Result<Ended> {
     let startup = start::begin::begin(start).await?;
     events.set_from(&startup.config.name);
     // In the first stage, PID 1 forwards the events.
-    if startup.origin != Origin::FirstStage
+    if !startup.role.serves_first_stage()
         && let Some(path) = &startup.config.events
     {
         events.add_file(path)?;

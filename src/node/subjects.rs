@@ -11,6 +11,7 @@ mod fitness;
 pub(crate) mod foreign_clients;
 mod machine;
 mod options;
+mod role;
 mod services;
 
 use std::collections::BTreeSet;
@@ -34,7 +35,8 @@ pub(crate) use self::fitness::{Fault, FilesSummary, Fitness, Harm, WITNESSES};
 pub use self::fitness::{FaultKind, Symptom};
 pub use self::machine::{ConfigProgress, Lazy};
 pub(crate) use self::machine::{Configured, Downloaded, Fetched, Link, Offer, OwnStep, Phase};
-pub(crate) use self::options::{Options, Origin, Ownership, Storage, name_in};
+pub(crate) use self::options::{Options, name_in};
+pub(crate) use self::role::{Origin, Role};
 pub(crate) use self::services::{Dhcp, Identity, Services};
 use crate::transfer::copies::Reports;
 

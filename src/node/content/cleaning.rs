@@ -15,9 +15,9 @@ use crate::subjects::{HeldReleases, KnownRelease, Options, Shared};
 
 /// Returns the facts of a node that runs `own`, with nothing to judge. The room of a disk is not measured.
 pub(crate) fn node_facts(options: &Options, own: Option<&KnownRelease>) -> StoreFacts {
-    let role = if options.is_operator() {
+    let role = if options.role.is_operator() {
         Role::Operator
-    } else if options.storage.is_memory() {
+    } else if options.role.stores_in_memory() {
         Role::Memory
     } else {
         Role::Disk(Room::default())

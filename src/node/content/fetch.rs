@@ -21,7 +21,7 @@ use model::event::{Event, Events, Source};
 use tokio::time::{sleep, timeout};
 
 use super::holders::Holders;
-use crate::subjects::{KnownRelease, Member, NotAdmitted, Reader, Releases, Shared, Storage};
+use crate::subjects::{self, KnownRelease, Member, NotAdmitted, Reader, Releases, Shared};
 use crate::transfer::distant::{Distant, Received};
 use crate::transfer::objects;
 
@@ -80,7 +80,7 @@ pub(crate) struct NoMemory {
 #[derive(Clone)]
 pub(crate) struct Fetcher {
     pub(crate) store: Store,
-    pub(crate) storage: Storage,
+    pub(crate) role: subjects::Role,
     pub(crate) swarm: SwarmHandle,
     pub(crate) exchange: ExchangeHandle,
     pub(crate) distant: Distant,
@@ -226,7 +226,7 @@ impl Fetcher {
 
     /// Checks that the memory has room for a blob that other machines need.
     fn check_room(&self, reference: &BlobRef) -> anyhow::Result<()> {
-        if self.storage.is_memory() && self.store.blob(&reference.blob).is_none() {
+        if self.role.stores_in_memory() && self.store.blob(&reference.blob).is_none() {
             let available = memory::available()?;
             if available < reference.size.saturating_add(RESERVE) {
                 bail!(NoMemory {

@@ -23,8 +23,8 @@ use super::cleaning::{Cleaning, Deleted, is_same_image, node_facts};
 use super::fetch::{Fetcher, NoMemory, lacks_room};
 use super::keeping::rules::is_awaited;
 use crate::subjects::{
-    Client, Downloaded, Fault, FaultSlot, HeldReleases, KnownRelease, Options, Origin, Reader, Shared,
-    Storage, Writer, any_change,
+    Client, Downloaded, Fault, FaultSlot, HeldReleases, KnownRelease, Options, Reader, Shared, Writer,
+    any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 
@@ -34,11 +34,6 @@ const COLLECT: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(5);
 /// Time between two checks whether machines still need a release that was replaced.
 const LINGER_CHECK: Duration = Duration::from_secs(20);
-
-/// Whether this is the first stage of a machine without a disk, which starts with an empty store.
-pub(crate) fn is_bare(options: &Options) -> bool {
-    options.origin == Origin::FirstStage && options.storage == Storage::Memory
-}
 
 pub(crate) struct Images {
     pub(crate) options: Arc<Options>,
@@ -128,7 +123,7 @@ impl Images {
     /// Whether this node keeps the root of `old` for others, and no machine has that of a `chosen` version yet.
     async fn awaits_successor(&self, old: &Release, chosen: &BTreeSet<ObjectId>) -> bool {
         let is_own = self.fetcher.releases.own.get().is_some_and(|own| own.release.root == old.root);
-        let keeps = !is_own && !self.options.is_operator() && self.fetcher.complete(&old.root).is_some();
+        let keeps = !is_own && !self.options.role.is_operator() && self.fetcher.complete(&old.root).is_some();
         if !keeps || self.room_fault.get().is_some() {
             return false;
         }
@@ -162,7 +157,7 @@ impl Images {
             errors.push(error);
         }
         // A bare machine's own download decides when the boot blobs come, and nothing else competes with it.
-        if is_bare(&self.options) && self.downloaded.get() == Downloaded::Nothing {
+        if self.options.role.is_bare() && self.downloaded.get() == Downloaded::Nothing {
             return errors;
         }
         for known in releases.values() {
@@ -208,7 +203,7 @@ impl Images {
                 name: known.release.name.clone(),
                 version: known.release.version.clone(),
             });
-        } else if self.options.is_operator() {
+        } else if self.options.role.is_operator() {
             // Its own release may change while machines still boot this one.
             self.held.update(|held| {
                 held.entry(known.id).or_insert_with(|| known.clone());
@@ -230,7 +225,7 @@ impl Images {
         // Mark the releases, so that a machine's garbage collection keeps their unfinished downloads. In a full store,
         // marking fails until the collection has made room, so its error is returned only at the end.
         let mut marked = Ok(());
-        if !self.options.is_operator() {
+        if !self.options.role.is_operator() {
             for &id in known.keys().filter(|id| !kept.contains(id)) {
                 marked = marked.and(publish::keep_release(&store, id));
             }

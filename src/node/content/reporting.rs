@@ -148,8 +148,8 @@ impl CopyReporter {
             if self.fetcher.complete(&root.blob).is_none() {
                 continue;
             }
-            let is_spare = !self.options.storage.is_memory() || self.staged.get() == Some(blob);
-            let is_reported = if self.options.is_operator() {
+            let is_spare = self.options.role.stores_on_disk() || self.staged.get() == Some(blob);
+            let is_reported = if self.options.role.is_operator() {
                 true
             } else if own == Some(blob) {
                 // The node's description in the swarm reports its own root.
@@ -213,7 +213,7 @@ impl CopyReporter {
         ensure!(!self.step.get().is_leaving(), "a rollout may reboot it");
         ensure!(self.fitness.read(Fitness::serves), "it has stepped back");
         let space = store.space()?.available;
-        let is_memory = self.options.storage.is_memory();
+        let is_memory = self.options.role.stores_in_memory();
         Ok(if is_memory { space.min(memory::available()?.saturating_sub(RESERVE)) } else { space })
     }
 }

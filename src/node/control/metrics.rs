@@ -15,7 +15,7 @@ use crate::fleet::images::Risk;
 use crate::fleet::overview::Overview;
 use crate::fleet::rollouts::RolloutState;
 use crate::subjects::boots::BootStage;
-use crate::subjects::{Fault, Ownership, Services};
+use crate::subjects::{Fault, Role, Services};
 
 /// The format's media type.
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -99,8 +99,8 @@ pub(crate) fn of_health_check(faults: &[Fault], is_private: bool) -> String {
 }
 
 /// Whether a node reports the metrics of the whole fabric. `before` of its `peers` have a lower id.
-pub(crate) fn reports_fabric(ownership: Ownership, peers: usize, before: usize) -> bool {
-    ownership == Ownership::Operator || peers <= SMALL_FABRIC || before < REPORTERS
+pub(crate) fn reports_fabric(role: Role, peers: usize, before: usize) -> bool {
+    !role.owns_machine() || peers <= SMALL_FABRIC || before < REPORTERS
 }
 
 /// Returns the metrics of the whole fabric.
@@ -269,6 +269,7 @@ mod tests {
     use pxe::dhcp::event::Counters;
 
     use super::*;
+    use crate::subjects::{Options, Origin};
 
     /// Reads the format as a scraper does: every sample belongs to a family that was announced before, and none twice.
     fn parse(text: &str) -> BTreeMap<String, u64> {
@@ -339,10 +340,11 @@ mod tests {
 
     #[test]
     fn few_machines_of_a_large_fabric_report_on_all() {
-        let reporters =
-            |peers| (0..=peers).filter(|before| reports_fabric(Ownership::Fabric, peers, *before)).count();
+        let machine = Options::example(Origin::Successor, |_| ()).role;
+        let laptop = Options::example(Origin::Operator, |config| config.configures = false).role;
+        let reporters = |peers| (0..=peers).filter(|before| reports_fabric(machine, peers, *before)).count();
         assert_eq!([0, 64, 9999].map(reporters), [1, 65, REPORTERS]);
-        assert!(reports_fabric(Ownership::Operator, 9999, 9999));
+        assert!(reports_fabric(laptop, 9999, 9999));
     }
 
     #[test]

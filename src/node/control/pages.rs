@@ -188,7 +188,7 @@ impl Pages {
         let options = &self.status.options;
         let members = self.status.members.get();
         let before = members.iter().filter(|member| member.info.node < options.node).count();
-        if !metrics::reports_fabric(options.ownership, members.len(), before) {
+        if !metrics::reports_fabric(options.role, members.len(), before) {
             return String::new();
         }
         self.fleet.overview().await.map(|overview| metrics::of_fabric(&overview)).unwrap_or_default()

@@ -68,7 +68,7 @@ pub(super) struct Wish {
 
 /// Returns the slots of the disk with this machine's `store`, if this fabric has installed it.
 pub(super) async fn slots_around(options: &Options, store: &Path) -> anyhow::Result<Option<Slots>> {
-    if options.storage.is_memory() {
+    if options.role.stores_in_memory() {
         return Ok(None);
     }
     let store = store.to_owned();

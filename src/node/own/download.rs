@@ -39,12 +39,9 @@ use super::network::NetworkClient;
 use super::next_boot::BootPlanner;
 use crate::content::choice::Catalog;
 use crate::content::fetch::{Fetcher, Role, has_store_error, lacks_room};
-use crate::content::images::is_bare;
 use crate::content::root_dropped::{drop_root, is_dropped};
 use crate::peers::machine_states;
-use crate::subjects::{
-    Downloaded, KnownRelease, NotAdmitted, Options, Origin, Ownership, Phase, Reader, Shared, Storage, Writer,
-};
+use crate::subjects::{Downloaded, KnownRelease, NotAdmitted, Options, Phase, Reader, Shared, Writer};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 /// Initial delay after a failure; it doubles up to the maximum.
@@ -100,7 +97,7 @@ impl RootPlan {
         let drops = options.drops_root(mode);
         let shares = options.shares_root(mode).is_some();
         let share = shares.then_some(Leftover::Share);
-        if options.origin.continues() {
+        if options.role.continues() {
             Self { fetches: !(drops || shares && is_stored), then: share }
         } else if is_marked {
             Self { fetches: false, then: if drops { Some(Leftover::Drop) } else { share } }
@@ -122,7 +119,7 @@ impl Task for Download {
             return Ok(());
         }
         let known = self.find_release().await?;
-        if self.options.storage == Storage::AwaitsDisk {
+        if self.options.role.awaits_disk() {
             self.wait_approved(&known).await;
             let remedy = "does another node hold the root of this release (`bootfabric status` there)? Nothing is written to the disk before one sends a part of it";
             self.until_done(&Role::Root.to_string(), remedy, || self.fetcher.probe(&known.release.root))
@@ -130,7 +127,7 @@ impl Task for Download {
             return Ok(());
         }
         self.prepare(&known).await?;
-        if self.options.is_operator() && self.options.release.is_none() {
+        if self.options.role.is_operator() && self.options.release.is_none() {
             return self.follow_choices(known).await;
         }
         self.blobs(&known.release).await;
@@ -183,7 +180,7 @@ impl Download {
         loop {
             let chosen = catalog.read(|choice| {
                 let own = choice.own_release(self.options.mac).ok();
-                if own.is_some() || self.options.ownership == Ownership::Fabric {
+                if own.is_some() || self.options.role.owns_machine() {
                     return own;
                 }
                 // An operator's node runs no image. It needs one only for its loaders, so any will do.
@@ -219,13 +216,13 @@ impl Download {
         let remedy = "is another node of this fabric running on this switch?";
         self.until_done("settings", remedy, || self.in_time("sent the fabric's settings", settings.known()))
             .await;
-        if self.options.origin.continues() {
+        if self.options.role.continues() {
             return Ok(());
         }
         if self.options.release.is_some() {
             self.wait_approved(known).await;
         }
-        if self.options.ownership == Ownership::Fabric {
+        if self.options.role.owns_machine() {
             self.network.ask(settings.known().await).await?;
         }
         Ok(())
@@ -259,14 +256,14 @@ impl Download {
         }
         let is_stored = self.fetcher.store.blob(&root.blob).is_some();
         // Its memory was checked before the system took its own, and most of it is still to be downloaded.
-        let is_mounted = options.origin.continues() && LazyFiles::of(&options.state).is_mounted();
+        let is_mounted = options.role.continues() && LazyFiles::of(&options.state).is_mounted();
         let plan =
             RootPlan::new(options, release.root_mode, is_dropped(&options.state, &root.blob), is_stored);
-        if options.storage.is_memory() && plan.fetches && !is_mounted {
+        if options.role.stores_in_memory() && plan.fetches && !is_mounted {
             self.wait_for_memory(release).await;
         }
         // A disk must hold the boot blobs before the system starts: the machine may boot from it next.
-        let may_reorder = is_bare(options) && plan.fetches && self.fetcher.complete(root).is_none();
+        let may_reorder = options.role.is_bare() && plan.fetches && self.fetcher.complete(root).is_none();
         // The boot script names only nodes that serve, and their descriptions may still be on the way.
         let near = options.first_peers.iter().filter(|peer| self.is_near(number_in(**peer))).count();
         let servers = self.servers().max(near);
@@ -307,7 +304,7 @@ impl Download {
 
     /// Fetches what a machine needs that only caches its root: the boot blobs, and the index for its reader.
     async fn without_root(&self, release: &Release) {
-        if !self.options.origin.continues() {
+        if !self.options.role.continues() {
             self.wait_for_memory(release).await;
         }
         self.boot_blobs(release, false).await;
@@ -327,7 +324,7 @@ impl Download {
 
     /// Emits `blob-complete` for a blob that was here when the machine booted, because no download will emit it.
     fn report_held(&self, reference: &BlobRef, role: Role<'_>) {
-        if !self.options.origin.continues() && self.fetcher.complete(reference).is_some() {
+        if !self.options.role.continues() && self.fetcher.complete(reference).is_some() {
             let bytes = reference.size;
             self.events.emit(Event::BlobComplete {
                 role: role.to_string(),
@@ -340,7 +337,7 @@ impl Download {
     }
 
     async fn report_takeover(&self) {
-        if matches!(self.options.origin, Origin::Successor | Origin::StandIn) {
+        if self.options.role.takes_over() {
             let fetched =
                 self.fetcher.exchange.report().await.map_or(0, |report| report.peers.values().sum());
             self.events.emit(Event::TookOver { fetched });
@@ -421,7 +418,7 @@ impl Download {
 
     /// Fetches the boot blobs of `release`. The signed ones come last, because they reuse the chunks of the others.
     async fn boot_blobs(&self, release: &Release, is_deferred: bool) {
-        if is_bare(&self.options) {
+        if self.options.role.is_bare() {
             self.report_held(&release.kernel, Role::Kernel);
             self.report_held(&release.first_stage, Role::FirstStage);
         }
@@ -523,6 +520,7 @@ fn boot_bytes(release: &Release) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::subjects::Origin;
 
     #[test]
     fn an_unpacked_root_is_not_fetched_again() {

@@ -14,7 +14,7 @@ use model::kernel_line::sealed::{self, NotEnrolled};
 use model::secure_boot;
 
 use crate::content::fetch::Fetcher;
-use crate::subjects::{Options, Ownership, Reader, Revision, Writer};
+use crate::subjects::{Options, Reader, Revision, Writer};
 use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
 
 /// Pause after an update could not be fetched.
@@ -35,7 +35,7 @@ impl Task for Firmware {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let is_own = self.options.ownership == Ownership::Fabric;
+        let is_own = self.options.role.owns_machine();
         let variables = Variables::of_this_machine()
             .filter(|variables| is_own && variables.secure_boot() == SecureBoot::Whole);
         let not_enrolled = sealed::booted(&self.options.state).ok().and_then(|line| NotEnrolled::on(&line));

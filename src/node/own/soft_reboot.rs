@@ -73,7 +73,7 @@ impl BootPlanner {
         comparison.check(self, &new).await?;
         let root = self.fetcher.complete(&new.release.root).context("the new root is not complete")?;
         let next = NextBoot { root: Some(HeldFile::of(&root)), ..next };
-        let links_blobs = self.options.storage.is_memory();
+        let links_blobs = self.options.role.stores_in_memory();
         spawn_change(move || {
             next.first_stage.open()?;
             let key = Options::key_file(&state);

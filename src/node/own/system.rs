@@ -370,7 +370,7 @@ impl OwnSystem {
         let arguments = settings.configuration.kernel_args(settings.own_name.as_deref());
         // The configuration may have changed during the download. A disk's boot loader has its own kernel command line.
         let is_new =
-            self.options.storage.is_memory() && !machine::disk::grub::has_arguments(&line, arguments);
+            self.options.role.stores_in_memory() && !machine::disk::grub::has_arguments(&line, arguments);
         let boots_with = if is_new { String::new() } else { boots_with(settings) };
         let fixed = self.fixed_address(settings).map(|address| address.to_string()).unwrap_or_default();
         replace_file(&self.options.state.join(BOOTED_FOR), fixed.as_bytes())?;

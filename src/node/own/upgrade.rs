@@ -223,7 +223,7 @@ impl Upgrader {
     /// Returns a root that would be lost if the machine `mac` rebooted now.
     fn last_copy(&self, mac: Mac, rollouts: &Rollouts, members: &[Member]) -> Option<LastCopy> {
         let is_open = rollouts.by_group.values().any(|known| known.rollout.action != Action::Finished);
-        if !is_open || !self.options.storage.is_memory() {
+        if !is_open || self.options.role.stores_on_disk() {
             return None;
         }
         let fetcher = &self.tasks.fetcher;

@@ -21,7 +21,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::own_records;
-use crate::subjects::{ActiveSettings, Options, Ownership, Reader, Shared};
+use crate::subjects::{ActiveSettings, Options, Reader, Shared};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::{self, IDENTITIES, PUBLIC_KEYS};
 
@@ -31,10 +31,12 @@ const IDENTITY: &str = "identity";
 /// Returns this node's identity. A first stage before release 0.1.3 leaves no description.
 fn own(options: &Options) -> Identity {
     let assumed = || {
-        let source = match options.ownership {
-            Ownership::Operator => KeySource::Operator,
-            Ownership::Fabric if options.storage.is_memory() => KeySource::Memory,
-            Ownership::Fabric => KeySource::Disk,
+        let source = if options.role.is_installed() {
+            KeySource::Disk
+        } else if options.role.owns_machine() {
+            KeySource::Memory
+        } else {
+            KeySource::Operator
         };
         Identity { source, mac: options.hardware_address().to_owned(), ..Identity::default() }
     };

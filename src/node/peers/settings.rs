@@ -201,7 +201,7 @@ impl Applier {
 
     /// Deletes settings and configurations that have left the log. An operator's computer keeps them.
     fn free(&self, objects: &[ObjectId]) {
-        if !self.options.is_operator()
+        if !self.options.role.is_operator()
             && !objects.is_empty()
             && let Err(error) = self.fetcher.store.gc_objects(objects)
         {

@@ -81,7 +81,7 @@ impl BootServices {
         let stop_tftp = CancellationToken::new();
         let stop_dhcp = CancellationToken::new();
         let files = Arc::clone(&self.files);
-        let cards = Cards::new(&link.name, self.options.ownership);
+        let cards = Cards::new(&link.name, self.options.role);
         let families = self.options.families;
         let steps = services::to_steps(self.steps.clone(), self.settings.clone());
         let tftp = services::start_tftp(sockets, cards, families, files, steps, stop_tftp.clone())?;

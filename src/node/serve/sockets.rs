@@ -14,7 +14,7 @@ use pxe::other_cards::OtherCards;
 use serde::{Deserialize, Serialize};
 use tokio::net::UdpSocket;
 
-use crate::subjects::Ownership;
+use crate::subjects::Role;
 
 /// Port of TFTP (RFC 1350).
 const TFTP_PORT: u16 = 69;
@@ -166,12 +166,10 @@ pub(crate) struct Cards<'a> {
 }
 
 impl<'a> Cards<'a> {
-    pub(super) fn new(interface: &'a str, ownership: Ownership) -> Self {
-        let others = match ownership {
-            Ownership::Fabric => OtherCards::SameSubnetOrUnused,
-            // The operator may run a second `up` on a card without an address.
-            Ownership::Operator => OtherCards::SameSubnet,
-        };
+    pub(super) fn new(interface: &'a str, role: Role) -> Self {
+        // An operator may run a second `up` on a card without an address.
+        let others =
+            if role.owns_machine() { OtherCards::SameSubnetOrUnused } else { OtherCards::SameSubnet };
         Self { interface, others }
     }
 }

@@ -15,7 +15,7 @@ use super::handover;
 use crate::control;
 use crate::serve::own_files::OwnFiles;
 use crate::serve::sockets::Sockets;
-use crate::subjects::{Options, Origin, Phase};
+use crate::subjects::{Options, Origin, Phase, Role};
 
 /// How a node starts.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(super) const LEASES: &str = "leases";
 /// What a node starts with.
 pub(crate) struct Startup {
     pub(crate) config: NodeConfig,
-    pub(crate) origin: Origin,
+    pub(crate) role: Role,
     pub(super) phase: Phase,
     pub(super) key: NodeKey,
     pub(super) leases: Vec<LeaseRecord>,
@@ -54,12 +54,12 @@ pub(crate) struct Startup {
 
 impl Startup {
     fn new(config: NodeConfig, origin: Origin, key: NodeKey) -> Self {
-        let phase = if origin == Origin::FirstStage { Phase::FirstStage } else { Phase::Running };
-        let may_move =
-            origin == Origin::Operator && config.address.is_none() && config.dhcp == DhcpMode::Auto;
+        let role = Role::new(origin, &config);
+        let phase = if role.serves_first_stage() { Phase::FirstStage } else { Phase::Running };
+        let may_move = role.is_attended() && config.address.is_none() && config.dhcp == DhcpMode::Auto;
         Self {
             config,
-            origin,
+            role,
             phase,
             key,
             leases: Vec::new(),
@@ -75,7 +75,7 @@ impl Startup {
         // The state comes first, because the ports of a bond have the same hardware address.
         if let Some(network) = network::State::read(&self.config.state) {
             network.interface().clone_into(&mut self.config.interface);
-            if self.config.configures {
+            if self.role.owns_machine() {
                 // A lease may have changed it.
                 self.config.address = Some(network.base.address);
                 self.config.families = network.base.families;

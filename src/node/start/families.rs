@@ -21,9 +21,7 @@ use pxe::dhcp::interface::Interface;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 use tokio::time::sleep;
 
-use crate::subjects::{
-    ActiveSettings, Link, Options, Origin, Ownership, Phase, Reader, Services, Shared, Writer,
-};
+use crate::subjects::{ActiveSettings, Link, Options, Phase, Reader, Role, Services, Shared, Writer};
 
 /// How long a node serves after the new configuration has arrived. Its neighbours fetch that from it meanwhile.
 const SETTLE: Duration = Duration::from_secs(3);
@@ -53,7 +51,7 @@ impl FamilyWatch {
     /// Waits until the node must start again with other addresses. A failure goes to `services`. Cancel safe.
     pub(super) async fn next(&self, services: &Writer<Services>) -> Change {
         // PID 1 has started the node of the first stage, and could not follow it. A stand-in serves only for seconds.
-        self.phase.until(|phase| *phase != Phase::FirstStage && self.options.origin != Origin::StandIn).await;
+        self.phase.until(|phase| *phase != Phase::FirstStage && !self.options.role.is_stand_in()).await;
         loop {
             let seen = self.settings.get();
             let Some(configuration) = self.differing(seen.as_deref()) else {
@@ -112,7 +110,7 @@ impl FamilyWatch {
             for address in
                 families.on_link(self.options.address).into_iter().filter(|it| !in_use.contains(it))
             {
-                if add_if_missing(&interface, address, self.options.ownership)? {
+                if add_if_missing(&interface, address, self.options.role)? {
                     added.push(address);
                 }
                 for at in ports.iter().map(|port| SocketAddr::new(address.addr(), *port)) {
@@ -131,9 +129,9 @@ impl FamilyWatch {
 
 impl Change {
     /// Takes the old addresses off the interface of the stopped node at `number`, and writes the new ones into `config`.
-    pub(super) fn finish(self, config: &mut NodeConfig, number: Ipv4Net) {
+    pub(super) fn finish(self, config: &mut NodeConfig, role: Role, number: Ipv4Net) {
         let wanted = self.families.on_link(number);
-        if config.configures {
+        if role.owns_machine() {
             if let Err(error) = self.rebase(config, number) {
                 tracing::warn!("the interface may keep an old address: {error:#}");
             }
@@ -167,12 +165,11 @@ impl Change {
 }
 
 /// Makes sure that the interface of a starting node has its IPv6 address. If that fails, a node with IPv4 starts without it.
-pub(super) fn add_ipv6(config: &mut NodeConfig) -> anyhow::Result<()> {
+pub(super) fn add_ipv6(config: &mut NodeConfig, role: Role) -> anyhow::Result<()> {
     let Some((prefix, number)) = config.families.prefix().zip(config.address) else { return Ok(()) };
     let address = prefix.on_link(number.addr());
-    let ownership = Ownership::of(config);
-    match add_if_missing(&config.interface, address.into(), ownership) {
-        Ok(true) if ownership == Ownership::Operator => config.added_ipv6 = Some(address),
+    match add_if_missing(&config.interface, address.into(), role) {
+        Ok(true) if !role.owns_machine() => config.added_ipv6 = Some(address),
         Ok(_) => {}
         // The running node tries again, and reports the error.
         Err(_) if config.families.has_ipv4() => config.families = Families::Ipv4,
@@ -182,7 +179,7 @@ pub(super) fn add_ipv6(config: &mut NodeConfig) -> anyhow::Result<()> {
 }
 
 /// Returns whether the interface lacked the address.
-fn add_if_missing(interface: &str, address: IpNet, ownership: Ownership) -> anyhow::Result<bool> {
+fn add_if_missing(interface: &str, address: IpNet, role: Role) -> anyhow::Result<bool> {
     match address {
         IpNet::V4(ipv4) => {
             let found = Interface::find(interface)?;
@@ -194,7 +191,7 @@ fn add_if_missing(interface: &str, address: IpNet, ownership: Ownership) -> anyh
         }
         IpNet::V6(ipv6) if ipv6::addresses(interface).contains(&ipv6.addr()) => return Ok(false),
         IpNet::V6(ipv6) => {
-            let add = if ownership == Ownership::Fabric { ipv6::assign } else { ipv6::add };
+            let add = if role.owns_machine() { ipv6::assign } else { ipv6::add };
             add(interface, ipv6).with_context(|| {
                 format!(
                     "cannot add {address} to {interface}; is IPv6 turned off by the sysctl \

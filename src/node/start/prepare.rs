@@ -29,7 +29,7 @@ use crate::content::fetch::PROGRESS_PACE;
 use crate::serve::dhcp;
 use crate::serve::own_files::OwnFiles;
 use crate::serve::sockets::SocketRole;
-use crate::subjects::{Origin, Ownership, Storage};
+use crate::subjects::Role;
 use crate::{control, peers};
 
 /// How long a successor waits until its predecessor has closed the store.
@@ -58,11 +58,11 @@ pub(super) struct StoredSettings {
 pub(super) async fn prepare(startup: &mut Startup, events: &Events) -> anyhow::Result<Prepared> {
     // A new node binds its control socket first, which shows that no other node runs. A successor may have to replace
     // the socket of a running node, so it waits until it has the store and the ports.
-    let early_control = if startup.origin.continues() { None } else { Some(control_socket(startup)?) };
+    let early_control = if startup.role.continues() { None } else { Some(control_socket(startup)?) };
     if startup.own_files.is_none() {
         startup.own_files = startup.config.files.as_deref().map(OwnFiles::below).transpose()?;
     }
-    let store = open_store(&startup.config, startup.origin, events).await?;
+    let store = open_store(&startup.config, startup.role, events).await?;
     let settings = stored_settings(&store, &startup.config, events)?;
     let config = &mut startup.config;
     let node = startup.key.node_id();
@@ -73,9 +73,9 @@ pub(super) async fn prepare(startup: &mut Startup, events: &Events) -> anyhow::R
     {
         peers::members::admit_self(&store, &operator, &config.name, node)?;
     }
-    check_release(&store, config)?;
+    check_release(&store, config, startup.role)?;
     // A port in use is an error now, not when the first machine boots.
-    let binds_early = Storage::of(config) == Storage::Disk;
+    let binds_early = startup.role.stores_on_disk();
     if binds_early {
         startup.sockets.bind_dhcp(config)?;
     }
@@ -83,9 +83,9 @@ pub(super) async fn prepare(startup: &mut Startup, events: &Events) -> anyhow::R
     let http_port = chosen.or(config.http_port).unwrap_or(model::ports::HTTP);
     let swarm_port = config.swarm_port.or(signed.map(|signed| signed.swarm_port)).unwrap_or(7744);
     choose_address(startup, node, settings.as_ref(), events).await?;
-    families::add_ipv6(&mut startup.config)?;
+    families::add_ipv6(&mut startup.config, startup.role)?;
     update_rack_and_last_address(startup, settings.as_ref());
-    let added_address = (startup.origin == Origin::Operator).then(|| AddedAddress::of(&startup.config));
+    let added_address = startup.role.is_attended().then(|| AddedAddress::of(&startup.config));
     if binds_early {
         startup.sockets.bind_tftp(&startup.config)?;
     }
@@ -109,11 +109,11 @@ pub(super) async fn prepare(startup: &mut Startup, events: &Events) -> anyhow::R
 }
 
 /// Checks that the node has a release to start with, or a peer. On an operator's computer it first chooses that release.
-fn check_release(store: &Store, config: &NodeConfig) -> anyhow::Result<()> {
+fn check_release(store: &Store, config: &NodeConfig, role: Role) -> anyhow::Result<()> {
     if config.release.is_some() {
         return Ok(());
     }
-    if Ownership::of(config) == Ownership::Operator
+    if !role.owns_machine()
         && let Err(error) = update_first_release(&Fabric::of(store.clone(), config.trust_root)?)
     {
         // The node must start on a full disk too.
@@ -129,15 +129,14 @@ fn check_release(store: &Store, config: &NodeConfig) -> anyhow::Result<()> {
 
 /// Gives a new node with a store on a disk the rack of its subnet, and lets a machine remember its address.
 fn update_rack_and_last_address(
-    Startup { config, origin, .. }: &mut Startup,
+    Startup { config, role, .. }: &mut Startup,
     settings: Option<&StoredSettings>,
 ) {
-    if origin.continues() || Storage::of(config) != Storage::Disk {
+    if !role.starts_from_disk() {
         return;
     }
     // An installed machine has the kernel line of its installation, and may have been moved since.
-    let may_follow =
-        config.rack.is_empty() || *origin == Origin::FirstStage && racks::is_default(&config.rack);
+    let may_follow = config.rack.is_empty() || role.serves_first_stage() && racks::is_default(&config.rack);
     if may_follow
         && let Some(settings) = settings
         && let Some(address) = config.address
@@ -145,7 +144,7 @@ fn update_rack_and_last_address(
     {
         config.rack = rack;
     }
-    if *origin == Origin::FirstStage
+    if role.serves_first_stage()
         && let Err(error) = installed::remember(config)
     {
         tracing::warn!("{error:#}; a start from the disk may get another address");
@@ -153,34 +152,33 @@ fn update_rack_and_last_address(
 }
 
 /// Returns the control socket: the predecessor's, or a new one.
-fn control_socket(Startup { config, origin, sockets, .. }: &mut Startup) -> anyhow::Result<UnixListener> {
+fn control_socket(Startup { config, role, sockets, .. }: &mut Startup) -> anyhow::Result<UnixListener> {
     let path = control::socket_path(&config.state);
     let listener = match sockets.take(SocketRole::Control) {
         Some(socket) => control::adopt(socket)?,
-        None if origin.continues() => control::bind_anyway(&path)?,
+        None if role.continues() => control::bind_anyway(&path)?,
         None => control::bind(&path)?,
     };
     sockets.keep(SocketRole::Control, &listener).context("cannot duplicate a socket")?;
     Ok(listener)
 }
 
-async fn open_store(config: &NodeConfig, origin: Origin, events: &Events) -> anyhow::Result<Store> {
-    let storage = Storage::of(config);
+async fn open_store(config: &NodeConfig, role: Role, events: &Events) -> anyhow::Result<Store> {
     let options = StoreOptions {
-        durable: storage == Storage::Disk,
-        lock: if origin.continues() { LockMode::Wait(LOCK_TIMEOUT) } else { LockMode::Fail },
+        durable: role.stores_on_disk(),
+        lock: if role.continues() { LockMode::Wait(LOCK_TIMEOUT) } else { LockMode::Fail },
         // Before installing its disk, a machine fetches only part of the root, which may exceed its memory.
-        whole: storage != Storage::AwaitsDisk,
+        whole: !role.awaits_disk(),
         ..StoreOptions::default()
     };
     let store = Store::open(&config.store, options)?;
-    if storage == Storage::Disk && !origin.continues() {
-        check_store(&store, config, origin, events).await?;
+    if role.starts_from_disk() {
+        check_store(&store, config, role, events).await?;
     }
-    if origin == Origin::FirstStage {
+    if role.serves_first_stage() {
         let store = store.clone();
         let state = config.state.clone();
-        let progress = progress(origin, events);
+        let progress = progress(role, events);
         if let Err(error) =
             tokio::task::spawn_blocking(move || carry::take_blobs(&store, &state, &progress)).await?
         {
@@ -193,11 +191,11 @@ async fn open_store(config: &NodeConfig, origin: Origin, events: &Events) -> any
 }
 
 /// Returns a function that reports hashed bytes and their total. The first stage stops waiting for an agent that is silent.
-fn progress(origin: Origin, events: &Events) -> impl Fn(u64, u64) + use<> {
+fn progress(role: Role, events: &Events) -> impl Fn(u64, u64) + use<> {
     let events = events.clone();
     let due = Cell::new(Instant::now());
     move |bytes, total| {
-        if origin == Origin::FirstStage && Instant::now() >= due.get() {
+        if role.serves_first_stage() && Instant::now() >= due.get() {
             due.set(Instant::now() + PROGRESS_PACE);
             events.emit(Event::Progress { role: "store".into(), bytes, total, peers: 0 });
         }
@@ -206,20 +204,15 @@ fn progress(origin: Origin, events: &Events) -> impl Fn(u64, u64) + use<> {
 
 /// Hashes the content of the store.
 /// Peers replace what is damaged; an operator without a peer gets an error now, not when the first machine boots.
-async fn check_store(
-    store: &Store,
-    config: &NodeConfig,
-    origin: Origin,
-    events: &Events,
-) -> anyhow::Result<()> {
+async fn check_store(store: &Store, config: &NodeConfig, role: Role, events: &Events) -> anyhow::Result<()> {
     let checked = store.clone();
-    let progress = progress(origin, events);
+    let progress = progress(role, events);
     let total = store.blobs().iter().map(|blob| blob.held_bytes).sum();
     let report =
         tokio::task::spawn_blocking(move || checked.verify(&|bytes| progress(bytes, total))).await??;
     let damage: Vec<_> = report.damaged.iter().map(ToString::to_string).collect();
     ensure!(
-        report.is_clean() || !config.peers().is_empty() || origin != Origin::Operator,
+        report.is_clean() || !config.peers().is_empty() || !role.is_attended(),
         "the store in {} is damaged and there is no --peer to repair it from; building the image again repairs it too: {}",
         config.store.display(),
         if damage.is_empty() { "signed objects are damaged".to_owned() } else { damage.join("; ") },
@@ -240,16 +233,16 @@ fn stored_settings(
 
 /// Makes sure that the node has an address, and the interface has it too.
 async fn choose_address(
-    Startup { config, origin, sockets, .. }: &mut Startup,
+    Startup { config, role, sockets, .. }: &mut Startup,
     node: NodeId,
     settings: Option<&StoredSettings>,
     events: &Events,
 ) -> anyhow::Result<()> {
     // A successor that has failed may have removed the address at its end.
-    let may_be_lost = *origin == Origin::Resumed && config.added_address.is_some();
+    let may_be_lost = role.is_resumed() && config.added_address.is_some();
     let configuration = settings.map(|stored| &stored.configuration);
-    let of_installed = configuration.filter(|_| *origin == Origin::FirstStage);
-    if let Some(address) = config.address.filter(|_| *origin != Origin::Operator && !may_be_lost) {
+    let of_installed = configuration.filter(|_| role.serves_first_stage());
+    if let Some(address) = config.address.filter(|_| !role.is_attended() && !may_be_lost) {
         // A lease of IPv4 does not name the IPv6 prefix.
         if let Some(configuration) = of_installed.filter(|_| config.families == Families::Ipv4) {
             config.families = Families::new(configuration.families_at(address.addr()).prefix(), true);
@@ -267,7 +260,7 @@ async fn choose_address(
         fabric: *FabricTag::of(config.trust_root.as_bytes()).as_bytes(),
         events,
         // The first stage has waited already.
-        link_timeout: if *origin == Origin::Operator { SLOWEST_LINK } else { Duration::ZERO },
+        link_timeout: if role.is_attended() { SLOWEST_LINK } else { Duration::ZERO },
     };
     let (address, is_added) = chooser.choose().await?;
     if let Some(configuration) = configuration.filter(|_| !may_be_lost) {
@@ -279,6 +272,6 @@ async fn choose_address(
         tracing::warn!("{error:#}");
     }
     config.address = Some(address);
-    config.added_address = (may_be_lost || is_added && *origin == Origin::Operator).then_some(address);
+    config.added_address = (may_be_lost || is_added && role.is_attended()).then_some(address);
     Ok(())
 }

@@ -42,7 +42,7 @@ use crate::serve::boot::BootServices;
 use crate::serve::http::HttpService;
 use crate::serve::own_files::OwnFiles;
 use crate::serve::sockets::{SocketRole, Sockets};
-use crate::subjects::{Link, Member, Options, Origin, Phase, Reader, Storage};
+use crate::subjects::{Link, Member, Options, Phase, Reader, Role};
 use crate::supervisor::Supervisor;
 
 /// How long the running transfers may take after a handover: a root of a gigabyte at 10 Mbit/s.
@@ -135,9 +135,8 @@ async fn resume(mut startup: Startup, events: &Events) -> anyhow::Result<Node> {
 }
 
 /// Writes the addresses of an installed machine into its store.
-fn remember(config: &NodeConfig) {
-    if config.configures
-        && Storage::of(config) == Storage::Disk
+fn remember(config: &NodeConfig, role: Role) {
+    if role.is_installed()
         && let Err(error) = installed::remember(config)
     {
         tracing::warn!("{error:#}; a start from the disk may ask for the old address");
@@ -261,7 +260,7 @@ impl Node {
             http.stopped().await;
         }
         // The process that is being upgraded still sends from the address, and serves from it afterwards.
-        if self.options.origin != Origin::StandIn {
+        if !self.options.role.is_stand_in() {
             drop(AddedAddress::of(&self.options.config(&self.link.get().name)));
         }
     }
@@ -311,7 +310,7 @@ impl Node {
         config.address = Some(address);
         config.added_address = None;
         config.added_ipv6 = None;
-        remember(config);
+        remember(config, startup.role);
         startup
     }
 
@@ -321,8 +320,8 @@ impl Node {
         let mut startup = self.stop_for_new_addresses(change.families, LAST_LOADERS).await;
         // That socket is of one family or of both.
         drop(startup.sockets.take(SocketRole::Tftp));
-        change.finish(&mut startup.config, number);
-        remember(&startup.config);
+        change.finish(&mut startup.config, startup.role, number);
+        remember(&startup.config, startup.role);
         startup
     }
 
@@ -357,10 +356,10 @@ impl Node {
         let Self { options, key, own_files, link, phase, .. } = self;
         // A machine whose service cannot start must not count as healthy in a rollout, so its node keeps waiting for it.
         let phase = if phase.get() == Phase::Running { Phase::Running } else { Phase::AwaitsService };
-        let origin = if options.origin == Origin::StandIn { Origin::StandIn } else { Origin::Resumed };
+        let role = options.role.resumed();
         let config = options.config(&link.get().name);
         let sockets = Sockets::received(sockets);
-        Startup { config, origin, phase, key, leases, sockets, own_files, operator: None, may_move }
+        Startup { config, role, phase, key, leases, sockets, own_files, operator: None, may_move }
     }
 
     /// Sends state and sockets to the successor, and waits until it serves. Closes the control socket here.

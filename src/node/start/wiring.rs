@@ -47,7 +47,7 @@ use crate::supervisor::Supervisor;
 pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Result<Node> {
     let Prepared { control, store, settings, http, swarm_port, added_address } =
         prepare(&mut startup, events).await?;
-    let options = Arc::new(Options::new(startup.config.clone(), startup.origin, startup.key.node_id())?);
+    let options = Arc::new(Options::new(startup.config.clone(), startup.role, startup.key.node_id())?);
     options.save(&startup.config.interface)?;
     let write = Writers::default();
     let stop = Stop::default();

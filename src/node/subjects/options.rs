@@ -18,6 +18,10 @@ use model::root_memory;
 use pxe::dhcp::config::MachineId;
 use pxe::dhcp::host::Identity;
 
+#[cfg(test)]
+use super::Origin;
+use super::Role;
+
 /// File in the state directory with the configuration, for a successor whose predecessor is gone.
 const CONFIG_FILE: &str = "node.json";
 /// File in the state directory with the node's key.
@@ -37,74 +41,12 @@ fn machine_id() -> Option<MachineId> {
     UUID.as_ref()?.trim().parse().ok()
 }
 
-/// How a node started.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
-    /// An operator ran `up`, and sees its errors.
-    Operator,
-    /// The first stage of a bare machine started it.
-    FirstStage,
-    /// It continues the work of another process.
-    Successor,
-    /// It serves during `node upgrade`, until the upgraded process takes over again.
-    StandIn,
-    /// It starts again in the same process: its successor has failed, or it has other addresses now.
-    Resumed,
-}
-
-impl Origin {
-    /// Whether the node continues with the store and the state of a node that ran before it.
-    pub(crate) fn continues(self) -> bool {
-        !matches!(self, Self::Operator | Self::FirstStage)
-    }
-}
-
-/// Where the store is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Storage {
-    Disk,
-    Memory,
-    /// In memory until the first stage has prepared the disk. The node only checks that it can download the root.
-    AwaitsDisk,
-}
-
-impl Storage {
-    pub(crate) fn of(config: &NodeConfig) -> Self {
-        match config {
-            NodeConfig { awaits_disk: true, .. } => Self::AwaitsDisk,
-            NodeConfig { volatile: true, .. } => Self::Memory,
-            _ => Self::Disk,
-        }
-    }
-
-    pub(crate) fn is_memory(self) -> bool {
-        self != Self::Disk
-    }
-}
-
-/// Who decides about the system of the machine.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ownership {
-    /// The fabric booted it. The node applies the configuration and takes part in rollouts.
-    Fabric,
-    /// It is an operator's computer, which the node never changes.
-    Operator,
-}
-
-impl Ownership {
-    pub(crate) fn of(config: &NodeConfig) -> Self {
-        if config.configures { Self::Fabric } else { Self::Operator }
-    }
-}
-
 /// The options of a running node.
 #[derive(Debug)]
 pub(crate) struct Options {
     pub(crate) node: NodeId,
     pub(crate) name: String,
-    pub(crate) origin: Origin,
-    pub(crate) storage: Storage,
-    pub(crate) ownership: Ownership,
+    pub(crate) role: Role,
     /// The hardware address of the boot link; `None` if it is not an Ethernet one.
     pub(crate) mac: Option<Mac>,
     /// The node's address. It can move to another [interface](super::Link), but never changes: with a new lease
@@ -133,13 +75,11 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    pub(crate) fn new(config: NodeConfig, origin: Origin, node: NodeId) -> anyhow::Result<Self> {
+    pub(crate) fn new(config: NodeConfig, role: Role, node: NodeId) -> anyhow::Result<Self> {
         Ok(Self {
             node,
             name: config.name.clone(),
-            origin,
-            storage: Storage::of(&config),
-            ownership: Ownership::of(&config),
+            role,
             mac: config.mac.parse().ok(),
             address: config.address.context("the node has no address")?,
             families: config.families,
@@ -154,7 +94,7 @@ impl Options {
             unchecked: sealed::booted(&config.state)
                 .ok()
                 .and_then(|line| sealed::unchecked(&line))
-                .filter(|_| origin == Origin::FirstStage),
+                .filter(|_| role.serves_first_stage()),
             root_cache: match LazyFiles::of(&config.state).mode() {
                 Some(LazyMode::Cache(bytes)) => Some(bytes),
                 _ => None,
@@ -226,11 +166,6 @@ impl Options {
         }
     }
 
-    /// Whether this is an operator's computer with its store on a disk.
-    pub(crate) fn is_operator(&self) -> bool {
-        self.ownership == Ownership::Operator && !self.storage.is_memory()
-    }
-
     /// See [`NodeConfig::drops_root`].
     pub(crate) fn drops_root(&self, mode: RootMode) -> bool {
         self.config.drops_root(mode)
@@ -250,7 +185,8 @@ impl Options {
         let mut config = NodeConfig::booted("example", "eth0", "52:54:00:00:00:01".into(), root.public());
         config.address = "10.77.0.1/24".parse().ok();
         change(&mut config);
-        Self::new(config, origin, NodeId(fabric::id::Hash::of(b"node"))).unwrap()
+        let role = Role::new(origin, &config);
+        Self::new(config, role, NodeId(fabric::id::Hash::of(b"node"))).unwrap()
     }
 }
 
@@ -259,15 +195,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_become_types_and_reach_a_successor_unchanged() {
-        for (volatile, awaits_disk, storage) in
-            [(false, false, Storage::Disk), (true, false, Storage::Memory), (true, true, Storage::AwaitsDisk)]
-        {
+    fn flags_become_a_role_and_reach_a_successor_unchanged() {
+        for (volatile, awaits_disk) in [(false, false), (true, false), (true, true)] {
             let options = Options::example(Origin::FirstStage, |it| {
                 it.volatile = volatile;
                 it.awaits_disk = awaits_disk;
             });
-            assert_eq!((options.storage, options.storage.is_memory()), (storage, volatile));
+            assert_eq!(
+                (options.role.stores_in_memory(), options.role.awaits_disk()),
+                (volatile, awaits_disk)
+            );
             let passed = options.config("bond0");
             assert_eq!(
                 (passed.volatile, passed.awaits_disk, &*passed.interface),
@@ -279,8 +216,8 @@ mod tests {
             it.mac = "00:01".into();
         });
         assert_eq!(
-            (laptop.ownership, laptop.mac, laptop.hardware_address()),
-            (Ownership::Operator, None, "00:01")
+            (laptop.role.owns_machine(), laptop.mac, laptop.hardware_address()),
+            (false, None, "00:01")
         );
     }
 }

@@ -51,7 +51,7 @@ impl OwnSystem {
         let Some(system) = system else { return Verdict::default() };
         // A disk's boot loader has its own kernel line.
         let is_on_line = |module: &str| {
-            self.options.storage.is_memory()
+            self.options.role.stores_in_memory()
                 && settings.configuration.module_args(settings.own_name.as_deref()).contains_key(module)
         };
         Loaded::read(&self.options.state).judge(&system.modules, is_on_line)

@@ -142,7 +142,7 @@ impl Tasks {
         let known = self.fetcher.release(target).await.map_err(failure)?;
         let release = &known.release;
         next_boot::kernel_of(release).map_err(|error| Failure::Unable(format!("{error:#}")))?;
-        if self.options.storage.is_memory() {
+        if self.options.role.stores_in_memory() {
             let needed = self.options.needed_mib(release);
             let total = memory::total().map_err(failure)? >> 20;
             if total < needed {

@@ -21,8 +21,8 @@ use super::{KnownState, MachineState, all, caught_up, next, wire};
 use crate::subjects::boots::{BootProgress, BootStage, Boots};
 use crate::subjects::failure::Failure;
 use crate::subjects::{
-    ActiveSettings, Configured, Fault, FaultSource, Faults, Fetched, Lazy, Offer, Options, OwnStep,
-    Ownership, Phase, Reader, Releases, Revision, Rollouts, Shared, Writer, any_change,
+    ActiveSettings, Configured, Fault, FaultSource, Faults, Fetched, Lazy, Offer, Options, OwnStep, Phase,
+    Reader, Releases, Revision, Rollouts, Shared, Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 
@@ -205,7 +205,7 @@ impl StateWriter {
             ..MachineState::default()
         };
         // An operator's node runs no image, although it holds one.
-        let runs_image = options.storage.is_memory() || options.ownership == Ownership::Fabric;
+        let runs_image = !options.role.is_operator();
         let release = match options.release {
             Some(id) => self.releases.get(id),
             None => self.releases.own.get().filter(|_| runs_image),

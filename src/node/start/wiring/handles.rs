@@ -17,7 +17,7 @@ impl Wiring {
     pub(super) fn fetcher(&self) -> Fetcher {
         Fetcher {
             store: self.store.clone(),
-            storage: self.options.storage,
+            role: self.options.role,
             swarm: self.swarm.clone(),
             exchange: self.exchange.clone(),
             distant: self.distant(),

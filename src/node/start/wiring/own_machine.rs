@@ -34,8 +34,7 @@ use crate::own::upgrade::tasks::Tasks;
 use crate::own::watchdog::TrialWatchdog;
 use crate::peers::downloaders::Downloaders;
 use crate::subjects::{
-    Configured, ContentWriters, FaultSource, MachineWriters, Options, Origin, OwnStep, Ownership, Phase,
-    Writer, requests,
+    Configured, ContentWriters, FaultSource, MachineWriters, OwnStep, Phase, Writer, requests,
 };
 
 impl Wiring {
@@ -153,9 +152,8 @@ impl Wiring {
             boot_sets: self.read.boot_sets.clone(),
             lazy: write.lazy,
         });
-        let Options { origin, ownership, .. } = *self.options;
-        let manages = ownership == Ownership::Fabric && origin != Origin::StandIn;
-        if manages {
+        let role = self.options.role;
+        if role.manages_machine() {
             self.start_upgrade(write.step, write.staged, write.disk_problem);
             self.tasks.spawn(HealthChecker {
                 options: Arc::clone(&self.options),
@@ -169,19 +167,19 @@ impl Wiring {
         }
         // The first agent of a signed image applies nothing to the machine.
         if let Some(identity) = self.options.dhcp_identity()
-            && manages
+            && role.manages_machine()
             && self.options.unchecked.is_none()
         {
             self.start_leases(identity, write.lease);
         }
-        if ownership == Ownership::Operator {
+        if !role.owns_machine() {
             self.tasks.spawn(NeighbourTable { settings: self.read.settings.clone() });
         }
-        if origin == Origin::FirstStage {
+        if role.configures_system() {
             let configure = self.start_system(write.configured, network);
-            self.start_commands(write.phase, configure, begin_sharing);
-        } else if manages && origin.continues() {
-            self.start_system(write.configured, network);
+            if role.serves_first_stage() {
+                self.start_commands(write.phase, configure, begin_sharing);
+            }
         } else {
             // No task applies the configuration, so a rollout must not wait for one.
             write.configured.set(Configured { broken: Some(Vec::new()), ..Configured::default() });
@@ -288,7 +286,7 @@ impl Wiring {
             configured: read.configured.clone(),
             step,
             disk_problem,
-            trusts_file: options.origin.continues(),
+            trusts_file: options.role.continues(),
         });
         self.tasks.spawn(TrialWatchdog {
             options: Arc::clone(options),

@@ -21,12 +21,12 @@ use crate::peers::rollouts::{RolloutRequests, RolloutTracker};
 use crate::peers::search::PeerSearch;
 use crate::peers::settings::{Applier, SettingsSync};
 use crate::serve::steps::Steps;
-use crate::subjects::{FabricWriters, MarkWriters, NeighbourWriters, SearchWriters, Storage, requests};
+use crate::subjects::{FabricWriters, MarkWriters, NeighbourWriters, SearchWriters, requests};
 
 impl Wiring {
     /// Starts the task that remembers the ends of marks.
     pub(super) fn start_marks(&mut self, MarkWriters { ended_marks }: MarkWriters) {
-        let is_on_disk = self.options.storage == Storage::Disk;
+        let is_on_disk = self.options.role.stores_on_disk();
         let memory = Saved::read(is_on_disk.then(|| self.store.path().join(operator::marks::ENDS_FILE)));
         ended_marks.set(memory.inactive());
         self.tasks.spawn(MarkTracker {
@@ -48,7 +48,7 @@ impl Wiring {
         own: SocketAddrV4,
         steps: &Steps,
     ) {
-        if self.options.storage == Storage::Disk {
+        if self.options.role.stores_on_disk() {
             self.tasks.spawn(PeerSearch {
                 swarm: self.swarm.clone(),
                 own,
