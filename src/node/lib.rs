@@ -16,6 +16,7 @@
 //! | [`peers`] | what nodes tell each other: members, settings, rollouts, states of machines |
 //! | `serve` | booting others: DHCP, TFTP, HTTP, the progress of each boot |
 //! | `content` | blobs: fetching, choosing and keeping images, unpacking and sharing the root |
+//! | `replica` | the swarm's records as typed topics, and its members and heads, behind traits that tests implement |
 //! | `subjects`, `supervisor`, `poll` | the data that tasks share; the owner of the tasks; their common wake-up |
 //! | [`distribute`], [`recover`] | short-lived nodes for `seed`, `fetch` and `restore`. They use only the next row |
 //! | [`root_reader`] | processes of their own that answer reads of a root which is not complete |
@@ -30,7 +31,7 @@
 //!
 //! | task | file | alone writes | on failure | stops |
 //! |---|---|---|---|---|
-//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `refused_by`, `heads`, `states_received`, `contradicted`, `host_keys`, `obstacles_received`, `faults_received`, `boot_sets`, `holders_received` | exit | last |
+//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `refused_by`, `heads`, `states_received`, `contradicted`, `host_keys`, `obstacles_received`, `boot_sets`, `holders_received` | exit | last |
 //! | `peer-search` | `peers/search` | `has_known_peers` | restart | first |
 //! | `reach` | `peers/reach` | `obstacles` | restart | first |
 //! | `speed` | `peers/speed` | `Speed` in `faults` | restart | first |
@@ -97,6 +98,7 @@
 //! # Adding a task
 //! 1. Write a struct with a `Reader` for each subject that it reads, and a `Writer` for each that it writes. Put it
 //!    into the lowest module that has what it needs.
+//!    For records, give it a `replica::Topic`, which it can wait for like a subject.
 //! 2. Implement `supervisor::Task`. Most tasks are a loop: read, act, wait for `any_change`.
 //! 3. Declare its new subjects in `subjects.rs`. If other tasks must change one, give them a `Client` to ask with.
 //! 4. Spawn it in `start/wiring.rs` or one of its submodules, and add its row above.
@@ -110,6 +112,7 @@ pub mod own;
 pub mod peers;
 mod poll;
 pub mod recover;
+mod replica;
 pub mod root_reader;
 mod serve;
 mod start;

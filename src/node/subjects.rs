@@ -24,7 +24,9 @@ use ipnet::Ipv4Net;
 use operator::marks::Generations;
 use pxe::dhcp::host::Holding;
 
-pub(crate) use self::channel::{Client, Reader, Requests, Revision, Shared, Writer, any_change, requests};
+pub(crate) use self::channel::{
+    Client, Input, Reader, Requests, Revision, Shared, Writer, any_change, requests,
+};
 pub use self::fabric::Obstacle;
 pub(crate) use self::fabric::{
     ActiveSettings, Blockage, ForeignImage, ForeignReleases, HeldReleases, History, KnownRelease,
@@ -89,8 +91,6 @@ subjects! {
         host_keys: Revision,
         /// Changes when a node reports which neighbours it cannot reach. The swarm holds the reports.
         obstacles_received: Revision,
-        /// Changes when a node reports its faults. The swarm holds the reports.
-        faults_received: Revision,
         /// Changes when boot sets arrive. The swarm holds them.
         boot_sets: Revision,
         /// Changes when nodes say which boot files they have. The swarm holds the records.

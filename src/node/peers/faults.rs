@@ -10,9 +10,10 @@ use std::collections::BTreeMap;
 
 use fabric::codec::{self, CodecError};
 use fabric::id::NodeId;
-use fabric::swarm::{MAX_VALUE, MemberInfo, Record, SwarmHandle};
+use fabric::swarm::{MAX_VALUE, MemberInfo, Record};
 use linux::mac::Mac;
 
+use crate::replica::Contents;
 use crate::subjects::{Fault, FilesSummary};
 use crate::topic::FAULTS;
 
@@ -67,8 +68,10 @@ impl Report {
 #[derive(Debug, Default)]
 pub(crate) struct Reports(BTreeMap<NodeId, BTreeMap<Option<Mac>, Report>>);
 
-impl Reports {
-    fn new(records: &[Record]) -> Self {
+impl Contents for Reports {
+    const TOPIC: u8 = FAULTS;
+
+    fn decode(records: Vec<Record>) -> Self {
         let mut reports = Self::default();
         for record in records {
             if let Some(report) = Report::decode(&record.value) {
@@ -78,16 +81,13 @@ impl Reports {
         }
         reports
     }
+}
 
+impl Reports {
     /// Returns the report of a live node.
     pub(crate) fn of(&self, node: &MemberInfo) -> Option<&Report> {
         self.0.get(&node.node)?.get(&node.mac.map(Mac))
     }
-}
-
-/// Returns the reports of all nodes, this one included.
-pub(crate) async fn reports(swarm: &SwarmHandle) -> Reports {
-    Reports::new(&swarm.records(FAULTS).await)
 }
 
 #[cfg(test)]

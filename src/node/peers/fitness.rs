@@ -1,7 +1,7 @@
 //! Decides whether this node is fit to boot machines, and tells its DHCP service. [`rules`] has the decision.
 //!
 //! [`FitnessCheck`] reads `heads`, `refused`, `refused_by`, `connected`, `obstacles`, `faults` and `services`. While
-//! the node is sick, it reads `members` and `faults_received` too. It alone writes `fitness`.
+//! the node is sick, it reads `members` and the reports of faults too. It alone writes `fitness`.
 
 mod rules;
 
@@ -10,14 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fabric::id::NodeId;
-use fabric::swarm::{Refusal, SwarmHandle};
+use fabric::swarm::{Refusal, Twin};
 use model::event::{Event, Events};
 use model::settings::is_dhcp_stopped;
 use pxe::dhcp::Standing;
 use tokio::time::sleep;
 
 use self::rules::Membership;
-use super::faults;
+use super::faults::Reports;
+use crate::replica::{SwarmView, Topic};
 use crate::subjects::{
     Fault, FaultKind, Faults, Fitness, Harm, Member, NotAdmitted, Obstacles, Options, Reader, Revision,
     Services, Symptom, Writer, any_change,
@@ -29,7 +30,9 @@ const PACE: Duration = Duration::from_millis(500);
 
 pub(crate) struct FitnessCheck {
     pub(crate) options: Arc<Options>,
-    pub(crate) swarm: SwarmHandle,
+    pub(crate) swarm: Arc<dyn SwarmView>,
+    /// Another running node with the same key.
+    pub(crate) twin: Reader<Option<Twin>>,
     pub(crate) events: Events,
     pub(crate) heads: Reader<Revision>,
     pub(crate) refused: Reader<Option<NotAdmitted>>,
@@ -39,7 +42,7 @@ pub(crate) struct FitnessCheck {
     pub(crate) faults: Reader<Faults>,
     pub(crate) services: Reader<Services>,
     pub(crate) members: Reader<Arc<[Member]>>,
-    pub(crate) faults_received: Reader<Revision>,
+    pub(crate) reports: Topic<Reports>,
     pub(crate) fitness: Writer<Fitness>,
     /// Whether the last event said that the node has stepped back.
     pub(crate) has_stepped_back: bool,
@@ -59,7 +62,7 @@ impl Task for FitnessCheck {
             let is_sick = harm != Harm::None;
             let others = if is_sick { self.others().await } else { Vec::new() };
             // Without peers it learns of no change. `connected` and `faults` change with this.
-            let has_withdrawn = self.swarm.watch_twin().borrow().is_some_and(|twin| twin.stays);
+            let has_withdrawn = self.twin.get().is_some_and(|twin| twin.stays);
             let standing = if has_withdrawn {
                 Standing::Silent
             } else {
@@ -83,7 +86,7 @@ impl Task for FitnessCheck {
             let Self { heads, refused, refused_by, connected, obstacles, faults, services, .. } = self;
             tokio::select! {
                 () = any_change([heads, refused, refused_by, connected, obstacles, faults, services]) => {}
-                () = any_change([&mut self.members, &mut self.faults_received]), if is_sick => sleep(PACE).await,
+                () = any_change([&mut self.members, &mut self.reports]), if is_sick => sleep(PACE).await,
             }
         }
     }
@@ -129,7 +132,7 @@ impl FitnessCheck {
 
     /// Returns the harms of the other nodes of this subnet that boot machines.
     async fn others(&self) -> Vec<Harm> {
-        let reports = faults::reports(&self.swarm).await;
+        let reports = self.reports.read().await;
         let obstacles = self.obstacles.get();
         let mut harms = Vec::new();
         for Member { info, .. } in self.members.get().iter() {

@@ -1,9 +1,8 @@
 //! Handles the events of swarm and exchange: passes them to the subjects and the DHCP service, and reports them.
 //!
-//! [`Neighbours`] reads `services`. It alone writes `members`, `connected`, `refused`, `refused_by`, `heads`, `states_received`,
-//! `contradicted`, `host_keys`, `holders_received`, `obstacles_received` and `faults_received`.
-//! The swarm stalls while this task waits, so it waits only for the DHCP service,
-//! which never waits for it.
+//! [`Neighbours`] reads `services`. It alone writes the subjects of the group `neighbours`, and tells the
+//! [topics](Topics) which records have arrived. The swarm stalls while this task waits, so it waits only for the
+//! DHCP service, which never waits for it.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +15,7 @@ use model::event::{Event, Events};
 use operator::members::WaitingStatus;
 
 use super::machine_states;
+use crate::replica::Topics;
 use crate::serve::dhcp;
 use crate::serve::step::Step;
 use crate::serve::steps::Steps;
@@ -27,6 +27,7 @@ use crate::transfer::events::report;
 pub(crate) struct Neighbours {
     pub(crate) peering: Peering,
     pub(crate) swarm: SwarmHandle,
+    pub(crate) topics: Topics,
     pub(crate) events: Events,
     pub(crate) steps: Steps,
     pub(crate) mac: Option<Mac>,
@@ -77,6 +78,7 @@ impl Neighbours {
     }
 
     async fn on_records(&self, records: &[Record]) {
+        self.topics.note_arrival(records);
         if records.iter().any(|record| record.topic == topic::HOST_KEYS) {
             self.write.host_keys.advance();
         }
@@ -91,9 +93,6 @@ impl Neighbours {
         }
         if records.iter().any(|record| record.topic == topic::OBSTACLES) {
             self.write.obstacles_received.advance();
-        }
-        if records.iter().any(|record| record.topic == topic::FAULTS) {
-            self.write.faults_received.advance();
         }
         if records.iter().any(|record| record.topic == topic::BOOT_SETS) {
             self.write.boot_sets.advance();

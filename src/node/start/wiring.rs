@@ -39,6 +39,7 @@ use crate::peers::hardware::Inventory;
 use crate::peers::hardware::local::Local;
 use crate::peers::members::OwnFacts;
 use crate::peers::settings::activate;
+use crate::replica::Topics;
 use crate::serve::services::Bounds;
 use crate::subjects::{Faults, Link, Options, Readers, UefiFiles, Writer, Writers};
 use crate::supervisor::Supervisor;
@@ -69,6 +70,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let own = OwnFacts { hardware: hardware.clone(), boot_logs: Kept::default(), diagnostics };
     let (swarm, exchange, peering, bulk) =
         start_swarm(&mut startup, &store, &own, &me, &bounds, events, &stop).await?;
+    let topics = Topics::new(Arc::new(swarm.clone()));
     let inventory = Inventory::new(swarm.clone(), startup.key.clone(), hardware.clone());
     let boot_logs = BootLogs { swarm: swarm.clone(), key: startup.key.clone(), kept: own.boot_logs };
     let collector = Collector { swarm: swarm.clone(), key: startup.key.clone(), own: own.diagnostics };
@@ -81,6 +83,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         swarm,
         exchange,
         events: events.clone(),
+        topics,
         jobs,
         requested: Arc::default(),
         publishing: Arc::default(),
@@ -185,6 +188,7 @@ struct Wiring {
     key: NodeKey,
     store: Store,
     swarm: SwarmHandle,
+    topics: Topics,
     exchange: ExchangeHandle,
     events: Events,
     jobs: Arc<JobLimit>,

@@ -28,6 +28,7 @@ use crate::fleet::images::{Count, Risk};
 use crate::peers::faults::symptoms::{self, Symptoms};
 use crate::peers::machine_states::{self, KnownState, MachineState};
 use crate::peers::{faults, identities};
+use crate::replica::Topic;
 use crate::serve::devices;
 use crate::subjects::boots::Boots;
 use crate::subjects::{
@@ -53,6 +54,7 @@ pub(crate) struct StatusReader {
     pub(crate) obstacles: Reader<Obstacles>,
     pub(crate) fitness: Reader<Fitness>,
     pub(crate) boots: Reader<Boots>,
+    pub(crate) fault_reports: Topic<faults::Reports>,
 }
 
 impl StatusReader {
@@ -126,7 +128,7 @@ impl StatusReader {
     /// Returns the faults of all machines.
     pub(crate) async fn symptoms(&self) -> Symptoms {
         let swarm = &self.catalog.swarm;
-        let reports = faults::reports(swarm).await;
+        let reports = self.fault_reports.read().await;
         let mut all = symptoms::by_machine(&swarm.members(), &reports, &self.obstacles.get());
         if let Some(own) = self.options.mac
             && self.fitness.read(|fitness| fitness.is_revoked)

@@ -1,28 +1,28 @@
 //! Publishes this node's report of faults.
 //!
-//! [`FaultWriter`] reads `fitness`, `own_files`, `faults_received` and `services`, and polls what the DHCP service and
-//! the admission have seen. It writes no subject.
+//! [`FaultWriter`] reads `fitness`, `own_files`, `services` and the topic of reports, and polls what the DHCP service
+//! and the admission have seen. It writes no subject.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use fabric::swarm::{MAX_AGE, NewRecord, SwarmHandle, Waiting};
+use fabric::swarm::{MAX_AGE, NewRecord, Waiting};
 use linux::mac::Mac;
 use operator::revoked::is_revoked;
 
-use super::{Report, reports};
-use crate::peers::own_records;
+use super::{Report, Reports};
 use crate::poll::next_poll;
-use crate::subjects::{Fault, FilesSummary, Fitness, Options, Reader, Revision, Services, any_change};
+use crate::replica::{SwarmView, Topic};
+use crate::subjects::{Fault, FilesSummary, Fitness, Options, Reader, Services, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::{self, FAULTS};
 
 pub(crate) struct FaultWriter {
     pub(crate) options: Arc<Options>,
-    pub(crate) swarm: SwarmHandle,
+    pub(crate) swarm: Arc<dyn SwarmView>,
     pub(crate) fitness: Reader<Fitness>,
     pub(crate) own_files: Reader<Option<FilesSummary>>,
-    pub(crate) faults_received: Reader<Revision>,
+    pub(crate) reports: Topic<Reports>,
     pub(crate) services: Reader<Services>,
 }
 
@@ -39,7 +39,7 @@ impl Task for FaultWriter {
                 proxy_arp: self.proxy_arp().await,
                 revoked: self.revoked(),
             };
-            let inputs = (self.fitness.get(), self.own_files.get(), self.faults_received.get());
+            let inputs = (self.fitness.get(), self.own_files.get(), self.reports.revision());
             // Reading the reports costs a pass over all records, so it usually waits for a change. But while this node
             // sees something, it reads them each time: the node that has reported it may have died.
             if seen != Sightings::default() {
@@ -61,7 +61,7 @@ impl Task for FaultWriter {
 impl FaultWriter {
     /// Writes the record if the swarm has another one, which may be that of an earlier run. Returns false if it refuses.
     async fn publish(&self, mut seen: Sightings) -> anyhow::Result<bool> {
-        let reports = reports(&self.swarm).await;
+        let reports = self.reports.read().await;
         let own = reports.0.get(&self.options.node).and_then(|all| all.get(&self.options.mac));
         let published = own.cloned().unwrap_or_default();
         if seen != Sightings::default() {
@@ -85,7 +85,7 @@ impl FaultWriter {
         } else {
             topic::record(FAULTS, key, report.encode()?)
         };
-        if let Err(error) = own_records::put(&self.swarm, self.options.mac, vec![record]).await {
+        if let Err(error) = self.reports.write_about_node(self.options.mac, vec![record]).await {
             tracing::warn!(%error, "cannot publish the faults of this node");
             return Ok(false);
         }

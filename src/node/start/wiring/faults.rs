@@ -30,7 +30,8 @@ impl Wiring {
         let read = &self.read;
         let check = FitnessCheck {
             options: Arc::clone(&self.options),
-            swarm: self.swarm.clone(),
+            swarm: self.view(),
+            twin: self.swarm.watch_twin().into(),
             events: self.events.clone(),
             heads: read.heads.clone(),
             refused: read.refused.clone(),
@@ -40,7 +41,7 @@ impl Wiring {
             faults: read.faults.clone(),
             services: read.services.clone(),
             members: read.members.clone(),
-            faults_received: read.faults_received.clone(),
+            reports: self.topics.get(),
             fitness,
             has_stepped_back: false,
             has_stopped: false,
@@ -49,10 +50,10 @@ impl Wiring {
         self.tasks.spawn(check);
         self.tasks.spawn(FaultWriter {
             options: Arc::clone(&self.options),
-            swarm: self.swarm.clone(),
+            swarm: self.view(),
             fitness: read.fitness.clone(),
             own_files: read.own_files.clone(),
-            faults_received: read.faults_received.clone(),
+            reports: self.topics.get(),
             services: read.services.clone(),
         });
         if let Some(own) = own {

@@ -11,9 +11,14 @@ use crate::own::next_boot::BootPlanner;
 use crate::peers::heads::HeadsLock;
 use crate::peers::publish::Publisher;
 use crate::peers::settings::SettingsClient;
+use crate::replica::SwarmView;
 use crate::transfer::distant::Distant;
 
 impl Wiring {
+    pub(super) fn view(&self) -> Arc<dyn SwarmView> {
+        Arc::new(self.swarm.clone())
+    }
+
     pub(super) fn fetcher(&self) -> Fetcher {
         Fetcher {
             store: self.store.clone(),
@@ -99,6 +104,7 @@ impl Wiring {
             obstacles: self.read.obstacles.clone(),
             fitness: self.read.fitness.clone(),
             boots: self.read.boots.clone(),
+            fault_reports: self.topics.get(),
         }
     }
 }

@@ -76,6 +76,7 @@ impl Wiring {
         let swarm = &self.swarm;
         self.tasks.spawn(Neighbours {
             peering,
+            topics: self.topics.clone(),
             swarm: swarm.clone(),
             events: self.events.clone(),
             steps,

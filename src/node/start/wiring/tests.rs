@@ -49,6 +49,7 @@ fn a_node_answers_while_its_subjects_are_updated() {
             options,
             key: NodeKey::generate(),
             store,
+            topics: Topics::new(Arc::new(swarm.clone())),
             swarm,
             exchange,
             events,

@@ -1,0 +1,12 @@
+//! This node's copy of what the swarm replicates, as tasks see it.
+//!
+//! A task reads and writes records through a [`Topic`], and learns of members and signed heads through a [`SwarmView`].
+//! Neither needs a running swarm: libp2p's timers ignore tokio's clock, so a test in paused time cannot have one.
+
+mod table;
+mod topics;
+mod view;
+
+pub(crate) use self::table::RecordTable;
+pub(crate) use self::topics::{Contents, Topic, Topics};
+pub(crate) use self::view::SwarmView;

@@ -1,0 +1,41 @@
+//! The table of records, without their types.
+
+use async_trait::async_trait;
+use fabric::swarm::{NewRecord, Record, RecordError, Succession, SwarmHandle};
+use linux::mac::Mac;
+
+/// Reads the records of all nodes, and writes those of this one. [`SwarmHandle`] describes the methods.
+#[async_trait]
+pub(crate) trait RecordTable: Send + Sync {
+    async fn records(&self, topic: u8) -> Vec<Record>;
+    async fn put_records(&self, records: Vec<NewRecord>) -> Result<(), RecordError>;
+    async fn put_replaceable(&self, records: Vec<(NewRecord, Succession)>) -> Result<(), RecordError>;
+}
+
+impl dyn RecordTable {
+    /// Replicates records about this node. They replace those which the machine `mac` wrote under its earlier keys.
+    pub(crate) async fn put_about_node(
+        &self,
+        mac: Option<Mac>,
+        records: Vec<NewRecord>,
+    ) -> Result<(), RecordError> {
+        let Some(Mac(mac)) = mac else { return self.put_records(records).await };
+        self.put_replaceable(records.into_iter().map(|record| (record, Succession::Machine(mac))).collect())
+            .await
+    }
+}
+
+#[async_trait]
+impl RecordTable for SwarmHandle {
+    async fn records(&self, topic: u8) -> Vec<Record> {
+        Self::records(self, topic).await
+    }
+
+    async fn put_records(&self, records: Vec<NewRecord>) -> Result<(), RecordError> {
+        Self::put_records(self, records).await
+    }
+
+    async fn put_replaceable(&self, records: Vec<(NewRecord, Succession)>) -> Result<(), RecordError> {
+        Self::put_replaceable(self, records).await
+    }
+}

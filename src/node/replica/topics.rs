@@ -1,0 +1,124 @@
+//! The records of one topic as a typed value, which a task can wait for like a subject.
+
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use fabric::swarm::{NewRecord, Record, RecordError};
+use futures::future::BoxFuture;
+use linux::mac::Mac;
+
+use super::RecordTable;
+use crate::subjects::{Input, Reader, Revision, Writer};
+use crate::topic;
+
+/// What all records of a topic say together.
+pub(crate) trait Contents {
+    /// The number of the topic, from [`topic`].
+    const TOPIC: u8;
+
+    /// Decodes the records of all nodes. It skips those that it cannot read.
+    fn decode(records: Vec<Record>) -> Self;
+}
+
+/// All topics of a node. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Topics {
+    table: Arc<dyn RecordTable>,
+    /// By the number of the topic.
+    revisions: Arc<[Writer<Revision>]>,
+}
+
+impl Topics {
+    pub(crate) fn new(table: Arc<dyn RecordTable>) -> Self {
+        let highest = topic::eviction_order().into_iter().max().unwrap_or(0);
+        Self { table, revisions: (0..=highest).map(|_| Writer::default()).collect() }
+    }
+
+    pub(crate) fn get<T: Contents>(&self) -> Topic<T> {
+        Topic { raw: self.raw(T::TOPIC), contents: PhantomData }
+    }
+
+    fn raw(&self, number: u8) -> RawTopic {
+        RawTopic { number, topics: self.clone(), revision: self.revisions[usize::from(number)].reader() }
+    }
+
+    /// Notifies the readers of the topics of these `records`, which have arrived from other nodes.
+    pub(crate) fn note_arrival(&self, records: &[Record]) {
+        for (number, revision) in self.revisions.iter().enumerate() {
+            if records.iter().any(|record| usize::from(record.topic) == number) {
+                revision.advance();
+            }
+        }
+    }
+}
+
+/// Reads and writes the records of a topic. All that does not depend on their type is in [`RawTopic`].
+///
+/// As an input of `any_change`, it changes when records arrive from other nodes. It does not when they expire, or when
+/// this node writes one.
+pub(crate) struct Topic<T> {
+    raw: RawTopic,
+    contents: PhantomData<fn() -> T>,
+}
+
+impl<T: Contents> Topic<T> {
+    /// Returns what all nodes have written, this one included.
+    pub(crate) async fn read(&self) -> T {
+        T::decode(self.raw.records().await)
+    }
+}
+
+impl<T> Clone for Topic<T> {
+    fn clone(&self) -> Self {
+        Self { raw: self.raw.clone(), contents: PhantomData }
+    }
+}
+
+impl<T> Deref for Topic<T> {
+    type Target = RawTopic;
+
+    fn deref(&self) -> &RawTopic {
+        &self.raw
+    }
+}
+
+impl<T> Input for Topic<T> {
+    fn next_change(&mut self) -> BoxFuture<'_, ()> {
+        self.raw.revision.next_change()
+    }
+
+    fn mark_seen(&mut self) {
+        self.raw.revision.mark_seen();
+    }
+}
+
+/// A [`Topic`] without its type, so that its code is compiled once.
+#[derive(Clone)]
+pub(crate) struct RawTopic {
+    number: u8,
+    topics: Topics,
+    revision: Reader<Revision>,
+}
+
+impl RawTopic {
+    /// Returns the records of all nodes, undecoded.
+    pub(crate) async fn records(&self) -> Vec<Record> {
+        self.topics.table.records(self.number).await
+    }
+
+    /// Returns a value that differs after each change.
+    pub(crate) fn revision(&self) -> Revision {
+        self.revision.get()
+    }
+
+    /// Replicates records about this node. They replace those which the machine `mac` wrote under its earlier keys.
+    pub(crate) async fn write_about_node(
+        &self,
+        mac: Option<Mac>,
+        records: Vec<NewRecord>,
+    ) -> Result<(), RecordError> {
+        debug_assert!(records.iter().all(|record| record.topic == self.number));
+        self.topics.table.put_about_node(mac, records).await
+    }
+}
