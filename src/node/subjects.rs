@@ -89,8 +89,6 @@ subjects! {
         lost_received: Revision,
         /// Changes when SSH host keys arrive. The swarm holds them.
         host_keys: Revision,
-        /// Changes when a node reports which neighbours it cannot reach. The swarm holds the reports.
-        obstacles_received: Revision,
         /// Changes when boot sets arrive. The swarm holds them.
         boot_sets: Revision,
         /// Changes when nodes say which boot files they have. The swarm holds the records.

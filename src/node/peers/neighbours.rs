@@ -91,9 +91,6 @@ impl Neighbours {
         if records.iter().any(|record| record.topic == topic::LOST_HEADS) {
             self.write.lost_received.advance();
         }
-        if records.iter().any(|record| record.topic == topic::OBSTACLES) {
-            self.write.obstacles_received.advance();
-        }
         if records.iter().any(|record| record.topic == topic::BOOT_SETS) {
             self.write.boot_sets.advance();
         }

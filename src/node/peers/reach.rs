@@ -1,12 +1,13 @@
 //! Tests whether a neighbour can be reached as a booting machine would reach it, and tells all nodes if it cannot.
 //!
 //! A firewall keeps the connections that a node has opened itself, so the swarm does not notice it. [`rules`] decides,
-//! [`probe`] tests, and [`witnesses`] judges the reports of all nodes.
-//! [`Reach`] reads `members`, `link`, `settings` and `obstacles_received`. It alone writes `obstacles`.
+//! [`tester`] tests, and [`witnesses`] judges the reports of all nodes.
+//! [`Reach`] reads `members`, `settings` and the topic of obstacles. It alone writes `obstacles`.
 
 pub(super) mod fuzz;
 pub(crate) mod probe;
 mod rules;
+pub(crate) mod tester;
 mod witnesses;
 
 use std::collections::{BTreeMap, HashMap};
@@ -15,25 +16,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fabric::id::NodeId;
-use fabric::swarm::{MemberInfo, SwarmHandle};
+use fabric::swarm::MemberInfo;
 use futures::future::OptionFuture;
-use model::ports;
-use model::version::Version;
-use pxe::dhcp::arp;
-use pxe::dhcp::interface::Interface;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::rules::{Outcome, Tests, targets};
+use self::rules::{Tests, targets};
+use self::tester::Tester;
 use self::witnesses::{MAX_TESTED, Reports, Suspicion, Verdict, WIDEN_AFTER};
-use super::own_records;
-use crate::subjects::{
-    ActiveSettings, Link, Member, Obstacle, Obstacles, Options, Reader, Revision, Shared, Writer, any_change,
-};
+use crate::replica::{SwarmView, Topic};
+use crate::subjects::{ActiveSettings, Member, Obstacles, Options, Reader, Shared, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::{self, OBSTACLES};
 
-/// The first edition whose nodes answer a [ping](pxe::ping).
-const PING_EDITION: u32 = 5;
 /// Time before the first test of a member, or after a new configuration.
 const FIRST_TEST: Duration = Duration::from_secs(5);
 /// Shortest time between two looks at the members: thousands may change at once.
@@ -61,11 +55,11 @@ type Suspects = BTreeMap<NodeId, (Suspicion, Instant)>;
 
 pub(crate) struct Reach {
     pub(crate) options: Arc<Options>,
-    pub(crate) swarm: SwarmHandle,
+    pub(crate) swarm: Arc<dyn SwarmView>,
+    pub(crate) tester: Box<dyn Tester>,
     pub(crate) members: Reader<Arc<[Member]>>,
-    pub(crate) link: Reader<Link>,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
-    pub(crate) received: Reader<Revision>,
+    pub(crate) reports: Topic<Reports>,
     pub(crate) obstacles: Writer<Obstacles>,
 }
 
@@ -107,7 +101,7 @@ impl Task for Reach {
                 // A test that passed before the suspicion began says nothing about it.
                 let is_stale = suspects.get(&target.node).is_some_and(|(_, since)| it.passed_before(*since));
                 if it.due <= now || is_stale {
-                    let pause = it.tests.note(self.test(target).await);
+                    let pause = it.tests.note(self.tester.test(target).await);
                     it.due = Instant::now() + pause;
                     it.last = Instant::now();
                 }
@@ -127,7 +121,7 @@ impl Task for Reach {
             let next = OptionFuture::from(wakes.into_iter().min().map(sleep_until));
             tokio::select! {
                 Some(()) = next => {}
-                () = any_change([&mut self.members, &mut self.settings, &mut self.received]) => sleep(PACE).await,
+                () = any_change([&mut self.members, &mut self.settings, &mut self.reports]) => sleep(PACE).await,
             }
         }
     }
@@ -202,53 +196,9 @@ impl Reach {
         targets.truncate(MAX_TESTED);
     }
 
-    async fn test(&self, target: &MemberInfo) -> Outcome {
-        let at = |port| target.dial_address(port);
-        let is_near = self.options.address.contains(&target.address);
-        // A router need not pass TFTP to a rack that has nodes of its own.
-        let is_pinged = is_near && Version::from_announced(&target.version).edition >= PING_EDITION;
-        let (packet, is_taken, swarm, tftp) = tokio::join!(
-            probe::send_full_packet(at(target.http_port)),
-            probe::is_other_server(at(target.http_port)),
-            probe::accepts(at(target.swarm_port)),
-            async { !is_pinged || probe::answers_ping(at(ports::TFTP)).await },
-        );
-        let closed = |ports: &[(u16, bool)]| {
-            ports.iter().filter(|(_, is_open)| !is_open).map(|(port, _)| *port).collect()
-        };
-        let tcp: Vec<u16> = closed(&[(target.http_port, packet.is_some()), (target.swarm_port, swarm)]);
-        let is_silent = tcp.len() == 2;
-        let udp: Vec<u16> = closed(&[(ports::TFTP, tftp)]);
-        if tcp.is_empty() && udp.is_empty() {
-            if is_taken {
-                return Outcome::Failed(Obstacle::PortTaken(target.http_port));
-            }
-            let lost = packet.filter(|packet| !packet.has_arrived);
-            return lost.map_or(Outcome::Passed, |packet| Outcome::Failed(Obstacle::Mtu(packet.bytes)));
-        }
-        let firewall = Obstacle::Firewall { tcp, udp };
-        match (is_silent, is_near) {
-            (true, false) => Outcome::Silent(firewall),
-            (true, true) => match self.answers_arp(target).await {
-                Some(true) => Outcome::Failed(firewall),
-                Some(false) => Outcome::Silent(Obstacle::Isolation),
-                None => Outcome::Silent(firewall),
-            },
-            (false, _) => Outcome::Failed(firewall),
-        }
-    }
-
-    /// Asks by ARP, or without IPv4 by neighbour discovery. Returns `None` if this node cannot send the probe.
-    async fn answers_arp(&self, target: &MemberInfo) -> Option<bool> {
-        let interface = Interface::find(&self.link.get().name).ok()?;
-        arp::probe_in(self.options.families, &interface, target.address, arp::PROBE_TIME).await.ok()
-    }
-
     /// Publishes this node's report if it has changed, and combines those of all live nodes. Returns them.
     async fn exchange_reports(&self, own: Vec<Verdict>, suspects: &Suspects) -> anyhow::Result<Reports> {
-        let records = self.swarm.records(OBSTACLES).await;
-        let mut reports: Reports =
-            records.iter().map(|it| (it.author, witnesses::decode(&it.value))).collect();
+        let mut reports = self.reports.read().await;
         let had_verdicts = reports.insert(self.options.node, own.clone()).is_some_and(|old| !old.is_empty());
         reports.retain(|_, verdicts| !verdicts.is_empty());
         let live = if reports.is_empty() { Arc::default() } else { self.swarm.members() };
@@ -260,14 +210,17 @@ impl Reach {
             let age = suspects.get(&target).map_or(Duration::ZERO, |(_, since)| since.elapsed());
             obstacles.get(&target).is_some_and(|blockage| witnesses::is_settled(blockage, age))
         })?;
-        let is_published = records.iter().any(|it| it.author == self.options.node && it.value == value);
-        if !is_published && (had_verdicts || !own.is_empty()) {
+        if (had_verdicts || !own.is_empty()) && !self.is_published(&value).await {
             let record = topic::record(OBSTACLES, Vec::new(), value);
-            if let Err(error) = own_records::put(&self.swarm, self.options.mac, vec![record]).await {
+            if let Err(error) = self.reports.write_about_node(self.options.mac, vec![record]).await {
                 tracing::warn!(%error, "cannot publish which neighbours this node cannot reach");
             }
         }
         self.obstacles.set(obstacles);
         Ok(reports)
+    }
+
+    async fn is_published(&self, value: &[u8]) -> bool {
+        self.reports.records().await.iter().any(|it| it.author == self.options.node && it.value == value)
     }
 }

@@ -41,7 +41,7 @@ pub(super) fn targets<'a>(
 
 /// The result of one test.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     Passed,
     /// It answers in some way, so it lives.
     Failed(Obstacle),

@@ -11,10 +11,13 @@ use std::time::Duration;
 
 use fabric::codec::{self, CodecError};
 use fabric::id::NodeId;
+use fabric::swarm::Record;
 
 use self::before_0_3::List;
 pub(super) use self::before_0_3::is_settled;
+use crate::replica::Contents;
 use crate::subjects::{Blockage, Obstacle, Obstacles, WITNESSES};
+use crate::topic::OBSTACLES;
 
 /// Name of a report in errors.
 const REPORT: &str = "report of obstacles";
@@ -27,7 +30,7 @@ pub(super) const WIDEN_AFTER: Duration = Duration::from_secs(30);
 
 /// What a node has found out about another one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Verdict {
+pub(crate) struct Verdict {
     pub(super) target: NodeId,
     /// `None` if a suspect has passed the test.
     pub(super) obstacle: Option<Obstacle>,
@@ -37,6 +40,14 @@ pub(super) struct Verdict {
 
 /// The verdicts of each live node.
 pub(super) type Reports = BTreeMap<NodeId, Vec<Verdict>>;
+
+impl Contents for Reports {
+    const TOPIC: u8 = OBSTACLES;
+
+    fn decode(records: Vec<Record>) -> Self {
+        records.iter().map(|record| (record.author, decode(&record.value))).collect()
+    }
+}
 
 /// The rest of a record, after the [`List`].
 ///

@@ -9,6 +9,7 @@ use crate::peers::clones::Clones;
 use crate::peers::faults::writer::FaultWriter;
 use crate::peers::fitness::FitnessCheck;
 use crate::peers::reach::Reach;
+use crate::peers::reach::tester::PortTester;
 use crate::peers::speed::Speed;
 use crate::serve::own_files::OwnFiles;
 use crate::serve::own_files::survey::FilesSurvey;
@@ -107,11 +108,11 @@ impl Wiring {
     pub(super) fn start_reach(&mut self, ReachWriters { obstacles }: ReachWriters) {
         self.tasks.spawn(Reach {
             options: Arc::clone(&self.options),
-            swarm: self.swarm.clone(),
+            swarm: self.view(),
+            tester: Box::new(PortTester { options: Arc::clone(&self.options), link: self.read.link.clone() }),
             members: self.read.members.clone(),
-            link: self.read.link.clone(),
             settings: self.read.settings.clone(),
-            received: self.read.obstacles_received.clone(),
+            reports: self.topics.get(),
             obstacles,
         });
     }
