@@ -31,7 +31,7 @@
 //!
 //! | task | file | alone writes | on failure | stops |
 //! |---|---|---|---|---|
-//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `refused_by`, `heads`, `states_received`, `contradicted`, `host_keys`, `boot_sets`, `holders_received` | exit | last |
+//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `refused_by`, `heads`, `contradicted`, `host_keys`, `boot_sets`, `holders_received` | exit | last |
 //! | `peer-search` | `peers/search` | `has_known_peers` | restart | first |
 //! | `reach` | `peers/reach` | `obstacles` | restart | first |
 //! | `speed` | `peers/speed` | `Speed` in `faults` | restart | first |
@@ -42,7 +42,7 @@
 //! | `head-writer` | `peers/heads` | | restart | last |
 //! | `settings` | `peers/settings` | `settings` | restart | last |
 //! | `rollouts` | `peers/rollouts` | `rollouts` | restart | last |
-//! | `machine-states` | `peers/machine_states/writer` | `states_written` | restart | last |
+//! | `machine-states` | `peers/machine_states/writer` | states of machines, in the swarm | restart | last |
 //! | `marks` | `peers/marks` | `ended_marks` | restart | first |
 //! | `clones` | `peers/clones` | `Clones` in `faults` | restart | first |
 //! | `clock` | `peers/clock` | `Clock` in `faults` | restart | first |
@@ -81,7 +81,7 @@
 //! | `watchdog` | `own/watchdog` | | restart | first |
 //! | `commands` | `control/commands` | `phase` | exit | first |
 //! | `history` | `control/history` | `history` | restart | last |
-//! | `control` | `control/requests` | `holds_written` | restart | last |
+//! | `control` | `control/requests` | pauses of rollouts, in the swarm | restart | last |
 //!
 //! Two subjects never change at the same instant. Values that a reader needs together belong into one subject.
 //!

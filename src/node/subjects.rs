@@ -81,8 +81,6 @@ subjects! {
         refused_by: BTreeSet<NodeId>,
         /// Changes when signed heads arrive. The swarm holds them.
         heads: Revision,
-        /// Changes when states of machines, holds of rollouts or ends of marks arrive. The swarm holds them.
-        states_received: Revision,
         /// Changes when another node has written a state for this machine.
         contradicted: Revision,
         /// Changes when heads arrive that are in conflict. The swarm holds the records.
@@ -117,10 +115,6 @@ subjects! {
         has_known_peers: bool,
     }
     fabric: FabricWriters {
-        /// Changes when this node has written states of machines.
-        states_written: Revision,
-        /// Changes when this node has paused a rollout.
-        holds_written: Revision,
         /// The fabric's settings and their configuration.
         settings: Option<Shared<ActiveSettings>>,
         /// The rollouts, and the step of each machine.

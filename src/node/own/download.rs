@@ -40,7 +40,8 @@ use super::next_boot::BootPlanner;
 use crate::content::choice::Catalog;
 use crate::content::fetch::{Fetcher, Role, has_store_error, lacks_room};
 use crate::content::root_dropped::{drop_root, is_dropped};
-use crate::peers::machine_states;
+use crate::peers::machine_states::States;
+use crate::replica::Topic;
 use crate::subjects::{Downloaded, KnownRelease, NotAdmitted, Options, Phase, Reader, Shared, Writer};
 use crate::supervisor::{OnFailure, Stops, Task};
 
@@ -73,6 +74,7 @@ pub(crate) struct Download {
     pub(crate) release: Writer<Option<Shared<KnownRelease>>>,
     pub(crate) downloaded: Writer<Downloaded>,
     pub(crate) root: Writer<Option<Shared<Blob>>>,
+    pub(crate) states: Topic<States>,
 }
 
 /// What a node does about its root's blob, which a machine with an unpacked root does not keep whole.
@@ -377,7 +379,7 @@ impl Download {
 
     /// Returns the number of near machines that have no kernel yet.
     async fn waiting(&self) -> usize {
-        let states = machine_states::all(&self.fetcher.swarm).await;
+        let states = self.states.read().await;
         demand::waiting(states.values().filter(|known| known.state.address.is_none_or(|it| self.is_near(it))))
     }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 use anyhow::Context;
 use config::network::links::{Links, steps};
 use config::network::resolve::resolve;
-use fabric::swarm::{MemberInfo, SwarmHandle};
+use fabric::swarm::MemberInfo;
 use futures::future::join_all;
 use ipnet::Ipv4Net;
 use linux::interface::{SLOWEST_PORT, has_link};
@@ -32,7 +32,8 @@ use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use self::witnesses::{ANSWER_TIMEOUT, answer_again, answers, lose_large_packets};
-use crate::peers::machine_states;
+use crate::peers::machine_states::States;
+use crate::replica::Topic;
 use crate::subjects::{
     ActiveSettings, Client, Link, Member, Options, Phase, Reader, Requests, Shared, Writer,
 };
@@ -52,7 +53,6 @@ pub(crate) type NetworkClient = Client<Shared<ActiveSettings>, Vec<String>>;
 
 pub(crate) struct Network {
     pub(crate) options: Arc<Options>,
-    pub(crate) swarm: SwarmHandle,
     pub(crate) events: Events,
     pub(crate) requests: Requests<Shared<ActiveSettings>, Vec<String>>,
     pub(crate) members: Reader<Arc<[Member]>>,
@@ -64,6 +64,7 @@ pub(crate) struct Network {
     pub(crate) network_problems: Writer<Vec<String>>,
     /// The settings that are being applied.
     pub(crate) applying: Option<Shared<ActiveSettings>>,
+    pub(crate) states: Topic<States>,
 }
 
 impl Task for Network {
@@ -262,7 +263,7 @@ impl Network {
     /// answers.
     async fn witnesses(&self) -> Vec<SocketAddr> {
         let _ = timeout(DISCOVERY_TIMEOUT, self.members.until(|members| !members.is_empty())).await;
-        let states = machine_states::all(&self.swarm).await;
+        let states = self.states.read().await;
         let is_configured = |member: &MemberInfo| {
             let state = member.mac.and_then(|mac| states.get(&Mac(mac))).map(|known| &known.state);
             // Machines that are booting now will get the same configuration.

@@ -29,8 +29,9 @@ use self::tasks::{Assignment, Tasks};
 use super::disk::{OwnDisk, Proof, Wish, slots_around};
 use super::init;
 use crate::content::choice::{BootingMachine, Catalog, Choice};
-use crate::peers::machine_states;
 use crate::peers::machine_states::writer::own_boot;
+use crate::peers::machine_states::{self, States};
+use crate::replica::Topic;
 use crate::subjects::{
     Configured, KnownRelease, Member, Options, OwnStep, Phase, Reader, Rollouts, Shared, Writer, any_change,
     online,
@@ -61,6 +62,7 @@ pub(crate) struct Upgrader {
     pub(crate) disk_problem: Writer<Option<String>>,
     /// Whether the saved memory belongs to this boot of the machine.
     pub(crate) trusts_file: bool,
+    pub(crate) states: Topic<States>,
 }
 
 impl supervisor::Task for Upgrader {
@@ -108,7 +110,7 @@ impl Upgrader {
         // A peer that has just booted knows no states yet. So wait for a peer that can send the settings.
         self.catalog.settings.until(Option::is_some).await;
         machine_states::caught_up(&self.catalog.swarm).await;
-        let known = machine_states::all(&self.catalog.swarm).await.remove(&mac);
+        let known = self.states.read().await.remove(&mac);
         let state = known.map(|known| known.state).unwrap_or_default();
         let why = state.rollout_failure().unwrap_or_default().to_owned();
         // No neighbour has seen it load the kernel from its disk.

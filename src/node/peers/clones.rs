@@ -1,6 +1,7 @@
 //! Finds out whether another running node has this node's key or its hardware address.
 //!
-//! [`Clones`] reads `members` and `contradicted`. It alone writes its part of `faults`. The swarm finds a node with the same key.
+//! [`Clones`] reads `members`, `contradicted` and the topic of states. It alone writes its part of `faults`.
+//! The swarm finds a node with the same key.
 //! A member with the same hardware address may be this machine before its last reboot, so it counts only if it goes on
 //! writing the machine's state.
 
@@ -9,13 +10,14 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use fabric::id::NodeId;
-use fabric::swarm::{Record, SwarmHandle};
+use fabric::swarm::{Record, Twin};
 use linux::mac::Mac;
 use model::families::number_in;
 
+use super::machine_states::States;
+use crate::replica::Topic;
 use crate::subjects::{Fault, FaultSlot, Member, Reader, Revision, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
-use crate::topic::STATES;
 
 /// How many different states of one author prove that it runs.
 ///
@@ -23,7 +25,9 @@ use crate::topic::STATES;
 const PROOF: usize = 3;
 
 pub(crate) struct Clones {
-    pub(crate) swarm: SwarmHandle,
+    pub(crate) states: Topic<States>,
+    /// Another running node with the same key.
+    pub(crate) twin: Reader<Option<Twin>>,
     pub(crate) mac: Option<Mac>,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) contradicted: Reader<Revision>,
@@ -36,17 +40,13 @@ impl Task for Clones {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let mut twin = self.swarm.watch_twin();
         let mut nodes = SameMacNodes::default();
         loop {
             let same_mac = self.same_mac(&mut nodes).await.map(|other| Fault::SameMac { other });
-            let other = twin.borrow_and_update().map(|twin| number_in(twin.address.ip()));
+            let other = self.twin.get().map(|twin| number_in(twin.address.ip()));
             let same_key = other.map(|other| Fault::SameKey { other });
             self.clone_fault.set(same_key.or(same_mac));
-            tokio::select! {
-                () = any_change([&mut self.members, &mut self.contradicted]) => {}
-                Ok(()) = twin.changed() => {}
-            }
+            any_change([&mut self.members, &mut self.contradicted, &mut self.twin]).await;
         }
     }
 }
@@ -58,7 +58,7 @@ impl Clones {
         let members = self.members.get();
         let same = members.iter().filter(|member| member.info.mac == Some(mac));
         let addresses: BTreeMap<_, _> = same.map(|member| (member.info.node, member.info.address)).collect();
-        let mut states = if addresses.is_empty() { Vec::new() } else { self.swarm.records(STATES).await };
+        let mut states = if addresses.is_empty() { Vec::new() } else { self.states.records().await };
         states.retain(|record| record.key == mac && addresses.contains_key(&record.author));
         addresses.get(&nodes.update(states)?).copied()
     }
@@ -91,6 +91,7 @@ mod tests {
     use fabric::id::Hash;
 
     use super::*;
+    use crate::topic::STATES;
 
     fn state(author: u8, value: u8) -> Record {
         let author = NodeId(Hash::of(&[author]));

@@ -22,7 +22,8 @@ pub use self::own::Diagnostics;
 pub(crate) use self::own::Own;
 use self::own::Seen;
 use super::ask::get;
-use super::machine_states;
+use super::machine_states::States;
+use crate::replica::Topic;
 use crate::serve::route::DIAGNOSTICS;
 
 /// How long a node may take to answer.
@@ -53,13 +54,14 @@ pub(crate) struct Collector {
     pub(crate) swarm: SwarmHandle,
     pub(crate) key: NodeKey,
     pub(crate) own: Own,
+    pub(crate) states: Topic<States>,
 }
 
 impl Collector {
     /// Returns what the node of a machine knows about it; without `mac`, what this node does.
     pub(crate) async fn diagnostics(&self, mac: Option<Mac>) -> anyhow::Result<Diagnostics> {
         let Some(mac) = mac else { return self.own.diagnostics().await };
-        let author = machine_states::all(&self.swarm).await.get(&mac).map(|known| known.author);
+        let author = self.states.read().await.get(&mac).map(|known| known.author);
         let members = self.swarm.members();
         // Just after a reboot, the machine's previous node may still be listed.
         let member =
@@ -73,7 +75,7 @@ impl Collector {
 
     /// Returns what the nodes have seen of a machine's boots.
     pub(crate) async fn trace(&self, mac: Mac) -> Trace {
-        let known = machine_states::all(&self.swarm).await.remove(&mac);
+        let known = self.states.read().await.remove(&mac);
         let author = known.as_ref().map(|known| known.author);
         let address = known.and_then(|known| known.state.address);
         let mut members = self.swarm.members().to_vec();

@@ -13,7 +13,8 @@ use fabric::trust::Head;
 use linux::mac::Mac;
 use model::arch;
 
-use super::machine_states::{self, KnownState, MachineState};
+use super::machine_states::{KnownState, MachineState, States};
+use crate::replica::Topic;
 use crate::subjects::boots::{BOOT, BootStage, INSTALLATION};
 use crate::subjects::foreign_clients::ForeignClients;
 use crate::subjects::{Member, Reader, Requests, online};
@@ -27,6 +28,7 @@ pub(crate) struct Downloaders {
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) foreign_clients: Reader<ForeignClients>,
     pub(crate) requests: Requests<(), BTreeSet<ObjectId>>,
+    pub(crate) states: Topic<States>,
 }
 
 impl Task for Downloaders {
@@ -41,7 +43,7 @@ impl Task for Downloaders {
             let mut releases: BTreeSet<ObjectId> = self
                 .foreign_clients
                 .read(|clients| clients.started_within(INSTALLATION, Instant::now()).collect());
-            for (mac, known) in machine_states::all(&self.swarm).await {
+            for (mac, known) in self.states.read().await {
                 if still_downloads(&known, online.contains(&mac)) {
                     let mut named = self.releases_of(&known.state);
                     if let Some(booted) = self.booted.filter(|_| Some(mac) == self.mac) {

@@ -24,6 +24,7 @@ use pxe::dhcp::lease::compare_counters;
 use rollout::{Baseline, State, Step};
 
 use self::run::Run;
+use crate::replica::Contents;
 use crate::subjects::boots::{BootProgress, BootStage, LastStep, OtherFile};
 use crate::subjects::failure::{Failure, FailureKind};
 use crate::subjects::{ConfigProgress, Fetched, KnownRelease, Lazy, Rollouts};
@@ -272,9 +273,15 @@ pub(crate) fn newest(records: &[Record]) -> BTreeMap<Mac, KnownState> {
     newest
 }
 
-/// Returns the newest state of each machine that the swarm knows.
-pub(crate) async fn all(swarm: &SwarmHandle) -> BTreeMap<Mac, KnownState> {
-    newest(&swarm.records(STATES).await)
+/// The newest state of each machine that the swarm knows.
+pub(crate) type States = BTreeMap<Mac, KnownState>;
+
+impl Contents for States {
+    const TOPIC: u8 = STATES;
+
+    fn decode(records: Vec<Record>) -> Self {
+        newest(&records)
+    }
 }
 
 /// Waits until this node has peers, and has received the states that each of them knows.

@@ -4,22 +4,24 @@
 //! failure erases. So each node remembers the ends, and writes one into a record before the swarm forgets it. Only a
 //! store on a disk brings a head back after a power failure, so the ends are saved beside such a store.
 //!
-//! [`MarkTracker`] reads `heads`, `states_received`, `states_written` and `connected`. It alone writes `ended_marks`.
+//! [`MarkTracker`] reads `heads`, `connected`, and the topics of states and ends. It alone writes `ended_marks`.
 
 mod rules;
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use fabric::swarm::{Record, SwarmHandle};
+use fabric::swarm::Record;
 use fabric::whole_file;
 use operator::marks::{self, Generations};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::rules::{End, Memory};
-use super::machine_states;
+use super::machine_states::States;
+use crate::replica::{Contents, RecordTable, SwarmView, Topic};
 use crate::subjects::{Reader, Revision, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::{self, ENDED_MARKS};
@@ -30,10 +32,11 @@ const PACE: Duration = Duration::from_secs(1);
 const REVIEW: Duration = Duration::from_secs(3600);
 
 pub(crate) struct MarkTracker {
-    pub(crate) swarm: SwarmHandle,
+    pub(crate) swarm: Arc<dyn SwarmView>,
+    pub(crate) table: Arc<dyn RecordTable>,
     pub(crate) heads: Reader<Revision>,
-    pub(crate) states_received: Reader<Revision>,
-    pub(crate) states_written: Reader<Revision>,
+    pub(crate) states: Topic<States>,
+    pub(crate) ends: Topic<Ends>,
     pub(crate) connected: Reader<usize>,
     pub(crate) ended_marks: Writer<Generations>,
     pub(crate) memory: Saved,
@@ -64,7 +67,7 @@ impl Task for MarkTracker {
             let polls = self.memory.value.has_doubts() && self.connected.get() > 0;
             tokio::select! {
                 () = self.heads.changed() => {}
-                () = any_change([&mut self.states_received, &mut self.states_written, &mut self.connected]), if is_open => {}
+                () = any_change([&mut self.states, &mut self.ends, &mut self.connected]), if is_open => {}
                 () = sleep_until(turn.unwrap_or_else(|| Instant::now() + REVIEW)), if !marks.is_empty() => {}
                 () = std::future::ready(()), if polls => {}
             }
@@ -78,15 +81,15 @@ impl MarkTracker {
     async fn review(&mut self, marks: &Generations) -> Generations {
         let mut ends = Vec::new();
         if !marks.is_empty() {
-            if self.memory.value.has_doubts() && self.swarm.has_all_records().await {
+            if self.memory.value.has_doubts() && self.table.has_all_records().await {
                 let remembers = self.has_earlier_records().await;
                 self.memory.value.resolve(remembers);
             }
-            for known in machine_states::all(&self.swarm).await.into_values() {
+            for known in self.states.read().await.into_values() {
                 let machine = known.state.name.to_ascii_lowercase();
                 ends.push(End { machine, generation: known.state.booted_at, age: known.age });
             }
-            ends.extend(self.swarm.records(ENDED_MARKS).await.into_iter().filter_map(decode));
+            ends.extend(self.ends.read().await.0);
         }
         let expiring = self.memory.value.learn(marks, &ends);
         self.ended_marks.set(self.memory.value.inactive());
@@ -97,7 +100,7 @@ impl MarkTracker {
     /// Whether the swarm has a record from before this node started. Then the fabric has run in its absence.
     async fn has_earlier_records(&self) -> bool {
         for topic in topic::eviction_order() {
-            if self.swarm.records(topic).await.iter().any(|record| record.age > self.started.elapsed()) {
+            if self.table.records(topic).await.iter().any(|record| record.age > self.started.elapsed()) {
                 return true;
             }
         }
@@ -116,7 +119,7 @@ impl MarkTracker {
         for (machine, generation) in ends {
             records.push(topic::record(ENDED_MARKS, machine.into_bytes(), generation.to_be_bytes().to_vec()));
         }
-        self.swarm.put_records(records).await.context("cannot publish the ends of marks")
+        self.ends.write(records).await.context("cannot publish the ends of marks")
     }
 }
 
@@ -129,6 +132,17 @@ impl Drop for MarkTracker {
         }
         self.memory.value.leave(&self.swarm.heads(marks::ended_by_boot), &others);
         self.memory.save();
+    }
+}
+
+/// The ends that have a record of their own.
+pub(crate) struct Ends(Vec<End>);
+
+impl Contents for Ends {
+    const TOPIC: u8 = ENDED_MARKS;
+
+    fn decode(records: Vec<Record>) -> Self {
+        Self(records.into_iter().filter_map(decode).collect())
     }
 }
 

@@ -82,12 +82,6 @@ impl Neighbours {
         if records.iter().any(|record| record.topic == topic::HOST_KEYS) {
             self.write.host_keys.advance();
         }
-        if records
-            .iter()
-            .any(|record| matches!(record.topic, topic::STATES | topic::HOLDS | topic::ENDED_MARKS))
-        {
-            self.write.states_received.advance();
-        }
         if records.iter().any(|record| record.topic == topic::LOST_HEADS) {
             self.write.lost_received.advance();
         }

@@ -1,7 +1,7 @@
 //! Tracks rollouts and every machine's progress in them. The upgrade of this machine is in `own`.
 //!
-//! [`RolloutTracker`] reads `heads`, `states_received`, `states_written`, `holds_written` and the swarm's members. It
-//! alone writes `rollouts`. [`RolloutRequests`] answers operators, and alone writes `holds_written`.
+//! [`RolloutTracker`] reads `heads`, the topics of states and holds, and the swarm's members. It alone writes
+//! `rollouts`. [`RolloutRequests`] answers operators, and writes the holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,15 +10,16 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use fabric::heads::Heads;
 use fabric::id::{NodeId, ObjectId};
-use fabric::swarm::{MemberInfo, SwarmHandle};
+use fabric::swarm::{MemberInfo, Record, SwarmHandle};
 use linux::mac::Mac;
 use rollout::status::{Details, RolloutStatus};
 use rollout::{HEAD, Report, Reports, Rollout};
 use tokio::time::{sleep, timeout};
 
-use super::machine_states::{self, KnownState};
+use super::machine_states::{KnownState, States};
 use super::publish::Reach;
 use crate::content::fetch::Fetcher;
+use crate::replica::{Contents, Topic};
 use crate::subjects::{
     KnownRollout, Member, Options, Reader, Revision, Rollouts, Writer, any_change, online,
 };
@@ -36,15 +37,25 @@ const RETRY: Duration = Duration::from_secs(2);
 /// How long a request waits for the tracker to read a change. The object of a new rollout may be lost.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The ids of the rollouts that members have paused.
+pub(crate) struct Holds(BTreeSet<Vec<u8>>);
+
+impl Contents for Holds {
+    const TOPIC: u8 = topic::HOLDS;
+
+    fn decode(records: Vec<Record>) -> Self {
+        Self(records.into_iter().map(|record| record.key).collect())
+    }
+}
+
 pub(crate) struct RolloutTracker {
     pub(crate) fetcher: Fetcher,
     pub(crate) private: bool,
     /// All nodes, this one included.
     pub(crate) nodes: Reader<Arc<[MemberInfo]>>,
     pub(crate) heads: Reader<Revision>,
-    pub(crate) states_received: Reader<Revision>,
-    pub(crate) states_written: Reader<Revision>,
-    pub(crate) holds_written: Reader<Revision>,
+    pub(crate) states: Topic<States>,
+    pub(crate) holds: Topic<Holds>,
     pub(crate) rollouts: Writer<Rollouts>,
 }
 
@@ -59,7 +70,7 @@ impl Task for RolloutTracker {
             let learned = self.learn_rollouts(&mut known).await;
             if !known.by_group.is_empty() {
                 self.learn_holds(&mut known).await;
-                let states = machine_states::all(&self.fetcher.swarm).await;
+                let states = self.states.read().await;
                 known.steps = Arc::new(reports(&states, &self.nodes.get(), &known.steps));
             }
             let is_held = known.by_group.values().any(|known| known.is_held);
@@ -69,10 +80,10 @@ impl Task for RolloutTracker {
                 sleep(RETRY).await;
                 continue;
             }
-            let Self { nodes, heads, states_received, states_written, holds_written, .. } = self;
+            let Self { nodes, heads, states, holds, .. } = self;
             tokio::select! {
                 () = sleep(HOLD_CHECK), if is_held => {}
-                () = any_change([nodes, heads, states_received, states_written, holds_written]) => {}
+                () = any_change([nodes, heads, states, holds]) => {}
             }
             sleep(PACE).await;
         }
@@ -124,8 +135,7 @@ impl RolloutTracker {
     /// Notes which rollouts members have paused. Holds are ignored in an open fabric, where anyone could send them.
     async fn learn_holds(&self, known: &mut Rollouts) {
         if self.private {
-            let records = self.fetcher.swarm.records(topic::HOLDS).await;
-            let held: BTreeSet<Vec<u8>> = records.into_iter().map(|record| record.key).collect();
+            let Holds(held) = self.holds.read().await;
             for known in known.by_group.values_mut() {
                 known.is_held = held.contains(known.object.0.as_bytes().as_slice());
             }
@@ -180,7 +190,8 @@ pub(crate) struct RolloutRequests {
     pub(crate) swarm: SwarmHandle,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) rollouts: Reader<Rollouts>,
-    pub(crate) holds_written: Writer<Revision>,
+    pub(crate) holds: Topic<Holds>,
+    pub(crate) states: Topic<States>,
 }
 
 impl RolloutRequests {
@@ -194,19 +205,19 @@ impl RolloutRequests {
         let object = self.rollouts.get().by_group.get(group).map(|known| known.object);
         let key = object.context("there is no such rollout")?.0.as_bytes().to_vec();
         let hold = topic::record(topic::HOLDS, key.clone(), Vec::new());
-        self.swarm.put_records(vec![hold]).await?;
-        self.holds_written.advance();
+        self.holds.write(vec![hold]).await?;
+        self.holds.notify();
         let is_held = |known: &Rollouts| known.by_group.get(group).is_some_and(|it| it.is_held);
         let _ = timeout(READ_TIMEOUT, self.rollouts.until(is_held)).await;
         if !confirm {
             return Ok(None);
         }
-        Ok(Some(Reach::new(&self.swarm, self.swarm.confirm_record(topic::HOLDS, key).await)))
+        Ok(Some(Reach::new(&self.swarm, self.holds.confirm(key).await)))
     }
 
     /// Returns the boots that running machines are in, by their hardware addresses.
     pub(crate) async fn boots(&self) -> BTreeMap<String, u32> {
-        let states = machine_states::all(&self.swarm).await;
+        let states = self.states.read().await;
         states.iter().filter_map(|(mac, known)| Some((mac.to_string(), known.state.run.boot()?))).collect()
     }
 
@@ -214,7 +225,7 @@ impl RolloutRequests {
     pub(crate) async fn list(&self) -> Vec<RolloutStatus> {
         let signed = self.swarm.heads(signed_rollouts);
         let _ = timeout(READ_TIMEOUT, self.rollouts.until(|known| has_read(known, &signed))).await;
-        let states = machine_states::all(&self.swarm).await;
+        let states = self.states.read().await;
         let online = online(&self.members.get(), self.options.mac);
         describe(current(&self.rollouts, &self.swarm), &states, &self.swarm.members(), &online)
     }

@@ -10,6 +10,8 @@ pub(crate) trait RecordTable: Send + Sync {
     async fn records(&self, topic: u8) -> Vec<Record>;
     async fn put_records(&self, records: Vec<NewRecord>) -> Result<(), RecordError>;
     async fn put_replaceable(&self, records: Vec<(NewRecord, Succession)>) -> Result<(), RecordError>;
+    async fn confirm_record(&self, topic: u8, key: Vec<u8>) -> usize;
+    async fn has_all_records(&self) -> bool;
 }
 
 impl dyn RecordTable {
@@ -37,5 +39,13 @@ impl RecordTable for SwarmHandle {
 
     async fn put_replaceable(&self, records: Vec<(NewRecord, Succession)>) -> Result<(), RecordError> {
         Self::put_replaceable(self, records).await
+    }
+
+    async fn confirm_record(&self, topic: u8, key: Vec<u8>) -> usize {
+        Self::confirm_record(self, topic, key).await
+    }
+
+    async fn has_all_records(&self) -> bool {
+        Self::has_all_records(self).await
     }
 }

@@ -4,7 +4,7 @@ use std::marker::PhantomData;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use fabric::swarm::{NewRecord, Record, RecordError};
+use fabric::swarm::{NewRecord, Record, RecordError, Succession};
 use futures::future::BoxFuture;
 use linux::mac::Mac;
 
@@ -56,7 +56,7 @@ impl Topics {
 /// Reads and writes the records of a topic. All that does not depend on their type is in [`RawTopic`].
 ///
 /// As an input of `any_change`, it changes when records arrive from other nodes. It does not when they expire, or when
-/// this node writes one.
+/// this node writes one, unless the writer calls [`RawTopic::notify`].
 pub(crate) struct Topic<T> {
     raw: RawTopic,
     contents: PhantomData<fn() -> T>,
@@ -110,6 +110,31 @@ impl RawTopic {
     /// Returns a value that differs after each change.
     pub(crate) fn revision(&self) -> Revision {
         self.revision.get()
+    }
+
+    /// Wakes the readers of the topic on this node.
+    pub(crate) fn notify(&self) {
+        self.topics.revisions[usize::from(self.number)].advance();
+    }
+
+    /// Replicates records in this node's name.
+    pub(crate) async fn write(&self, records: Vec<NewRecord>) -> Result<(), RecordError> {
+        debug_assert!(records.iter().all(|record| record.topic == self.number));
+        self.topics.table.put_records(records).await
+    }
+
+    /// Replicates records that give way to their successors when this node is dead.
+    pub(crate) async fn write_replaceable(
+        &self,
+        records: Vec<(NewRecord, Succession)>,
+    ) -> Result<(), RecordError> {
+        debug_assert!(records.iter().all(|(record, _)| record.topic == self.number));
+        self.topics.table.put_replaceable(records).await
+    }
+
+    /// Sends this node's record with this `key` to all peers, and returns how many have confirmed its arrival.
+    pub(crate) async fn confirm(&self, key: Vec<u8>) -> usize {
+        self.topics.table.confirm_record(self.number, key).await
     }
 
     /// Replicates records about this node. They replace those which the machine `mac` wrote under its earlier keys.

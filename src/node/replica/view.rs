@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use fabric::heads::Heads;
+use fabric::id::NodeId;
 use fabric::swarm::{MemberInfo, SwarmHandle, Waiting};
 
 /// Reads the state of the swarm. [`SwarmHandle`] describes the methods.
 pub(crate) trait SwarmView: Send + Sync {
+    fn node(&self) -> NodeId;
     fn members(&self) -> Arc<[MemberInfo]>;
     fn is_admitted(&self) -> bool;
     fn waiting(&self) -> Vec<Waiting>;
@@ -24,6 +26,10 @@ impl dyn SwarmView {
 }
 
 impl SwarmView for SwarmHandle {
+    fn node(&self) -> NodeId {
+        Self::node(self)
+    }
+
     fn members(&self) -> Arc<[MemberInfo]> {
         Self::members(self)
     }

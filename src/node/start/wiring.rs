@@ -73,7 +73,12 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let topics = Topics::new(Arc::new(swarm.clone()));
     let inventory = Inventory::new(swarm.clone(), startup.key.clone(), hardware.clone());
     let boot_logs = BootLogs { swarm: swarm.clone(), key: startup.key.clone(), kept: own.boot_logs };
-    let collector = Collector { swarm: swarm.clone(), key: startup.key.clone(), own: own.diagnostics };
+    let collector = Collector {
+        swarm: swarm.clone(),
+        key: startup.key.clone(),
+        own: own.diagnostics,
+        states: topics.get(),
+    };
     let read = write.readers();
     let tasks = Supervisor::new(events.clone());
     let mut wiring = Wiring {

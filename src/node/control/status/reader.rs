@@ -26,7 +26,7 @@ use crate::fleet::addresses::{self, Difference, Observed};
 use crate::fleet::facts::MachineFacts;
 use crate::fleet::images::{Count, Risk};
 use crate::peers::faults::symptoms::{self, Symptoms};
-use crate::peers::machine_states::{self, KnownState, MachineState};
+use crate::peers::machine_states::{KnownState, MachineState, States};
 use crate::peers::{faults, identities};
 use crate::replica::Topic;
 use crate::serve::devices;
@@ -55,6 +55,7 @@ pub(crate) struct StatusReader {
     pub(crate) fitness: Reader<Fitness>,
     pub(crate) boots: Reader<Boots>,
     pub(crate) fault_reports: Topic<faults::Reports>,
+    pub(crate) states: Topic<States>,
 }
 
 impl StatusReader {
@@ -222,7 +223,7 @@ impl StatusReader {
 
     /// Returns the newest state of each machine.
     pub(crate) async fn states(&self) -> BTreeMap<Mac, KnownState> {
-        let mut states = machine_states::all(&self.catalog.swarm).await;
+        let mut states = self.states.read().await;
         if let Some(settings) = self.catalog.settings.get() {
             let online = online(&self.members.get(), self.options.mac);
             super::replaced::correct(&mut states, &settings.configuration, &online);

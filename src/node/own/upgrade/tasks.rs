@@ -29,11 +29,11 @@ use crate::own::disk::OwnDisk;
 use crate::own::next_boot::{self, BootPlanner};
 use crate::own::soft_reboot::Comparison;
 use crate::own::sources::percent;
-use crate::peers::machine_states::{self, KnownState};
+use crate::peers::machine_states::{KnownState, States};
 use crate::peers::rollouts::PACE;
+use crate::replica::Topic;
 use crate::subjects::{ActiveSettings, Options, Reader, Shared, Writer};
 use crate::supervisor::spawn_change;
-use crate::topic;
 
 /// How long the node may take to sign a step.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -85,6 +85,7 @@ pub(crate) struct Tasks {
     /// How much of the new root has arrived, in percent. It is 100 only while the versions are compared.
     pub(crate) downloaded: Writer<u8>,
     pub(crate) comparison: Comparison,
+    pub(crate) states: Topic<States>,
 }
 
 impl Tasks {
@@ -227,15 +228,14 @@ impl Tasks {
     /// Sends this machine's step to all peers. Fails unless one of them confirms it.
     async fn announce(&self, step: Step) -> Outcome {
         let Some(mac) = self.options.mac else { return Ok(()) };
-        let swarm = &self.fetcher.swarm;
         let is_ours = |known: &KnownState| known.author == self.options.node && known.state.step == step;
         let signed = async {
-            while !machine_states::all(swarm).await.get(&mac).is_some_and(is_ours) {
+            while !self.states.read().await.get(&mac).is_some_and(is_ours) {
                 sleep(PACE).await;
             }
         };
         let is_signed = timeout(SIGN_TIMEOUT, signed).await.is_ok();
-        if is_signed && swarm.confirm_record(topic::STATES, mac.0.to_vec()).await > 0 {
+        if is_signed && self.states.confirm(mac.0.to_vec()).await > 0 {
             return Ok(());
         }
         Err(Failure::Error("no other node has confirmed its step: check its network".to_owned()))

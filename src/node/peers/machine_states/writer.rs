@@ -1,7 +1,7 @@
 //! Writes the states of this machine and of those that boot from this node, whenever they change.
 //!
 //! [`StateWriter`] reads `settings`, `release`, `held`, `phase`, `configured`, `step`, `offer`, `fetched` and `lazy` for
-//! this machine, `boots` and `rollouts` for the others, `contradicted` and `faults`. It alone writes `states_written`. The
+//! this machine, `boots` and `rollouts` for the others, `contradicted` and `faults`. It writes no subject. The
 //! swarm renews this machine's record.
 
 use std::collections::BTreeMap;
@@ -17,12 +17,13 @@ use pxe::dhcp::ClientKey;
 use tokio::time::{interval, sleep};
 
 use super::run::OwnRun;
-use super::{KnownState, MachineState, all, caught_up, next, wire};
+use super::{KnownState, MachineState, States, caught_up, next, wire};
+use crate::replica::Topic;
 use crate::subjects::boots::{BootProgress, BootStage, Boots};
 use crate::subjects::failure::Failure;
 use crate::subjects::{
     ActiveSettings, Configured, Fault, FaultSource, Faults, Fetched, Lazy, Offer, Options, OwnStep, Phase,
-    Reader, Releases, Revision, Rollouts, Shared, Writer, any_change,
+    Reader, Releases, Revision, Rollouts, Shared, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 
@@ -50,7 +51,7 @@ pub(crate) struct StateWriter {
     pub(crate) rollouts: Reader<Rollouts>,
     pub(crate) contradicted: Reader<Revision>,
     pub(crate) faults: Reader<Faults>,
-    pub(crate) states_written: Writer<Revision>,
+    pub(crate) states: Topic<States>,
     /// It outlasts a restart, which would otherwise write old boots over the current states of their machines.
     pub(crate) reported: Reported,
 }
@@ -110,7 +111,7 @@ impl Task for StateWriter {
 
 impl StateWriter {
     async fn write(&self, changed: Vec<Change>, own: Option<&(Mac, MachineState)>) {
-        let known = all(&self.swarm).await;
+        let known = self.states.read().await;
         let rollouts = self.rollouts.get();
         let mut records = Vec::new();
         for Change { mac, progress, is_new_boot } in changed {
@@ -139,11 +140,11 @@ impl StateWriter {
         }
         records.extend(own.and_then(|(mac, state)| self.own_record(*mac, state, known.get(mac))));
         if !records.is_empty()
-            && let Err(error) = self.swarm.put_replaceable(records).await
+            && let Err(error) = self.states.write_replaceable(records).await
         {
             tracing::debug!(%error, "the states of machines were not replicated");
         }
-        self.states_written.advance();
+        self.states.notify();
     }
 
     /// Returns the record with this machine's `state`, unless the swarm has it.

@@ -65,7 +65,8 @@ impl Wiring {
     /// Starts the task that looks for clones of this node.
     pub(super) fn start_clones(&mut self) {
         self.tasks.spawn(Clones {
-            swarm: self.swarm.clone(),
+            states: self.topics.get(),
+            twin: self.swarm.watch_twin().into(),
             mac: self.options.mac,
             members: self.read.members.clone(),
             contradicted: self.read.contradicted.clone(),

@@ -105,6 +105,7 @@ impl Wiring {
             fitness: self.read.fitness.clone(),
             boots: self.read.boots.clone(),
             fault_reports: self.topics.get(),
+            states: self.topics.get(),
         }
     }
 }

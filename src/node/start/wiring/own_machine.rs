@@ -55,6 +55,7 @@ impl Wiring {
             release: write.release,
             downloaded: write.downloaded,
             root: write.root,
+            states: self.topics.get(),
         });
         self.tasks.spawn(Sharing {
             options: Arc::clone(options),
@@ -73,6 +74,7 @@ impl Wiring {
             members: read.members.clone(),
             foreign_clients: read.foreign_clients.clone(),
             requests,
+            states: self.topics.get(),
         });
         self.tasks.spawn(Images {
             options: Arc::clone(options),
@@ -123,7 +125,6 @@ impl Wiring {
         let (network, requests) = requests();
         self.tasks.spawn(Network {
             options: Arc::clone(&self.options),
-            swarm: self.swarm.clone(),
             events: self.events.clone(),
             requests,
             members: self.read.members.clone(),
@@ -134,6 +135,7 @@ impl Wiring {
             leased_address: write.leased_address,
             network_problems: write.network_problems,
             applying: None,
+            states: self.topics.get(),
         });
         self.tasks.spawn(Firmware {
             options: Arc::clone(&self.options),
@@ -274,6 +276,7 @@ impl Wiring {
             fetched: None.into(),
             downloaded: Writer::default(),
             comparison: Comparison::new(self.events.clone()),
+            states: self.topics.get(),
         };
         self.tasks.spawn(Upgrader {
             options: Arc::clone(options),
@@ -287,6 +290,7 @@ impl Wiring {
             step,
             disk_problem,
             trusts_file: options.role.continues(),
+            states: self.topics.get(),
         });
         self.tasks.spawn(TrialWatchdog {
             options: Arc::clone(options),

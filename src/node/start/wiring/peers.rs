@@ -30,10 +30,11 @@ impl Wiring {
         let memory = Saved::read(is_on_disk.then(|| self.store.path().join(operator::marks::ENDS_FILE)));
         ended_marks.set(memory.inactive());
         self.tasks.spawn(MarkTracker {
-            swarm: self.swarm.clone(),
+            swarm: self.view(),
+            table: Arc::new(self.swarm.clone()),
             heads: self.read.heads.clone(),
-            states_received: self.read.states_received.clone(),
-            states_written: self.read.states_written.clone(),
+            states: self.topics.get(),
+            ends: self.topics.get(),
             connected: self.read.connected.clone(),
             ended_marks,
             memory,
@@ -136,9 +137,8 @@ impl Wiring {
             private: options.private,
             nodes: swarm.watch_members().into(),
             heads: read.heads.clone(),
-            states_received: read.states_received.clone(),
-            states_written: read.states_written.clone(),
-            holds_written: read.holds_written.clone(),
+            states: self.topics.get(),
+            holds: self.topics.get(),
             rollouts: write.rollouts,
         });
         self.tasks.spawn(StateWriter {
@@ -156,7 +156,7 @@ impl Wiring {
             rollouts: read.rollouts.clone(),
             contradicted: read.contradicted.clone(),
             faults: read.faults.clone(),
-            states_written: write.states_written,
+            states: self.topics.get(),
             reported: Reported::default(),
         });
         let rollouts = RolloutRequests {
@@ -164,7 +164,8 @@ impl Wiring {
             swarm: swarm.clone(),
             members: read.members.clone(),
             rollouts: read.rollouts.clone(),
-            holds_written: write.holds_written,
+            holds: self.topics.get(),
+            states: self.topics.get(),
         };
         (self.publisher(settings, lock), rollouts)
     }
