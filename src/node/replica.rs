@@ -8,5 +8,5 @@ mod topics;
 mod view;
 
 pub(crate) use self::table::RecordTable;
-pub(crate) use self::topics::{Contents, Topic, Topics};
+pub(crate) use self::topics::{Contents, RawTopic, Topic, Topics};
 pub(crate) use self::view::SwarmView;

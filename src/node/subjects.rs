@@ -89,8 +89,6 @@ subjects! {
         host_keys: Revision,
         /// Changes when boot sets arrive. The swarm holds them.
         boot_sets: Revision,
-        /// Changes when nodes say which boot files they have. The swarm holds the records.
-        holders_received: Revision,
     }
     reach: ReachWriters {
         /// The nodes that a neighbour cannot reach.

@@ -6,9 +6,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fabric::id::{BlobId, Hash, NodeId};
-use fabric::swarm::{MAX_AGE, MemberInfo, NewRecord, SwarmHandle};
+use fabric::swarm::{MAX_AGE, MemberInfo, NewRecord, Record, SwarmHandle};
 
+use crate::replica::{Contents, RawTopic};
 use crate::subjects::{HeldReleases, KnownRelease, Reader, Shared};
+use crate::topic::{HOLDERS, OWN_FILES};
 use crate::transfer::copies::{Copies, HELD, Reports, Root};
 
 /// Reads which nodes have which roots. Cheap to clone.
@@ -65,11 +67,38 @@ impl Holders {
     }
 }
 
-/// Announces `held` as all that this node has in a `topic`. Writes only what has changed.
-pub(crate) async fn announce(swarm: &SwarmHandle, topic: u8, held: &BTreeSet<Hash>) {
+impl Contents for Reports {
+    const TOPIC: u8 = HOLDERS;
+
+    fn decode(records: Vec<Record>) -> Self {
+        Self::new(&records)
+    }
+}
+
+/// Which nodes say that they have which files of `up --files`.
+pub(crate) struct FileHolders(Vec<Record>);
+
+impl Contents for FileHolders {
+    const TOPIC: u8 = OWN_FILES;
+
+    fn decode(records: Vec<Record>) -> Self {
+        Self(records)
+    }
+}
+
+impl FileHolders {
+    /// Returns the nodes that say that they have the file whose name has this `hash`.
+    pub(crate) fn of(&self, hash: Hash) -> BTreeSet<NodeId> {
+        let records = self.0.iter().filter(|it| it.key == hash.as_bytes() && it.value == HELD);
+        records.map(|it| it.author).collect()
+    }
+}
+
+/// Announces `held` as all that this `node` has in a `topic`. Writes only what has changed.
+pub(crate) async fn announce(topic: &RawTopic, node: NodeId, held: &BTreeSet<Hash>) {
     let held: BTreeSet<Vec<u8>> = held.iter().map(|hash| hash.as_bytes().to_vec()).collect();
-    let mut own = swarm.records(topic).await;
-    own.retain(|it| it.author == swarm.node() && it.value == HELD);
+    let mut own = topic.records().await;
+    own.retain(|it| it.author == node && it.value == HELD);
     // The swarm renews only the records that this process has written. Those of an earlier process are written again
     // before they expire.
     own.retain(|it| it.age < MAX_AGE * 2 / 3 || !held.contains(&it.key));
@@ -77,21 +106,12 @@ pub(crate) async fn announce(swarm: &SwarmHandle, topic: u8, held: &BTreeSet<Has
     let record = |key: &Vec<u8>| {
         let (value, lifetime) =
             if held.contains(key) { (HELD.to_vec(), None) } else { (Vec::new(), Some(MAX_AGE)) };
-        NewRecord { topic, key: key.clone(), value, lifetime }
+        NewRecord { topic: topic.number(), key: key.clone(), value, lifetime }
     };
     let changes: Vec<_> = held.symmetric_difference(&announced).map(record).collect();
     if !changes.is_empty()
-        && let Err(error) = swarm.put_records(changes).await
+        && let Err(error) = topic.write(changes).await
     {
         tracing::warn!(%error, "other nodes do not learn which boot files this one has");
     }
-}
-
-/// Returns the other nodes that are online, and say that they have `thing`.
-pub(crate) async fn of(swarm: &SwarmHandle, topic: u8, thing: Hash) -> Vec<MemberInfo> {
-    let records =
-        swarm.records(topic).await.into_iter().filter(|it| it.key == thing.as_bytes() && it.value == HELD);
-    let authors: BTreeSet<NodeId> =
-        records.map(|it| it.author).filter(|node| *node != swarm.node()).collect();
-    swarm.members().iter().filter(|member| authors.contains(&member.node)).cloned().collect()
 }

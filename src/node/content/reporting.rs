@@ -1,7 +1,7 @@
 //! Tells other nodes which roots this one has, and how much room it has for more. Reads what they say of theirs.
 //!
 //! [`CopyReporter`] never waits for a download, so a copy that is gone is withdrawn at once. It reads `in_use`, `release`,
-//! `downloaded`, `phase`, `share`, `staged`, `kept`, `step`, `fitness`, `holders_received` and the swarm's members.
+//! `downloaded`, `phase`, `share`, `staged`, `kept`, `step`, `fitness`, the topic of holders, and the swarm's members.
 //! It alone writes `offer` and `reports`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,11 +19,11 @@ use super::fetch::{Fetcher, RESERVE};
 use super::holders;
 use super::keeping::rules::{Duty, KEEPERS, Stored, duty, offer_mib, report_delay};
 use crate::poll::next_poll;
+use crate::replica::Topic;
 use crate::subjects::{
     Downloaded, Fitness, KnownRelease, Offer, Options, OwnStep, Phase, Reader, Revision, Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
-use crate::topic::HOLDERS;
 use crate::transfer::copies::{Copies, Reports, Root};
 
 /// How long changes are batched: members come and go all the time in a large fabric.
@@ -46,7 +46,7 @@ pub(crate) struct CopyReporter {
     pub(crate) step: Reader<OwnStep>,
     /// Also changes when a copy becomes damaged, or whole again.
     pub(crate) fitness: Reader<Fitness>,
-    pub(crate) holders_received: Reader<Revision>,
+    pub(crate) holders: Topic<Reports>,
     pub(crate) offer: Writer<Offer>,
     pub(crate) reports: Writer<Arc<Reports>>,
 }
@@ -82,11 +82,11 @@ impl Task for CopyReporter {
             }
             self.offer.set(Offer { release: own.map(|own| own.id), own_root, spare_mib });
 
-            let inputs = Some((held.clone(), self.holders_received.get()));
+            let inputs = Some((held.clone(), self.holders.revision()));
             // Reading the records of a topic takes a pass over all records.
             if inputs != exchanged || exchanged_at.elapsed() >= REFRESH {
-                holders::announce(&self.fetcher.swarm, HOLDERS, &held).await;
-                self.reports.set(Arc::new(Reports::new(&self.fetcher.swarm.records(HOLDERS).await)));
+                holders::announce(&self.holders, self.options.node, &held).await;
+                self.reports.set(Arc::new(self.holders.read().await));
                 exchanged = inputs;
                 exchanged_at = Instant::now();
             }
@@ -120,7 +120,7 @@ impl CopyReporter {
             &mut self.kept,
             &mut self.step,
             &mut self.fitness,
-            &mut self.holders_received,
+            &mut self.holders,
         ])
         .await;
     }

@@ -88,9 +88,6 @@ impl Neighbours {
         if records.iter().any(|record| record.topic == topic::BOOT_SETS) {
             self.write.boot_sets.advance();
         }
-        if records.iter().any(|record| matches!(record.topic, topic::HOLDERS | topic::OWN_FILES)) {
-            self.write.holders_received.advance();
-        }
         if self.mac.is_some_and(|mac| machine_states::contradict(records, self.swarm.node(), mac)) {
             self.write.contradicted.advance();
         }

@@ -102,6 +102,10 @@ pub(crate) struct RawTopic {
 }
 
 impl RawTopic {
+    pub(crate) fn number(&self) -> u8 {
+        self.number
+    }
+
     /// Returns the records of all nodes, undecoded.
     pub(crate) async fn records(&self) -> Vec<Record> {
         self.topics.table.records(self.number).await

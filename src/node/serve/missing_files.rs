@@ -1,14 +1,14 @@
 //! Keeps DHCP from offering a file of `loaders` that this node cannot serve, such as one of another node's `up --files`.
 //!
-//! [`MissingFiles`] reads `settings`, `release`, `held`, `members`, `services` and `holders_received`. It writes no
+//! [`MissingFiles`] reads `settings`, `release`, `held`, `members`, `services` and the topic of files. It writes no
 //! subject: it tells other nodes which of these files this one has, and its DHCP service where the rest are.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use fabric::id::Hash;
-use fabric::swarm::SwarmHandle;
 use model::secure_boot::SHIM;
 use pxe::dhcp::loader;
 use tokio::time::sleep;
@@ -18,22 +18,22 @@ use super::own_files::OwnFiles;
 use super::route::Route;
 use super::shim::SHIM_FILE;
 use super::signed_image::is_boot_file;
-use crate::content::holders;
-use crate::subjects::{ActiveSettings, Member, Reader, Releases, Revision, Services, Shared, any_change};
+use crate::content::holders::{self, FileHolders};
+use crate::replica::{SwarmView, Topic};
+use crate::subjects::{ActiveSettings, Member, Reader, Releases, Services, Shared, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
-use crate::topic::OWN_FILES;
 
 /// How often a node with its own files looks whether they have come or gone.
 const POLL: Duration = Duration::from_secs(1);
 
 pub(crate) struct MissingFiles {
     pub(crate) own: Option<OwnFiles>,
-    pub(crate) swarm: SwarmHandle,
+    pub(crate) swarm: Arc<dyn SwarmView>,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) releases: Releases,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) services: Reader<Services>,
-    pub(crate) holders_received: Reader<Revision>,
+    pub(crate) holders: Topic<FileHolders>,
 }
 
 impl Task for MissingFiles {
@@ -59,15 +59,13 @@ impl Task for MissingFiles {
             }
             before = missing;
             let polls = self.own.is_some();
-            let Self {
-                settings, releases: Releases { own, held }, members, services, holders_received, ..
-            } = self;
+            let Self { settings, releases: Releases { own, held }, members, services, holders, .. } = self;
             if names.is_empty() {
                 any_change([settings]).await;
                 continue;
             }
             tokio::select! {
-                () = any_change([settings, own, held, members, services, holders_received]) => {}
+                () = any_change([settings, own, held, members, services, holders]) => {}
                 () = sleep(POLL), if polls => {}
             }
         }
@@ -89,12 +87,18 @@ impl MissingFiles {
             if self.is_own(&name).await {
                 held.insert(hash);
             } else if !self.is_built_in(&name) {
-                let holders = holders::of(&self.swarm, OWN_FILES, hash).await;
-                missing.insert(written.to_owned(), holders.iter().map(|node| node.address).min());
+                missing.insert(written.to_owned(), self.holder_of(hash).await);
             }
         }
-        holders::announce(&self.swarm, OWN_FILES, &held).await;
+        holders::announce(&self.holders, self.swarm.node(), &held).await;
         missing
+    }
+
+    /// Returns the lowest address of another node that is online, and has the file whose name has this `hash`.
+    async fn holder_of(&self, hash: Hash) -> Option<Ipv4Addr> {
+        let mut holders = self.holders.read().await.of(hash);
+        holders.remove(&self.swarm.node());
+        self.swarm.members().iter().filter(|it| holders.contains(&it.node)).map(|it| it.address).min()
     }
 
     async fn is_own(&self, name: &str) -> bool {

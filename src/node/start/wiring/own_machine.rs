@@ -106,7 +106,7 @@ impl Wiring {
             kept: read.kept.clone(),
             step: read.step.clone(),
             fitness: read.fitness.clone(),
-            holders_received: read.holders_received.clone(),
+            holders: self.topics.get(),
             offer: write.offer,
             reports: write.reports,
         });

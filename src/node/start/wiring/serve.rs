@@ -133,12 +133,12 @@ impl Wiring {
         self.tasks.spawn(ForeignImages { fetcher: self.fetcher(), foreign });
         self.tasks.spawn(MissingFiles {
             own,
-            swarm: self.swarm.clone(),
+            swarm: self.view(),
             settings: read.settings.clone(),
             releases: read.releases(),
             members: read.members.clone(),
             services: read.services.clone(),
-            holders_received: read.holders_received.clone(),
+            holders: self.topics.get(),
         });
     }
 }
