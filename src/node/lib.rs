@@ -31,7 +31,7 @@
 //!
 //! | task | file | alone writes | on failure | stops |
 //! |---|---|---|---|---|
-//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `refused_by`, `heads`, `contradicted`, `host_keys`, `boot_sets` | exit | last |
+//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `refused_by`, `heads`, `contradicted` | exit | last |
 //! | `peer-search` | `peers/search` | `has_known_peers` | restart | first |
 //! | `reach` | `peers/reach` | `obstacles` | restart | first |
 //! | `speed` | `peers/speed` | `Speed` in `faults` | restart | first |

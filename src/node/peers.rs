@@ -18,7 +18,6 @@ pub(crate) mod machine_states;
 pub(crate) mod marks;
 pub mod members;
 pub(crate) mod neighbours;
-pub(crate) mod own_records;
 pub mod publish;
 pub(crate) mod reach;
 pub(crate) mod rollouts;

@@ -83,12 +83,6 @@ subjects! {
         heads: Revision,
         /// Changes when another node has written a state for this machine.
         contradicted: Revision,
-        /// Changes when heads arrive that are in conflict. The swarm holds the records.
-        lost_received: Revision,
-        /// Changes when SSH host keys arrive. The swarm holds them.
-        host_keys: Revision,
-        /// Changes when boot sets arrive. The swarm holds them.
-        boot_sets: Revision,
     }
     reach: ReachWriters {
         /// The nodes that a neighbour cannot reach.

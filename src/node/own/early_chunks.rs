@@ -1,7 +1,7 @@
 //! The chunks of a root that a machine needs before the others: its tables and its [boot set](boot_sets).
 //!
 //! [`EarlyChunks`] makes this node offer them first to a crowd, and adds this machine's own reads to the boot set. It
-//! reads `release`, `held`, `root`, `phase`, `connected` and `boot_sets`.
+//! reads `release`, `held`, `root`, `phase`, `connected` and the topic of boot sets.
 
 use std::fs;
 use std::process::Stdio;
@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use fabric::bitfield::Bitfield;
 use fabric::store::Blob;
-use fabric::swarm::Record;
 use linux::squashfs::Superblock;
 use machine::lazy_root::LazyFiles;
 use tokio::process::Command;
@@ -19,10 +18,10 @@ use tokio::time::{sleep, timeout};
 use super::init;
 use crate::content::fetch::Fetcher;
 use crate::content::unpack::Arriving;
-use crate::peers::boot_sets;
-use crate::subjects::{Options, Phase, Reader, Releases, Revision, Shared, any_change};
+use crate::peers::boot_sets::{self, BootSets};
+use crate::replica::Topic;
+use crate::subjects::{Options, Phase, Reader, Releases, Shared, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
-use crate::topic::BOOT_SETS;
 
 /// How long changes are batched: the nodes of a crowd connect one by one.
 const COLLECT: Duration = Duration::from_millis(250);
@@ -40,7 +39,7 @@ pub(super) struct Early {
 }
 
 impl Early {
-    pub(super) fn of(root: &Arc<Blob>, records: &[Record]) -> Self {
+    pub(super) fn of(root: &Arc<Blob>, BootSets(records): &BootSets) -> Self {
         let mut chunks = boot_sets::known(root.index(), records);
         let has_boot_set = chunks.count() > 0;
         let mut tables = None;
@@ -62,7 +61,7 @@ pub(crate) struct EarlyChunks {
     pub(crate) fetcher: Fetcher,
     pub(crate) root: Reader<Option<Shared<Blob>>>,
     pub(crate) phase: Reader<Phase>,
-    pub(crate) boot_sets: Reader<Revision>,
+    pub(crate) boot_sets: Topic<BootSets>,
 }
 
 impl Task for EarlyChunks {
@@ -77,15 +76,15 @@ impl Task for EarlyChunks {
 
 impl EarlyChunks {
     async fn offer(&self) -> anyhow::Result<()> {
-        let Fetcher { swarm, exchange, releases, connected, .. } = &self.fetcher;
+        let Fetcher { exchange, releases, connected, .. } = &self.fetcher;
         let Releases { mut own, mut held } = releases.clone();
         let mut connected = connected.clone();
         let mut boot_sets = self.boot_sets.clone();
         loop {
-            let records = swarm.records(BOOT_SETS).await;
+            let sets = boot_sets.read().await;
             for root in releases.all().values().filter_map(|known| self.fetcher.complete(&known.release.root))
             {
-                let early = Early::of(&root, &records);
+                let early = Early::of(&root, &sets);
                 if early.has_tables {
                     exchange.early(root.id(), early.chunks).await;
                 }
@@ -131,12 +130,11 @@ impl EarlyChunks {
 
     /// Replaces this machine's part of the boot set.
     async fn publish(&self, root: &Blob, reads: &[u32]) {
-        let swarm = &self.fetcher.swarm;
-        let mut records = swarm.records(BOOT_SETS).await;
+        let BootSets(mut records) = self.boot_sets.read().await;
         records.retain(|record| record.author != self.options.node);
         let new = boot_sets::additions(root.index(), &records, reads);
         if !new.is_empty()
-            && let Err(error) = swarm.put_records(new).await
+            && let Err(error) = self.boot_sets.write(new).await
         {
             tracing::debug!(%error, "the boot set was not replicated");
         }

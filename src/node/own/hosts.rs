@@ -5,7 +5,8 @@
 //! Each member publishes its SSH host keys as signed records. They are listed under the name that an operator admitted it
 //! with (`member/NAME`). An open fabric cannot prove who a machine is, so no keys are listed there.
 //!
-//! [`Hosts`] reads `phase`, `settings`, `configured`, `heads`, `host_keys` and the swarm's members. It writes no subject.
+//! [`Hosts`] reads `phase`, `settings`, `configured`, `heads`, the topic of host keys, and the swarm's members.
+//! It writes no subject.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -27,7 +28,7 @@ use model::names::is_host_name;
 use pxe::dhcp::ClientKey;
 
 use super::init;
-use crate::peers::own_records;
+use crate::replica::{Contents, Topic};
 use crate::subjects::{ActiveSettings, Configured, Options, Phase, Reader, Revision, Shared, any_change};
 use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
 use crate::topic::{self, HOST_KEYS};
@@ -48,6 +49,17 @@ const KEYS: &str = "/etc/ssh";
 /// Current IPv4 addresses, or without IPv4 numbers, by machine name.
 type Addresses = BTreeMap<String, Ipv4Addr>;
 
+/// The SSH host keys of all members. The signed heads say to which machine each belongs.
+pub(crate) struct HostKeys(Vec<Record>);
+
+impl Contents for HostKeys {
+    const TOPIC: u8 = HOST_KEYS;
+
+    fn decode(records: Vec<Record>) -> Self {
+        Self(records)
+    }
+}
+
 pub(crate) struct Hosts {
     pub(crate) options: Arc<Options>,
     pub(crate) swarm: SwarmHandle,
@@ -58,7 +70,7 @@ pub(crate) struct Hosts {
     /// Applying a configuration may replace `/etc/hosts` and the keys.
     pub(crate) configured: Reader<Configured>,
     pub(crate) heads: Reader<Revision>,
-    pub(crate) host_keys: Reader<Revision>,
+    pub(crate) host_keys: Topic<HostKeys>,
 }
 
 impl Task for Hosts {
@@ -76,7 +88,7 @@ impl Task for Hosts {
         loop {
             let own = own_keys(Path::new(KEYS));
             if self.options.private && own != published {
-                match own_records::put(&self.swarm, self.options.mac, own.clone()).await {
+                match self.host_keys.write_about_node(self.options.mac, own.clone()).await {
                     Ok(()) => published.clone_from(&own),
                     Err(error) => tracing::warn!(%error, "cannot publish this machine's SSH host keys"),
                 }
@@ -135,7 +147,7 @@ impl Hosts {
         let wrong = wrong_addresses(configuration, machines, self.options.address.addr());
         let mut keys = None;
         if self.options.private {
-            let records = self.swarm.records(HOST_KEYS).await;
+            let HostKeys(records) = self.host_keys.read().await;
             keys = Some(
                 self.swarm.heads(|heads| list(&records, configuration, machines, |node| heads.name_of(node))),
             );

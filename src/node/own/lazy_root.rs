@@ -2,7 +2,7 @@
 //!
 //! [`LazyRoot`] has the [early chunks](super::early_chunks) fetched first, and tells PID 1 when it may mount. Then it
 //! lists nodes for the reader, stores what the reader has fetched, and starts a reader if none runs. It reads `release`,
-//! `root`, `phase` and `boot_sets`, and alone writes `lazy`. It ends when the root is complete.
+//! `root`, `phase` and the topic of boot sets, and alone writes `lazy`. It ends when the root is complete.
 
 mod rules;
 
@@ -27,9 +27,10 @@ use tokio::time::{Instant, sleep};
 use self::rules::Supply;
 use super::early_chunks::Early;
 use crate::content::fetch::Fetcher;
-use crate::subjects::{KnownRelease, Lazy, Options, Phase, Reader, Revision, Shared, Writer};
+use crate::peers::boot_sets::BootSets;
+use crate::replica::Topic;
+use crate::subjects::{KnownRelease, Lazy, Options, Phase, Reader, Shared, Writer};
 use crate::supervisor::{OnFailure, Stops, Task};
-use crate::topic::BOOT_SETS;
 use crate::transfer::service::service_for_members;
 
 /// Time between two looks while PID 1 waits for the early chunks, and afterwards.
@@ -48,7 +49,7 @@ pub(crate) struct LazyRoot {
     pub(crate) key: NodeKey,
     pub(crate) root: Reader<Option<Shared<Blob>>>,
     pub(crate) phase: Reader<Phase>,
-    pub(crate) boot_sets: Reader<Revision>,
+    pub(crate) boot_sets: Topic<BootSets>,
     pub(crate) lazy: Writer<Lazy>,
 }
 
@@ -113,15 +114,15 @@ impl LazyRoot {
 
     /// Waits until the early chunks are here, and an early start is wanted. Returns false if the root is complete first.
     async fn fetch_early(&self, root: &Arc<Blob>, mode: LazyMode, known: &KnownRelease) -> bool {
-        let Fetcher { swarm, exchange, .. } = &self.fetcher;
+        let exchange = &self.fetcher.exchange;
         let began = Instant::now();
         let mut inputs = None;
         let mut early = None;
         while !root.is_complete() {
-            let now = Some((self.boot_sets.get(), root.holds(0..1)));
+            let now = Some((self.boot_sets.revision(), root.holds(0..1)));
             if now != inputs {
                 inputs = now;
-                let found = early.insert(Early::of(root, &swarm.records(BOOT_SETS).await));
+                let found = early.insert(Early::of(root, &self.boot_sets.read().await));
                 exchange.early(root.id(), found.chunks.clone()).await;
             }
             let is_here = |early: &&Early| {

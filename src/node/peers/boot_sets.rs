@@ -11,6 +11,7 @@ use fabric::codec;
 use fabric::content::BlobIndex;
 use fabric::swarm::{MAX_VALUE, NewRecord, Record};
 
+use crate::replica::Contents;
 use crate::topic::{self, BOOT_SETS};
 
 /// Name of a value in errors.
@@ -24,6 +25,17 @@ const MAX_RECORDS: usize = 64;
 const RUNS: usize = MAX_VALUE / 7;
 /// A machine writes only if the known set lacks more than one in this many of the chunks that it has read.
 const NEW_PART: u64 = 8;
+
+/// The parts of the boot sets of all roots. Reading one takes the index of its root.
+pub(crate) struct BootSets(pub(crate) Vec<Record>);
+
+impl Contents for BootSets {
+    const TOPIC: u8 = BOOT_SETS;
+
+    fn decode(records: Vec<Record>) -> Self {
+        Self(records)
+    }
+}
 
 /// Returns the boot set of the blob of `index`; empty if none is known.
 pub(crate) fn known(index: &BlobIndex, records: &[Record]) -> Bitfield {

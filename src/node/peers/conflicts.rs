@@ -3,7 +3,7 @@
 //! Only the nodes that held a head see it lose, and the table of heads replicates only winners. So records carry the
 //! signed loser, and each node judges it by its own table. Nodes of earlier releases pass the records on.
 //!
-//! [`ConflictKeeper`] reads `heads` and `lost_received`, and writes no subject. Aborting it loses nothing.
+//! [`ConflictKeeper`] reads `heads` and the topic of lost heads, and writes no subject. Aborting it loses nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,6 +17,7 @@ use model::settings::remember_settings;
 use tokio::time::sleep;
 
 use crate::content::fetch::Fetcher;
+use crate::replica::{Contents, Topic};
 use crate::subjects::{Reader, Revision, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::{self, LOST_HEADS};
@@ -34,10 +35,21 @@ const LONGEST_SPREAD: Duration = Duration::from_secs(20);
 /// Interval between checks whether records have expired, or a missing object has become available.
 const CHECK: Duration = Duration::from_secs(60);
 
+/// The signed heads that have lost a conflict on some node.
+pub(crate) struct LostHeads(BTreeSet<Bytes>);
+
+impl Contents for LostHeads {
+    const TOPIC: u8 = LOST_HEADS;
+
+    fn decode(records: Vec<Record>) -> Self {
+        Self(join(&records))
+    }
+}
+
 pub(crate) struct ConflictKeeper {
     pub(crate) fetcher: Fetcher,
     pub(crate) heads: Reader<Revision>,
-    pub(crate) lost_received: Reader<Revision>,
+    pub(crate) lost: Topic<LostHeads>,
 }
 
 impl Task for ConflictKeeper {
@@ -51,7 +63,7 @@ impl Task for ConflictKeeper {
         let mut merged = BTreeSet::new();
         loop {
             // Reading a topic takes time in a large table, and heads change often.
-            let revision = Some(self.lost_received.get());
+            let revision = Some(self.lost.revision());
             if read_at != revision {
                 read_at = revision;
                 let received = self.received().await;
@@ -71,7 +83,7 @@ impl Task for ConflictKeeper {
                 }
             }
             tokio::select! {
-                () = any_change([&mut self.heads, &mut self.lost_received]) => {}
+                () = any_change([&mut self.heads, &mut self.lost]) => {}
                 () = sleep(CHECK), if !lost.is_empty() => {}
             }
         }
@@ -80,7 +92,7 @@ impl Task for ConflictKeeper {
 
 impl ConflictKeeper {
     async fn received(&self) -> BTreeSet<Bytes> {
-        join(&self.fetcher.swarm.records(LOST_HEADS).await)
+        self.lost.read().await.0
     }
 
     /// Writes the records of those heads for which no node has written any.
@@ -92,11 +104,10 @@ impl ConflictKeeper {
         if lost.is_empty() || missing().await.is_empty() {
             return;
         }
-        let swarm = &self.fetcher.swarm;
-        let members = u32::try_from(swarm.members().len()).unwrap_or(u32::MAX);
+        let members = u32::try_from(self.fetcher.swarm.members().len()).unwrap_or(u32::MAX);
         sleep(SPREAD.saturating_mul(members).min(LONGEST_SPREAD).mul_f32(fastrand::f32())).await;
         let records = missing().await.into_iter().flat_map(|known| split(&known.bytes)).collect();
-        if let Err(error) = swarm.put_records(records).await {
+        if let Err(error) = self.lost.write(records).await {
             tracing::warn!(%error, "cannot tell other nodes of a conflict");
         }
     }

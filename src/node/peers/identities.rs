@@ -20,7 +20,7 @@ use pxe::files::{FileError, FileRequest, ServedFile};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::own_records;
+use crate::replica::RecordTable;
 use crate::subjects::{ActiveSettings, Options, Reader, Shared};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::{self, IDENTITIES, PUBLIC_KEYS};
@@ -46,7 +46,7 @@ fn own(options: &Options) -> Identity {
 pub(crate) struct IdentityWriter {
     pub(crate) key: NodePublicKey,
     pub(crate) options: Arc<Options>,
-    pub(crate) swarm: SwarmHandle,
+    pub(crate) table: Arc<dyn RecordTable>,
 }
 
 impl Task for IdentityWriter {
@@ -63,7 +63,7 @@ impl Task for IdentityWriter {
             if self.options.private {
                 records.push(record(PUBLIC_KEYS, self.key.as_bytes().to_vec()));
             }
-            if let Err(error) = own_records::put(&self.swarm, self.options.mac, records).await {
+            if let Err(error) = self.table.put_about_node(self.options.mac, records).await {
                 tracing::warn!(%error, "cannot publish where this machine's key comes from");
             }
         }

@@ -21,7 +21,6 @@ use crate::serve::step::Step;
 use crate::serve::steps::Steps;
 use crate::subjects::{Member, NeighbourWriters, NotAdmitted, Reader, Services, WITNESSES};
 use crate::supervisor::{OnFailure, Stops, Task};
-use crate::topic;
 use crate::transfer::events::report;
 
 pub(crate) struct Neighbours {
@@ -79,15 +78,6 @@ impl Neighbours {
 
     async fn on_records(&self, records: &[Record]) {
         self.topics.note_arrival(records);
-        if records.iter().any(|record| record.topic == topic::HOST_KEYS) {
-            self.write.host_keys.advance();
-        }
-        if records.iter().any(|record| record.topic == topic::LOST_HEADS) {
-            self.write.lost_received.advance();
-        }
-        if records.iter().any(|record| record.topic == topic::BOOT_SETS) {
-            self.write.boot_sets.advance();
-        }
         if self.mac.is_some_and(|mac| machine_states::contradict(records, self.swarm.node(), mac)) {
             self.write.contradicted.advance();
         }

@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use fabric::codec;
-use fabric::swarm::SwarmHandle;
+use fabric::swarm::Record;
 use pxe::dhcp::ClientKey;
 use pxe::dhcp::lease::Holder;
 
 use super::dhcp_steps::DhcpSteps;
+use crate::replica::{Contents, Topic};
 use crate::subjects::{ActiveSettings, Reader, Services, Shared};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::topic::{self, DEVICE_ADDRESSES};
@@ -25,7 +26,7 @@ const RECORD: &str = "address of a device";
 pub(crate) type Devices = BTreeMap<String, (ClientKey, Ipv4Addr)>;
 
 pub(crate) struct DeviceAddresses {
-    pub(crate) swarm: SwarmHandle,
+    pub(crate) devices: Topic<Devices>,
     /// The REQUESTs of clients.
     pub(crate) requests: DhcpSteps,
     pub(crate) services: Reader<Services>,
@@ -56,28 +57,31 @@ impl DeviceAddresses {
     async fn note(&self, key: ClientKey, address: Ipv4Addr) -> anyhow::Result<()> {
         let Some((dhcp, settings)) = self.services.get().dhcp.zip(self.settings.get()) else { return Ok(()) };
         let Some(name) = dhcp.handle.device_names(vec![key]).await?.remove(&key) else { return Ok(()) };
-        let recorded = of_other_servers(&self.swarm).await.get(&name).map(|(_, address)| *address);
+        let recorded = self.devices.read().await.get(&name).map(|(_, address)| *address);
         let is_fixed = settings.configuration.device(&name) == Some(address);
         if is_fixed && recorded.is_none_or(|recorded| recorded == address) {
             return Ok(());
         }
         let value = codec::encode(RECORD, &(key, address))?;
-        self.swarm.put_records(vec![topic::record(DEVICE_ADDRESSES, name.into_bytes(), value)]).await?;
+        self.devices.write(vec![topic::record(DEVICE_ADDRESSES, name.into_bytes(), value)]).await?;
         Ok(())
     }
 }
 
-/// Returns the addresses that devices have last requested from other servers.
-pub(crate) async fn of_other_servers(swarm: &SwarmHandle) -> Devices {
-    let mut records = swarm.records(DEVICE_ADDRESSES).await;
-    records.sort_by_key(|record| record.age);
-    let mut devices = Devices::new();
-    for record in records {
-        if let Ok(name) = String::from_utf8(record.key)
-            && let Ok(seen) = codec::decode_prefix(RECORD, &record.value)
-        {
-            devices.entry(name).or_insert(seen);
+impl Contents for Devices {
+    const TOPIC: u8 = DEVICE_ADDRESSES;
+
+    /// Returns the addresses that devices have last requested from other servers.
+    fn decode(mut records: Vec<Record>) -> Self {
+        records.sort_by_key(|record| record.age);
+        let mut devices = Self::new();
+        for record in records {
+            if let Ok(name) = String::from_utf8(record.key)
+                && let Ok(seen) = codec::decode_prefix(RECORD, &record.value)
+            {
+                devices.entry(name).or_insert(seen);
+            }
         }
+        devices
     }
-    devices
 }

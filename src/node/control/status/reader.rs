@@ -56,6 +56,8 @@ pub(crate) struct StatusReader {
     pub(crate) boots: Reader<Boots>,
     pub(crate) fault_reports: Topic<faults::Reports>,
     pub(crate) states: Topic<States>,
+    /// The addresses that devices have from other DHCP servers.
+    pub(crate) other_devices: Topic<devices::Devices>,
 }
 
 impl StatusReader {
@@ -91,7 +93,7 @@ impl StatusReader {
 
     /// Returns what DHCP shows of the addresses of clients.
     pub(crate) async fn observed_addresses(&self) -> Observed {
-        let other_devices = devices::of_other_servers(&self.catalog.swarm).await;
+        let other_devices = self.other_devices.read().await;
         let mut observed = Observed { other_devices, ..Observed::default() };
         let Some(dhcp) = self.services.get().dhcp else { return observed };
         observed.is_proxy = dhcp.handle.state().await.is_ok_and(|state| state.acting == Mode::Proxy);

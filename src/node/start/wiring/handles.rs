@@ -106,6 +106,7 @@ impl Wiring {
             boots: self.read.boots.clone(),
             fault_reports: self.topics.get(),
             states: self.topics.get(),
+            other_devices: self.topics.get(),
         }
     }
 }

@@ -115,7 +115,7 @@ impl Wiring {
             fetcher: self.fetcher(),
             root: read.root.clone(),
             phase: read.phase.clone(),
-            boot_sets: read.boot_sets.clone(),
+            boot_sets: self.topics.get(),
         });
         begin_sharing
     }
@@ -151,7 +151,7 @@ impl Wiring {
             key: self.key.clone(),
             root: self.read.root.clone(),
             phase: self.read.phase.clone(),
-            boot_sets: self.read.boot_sets.clone(),
+            boot_sets: self.topics.get(),
             lazy: write.lazy,
         });
         let role = self.options.role;
@@ -251,7 +251,7 @@ impl Wiring {
             settings: read.settings.clone(),
             configured: read.configured.clone(),
             heads: read.heads.clone(),
-            host_keys: read.host_keys.clone(),
+            host_keys: self.topics.get(),
         });
         configure
     }

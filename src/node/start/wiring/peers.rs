@@ -92,7 +92,11 @@ impl Wiring {
             offer: read.offer.clone(),
             fitness: read.fitness.clone(),
         });
-        self.tasks.spawn(IdentityWriter { key, options: Arc::clone(&self.options), swarm: swarm.clone() });
+        self.tasks.spawn(IdentityWriter {
+            key,
+            options: Arc::clone(&self.options),
+            table: Arc::new(swarm.clone()),
+        });
     }
 
     /// Starts the tasks that follow what operators sign and what machines report.
@@ -114,7 +118,7 @@ impl Wiring {
         self.tasks.spawn(ConflictKeeper {
             fetcher: self.fetcher(),
             heads: read.heads.clone(),
-            lost_received: read.lost_received.clone(),
+            lost: self.topics.get(),
         });
         let (settings, requests) = requests();
         let applier = Applier {

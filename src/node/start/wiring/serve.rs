@@ -52,7 +52,7 @@ impl Wiring {
             reported: None,
         });
         self.tasks.spawn(DeviceAddresses {
-            swarm: self.swarm.clone(),
+            devices: self.topics.get(),
             requests: steps.subscribe(&[Stage::Request]),
             services: services.reader(),
             settings: read.settings.clone(),
