@@ -89,9 +89,13 @@ mod tests {
     use std::time::Duration;
 
     use fabric::id::Hash;
+    use fabric::swarm::MemberInfo;
 
     use super::*;
-    use crate::topic::STATES;
+    use crate::replica::memory::{MemorySwarm, becomes, stays};
+    use crate::subjects::{FaultSource, Faults, Writer};
+    use crate::topic::{self, STATES};
+    use crate::transfer::copies::tests::node;
 
     fn state(author: u8, value: u8) -> Record {
         let author = NodeId(Hash::of(&[author]));
@@ -113,5 +117,38 @@ mod tests {
         let clone = Some(state(1, 0).author);
         assert_eq!([1, 2, 3, 3].map(|value| nodes.update(vec![state(1, value)])), [None, None, clone, clone]);
         assert_eq!(nodes.update(Vec::new()), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_task_names_a_clone_while_that_runs() {
+        let swarm = MemorySwarm::new();
+        let mut own = swarm.join(node(1, 0));
+        let mac = own.options.mac.unwrap();
+        let clone = swarm.join(MemberInfo { mac: Some(mac.0), ..node(2, 0) });
+        let faults = Arc::new(Writer::<Faults>::default());
+        let found = faults.reader();
+        let contradicted = Writer::<Revision>::default();
+        own.spawn(Clones {
+            states: own.topics.get(),
+            twin: Writer::default().reader(),
+            mac: Some(mac),
+            members: own.members.clone(),
+            contradicted: contradicted.reader(),
+            clone_fault: FaultSlot::new(&faults, FaultSource::Clones),
+        });
+        for value in 1..=3 {
+            assert!(stays(&found, 60, |found| found.all().is_empty()).await, "before state {value}");
+            clone
+                .table()
+                .put_records(vec![topic::record(STATES, mac.0.to_vec(), vec![value])])
+                .await
+                .unwrap();
+            contradicted.advance();
+        }
+        let same_mac = Fault::SameMac { other: Ipv4Addr::new(10, 77, 0, 2) };
+        assert!(becomes(&found, 1, |found| found.all() == std::slice::from_ref(&same_mac)).await);
+
+        drop(clone);
+        assert!(becomes(&found, 1, |found| found.all().is_empty()).await);
     }
 }

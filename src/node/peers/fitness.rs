@@ -4,6 +4,8 @@
 //! the node is sick, it reads `members` and the reports of faults too. It alone writes `fitness`.
 
 mod rules;
+#[cfg(test)]
+pub(super) mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -309,6 +309,13 @@ fn next(old: Option<&MachineState>, new: MachineState) -> Option<MachineState> {
     (old != Some(&new)).then_some(MachineState { change, ..new })
 }
 
+/// Returns the record with which a node says that the machine `name` has begun to boot under this generation of its mark.
+#[cfg(test)]
+pub(crate) fn example_boot(name: &str, mac: Mac, booted_at: u64) -> (NewRecord, Succession) {
+    let state = MachineState { name: name.to_owned(), booted_at, ..MachineState::default() };
+    state.record(mac, Some(fabric::swarm::MAX_AGE)).unwrap()
+}
+
 #[cfg(test)]
 mod tests {
     use fabric::id::Hash;

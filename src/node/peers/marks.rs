@@ -7,6 +7,8 @@
 //! [`MarkTracker`] reads `heads`, `connected`, and the topics of states and ends. It alone writes `ended_marks`.
 
 mod rules;
+#[cfg(test)]
+mod tests;
 
 use std::io::ErrorKind;
 use std::path::PathBuf;

@@ -8,6 +8,8 @@ pub(super) mod fuzz;
 pub(crate) mod probe;
 mod rules;
 pub(crate) mod tester;
+#[cfg(test)]
+mod tests;
 mod witnesses;
 
 use std::collections::{BTreeMap, HashMap};

@@ -151,3 +151,46 @@ impl RawTopic {
         self.topics.table.put_about_node(mac, records).await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::replica::memory::MemorySwarm;
+    use crate::subjects::any_change;
+    use crate::transfer::copies::tests::node;
+
+    struct Count(usize);
+
+    impl Contents for Count {
+        const TOPIC: u8 = topic::LOST_HEADS;
+
+        fn decode(records: Vec<Record>) -> Self {
+            Self(records.len())
+        }
+    }
+
+    fn has_changed(topic: &mut Topic<Count>) -> bool {
+        any_change([topic]).now_or_never().is_some()
+    }
+
+    #[tokio::test]
+    async fn a_topic_changes_only_with_its_own_records_from_other_nodes_or_when_notified() {
+        let swarm = MemorySwarm::new();
+        let [writer, reader] = [1, 2].map(|number| swarm.join(node(number, 0)));
+        let mut written = writer.topics.get::<Count>();
+        let mut read = reader.topics.get::<Count>();
+        let record = |number| vec![topic::record(number, Vec::new(), Vec::new())];
+
+        writer.table().put_records(record(topic::FAULTS)).await.unwrap();
+        assert!(!has_changed(&mut read));
+        written.write(record(Count::TOPIC)).await.unwrap();
+        assert!(has_changed(&mut read) && !has_changed(&mut read));
+        assert_eq!(read.read().await.0, 1);
+
+        assert!(!has_changed(&mut written));
+        written.notify();
+        assert!(has_changed(&mut written) && !has_changed(&mut read));
+    }
+}
