@@ -12,5 +12,6 @@ pub(crate) mod relay;
 pub(crate) mod repair;
 pub(crate) mod reporting;
 pub(crate) mod root_dropped;
+pub(crate) mod root_store;
 pub(crate) mod sharing;
 pub(crate) mod unpack;

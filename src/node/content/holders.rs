@@ -27,7 +27,7 @@ pub(crate) struct Holders {
 impl Holders {
     /// Returns the roots of the releases in use.
     pub(crate) fn roots(&self) -> Vec<Root> {
-        self.in_use.read(|all| Root::all(all.values().map(|known| (known.id, &known.release))))
+        self.in_use.read(roots_of)
     }
 
     /// Returns the root of a release, with the releases in use that share it.
@@ -65,6 +65,11 @@ impl Holders {
             copies.partial_sources(self.swarm.node()).into_iter().cloned().collect()
         })
     }
+}
+
+/// Returns the roots of these releases, each once.
+pub(super) fn roots_of(releases: &HeldReleases) -> Vec<Root> {
+    Root::all(releases.values().map(|known| (known.id, &known.release)))
 }
 
 impl Contents for Reports {

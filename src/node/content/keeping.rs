@@ -17,10 +17,11 @@ use tokio::time::sleep;
 
 use self::rules::duty;
 use super::cleaning::node_facts;
-use super::fetch::Fetcher;
-use crate::subjects::{Options, Reader, Revision, Writer, any_change};
+use super::holders::roots_of;
+use super::root_store::RootStore;
+use crate::subjects::{HeldReleases, Options, Reader, Releases, Revision, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
-use crate::transfer::copies::{Copies, Root};
+use crate::transfer::copies::{Copies, Reports, Root};
 
 /// How long changes are batched: members come and go all the time in a large fabric.
 const COLLECT: Duration = Duration::from_millis(500);
@@ -29,7 +30,10 @@ const RETRY: Duration = Duration::from_secs(5);
 
 pub(crate) struct Keeper {
     pub(crate) options: Arc<Options>,
-    pub(crate) fetcher: Fetcher,
+    pub(crate) store: Arc<dyn RootStore>,
+    pub(crate) releases: Releases,
+    pub(crate) in_use: Reader<HeldReleases>,
+    pub(crate) reports: Reader<Arc<Reports>>,
     /// All nodes, this one included.
     pub(crate) nodes: Reader<Arc<[MemberInfo]>>,
     pub(crate) staged: Reader<Option<BlobId>>,
@@ -45,7 +49,7 @@ impl Task for Keeper {
 
     async fn run(&mut self) -> anyhow::Result<()> {
         loop {
-            let roots = self.fetcher.holders.roots();
+            let roots = self.in_use.read(roots_of);
             self.delete_unfinished(&roots).await?;
             let mut has_failed = false;
             for root in &roots {
@@ -57,16 +61,15 @@ impl Task for Keeper {
                             has_failed = true;
                         }
                     }
-                    Verdict::Delete(_) => self.delete(root).await?,
+                    Verdict::Delete(_) => self.store.delete(&root.blob).await?,
                     Verdict::Keep(_) | Verdict::Spare(_) => continue,
                 }
                 self.kept.advance();
             }
             sleep(if has_failed { RETRY } else { COLLECT }).await;
             if !has_failed {
-                let Self { nodes, staged, fetcher: Fetcher { holders, releases, .. }, .. } = self;
-                any_change([&mut holders.in_use, &mut holders.reports, &mut releases.held, nodes, staged])
-                    .await;
+                let Self { nodes, staged, releases, in_use, reports, .. } = self;
+                any_change([in_use, reports, &mut releases.held, nodes, staged]).await;
             }
         }
     }
@@ -76,19 +79,15 @@ impl Keeper {
     fn facts(&self, root: &Root) -> RootFacts {
         let me = self.options.node;
         let nodes = self.nodes.get();
-        let reports = self.fetcher.holders.reports.get();
+        let reports = self.reports.get();
         let copies = Copies { root, nodes: &nodes, reports: &reports };
-        let stored = match self.fetcher.store.blob(&root.blob.blob) {
-            None => Amount::Nothing,
-            Some(stored) if stored.is_complete() => Amount::Whole,
-            Some(_) => Amount::Part,
-        };
+        let stored = self.store.amount(root.blob.blob);
         RootFacts {
             blob: root.blob.blob,
             duty: Some(duty(copies, me)),
             stored,
             is_foreign: root.is_foreign,
-            has_boot_blobs: root.releases.iter().any(|id| self.fetcher.releases.get(*id).is_some()),
+            has_boot_blobs: root.releases.iter().any(|id| self.releases.get(*id).is_some()),
             // Ranking the sources takes a hash for each machine that runs the root.
             has_source: stored != Amount::Whole && (copies.is_shared() || !copies.sources(me, "").is_empty()),
             is_elsewhere: copies.holders().any(|node| node.node != me),
@@ -96,7 +95,7 @@ impl Keeper {
     }
 
     fn verdict(&self, root: RootFacts) -> Verdict {
-        let node = node_facts(&self.options, self.fetcher.releases.own.get().as_deref());
+        let node = node_facts(&self.options, self.releases.own.get().as_deref());
         plan(&StoreFacts { staged: self.staged.get(), roots: vec![root], ..node }).roots[&root.blob]
     }
 
@@ -104,23 +103,12 @@ impl Keeper {
     async fn download(&mut self, root: &Root) -> anyhow::Result<()> {
         let blob = root.blob.blob;
         self.unfinished.insert(blob);
-        let in_use = &self.fetcher.holders.in_use;
-        let is_unused = in_use.until(|all| all.values().all(|known| known.release.root.blob != blob));
+        let is_unused = self.in_use.until(|all| all.values().all(|known| known.release.root.blob != blob));
         tokio::select! {
-            result = self.fetcher.prefetch(&root.blob) => result?,
+            result = self.store.download(&root.blob) => result?,
             () = is_unused => return Ok(()),
         }
         self.unfinished.remove(&blob);
-        Ok(())
-    }
-
-    /// Deletes a root, but not the object that begins its index: every node has that.
-    async fn delete(&self, root: &Root) -> anyhow::Result<()> {
-        let index = self.fetcher.store.object(&root.blob.index);
-        self.fetcher.forget(root.blob.blob).await?;
-        if let Some(index) = index {
-            self.fetcher.store.put_object(&index)?;
-        }
         Ok(())
     }
 
@@ -132,7 +120,7 @@ impl Keeper {
             }
             self.unfinished.remove(&blob);
             if let Verdict::Delete(_) = self.verdict(RootFacts::abandoned(blob)) {
-                self.fetcher.forget(blob).await?;
+                self.store.forget(blob).await?;
             }
         }
         Ok(())

@@ -12,16 +12,17 @@ use anyhow::{Context, ensure};
 use fabric::exchange::ShareReport;
 use fabric::id::{BlobId, Hash};
 use fabric::swarm::{MemberInfo, OwnRoot};
-use linux::memory;
+use operator::store_plan::Amount;
 use tokio::time::{Instant, sleep};
 
-use super::fetch::{Fetcher, RESERVE};
-use super::holders;
+use super::holders::{self, roots_of};
 use super::keeping::rules::{Duty, KEEPERS, Stored, duty, offer_mib, report_delay};
+use super::root_store::RootStore;
 use crate::poll::next_poll;
 use crate::replica::Topic;
 use crate::subjects::{
-    Downloaded, Fitness, KnownRelease, Offer, Options, OwnStep, Phase, Reader, Revision, Writer, any_change,
+    Downloaded, Fitness, HeldReleases, KnownRelease, Offer, Options, OwnStep, Phase, Reader, Revision,
+    Shared, Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::transfer::copies::{Copies, Reports, Root};
@@ -35,7 +36,9 @@ const WITHDRAWAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct CopyReporter {
     pub(crate) options: Arc<Options>,
-    pub(crate) fetcher: Fetcher,
+    pub(crate) store: Arc<dyn RootStore>,
+    pub(crate) release: Reader<Option<Shared<KnownRelease>>>,
+    pub(crate) in_use: Reader<HeldReleases>,
     /// All nodes, this one included.
     pub(crate) nodes: Reader<Arc<[MemberInfo]>>,
     pub(crate) downloaded: Reader<Downloaded>,
@@ -68,7 +71,7 @@ impl Task for CopyReporter {
         let mut held_before = BTreeSet::new();
         let mut withdrawn_at = None;
         loop {
-            let own = self.fetcher.releases.own.get();
+            let own = self.release.get();
             let own_root = own.as_ref().map_or(OwnRoot::Missing, |own| self.own_root(own));
             let held = self.reported(&mut scarce);
             if !held.is_superset(&held_before) {
@@ -110,8 +113,8 @@ impl Task for CopyReporter {
 impl CopyReporter {
     async fn changed(&mut self) {
         any_change([
-            &mut self.fetcher.holders.in_use,
-            &mut self.fetcher.releases.own,
+            &mut self.in_use,
+            &mut self.release,
             &mut self.nodes,
             &mut self.downloaded,
             &mut self.phase,
@@ -131,7 +134,7 @@ impl CopyReporter {
         let will_shrink = self.options.drops_root(mode) || self.options.shares_root(mode).is_some();
         if self.share.get().is_some() {
             OwnRoot::Share
-        } else if !will_shrink && self.fetcher.complete(&own.release.root).is_some() {
+        } else if !will_shrink && self.store.amount(own.release.root.blob) == Amount::Whole {
             OwnRoot::Whole
         } else {
             OwnRoot::Missing
@@ -140,12 +143,12 @@ impl CopyReporter {
 
     /// Returns the roots for which this node writes a record.
     fn reported(&self, scarce: &mut Scarce) -> BTreeSet<Hash> {
-        let own = self.fetcher.releases.own.get().map(|own| own.release.root.blob);
+        let own = self.release.get().map(|own| own.release.root.blob);
         let mut held = BTreeSet::new();
         let earlier = std::mem::take(scarce);
-        for root in self.fetcher.holders.roots() {
+        for root in self.in_use.read(roots_of) {
             let blob = root.blob.blob;
-            if self.fetcher.complete(&root.blob).is_none() {
+            if self.store.amount(blob) != Amount::Whole {
                 continue;
             }
             let is_spare = self.options.role.stores_on_disk() || self.staged.get() == Some(blob);
@@ -192,11 +195,11 @@ impl CopyReporter {
                 return 0;
             }
         };
-        let own = self.fetcher.releases.own.get().map(|own| own.release.root.blob);
+        let own = self.release.get().map(|own| own.release.root.blob);
         let mut roots = Vec::new();
-        for Root { blob: root, .. } in self.fetcher.holders.roots() {
+        for Root { blob: root, .. } in self.in_use.read(roots_of) {
             if own != Some(root.blob) {
-                let held = self.fetcher.store.blob(&root.blob).map_or(0, |stored| stored.held_bytes());
+                let held = self.store.held_bytes(root.blob);
                 roots.push(Stored { size: root.size, held });
             }
         }
@@ -205,15 +208,12 @@ impl CopyReporter {
 
     /// Returns how many more bytes the store can take.
     fn free_bytes(&self) -> anyhow::Result<u64> {
-        let store = &self.fetcher.store;
-        let own = self.fetcher.releases.own.get().context("this node has no release yet")?;
+        let own = self.release.get().context("this node has no release yet")?;
         ensure!(self.options.root_cache(own.release.root_mode).is_none(), "it only caches its own root");
         // A root that is not in the store was unpacked, or its download has not begun.
         ensure!(self.downloaded.get() == Downloaded::Root, "its own root is not complete yet");
         ensure!(!self.step.get().is_leaving(), "a rollout may reboot it");
         ensure!(self.fitness.read(Fitness::serves), "it has stepped back");
-        let space = store.space()?.available;
-        let is_memory = self.options.role.stores_in_memory();
-        Ok(if is_memory { space.min(memory::available()?.saturating_sub(RESERVE)) } else { space })
+        self.store.free_bytes()
     }
 }

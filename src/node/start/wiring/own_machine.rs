@@ -89,7 +89,10 @@ impl Wiring {
         });
         self.tasks.spawn(Keeper {
             options: Arc::clone(options),
-            fetcher: self.fetcher(),
+            store: Arc::new(self.fetcher()),
+            releases: read.releases(),
+            in_use: read.in_use.clone(),
+            reports: read.reports.clone(),
             nodes: self.swarm.watch_members().into(),
             staged: read.staged.clone(),
             kept: write.kept,
@@ -97,7 +100,9 @@ impl Wiring {
         });
         self.tasks.spawn(CopyReporter {
             options: Arc::clone(options),
-            fetcher: self.fetcher(),
+            store: Arc::new(self.fetcher()),
+            release: read.release.clone(),
+            in_use: read.in_use.clone(),
             nodes: self.swarm.watch_members().into(),
             downloaded: read.downloaded.clone(),
             phase: read.phase.clone(),
