@@ -5,6 +5,8 @@
 //! `held`, `staged`, `reports` and the swarm's members. It alone writes `kept`.
 
 pub(crate) mod rules;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
