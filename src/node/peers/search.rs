@@ -7,11 +7,12 @@
 //! It knows nodes by their numbers, and turns those into addresses when it dials.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use fabric::swarm::SwarmHandle;
 use model::families::Families;
 use operator::home::peers::{KnownPeers, address_of, spread};
@@ -36,8 +37,21 @@ const OTHER_SUBNETS_PER_ROUND: usize = 8;
 /// Time without a first peer after which the operator gets a warning: more than a round and the timeout of a dial.
 const WARN_AFTER: Duration = Duration::from_secs(20);
 
+/// Dials a swarm's address once, as [`SwarmHandle::try_address`] does.
+#[async_trait]
+pub(crate) trait Dialer: Send + Sync {
+    async fn try_address(&self, address: SocketAddr);
+}
+
+#[async_trait]
+impl Dialer for SwarmHandle {
+    async fn try_address(&self, address: SocketAddr) {
+        Self::try_address(self, address).await;
+    }
+}
+
 pub(crate) struct PeerSearch {
-    pub(crate) swarm: SwarmHandle,
+    pub(crate) swarm: Box<dyn Dialer>,
     /// This node's number, and the port of its swarm. Other nodes use the same port.
     pub(crate) own: SocketAddrV4,
     /// The kinds of addresses that this node has.
@@ -207,7 +221,86 @@ fn reachable(own: Families, theirs: Families, number: Ipv4Addr) -> Vec<IpAddr> {
 
 #[cfg(test)]
 mod tests {
+    use model::event::Events;
+    use pxe::dhcp::lease::Holder;
+    use pxe::dhcp::{BootEvent, Stage};
+
     use super::*;
+    use crate::replica::memory::{MemoryNode, MemorySwarm, becomes, stays};
+    use crate::serve::step::Step;
+    use crate::serve::steps::Steps;
+    use crate::transfer::copies::tests::node;
+
+    /// Records the addresses, and dials none.
+    #[async_trait]
+    impl Dialer for Writer<Vec<SocketAddr>> {
+        async fn try_address(&self, address: SocketAddr) {
+            self.update(|dialled| dialled.push(address));
+        }
+    }
+
+    fn swarm_of(number: u8) -> SocketAddrV4 {
+        SocketAddrV4::new(Ipv4Addr::new(10, 77, 0, number), 7744)
+    }
+
+    /// Starts a node that searches. Returns it, and the addresses that it dials.
+    fn start(
+        swarm: &MemorySwarm,
+        store: &std::path::Path,
+        steps: &Steps,
+    ) -> (MemoryNode, Reader<Vec<SocketAddr>>) {
+        let mut node = swarm.join(node(1, 0));
+        let dialer = Writer::<Vec<SocketAddr>>::default();
+        let dialled = dialer.reader();
+        node.spawn(PeerSearch {
+            swarm: Box::new(dialer),
+            own: swarm_of(1),
+            families: Families::Ipv4,
+            store: store.to_owned(),
+            other_servers: steps.subscribe(&[Stage::OtherServer]),
+            members: node.members.clone(),
+            connected: node.connected.clone(),
+            settings: Writer::default().reader(),
+            has_known_peers: Writer::default(),
+        });
+        (node, dialled)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_dials_its_earlier_peers_ever_more_seldom_until_it_has_one() {
+        let store = tempfile::tempdir().unwrap();
+        KnownPeers::default().updated([swarm_of(2)]).unwrap().write(store.path()).unwrap();
+        let swarm = MemorySwarm::new();
+        let (_node, dialled) = start(&swarm, store.path(), &Steps::new(Events::new(), Writer::default()));
+        // The rounds begin after 0, 2, 6, 14, 30, 60 and 90 seconds.
+        assert!(stays(&dialled, 100, |dialled| dialled.len() <= 7).await);
+        assert_eq!(dialled.get(), [SocketAddr::from(swarm_of(2)); 7]);
+
+        let peer = swarm.join(fabric::swarm::MemberInfo { swarm_port: 7744, ..node(2, 0) });
+        assert!(stays(&dialled, 3600, |dialled| dialled.len() == 7).await);
+        drop(peer);
+        assert!(becomes(&dialled, 1, |dialled| dialled.len() == 8).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_dials_another_dhcp_server_only_while_it_is_alone() {
+        let store = tempfile::tempdir().unwrap();
+        let swarm = MemorySwarm::new();
+        let steps = Steps::new(Events::new(), Writer::default());
+        let (_node, dialled) = start(&swarm, store.path(), &steps);
+        let see_server = |number| {
+            let server = *swarm_of(number).ip();
+            let seen = BootEvent::new(Stage::OtherServer, Holder::Foreign(server));
+            steps.send(Step::Dhcp(BootEvent { address: Some(server), ..seen }));
+        };
+        let expected = [SocketAddr::from(swarm_of(8))];
+        see_server(8);
+        assert!(becomes(&dialled, 1, |dialled| *dialled == expected).await);
+
+        let _peer = swarm.join(node(2, 0));
+        see_server(9);
+        assert!(stays(&dialled, 60, |dialled| *dialled == expected).await);
+    }
 
     #[test]
     fn a_node_dials_each_family_that_both_have() {

@@ -51,7 +51,7 @@ impl Wiring {
     ) {
         if self.options.role.stores_on_disk() {
             self.tasks.spawn(PeerSearch {
-                swarm: self.swarm.clone(),
+                swarm: Box::new(self.swarm.clone()),
                 own,
                 families: self.options.families,
                 store: self.store.path().to_owned(),
