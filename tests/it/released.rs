@@ -7,6 +7,7 @@ mod aliases;
 mod beside;
 mod editions;
 pub(crate) mod interface;
+mod oldest;
 pub(crate) mod operator;
 mod stored;
 mod tour;

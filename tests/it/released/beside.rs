@@ -11,16 +11,16 @@ use super::{NEW, data, last_release};
 use crate::dhcp_lab::{Link, Node};
 
 /// An operator's node, and the machines `old` and `new` with the two programs.
-struct Mixed {
-    operator: Operator,
+pub(super) struct Mixed {
+    pub(super) operator: Operator,
     origin: Node,
-    machines: Vec<Node>,
-    link: Link,
+    pub(super) machines: Vec<Node>,
+    pub(super) link: Link,
 }
 
 impl Mixed {
     /// `first` creates the fabric and runs the operator's node.
-    fn start(first: &Path, old: &Path, private: bool) -> anyhow::Result<Option<Self>> {
+    pub(super) fn start(first: &Path, old: &Path, private: bool) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new("mixed")? else { return Ok(None) };
         let operator = Operator::new(first, link.lab.directory().join("operator"))?;
         operator.make_parts()?;
@@ -44,13 +44,31 @@ impl Mixed {
     }
 
     /// Sets a configuration with `program`, waits until both machines apply it, and returns the messages.
-    fn configure(&self, program: &Path, word: &str, more: &str) -> anyhow::Result<String> {
+    pub(super) fn configure(&self, program: &Path, word: &str, more: &str) -> anyhow::Result<String> {
         fs::write(self.operator.path("next.toml"), format!("all.files.'/etc/motd'.text = '{word}'\n{more}"))?;
         let messages = self.operator.using(program).done("config set next.toml --yes")?;
         for machine in &self.machines {
             self.operator.wait_for_file(machine, "motd", Some(word))?;
         }
         Ok(messages)
+    }
+
+    /// Starts a rollout with `program`. Its machines wait for somebody else to reboot them.
+    pub(super) fn start_rollout(&self, program: &Path) -> anyhow::Result<()> {
+        let start = "rollout start test@2 --yes --restart external --health true --wave 2 --max-down 2";
+        self.operator.using(program).done(start)?;
+        Ok(())
+    }
+
+    /// Waits until `program` shows that both machines have the new version, and that one waits for its reboot.
+    pub(super) fn wait_for_first_restart(&self, program: &Path) -> anyhow::Result<()> {
+        self.operator.using(program).wait("rollout status", |all| {
+            let states: Vec<_> = each(&all[0]["machines"]).map(|machine| &machine["state"]).collect();
+            states.len() == 2
+                && states.iter().any(|state| *state == "restarting")
+                && states.iter().all(|state| *state == "restarting" || *state == "staged")
+        })?;
+        Ok(())
     }
 }
 
@@ -64,15 +82,9 @@ fn configurations_and_rollouts_pass_between_the_last_release_and_this_program() 
         let messages = mixed.configure(first, "first", "")? + &mixed.configure(second, "second", "")?;
         let is_sent = first == old && messages.contains("The change was sent to 2 machines.");
         ensure!(is_sent || messages.contains("The change reached 2 machines."), "{messages}");
-        let start = "rollout start test@2 --yes --restart external --health true --wave 2 --max-down 2";
-        mixed.operator.using(second).done(start)?;
+        mixed.start_rollout(second)?;
         for program in [first, second] {
-            mixed.operator.using(program).wait("rollout status", |all| {
-                let states: Vec<_> = each(&all[0]["machines"]).map(|machine| &machine["state"]).collect();
-                states.len() == 2
-                    && states.iter().any(|state| *state == "restarting")
-                    && states.iter().all(|state| *state == "restarting" || *state == "staged")
-            })?;
+            mixed.wait_for_first_restart(program)?;
         }
     }
     Ok(())
@@ -80,7 +92,11 @@ fn configurations_and_rollouts_pass_between_the_last_release_and_this_program() 
 
 #[test]
 fn an_upgraded_node_shows_all_versions_and_the_last_release_applies_what_it_knows() -> anyhow::Result<()> {
-    let old = &*last_release()?;
+    upgrade_and_use_later_fields(&last_release()?)
+}
+
+/// Upgrades the operator's node from the program `old`, and sets fields of later editions while one machine is old.
+pub(super) fn upgrade_and_use_later_fields(old: &Path) -> anyhow::Result<()> {
     let new = Path::new(NEW);
     let Some(mixed) = Mixed::start(old, old, false)? else { return Ok(()) };
     let operator = mixed.operator.using(new);
