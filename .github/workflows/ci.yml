@@ -32,4 +32,6 @@ jobs:
       # The checkout belongs to another user than the container's root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
+      # Keeps the compiled libraries and cargo-nextest, but not the crates of this workspace.
+      - uses: Swatinem/rust-cache@v2
       - run: .ci/run
