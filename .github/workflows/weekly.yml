@@ -1,0 +1,52 @@
+# The long tests, and those that need the registries of container images. docs/contributing.md describes the jobs.
+name: Weekly
+
+on:
+  schedule:
+    # Sunday, in UTC. GitHub delays the jobs that begin at a full hour most.
+    - cron: '23 2 * * 0'
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  long:
+    name: ${{ matrix.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          # Each run has a new id, and keeps it when you repeat the run.
+          - name: storm, SEED=${{ github.run_id }}
+            command: |
+              tests/setup.sh test
+              SEED=${{ github.run_id }} MINUTES=15 tests/run.sh --soak --no-capture soak_a_short_storm
+          - name: oldest-release
+            command: |
+              tests/setup.sh test
+              tests/run.sh --soak soak_the_oldest_release
+          - name: verify
+            command: make verify
+          - name: distributions
+            command: make distributions
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    # The same container as in ci.yml, which gives the reasons.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init -v /dev:/dev
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          # The oldest release is built from the history.
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # tests/setup.sh takes Kubernetes from conda-forge.
+      - uses: mamba-org/setup-micromamba@v3
+        if: matrix.name == 'verify'
+        with:
+          init-shell: none
+      - run: ${{ matrix.command }}
+        shell: bash
