@@ -107,6 +107,7 @@ fn wait_for_gap(site: &Site, machine: &str, gap: &str) -> anyhow::Result<Value> 
 }
 
 #[test]
+#[ignore = "soak: waits for the timers of probes; a unit test covers it in paused time"]
 fn a_node_behind_a_firewall_is_named_and_one_witness_does_not_take_it_out_of_service() -> anyhow::Result<()> {
     let Some(site) = Site::new("firewalled", 1, "")? else { return Ok(()) };
     let machine = site.boot(1, 0)?;
@@ -138,10 +139,14 @@ fn a_node_that_two_others_cannot_reach_steps_back_until_they_can() -> anyhow::Re
     let _witness = site.boot(2, 0)?;
     let nft = |rules: &str| machine.host.command("nft").arg(rules).status();
     let chain = "add table inet f; add chain inet f i { type filter hook input priority 0; }";
-    ensure!(nft(&format!("{chain}; add rule inet f i tcp dport 80 reject with tcp reset"))?.success());
+    let rules = "add rule inet f i tcp dport 80 reject with tcp reset; add rule inet f i udp dport 69 drop";
+    ensure!(nft(&format!("{chain}; {rules}"))?.success());
     let event = machine.host.events().wait_for_name("stepped-back", 3 * PATIENCE)?;
     assert_eq!(event.value["faults"][0], "blocked");
-    assert_eq!(event.value["reason"], "m2 and origin cannot reach 80/tcp");
+    assert_eq!(event.value["reason"], "m2 and origin cannot reach 80/tcp, 69/udp");
+    wait_for_gap(&site, "m1", "firewall")?;
+    let status = String::from_utf8(site.operator.run("status").stdout)?;
+    ensure!(status.contains("m1 could not boot others because of a firewall"), "{status}");
     let serving = |status: &Value| each(&status["peers"]).filter(|peer| peer["serves_boot"] == true).count();
     site.operator.wait("status", |status| serving(status) == 1)?;
     ensure!(nft("flush ruleset")?.success());

@@ -54,6 +54,7 @@ fn a_machine_finds_a_root_that_none_of_its_neighbours_has() -> anyhow::Result<()
 }
 
 #[test]
+#[ignore = "soak: waits for the timers of keepers; a unit test covers it in paused time"]
 fn keepers_delete_their_copies_only_when_two_new_keepers_have_the_root() -> anyhow::Result<()> {
     let Some(mut site) = Site::running("new-keepers", &Options::default(), 2)? else { return Ok(()) };
     let rare = add_rare(&mut site, LARGE, 0)?;
