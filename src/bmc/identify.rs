@@ -3,8 +3,7 @@
 //! A reserved address belongs to one card, so a MAC address is taken only if that card must be the one that boots.
 //! Otherwise the UUID is taken, which the firmware sends on every card.
 
-use std::collections::BTreeMap;
-
+use compact::SortedMap;
 use linux::mac::Mac;
 
 use crate::failure::Failure;
@@ -28,7 +27,7 @@ pub enum Link {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hardware {
     /// Its network ports, each with its link.
-    pub cards: BTreeMap<Mac, Link>,
+    pub cards: SortedMap<Mac, Link>,
     /// Its UUID in lowercase, as the BMC spells it.
     pub uuid: String,
 }

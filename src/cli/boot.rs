@@ -2,12 +2,12 @@
 
 mod rollouts;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use bmc::power::{Action, Boot};
 use clap::Subcommand;
+use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::configuration::names::fold;
 use image::versions;
@@ -99,7 +99,7 @@ impl RangeArgs {
             configuration.context("this program is too old for the configuration: update it")?;
         // Operators' computers do not boot from the network.
         seen.retain(|it| it.stage != "running" || !it.image.is_empty());
-        let listed: BTreeSet<&str> = configuration.names().collect();
+        let listed: SortedSet<&str> = configuration.names().collect();
         for machine in seen.iter_mut().filter(|it| !listed.contains(it.name.as_str())) {
             machine.name = once::machine(None, machine.mac.parse().ok());
         }
@@ -136,7 +136,7 @@ impl OnceArgs {
     ) -> anyhow::Result<()> {
         foreign::check_machines(fabric, configuration, image, names.iter().copied())?;
         let view = self.range.target.view(fabric)?;
-        let wanted: BTreeSet<&str> = names.iter().copied().collect();
+        let wanted: SortedSet<&str> = names.iter().copied().collect();
         let is_meant = |it: &&Machine| {
             wanted.contains(it.name.as_str()) || wanted.contains(once::machine(None, it.mac).as_str())
         };
@@ -248,7 +248,7 @@ fn list(target: &TargetArgs) -> anyhow::Result<()> {
     if machines.is_empty() {
         eprintln!("The next boot of every machine follows the configuration.");
     }
-    let mut by_image = BTreeMap::<&str, Vec<&str>>::new();
+    let mut by_image = SortedMap::<&str, Vec<&str>>::new();
     for machine in &machines {
         by_image.entry(&machine.next_boot).or_default().push(machine.label());
     }

@@ -2,10 +2,10 @@
 
 mod nodes;
 
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use anyhow::ensure;
+use compact::SortedSet;
 use config::configuration::Configuration;
 use image::ipv6::lacking;
 use model::families::Prefix;
@@ -43,7 +43,7 @@ pub(super) fn differ(one: &Configuration, other: &Configuration) -> bool {
     one.has_ipv4() != other.has_ipv4() || prefixes(one) != prefixes(other)
 }
 
-fn prefixes(configuration: &Configuration) -> BTreeSet<(Ipv4Addr, Prefix)> {
+fn prefixes(configuration: &Configuration) -> SortedSet<(Ipv4Addr, Prefix)> {
     configuration.subnets().filter_map(|subnet| Some((subnet.network.address(), subnet.ipv6?))).collect()
 }
 

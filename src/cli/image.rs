@@ -1,9 +1,9 @@
 //! `bootfabric image`: build, list, show, release, compare, change, export and remove images.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use clap::Subcommand;
+use compact::SortedMap;
 use fabric::id::ObjectId;
 use fabric::trust::{Arch, Operator, Release};
 use image::build::{BuildRequest, Built};
@@ -333,8 +333,8 @@ fn others(count: usize) -> String {
 }
 
 /// Groups firmware files by their package in Debian. Those of no known package have an empty name.
-fn by_package(files: &[String]) -> BTreeMap<&'static str, Vec<&String>> {
-    let mut packages = BTreeMap::<_, Vec<_>>::new();
+fn by_package(files: &[String]) -> SortedMap<&'static str, Vec<&String>> {
+    let mut packages = SortedMap::<_, Vec<_>>::new();
     for file in files {
         packages.entry(firmware_files::debian_package(file).unwrap_or_default()).or_default().push(file);
     }

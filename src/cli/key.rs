@@ -175,7 +175,7 @@ fn keys(home: &Home, fabric: &Fabric) -> Vec<Key> {
     if !keys.iter().any(|key| key.own) {
         keys.extend(own);
     }
-    keys.sort_by(|one, other| one.name.cmp(&other.name));
+    compact::sort_by(&mut keys, |one, other| one.name.cmp(&other.name));
     keys
 }
 

@@ -6,10 +6,9 @@ mod identities;
 mod listed;
 mod show;
 
-use std::collections::BTreeSet;
-
 use anyhow::{bail, ensure};
 use clap::Subcommand;
+use compact::SortedSet;
 use config::configuration::names::fold;
 use config::list;
 use fabric::id::NodeId;
@@ -244,7 +243,7 @@ fn note_encrypted_files(fabric: &Fabric, admitted: &[MembershipChange]) {
     let Ok(configuration) = fabric.settings().and_then(|settings| fabric.configuration(&settings)) else {
         return;
     };
-    let readers: BTreeSet<String> =
+    let readers: SortedSet<String> =
         configuration.readers().into_values().flatten().map(str::to_ascii_lowercase).collect();
     let names = fold(admitted.iter().map(|it| it.name.as_str()).filter(|name| readers.contains(*name)));
     if !names.is_empty() {
@@ -280,7 +279,7 @@ fn skip_revoked(members: &mut Members) {
 /// Records the keys of those `nodes` as revoked that are no members any more.
 /// A failure is only a warning: it must not hold up the revocation itself.
 pub(super) fn record_revoked(target: &TargetArgs, nodes: Vec<NodeId>) {
-    let record = |nodes: BTreeSet<NodeId>| {
+    let record = |nodes: SortedSet<NodeId>| {
         let fabric = target.open()?;
         let operator = target.home()?.operator()?;
         let mut signer = Signer::new(&fabric, &operator);

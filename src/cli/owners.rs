@@ -1,8 +1,7 @@
 //! Refuses a version that would give the data on machines' disks to another user.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::Context;
+use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::configuration::names::fold;
 use fabric::id::ObjectId;
@@ -25,7 +24,7 @@ pub(super) struct OwnerArgs {
 }
 
 /// The machines that go from one version to another. `None` stands for those that are not listed.
-type Moves<'a> = BTreeMap<(Boot, Boot), Vec<Option<&'a str>>>;
+type Moves<'a> = SortedMap<(Boot, Boot), Vec<Option<&'a str>>>;
 
 impl OwnerArgs {
     /// Checks the versions that `plan` gives to machines.
@@ -62,7 +61,7 @@ pub(super) fn problems(
             );
             continue;
         };
-        let mut by_path = BTreeMap::<String, BTreeSet<&str>>::new();
+        let mut by_path = SortedMap::<String, SortedSet<&str>>::new();
         for machine in machines {
             for path in configuration.kept_paths(machine, &earlier.os) {
                 by_path.entry(path).or_default().insert(machine.unwrap_or("unlisted machines"));

@@ -1,11 +1,11 @@
 //! The fabric that an operator's command reads and changes: through this machine's node, or in the fabric's own store
 //! if no node has it open.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use compact::SortedSet;
 use fabric::heads::Heads;
 use fabric::store::{LockMode, Store, StoreError, StoreOptions};
 use fabric::trust::TrustRoot;
@@ -56,7 +56,7 @@ pub(super) struct TargetArgs {
     verified: Arc<Mutex<Heads>>,
     /// The warnings that the command has printed.
     #[arg(skip)]
-    warned: Arc<Mutex<BTreeSet<String>>>,
+    warned: Arc<Mutex<SortedSet<String>>>,
 }
 
 /// Whether a node with the store of `fabric` has ever seen another one. A damaged list of peers counts as yes.

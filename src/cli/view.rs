@@ -1,7 +1,6 @@
 //! Collects what this machine's node has observed, for the [plans](operator::plan) of commands.
 
-use std::collections::BTreeMap;
-
+use compact::SortedMap;
 use node::control::status::Status;
 use node::defects::DefectFinder;
 use operator::publish::{Fabric, Moment};
@@ -44,7 +43,7 @@ impl TargetArgs {
         let mut machines = Vec::new();
         if let Some(status) = status {
             let fleet = self.node.machines_unless_old()?;
-            let described: BTreeMap<&str, _> =
+            let described: SortedMap<&str, _> =
                 fleet.iter().map(|machine| (machine.label(), machine)).collect();
             for machine in &status.machines {
                 let label = if machine.name.is_empty() { &machine.mac } else { &machine.name };

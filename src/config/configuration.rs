@@ -58,11 +58,12 @@ pub mod time;
 pub mod undone;
 pub mod words;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use compact::{SortedMap, SortedSet};
 use fabric::trust::{ConfigurationFiles, Settings};
 use pxe::dhcp::class::ClientClass;
 use pxe::dhcp::config::{ClientMatch, LeaseTimes, MachineId, Reservation};
@@ -109,25 +110,25 @@ pub struct Configuration {
     /// System settings for all machines.
     system: Option<Arc<SystemLayer>>,
     /// System settings by distribution.
-    pub(crate) systems: BTreeMap<String, SystemLayer>,
+    pub(crate) systems: SortedMap<String, SystemLayer>,
     /// System settings by group.
-    groups: BTreeMap<String, Arc<SystemLayer>>,
+    groups: SortedMap<String, Arc<SystemLayer>>,
     /// The names of all `[group]` sections.
-    pub(crate) group_sections: BTreeSet<String>,
+    pub(crate) group_sections: SortedSet<String>,
     /// System settings by the name of their `[node]` section.
     sections: Vec<(String, Arc<SystemLayer>)>,
     /// The machines by name.
-    pub(crate) machines: BTreeMap<String, Machine>,
+    pub(crate) machines: SortedMap<String, Machine>,
     /// Machine names by client identifier.
-    names: BTreeMap<ClientMatch, String>,
+    names: SortedMap<ClientMatch, String>,
     /// The addresses of the devices, by name.
-    devices: BTreeMap<String, Ipv4Addr>,
+    devices: SortedMap<String, Ipv4Addr>,
     /// The section `[hosts]`.
     outside: hosts::Hosts,
     /// All files, for templates and contents.
     pub(crate) files: Arc<ConfigurationFiles>,
     /// The names of the secret files.
-    secrets: Arc<BTreeSet<String>>,
+    secrets: Arc<SortedSet<String>>,
 }
 
 /// A machine of the configuration.
@@ -181,13 +182,13 @@ impl Configuration {
             kernel_args: String::new(),
             image: None,
             system: None,
-            systems: BTreeMap::new(),
-            groups: BTreeMap::new(),
-            group_sections: BTreeSet::new(),
+            systems: SortedMap::new(),
+            groups: SortedMap::new(),
+            group_sections: SortedSet::new(),
             sections: Vec::new(),
-            machines: BTreeMap::new(),
-            names: BTreeMap::new(),
-            devices: BTreeMap::new(),
+            machines: SortedMap::new(),
+            names: SortedMap::new(),
+            devices: SortedMap::new(),
             outside: hosts::Hosts::new(),
             files: Arc::default(),
             secrets: Arc::default(),
@@ -242,7 +243,7 @@ impl Configuration {
     }
 
     /// Returns the fixed addresses of the machines and devices.
-    fn fixed_addresses(&self) -> BTreeSet<Ipv4Addr> {
+    fn fixed_addresses(&self) -> SortedSet<Ipv4Addr> {
         let of_machines = self.machines.values().flat_map(|machine| &machine.addresses);
         of_machines.chain(self.devices.values()).copied().collect()
     }
@@ -268,7 +269,7 @@ impl Configuration {
         self.system.iter().chain(own)
     }
 
-    fn named_secrets(&self) -> BTreeSet<String> {
+    fn named_secrets(&self) -> SortedSet<String> {
         let files = self.layers().flat_map(|layer| layer.files.values());
         let secrets = files.filter_map(|entry| match entry {
             layer::Entry::Is(file) => {
@@ -323,7 +324,7 @@ impl Configuration {
     }
 
     /// Returns the files that `loaders` names, except for the default ones.
-    pub fn loader_files(&self) -> BTreeSet<&str> {
+    pub fn loader_files(&self) -> SortedSet<&str> {
         let usual = LoaderTable::default();
         let tables = self.reservations.iter().map(|it| &it.overrides.loaders).chain([&self.loaders]);
         tables.flat_map(LoaderTable::files).filter(|file| usual.files().all(|it| it != *file)).collect()

@@ -8,9 +8,9 @@
 pub mod links;
 pub mod resolve;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use compact::{SortedMap, SortedSet};
 use ipnet::{IpNet, Ipv4Net};
 use linux::mac::Mac;
 use model::families::Families;
@@ -40,7 +40,7 @@ pub struct Base {
     pub gateway: Option<Ipv4Addr>,
     /// The other routes of the lease.
     #[serde(default)]
-    pub routes: BTreeSet<Route>,
+    pub routes: SortedSet<Route>,
 }
 
 impl Base {
@@ -56,7 +56,7 @@ impl Base {
 
     /// Returns the network without any configuration.
     pub fn links(&self) -> Links {
-        let mut links = BTreeMap::from([(self.port.clone(), Link::port())]);
+        let mut links = SortedMap::from([(self.port.clone(), Link::port())]);
         let name = self.boot_network(&mut links, self.port.clone());
         self.assign_fabric_address(&mut links, &name);
         links
@@ -99,7 +99,7 @@ impl Base {
         earlier: &Self,
         links: &Links,
         name: &str,
-        configured: &BTreeSet<Route>,
+        configured: &SortedSet<Route>,
     ) -> Links {
         let mut links = links.clone();
         if let Some(link) = links.get_mut(name) {

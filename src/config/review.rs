@@ -33,10 +33,10 @@ mod subnets;
 mod sysctl;
 mod units;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use compact::{SortedMap, SortedSet};
 use fabric::trust::{Arch, ConfigurationFiles, Settings};
 use model::kernel_line;
 use toml::Spanned;
@@ -137,8 +137,8 @@ impl<'a> Kind<'a> {
     }
 
     /// Sorts the machines by their kernel arguments, which may differ within a kind.
-    fn by_kernel_args(&self, configuration: &'a Configuration) -> BTreeMap<&'a str, Self> {
-        let mut sorted = BTreeMap::new();
+    fn by_kernel_args(&self, configuration: &'a Configuration) -> SortedMap<&'a str, Self> {
+        let mut sorted = SortedMap::new();
         for machine in &self.machines {
             let kind = sorted.entry(configuration.kernel_args(*machine));
             kind.or_insert(Self { machines: Vec::new() }).machines.push(*machine);
@@ -211,7 +211,7 @@ impl Configuration {
         if problems.is_empty() {
             return Ok((Arc::new(configuration), notes));
         }
-        problems.sort();
+        compact::sort(&mut problems);
         Err(Problems(problems).into())
     }
 
@@ -229,7 +229,7 @@ impl Configuration {
 
     /// Sorts all machines that may boot into kinds.
     fn kinds(&self) -> Vec<Kind<'_>> {
-        let mut has_more: BTreeMap<*const SystemLayer, bool> = BTreeMap::new();
+        let mut has_more: SortedMap<*const SystemLayer, bool> = SortedMap::new();
         let mut has_more = |layer: &&Arc<SystemLayer>| {
             *has_more.entry(Arc::as_ptr(layer)).or_insert_with(|| {
                 let vars_and_network = SystemLayer {
@@ -241,7 +241,7 @@ impl Configuration {
             })
         };
         let mut kinds = Vec::new();
-        let mut indexes = BTreeMap::new();
+        let mut indexes = SortedMap::new();
         let time_serving_machines = self.time_serving_machines();
         for machine in self.names_in_order().into_iter().map(Some).chain(self.strangers.then_some(None)) {
             let layers: Vec<_> = self.layers_of(machine).filter(&mut has_more).map(Arc::as_ptr).collect();
@@ -266,7 +266,7 @@ impl Configuration {
         const FILES: (&str, &str) =
             ("files", "`text`, `template`, `source`, `secret`, `encrypted` or `link`");
         const PACKAGES: (&str, &str) = ("packages", "`run`, `unpack` or `container`");
-        let mut has_content = BTreeMap::<_, bool>::new();
+        let mut has_content = SortedMap::<_, bool>::new();
         for layer in self.layers() {
             for (path, file) in &layer.files {
                 let Entry::Is(file) = file else { continue };
@@ -301,7 +301,7 @@ impl Configuration {
                 named.push((field("packages", name), vec![&package.run, &package.unpack]));
             }
         }
-        let mut problems = BTreeMap::new();
+        let mut problems = SortedMap::new();
         for (field, names) in named {
             for name in
                 names.into_iter().flatten().filter(|name| crate::configuration::text::is_text(name.get_ref()))
@@ -366,7 +366,7 @@ fn check_size(texts: &Texts<'_>, written: &Written) -> Result<(), Problem> {
 fn drop_consequences(problems: &mut Vec<Problem>, causes: &[Problem]) {
     // A syntax error has no field and can hide anything.
     let hides_all = causes.iter().any(|cause| cause.field.is_empty());
-    let invalid: BTreeSet<&str> = causes.iter().flat_map(|cause| cause.field.split('.').skip(1)).collect();
+    let invalid: SortedSet<&str> = causes.iter().flat_map(|cause| cause.field.split('.').skip(1)).collect();
     problems.retain(|problem| {
         let inputs: &[&str] = match problem.field.split_once('.') {
             Some(("network", _)) => &["network", "address", "group"],

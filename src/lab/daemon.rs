@@ -28,13 +28,13 @@ pub(crate) mod shell;
 mod site;
 mod wait;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use compact::SortedMap;
 use netlab::{Host, Lab, Machine, Port, Process, Switch};
 use parking_lot::Mutex;
 
@@ -52,12 +52,12 @@ pub struct Daemon {
     program: PathBuf,
     /// The operator's directory with the images.
     home: PathBuf,
-    switches: BTreeMap<String, Switch>,
+    switches: SortedMap<String, Switch>,
     /// The uplink of each switch.
-    uplinks: BTreeMap<String, Port>,
-    nodes: Mutex<BTreeMap<String, Node>>,
+    uplinks: SortedMap<String, Port>,
+    nodes: Mutex<SortedMap<String, Node>>,
     /// Link faults by node or switch. They persist across power cycles.
-    cables: Mutex<BTreeMap<String, Cable>>,
+    cables: Mutex<SortedMap<String, Cable>>,
     commands: AtomicU64,
     /// Held while the power of nodes changes.
     powering: Mutex<()>,
@@ -100,7 +100,7 @@ impl Daemon {
     /// If the lab cannot be made.
     pub fn new(topology: Topology, program: &Path, home: &Path, keep: Option<&Path>) -> anyhow::Result<Self> {
         let lab = Lab::keeping(topology.name(), keep)?;
-        let mut switches = BTreeMap::new();
+        let mut switches = SortedMap::new();
         for (name, text) in &topology.switch {
             let switch = lab.switch(name.get_ref())?;
             if text.ipv4 == Some(false) {
@@ -108,7 +108,7 @@ impl Daemon {
             }
             switches.insert(name.get_ref().clone(), switch);
         }
-        let mut uplinks = BTreeMap::new();
+        let mut uplinks = SortedMap::new();
         for (name, text) in &topology.switch {
             let above = text.uplink.as_ref().and_then(|above| switches.get(above.get_ref()));
             if let (Some(above), Some(switch)) = (above, switches.get(name.get_ref())) {
@@ -200,7 +200,7 @@ impl Daemon {
             ensure!(!matching.is_empty(), "there is no `{pattern}`, only {}", known.join(", "));
             selected.extend(matching);
         }
-        selected.sort();
+        compact::sort(&mut selected);
         selected.dedup();
         Ok(selected)
     }

@@ -19,11 +19,11 @@ pub mod netlink;
 pub mod ports;
 pub(crate) mod step;
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
+use compact::SortedSet;
 use config::network::links::{Links, Route, Step, Tuning, steps};
 use config::network::{BOOT_VLAN, Base};
 use ipnet::{IpNet, Ipv4Net};
@@ -149,7 +149,7 @@ impl State {
     ///
     /// # Errors
     /// The step that failed. The earlier ones are reverted.
-    pub fn rebase(&mut self, base: Base, configured: &BTreeSet<Route>) -> Result<(), NetlinkError> {
+    pub fn rebase(&mut self, base: Base, configured: &SortedSet<Route>) -> Result<(), NetlinkError> {
         let name = self.interface().to_owned();
         let next = base.replacing(&self.base, &self.links, &name, configured);
         // Adding is repeatable, and removing what is gone succeeds.

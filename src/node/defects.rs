@@ -1,7 +1,6 @@
 //! Finds the kernel arguments with which a version cannot boot, as far as a store has its root.
 
-use std::collections::BTreeMap;
-
+use compact::SortedMap;
 use config::review::image::that_stop_the_boot;
 use fabric::heads::Heads;
 use fabric::id::{BlobId, ObjectId};
@@ -18,8 +17,8 @@ const MAX_KNOWN: usize = 256;
 #[derive(Debug)]
 pub struct DefectFinder {
     fabric: Fabric,
-    roots: Mutex<BTreeMap<ObjectId, (Arch, BlobId)>>,
-    programs: Mutex<BTreeMap<(BlobId, String), bool>>,
+    roots: Mutex<SortedMap<ObjectId, (Arch, BlobId)>>,
+    programs: Mutex<SortedMap<(BlobId, String), bool>>,
 }
 
 impl DefectFinder {
@@ -52,7 +51,7 @@ impl DefectFinder {
 
 /// Returns the value of `key` in `known`, or else what `find` finds.
 fn remembered<K: Ord, V: Copy>(
-    known: &Mutex<BTreeMap<K, V>>,
+    known: &Mutex<SortedMap<K, V>>,
     key: K,
     find: impl FnOnce() -> Option<V>,
 ) -> Option<V> {

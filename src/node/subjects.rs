@@ -14,12 +14,12 @@ mod options;
 mod role;
 mod services;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ::fabric::exchange::ShareReport;
 use ::fabric::id::{BlobId, NodeId};
 use ::fabric::store::Blob;
+use compact::SortedSet;
 use ipnet::Ipv4Net;
 use operator::marks::Generations;
 use pxe::dhcp::host::Holding;
@@ -78,7 +78,7 @@ subjects! {
         /// Why a private fabric refuses this node.
         refused: Option<NotAdmitted>,
         /// Some members that have refused this node since one accepted it.
-        refused_by: BTreeSet<NodeId>,
+        refused_by: SortedSet<NodeId>,
         /// Changes when signed heads arrive. The swarm holds them.
         heads: Revision,
         /// Changes when another node has written a state for this machine.

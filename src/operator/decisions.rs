@@ -6,8 +6,8 @@
 mod words;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
+use compact::SortedMap;
 use fabric::heads::{Heads, KnownHead};
 use fabric::store::Store;
 use fabric::trust::{Basis, ChangeId, DatedHead, Head, Operator, Signed, TrustRoot};
@@ -90,7 +90,7 @@ pub fn record(
 
     let key = operator.grant().operator().fingerprint();
     let mut slots: Vec<String> = (0..SLOTS).map(|slot| format!("{ENTRY}{slot}/{key}")).collect();
-    slots.sort_by_key(|name| fabric.heads.get(name).map(|known| known.basis.number));
+    compact::sort_by_key(&mut slots, |name| fabric.heads.get(name).map(|known| known.basis.number));
     let name = slots.swap_remove(change.to_string().bytes().map(usize::from).sum::<usize>() % CHOICES);
 
     let mut basis = Basis::default();
@@ -108,7 +108,7 @@ pub fn record(
 /// Describes the heads of a table.
 pub struct Reader<'a> {
     words: Words<'a>,
-    entries: BTreeMap<ChangeId, &'a KnownHead>,
+    entries: SortedMap<ChangeId, &'a KnownHead>,
 }
 
 impl<'a> Reader<'a> {
@@ -153,7 +153,7 @@ impl<'a> Reader<'a> {
     #[must_use]
     pub fn all(&self) -> Vec<Decision> {
         let heads = self.words.heads;
-        let mut others = BTreeMap::<ChangeId, Vec<&KnownHead>>::new();
+        let mut others = SortedMap::<ChangeId, Vec<&KnownHead>>::new();
         for known in heads.below("").chain(heads.lost()) {
             let is_shown = known.is_decision() || known.head.name.starts_with(marks::HEAD);
             if is_shown
@@ -170,7 +170,7 @@ impl<'a> Reader<'a> {
         for entry in self.entries.values() {
             all.push(((entry.signed_at, entry.basis.number), self.read(entry)));
         }
-        all.sort_by_key(|(order, _)| Reverse(*order));
+        compact::sort_by_key(&mut all, |(order, _)| Reverse(*order));
         all.into_iter().map(|(_, decision)| decision).collect()
     }
 }

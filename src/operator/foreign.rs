@@ -1,7 +1,6 @@
 //! The rules for giving machines a foreign image.
 
-use std::collections::BTreeMap;
-
+use compact::SortedMap;
 use config::configuration::Configuration;
 use config::configuration::names::fold;
 use model::foreign;
@@ -16,13 +15,13 @@ pub fn check_machines<'a>(
     machines: impl Iterator<Item = &'a str>,
 ) -> anyhow::Result<()> {
     let Some(assignment) = fabric.foreign_image(image, configuration) else { return Ok(()) };
-    let mut refused = BTreeMap::<String, Vec<&str>>::new();
+    let mut refused = SortedMap::<String, Vec<&str>>::new();
     for name in machines {
         if let Some(why) = assignment.obstacle(Some(name)) {
             refused.entry(why).or_default().push(name);
         }
     }
-    match refused.pop_first() {
+    match refused.into_iter().next() {
         Some((why, names)) => anyhow::bail!("{} cannot boot {image}: {why}", fold(names)),
         None => Ok(()),
     }

@@ -1,8 +1,7 @@
 //! The members of a private fabric, and the rules for admitting and revoking machines. No I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::{bail, ensure};
+use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::list::{self, machine_name};
 use fabric::id::NodeId;
@@ -19,9 +18,9 @@ pub struct Members {
     /// The machines that wait to be admitted, under their names in the configuration.
     pub waiting: Vec<WaitingStatus>,
     /// The names that some of them report instead.
-    pub reported: BTreeMap<NodeId, String>,
+    pub reported: SortedMap<NodeId, String>,
     /// Why some of them count as revoked.
-    pub revoked: BTreeMap<NodeId, String>,
+    pub revoked: SortedMap<NodeId, String>,
 }
 
 /// A member. Field names are an interface.
@@ -125,7 +124,7 @@ pub fn choose(machine: &str, name: Option<&str>, members: &Members) -> anyhow::R
 
 /// Returns all waiting machines, if their names differ.
 pub fn all_waiting(members: &Members) -> anyhow::Result<Vec<(String, NodeId)>> {
-    let mut chosen = BTreeMap::new();
+    let mut chosen = SortedMap::new();
     for waiting in &members.waiting {
         let name = plain_name(&waiting.name, waiting.node);
         if let Some(other) = chosen.insert(name.clone(), waiting.node) {
@@ -173,14 +172,14 @@ pub fn displaced(chosen: &[(String, NodeId)], all: bool, members: &Members) -> V
 
 /// Returns the names to withdraw for the machine `wanted`: all that its key has, and that of the list.
 /// The withdrawal of its own name keeps the next configuration from admitting it again.
-pub fn to_revoke(wanted: &str, members: &Members) -> BTreeSet<String> {
+pub fn to_revoke(wanted: &str, members: &Members) -> SortedSet<String> {
     let valid = || members.members.iter().filter(|member| member.node.is_some());
     let is_meant = |member: &&MemberStatus| {
         [&member.name, machine_name(&member.name)].contains(&wanted)
             || member.node.is_some_and(|node| node.to_string() == wanted)
     };
-    let keys: BTreeSet<_> = valid().filter(is_meant).map(|member| member.node).collect();
-    let machines: BTreeSet<&str> = valid()
+    let keys: SortedSet<_> = valid().filter(is_meant).map(|member| member.node).collect();
+    let machines: SortedSet<&str> = valid()
         .filter(|member| keys.contains(&member.node))
         .map(|member| machine_name(&member.name))
         .collect();

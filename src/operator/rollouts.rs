@@ -1,10 +1,11 @@
 //! Reads and signs the rollouts in a fabric's store, and reads all else that decides what machines boot.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use fabric::heads::Heads;
 use fabric::id::{Hash, ObjectId};
@@ -189,7 +190,7 @@ fn take_over_reboot(signer: &mut Signer<'_>, rollout: &Rollout) -> anyhow::Resul
     let Some((group, known)) = signer.fabric.rollouts().into_iter().find(|(_, it)| is_open(it)) else {
         return Ok(());
     };
-    let taken: BTreeSet<&rollout::Mac> = rollout.machines.iter().collect();
+    let taken: SortedSet<&rollout::Mac> = rollout.machines.iter().collect();
     let mut reboot = known.clone();
     reboot
         .skipped
@@ -226,7 +227,7 @@ fn add_progress(status: &mut RolloutStatus, seen: &RolloutStatus) {
     status.held_by_member = seen.held_by_member;
     status.blocked = seen.blocked;
     let listed = seen.rollout.machines.iter().zip(seen.machines.iter().enumerate());
-    let by_mac: BTreeMap<_, _> = listed.collect();
+    let by_mac: SortedMap<_, _> = listed.collect();
     for (mac, machine) in status.rollout.machines.iter().zip(&mut status.machines) {
         if let Some((number, known)) = by_mac.get(mac).copied() {
             let is_taken_over = known.skipped && !seen.rollout.is_skipped(number);

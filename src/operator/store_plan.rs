@@ -7,8 +7,7 @@ mod facts;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
-
+use compact::SortedMap;
 use fabric::id::{BlobId, ObjectId};
 
 pub use self::facts::{Amount, Build, Duty, Own, ReleaseFacts, Role, Room, RootFacts, Standing, StoreFacts};
@@ -90,9 +89,9 @@ pub enum DeleteReason {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The verdict for each release of the facts.
-    pub releases: BTreeMap<ObjectId, Verdict>,
+    pub releases: SortedMap<ObjectId, Verdict>,
     /// The verdict for each root of the facts.
-    pub roots: BTreeMap<BlobId, Verdict>,
+    pub roots: SortedMap<BlobId, Verdict>,
     /// Whether the store has releases or other garbage to delete.
     pub collects: bool,
 }

@@ -2,9 +2,9 @@
 //!
 //! Pure: takes events, answers questions.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use compact::SortedMap;
 use fabric::id::BlobId;
 use fabric::trust::RootMode;
 use model::event::Event;
@@ -145,7 +145,7 @@ pub(crate) struct AgentView {
     /// Whether a node of this fabric has answered the agent.
     pub(crate) has_met_node: bool,
     failure: Option<Failure>,
-    downloads: BTreeMap<String, Download>,
+    downloads: SortedMap<String, Download>,
 }
 
 impl AgentView {

@@ -5,18 +5,19 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates of this project that each layer may use outside its tests. Cargo itself refuses only cycles.
-const LAYERS: [(&str, &[&str]); 11] = [
+const LAYERS: [(&str, &[&str]); 12] = [
+    ("compact", &[]),
     ("linux", &[]),
     ("rollout", &[]),
-    ("model", &["linux", "fabric", "pxe"]),
-    ("config", &["linux", "model", "fabric", "pxe"]),
-    ("operator", &["linux", "model", "config", "rollout", "fabric"]),
-    ("machine", &["linux", "model", "config", "fabric"]),
-    ("node", &["linux", "model", "config", "operator", "machine", "rollout", "fabric", "pxe"]),
-    ("stage", &["linux", "model", "config", "operator", "machine", "fabric", "pxe"]),
-    ("image", &["linux", "model", "config", "operator", "machine", "rollout", "fabric"]),
-    ("bmc", &["linux", "model", "config", "operator", "rollout"]),
-    ("lab", &["linux", "model", "config", "operator", "fabric", "pxe", "netlab"]),
+    ("model", &["compact", "linux", "fabric", "pxe"]),
+    ("config", &["compact", "linux", "model", "fabric", "pxe"]),
+    ("operator", &["compact", "linux", "model", "config", "rollout", "fabric"]),
+    ("machine", &["compact", "linux", "model", "config", "fabric"]),
+    ("node", &["compact", "linux", "model", "config", "operator", "machine", "rollout", "fabric", "pxe"]),
+    ("stage", &["compact", "linux", "model", "config", "operator", "machine", "fabric", "pxe"]),
+    ("image", &["compact", "linux", "model", "config", "operator", "machine", "rollout", "fabric"]),
+    ("bmc", &["compact", "linux", "model", "config", "operator", "rollout"]),
+    ("lab", &["compact", "linux", "model", "config", "operator", "fabric", "pxe", "netlab"]),
 ];
 
 /// For each module, the modules that it imports.

@@ -3,8 +3,7 @@
 //! Nobody knows what the firmware of a machine that is off trusts. So a version counts as safe only if it needs no more
 //! than the versions that the machine has booted so far.
 
-use std::collections::BTreeMap;
-
+use compact::SortedMap;
 use fabric::id::ObjectId;
 use image::shim::Chain;
 use image::versions::Version;
@@ -14,7 +13,7 @@ use operator::publish::Fabric;
 use super::moves::{Move, Plan};
 
 /// The releases that start through a shim, with their names. The loaders are `None` if this store lacks them.
-type Shims = BTreeMap<ObjectId, (String, Option<Chain>)>;
+type Shims = SortedMap<ObjectId, (String, Option<Chain>)>;
 
 /// Returns the warnings for the change from `before` to `after`. `stored` has all versions of the fabric.
 pub(super) fn list(fabric: &Fabric, stored: &[Version], before: &Plan, after: &Plan) -> Vec<String> {
@@ -22,7 +21,7 @@ pub(super) fn list(fabric: &Fabric, stored: &[Version], before: &Plan, after: &P
     if moves.is_empty() {
         return Vec::new();
     }
-    let mut all: BTreeMap<ObjectId, String> = stored.iter().map(|it| (it.id, it.label())).collect();
+    let mut all: SortedMap<ObjectId, String> = stored.iter().map(|it| (it.id, it.label())).collect();
     all.extend(moves.keys().flat_map(|it| it.old.clone().into_iter().chain(it.new.clone())));
     let mut shims = Shims::new();
     for (id, label) in all {

@@ -1,7 +1,6 @@
 //! Finds the machines to which a change gives other versions. Only x86-64 has shims, so only that counts.
 
-use std::collections::BTreeMap;
-
+use compact::SortedMap;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::trust::Arch;
@@ -11,7 +10,7 @@ use operator::choice::{Chooser, Share, release_meant};
 use operator::publish::now;
 
 /// Versions, each with its `NAME@VERSION`.
-pub(super) type Versions = BTreeMap<ObjectId, String>;
+pub(super) type Versions = SortedMap<ObjectId, String>;
 
 /// The versions that a machine may boot before a change, and after it.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -22,11 +21,11 @@ pub(super) struct Move {
 
 /// What each machine may boot. `None` stands for those that are not listed.
 #[derive(Default)]
-pub(super) struct Plan(BTreeMap<Option<String>, Versions>);
+pub(super) struct Plan(SortedMap<Option<String>, Versions>);
 
 impl Plan {
     pub(super) fn of(chooser: &Chooser<'_>) -> Self {
-        let mut plan = BTreeMap::new();
+        let mut plan = SortedMap::new();
         for share in chooser.shares(rollout::ALL, Arch::X86_64) {
             let versions: Versions =
                 share.boots.into_iter().filter_map(|boot| Some((boot.release?, boot.image))).collect();
@@ -45,7 +44,7 @@ impl Plan {
     /// Adds the orders to boot once that are new in `after`.
     pub(super) fn add_orders(&mut self, before: &Heads, after: &Heads) {
         let known = once::signed(before, now());
-        let listed: BTreeMap<String, String> =
+        let listed: SortedMap<String, String> =
             self.0.keys().flatten().map(|name| (once::head(name), name.clone())).collect();
         for (head, order) in once::signed(after, now()) {
             if known.get(&head) != Some(&order)
@@ -69,8 +68,8 @@ impl Plan {
     }
 
     /// Groups the machines whose versions differ in `after`.
-    pub(super) fn moves_to(&self, after: &Self) -> BTreeMap<Move, Share> {
-        let mut moves = BTreeMap::<Move, Share>::new();
+    pub(super) fn moves_to(&self, after: &Self) -> SortedMap<Move, Share> {
+        let mut moves = SortedMap::<Move, Share>::new();
         let removed = self.0.keys().filter(|machine| !after.0.contains_key(machine));
         for machine in after.0.keys().chain(removed) {
             let old = self.versions(machine.as_deref());

@@ -1,8 +1,7 @@
 //! Encrypts the files of the field `encrypted` for their machines and for all operators, and decrypts them again.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::{bail, ensure};
+use compact::{SortedMap, SortedSet};
 use config::configuration::{compare, names};
 use config::list;
 use fabric::id::NodeId;
@@ -50,7 +49,7 @@ pub(super) fn encrypt(
     next: &LoadedConfig,
 ) -> anyhow::Result<Encryption> {
     let active = settings::configuration_files(&fabric.store, &fabric.settings()?).unwrap_or_default();
-    let active: BTreeMap<&String, Encrypted> =
+    let active: SortedMap<&String, Encrypted> =
         active.iter().filter_map(|(name, content)| Some((name, Encrypted::decode(content)?))).collect();
     let readers = next.configuration.readers();
     let mut encryption = Encryption::default();
@@ -60,13 +59,13 @@ pub(super) fn encrypt(
     let presence: MemberPresence = target.ask_node(fabric, &Request::Members)?.unwrap_or_default();
     let keys = Keys::new(fabric, &presence, active.values());
     let operators = fabric.heads.keys().into_iter().filter(|key| !key.revoked).map(|key| key.id);
-    let operators: BTreeSet<Key> =
+    let operators: SortedSet<Key> =
         operators.chain([operator.grant().operator()]).map(|id| *id.as_bytes()).collect();
-    let mut new_readers = BTreeSet::new();
+    let mut new_readers = SortedSet::new();
     for (name, given) in &next.files {
         let Some(machines) = readers.get(name) else { continue };
         let own = machines.iter().filter_map(|machine| keys.of(machine));
-        let wanted: BTreeSet<Key> = own.chain(operators.iter().copied()).collect();
+        let wanted: SortedSet<Key> = own.chain(operators.iter().copied()).collect();
         let before = active.get(name);
         let encrypted = renewed(name, given, before, &wanted, operator)?;
         if before != Some(&encrypted) {
@@ -103,7 +102,7 @@ pub(super) fn refuse_exposure(
     let active = opened(target, active_secrets(fabric)?);
     let (own, shared): (Vec<_>, Vec<_>) =
         next.files.iter().partition(|(name, _)| readers.contains_key(*name));
-    let secrets: BTreeMap<_, _> = active.iter().chain(own).map(|(name, content)| (content, name)).collect();
+    let secrets: SortedMap<_, _> = active.iter().chain(own).map(|(name, content)| (content, name)).collect();
     for (name, content) in shared.into_iter().filter(|(_, it)| !it.is_empty() && !Encrypted::is_marked(it)) {
         if let Some(secret) = secrets.get(content) {
             bail!(
@@ -166,7 +165,7 @@ fn renewed(
     name: &str,
     given: &[u8],
     before: Option<&Encrypted>,
-    wanted: &BTreeSet<Key>,
+    wanted: &SortedSet<Key>,
     operator: &Operator,
 ) -> anyhow::Result<Encrypted> {
     let mut content = given.to_vec();
@@ -194,7 +193,7 @@ fn renewed(
 /// The public keys of members. A membership names only the hash of a key, so each key is found by its hash.
 struct Keys<'a> {
     fabric: &'a Fabric,
-    by_node: BTreeMap<NodeId, Key>,
+    by_node: SortedMap<NodeId, Key>,
 }
 
 impl<'a> Keys<'a> {
@@ -204,7 +203,7 @@ impl<'a> Keys<'a> {
         presence: &MemberPresence,
         active: impl Iterator<Item = &'b Encrypted>,
     ) -> Self {
-        let all: BTreeSet<Key> =
+        let all: SortedSet<Key> =
             active.flat_map(Encrypted::readers).chain(presence.public_keys.clone()).collect();
         let with_node = |key: Key| Some((NodePublicKey::from_bytes(key).node_id()?, key));
         Self { fabric, by_node: all.into_iter().filter_map(with_node).collect() }
@@ -220,8 +219,8 @@ impl<'a> Keys<'a> {
     }
 
     /// Names those of the `machines` that will not get their files, or will lose them.
-    fn warn(&self, machines: &BTreeSet<&str>, presence: &MemberPresence) {
-        let mut by_reason = BTreeMap::<&str, Vec<&str>>::new();
+    fn warn(&self, machines: &SortedSet<&str>, presence: &MemberPresence) {
+        let mut by_reason = SortedMap::<&str, Vec<&str>>::new();
         for &machine in machines {
             let is_in_memory =
                 |node| presence.identities.get(&node).is_some_and(|it| it.source == KeySource::Memory);

@@ -1,8 +1,8 @@
 //! Reads and checks an operator's files for the commands of `bootfabric config`.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
+use compact::SortedMap;
 use config::configuration::folder::Folder;
 use config::configuration::{Configuration, Problem, Problems};
 use config::release::find_release;
@@ -127,13 +127,13 @@ impl Checked {
     }
 
     /// Returns `NAME@VERSION` for each image of which most machines get their version from a rollout.
-    fn rolled_out(&self, arch: Arch, fabric: &Fabric, settings: &Settings) -> BTreeMap<String, String> {
+    fn rolled_out(&self, arch: Arch, fabric: &Fabric, settings: &Settings) -> SortedMap<String, String> {
         let rollouts = fabric.rollouts();
         let chooser = Chooser::new(&fabric.heads, settings, &self.loaded.configuration, borrowed(&rollouts));
         let mut shares = chooser.shares(rollout::ALL, arch);
         // The largest share of an image comes last, and decides.
-        shares.sort_by_key(|share| (share.machines.len(), share.unlisted));
-        let mut versions = BTreeMap::new();
+        compact::sort_by_key(&mut shares, |share| (share.machines.len(), share.unlisted));
+        let mut versions = SortedMap::new();
         for mut share in shares {
             let Some(boot) = share.boots.pop() else { continue };
             match boot.reason {

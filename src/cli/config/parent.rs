@@ -1,8 +1,8 @@
 //! What `config set` says about changes that others have made since the operator's files were copied.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
+use compact::SortedSet;
 use config::configuration::compat;
 use config::configuration::undone::{Part, Undone, is_nearest_to_active, undone};
 use fabric::heads::KnownHead;
@@ -82,7 +82,7 @@ pub(super) struct Losses {
     /// The operator who signed settings that the node is still fetching.
     pending: Option<String>,
     /// The other keys whose changes are undone, or may be.
-    others: BTreeSet<String>,
+    others: SortedSet<String>,
 }
 
 impl Losses {

@@ -1,8 +1,8 @@
 //! What the commands of `bootfabric config` print.
 
-use std::collections::BTreeMap;
 use std::io::Write;
 
+use compact::SortedMap;
 use config::configuration::compare::{Difference, FieldChange, FileChange, printable};
 use config::configuration::explain::Explained;
 use fabric::id::ObjectId;
@@ -113,7 +113,7 @@ pub(super) fn files(target: &TargetArgs, generation: u64, files: &ConfigurationF
     let text = |name: &String, content: &[u8]| {
         printable.contains(name).then(|| String::from_utf8_lossy(content).into_owned())
     };
-    let texts: BTreeMap<&str, Option<String>> =
+    let texts: SortedMap<&str, Option<String>> =
         files.iter().map(|(name, content)| (name.as_str(), text(name, content))).collect();
     if target.common.json {
         return print_json(&serde_json::json!({ "generation": generation, "files": texts }));

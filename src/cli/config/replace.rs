@@ -1,6 +1,5 @@
 //! `bootfabric config replace`: gives the name of a machine, and so all its settings, to new hardware.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
 use std::ops::Range;
@@ -9,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use compact::SortedMap;
 use config::configuration::file::field;
 use config::configuration::folder::Folder;
 use config::list::{self, Secret};
@@ -239,7 +239,7 @@ fn move_membership(
     let by_list = list::member_name(machine);
     let holder =
         |name: &str| fabric.heads.get(&Head::member(name)).and_then(|known| known.head.membership()?.1);
-    let mut changes = BTreeMap::new();
+    let mut changes = SortedMap::new();
     for member in other_names.iter().chain([&name, &by_list]) {
         if holder(member).is_some_and(|node| Some(node) != running) {
             changes.insert(member.as_str(), None);

@@ -1,7 +1,6 @@
 //! Names the nodes whose program is too old for a part of a configuration.
 
-use std::collections::BTreeSet;
-
+use compact::SortedSet;
 use config::configuration::Configuration;
 use config::configuration::compat::{self, LeftOut, Signable};
 use fabric::trust::ConfigurationFiles;
@@ -57,10 +56,10 @@ fn warning(
         ));
     };
     let mut fields = Vec::new();
-    let mut nodes = BTreeSet::new();
+    let mut nodes = SortedSet::new();
     for field in left_out {
         let old = versions.all().filter(|node| node.version.edition < field.edition);
-        let old: BTreeSet<&str> = old.map(|node| node.name.as_str()).collect();
+        let old: SortedSet<&str> = old.map(|node| node.name.as_str()).collect();
         let concerned: Vec<&str> = match field.machines(configuration) {
             Some(machines) => machines.iter().filter_map(|name| old.get(name.as_str()).copied()).collect(),
             None => old.iter().copied().collect(),

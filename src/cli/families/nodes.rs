@@ -1,7 +1,6 @@
 //! The rule for a change of IPv4 or IPv6: every running node must keep one of the addresses that it has now.
 
-use std::collections::BTreeMap;
-
+use compact::SortedMap;
 use config::configuration::Configuration;
 use config::configuration::names::fold;
 use model::families::FIRST_EDITION;
@@ -61,7 +60,7 @@ impl Obstacle {
 impl Nodes {
     /// Refuses the configuration `next` if a node that is not `excused` would keep none of its addresses.
     pub(super) fn check(&self, next: &Configuration, excused: &Excused) -> anyhow::Result<()> {
-        let mut cut_off = BTreeMap::<Obstacle, Vec<&str>>::new();
+        let mut cut_off = SortedMap::<Obstacle, Vec<&str>>::new();
         for node in self.peers.iter().chain([&self.own]) {
             if let Some(obstacle) = node.obstacle(next) {
                 cut_off.entry(obstacle).or_default().push(&node.name);

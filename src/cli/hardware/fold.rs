@@ -1,8 +1,8 @@
 //! Shows equal machines once, and the others of the same model by their differences. Does no I/O.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
+use compact::SortedMap;
 use config::configuration::names::fold;
 use machine::hardware::{Detail, Hardware, Line, MODULE};
 use model::text::Table;
@@ -37,7 +37,7 @@ pub(super) fn lines(machines: &[Machine]) -> Vec<String> {
         }
         several => table(several),
     };
-    let mut models = BTreeMap::<_, BTreeMap<Vec<Line>, Vec<&str>>>::new();
+    let mut models = SortedMap::<_, SortedMap<Vec<Line>, Vec<&str>>>::new();
     for &(name, hardware) in &reported {
         let kinds = models.entry((&hardware.vendor, &hardware.model)).or_default();
         kinds.entry(hardware.lines(Detail::Shared)).or_default().push(name);
@@ -47,8 +47,9 @@ pub(super) fn lines(machines: &[Machine]) -> Vec<String> {
         let mut kinds: Vec<Kind<'_>> =
             kinds.into_iter().map(|(lines, names)| Kind { lines, names }).collect();
         // Of two kinds that are equally common, the one with more parts is more likely to be complete.
-        kinds
-            .sort_by_key(|kind| (Reverse((kind.names.len(), kind.lines.len())), kind.names.first().copied()));
+        compact::sort_by_key(&mut kinds, |kind| {
+            (Reverse((kind.names.len(), kind.lines.len())), kind.names.first().copied())
+        });
         let Some((usual, others)) = kinds.split_first() else { continue };
         output.extend([String::new(), usual.title()]);
         output.extend(usual.lines.iter().filter(|(label, _)| *label != MODULE).map(|it| shown(' ', it)));
@@ -76,7 +77,9 @@ fn difference(usual: &[Line], other: &[Line]) -> Vec<String> {
     if modules > MAX_MODULES && all.iter().any(|(_, (label, _))| *label == "memory") {
         all.retain(|(_, (label, _))| *label != MODULE);
     }
-    all.sort_by_key(|(_, line)| usual.iter().chain(other).position(|(label, _)| *label == line.0));
+    compact::sort_by_key(&mut all, |(_, line)| {
+        usual.iter().chain(other).position(|(label, _)| *label == line.0)
+    });
     all.into_iter().map(|(sign, line)| shown(sign, line)).collect()
 }
 

@@ -1,8 +1,7 @@
 //! `bootfabric image keep`: sets how many versions stay, and removes the others, also after each later build.
 
-use std::collections::BTreeMap;
-
 use anyhow::ensure;
+use compact::SortedMap;
 use image::versions::{self, Version};
 use model::text::Table;
 use model::units::human_bytes;
@@ -62,7 +61,7 @@ pub(super) fn run(args: &KeepArgs) -> anyhow::Result<()> {
     let fabric = target.open()?;
     let default = Keep::of(&fabric.heads, None);
     let rule = |version: Version| (version.name.clone(), Keep::of(&fabric.heads, Some(&version.name)));
-    let rules: BTreeMap<String, Keep> = versions::list(&fabric)?.into_iter().map(rule).collect();
+    let rules: SortedMap<String, Keep> = versions::list(&fabric)?.into_iter().map(rule).collect();
     if target.common.json {
         let mut result = serde_json::to_value(removal)?;
         result["default"] = default.count().into();

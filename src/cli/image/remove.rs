@@ -1,7 +1,6 @@
 //! `bootfabric image rm`: removes versions that no machine needs.
 
-use std::collections::BTreeSet;
-
+use compact::SortedSet;
 use fabric::trust::Arch;
 use image::versions::{self, Version};
 use model::units::human_bytes;
@@ -43,7 +42,7 @@ pub(super) fn run(args: &RemoveArgs) -> anyhow::Result<()> {
     if removed.iter().any(Version::is_booted) {
         let changed = args.target.open()?;
         let outlooks = removed.iter().filter(|it| it.is_booted()).filter_map(|it| outlook(&changed, it));
-        let sentences: BTreeSet<String> = outlooks.flat_map(|outlook| outlook.sentences("")).collect();
+        let sentences: SortedSet<String> = outlooks.flat_map(|outlook| outlook.sentences("")).collect();
         sentences.iter().for_each(|sentence| eprintln!("{sentence}"));
     }
     let label = if model::arch::has_image(&fabric.heads, Arch::Aarch64) {

@@ -1,8 +1,7 @@
 //! `bootfabric key revoke`.
 
-use std::collections::BTreeMap;
-
 use anyhow::{Context, bail, ensure};
+use compact::SortedMap;
 use config::configuration::names::fold;
 use fabric::heads::KnownHead;
 use fabric::trust::{Head, RootKey};
@@ -105,13 +104,13 @@ fn lost_builds(fabric: &Fabric, root: &RootKey, key: &Key) -> anyhow::Result<Vec
 }
 
 /// Returns the machines that wait for an order of `key` to boot once, by their images. Warns of what else will end.
-fn orders(target: &TargetArgs, fabric: &Fabric, key: &Key) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
+fn orders(target: &TargetArgs, fabric: &Fabric, key: &Key) -> anyhow::Result<SortedMap<String, Vec<String>>> {
     for lost in fabric.heads.lost().filter(|lost| lost.operator == key.key) {
         eprintln!("warning: this drops the key's change of `{}`, which is in conflict", lost.head.name);
     }
     let mut signed = once::signed(&fabric.heads, now());
     signed.retain(|name, _| fabric.heads.get(name).is_some_and(|known| known.operator == key.key));
-    let mut by_image = BTreeMap::<String, Vec<String>>::new();
+    let mut by_image = SortedMap::<String, Vec<String>>::new();
     if signed.is_empty() {
         return Ok(by_image);
     }

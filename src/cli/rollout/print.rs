@@ -212,7 +212,7 @@ pub(super) fn log(target: &TargetArgs, rollouts: &[RolloutStatus]) -> anyhow::Re
             known.rollout.to
         ))?;
         let mut machines: Vec<&RolloutMachine> = known.machines.iter().collect();
-        machines.sort_by_key(|machine| machine.seconds);
+        compact::sort_by_key(&mut machines, |machine| machine.seconds);
         let mut table = Table::indented().right(&[0]);
         for machine in machines {
             let age = format!("{} ago", human_seconds(machine.seconds));

@@ -1,8 +1,7 @@
 //! `bootfabric reboot`: a rollout that changes no version.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::{Context, bail, ensure};
+use compact::{SortedMap, SortedSet};
 use config::configuration::names::{self, fold};
 use linux::mac::Mac;
 use node::control::status::Status;
@@ -125,7 +124,7 @@ fn select(args: &Args, view: &View<'_>, status: &Status) -> anyhow::Result<Vec<S
 
 fn refuse_old_nodes(target: &TargetArgs, status: &Status, machines: &[&Machine]) -> anyhow::Result<()> {
     let versions: Versions = ask_node(&target.node.state, &Request::Status, None)?;
-    let editions: BTreeMap<_, u32> = status
+    let editions: SortedMap<_, u32> = status
         .peers
         .iter()
         .zip(&versions.peers)
@@ -146,8 +145,8 @@ fn refuse_old_nodes(target: &TargetArgs, status: &Status, machines: &[&Machine])
 }
 
 /// Returns the number of each machine's boot.
-fn boots(target: &TargetArgs) -> anyhow::Result<BTreeMap<Mac, u32>> {
-    let known: BTreeMap<String, u32> = target.node.ask(&Request::Boots, None).context(
+fn boots(target: &TargetArgs) -> anyhow::Result<SortedMap<Mac, u32>> {
+    let known: SortedMap<String, u32> = target.node.ask(&Request::Boots, None).context(
         "cannot ask the node for the boots of the machines; if it is older than this command, run `bootfabric node upgrade`",
     )?;
     Ok(known.into_iter().filter_map(|(mac, boot)| Some((mac.parse().ok()?, boot))).collect())
@@ -165,7 +164,7 @@ fn print_plan(rollout: &Rollout, names: &[&str], status: &Status) -> anyhow::Res
         .iter()
         .filter(|machine| machine.behind && machine.online)
         .map(|machine| machine.name.as_str());
-    let chosen: BTreeSet<&str> = names.iter().copied().collect();
+    let chosen: SortedSet<&str> = names.iter().copied().collect();
     let behind = fold(behind.filter(|name| chosen.contains(name)));
     if !behind.is_empty() {
         eprintln!("WARNING: these machines will boot another version, and will not roll back: {behind}");

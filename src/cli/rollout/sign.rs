@@ -1,10 +1,10 @@
 //! The commands that sign a rollout or change one. They print and ask; `operator::plan` decides.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
+use compact::{SortedMap, SortedSet};
 use config::configuration::{Configuration, names};
 use config::release::find_release;
 use linux::mac::Mac;
@@ -238,12 +238,14 @@ pub(super) fn resume(args: &ResumeArgs) -> anyhow::Result<()> {
 
 pub(super) fn skip(args: &SkipArgs) -> anyhow::Result<()> {
     let mut known = args.group.rollouts()?;
-    known.sort_by_key(|known| (known.rollout.action == Action::Finished, Reverse(known.rollout.number)));
+    compact::sort_by_key(&mut known, |known| {
+        (known.rollout.action == Action::Finished, Reverse(known.rollout.number))
+    });
     let target = &args.group.target;
     let fabric = args.group.target.open()?;
     let seen = target.status(&fabric)?.map(|status| status.machines).unwrap_or_default();
     let directory = naming::with_seen(fabric.configuration(&fabric.settings()?).ok().as_ref(), &seen);
-    let mut by_group = BTreeMap::<&str, (&Rollout, Vec<(u32, &str)>)>::new();
+    let mut by_group = SortedMap::<&str, (&Rollout, Vec<(u32, &str)>)>::new();
     let typed = names::typed(&args.nodes.join(",")).map_err(anyhow::Error::msg)?;
     for word in &typed {
         let find = |is_meant: &dyn Fn(&rollout::Mac, &str) -> bool| {
@@ -327,7 +329,7 @@ fn publish(
 pub(super) fn node_status(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<Status> {
     target.refuse_other_node(fabric)?;
     let configuration = fabric.configuration(&fabric.settings()?).ok();
-    let listed: BTreeSet<&str> = configuration.iter().flat_map(Configuration::names).collect();
+    let listed: SortedSet<&str> = configuration.iter().flat_map(Configuration::names).collect();
     let is_unknown =
         |it: &MachineStatus| it.online && it.image.is_empty() && listed.contains(it.name.as_str());
     let began = Instant::now();

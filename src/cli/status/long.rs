@@ -1,7 +1,6 @@
 //! The long form of `bootfabric status`, and the lines about the node that the summary shares with it.
 
-use std::collections::BTreeMap;
-
+use compact::SortedMap;
 use config::configuration::names::fold;
 use fabric::exchange::Route;
 use model::identity::WAITING;
@@ -19,7 +18,7 @@ const MAX_NAMED: usize = 16;
 /// Returns what the summary says about this node, the versions of others, the images and the bans.
 pub(super) fn brief(status: &Status, versions: &Versions, main: &MainAddresses) -> Vec<String> {
     let mut lines = about_node(status, versions, main);
-    let mut others = BTreeMap::<String, Vec<&str>>::new();
+    let mut others = SortedMap::<String, Vec<&str>>::new();
     for NodeVersion { name, version } in &versions.peers {
         others.entry(version.to_string()).or_default().push(name);
     }
@@ -155,8 +154,8 @@ pub(super) fn lines(
 }
 
 /// Returns what only the summary knows about each machine, by its id: when it booted, and its mark.
-fn notes(fleet: &Changes) -> BTreeMap<&str, String> {
-    let mut notes = BTreeMap::new();
+fn notes(fleet: &Changes) -> SortedMap<&str, String> {
+    let mut notes = SortedMap::new();
     for machine in &fleet.machines {
         let mut parts = Vec::new();
         if let Some(booted) = machine.booted {

@@ -1,10 +1,11 @@
 //! Validates and interprets a configuration. Reports all errors at once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use compact::{SortedMap, SortedSet};
 use fabric::trust::ConfigurationFiles;
 use model::line_end::appendable;
 use pxe::dhcp::config::{LeaseTimes, Overrides, Settings};
@@ -113,7 +114,7 @@ impl<'a> Checker<'a> {
         let mut malformed = std::mem::take(&mut self.problems);
         // The parser goes on after a syntax error, so the value may be refused once more, with its field.
         let with_field = malformed.iter().filter(|problem| !problem.field.is_empty());
-        let with_field: BTreeSet<Problem> =
+        let with_field: SortedSet<Problem> =
             with_field.map(|it| Problem { field: String::new(), ..it.clone() }).collect();
         malformed.retain(|problem| !with_field.contains(problem));
         let checked = self.configuration(written, base);
@@ -121,11 +122,11 @@ impl<'a> Checker<'a> {
         let paths = malformed.iter().flat_map(|Problem { field, .. }| {
             field.match_indices('.').filter_map(|(at, _)| field.get(..at)).chain([field.as_str()])
         });
-        let incomplete: BTreeSet<&str> = paths.collect();
+        let incomplete: SortedSet<&str> = paths.collect();
         self.problems.retain(|problem| !incomplete.contains(problem.field.as_str()));
         malformed.append(&mut self.problems);
         self.problems = malformed;
-        self.problems.sort_by(|a, b| (&a.file, a.line).cmp(&(&b.file, b.line)));
+        compact::sort_by(&mut self.problems, |a, b| (&a.file, a.line).cmp(&(&b.file, b.line)));
         if self.problems.is_empty()
             && let Err(error) =
                 Settings::new(checked.dhcp(checked.link().network.hosts().0, ClientKey::ethernet([0; 6])))
@@ -188,7 +189,7 @@ impl<'a> Checker<'a> {
             let layer = self.layer(&place, written);
             (name.into_inner(), layer)
         });
-        let groups: BTreeMap<String, Layer> = groups.collect();
+        let groups: SortedMap<String, Layer> = groups.collect();
         let systems = groups.iter().filter_map(|(name, layer)| Some((name.clone(), layer.system.clone()?)));
         base.groups = systems.collect();
         base.group_sections = groups.keys().cloned().collect();

@@ -1,8 +1,8 @@
 //! Compares two configurations: changed fields and files, and the machines affected.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use compact::{SortedMap, SortedSet};
 use fabric::trust::ConfigurationFiles;
 use serde::{Deserialize, Serialize};
 use toml::de::{DeTable, DeValue, ValueDeserializer};
@@ -68,8 +68,8 @@ pub fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
         }
     }
     fields.extend(before.into_iter().map(|(field, old)| FieldChange { field, old: Some(old), new: None }));
-    fields.sort_by(|a, b| a.field.cmp(&b.field));
-    let names: BTreeSet<&String> = old_files.keys().chain(new_files.keys()).collect();
+    compact::sort_by(&mut fields, |a, b| a.field.cmp(&b.field));
+    let names: SortedSet<&String> = old_files.keys().chain(new_files.keys()).collect();
     let changed =
         names.into_iter().filter(|name| !is_text(name) && old_files.get(*name) != new_files.get(*name));
     let files: Vec<FileChange> = changed
@@ -81,7 +81,7 @@ pub fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
         .collect();
 
     // A changed file also affects the templates that may include it.
-    let mut touched: BTreeSet<&String> = files.iter().map(|file| &file.name).collect();
+    let mut touched: SortedSet<&String> = files.iter().map(|file| &file.name).collect();
     loop {
         let includes = |(name, text): &(&String, &Vec<u8>)| {
             let text = String::from_utf8_lossy(text);
@@ -104,16 +104,16 @@ pub fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
         || old.time_serving_machines() != new.time_serving_machines()
         || new.systems.values().any(|layer| layers.names_changed(layer))
         || layers.differ(old.system.as_ref(), new.system.as_ref());
-    let groups: BTreeSet<&String> = old.groups.keys().chain(new.groups.keys()).collect();
+    let groups: SortedSet<&String> = old.groups.keys().chain(new.groups.keys()).collect();
     let groups =
         groups.into_iter().filter(|name| layers.differ(old.groups.get(*name), new.groups.get(*name)));
-    let groups: BTreeSet<&String> = groups.collect();
-    let names: BTreeSet<&String> = old.machines.keys().chain(new.machines.keys()).collect();
+    let groups: SortedSet<&String> = groups.collect();
+    let names: SortedSet<&String> = old.machines.keys().chain(new.machines.keys()).collect();
     let boots_differ = |name: Option<&str>| {
         old.kernel_args(name) != new.kernel_args(name) || old.image_of(name) != new.image_of(name)
     };
-    let cards: [BTreeSet<_>; 2] = [old, new].map(|it| it.by_hardware().collect());
-    let has_other_card: BTreeSet<&str> =
+    let cards: [SortedSet<_>; 2] = [old, new].map(|it| it.by_hardware().collect());
+    let has_other_card: SortedSet<&str> =
         cards[0].symmetric_difference(&cards[1]).map(|(_, name)| *name).collect();
     let mut machines = Vec::new();
     let mut reboot = Vec::new();
@@ -153,7 +153,7 @@ pub fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
 
 struct Layers<'a> {
     /// Files that changed, and those that include them.
-    touched: BTreeSet<&'a String>,
+    touched: SortedSet<&'a String>,
     /// Whether template variables about other machines changed.
     others_change: bool,
 }
@@ -207,12 +207,12 @@ impl Layers<'_> {
 }
 
 /// Returns the names of the files marked as secret.
-pub fn secrets(files: &ConfigurationFiles) -> BTreeSet<String> {
+pub fn secrets(files: &ConfigurationFiles) -> SortedSet<String> {
     named_by(files, &[".secret", ".encrypted"])
 }
 
 /// Returns the names of the files that all members are meant to get: a field names them, or a template mentions them.
-pub fn shared(files: &ConfigurationFiles) -> BTreeSet<String> {
+pub fn shared(files: &ConfigurationFiles) -> SortedSet<String> {
     let mut shared = named_by(files, &[".template", ".source", ".secret", ".run", ".unpack", ".user-data"]);
     let mut templates = Vec::from_iter(named_by(files, &[".template"]));
     while let Some(name) = templates.pop() {
@@ -227,21 +227,21 @@ pub fn shared(files: &ConfigurationFiles) -> BTreeSet<String> {
 }
 
 /// Returns the names of the files that are safe to print. A file that no field names may be a former secret.
-pub fn printable(files: &ConfigurationFiles) -> BTreeSet<String> {
+pub fn printable(files: &ConfigurationFiles) -> SortedSet<String> {
     let mut public = named_by(files, &[".template", ".source", ".run", ".user-data"]);
     public.extend(files.keys().filter(|name| super::text::is_text(name)).cloned());
     &public - &secrets(files)
 }
 
 /// Returns the values of all fields with one of these endings.
-fn named_by(files: &ConfigurationFiles, endings: &[&str]) -> BTreeSet<String> {
+fn named_by(files: &ConfigurationFiles, endings: &[&str]) -> SortedSet<String> {
     let named = fields(files).into_iter().filter(|(field, _)| endings.iter().any(|end| field.ends_with(end)));
     named.filter_map(|(_, value)| value.as_str().map(str::to_owned)).collect()
 }
 
 /// Returns all fields of the text with their full paths.
-pub(super) fn fields(files: &ConfigurationFiles) -> BTreeMap<String, toml::Value> {
-    let mut all = BTreeMap::new();
+pub(super) fn fields(files: &ConfigurationFiles) -> SortedMap<String, toml::Value> {
+    let mut all = SortedMap::new();
     // An unparsable configuration cannot have been published.
     if let Ok(texts) = Texts::of(files) {
         collect(&texts.parse().0, "", &mut all);
@@ -249,7 +249,7 @@ pub(super) fn fields(files: &ConfigurationFiles) -> BTreeMap<String, toml::Value
     all
 }
 
-fn collect(table: &DeTable<'_>, path: &str, all: &mut BTreeMap<String, toml::Value>) {
+fn collect(table: &DeTable<'_>, path: &str, all: &mut SortedMap<String, toml::Value>) {
     for (name, value) in table {
         let path = field(path, name.get_ref());
         match value.get_ref() {

@@ -24,9 +24,9 @@ mod uuids;
 mod write;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 
 use anyhow::Context;
+use compact::SortedSet;
 use fabric::id::Hash;
 use fabric::trust::{ConfigurationFiles, decode_configuration, encode_configuration};
 use model::version::EDITION;
@@ -153,7 +153,7 @@ pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
     // No node uses these fields.
     left_out.retain(|field| !is_bmc(&field.path));
     left_out.retain(|field| !address_plans::is_option(&field.path));
-    left_out.sort_by(|a, b| a.path.cmp(&b.path));
+    compact::sort_by(&mut left_out, |a, b| a.path.cmp(&b.path));
     encode_configuration(&files).context(
         "with a second text for older nodes, the configuration is too large: put large files into the image",
     )?;
@@ -177,7 +177,7 @@ fn remove_unidentified(whole: &mut Table) -> Vec<Vec<String>> {
         return Vec::new();
     };
     let ranges = nodes.keys().filter(|pattern| !is_host_name(pattern));
-    let in_ranges: BTreeSet<String> =
+    let in_ranges: SortedSet<String> =
         ranges.flat_map(|list| names::expand(list).unwrap_or_default()).collect();
     let mut removed = Vec::new();
     nodes.retain(|name, section| {

@@ -3,8 +3,7 @@
 //! The signed configuration has the file under its usual name, as [`Encrypted`]. `config set` encrypts it, and a node
 //! decrypts it just before it writes its system.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{SortedMap, SortedSet};
 use fabric::swarm::NodeKey;
 use fabric::trust::Encrypted;
 
@@ -24,12 +23,12 @@ fn names(entries: &Entries<FilePath, File>) -> impl Iterator<Item = String> {
 
 impl Configuration {
     /// Returns the names of the files that are to be encrypted.
-    pub(crate) fn encrypted_files(&self) -> BTreeSet<String> {
+    pub(crate) fn encrypted_files(&self) -> SortedSet<String> {
         self.layers().flat_map(|layer| names(&layer.files)).collect()
     }
 
     /// Returns the secret and the encrypted files that a machine gets: their names by their paths on the machine.
-    pub fn secrets_of(&self, machine: Option<&str>) -> BTreeMap<FilePath, String> {
+    pub fn secrets_of(&self, machine: Option<&str>) -> SortedMap<FilePath, String> {
         let mut files = Entries::new();
         self.layers_of(machine).for_each(|layer| files.override_with(&layer.files));
         let secret = |(path, entry): (FilePath, Entry<File>)| match entry {
@@ -40,9 +39,9 @@ impl Configuration {
     }
 
     /// Returns the names of the files that are to be encrypted, each with the listed machines that get it.
-    pub fn readers(&self) -> BTreeMap<String, BTreeSet<&str>> {
-        let mut readers: BTreeMap<_, _> =
-            self.encrypted_files().into_iter().map(|name| (name, BTreeSet::new())).collect();
+    pub fn readers(&self) -> SortedMap<String, SortedSet<&str>> {
+        let mut readers: SortedMap<_, _> =
+            self.encrypted_files().into_iter().map(|name| (name, SortedSet::new())).collect();
         if readers.is_empty() {
             return readers;
         }

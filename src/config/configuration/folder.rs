@@ -5,13 +5,14 @@
 
 mod fields;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use compact::{SortedMap, SortedSet};
 use fabric::trust::{ConfigurationFiles, MAX_CONFIGURATION, encode_configuration};
 use linux::mac::Mac;
 
@@ -32,7 +33,7 @@ pub struct Folder {
     /// The files as they are signed.
     pub files: ConfigurationFiles,
     /// The name on the disk for each of them.
-    given: BTreeMap<String, String>,
+    given: SortedMap<String, String>,
 }
 
 /// A function that returns the content of a secret by its name, for secrets that are not on the disk.
@@ -180,7 +181,7 @@ impl Reader {
         parsed: &[(&String, Vec<Field>, String)],
         source: SecretSource<'_>,
     ) -> anyhow::Result<()> {
-        let mut names = BTreeSet::new();
+        let mut names = SortedSet::new();
         for (from, fields, _) in parsed {
             for Field { value, .. } in fields.iter().filter(|field| field.kind == Kind::Secret) {
                 if let Some(found) = self.find(from, value)? {
@@ -208,7 +209,7 @@ impl Reader {
 
     /// Cleans templates, and adds those that they include.
     fn add_templates(&mut self, mut waiting: Vec<String>) -> anyhow::Result<()> {
-        let mut done = BTreeSet::new();
+        let mut done = SortedSet::new();
         while let Some(name) = waiting.pop() {
             if done.insert(name.clone()) {
                 let text = self.clean(&name).map_err(|problem| Problems(vec![problem]))?;
@@ -231,7 +232,7 @@ impl Reader {
             self.add_secrets(&parsed, source)?;
         }
         let mut templates = Vec::new();
-        let mut interfaces = BTreeSet::new();
+        let mut interfaces = SortedSet::new();
         for (name, fields, _) in &mut parsed {
             for Field { kind, value, .. } in fields {
                 if *kind == Kind::Interface {
@@ -307,12 +308,12 @@ fn is_windows_script(content: &[u8]) -> bool {
 fn signed_names<'a>(
     names: impl Iterator<Item = &'a String> + Clone,
     texts: &[String],
-) -> BTreeMap<String, String> {
+) -> SortedMap<String, String> {
     let plain_part = |part: &str| {
         let part = part.replace(|c: char| !c.is_ascii_alphanumeric() && !"._@+-".contains(c), "_");
         if part.starts_with('.') { format!("_{part}") } else { part }
     };
-    let mut taken: BTreeSet<String> = names.clone().cloned().collect();
+    let mut taken: SortedSet<String> = names.clone().cloned().collect();
     let signed = |name: &String| {
         let mut plain = name.split('/').map(plain_part).collect::<Vec<_>>().join("/");
         match (texts.contains(name), is_text(&plain)) {

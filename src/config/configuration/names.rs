@@ -1,7 +1,8 @@
 //! Lists of host names as Slurm and ClusterShell print them, `login1,n[01-32]`, and their natural order.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+
+use compact::{SortedMap, SortedSet};
 
 use super::options;
 
@@ -138,15 +139,15 @@ pub(crate) fn natural(name: &str) -> (Vec<u8>, &str) {
 /// Returns `names` in natural order.
 pub fn sorted<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let mut keys: Vec<_> = names.map(natural).collect();
-    keys.sort_unstable();
+    compact::sort(&mut keys);
     keys.into_iter().map(|(_, name)| name).collect()
 }
 
 /// Folds `names` into a list such as `login1,n[01-03,07]`, which [`expand`] reads back. Each name counts once.
 pub fn fold<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     // The last number of each name, by the texts around it. Shorter numbers come first.
-    let mut families = BTreeMap::<_, BTreeSet<(usize, &str)>>::new();
-    let mut entries = BTreeSet::new();
+    let mut families = SortedMap::<_, SortedSet<(usize, &str)>>::new();
+    let mut entries = SortedSet::new();
     for name in names {
         match around_number(name) {
             Some((before, number, after)) => {

@@ -3,8 +3,7 @@
 //! Files do not say which configuration they were copied from. So their *base* is taken to be the earlier configuration
 //! from which they differ least. They undo what has changed since then, unless they have that change too.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{SortedMap, SortedSet};
 use fabric::id::Hash;
 use fabric::trust::ConfigurationFiles;
 
@@ -40,7 +39,7 @@ pub struct Undone {
     pub copy: Option<toml::Value>,
 }
 
-type Parts = BTreeMap<Part, toml::Value>;
+type Parts = SortedMap<Part, toml::Value>;
 
 /// Returns the changes in `history` that `copy` undoes. The active configuration is the first, and the oldest the last.
 ///
@@ -48,7 +47,7 @@ type Parts = BTreeMap<Part, toml::Value>;
 /// since, for example through git.
 pub fn undone(history: &[ConfigurationFiles], seen: Option<usize>, copy: &ConfigurationFiles) -> Vec<Undone> {
     let history = seen.and_then(|seen| history.get(..=seen)).unwrap_or(history);
-    let whole: BTreeSet<&str> = history.iter().chain([copy]).flat_map(opaque).collect();
+    let whole: SortedSet<&str> = history.iter().chain([copy]).flat_map(opaque).collect();
     let copy = parts(copy, &whole);
     let history = history.iter().map(|files| parts(files, &whole));
     let history: Vec<Parts> = history.collect();
@@ -75,13 +74,13 @@ pub fn undone(history: &[ConfigurationFiles], seen: Option<usize>, copy: &Config
         })
     };
     let mut all: Vec<Undone> = differing(active, &copy).filter(is_undone).filter_map(change).collect();
-    all.sort_by(|a, b| (a.by, &a.part).cmp(&(b.by, &b.part)));
+    compact::sort_by(&mut all, |a, b| (a.by, &a.part).cmp(&(b.by, &b.part)));
     all
 }
 
 /// Whether `copy` differs less from the active configuration, the first in `history`, than from the oldest one.
 pub fn is_nearest_to_active(history: &[ConfigurationFiles], copy: &ConfigurationFiles) -> bool {
-    let whole: BTreeSet<&str> = history.iter().chain([copy]).flat_map(opaque).collect();
+    let whole: SortedSet<&str> = history.iter().chain([copy]).flat_map(opaque).collect();
     let copy = parts(copy, &whole);
     let distance =
         |files: Option<&ConfigurationFiles>| files.map(|it| differing(&parts(it, &whole), &copy).count());
@@ -98,7 +97,7 @@ fn opaque(files: &ConfigurationFiles) -> Vec<&str> {
 }
 
 /// Splits `files` into their parts. Those named in `whole` are one part each.
-fn parts(files: &ConfigurationFiles, whole: &BTreeSet<&str>) -> Parts {
+fn parts(files: &ConfigurationFiles, whole: &SortedSet<&str>) -> Parts {
     // An empty `[all]` or `[node]` sets nothing.
     let fields = fields(files).into_iter().filter(|(path, value)| !value.is_table() || path.contains('.'));
     let mut parts: Parts = fields.map(|(path, value)| (Part::Field(path), value)).collect();

@@ -7,9 +7,9 @@ pub(super) mod ini;
 mod pattern;
 pub(super) mod tree;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use compact::{SortedMap, SortedSet};
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
 
@@ -38,12 +38,12 @@ struct Variable {
     values: Vec<String>,
 }
 
-type Variables = BTreeMap<String, Variable>;
+type Variables = SortedMap<String, Variable>;
 
 #[derive(Debug, Default)]
 struct Group {
     line: usize,
-    parents: BTreeSet<String>,
+    parents: SortedSet<String>,
     /// `ansible_group_priority`, if it is set.
     priority: Option<i64>,
     variables: Variables,
@@ -52,15 +52,15 @@ struct Group {
 #[derive(Debug, Default)]
 struct Host {
     line: usize,
-    groups: BTreeSet<String>,
+    groups: SortedSet<String>,
     variables: Variables,
 }
 
 /// An inventory in either notation.
 #[derive(Debug, Default)]
 pub(super) struct Inventory {
-    groups: BTreeMap<String, Group>,
-    hosts: BTreeMap<String, Host>,
+    groups: SortedMap<String, Group>,
+    hosts: SortedMap<String, Host>,
     /// How many names the patterns have had so far.
     names: usize,
 }
@@ -151,8 +151,8 @@ impl Inventory {
     }
 
     /// Returns the length of the longest chain of groups above each group.
-    fn depths(&self) -> Result<BTreeMap<&str, usize>, Unreadable> {
-        let mut depths: BTreeMap<&str, usize> =
+    fn depths(&self) -> Result<SortedMap<&str, usize>, Unreadable> {
+        let mut depths: SortedMap<&str, usize> =
             self.groups.keys().map(|name| (name.as_str(), usize::from(name != "all"))).collect();
         loop {
             let mut has_changed = false;
@@ -177,9 +177,9 @@ impl Inventory {
     fn groups_of<'a>(
         &'a self,
         host: &'a Host,
-        depths: &BTreeMap<&str, usize>,
+        depths: &SortedMap<&str, usize>,
     ) -> Vec<(&'a String, &'a Group)> {
-        let mut found = BTreeMap::new();
+        let mut found = SortedMap::new();
         let mut pending: Vec<&str> = host.groups.iter().map(String::as_str).chain(["all"]).collect();
         while let Some(name) = pending.pop() {
             if let Some((name, group)) = self.groups.get_key_value(name)
@@ -189,7 +189,9 @@ impl Inventory {
             }
         }
         let mut groups = Vec::from_iter(found);
-        groups.sort_by_key(|(name, group)| (depths.get(name.as_str()), group.priority.unwrap_or(1)));
+        compact::sort_by_key(&mut groups, |(name, group)| {
+            (depths.get(name.as_str()), group.priority.unwrap_or(1))
+        });
         groups
     }
 
@@ -217,7 +219,7 @@ impl Inventory {
             }
             let groups = self.groups_of(host, &depths);
             let layers = groups.iter().map(|(_, group)| &group.variables).chain([&host.variables]);
-            let variables: BTreeMap<&String, &Variable> = layers.flatten().collect();
+            let variables: SortedMap<&String, &Variable> = layers.flatten().collect();
             let mut listed = convert(name, host.line, &variables, subnet, bmc_user, draft);
             let names = groups.iter().map(|(name, _)| name.as_str());
             listed.groups = names.filter(|name| !BUILT_IN.contains(name)).map(str::to_owned).collect();
@@ -231,7 +233,7 @@ impl Inventory {
 fn convert(
     name: &str,
     line: usize,
-    variables: &BTreeMap<&String, &Variable>,
+    variables: &SortedMap<&String, &Variable>,
     subnet: Ipv4Net,
     bmc_user: Option<&str>,
     draft: &mut Draft,
@@ -243,12 +245,12 @@ fn convert(
         })
         .collect();
     // Of several addresses, that in the fabric's subnet counts. `ipmi_ip` counts before `ipmi=true`.
-    filled.sort_by_key(|(_, it, value)| match it.column {
+    compact::sort_by_key(&mut filled, |(_, it, value)| match it.column {
         Column::Address => !is_inside(value, subnet),
         Column::Bmc => value.parse::<Ipv4Addr>().is_err(),
         _ => false,
     });
-    let mut fields = BTreeMap::<Column, &Variable>::new();
+    let mut fields = SortedMap::<Column, &Variable>::new();
     for (key, variable, value) in filled {
         if variable.column == Column::Address && value.contains(char::is_alphabetic) {
             draft.remarks.note(

@@ -4,9 +4,9 @@
 
 mod syntax;
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use compact::SortedMap;
 use ipnet::Ipv4Net;
 
 use super::draft::{Draft, Entry, Listed, Remarks, Unreadable, one_or_many};
@@ -45,7 +45,7 @@ pub(super) fn read(
     draft: &mut Draft,
 ) -> Result<Vec<Listed>, Unreadable> {
     let mut statements = syntax::parse(text, files, &mut draft.remarks)?;
-    let mut fields = BTreeMap::new();
+    let mut fields = SortedMap::new();
     take_subnet_fields(&mut statements, subnet, &mut fields);
     draft.subnet.extend(SUBNET_FIELDS.iter().filter_map(|(_, field)| fields.remove(field)?));
     let mut reader = Reader { subnet, remarks: &mut draft.remarks, hosts: Vec::new() };
@@ -63,7 +63,7 @@ fn network(statement: &Statement) -> Option<Ipv4Net> {
 fn take_subnet_fields(
     statements: &mut Vec<Statement>,
     subnet: Ipv4Net,
-    fields: &mut BTreeMap<&str, Option<Entry>>,
+    fields: &mut SortedMap<&str, Option<Entry>>,
 ) -> bool {
     let mut is_declared = false;
     for statement in statements.iter_mut() {
@@ -81,7 +81,7 @@ fn take_subnet_fields(
 }
 
 /// Moves the options that no inner block has set to `fields`. One that needs DNS stays, and its field is `None`.
-fn take_options(statements: &mut Vec<Statement>, fields: &mut BTreeMap<&str, Option<Entry>>) {
+fn take_options(statements: &mut Vec<Statement>, fields: &mut SortedMap<&str, Option<Entry>>) {
     for (option, field) in SUBNET_FIELDS {
         let mut all = statements.iter().enumerate().rev();
         let last = all.find_map(|(at, it)| Some((at, it.line, it.after(&["option", option])?)));

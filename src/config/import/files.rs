@@ -2,8 +2,9 @@
 //!
 //! Their lines are numbered through, so that one number names a place. `Lines` turns it back into a file and a line.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+
+use compact::SortedSet;
 
 /// Most included files. dnsmasq may have one for each host.
 const MAX_FILES: usize = 20_000;
@@ -59,7 +60,7 @@ pub(super) struct Files<'a> {
     disk: &'a dyn Disk,
     /// The directory of the first file, where relative paths begin.
     directory: &'a Path,
-    opened: BTreeSet<PathBuf>,
+    opened: SortedSet<PathBuf>,
     bytes: usize,
     last_line: usize,
     pub(super) lines: Lines,
@@ -71,7 +72,7 @@ impl<'a> Files<'a> {
         Self {
             disk,
             directory: path.parent().unwrap_or(path),
-            opened: BTreeSet::from([path.to_owned()]),
+            opened: SortedSet::from([path.to_owned()]),
             bytes: 0,
             last_line: text.split('\n').count(),
             lines: Lines::default(),
@@ -81,7 +82,7 @@ impl<'a> Files<'a> {
     /// Returns the sorted names of the files in a directory; `None` if `path` is none.
     pub(super) fn list(&self, path: &str) -> Option<Vec<String>> {
         let mut names = self.disk.list(&self.directory.join(path))?;
-        names.sort();
+        compact::sort(&mut names);
         Some(names)
     }
 

@@ -1,7 +1,6 @@
 //! Turns the names of groups and racks into valid ones. Names that differ stay different.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{SortedMap, SortedSet};
 use fabric::swarm::is_rack;
 
 use crate::configuration::words::ANSIBLE_GROUPS;
@@ -9,8 +8,8 @@ use crate::configuration::words::ANSIBLE_GROUPS;
 /// The valid name for each given one.
 #[derive(Debug, Default)]
 pub(super) struct Mended {
-    names: BTreeMap<String, String>,
-    taken: BTreeSet<String>,
+    names: SortedMap<String, String>,
+    taken: SortedSet<String>,
 }
 
 impl Mended {

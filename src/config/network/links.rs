@@ -1,8 +1,8 @@
 //! The desired state of a machine's interfaces, and the steps from one state to another. Does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use compact::{SortedMap, SortedSet};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use linux::mac::Mac;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ pub(crate) const ETHERNET_MTU: u32 = 1500;
 const MAX_DEPTH: usize = 8;
 
 /// Interfaces by name.
-pub type Links = BTreeMap<String, Link>;
+pub type Links = SortedMap<String, Link>;
 
 /// An interface.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,11 +27,11 @@ pub struct Link {
     /// Its MTU in bytes.
     pub mtu: u32,
     /// Its static addresses.
-    pub addresses: BTreeSet<IpNet>,
+    pub addresses: SortedSet<IpNet>,
     /// The routes over it.
-    pub routes: BTreeSet<Route>,
+    pub routes: SortedSet<Route>,
     /// The routing rules for its addresses.
-    pub rules: BTreeSet<Rule>,
+    pub rules: SortedSet<Rule>,
     /// The properties to set on its card.
     pub tuning: Tuning,
     /// The values of the properties in `tuning` before they were changed.
@@ -129,7 +129,7 @@ pub struct Tuning {
     /// The size of the transmit ring.
     pub tx: Option<u32>,
     /// Offloads by the kernel's names.
-    pub offloads: BTreeMap<String, bool>,
+    pub offloads: SortedMap<String, bool>,
 }
 
 impl Tuning {
@@ -155,9 +155,9 @@ impl Link {
             kind,
             master: None,
             mtu: ETHERNET_MTU,
-            addresses: BTreeSet::new(),
-            routes: BTreeSet::new(),
-            rules: BTreeSet::new(),
+            addresses: SortedSet::new(),
+            routes: SortedSet::new(),
+            rules: SortedSet::new(),
             tuning: Tuning::default(),
             original: Tuning::default(),
             mode: None,
@@ -213,7 +213,7 @@ pub(crate) fn order(links: &Links) -> Option<Vec<&String>> {
     let depths: Option<Vec<_>> =
         links.keys().map(|name| Some((depth(links, name, MAX_DEPTH)?, name))).collect();
     let mut depths = depths?;
-    depths.sort();
+    compact::sort(&mut depths);
     Some(depths.into_iter().map(|(_, name)| name).collect())
 }
 
@@ -235,7 +235,7 @@ fn depth(links: &Links, name: &str, left: usize) -> Option<usize> {
 pub fn steps(old: &Links, new: &Links) -> Vec<Step> {
     let (Some(old_order), Some(new_order)) = (order(old), order(new)) else { return Vec::new() };
     // A VLAN is deleted with its parent.
-    let mut kept: BTreeSet<&String> = BTreeSet::new();
+    let mut kept: SortedSet<&String> = SortedSet::new();
     for name in &old_order {
         let same = new.get(*name).zip(old.get(*name)).is_some_and(|(new, old)| new.kind == old.kind);
         let stays = match old.get(*name).map(|link| &link.kind) {
@@ -341,7 +341,7 @@ pub fn steps(old: &Links, new: &Links) -> Vec<Step> {
         };
         // Gateways must be reachable, so directly connected routes come first.
         let mut routes: Vec<_> = link.routes.iter().filter(|route| !is_kept(route)).cloned().collect();
-        routes.sort_by_key(|route| route.via.is_some());
+        compact::sort_by_key(&mut routes, |route| route.via.is_some());
         steps.extend(routes.into_iter().map(|route| Step::AddRoute(name.clone(), route)));
         steps.extend(link.rules.difference(&before.rules).cloned().map(Step::AddRule));
     }

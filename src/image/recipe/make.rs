@@ -205,7 +205,7 @@ fn mirrors(recipe: &Recipe, scratch: &Path) -> anyhow::Result<Vec<String>> {
 /// Appends the tar of each package in the directory `packages` to `output`, and removes that directory.
 fn decompress(packages: &Path, output: &File) -> anyhow::Result<()> {
     let mut paths = fs::read_dir(packages)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    paths.sort_unstable();
+    compact::sort(&mut paths);
     for path in paths {
         let mut command = DPKG_DEB.command()?;
         command.arg("--fsys-tarfile").arg(path).stdout(output.try_clone()?);

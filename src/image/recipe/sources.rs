@@ -22,7 +22,7 @@ pub(super) fn of_machine(etc: &Path, suite: &str, components: &[String]) -> Opti
     let mut files = vec![etc.join("sources.list")];
     let listed = fs::read_dir(etc.join("sources.list.d")).into_iter().flatten().flatten();
     let mut parts: Vec<PathBuf> = listed.map(|entry| entry.path()).collect();
-    parts.sort_unstable();
+    compact::sort(&mut parts);
     files.append(&mut parts);
     let mut entries = Vec::new();
     for file in files {

@@ -4,10 +4,11 @@
 //! This file stands in for iPXE and for the agent's download task. Times are microseconds since power-on.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BinaryHeap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use compact::SortedMap;
 use fabric::exchange::sim::Scenario;
 use fabric::id::{Hash, NodeId};
 use fabric::swarm::sim::LinkChange;
@@ -93,7 +94,7 @@ struct Crowd<'a> {
     clients: Vec<Client>,
     /// The ids by which scripts rank the machines.
     ids: Vec<NodeId>,
-    servers: BTreeMap<usize, Server>,
+    servers: SortedMap<usize, Server>,
     /// Machines without a kernel.
     waiting: usize,
     draws: u64,
@@ -113,7 +114,7 @@ pub(super) fn run(scenario: &Scenario, machine: Machine) -> Boots {
         members: Members::new(scenario),
         clients: (0..=count).map(|_| Client::default()).collect(),
         ids: (0..=count).map(id).collect(),
-        servers: BTreeMap::new(),
+        servers: SortedMap::new(),
         waiting: count,
         draws: 0,
         boots: Boots { joins: vec![0; count], ..Boots::default() },
@@ -290,7 +291,7 @@ impl Crowd<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use compact::SortedSet;
 
     use super::super::members::DIALLED_DEGREE;
     use super::*;
@@ -325,7 +326,7 @@ mod tests {
         let boots = of();
         let again = of();
         let (links, swarm) = boots.swarm.unwrap();
-        let mut up = BTreeSet::new();
+        let mut up = SortedSet::new();
         for &LinkChange { ends: [one, other], is_up, .. } in &links {
             for pair in [(one, other), (other, one)] {
                 let _ = if is_up { up.insert(pair) } else { up.remove(&pair) };

@@ -36,7 +36,7 @@ pub(super) fn is_infiniband(name: &str) -> bool {
 pub fn all() -> Vec<Port> {
     let entries = fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
     let mut ports: Vec<Port> = entries.filter_map(|entry| read(&entry.path())).collect();
-    ports.sort_by(|a, b| a.name.cmp(&b.name));
+    compact::sort_by(&mut ports, |a, b| a.name.cmp(&b.name));
     ports
 }
 

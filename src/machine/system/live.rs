@@ -14,9 +14,9 @@ mod queue;
 mod runner;
 pub(super) mod systemd;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use compact::{SortedMap, SortedSet};
 use config::configuration::layer::Unit;
 use config::configuration::system::System;
 use serde::{Deserialize, Serialize};
@@ -48,11 +48,11 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Units {
     /// The units that are enabled, or have a text.
-    on: BTreeSet<String>,
+    on: SortedSet<String>,
     /// Those that are disabled or masked.
-    off: BTreeSet<String>,
+    off: SortedSet<String>,
     /// The unit that restarts when a file changes, by the file's path.
-    restarts: BTreeMap<String, String>,
+    restarts: SortedMap<String, String>,
 }
 
 impl Units {
@@ -88,9 +88,9 @@ struct Change<'a> {
 
 impl Change<'_> {
     /// Returns the actions that the change needs. `has_unit` checks whether a unit has a file now.
-    fn actions(&self, has_unit: impl Fn(&str) -> bool) -> BTreeSet<Action> {
+    fn actions(&self, has_unit: impl Fn(&str) -> bool) -> SortedSet<Action> {
         let Self { past, lasting, system, applied, has_systemd } = *self;
-        let mut actions = BTreeSet::new();
+        let mut actions = SortedSet::new();
         if self.has_changed(MODULES) {
             actions.extend(modules(system));
         }
@@ -205,7 +205,7 @@ fn parameters(system: &System) -> impl Iterator<Item = Action> {
         false => (parameter_file(name), Action::Parameter(name.clone(), value.clone())),
     };
     // Of two spellings of one name the later counts, as it does at boot.
-    system.sysctl.iter().map(action).collect::<BTreeMap<_, _>>().into_values()
+    system.sysctl.iter().map(action).collect::<SortedMap<_, _>>().into_values()
 }
 
 /// Returns the actions for the mounts and swap devices that differ from those in `known`.
@@ -330,7 +330,7 @@ mod tests {
             };
             assert!(!change.actions(|_| false).contains(&Action::Unmount("/tmp".into())), "{text}");
             let now = Persistent::of(&system);
-            lasting.add(&now, &BTreeSet::new());
+            lasting.add(&now, &SortedSet::new());
             assert_eq!(lasting.not_in(&now).count(), usize::from(!text.is_empty()), "it needs a reboot");
         }
     }

@@ -12,8 +12,7 @@ mod time;
 mod time_group;
 mod users;
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{SortedMap, SortedSet};
 use config::configuration::file::field;
 use config::configuration::system::{Content, File, System};
 use config::review::image::Fault;
@@ -61,7 +60,7 @@ pub(crate) struct Plan {
     /// Files that are edited line by line.
     pub(super) texts: Vec<Text>,
     /// Everything else by path.
-    pub(super) nodes: BTreeMap<String, Wanted>,
+    pub(super) nodes: SortedMap<String, Wanted>,
     /// What cannot be done, with the remedy.
     pub(super) problems: Vec<String>,
     /// What may not take effect, for `config check`.
@@ -137,7 +136,7 @@ pub(super) fn contents(Plan { texts, nodes, problems, .. }: Plan) -> (Vec<(Strin
     let texts = texts
         .map(|text| (text.path.to_owned(), Node::File { content: encode(&text.now), owner: text.owner }));
     let mut all: Vec<_> = texts.chain(nodes.into_iter().map(|(path, wanted)| (path, wanted.node))).collect();
-    all.sort_by(|a, b| a.0.cmp(&b.0));
+    compact::sort_by(&mut all, |a, b| a.0.cmp(&b.0));
     (all, problems)
 }
 
@@ -150,8 +149,8 @@ pub(super) fn plan(system: &System, root: &Root, backup: &Backup) -> Plan {
         unreadable: Vec::new(),
         passwd: String::new(),
         group: String::new(),
-        of_directory: BTreeSet::new(),
-        lookups: BTreeMap::new(),
+        of_directory: SortedSet::new(),
+        lookups: SortedMap::new(),
     };
     planner.accounts();
     planner.names();
@@ -183,9 +182,9 @@ pub(super) struct Planner<'a> {
     passwd: String,
     group: String,
     /// The configured users who belong to a directory service.
-    of_directory: BTreeSet<String>,
+    of_directory: SortedSet<String>,
     /// The names to look up there.
-    lookups: BTreeMap<Database, Lookup>,
+    lookups: SortedMap<Database, Lookup>,
 }
 
 impl Planner<'_> {
@@ -256,7 +255,7 @@ impl Planner<'_> {
         &mut self,
         path: &'static str,
         text: Option<Source>,
-        lines: BTreeMap<String, String>,
+        lines: SortedMap<String, String>,
         format: Format,
     ) -> String {
         if self.unreadable.contains(&path) {
@@ -285,7 +284,7 @@ impl Planner<'_> {
         let format = Format { key, without: leave };
         let text = self.text(HOSTS, format);
         let before = text.as_ref().map_or("", |text| &text.before);
-        let mut lines: BTreeMap<String, String> = BTreeMap::new();
+        let mut lines: SortedMap<String, String> = SortedMap::new();
         for (address, names) in [("127.0.0.1", "localhost"), ("::1", "localhost ip6-localhost ip6-loopback")]
         {
             if !before.lines().any(|line| key(line) == Some(address)) {

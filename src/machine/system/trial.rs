@@ -15,9 +15,9 @@ mod modules;
 mod mounts;
 mod programs;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
+use compact::SortedMap;
 use config::configuration::system::{Os, System};
 use config::review::image::{Image, Module, Verdict};
 use fabric::trust::Arch;
@@ -166,7 +166,7 @@ struct Trial<'a> {
     system: &'a System,
     image: &'a Unpacked,
     root: &'a Root,
-    planned: BTreeMap<String, Node>,
+    planned: SortedMap<String, Node>,
 }
 
 impl Trial<'_> {

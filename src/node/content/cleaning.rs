@@ -1,7 +1,6 @@
 //! Gathers the facts about the releases in a node's store, and deletes those that the [`plan`] gives up.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{SortedMap, SortedSet};
 use fabric::heads::Heads;
 use fabric::id::{BlobId, ObjectId};
 use fabric::store::Store;
@@ -33,7 +32,7 @@ pub(super) struct Cleaning {
     /// The release that this node runs.
     pub(super) own: Shared<KnownRelease>,
     /// The releases that machines boot, or still download.
-    pub(super) wanted: BTreeSet<ObjectId>,
+    pub(super) wanted: SortedSet<ObjectId>,
     /// Those of them that have arrived, and this node's own.
     pub(super) known: HeldReleases,
 }
@@ -83,9 +82,9 @@ impl Cleaning {
 
     /// Describes the releases that the store keeps, and the known ones.
     fn releases(&self, role: Role) -> anyhow::Result<Vec<ReleaseFacts>> {
-        let mut ids: BTreeSet<ObjectId> = self.known.keys().copied().collect();
+        let mut ids: SortedSet<ObjectId> = self.known.keys().copied().collect();
         ids.extend(publish::kept_releases(&self.store)?);
-        let signed: BTreeSet<ObjectId> = self.swarm.heads(|heads| builds::releases(heads).collect());
+        let signed: SortedSet<ObjectId> = self.swarm.heads(|heads| builds::releases(heads).collect());
         let mut releases = Vec::new();
         for id in ids {
             let is_signed = signed.contains(&id);
@@ -135,7 +134,7 @@ impl Cleaning {
     fn missing_bytes(&self) -> u64 {
         let releases = || self.known.values().map(|known| &known.release);
         let roots = releases().filter(|it| is_same_image(it, &self.own.release)).map(|it| &it.root);
-        let mut missing = BTreeMap::new();
+        let mut missing = SortedMap::new();
         for part in releases().flat_map(Release::boot_blobs).chain(roots) {
             let held = self.store.blob(&part.blob).map_or(0, |blob| blob.held_bytes());
             missing.insert(part.blob, part.size.saturating_sub(held));

@@ -3,13 +3,13 @@
 //!
 //! Owns no task: each task that downloads has a [`Fetcher`].
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use compact::SortedMap;
 use fabric::content::{BlobIndex, BlobRef, IndexObject};
 use fabric::exchange::{ExchangeHandle, Fetch, FetchError, Priority};
 use fabric::id::{BlobId, NodeId, ObjectId};
@@ -282,7 +282,7 @@ impl Fetcher {
         object.await
     }
 
-    fn sources(&self, fetched: &BTreeMap<NodeId, u64>) -> Vec<Source> {
+    fn sources(&self, fetched: &SortedMap<NodeId, u64>) -> Vec<Source> {
         let members = self.members.get();
         let source = |(node, bytes): (&NodeId, &u64)| {
             let member = members.iter().find(|member| member.info.node == *node);

@@ -6,10 +6,10 @@
 //! [`Images`] reads `heads`, `settings`, `rollouts`, `release`, `downloaded`, `reports` and `connected`. It alone writes `in_use`,
 //! `held` and its part of `faults`.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use compact::SortedSet;
 use fabric::id::ObjectId;
 use fabric::trust::Release;
 use model::builds;
@@ -41,7 +41,7 @@ pub(crate) struct Images {
     pub(crate) catalog: Catalog,
     pub(crate) downloaded: Reader<Downloaded>,
     /// Asks from which releases machines still download.
-    pub(crate) still_downloaded: Client<(), BTreeSet<ObjectId>>,
+    pub(crate) still_downloaded: Client<(), SortedSet<ObjectId>>,
     /// Held while a command publishes through this node.
     pub(crate) publishing: Arc<Mutex<()>>,
     pub(crate) in_use: Writer<HeldReleases>,
@@ -57,7 +57,7 @@ impl Task for Images {
     async fn run(&mut self) -> anyhow::Result<()> {
         loop {
             let mut is_current = true;
-            let mut lingering = BTreeSet::new();
+            let mut lingering = SortedSet::new();
             if let Ok((chosen, is_complete)) = self.chosen() {
                 // A revocation can arrive before the heads that replace those of the revoked key. Until they
                 // arrive, `chosen` lacks releases that are still in use.
@@ -90,7 +90,7 @@ impl Task for Images {
 
 impl Images {
     /// Returns the releases that operators have chosen, and whether enough is known to choose this machine's own.
-    fn chosen(&self) -> anyhow::Result<(BTreeSet<ObjectId>, bool)> {
+    fn chosen(&self) -> anyhow::Result<(SortedSet<ObjectId>, bool)> {
         self.catalog.read(|choice| {
             (choice.images_in_use(publish::now()), choice.own_release(self.options.mac).is_ok())
         })
@@ -98,15 +98,15 @@ impl Images {
 
     /// Returns the releases that are not `chosen` any more, and from which some machine still downloads, or whose
     /// successor has not arrived.
-    async fn lingering(&self, chosen: &BTreeSet<ObjectId>) -> BTreeSet<ObjectId> {
+    async fn lingering(&self, chosen: &SortedSet<ObjectId>) -> SortedSet<ObjectId> {
         // A version that an operator has removed, or whose key is revoked, has no head, and goes at once.
-        let mut replaced: BTreeSet<ObjectId> =
+        let mut replaced: SortedSet<ObjectId> =
             self.fetcher.swarm.heads(|heads| builds::releases(heads).collect());
         replaced.retain(|id| !chosen.contains(id));
         if replaced.is_empty() {
             return replaced;
         }
-        let needed: BTreeSet<ObjectId> = match self.still_downloaded.ask(()).await {
+        let needed: SortedSet<ObjectId> = match self.still_downloaded.ask(()).await {
             Ok(needed) => needed,
             // Without an answer, all releases in use stay.
             Err(_) => self.in_use.get().into_keys().collect(),
@@ -121,7 +121,7 @@ impl Images {
     }
 
     /// Whether this node keeps the root of `old` for others, and no machine has that of a `chosen` version yet.
-    async fn awaits_successor(&self, old: &Release, chosen: &BTreeSet<ObjectId>) -> bool {
+    async fn awaits_successor(&self, old: &Release, chosen: &SortedSet<ObjectId>) -> bool {
         let is_own = self.fetcher.releases.own.get().is_some_and(|own| own.release.root == old.root);
         let keeps = !is_own && !self.options.role.is_operator() && self.fetcher.complete(&old.root).is_some();
         if !keeps || self.room_fault.get().is_some() {
@@ -140,7 +140,7 @@ impl Images {
 
     /// Cleans the store if it `may_drop` releases, then fetches the `wanted` ones.
     /// Returns the errors: one image that fails does not hold up the others.
-    async fn hold(&self, wanted: &BTreeSet<ObjectId>, may_drop: bool) -> Vec<anyhow::Error> {
+    async fn hold(&self, wanted: &SortedSet<ObjectId>, may_drop: bool) -> Vec<anyhow::Error> {
         let mut releases = HeldReleases::new();
         let mut errors = Vec::new();
         for &id in wanted {
@@ -213,7 +213,7 @@ impl Images {
     }
 
     /// Deletes the releases that the plan gives up. `known` are those of `wanted` that have arrived.
-    async fn clean(&self, wanted: &BTreeSet<ObjectId>, known: &HeldReleases) -> anyhow::Result<()> {
+    async fn clean(&self, wanted: &SortedSet<ObjectId>, known: &HeldReleases) -> anyhow::Result<()> {
         let Some(own) = self.fetcher.releases.own.get() else { return Ok(()) };
         // A new version is in the store before its head is in force.
         let _turn = self.publishing.lock().await;

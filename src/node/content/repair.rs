@@ -7,10 +7,10 @@
 
 mod before_0_3;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use compact::SortedMap;
 use fabric::exchange::ShareReport;
 use fabric::id::BlobId;
 use fabric::store::{Blob, StoreError};
@@ -51,7 +51,7 @@ impl Repair {
     /// Repairs each blob that has dropped chunks, and keeps the fault up to date.
     async fn repair_all(&self) -> anyhow::Result<()> {
         let mut damage = self.fetcher.store.subscribe_damage();
-        let mut damaged: BTreeMap<BlobId, Arc<Blob>> = BTreeMap::new();
+        let mut damaged: SortedMap<BlobId, Arc<Blob>> = SortedMap::new();
         let mut repairs = FuturesUnordered::new();
         let mut checks = FuturesUnordered::new();
         let mut replaced = Replaced::default();

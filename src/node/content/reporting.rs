@@ -4,11 +4,11 @@
 //! `downloaded`, `phase`, `share`, `staged`, `kept`, `step`, `fitness`, the topic of holders, and the swarm's members.
 //! It alone writes `offer` and `reports`.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use compact::{SortedMap, SortedSet};
 use fabric::exchange::ShareReport;
 use fabric::id::{BlobId, Hash};
 use fabric::swarm::{MemberInfo, OwnRoot};
@@ -55,7 +55,7 @@ pub(crate) struct CopyReporter {
 }
 
 /// The roots of which this node has a spare copy, each with the time since which it has had too few holders.
-type Scarce = BTreeMap<BlobId, Instant>;
+type Scarce = SortedMap<BlobId, Instant>;
 
 impl Task for CopyReporter {
     const NAME: &'static str = "copies";
@@ -68,13 +68,13 @@ impl Task for CopyReporter {
         let mut exchanged_at = Instant::now();
         let mut spare_mib = self.spare_mib();
         let mut has_changed = true;
-        let mut held_before = BTreeSet::new();
+        let mut held_before = SortedSet::new();
         let mut withdrawn_at = None;
         loop {
             let own = self.release.get();
             let own_root = own.as_ref().map_or(OwnRoot::Missing, |own| self.own_root(own));
             let held = self.reported(&mut scarce);
-            if !held.is_superset(&held_before) {
+            if !held_before.is_subset(&held) {
                 withdrawn_at = Some(Instant::now());
             }
             held_before.clone_from(&held);
@@ -142,9 +142,9 @@ impl CopyReporter {
     }
 
     /// Returns the roots for which this node writes a record.
-    fn reported(&self, scarce: &mut Scarce) -> BTreeSet<Hash> {
+    fn reported(&self, scarce: &mut Scarce) -> SortedSet<Hash> {
         let own = self.release.get().map(|own| own.release.root.blob);
-        let mut held = BTreeSet::new();
+        let mut held = SortedSet::new();
         let earlier = std::mem::take(scarce);
         for root in self.in_use.read(roots_of) {
             let blob = root.blob.blob;

@@ -62,7 +62,7 @@ fn read(directory: &Path) -> io::Result<Vec<(String, Option<String>)>> {
     let mut paths: Vec<_> =
         std::fs::read_dir(directory)?.filter_map(|entry| Some(entry.ok()?.path())).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "prom"));
-    paths.sort();
+    compact::sort(&mut paths);
     let fits = |path: &std::path::PathBuf| {
         std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() <= MAX_TEXT)
     };

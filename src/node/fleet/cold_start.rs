@@ -1,7 +1,6 @@
 //! The machines that would not come back after a power failure, as all views show them.
 
-use std::collections::BTreeMap;
-
+use compact::SortedMap;
 use operator::cold_start::{Finding, Obstacle, ObstacleKind};
 use operator::machines::Machine;
 use serde::{Deserialize, Serialize};
@@ -62,7 +61,7 @@ pub(super) fn lines(all: &[Unbootable]) -> Vec<String> {
 
 /// Returns that section for some `machines`.
 pub fn lines_of(machines: &[&super::Machine]) -> Vec<String> {
-    let mut by_note = BTreeMap::<&str, Vec<&super::Machine>>::new();
+    let mut by_note = SortedMap::<&str, Vec<&super::Machine>>::new();
     for machine in machines.iter().filter(|machine| !machine.cold_start.is_empty()) {
         by_note.entry(&machine.cold_start).or_default().push(machine);
     }

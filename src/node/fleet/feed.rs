@@ -1,9 +1,10 @@
 //! Remembers when each part of the model last changed, so that a reader gets only what is new to it.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::str::FromStr;
 
+use compact::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::facts::Facts;
@@ -196,7 +197,7 @@ impl Feed {
     fn new_events(&self, changed: &[usize], facts: &Facts) -> Vec<FeedEvent> {
         let is_first = self.cursor.revision == 0;
         let is_watched = !is_first && facts.now.abs_diff(self.facts.now) <= WATCHED;
-        let mut groups = BTreeMap::<(Time, State, &str), (Time, Vec<&Machine>)>::new();
+        let mut groups = SortedMap::<(Time, State, &str), (Time, Vec<&Machine>)>::new();
         for (_, machine) in changed.iter().filter_map(|place| self.machines.get(*place)) {
             let at = if is_watched { Some(facts.now) } else { machine.since };
             let Some((at, text)) = at.zip(event_text(machine)) else { continue };
@@ -226,7 +227,7 @@ impl Feed {
             text: notice.text.clone(),
         });
         let mut all: Vec<_> = of_machines.chain(of_node).collect();
-        all.sort_by_key(|event| event.at);
+        compact::sort_by_key(&mut all, |event| event.at);
         all
     }
 

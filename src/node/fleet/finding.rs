@@ -119,7 +119,7 @@ pub(super) struct Findings<'a> {
 impl<'a> Findings<'a> {
     pub(super) fn new(facts: &'a Facts) -> Self {
         let mut all: Vec<_> = facts.rollouts.iter().collect();
-        all.sort_by_key(|status| status.rollout.number);
+        compact::sort_by_key(&mut all, |status| status.rollout.number);
         let listed = all.into_iter().flat_map(|status| {
             let machines = status.machines.iter().filter(|machine| !machine.skipped);
             machines.map(move |machine| (machine.mac.as_str(), (status, machine)))

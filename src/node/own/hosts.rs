@@ -8,7 +8,6 @@
 //! [`Hosts`] reads `phase`, `settings`, `configured`, `heads`, the topic of host keys, and the swarm's members.
 //! It writes no subject.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -16,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::list::machine_name;
 use fabric::id::NodeId;
@@ -47,7 +47,7 @@ const KEYS_INTERVAL: Duration = Duration::from_secs(10);
 const KEYS: &str = "/etc/ssh";
 
 /// Current IPv4 addresses, or without IPv4 numbers, by machine name.
-type Addresses = BTreeMap<String, Ipv4Addr>;
+type Addresses = SortedMap<String, Ipv4Addr>;
 
 /// The SSH host keys of all members. The signed heads say to which machine each belongs.
 pub(crate) struct HostKeys(Vec<Record>);
@@ -138,7 +138,7 @@ impl Hosts {
 
     /// Writes both files on the blocking pool, because applying a configuration holds the same lock.
     async fn write_files(&self, configuration: &Configuration, machines: &Addresses) -> anyhow::Result<()> {
-        let mut names = BTreeMap::new();
+        let mut names = SortedMap::new();
         for (name, number) in machines {
             for address in configuration.addresses_at(*number) {
                 names.insert(address, configuration.host_names(name, *number));
@@ -182,8 +182,8 @@ async fn keys_differ(known: &[NewRecord]) {
 }
 
 /// Returns the configured machines that are not identified by a MAC address.
-fn without_mac(configuration: &Configuration) -> BTreeSet<&str> {
-    let mut names: BTreeSet<&str> = configuration.names().collect();
+fn without_mac(configuration: &Configuration) -> SortedSet<&str> {
+    let mut names: SortedSet<&str> = configuration.names().collect();
     for (_, name) in configuration.by_hardware() {
         names.remove(name);
     }
@@ -194,7 +194,7 @@ fn without_mac(configuration: &Configuration) -> BTreeSet<&str> {
 fn name_in_open_fabric(
     member: &MemberInfo,
     configuration: &Configuration,
-    without_mac: &BTreeSet<&str>,
+    without_mac: &SortedSet<&str>,
 ) -> Option<String> {
     let mac = member.mac?;
     let configured = configuration.name_of(Some(ClientKey::ethernet(mac)), None);
@@ -214,9 +214,9 @@ fn accept(
 ) -> Addresses {
     let (fixed, mut claims): (Vec<_>, Vec<_>) =
         claims.into_iter().partition(|(name, address)| configuration.addresses_of(name).contains(address));
-    let (settled, mut taken): (BTreeSet<String>, BTreeSet<Ipv4Addr>) = fixed.into_iter().unzip();
+    let (settled, mut taken): (SortedSet<String>, SortedSet<Ipv4Addr>) = fixed.into_iter().unzip();
     taken.extend(own.map(|own| own.addr()));
-    claims.sort_by_key(|(name, address)| before.get(name) != Some(address));
+    compact::sort_by_key(&mut claims, |(name, address)| before.get(name) != Some(address));
     let mut accepted = Addresses::new();
     for (name, address) in claims {
         let is_local =
@@ -231,11 +231,11 @@ fn accept(
 
 /// Returns the fixed addresses whose lines mislead: their machine is among the `machines` that run elsewhere, or one of
 /// those has the address. The line of this machine's `own` address is always right.
-fn wrong_addresses(configuration: &Configuration, machines: &Addresses, own: Ipv4Addr) -> BTreeSet<IpAddr> {
-    let in_use: BTreeSet<&Ipv4Addr> = machines.values().collect();
+fn wrong_addresses(configuration: &Configuration, machines: &Addresses, own: Ipv4Addr) -> SortedSet<IpAddr> {
+    let in_use: SortedSet<&Ipv4Addr> = machines.values().collect();
     let listed =
         configuration.names().filter_map(|name| Some((name, *configuration.addresses_of(name).first()?)));
-    let mut wrong = BTreeSet::new();
+    let mut wrong = SortedSet::new();
     for (name, address) in listed.chain(configuration.devices()) {
         if address != own && (machines.contains_key(name) || in_use.contains(&address)) {
             wrong.extend(configuration.addresses_at(address));
@@ -263,7 +263,7 @@ fn list<'a>(
     others: &Addresses,
     name_of: impl Fn(NodeId) -> Option<&'a str>,
 ) -> String {
-    let mut lines = BTreeMap::new();
+    let mut lines = SortedMap::new();
     for record in records {
         let (Some(name), Ok(key)) =
             (name_of(record.author).map(machine_name), std::str::from_utf8(&record.value))
@@ -347,7 +347,7 @@ mod tests {
             id if id == Hash::of(b"n2") => Some("n2.listed"),
             _ => None,
         };
-        let others = BTreeMap::from([("n2".to_owned(), Ipv4Addr::new(10, 77, 1, 5))]);
+        let others = SortedMap::from([("n2".to_owned(), Ipv4Addr::new(10, 77, 1, 5))]);
         let text = list(&records, &configuration, &others, name_of);
         assert_eq!(
             text,

@@ -274,7 +274,7 @@ impl Network {
         let mut known: Vec<(bool, SocketAddr)> = members
             .map(|member| (is_configured(&member.info), member.info.dial_address(member.info.http_port)))
             .collect();
-        known.sort_unstable();
+        compact::sort(&mut known);
         let asked = known.into_iter().take(MAX_ASKED);
         let asked = asked.map(|(is_configured, address)| async move {
             answers(address).await.then_some((is_configured, address))

@@ -10,13 +10,13 @@ pub(crate) mod background;
 pub(crate) mod footprint;
 mod modules;
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use compact::SortedSet;
 use config::configuration::layer::Interface;
 use config::configuration::system::{System, SystemQuery};
 use config::configuration::words::InterfaceAddress;
@@ -93,7 +93,7 @@ struct Written {
     changed: usize,
     problems: Vec<String>,
     /// The paths that could not be written; `None` for all.
-    failed: Option<BTreeSet<String>>,
+    failed: Option<SortedSet<String>>,
     attempts: u32,
     retry: Option<Instant>,
     inquiry: Inquiry,

@@ -6,8 +6,7 @@ pub(super) mod fuzz;
 pub(crate) mod symptoms;
 pub(crate) mod writer;
 
-use std::collections::BTreeMap;
-
+use compact::SortedMap;
 use fabric::codec::{self, CodecError};
 use fabric::id::NodeId;
 use fabric::swarm::{MAX_VALUE, MemberInfo, Record};
@@ -66,7 +65,7 @@ impl Report {
 
 /// The reports by author and hardware address. Clones share a key, so the author alone does not name the machine.
 #[derive(Debug, Default)]
-pub(crate) struct Reports(BTreeMap<NodeId, BTreeMap<Option<Mac>, Report>>);
+pub(crate) struct Reports(SortedMap<NodeId, SortedMap<Option<Mac>, Report>>);
 
 impl Contents for Reports {
     const TOPIC: u8 = FAULTS;

@@ -3,12 +3,12 @@
 //! Members download blobs over TLS from a listener of their own; the public one stays open for firmware, which can show
 //! no token. A node that has an operator's key signs its own membership.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 
 use anyhow::Context;
 use async_trait::async_trait;
+use compact::SortedMap;
 use config::list;
 use fabric::id::NodeId;
 use fabric::store::Store;
@@ -160,7 +160,7 @@ pub struct MemberPresence {
     pub waiting: Vec<WaitingStatus>,
     /// What members say about their keys.
     #[serde(default)]
-    pub identities: BTreeMap<NodeId, Identity>,
+    pub identities: SortedMap<NodeId, Identity>,
     /// The public keys of the members that can decrypt files.
     #[serde(default)]
     pub public_keys: Vec<[u8; 32]>,

@@ -12,11 +12,12 @@ pub(crate) mod tester;
 mod tests;
 mod witnesses;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use compact::SortedMap;
 use fabric::id::NodeId;
 use fabric::swarm::MemberInfo;
 use futures::future::OptionFuture;
@@ -53,7 +54,7 @@ impl Tested {
 }
 
 /// The members that a node cannot reach, and since when this node knows that.
-type Suspects = BTreeMap<NodeId, (Suspicion, Instant)>;
+type Suspects = SortedMap<NodeId, (Suspicion, Instant)>;
 
 pub(crate) struct Reach {
     pub(crate) options: Arc<Options>,
@@ -71,7 +72,7 @@ impl Task for Reach {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let mut tested = BTreeMap::<NodeId, Tested>::new();
+        let mut tested = SortedMap::<NodeId, Tested>::new();
         let mut suspects = Suspects::new();
         let mut settings = None;
         loop {
@@ -130,7 +131,7 @@ impl Task for Reach {
 }
 
 /// Returns what this node reports: obstacles, and the suspects that have passed its test.
-fn verdicts(tested: &BTreeMap<NodeId, Tested>, suspects: &Suspects) -> Vec<Verdict> {
+fn verdicts(tested: &SortedMap<NodeId, Tested>, suspects: &Suspects) -> Vec<Verdict> {
     let mut verdicts = Vec::new();
     for (target, Tested { tests, is_second, is_near, .. }) in tested {
         if tests.obstacle.is_some() || tests.has_passed && suspects.contains_key(target) {
@@ -161,7 +162,7 @@ impl Reach {
         targets: &mut Vec<&'a MemberInfo>,
         members: &'a [Member],
         suspects: &Suspects,
-        tested: &BTreeMap<NodeId, Tested>,
+        tested: &SortedMap<NodeId, Tested>,
         settings: Option<&ActiveSettings>,
     ) {
         if suspects.is_empty() {
@@ -170,7 +171,7 @@ impl Reach {
         let own = self.options.address;
         let subnet_of = |address| Some(settings?.configuration.subnet_of(address)?.network.address());
         let mut all: Vec<Ipv4Addr> = members.iter().map(|member| member.info.address).collect();
-        all.sort();
+        compact::sort(&mut all);
         let near: Vec<Ipv4Addr> = all.iter().copied().filter(|it| own.contains(it)).collect();
         let mut sizes = HashMap::<Option<Ipv4Addr>, usize>::new();
         for address in &all {
@@ -193,7 +194,7 @@ impl Reach {
                 asked.push((rank, info));
             }
         }
-        asked.sort_by_key(|(rank, _)| *rank);
+        compact::sort_by_key(&mut asked, |(rank, _)| *rank);
         targets.extend(asked.into_iter().map(|(_, info)| info));
         targets.truncate(MAX_TESTED);
     }

@@ -5,9 +5,9 @@
 //!
 //! [`DeviceAddresses`] reads DHCP steps, `services` and `settings`. It writes no subject.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use compact::SortedMap;
 use fabric::codec;
 use fabric::swarm::Record;
 use pxe::dhcp::ClientKey;
@@ -23,7 +23,7 @@ use crate::topic::{self, DEVICE_ADDRESSES};
 const RECORD: &str = "address of a device";
 
 /// The hardware address and the IP address of each device, by its name.
-pub(crate) type Devices = BTreeMap<String, (ClientKey, Ipv4Addr)>;
+pub(crate) type Devices = SortedMap<String, (ClientKey, Ipv4Addr)>;
 
 pub(crate) struct DeviceAddresses {
     pub(crate) devices: Topic<Devices>,
@@ -73,7 +73,7 @@ impl Contents for Devices {
 
     /// Returns the addresses that devices have last requested from other servers.
     fn decode(mut records: Vec<Record>) -> Self {
-        records.sort_by_key(|record| record.age);
+        compact::sort_by_key(&mut records, |record| record.age);
         let mut devices = Self::new();
         for record in records {
             if let Ok(name) = String::from_utf8(record.key)

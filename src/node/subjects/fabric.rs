@@ -1,9 +1,10 @@
 //! What a node knows of its fabric: other nodes, settings, releases and rollouts.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
+use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use fabric::content::{BlobIndex, BlobRef};
 use fabric::heads::Heads;
@@ -30,7 +31,7 @@ pub(crate) struct Member {
 }
 
 /// Returns the machines whose nodes are online: the `members`, and this one.
-pub(crate) fn online(members: &[Member], own: Option<Mac>) -> BTreeSet<Mac> {
+pub(crate) fn online(members: &[Member], own: Option<Mac>) -> SortedSet<Mac> {
     members.iter().filter_map(|member| member.info.mac).map(Mac).chain(own).collect()
 }
 
@@ -104,13 +105,13 @@ impl Blockage {
 }
 
 /// The nodes that cannot be reached.
-pub(crate) type Obstacles = BTreeMap<NodeId, Blockage>;
+pub(crate) type Obstacles = SortedMap<NodeId, Blockage>;
 
 /// What this node has seen happen.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct History {
     /// When the nodes of machines left.
-    pub(crate) left: BTreeMap<Mac, Instant>,
+    pub(crate) left: SortedMap<Mac, Instant>,
     /// The latest events that concern the fabric, oldest first: number, time and text.
     pub(crate) notices: VecDeque<(u64, Instant, String)>,
 }
@@ -185,10 +186,10 @@ pub(crate) struct ForeignImage {
 }
 
 /// Foreign images by the id of their release.
-pub(crate) type ForeignReleases = BTreeMap<ObjectId, Shared<ForeignImage>>;
+pub(crate) type ForeignReleases = SortedMap<ObjectId, Shared<ForeignImage>>;
 
 /// Releases by id.
-pub(crate) type HeldReleases = BTreeMap<ObjectId, Shared<KnownRelease>>;
+pub(crate) type HeldReleases = SortedMap<ObjectId, Shared<KnownRelease>>;
 
 /// Reads the releases into which this node can boot machines: their boot blobs are here, or on the way.
 #[derive(Clone)]
@@ -237,9 +238,9 @@ impl KnownRollout {
 /// The rollouts and the steps of all machines. They are one subject, because a machine decides by both.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Rollouts {
-    pub(crate) by_group: BTreeMap<String, KnownRollout>,
+    pub(crate) by_group: SortedMap<String, KnownRollout>,
     /// Objects of rollouts that this program does not understand.
-    pub(crate) ignored: BTreeSet<ObjectId>,
+    pub(crate) ignored: SortedSet<ObjectId>,
     pub(crate) steps: Arc<Reports>,
 }
 
@@ -252,7 +253,7 @@ impl Rollouts {
     /// Calls `read` with what this node knows about all machines.
     pub(crate) fn with_knowledge<T>(
         &self,
-        online: &BTreeSet<Mac>,
+        online: &SortedSet<Mac>,
         read: impl FnOnce(Knowledge<'_>) -> T,
     ) -> T {
         let rollouts: Vec<&Rollout> = self.by_group.values().map(|known| &*known.rollout).collect();

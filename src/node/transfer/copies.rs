@@ -7,8 +7,7 @@ pub(crate) mod before_0_3;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::collections::BTreeMap;
-
+use compact::SortedMap;
 use fabric::content::BlobRef;
 use fabric::id::{BlobId, Hash, NodeId, ObjectId};
 use fabric::swarm::{MemberInfo, OwnRoot, Record};
@@ -24,7 +23,7 @@ const MAX_PARTIAL_SOURCES: usize = 8;
 
 /// What nodes have written about each root: true if they have it, false if they had it. Some of them may be offline.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Reports(BTreeMap<(BlobId, NodeId), bool>);
+pub(crate) struct Reports(SortedMap<(BlobId, NodeId), bool>);
 
 impl Reports {
     pub(crate) fn new(records: &[Record]) -> Self {
@@ -119,9 +118,9 @@ impl<'a> Copies<'a> {
     /// Those of its `rack` come first. Nodes differ in their order of equal holders, which therefore share the load.
     pub(crate) fn sources(self, me: NodeId, rack: &str) -> Vec<&'a MemberInfo> {
         let mut sources: Vec<_> = self.holders().collect();
-        sources.sort_by_cached_key(|node| (node.hint_from(rack).far, rank_hash(me.0, node)));
+        compact::sort_by_key(&mut sources, |node| (node.hint_from(rack).far, rank_hash(me.0, node)));
         let mut possible = before_0_3::possible_holders(self);
-        possible.sort_by_cached_key(|node| (self.root.is_run_by(node), rank_hash(me.0, node)));
+        compact::sort_by_key(&mut possible, |node| (self.root.is_run_by(node), rank_hash(me.0, node)));
         sources.extend(possible);
         sources.retain(|node| node.node != me && node.http_port > 0);
         sources.truncate(MAX_SOURCES);
@@ -134,7 +133,7 @@ impl<'a> Copies<'a> {
         let mut sources: Vec<_> =
             self.nodes.iter().filter(|node| had_it(node) || self.root.is_run_by(node)).collect();
         sources.retain(|node| node.node != me && !self.is_holder(node));
-        sources.sort_by_cached_key(|node| (!had_it(node), rank_hash(me.0, node)));
+        compact::sort_by_key(&mut sources, |node| (!had_it(node), rank_hash(me.0, node)));
         sources.truncate(MAX_PARTIAL_SOURCES);
         sources
     }

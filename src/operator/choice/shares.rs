@@ -1,7 +1,6 @@
 //! Sorts all machines by what they boot, for the commands that talk about many of them.
 
-use std::collections::BTreeMap;
-
+use compact::SortedMap;
 use config::configuration::names::fold;
 use fabric::trust::Arch;
 use model::names::split;
@@ -46,7 +45,7 @@ impl Chooser<'_> {
     pub fn shares(&self, group: &str, arch: Arch) -> Vec<Share> {
         let mut shares = Vec::<Share>::new();
         // Machines with the same image and the same rollout boot the same.
-        let mut places = BTreeMap::new();
+        let mut places = SortedMap::new();
         for machine in self.configuration.names().map(Some).chain([None]) {
             if !self.is_in(machine, group) {
                 continue;
@@ -67,7 +66,9 @@ impl Chooser<'_> {
                 None => share.unlisted = true,
             }
         }
-        shares.sort_by(|one, other| (&one.image, &one.boots).cmp(&(&other.image, &other.boots)));
+        compact::sort_by(&mut shares, |one, other| {
+            (&one.image, &one.boots).cmp(&(&other.image, &other.boots))
+        });
         shares
     }
 }

@@ -1,7 +1,6 @@
 //! Which versions are in use, and why.
 
-use std::collections::BTreeSet;
-
+use compact::SortedSet;
 use config::configuration::Configuration;
 use fabric::id::ObjectId;
 use model::decision::Decision;
@@ -68,7 +67,7 @@ impl Why {
 impl ColdStart<'_> {
     /// Returns the releases that are in use. `now` is in seconds since 1970.
     #[must_use]
-    pub fn in_use(&self, now: Option<u64>) -> BTreeSet<ObjectId> {
+    pub fn in_use(&self, now: Option<u64>) -> SortedSet<ObjectId> {
         self.needs(now).into_iter().filter(|need| need.why.is_use()).map(|need| need.release).collect()
     }
 
@@ -116,7 +115,7 @@ impl ColdStart<'_> {
 
     fn of_rollouts(&self) -> Vec<Need> {
         let machines = self.configuration.names().map(Some).chain([None]);
-        let deciding: BTreeSet<&str> =
+        let deciding: SortedSet<&str> =
             machines.filter_map(|name| self.chooser.rollout_of(name)).map(|(group, _)| group).collect();
         let mut needs = Vec::new();
         for (group, rollout) in &self.rollouts {

@@ -1,8 +1,8 @@
 //! The plan of `config set`: the settings, the builds of pinned versions, and the memberships by the list.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::list::{self, Secret};
 use fabric::heads::Heads;
@@ -172,10 +172,10 @@ fn list_changes(
 }
 
 /// Returns the members of `next` that have the same hardware as when the list last admitted them.
-fn with_same_hardware(view: &View<'_>, next: &Configuration) -> anyhow::Result<BTreeSet<String>> {
-    let mut earlier = BTreeMap::new();
+fn with_same_hardware(view: &View<'_>, next: &Configuration) -> anyhow::Result<SortedSet<String>> {
+    let mut earlier = SortedMap::new();
     for configuration in (view.lookups.log)()?.iter().rev().filter(|it| it.admits_listed()) {
-        let admitted: BTreeSet<String> =
+        let admitted: SortedSet<String> =
             list::machines(configuration).into_iter().map(list::member_name).collect();
         earlier.extend(
             list::hardware(configuration).into_iter().filter(|(member, _)| admitted.contains(member)),
@@ -187,7 +187,7 @@ fn with_same_hardware(view: &View<'_>, next: &Configuration) -> anyhow::Result<B
 }
 
 /// Returns the versions that `configuration` pins, as `NAME@VERSION`.
-fn pins(configuration: &Configuration) -> BTreeSet<&str> {
+fn pins(configuration: &Configuration) -> SortedSet<&str> {
     let images =
         configuration.names().map(Some).chain([None]).filter_map(|name| configuration.image_of(name));
     images.filter(|image| split(image).1.is_some()).collect()

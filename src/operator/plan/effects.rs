@@ -1,8 +1,8 @@
 //! Compares the cold start before and after a change, and refuses what cannot be right.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use compact::{SortedMap, SortedSet};
 use config::configuration::names::fold;
 use config::list;
 use fabric::id::ObjectId;
@@ -142,7 +142,7 @@ pub(super) fn compare(view: &View<'_>, after: &Choices<'_>) -> Vec<Effect> {
     }
 
     let loses_most = loses_most(view, before, &old, &changes);
-    let mut grouped = BTreeMap::<(Option<Harm>, Change), Vec<String>>::new();
+    let mut grouped = SortedMap::<(Option<Harm>, Change), Vec<String>>::new();
     for ((machine, prospect), own) in machines.iter().zip(&old).zip(changes) {
         for change in own {
             let harm = harm(&change, machine, prospect, loses_most);
@@ -168,7 +168,7 @@ fn renamed(view: &View<'_>, old: &[Prospect<'_>], [before, after]: [&Choices<'_>
 
 /// Refuses the `effects` whose harm is not `allowed`.
 pub(super) fn refuse(effects: &[Effect], allowed: &[Harm]) -> Result<(), Refused> {
-    let mut harms = BTreeSet::new();
+    let mut harms = SortedSet::new();
     let mut lines = String::new();
     for effect in effects {
         if let Some(harm) = effect.harm.filter(|harm| !allowed.contains(harm)) {
@@ -235,7 +235,7 @@ fn of_cold_start(
 
 /// Whether the fabric or one of its groups loses more than half of its machines in service, and more than one.
 fn loses_most(view: &View<'_>, before: &Choices<'_>, old: &[Prospect<'_>], changes: &[Vec<Change>]) -> bool {
-    let mut counts = BTreeMap::<&str, (usize, usize)>::new();
+    let mut counts = SortedMap::<&str, (usize, usize)>::new();
     for ((machine, prospect), own) in view.machines.iter().zip(old).zip(changes) {
         if !machine.is_in_service()
             || prospect.has_left(machine)
@@ -280,14 +280,14 @@ struct Turn<'a> {
 }
 
 /// Returns the machines that still have a turn.
-fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> BTreeMap<rollout::Mac, Turn<'a>> {
-    let mut rebooting = BTreeMap::new();
+fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> SortedMap<rollout::Mac, Turn<'a>> {
+    let mut rebooting = SortedMap::new();
     let mut going = Vec::from_iter(choices.rollouts.iter().filter(|(_, it)| it.action == Action::Go));
     // A machine that two rollouts list follows the newer one.
-    going.sort_by_key(|(_, rollout)| rollout.number);
+    compact::sort_by_key(&mut going, |(_, rollout)| rollout.number);
     for (group, rollout) in going {
         let targets = ColdStart::of(choices).rolled_out(group, &format!("{}@{}", rollout.image, rollout.to));
-        let mut done = BTreeSet::new();
+        let mut done = SortedSet::new();
         for status in view.rollouts.iter().filter(|it| it.group == *group && it.rollout.id == rollout.id) {
             let machines = status.rollout.machines.iter().zip(&status.machines);
             done.extend(machines.filter(|(_, it)| it.state.is_done() || it.skipped).map(|(mac, _)| *mac));
@@ -305,7 +305,7 @@ fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> BTreeMap<rollout:
 fn stopped_reboot(
     machine: &Machine,
     prospect: &Prospect<'_>,
-    rebooting: &BTreeMap<rollout::Mac, Turn<'_>>,
+    rebooting: &SortedMap<rollout::Mac, Turn<'_>>,
 ) -> Option<Obstacle> {
     let Turn { rollout, targets } = rebooting.get(&machine.mac?.0).filter(|_| machine.is_online)?;
     // Two builds can have one name.
@@ -322,8 +322,8 @@ fn stopped_reboot(
 }
 
 /// Returns the releases that exist `before`, and not `after`.
-fn removed(before: &Choices<'_>, after: &Choices<'_>) -> BTreeSet<ObjectId> {
-    let remaining: BTreeSet<ObjectId> = builds::releases(&after.heads).collect();
+fn removed(before: &Choices<'_>, after: &Choices<'_>) -> SortedSet<ObjectId> {
+    let remaining: SortedSet<ObjectId> = builds::releases(&after.heads).collect();
     builds::releases(&before.heads).filter(|id| !remaining.contains(id)).collect()
 }
 
@@ -331,9 +331,9 @@ fn removed(before: &Choices<'_>, after: &Choices<'_>) -> BTreeSet<ObjectId> {
 fn ways_back(
     view: &View<'_>,
     before: &Choices<'_>,
-    removed: &BTreeSet<ObjectId>,
-) -> BTreeMap<String, String> {
-    let mut groups = BTreeMap::new();
+    removed: &SortedSet<ObjectId>,
+) -> SortedMap<String, String> {
+    let mut groups = SortedMap::new();
     if removed.is_empty() {
         return groups;
     }

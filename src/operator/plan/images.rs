@@ -67,7 +67,7 @@ fn withdraw_rollouts(
     let mut withdrawn = view.rollouts.clone();
     withdrawn.retain(|known| known.rollout.moved_image() == Some(&new.name));
     // The oldest goes first. Otherwise it would apply again on a node that has received only a part of the change.
-    withdrawn.sort_by_key(|known| known.rollout.number);
+    compact::sort_by_key(&mut withdrawn, |known| known.rollout.number);
     for known in &withdrawn {
         rollouts::sign(signer, &known.group, &withdrawal(&view.rollouts, known, &new.version))?;
     }

@@ -1,8 +1,7 @@
 //! The plan of `reboot`: a rollout that changes no version. Also the check of a reboot by cutting the power.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::{Context, ensure};
+use compact::{SortedMap, SortedSet};
 use config::configuration::names::fold;
 use fabric::trust::Operator;
 use linux::mac::Mac;
@@ -33,9 +32,9 @@ impl<'a> Reboot<'a> {
     pub fn of(view: &'a View<'_>, wanted: &[&str], own: Option<Mac>) -> anyhow::Result<Self> {
         require_contact(view, "")?;
         let runs = |it: &&Machine| it.is_online && it.stage == Stage::Running && it.system.is_some();
-        let running: BTreeMap<&str, &Machine> =
+        let running: SortedMap<&str, &Machine> =
             view.machines.iter().filter(runs).map(|it| (it.name.as_str(), it)).collect();
-        let marked: BTreeMap<&str, &Machine> =
+        let marked: SortedMap<&str, &Machine> =
             view.machines.iter().filter(|it| it.is_excused()).map(|it| (it.name.as_str(), it)).collect();
         let mut reboot = Self { machines: Vec::new(), left_out: Vec::new() };
         let mut absent = Vec::new();
@@ -55,7 +54,7 @@ impl<'a> Reboot<'a> {
             "these machines do not run a node: {}. Leave them out, or use `bootfabric power cycle`",
             fold(absent)
         );
-        reboot.machines.sort_by_key(|machine| machine.mac == own);
+        compact::sort_by_key(&mut reboot.machines, |machine| machine.mac == own);
         reboot.refuse_busy(view)?;
         reboot.refuse_foreign(view)?;
         Ok(reboot)
@@ -69,7 +68,7 @@ impl<'a> Reboot<'a> {
             let remedy =
                 format!("wait for it, or end it with `bootfabric rollout finish --group {}`", known.group);
             ensure!(!known.rollout.is_reboot(), "another reboot is under way: {remedy}");
-            let listed: BTreeSet<&rollout::Mac> = known.rollout.machines.iter().collect();
+            let listed: SortedSet<&rollout::Mac> = known.rollout.machines.iter().collect();
             // A machine that was off at the start is not listed, and has its version from the rollout too.
             let shared = names(self.machines.iter().copied().filter(|machine| {
                 machine.mac.is_some_and(|mac| listed.contains(&mac.0))
@@ -107,7 +106,7 @@ impl<'a> Reboot<'a> {
         &self,
         view: &View<'_>,
         requested: Rollout,
-        boots: &BTreeMap<Mac, u32>,
+        boots: &SortedMap<Mac, u32>,
         max_down: Amount,
     ) -> anyhow::Result<Rollout> {
         let mut numbers = Vec::new();
@@ -152,9 +151,9 @@ pub fn start(
 /// If a machine would reboot into nothing, and that is not `allowed`.
 pub fn power_cycle(view: &View<'_>, wanted: &[String], allowed: &[Harm]) -> anyhow::Result<Vec<Effect>> {
     let Ok(choices) = view.choices() else { return Ok(Vec::new()) };
-    let wanted: BTreeSet<&String> = wanted.iter().collect();
+    let wanted: SortedSet<&String> = wanted.iter().collect();
     let prospects = ColdStart::of(choices).prospects(&view.machines, &view.lookups.defects);
-    let mut stopped = BTreeMap::<_, Vec<String>>::new();
+    let mut stopped = SortedMap::<_, Vec<String>>::new();
     for (machine, prospect) in view.machines.iter().zip(prospects) {
         let is_at_stake = machine.is_online && machine.is_in_service() && machine.order.is_none();
         if is_at_stake && wanted.contains(&machine.name) {

@@ -1,8 +1,7 @@
 //! The plans of the commands that start a rollout or change one. `rollout::operator` makes the rollouts themselves.
 
-use std::collections::BTreeSet;
-
 use anyhow::{Context, bail, ensure};
+use compact::SortedSet;
 use config::release::find_release;
 use fabric::trust::Operator;
 use model::arch;
@@ -214,7 +213,7 @@ pub fn back(
     let mut rollout = situation.back(known);
     rollout.ordered.extend(&participants.ordered);
     let excused = view.machines.iter().filter(|machine| machine.is_excused() && !machine.is_online);
-    let excused: BTreeSet<rollout::Mac> = excused.filter_map(|machine| Some(machine.mac?.0)).collect();
+    let excused: SortedSet<rollout::Mac> = excused.filter_map(|machine| Some(machine.mac?.0)).collect();
     rollout.skipped.extend(
         (0..).zip(&rollout.machines).filter(|(_, mac)| excused.contains(*mac)).map(|(number, _)| number),
     );
@@ -262,7 +261,7 @@ pub fn change(
 
 /// Returns `known` without the marked machines that have not become healthy. Nobody expects that of them.
 fn without_excused(view: &View<'_>, known: &RolloutStatus) -> RolloutStatus {
-    let excused: BTreeSet<String> = view
+    let excused: SortedSet<String> = view
         .machines
         .iter()
         .filter(|it| it.is_excused())

@@ -1,8 +1,7 @@
 //! Makes what a store keeps follow the signed heads.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
+use compact::SortedSet;
 use fabric::heads::Heads;
 use fabric::id::{BlobId, ObjectId};
 use fabric::store::Store;
@@ -40,7 +39,7 @@ pub fn keep(
 /// If the store cannot be written.
 pub fn save(store: &Store, heads: &Heads, in_use: &[ObjectId]) -> anyhow::Result<()> {
     let kept = kept_releases(store)?;
-    let named: BTreeSet<ObjectId> = builds::releases(heads).chain(in_use.iter().copied()).collect();
+    let named: SortedSet<ObjectId> = builds::releases(heads).chain(in_use.iter().copied()).collect();
     for id in named {
         if !kept.contains(&id) && store.object(&id).is_some() {
             keep_release(store, id)?;
@@ -78,10 +77,10 @@ pub(super) fn tidy(
 /// Deletes those of the `releases` that the [`plan`] for a command gives up.
 pub(super) fn clean(
     fabric: &Fabric,
-    releases: BTreeSet<ObjectId>,
+    releases: SortedSet<ObjectId>,
     in_use: &[ObjectId],
 ) -> anyhow::Result<Published> {
-    let signed: BTreeSet<ObjectId> = builds::releases(&fabric.heads).collect();
+    let signed: SortedSet<ObjectId> = builds::releases(&fabric.heads).collect();
     let mut facts = StoreFacts::new(Role::Command, None);
     for id in releases {
         let standing = if signed.contains(&id) { Standing::Signed } else { Standing::Unsigned };
@@ -155,7 +154,7 @@ fn remove_blobs(store: &Store, releases: &[Release]) -> anyhow::Result<Published
     if releases.is_empty() {
         return Ok(done);
     }
-    let garbage: BTreeSet<BlobId> = store.garbage()?.freed_blobs().collect();
+    let garbage: SortedSet<BlobId> = store.garbage()?.freed_blobs().collect();
     for part in releases.iter().flat_map(Release::blobs).filter(|part| garbage.contains(&part.blob)) {
         if store.forget(&part.blob)? {
             done.removed.push(part.blob);
@@ -165,7 +164,7 @@ fn remove_blobs(store: &Store, releases: &[Release]) -> anyhow::Result<Published
     Ok(done)
 }
 
-fn current_rollouts(heads: &Heads) -> BTreeSet<ObjectId> {
+fn current_rollouts(heads: &Heads) -> SortedSet<ObjectId> {
     heads.below(rollout::HEAD).filter_map(|known| known.head.object()).collect()
 }
 

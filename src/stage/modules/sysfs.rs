@@ -1,15 +1,16 @@
 //! Finds devices in `/sys`: their modaliases, and network cards without an interface.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use compact::SortedSet;
+
 /// Returns the modaliases of all devices.
-pub(super) fn modaliases() -> BTreeSet<String> {
+pub(super) fn modaliases() -> SortedSet<String> {
     modaliases_below(Path::new("/sys"))
 }
 
 /// Reads them from `uevent`, as udev does: the devices of some buses, such as `auxiliary`, have no file `modalias`.
-fn modaliases_below(sys: &Path) -> BTreeSet<String> {
+fn modaliases_below(sys: &Path) -> SortedSet<String> {
     let on_buses = entries(&sys.join("bus")).into_iter().flat_map(|bus| entries(&bus.join("devices")));
     let in_classes = entries(&sys.join("class")).into_iter().flat_map(|class| entries(&class));
     let modalias = |device: PathBuf| {
@@ -73,7 +74,7 @@ fn orphans_below(sys: &Path) -> Vec<Orphan> {
 fn entries(directory: &Path) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> =
         std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
-    found.sort();
+    compact::sort(&mut found);
     found
 }
 

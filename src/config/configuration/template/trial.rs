@@ -4,9 +4,9 @@
 //! rendered. A template that lists all machines and also reads the machine's own name is still too costly in a large
 //! cluster: once it has used its budget, it is rendered only for machines whose values have a new shape.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use compact::{SortedMap, SortedSet};
 use minijinja::Value;
 use minijinja::value::ValueKind;
 use serde::{Deserialize, Serialize};
@@ -34,8 +34,8 @@ pub(crate) struct Trial {
 #[derive(Default)]
 struct Known {
     /// The index of the failure, if any, by the fingerprints of the inputs.
-    results: BTreeMap<Vec<Value>, Option<usize>>,
-    shapes: BTreeSet<Vec<u64>>,
+    results: SortedMap<Vec<Value>, Option<usize>>,
+    shapes: SortedSet<Vec<u64>>,
 }
 
 /// Tries the template `name` for all `subjects`. Calls `before` ahead of each rendering.
@@ -51,13 +51,14 @@ pub(super) fn run(
     before: impl Fn(),
 ) -> Result<Trial, Problem> {
     let mut trial = Trial::default();
-    let mut known: BTreeMap<BTreeSet<Input>, Known> = BTreeMap::new();
+    let mut known: SortedMap<SortedSet<Input>, Known> = SortedMap::new();
     let mut spent = 0;
     let mut shapes = Shapes::default();
     for (index, subject) in subjects.into_iter().enumerate() {
         let view = engine.view(subject, os);
-        let values =
-            |inputs: &BTreeSet<Input>| inputs.iter().map(|input| view.fingerprint(input)).collect::<Vec<_>>();
+        let values = |inputs: &SortedSet<Input>| {
+            inputs.iter().map(|input| view.fingerprint(input)).collect::<Vec<_>>()
+        };
         let failure = match known.iter().find_map(|(inputs, known)| known.results.get(&values(inputs))) {
             Some(failure) => *failure,
             None if !is_thorough
@@ -104,10 +105,10 @@ impl Trial {
 
 /// The shapes of inputs by their fingerprints. A shape is a hash of the keys, lengths, types and truth values in a value.
 #[derive(Default)]
-struct Shapes(BTreeMap<(Input, Value), u64>);
+struct Shapes(SortedMap<(Input, Value), u64>);
 
 impl Shapes {
-    fn of(&mut self, view: &View, inputs: &BTreeSet<Input>) -> Vec<u64> {
+    fn of(&mut self, view: &View, inputs: &SortedSet<Input>) -> Vec<u64> {
         let shape = |input: &Input| {
             *self.0.entry((input.clone(), view.fingerprint(input))).or_insert_with(|| {
                 let value = view.peek(input);

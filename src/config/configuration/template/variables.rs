@@ -2,9 +2,10 @@
 //!
 //! Values are computed when a template reads them. A [`View`] records what was read about its machine.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use compact::SortedSet;
 use minijinja::Value;
 use minijinja::value::{Enumerator, Object, ObjectRepr};
 use parking_lot::Mutex;
@@ -34,7 +35,7 @@ impl World {
         let mut members: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
         let mut ungrouped = Vec::new();
         for (host, name) in cluster.hosts.iter().zip(&names) {
-            for group in BTreeSet::from_iter(&host.groups) {
+            for group in SortedSet::from_iter(&host.groups) {
                 members.entry(group).or_default().push(name.clone());
             }
             ungrouped.extend(host.groups.is_empty().then(|| name.clone()));
@@ -100,7 +101,7 @@ impl View {
     }
 
     /// Returns what a template has read about this machine.
-    pub(super) fn inputs(&self) -> BTreeSet<Input> {
+    pub(super) fn inputs(&self) -> SortedSet<Input> {
         self.own.as_ref().map(|own| own.inputs.lock().keys().cloned().collect()).unwrap_or_default()
     }
 
@@ -131,7 +132,7 @@ impl View {
                 .filter_map(|vars| vars.get(name).cloned())
                 .reduce(|below, above| merged(&below, &above)),
             Input::VarNames => {
-                let names: BTreeSet<&str> = layers.flat_map(BTreeMap::keys).map(String::as_str).collect();
+                let names: SortedSet<&str> = layers.flat_map(BTreeMap::keys).map(String::as_str).collect();
                 Some(names.into_iter().collect())
             }
         };
@@ -162,7 +163,7 @@ impl View {
             }
             "ansible_default_ipv4" => Some(BTreeMap::from([("address", self.read(Input::Address)?)]).into()),
             "group_names" => {
-                let names: BTreeSet<Value> = self.read(Input::Groups)?.try_iter().ok()?.collect();
+                let names: SortedSet<Value> = self.read(Input::Groups)?.try_iter().ok()?.collect();
                 Some(if names.is_empty() { vec!["ungrouped"].into() } else { names.into_iter().collect() })
             }
             _ => None,
@@ -266,7 +267,7 @@ impl Object for HostVars {
     fn enumerate(self: &Arc<Self>) -> Enumerator {
         let usual = ["ansible_host", "group_names", "inventory_hostname"].map(Value::from);
         let usual = usual.into_iter().filter(|name| self.get_value(name).is_some());
-        Enumerator::Values(self.0.var_names().chain(usual).collect::<BTreeSet<_>>().into_iter().collect())
+        Enumerator::Values(self.0.var_names().chain(usual).collect::<SortedSet<_>>().into_iter().collect())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reads an inventory in Ansible's YAML notation, which `ansible-inventory --list --yaml` prints too.
 
-use std::collections::BTreeMap;
+use compact::SortedMap;
 
 use super::super::draft::{Draft, Remarks, Unreadable};
 use super::super::yaml::{self, Node, Value};
@@ -31,9 +31,9 @@ pub(in super::super) fn read(text: &str, draft: &mut Draft) -> Result<Inventory,
 fn entries(name: &str, Node { line, value }: Node) -> Result<Vec<(String, Node)>, Unreadable> {
     let all = match value {
         Value::Map(all) => all,
-        Value::Text(text) if text.is_empty() => BTreeMap::new(),
+        Value::Text(text) if text.is_empty() => SortedMap::new(),
         Value::Text(text) if !text.contains(char::is_whitespace) && matches!(name, "hosts" | "children") => {
-            BTreeMap::from([(text, Node { line, value: Value::Text(String::new()) })])
+            SortedMap::from([(text, Node { line, value: Value::Text(String::new()) })])
         }
         _ => {
             let why = format!(
@@ -43,7 +43,7 @@ fn entries(name: &str, Node { line, value }: Node) -> Result<Vec<(String, Node)>
         }
     };
     let mut all = Vec::from_iter(all);
-    all.sort_by_key(|(_, node)| node.line);
+    compact::sort_by_key(&mut all, |(_, node)| node.line);
     Ok(all)
 }
 

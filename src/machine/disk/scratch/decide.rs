@@ -6,8 +6,7 @@
 //! - it is unchanged scratch of this fabric with no files to keep: unfinished, or made in an earlier boot and not kept;
 //! - the entry lists the code of its present content in `erase`.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{SortedMap, SortedSet};
 use config::configuration::layer::scratch::{Disks, Kind, Rule, Volume};
 use model::disk_name::DiskName;
 
@@ -19,7 +18,7 @@ use super::survey::{Disk, Medium, Obstacle, paths};
 pub(super) struct Facts<'a> {
     pub(super) fabric: &'a str,
     pub(super) boot: &'a str,
-    pub(super) entries: &'a BTreeMap<String, Volume>,
+    pub(super) entries: &'a SortedMap<String, Volume>,
     pub(super) disks: &'a [Disk],
 }
 
@@ -124,7 +123,7 @@ fn is_permitted(entry: &Volume, disk: &Disk) -> bool {
 
 /// Returns the field that allows erasing `disks`.
 fn permission(disks: &[Placed<'_>]) -> String {
-    let codes: BTreeSet<&String> = disks.iter().filter_map(|(_, disk)| code(disk)).collect();
+    let codes: SortedSet<&String> = disks.iter().filter_map(|(_, disk)| code(disk)).collect();
     match Vec::from_iter(codes).as_slice() {
         [only] => format!("erase = {only:?}"),
         several => format!("erase = {several:?}"),
@@ -137,14 +136,14 @@ fn listed(disks: &[Placed<'_>]) -> String {
 
 impl<'a> Facts<'a> {
     /// Decides about the entries for which `is_open` returns true. The others are set up already.
-    pub(super) fn decide(&self, is_open: impl Fn(&str) -> bool) -> BTreeMap<String, Decision> {
+    pub(super) fn decide(&self, is_open: impl Fn(&str) -> bool) -> SortedMap<String, Decision> {
         let mut open: Vec<_> = self.entries.iter().filter(|(name, _)| is_open(name)).collect();
-        open.sort_by_key(|(_, entry)| match entry.disks {
+        compact::sort_by_key(&mut open, |(_, entry)| match entry.disks {
             Some(Disks::Rule(rule)) => Some((entry.count.is_none(), rule)),
             _ => None,
         });
-        let mut decisions = BTreeMap::new();
-        let mut taken = BTreeSet::new();
+        let mut decisions = SortedMap::new();
+        let mut taken = SortedSet::new();
         for (name, entry) in open {
             let decision = match self.selected(name, entry, &taken) {
                 Ok(disks) => self.decide_one(name, entry, &disks),
@@ -163,7 +162,7 @@ impl<'a> Facts<'a> {
         &self,
         name: &str,
         entry: &Volume,
-        taken: &BTreeSet<usize>,
+        taken: &SortedSet<usize>,
     ) -> Result<Vec<Placed<'a>>, Decision> {
         let all = || self.disks.iter().enumerate();
         let Some(Disks::Named(names)) = &entry.disks else {
@@ -249,7 +248,7 @@ impl<'a> Facts<'a> {
         mut own: Vec<Placed<'_>>,
         others: &[Placed<'_>],
     ) -> Decision {
-        own.sort_by_key(|(_, disk)| label(disk).map(|label| label.index));
+        compact::sort_by_key(&mut own, |(_, disk)| label(disk).map(|label| label.index));
         let labels = || own.iter().filter_map(|(_, disk)| label(disk));
         let erase = permission(&own);
         let paths = listed(&own);
@@ -267,7 +266,7 @@ impl<'a> Facts<'a> {
                 None => format!("{path} {what}{partial}: repair it, or set {erase}"),
             });
         }
-        let places: BTreeSet<usize> = labels().map(|label| label.index).collect();
+        let places: SortedSet<usize> = labels().map(|label| label.index).collect();
         if labels().any(|label| label.set != first.set) || places.len() < own.len() {
             return Decision::refusal(format!(
                 "{paths} hold different filesystems of this name: remove a disk, or see `bootfabric disks` for erase codes"
@@ -355,7 +354,7 @@ impl<'a> Facts<'a> {
             };
             return Decision::lack([reasons(&reported), vec![lack], reasons(&passed)].concat().join("; "));
         }
-        usable.sort_by_key(|(_, disk)| (former(disk).is_none(), !is_free(disk), disk.size));
+        compact::sort_by_key(&mut usable, |(_, disk)| (former(disk).is_none(), !is_free(disk), disk.size));
         usable.truncate(wanted.unwrap_or(u8::MAX.into()));
         let mut decision = Decision::of(Step::Make(usable.iter().map(|(index, _)| *index).collect()));
         // The disk with the kept files may be the one that appears last.

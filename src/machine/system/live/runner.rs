@@ -3,10 +3,10 @@
 //! Tasks: one for each running action, and one that asks systemd about units. They end with the [`Runner`]. Actions that
 //! have not succeeded are saved in the node's state directory, where a successor process finds them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use compact::{SortedMap, SortedSet};
 use config::configuration::progress::{is_retrying, retrying};
 use config::configuration::system::System;
 use model::paths::replace_file;
@@ -50,7 +50,7 @@ struct Record {
 /// The result of a task.
 enum Ended {
     Action(Id, Result<(), String>),
-    Check(u64, Result<BTreeMap<String, Health>, String>),
+    Check(u64, Result<SortedMap<String, Health>, String>),
 }
 
 /// Brings a running system to the state that its files describe.
@@ -59,20 +59,20 @@ pub struct Runner {
     has_systemd: bool,
     queue: Queue,
     tasks: JoinSet<Ended>,
-    running: BTreeMap<Id, AbortHandle>,
+    running: SortedMap<Id, AbortHandle>,
     /// The configured units; `None` until the first change, if no earlier process has recorded them.
     units: Option<Units>,
     /// The persistent settings that are in effect, and those that are configured.
     lasting: Persistent,
     configured: Persistent,
-    automounts: BTreeSet<String>,
-    background: BTreeSet<String>,
+    automounts: SortedSet<String>,
+    background: SortedSet<String>,
     /// The mount points that require a unit. Each attempt runs that unit again, which may format a disk.
-    prepared: BTreeSet<String>,
+    prepared: SortedSet<String>,
     /// The mount points for which nothing waits.
-    optional: BTreeSet<String>,
+    optional: SortedSet<String>,
     /// The units that are not fine.
-    health: BTreeMap<String, Health>,
+    health: SortedMap<String, Health>,
     /// When to check units next; `None` during a check.
     next_check: Option<Instant>,
     /// Counts scheduled checks. The result of an earlier one is outdated.
@@ -111,11 +111,11 @@ impl Runner {
             queue,
             units,
             tasks: JoinSet::new(),
-            running: BTreeMap::new(),
-            automounts: BTreeSet::new(),
-            background: BTreeSet::new(),
-            prepared: BTreeSet::new(),
-            optional: BTreeSet::new(),
+            running: SortedMap::new(),
+            automounts: SortedSet::new(),
+            background: SortedSet::new(),
+            prepared: SortedSet::new(),
+            optional: SortedSet::new(),
             next_check: Some(Instant::now()),
             round: 0,
         }
@@ -141,8 +141,14 @@ impl Runner {
         let actions = change.actions(systemd::has_unit);
         self.queue.retain(|action, has_failed| is_still_needed(action, has_failed, system));
         actions.into_iter().for_each(|action| self.queue.add(action, now));
-        self.running.extract_if(.., |id, _| !self.queue.contains(*id)).for_each(|(_, task)| task.abort());
-        let watched: BTreeSet<&String> = units.watched().collect();
+        self.running.retain(|id, task| {
+            let is_needed = self.queue.contains(*id);
+            if !is_needed {
+                task.abort();
+            }
+            is_needed
+        });
+        let watched: SortedSet<&String> = units.watched().collect();
         for dropped in past.iter().flat_map(|past| past.watched()).filter(|unit| !watched.contains(unit)) {
             self.health.remove(dropped);
         }
@@ -173,7 +179,7 @@ impl Runner {
             self.running.insert(id, self.tasks.spawn(async move { Ended::Action(id, work.await) }));
         }
         let watched = self.units.iter().flat_map(Units::watched).chain(self.health.keys());
-        let watched: BTreeSet<String> = watched.filter(|_| self.has_systemd).cloned().collect();
+        let watched: SortedSet<String> = watched.filter(|_| self.has_systemd).cloned().collect();
         if self.next_check.take_if(|due| *due <= now).is_some() && !watched.is_empty() {
             let round = self.round;
             self.tasks
@@ -212,7 +218,7 @@ impl Runner {
         self.save();
     }
 
-    fn check_ended(&mut self, found: Result<BTreeMap<String, Health>, String>) {
+    fn check_ended(&mut self, found: Result<SortedMap<String, Health>, String>) {
         let found = match found {
             Ok(found) => found,
             Err(error) => {
@@ -275,14 +281,14 @@ impl Runner {
             Some(format!("{unit} {what}: {}", if is_retried { retrying(why) } else { why }))
         });
         let mut problems: Vec<String> = actions.chain(units).collect();
-        problems.sort_by_key(|problem| is_retrying(problem));
+        compact::sort_by_key(&mut problems, |problem| is_retrying(problem));
         problems
     }
 
     /// Returns the mounts, swap devices, scratch entries and units that do not work, each with whether it has failed.
     /// The others are still starting. A rollout compares these names with those of an earlier release.
-    pub fn broken(&self) -> BTreeMap<String, bool> {
-        let mut broken = BTreeMap::new();
+    pub fn broken(&self) -> SortedMap<String, bool> {
+        let mut broken = SortedMap::new();
         for (unit, health) in &self.health {
             broken.insert(format!("unit {unit}"), *health != Health::Starting);
         }

@@ -1,7 +1,6 @@
 //! The part of the plan that concerns mounts and swap (fstab(5), systemd.mount(5)).
 
-use std::collections::BTreeMap;
-
+use compact::SortedMap;
 use config::configuration::layer::Mount;
 use linux::root_dir::{Node, Owner};
 
@@ -114,7 +113,7 @@ impl Planner<'_> {
         if mounts.is_empty() && swap.is_empty() && text.is_none() {
             return;
         }
-        let mut lines = BTreeMap::new();
+        let mut lines = SortedMap::new();
         for (point, mount) in mounts {
             lines.extend(mount_line(point, mount).map(|line| (field(point), line)));
         }

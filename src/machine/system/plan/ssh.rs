@@ -3,8 +3,7 @@
 //! Keys go outside of home directories if possible, where users cannot change them and no mount hides them. The places
 //! in which the server looks for keys otherwise stay as they are.
 
-use std::collections::BTreeMap;
-
+use compact::SortedMap;
 use config::configuration::file::field;
 use linux::root_dir::{Node, Owner};
 
@@ -37,7 +36,7 @@ struct Server {
     reads_ours: bool,
     files: usize,
     /// The words of all other directives outside of `Match` blocks, by keyword.
-    others: BTreeMap<String, Vec<String>>,
+    others: SortedMap<String, Vec<String>>,
 }
 
 /// A value of `AuthorizedKeysFile`, and the file that sets it.
@@ -118,7 +117,7 @@ fn included(plan: &Planner<'_>, pattern: &str) -> Vec<String> {
     {
         files.push(SSHD.to_owned());
     }
-    files.sort();
+    compact::sort(&mut files);
     files.dedup();
     files
 }

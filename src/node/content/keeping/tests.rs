@@ -1,9 +1,8 @@
 //! Runs the tasks `keeper` and `copies` of several machines, in paused time.
 
-use std::collections::BTreeMap;
-
 use anyhow::ensure;
 use async_trait::async_trait;
+use compact::SortedMap;
 use fabric::content::BlobRef;
 use fabric::trust::{Arch, Release, RootFormat, RootMode};
 use parking_lot::Mutex;
@@ -41,7 +40,7 @@ fn release(name: &str) -> Shared<KnownRelease> {
 }
 
 /// The numbers of the machines that have all of the root `rare`, which none of them runs.
-type Holders = BTreeSet<u8>;
+type Holders = SortedSet<u8>;
 
 /// A store that knows only that root.
 struct MemoryStore {
@@ -115,7 +114,7 @@ impl Site {
             failures: Mutex::new(0),
         });
         let rare = release("rare");
-        let in_use = fixed(BTreeMap::from([(rare.id, rare)]));
+        let in_use = fixed(SortedMap::from([(rare.id, rare)]));
         let own = fixed(Some(release("own")));
         let kept = Writer::default();
         let reporter = CopyReporter {
@@ -144,7 +143,7 @@ impl Site {
             nodes: node.nodes.clone(),
             staged: fixed(None),
             kept,
-            unfinished: BTreeSet::new(),
+            unfinished: SortedSet::new(),
         });
         node.announce(reporter.offer.reader(), |offer: &Offer, info| {
             info.release = offer.release;
@@ -180,7 +179,7 @@ async fn keepers_without_room_delete_their_copies_only_when_two_new_keepers_have
 
     let _second = site.start(4);
     assert!(becomes(&holders, 120, |holders| *holders != [1, 2, 3].into()).await);
-    assert!(holders.get().is_superset(&[3, 4].into()), "{:?}", holders.get());
+    assert!(Holders::from([3, 4]).is_subset(&holders.get()), "{:?}", holders.get());
     assert!(becomes(&holders, 10, are(&[3, 4])).await);
     assert!(stays(&holders, 600, are(&[3, 4])).await);
 }

@@ -1,7 +1,6 @@
 //! Asks the [cold start](operator::cold_start) about the machines that this node knows.
 
-use std::collections::BTreeSet;
-
+use compact::SortedSet;
 use operator::cold_start::{Obstacle, Service, report};
 use operator::machines::Machine;
 
@@ -41,7 +40,7 @@ pub(super) fn ask(
     // Fails until the settings have arrived.
     let findings = catalog.read(ask).unwrap_or_default();
     for finding in &findings {
-        let labels: BTreeSet<String> = finding.machines.iter().map(|machine| machine.label()).collect();
+        let labels: SortedSet<String> = finding.machines.iter().map(|machine| machine.label()).collect();
         for machine in machines.iter_mut().filter(|it| labels.contains(&it.name) || labels.contains(&it.id)) {
             machine.boot_obstacles.push(finding.obstacle.clone());
             if finding.obstacle == Obstacle::NotListed {
@@ -57,7 +56,7 @@ fn look_into_roots(catalog: &Catalog, finder: &DefectFinder) {
     let Some(settings) = catalog.settings.get() else { return };
     let configuration = &settings.configuration;
     let machines = configuration.names().map(Some).chain([None]);
-    let lines: BTreeSet<&str> =
+    let lines: SortedSet<&str> =
         machines.map(|name| configuration.kernel_args(name)).filter(|line| line.contains("init=")).collect();
     if lines.is_empty() {
         return;

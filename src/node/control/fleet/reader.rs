@@ -1,11 +1,12 @@
 //! Collects the [`Facts`] from the subjects and the swarm.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use async_trait::async_trait;
+use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::release::OtherArch;
 use fabric::heads::Heads;
@@ -135,8 +136,8 @@ impl FleetReader {
 
     fn collect(
         &self,
-        states: &BTreeMap<Mac, KnownState>,
-        identities: &BTreeMap<NodeId, Identity>,
+        states: &SortedMap<Mac, KnownState>,
+        identities: &SortedMap<NodeId, Identity>,
         orders: &Orders,
         symptoms: &Symptoms,
         dhcp: DhcpFacts,
@@ -237,10 +238,10 @@ impl FleetReader {
     }
 
     /// Returns the releases that machines only cache, and too few `nodes` hold.
-    fn scarce(&self, states: &BTreeMap<Mac, KnownState>, nodes: &[MemberInfo]) -> BTreeSet<ObjectId> {
+    fn scarce(&self, states: &SortedMap<Mac, KnownState>, nodes: &[MemberInfo]) -> SortedSet<ObjectId> {
         let holders = &self.status.holders;
         let cached = states.values().filter(|known| known.state.lazy.is_cached);
-        let mut scarce: BTreeSet<ObjectId> = cached.filter_map(|known| known.state.release).collect();
+        let mut scarce: SortedSet<ObjectId> = cached.filter_map(|known| known.state.release).collect();
         let roots = holders.roots();
         scarce.retain(|id| {
             let count = match roots.iter().find(|root| root.releases.contains(id)) {
@@ -259,7 +260,7 @@ impl FleetReader {
     }
 
     /// Returns the releases in use whose root no node has.
-    fn lost(&self) -> BTreeSet<ObjectId> {
+    fn lost(&self) -> SortedSet<ObjectId> {
         let holders = &self.status.holders;
         let mut roots = holders.roots();
         roots.retain(|root| holders.copies(root, Count::of).risk() == Some(Risk::NoCopy));
@@ -267,9 +268,9 @@ impl FleetReader {
     }
 
     /// Returns the nodes that have the only copy of a root in use.
-    fn last_holders(&self) -> BTreeSet<NodeId> {
+    fn last_holders(&self) -> SortedSet<NodeId> {
         let holders = &self.status.holders;
-        let mut last = BTreeSet::new();
+        let mut last = SortedSet::new();
         for root in holders.roots() {
             let nodes: Vec<_> =
                 holders.copies(&root, |it| it.holders().take(2).map(|node| node.node).collect());
@@ -285,7 +286,7 @@ impl FleetReader {
         let holders = &self.status.holders;
         let in_use = holders.in_use.get();
         let has_two_arches =
-            in_use.values().map(|it| it.release.arch.to_string()).collect::<BTreeSet<_>>().len() > 1;
+            in_use.values().map(|it| it.release.arch.to_string()).collect::<SortedSet<_>>().len() > 1;
         let mut images = Vec::new();
         for known in in_use.values() {
             let mut image = format!("{} {}", known.release.name, known.release.version);
@@ -294,7 +295,7 @@ impl FleetReader {
             }
             images.push(holders.copies(&holders.root_of(known), |copies| ImageCopies::new(image, copies)));
         }
-        images.sort_by(|a, b| a.image.cmp(&b.image));
+        compact::sort_by(&mut images, |a, b| a.image.cmp(&b.image));
         images
     }
 
@@ -316,19 +317,19 @@ fn hide_sole_arch(machines: &mut [MachineFacts], heads: &Heads) {
 
 /// Lists a machine with several network cards once: keeps the cards that are online, else the one seen last.
 fn keep_one_card(machines: &mut Vec<MachineFacts>) {
-    machines.sort_by_key(|machine| (!machine.online, machine.age.unwrap_or(u64::MAX)));
-    let mut names = BTreeSet::new();
+    compact::sort_by_key(machines, |machine| (!machine.online, machine.age.unwrap_or(u64::MAX)));
+    let mut names = SortedSet::new();
     machines.retain(|machine| {
         let is_first = names.insert(machine.name.clone());
         is_first || machine.online || machine.name.is_empty()
     });
-    machines.sort_by(|a, b| a.id.cmp(&b.id));
+    compact::sort_by(machines, |a, b| a.id.cmp(&b.id));
 }
 
 /// Adds what the configuration says, and the machines that it lists without a hardware address.
 fn add_configuration(machines: &mut Vec<MachineFacts>, configuration: &Configuration) {
-    let listed: BTreeSet<&str> = configuration.names().collect();
-    let seen: BTreeSet<&str> = machines.iter().map(|machine| machine.name.as_str()).collect();
+    let listed: SortedSet<&str> = configuration.names().collect();
+    let seen: SortedSet<&str> = machines.iter().map(|machine| machine.name.as_str()).collect();
     let unseen =
         |name: &&str| MachineFacts { id: (*name).into(), name: (*name).into(), ..MachineFacts::default() };
     let unseen: Vec<_> = listed.difference(&seen).map(unseen).collect();
@@ -358,7 +359,7 @@ fn add_configuration(machines: &mut Vec<MachineFacts>, configuration: &Configura
 fn add_marks(
     machines: &mut [MachineFacts],
     heads: &Heads,
-    states: &BTreeMap<Mac, KnownState>,
+    states: &SortedMap<Mac, KnownState>,
     ended: &Generations,
 ) {
     let now = operator::publish::now();

@@ -1,10 +1,10 @@
 //! Collects the [`Status`] from the subjects, the store and the services.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Instant;
 
+use compact::{SortedMap, SortedSet};
 use fabric::exchange::{ExchangeHandle, ShareReport};
 use fabric::id::{BlobId, NodeId};
 use fabric::store::Store;
@@ -152,7 +152,7 @@ impl StatusReader {
             Some(dhcp) => (dhcp.handle.leases().await.unwrap_or_default(), dhcp.handle.state().await.ok()),
             None => Default::default(),
         };
-        let connected: BTreeSet<NodeId> =
+        let connected: SortedSet<NodeId> =
             self.catalog.swarm.peers().iter().map(|peer| peer.member.node).collect();
         let peers = members.iter().map(|Member { info }| PeerStatus {
             node: info.node,
@@ -211,7 +211,7 @@ impl StatusReader {
     ///
     /// A running node may be too old for the configuration, or may not have followed it yet, so what it announces counts.
     fn families(&self) -> impl Fn(Ipv4Addr) -> Families + use<> {
-        let mut running = BTreeMap::new();
+        let mut running = SortedMap::new();
         for Member { info } in self.members.get().iter() {
             running.insert(info.address, families_of(info));
         }
@@ -224,7 +224,7 @@ impl StatusReader {
     }
 
     /// Returns the newest state of each machine.
-    pub(crate) async fn states(&self) -> BTreeMap<Mac, KnownState> {
+    pub(crate) async fn states(&self) -> SortedMap<Mac, KnownState> {
         let mut states = self.states.read().await;
         if let Some(settings) = self.catalog.settings.get() {
             let online = online(&self.members.get(), self.options.mac);
@@ -245,7 +245,7 @@ impl StatusReader {
     }
 
     /// Returns the machines that have these `states`, and those that only the configuration names.
-    pub(crate) fn listed(&self, states: &BTreeMap<Mac, KnownState>) -> Vec<MachineFacts> {
+    pub(crate) fn listed(&self, states: &SortedMap<Mac, KnownState>) -> Vec<MachineFacts> {
         let settings = self.catalog.settings.get();
         let online = online(&self.members.get(), self.options.mac);
         let behind = self.catalog.read(|choice| {
@@ -258,11 +258,11 @@ impl StatusReader {
             };
             states.iter().filter(|(mac, known)| is_behind(**mac, &known.state)).map(|(mac, _)| *mac).collect()
         });
-        let behind: BTreeSet<Mac> = behind.unwrap_or_default();
+        let behind: SortedSet<Mac> = behind.unwrap_or_default();
         let named = settings.iter().flat_map(|settings| settings.configuration.by_hardware());
-        let named: BTreeMap<Mac, &str> =
+        let named: SortedMap<Mac, &str> =
             named.filter_map(|(key, name)| Some((Mac(key.mac()?), name))).collect();
-        let macs: BTreeSet<Mac> = states.keys().chain(named.keys()).copied().collect();
+        let macs: SortedSet<Mac> = states.keys().chain(named.keys()).copied().collect();
         let families_at = self.families();
         let mut machines = Vec::new();
         for mac in macs {
@@ -276,8 +276,9 @@ impl StatusReader {
             }
             machines.push(machine);
         }
-        machines
-            .sort_by(|a, b| (a.name.is_empty(), &a.name, &a.id).cmp(&(b.name.is_empty(), &b.name, &b.id)));
+        compact::sort_by(&mut machines, |a, b| {
+            (a.name.is_empty(), &a.name, &a.id).cmp(&(b.name.is_empty(), &b.name, &b.id))
+        });
         machines
     }
 

@@ -3,9 +3,9 @@
 //! The last state of a machine stays for days, with the name that it had. While the machine is offline it cannot
 //! correct that name, so the configuration decides.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::list;
 use linux::mac::Mac;
@@ -18,16 +18,16 @@ const BOOTING: Duration = Duration::from_secs(120);
 
 /// Removes the offline machines whose names belong to other hardware, and renames those that have a new name.
 pub(super) fn correct(
-    states: &mut BTreeMap<Mac, KnownState>,
+    states: &mut SortedMap<Mac, KnownState>,
     configuration: &Configuration,
-    online: &BTreeSet<Mac>,
+    online: &SortedSet<Mac>,
 ) {
-    let named: BTreeMap<Mac, &str> =
+    let named: SortedMap<Mac, &str> =
         configuration.by_hardware().filter_map(|(key, name)| Some((Mac(key.mac()?), name))).collect();
-    let listed: BTreeSet<&str> = configuration.names().collect();
-    let by_mac_alone = &named.values().copied().collect::<BTreeSet<&str>>() - &list::machines(configuration);
+    let listed: SortedSet<&str> = configuration.names().collect();
+    let by_mac_alone = &named.values().copied().collect::<SortedSet<&str>>() - &list::machines(configuration);
     // A machine that is listed with its UUID may boot over any port. Its latest state stands for it.
-    let mut latest = BTreeMap::<&str, (bool, Duration, Mac)>::new();
+    let mut latest = SortedMap::<&str, (bool, Duration, Mac)>::new();
     for (mac, known) in &*states {
         if let Some(name) = named.get(mac).or_else(|| listed.get(known.state.name.as_str())) {
             let rank = (!online.contains(mac), known.age, *mac);
@@ -84,7 +84,7 @@ mod tests {
             (14, "bond", "running", 800, Some("bond")),
             (9, "stranger", "running", 900, Some("stranger")),
         ];
-        let mut states = BTreeMap::from(machines.map(|(number, name, stage, seconds, _)| {
+        let mut states = SortedMap::from(machines.map(|(number, name, stage, seconds, _)| {
             let mut state = MachineState::default();
             state.name = name.into();
             state.stage = BootStage::named(stage).unwrap();

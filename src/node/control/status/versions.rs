@@ -2,8 +2,7 @@
 //!
 //! Other crates build [`Status`] by literal, so it cannot get new fields: these exist in its JSON only.
 
-use std::collections::BTreeMap;
-
+use compact::SortedMap;
 use fabric::id::NodeId;
 use model::version::Version;
 use serde::Deserialize;
@@ -41,7 +40,7 @@ impl Versions {
 
 /// Returns the status as the node sends it: with `version`, `commit` and `edition` of itself and of each peer.
 pub(super) fn with_versions(status: &Status, members: &[Member]) -> Value {
-    let announced: BTreeMap<NodeId, Version> = members
+    let announced: SortedMap<NodeId, Version> = members
         .iter()
         .map(|member| (member.info.node, Version::from_announced(&member.info.version)))
         .collect();

@@ -1,7 +1,6 @@
 //! Gives the interface the address, the netmask and the routes of the machine's lease.
 
-use std::collections::BTreeSet;
-
+use compact::SortedSet;
 use config::network::Base;
 use config::network::links::Route;
 use config::network::resolve::resolve;
@@ -54,10 +53,10 @@ impl Network {
     }
 
     /// Returns the routes that the configuration gives this machine.
-    fn configured_routes(&self, base: &Base) -> BTreeSet<Route> {
-        let Some(settings) = self.settings.get() else { return BTreeSet::new() };
+    fn configured_routes(&self, base: &Base) -> SortedSet<Route> {
+        let Some(settings) = self.settings.get() else { return SortedSet::new() };
         let wanted = settings.configuration.network(settings.own_name.as_deref());
-        let bare = Base { gateway: None, routes: BTreeSet::new(), ..base.clone() };
+        let bare = Base { gateway: None, routes: SortedSet::new(), ..base.clone() };
         let cards = ports::all();
         let (links, _) = resolve(&wanted, &bare, |card| ports::find(&cards, card));
         links.into_values().flat_map(|link| link.routes).collect()
@@ -78,7 +77,7 @@ fn leased(base: &Base, terms: &Terms, takes_router: bool) -> anyhow::Result<Base
     let address = Ipv4Net::new(terms.address, terms.prefix)?;
     let kept =
         base.gateway.filter(|router| address.addr() == base.address.addr() || address.contains(router));
-    let mut routes = BTreeSet::new();
+    let mut routes = SortedSet::new();
     for route in terms.routes.iter().filter(|route| route.prefix > 0) {
         let to = Ipv4Net::new(route.network, route.prefix)?;
         // The kernel has a route to the machine's own network, which must stay.

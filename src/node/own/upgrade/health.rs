@@ -48,7 +48,7 @@ pub(crate) fn programs(directory: &Path) -> Result<Vec<String>, String> {
             _ => return Err(format!("{shown} is not executable: give it the mode 0755, or move it")),
         }
     }
-    programs.sort();
+    compact::sort(&mut programs);
     Ok(programs)
 }
 

@@ -2,11 +2,12 @@
 //!
 //! [`Recorder`] reads the node's events, and writes no subject.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
+use compact::SortedSet;
 use linux::mac::Mac;
 use model::event::{self, Event, Record, millis};
 use model::families::number_in;
@@ -79,9 +80,9 @@ impl Journal {
         let kept = self.0.lock();
         let of = |client| kept.clients.get(&client).into_iter().flatten();
         let mut steps: Vec<&Step> = of(Client::Mac(mac)).collect();
-        let addresses: BTreeSet<_> = steps.iter().filter_map(|step| step.address).chain(address).collect();
+        let addresses: SortedSet<_> = steps.iter().filter_map(|step| step.address).chain(address).collect();
         steps.extend(addresses.into_iter().flat_map(|address| of(Client::Number(address))));
-        steps.sort_by_key(|step| step.at);
+        compact::sort_by_key(&mut steps, |step| step.at);
         let entry = |Step { at, count, text, .. }: &Step| Entry {
             age_millis: millis(at.elapsed()),
             text: if *count > 1 { format!("{text} ({count} times)") } else { text.clone() },

@@ -1,7 +1,6 @@
 //! Core: combines what all nodes report into the faults of each machine.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use compact::{SortedMap, SortedSet};
 use fabric::swarm::MemberInfo;
 use linux::mac::Mac;
 
@@ -9,7 +8,7 @@ use super::{Report, Reports};
 use crate::subjects::{Blockage, Fault, FaultKind, FilesSummary, Obstacles, Symptom};
 
 /// The faults of each machine that has any: the worst first, and each kind once.
-pub(crate) type Symptoms = BTreeMap<Mac, Vec<Symptom>>;
+pub(crate) type Symptoms = SortedMap<Mac, Vec<Symptom>>;
 
 /// Returns the faults that the live `nodes` report.
 pub(crate) fn by_machine(nodes: &[MemberInfo], reports: &Reports, obstacles: &Obstacles) -> Symptoms {
@@ -19,7 +18,7 @@ pub(crate) fn by_machine(nodes: &[MemberInfo], reports: &Reports, obstacles: &Ob
             all.entry(mac).or_default().push(symptom);
         }
     };
-    let online: BTreeSet<Mac> = nodes.iter().filter_map(|node| node.mac.map(Mac)).collect();
+    let online: SortedSet<Mac> = nodes.iter().filter_map(|node| node.mac.map(Mac)).collect();
     let files = Files::of(nodes, reports);
     for node in nodes {
         let mac = node.mac.map(Mac);
@@ -47,7 +46,7 @@ pub(crate) fn by_machine(nodes: &[MemberInfo], reports: &Reports, obstacles: &Ob
         }
     }
     for symptoms in all.values_mut() {
-        symptoms.sort();
+        compact::sort(symptoms);
         symptoms.dedup_by_key(|symptom| symptom.kind);
     }
     all
@@ -60,7 +59,7 @@ fn same_key(report: &Report) -> Option<&Fault> {
 /// The `up --files` of all nodes.
 #[derive(Default)]
 struct Files {
-    digests: BTreeSet<u64>,
+    digests: SortedSet<u64>,
     /// Whether a node without such files boots machines.
     has_plain_server: bool,
 }

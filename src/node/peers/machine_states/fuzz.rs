@@ -19,7 +19,7 @@ pub fn machine_states(values: &[&[u8]]) -> Option<()> {
         age: Duration::from_secs(1),
     };
     let records: Vec<_> = values.iter().filter(|value| value.len() <= MAX_VALUE).map(record).collect();
-    let (mac, known) = newest(&records).pop_first()?;
+    let (mac, known) = newest(&records).into_iter().next()?;
     let MachineState { name, image, version, failure, config, boot, .. } = &known.state;
     let failure = failure.as_ref().map(ToString::to_string).unwrap_or_default();
     for text in [name, image, version, &failure, &config.text(), &boot.class, &boot.missing] {

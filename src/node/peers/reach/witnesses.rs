@@ -5,10 +5,11 @@
 
 mod before_0_3;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use compact::SortedMap;
 use fabric::codec::{self, CodecError};
 use fabric::id::NodeId;
 use fabric::swarm::Record;
@@ -39,7 +40,7 @@ pub(crate) struct Verdict {
 }
 
 /// The verdicts of each live node.
-pub(super) type Reports = BTreeMap<NodeId, Vec<Verdict>>;
+pub(super) type Reports = SortedMap<NodeId, Vec<Verdict>>;
 
 impl Contents for Reports {
     const TOPIC: u8 = OBSTACLES;
@@ -103,14 +104,14 @@ impl Suspicion {
 }
 
 /// Returns the suspects.
-pub(super) fn suspicions(reports: &Reports) -> BTreeMap<NodeId, Suspicion> {
-    let mut by_target = BTreeMap::<NodeId, BTreeMap<NodeId, &Verdict>>::new();
+pub(super) fn suspicions(reports: &Reports) -> SortedMap<NodeId, Suspicion> {
+    let mut by_target = SortedMap::<NodeId, SortedMap<NodeId, &Verdict>>::new();
     for (author, verdicts) in reports {
         for verdict in verdicts.iter().filter(|it| it.target != *author) {
             by_target.entry(verdict.target).or_default().insert(*author, verdict);
         }
     }
-    let mut all = BTreeMap::new();
+    let mut all = SortedMap::new();
     for (target, verdicts) in by_target {
         let found = verdicts.values().filter(|it| !it.only_confirms).filter_map(|it| it.obstacle.as_ref());
         let Some(obstacle) = found.max_by_key(|it| it.stops_boots()) else { continue };
@@ -149,7 +150,7 @@ pub(super) fn obstacles(reports: &Reports, names: &HashMap<NodeId, &str>) -> Obs
         }
         let is_confirmed = witnesses.len() >= WITNESSES;
         let mut witnesses: Vec<String> = witnesses.iter().filter_map(name).collect();
-        witnesses.sort();
+        compact::sort(&mut witnesses);
         witnesses.truncate(WITNESSES);
         all.insert(target, Blockage { obstacle, witnesses, is_confirmed });
     }

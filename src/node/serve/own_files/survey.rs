@@ -87,7 +87,7 @@ fn list(own: &OwnFiles) -> Vec<Listed> {
             continue;
         };
         let mut entries: Vec<_> = entries.flatten().collect();
-        entries.sort_by_cached_key(fs::DirEntry::file_name);
+        compact::sort_by_key(&mut entries, fs::DirEntry::file_name);
         entries.truncate(room);
         room -= entries.len();
         for entry in entries {

@@ -1,5 +1,4 @@
-use std::collections::BTreeSet;
-
+use compact::SortedSet;
 use fabric::swarm::OwnRoot;
 
 use super::*;
@@ -67,7 +66,7 @@ fn a_root_stays_where_nodes_of_earlier_releases_expect_it() {
     let mut nodes: Vec<_> = (1..=30).map(|number| node(number, 64)).collect();
     nodes.push(old(31, 0));
     let copies = Copies { root: &gpu, nodes: &nodes, reports: &Reports::default() };
-    let mut expected: BTreeSet<u8> =
+    let mut expected: SortedSet<u8> =
         before_0_3::expected_keepers(copies).iter().map(|node| node.address.octets()[3]).collect();
     assert_eq!(expected.len(), 2);
     expected.extend([1, 2]);
