@@ -106,13 +106,21 @@ impl Namespace {
     /// # Errors
     /// When the namespace cannot be entered. A panic of the closure continues in the caller.
     pub fn run<T: Send>(&self, closure: impl FnOnce() -> T + Send) -> Result<T> {
+        let mut result = None;
+        self.run_boxed(Box::new(|| result = Some(closure())))?;
+        Ok(result.unwrap_or_else(|| unreachable!("the closure has run")))
+    }
+
+    /// Is not generic, so that the program has the code for the thread only once.
+    fn run_boxed(&self, closure: Box<dyn FnOnce() + Send + '_>) -> Result<()> {
         let path = self.path();
-        let inside = move || -> Result<T> {
+        let inside = move || -> Result<()> {
             let file = File::open(&path).map_err(Error::file("open", &path))?;
             setns(&file, CloneFlags::CLONE_NEWNET)
                 .map_err(|errno| Error::file("enter", path)(errno.into()))?;
             drop(file);
-            Ok(closure())
+            closure();
+            Ok(())
         };
         std::thread::scope(|scope| match scope.spawn(inside).join() {
             Ok(result) => result,

@@ -101,7 +101,7 @@ async fn index(store: &Store, file: &Path) -> anyhow::Result<Indexed> {
     let store = store.clone();
     let path = file.to_owned();
     let reference =
-        tokio::task::spawn_blocking(move || store.lend_file(&path, &|bytes| bar.set(bytes))).await??;
+        compact::spawn_blocking(move || store.lend_file(&path, &|bytes| bar.set(bytes))).await??;
     Ok(Indexed { reference, millis: event::millis(begun.elapsed()) })
 }
 

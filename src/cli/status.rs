@@ -135,7 +135,8 @@ fn show(args: &Args) -> anyhow::Result<()> {
         return print_json(&answer);
     }
     let unreadable = "the node's status cannot be read: use the program that the node runs";
-    let mut status = Status::deserialize(&answer).context(unreadable)?;
+    // The program reads a status from text anyway. Reading it from a `Value` would double that code.
+    let mut status: Status = serde_json::from_str(&answer.to_string()).context(unreadable)?;
     long::add_architectures(&mut status.images, &answer);
     let versions = Versions::deserialize(&answer).context(unreadable)?;
     let main = MainAddresses::new(&answer);

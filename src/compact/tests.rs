@@ -24,6 +24,15 @@ fn bounds(key: u8) -> [Bound<u8>; 3] {
     [Bound::Included(key), Bound::Excluded(key), Bound::Unbounded]
 }
 
+#[tokio::test]
+async fn blocking_work_starts_at_once_and_returns_its_result_or_its_panic() {
+    let (sender, receiver) = std::sync::mpsc::channel();
+    let work = crate::spawn_blocking(move || sender.send("started").map(|()| vec![7]));
+    assert_eq!(receiver.recv(), Ok("started"));
+    assert_eq!(work.await.unwrap(), Ok(vec![7]));
+    assert!(crate::spawn_blocking(|| panic!("on purpose")).await.is_err_and(|error| error.is_panic()));
+}
+
 proptest! {
     #[test]
     fn a_map_behaves_like_a_btree(steps in vec((0..9, 0..16u8, any::<u8>()), 0..60)) {

@@ -74,7 +74,7 @@ impl Drop for Show {
 /// Returns the line for an event, if it should be printed.
 fn line(report: &mut Report, event: &netlab::Event) -> Option<String> {
     if event.source != Source::Lab {
-        return report.line(&event.node, &serde_json::from_value(event.value.clone()).ok()?);
+        return report.line(&event.node, &event.value.to_string().parse().ok()?);
     }
     let text = match event.name()? {
         "power-on" => "powered on",

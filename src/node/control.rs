@@ -269,10 +269,15 @@ pub fn ask_node<T: DeserializeOwned>(
     request: &Request,
     deadline: Option<Duration>,
 ) -> anyhow::Result<T> {
+    let line = wait_for_line(state, request, deadline)?;
+    serde_json::from_str(&line).context("the node and this command have different versions")
+}
+
+/// Is not generic, so that the program has the code for the runtime only once.
+fn wait_for_line(state: &Path, request: &Request, deadline: Option<Duration>) -> anyhow::Result<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the runtime")?;
-    let line = runtime.block_on(ask_line(&socket_path(state), request, deadline))?;
-    serde_json::from_str(&line).context("the node and this command have different versions")
+    runtime.block_on(ask_line(&socket_path(state), request, deadline))
 }
 
 /// Returns the process that serves the control socket at `path`.

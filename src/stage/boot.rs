@@ -299,7 +299,7 @@ impl Boot {
     }
 
     fn take_line(&mut self, line: &str) {
-        let Ok(record) = serde_json::from_str::<Record>(line) else {
+        let Ok(record) = line.parse::<Record>() else {
             return self.console.log(&format!("the agent wrote a line that is not an event: {line}"));
         };
         // The phase that waits for the agent reports the failure.

@@ -1,5 +1,7 @@
 //! Encrypts the files of the field `encrypted` for their machines and for all operators, and decrypts them again.
 
+use std::collections::BTreeSet;
+
 use anyhow::{bail, ensure};
 use compact::{SortedMap, SortedSet};
 use config::configuration::{compare, names};
@@ -65,7 +67,7 @@ pub(super) fn encrypt(
     for (name, given) in &next.files {
         let Some(machines) = readers.get(name) else { continue };
         let own = machines.iter().filter_map(|machine| keys.of(machine));
-        let wanted: SortedSet<Key> = own.chain(operators.iter().copied()).collect();
+        let wanted: BTreeSet<Key> = own.chain(operators.iter().copied()).collect();
         let before = active.get(name);
         let encrypted = renewed(name, given, before, &wanted, operator)?;
         if before != Some(&encrypted) {
@@ -165,7 +167,7 @@ fn renewed(
     name: &str,
     given: &[u8],
     before: Option<&Encrypted>,
-    wanted: &SortedSet<Key>,
+    wanted: &BTreeSet<Key>,
     operator: &Operator,
 ) -> anyhow::Result<Encrypted> {
     let mut content = given.to_vec();

@@ -145,6 +145,11 @@ pub fn sorted<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
 
 /// Folds `names` into a list such as `login1,n[01-03,07]`, which [`expand`] reads back. Each name counts once.
 pub fn fold<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    fold_any(&mut names.into_iter())
+}
+
+/// Is not generic, so that the program has it only once.
+fn fold_any(names: &mut dyn Iterator<Item = &str>) -> String {
     // The last number of each name, by the texts around it. Shorter numbers come first.
     let mut families = SortedMap::<_, SortedSet<(usize, &str)>>::new();
     let mut entries = SortedSet::new();

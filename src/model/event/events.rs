@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,6 +25,24 @@ pub struct Record {
     /// The event.
     #[serde(flatten)]
     pub event: Event,
+}
+
+/// Reads a line of JSON. The code for that is large, and would be copied into each crate that used serde for it.
+impl FromStr for Event {
+    type Err = serde_json::Error;
+
+    fn from_str(line: &str) -> serde_json::Result<Self> {
+        serde_json::from_str(line)
+    }
+}
+
+/// Reads a line of JSON, with the same code as an [`Event`].
+impl FromStr for Record {
+    type Err = serde_json::Error;
+
+    fn from_str(line: &str) -> serde_json::Result<Self> {
+        serde_json::from_str(line)
+    }
 }
 
 /// Writes events. Cheap to clone; every clone writes to the same sinks.

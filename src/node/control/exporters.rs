@@ -42,7 +42,7 @@ pub(crate) async fn collect(state: &Path) -> String {
         }
         text::without_repeats(&all)
     };
-    tokio::task::spawn_blocking(join).await.unwrap_or_default()
+    compact::spawn_blocking(join).await.unwrap_or_default()
 }
 
 /// Returns the sample that stands for a source that is skipped.

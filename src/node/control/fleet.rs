@@ -170,7 +170,7 @@ impl<O: Observer> LiveFleet<O> {
             }
             read(model)
         };
-        tokio::task::spawn_blocking(work).await.map_err(|error| Refusal::Unavailable(error.to_string()))
+        compact::spawn_blocking(work).await.map_err(|error| Refusal::Unavailable(error.to_string()))
     }
 }
 

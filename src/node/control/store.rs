@@ -84,7 +84,7 @@ pub(crate) async fn apply_in_node(
     exchange: &ExchangeHandle,
     request: StoreRequest,
 ) -> anyhow::Result<Done> {
-    let done = tokio::task::spawn_blocking(move || {
+    let done = compact::spawn_blocking(move || {
         anyhow::ensure!(
             std::fs::canonicalize(store.path()).is_ok_and(|path| path == request.store),
             "the node that answers has the store {}, not {}: name its own directory with --state",

@@ -15,7 +15,6 @@ use model::event::Event;
 use model::kernel_line::sealed;
 use rollout::{Action, Rollout, Step};
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::next_boot::BootPlanner;
@@ -72,7 +71,7 @@ pub(super) async fn slots_around(options: &Options, store: &Path) -> anyhow::Res
         return Ok(None);
     }
     let store = store.to_owned();
-    let slots = spawn_blocking(move || Slots::around(&store)).await??;
+    let slots = compact::spawn_blocking(move || Slots::around(&store)).await??;
     Ok(slots.filter(|slots| slots.label.fabric == Some(options.trust_root)))
 }
 
@@ -223,7 +222,7 @@ impl OwnDisk {
         let release = known.release.clone();
         fetcher.prefetch(&release.first_stage).await?;
         let first_stage = fetcher.complete(&release.first_stage).context("the first stage is missing")?;
-        spawn_blocking(move || slots::check_first_stage(&first_stage.path())).await??;
+        compact::spawn_blocking(move || slots::check_first_stage(&first_stage.path())).await??;
         for blob in release.blobs() {
             fetcher.prefetch(blob).await?;
         }

@@ -11,7 +11,6 @@ use machine::soft_reboot::{self, Next};
 use model::event::{Event, Events};
 use model::kernel_line::{Parsed, sealed};
 use parking_lot::Mutex;
-use tokio::task::spawn_blocking;
 
 use super::next_boot::{BootPlanner, HeldFile, NextBoot};
 use super::system::{LOADED_MODULES, REBOOT_REQUIRED};
@@ -37,7 +36,8 @@ impl Comparison {
         if let Some((_, result)) = last.filter(|(release, _)| *release == new.id) {
             return result.map_err(anyhow::Error::msg);
         }
-        let result = spawn_blocking(move || blobs.check()).await?.map_err(|error| format!("{error:#}"));
+        let result =
+            compact::spawn_blocking(move || blobs.check()).await?.map_err(|error| format!("{error:#}"));
         *self.last.lock() = Some((new.id, result.clone()));
         let why = result.clone().err().unwrap_or_default();
         self.events.emit(Event::VersionsCompared { version: new.release.version.clone(), why });

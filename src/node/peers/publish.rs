@@ -16,7 +16,6 @@ use model::settings::SETTINGS_HEAD;
 use operator::publish::{Progress, Publication, Published, add_content, keep, make_room, save};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, MutexGuard};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::heads::{self, HeadsLock};
@@ -184,7 +183,8 @@ impl Publisher {
         let heads = self.swarm.heads(Heads::clone);
         let in_use = self.in_use();
         let done =
-            spawn_blocking(move || make_room(&store, trust_root, &heads, &publication, &in_use)).await??;
+            compact::spawn_blocking(move || make_room(&store, trust_root, &heads, &publication, &in_use))
+                .await??;
         self.forget(&done.removed).await;
         Ok(done)
     }
@@ -193,7 +193,7 @@ impl Publisher {
         let store = self.store.clone();
         let trust_root = self.trust_root;
         let mut heads = self.swarm.heads(Heads::clone);
-        spawn_blocking(move || add_content(&store, &mut heads, &trust_root, &publication)).await?
+        compact::spawn_blocking(move || add_content(&store, &mut heads, &trust_root, &publication)).await?
     }
 
     /// Stores the heads, and only then passes them on: nothing takes them back from other nodes.
@@ -205,7 +205,7 @@ impl Publisher {
             publication.merge_into(&mut heads)?;
             save(&store, &heads, &[])
         };
-        spawn_blocking(write).await??;
+        compact::spawn_blocking(write).await??;
         Ok(self.swarm.put_heads(signed).await?)
     }
 
@@ -217,7 +217,7 @@ impl Publisher {
         let heads = self.swarm.heads(Heads::clone);
         let config = heads.object(Head::CONFIG);
         let in_use = self.in_use();
-        let done = spawn_blocking(move || keep(&store, trust_root, &heads, &in_use)).await??;
+        let done = compact::spawn_blocking(move || keep(&store, trust_root, &heads, &in_use)).await??;
         drop((lock, turn));
         self.forget(&done.removed).await;
         for blob in added {

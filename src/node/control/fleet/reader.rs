@@ -72,7 +72,7 @@ impl Observer for FleetReader {
         let symptoms = self.status.symptoms().await;
         let observed = self.status.observed_addresses().await;
         let collect = move || reader.collect(&states, &identities, &orders, &symptoms, dhcp, &observed);
-        match tokio::task::spawn_blocking(collect).await {
+        match compact::spawn_blocking(collect).await {
             Ok(facts) => facts,
             // `LiveFleet` turns a panic into a refusal.
             Err(error) => std::panic::resume_unwind(Box::new(error)),

@@ -18,7 +18,6 @@ use operator::store_plan::{RootFacts, Verdict, plan};
 use parking_lot::Mutex;
 use rollout::upgrade::{Failure, Memory, Outcome, Reboot, Task};
 use rollout::{Rollout, Step, Summary};
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -349,7 +348,7 @@ impl Tasks {
 
 /// Reboots this machine. Returns only if that fails.
 async fn reboot(how: Reboot) -> anyhow::Result<()> {
-    spawn_blocking(move || match how {
+    compact::spawn_blocking(move || match how {
         Reboot::Kexec => kexec::restart(Restart::Kexec),
         Reboot::Firmware => kexec::restart(Restart::Firmware),
         Reboot::Soft => kexec::soft_reboot(),

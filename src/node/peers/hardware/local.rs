@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use machine::hardware::Hardware;
 use machine::hardware::lldp::Listener;
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 
 use super::{Report, page};
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -57,7 +56,7 @@ impl Local {
             readings.last = Some((at, Instant::now(), hardware.clone()));
             Ok(hardware)
         };
-        spawn_blocking(read).await?
+        compact::spawn_blocking(read).await?
     }
 
     /// Returns the JSON that other nodes request.
@@ -75,7 +74,7 @@ impl Task for Local {
         let mut interval = FIRST_INTERVAL;
         loop {
             let mut readings = Arc::clone(&self.readings).lock_owned().await;
-            spawn_blocking(move || drop(readings.switches.ports())).await?;
+            compact::spawn_blocking(move || drop(readings.switches.ports())).await?;
             tokio::time::sleep(interval).await;
             interval = INTERVAL;
         }

@@ -11,7 +11,6 @@ use std::os::unix::fs::MetadataExt;
 use fabric::id::Hash;
 use model::secrets::is_history;
 use model::secure_boot::BOOT_FILE;
-use tokio::task::spawn_blocking;
 
 use super::{OwnFiles, open_regular};
 use crate::poll::next_poll;
@@ -42,7 +41,7 @@ impl Task for FilesSurvey {
         let mut digest = 0;
         loop {
             let own = self.own.clone();
-            let files = spawn_blocking(move || list(&own)).await?;
+            let files = compact::spawn_blocking(move || list(&own)).await?;
             if files != known {
                 for Listed { name, .. } in files.iter().filter(|file| !known.contains(*file)) {
                     if !matches!(Route::of(name), Route::File(_) | Route::Applicant(_)) {
@@ -53,7 +52,7 @@ impl Task for FilesSurvey {
                 }
                 known.clone_from(&files);
                 let own = self.own.clone();
-                digest = spawn_blocking(move || digest_of(&own, &files)).await?;
+                digest = compact::spawn_blocking(move || digest_of(&own, &files)).await?;
             }
             let replaces_loader =
                 known.iter().any(|file| file.name == BOOT_FILE || self.releases.loader(&file.name).is_some());
