@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs all tests, then lists those that needed a retry, the ten slowest, and how many passed.
+# Runs all tests, then lists the ten slowest, the ten with the most CPU time, those that needed a retry, and how many passed.
 #
 #   tests/run.sh [--soak|--verify|--bench|--archive|--rest] [--continue] [ARGUMENT...]
 #
@@ -81,6 +81,11 @@ system_before=$(system)
 
 report=target/nextest/$profile/junit.xml
 rm -f "$report"
+export CPU_TIMES=$PWD/target/nextest/$profile-times.txt
+mkdir -p target/nextest
+: >"$CPU_TIMES"
+host=$(uname -m)
+export "CARGO_TARGET_${host^^}_UNKNOWN_LINUX_MUSL_RUNNER=$PWD/tests/timed.sh"
 code=0
 run=(cargo nextest run --profile "$profile" --cargo-profile ci --workspace "${selection[@]}" "$@" "${skipped[@]}")
 if [ $profile = soak ]; then
@@ -104,6 +109,9 @@ results=$(awk '
 echo
 echo "The slowest tests:"
 sort -rn <<<"$results" | awk 'NF && NR <= 10 { printf "%7.0f s  %s %s\n", $1, $3, $4 }'
+echo
+echo "The most CPU time (all tests are in ${CPU_TIMES#"$PWD/"}):"
+awk '{ print $2 + $3, $4, $5 }' "$CPU_TIMES" | sort -rn | awk 'NR <= 10 { printf "%7.0f s  %s %s\n", $1, $2, $3 }'
 awk -v most="$machine_minutes" '$4 ~ /^vm::/ { minutes += $1 / 60 }
     END { if (minutes > most) printf "\nWarning: tests with virtual machines took %.0f minutes together; the budget is %d.\n", minutes, most }' <<<"$results"
 if grep -q '^[^ ]* retried ' <<<"$results"; then
