@@ -16,8 +16,8 @@ use crate::released::operator::{Operator, each};
 const FIRST_STAGE: u64 = 4_500_000;
 /// The default loaders together. They have 0.39 MB.
 const LOADERS: u64 = 500_000;
-/// The program in the profile `ci`, before compression. It has 31.3 MB.
-const PROGRAM: u64 = 33_000_000;
+/// The program in the profile `ci`, before compression. It has 28.0 MB.
+const PROGRAM: u64 = 29_000_000;
 
 fn size(blob: &Value) -> anyhow::Result<u64> {
     blob["size"].as_u64().with_context(|| format!("{blob} has no size"))
@@ -52,6 +52,9 @@ fn the_program_stays_small() -> anyhow::Result<()> {
         return Ok(());
     }
     let bytes = fs::metadata(NEW)?.len();
-    ensure!(bytes <= PROGRAM, "the program has {bytes} bytes");
+    ensure!(
+        bytes <= PROGRAM,
+        "the program has {bytes} bytes: see \"Keep the program small\" in docs/contributing.md"
+    );
     Ok(())
 }
