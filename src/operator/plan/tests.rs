@@ -529,13 +529,16 @@ fn a_harm_that_was_allowed_for_one_rollout_is_refused_for_the_next() {
 
 #[test]
 fn a_machine_reboots_into_another_build_with_the_name_of_its_own() {
-    let mut bench = Bench::new("");
+    let mut bench = Bench::new("group.gpu = {}");
+    let first = bench.machines[0].clone();
     bench.run_everywhere("3");
+    bench.machines[0] = first;
     bench.remove("3", true).unwrap();
     let mut again = Release { memory_needed_mib: 2, ..bench.release("3") };
     bench.sign(|signer| versions::add_with(signer, &mut again, true).map(drop));
-    bench.set(&listing("all.kernel-args = 'init=/missing'", EVERY), &[Harm::Unbootable]).unwrap();
-    assert_eq!(harms(bench.start(ALL, "3", RestartBy::Kexec)), [Harm::Unbootable]);
+    bench.set(&listing("group.gpu.kernel-args = 'init=/missing'", EVERY), &[Harm::Unbootable]).unwrap();
+    let error = bench.start(ALL, "3", RestartBy::Kexec).unwrap_err().to_string();
+    assert!(error.contains("m[3-4] would reboot, and would fail to start"), "{error}");
 }
 
 #[test]
