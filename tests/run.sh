@@ -69,8 +69,8 @@ fi
 # It would let tests pass that have not run.
 unset BOOTFABRIC_SKIP_LAB
 
-# Many tests wait for timeouts and slow links. One more test than there are processors uses that time.
-export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) + 1))}
+# Most tests take two threads (see .config/nextest.toml). One more of them than there are processors uses the time in which they wait.
+export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((2 * ($(nproc) + 1)))}
 
 # Prints what an agent would change if a test let it configure this computer.
 system() {
