@@ -85,7 +85,8 @@ export CPU_TIMES=$PWD/target/nextest/$profile-times.txt
 mkdir -p target/nextest
 : >"$CPU_TIMES"
 host=$(uname -m)
-export "CARGO_TARGET_${host^^}_UNKNOWN_LINUX_MUSL_RUNNER=$PWD/tests/timed.sh"
+# The path is relative, because nextest splits it at spaces.
+export "CARGO_TARGET_${host^^}_UNKNOWN_LINUX_MUSL_RUNNER=tests/timed.sh"
 code=0
 run=(cargo nextest run --profile "$profile" --cargo-profile ci --workspace "${selection[@]}" "$@" "${skipped[@]}")
 if [ $profile = soak ]; then
