@@ -69,7 +69,7 @@ fi
 # It would let tests pass that have not run.
 unset BOOTFABRIC_SKIP_LAB
 
-# Most tests take two threads (see .config/nextest.toml). One more of them than there are processors uses the time in which they wait.
+# Tests often wait, so one more runs than there are processors. Most take two threads each: see .config/nextest.toml.
 export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((2 * ($(nproc) + 1)))}
 
 # Prints what an agent would change if a test let it configure this computer.
