@@ -382,6 +382,24 @@ mod tests {
         assert!(admit(&downloads, kernel(2, 1)).await.is_ok());
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_other_nodes_keep_busy_takes_only_machines_that_have_tried_the_others() {
+        let downloads = Downloads::new(Some(8), 5);
+        let kernel = |client, wait| DownloadRequest { part: Some(Part::Kernel), ..ask(client, wait) };
+        let send_to_nodes = async |bytes| {
+            downloads.sent().fetch_add(bytes, Ordering::Relaxed);
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        };
+        drop(admit(&downloads, kernel(1, 0)).await.unwrap());
+        send_to_nodes(3_000_000).await;
+        assert_eq!(admit(&downloads, kernel(2, 0)).await.unwrap_err(), BUSY);
+        let began = now();
+        drop(admit(&downloads, kernel(2, 2)).await.unwrap());
+        assert_eq!(now(), began, "a client that would wait is served at once");
+        send_to_nodes(1_000_000).await;
+        assert!(admit(&downloads, kernel(3, 0)).await.is_ok());
+    }
+
     #[test]
     fn the_wait_in_the_query_is_limited() {
         let of = |agent, query| DownloadRequest::new([192, 0, 2, 1].into(), agent, query).max_wait.as_secs();

@@ -97,6 +97,8 @@ struct Crowd<'a> {
     servers: SortedMap<usize, Server>,
     /// Machines without a kernel.
     waiting: usize,
+    /// Machines without a first stage.
+    loading: usize,
     draws: u64,
     boots: Boots,
 }
@@ -116,6 +118,7 @@ pub(super) fn run(scenario: &Scenario, machine: Machine) -> Boots {
         ids: (0..=count).map(id).collect(),
         servers: SortedMap::new(),
         waiting: count,
+        loading: count,
         draws: 0,
         boots: Boots { joins: vec![0; count], ..Boots::default() },
     };
@@ -179,7 +182,7 @@ impl Crowd<'_> {
                 self.serve(machine);
                 if !self.clients[machine].has_begun_root {
                     let took = Duration::from_micros(self.fetch);
-                    let held = Yield::begin(took, self.known_servers(machine), self.waiting);
+                    let held = Yield::begin(took, self.known_servers(machine), self.loading);
                     self.clients[machine].yields = held.map(|held| (self.now, held));
                     self.yield_to_kernels(machine);
                 }
@@ -239,6 +242,7 @@ impl Crowd<'_> {
                     self.ask(machine, Part::FirstStage);
                 }
                 Part::FirstStage => {
+                    self.loading -= 1;
                     self.boots.last_kernel = self.now;
                     self.after(self.machine.kernel, Event::Agent, machine);
                 }
@@ -252,7 +256,8 @@ impl Crowd<'_> {
         if self.clients[machine].place().0 <= WAITING_ROUND {
             return self.ask(machine, Part::Kernel);
         }
-        let pause = pause_after(WAITING_ROUND, address(machine)).unwrap_or(0);
+        let draw = usize::try_from(self.draw()).unwrap_or(0);
+        let pause = pause_after(WAITING_ROUND, draw).unwrap_or(0);
         self.after(u64::from(pause) * SECOND, Event::Script, machine);
     }
 
@@ -274,9 +279,9 @@ impl Crowd<'_> {
 
     fn yield_to_kernels(&mut self, machine: usize) {
         let now = self.now;
-        let waiting = self.waiting;
+        let loading = self.loading;
         let yields = self.clients[machine].yields.as_mut();
-        if yields.is_some_and(|(since, held)| held.continues(Duration::from_micros(now - *since), waiting)) {
+        if yields.is_some_and(|(since, held)| held.continues(Duration::from_micros(now - *since), loading)) {
             self.after(micros(DEMAND_CHECK), Event::Yields, machine);
         } else {
             self.begin_root(machine);

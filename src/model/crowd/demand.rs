@@ -6,7 +6,7 @@ use std::time::Duration;
 const ENOUGH_SERVERS: usize = 3;
 /// If the boot blobs take longer, links bound how fast machines get their kernels.
 const SLOW_LINK: Duration = Duration::from_secs(2);
-/// The root starts if no waiting machine has got its kernel for this long.
+/// The root starts if no machine has got its first stage for this long.
 const NO_PROGRESS: Duration = Duration::from_secs(10);
 /// The root starts after this time in any case. PID 1 reports a failure after 60 s.
 const LONGEST_YIELD: Duration = Duration::from_secs(40);
@@ -20,29 +20,29 @@ pub fn needs_a_server(servers: usize, waiting: usize) -> bool {
     servers < ENOUGH_SERVERS || waiting > 2 * servers
 }
 
-/// Holds back the root while a crowd loads its kernels over slow links.
+/// Holds back the root while a crowd loads its kernels and first stages over slow links.
 ///
 /// The exchange would take most of each server's link, although the last machine needs the time of a whole root after
 /// its kernel in any case.
 #[derive(Debug)]
 pub struct Yield {
-    /// The fewest waiting machines so far, and since when.
+    /// The fewest machines without a first stage so far, and since when.
     fewest: (usize, Duration),
 }
 
 impl Yield {
-    /// Begins to yield, if that helps. The node's own boot blobs `took` that long.
+    /// Begins to yield to the machines that are still `loading`, if that helps. The node's own boot blobs `took` that long.
     #[must_use]
-    pub fn begin(took: Duration, servers: usize, waiting: usize) -> Option<Self> {
-        (took > SLOW_LINK && waiting > servers.max(1)).then_some(Self { fewest: (waiting, Duration::ZERO) })
+    pub fn begin(took: Duration, servers: usize, loading: usize) -> Option<Self> {
+        (took > SLOW_LINK && loading > servers.max(1)).then_some(Self { fewest: (loading, Duration::ZERO) })
     }
 
     /// Whether the root still waits, `elapsed` after the beginning.
-    pub fn continues(&mut self, elapsed: Duration, waiting: usize) -> bool {
-        if waiting < self.fewest.0 {
-            self.fewest = (waiting, elapsed);
+    pub fn continues(&mut self, elapsed: Duration, loading: usize) -> bool {
+        if loading < self.fewest.0 {
+            self.fewest = (loading, elapsed);
         }
-        waiting > 0 && elapsed < LONGEST_YIELD.min(self.fewest.1 + NO_PROGRESS)
+        loading > 0 && elapsed < LONGEST_YIELD.min(self.fewest.1 + NO_PROGRESS)
     }
 }
 

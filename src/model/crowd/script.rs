@@ -66,11 +66,13 @@ pub fn wait_at(round: u32, is_chosen: bool) -> Duration {
     }
 }
 
-/// Returns the seconds of the pause after `round`. They differ between clients, so that machines do not retry all at once.
+/// Returns the seconds of the pause after `round`, in the script with this random `draw`.
+///
+/// They differ between all scripts, also those of one client. Machines that retry in step would leave a new server idle.
 #[must_use]
-pub fn pause_after(round: u32, client: Ipv4Addr) -> Option<u32> {
+pub fn pause_after(round: u32, draw: usize) -> Option<u32> {
     let least = 1 << round.checked_sub(1)?;
-    let [draw, ..] = *Hash::of(&[client.octets(), round.to_be_bytes()].concat()).as_bytes();
+    let [draw, ..] = *Hash::of(&[&(draw as u64).to_be_bytes()[..], &round.to_be_bytes()].concat()).as_bytes();
     Some(least + u32::from(draw) % (least + 1))
 }
 

@@ -8,14 +8,25 @@ use crate::subjects::boots::BootStage;
 /// A machine whose state is older has given up, or is off.
 const STILL_WAITS: Duration = Duration::from_secs(600);
 
-/// Returns how many machines have no kernel yet.
-pub(super) fn waiting<'a>(states: impl IntoIterator<Item = &'a KnownState>) -> usize {
-    states.into_iter().filter(|known| awaits_kernel(known)).count()
+/// The machines whose firmware still needs a server.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Demand {
+    /// Those without a kernel. They may still go to a new server.
+    pub(super) waiting: usize,
+    /// Those without a first stage, the waiting ones included.
+    pub(super) loading: usize,
 }
 
-fn awaits_kernel(known: &KnownState) -> bool {
-    matches!(known.state.stage, BootStage::Dhcp | BootStage::Loader | BootStage::Script)
-        && known.age < STILL_WAITS
+impl Demand {
+    pub(super) fn of<'a>(states: impl IntoIterator<Item = &'a KnownState>) -> Self {
+        let mut demand = Self::default();
+        for known in states.into_iter().filter(|known| known.age < STILL_WAITS) {
+            let waits = matches!(known.state.stage, BootStage::Dhcp | BootStage::Loader | BootStage::Script);
+            demand.waiting += usize::from(waits);
+            demand.loading += usize::from(waits || known.state.stage == BootStage::Kernel);
+        }
+        demand
+    }
 }
 
 #[cfg(test)]
@@ -33,8 +44,10 @@ mod tests {
 
     #[test]
     fn only_machines_that_recently_asked_for_a_kernel_wait() {
-        assert_eq!(waiting(&machines(9, BootStage::Script, Duration::ZERO)), 9);
-        assert_eq!(waiting(&machines(9, BootStage::Node, Duration::ZERO)), 0);
-        assert_eq!(waiting(&machines(9, BootStage::Script, STILL_WAITS)), 0);
+        let demand = |stage, age| Demand::of(&machines(9, stage, age));
+        assert_eq!(demand(BootStage::Script, Duration::ZERO), Demand { waiting: 9, loading: 9 });
+        assert_eq!(demand(BootStage::Kernel, Duration::ZERO), Demand { waiting: 0, loading: 9 });
+        assert_eq!(demand(BootStage::FirstStage, Duration::ZERO), Demand::default());
+        assert_eq!(demand(BootStage::Script, STILL_WAITS), Demand::default());
     }
 }

@@ -34,7 +34,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 use self::operator_release::booted_releases;
-use super::demand;
+use super::demand::Demand;
 use super::network::NetworkClient;
 use super::next_boot::BootPlanner;
 use crate::content::choice::Catalog;
@@ -269,7 +269,7 @@ impl Download {
         // The boot script names only nodes that serve, and their descriptions may still be on the way.
         let near = options.first_peers.iter().filter(|peer| self.is_near(number_in(**peer))).count();
         let servers = self.servers().max(near);
-        if may_reorder && !needs_a_server(servers, self.waiting().await) {
+        if may_reorder && !needs_a_server(servers, self.demand().await.waiting) {
             self.events.emit(Event::BootBlobsDeferred { servers, bytes: boot_bytes(release) });
             self.root_first(release).await;
         } else {
@@ -356,7 +356,7 @@ impl Download {
         let boot_blobs = async {
             loop {
                 let has_root = tokio::time::timeout(DEMAND_CHECK, root_done.notified()).await.is_ok();
-                if has_root || needs_a_server(self.servers(), self.waiting().await) {
+                if has_root || needs_a_server(self.servers(), self.demand().await.waiting) {
                     break;
                 }
             }
@@ -377,17 +377,17 @@ impl Download {
         })
     }
 
-    /// Returns the number of near machines that have no kernel yet.
-    async fn waiting(&self) -> usize {
+    /// Counts the near machines that still need a server.
+    async fn demand(&self) -> Demand {
         let states = self.states.read().await;
-        demand::waiting(states.values().filter(|known| known.state.address.is_none_or(|it| self.is_near(it))))
+        Demand::of(states.values().filter(|known| known.state.address.is_none_or(|it| self.is_near(it))))
     }
 
     /// Waits while a crowd needs the links for its kernels. This node's boot blobs `took` that long.
     async fn yield_to_kernels(&self, took: Duration) {
-        let Some(mut held) = Yield::begin(took, self.servers(), self.waiting().await) else { return };
+        let Some(mut held) = Yield::begin(took, self.servers(), self.demand().await.loading) else { return };
         let began = Instant::now();
-        while held.continues(began.elapsed(), self.waiting().await) {
+        while held.continues(began.elapsed(), self.demand().await.loading) {
             tokio::time::sleep(DEMAND_CHECK).await;
         }
     }

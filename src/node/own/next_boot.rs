@@ -300,7 +300,7 @@ impl BootPlanner {
             peers,
             mates,
             rack: &rack,
-            waits_at: 0,
+            draw: 0,
             swarm_port: settings.swarm_port,
         };
         let mut line = script.kernel_line(options.hardware_address(), &gateway_word(booted));

@@ -204,7 +204,7 @@ impl NodeFiles {
             peers: recipient.peers.clone(),
             mates: recipient.mates,
             rack: &recipient.rack,
-            waits_at: fastrand::usize(..),
+            draw: fastrand::usize(..),
             swarm_port: recipient.settings.signed.swarm_port,
         };
         match dialect {

@@ -6,7 +6,7 @@
 //! - Round 0: a busy peer answers 503 at once, and the script goes on to the next peer.
 //! - Round 1: the client waits briefly for its turn (`?wait=`) at one of the peers. After it the script requests a new
 //!   script: in a crowd, machines that booted meanwhile serve as well, and a long wait would leave them idle.
-//! - Further rounds follow with long waits and growing pauses, which differ between machines, and end with a new script
+//! - Further rounds follow with long waits and growing pauses, which differ between scripts, and end with a new script
 //!   too: there may be a newer release.
 //!
 //! The kernel keeps the first stage in memory, and under UEFI gets a copy of itself, so that the machine can serve both.
@@ -94,9 +94,9 @@ pub(crate) struct Script<'a> {
     pub mates: usize,
     /// The client's rack; empty if it has none.
     pub rack: &'a str,
-    /// Chooses the peer at which the client waits first. It must differ between the scripts of one client: that peer may
-    /// be dead, while the others refuse requests that do not wait.
-    pub waits_at: usize,
+    /// Chooses the pauses, and the peer at which the client waits first. It must differ between the scripts of one client:
+    /// that peer may be dead, while the others refuse requests that do not wait.
+    pub draw: usize,
     /// Port of the swarm.
     pub swarm_port: u16,
 }
@@ -188,7 +188,7 @@ impl Script<'_> {
         // Rack mates matter only if some peers are mates, and others are not.
         let prefers_mates = self.mates > 0 && self.mates < peers.len();
         let preferred = if prefers_mates { self.mates } else { peers.len() };
-        let waits_at = self.waits_at % preferred.max(1);
+        let waits_at = self.draw % preferred.max(1);
         let peers = if round == 0 { &peers[..preferred] } else { peers };
         for (n, peer) in peers.iter().enumerate() {
             let next =
@@ -199,7 +199,7 @@ impl Script<'_> {
             let _ = writeln!(text, "set wait {}\nset next {next}\ngoto load", wait.as_secs());
         }
         let _ = writeln!(text, ":r{round}end");
-        if let Some(pause) = pause_after(round, self.client) {
+        if let Some(pause) = pause_after(round, self.draw) {
             let _ = writeln!(text, "echo No peer answered, trying again in {pause} s\nsleep {pause}");
         }
         if round == WAITING_ROUND {
@@ -292,7 +292,7 @@ mod tests {
             mates: 0,
             has_shim: false,
             rack: "",
-            waits_at: 0,
+            draw: 0,
             swarm_port: 7744,
         }
     }
@@ -387,8 +387,8 @@ mod tests {
         let waits: Vec<_> =
             ran.tried.iter().map(|url| url.split_once("/kernel?part=1&wait=").unwrap().1).collect();
         assert_eq!((&waits[..3], &waits[6..]), (&["0"; 3][..], &["25"; 6][..]));
-        let at = |waits_at| {
-            let ran = run(&Script { waits_at, ..make(3) }.render(), 6);
+        let at = |draw| {
+            let ran = run(&Script { draw, ..make(3) }.render(), 6);
             assert_eq!(ran.tried.iter().filter(|url| url.ends_with("wait=0")).count(), 5);
             ran.tried.iter().position(|url| url.ends_with("wait=2")).unwrap()
         };
@@ -416,8 +416,7 @@ mod tests {
         // After the round in which the client waits, and after the last.
         let asked = [(4, again(1)), (4, again(2)), (10, again(1)), (10, again(2))];
         assert_eq!(ran.chained[..4], asked, "a newer release and newer peers are found");
-        let pauses: compact::SortedSet<_> =
-            (0..100).map(|client| pause_after(4, [10, 77, 0, client].into()).unwrap()).collect();
+        let pauses: compact::SortedSet<_> = (0..100).map(|draw| pause_after(4, draw).unwrap()).collect();
         assert_eq!(pauses.into_iter().collect::<Vec<_>>(), (8..=16).collect::<Vec<_>>());
     }
 

@@ -157,6 +157,10 @@ impl<W> Slots<W> {
     /// Answers a request from an address that has used up so many `quotas`.
     pub fn enter(&mut self, now: Instant, quotas: usize, ask: DownloadRequest, waiter: W) -> Entry {
         let priority = self.priority(quotas, ask.client, now);
+        // The script tries its other peers, which may have a free link. If none has, its next round waits at one of them.
+        if ask.part == Some(Part::Kernel) && ask.max_wait.is_zero() && self.window.is_shared() {
+            return Entry::Refused;
+        }
         // No client waits that could have a slot.
         if self.fits(&ask) && (self.has_free_slot() || self.take_over(now, priority)) {
             self.begin(priority, ask);

@@ -44,6 +44,8 @@ pub(super) struct Window {
     step: Step,
     /// The highest rate so far.
     peak: u128,
+    /// The latest rate of all answers but the paced downloads.
+    others: u128,
 }
 
 /// What the current measurement is for. Rates are bytes per second.
@@ -62,11 +64,16 @@ enum Step {
 impl Window {
     /// Creates a window of one download, which grows to `max` at most.
     pub(super) fn new(max: usize) -> Self {
-        Self { width: 1, max, since: None, step: Step::Start, peak: 0 }
+        Self { width: 1, max, since: None, step: Step::Start, peak: 0, others: 0 }
     }
 
     pub(super) fn width(&self) -> usize {
         self.width
+    }
+
+    /// Whether other answers, such as those to nodes that fetch a root, take more than half of the link.
+    pub(super) fn is_shared(&self) -> bool {
+        self.peak > 0 && self.others > self.peak / 2
     }
 
     /// Takes the bytes `sent` in total until `now`, and the number of `clients` that download or wait.
@@ -76,13 +83,16 @@ impl Window {
         let elapsed = now.saturating_duration_since(began);
         if elapsed >= FORGET {
             *self = Self::new(self.max);
-        } else if elapsed >= GAP {
-            self.step = Step::Start;
         } else if elapsed >= INTERVAL {
             let rate = |after: u128, before| after.saturating_sub(before) * 1000 / elapsed.as_millis();
             let rate = Sent { all: rate(sent.all, before.all), paced: rate(sent.paced, before.paced) };
-            self.measured(now, rate, clients);
-            self.widen_for(self.peak);
+            self.others = rate.all.saturating_sub(rate.paced);
+            if elapsed >= GAP {
+                self.step = Step::Start;
+            } else {
+                self.measured(now, rate, clients);
+                self.widen_for(self.peak);
+            }
         } else {
             let bytes = sent.all.saturating_sub(before.all);
             if elapsed >= QUICK && bytes >= QUICK_BYTES {
