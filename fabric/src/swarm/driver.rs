@@ -59,6 +59,8 @@ pub(super) use start::start;
 pub(super) const LONGEST_SLEEP: Duration = Duration::from_secs(20);
 /// Frames that may wait for the driver.
 const FRAMES: usize = 256;
+/// Further frames that the driver handles before it looks for what is due, which visits every peer and member.
+const FRAMES_AT_ONCE: usize = 32;
 /// Time for peers to receive the goodbye at shutdown.
 const FAREWELL: Duration = Duration::from_secs(1);
 
@@ -190,14 +192,14 @@ impl Driver {
                     Some(command) => self.on_command(command, Instant::now()),
                     None => break,
                 },
-                Some((session, what)) = self.frames.recv(), if room => self.on_session(session, what, Instant::now()),
+                Some((session, what)) = self.frames.recv(), if room => {
+                    self.on_session(session, what, Instant::now());
+                    self.take_frames(FRAMES_AT_ONCE);
+                }
                 Some(ended) = self.links.tasks.join_next(), if !self.links.tasks.is_empty() => {
                     if let Ok((session, why)) = ended {
                         // Its last frames say why it ends, or whom to dial instead.
-                        for _ in 0..self.frames.len() {
-                            let Ok((session, what)) = self.frames.try_recv() else { break };
-                            self.on_session(session, what, Instant::now());
-                        }
+                        self.take_frames(self.frames.len());
                         self.on_session_end(session, &why, Instant::now());
                     }
                 }
@@ -216,6 +218,14 @@ impl Driver {
             }
         }
         self.farewell().await;
+    }
+
+    /// Handles up to `limit` frames that have arrived already.
+    fn take_frames(&mut self, limit: usize) {
+        for _ in 0..limit {
+            let Ok((session, what)) = self.frames.try_recv() else { break };
+            self.on_session(session, what, Instant::now());
+        }
     }
 
     /// Says goodbye to all peers and waits a moment for them to receive it.

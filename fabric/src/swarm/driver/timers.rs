@@ -13,9 +13,10 @@ use crate::swarm::membership::Parting;
 use crate::swarm::replicate::BATCH;
 use crate::swarm::watch::Action;
 
-/// Minimum interval between two updates of the member list, per member. When 10,000 machines start together, each of
-/// them changes the list.
-const LISTING: Duration = Duration::from_micros(50);
+/// Minimum interval between two updates of the member list, per member and in all. Many tasks of a node read each update
+/// whole, and machines often come or go together.
+const LISTING: Duration = Duration::from_millis(1);
+const LONGEST_LISTING: Duration = Duration::from_millis(500);
 
 /// Shortest suspend that counts. Reading the two clocks takes time too.
 const LEAST_SUSPEND: Duration = Duration::from_secs(1);
@@ -54,7 +55,7 @@ impl Driver {
         self.close_silent(now);
         if self.timers.members_at <= now && self.discovery.members.take_changed() {
             let members = u32::try_from(self.discovery.members.table().count()).unwrap_or(u32::MAX);
-            self.timers.members_at = now + LISTING.saturating_mul(members);
+            self.timers.members_at = now + LISTING.saturating_mul(members).min(LONGEST_LISTING);
             self.publish_members();
         }
         self.settle_mdns(now);
