@@ -191,6 +191,7 @@ fn a_boot_takes_the_time_of_a_server_or_else_the_later_time_of_its_nodes() -> an
 }
 
 #[test]
+#[ignore = "soak: waits for a node's comparison of clocks"]
 fn a_machine_whose_clock_is_far_from_those_of_the_others_has_a_fault() -> anyhow::Result<()> {
     let Some(site) = follow_page("clock-fault")? else { return Ok(()) };
     let lead = Arc::new(AtomicI64::new(-3 * HOUR - 600));

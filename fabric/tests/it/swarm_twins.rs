@@ -58,6 +58,7 @@ async fn twins_find_each_other_through_a_single_node() {
 }
 
 #[tokio::test]
+#[ignore = "soak: waits 20 s until a twin is forgotten"]
 async fn one_twin_stays_a_member_and_the_other_returns_when_that_has_stopped() {
     let (others, [low, high]) = start(true, 2).await;
     let bystander = &others[0];

@@ -7,19 +7,22 @@
 //! [`Speed`] reads `members` and `link`. It alone writes its part of `faults`.
 
 mod rules;
+#[cfg(test)]
+mod tests;
 pub(crate) mod witness;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use linux::interface;
+use async_trait::async_trait;
+use linux::interface::{self, Traffic};
 use machine::http::Get;
 use model::event::{Event, Events};
 use pxe::http::UploadLimit;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::rules::{Load, Measured, Next, Suspicion, Verdict, WITNESSES};
 use crate::serve::route::SPEED_TEST;
@@ -39,6 +42,32 @@ const MAX_ANSWER: u64 = 4096;
 const FIRST_RETEST: Duration = Duration::from_secs(15);
 const LONGEST_RETEST: Duration = Duration::from_secs(120);
 
+/// Measures what this node sends.
+#[async_trait]
+pub(crate) trait Meter: Send + Sync {
+    /// Returns the counters of the node's interface.
+    fn traffic(&self) -> Option<Traffic>;
+
+    /// Asks a witness to measure this node.
+    async fn ask(&self, witness: SocketAddr) -> Option<Measured>;
+}
+
+/// The meter of the interface that has the node's address.
+pub(crate) struct LinkMeter(pub(crate) Reader<Link>);
+
+#[async_trait]
+impl Meter for LinkMeter {
+    fn traffic(&self) -> Option<Traffic> {
+        interface::traffic(&self.0.get().name)
+    }
+
+    async fn ask(&self, witness: SocketAddr) -> Option<Measured> {
+        let stream = TcpStream::connect(witness).await.ok()?;
+        let answer = Get::new(witness, &format!("/{SPEED_TEST}"), MAX_ANSWER).send(stream).await.ok()??;
+        serde_json::from_str(&answer).ok()
+    }
+}
+
 pub(crate) struct Speed {
     pub(crate) options: Arc<Options>,
     pub(crate) events: Events,
@@ -46,7 +75,7 @@ pub(crate) struct Speed {
     pub(crate) requested: Arc<Notify>,
     pub(crate) upload: Option<Arc<UploadLimit>>,
     pub(crate) members: Reader<Arc<[Member]>>,
-    pub(crate) link: Reader<Link>,
+    pub(crate) meter: Box<dyn Meter>,
     pub(crate) speed_fault: FaultSlot,
 }
 
@@ -81,12 +110,12 @@ impl Speed {
         self.requested.notified().await;
         loop {
             let load = self.load().await;
-            match suspicion.observe(Instant::now(), load) {
+            match suspicion.observe(Instant::now().into_std(), load) {
                 Next::Watch => {}
                 Next::Rest => self.requested.notified().await,
                 Next::Test => match self.test().await {
                     Verdict::Slow(rate) => return rate,
-                    Verdict::Normal | Verdict::Open => suspicion.passed(Instant::now()),
+                    Verdict::Normal | Verdict::Open => suspicion.passed(Instant::now().into_std()),
                 },
             }
         }
@@ -104,7 +133,7 @@ impl Speed {
             if self.is_limited() || peak.is_disturbed() {
                 break;
             }
-            let mut answer = std::pin::pin!(timeout(witness::ANSWER_TIMEOUT, ask(witness)));
+            let mut answer = std::pin::pin!(timeout(witness::ANSWER_TIMEOUT, self.meter.ask(witness)));
             loop {
                 tokio::select! {
                     answer = &mut answer => {
@@ -132,13 +161,12 @@ impl Speed {
 
     /// Measures the load of the interface for a second. Without counters, the node seems idle.
     async fn load(&self) -> Load {
-        let name = self.link.get().name;
         let began = Instant::now();
-        let before = interface::traffic(&name);
+        let before = self.meter.traffic();
         for _ in 0..TICKS {
             sleep(TICK).await;
         }
-        let Some((before, after)) = before.zip(interface::traffic(&name)) else { return Load::default() };
+        let Some((before, after)) = before.zip(self.meter.traffic()) else { return Load::default() };
         let time = began.elapsed();
         Load {
             sent: per_second(after.sent.saturating_sub(before.sent), time),
@@ -162,13 +190,6 @@ fn mates(options: &Options, members: &[Member]) -> Vec<SocketAddr> {
     }
     fastrand::shuffle(&mut mates);
     mates
-}
-
-/// Asks a witness to measure this node.
-async fn ask(witness: SocketAddr) -> Option<Measured> {
-    let stream = TcpStream::connect(witness).await.ok()?;
-    let answer = Get::new(witness, &format!("/{SPEED_TEST}"), MAX_ANSWER).send(stream).await.ok()??;
-    serde_json::from_str(&answer).ok()
 }
 
 fn per_second(bytes: u64, time: Duration) -> u64 {

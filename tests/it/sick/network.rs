@@ -17,6 +17,7 @@ fn a_node_whose_port_80_is_taken_answers_no_machine() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "soak: waits a minute for a node's tests of its speed"]
 fn a_slow_node_is_named_and_is_no_first_source() -> anyhow::Result<()> {
     // The slow node needs 16 s for this kernel, which is time enough to find its fault.
     let options = Options { common: Sizes { kernel: 1 << 10, root: 64 }, ..Options::default() };

@@ -50,7 +50,7 @@ impl Load {
 
 /// What a witness has measured, in bytes per second. Nodes send it to each other as JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Measured {
+pub(crate) struct Measured {
     /// From the node that has asked.
     pub(super) asker: u64,
     /// From the fastest other node; `None` if the asker is fast enough, or no other node has answered.

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use super::Wiring;
 use crate::content::repair::Repair;
-use crate::peers::clock::Clock;
+use crate::peers::clock::{Clock, SystemClocks};
 use crate::peers::clones::Clones;
 use crate::peers::faults::writer::FaultWriter;
 use crate::peers::fitness::FitnessCheck;
 use crate::peers::reach::Reach;
 use crate::peers::reach::tester::PortTester;
-use crate::peers::speed::Speed;
+use crate::peers::speed::{LinkMeter, Speed};
 use crate::serve::own_files::OwnFiles;
 use crate::serve::own_files::survey::FilesSurvey;
 use crate::serve::services::Bounds;
@@ -77,8 +77,10 @@ impl Wiring {
     /// Starts the task that compares this computer's clock with others.
     pub(super) fn start_clock(&mut self) {
         self.tasks.spawn(Clock {
+            node: self.options.node,
             phase: self.read.phase.clone(),
             members: self.read.members.clone(),
+            clocks: Box::new(SystemClocks),
             clock_fault: self.fault_slot(FaultSource::Clock),
         });
     }
@@ -100,7 +102,7 @@ impl Wiring {
             requested: Arc::clone(&self.requested),
             upload: bounds.upload.clone(),
             members: self.read.members.clone(),
-            link: self.read.link.clone(),
+            meter: Box::new(LinkMeter(self.read.link.clone())),
             speed_fault: self.fault_slot(FaultSource::Speed),
         });
     }
