@@ -19,6 +19,7 @@ mod skeleton;
 mod status;
 mod subnet;
 mod too_old;
+mod undo;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -73,6 +74,8 @@ Example:
   address = \"10.77.0.10\"
   group = \"compute\"")]
     Set(SetArgs),
+    /// Return to the configuration before, or to an earlier one
+    Undo(undo::Args),
     /// Check a configuration without applying it
     Check(CheckOnlyArgs),
     /// Show the active configuration, or one machine's settings
@@ -206,6 +209,7 @@ struct GetArgs {
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     match &args.command {
         Command::Set(args) => set::run(args)?.print(&args.files.target),
+        Command::Undo(args) => undo::run(args),
         Command::Check(args) => check(args),
         Command::Show(args) => show(args),
         Command::Render(args) => render(args),
@@ -299,7 +303,7 @@ fn check(CheckOnlyArgs { files: args, secrets, basis }: &CheckOnlyArgs) -> anyho
     }
 }
 
-/// The result of `config set` and `config check`. Field names are an interface.
+/// The result of `config set`, `config undo` and `config check`. Field names are an interface.
 #[derive(serde::Serialize)]
 struct Outcome {
     generation: u64,
@@ -311,6 +315,8 @@ struct Outcome {
     undone: Vec<parent::Loss>,
     #[serde(skip_serializing_if = "Option::is_none")]
     effects: Option<effects::Effects>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restored: Option<undo::Restored>,
 }
 
 impl Outcome {
@@ -322,6 +328,7 @@ impl Outcome {
             nodes,
             undone: Vec::new(),
             effects: None,
+            restored: None,
         })
     }
 
@@ -331,6 +338,8 @@ impl Outcome {
         }
         let what = if self.set {
             format!("configuration {} is active", self.generation)
+        } else if self.restored.is_some() {
+            "the active configuration has these files already; nothing was changed".to_owned()
         } else {
             "the configuration is valid; nothing was changed".to_owned()
         };

@@ -5,11 +5,12 @@ use std::sync::OnceLock;
 use clap::{Arg, ArgMatches, Command};
 
 /// The commands that sign. Each lets its node catch up before it reads the fabric.
-const SIGNING: [&str; 39] = [
+const SIGNING: [&str; 40] = [
     "boot cancel",
     "boot once",
     "config replace",
     "config set",
+    "config undo",
     "conflict keep",
     "dhcp resume",
     "dhcp stop",

@@ -126,6 +126,12 @@ impl<'a> Reader<'a> {
         Decision { what: self.words.effect(&heads), ..self.read(entry.copied().unwrap_or(first)) }
     }
 
+    /// Describes the command that has signed the head `name` last.
+    #[must_use]
+    pub fn latest(&self, name: &str) -> Option<Decision> {
+        self.words.heads.get(name).map(|known| self.describe(known, &[known]))
+    }
+
     /// Reads an entry of the log. Of another head it reads only who signed it, and when.
     fn read(&self, known: &KnownHead) -> Decision {
         let heads = self.words.heads;

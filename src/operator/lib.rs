@@ -18,6 +18,7 @@
 //! | [`revoked`] | the keys of machines that operators have revoked |
 //! | [`rollouts`] | reading and signing the rollouts of a fabric; their rules are the crate `rollout` |
 //! | [`store_plan`] | what a store fetches, keeps and deletes; no I/O |
+//! | [`undo`] | the configuration before the last change |
 //! | [`versions`] | the versions of images: listing, adding, releasing, removing |
 //! | [`view`] | all that a command knows when it signs |
 
@@ -38,5 +39,6 @@ pub mod revoked;
 pub mod rollouts;
 pub mod store_plan;
 mod subject;
+pub mod undo;
 pub mod versions;
 pub mod view;

@@ -7,6 +7,7 @@ mod pipeline;
 mod reboot;
 mod scripts;
 mod simulation;
+mod undo;
 
 use std::fs;
 use std::path::Path;

@@ -66,7 +66,16 @@ impl Checked {
         settings: &Settings,
         args: CheckArgs,
     ) -> anyhow::Result<Self> {
-        let mut folder = secrets.read(path)?;
+        Self::of(secrets.read(path)?, fabric, settings, args)
+    }
+
+    /// Checks the files of a `folder`, as [`Self::read`] does.
+    pub(super) fn of(
+        mut folder: Folder,
+        fabric: Option<&Fabric>,
+        settings: &Settings,
+        args: CheckArgs,
+    ) -> anyhow::Result<Self> {
         if let Some(fabric) = fabric.filter(|_| std::env::var_os(IN_LAB).is_some()) {
             keep_own_entries(
                 &mut folder.files,
@@ -194,12 +203,15 @@ pub(super) fn warn(label: &str, problems: &[Problem]) {
 
 /// Puts each error in the files at `path` on a line of its own.
 pub(super) fn listed(path: &Path, error: anyhow::Error) -> anyhow::Error {
+    listed_as(&path.display().to_string(), error)
+}
+
+/// The same for files that have this `name`.
+pub(super) fn listed_as(name: &str, error: anyhow::Error) -> anyhow::Error {
     match error.downcast::<Problems>() {
         Ok(problems) => {
             let lines = problems.lines().into_iter().map(|line| format!("\n  {line}"));
-            Kind::InvalidConfiguration
-                .error(lines.collect::<String>())
-                .context(format!("{} has errors", path.display()))
+            Kind::InvalidConfiguration.error(lines.collect::<String>()).context(format!("{name} has errors"))
         }
         Err(error) => error,
     }

@@ -48,15 +48,19 @@ fn pending(fabric: &Fabric) -> Option<&KnownHead> {
     fabric.heads.get(Head::CONFIG).filter(|known| known.head.object() != fabric.settings_id().ok())
 }
 
+/// Fails if the node is still fetching the latest settings.
+pub(super) fn refuse_pending(fabric: &Fabric) -> anyhow::Result<()> {
+    let Some(KnownHead { operator_name, .. }) = pending(fabric) else { return Ok(()) };
+    Err(Kind::Outdated.error(format!(
+        "`{operator_name}` has signed a configuration that is not here yet, so nothing was changed: try again"
+    )))
+}
+
 /// Fails unless the active configuration is that of `parent`, a generation or an id.
 pub(super) fn expect(fabric: &Fabric, parent: &str) -> anyhow::Result<()> {
     let (_, expected) = find_earlier(fabric, parent)
         .map_err(|why| Kind::Outdated.error(format!("--parent is not the active configuration: {why:#}")))?;
-    if let Some(KnownHead { operator_name, .. }) = pending(fabric) {
-        return Err(Kind::Outdated.error(format!(
-            "`{operator_name}` has signed a configuration that is not here yet, so nothing was changed: try again"
-        )));
-    }
+    refuse_pending(fabric)?;
     // The first image of a fabric also makes a generation, with the same configuration.
     let active = fabric.settings()?;
     if active.configuration == expected.configuration {
@@ -86,22 +90,20 @@ pub(super) struct Losses {
 }
 
 impl Losses {
-    /// Returns what `files`, which were read from `path`, undo.
+    /// Returns what `files` undo. `copied` names the settings whose configuration they were last.
     pub(super) fn find(
         target: &TargetArgs,
         fabric: &Fabric,
-        path: &Path,
+        copied: Option<ObjectId>,
         files: &ConfigurationFiles,
     ) -> anyhow::Result<Self> {
-        let home = target.home()?;
-        let own = home.operator()?.grant().operator();
+        let own = target.home()?.operator()?.grant().operator();
         let chain = in_force(fabric)?;
         let read = |(_, known): &(ObjectId, Verified<Settings>)| {
             let signed = settings::configuration_files(&fabric.store, &known.statement).ok()?;
             Some(super::encrypted::opened(target, compat::as_written(&signed).into_owned()))
         };
         let history: Vec<ConfigurationFiles> = chain.iter().map_while(read).collect();
-        let copied = home.copy_at(path);
         let seen = copied.and_then(|seen| chain.iter().take(history.len()).position(|it| it.0 == seen));
         // Files that git has brought up to date differ least from the active configuration, and undo nothing.
         let is_unrelated = copied.is_some() && seen.is_none() && !is_nearest_to_active(&history, files);
@@ -133,13 +135,18 @@ impl Losses {
         Ok(losses)
     }
 
-    /// Prints them for the files at `path`. Returns whether any change would be undone.
-    pub(super) fn warn(&self, path: &Path) -> bool {
+    /// Returns only the changes of other keys, for an operator who undoes changes on purpose.
+    pub(super) fn of_others(mut self) -> Self {
+        self.undone.retain(|loss| self.others.contains(&loss.signature.operator));
+        Self { is_unrelated: false, ..self }
+    }
+
+    /// Prints them for the files that have this `name`. Returns whether any change would be undone.
+    pub(super) fn warn(&self, name: &str) -> bool {
         for Loss { generation, signature, lines, .. } in &self.undone {
             let time = signature.signed_at.as_ref().map(|time| format!(", {time}")).unwrap_or_default();
             eprintln!(
-                "warning: {} undoes what `{}` changed in configuration {generation}{time}:",
-                path.display(),
+                "warning: {name} undoes what `{}` changed in configuration {generation}{time}:",
                 signature.operator
             );
             lines.iter().take(MAX_LISTED).for_each(|line| eprintln!("  {line}"));
@@ -149,9 +156,8 @@ impl Losses {
         }
         if self.is_unrelated {
             eprintln!(
-                "warning: {} is a copy of a configuration that is lost, or older than those in `bootfabric config log`. \
-                 Any difference above may undo a change that was made since.",
-                path.display()
+                "warning: {name} is a copy of a configuration that is lost, or older than those in `bootfabric config log`. \
+                 Any difference above may undo a change that was made since."
             );
         }
         if let Some(Loss { generation, .. }) = self.undone.first() {

@@ -1,8 +1,12 @@
 //! `bootfabric config set`: shows what a configuration changes, then signs and publishes it.
 
+use std::path::Path;
+
 use anyhow::ensure;
 use config::list::Secret;
-use fabric::trust::Head;
+use fabric::id::ObjectId;
+use fabric::trust::{Head, Settings};
+use operator::plan::Harm;
 use operator::plan::configure::{self, Configured, Request};
 use operator::publish::Fabric;
 
@@ -17,6 +21,44 @@ use super::{
     too_old,
 };
 
+/// Where the files to sign come from.
+#[derive(Clone, Copy)]
+pub(super) enum Origin<'a> {
+    /// The operator's file or directory.
+    Disk(&'a Path),
+    /// Earlier settings, and their id.
+    Log(ObjectId, &'a Settings),
+}
+
+impl Origin<'_> {
+    /// Returns what messages call the files.
+    pub(super) fn name(self) -> String {
+        match self {
+            Self::Disk(path) => path.display().to_string(),
+            Self::Log(_, earlier) => format!("configuration {}", earlier.generation),
+        }
+    }
+
+    /// Returns the `active` settings with the subnet and the pool that belong to the files.
+    pub(super) fn settings(self, active: &Settings) -> Settings {
+        let mut settings = active.clone();
+        if let Self::Log(_, earlier) = self {
+            settings.take_subnet(earlier);
+        }
+        settings
+    }
+}
+
+/// What the operator has said about a change.
+pub(super) struct Options<'a> {
+    pub(super) target: &'a TargetArgs,
+    pub(super) origin: Origin<'a>,
+    pub(super) yes: bool,
+    pub(super) parent: Option<&'a str>,
+    pub(super) no_undo: bool,
+    pub(super) allowed: &'a [Harm],
+}
+
 /// Runs the command, and leaves it to the caller to print the outcome.
 pub(super) fn run(args: &SetArgs) -> anyhow::Result<Outcome> {
     let FileArgs { path, checks, target } = &args.files;
@@ -24,24 +66,47 @@ pub(super) fn run(args: &SetArgs) -> anyhow::Result<Outcome> {
     let settings = subnet::assume(fabric.settings()?, args.subnet)?;
     let next = Checked::read(path, &args.secrets, Some(&fabric), &settings, *checks);
     let next = next.map_err(|error| listed(path, error))?;
-    let findings = next.faults(Some(&fabric), &settings);
+    let options = Options {
+        target,
+        origin: Origin::Disk(path),
+        yes: args.yes,
+        parent: args.parent.as_deref(),
+        no_undo: args.no_undo,
+        allowed: &args.allow.harms,
+    };
+    apply(&options, &fabric, &settings, &next)
+}
+
+/// Warns of the faults of `next`, which was read with `settings`, and signs it.
+pub(super) fn apply(
+    options: &Options<'_>,
+    fabric: &Fabric,
+    settings: &Settings,
+    next: &Checked,
+) -> anyhow::Result<Outcome> {
+    let findings = next.faults(Some(fabric), settings);
     warn("note", &findings.notes);
     warn("warning", &findings.problems);
-    sign(args, &fabric, &next.loaded)
+    sign(options, fabric, &next.loaded)
 }
 
 /// Shows the changes, asks for confirmation, then signs and publishes the configuration.
-fn sign(args: &SetArgs, fabric: &Fabric, next: &LoadedConfig) -> anyhow::Result<Outcome> {
-    let FileArgs { path, target, .. } = &args.files;
+fn sign(options: &Options<'_>, fabric: &Fabric, next: &LoadedConfig) -> anyhow::Result<Outcome> {
+    let Options { target, origin, .. } = *options;
     let settings = fabric.settings()?;
     let home = target.home()?;
+    let remember = |id| {
+        if let Origin::Disk(path) = origin {
+            parent::remember(&home, path, id);
+        }
+    };
     let nodes = next.configuration.len();
     let operator = home.operator()?;
     encrypted::refuse_exposure(target, fabric, next)?;
     let encryption = encrypted::encrypt(target, fabric, &operator, next)?;
     // This version may be unable to read the active configuration; then no changes are shown.
     let now = LoadedConfig::of(target, fabric, &settings).ok();
-    let moved = subnet::follow(&settings, &next.configuration)?;
+    let moved = subnet::follow(&settings, &origin.settings(&settings), &next.configuration)?;
     if let Some(now) = &now {
         let is_same = now.files == next.files
             && moved == settings
@@ -50,7 +115,7 @@ fn sign(args: &SetArgs, fabric: &Fabric, next: &LoadedConfig) -> anyhow::Result<
                 .choices()
                 .is_ok_and(|active| configure::is_in_force(&fabric.heads, &active.configuration));
         if is_same {
-            parent::remember(&home, path, fabric.settings_id()?);
+            remember(fabric.settings_id()?);
             warn_of_conflicts(fabric);
             return Outcome::unchanged(Some(fabric), &settings, nodes);
         }
@@ -65,12 +130,15 @@ fn sign(args: &SetArgs, fabric: &Fabric, next: &LoadedConfig) -> anyhow::Result<
         }
     }
     // With --parent the operator has reviewed the active configuration, so undoing its changes needs no warning.
-    let losses = if let Some(parent) = &args.parent {
+    let losses = if let Some(parent) = options.parent {
         target.require_contact("--parent cannot be checked", "")?;
         parent::expect(fabric, parent)?;
         parent::Losses::default()
     } else {
-        parent::Losses::find(target, fabric, path, &next.files)?
+        match origin {
+            Origin::Disk(path) => parent::Losses::find(target, fabric, home.copy_at(path), &next.files)?,
+            Origin::Log(id, _) => parent::Losses::find(target, fabric, Some(id), &next.files)?.of_others(),
+        }
     };
     let mut files = too_old::signable(target, fabric, &next.files, &next.configuration)?;
     files.extend(encryption.files);
@@ -85,7 +153,7 @@ fn sign(args: &SetArgs, fabric: &Fabric, next: &LoadedConfig) -> anyhow::Result<
         subnet: &moved,
         settles: is_lost(target, fabric, next),
         new_secret: Secret::generate()?,
-        allowed: &args.allow.harms,
+        allowed: options.allowed,
     };
     let Configured { plan, id, settings: signed, memberships } = configure::set(&view, &operator, request)?;
     member::describe_list(target, fabric, &next.configuration, &memberships)?;
@@ -114,19 +182,19 @@ fn sign(args: &SetArgs, fabric: &Fabric, next: &LoadedConfig) -> anyhow::Result<
         }
     }
 
-    let undoes = losses.warn(path);
-    if args.no_undo {
+    let undoes = losses.warn(&origin.name());
+    if options.no_undo {
         losses.refuse_others(settings.generation)?;
     }
     let question = if undoes { "Undo these changes, and sign it?" } else { "Sign it?" };
     // `--yes` was typed before the warning, so it is no answer to it.
-    let asks = !args.yes || (undoes && has_terminal());
+    let asks = !options.yes || (undoes && has_terminal());
     ensure!(!asks || confirm(question)?, "nothing was changed");
     target.carry_out(fabric, plan)?;
     if let Some(note) = note {
         eprintln!("{note}");
     }
-    parent::remember(&home, path, id);
+    remember(id);
     Ok(Outcome {
         generation: signed.generation,
         id: Some(id),
@@ -134,6 +202,7 @@ fn sign(args: &SetArgs, fabric: &Fabric, next: &LoadedConfig) -> anyhow::Result<
         nodes,
         undone: losses.undone,
         effects,
+        restored: None,
     })
 }
 

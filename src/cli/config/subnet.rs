@@ -18,12 +18,12 @@ pub(super) fn assume(mut settings: Settings, chosen: Option<Ipv4Net>) -> anyhow:
     Ok(settings)
 }
 
-/// Returns the `active` settings with the own subnet of `next`. If that is another one, says what the operator must do.
-pub(super) fn follow(active: &Settings, next: &Configuration) -> anyhow::Result<Settings> {
+/// Returns the settings `base` with the own subnet of `next`. If that is not the `active` one, says what the operator must do.
+pub(super) fn follow(active: &Settings, base: &Settings, next: &Configuration) -> anyhow::Result<Settings> {
     let link = next.link();
     let old = active.subnet;
     let new = Subnet { network: link.network.address(), prefix: link.network.prefix() };
-    let mut settings = Settings { subnet: new, ..active.clone() };
+    let mut settings = Settings { subnet: new, ..base.clone() };
     if new == old {
         return Ok(settings);
     }

@@ -83,6 +83,12 @@ impl Folder {
         Ok(folder)
     }
 
+    /// Returns a folder with `files` that were signed before, and are on no disk.
+    pub fn of_signed(files: ConfigurationFiles) -> Self {
+        let given = files.keys().map(|name| (name.clone(), name.clone())).collect();
+        Self { files, given }
+    }
+
     /// Returns the names that its TOML files have on the disk.
     pub fn texts(&self) -> impl Iterator<Item = &str> {
         self.given.iter().filter(|(signed, _)| is_text(signed)).map(|(_, given)| given.as_str())

@@ -35,6 +35,7 @@ pub(super) const ACTIONS: &[Action] = &[
     row("same-moment", 2, team::same_moment),
     row("try-version", 1, commands::try_version),
     row("assign", 1, commands::assign),
+    row("undo", 1, commands::undo),
     row("order", 2, commands::order_or_cancel),
     row("http-port", 1, commands::move_port),
     row("archive", 2, commands::archive),

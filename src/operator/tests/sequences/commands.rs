@@ -110,6 +110,9 @@ impl Terminal<'_> {
         };
         let configured = configure::set(view, self.operator, request)?;
         shared.note_files(&configured.settings, files);
+        if files.text() != table.files.text() {
+            shared.note_replaced(configured.id, &table.files);
+        }
         Ok(configured.plan)
     }
 

@@ -82,7 +82,7 @@ pub struct Draw<'a> {
 impl Draw<'_> {
     pub fn episode(&mut self) -> Vec<Step> {
         let who = pick(self.rng, &[0, 1]);
-        match self.rng.u8(..44) {
+        match self.rng.u8(..45) {
             0..=3 => self.mistake(who),
             4..=7 => self.apart(who),
             8 => self.removal_while_booting(who),
@@ -98,6 +98,10 @@ impl Draw<'_> {
             17..=18 => vec![Step::Wait(pick(self.rng, &[1, 5]))],
             19..=20 => self.beside_mark(who),
             21 => self.reboot_after_harm(who),
+            22 => {
+                let place = pick(self.rng, &[None, Some(1), Some(2)]);
+                vec![Step::Undo(who, place, pick(self.rng, &[Harm::ALL, &[]]))]
+            }
             _ => vec![self.run(who, Self::command)],
         }
     }
@@ -112,7 +116,9 @@ impl Draw<'_> {
             1 | 2 => steps.push(Step::Run(CI, BUILD, &[])),
             _ => {}
         }
-        steps.push(Step::Run(pick(self.rng, &[who, CI]), right, &[]));
+        let corrector = pick(self.rng, &[who, CI]);
+        let corrections = [Step::Run(corrector, right, &[]), Step::Undo(corrector, None, &[])];
+        steps.push(pick(self.rng, &corrections));
         steps
     }
 

@@ -47,6 +47,7 @@ const SITUATIONS: &[&str] = &[
     "boot cancel",
     "boot once",
     "config set",
+    "config undo",
     "conflict keep",
     "dhcp resume",
     "dhcp stop",

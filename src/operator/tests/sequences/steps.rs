@@ -27,6 +27,8 @@ pub enum Step {
     Run(usize, Command, &'static [Harm]),
     /// The CI job runs the script of `docs/guide/deploy.md` with these files.
     Deploy(Files),
+    /// An operator types `config undo`, alone or with the configuration at this place of `config log`.
+    Undo(usize, Option<usize>, &'static [Harm]),
     /// The link of a computer changes.
     Link(usize, Link),
     /// A machine begins to boot.

@@ -76,6 +76,8 @@ pub struct Shared {
     trust_root: TrustRoot,
     settings: Cache<ObjectId, Settings>,
     files: Cache<Option<ObjectId>, Files>,
+    /// The files that `config set` has replaced, by the id of its settings.
+    replaced: Cache<ObjectId, Files>,
     configurations: Cache<Option<ObjectId>, Arc<Configuration>>,
     unsigned: Cache<Files, Arc<Configuration>>,
     secrets: Cache<u64, Secret>,
@@ -103,6 +105,7 @@ impl Shared {
             trust_root: root.public(),
             settings: Cache::default(),
             files: RefCell::new([(None, Files::default())].into()),
+            replaced: Cache::default(),
             configurations: Cache::default(),
             unsigned: Cache::default(),
             secrets: Cache::default(),
@@ -190,6 +193,21 @@ impl Shared {
     /// Remembers that `settings` name `files`.
     pub fn note_files(&self, settings: &Settings, files: &Files) {
         self.files.borrow_mut().insert(settings.configuration, files.clone());
+    }
+
+    /// Returns the files that `settings` name.
+    pub fn files_of(&self, settings: &Settings) -> Files {
+        self.files.borrow()[&settings.configuration].clone()
+    }
+
+    /// Remembers that the settings `id` have replaced `files` with others.
+    pub fn note_replaced(&self, id: ObjectId, files: &Files) {
+        self.replaced.borrow_mut().insert(id, files.clone());
+    }
+
+    /// Returns the files that the settings of `table` have replaced, if `config set` has signed those.
+    pub fn replaced_in(&self, table: &Table) -> Option<Files> {
+        self.replaced.borrow().get(&table.heads().object(Head::CONFIG)?).cloned()
     }
 
     /// Remembers whether the build `release` is slim.

@@ -17,7 +17,7 @@ use rollout::operator::Change;
 use crate::commands::{Terminal, defect};
 use crate::files::{Files, MACHINES};
 use crate::hosts::{self, Host, Power, Standing};
-use crate::rules::undo::Memory;
+use crate::rules::undo::{self, Memory};
 use crate::rules::{Verdict, present, signing::Signing};
 use crate::steps::{CI, Command, Link, OPERATORS, Step};
 use crate::table::{Shared, Table};
@@ -107,6 +107,7 @@ impl World {
             Step::Run(who, command @ Command::Build { .. }, _) => self.build(*who, command).map(drop)?,
             Step::Run(who, command, allowed) => self.run(*who, command, allowed).map(drop)?,
             Step::Deploy(files) => self.deploy(files)?,
+            Step::Undo(who, place, allowed) => self.undo(*who, *place, allowed)?,
             Step::Link(who, link) => self.change_link(*who, *link)?,
             Step::Boot(machine) => {
                 self.note(|| format!("{machine} begins to boot"));
@@ -195,6 +196,23 @@ impl World {
         let has_mark = self.hosts.iter().any(is_marked);
         if self.run(CI, &Command::Change(ALL.into(), Change::Finish), &[])? && has_mark {
             self.reached.insert("a deployment beside a marked machine");
+        }
+        Ok(())
+    }
+
+    /// Finds the files that `config undo` returns to, and sets them.
+    fn undo(&mut self, who: usize, place: Option<usize>, allowed: &[Harm]) -> Verdict {
+        let entry = place.map(|place| format!(" <entry {place} of its log>")).unwrap_or_default();
+        self.note(|| format!("{}$ config undo{entry}, which means:", OPERATORS[who]));
+        let Computer { table, log, .. } = &self.computers[who];
+        let files = match place {
+            Some(place) => log.get(place).map(|logged| logged.files.clone()),
+            None => undo::previous(&self.shared, table)?,
+        };
+        if let Some(files) = files
+            && self.run(who, &Command::Set(files), allowed)?
+        {
+            self.reached.insert("config undo");
         }
         Ok(())
     }

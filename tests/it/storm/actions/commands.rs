@@ -95,6 +95,26 @@ pub(super) fn assign(world: &mut World) -> anyhow::Result<bool> {
     Ok(true)
 }
 
+/// Gives a machine another image by mistake, takes that back, and reboots the machine.
+pub(super) fn undo(world: &mut World) -> anyhow::Result<bool> {
+    if !world.site.home.is_here() {
+        return Ok(false);
+    }
+    let Some(name) = victim(world, |machine| machine.is_healthy() && machine.name != TRIAL[0]) else {
+        return Ok(false);
+    };
+    let image = world.dice.pick(&RARE);
+    world.note(format!("the operator gives the image {image} to {name}, and undoes that"));
+    let home = &mut world.site.home;
+    let right = home.listed.clone();
+    home.listed.entry(name.clone()).or_default().image = Some(image.into());
+    home.configure()?;
+    home.run("config undo --yes")?;
+    home.listed = right;
+    cycle(world, &[name])?;
+    Ok(true)
+}
+
 /// Orders the plain bare machine to boot the foreign image once, or cancels that order.
 pub(super) fn order_or_cancel(world: &mut World) -> anyhow::Result<bool> {
     if !world.site.home.is_here() {

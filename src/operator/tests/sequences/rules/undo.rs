@@ -2,12 +2,28 @@
 
 use std::collections::BTreeMap;
 
+use fabric::trust::Settings;
+
 use super::{Reached, Rule, Verdict};
 use crate::files::Files;
 use crate::judge::{self, Answer};
 use crate::steps::Command;
 use crate::table::{Shared, Table};
 use crate::world::Computer;
+
+/// Returns the files that a plain `config undo` chooses. They must be those that the last change has replaced.
+pub fn previous(shared: &Shared, table: &Table) -> Verdict<Option<Files>> {
+    // Different facts have one text if they are about a machine that is not listed.
+    let active = table.files.text();
+    let has_same_files = |settings: &Settings| shared.files_of(settings).text() == active;
+    let found = bootfabric_operator::undo::previous(&table.fabric, &has_same_files).ok();
+    let files = found.map(|(_, settings)| shared.files_of(&settings));
+    let chosen = files.as_ref().map(Files::text);
+    let replaced = shared.replaced_in(table).as_ref().map(Files::text);
+    let is_right = chosen != Some(active) && (replaced.is_none() || chosen == replaced);
+    Rule::RightFilesUndo.require(is_right, || format!("it chooses {chosen:?} in place of {replaced:?}"))?;
+    Ok(files)
+}
 
 /// What machines had with earlier files, since a person last decided anything else about them.
 #[derive(Debug, Clone, Default)]
