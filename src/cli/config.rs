@@ -8,11 +8,13 @@ mod effects;
 pub(super) mod encrypted;
 mod fixed_addresses;
 mod http_port;
+mod images;
 mod import;
 mod load;
 mod parent;
 mod print;
 mod replace;
+mod restarts;
 mod secrets;
 mod set;
 mod skeleton;
@@ -430,7 +432,7 @@ fn diff(args: &DiffArgs) -> anyhow::Result<()> {
     let difference = old.changes_to(&new);
     let effects = basis.fabric.as_ref().map(|fabric| {
         let side = |config| effects::Side { heads: &fabric.heads, settings: &basis.settings, config };
-        effects::Effects::new(fabric, &side(&old), &side(&new))
+        effects::Effects::new(fabric, &side(&old), &side(&new), &images::Roots::default(), false)
     });
     if args.target.common.json {
         let mut json = serde_json::to_value(difference)?;

@@ -9,6 +9,7 @@
 //! | `foreign` | foreign images that their machines cannot boot |
 //! | `subnets` | subnets without a router |
 //! | `families` | subnets without a prefix, and settings that need IPv4 |
+//! | [`restarts`] | the units that a change restarts |
 //! | `faults`, [`image`] | entries that machines could not apply |
 //! | `accounts`, `infiniband`, `kernel_args`, `modules`, `mounts`, `ssh_keys`, `sysctl`, `units` | such entries of one kind each |
 //!
@@ -27,6 +28,7 @@ mod modules;
 mod mounts;
 mod network;
 mod places;
+pub mod restarts;
 mod secrets;
 mod ssh_keys;
 mod subnets;

@@ -5,6 +5,7 @@ mod history;
 mod image_checks;
 mod import;
 pub(crate) mod operator;
+mod restarts;
 mod text;
 mod without_fabric;
 

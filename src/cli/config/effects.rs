@@ -1,4 +1,4 @@
-//! Names the machines whose next version, hardware, address or secrets a new configuration changes.
+//! Names the machines whose next version, hardware, address or secrets a new configuration changes, and its restarts.
 
 use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
@@ -13,6 +13,8 @@ use operator::rollouts::borrowed;
 use serde::Serialize;
 
 use super::LoadedConfig;
+use super::images::Roots;
+use super::restarts::{self, Restart};
 
 /// What a configuration does to machines. Field names are an interface.
 #[derive(Debug, Default, Serialize)]
@@ -25,6 +27,8 @@ pub(super) struct Effects {
     addresses: Vec<Effect>,
     /// The machines that get another secret, a new one, or lose one.
     secrets: Vec<String>,
+    /// The units that running machines restart.
+    restarts: Vec<Restart>,
 }
 
 /// Machines for which one thing changes in the same way.
@@ -46,7 +50,13 @@ pub(super) struct Side<'a> {
 
 impl Effects {
     /// Compares two configurations. A machine that only one of them lists is an unlisted machine in the other.
-    pub(super) fn new(fabric: &Fabric, old: &Side<'_>, new: &Side<'_>) -> Self {
+    pub(super) fn new(
+        fabric: &Fabric,
+        old: &Side<'_>,
+        new: &Side<'_>,
+        roots: &Roots,
+        is_thorough: bool,
+    ) -> Self {
         let sides = [old, new];
         let configurations = sides.map(|side| &*side.config.configuration);
         let names: SortedSet<&str> = configurations.into_iter().flat_map(Configuration::names).collect();
@@ -83,7 +93,9 @@ impl Effects {
             all.map(|(path, file)| (path, files.get(&file).cloned())).collect::<Vec<_>>()
         };
         let secrets = names.iter().filter(|name| secrets(old, name) != secrets(new, name));
-        Self { versions, hardware, addresses, secrets: secrets.map(|name| (*name).to_owned()).collect() }
+        let secrets = secrets.map(|name| (*name).to_owned()).collect();
+        let restarts = restarts::find(fabric, old, new.config, roots, is_thorough);
+        Self { versions, hardware, addresses, secrets, restarts }
     }
 
     /// Describes them.
@@ -101,6 +113,7 @@ impl Effects {
         if !self.secrets.is_empty() {
             lines.push(format!("secrets change for {}", fold(self.secrets.iter().map(String::as_str))));
         }
+        lines.extend(self.restarts.iter().map(Restart::line));
         lines
     }
 }

@@ -2,26 +2,20 @@
 
 use std::path::Path;
 
-use compact::SortedMap;
 use config::configuration::folder::Folder;
 use config::configuration::{Configuration, Problem, Problems};
-use config::release::find_release;
-use config::review::image::Image;
 use config::review::{self, Checks, Findings, Signed};
-use fabric::content::BlobRef;
 use fabric::trust::{Arch, Release, Settings};
 use lab::topology::configuration::keep_own_entries;
-use machine::system::trial;
 use model::arch;
 use model::identity::KeepIdentity;
 use model::kernel_line::sealed;
 use model::secure_boot::{self, SIGNED_IMAGE};
 use model::settings;
-use operator::choice::{Chooser, Reason};
 use operator::publish::Fabric;
-use operator::rollouts::borrowed;
 
 use super::super::failure::Kind;
+use super::images::{Releases, Roots};
 use super::secrets::SecretArgs;
 use super::{LoadedConfig, too_old};
 
@@ -51,7 +45,8 @@ pub(super) struct Checked {
     folder: Folder,
     pub(super) loaded: LoadedConfig,
     notes: Vec<Problem>,
-    is_thorough: bool,
+    pub(super) is_thorough: bool,
+    pub(super) roots: Roots,
 }
 
 impl Checked {
@@ -100,7 +95,7 @@ impl Checked {
         folder.name_as_given(&mut problems);
         anyhow::ensure!(problems.is_empty(), Problems(problems));
         let loaded = LoadedConfig { files: folder.files.clone(), configuration };
-        Ok(Self { folder, loaded, notes, is_thorough: args.all_machines })
+        Ok(Self { folder, loaded, notes, is_thorough: args.all_machines, roots: Roots::default() })
     }
 
     /// Finds the entries that machines could not apply, with the images that the store has.
@@ -117,45 +112,15 @@ impl Checked {
 
     /// Finds the faults with the releases for `arch`. An image without one is checked with the release that it has.
     fn faults_on(&self, arch: Arch, fabric: Option<&Fabric>, settings: &Settings) -> Findings {
-        let rolled_out = fabric.map(|fabric| self.rolled_out(arch, fabric, settings)).unwrap_or_default();
-        let release_of = |image: Option<&str>| {
-            let (fabric, image) = fabric.zip(image.or(settings.image.as_deref()))?;
-            let image = rolled_out.get(image).map_or(image, String::as_str);
-            let id = find_release(&fabric.heads, image, Some(arch))
-                .or_else(|_| find_release(&fabric.heads, image, None));
-            let release = fabric.release(id.ok()?).ok().flatten()?;
-            (!model::foreign::is_release(&release)).then(|| (image.to_owned(), release))
-        };
-        let root_of = |image: Option<&str>| {
-            let (name, release) = release_of(image)?;
-            Some((name, open(fabric?, &release)?))
-        };
-        let signed_of = |image: Option<&str>| signed(fabric?, settings, &release_of(image)?.1);
         let LoadedConfig { files, configuration } = &self.loaded;
+        let releases = fabric.map(|fabric| Releases::new(fabric, settings, configuration, arch));
+        let release_of = |image: Option<&str>| releases.as_ref()?.of(image).filter(|it| !it.is_foreign());
+        let root_of = |image: Option<&str>| {
+            let found = release_of(image)?;
+            Some((found.name.clone(), self.roots.open(fabric?, &found)?))
+        };
+        let signed_of = |image: Option<&str>| signed(fabric?, settings, &release_of(image)?.release);
         review::faults(configuration, files, &root_of, &signed_of, self.is_thorough)
-    }
-
-    /// Returns `NAME@VERSION` for each image of which most machines get their version from a rollout.
-    fn rolled_out(&self, arch: Arch, fabric: &Fabric, settings: &Settings) -> SortedMap<String, String> {
-        let rollouts = fabric.rollouts();
-        let chooser = Chooser::new(&fabric.heads, settings, &self.loaded.configuration, borrowed(&rollouts));
-        let mut shares = chooser.shares(rollout::ALL, arch);
-        // The largest share of an image comes last, and decides.
-        compact::sort_by_key(&mut shares, |share| (share.machines.len(), share.unlisted));
-        let mut versions = SortedMap::new();
-        for mut share in shares {
-            let Some(boot) = share.boots.pop() else { continue };
-            match boot.reason {
-                Reason::Rollout { .. } => {
-                    versions.insert(share.image, boot.image);
-                }
-                Reason::Released => {
-                    versions.remove(&share.image);
-                }
-                Reason::Order | Reason::Pinned => {}
-            }
-        }
-        versions
     }
 }
 
@@ -168,23 +133,6 @@ fn has_image(fabric: &Fabric, image: &str) -> Result<(), String> {
         })
     };
     review::has_image(&fabric.heads, image).or_else(|why| if is_rolled_out() { Ok(()) } else { Err(why) })
-}
-
-/// Opens an image, if the store has all of its root.
-fn open(fabric: &Fabric, release: &Release) -> Option<anyhow::Result<Box<dyn Image>>> {
-    let path = |blob: &BlobRef| Some(fabric.store.blob(&blob.blob).filter(|blob| blob.is_complete())?.path());
-    let root = path(&release.root)?;
-    let version = &release.kernel_version;
-    // If the store lacks the first stage, only the modules of the root are known.
-    let first_stage =
-        path(&release.first_stage).and_then(|path| image::first_stage_modules(&path, version).ok());
-    let kernel = trial::Kernel {
-        arch: release.arch,
-        version: version.clone(),
-        arguments: release.cmdline.clone(),
-        first_stage,
-    };
-    Some(trial::open(&root, kernel))
 }
 
 /// Describes how firmware starts a release, if it is signed for Secure Boot.

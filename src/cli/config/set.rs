@@ -87,11 +87,12 @@ pub(super) fn apply(
     let findings = next.faults(Some(fabric), settings);
     warn("note", &findings.notes);
     warn("warning", &findings.problems);
-    sign(options, fabric, &next.loaded)
+    sign(options, fabric, next)
 }
 
 /// Shows the changes, asks for confirmation, then signs and publishes the configuration.
-fn sign(options: &Options<'_>, fabric: &Fabric, next: &LoadedConfig) -> anyhow::Result<Outcome> {
+fn sign(options: &Options<'_>, fabric: &Fabric, checked: &Checked) -> anyhow::Result<Outcome> {
+    let next = &checked.loaded;
     let Options { target, origin, .. } = *options;
     let settings = fabric.settings()?;
     let home = target.home()?;
@@ -160,7 +161,8 @@ fn sign(options: &Options<'_>, fabric: &Fabric, next: &LoadedConfig) -> anyhow::
     let note = families::check(target, &view, &plan)?;
     let effects = now.as_ref().zip(plan.after.as_ref()).map(|(now, after)| {
         let old = Side { heads: &fabric.heads, settings: &settings, config: now };
-        Effects::new(fabric, &old, &Side { heads: &after.heads, settings: &signed, config: next })
+        let new = Side { heads: &after.heads, settings: &signed, config: next };
+        Effects::new(fabric, &old, &new, &checked.roots, checked.is_thorough)
     });
     if !target.common.json {
         effects.iter().flat_map(Effects::lines).for_each(|line| eprintln!("{line}"));

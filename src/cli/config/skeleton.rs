@@ -1,4 +1,4 @@
-//! A minimal root that stands in for an image in `bootfabric config render`.
+//! A minimal root that stands in for an image in `bootfabric config render`, and for one that is not in the store.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;

@@ -391,7 +391,7 @@ impl Configuration {
     }
 
     /// Returns domain and DNS servers of a machine.
-    pub(super) fn resolver(&self, machine: Option<&str>) -> (Option<String>, Vec<IpAddr>) {
+    pub(crate) fn resolver(&self, machine: Option<&str>) -> (Option<String>, Vec<IpAddr>) {
         let address = machine.and_then(|name| self.addresses_of(name).first().copied());
         (self.domain(address), self.name_servers(machine, address))
     }

@@ -82,6 +82,16 @@ impl<'a> Renderer<'a> {
         self.ask(name, &Request::Compile(name.to_owned()))
     }
 
+    /// Whether templates read the same data here as with `other`.
+    pub(crate) fn reads_same_as(&self, other: &Self) -> bool {
+        Cluster::of(self.configuration) == Cluster::of(other.configuration)
+    }
+
+    /// Renders the template `name` for one machine.
+    pub(crate) fn render(&mut self, name: &str, subject: Subject, os: &Os) -> Result<Vec<u8>, Problem> {
+        self.ask(name, &Request::Render { name: name.to_owned(), subject, os: os.into() })
+    }
+
     /// Renders the template `name` for all `subjects`. Unless `is_thorough`, a costly one is tried for fewer.
     ///
     /// # Errors

@@ -1,9 +1,12 @@
 //! Checks the systems of machines against their image.
 
+use std::cell::RefCell;
 use std::io::{Seek, Write};
 use std::process::Command;
+use std::rc::Rc;
 use std::sync::Arc;
 
+use compact::SortedSet;
 use fabric::trust::Arch;
 use model::kernel_line::{Parsed, init_of};
 
@@ -76,6 +79,12 @@ pub trait Image {
     /// Whether it has a program, by path or by name.
     fn has_program(&self, name: &str) -> bool;
 
+    /// Returns the units that its machines restart when `past` becomes `system`.
+    ///
+    /// # Errors
+    /// If the image cannot be read.
+    fn restarts(&self, past: &System, system: &System) -> anyhow::Result<SortedSet<String>>;
+
     /// Tries a system.
     ///
     /// # Errors
@@ -83,8 +92,11 @@ pub trait Image {
     fn try_system(&mut self, system: &System) -> anyhow::Result<Verdict>;
 }
 
+/// An image that several checks use. Opening one takes longer than a check.
+pub type SharedImage = Rc<RefCell<dyn Image>>;
+
 /// The name of an image, and the result of opening it.
-pub type Opened = (String, anyhow::Result<Box<dyn Image>>);
+pub type Opened = (String, anyhow::Result<SharedImage>);
 
 /// Checks the machines of `kinds` against an image.
 pub(super) fn check<'a>(
@@ -96,7 +108,8 @@ pub(super) fn check<'a>(
 ) -> Findings {
     let note = |why| Problem::new(places.texts, &(0..0), String::new(), why);
     let check = || {
-        let mut image = image?;
+        let image = image?;
+        let mut image = image.borrow_mut();
         let os = image.os();
         let problems = Trials::new(configuration, places, is_thorough).on(&kinds, &os).problems;
         let mut findings = Findings { problems, notes: Vec::new() };
@@ -204,7 +217,7 @@ fn of_built_in_modules(image: &dyn Image, system: &System, arguments: &str) -> V
     Verdict { faults: faults.collect(), ..Verdict::default() }
 }
 
-fn system_of(configuration: &Arc<Configuration>, kind: &Kind<'_>, os: &Os) -> System {
+pub(super) fn system_of(configuration: &Arc<Configuration>, kind: &Kind<'_>, os: &Os) -> System {
     let machine = kind.first();
     let address = Some(configuration.likely_address(kind.first()));
     let (mut system, _) =

@@ -121,7 +121,7 @@ impl<'a> Trials<'a> {
     }
 }
 
-fn subject(configuration: &Configuration, machine: Option<&str>) -> Subject {
+pub(super) fn subject(configuration: &Configuration, machine: Option<&str>) -> Subject {
     Subject::of(configuration, machine, host_name(machine), Some(configuration.likely_address(machine)))
 }
 

@@ -6,11 +6,13 @@
 //! | `queue` | their order and their retries; no I/O |
 //! | `action`, `systemd` | how each is done, mostly by the system's own programs |
 //! | `persistent` | settings that stay in effect until the next boot |
+//! | `restarts` | the restarts that a change would cause, for its operator |
 //! | `runner` | the tasks, and the record for a successor process |
 
 mod action;
 mod persistent;
 mod queue;
+mod restarts;
 mod runner;
 pub(super) mod systemd;
 
@@ -28,6 +30,7 @@ use super::units::install::{DEPENDENCIES, Name};
 use action::{Action, parameter_file};
 use persistent::Persistent;
 pub use queue::retry_pause;
+pub use restarts::restarts;
 pub use runner::Runner;
 pub use systemd::is_booting;
 

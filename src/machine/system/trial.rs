@@ -15,11 +15,13 @@ mod modules;
 mod mounts;
 mod programs;
 
+use std::cell::RefCell;
 use std::path::Path;
+use std::rc::Rc;
 
-use compact::SortedMap;
+use compact::{SortedMap, SortedSet};
 use config::configuration::system::{Os, System};
-use config::review::image::{Image, Module, Verdict};
+use config::review::image::{Image, Module, SharedImage, Verdict};
 use fabric::trust::Arch;
 use linux::root_dir::Node;
 use linux::squashfs::excerpt::Excerpt;
@@ -27,7 +29,7 @@ use model::ports::Ports;
 use tempfile::TempDir;
 
 use super::plan::is_below;
-use super::{Backup, Root, distribution, plan};
+use super::{Backup, Root, distribution, live, plan};
 pub use modules::Kernel;
 use modules::Modules;
 
@@ -61,13 +63,13 @@ struct Unpacked {
 ///
 /// # Errors
 /// If it cannot be read, or its excerpt cannot be written.
-pub fn open(root: &Path, kernel: Kernel) -> anyhow::Result<Box<dyn Image>> {
+pub fn open(root: &Path, kernel: Kernel) -> anyhow::Result<SharedImage> {
     let directory = tempfile::tempdir()?;
     let mut excerpt = Excerpt::open(root, directory.path())?;
     READ.iter().try_for_each(|path| excerpt.add(path, true))?;
     PROGRAMS.iter().try_for_each(|path| excerpt.add(path, false))?;
     let modules = Modules::read(&mut excerpt, directory.path(), kernel)?;
-    Ok(Box::new(Unpacked { excerpt, directory, modules }))
+    Ok(Rc::new(RefCell::new(Unpacked { excerpt, directory, modules })))
 }
 
 /// Returns a warning if the image whose squashfs is the file `root` starts a firewall that would block the node's `ports`.
@@ -118,6 +120,11 @@ impl Image for Unpacked {
 
     fn has_program(&self, name: &str) -> bool {
         places_of(name).iter().any(|path| self.excerpt.has(path))
+    }
+
+    fn restarts(&self, past: &System, system: &System) -> anyhow::Result<SortedSet<String>> {
+        let root = Root::with_own_run(self.directory.path())?;
+        Ok(live::restarts(past, system, &root, self.has_program("systemd")))
     }
 
     fn try_system(&mut self, system: &System) -> anyhow::Result<Verdict> {

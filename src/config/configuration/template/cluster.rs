@@ -12,7 +12,7 @@ use crate::configuration::layer::SystemLayer;
 use crate::configuration::system::Os;
 
 /// A value of `vars`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum Data {
     Text(String),
     Integer(i64),
@@ -59,7 +59,7 @@ impl Data {
 }
 
 /// The machine that a template is rendered for.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Subject {
     /// Its name in the configuration.
     pub(super) machine: Option<String>,
@@ -103,7 +103,7 @@ impl From<&Os> for Distribution {
 }
 
 /// What the configuration says about a machine.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Host {
     pub(super) subject: Subject,
     pub(super) groups: Vec<String>,
@@ -113,7 +113,7 @@ pub(super) struct Host {
 }
 
 /// All that templates can read of a configuration.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Cluster {
     /// The files by name, or why a template cannot read one.
     pub(super) files: BTreeMap<String, Result<String, String>>,

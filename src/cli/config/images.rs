@@ -1,0 +1,110 @@
+//! Finds the releases that machines have, and opens their roots for the checks of a configuration.
+
+use std::cell::RefCell;
+
+use compact::SortedMap;
+use config::configuration::Configuration;
+use config::release::find_release;
+use config::review::image::SharedImage;
+use fabric::content::BlobRef;
+use fabric::id::ObjectId;
+use fabric::trust::{Arch, Release, Settings};
+use machine::system::trial;
+use operator::choice::{Chooser, Reason};
+use operator::publish::Fabric;
+use operator::rollouts::borrowed;
+
+/// The release that most machines of each image have.
+pub(super) struct Releases<'a> {
+    fabric: &'a Fabric,
+    settings: &'a Settings,
+    arch: Arch,
+    /// `NAME@VERSION` for each image of which most machines get their version from a rollout.
+    rolled_out: SortedMap<String, String>,
+}
+
+/// A release, with the name of its image or version.
+pub(super) struct Found {
+    pub(super) name: String,
+    id: ObjectId,
+    pub(super) release: Release,
+}
+
+impl Found {
+    pub(super) fn is_foreign(&self) -> bool {
+        model::foreign::is_release(&self.release)
+    }
+}
+
+impl<'a> Releases<'a> {
+    pub(super) fn new(
+        fabric: &'a Fabric,
+        settings: &'a Settings,
+        configuration: &Configuration,
+        arch: Arch,
+    ) -> Self {
+        let rollouts = fabric.rollouts();
+        let chooser = Chooser::new(&fabric.heads, settings, configuration, borrowed(&rollouts));
+        let mut shares = chooser.shares(rollout::ALL, arch);
+        // The largest share of an image comes last, and decides.
+        compact::sort_by_key(&mut shares, |share| (share.machines.len(), share.unlisted));
+        let mut rolled_out = SortedMap::new();
+        for mut share in shares {
+            let Some(boot) = share.boots.pop() else { continue };
+            match boot.reason {
+                Reason::Rollout { .. } => {
+                    rolled_out.insert(share.image, boot.image);
+                }
+                Reason::Released => {
+                    rolled_out.remove(&share.image);
+                }
+                Reason::Order | Reason::Pinned => {}
+            }
+        }
+        Self { fabric, settings, arch, rolled_out }
+    }
+
+    /// Returns the release of `image`, or of the default image. One without the architecture gives the release that it has.
+    pub(super) fn of(&self, image: Option<&str>) -> Option<Found> {
+        let heads = &self.fabric.heads;
+        let image = image.or(self.settings.image.as_deref())?;
+        let name = self.rolled_out.get(image).map_or(image, String::as_str);
+        let id =
+            find_release(heads, name, Some(self.arch)).or_else(|_| find_release(heads, name, None)).ok()?;
+        Some(Found { name: name.to_owned(), id, release: self.fabric.release(id).ok().flatten()? })
+    }
+}
+
+/// The roots that a command has opened.
+#[derive(Default)]
+pub(super) struct Roots(RefCell<SortedMap<ObjectId, SharedImage>>);
+
+impl Roots {
+    /// Opens the root of a release, if the store has all of it.
+    pub(super) fn open(&self, fabric: &Fabric, found: &Found) -> Option<anyhow::Result<SharedImage>> {
+        if let Some(image) = self.0.borrow().get(&found.id) {
+            return Some(Ok(image.clone()));
+        }
+        let opened = open(fabric, &found.release)?;
+        if let Ok(image) = &opened {
+            self.0.borrow_mut().insert(found.id, image.clone());
+        }
+        Some(opened)
+    }
+}
+
+fn open(fabric: &Fabric, release: &Release) -> Option<anyhow::Result<SharedImage>> {
+    let path = |blob: &BlobRef| Some(fabric.store.blob(&blob.blob).filter(|blob| blob.is_complete())?.path());
+    let root = path(&release.root)?;
+    let version = &release.kernel_version;
+    // If the store lacks the first stage, only the modules of the root are known.
+    let first_stage =
+        path(&release.first_stage).and_then(|path| image::first_stage_modules(&path, version).ok());
+    let kernel = trial::Kernel {
+        arch: release.arch,
+        version: version.clone(),
+        arguments: release.cmdline.clone(),
+        first_stage,
+    };
+    Some(trial::open(&root, kernel))
+}

@@ -1,0 +1,57 @@
+//! Predicts the units that a change restarts, for `config set`. The rules are those of a running machine.
+
+use compact::{SortedMap, SortedSet};
+use config::configuration::system::System;
+use linux::root_dir::Node;
+
+use super::super::units::DIRECTORIES;
+use super::super::{Applied, Root, plan};
+use super::action::Action;
+use super::persistent::Persistent;
+use super::{Change, Units};
+
+/// Returns the units that a machine restarts when `past` becomes `system`, if they run. `root` is its image.
+pub fn restarts(past: &System, system: &System, root: &Root, has_systemd: bool) -> SortedSet<String> {
+    let before = Files::of(past, root);
+    let after = Files::of(system, root);
+    let mut applied = Applied::default();
+    for path in before.planned.keys().chain(after.planned.keys()) {
+        let old = before.node(path);
+        let new = after.node(path);
+        if old != new {
+            let is_removed = matches!(old, Node::File { .. }) && !after.planned.contains_key(path);
+            applied.note(path, new != Node::Nothing, is_removed && new == Node::Nothing);
+        }
+    }
+    let units = Units::of(past);
+    let lasting = Persistent::of(past);
+    let change = Change { past: Some(&units), lasting: &lasting, system, applied: &applied, has_systemd };
+    let restarted = |action| match action {
+        // For a new unit this action is its first start.
+        Action::Restart(unit) => Some(unit).filter(|unit| before.has_unit(unit)),
+        Action::TryRestart(unit) => Some(unit),
+        _ => None,
+    };
+    change.actions(|unit| after.has_unit(unit)).into_iter().filter_map(restarted).collect()
+}
+
+/// The files of an image with those of a system.
+struct Files<'a> {
+    root: &'a Root,
+    planned: SortedMap<String, Node>,
+}
+
+impl<'a> Files<'a> {
+    fn of(system: &System, root: &'a Root) -> Self {
+        Self { root, planned: plan::preview(system, root).0.into_iter().collect() }
+    }
+
+    fn node(&self, path: &str) -> Node {
+        let of_image = || self.root.node(path, None).unwrap_or(Node::Nothing);
+        self.planned.get(path).cloned().unwrap_or_else(of_image)
+    }
+
+    fn has_unit(&self, name: &str) -> bool {
+        DIRECTORIES.iter().any(|directory| self.node(&format!("{directory}/{name}")) != Node::Nothing)
+    }
+}
