@@ -22,9 +22,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long no node may answer: a sick node of an older release steps in when all others have stopped.
 const SETTLE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(500);
-/// The errors if a command cannot watch its effect.
-const NO_NODE: &str = "no node answers DHCP on this computer: run `bootfabric up` on the machines' switch, without `--dhcp off`";
-const NO_WITNESS: &str = "no node of this fabric runs on this computer: run `bootfabric up --dhcp off` on the machines' switch, or name its directory with --state";
+/// The error if a command cannot watch its effect.
+const NO_WITNESS: &str = "no node of this fabric runs on this computer: run `bootfabric up`, with `--dhcp off` unless it is to boot machines, or name its directory with --state";
+/// The error if neither this node nor another one boots machines.
+const NO_RESPONDER: &str =
+    "no node that is online answers DHCP: run `bootfabric up` on the machines' switch, without `--dhcp off`";
 /// What to do about nodes that do not stop.
 const REMEDY: &str = "Upgrade the program there (docs/guide/upgrades.md), or switch them off; `bootfabric status` shows their versions";
 
@@ -51,7 +53,8 @@ only boot files.
 
 Otherwise each node that has left the addresses to another server looks for it,
 and takes over if it is silent for 30 s. The command waits for this computer's
-node, and fails if that gives no addresses afterwards.")]
+node, and fails if that gives no addresses afterwards. A node with `--dhcp off`
+can only pass the request on.")]
     Resume(TargetArgs),
 }
 
@@ -76,9 +79,13 @@ fn sign(target: &TargetArgs, fabric: &Fabric, request: Dhcp) -> anyhow::Result<(
     Ok(())
 }
 
+/// Returns the status of this computer's node, which shows the effect of a command.
+fn status(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<Status> {
+    target.status(fabric)?.context(NO_WITNESS)
+}
+
 fn stop(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
-    let status = || target.status(fabric)?.context(NO_WITNESS);
-    if let Some(refused) = status()?.refused {
+    if let Some(refused) = status(target, fabric)?.refused {
         bail!("this computer's node cannot reach the others: {refused}");
     }
     sign(target, fabric, Dhcp::Stop)?;
@@ -86,7 +93,7 @@ fn stop(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
     let began = Instant::now();
     let mut last_answer = began;
     let names = loop {
-        let names = answering(&status()?);
+        let names = answering(&status(target, fabric)?);
         if !names.is_empty() {
             last_answer = Instant::now();
         }
@@ -127,23 +134,22 @@ pub(super) fn stopped_lines(status: &Status) -> Vec<String> {
 }
 
 fn undo_stop(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
-    let status = || target.status(fabric)?.filter(|status| status.dhcp.is_some()).context(NO_NODE);
-    status()?;
+    status(target, fabric)?;
     sign(target, fabric, Dhcp::UndoStop)?;
 
     let began = Instant::now();
-    let status = loop {
+    let dhcp = loop {
         std::thread::sleep(POLL);
-        let status = status()?;
-        if status.serves_boot {
-            break status;
-        }
-        ensure!(
-            began.elapsed() < TIMEOUT,
-            "the stop has ended, but this node boots no machines: `bootfabric status` says why"
-        );
+        let status = status(target, fabric)?;
+        let names = answering(&status);
+        let failure = match status.dhcp {
+            Some(dhcp) if status.serves_boot => break dhcp,
+            Some(_) => "this node boots no machines: `bootfabric status` says why",
+            None if names.is_empty() => NO_RESPONDER,
+            None => return print_remote(target, &names, "These nodes answer DHCP again"),
+        };
+        ensure!(began.elapsed() < TIMEOUT, "the stop has ended, but {failure}");
     };
-    let dhcp = status.dhcp.context(NO_NODE)?;
     if target.common.json {
         return target.print_json(&json!({ "gives_addresses": dhcp.gives_addresses }));
     }
@@ -159,14 +165,21 @@ fn undo_stop(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
 }
 
 fn take_over(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
-    let state = || target.status(fabric)?.and_then(|status| status.dhcp).context(NO_NODE);
-    state()?;
+    let before = status(target, fabric)?;
+    let names = answering(&before);
+    ensure!(before.dhcp.is_some() || !names.is_empty(), NO_RESPONDER);
     sign(target, fabric, Dhcp::TakeOver)?;
 
     eprintln!("Nodes that give no addresses look for the other server for 30 s.");
+    if before.dhcp.is_none() {
+        eprintln!(
+            "This node answers no DHCP, so it cannot see the result: run `bootfabric status` on a machine then."
+        );
+        return print_remote(target, &names, "These nodes answer DHCP");
+    }
     let began = Instant::now();
     loop {
-        let dhcp = state()?;
+        let dhcp = status(target, fabric)?.dhcp.context("this node has stopped answering DHCP")?;
         if dhcp.gives_addresses {
             break;
         }
@@ -181,4 +194,12 @@ fn take_over(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
         return target.print_json(&json!({ "gives_addresses": true }));
     }
     print_line("This node gives addresses.")
+}
+
+/// Prints the result on a computer that answers no DHCP: the `names` of the nodes that do.
+fn print_remote(target: &TargetArgs, names: &[String], text: &str) -> anyhow::Result<()> {
+    if target.common.json {
+        return target.print_json(&json!({ "gives_addresses": false, "answering": names }));
+    }
+    print_line(&format!("{text}: {}", Printable::line(&fold(names.iter().map(String::as_str)))))
 }

@@ -2,8 +2,9 @@
 
 use std::io::Write;
 use std::net::IpAddr;
+use std::os::unix::net::SocketAddr;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{PathBuf, absolute};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use model::event::{self, Events};
 use model::limits::Limits;
 use model::node_options::{DhcpMode, NodeConfig};
 use model::settings::not_restored;
+use node::control::socket_path;
 use node::{self, Ended, Start};
 use operator::home::Home;
 use operator::home::secret_files::refuse_as_output;
@@ -35,6 +37,9 @@ of the fabric's subnet, and removes it when it exits.
   proxy       boot files only, next to another DHCP server
   proxy-4011  the same, for firmware that asks on port 4011
   off         answer no DHCP
+
+Behind a router, NAT or a VPN, use `--dhcp off --peer ADDRESS`. See
+docs/guide/remote.md.
 
 Needs root, or the capabilities CAP_NET_BIND_SERVICE, CAP_NET_RAW and CAP_NET_ADMIN.")]
 pub(crate) struct Args {
@@ -110,7 +115,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
             eprintln!("Warning: {warning}");
         }
     }
-    let mac = interface::hardware_address(&args.interface)?;
+    let mac = hardware_address(&args.interface, args.dhcp)?;
     let events = Events::new();
     let store = args.store.unwrap_or_else(|| home.store_path());
     if store == home.store_path() && !home.has_content()? {
@@ -121,15 +126,16 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     }
     convert_old(&home, &store)?;
     let name = args.name.unwrap_or_else(host_name);
+    // Commands and successors get these paths from the node, and may run in another directory.
     let mut config = NodeConfig {
         address: args.address,
-        state: args.node.state,
-        store,
+        state: absolute_state(args.node.state)?,
+        store: absolute(store)?,
         rack: args.rack,
         dhcp: args.dhcp,
         limits: args.limits,
-        events: args.events,
-        files: args.files,
+        events: args.events.map(absolute).transpose()?,
+        files: args.files.map(absolute).transpose()?,
         configures: false,
         volatile: false,
         ..NodeConfig::booted(&name, &args.interface, mac, trust_root)
@@ -138,6 +144,25 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     // Without the key the node of a private fabric waits to be admitted like any other.
     let operator = home.operator().ok();
     run_node(Start::Operator(config, operator.map(Box::new)), events, true)
+}
+
+/// Returns the hardware address of the interface `name`. That of a tunnel is empty.
+fn hardware_address(name: &str, dhcp: DhcpMode) -> anyhow::Result<String> {
+    if !interface::lacks_ethernet(name) {
+        return interface::hardware_address(name);
+    }
+    anyhow::ensure!(
+        dhcp == DhcpMode::Off,
+        "the interface {name} has no Ethernet address, so no machine can boot from it: name an Ethernet interface, or \
+         add `--dhcp off` to work through a tunnel (docs/guide/remote.md)"
+    );
+    Ok(String::new())
+}
+
+/// Returns the state directory as an absolute path, unless that is too long for the name of its socket.
+fn absolute_state(state: PathBuf) -> std::io::Result<PathBuf> {
+    let whole = absolute(&state)?;
+    Ok(if SocketAddr::from_pathname(socket_path(&whole)).is_ok() { whole } else { state })
 }
 
 /// Prints the node's events for the operator.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use ipnet::Ipv4Net;
 use nix::ifaddrs::{InterfaceAddress, InterfaceAddressIterator, getifaddrs};
 use nix::net::if_::InterfaceFlags;
@@ -58,17 +58,37 @@ fn traffic_in(table: &str, interface: &str) -> Option<Traffic> {
 /// Uses netlink, because `/sys` shows the interfaces of the namespace in which it was mounted.
 ///
 /// # Errors
-/// If there is no such interface; the message lists the existing interfaces.
+/// If it has none, or there is no such interface; the message then lists the existing interfaces.
 pub fn hardware_address(interface: &str) -> anyhow::Result<String> {
     let entries: Vec<_> = addresses()?.collect();
     if let Some(mac) = entries.iter().filter(|entry| entry.interface_name == interface).find_map(mac_of) {
         return Ok(mac);
     }
+    let exists = entries.iter().any(|entry| entry.interface_name == interface);
+    ensure!(!exists, "the interface {interface} has no hardware address");
     let mut known: Vec<_> =
         entries.into_iter().map(|entry| entry.interface_name).filter(|name| name != "lo").collect();
     known.sort();
     known.dedup();
     bail!("there is no interface `{interface:.40}`; this machine has: {}", known.join(", "))
+}
+
+/// Whether `interface` exists, and has no Ethernet address. That is so for WireGuard and most other tunnels.
+pub fn lacks_ethernet(interface: &str) -> bool {
+    let own: Vec<_> =
+        getifaddrs().into_iter().flatten().filter(|it| it.interface_name == interface).collect();
+    let is_ethernet = |entry: &InterfaceAddress| {
+        entry.address.is_some_and(|it| it.as_link_addr().is_some_and(|it| it.halen() == 6))
+    };
+    !own.is_empty() && !own.iter().any(is_ethernet)
+}
+
+/// Returns the first IPv4 address of `interface`, of whatever kind that is.
+pub fn first_address(interface: &str) -> Option<Ipv4Net> {
+    getifaddrs().ok()?.filter(|entry| entry.interface_name == interface).find_map(|entry| {
+        let address = entry.address?.as_sockaddr_in()?.ip();
+        Ipv4Net::with_netmask(address, entry.netmask?.as_sockaddr_in()?.ip()).ok()
+    })
 }
 
 /// Returns the name of the interface with the hardware address `mac`.

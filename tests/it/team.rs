@@ -5,6 +5,7 @@ mod cut_off;
 mod keys;
 mod pipeline;
 mod reboot;
+mod remote;
 mod scripts;
 mod simulation;
 mod undo;

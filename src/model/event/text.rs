@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use crate::event::Event;
+use crate::node_options::DhcpMode;
 use crate::text::Printable;
 use crate::units::human_bytes;
 
@@ -101,6 +102,9 @@ fn describe(event: &Event) -> Option<(String, String)> {
         }
         Event::BootBlobsDeferred { servers, .. } => {
             about("boot", format!("downloads the root first: {servers} other nodes boot machines"))
+        }
+        Event::NodeStarted { address, dhcp, .. } if dhcp.ends_with(DhcpMode::Off.describe(false)) => {
+            about("node", format!("runs at {address}, {dhcp}"))
         }
         Event::NodeStarted { address, dhcp, .. } => {
             about("node", format!("boots machines from {address}, {dhcp}. Power them on"))

@@ -26,7 +26,7 @@ use pxe::dhcp::pool::pick_own_address;
 use pxe::dhcp::probe::FabricId;
 use pxe::dhcp::{ClientKey, MemberId, Network, Stage, Subnet};
 
-use super::families;
+use super::{families, remote};
 use crate::serve::dhcp;
 
 /// Addresses tried before giving up: on a switch with few machines the first one is free.
@@ -37,6 +37,15 @@ const QUIET_WAIT: Duration = Duration::from_secs(2);
 
 /// An address for the node, and why the interface needs it; `None` if it has it.
 type Chosen = (Ipv4Net, Option<String>);
+
+/// The address that a node has chosen.
+pub(crate) struct OwnAddress {
+    pub(crate) address: Ipv4Net,
+    /// Whether the node has added it to the interface.
+    pub(crate) is_added: bool,
+    /// Whether the machines are on another network, so that the node must answer no DHCP.
+    pub(crate) is_remote: bool,
+}
 
 /// The inputs for choosing the address.
 pub(crate) struct AddressChooser<'a> {
@@ -54,12 +63,13 @@ pub(crate) struct AddressChooser<'a> {
     pub(crate) events: &'a Events,
     /// How long to wait for a link before probing it. Without a link, every address would seem free.
     pub(crate) link_timeout: Duration,
+    /// Whether this is an operator's computer that may have been started on any network.
+    pub(crate) may_be_remote: bool,
 }
 
 impl AddressChooser<'_> {
     /// Chooses the address, adds it to the interface if it is missing there, and reports both.
-    /// Returns the address and whether it was added.
-    pub(crate) async fn choose(&self) -> anyhow::Result<(Ipv4Net, bool)> {
+    pub(crate) async fn choose(&self) -> anyhow::Result<OwnAddress> {
         let interface = Interface::find(&self.config.interface)?;
         let mut prober = Prober::new(&interface);
         let found = self.find(&interface, &mut prober).await;
@@ -67,6 +77,9 @@ impl AddressChooser<'_> {
             self.emit_dhcp(device.to_string(), Stage::Foreign, None, proxy_warning(device));
         }
         let (chosen, reason) = found?;
+        if let Some(address) = self.remote_address(&interface, &mut prober, reason.is_some()).await? {
+            return Ok(OwnAddress { address, is_added: false, is_remote: true });
+        }
         let added = reason.is_some() && self.has_ipv4;
         if added {
             netlink::add_address(LinkIndex(interface.index), chosen.into())
@@ -85,7 +98,34 @@ impl AddressChooser<'_> {
                 reason,
             });
         }
-        Ok((chosen, added))
+        Ok(OwnAddress { address: chosen, is_added: added, is_remote: false })
+    }
+
+    /// Returns the address to keep if the machines are on another network, and the node `would_add` one of theirs.
+    ///
+    /// Beside another DHCP server it adds none, and only warns: the site may have machines in several networks.
+    async fn remote_address(
+        &self,
+        interface: &Interface,
+        prober: &mut Prober<'_>,
+        would_add: bool,
+    ) -> anyhow::Result<Option<Ipv4Net>> {
+        let Some(configuration) = self.configuration.filter(|_| self.may_be_remote && self.has_ipv4) else {
+            return Ok(None);
+        };
+        let present = self.present(interface)?;
+        let Some(node) = remote::node_behind_router(self.config, configuration, &present, prober).await?
+        else {
+            return Ok(None);
+        };
+        let name = &interface.name;
+        let consequence = if would_add {
+            "So this node answers no DHCP, as with `--dhcp off`. To boot machines here, add `--dhcp full`"
+        } else {
+            "This node boots the computers there all the same. If they are not yours, restart it with `--dhcp off`"
+        };
+        tracing::warn!("the node {node} is behind a router, and not on the link of {name}. {consequence}");
+        Ok(present.first().copied().filter(|_| would_add))
     }
 
     fn emit_dhcp(&self, mac: String, stage: Stage, address: Option<Ipv4Addr>, reason: String) {

@@ -13,17 +13,17 @@ use fabric::id::{NodeId, ObjectId};
 use fabric::store::{LockMode, Store, StoreOptions};
 use fabric::swarm::FabricTag;
 use fabric::trust::Settings;
-use linux::interface::SLOWEST_LINK;
+use linux::interface::{self, SLOWEST_LINK};
 use machine::carry;
 use model::event::{Event, Events};
 use model::families::Families;
-use model::node_options::NodeConfig;
+use model::node_options::{DhcpMode, NodeConfig};
 use model::settings::{self, RELEASE_HEAD, SETTINGS_HEAD};
 use operator::publish::{Fabric, update_first_release};
 use tokio::net::UnixListener;
 
 use super::begin::Startup;
-use super::own_address::{AddedAddress, AddressChooser};
+use super::own_address::{AddedAddress, AddressChooser, OwnAddress};
 use super::{families, installed};
 use crate::content::fetch::PROGRESS_PACE;
 use crate::serve::dhcp;
@@ -232,7 +232,7 @@ fn stored_settings(
 
 /// Makes sure that the node has an address, and the interface has it too.
 async fn choose_address(
-    Startup { config, role, sockets, .. }: &mut Startup,
+    Startup { config, role, sockets, may_move, .. }: &mut Startup,
     node: NodeId,
     settings: Option<&StoredSettings>,
     events: &Events,
@@ -249,6 +249,9 @@ async fn choose_address(
         return Ok(());
     }
     let has_ipv4 = may_be_lost || configuration.is_none_or(Configuration::has_ipv4);
+    if interface::lacks_ethernet(&config.interface) && role.is_attended() {
+        return take_tunnel_address(config, has_ipv4);
+    }
     let chooser = AddressChooser {
         config,
         configuration,
@@ -260,8 +263,14 @@ async fn choose_address(
         events,
         // The first stage has waited already.
         link_timeout: if role.is_attended() { SLOWEST_LINK } else { Duration::ZERO },
+        may_be_remote: *may_move && role.is_attended(),
     };
-    let (address, is_added) = chooser.choose().await?;
+    let OwnAddress { address, is_added, is_remote } = chooser.choose().await?;
+    if is_remote {
+        config.dhcp = DhcpMode::Off;
+        *may_move = false;
+        sockets.release_boot();
+    }
     if let Some(configuration) = configuration.filter(|_| !may_be_lost) {
         config.families = configuration.families_at(address.addr());
     }
@@ -272,5 +281,18 @@ async fn choose_address(
     }
     config.address = Some(address);
     config.added_address = (may_be_lost || is_added && role.is_attended()).then_some(address);
+    Ok(())
+}
+
+/// Gives the node the address of its tunnel. The program that runs the tunnel owns that, so the node adds none.
+fn take_tunnel_address(config: &mut NodeConfig, has_ipv4: bool) -> anyhow::Result<()> {
+    let name = &config.interface;
+    ensure!(
+        has_ipv4,
+        "a fabric with `ipv4 = false` cannot be joined through {name}: see docs/guide/remote.md"
+    );
+    let address = config.address.or_else(|| interface::first_address(name));
+    config.address =
+        Some(address.with_context(|| format!("{name} has no IPv4 address: connect the tunnel first"))?);
     Ok(())
 }

@@ -29,7 +29,7 @@ async fn connect(to: SocketAddr) -> Option<TcpStream> {
 }
 
 /// Whether a TCP port accepts a connection.
-pub(super) async fn accepts(to: SocketAddr) -> bool {
+pub(crate) async fn accepts(to: SocketAddr) -> bool {
     connect(to).await.is_some()
 }
 
