@@ -11,6 +11,7 @@
 //! | `select`, [`directory`] | the machines that a command names: `n[01-32],@gpu` |
 //! | [`system`], `template` | the resolved system settings of one machine |
 //! | `families` | the IPv6 prefixes, and whether there is IPv4 |
+//! | `leased_network` | the netmask and the routes that a machine takes at its boot |
 //! | [`hosts`] | the lines of `/etc/hosts` |
 //! | [`time`] | the group that `ntp` names |
 //! | `admission` | whether members admit the listed machines |
@@ -41,6 +42,7 @@ mod hints;
 pub mod hosts;
 pub(crate) mod interfaces;
 pub mod layer;
+mod leased_network;
 pub mod modes;
 mod module_args;
 pub mod names;

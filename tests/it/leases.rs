@@ -257,3 +257,50 @@ fn behind_snooping_machines_renew_at_the_trusted_node_and_confirm_when_their_lin
     capture.wait_for("a request after the link has returned", PATIENCE, is_confirmed)?;
     Ok(())
 }
+
+#[test]
+fn a_wider_subnet_and_other_routes_need_a_reboot_and_the_machine_says_so_until_then() -> anyhow::Result<()> {
+    let Some(world) = World::new("lease-wider", "--subnet 172.20.0.0/16 --pool 172.20.8.1-172.20.8.99")?
+    else {
+        return Ok(());
+    };
+    let host = world.lab.host("m1", &world.switch)?;
+    let set = |prefix: u8, router: u8, more: &str| {
+        let subnet = format!("subnet.'172.20.0.0/{prefix}'.routers = '172.20.0.{router}'");
+        let text = format!("{subnet}\nnode.m1.mac = '{}'\n{more}", host.mac());
+        fs::write(world.operator.path("cluster.toml"), text)?;
+        world.operator.done("config set --yes cluster.toml")
+    };
+    let wait_for_state = |state: &str| {
+        let status = world.operator.wait("config status", |status| {
+            let machine = &status["machines"][0];
+            machine["configured"] == status["generation"] && machine["state"] == state
+        });
+        status.map(drop)
+    };
+    set(16, 250, "")?;
+    let up = world.operator.up_on(&world.origin)?;
+    let machine = world.boot(&host, 16)?;
+    machine.wait_for_ip("route", "default via 172.20.0.250")?;
+    wait_for_state("done")?;
+
+    let routes = "node.m1.options.classless-static-route = ['192.0.2.0/24 via 172.20.0.7', '0.0.0.0/0 via 172.20.0.251']";
+    for (prefix, router, more) in [(16, 251, ""), (16, 250, routes), (15, 250, "")] {
+        let said = set(prefix, router, more)?;
+        ensure!(said.contains("need a reboot: m1"), "{said}");
+        wait_for_state("needs-reboot")?;
+        world.operator.done("config undo --yes")?;
+        wait_for_state("done")?;
+    }
+
+    set(15, 250, routes)?;
+    up.kill()?;
+    let _up = world.operator.up_on(&world.origin)?;
+    wait_for_state("needs-reboot")?;
+    machine.process.kill()?;
+    fs::remove_dir_all(&machine.config.state)?;
+    let _agent = world.operator.start_agent(Path::new(NEW), &host, &machine.config)?;
+    machine.wait_for_ip("-4 address", &format!("{}/15", machine.address()))?;
+    machine.wait_for_ip("route", "default via 172.20.0.251")?;
+    wait_for_state("done")
+}

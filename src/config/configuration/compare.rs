@@ -110,7 +110,9 @@ pub fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
     let groups: SortedSet<&String> = groups.collect();
     let names: SortedSet<&String> = old.machines.keys().chain(new.machines.keys()).collect();
     let boots_differ = |name: Option<&str>| {
-        old.kernel_args(name) != new.kernel_args(name) || old.image_of(name) != new.image_of(name)
+        old.kernel_args(name) != new.kernel_args(name)
+            || old.image_of(name) != new.image_of(name)
+            || old.changes_leased_network(new, name)
     };
     let cards: [SortedSet<_>; 2] = [old, new].map(|it| it.by_hardware().collect());
     let has_other_card: SortedSet<&str> =

@@ -25,7 +25,7 @@ use pxe::dhcp::interface::Interface;
 use tokio::time::sleep;
 
 use self::link::LinkWatch;
-use crate::subjects::{Fault, FaultSlot, Link, Options, Phase, Reader, Writer};
+use crate::subjects::{ActiveSettings, Fault, FaultSlot, Link, Options, Phase, Reader, Writer};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 /// File in the state directory with the lease.
@@ -37,6 +37,13 @@ pub(crate) fn inherited(options: &Options) -> Holding {
     let holding: Holding = serde_json::from_slice(&bytes).unwrap_or_default();
     let is_own = holding.lease.as_ref().is_some_and(|lease| lease.terms.address == options.address.addr());
     if is_own { holding } else { Holding::default() }
+}
+
+/// Whether the `settings` have another netmask or other routes than the lease, which keeps its own until a reboot.
+pub(crate) fn is_outdated(holding: &Holding, settings: &ActiveSettings) -> bool {
+    let ActiveSettings { configuration, own_name, .. } = settings;
+    let outdates = |lease: &Lease| configuration.outdates(&lease.terms, own_name.as_deref());
+    configuration.is_understood() && holding.lease.as_ref().is_some_and(outdates)
 }
 
 pub(crate) struct LeaseKeeper {

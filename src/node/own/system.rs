@@ -38,6 +38,7 @@ use self::background::{Journal, Packages};
 use self::footprint::Footprint;
 pub(super) use self::modules::RECORD as LOADED_MODULES;
 use super::init;
+use super::lease::is_outdated;
 use super::network::NetworkClient;
 use crate::subjects::{
     ActiveSettings, ConfigProgress, Configured, Options, Phase, Reader, Services, Shared, Writer,
@@ -217,7 +218,8 @@ impl OwnSystem {
             let modules = self.judge_modules(settings, written.system.as_ref());
             problems.extend(modules.problems);
             let stays = modules.needs_reboot || runner.needs_reboot(&packages.directory);
-            let needs_reboot = self.needs_reboot(settings, stays || moves);
+            let has_old_lease = self.lease.read(|it| is_outdated(it, settings));
+            let needs_reboot = self.needs_reboot(settings, stays || moves || has_old_lease);
             if is_settled && (announced.as_ref() != Some(&problems) || written.changed > 0) {
                 for problem in &problems {
                     if announced.as_ref().is_none_or(|known| !known.contains(problem)) {
@@ -253,6 +255,7 @@ impl OwnSystem {
             tokio::select! {
                 () = self.settings.until(|now| now.as_ref() != Some(settings)) => return,
                 () = self.lease.until(|now| leased_resolver(now) != resolver) => return,
+                () = self.lease.until(|now| is_outdated(now, settings) != has_old_lease) => {}
                 () = runner.advance() => {}
                 has_news = written.inquiry.advance(self.options.main_address()), if is_settled => if has_news {
                     written.failed = None;

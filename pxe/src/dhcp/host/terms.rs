@@ -107,12 +107,11 @@ impl Terms {
         let mask = reply.address_option(OptionCode::SubnetMask)?.to_bits();
         let prefix = u8::try_from(mask.leading_ones()).ok()?;
         let address = reply.yiaddr;
-        let is_usable = |it: Ipv4Addr| is_host(it) && !is_edge(it, address, prefix);
-        if mask != mask_of(prefix) || !is_usable(address) {
+        if mask != mask_of(prefix) || !is_usable(address, address, prefix) {
             return None;
         }
-        let mut routes = routes(reply, address);
-        routes.retain(|route| route.via.is_none_or(is_usable));
+        let routers: Vec<_> = addresses(reply, OptionCode::Router).collect();
+        let routes = routes(address, prefix, &routers, reply.option(OptionCode::ClasslessStaticRoute));
         let name_servers = addresses(reply, OptionCode::DomainNameServer).filter(|it| !it.is_unspecified());
         Some(Self {
             address,
@@ -138,6 +137,11 @@ fn mask_of(prefix: u8) -> u32 {
     !u32::MAX.checked_shr(prefix.into()).unwrap_or(0)
 }
 
+/// Whether a host or a router in the network of `own` can have `address`.
+fn is_usable(address: Ipv4Addr, own: Ipv4Addr, prefix: u8) -> bool {
+    is_host(address) && !is_edge(address, own, prefix)
+}
+
 fn is_host(address: Ipv4Addr) -> bool {
     !matches!(address.octets(), [0 | 127 | 224.., ..])
 }
@@ -158,13 +162,18 @@ fn text(reply: &Packet, code: OptionCode) -> Option<&str> {
     Some(std::str::from_utf8(reply.option(code)?).ok()?.trim_end_matches('\0'))
 }
 
-/// Returns the classless routes, which replace the router (RFC 3442), or else the default route via the first router.
-fn routes(reply: &Packet, own: Ipv4Addr) -> Vec<Route> {
-    let classless = reply.option(OptionCode::ClasslessStaticRoute).and_then(|it| classless_routes(it, own));
-    classless.filter(|routes| !routes.is_empty()).unwrap_or_else(|| {
-        let router = addresses(reply, OptionCode::Router).find(|router| *router != own);
-        Vec::from_iter(router.map(|it| Route { network: Ipv4Addr::UNSPECIFIED, prefix: 0, via: Some(it) }))
-    })
+/// Returns the routes of a client at `own`, whose netmask has `prefix` bits.
+///
+/// Those in the option `classless` replace the router (RFC 3442). Without them the first of the `routers` is the default route.
+#[must_use]
+pub fn routes(own: Ipv4Addr, prefix: u8, routers: &[Ipv4Addr], classless: Option<&[u8]>) -> Vec<Route> {
+    let mut routes = classless.and_then(|it| classless_routes(it, own)).unwrap_or_default();
+    if routes.is_empty() {
+        let router = routers.iter().copied().find(|router| *router != own);
+        routes.extend(router.map(|it| Route { network: Ipv4Addr::UNSPECIFIED, prefix: 0, via: Some(it) }));
+    }
+    routes.retain(|route| route.via.is_none_or(|router| is_usable(router, own, prefix)));
+    routes
 }
 
 /// Returns `None` if the option is malformed.
