@@ -11,13 +11,14 @@ use netlab::wait_until;
 use super::text;
 use crate::dhcp_lab::PATIENCE;
 use crate::manual::block_with;
-use crate::parts::run;
 use crate::released::NEW;
 use crate::released::operator::{PARTS, each};
 use crate::rooted::{Machine, Site};
 
 const CLUSTER: &str = "[node.n1]\nmac = '52:54:00:00:00:11'\nfiles.'/etc/token'.encrypted = 'token'\n";
 const SECRET: &str = "the secret cluster/token\n";
+/// What the guide lets the job run.
+const DEPLOY: &str = "flock --close deploy.lock ./deploy";
 /// Imitates the password store.
 const PASS: &str = "#!/bin/sh\n[ \"$1\" = show ] && echo \"the secret $2\"\n";
 
@@ -62,6 +63,27 @@ fn job(site: &Site, line: &str) -> Output {
     shell.env("BOOTFABRIC_DIR", "home").env("BOOTFABRIC_STATE", "state").output().unwrap()
 }
 
+/// Runs a shell command that must succeed, and returns its output.
+fn shell(site: &Site, line: &str) -> anyhow::Result<String> {
+    let output = job(site, line);
+    ensure!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+}
+
+/// Saves the guide's script, and makes the operator's directory a checkout of a new repository.
+fn check_out(site: &Site) -> anyhow::Result<()> {
+    write_program(&site.operator.path("deploy"), &block_with("docs/guide/deploy.md", "rollout start"))?;
+    let line = "git init -q --bare origin.git && git init -q && git remote add origin origin.git";
+    shell(site, line).map(drop)
+}
+
+/// Commits the configuration, and pushes it. Returns the commit.
+fn push(site: &Site, subject: &str) -> anyhow::Result<String> {
+    let commit = format!("git -c user.name=ci -c user.email=ci@example.org commit -qm '{subject}'");
+    shell(site, &format!("git add cluster deploy && {commit} && git push -q origin HEAD:refs/heads/main"))?;
+    shell(site, "git rev-parse --short HEAD")
+}
+
 fn wait_for_secret(machine: &Machine) -> anyhow::Result<()> {
     let read = || fs::read_to_string(machine.root.join("etc/token")).ok().filter(|text| text == SECRET);
     Ok(wait_until("the secret is on the machine", PATIENCE, read).map(drop)?)
@@ -71,18 +93,11 @@ fn wait_for_secret(machine: &Machine) -> anyhow::Result<()> {
 fn the_script_of_the_guide_deploys_a_commit() -> anyhow::Result<()> {
     let Some((site, machine)) = site("pipeline")? else { return Ok(()) };
     add_machine_in_repair(&site)?;
-    write_program(&site.operator.path("deploy"), &block_with("docs/guide/deploy.md", "rollout start"))?;
-    for words in [
-        "init -q",
-        "add cluster deploy",
-        "-c user.name=ci -c user.email=ci@example.org commit -qm 'Add a token'",
-    ] {
-        run(Command::new("git").args(shlex::split(words).unwrap()).current_dir(&site.operator.directory));
-    }
-    let commit = String::from_utf8(job(&site, "git rev-parse --short HEAD").stdout)?.trim().to_owned();
+    check_out(&site)?;
+    let commit = push(&site, "Add a token")?;
 
     let (output, machine) = std::thread::scope(|scope| {
-        let deploy = scope.spawn(|| job(&site, &format!("./deploy --fast {PARTS} 2>&1")));
+        let deploy = scope.spawn(|| job(&site, &format!("{DEPLOY} --fast {PARTS} 2>&1")));
         // A node reads new steps ten times a second. Without firmware, a machine can ask for its script sooner.
         let machine = machine.wait_for_shutdown().and_then(|()| site.reboot(machine));
         if machine.is_err() {
@@ -103,6 +118,27 @@ fn the_script_of_the_guide_deploys_a_commit() -> anyhow::Result<()> {
     site.run("hardware")?;
     ensure!(site.run("hardware n2").is_err(), "a machine that is off has reported its hardware");
     Ok(())
+}
+
+#[test]
+fn the_script_of_the_guide_signs_neither_an_old_commit_nor_files_that_the_image_cannot_apply()
+-> anyhow::Result<()> {
+    let Some((site, _machine)) = site("stale-job")? else { return Ok(()) };
+    check_out(&site)?;
+    let log = site.operator.json("log")?;
+    let stops = |words: &str| {
+        let output = job(&site, &format!("{DEPLOY} --fast {PARTS}"));
+        let said = String::from_utf8(output.stderr)?;
+        ensure!(!output.status.success() && said.contains(words), "{said}");
+        ensure!(site.operator.json("log")? == log, "it has signed something: {said}");
+        Ok(())
+    };
+    let older = push(&site, "Add a token")?;
+    fs::write(site.operator.path("cluster/units.toml"), "all.units.missing = 'enabled'\n")?;
+    push(&site, "Enable a unit")?;
+    stops("the image has no such unit")?;
+    shell(&site, &format!("git checkout -q {older}"))?;
+    stops("not the newest commit")
 }
 
 #[test]
