@@ -8,17 +8,20 @@ mod effects;
 pub(super) mod encrypted;
 mod fixed_addresses;
 mod http_port;
+mod images;
 mod import;
 mod load;
 mod parent;
 mod print;
 mod replace;
+mod restarts;
 mod secrets;
 mod set;
 mod skeleton;
 mod status;
 mod subnet;
 mod too_old;
+mod undo;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -73,6 +76,8 @@ Example:
   address = \"10.77.0.10\"
   group = \"compute\"")]
     Set(SetArgs),
+    /// Return to the configuration before, or to an earlier one
+    Undo(undo::Args),
     /// Check a configuration without applying it
     Check(CheckOnlyArgs),
     /// Show the active configuration, or one machine's settings
@@ -206,6 +211,7 @@ struct GetArgs {
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     match &args.command {
         Command::Set(args) => set::run(args)?.print(&args.files.target),
+        Command::Undo(args) => undo::run(args),
         Command::Check(args) => check(args),
         Command::Show(args) => show(args),
         Command::Render(args) => render(args),
@@ -299,7 +305,7 @@ fn check(CheckOnlyArgs { files: args, secrets, basis }: &CheckOnlyArgs) -> anyho
     }
 }
 
-/// The result of `config set` and `config check`. Field names are an interface.
+/// The result of `config set`, `config undo` and `config check`. Field names are an interface.
 #[derive(serde::Serialize)]
 struct Outcome {
     generation: u64,
@@ -311,6 +317,8 @@ struct Outcome {
     undone: Vec<parent::Loss>,
     #[serde(skip_serializing_if = "Option::is_none")]
     effects: Option<effects::Effects>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restored: Option<undo::Restored>,
 }
 
 impl Outcome {
@@ -322,6 +330,7 @@ impl Outcome {
             nodes,
             undone: Vec::new(),
             effects: None,
+            restored: None,
         })
     }
 
@@ -331,6 +340,8 @@ impl Outcome {
         }
         let what = if self.set {
             format!("configuration {} is active", self.generation)
+        } else if self.restored.is_some() {
+            "the active configuration has these files already; nothing was changed".to_owned()
         } else {
             "the configuration is valid; nothing was changed".to_owned()
         };
@@ -421,7 +432,7 @@ fn diff(args: &DiffArgs) -> anyhow::Result<()> {
     let difference = old.changes_to(&new);
     let effects = basis.fabric.as_ref().map(|fabric| {
         let side = |config| effects::Side { heads: &fabric.heads, settings: &basis.settings, config };
-        effects::Effects::new(fabric, &side(&old), &side(&new))
+        effects::Effects::new(fabric, &side(&old), &side(&new), &images::Roots::default(), false)
     });
     if args.target.common.json {
         let mut json = serde_json::to_value(difference)?;

@@ -5,8 +5,10 @@ mod cut_off;
 mod keys;
 mod pipeline;
 mod reboot;
+mod remote;
 mod scripts;
 mod simulation;
+mod undo;
 
 use std::fs;
 use std::path::Path;
