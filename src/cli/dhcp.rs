@@ -54,7 +54,7 @@ only boot files.
 Otherwise each node that has left the addresses to another server looks for it,
 and takes over if it is silent for 30 s. The command waits for this computer's
 node, and fails if that gives no addresses afterwards. A node with `--dhcp off`
-can only pass the request on.")]
+passes the request on, and fails because it cannot see the result.")]
     Resume(TargetArgs),
 }
 
@@ -146,7 +146,7 @@ fn undo_stop(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
             Some(dhcp) if status.serves_boot => break dhcp,
             Some(_) => "this node boots no machines: `bootfabric status` says why",
             None if names.is_empty() => NO_RESPONDER,
-            None => return print_remote(target, &names, "These nodes answer DHCP again"),
+            None => return print_remote(target, &names),
         };
         ensure!(began.elapsed() < TIMEOUT, "the stop has ended, but {failure}");
     };
@@ -166,17 +166,14 @@ fn undo_stop(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
 
 fn take_over(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
     let before = status(target, fabric)?;
-    let names = answering(&before);
-    ensure!(before.dhcp.is_some() || !names.is_empty(), NO_RESPONDER);
+    ensure!(before.dhcp.is_some() || !answering(&before).is_empty(), NO_RESPONDER);
     sign(target, fabric, Dhcp::TakeOver)?;
 
     eprintln!("Nodes that give no addresses look for the other server for 30 s.");
-    if before.dhcp.is_none() {
-        eprintln!(
-            "This node answers no DHCP, so it cannot see the result: run `bootfabric status` on a machine then."
-        );
-        return print_remote(target, &names, "These nodes answer DHCP");
-    }
+    ensure!(
+        before.dhcp.is_some(),
+        "the request is signed, but this node answers no DHCP and cannot see the result: run `bootfabric status` on a machine"
+    );
     let began = Instant::now();
     loop {
         let dhcp = status(target, fabric)?.dhcp.context("this node has stopped answering DHCP")?;
@@ -197,9 +194,10 @@ fn take_over(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
 }
 
 /// Prints the result on a computer that answers no DHCP: the `names` of the nodes that do.
-fn print_remote(target: &TargetArgs, names: &[String], text: &str) -> anyhow::Result<()> {
+fn print_remote(target: &TargetArgs, names: &[String]) -> anyhow::Result<()> {
     if target.common.json {
         return target.print_json(&json!({ "gives_addresses": false, "answering": names }));
     }
-    print_line(&format!("{text}: {}", Printable::line(&fold(names.iter().map(String::as_str)))))
+    let names = fold(names.iter().map(String::as_str));
+    print_line(&format!("These nodes answer DHCP again: {}", Printable::line(&names)))
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use netlab::{Host, Process, Switch};
 
-use super::{Team, alone, build, colleague};
+use super::{Team, alone, build, colleague, refused};
 use crate::configuration::operator::has;
 use crate::dhcp_lab::{Farm, Link, PATIENCE, PXE_CLIENT, RETRY};
 use crate::manual::block_with;
@@ -117,7 +117,7 @@ fn an_operator_behind_a_tunnel_and_nat_commands_the_fabric() -> anyhow::Result<(
     ensure!(!is_answered(&farm, 1)?);
     assert_eq!(bob.json("dhcp resume")?["answering"][0], "m1");
     farm.lease(&[2].into())?;
-    has(&bob.done("dhcp resume")?, &["cannot see the result"]);
+    has(&refused(bob, "dhcp resume", "failed")?, &["is signed", "cannot see the result"]);
     for words in ["status --check", "explain m1", "hardware", "report -o report.md"] {
         bob.done(words)?;
     }
