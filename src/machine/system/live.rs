@@ -5,10 +5,12 @@
 //! | this one | which actions a change needs; no I/O |
 //! | `queue` | their order and their retries; no I/O |
 //! | `action`, `systemd` | how each is done, mostly by the system's own programs |
+//! | `parameters` | the values that kernel parameters had before |
 //! | `persistent` | settings that stay in effect until the next boot |
 //! | `runner` | the tasks, and the record for a successor process |
 
 mod action;
+mod parameters;
 mod persistent;
 mod queue;
 mod runner;

@@ -117,6 +117,15 @@ impl Persistent {
         }
     }
 
+    pub(super) fn has_parameter(&self, name: &str) -> bool {
+        self.0.contains_key(&Kind::Sysctl.named(name))
+    }
+
+    /// Notes that a kernel parameter has its earlier value again.
+    pub(super) fn remove_parameter(&mut self, name: &str) {
+        self.0.remove(&Kind::Sysctl.named(name));
+    }
+
     /// Notes that something else has mounted `point`. Its entry takes effect at the next boot.
     pub(super) fn add_foreign(&mut self, point: &str) {
         self.0.insert(Kind::Mount.named(point), FOREIGN.to_owned());

@@ -17,6 +17,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use super::super::plan::is_of_init;
 use super::super::units::install::Name;
 use super::super::{Applied, mounted_at};
+use super::parameters::EarlierValues;
 use super::persistent::Persistent;
 use super::queue::{Id, Queue};
 use super::systemd::{self, Health};
@@ -45,6 +46,8 @@ struct Record {
     actions: Vec<Action>,
     /// Whether init had not started when this was written.
     is_booting: bool,
+    #[serde(default)]
+    parameters: EarlierValues,
 }
 
 /// The result of a task.
@@ -65,6 +68,7 @@ pub struct Runner {
     /// The persistent settings that are in effect, and those that are configured.
     lasting: Persistent,
     configured: Persistent,
+    parameters: EarlierValues,
     automounts: SortedSet<String>,
     background: SortedSet<String>,
     /// The mount points that require a unit. Each attempt runs that unit again, which may format a disk.
@@ -83,7 +87,12 @@ impl Runner {
     /// Records `system` as that of a machine whose init is about to start. Init does the work; the actions repeat what
     /// fails there.
     pub fn before_init(state: &Path, system: &System) {
-        let record = Record { units: Units::of(system), actions: at_boot(system), is_booting: true };
+        let record = Record {
+            units: Units::of(system),
+            actions: at_boot(system),
+            is_booting: true,
+            ..Record::default()
+        };
         save(&state.join(RECORD), &record);
         save(&state.join(LASTING), &Persistent::of(system));
     }
@@ -97,6 +106,7 @@ impl Runner {
         {
             wait_for_init(has_systemd).await;
         }
+        let parameters = record.as_ref().map(|record| record.parameters.clone()).unwrap_or_default();
         let (units, actions) = record.map(|record| (record.units, record.actions)).unzip();
         let mut queue = Queue::default();
         actions.into_iter().flatten().for_each(|action| queue.add(action, Instant::now()));
@@ -106,6 +116,7 @@ impl Runner {
             health: watched.map(|unit| (unit.clone(), Health::Starting)).collect(),
             configured: lasting.clone(),
             lasting,
+            parameters,
             state,
             has_systemd,
             queue,
@@ -136,6 +147,12 @@ impl Runner {
             new.retain(|point| !is_of_init(point));
             let mounted = mounted_at(&new).unwrap_or_default();
             mounted.intersection(&new).for_each(|point| self.lasting.add_foreign(point));
+            for name in self.parameters.restore(&system.sysctl) {
+                self.lasting.remove_parameter(&name);
+            }
+            for name in system.sysctl.keys().filter(|name| !self.lasting.has_parameter(name)) {
+                self.parameters.add(name);
+            }
         }
         let change = Change { past, lasting: &self.lasting, system, applied, has_systemd: self.has_systemd };
         let actions = change.actions(systemd::has_unit);
@@ -172,7 +189,12 @@ impl Runner {
     /// Works until the progress may have changed. If this is cancelled, nothing is lost.
     pub async fn advance(&mut self) {
         let now = Instant::now();
-        for (id, action) in self.queue.start(now) {
+        let due = self.queue.start(now);
+        let sets_parameter = due.iter().any(|(_, it)| matches!(it, Action::Parameter(..) | Action::Patterns));
+        if sets_parameter && self.parameters.read() {
+            self.save();
+        }
+        for (id, action) in due {
             let is_automount = matches!(&action, Action::Mount(point) if self.automounts.contains(point));
             let is_background = matches!(&action, Action::Mount(point) if self.background.contains(point));
             let work = action.run(self.has_systemd, is_automount, is_background);
@@ -360,7 +382,8 @@ impl Runner {
             _ => None,
         });
         self.lasting.add(&self.configured, &unmounts.collect());
-        let record = Record { units: self.units.clone().unwrap_or_default(), actions, is_booting: false };
+        let units = self.units.clone().unwrap_or_default();
+        let record = Record { units, actions, is_booting: false, parameters: self.parameters.clone() };
         save(&self.state.join(RECORD), &record);
         save(&self.state.join(LASTING), &self.lasting);
     }
@@ -402,7 +425,7 @@ mod tests {
              units.db = 'enabled'\nscratch.fast = {disks = 'nvme', mount = '/fast'}",
         );
         save(&state.path().join(ENTRIES), &system.scratch);
-        let record = Record { units: Units::of(&system), actions: at_boot(&system), is_booting: false };
+        let record = Record { units: Units::of(&system), actions: at_boot(&system), ..Record::default() };
         save(&state.path().join(RECORD), &record);
         let mut runner = Runner::resume(state.path().to_owned(), true).await;
         runner.change(&system, &Applied::default());

@@ -79,7 +79,7 @@ pub(in crate::system) fn link_target(link: &str, target: &str) -> String {
 }
 
 /// Whether `text` matches a pattern with the wildcards `*`, `?` and `[…]` (glob(7)).
-pub(super) fn matches(pattern: &str, text: &str) -> bool {
+pub(in crate::system) fn matches(pattern: &str, text: &str) -> bool {
     // For each prefix of the text, whether it matches the part of the pattern that has been read.
     let mut prefixes: Vec<bool> = (0..=text.len()).map(|length| length == 0).collect();
     let mut rest = pattern.as_bytes();
