@@ -22,7 +22,7 @@ pub(super) enum Obstacle {
     Refused(String),
     /// The node has no peers.
     Alone,
-    /// Its peers did not answer in time.
+    /// Its peers did not answer in time. They may have the change: it may even have cut them off.
     Silence,
     /// The change admits the fabric's first machines, which have not joined yet.
     Joining,
@@ -103,9 +103,11 @@ impl Delivery {
                     .to_owned()
             }
             (Some(Obstacle::Refused(why)), _) => format!("{NONE}: {why}"),
-            (Some(Obstacle::Silence), _) => format!(
-                "{NONE}: no peer confirmed it in time. Keep the node running, and check the link and `bootfabric status`."
-            ),
+            (Some(Obstacle::Silence), _) => {
+                "Warning: no machine confirmed the change in time, but it may have arrived. Keep the node running, and \
+                 check the link and `bootfabric config status`."
+                    .to_owned()
+            }
         }
     }
 }
@@ -125,6 +127,12 @@ mod tests {
             "The change reached 32 machines directly, and spreads to all 200 online."
         );
         assert!(line(None, 3).starts_with("The change was sent to 3 machines."));
+    }
+
+    #[test]
+    fn a_missing_confirmation_does_not_mean_that_no_machine_has_the_change() {
+        let line = Delivery { obstacle: Some(Obstacle::Silence), ..Delivery::without_node(true) }.line();
+        assert!(!line.contains("reached no machine") && line.contains("may have arrived"), "{line}");
     }
 
     #[test]
