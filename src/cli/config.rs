@@ -134,6 +134,9 @@ struct SetArgs {
     /// Fail if this would undo a change by another key
     #[arg(long, conflicts_with = "parent")]
     no_undo: bool,
+    /// Make machines try the entries again that they have undone
+    #[arg(long)]
+    retry: bool,
     /// Make this the fabric's own subnet
     #[arg(long, value_name = "A.B.C.D/N", value_parser = linux::interface::parse_cidr)]
     subnet: Option<ipnet::Ipv4Net>,

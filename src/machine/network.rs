@@ -48,7 +48,7 @@ pub struct State {
     pub links: Links,
     /// A change that is not yet confirmed.
     pub trial: Option<Trial>,
-    /// Generation of the settings whose network was undone.
+    /// Generation of the settings whose network a node of release 0.4.0 has undone. Its successor takes it over.
     pub refused: Option<u64>,
     /// Whether that was because large packets were lost.
     #[serde(default)]

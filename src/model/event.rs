@@ -119,6 +119,15 @@ pub enum Event {
         /// Whether a change takes effect only after a reboot.
         needs_reboot: bool,
     },
+    /// This machine returns to the entries that it had before a change, because the change has cut it off.
+    ConfigUndone {
+        /// Generation of the settings with the change.
+        generation: u64,
+        /// The names of the entries. `network` stands for all interfaces.
+        entries: Vec<String>,
+        /// `no-answer`, `blocked` or `large-packets`.
+        reason: String,
+    },
     /// This machine applied a new network configuration.
     NetworkSet {
         /// Its interfaces.

@@ -68,7 +68,7 @@
 //! | `recorder` | `peers/diagnostics/journal` | the last events, for bug reports | restart | first |
 //! | `lease` | `own/lease` | `lease`, `Lease` in `faults` | restart | first |
 //! | `lease-ipv6` | `own/lease/ipv6` | without IPv4, `Lease` in `faults` | restart | first |
-//! | `network` | `own/network` | `link`, `leased_address`, `network_problems` | restart | first |
+//! | `network` | `own/network` | `link`, `leased_address` | restart | first |
 //! | `neighbour-table` | `own/neighbour_table` | | restart | first |
 //! | `firmware` | `own/firmware` | `firmware_problems` | restart | first |
 //! | `system` | `own/system` | `configured` | restart | first |

@@ -20,5 +20,6 @@ mod sealed;
 pub(crate) mod soft_reboot;
 pub(crate) mod sources;
 pub mod system;
+pub(crate) mod trial;
 pub(crate) mod upgrade;
 pub(crate) mod watchdog;

@@ -157,8 +157,6 @@ subjects! {
         lease: Holding,
         /// The interface's new address, with which the node must start again.
         leased_address: Option<Ipv4Net>,
-        /// The problems of the network configuration that was applied last.
-        network_problems: Vec<String>,
         /// What the firmware has refused: the fabric's keys, or a revocation.
         firmware_problems: Vec<String>,
         /// Why the installed disk does not follow the fabric's version.

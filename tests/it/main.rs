@@ -79,6 +79,7 @@ mod storm;
 mod team;
 mod templates;
 mod time;
+mod trials;
 mod upgrade;
 mod vm;
 mod wrong_files;

@@ -44,7 +44,7 @@ pub(crate) const EMPTY_PROGRAM: &str = "#!/bin/sh\n";
 pub(crate) struct Site {
     pub(crate) operator: Operator,
     pub(crate) link: Link,
-    computer: Host,
+    pub(crate) computer: Host,
     is_private: bool,
 }
 

@@ -49,12 +49,17 @@ fn sign(args: &SetArgs, fabric: &Fabric, next: &LoadedConfig) -> anyhow::Result<
             && fabric
                 .choices()
                 .is_ok_and(|active| configure::is_in_force(&fabric.heads, &active.configuration));
-        if is_same {
+        // Machines take the same settings under a new generation as the request.
+        ensure!(
+            is_same || !args.retry,
+            "--retry needs the active configuration: set these files without it first"
+        );
+        if is_same && !args.retry {
             parent::remember(&home, path, fabric.settings_id()?);
             warn_of_conflicts(fabric);
             return Outcome::unchanged(Some(fabric), &settings, nodes);
         }
-        if !target.common.json && (moved == settings || now.files != next.files) {
+        if !target.common.json && !args.retry && (moved == settings || now.files != next.files) {
             print_changes(now, next, encryption.is_changed)?;
         }
         fixed_addresses::warn(target, fabric, &now.configuration, &next.configuration);

@@ -111,6 +111,13 @@ fn describe(event: &Event) -> Option<(String, String)> {
         Event::MachinesRefused { generation, error } => {
             about("machines", format!("WARNING: cannot apply configuration {generation}: {error}"))
         }
+        Event::ConfigUndone { generation, entries, .. } => about(
+            "machines",
+            format!(
+                "WARNING: configuration {generation} cut this machine off: undoes {}",
+                entries.join(", ")
+            ),
+        ),
         Event::SettingsNotInForce { generation, operator } => about(
             "settings",
             format!(

@@ -1,15 +1,13 @@
 //! Applies this machine's network configuration: before anything large is downloaded, and whenever the
 //! configuration changes.
 //!
-//! The node has its own connections over this network. If other nodes answered before a change and none does for
-//! [`SLOWEST_PORT`] after the link has returned, the change is undone and not tried again until the configuration changes.
-//! So is a larger MTU whose packets are lost.
+//! The node has its own connections over this network. So a change is unconfirmed, and the interfaces before it stay on
+//! record, until its [trial](super::trial) says to keep it or to undo it.
 //!
-//! [`Network`] takes requests to apply a configuration, and reads `members`, `phase`, `settings` and `lease`. It alone
-//! writes `link`, `leased_address` and `network_problems`.
+//! [`Network`] takes these requests, and reads `members`, `phase`, `settings` and `lease`. It alone writes `link` and
+//! `leased_address`.
 
 mod lease;
-mod witnesses;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -19,11 +17,7 @@ use std::time::Duration;
 use anyhow::Context;
 use config::network::links::{Links, steps};
 use config::network::resolve::resolve;
-use fabric::swarm::MemberInfo;
-use futures::future::join_all;
 use ipnet::Ipv4Net;
-use linux::interface::{SLOWEST_PORT, has_link};
-use linux::mac::Mac;
 use machine::lazy_root::LazyFiles;
 use machine::network::{State, Trial, managers, ports};
 use model::event::{Event, Events};
@@ -31,40 +25,75 @@ use pxe::dhcp::host::Holding;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use self::witnesses::{ANSWER_TIMEOUT, answer_again, answers, lose_large_packets};
-use crate::peers::machine_states::States;
-use crate::replica::Topic;
-use crate::subjects::{
-    ActiveSettings, Client, Link, Member, Options, Phase, Reader, Requests, Shared, Writer,
-};
+use super::trial::witnesses::Witnesses;
+use crate::subjects::{ActiveSettings, Client, Link, Options, Phase, Reader, Requests, Shared, Writer};
 use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
 
-/// How long a running machine looks for a node with a large MTU. The others apply the same change at about the same time.
-const MTU_PATIENCE: Duration = Duration::from_secs(5);
-/// How long a newly started node waits to discover peers.
-const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a change that waits checks whether the root is complete.
 const ROOT_POLL: Duration = Duration::from_millis(500);
-/// Maximum number of nodes to probe.
-const MAX_ASKED: usize = 16;
+/// How long a network manager may take to reload.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Asks for the network of these settings, and gets the problems when it is applied.
-pub(crate) type NetworkClient = Client<Shared<ActiveSettings>, Vec<String>>;
+/// Asks the task `system` for the network of these settings, and gets the answer when it works or is undone.
+pub(crate) type NetworkClient = Client<Shared<ActiveSettings>, ()>;
+
+/// What [`Network`] is asked to do. Each request can be repeated.
+#[derive(Clone)]
+pub(crate) enum Request {
+    /// Applies the interfaces of these settings.
+    Set(Shared<ActiveSettings>),
+    /// Confirms the change that is unconfirmed.
+    Keep,
+    /// Returns to the interfaces before that change.
+    Undo,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Outcome {
+    pub(crate) problems: Vec<String>,
+    pub(crate) standing: Standing,
+}
+
+impl Outcome {
+    pub(crate) fn failed(error: &anyhow::Error) -> Self {
+        Self { problems: vec![format!("network: {error:#}")], ..Self::default() }
+    }
+}
+
+/// Whether the interfaces need a trial.
+#[derive(Debug, Default)]
+pub(crate) enum Standing {
+    #[default]
+    Confirmed,
+    Unconfirmed {
+        /// The nodes that answered before the change.
+        witnesses: Vec<SocketAddr>,
+        /// The MTU before it, if that was smaller.
+        smaller_mtu: Option<u32>,
+    },
+    /// They were not set, because a node of release 0.4.0 has undone them.
+    Refused { lost_large_packets: bool },
+}
+
+impl Standing {
+    fn of(state: &State) -> Self {
+        let Some(trial) = &state.trial else { return Self::Confirmed };
+        let smaller_mtu =
+            state.mtu_in(&trial.before).filter(|before| Some(*before) < state.mtu_in(&state.links));
+        Self::Unconfirmed { witnesses: trial.witnesses.clone(), smaller_mtu }
+    }
+}
 
 pub(crate) struct Network {
     pub(crate) options: Arc<Options>,
     pub(crate) events: Events,
-    pub(crate) requests: Requests<Shared<ActiveSettings>, Vec<String>>,
-    pub(crate) members: Reader<Arc<[Member]>>,
+    pub(crate) requests: Requests<Request, Outcome>,
+    pub(crate) witnesses: Witnesses,
     pub(crate) phase: Reader<Phase>,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) lease: Reader<Holding>,
     pub(crate) link: Writer<Link>,
     pub(crate) leased_address: Writer<Option<Ipv4Net>>,
-    pub(crate) network_problems: Writer<Vec<String>>,
-    /// The settings that are being applied.
-    pub(crate) applying: Option<Shared<ActiveSettings>>,
-    pub(crate) states: Topic<States>,
 }
 
 impl Task for Network {
@@ -73,16 +102,13 @@ impl Task for Network {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        // After a restart: a change that has cut the machine off must still be undone, and no new request may come.
-        if let Some(settings) = self.applying.clone() {
-            self.serve(settings).await;
-        }
         loop {
             self.follow_lease().await;
             tokio::select! {
-                Some((settings, answer)) = self.requests.recv() => {
+                Some((request, answer)) = self.requests.recv() => {
+                    let outcome = self.serve(request).await.unwrap_or_else(|error| Outcome::failed(&error));
                     // The client may be gone.
-                    let _ = answer.send(self.serve(settings).await);
+                    let _ = answer.send(outcome);
                 }
                 () = self.lease.changed() => {}
             }
@@ -91,77 +117,109 @@ impl Task for Network {
 }
 
 impl Network {
-    async fn serve(&mut self, settings: Shared<ActiveSettings>) -> Vec<String> {
-        self.applying = Some(settings.clone());
-        let problems =
-            self.apply(&settings).await.unwrap_or_else(|error| vec![format!("network: {error:#}")]);
-        self.applying = None;
-        self.network_problems.set(problems.clone());
-        problems
+    async fn serve(&self, request: Request) -> anyhow::Result<Outcome> {
+        self.revert_half_change().await?;
+        match request {
+            Request::Set(settings) => self.set(&settings).await,
+            Request::Keep => self.conclude(false).await.map(|()| Outcome::default()),
+            Request::Undo => self.conclude(true).await.map(|()| Outcome::default()),
+        }
     }
 
-    /// Applies the network configuration of `settings`. Returns the problems.
-    async fn apply(&self, settings: &ActiveSettings) -> anyhow::Result<Vec<String>> {
-        // A configuration that is not understood has no interfaces, so all would be removed.
-        if !settings.configuration.is_understood() {
-            return Ok(Vec::new());
-        }
-        let options = &self.options;
+    /// Applies the network configuration of `settings`.
+    async fn set(&self, settings: &ActiveSettings) -> anyhow::Result<Outcome> {
+        let directory = &self.options.state;
         let generation = settings.signed.generation;
         let wanted = settings.configuration.network(settings.own_name.as_deref());
-        if wanted.is_empty() && State::read(&options.state).is_none() {
-            return Ok(Vec::new());
+        if wanted.is_empty() && State::read(directory).is_none() {
+            return Ok(Outcome::default());
         }
         let mut state = self.state()?;
-        // The node was restarted in the middle of a change.
-        self.confirm_or_revert(&mut state).await?;
+        // A configuration that is not understood has no interfaces, so all would be removed.
+        if !settings.configuration.is_understood() {
+            return Ok(Outcome { problems: Vec::new(), standing: Standing::of(&state) });
+        }
         let cards = ports::all();
         let (next, mistakes) = resolve(&wanted, &state.base, |card| ports::find(&cards, card));
         let mut problems: Vec<String> = mistakes.iter().map(ToString::to_string).collect();
+        if let Some(refused) = state.refused.take() {
+            let lost_large_packets = std::mem::take(&mut state.lost_large_packets);
+            state.write(directory)?;
+            if refused == generation {
+                return Ok(Outcome { problems, standing: Standing::Refused { lost_large_packets } });
+            }
+        }
         let by_dhcp = |links: &Links| -> Vec<String> {
             links.iter().filter(|(_, link)| link.dhcp).map(|(name, _)| name.clone()).collect()
         };
         if steps(&state.links, &next).is_empty() && by_dhcp(&state.links) == by_dhcp(&next) {
-            if state.refused.take().is_some() {
-                state.write(&options.state)?;
-            }
-            return Ok(problems);
-        }
-        if state.refused == Some(generation) {
-            problems.push(undone(&state));
-            return Ok(problems);
+            return Ok(Outcome { problems, standing: Standing::of(&state) });
         }
         if !self.may_lose_network().await {
             problems.push(
                 "network: the change needs a reboot, because this machine reads its root over the network"
                     .to_owned(),
             );
-            return Ok(problems);
+            return Ok(Outcome { problems, standing: Standing::of(&state) });
         }
         if self.state()?.base != state.base {
             // The lease has changed during the wait.
-            return Box::pin(self.apply(settings)).await;
+            return Box::pin(self.set(settings)).await;
         }
-        let witnesses = self.witnesses().await;
-        let before = state.links.clone();
-        state.refused = None;
-        state.trial = Some(Trial { generation, before, next: next.clone(), is_set: false, witnesses });
-        state.write(&options.state)?;
-        let changed = self.change(&mut state, next).await;
-        match &mut state.trial {
-            Some(trial) if changed.is_ok() => trial.is_set = true,
-            // The change was already reverted.
-            _ => state.trial = None,
+        // A correction is judged together with the change that it corrects.
+        let unconfirmed = state.trial.take();
+        let (before, witnesses) = match unconfirmed.clone() {
+            Some(trial) => (trial.before, trial.witnesses),
+            None => (state.links.clone(), self.witnesses.answering().await),
+        };
+        let trial = Trial { generation, before, next: next.clone(), is_set: false, witnesses };
+        state.trial = Some(trial.clone());
+        state.write(directory)?;
+        match self.change(&mut state, next).await {
+            Ok(refused) => {
+                problems.extend(refused);
+                state.trial = Some(Trial { is_set: true, ..trial });
+            }
+            // Its steps are already reverted.
+            Err(error) => {
+                problems.push(format!("network: {error:#}"));
+                state.trial = unconfirmed;
+            }
         }
-        state.write(&options.state)?;
-        problems.extend(changed?);
-        self.confirm_or_revert(&mut state).await?;
-        if state.refused.is_some() {
-            problems.push(undone(&state));
+        state.write(directory)?;
+        Ok(Outcome { problems, standing: Standing::of(&state) })
+    }
+
+    /// Ends the change that is unconfirmed, if there is one.
+    async fn conclude(&self, is_undone: bool) -> anyhow::Result<()> {
+        let Some(mut state) = State::read(&self.options.state) else { return Ok(()) };
+        let Some(Trial { before, .. }) = state.trial.take() else { return Ok(()) };
+        let bad = state.links.clone();
+        if is_undone && let Err(error) = self.change(&mut state, before.clone()).await {
+            tracing::error!("the previous network configuration was only partly restored: {error:#}");
+            state.links = before;
+            let half = state.clone();
+            spawn_change(move || half.restore(&bad)).await?;
+            self.announce(&state)?;
         }
-        let links = state.links.keys().cloned().collect();
-        self.events.emit(Event::NetworkSet { links, undone: state.refused.is_some() });
-        Ok(problems)
+        state.write(&self.options.state)?;
+        self.events
+            .emit(Event::NetworkSet { links: state.links.keys().cloned().collect(), undone: is_undone });
+        Ok(())
+    }
+
+    /// Reverts the steps of a change in the middle of which the node was restarted.
+    async fn revert_half_change(&self) -> anyhow::Result<()> {
+        let Some(mut state) = State::read(&self.options.state) else { return Ok(()) };
+        let Some(trial) = state.trial.take().filter(|trial| !trial.is_set) else { return Ok(()) };
+        let half = state.clone();
+        let next = trial.next.clone();
+        spawn_change(move || half.restore(&next)).await?;
+        if state.links != trial.before {
+            // It was a correction, and the change before it is still unconfirmed.
+            state.trial = Some(Trial { is_set: true, next: state.links.clone(), ..trial });
+        }
+        state.write(&self.options.state)
     }
 
     /// Returns the network as a node has set it, or else as the first stage has.
@@ -189,50 +247,6 @@ impl Network {
         !files.is_mounted()
     }
 
-    /// Confirms a pending change, or reverts it if no other node answers.
-    async fn confirm_or_revert(&self, state: &mut State) -> anyhow::Result<()> {
-        let Some(trial) = state.trial.clone() else { return Ok(()) };
-        if !trial.is_set {
-            let half = state.clone();
-            spawn_change(move || half.restore(&trial.next)).await?;
-        } else if !self.works(state, &trial).await {
-            state.refused = Some(trial.generation);
-            let bad = state.links.clone();
-            if let Err(error) = self.change(state, trial.before.clone()).await {
-                tracing::error!("the previous network configuration was only partly restored: {error:#}");
-                state.links = trial.before;
-                let half = state.clone();
-                spawn_change(move || half.restore(&bad)).await?;
-                self.announce(state)?;
-            }
-        }
-        state.trial = None;
-        state.write(&self.options.state)
-    }
-
-    /// Whether other nodes can be reached after a change, also with the packets of a larger MTU.
-    async fn works(&self, state: &mut State, trial: &Trial) -> bool {
-        state.lost_large_packets = false;
-        if !answer_again(&trial.witnesses, || has_link(state.interface())).await {
-            return false;
-        }
-        let Some(before) = state.mtu_in(&trial.before) else { return true };
-        let has_grown = state.mtu_in(&state.links).is_some_and(|now| now > before);
-        if !has_grown {
-            return true;
-        }
-        // A router tells the sender that a packet is too large. A switch does not.
-        let members = self.members.get();
-        let near = members
-            .iter()
-            .map(|it| &it.info)
-            .filter(|it| it.http_port > 0 && self.options.address.contains(&it.address));
-        let near: Vec<SocketAddr> = near.take(MAX_ASKED).map(|it| it.dial_address(it.http_port)).collect();
-        let patience = if self.phase.get() == Phase::FirstStage { Duration::ZERO } else { MTU_PATIENCE };
-        state.lost_large_packets = lose_large_packets(&near, before, patience).await;
-        !state.lost_large_packets
-    }
-
     /// Changes the interfaces, and notifies the rest of the system. Returns the settings that cards rejected.
     async fn change(&self, state: &mut State, next: Links) -> anyhow::Result<Vec<String>> {
         let has_manager = self.phase.get() != Phase::FirstStage;
@@ -256,46 +270,6 @@ impl Network {
         self.link.set(Link::named(state.interface()));
         self.options.save(state.interface())
     }
-
-    /// Returns nodes that answer now, to probe them again after a change.
-    ///
-    /// Managed machines may all apply the same mistake and still reach each other, so they are used only if no other node
-    /// answers.
-    async fn witnesses(&self) -> Vec<SocketAddr> {
-        let _ = timeout(DISCOVERY_TIMEOUT, self.members.until(|members| !members.is_empty())).await;
-        let states = self.states.read().await;
-        let is_configured = |member: &MemberInfo| {
-            let state = member.mac.and_then(|mac| states.get(&Mac(mac))).map(|known| &known.state);
-            // Machines that are booting now will get the same configuration.
-            state.is_some_and(|state| state.configured > 0 || !state.is_running())
-        };
-        let members = self.members.get();
-        let members = members.iter().filter(|member| member.info.http_port > 0);
-        let mut known: Vec<(bool, SocketAddr)> = members
-            .map(|member| (is_configured(&member.info), member.info.dial_address(member.info.http_port)))
-            .collect();
-        compact::sort(&mut known);
-        let asked = known.into_iter().take(MAX_ASKED);
-        let asked = asked.map(|(is_configured, address)| async move {
-            answers(address).await.then_some((is_configured, address))
-        });
-        let answered: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-        let has_others = answered.iter().any(|(is_configured, _)| !is_configured);
-        let counts = answered.into_iter().filter(|(is_configured, _)| !(has_others && *is_configured));
-        counts.map(|(_, address)| address).collect()
-    }
-}
-
-fn undone(state: &State) -> String {
-    if state.lost_large_packets {
-        return "network: packets of the new MTU do not reach other nodes, so the change was undone: allow jumbo frames on \
-                the switch, or lower `mtu`"
-            .to_owned();
-    }
-    format!(
-        "network: no other node answered for {} s after the change, so it was undone: correct it, or check the switch",
-        SLOWEST_PORT.as_secs()
-    )
 }
 
 /// Tells the system's network managers which interfaces to leave alone, and reloads those that are running.
@@ -314,6 +288,6 @@ async fn notify_managers(links: &Links) {
         let [program, arguments @ ..] = words else { continue };
         let mut command = Command::new(program);
         // Most images have one of them.
-        let _ = timeout(ANSWER_TIMEOUT, command.args(arguments).kill_on_drop(true).output()).await;
+        let _ = timeout(RELOAD_TIMEOUT, command.args(arguments).kill_on_drop(true).output()).await;
     }
 }

@@ -3,30 +3,31 @@
 //!
 //! An operator's computer is never changed: the task runs only on machines that the fabric booted.
 //!
-//! `SystemSync` reads `phase`, `settings`, `services`, `lease`, `network_problems`, `firmware_problems` and `disk_problem`, and
-//! asks for the network, for packages and for the journal's forwarding. It alone writes `configured`.
+//! `SystemSync` reads `phase`, `settings`, `services`, `lease`, `firmware_problems` and `disk_problem`, and asks for packages
+//! and for the journal's forwarding. Each change goes through its [trials](super::trial), which ask for the network. It alone
+//! writes `configured`.
 
 pub(crate) mod background;
+mod files;
 pub(crate) mod footprint;
 mod modules;
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
 use compact::SortedSet;
 use config::configuration::layer::Interface;
-use config::configuration::system::{System, SystemQuery};
+use config::configuration::system::System;
 use config::configuration::words::InterfaceAddress;
 use fabric::swarm::NodeKey;
 use machine::network::ports;
 use machine::system::inquiry::Inquiry;
 use machine::system::live::{Runner, retry_pause};
-use machine::system::{self, Applied, Root, apply_with, read_distribution};
+use machine::system::{self, Applied};
 use model::event::{Event, Events};
-use model::kernel_line::{self, sealed};
+use model::kernel_line::sealed;
 use model::paths::replace_file;
 use pxe::dhcp::host::Holding;
 use pxe::dhcp::{ClientKey, Mode};
@@ -38,11 +39,11 @@ use self::background::{Journal, Packages};
 use self::footprint::Footprint;
 pub(super) use self::modules::RECORD as LOADED_MODULES;
 use super::init;
-use super::network::NetworkClient;
+use super::trial::{self, Trials};
 use crate::subjects::{
-    ActiveSettings, ConfigProgress, Configured, Options, Phase, Reader, Services, Shared, Writer,
+    ActiveSettings, ConfigProgress, Configured, Options, Phase, Reader, Requests, Services, Shared, Writer,
 };
-use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
+use crate::supervisor::{OnFailure, Stops, Task};
 
 /// The units that can get an address by DHCP.
 const NETWORKD: &str = "systemd-networkd.service";
@@ -80,6 +81,8 @@ fn summary(problems: &[String], waiting: &[String]) -> ConfigProgress {
 /// The work on the running system that outlasts one configuration.
 struct Workers<'a> {
     runner: Runner,
+    trials: Trials,
+    network_requests: &'a mut Requests<Shared<ActiveSettings>, ()>,
     packages: &'a mut Packages,
     journal: &'a mut Journal,
 }
@@ -103,6 +106,9 @@ pub(crate) struct SystemSync {
     pub(crate) system: OwnSystem,
     /// The roots that PID 1 wants configured.
     pub(crate) roots: mpsc::Receiver<PathBuf>,
+    /// The download asks for the network before it fetches anything large.
+    pub(crate) network_requests: Requests<Shared<ActiveSettings>, ()>,
+    pub(crate) trial: trial::Inputs,
     pub(crate) phase: Reader<Phase>,
     pub(crate) packages: Packages,
     pub(crate) journal: Journal,
@@ -115,20 +121,37 @@ impl Task for SystemSync {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let Self { system, roots, phase, packages, journal } = self;
-        loop {
+        let Self { system, roots, network_requests, trial, phase, packages, journal } = self;
+        let mut trials = Trials::resume(trial.clone());
+        let mut network = Vec::new();
+        let stays = loop {
             tokio::select! {
                 biased;
-                Some(root) = roots.recv() => system.configure_root(root).await,
-                stays = init::stays_node(phase) => if stays { break } else { return Ok(()) },
+                Some((settings, answer)) = network_requests.recv() => {
+                    network = trials.try_network(&settings).await;
+                    // The client may be gone.
+                    let _ = answer.send(());
+                }
+                Some(root) = roots.recv() => system.configure_root(root, &network, &mut trials).await,
+                stays = init::stays_node(phase) => break stays,
+                is_due = trials.advance_network() => if is_due {
+                    network = trials.try_network(&system.settings.known().await).await;
+                },
             }
+        };
+        if !stays {
+            // The service applies the network.
+            while let Some((_, answer)) = network_requests.recv().await {
+                let _ = answer.send(());
+            }
+            return Ok(());
         }
         init::started().await;
         let state = system.options.state.clone();
         // For scripts that export metrics.
         let _ = std::fs::create_dir_all(state.join(METRICS));
         let runner = Runner::resume(state, linux::kexec::has_systemd()).await;
-        let mut workers = Workers { runner, packages, journal };
+        let mut workers = Workers { runner, trials, network_requests, packages, journal };
         loop {
             system.follow(&system.settings.known().await, &mut workers).await;
             workers.packages.retry();
@@ -142,10 +165,8 @@ pub(crate) struct OwnSystem {
     /// Decrypts the files that are for this machine only.
     pub(crate) key: NodeKey,
     pub(crate) events: Events,
-    pub(crate) network: NetworkClient,
     pub(crate) footprint: Footprint,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
-    pub(crate) network_problems: Reader<Vec<String>>,
     pub(crate) firmware_problems: Reader<Vec<String>>,
     pub(crate) disk_problem: Reader<Option<String>>,
     pub(crate) services: Reader<Services>,
@@ -154,38 +175,40 @@ pub(crate) struct OwnSystem {
 }
 
 impl OwnSystem {
-    /// Applies the configuration to the system below `root`, whose init has not started yet.
-    async fn configure_root(&self, root: PathBuf) {
+    /// Applies the configuration to the system below `root`, whose init has not started yet. `network` has the problems
+    /// of the interfaces.
+    async fn configure_root(&self, root: PathBuf, network: &[String], trials: &mut Trials) {
         let done = async {
             let settings = self.settings.known().await;
             self.note_booted_with(&settings)?;
-            let (system, applied) = self.apply(&settings, root, system::Options::default()).await?;
+            let rendered = self.render(&settings, &root).await?;
+            let (system, applied) = self.write(rendered, root, system::Options::default()).await?;
+            trials.before_init(&settings.signed, &system);
             Runner::before_init(&self.options.state, &system);
             anyhow::Ok((settings.signed.generation, applied))
         };
         let (generation, Applied { changed, mut problems, .. }) = done.await.unwrap_or_else(|error| {
             (0, Applied { problems: vec![format!("{error:#}")], ..Applied::default() })
         });
-        problems.splice(0..0, self.network_problems.get());
+        problems.splice(0..0, network.iter().cloned());
         let progress = summary(&problems, &["init".to_owned()]);
         let needs_reboot = false;
         self.configured.set(Configured { generation, progress, needs_reboot, broken: None });
         self.events.emit(Event::Configured { generation, changed: changed.len(), problems, needs_reboot });
     }
 
-    /// Applies the network configuration. Returns the problems.
-    async fn set_network(&self, settings: &Shared<ActiveSettings>) -> Vec<String> {
-        self.network.ask(settings.clone()).await.unwrap_or_else(|error| vec![format!("network: {error:#}")])
-    }
-
     /// Applies one configuration, retries what fails, and reports the progress. Returns when there is another one,
-    /// or the lease has other name servers.
+    /// when the lease has other name servers, or when a change must be undone or applied again.
     async fn follow(&self, settings: &Shared<ActiveSettings>, workers: &mut Workers<'_>) {
         let generation = settings.signed.generation;
         let resolver = self.lease.read(leased_resolver);
         let mut cards = ports::all();
         let footprint = self.footprint.apply(settings);
-        let mut network = self.set_network(settings).await;
+        let is_replaced = || self.settings.until(|now| now.as_ref() != Some(settings));
+        let mut network = tokio::select! {
+            problems = workers.trials.try_network(settings) => problems,
+            () = is_replaced() => return,
+        };
         let mut written = Written::default();
         self.write_files(settings, workers, &mut written).await;
         workers.runner.retry_all();
@@ -195,7 +218,7 @@ impl OwnSystem {
         let mut was_waiting = false;
         let mut look_for_cards = tokio::time::interval(CARDS_INTERVAL);
         loop {
-            let Workers { runner, packages, journal } = workers;
+            let Workers { runner, trials, network_requests, packages, journal } = workers;
             let mut waiting = runner.waiting();
             let is_settled = announced.is_some() || waiting.is_empty() || Instant::now() >= settled;
             if let Some(system) = &written.system
@@ -204,7 +227,8 @@ impl OwnSystem {
             {
                 packages.install(&system.packages);
             }
-            let mut problems = [network.clone(), written.problems.clone(), runner.problems()].concat();
+            let mut problems =
+                [trials.problems(), network.clone(), written.problems.clone(), runner.problems()].concat();
             problems.extend(written.inquiry.problems());
             problems.extend(journal.problem());
             problems.extend(footprint.clone());
@@ -239,6 +263,7 @@ impl OwnSystem {
                 written.inquiry.ask_again();
             }
             was_waiting = !waiting.is_empty();
+            waiting.extend(trials.waiting());
             if waiting.is_empty() {
                 waiting.extend(written.inquiry.waiting());
             }
@@ -251,30 +276,35 @@ impl OwnSystem {
                 broken: Some(broken.collect()),
             });
             tokio::select! {
-                () = self.settings.until(|now| now.as_ref() != Some(settings)) => return,
-                () = self.lease.until(|now| leased_resolver(now) != resolver) => return,
-                () = runner.advance() => {}
-                has_news = written.inquiry.advance(self.options.main_address()), if is_settled => if has_news {
-                    written.failed = None;
-                    self.write_files(settings, workers, &mut written).await;
-                },
-                () = packages.changed() => {}
-                () = journal.changed() => {}
-                () = self.firmware_problems.until(|now| *now != firmware) => {}
-                () = self.disk_problem.until(|now| *now != disk) => {}
-                () = self.services.until(|now| now.problems() != sockets) => {}
-                () = sleep_until(settled), if !is_settled => {}
-                () = sleep_until(written.retry.unwrap_or(settled)), if written.retry.is_some() => {
-                    self.write_files(settings, workers, &mut written).await;
-                }
-                _ = look_for_cards.tick(), if !network.is_empty() => {
-                    let present = ports::all();
-                    if present != cards {
-                        cards = present;
-                        network = self.set_network(settings).await;
-                    }
-                }
+                            () = is_replaced() => return,
+                            () = self.lease.until(|now| leased_resolver(now) != resolver) => return,
+                            () = runner.advance() => {}
+                            is_due = trials.advance(was_waiting) => if is_due { return },
+                            // The network is applied already.
+                            Some((_, answer)) = network_requests.recv() => {
+             let _ = answer.send(());
             }
+                            has_news = written.inquiry.advance(self.options.main_address()), if is_settled => if has_news {
+                                written.failed = None;
+                                self.write_files(settings, workers, &mut written).await;
+                            },
+                            () = packages.changed() => {}
+                            () = journal.changed() => {}
+                            () = self.firmware_problems.until(|now| *now != firmware) => {}
+                            () = self.disk_problem.until(|now| *now != disk) => {}
+                            () = self.services.until(|now| now.problems() != sockets) => {}
+                            () = sleep_until(settled), if !is_settled => {}
+                            () = sleep_until(written.retry.unwrap_or(settled)), if written.retry.is_some() => {
+                                self.write_files(settings, workers, &mut written).await;
+                            }
+                            _ = look_for_cards.tick(), if !network.is_empty() => {
+                                let present = ports::all();
+                                if present != cards {
+                                    cards = present;
+                                    network = trials.try_network(settings).await;
+                                }
+                            }
+                        }
         }
     }
 
@@ -286,7 +316,11 @@ impl OwnSystem {
         written: &mut Written,
     ) {
         let options = system::Options { notes: Some(workers.runner.notes()), only: written.failed.clone() };
-        let is_complete = match self.apply(settings, "/".into(), options).await {
+        let done = match self.render_on_trial(settings, &mut workers.trials).await {
+            Ok(rendered) => self.write(rendered, "/".into(), options).await,
+            Err(error) => Err(error),
+        };
+        let is_complete = match done {
             Ok((system, applied)) => {
                 let _ = nix::unistd::sethostname(&system.name);
                 workers.runner.change(&system, &applied);
@@ -307,60 +341,6 @@ impl OwnSystem {
         };
         written.attempts += 1;
         written.retry = (!is_complete).then(|| Instant::now() + retry_pause(written.attempts));
-    }
-
-    async fn apply(
-        &self,
-        settings: &Shared<ActiveSettings>,
-        root: PathBuf,
-        options: system::Options,
-    ) -> anyhow::Result<(System, Applied)> {
-        ensure!(
-            settings.configuration.is_understood(),
-            "this program is too old for the configuration: build the image again with a newer one"
-        );
-        let settings = settings.clone();
-        let node = Arc::clone(&self.options);
-        let key = self.key.clone();
-        let http_ports = self.services.read(|services| services.open_http_ports.clone());
-        let (name_servers, search) = self.lease.read(leased_resolver);
-        let done = spawn_change(move || {
-            // The rest of the configuration applies, so that the machine boots.
-            let os = read_distribution(&root);
-            let unknown_os = os.as_ref().err().map(|error| {
-                format!("os: {error:#}, so no [os.ID] section applies: correct that file in the image")
-            });
-            let os = os.unwrap_or_default();
-            let machine = settings.own_name.as_deref();
-            let query = SystemQuery {
-                machine,
-                name: machine.unwrap_or(&node.name),
-                address: Some(node.address.addr()),
-                os: &os,
-            };
-            let (mut system, problems) = settings.configuration.system(query);
-            system.http_ports = http_ports;
-            if system.name_servers.is_empty() {
-                system.name_servers = name_servers.into_iter().map(IpAddr::V4).collect();
-            }
-            if system.search.is_empty() {
-                system.search = search;
-            }
-            let line = sealed::booted(&node.state);
-            let unknown_init = line
-                .as_ref()
-                .err()
-                .map(|error| format!("{error:#}, so `init=` is not known: check that /proc is mounted"));
-            system.init = line.ok().and_then(|line| kernel_line::init_of(&line));
-            let unreadable = system.decrypt(&key);
-            modules::Loaded::note(&node.state, &system.modules, root != Path::new("/"));
-            let mut applied = Root::open(&root).and_then(|root| apply_with(&system, &root, &options))?;
-            applied.problems.splice(0..0, problems.iter().map(ToString::to_string).chain(unreadable));
-            applied.problems.extend(unknown_os);
-            applied.problems.extend(unknown_init);
-            std::io::Result::Ok((system, applied))
-        });
-        done.await?.context("cannot write the files of the configuration")
     }
 
     /// Records the configured image and kernel arguments as those of this boot. The record is empty if the kernel line

@@ -98,23 +98,3 @@ fn a_correct_mtu_stays_although_spanning_tree_blocks_the_port_after_it() -> anyh
     ensure!(set.value["undone"] == false && has_changed(), "{set:?}");
     Ok(())
 }
-
-#[test]
-fn a_change_that_cuts_a_machine_off_is_undone() -> anyhow::Result<()> {
-    let Some(site) = Site::new("cut-off", 1, "")? else { return Ok(()) };
-    let machine = site.boot(1, 0)?;
-    let host = &machine.host;
-    // No connection succeeds with the new size, as none would in a wrong VLAN.
-    run(
-        host,
-        "nft 'table ip wrong { chain out { type filter hook output priority 0; tcp option maxseg size 1360 drop; }; }'",
-    )?;
-    site.configure("all.network.fabric = {ports = 'boot', mtu = 1400}")?;
-    let set = host
-        .events()
-        .wait_for_name("network-set", 3 * PATIENCE)
-        .with_context(|| machine.process.describe())?;
-    let link = host.namespace().ip(&["link", "show", host.interface()])?;
-    ensure!(set.value["undone"] == true && link.contains("mtu 1500 "), "{set:?}: {link}");
-    Ok(())
-}

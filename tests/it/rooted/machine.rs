@@ -199,6 +199,20 @@ impl Machine {
         asked.with_context(|| self.agent.describe())
     }
 
+    /// Lets a new process take over its node, as its service does.
+    pub(crate) fn restart_node(&mut self) -> anyhow::Result<()> {
+        let script = format!("exec {} agent --take-over /run/bootfabric", model::paths::PROGRAM);
+        let successor = self.host.spawn("successor", &mut self.shell(&script))?;
+        self.agent.wait(PATIENCE).with_context(|| successor.describe())?;
+        self.agent = successor;
+        Ok(())
+    }
+
+    /// Returns the end of its node's log.
+    pub(crate) fn describe(&self) -> String {
+        self.agent.describe()
+    }
+
     /// Cuts its power.
     pub(crate) fn power_off(self) -> anyhow::Result<()> {
         Ok(self.agent.kill().map(drop)?)

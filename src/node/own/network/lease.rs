@@ -39,7 +39,10 @@ impl Network {
         if base == state.base && has_address {
             return Ok(());
         }
-        self.confirm_or_revert(&mut state).await?;
+        if state.trial.is_some() {
+            // Undoing that change would bring the old address back.
+            return Ok(());
+        }
         let address = base.address;
         let configured = self.configured_routes(&base);
         let directory = self.options.state.clone();

@@ -29,12 +29,15 @@ use crate::own::soft_reboot::Comparison;
 use crate::own::system::background::{Journal, Packages};
 use crate::own::system::footprint::Footprint;
 use crate::own::system::{OwnSystem, SystemSync};
+use crate::own::trial;
+use crate::own::trial::witnesses::Witnesses;
 use crate::own::upgrade::Upgrader;
 use crate::own::upgrade::tasks::Tasks;
 use crate::own::watchdog::TrialWatchdog;
 use crate::peers::downloaders::Downloaders;
 use crate::subjects::{
-    Configured, ContentWriters, FaultSource, MachineWriters, OwnStep, Phase, Writer, requests,
+    ActiveSettings, Configured, ContentWriters, FaultSource, MachineWriters, OwnStep, Phase, Requests,
+    Shared, Writer, requests,
 };
 
 impl Wiring {
@@ -127,20 +130,25 @@ impl Wiring {
 
     /// Starts the tasks that change this machine, as far as this node may, and those that depend on them.
     pub(super) fn start_machine(&mut self, write: MachineWriters, content: ContentWriters) {
+        let (first_network, network_requests) = requests();
         let (network, requests) = requests();
+        let witnesses = Witnesses {
+            options: Arc::clone(&self.options),
+            members: self.read.members.clone(),
+            obstacles: self.read.obstacles.clone(),
+            settings: self.read.settings.clone(),
+            states: self.topics.get(),
+        };
         self.tasks.spawn(Network {
             options: Arc::clone(&self.options),
             events: self.events.clone(),
             requests,
-            members: self.read.members.clone(),
+            witnesses: witnesses.clone(),
             phase: self.read.phase.clone(),
             settings: self.read.settings.clone(),
             lease: self.read.lease.clone(),
             link: write.link,
             leased_address: write.leased_address,
-            network_problems: write.network_problems,
-            applying: None,
-            states: self.topics.get(),
         });
         self.tasks.spawn(Firmware {
             options: Arc::clone(&self.options),
@@ -149,7 +157,7 @@ impl Wiring {
             heads: self.read.heads.clone(),
             firmware_problems: write.firmware_problems,
         });
-        let begin_sharing = self.start_content(content, network.clone());
+        let begin_sharing = self.start_content(content, first_network);
         self.tasks.spawn(LazyRoot {
             options: Arc::clone(&self.options),
             fetcher: self.fetcher(),
@@ -183,7 +191,15 @@ impl Wiring {
             self.tasks.spawn(NeighbourTable { settings: self.read.settings.clone() });
         }
         if role.configures_system() {
-            let configure = self.start_system(write.configured, network);
+            let trial = trial::Inputs {
+                store: self.store.clone(),
+                events: self.events.clone(),
+                witnesses,
+                network,
+                link: self.read.link.clone(),
+                phase: self.read.phase.clone(),
+            };
+            let configure = self.start_system(write.configured, trial, network_requests);
             if role.serves_first_stage() {
                 self.start_commands(write.phase, configure, begin_sharing);
             }
@@ -224,7 +240,8 @@ impl Wiring {
     fn start_system(
         &mut self,
         configured: Writer<Configured>,
-        network: NetworkClient,
+        trial: trial::Inputs,
+        network_requests: Requests<Shared<ActiveSettings>, ()>,
     ) -> mpsc::Sender<PathBuf> {
         let read = &self.read;
         let options = &self.options;
@@ -237,17 +254,23 @@ impl Wiring {
             key: self.key.clone(),
             options: Arc::clone(options),
             events: self.events.clone(),
-            network,
             footprint: Footprint(Arc::clone(&self.jobs)),
             settings: read.settings.clone(),
-            network_problems: read.network_problems.clone(),
             firmware_problems: read.firmware_problems.clone(),
             disk_problem: read.disk_problem.clone(),
             services: read.services.clone(),
             lease: read.lease.clone(),
             configured,
         };
-        self.tasks.spawn(SystemSync { system, roots, phase: read.phase.clone(), packages, journal });
+        self.tasks.spawn(SystemSync {
+            system,
+            roots,
+            network_requests,
+            trial,
+            phase: read.phase.clone(),
+            packages,
+            journal,
+        });
         self.tasks.spawn(Hosts {
             options: Arc::clone(options),
             swarm: self.swarm.clone(),

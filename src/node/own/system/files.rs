@@ -1,0 +1,116 @@
+//! Renders this machine's system from settings, and writes its files.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use config::configuration::system::{System, SystemQuery};
+use machine::system::{self, Applied, Root, apply_with, read_distribution};
+use model::kernel_line::{self, sealed};
+
+use super::{OwnSystem, leased_resolver, modules};
+use crate::own::trial::Trials;
+use crate::subjects::{ActiveSettings, Shared};
+use crate::supervisor::spawn_change;
+
+/// A system, and what is missing in it.
+pub(super) struct Rendered {
+    pub(super) system: System,
+    problems: Vec<String>,
+}
+
+impl OwnSystem {
+    /// Returns the system that `settings` give to the distribution below `root`.
+    pub(super) async fn render(
+        &self,
+        settings: &Shared<ActiveSettings>,
+        root: &Path,
+    ) -> anyhow::Result<Rendered> {
+        ensure!(
+            settings.configuration.is_understood(),
+            "this program is too old for the configuration: build the image again with a newer one"
+        );
+        let settings = settings.clone();
+        let root = root.to_owned();
+        let node = Arc::clone(&self.options);
+        let key = self.key.clone();
+        let rendered = compact::spawn_blocking(move || {
+            // The rest of the configuration applies, so that the machine boots.
+            let os = read_distribution(&root);
+            let unknown_os = os.as_ref().err().map(|error| {
+                format!("os: {error:#}, so no [os.ID] section applies: correct that file in the image")
+            });
+            let os = os.unwrap_or_default();
+            let machine = settings.own_name.as_deref();
+            let query = SystemQuery {
+                machine,
+                name: machine.unwrap_or(&node.name),
+                address: Some(node.address.addr()),
+                os: &os,
+            };
+            let (mut system, problems) = settings.configuration.system(query);
+            let mut problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
+            problems.extend(system.decrypt(&key));
+            problems.extend(unknown_os);
+            match sealed::booted(&node.state) {
+                Ok(line) => system.init = kernel_line::init_of(&line),
+                Err(error) => {
+                    problems.push(format!("{error:#}, so `init=` is not known: check that /proc is mounted"));
+                }
+            }
+            Rendered { system, problems }
+        });
+        Ok(rendered.await?)
+    }
+
+    /// Returns the running system of `settings`, with the earlier values of undone entries. Puts what is new on trial.
+    pub(super) async fn render_on_trial(
+        &self,
+        settings: &Shared<ActiveSettings>,
+        trials: &mut Trials,
+    ) -> anyhow::Result<Rendered> {
+        let root = Path::new("/");
+        let mut rendered = self.render(settings, root).await?;
+        for withheld in trials.try_system(&settings.signed, &rendered.system).await {
+            let earlier = match &withheld.settings {
+                Ok(Some(earlier)) => self.render(earlier, root).await.map(|it| it.system),
+                Ok(None) => Ok(System::default()),
+                Err(error) => Err(anyhow::anyhow!("{error:#}")),
+            };
+            let earlier = earlier.unwrap_or_else(|error| {
+                rendered.problems.push(format!(
+                    "undone entries are as in the image, because the configuration before them is unreadable: {error:#}"
+                ));
+                System::default()
+            });
+            withheld.restore(&mut rendered.system, &earlier);
+        }
+        Ok(rendered)
+    }
+
+    /// Writes the files of a system below `root`. Returns it with what the lease and the node's services add.
+    pub(super) async fn write(
+        &self,
+        Rendered { mut system, problems }: Rendered,
+        root: PathBuf,
+        options: system::Options,
+    ) -> anyhow::Result<(System, Applied)> {
+        system.http_ports = self.services.read(|services| services.open_http_ports.clone());
+        let (name_servers, search) = self.lease.read(leased_resolver);
+        if system.name_servers.is_empty() {
+            system.name_servers = name_servers.into_iter().map(IpAddr::V4).collect();
+        }
+        if system.search.is_empty() {
+            system.search = search;
+        }
+        let state = self.options.state.clone();
+        let done = spawn_change(move || {
+            modules::Loaded::note(&state, &system.modules, root != Path::new("/"));
+            let mut applied = Root::open(&root).and_then(|root| apply_with(&system, &root, &options))?;
+            applied.problems.splice(0..0, problems);
+            std::io::Result::Ok((system, applied))
+        });
+        done.await?.context("cannot write the files of the configuration")
+    }
+}

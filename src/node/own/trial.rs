@@ -1,0 +1,296 @@
+//! Puts each change of the configuration on trial, and undoes one that cuts the machine off.
+//!
+//! | module | owns |
+//! |---|---|
+//! | this one | the driver: it applies the network, probes, and reports |
+//! | [`rules`] | when a change is undone, and when it is applied again; no I/O |
+//! | [`entries`] | which entries of a system are on trial; no I/O |
+//! | [`witnesses`] | whom to ask |
+//! | [`record`] | what a successor process needs |
+//!
+//! The interfaces and the rest of the system have one trial each: the rest is applied only when the interfaces work, or are
+//! undone. [`Trials`] is a part of the task `system`, which says what settings are wanted. It has no task of its own.
+
+mod entries;
+mod record;
+mod rules;
+pub(crate) mod witnesses;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use compact::SortedSet;
+use config::configuration::progress::undone_entries;
+use config::configuration::system::System;
+use fabric::id::Hash;
+use fabric::store::Store;
+use fabric::trust::Settings;
+use futures::future::{BoxFuture, FutureExt};
+use linux::interface::{SLOWEST_PORT, has_link};
+use model::event::{Event, Events};
+use tokio::time::{Instant, sleep_until};
+
+use self::record::{Record, Storage};
+use self::rules::{Change, Edit, Observation, Reason, Scope, Trial, Undone, Verdict};
+use self::witnesses::{Witnesses, any_answers};
+use super::network::{Outcome, Request, Standing};
+use crate::subjects::{ActiveSettings, Client, Link, Phase, Reader, Shared};
+
+/// The name of the one entry that stands for all interfaces. They depend on each other.
+const NETWORK: &str = "network";
+/// How long a running machine looks for a node with a large MTU. The others apply the same change at about the same time.
+const MTU_PATIENCE: Duration = Duration::from_secs(5);
+
+/// What [`Trials`] reads and asks.
+#[derive(Clone)]
+pub(crate) struct Inputs {
+    pub(crate) store: Store,
+    pub(crate) events: Events,
+    pub(crate) witnesses: Witnesses,
+    pub(crate) network: Client<Request, Outcome>,
+    pub(crate) link: Reader<Link>,
+    pub(crate) phase: Reader<Phase>,
+}
+
+pub(super) struct Trials {
+    inputs: Inputs,
+    storage: Storage,
+    record: Record,
+    started: Instant,
+    /// The MTU before the network on trial, if that has raised it.
+    smaller_mtu: Option<u32>,
+    /// The probe that is under way.
+    probe: Option<(Scope, BoxFuture<'static, Observation>)>,
+}
+
+/// Entries that keep the values of earlier settings.
+pub(super) struct Withheld {
+    names: SortedSet<String>,
+    /// Those settings; `None` if the entries did not exist.
+    pub(super) settings: anyhow::Result<Option<Shared<ActiveSettings>>>,
+}
+
+impl Withheld {
+    /// Gives these entries of `system` the values that they have in `earlier`.
+    pub(super) fn restore(&self, system: &mut System, earlier: &System) {
+        entries::restore(system, earlier, &|name| self.names.contains(name));
+    }
+}
+
+impl Trials {
+    /// Continues the trials of an earlier process.
+    pub(super) fn resume(inputs: Inputs) -> Self {
+        let (storage, record) = Storage::open(Arc::clone(&inputs.witnesses.options), inputs.store.clone());
+        Self { inputs, storage, record, started: Instant::now(), smaller_mtu: None, probe: None }
+    }
+
+    /// Applies the network of `settings`, and waits until it works or is undone. Returns the problems.
+    /// If this is cancelled, the next call continues the trial.
+    pub(super) async fn try_network(&mut self, settings: &Shared<ActiveSettings>) -> Vec<String> {
+        self.note_wanted(&settings.signed);
+        let interfaces = settings.configuration.network(settings.own_name.as_deref());
+        let value = Hash::of(format!("{interfaces:?}").as_bytes());
+        let edits = [(NETWORK.to_owned(), Edit { before: None, after: Some(value) })].into();
+        let change = Change { generation: settings.signed.generation, edits };
+        self.record.network.review(&[(NETWORK.to_owned(), value)].into());
+        let mut problems = Vec::new();
+        if self.record.network.undone().next().is_none() {
+            let outcome = self.ask(Request::Set(settings.clone())).await;
+            problems = outcome.problems;
+            self.judge_network(change, outcome.standing).await;
+        }
+        let undone = self.record.network.undone().next().map(|(_, reason)| network_problem(reason));
+        problems
+            .extend(self.ask(if undone.is_some() { Request::Undo } else { Request::Keep }).await.problems);
+        problems.splice(0..0, undone);
+        problems
+    }
+
+    /// Waits for the verdict on the interfaces that are set.
+    async fn judge_network(&mut self, change: Change, standing: Standing) {
+        let now = self.started.elapsed();
+        self.probe = None;
+        match standing {
+            Standing::Confirmed => self.record.network = Trial::new(Scope::Network),
+            Standing::Unconfirmed { witnesses, smaller_mtu } => {
+                self.smaller_mtu = smaller_mtu;
+                self.record.network.begin(change, witnesses, false, now);
+            }
+            Standing::Refused { lost_large_packets } => {
+                let reason = if lost_large_packets { Reason::LargePackets } else { Reason::Silence };
+                self.record.network.refuse(Undone { change, reason });
+            }
+        }
+        self.storage.save(&mut self.record);
+        while self.record.network.is_watching() {
+            self.step(&[Scope::Network], false).await;
+        }
+    }
+
+    /// Takes `system` as that of a machine whose init is about to start. There is nothing to return to.
+    pub(super) fn before_init(&mut self, settings: &Settings, system: &System) {
+        self.record.system = Trial::new(Scope::System);
+        let source = self.record.add_source(settings);
+        self.record.system.want(&entries::of(system), source, settings.generation);
+        self.storage.save(&mut self.record);
+    }
+
+    /// Puts what is new in `system` on trial. Returns the entries that must not be applied.
+    pub(super) async fn try_system(&mut self, settings: &Settings, system: &System) -> Vec<Withheld> {
+        let source = self.record.add_source(settings);
+        let change = self.record.system.want(&entries::of(system), source, settings.generation);
+        let witnesses = &self.inputs.witnesses;
+        self.record.system.begin(change, witnesses.known(), witnesses.is_blocked(), self.started.elapsed());
+        self.probe = None;
+        self.storage.save(&mut self.record);
+
+        let entries = self.record.system.withheld();
+        let sources: SortedSet<Option<Hash>> = entries.values().map(|it| it.map(|it| it.source)).collect();
+        let mut withheld = Vec::new();
+        for source in sources {
+            let of_source = entries.iter().filter(|(_, version)| version.map(|it| it.source) == source);
+            let names = of_source.map(|(name, _)| name.clone()).collect();
+            let settings = match source {
+                Some(source) => self.storage.settings(&self.record, source).await.map(Some),
+                None => Ok(None),
+            };
+            withheld.push(Withheld { names, settings });
+        }
+        withheld
+    }
+
+    fn note_wanted(&mut self, settings: &Settings) {
+        let Some(before) = self.record.wanted.replace(settings.clone()).filter(|it| it != settings) else {
+            return;
+        };
+        // `config set --retry` signs the same settings again.
+        let is_retry =
+            *settings == Settings { generation: settings.generation, previous: settings.previous, ..before };
+        for scope in [Scope::Network, Scope::System] {
+            self.record.trial(scope).settings_arrived(is_retry, self.started.elapsed());
+        }
+    }
+
+    /// Returns a problem for each change of the system that is undone.
+    pub(super) fn problems(&self) -> Vec<String> {
+        let problem = |(change, _): (&Change, _)| undone_entries(change.generation, &names(change));
+        self.record.system.undone().map(problem).collect()
+    }
+
+    /// Returns what the machine waits for, if it has lost its peers.
+    pub(super) fn waiting(&self) -> Option<String> {
+        self.record.system.is_in_doubt().then(|| "other nodes to reach it after the change".to_owned())
+    }
+
+    /// Probes once, when that is due. Returns whether the settings must be applied again. Never returns at rest.
+    /// `is_busy` says whether steps of the configuration are running. Cancel safe.
+    pub(super) async fn advance(&mut self, is_busy: bool) -> bool {
+        matches!(
+            self.step(&[Scope::Network, Scope::System], is_busy).await,
+            Some(Verdict::Undo(_) | Verdict::Redo)
+        )
+    }
+
+    /// The same for the interfaces alone.
+    pub(super) async fn advance_network(&mut self) -> bool {
+        self.step(&[Scope::Network], false).await == Some(Verdict::Redo)
+    }
+
+    async fn step(&mut self, scopes: &[Scope], is_busy: bool) -> Option<Verdict> {
+        if self.probe.is_none() {
+            let due = |scope: &Scope| Some((self.record.trial(*scope).next_probe(is_busy)?, *scope));
+            let Some((due, scope)) = scopes.iter().filter_map(due).min_by_key(|(due, _)| *due) else {
+                return std::future::pending().await;
+            };
+            sleep_until(self.started + due).await;
+            self.probe = Some((scope, self.start_probe(scope, is_busy)));
+        }
+        let (scope, probe) = self.probe.as_mut()?;
+        let scope = *scope;
+        let seen = probe.await;
+        self.probe = None;
+        let verdict = self.record.trial(scope).observe(seen, self.started.elapsed());
+        self.storage.save(&mut self.record);
+        match &verdict {
+            Some(Verdict::Undo(undone)) => self.report(undone),
+            Some(Verdict::Redo) => {
+                tracing::warn!("the undone change may not be at fault, so it is applied again")
+            }
+            Some(Verdict::Kept | Verdict::Refused) | None => {}
+        }
+        verdict
+    }
+
+    fn start_probe(&mut self, scope: Scope, is_busy: bool) -> BoxFuture<'static, Observation> {
+        let Inputs { witnesses, link, phase, .. } = self.inputs.clone();
+        let trial = self.record.trial(scope);
+        let is_new_network = scope == Scope::Network && trial.is_watching();
+        let mut nodes = trial.witnesses().to_vec();
+        if !is_new_network {
+            // Any peer counts, also one that has come or moved since the change.
+            let others: Vec<_> = witnesses.known().into_iter().filter(|it| !nodes.contains(it)).collect();
+            nodes.extend(others);
+        }
+        let smaller_mtu = self.smaller_mtu.filter(|_| is_new_network);
+        let patience = if phase.get() == Phase::FirstStage { Duration::ZERO } else { MTU_PATIENCE };
+        let probe = async move {
+            let had_link = has_link(&link.get().name);
+            let has_answer = any_answers(&nodes).await;
+            let loses_large_packets = match smaller_mtu {
+                Some(mtu) if has_answer => witnesses.lose_large_packets(mtu, patience).await,
+                _ => false,
+            };
+            let has_link = had_link && has_link(&link.get().name);
+            Observation {
+                has_answer,
+                is_blocked: witnesses.is_blocked(),
+                loses_large_packets,
+                has_link,
+                is_busy,
+            }
+        };
+        probe.boxed()
+    }
+
+    fn report(&self, Undone { change, reason }: &Undone) {
+        let reason = match reason {
+            Reason::Silence => "no-answer",
+            Reason::Blocked => "blocked",
+            Reason::LargePackets => "large-packets",
+        };
+        let generation = change.generation;
+        let entries = names(change);
+        tracing::warn!(
+            generation,
+            reason,
+            "undoing a change that has cut this machine off: {}",
+            entries.join(", ")
+        );
+        self.inputs.events.emit(Event::ConfigUndone { generation, entries, reason: reason.to_owned() });
+    }
+
+    /// Asks the task `network`. A second request finds what a task that has failed in the middle of a change has left.
+    async fn ask(&mut self, request: Request) -> Outcome {
+        let network = &self.inputs.network;
+        match network.ask(request.clone()).await {
+            Ok(outcome) => outcome,
+            Err(_) => network.ask(request).await.unwrap_or_else(|error| Outcome::failed(&error)),
+        }
+    }
+}
+
+fn names(change: &Change) -> Vec<String> {
+    change.edits.keys().cloned().collect()
+}
+
+fn network_problem(reason: Reason) -> String {
+    if reason == Reason::LargePackets {
+        return "network: packets of the new MTU do not reach other nodes, so the change was undone: allow jumbo frames on \
+                the switch, or lower `mtu`"
+            .to_owned();
+    }
+    format!(
+        "network: no other node answered for {} s after the change, so it was undone: correct it, or check the switch",
+        SLOWEST_PORT.as_secs()
+    )
+}
