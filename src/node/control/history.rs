@@ -1,4 +1,4 @@
-//! Remembers what the model of the fabric cannot learn later: when nodes left, and this node's warnings.
+//! Remembers what the model of the fabric cannot learn later: when nodes left and configurations came, and this node's warnings.
 //!
 //! [`HistoryRecorder`] reads the node's events and `members`. It alone writes `history`.
 
@@ -19,6 +19,8 @@ use crate::supervisor::{OnFailure, Stops, Task};
 const MAX_LEFT: usize = 32_768;
 /// Most notices.
 const MAX_NOTICES: usize = 50;
+/// Most configurations whose time of arrival is kept.
+const MAX_CHANGES: usize = 16;
 /// Shortest time between two comparisons of the members: thousands may change at once.
 const PACE: Duration = Duration::from_millis(500);
 
@@ -64,6 +66,13 @@ async fn note_departures(members: &mut Reader<Arc<[Member]>>, history: &Writer<H
 async fn note_events(records: &mut Receiver<Arc<Record>>, history: &Writer<History>) {
     let mut report = Report::default();
     while let Some(record) = event::next(records).await {
+        if let Event::MachinesSet { generation, .. } = record.event {
+            history.modify(|History { changes, .. }| {
+                changes.push_back((generation, Instant::now()));
+                changes.drain(..changes.len().saturating_sub(MAX_CHANGES));
+                true
+            });
+        }
         if concerns_fabric(&record.event)
             && let Some(line) = report.line("", &record.event)
         {
@@ -83,6 +92,7 @@ fn concerns_fabric(event: &Event) -> bool {
         Event::Dhcp { reason, .. } => reason.is_some(),
         Event::MachinesSet { .. }
         | Event::MachinesRefused { .. }
+        | Event::ConfigUndone { .. }
         | Event::SettingsNotInForce { .. }
         | Event::Incompatible { .. }
         | Event::NotAdmitted { .. }

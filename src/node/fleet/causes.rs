@@ -1,5 +1,7 @@
 //! The likely causes of each finding, and their remedies. `docs/guide/troubleshooting.md` has the long form.
 
+use config::configuration::progress::is_undone;
+
 use super::explain::Cause;
 use super::facts::{BootStage, DhcpFacts, Failure, FailureKind, FaultKind, LastStep, MachineFacts, Obstacle};
 use super::faults;
@@ -7,6 +9,9 @@ use super::finding::{Finding, Gap, Pace};
 
 /// A cause and its remedy.
 type Text = (&'static str, &'static str);
+
+/// Most seconds from a change until a machine that it has cut off is known to be gone.
+const SOON_AFTER: u64 = 120;
 
 const NO_RESPONDER: Text = (
     "No node boots machines.",
@@ -204,6 +209,10 @@ const CONFIGURATION: Text = (
     "An entry of the configuration is wrong for this machine, or something that it needs is missing.",
     "Correct the entry and run `bootfabric config set`. The machine has applied all other entries.",
 );
+const UNDONE: Text = (
+    "It lost the other nodes after a change of the configuration, and returned to the entries before.",
+    "Correct these entries and run `bootfabric config set`. If they are right, run it with `--retry`.",
+);
 const ROOT_MISSING: [Text; 2] = [
     (
         "No node with the whole image runs.",
@@ -327,6 +336,7 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
         }
         Finding::Unseen => [unanswered(machine, dhcp).as_slice(), &NO_DISCOVER].concat(),
         Finding::Down => [unanswered(machine, dhcp).as_slice(), &DOWN].concat(),
+        Finding::Misconfigured if is_undone(&machine.config.text()) => vec![UNDONE],
         Finding::Misconfigured => vec![CONFIGURATION],
         Finding::RootMissing => ROOT_MISSING.to_vec(),
         Finding::FewHolders => vec![FEW_HOLDERS],
@@ -385,6 +395,26 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
     let causes =
         texts.into_iter().map(|(cause, remedy)| Cause { cause: cause.into(), remedy: remedy.into() });
     no_release.into_iter().chain(missing_file(finding, machine)).chain(causes).collect()
+}
+
+/// Returns the cause that names the last of the `changes` before a machine was lost, if that was just before.
+pub(super) fn recent_change(
+    finding: &Finding<'_>,
+    machine: &MachineFacts,
+    changes: &[(u64, u64)],
+) -> Option<Cause> {
+    let lost_for = match finding {
+        Finding::Down => machine.offline_for?,
+        Finding::Unreachable { is_operator: false, .. } => 0,
+        _ => return None,
+    };
+    let (generation, age) = changes.iter().rfind(|(_, age)| *age >= lost_for)?;
+    let delay = age - lost_for;
+    (delay <= SOON_AFTER).then(|| Cause {
+        cause: format!("Configuration {generation} may have cut it off: it was lost within {delay} s of that change."),
+        remedy: "Wait two minutes: a machine undoes such a change by itself. `bootfabric config log` lists the changes."
+            .to_owned(),
+    })
 }
 
 /// Whether the firmware or iPXE may have got no address.

@@ -154,6 +154,7 @@ fn explanation(facts: &Facts, machine: &MachineFacts) -> Explanation {
             format!("It has {address} by DHCP. No node remembers that it asked for a boot file.");
         explanation.causes = causes::of_lease_without_boot(facts.dhcp);
     }
+    explanation.causes.splice(..0, causes::recent_change(&finding, machine, &facts.changes));
     // These come first, because no other remedy helps while they last.
     let is_known = |obstacle: &&BootObstacle| match obstacle {
         // The causes of the finding cover these already.

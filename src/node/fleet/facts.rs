@@ -34,6 +34,8 @@ pub struct Facts {
     pub others: Vec<String>,
     /// Generation of the settings.
     pub generation: u64,
+    /// The latest configurations that the node saw arrive, oldest first: the generation, and the seconds since.
+    pub changes: Vec<(u64, u64)>,
     /// Why machines may get no answer to DHCP.
     pub dhcp: DhcpFacts,
     /// The addresses that clients have by DHCP, by hardware address.

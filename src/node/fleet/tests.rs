@@ -610,3 +610,24 @@ fn the_status_has_no_failure_for_a_machine_that_waits_for_a_busy_node() {
     assert_eq!(failure("kernel: refused: 503 busy"), "");
     assert_eq!(failure("kernel: refused: 404 none"), "kernel: refused: 404 none");
 }
+
+#[test]
+fn a_machine_that_is_lost_just_after_a_change_is_explained_by_that_change() {
+    let first_cause = |machine: MachineFacts| {
+        let facts = Facts { changes: vec![(2, 1000), (3, 300)], ..facts([machine]) };
+        explain(&facts, "n01").unwrap().causes.remove(0)
+    };
+    for (offline_for, begins) in [
+        (Some(270), "Configuration 3 may have cut it off: it was lost within 30 s"),
+        (Some(990), "Configuration 2 may"),
+        (Some(100), "It is off"),
+        (Some(2000), "It is off"),
+        (None, "It is off"),
+    ] {
+        let cause = first_cause(MachineFacts { online: false, offline_for, ..running(1) }).cause;
+        assert!(cause.starts_with(begins), "{offline_for:?}: {cause}");
+    }
+    let problem = config::configuration::progress::undone_entries(3, &["units.a".into()]);
+    let remedy = first_cause(MachineFacts { config: ConfigProgress::Failed(problem), ..running(1) }).remedy;
+    assert!(remedy.contains("--retry"), "{remedy}");
+}

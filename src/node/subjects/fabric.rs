@@ -112,6 +112,8 @@ pub(crate) type Obstacles = SortedMap<NodeId, Blockage>;
 pub(crate) struct History {
     /// When the nodes of machines left.
     pub(crate) left: SortedMap<Mac, Instant>,
+    /// When the latest configurations arrived, oldest first, each with its generation.
+    pub(crate) changes: VecDeque<(u64, Instant)>,
     /// The latest events that concern the fabric, oldest first: number, time and text.
     pub(crate) notices: VecDeque<(u64, Instant, String)>,
 }

@@ -149,7 +149,7 @@ impl FleetReader {
         let configuration = settings.as_ref().map(|settings| &*settings.configuration);
         let by_mac: HashMap<Mac, &MemberInfo> =
             nodes.iter().filter_map(|it| Some((Mac(it.mac?), it))).collect();
-        let History { left, notices } = self.history.get();
+        let History { left, changes, notices } = self.history.get();
         let obstacles = self.status.obstacles.get();
         let scarce = self.scarce(states, &nodes);
         let lost = self.lost();
@@ -197,6 +197,7 @@ impl FleetReader {
             node: own_name.unwrap_or_else(|| options.name.clone()),
             others: if options.private { Vec::new() } else { self.others(&nodes) },
             generation: settings.as_ref().map_or(0, |settings| settings.signed.generation),
+            changes: changes.iter().map(|(generation, at)| (*generation, at.elapsed().as_secs())).collect(),
             dhcp,
             leases: observed.leases.iter().map(|(key, address)| (key.to_string(), *address)).collect(),
             addresses: self.status.address_differences(&machines, observed),
