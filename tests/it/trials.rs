@@ -229,7 +229,8 @@ fn an_upgrade_continues_the_trial_and_the_refusal_of_the_last_release() -> anyho
         let set = host.events().wait_for_name("network-set", PATIENCE + Duration::from_secs(30))?;
         Ok(set.value["undone"] == true && has_mtu(host, "mtu 1500 "))
     };
-    let [during, after] = [&machines[0].host, &machines[1].host];
+    let during = &machines[0].host;
+    let after = &machines[1].host;
     set("")?;
     let is_set = |text: String| text.contains("\"is_set\": true").then_some(());
     let state = operator.path("during.state/network.json");

@@ -276,35 +276,37 @@ impl OwnSystem {
                 broken: Some(broken.collect()),
             });
             tokio::select! {
-                            () = is_replaced() => return,
-                            () = self.lease.until(|now| leased_resolver(now) != resolver) => return,
-                            () = runner.advance() => {}
-                            is_due = trials.advance(was_waiting) => if is_due { return },
-                            // The network is applied already.
-                            Some((_, answer)) = network_requests.recv() => {
-             let _ = answer.send(());
+                () = is_replaced() => return,
+                () = self.lease.until(|now| leased_resolver(now) != resolver) => return,
+                () = runner.advance() => {}
+                is_due = trials.advance(was_waiting) => if is_due {
+                    return;
+                },
+                Some((_, answer)) = network_requests.recv() => {
+                    // The network is applied already.
+                    let _ = answer.send(());
+                }
+                has_news = written.inquiry.advance(self.options.main_address()), if is_settled => if has_news {
+                    written.failed = None;
+                    self.write_files(settings, workers, &mut written).await;
+                },
+                () = packages.changed() => {}
+                () = journal.changed() => {}
+                () = self.firmware_problems.until(|now| *now != firmware) => {}
+                () = self.disk_problem.until(|now| *now != disk) => {}
+                () = self.services.until(|now| now.problems() != sockets) => {}
+                () = sleep_until(settled), if !is_settled => {}
+                () = sleep_until(written.retry.unwrap_or(settled)), if written.retry.is_some() => {
+                    self.write_files(settings, workers, &mut written).await;
+                }
+                _ = look_for_cards.tick(), if !network.is_empty() => {
+                    let present = ports::all();
+                    if present != cards {
+                        cards = present;
+                        network = trials.try_network(settings).await;
+                    }
+                }
             }
-                            has_news = written.inquiry.advance(self.options.main_address()), if is_settled => if has_news {
-                                written.failed = None;
-                                self.write_files(settings, workers, &mut written).await;
-                            },
-                            () = packages.changed() => {}
-                            () = journal.changed() => {}
-                            () = self.firmware_problems.until(|now| *now != firmware) => {}
-                            () = self.disk_problem.until(|now| *now != disk) => {}
-                            () = self.services.until(|now| now.problems() != sockets) => {}
-                            () = sleep_until(settled), if !is_settled => {}
-                            () = sleep_until(written.retry.unwrap_or(settled)), if written.retry.is_some() => {
-                                self.write_files(settings, workers, &mut written).await;
-                            }
-                            _ = look_for_cards.tick(), if !network.is_empty() => {
-                                let present = ports::all();
-                                if present != cards {
-                                    cards = present;
-                                    network = trials.try_network(settings).await;
-                                }
-                            }
-                        }
         }
     }
 
