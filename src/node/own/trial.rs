@@ -215,7 +215,7 @@ impl Trials {
         match &verdict {
             Some(Verdict::Undo(undone)) => self.report(undone),
             Some(Verdict::Redo) => {
-                tracing::warn!("the undone change may not be at fault, so it is applied again")
+                tracing::warn!("the undone change may not be at fault, so it is applied again");
             }
             Some(Verdict::Kept | Verdict::Refused) | None => {}
         }

@@ -84,7 +84,7 @@ impl Storage {
         match done.and_then(|()| self.keep_configurations(record)) {
             Ok(()) => self.saved = record.clone(),
             Err(error) => {
-                tracing::warn!("cannot save the trial; a restart of the node will lose it: {error:#}")
+                tracing::warn!("cannot save the trial; a restart of the node will lose it: {error:#}");
             }
         }
     }
