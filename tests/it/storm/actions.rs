@@ -37,6 +37,7 @@ pub(super) const ACTIONS: &[Action] = &[
     row("assign", 1, commands::assign),
     row("order", 2, commands::order_or_cancel),
     row("http-port", 1, commands::move_port),
+    row("harmful-change", 1, commands::harmful_change),
     row("archive", 2, commands::archive),
     row("remove", 3, removals::remove),
     row("keep", 1, removals::keep),

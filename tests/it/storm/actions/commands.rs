@@ -1,5 +1,7 @@
 //! What the operator does.
 
+use anyhow::{Context, ensure};
+
 use super::power::cycle;
 use super::victim;
 use crate::storm::checks::versions::check_said;
@@ -92,6 +94,27 @@ pub(super) fn assign(world: &mut World) -> anyhow::Result<bool> {
     world.site.home.listed.entry(name.clone()).or_default().image = Some(image.into());
     world.site.home.configure()?;
     cycle(world, &[name])?;
+    Ok(true)
+}
+
+/// Sets a `sysctl` that cuts a machine off, and removes it when the machine has undone it.
+pub(super) fn harmful_change(world: &mut World) -> anyhow::Result<bool> {
+    if !world.site.home.is_here() || !world.cut_off.is_empty() {
+        return Ok(false);
+    }
+    let Some(name) = victim(world, Machine::is_healthy) else { return Ok(false) };
+    world.note(format!("the operator gives {name} a harmful sysctl, and takes it back"));
+    for is_harmful in [true, false] {
+        world.site.home.listed.entry(name.clone()).or_default().is_harmful = is_harmful;
+        world.site.home.configure()?;
+        let machine = &world.site.machines[&name];
+        eventually(&format!("{name} reports an undone change: {is_harmful}"), || {
+            let status = machine.status()?;
+            let problem = status.machine(machine.mac).context("no state")?["config_problem"].to_string();
+            ensure!(problem.contains("was undone") == is_harmful, "its problem is {problem}");
+            Ok(())
+        })?;
+    }
     Ok(true)
 }
 

@@ -51,6 +51,8 @@ pub(crate) struct Listing {
     pub(crate) number: Option<u32>,
     pub(crate) address: Option<Ipv4Addr>,
     pub(crate) group: Option<String>,
+    /// Whether it has a `sysctl` that leaves it no port for a connection.
+    pub(crate) is_harmful: bool,
 }
 
 impl Listing {
@@ -240,6 +242,9 @@ impl Home {
             }
             if let Some(group) = &listing.group {
                 writeln!(text, "group = '{group}'")?;
+            }
+            if listing.is_harmful {
+                writeln!(text, "sysctl.'net.ipv4.ip_local_reserved_ports' = '1024-65535'")?;
             }
             if let Some(address) = listing.address {
                 writeln!(text, "address = '{address}'")?;
