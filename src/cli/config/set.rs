@@ -56,6 +56,7 @@ pub(super) struct Options<'a> {
     pub(super) yes: bool,
     pub(super) parent: Option<&'a str>,
     pub(super) no_undo: bool,
+    pub(super) retry: bool,
     pub(super) allowed: &'a [Harm],
 }
 
@@ -72,6 +73,7 @@ pub(super) fn run(args: &SetArgs) -> anyhow::Result<Outcome> {
         yes: args.yes,
         parent: args.parent.as_deref(),
         no_undo: args.no_undo,
+        retry: args.retry,
         allowed: &args.allow.harms,
     };
     apply(&options, &fabric, &settings, &next)
@@ -115,12 +117,17 @@ fn sign(options: &Options<'_>, fabric: &Fabric, checked: &Checked) -> anyhow::Re
             && fabric
                 .choices()
                 .is_ok_and(|active| configure::is_in_force(&fabric.heads, &active.configuration));
-        if is_same {
+        // Machines take the same settings under a new generation as the request.
+        ensure!(
+            is_same || !options.retry,
+            "--retry needs the active configuration: set these files without it first"
+        );
+        if is_same && !options.retry {
             remember(fabric.settings_id()?);
             warn_of_conflicts(fabric);
             return Outcome::unchanged(Some(fabric), &settings, nodes);
         }
-        if !target.common.json && (moved == settings || now.files != next.files) {
+        if !target.common.json && !options.retry && (moved == settings || now.files != next.files) {
             print_changes(now, next, encryption.is_changed)?;
         }
         fixed_addresses::warn(target, fabric, &now.configuration, &next.configuration);

@@ -75,6 +75,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         yes: args.yes,
         parent: args.parent.as_deref(),
         no_undo: false,
+        retry: false,
         allowed: &args.allow.harms,
     };
     let mut outcome = set::apply(&options, &fabric, &settings, &next)?;
