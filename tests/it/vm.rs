@@ -42,3 +42,4 @@ mod state;
 mod time;
 mod trial;
 mod tutorial;
+mod undone;
