@@ -99,6 +99,30 @@ fn wake_ups(pid: u32) -> u64 {
     fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().map(count).sum()
 }
 
+/// Returns the CPU seconds that the running nodes have used so far.
+fn cpu_seconds(cluster: &Cluster) -> anyhow::Result<f64> {
+    let mut ticks = 0;
+    for process in cluster.running.values() {
+        ticks += cpu_ticks(process.pid())?;
+    }
+    // The kernel reports hundredths of a second on all architectures that we support.
+    Ok(ticks as f64 / 100.0)
+}
+
+/// Returns the user and system time of a process and of its running children.
+fn cpu_ticks(pid: u32) -> anyhow::Result<u64> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    let (_, after_name) = stat.rsplit_once(") ").context("no name in `stat`")?;
+    let mut ticks = 0;
+    for field in after_name.split(' ').skip(11).take(2) {
+        ticks += field.parse::<u64>()?;
+    }
+    for child in fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?.split_whitespace() {
+        ticks += cpu_ticks(child.parse()?)?;
+    }
+    Ok(ticks)
+}
+
 /// Prints what the median node costs at rest.
 fn measure_rest(cluster: &Cluster) -> anyhow::Result<()> {
     const WINDOW: Duration = Duration::from_secs(120);
@@ -175,9 +199,11 @@ fn soak_two_hundred_nodes_agree_after_deaths_a_split_and_a_power_cycle() -> anyh
     cluster.agree(is_away)?;
     report("split", start, cluster.agree(|number| !is_away(number))?);
     sleep(Duration::from_secs(300).saturating_sub(start.elapsed()));
+    let before = cpu_seconds(&cluster)?;
     let start = Instant::now();
     cluster.link.switch.heal()?;
     report("heal", start, cluster.agree(|_| true)?);
+    println!("heal: {:.1} CPU seconds of the nodes", cpu_seconds(&cluster)? - before);
 
     let machines: Vec<u8> = cluster.running.keys().copied().skip(1).collect();
     cluster.power_off(machines.iter().copied())?;
