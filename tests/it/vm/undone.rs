@@ -21,8 +21,9 @@ table inet filter {
 }
 '''
 ";
-/// Leaves no port for a connection.
-const NO_PORTS: &str = "all.sysctl.'net.ipv4.ip_local_reserved_ports' = '1024-65535'";
+/// Leaves no port for a connection. The second entry makes the kernel set `vm.dirty_ratio` to 0.
+const NO_PORTS: &str = "all.sysctl.'net.ipv4.ip_local_reserved_ports' = '1024-65535'
+all.sysctl.'vm.dirty_bytes' = 100000000";
 
 fn set(guide: &Guide, entries: &str) -> anyhow::Result<()> {
     fs::write(guide.directory.join("cluster.toml"), format!("{MACHINES}{entries}"))?;
@@ -62,7 +63,12 @@ fn machines_with_systemd_undo_a_firewall_and_a_sysctl() -> anyhow::Result<()> {
             "nft list chain inet filter input | grep -o 'policy [a-z]*'",
             "policy accept",
         ),
-        (NO_PORTS, "ip_local_reserved_ports", "cat /proc/sys/net/ipv4/ip_local_reserved_ports", ""),
+        (
+            NO_PORTS,
+            "ip_local_reserved_ports",
+            "cat /proc/sys/net/ipv4/ip_local_reserved_ports /proc/sys/vm/dirty_ratio",
+            "20",
+        ),
     ] {
         set(&guide, entries)?;
         wait_until_undone(&guide, name)?;
@@ -73,5 +79,14 @@ fn machines_with_systemd_undo_a_firewall_and_a_sysctl() -> anyhow::Result<()> {
         guide.lab.origin.operate(&["config", "undo", "--yes"])?;
         guide.lab.origin.operate(&["config", "status", "--wait"])?;
     }
-    Ok(())
+
+    // A file that makes its unit fail cuts nobody off. The unit must run again with the earlier file.
+    let has_state = |state| {
+        let script = "systemctl show --property=ActiveState --value nftables";
+        eventually(state, || machines.iter().try_for_each(|machine| guide.expect(machine, script, state)))
+    };
+    set(&guide, &ONLY_SSH.replace("policy drop", "polcy drop"))?;
+    has_state("failed")?;
+    guide.lab.origin.operate(&["config", "undo", "--yes"])?;
+    has_state("active")
 }

@@ -117,6 +117,10 @@ impl Action {
             Self::Restart(unit) if systemd::is_wanted(unit).await => {
                 systemd::queue_job("restart", unit).await
             }
+            // `try-restart` would leave it down, although this change may be the correction.
+            Self::TryRestart(unit) if systemd::is_wanted(unit).await && systemd::has_failed(unit).await => {
+                systemd::queue_job("restart", unit).await
+            }
             Self::Restart(unit) | Self::TryRestart(unit) => systemd::queue_job("try-restart", unit).await,
         }
     }

@@ -1,6 +1,6 @@
 //! Remembers the values that kernel parameters had before the configuration set them, and restores these.
 //!
-//! Only parameters that were added on the running machine are known. Init has set the others before the node could look.
+//! Init sets the parameters of the boot before the node can look, so their values in the image stay unknown.
 
 use std::path::{Path, PathBuf};
 
@@ -10,24 +10,42 @@ use serde::{Deserialize, Serialize};
 use super::super::plan::matches;
 use super::action::parameter_file;
 
-/// The earlier value of each file in `/proc/sys`, by the name of its entry. A successor process reads it.
+/// Files of which only one is in effect. Writing either sets the other to 0 (the kernel's admin-guide/sysctl/vm.rst).
+const PAIRS: [[&str; 2]; 3] = [
+    ["dirty_bytes", "dirty_ratio"],
+    ["dirty_background_bytes", "dirty_background_ratio"],
+    ["overcommit_kbytes", "overcommit_ratio"],
+];
+
+/// The earlier values, by the name of their entry. A successor process reads them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct EarlierValues(SortedMap<String, SortedMap<PathBuf, String>>);
+pub(super) struct EarlierValues(SortedMap<String, Earlier>);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Earlier {
+    /// The content of files in `/proc/sys`; empty until they are read.
+    values: SortedMap<PathBuf, String>,
+    /// Whether the configuration had set the parameter before, so that these values are not the image's.
+    was_set: bool,
+}
 
 impl EarlierValues {
-    /// Notes an entry that is about to be set for the first time.
-    pub(super) fn add(&mut self, name: &str) {
-        self.0.entry(name.to_owned()).or_default();
+    /// Notes an entry that may be set next, unless it is known.
+    pub(super) fn add(&mut self, name: &str, was_set: bool) {
+        self.0.entry(name.to_owned()).or_insert_with(|| Earlier { values: SortedMap::new(), was_set });
     }
 
     /// Reads the values that are not known yet. Some parameters exist only once their module is loaded.
     /// Returns whether it has found one.
     pub(super) fn read(&mut self) -> bool {
+        // A pattern and another entry may share a file, which one of them has changed already.
+        let known: SortedMap<PathBuf, String> = self.0.values().flat_map(|it| it.values.clone()).collect();
         let mut has_found = false;
-        for (name, values) in self.0.iter_mut().filter(|(_, values)| values.is_empty()) {
-            for file in expand(&parameter_file(name)) {
-                if let Ok(value) = std::fs::read_to_string(&file) {
-                    values.insert(file, value);
+        for (name, earlier) in self.0.iter_mut().filter(|(_, it)| it.values.is_empty()) {
+            for file in expand(&parameter_file(name)).into_iter().map(in_effect) {
+                if let Some(value) = known.get(&file).cloned().or_else(|| std::fs::read_to_string(&file).ok())
+                {
+                    earlier.values.insert(file, value);
                     has_found = true;
                 }
             }
@@ -41,8 +59,8 @@ impl EarlierValues {
             self.0.keys().filter(|name| !configured.contains_key(*name)).cloned().collect();
         let mut restored = Vec::new();
         for name in removed {
-            let values = self.0.remove(&name).unwrap_or_default();
-            let mut is_restored = !values.is_empty();
+            let Some(Earlier { values, was_set }) = self.0.remove(&name) else { continue };
+            let mut is_restored = !values.is_empty() && !was_set;
             for (file, value) in values.iter().filter(|(file, _)| file.exists()) {
                 if let Err(error) = std::fs::write(file, value) {
                     tracing::warn!(%error, "cannot restore {}", file.display());
@@ -53,6 +71,14 @@ impl EarlierValues {
         }
         restored
     }
+}
+
+/// Returns `file`, or the other one of its [pair](PAIRS) if that is in effect.
+fn in_effect(file: PathBuf) -> PathBuf {
+    let is_set = |file: &PathBuf| std::fs::read_to_string(file).is_ok_and(|value| value.trim() != "0");
+    let pair = PAIRS.iter().find(|pair| pair.iter().any(|name| file.ends_with(name)));
+    let set = pair.into_iter().flatten().map(|name| file.with_file_name(name)).find(is_set);
+    set.unwrap_or(file)
 }
 
 /// Returns the paths that match a `pattern` with wildcards.
@@ -88,13 +114,32 @@ mod tests {
         let check = || {
             let before = values();
             let mut earlier = EarlierValues::default();
-            names.iter().for_each(|name| earlier.add(name));
+            names.iter().for_each(|name| earlier.add(name, false));
             assert!(earlier.read());
             files.iter().for_each(|file| std::fs::write(file, "7").unwrap());
             assert!(!earlier.read());
+            let overlapping = "net.ipv4.conf.lo.tag";
+            earlier.add(overlapping, true);
+            assert!(earlier.read());
             assert_eq!(earlier.restore(&SortedMap::new()), names[..2]);
             assert_eq!(values(), before);
         };
         host.run_in(check).unwrap();
+    }
+
+    #[test]
+    fn of_a_pair_the_file_that_is_in_effect_is_remembered() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = |name| directory.path().join(name);
+        for (bytes, ratio, asked, expected) in [
+            ("0", "20", "dirty_bytes", "dirty_ratio"),
+            ("8192", "0", "dirty_ratio", "dirty_bytes"),
+            ("0", "0", "dirty_ratio", "dirty_ratio"),
+            ("0", "20", "swappiness", "swappiness"),
+        ] {
+            std::fs::write(file("dirty_bytes"), bytes).unwrap();
+            std::fs::write(file("dirty_ratio"), ratio).unwrap();
+            assert_eq!(in_effect(file(asked)), file(expected));
+        }
     }
 }

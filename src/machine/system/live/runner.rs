@@ -150,8 +150,8 @@ impl Runner {
             for name in self.parameters.restore(&system.sysctl) {
                 self.lasting.remove_parameter(&name);
             }
-            for name in system.sysctl.keys().filter(|name| !self.lasting.has_parameter(name)) {
-                self.parameters.add(name);
+            for name in system.sysctl.keys() {
+                self.parameters.add(name, self.lasting.has_parameter(name));
             }
         }
         let change = Change { past, lasting: &self.lasting, system, applied, has_systemd: self.has_systemd };

@@ -64,6 +64,11 @@ pub(super) async fn is_wanted(unit: &str) -> bool {
     false
 }
 
+pub(super) async fn has_failed(unit: &str) -> bool {
+    let state = output(&["systemctl", "show", "--property=ActiveState", "--", unit], TIMEOUT).await;
+    state.is_ok_and(|state| state.trim() == "ActiveState=failed")
+}
+
 async fn is_active(unit: &str) -> bool {
     execute(&["systemctl", "--quiet", "is-active", "--", unit], TIMEOUT).await.is_ok()
 }
