@@ -24,15 +24,15 @@ use super::{encrypted, find_earlier, parent};
 #[command(after_help = "\
 The earlier files are signed again, with the checks and the question of
 `config set`. Your own files stay as they are. After an undo, the next one needs
-its GENERATION.
+--to.
 
 Examples:
-  bootfabric config undo         take back the last change
-  bootfabric config undo 12      return to configuration 12")]
+  bootfabric config undo           take back the last change
+  bootfabric config undo --to 12   return to configuration 12")]
 pub(super) struct Args {
-    /// Generation or id from `config log` [default: the one before]
-    #[arg(value_name = "GENERATION")]
-    wanted: Option<String>,
+    /// A generation or id [default: the one before]
+    #[arg(long, value_name = "GENERATION")]
+    to: Option<String>,
     #[command(flatten)]
     checks: CheckArgs,
     #[command(flatten)]
@@ -57,7 +57,7 @@ pub(super) struct Restored {
 pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let target = &args.target;
     let fabric = target.open()?;
-    let (id, earlier) = match &args.wanted {
+    let (id, earlier) = match &args.to {
         Some(wanted) => find_earlier(&fabric, wanted)?,
         None => previous(target, &fabric)?,
     };
@@ -83,8 +83,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     outcome.print(target)?;
     if outcome.set && !target.common.json {
         eprintln!(
-            "Your own files are unchanged. Take the change back there too, or export the active files with \
-             `bootfabric config get DIR`."
+            "Your own files are unchanged. If they have what was undone, take it back there too, or export the active files \
+             with `bootfabric config get DIR`."
         );
     }
     Ok(())
@@ -103,14 +103,14 @@ fn previous(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<(ObjectId, S
     ensure!(
         earlier.subnet != active.subnet || !now.is_some_and(|now| may_be_same(&now, &before)),
         "your key cannot read the encrypted files, which are all that configuration {} has changed. They may only have \
-         got new readers, so name the configuration to return to: `bootfabric config log` lists them",
+         got new readers, so choose a configuration with --to: `bootfabric config log` lists them",
         active.generation
     );
     let latest = Reader::new(&fabric.heads, &fabric.store, fabric.trust_root).latest(Head::CONFIG);
     if let Some(undo) = latest.filter(|it| it.command == invocation::current().command) {
         return Err(Kind::Outdated.error(format!(
-            "`{}` has undone configuration {undone} already, so nothing was changed: `bootfabric config undo {undone}` \
-             brings it back, and `bootfabric config log` lists the others",
+            "`{}` has undone configuration {undone} already, so nothing was changed. To choose a configuration from \
+             `bootfabric config log`, add --to: `--to {undone}` would bring the undone one back",
             Printable::line(&undo.operator),
             undone = earlier.generation,
         )));

@@ -45,13 +45,16 @@ fn an_undo_reaches_machines_and_a_colleagues_second_one_does_not_bring_the_mista
     wait_for("right")?;
 
     let why = refused(ann, "config undo --yes", "outdated")?;
-    has(&why, &["`bob`", &format!("config undo {}`", wrong["generation"])]);
+    has(&why, &["`bob`", &format!("`--to {}`", wrong["generation"])]);
     has(&refused(ann, "config set cluster.toml --yes --no-undo", "outdated")?, &["`bob`"]);
 
-    has(&ann.done(&format!("config undo {} --yes", first["generation"]))?, &["Your own files are unchanged"]);
+    has(
+        &ann.done(&format!("config undo --to {} --yes", first["generation"]))?,
+        &["Your own files are unchanged"],
+    );
     wait_for("first")?;
     assert_eq!(ann.json("log")?[0]["command"], "config undo");
-    refused(ann, &format!("config undo {} --yes", unbootable["generation"]), "harm")?;
+    refused(ann, &format!("config undo --to {} --yes", unbootable["generation"]), "harm")?;
     Ok(())
 }
 
@@ -60,13 +63,13 @@ fn an_undo_finds_the_last_change_and_has_the_guards_of_config_set() -> anyhow::R
     let directory = tempfile::tempdir()?;
     let ann = alone(directory.path(), "")?;
     has(&refused(&ann, "config undo --yes", "failed")?, &["nothing to undo"]);
-    has(&refused(&ann, "config undo 99 --yes", "failed")?, &["`config log`"]);
+    has(&refused(&ann, "config undo --to 99 --yes", "failed")?, &["`config log`"]);
     set(&ann, "all.timezone = 'UTC'")?;
     ann.done("config undo --yes")?;
     assert_eq!(active(&ann)?, "");
 
     let listed = set(&ann, N1)?["generation"].take();
-    assert_eq!(ann.json(&format!("config undo {listed} --yes"))?["set"], false);
+    assert_eq!(ann.json(&format!("config undo --to {listed} --yes"))?["set"], false);
 
     build(&ann)?;
     let pinned = set(&ann, &format!("{N1}node.n1.image = 'node@2'"))?["generation"].take();
@@ -74,7 +77,7 @@ fn an_undo_finds_the_last_change_and_has_the_guards_of_config_set() -> anyhow::R
     has(&ann.done("config undo --yes")?, &["next boot of n1: node@1 (was node@2)"]);
     has(&String::from_utf8(ann.bare("config set cluster.toml").stderr)?, &["cluster.toml undoes what"]);
     ann.done("image rm node@2")?;
-    has(&refused(&ann, &format!("config undo {pinned} --yes"), "invalid-configuration")?, &["node@2"]);
+    has(&refused(&ann, &format!("config undo --to {pinned} --yes"), "invalid-configuration")?, &["node@2"]);
     assert_eq!(active(&ann)?, N1);
     Ok(())
 }
