@@ -21,7 +21,7 @@ const MESH: usize = 6;
 /// How long a message counts as seen: longer than it can travel, and short enough to save memory.
 const SEEN: Duration = Duration::from_secs(120);
 /// Interval of mesh maintenance, which wakes two threads. A node whose peers have no room in their meshes waits for it.
-/// Gossipsub offers a message for five of them, which must be less than [`SEEN`].
+/// Gossipsub keeps a message for five of them, which must be less than [`SEEN`].
 const HEARTBEAT: Duration = Duration::from_secs(20);
 /// Most messages that wait for one peer.
 const QUEUE: usize = 256;
