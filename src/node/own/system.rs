@@ -4,7 +4,7 @@
 //! An operator's computer is never changed: the task runs only on machines that the fabric booted.
 //!
 //! `SystemSync` reads `phase`, `settings`, `services`, `lease`, `firmware_problems` and `disk_problem`, and asks for packages
-//! and for the journal's forwarding. Each change goes through its [trials](super::trial), which ask for the network. It alone
+//! and for the journal's forwarding. Each change goes through its trials, which ask for the network. It alone
 //! writes `configured`.
 
 pub(crate) mod background;
