@@ -79,7 +79,7 @@ check: ## check formatting, lints, links in comments, and the licences of librar
 	cargo deny --locked check licenses bans sources
 	@$(SHELLCHECK)
 	tests/page/lint.sh
-	pyflakes3 tests/*.py tests/bench/*.py
+	pyflakes3 tests/*.py tests/bench/*.py tests/it/*/*.py
 
 # Installing packages and making the roots leaves a processor idle, so the tests are compiled meanwhile.
 test: ## run the tests for every day: core, simulation, loopback, namespaces, machines

@@ -53,6 +53,7 @@ sbsign                                 sbsigntool        signing for Secure Boot
 sign-efi-sig-list                      efitools          keys and revocations for Secure Boot
 openssl                                openssl           the same
 ping                                   iputils-ping      proof that a lab network works
+python3                                python3           a tunnel between two hosts
 sysctl                                 procps            routers in the lab, and ending servers
 unsquashfs                             squashfs-tools    root filesystems to compare with
 sqfs2tar                               squashfs-tools-ng roots as tars
