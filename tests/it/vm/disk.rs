@@ -8,8 +8,7 @@ use std::process::Command;
 
 use crate::cluster::assets::{Assets, RootKind};
 use crate::cluster::{
-    BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, by_address, first_failure_of,
-    make_disk,
+    BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, by_address, make_disk,
 };
 use anyhow::{Context, ensure};
 use bootfabric::event::Event;
@@ -253,28 +252,6 @@ fn configure(node: &HostNode, text: &str) -> anyhow::Result<()> {
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(&file, text)?;
     node.operate(&["config", "set", "--yes", file.path().to_str().context("a path")?]).map(drop)
-}
-
-/// The machine leaves a disk with data unchanged, and reports why before it fetches anything. It ignores `disk-wipe`
-/// for a name that may refer to another disk at the next boot.
-#[test]
-fn a_disk_with_data_is_left_alone() -> anyhow::Result<()> {
-    let Some(cluster) = cluster("disk-held", RootKind::Busybox, Boot::Bios)? else { return Ok(()) };
-    let line = "bootfabric.root=disk bootfabric.disk=/dev/vda bootfabric.disk-wipe=yes";
-    let origin = cluster.start_host("origin", cluster.make_disk_home("origin", line)?, &[])?;
-    let disk = cluster.lab().directory().join("held.disk");
-    let content = vec![0xda; 1 << 20];
-    std::fs::write(&disk, &content)?;
-    let machine = cluster.power_on_as(&origin.direct("held", 9, "")?.disk(&disk))?;
-    let (error, remedy) = first_failure_of(machine.events(), "disk")?;
-    ensure!(error.contains("/dev/vda holds data"), "{error}");
-    ensure!(
-        remedy.contains("bootfabric.disk-wipe=yes") && remedy.contains("/dev/vda (serial:held"),
-        "{remedy}"
-    );
-    machine.machine.kill()?;
-    ensure!(std::fs::read(&disk)? == content, "the disk was written to");
-    Ok(())
 }
 
 /// The machine streams the image to the disk, so the image may be larger than memory. After a power cut during the

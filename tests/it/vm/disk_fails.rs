@@ -1,21 +1,24 @@
-//! Installations in which something fails: the agent dies, or the disk fails.
+//! Installations in which something fails: the agent dies, the disk holds data, or the disk fails.
 
 use std::fs::File;
 use std::io::{Read, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::cluster::assets::{Assets, RootKind};
 use crate::cluster::scenario::root_blob;
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, STEP_DEADLINE, failure_of};
+use crate::cluster::{
+    BOOT_DEADLINE, Boot, Cluster, MachineNode, STEP_DEADLINE, failure_of, first_failure_of,
+};
 use anyhow::{Context, ensure};
 use netlab::LinkShape;
 
 /// Size of the file in the root that does not compress, and the rate of the link: it takes eight seconds.
 const NOISE_MIB: u64 = 8;
 const LINK_BIT: u64 = 8_000_000;
-const LINE: &str = "bootfabric.root=disk bootfabric.disk=/dev/vda";
+/// Size of the data that somebody has left at the beginning of a disk.
+const DATA_BYTES: usize = 1 << 20;
 
 /// A lab with an image that installs itself on disks and has a file that does not compress.
 struct Bench {
@@ -81,7 +84,7 @@ fn a_disk_is_erased_when_the_image_arrives_and_filled_even_if_the_agent_dies() -
     let origin = bench.cluster.start_host("origin", bench.home.clone(), &[])?;
     spoil(&root_blob(&origin)?)?;
     let disk = bench.disk("a");
-    let content = vec![0xda; 1 << 20];
+    let content = vec![0xda; DATA_BYTES];
     std::fs::write(&disk, &content)?;
     File::options().write(true).open(&disk)?.set_len(3 << 30)?;
     let machine = bench.cluster.power_on_as(&origin.direct("a", 9, "")?.disk(&disk))?;
@@ -118,15 +121,33 @@ fn spoil(path: &Path) -> anyhow::Result<()> {
     Ok(std::io::copy(&mut std::io::repeat(0x55).take(size), &mut &file).map(drop)?)
 }
 
-/// The kernel reports a failed write only once. A machine that simply tried again would start from an incomplete disk.
+/// The machine refuses a disk with data. When the data is gone it installs itself, and the disk fails.
 #[test]
-fn a_disk_that_fails_while_it_is_filled_is_not_made_bootable() -> anyhow::Result<()> {
-    /// The range in MiB that will hold the large file, after all tables of the root filesystem, which begins near 1530.
-    const BAD: std::ops::Range<u64> = 1544..2078;
-    let Some(bench) = Bench::new("disk-bad", LINE)? else { return Ok(()) };
+fn a_disk_with_data_is_left_alone_and_one_that_fails_is_not_made_bootable() -> anyhow::Result<()> {
+    let line = "bootfabric.root=disk bootfabric.disk=/dev/vda bootfabric.disk-wipe=yes";
+    let Some(bench) = Bench::new("disk-bad", line)? else { return Ok(()) };
     let origin = bench.cluster.start_host("origin", bench.home.clone(), &[])?;
     let disk = bench.disk("bad");
-    File::create(&disk)?.set_len(7 << 30)?;
+    let mut file = File::create(&disk)?;
+    file.set_len(7 << 30)?;
+    file.write_all(&vec![0xda; DATA_BYTES])?;
+    let written = file.metadata()?.modified()?;
+    let machine = bench.cluster.power_on_as(&origin.direct("bad", 9, "")?.disk(&with_bad_sectors(&disk)?))?;
+    refuses_the_disk(&machine)?;
+    let is_unchanged = file.metadata()?.modified()? == written && begins_with(&disk, 0xda, DATA_BYTES)?;
+    ensure!(is_unchanged, "the disk was written to");
+
+    file.write_all_at(&vec![0; DATA_BYTES], 0)?;
+    fails_to_install(&machine)?;
+    machine.machine.kill()?;
+    ensure!(begins_with(&disk, 0, 4096)?, "the disk has a table");
+    Ok(())
+}
+
+/// Returns QEMU's name for `disk` with write errors.
+fn with_bad_sectors(disk: &Path) -> anyhow::Result<PathBuf> {
+    /// The range in MiB that will hold the large file, after all tables of the root filesystem, which begins near 1530.
+    const BAD: std::ops::Range<u64> = 1544..2078;
     let rules = disk.with_extension("rules");
     let mut file = File::create(&rules)?;
     for sector in BAD.map(|mib| (mib << 11) + 1024) {
@@ -136,9 +157,25 @@ fn a_disk_that_fails_while_it_is_filled_is_not_made_bootable() -> anyhow::Result
             "[inject-error]\nevent = \"write_aio\"\nerrno = \"5\"\nsector = \"{sector}\"\nonce = \"on\"\n"
         )?;
     }
-    let failing = PathBuf::from(format!("blkdebug:{}:{}", rules.display(), disk.display()));
-    let machine = bench.cluster.power_on_as(&origin.direct("bad", 9, "")?.disk(&failing))?;
-    // It fails again, however often the machine tries.
+    Ok(PathBuf::from(format!("blkdebug:{}:{}", rules.display(), disk.display())))
+}
+
+/// Checks that the machine reports the data on its disk before it fetches anything. It must ignore `disk-wipe` for a
+/// name that may refer to another disk at the next boot.
+fn refuses_the_disk(machine: &MachineNode) -> anyhow::Result<()> {
+    let (error, remedy) = first_failure_of(machine.events(), "disk")?;
+    ensure!(error.contains("/dev/vda holds data"), "{error}");
+    ensure!(
+        remedy.contains("bootfabric.disk-wipe=yes") && remedy.contains("/dev/vda (serial:bad"),
+        "{remedy}"
+    );
+    Ok(())
+}
+
+/// Checks that the installation fails twice.
+///
+/// The kernel reports a failed write only once. A machine that simply tried again would start from an incomplete disk.
+fn fails_to_install(machine: &MachineNode) -> anyhow::Result<()> {
     let mut events = machine.later_events();
     for _ in 0..2 {
         let (error, remedy) = failure_of(&events, "install")?;
@@ -146,10 +183,12 @@ fn a_disk_that_fails_while_it_is_filled_is_not_made_bootable() -> anyhow::Result
         ensure!(remedy.contains("start this machine again"), "{remedy}");
         events = machine.later_events();
     }
-    machine.machine.kill()?;
-    let mut head = vec![0; 4096];
-    let mut disk = File::open(disk)?;
-    disk.read_exact(&mut head)?;
-    ensure!(head.iter().all(|byte| *byte == 0), "the disk has a table");
     Ok(())
+}
+
+/// Whether the first `length` bytes of `disk` are all `byte`.
+fn begins_with(disk: &Path, byte: u8, length: usize) -> anyhow::Result<bool> {
+    let mut head = vec![0; length];
+    File::open(disk)?.read_exact(&mut head)?;
+    Ok(head.iter().all(|it| *it == byte))
 }
