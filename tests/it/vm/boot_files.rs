@@ -10,10 +10,11 @@ use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::scenario::mac_answered_by;
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, Options, STEP_DEADLINE};
+use crate::cluster::scenario::{mac_answered_by, root_blob};
+use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, Options, STEP_DEADLINE};
 use anyhow::{Context, bail, ensure};
 use async_trait::async_trait;
+use bootfabric::event::Event;
 use bootfabric::lab::damage;
 use bootfabric::node::status::BootStatus;
 use netlab::pcap::DhcpKind;
@@ -141,9 +142,11 @@ fn a_damaged_kernel_or_loader_is_repaired_before_firmware_gets_it() -> anyhow::R
 /// Bytes that the first peer sends before it is cut off: well into the kernel.
 const BEFORE_SILENCE: u64 = 3_000_000;
 
-/// The first peer stops answering in the middle of the kernel, without closing the connection.
+/// The first peer stops answering in the middle of the kernel, without closing the connection. Then another peer
+/// sends damaged chunks of the root.
 #[test]
-fn x3_x6_a_machine_boots_from_the_next_peer_when_the_first_falls_silent() -> anyhow::Result<()> {
+fn x3_x6_a_machine_boots_although_one_peer_falls_silent_and_another_sends_damaged_chunks()
+-> anyhow::Result<()> {
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
@@ -155,15 +158,20 @@ fn x3_x6_a_machine_boots_from_the_next_peer_when_the_first_falls_silent() -> any
     let peer = one.node.address.to_string();
     let two = cluster.start_host("two", cluster.make_home("two")?, &["--peer", &peer])?;
     wait_for_each_other(&one, &two)?;
+    // Without DHCP, no boot script names it.
+    let liar = cluster.start_host("liar", cluster.make_home("liar")?, &["--peer", &peer, "--dhcp", "off"])?;
+    damage(&root_blob(&liar)?)?;
     one.host.port().shape(LinkShape::rate(8_000_000))?;
     let mac = mac_answered_by(&one.node, &[&one.node, &two.node])?;
     let before = one.host.port().counters()?;
-    let machine = cluster.power_on("a", Some(mac))?;
+    // Other machines of `make test` have one processor, which is cheaper to emulate.
+    let machine = cluster.power_on_as(&cluster.spec("a").mac(mac).cpus(2))?;
     wait_until("half a kernel from the first peer", BOOT_DEADLINE, || {
         let now = one.host.port().counters().ok()?;
         (now.from_node.bytes - before.from_node.bytes > BEFORE_SILENCE).then_some(())
     })?;
     one.host.port().down()?;
+    reports_damaged_chunks(&machine, &liar, &two)?;
     machine.booted(cluster.root())?;
     let address = machine.started()?.address;
     // No third round of DHCP: Linux has the address of the loader.
@@ -178,6 +186,17 @@ fn x3_x6_a_machine_boots_from_the_next_peer_when_the_first_falls_silent() -> any
         .context("node two does not know the machine")?;
     ensure!(boot.address == Some(address) && boot.stage == "node", "{boot:?}");
     Ok(())
+}
+
+/// Checks that a machine names the peer that sends it damaged chunks.
+fn reports_damaged_chunks(machine: &MachineNode, liar: &HostNode, honest: &HostNode) -> anyhow::Result<()> {
+    machine.started()?;
+    // Otherwise the whole root may arrive before the machine has found the liar.
+    honest.host.port().shape(LinkShape::rate(8_000_000))?;
+    let event = machine.wait_for("bad-chunk")?;
+    let Event::BadChunk { address, .. } = event else { bail!("unexpected {event:?}") };
+    assert_eq!(address, liar.node.address.to_string(), "the peer that sent damaged chunks is reported");
+    Ok(honest.host.port().unshape()?)
 }
 
 /// What userspace of the unified kernel prints.

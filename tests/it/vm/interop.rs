@@ -1,14 +1,16 @@
 //! Real firmware next to another DHCP server and a node that gives boot files only.
 //!
 //! Each lab boots a BIOS and a UEFI machine at once, up to a first stage that has the release: firmware and DHCP have
-//! done their part by then.
+//! done their part by then. The BIOS machines continue, and show what happens with little memory.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::cluster::assets::RootKind;
-use crate::cluster::{Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, check_not_downloaded};
+use crate::cluster::{
+    Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, check_not_downloaded, first_failure_of,
+};
 use anyhow::{Context, ensure};
 use netlab::pcap::DhcpKind;
 use netlab::{Cidr, Firmware, Host, Mac, MachineSpec, Uefi, UefiBoot, wait_until};
@@ -118,9 +120,11 @@ fn cluster(name: &'static str, boot: Boot) -> anyhow::Result<Option<Cluster>> {
     Cluster::in_test(Path::new(env!("CARGO_BIN_EXE_bootfabric")), name, RootKind::Busybox, boot)
 }
 
-/// The node finds dnsmasq by itself, and both firmwares take the boot file from its offer.
+/// The node finds dnsmasq by itself, and both firmwares take the boot file from its offer. The BIOS machine has too
+/// little memory for its root.
 #[test]
-fn d2_d11_d12_x7_bios_and_uefi_boot_beside_dnsmasq_by_the_offer_alone() -> anyhow::Result<()> {
+fn d2_d11_d12_x7_bios_and_uefi_boot_beside_dnsmasq_by_the_offer_alone_and_one_lacks_memory()
+-> anyhow::Result<()> {
     let Some(cluster) = cluster("dnsmasq", Boot::Bios)? else { return Ok(()) };
     let site = start_dnsmasq(&cluster, &[])?;
     // Only an old iPXE lets a machine keep its kernel.
@@ -132,10 +136,42 @@ fn d2_d11_d12_x7_bios_and_uefi_boot_beside_dnsmasq_by_the_offer_alone() -> anyho
     let machines = [(Firmware::Bios, LEAST_MEMORY_MIB), (uefi(UefiBoot::PxeV4), UEFI_MEMORY_MIB)];
     let machines = boot(&cluster, &origin, &machines)?;
     check_not_downloaded(machines[1].events(), &["first-stage", "kernel"])?;
-    for machine in machines {
+    for machine in &machines {
         check_proxied(&cluster, &site, origin.node.address, machine.machine.mac())?;
-        ensure!(!asked_port_4011(&cluster, &machine)?, "{} had the file and asked port 4011", machine.name);
+        ensure!(!asked_port_4011(&cluster, machine)?, "{} had the file and asked port 4011", machine.name);
     }
+    machines[1].machine.kill()?;
+    check_lack_of_memory(&origin, &machines[0])
+}
+
+/// Checks that a machine reports the required and the available memory before it downloads the root, and that the node
+/// which it booted from reports the failure too. Powers the machine off.
+fn check_lack_of_memory(origin: &HostNode, small: &MachineNode) -> anyhow::Result<()> {
+    let (error, remedy) = first_failure_of(small.events(), "memory")?;
+    let numbers = error.split_whitespace().filter(|word| word.parse::<u64>().is_ok()).count();
+    assert!(numbers >= 2 && error.contains("MiB") && remedy.contains("memory"), "{error} / {remedy}");
+    let fetched =
+        small.events().all().iter().any(|event| event.is("progress") && event.text("role") == Some("root"));
+    assert!(!fetched, "the root was being fetched");
+    let mac = small.machine.mac().to_string();
+    let is_report = |event: &netlab::Event| event.is("machine-failed") && event.text("mac") == Some(&mac);
+    let reported = origin.host.events().wait_for("the machine's failure", STEP_DEADLINE, is_report)?;
+    assert_eq!((reported.text("phase"), reported.text("error")), (Some("memory"), Some(error.as_str())));
+    // The status has the latest attempt, and the available memory differs between attempts.
+    let boots = origin.status()?.boots;
+    let attempts = small.events().all();
+    let errors =
+        attempts.iter().filter(|event| event.is("phase-failed")).filter_map(|event| event.text("error"));
+    let stages: Vec<_> = errors.map(|error| format!("memory failed: {error}")).collect();
+    let shown = boots.iter().any(|boot| stages.contains(&boot.stage));
+    assert!(shown, "the status shows none of {stages:?}: {boots:?}");
+    small.machine.kill()?;
+    let explained = wait_until("the node shows the log", STEP_DEADLINE, || {
+        let explained = origin.ask(&["explain", &mac, "--log"]).output().ok()?;
+        explained.status.success().then_some(explained.stdout)
+    })?;
+    let log = String::from_utf8_lossy(&explained);
+    assert!(log.contains("bootfabric: memory failed: ") && log.contains("Run /init"), "{log}");
     Ok(())
 }
 
