@@ -1,8 +1,9 @@
 //! Machines boot from machines that were themselves booted, step by step.
 //!
 //! [`relay`]: origin → A → B → C, each killed after it booted the next. [`two_seeders`] and [`dying_seeder`]: a machine
-//! boots from two others. Each check that succeeds is reported as a [`Check`]; the first failure ends the scenario with
-//! an error. The tests count them.
+//! boots from two others. [`short_relay`] combines the first and the last of these in three boots.
+//!
+//! Each check that succeeds is reported as a [`Check`]; the first failure ends the scenario with an error. The tests count them.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -10,7 +11,7 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use fabric::id::Hash;
 use fabric::trust::Settings;
-use netlab::{LinkShape, Mac, wait_until};
+use netlab::{LinkShape, Mac, Port, wait_until};
 use pxe::dhcp::rank::rank;
 use pxe::dhcp::{ClientKey, MemberId};
 
@@ -60,25 +61,63 @@ pub struct Survivor {
 /// # Errors
 /// The first check that fails.
 pub fn relay(cluster: &Cluster, report: Report<'_>) -> anyhow::Result<(Survivor, Survivor)> {
+    let (origin, a) = first_machine(cluster, report)?;
+    destroy(&origin, report)?;
+    let b = hop(cluster, "b", &a.node, &a.root_hash, report)?;
+    a.machine.machine.kill()?;
+    check(report, "A is killed", "");
+    let c = hop(cluster, "c", &b.node, &a.root_hash, report)?;
+    Ok((b, c))
+}
+
+/// As [`relay`], but the origin is destroyed while B downloads its root from the origin and from A.
+///
+/// # Errors
+/// The first check that fails.
+pub fn short_relay(cluster: &Cluster, report: Report<'_>) -> anyhow::Result<()> {
+    let (origin, a) = first_machine(cluster, report)?;
+    let staying = a.machine.machine.port();
+    let (b, at) = begin_root(cluster, "b", [origin.host.port(), staying])?;
+    // Like a machine that loses its power, the origin must not close its connections.
+    origin.host.port().down()?;
+    destroy(&origin, report)?;
+    staying.unshape()?;
+    ensure!(b.booted(cluster.root())? == a.root_hash, "B runs another root");
+    check(
+        report,
+        "B booted although one of its two seeders died in the middle",
+        format!("at {:.1} MB", megabytes(at)),
+    );
+
+    a.machine.machine.kill()?;
+    check(report, "A is killed", "");
+    hop(cluster, "c", &b.started()?, &a.root_hash, report).map(drop)
+}
+
+/// Starts the origin, and boots A from it.
+fn first_machine(cluster: &Cluster, report: Report<'_>) -> anyhow::Result<(HostNode, Survivor)> {
     let origin = cluster.start_host("origin", cluster.make_home("origin")?, &[])?;
     origin.host.port().shape(LinkShape::rate(ORIGIN_BIT))?;
     check(report, "the origin chose its address", origin.node.address.to_string());
 
-    let a = cluster.power_on("a", None)?;
-    let a_node = serve_while_fetching(cluster, &origin, &a, report)?;
-    let hash = a.booted(cluster.root())?;
-    check(report, "A runs its own init, and the hash of its root is correct", hash.clone());
+    let machine = cluster.power_on("a", None)?;
+    let node = serve_while_fetching(cluster, &origin, &machine, report)?;
+    let root_hash = machine.booted(cluster.root())?;
+    check(report, "A runs its own init, and the hash of its root is correct", root_hash.clone());
+    Ok((origin, Survivor { machine, node, root_hash }))
+}
 
+fn destroy(origin: &HostNode, report: Report<'_>) -> anyhow::Result<()> {
     origin.process.kill()?;
     origin.host.delete()?;
     ensure!(!origin.host.namespace().exists(), "the origin's namespace is still there");
     check(report, "the origin is killed and its namespace deleted", "");
+    Ok(())
+}
 
-    let b = hop(cluster, "b", &a_node, &hash, report)?;
-    a.machine.kill()?;
-    check(report, "A is killed", "");
-    let c = hop(cluster, "c", &b.node, &hash, report)?;
-    Ok((b, c))
+/// Whether the root of `machine` is complete.
+fn has_root(machine: &MachineNode) -> bool {
+    machine.events().all().iter().any(|event| event.is("blob-complete") && event.text("role") == Some("root"))
 }
 
 /// Boots a machine while `from` is the only node.
@@ -116,7 +155,7 @@ fn serve_while_fetching(
     check_not_downloaded(a.events(), &["first-stage"])?;
     origin.host.port().shape(LinkShape::rate(SLOW_ORIGIN_BIT))?;
     // On a busy machine A may be so slow that its standby, the origin, answers. That is right but not tested here.
-    silence_dhcp(origin)?;
+    nft(origin, SILENCE_DHCP)?;
     let mac = mac_answered_by(&a_node, &[&origin.node, &a_node])?;
     let early = cluster.power_on("early", Some(mac))?;
     let served = |event: &netlab::Event| {
@@ -126,18 +165,14 @@ fn serve_while_fetching(
     };
     let event = a.events().wait_for("A served a kernel", STEP_DEADLINE, served)?;
     let bytes = event.number("bytes").context("no byte count")?;
-    let root_missing = a
-        .events()
-        .all()
-        .iter()
-        .all(|event| !(event.is("blob-complete") && event.text("role") == Some("root")));
-    ensure!(root_missing, "A's root was complete before the early machine had its kernel");
+    ensure!(!has_root(a), "A's root was complete before the early machine had its kernel");
     let client: Ipv4Addr =
         event.text("client").and_then(|text| text.split(':').next()?.parse().ok()).context("no client")?;
     let crossed = wait_until("the kernel in the capture", STEP_DEADLINE, || {
         crossed(cluster, a_node.address, client).ok().filter(|crossed| *crossed >= bytes)
     })?;
     early.machine.kill()?;
+    nft(origin, "delete table inet lab")?;
     origin.host.port().unshape()?;
     check(
         report,
@@ -147,11 +182,13 @@ fn serve_while_fetching(
     Ok(a_node)
 }
 
-/// Drops all DHCP answers of `node` from now on.
-fn silence_dhcp(node: &HostNode) -> anyhow::Result<()> {
-    const RULES: &str = "add table inet lab; add chain inet lab out { type filter hook output priority 0; }; \
-                         add rule inet lab out udp sport 67 drop";
-    let output = node.host.command("nft").arg(RULES).output().context("cannot run nft")?;
+/// Rules that drop all DHCP answers of a node.
+const SILENCE_DHCP: &str = "add table inet lab; add chain inet lab out { type filter hook output priority 0; }; \
+                            add rule inet lab out udp sport 67 drop";
+
+/// Changes the firewall of `node`.
+fn nft(node: &HostNode, commands: &str) -> anyhow::Result<()> {
+    let output = node.host.command("nft").arg(commands).output().context("cannot run nft")?;
     ensure!(output.status.success(), "nft failed: {}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(())
 }
@@ -203,24 +240,8 @@ pub fn dying_seeder(
     staying: &Survivor,
     report: Report<'_>,
 ) -> anyhow::Result<()> {
-    // Slow enough that the test can kill the seeder in the middle of the download.
-    let rate = if cluster.root() == RootKind::Busybox { 10_000_000 } else { 40_000_000 };
-    for survivor in [dying, staying] {
-        survivor.machine.machine.port().shape(LinkShape::rate(rate))?;
-    }
-    let d = cluster.power_on("d2", None)?;
-    let halfway = |event: &netlab::Event| {
-        event.is("progress")
-            && event.text("role") == Some("root")
-            && event.number("bytes") >= event.number("total").map(|total| total / 4)
-    };
-    let event = d.events().wait_for("a part of the root", super::BOOT_DEADLINE, halfway)?;
-    let at = event.number("bytes").unwrap_or(0);
+    let (d, at) = begin_root(cluster, "d2", [dying, staying].map(|seeder| seeder.machine.machine.port()))?;
     dying.machine.machine.kill()?;
-    ensure!(
-        event.number("total").is_some_and(|total| at < total),
-        "the root was complete before the seeder died"
-    );
     staying.machine.machine.port().unshape()?;
     ensure!(d.handed_over()? == staying.root_hash, "D runs another root");
     d.machine.kill()?;
@@ -230,6 +251,30 @@ pub fn dying_seeder(
         format!("at {:.1} MB", megabytes(at)),
     );
     Ok(())
+}
+
+/// Boots a machine from two slow seeders until it has a part of its root. Returns the machine and the bytes of that part.
+fn begin_root(cluster: &Cluster, name: &str, seeders: [&Port; 2]) -> anyhow::Result<(MachineNode, u64)> {
+    let machine = cluster.power_on(name, None)?;
+    // The loader keeps a processor busy while it waits for its files, so it gets them at full speed.
+    machine.machine.console().wait_for("Linux version", super::BOOT_DEADLINE)?;
+    // Slow enough that the test can kill a seeder in the middle of the download.
+    let rate = if cluster.root() == RootKind::Busybox { 10_000_000 } else { 40_000_000 };
+    for port in seeders {
+        port.shape(LinkShape::rate(rate))?;
+    }
+    let halfway = |event: &netlab::Event| {
+        event.is("progress")
+            && event.text("role") == Some("root")
+            && event.number("bytes") >= event.number("total").map(|total| total / 4)
+    };
+    let event = machine.events().wait_for("a part of the root", super::BOOT_DEADLINE, halfway)?;
+    let at = event.number("bytes").unwrap_or(0);
+    ensure!(
+        event.number("total").is_some_and(|total| at < total),
+        "the root was complete before the seeder died"
+    );
+    Ok((machine, at))
 }
 
 /// Finds a hardware address whose DHCP requests `responder` answers while all of `nodes` are alive.

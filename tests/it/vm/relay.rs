@@ -37,15 +37,10 @@ fn whole_job(cluster: &Cluster, report: scenario::Report<'_>) -> anyhow::Result<
     scenario::dying_seeder(cluster, &b, &c, report)
 }
 
-fn short_job(cluster: &Cluster, report: scenario::Report<'_>) -> anyhow::Result<()> {
-    let (b, c) = scenario::relay(cluster, report)?;
-    scenario::dying_seeder(cluster, &b, &c, report)
-}
-
 /// [`secure_boot`](super::secure_boot) boots a UEFI machine in each run, and [`roots`](super::roots) boots Debian.
 #[test]
 fn bios_machines_boot_from_each_other() -> anyhow::Result<()> {
-    job("bios", RootKind::Busybox, Boot::Bios, 8, short_job)
+    job("bios", RootKind::Busybox, Boot::Bios, 7, scenario::short_relay)
 }
 
 #[test]
