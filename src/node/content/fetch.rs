@@ -4,20 +4,21 @@
 //! Owns no task: each task that downloads has a [`Fetcher`].
 
 use std::fmt;
+use std::net::Ipv4Addr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use compact::SortedMap;
 use fabric::content::{BlobIndex, BlobRef, IndexObject};
 use fabric::exchange::{ExchangeHandle, Fetch, FetchError, Priority};
-use fabric::id::{BlobId, NodeId, ObjectId};
+use fabric::id::{BlobId, ObjectId};
 use fabric::store::{Blob, Store, StoreError};
 use fabric::swarm::SwarmHandle;
 use fabric::trust::{SignedRelease, TrustRoot};
 use linux::memory;
 use model::event::{Event, Events, Source};
+use tokio::sync::broadcast;
 use tokio::time::{sleep, timeout};
 
 use super::holders::Holders;
@@ -37,6 +38,8 @@ const DIAL_AFTER: Duration = Duration::from_secs(2);
 pub(super) const RESERVE: u64 = 24 << 20;
 /// Shortest time between two progress events of one download.
 pub(crate) const PROGRESS_PACE: Duration = Duration::from_millis(500);
+/// Most reports about the root that wait for their reader. A slow reader loses the oldest, never the last.
+pub(crate) const ROOT_REPORTS: usize = 16;
 
 /// What a blob is to its release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +69,16 @@ impl fmt::Display for Role<'_> {
     }
 }
 
+/// How far the download of this machine's root has come.
+#[derive(Debug, Clone)]
+pub(crate) enum RootReport {
+    /// `bytes` of `total` bytes are here.
+    Progress { bytes: u64, total: u64 },
+    /// All `total` bytes are here, and `reused` of them were not downloaded. `sent` has the address of each sender, if it is
+    /// known, and its bytes.
+    Complete { total: u64, reused: u64, sent: Vec<(Option<Ipv4Addr>, u64)> },
+}
+
 /// The memory has no room for a blob that other machines need.
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -86,6 +99,7 @@ pub(crate) struct Fetcher {
     pub(crate) distant: Distant,
     pub(crate) holders: Holders,
     pub(crate) events: Events,
+    pub(crate) root_reports: broadcast::Sender<RootReport>,
     pub(crate) trust_root: TrustRoot,
     pub(crate) releases: Releases,
     pub(crate) members: Reader<Arc<[Member]>>,
@@ -163,24 +177,16 @@ impl Fetcher {
                         let now = progress.borrow();
                         (now.bytes, now.total, now.peers)
                     };
-                    self.events.emit(Event::Progress { role: role.to_string(), bytes, total, peers });
+                    self.report_progress(role, bytes, total, peers);
                 }
             }
         };
-        let role = role.to_string();
-        let bytes = reference.size;
-        self.events.emit(Event::Progress { role: role.clone(), bytes, total: bytes, peers: 0 });
+        self.report_progress(role, reference.size, reference.size, 0);
         let last = progress.borrow().clone();
         for (node, bytes) in last.sources {
             *received.entry(node).or_default() += bytes;
         }
-        self.events.emit(Event::BlobComplete {
-            role,
-            blob: reference.blob.to_string(),
-            bytes,
-            sources: self.sources(&received),
-            reused: last.reused,
-        });
+        self.report_complete(reference, role, &received, last.reused);
         Ok(Arc::clone(fetch.blob()))
     }
 
@@ -247,7 +253,7 @@ impl Fetcher {
             some = progress.wait_for(|now| now.bytes > 0) => some.context("the exchange has stopped")?.bytes,
         };
         self.forget(root.blob).await?;
-        self.events.emit(Event::Progress { role: Role::Root.to_string(), bytes, total: root.size, peers: 1 });
+        self.report_progress(Role::Root, bytes, root.size, 1);
         Ok(())
     }
 
@@ -282,14 +288,39 @@ impl Fetcher {
         object.await
     }
 
-    fn sources(&self, fetched: &SortedMap<NodeId, u64>) -> Vec<Source> {
+    /// Reports that `bytes` of a blob of `total` bytes are here.
+    fn report_progress(&self, role: Role<'_>, bytes: u64, total: u64, peers: usize) {
+        self.events.emit(Event::Progress { role: role.to_string(), bytes, total, peers });
+        if role == Role::Root {
+            // Sending fails only when the reader has stopped.
+            let _ = self.root_reports.send(RootReport::Progress { bytes, total });
+        }
+    }
+
+    /// Reports that a blob is complete, what each node has sent of it, and how many bytes were not downloaded.
+    pub(crate) fn report_complete(
+        &self,
+        reference: &BlobRef,
+        role: Role<'_>,
+        received: &Received,
+        reused: u64,
+    ) {
         let members = self.members.get();
-        let source = |(node, bytes): (&NodeId, &u64)| {
+        let mut sources = Vec::new();
+        let mut sent = Vec::new();
+        for (node, bytes) in received {
             let member = members.iter().find(|member| member.info.node == *node);
-            let address = member.map(|member| member.info.address.to_string()).unwrap_or_default();
-            Source { node: node.to_string(), address, bytes: *bytes }
-        };
-        fetched.iter().map(source).collect()
+            let address = member.map(|member| member.info.address);
+            sent.push((address, *bytes));
+            let address = address.map(|address| address.to_string()).unwrap_or_default();
+            sources.push(Source { node: node.to_string(), address, bytes: *bytes });
+        }
+        let total = reference.size;
+        let blob = reference.blob.to_string();
+        self.events.emit(Event::BlobComplete { role: role.to_string(), blob, bytes: total, sources, reused });
+        if role == Role::Root {
+            let _ = self.root_reports.send(RootReport::Complete { total, reused, sent });
+        }
     }
 }
 

@@ -44,6 +44,7 @@ use crate::peers::machine_states::States;
 use crate::replica::Topic;
 use crate::subjects::{Downloaded, KnownRelease, NotAdmitted, Options, Phase, Reader, Shared, Writer};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::transfer::distant::Received;
 
 /// Initial delay after a failure; it doubles up to the maximum.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -327,14 +328,7 @@ impl Download {
     /// Emits `blob-complete` for a blob that was here when the machine booted, because no download will emit it.
     fn report_held(&self, reference: &BlobRef, role: Role<'_>) {
         if !self.options.role.continues() && self.fetcher.complete(reference).is_some() {
-            let bytes = reference.size;
-            self.events.emit(Event::BlobComplete {
-                role: role.to_string(),
-                blob: reference.blob.to_string(),
-                bytes,
-                sources: vec![],
-                reused: bytes,
-            });
+            self.fetcher.report_complete(reference, role, &Received::new(), reference.size);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Notes how much of this machine's root has arrived, and from which nodes. The machine's state carries that to all nodes.
 //!
-//! [`RootSources`] reads the node's events, `members` and `phase`. It alone writes `fetched`. Every change of a state reaches
-//! every node, so a download causes three at most, and a fast one none.
+//! [`RootSources`] reads the [reports](RootReport) of the download, `members` and `phase`. It alone writes `fetched`.
+//! Every change of a state reaches every node, so a download causes three at most, and a fast one none.
 
 use std::cmp::Reverse;
 use std::net::Ipv4Addr;
@@ -9,21 +9,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fabric::exchange::ExchangeHandle;
-use model::event::{self, Event, Record};
+use model::event;
 use tokio::sync::broadcast::Receiver;
 
+use crate::content::fetch::RootReport;
 use crate::subjects::{Fetched, Member, Phase, Reader, Writer};
 use crate::supervisor::{OnFailure, Stops, Task};
 
-/// The role of the root in events.
-const ROOT: &str = "root";
 /// Percent from one report to the next.
 const STEP: u8 = 25;
 /// Shortest time before a report.
 const PACE: Duration = Duration::from_secs(5);
 
 pub(crate) struct RootSources {
-    pub(crate) records: Receiver<Arc<Record>>,
+    pub(crate) reports: Receiver<RootReport>,
     pub(crate) exchange: ExchangeHandle,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) phase: Reader<Phase>,
@@ -37,29 +36,29 @@ impl Task for RootSources {
 
     async fn run(&mut self) -> anyhow::Result<()> {
         let mut reported = None;
-        while let Some(record) = event::next(&mut self.records).await {
-            match &record.event {
-                Event::Progress { role, bytes, total, .. } if role == ROOT && bytes < total => {
+        while let Some(report) = event::next(&mut self.reports).await {
+            match report {
+                RootReport::Progress { bytes, total } if bytes < total => {
                     let is_due = reported.get_or_insert_with(Instant::now).elapsed() >= PACE;
-                    if is_due && percent(*bytes, *total) >= self.fetched.get().percent.saturating_add(STEP) {
+                    if is_due && percent(bytes, total) >= self.fetched.get().percent.saturating_add(STEP) {
                         reported = Some(Instant::now());
                         let sent = self.sent().await;
-                        self.fetched.set(shares(*bytes, *total, sent));
+                        self.fetched.set(shares(bytes, total, sent));
                     }
                 }
-                Event::BlobComplete { role, bytes, sources, reused, .. } if role == ROOT => {
-                    let sent = sources.iter().map(|source| (source.address.parse().ok(), source.bytes));
-                    let fetched = shares(bytes.saturating_sub(*reused), *bytes, sent.collect());
+                RootReport::Progress { .. } => {}
+                RootReport::Complete { total, reused, sent } => {
+                    let fetched = shares(total.saturating_sub(reused), total, sent);
                     // In the first stage, notify nobody: the next state follows within seconds, and includes this.
                     self.fetched.modify(|known| {
                         *known = Fetched { percent: 100, ..fetched };
                         self.phase.get() != Phase::FirstStage
                     });
                 }
-                _ => {}
             }
         }
-        anyhow::bail!("the node's events have ended")
+        // Nothing can download a root any more.
+        Ok(())
     }
 }
 

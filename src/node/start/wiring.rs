@@ -19,7 +19,7 @@ use fabric::store::Store;
 use fabric::swarm::{NodeKey, SwarmHandle};
 use model::event::Events;
 use pxe::dhcp::Stage;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, broadcast};
 
 use self::swarm::{describe, start_swarm};
 use super::begin::Startup;
@@ -27,6 +27,7 @@ use super::families::FamilyWatch;
 use super::prepare::{Prepared, StoredSettings, prepare};
 use super::running::{Node, Stop};
 use super::site_address::SiteAddress;
+use crate::content::fetch::{ROOT_REPORTS, RootReport};
 use crate::control::fleet::LiveFleet;
 use crate::control::fleet::reader::FleetReader;
 use crate::own::crash::CrashReport;
@@ -88,6 +89,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         swarm,
         exchange,
         events: events.clone(),
+        root_reports: broadcast::Sender::new(ROOT_REPORTS),
         topics,
         jobs,
         requested: Arc::default(),
@@ -196,6 +198,7 @@ struct Wiring {
     topics: Topics,
     exchange: ExchangeHandle,
     events: Events,
+    root_reports: broadcast::Sender<RootReport>,
     jobs: Arc<JobLimit>,
     /// Notified at each request for content.
     requested: Arc<Notify>,

@@ -30,7 +30,7 @@ impl Wiring {
         let events = &self.events;
         let members = &self.read.members;
         self.tasks.spawn(RootSources {
-            records: events.subscribe(),
+            reports: self.root_reports.subscribe(),
             exchange: self.exchange.clone(),
             members: members.clone(),
             phase: self.read.phase.clone(),

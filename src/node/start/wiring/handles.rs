@@ -28,6 +28,7 @@ impl Wiring {
             distant: self.distant(),
             holders: self.holders(),
             events: self.events.clone(),
+            root_reports: self.root_reports.clone(),
             trust_root: self.options.trust_root,
             releases: self.read.releases(),
             members: self.read.members.clone(),

@@ -53,6 +53,7 @@ fn a_node_answers_while_its_subjects_are_updated() {
             swarm,
             exchange,
             events,
+            root_reports: tokio::sync::broadcast::Sender::new(1),
             jobs,
             requested: Arc::default(),
             publishing: Arc::default(),
