@@ -34,6 +34,7 @@ fn added_in(path: &[&str], value: &Value) -> Option<u32> {
         ["device"] | ["device", _] => Some(10),
         ["device", _, field, ..] if DEVICE.contains(field) => Some(10),
         ["http-port"] => Some(11),
+        ["ipv4"] | ["subnet", _, "ipv6" | "dns6"] => Some(14),
         ["all", setting @ ..] | ["os" | "group" | "node", _, setting @ ..] => {
             setting_added_in(setting, value)
         }

@@ -66,7 +66,7 @@ fn all_texts_and_other_files_come_back() {
     written.insert("more/nodes.toml".into(), b"all.timezone = 'UTC'\n".into());
     written.insert("motd".into(), b"\xffhello".into());
     let signed = signable(&written).unwrap().files;
-    assert_eq!(signed.keys().collect::<Vec<_>>(), ["bootfabric.edition-14", "cluster.toml", "motd"]);
+    assert_eq!(signed.keys().collect::<Vec<_>>(), ["bootfabric.edition-15", "cluster.toml", "motd"]);
     assert_eq!(*as_written(&signed), written);
     // An older program exports all files, and a newer one signs them again.
     assert_eq!(signable(&signed).unwrap().files, signed);
@@ -93,11 +93,11 @@ fn each_edition_gets_all_that_it_knows() {
     let of = |edition| left_out.iter().filter(move |field| field.edition == edition).map(LeftOut::field);
     assert_eq!(of(3).collect::<Vec<_>>(), ["admit", "group.g.scratch", "node.b"]);
     assert_eq!(of(4).collect::<Vec<_>>(), ["all.agent"]);
-    assert_eq!(of(14).collect::<Vec<_>>(), ["group.g.network.ib.later"]);
+    assert_eq!(of(EDITION).collect::<Vec<_>>(), ["group.g.network.ib.later"]);
     assert_eq!(left_out.len(), signed.left_out.len() + 5);
     assert_eq!(files[GENERATED], signed.files[GENERATED]);
     // A program of an earlier edition skips these files.
-    for (skipped, text) in [(14, fourth.as_str()), (4, third.as_str()), (3, second)] {
+    for (skipped, text) in [(EDITION, fourth.as_str()), (4, third.as_str()), (3, second)] {
         files.remove(&format!("{LATER}{skipped}")).unwrap();
         assert_eq!(merged(&as_written(&files)).unwrap(), text.parse().unwrap());
     }
