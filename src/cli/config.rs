@@ -22,6 +22,7 @@ mod status;
 mod subnet;
 mod too_old;
 mod undo;
+mod waves;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -64,6 +65,11 @@ If PATH lacks changes that were made since it was copied, the command names them
 and their operator. On a terminal it then asks, even with --yes. A script that
 must never undo a colleague's change adds --no-undo.
 
+With --waves, the machines change in turns, as in `bootfabric rollout start`. A
+machine that is not healthy goes back, and the others keep what they have. The
+command waits, and then makes the configuration active. `rollout status`,
+`hold`, `resume`, `skip`, `back` and `finish` apply, with --group @config.
+
 Example:
   [all]
   timezone = \"Europe/Berlin\"
@@ -75,7 +81,12 @@ Example:
   mac = \"52:54:00:00:00:01\"           # or uuid, or client-id
   address = \"10.77.0.10\"
   group = \"compute\"")]
-    Set(SetArgs),
+    Set {
+        #[command(flatten)]
+        args: SetArgs,
+        #[command(flatten)]
+        waves: Option<waves::WaveArgs>,
+    },
     /// Return to the configuration before, or to an earlier one
     Undo(undo::Args),
     /// Check a configuration without applying it
@@ -213,7 +224,7 @@ struct GetArgs {
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     match &args.command {
-        Command::Set(args) => set::run(args)?.print(&args.files.target),
+        Command::Set { args, waves } => set::run(args, waves.as_ref())?.print(&args.files.target),
         Command::Undo(args) => undo::run(args),
         Command::Check(args) => check(args),
         Command::Show(args) => show(args),
@@ -322,6 +333,8 @@ struct Outcome {
     effects: Option<effects::Effects>,
     #[serde(skip_serializing_if = "Option::is_none")]
     restored: Option<undo::Restored>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waves: Option<waves::Waves>,
 }
 
 impl Outcome {
@@ -334,12 +347,31 @@ impl Outcome {
             undone: Vec::new(),
             effects: None,
             restored: None,
+            waves: None,
         })
     }
 
     fn print(&self, target: &TargetArgs) -> anyhow::Result<()> {
         if target.common.json {
             return target.print_json(self);
+        }
+        if let Some(waves) = self.waves.as_ref().filter(|_| !self.set) {
+            let next = if waves.rollout.is_back() {
+                ""
+            } else {
+                ", and `bootfabric rollout finish` makes it active"
+            };
+            return print_line(&if waves.done {
+                format!(
+                    "configuration {} is taken back, and {} stays active",
+                    waves.rollout.from, self.generation
+                )
+            } else {
+                format!(
+                    "configuration {} goes in waves: `bootfabric rollout status --follow` shows them{next}",
+                    waves.rollout.to
+                )
+            });
         }
         let what = if self.set {
             format!("configuration {} is active", self.generation)
@@ -443,7 +475,7 @@ fn diff(args: &DiffArgs) -> anyhow::Result<()> {
         return print_json(&json);
     }
     print::difference(&difference, std::io::stdout().lock())?;
-    effects.iter().flat_map(effects::Effects::lines).try_for_each(|line| print_line(&line))
+    effects.iter().flat_map(|effects| effects.lines(false)).try_for_each(|line| print_line(&line))
 }
 
 /// Finds settings by their generation, or by a prefix of their id.

@@ -89,7 +89,7 @@ pub(super) fn begin(mut matches: &ArgMatches) {
 /// Adds `--message` to the commands below `group` that sign. `path` has the words that lead to it.
 pub(super) fn with_messages(group: Command, path: &str) -> Command {
     if SIGNING.contains(&path) && !WITHOUT_MESSAGE.iter().any(|start| path.starts_with(start)) {
-        let option = Arg::new(MESSAGE).short('m').long(MESSAGE).value_name("TEXT");
+        let option = Arg::new(MESSAGE).short('m').long(MESSAGE).value_name("TEXT").help_heading(None);
         return group.arg(option.env("BOOTFABRIC_MESSAGE").hide_env(true).help("Why, for `bootfabric log`"));
     }
     group.mut_subcommands(|command| {

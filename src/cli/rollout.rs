@@ -4,11 +4,12 @@
 //! on every node without it.
 
 pub(super) mod commands;
-mod print;
+pub(super) mod print;
 pub(super) mod reboot;
 mod reset;
-mod sign;
+pub(super) mod sign;
 mod verdict;
+pub(super) mod wait;
 
 use std::time::Duration;
 
@@ -73,7 +74,7 @@ Example:
     Skip(SkipArgs),
     /// Roll back to the old version, with the same limits
     Back(BackArgs),
-    /// Finalise a rollout: all machines boot the new version from now on
+    /// Finalise a rollout: the new version or configuration applies to all
     Finish(FinishArgs),
 }
 
@@ -85,18 +86,8 @@ struct StartArgs {
     /// Only the machines of this group
     #[arg(long, value_name = "GROUP", default_value = ALL)]
     group: String,
-    /// Machines to upgrade first, before any wave
-    #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u32).range(1..))]
-    canary: u32,
-    /// Wave size, as a count or percentage
-    #[arg(long, value_name = "N|N%", default_value = "10%")]
-    wave: String,
-    /// Maximum machines down at once
-    #[arg(long, value_name = "N|N%", default_value = "1")]
-    max_down: Amount,
-    /// How long each wave must stay healthy
-    #[arg(long, value_name = "TIME", default_value = "0", value_parser = seconds)]
-    soak: u32,
+    #[command(flatten)]
+    pace: PaceArgs,
     #[command(flatten)]
     turn: TurnArgs,
     /// Reboot method
@@ -119,9 +110,34 @@ struct StartArgs {
     target: TargetArgs,
 }
 
+// The options of `rollout start` and `config set` about the order of the turns.
+#[derive(Debug, clap::Args)]
+pub(super) struct PaceArgs {
+    /// Machines that go first, before any wave
+    #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) canary: u32,
+    /// Wave size, as a count or percentage
+    #[arg(long, value_name = "N|N%", default_value = "10%")]
+    wave: String,
+    /// Maximum machines down at once
+    #[arg(long, value_name = "N|N%", default_value = "1")]
+    pub(super) max_down: Amount,
+    /// How long each wave must stay healthy
+    #[arg(long, value_name = "TIME", default_value = "0", value_parser = seconds)]
+    pub(super) soak: u32,
+}
+
+impl PaceArgs {
+    pub(super) fn wave(&self) -> anyhow::Result<Amount> {
+        self.wave
+            .parse()
+            .map_err(|remedy| anyhow::anyhow!("`{}` is not a valid wave size: {remedy}", self.wave))
+    }
+}
+
 /// The values of `--restart`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum How {
+pub(super) enum How {
     /// Boot the new kernel directly, without firmware
     Kexec,
     /// Reboot through the firmware

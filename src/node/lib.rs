@@ -42,6 +42,8 @@
 //! | `head-writer` | `peers/heads` | | restart | last |
 //! | `settings` | `peers/settings` | `settings` | restart | last |
 //! | `rollouts` | `peers/rollouts` | `rollouts` | restart | last |
+//! | `proposals` | `peers/proposals` | `proposals` | restart | last |
+//! | `own-settings` | `own/settings` | `own_settings` | restart | last |
 //! | `machine-states` | `peers/machine_states/writer` | states of machines, in the swarm | restart | last |
 //! | `marks` | `peers/marks` | `ended_marks` | restart | first |
 //! | `clones` | `peers/clones` | `Clones` in `faults` | restart | first |
@@ -75,7 +77,7 @@
 //! | `packages` | `own/system/background` | its progress, for `system` | restart | first |
 //! | `journal` | `own/system/background` | its problem, for `system` | restart | first |
 //! | `hosts` | `own/hosts` | | restart | first |
-//! | `upgrade` | `own/upgrade` | `step`, `staged`, `disk_problem` | restart | first |
+//! | `upgrade` | `own/upgrade` | `step`, `wanted`, `staged`, `disk_problem` | restart | first |
 //! | `health-checks` | `own/health_checks` | `Health` in `faults` | restart | first |
 //! | `crash` | `own/crash` | the log of this machine's last crash | restart | first |
 //! | `watchdog` | `own/watchdog` | | restart | first |

@@ -17,6 +17,7 @@ pub(crate) mod neighbour_table;
 pub(crate) mod network;
 pub mod next_boot;
 mod sealed;
+pub(crate) mod settings;
 pub(crate) mod soft_reboot;
 pub(crate) mod sources;
 pub mod system;

@@ -18,6 +18,7 @@ pub(crate) mod machine_states;
 pub(crate) mod marks;
 pub mod members;
 pub(crate) mod neighbours;
+pub(crate) mod proposals;
 pub mod publish;
 pub(crate) mod reach;
 pub(crate) mod rollouts;

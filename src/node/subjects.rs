@@ -30,13 +30,14 @@ pub(crate) use self::channel::{
 pub use self::fabric::Obstacle;
 pub(crate) use self::fabric::{
     ActiveSettings, Blockage, ForeignImage, ForeignReleases, HeldReleases, History, KnownRelease,
-    KnownRollout, Member, NOT_KNOWN, NotAdmitted, Obstacles, Releases, Rollouts, UefiFiles, online,
+    KnownRollout, Member, NOT_KNOWN, NotAdmitted, Obstacles, Proposals, Releases, Rollouts, UefiFiles,
+    online,
 };
 pub(crate) use self::faults::{FaultSlot, FaultSource, Faults};
 pub(crate) use self::fitness::{Fault, FilesSummary, Fitness, Harm, WITNESSES};
 pub use self::fitness::{FaultKind, Symptom};
 pub use self::machine::{ConfigProgress, Lazy};
-pub(crate) use self::machine::{Configured, Downloaded, Fetched, Link, Offer, OwnStep, Phase};
+pub(crate) use self::machine::{Configured, Downloaded, Fetched, Link, Offer, OwnStep, Phase, Wanted};
 pub(crate) use self::options::{Options, name_in};
 pub(crate) use self::role::{Origin, Role};
 pub(crate) use self::services::{Dhcp, Identity, Services};
@@ -111,6 +112,8 @@ subjects! {
         settings: Option<Shared<ActiveSettings>>,
         /// The rollouts, and the step of each machine.
         rollouts: Rollouts,
+        /// The settings that go in waves, and those that this machine still has from earlier waves.
+        proposals: Proposals,
     }
     content: ContentWriters {
         /// The release that this machine runs, or that an operator's node holds completely.
@@ -163,6 +166,10 @@ subjects! {
         disk_problem: Option<String>,
         /// Whether reads of this machine's root may need the network.
         lazy: Lazy,
+        /// Whether this machine wants the fabric's settings, or a proposal.
+        wanted: Wanted,
+        /// The settings of this machine's own system.
+        own_settings: Option<Shared<ActiveSettings>>,
         /// How far this machine's system is configured.
         configured: Configured,
         /// This machine's step in a rollout.

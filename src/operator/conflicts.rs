@@ -135,6 +135,9 @@ fn settle_rollout(
         bail!("that rollout of {group} has not arrived on this computer: {FETCH}")
     };
     let is_lost = fabric.heads.object(&chosen.head.name) != chosen.head.object();
+    if let Some(proposal) = rollout.target_proposal().filter(|_| is_lost) {
+        fabric.proposed(proposal)?;
+    }
     let needs_version = is_lost && rollout.moved_image().is_some();
     let exists = |arch| builds::find(&fabric.heads, &rollout.image, &rollout.to, arch).is_some();
     ensure!(!needs_version || model::arch::ALL.into_iter().any(exists), REMOVED);

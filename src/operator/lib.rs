@@ -21,6 +21,7 @@
 //! | [`undo`] | the configuration before the last change |
 //! | [`versions`] | the versions of images: listing, adding, releasing, removing |
 //! | [`view`] | all that a command knows when it signs |
+//! | [`waves`] | reading the rollout of a configuration |
 
 pub mod choice;
 pub mod cold_start;
@@ -42,3 +43,4 @@ mod subject;
 pub mod undo;
 pub mod versions;
 pub mod view;
+pub mod waves;

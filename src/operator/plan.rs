@@ -6,6 +6,7 @@
 //! | module | plans |
 //! |---|---|
 //! | [`configure`] | `config set` |
+//! | [`waves`] | `config set --waves`, and what ends that |
 //! | [`images`] | `image release`, `image rm` |
 //! | [`retire`] | `image keep` |
 //! | [`rollouts`], [`participants`] | `rollout start`, `back`, `finish`, `hold`, `resume`, `skip` |
@@ -24,6 +25,7 @@ pub mod rollouts;
 pub mod simple;
 #[cfg(test)]
 mod tests;
+pub mod waves;
 
 use std::sync::Arc;
 

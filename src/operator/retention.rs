@@ -6,7 +6,7 @@ use config::list::machine_name;
 use fabric::heads::{Heads, KnownHead};
 use model::decision::Decision;
 use model::{builds, secure_boot};
-use rollout::{ALL, Action, REBOOT, Rollout};
+use rollout::{ALL, Action, CONFIG, REBOOT, Rollout};
 
 use crate::marks::Kind;
 
@@ -16,8 +16,9 @@ const RECENT: u64 = 30 * 24 * 3600;
 /// Whether the `rollout` of `group` is over, and `configuration` no longer has that group.
 #[must_use]
 pub fn is_orphan(configuration: &Configuration, group: &str, rollout: &Rollout) -> bool {
-    let is_gone =
-        ![ALL, REBOOT].contains(&group) && configuration.is_understood() && !configuration.has_group(group);
+    let is_gone = ![ALL, REBOOT, CONFIG].contains(&group)
+        && configuration.is_understood()
+        && !configuration.has_group(group);
     is_gone && rollout.action == Action::Finished
 }
 

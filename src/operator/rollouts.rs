@@ -13,10 +13,11 @@ use fabric::trust::{Head, Settings, SignedSettings, decode_configuration};
 use model::decision::Decision;
 use model::settings::earlier_settings;
 use rollout::status::{Details, RolloutMachine, RolloutStatus};
-use rollout::{Action, HEAD, Kind, Knowledge, Progress, Reports, Rollout};
+use rollout::{Action, CONFIG, HEAD, Kind, Knowledge, Progress, Reports, Rollout};
 
 use crate::choice::Chooser;
 use crate::publish::{Draft, Fabric, Intent, LEAP, Publication, Signer, leap};
+use crate::waves::settings_id;
 
 /// The generations by which a pause or a way back is ahead: as many as 16 other decisions take.
 const CAREFUL: u64 = 16 * LEAP;
@@ -98,7 +99,7 @@ fn read(heads: &Heads, object: impl Fn(ObjectId) -> Option<Bytes>) -> Vec<(Strin
             && let Some(object) = known.head.object().and_then(&object)
             && let Ok(rollout) = Rollout::decode(&object)
         {
-            rollouts.push((group.to_owned(), rollout));
+            rollouts.push((group.to_owned(), rollout.beside(heads.object(Head::CONFIG).map(settings_id))));
         }
     }
     rollouts
@@ -162,7 +163,7 @@ pub fn sign(signer: &mut Signer<'_>, group: &str, rollout: &Rollout) -> anyhow::
     let draft = draft(signer, group, rollout)?;
     signer.sign_draft(draft)?;
     if rollout.kind == Kind::Back && rollout.action == Action::Go {
-        take_over_reboot(signer, rollout)
+        take_over_machines(signer, rollout)
     } else {
         Ok(())
     }
@@ -181,25 +182,34 @@ pub fn start(
     builds.extend(signer.builds(&format!("{image}@{from}"), earlier.as_deref())?);
     let draft = Draft { builds, ..draft(signer, group, rollout)? };
     signer.sign_draft(draft)?;
-    take_over_reboot(signer, rollout)
+    take_over_machines(signer, rollout)
 }
 
-/// Lets an unfinished reboot skip the machines of `rollout`. It would otherwise continue with them after the rollout.
-fn take_over_reboot(signer: &mut Signer<'_>, rollout: &Rollout) -> anyhow::Result<()> {
-    let is_open = |it: &Rollout| it.is_reboot() && it.action != Action::Finished;
-    let Some((group, known)) = signer.fabric.rollouts().into_iter().find(|(_, it)| is_open(it)) else {
+/// Lets an unfinished reboot, and the waves of a configuration, skip the machines of `rollout`. They would otherwise
+/// continue with those machines after the rollout.
+fn take_over_machines(signer: &mut Signer<'_>, rollout: &Rollout) -> anyhow::Result<()> {
+    let taken: SortedSet<&rollout::Mac> = rollout.machines.iter().collect();
+    let is_open = |it: &Rollout| it.keeps_version() && it.action != Action::Finished;
+    for (group, known) in signer.fabric.rollouts().into_iter().filter(|(_, it)| is_open(it)) {
+        let mut next = known.clone();
+        next.skipped.extend(
+            (0..).zip(&known.machines).filter(|(_, mac)| taken.contains(mac)).map(|(number, _)| number),
+        );
+        if next != known {
+            next.revision = known.revision.wrapping_add(1);
+            adjust(signer, &group, &next)?;
+        }
+    }
+    Ok(())
+}
+
+/// Finishes the waves, because `signer` makes other settings active. Only nodes that do not know waves need that.
+pub(crate) fn supersede_waves(signer: &mut Signer<'_>) -> anyhow::Result<()> {
+    let Some(waves) = signer.fabric.waves().filter(|waves| waves.action != Action::Finished) else {
         return Ok(());
     };
-    let taken: SortedSet<&rollout::Mac> = rollout.machines.iter().collect();
-    let mut reboot = known.clone();
-    reboot
-        .skipped
-        .extend((0..).zip(&known.machines).filter(|(_, mac)| taken.contains(mac)).map(|(number, _)| number));
-    if reboot == known {
-        return Ok(());
-    }
-    reboot.revision = known.revision.wrapping_add(1);
-    adjust(signer, &group, &reboot)
+    let revision = waves.revision.wrapping_add(1);
+    adjust(signer, CONFIG, &Rollout { action: Action::Finished, revision, ..waves })
 }
 
 /// Signs a change that only follows from another decision, such as a mark. It loses against any decision about the rollout.
@@ -213,7 +223,7 @@ pub(crate) fn adjust(signer: &mut Signer<'_>, group: &str, rollout: &Rollout) ->
 pub(crate) fn draft(signer: &mut Signer<'_>, group: &str, rollout: &Rollout) -> anyhow::Result<Draft> {
     let object = signer.object(&rollout.encode()?);
     let mut draft = signer.draft(format!("{HEAD}{group}"), Some(object.0));
-    let is_back = matches!(rollout.kind, Kind::Back | Kind::Withdrawn { was_back: true });
+    let is_back = rollout.is_back() || rollout.kind == Kind::Withdrawn { was_back: true };
     let is_careful = rollout.action == Action::Hold || is_back;
     draft.head.generation = leap(draft.head.generation).saturating_add(if is_careful { CAREFUL } else { 0 });
     if let Some(known) = signer.fabric.heads.get(&draft.head.name) {

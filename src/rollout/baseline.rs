@@ -1,6 +1,7 @@
 //! Decides whether a new version has broken a mount, a scratch entry or a unit of the configuration.
 //!
 //! When its turn begins, a machine records which of these parts do not work. All others must work on the new version.
+//! A change of the configuration records its problems instead, and must cause no other.
 //! The record is a part of the machine's replicated state, because a reboot through the firmware keeps nothing else.
 
 use serde::{Deserialize, Serialize};
@@ -25,7 +26,17 @@ impl Baseline {
     /// Records the parts that do not work. Returns `None` if there are too many.
     #[must_use]
     pub fn of(broken: &[Part]) -> Option<Self> {
-        (broken.len() <= MAX_BROKEN).then(|| Self(broken.iter().map(hash).collect()))
+        (broken.len() <= MAX_BROKEN).then(|| Self(broken.iter().map(|part| hash(&part.name)).collect()))
+    }
+
+    /// Records the first `problems` of a configuration.
+    pub(crate) fn of_problems(problems: &[String]) -> Self {
+        Self(problems.iter().take(MAX_BROKEN).map(|problem| hash(subject(problem))).collect())
+    }
+
+    /// Returns the first of the `problems` that is not recorded.
+    pub(crate) fn new_problem<'a>(&self, problems: &'a [String]) -> Option<&'a String> {
+        problems.iter().find(|problem| !self.0.contains(&hash(subject(problem))))
     }
 
     /// Describes the parts that have failed and worked before; `None` if there are none.
@@ -45,7 +56,7 @@ impl Baseline {
 
     /// Names the first of `parts` that is not recorded, and counts the others.
     fn name_new<'a>(&self, parts: impl Iterator<Item = &'a Part>) -> Option<String> {
-        let mut new = parts.filter(|part| !self.0.contains(&hash(part)));
+        let mut new = parts.filter(|part| !self.0.contains(&hash(&part.name)));
         let first = new.next()?;
         Some(match new.count() {
             0 => first.name.clone(),
@@ -54,8 +65,13 @@ impl Baseline {
     }
 }
 
-fn hash(part: &Part) -> [u8; 2] {
-    let [first, second, ..] = *blake3::hash(part.name.as_bytes()).as_bytes();
+/// Returns what a problem is about, such as `mount /data`. Its reason may change with each attempt.
+fn subject(problem: &str) -> &str {
+    problem.split_once(": ").map_or(problem, |(subject, _)| subject)
+}
+
+fn hash(name: &str) -> [u8; 2] {
+    let [first, second, ..] = *blake3::hash(name.as_bytes()).as_bytes();
     [first, second]
 }
 

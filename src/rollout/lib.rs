@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `plan` | what the operator signs: [`Rollout`] |
 //! | `wire` | its encoding |
+//! | `proposal` | the settings of a configuration that goes in waves: [`Proposal`] |
 //! | [`operator`] | how `start`, `back` and the other commands make and change it |
 //! | `step` | what each machine reports: [`Step`] |
 //! | `progress` | what a node knows about all machines, and which version it gives to one that boots |
@@ -21,6 +22,7 @@ mod baseline;
 pub mod operator;
 mod plan;
 mod progress;
+mod proposal;
 #[cfg(test)]
 mod simulation;
 pub mod status;
@@ -30,7 +32,8 @@ pub mod upgrade;
 mod wire;
 
 pub use baseline::{Baseline, Part};
-pub use plan::{ALL, Action, HEAD, Kind, REBOOT, RestartBy, Rollout, Summary};
+pub use plan::{ALL, Action, CONFIG, HEAD, Kind, REBOOT, RestartBy, Rollout, Summary};
 pub use progress::{Knowledge, Progress};
+pub use proposal::{Proposal, SettingsId};
 pub use step::{Mac, Report, Reports, State, Step};
 pub use wire::FormatError;

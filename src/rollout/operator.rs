@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use crate::status::{RolloutStatus, Verdict};
-use crate::{ALL, Action, Kind, Mac, RestartBy, Rollout, State};
+use crate::{ALL, Action, Kind, Mac, Proposal, RestartBy, Rollout, State};
 
 /// How many replaced rollouts and abandoned versions a rollout remembers.
 const HISTORY: usize = 16;
@@ -169,11 +169,15 @@ impl Situation<'_> {
     pub fn back(&self, known: &RolloutStatus) -> Rollout {
         // The old version is proven, so machines do not wait on the bad one for canaries or a soak time. They reboot
         // fully, because the bad one may have changed their kernel.
-        let mut back = Rollout { kind: Kind::Back, canary: 0, soak: 0, soft: false, ..known.rollout.clone() };
-        if known.rollout.kind != Kind::Back {
+        let kind =
+            known.rollout.proposal().map_or(Kind::Back, |proposal| Kind::Config { proposal, is_back: true });
+        let mut back = Rollout { kind, canary: 0, soak: 0, soft: false, ..known.rollout.clone() };
+        if !known.rollout.is_back() {
             std::mem::swap(&mut back.from, &mut back.to);
-            back.abandoned.insert(0, back.from.clone());
-            back.abandoned.truncate(HISTORY);
+            if !back.is_config() {
+                back.abandoned.insert(0, back.from.clone());
+                back.abandoned.truncate(HISTORY);
+            }
         }
         // Newer rollouts of single groups stay in force.
         if self.group != ALL {
@@ -207,6 +211,23 @@ impl Situation<'_> {
             restart: RestartBy::Firmware,
             // It tells this reboot from one that somebody else starts meanwhile.
             id: boots.first().copied().unwrap_or_default(),
+            machines,
+            ..requested
+        })
+    }
+
+    /// Returns a rollout that gives a `proposal` to the candidates. `requested` has the two generations, the canaries,
+    /// the times and the commands.
+    #[must_use]
+    pub fn propose(&self, requested: Rollout, proposal: Proposal, wave: Amount, max_down: Amount) -> Rollout {
+        let machines: Vec<Mac> = self.candidates.iter().map(|it| it.mac).collect();
+        let [a, b, c, d, ..] = proposal.settings;
+        self.renew(Rollout {
+            number: self.next_number(),
+            kind: Kind::Config { proposal, is_back: false },
+            wave: wave.of(machines.len(), 99),
+            max_down: max_down.of(machines.len(), 0),
+            id: u32::from_le_bytes([a, b, c, d]),
             machines,
             ..requested
         })
@@ -359,18 +380,17 @@ pub fn is_open(known: &RolloutStatus) -> bool {
 /// Returns what an operator must know before finishing a rollout; `None` if all machines have proven the version.
 #[must_use]
 pub fn finish_warning(known: &RolloutStatus) -> Option<String> {
-    let Rollout { image, to, .. } = &known.rollout;
+    let target = known.rollout.title(&known.rollout.to);
+    let follow = if known.rollout.is_config() { "apply it at once" } else { "boot it at their next reboot" };
     let healthy = known.healthy();
     let all = known.machines.len();
     if healthy == 0 {
-        Some(format!("no machine is healthy on {image} {to}, and each will boot it at its next reboot"))
+        Some(format!("no machine is healthy on {target}, and all will {follow}"))
     } else if healthy < all {
-        Some(format!(
-            "only {healthy} of {all} machines are healthy on {image} {to}; the others boot it at their next reboot"
-        ))
+        Some(format!("only {healthy} of {all} machines are healthy on {target}; the others {follow}"))
     } else {
         let is_soaking = known.machines.iter().any(|machine| known.is_pending(machine));
-        is_soaking.then(|| format!("the soak time of {image} {to} is not over"))
+        is_soaking.then(|| format!("the soak time of {target} is not over"))
     }
 }
 

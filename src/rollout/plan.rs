@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Mac;
 use crate::wire::Wire;
+use crate::{Mac, Proposal};
 
 /// Prefix of the heads that name rollouts: `rollout/GROUP`.
 pub const HEAD: &str = "rollout/";
@@ -13,6 +13,8 @@ pub const HEAD: &str = "rollout/";
 pub const ALL: &str = "all";
 /// Stands for the group of a rollout that only [reboots](Kind::Reboot) its machines. No group has such a name.
 pub const REBOOT: &str = "@reboot";
+/// The same for a rollout that changes the [configuration](Kind::Config).
+pub const CONFIG: &str = "@config";
 
 /// What a rollout does.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -26,6 +28,14 @@ pub enum Kind {
     Reboot {
         /// The numbers of the boots that it ends. So no machine reboots twice, whatever the nodes forget.
         boots: Vec<u32>,
+    },
+    /// Machines change their configuration, and return to the active one if that fails. It has no image, and its two
+    /// versions are generations of the settings.
+    Config {
+        /// The new settings.
+        proposal: Proposal,
+        /// Whether machines give them up again.
+        is_back: bool,
     },
     /// An operator has [withdrawn](crate::operator::withdrawal) it. It only returns its machines to service.
     Withdrawn {
@@ -48,7 +58,7 @@ pub struct Rollout {
     pub revision: u32,
     /// Whether it continues.
     pub action: Action,
-    /// The image; empty in a reboot.
+    /// The image; empty if machines [keep their version](Self::keeps_version).
     pub image: String,
     /// The version that machines leave.
     pub from: String,
@@ -135,7 +145,7 @@ impl Rollout {
     pub fn moved_image(&self) -> Option<&str> {
         match self.kind {
             Kind::Upgrade | Kind::Back => Some(&self.image),
-            Kind::Reboot { .. } | Kind::Withdrawn { .. } => None,
+            Kind::Reboot { .. } | Kind::Config { .. } | Kind::Withdrawn { .. } => None,
         }
     }
 
@@ -145,13 +155,38 @@ impl Rollout {
         matches!(self.kind, Kind::Reboot { .. })
     }
 
+    /// Whether it changes the [configuration](Kind::Config).
+    #[must_use]
+    pub fn is_config(&self) -> bool {
+        matches!(self.kind, Kind::Config { .. })
+    }
+
+    /// Whether it is about no image. Such a rollout applies only to the machines that it lists.
+    #[must_use]
+    pub fn keeps_version(&self) -> bool {
+        self.is_reboot() || self.is_config()
+    }
+
+    /// Whether it undoes an earlier rollout.
+    #[must_use]
+    pub fn is_back(&self) -> bool {
+        matches!(self.kind, Kind::Back | Kind::Config { is_back: true, .. })
+    }
+
+    /// Names one of its versions for people, as in `debian 7` or `configuration 7`.
+    #[must_use]
+    pub fn title(&self, version: &str) -> String {
+        let subject = if self.is_config() { "configuration" } else { &self.image };
+        format!("{subject} {version}")
+    }
+
     /// Whether it takes precedence over `other` for a machine that is in both.
     ///
-    /// A reboot never starts on the machines of an unfinished rollout. If both have a machine, the rollout is
-    /// therefore the newer one, even if it is a way back that has kept its old number.
+    /// A rollout without an image never starts on the machines of an unfinished one. If both have a machine, the one with
+    /// the image is therefore newer, even if it is a way back that has kept its old number.
     #[must_use]
     pub fn outranks(&self, other: &Self) -> bool {
-        match (self.is_reboot(), other.is_reboot()) {
+        match (self.keeps_version(), other.keeps_version()) {
             (true, false) if other.action != Action::Finished => false,
             (false, true) if self.action != Action::Finished => true,
             _ => self.number > other.number,
@@ -167,7 +202,8 @@ impl Rollout {
     /// Whether a machine on which the new version fails returns to the old one.
     #[must_use]
     pub fn can_return(&self) -> bool {
-        self.kind == Kind::Upgrade && self.action != Action::Finished
+        matches!(self.kind, Kind::Upgrade | Kind::Config { is_back: false, .. })
+            && self.action != Action::Finished
     }
 
     /// Returns the version that a machine may always boot.
@@ -178,8 +214,8 @@ impl Rollout {
 
     /// Returns the versions that machines may still boot, as `NAME@VERSION`.
     pub fn versions(&self) -> impl Iterator<Item = String> {
-        let from = self.can_return().then_some(&self.from);
         let to = self.moved_image().map(|_| &self.to);
+        let from = to.filter(|_| self.can_return()).map(|_| &self.from);
         from.into_iter().chain(to).map(|version| format!("{}@{version}", self.image))
     }
 

@@ -82,6 +82,12 @@ impl<'a> Progress<'a> {
         Self { rollout, is_held, machines: rollout.machines.iter().enumerate().map(standing).collect() }
     }
 
+    /// Whether the canaries have shown that the new version works, and no machine in service contradicts them.
+    pub(crate) fn is_proven(&self) -> bool {
+        let proofs = self.machines.iter().filter(|machine| self.rollout.is_proven_by(machine.step.state));
+        proofs.count() >= self.machines.len().min(self.rollout.canary as usize) && !self.has_alarm()
+    }
+
     /// Whether a machine in service has failed its health check, and no operator has skipped it.
     pub(crate) fn has_alarm(&self) -> bool {
         self.machines.iter().any(|machine| machine.step.alarm.is_some() && !machine.is_skipped)
@@ -126,9 +132,7 @@ impl Rollout {
     #[must_use]
     pub fn is_proven(&self, reports: &Reports) -> bool {
         let known = Knowledge { rollouts: &[], reports, online: &BTreeSet::new() };
-        let progress = Progress::new(self, false, known);
-        let proofs = progress.machines.iter().filter(|machine| self.is_proven_by(machine.step.state));
-        proofs.count() >= self.machines.len().min(self.canary as usize) && !progress.has_alarm()
+        Progress::new(self, false, known).is_proven()
     }
 }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::progress::Standing;
 use crate::step::LAST_ROUND;
-use crate::upgrade::{LAST_COPY, RESUME_FAILS};
+use crate::upgrade::{DRAIN_FAILS, LAST_COPY, RESUME_FAILS};
 use crate::{Action, Mac, Progress, Rollout, State};
 
 /// Maximum number of waiting machines whose reason the status shows; each takes time to compute.
@@ -154,6 +154,21 @@ impl RolloutStatus {
         status
     }
 
+    /// Describes the state of a machine in the words of this kind of rollout.
+    #[must_use]
+    pub fn activity(&self, machine: &RolloutMachine) -> String {
+        let Rollout { from, to, .. } = &self.rollout;
+        let active = if self.rollout.is_back() { to } else { from };
+        match machine.state {
+            _ if !self.rollout.is_config() => machine.activity(),
+            State::Starting => "booting".to_owned(),
+            State::Checking => "applying and checking".to_owned(),
+            State::Returned if machine.why.starts_with(DRAIN_FAILS) => "FAILED, unchanged".to_owned(),
+            State::Returned => format!("FAILED, back on configuration {active}"),
+            _ => machine.activity(),
+        }
+    }
+
     /// Whether the rollout still waits for a machine.
     #[must_use]
     pub fn is_pending(&self, machine: &RolloutMachine) -> bool {
@@ -164,6 +179,13 @@ impl RolloutStatus {
             }
         };
         !machine.skipped && !is_over
+    }
+
+    /// Whether a machine is down, or may go down before it hears of a rollout that replaces this one.
+    #[must_use]
+    pub fn may_take_down(&self, machine: &RolloutMachine) -> bool {
+        let may_start = machine.state != State::Returned && (!machine.online || !self.blocked);
+        self.is_pending(machine) && !machine.state.is_done() && (machine.is_down() || may_start)
     }
 
     /// Whether a machine needs an operator.
@@ -191,10 +213,11 @@ impl RolloutStatus {
     }
 
     /// Whether it is done and finished. A reboot need not be finished, because it has no old version to retire.
+    /// Nor need the way back to the active configuration.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        (self.rollout.action == Action::Finished || self.rollout.is_reboot())
-            && self.verdict() == Verdict::Done
+        let needs_finish = !self.rollout.keeps_version() || self.rollout.target_proposal().is_some();
+        (self.rollout.action == Action::Finished || !needs_finish) && self.verdict() == Verdict::Done
     }
 
     /// Judges the rollout as a whole.

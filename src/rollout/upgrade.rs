@@ -10,8 +10,10 @@
 //! unable       └───────┘  └──→  returned  ←  failed  ←────┘     failed, with an alarm
 //! ```
 //!
-//! Each way out of a step that is down leads through the resume command.
+//! Each way out of a step that is down leads through the resume command. `config` has what differs in the turn of a
+//! configuration.
 
+mod config;
 mod driver;
 #[cfg(test)]
 mod tests;
@@ -21,10 +23,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use self::config::Configuration;
 use crate::step::LAST_ROUND;
 use crate::turn::WaitReason;
 use crate::{Action, Baseline, Progress, RestartBy, Rollout, State, Step, Summary};
-pub use driver::{Failure, LastCopy, Next, Observation, Outcome, Reboot, Task};
+pub use driver::{Applied, Failure, LastCopy, Next, Observation, Outcome, Reboot, Task, Trial};
 
 /// First pause after a task has failed, or the machine was busy. It doubles up to [`LONGEST_PAUSE`].
 pub(crate) const FIRST_PAUSE: Duration = Duration::from_secs(2);
@@ -35,10 +38,14 @@ const TRIAL_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) const SOAK_PAUSE: Duration = Duration::from_secs(10);
 /// How often a replaced rollout's resume command may fail before the machine uses that of the current one.
 const RESUME_ATTEMPTS: u32 = 3;
+/// Start of the reason of a machine whose drain command has failed.
+pub(crate) const DRAIN_FAILS: &str = "drain: ";
 /// Start of the reason of a machine whose resume command fails.
 pub(crate) const RESUME_FAILS: &str = "resume: ";
 /// Start of the reason of a machine that waits because of a [`LastCopy`].
 pub(crate) const LAST_COPY: &str = "it has the last copy of ";
+/// Why a machine is not healthy before the node has examined its system.
+const NOT_APPLIED: &str = "its configuration is not applied yet";
 /// Maximum length of a reason, in characters.
 const MAX_REASON: usize = 120;
 
@@ -59,13 +66,23 @@ pub struct Memory {
     has_rebooted: bool,
     /// Set while the machine returns to service.
     exit: Option<Exit>,
+    #[serde(default)]
+    config: Configuration,
 }
 
 impl Memory {
     /// Returns the memory of a machine that has just booted, from what other nodes know.
     #[must_use]
     pub fn after_boot(step: Step, why: String, baseline: Option<Baseline>) -> Self {
-        Self { step, why, busy: String::new(), baseline, has_rebooted: true, exit: None }
+        Self {
+            step,
+            why,
+            busy: String::new(),
+            baseline,
+            has_rebooted: true,
+            exit: None,
+            config: Configuration::default(),
+        }
     }
 
     /// Whether it is the machine's turn, and it waits because of a [`LastCopy`].
@@ -74,23 +91,35 @@ impl Memory {
         self.step.state == State::Staged && self.why.starts_with(LAST_COPY)
     }
 
-    /// Returns the memory that [`Task::Load`] and [`Task::LoadSoft`] pass to the next boot.
+    /// Returns the memory that a task passes to the next boot when it loads a kernel.
     #[must_use]
     pub fn after_kexec(&self) -> Self {
         let baseline = self.baseline.clone();
-        match self.step.state {
+        let memory = match self.step.state {
             State::Failed => Self::after_boot(self.step, self.why.clone(), baseline),
             _ => Self::after_boot(self.step.with(State::Starting), String::new(), baseline),
-        }
+        };
+        memory.with_proposal(self.proposal())
     }
 
     /// Returns why the machine is not healthy yet, if a part that worked before its turn does not work.
-    fn missing_part(&self, seen: &Observation<'_>) -> Option<String> {
+    fn missing_part(&self, rollout: &Rollout, seen: &Observation<'_>) -> Option<String> {
+        if rollout.is_config() {
+            return self.missing_step(seen);
+        }
         let baseline = self.baseline.as_ref()?;
         match seen.broken {
             Some(broken) => baseline.missing(broken),
-            None => Some("its configuration is not applied yet".to_owned()),
+            None => Some(NOT_APPLIED.to_owned()),
         }
+    }
+
+    /// The same for the soak time. A part that is starting has not failed: a change of the configuration may restart it.
+    fn failed_part(&self, rollout: &Rollout, seen: &Observation<'_>) -> Option<String> {
+        if rollout.is_config() {
+            return self.new_problem(seen);
+        }
+        self.baseline.as_ref()?.failed(seen.broken.unwrap_or_default())
     }
 }
 
@@ -191,7 +220,13 @@ impl Upgrade {
             return self.resume(exit, seen);
         }
         let step = self.memory.step;
+        if !step.is_down() {
+            self.drop_void_proposal(seen);
+        }
         match &seen.progress {
+            Some(progress) if progress.rollout.id == step.rollout && progress.rollout.is_config() => {
+                self.take_part_in_waves(progress, seen)
+            }
             Some(progress) if progress.rollout.id == step.rollout => self.take_part(progress, seen),
             _ if step.is_down() => self.wind_up(seen),
             Some(Progress { rollout, .. }) if rollout.number_of(seen.mac).is_some() => {
@@ -249,6 +284,10 @@ impl Upgrade {
     /// Ends the turn in a rollout that another one has replaced, or that does not apply to this machine any more.
     fn wind_up(&mut self, seen: &Observation<'_>) -> Flow {
         let step = self.memory.step;
+        let is_its_origin = |it: &&&Rollout| it.is_config() && it.summary_of(step.rollout).is_some();
+        if let Some(waves) = seen.rollouts.iter().find(is_its_origin) {
+            return self.wind_up_waves(waves, seen);
+        }
         let is_on_trial = step.state != State::Draining && self.drained_by(seen).to == seen.runs;
         match seen.progress.as_ref().map(|progress| progress.rollout) {
             Some(rollout) if is_on_trial && seen.runs != rollout.safe_version() => match step.state {
@@ -265,7 +304,9 @@ impl Upgrade {
         let step = self.memory.step;
         let obstacle = match &self.download {
             _ if progress.rollout.is_reboot() => None,
-            _ if !seen.has_target => Some("there is no such version for its architecture".to_owned()),
+            _ if !seen.has_target && !progress.rollout.is_config() => {
+                Some("there is no such version for its architecture".to_owned())
+            }
             Some(result) => result.clone().err(),
             None => return self.fetch(progress.rollout),
         };
@@ -298,7 +339,11 @@ impl Upgrade {
             self.memory.why = why.chars().take(MAX_REASON).collect();
             return Break(Next::Idle);
         }
-        self.memory.baseline = seen.broken.and_then(Baseline::of);
+        self.memory.baseline = if progress.rollout.is_config() {
+            Some(Baseline::of_problems(seen.applied.map_or(&[], |applied| &applied.problems)))
+        } else {
+            seen.broken.and_then(Baseline::of)
+        };
         self.enter(State::Draining, "")
     }
 
@@ -326,6 +371,15 @@ impl Upgrade {
             self.drain(rollout, seen)?;
             return Continue(());
         }
+        if rollout.is_config() {
+            return self.change_config(rollout, seen);
+        }
+        self.restart(rollout, seen)
+    }
+
+    /// Reboots a drained machine into the target of its rollout.
+    fn restart(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
+        let step = self.memory.step;
         let (how, note) =
             if rollout.soft { self.load_soft()? } else { (self.load(rollout, &rollout.to)?, String::new()) };
         let state = if how == Reboot::Firmware { State::Restarting } else { State::Starting };
@@ -333,12 +387,15 @@ impl Upgrade {
             self.memory.has_rebooted = false;
             return self.enter(state, &note);
         }
-        if is_external {
+        if rollout.restart == RestartBy::External {
             return Break(Next::Idle);
         }
         self.announce()?;
         self.memory.why = note.chars().take(MAX_REASON).collect();
         let why = self.reboot(how)?;
+        if rollout.is_config() {
+            return self.give_up(rollout, &why, seen);
+        }
         self.leave(step.with(State::Returned), &why, seen)
     }
 
@@ -364,7 +421,7 @@ impl Upgrade {
                 self.busy_until = self.now + pause(step.round.into());
                 Continue(())
             }
-            Err(failure) => self.leave(step.with(State::Returned), &format!("drain: {failure}"), seen),
+            Err(failure) => self.leave(step.with(State::Returned), &format!("{DRAIN_FAILS}{failure}"), seen),
         }
     }
 
@@ -375,7 +432,8 @@ impl Upgrade {
             Some((loaded, how)) if loaded == version => return Continue(*how),
             _ => {}
         }
-        let how = self.run(Task::Load(version.to_owned()))?.map_or(Reboot::Firmware, |()| Reboot::Kexec);
+        let task = if rollout.is_config() { Task::LoadConfigured } else { Task::Load(version.to_owned()) };
+        let how = self.run(task)?.map_or(Reboot::Firmware, |()| Reboot::Kexec);
         self.loaded = Some((version.to_owned(), how));
         Continue(how)
     }
@@ -412,7 +470,7 @@ impl Upgrade {
         if step.state != State::Checking {
             return self.enter(State::Checking, "");
         }
-        if let Some(why) = self.memory.missing_part(seen) {
+        if let Some(why) = self.memory.missing_part(rollout, seen) {
             let end = self.since + patience(rollout);
             return if self.now < end {
                 Break(Next::Sleep(end))
@@ -431,15 +489,19 @@ impl Upgrade {
             self.pause_until = self.now + TRIAL_PAUSE;
             return Continue(());
         }
-        let why = format!("not healthy after {} s: {why}", rollout.patience);
+        self.give_up(rollout, &format!("not healthy after {} s: {why}", rollout.patience), seen)
+    }
+
+    /// Ends the turn of a machine on which the target does not work.
+    fn give_up(&mut self, rollout: &Rollout, why: &str, seen: &Observation<'_>) -> Flow {
         if rollout.can_return() {
-            self.enter(State::Failed, &why)
+            self.enter(State::Failed, why)
         } else if rollout.is_reboot() && rollout.action != Action::Finished {
             // It stays drained. Nothing that it could boot would be better.
-            self.retry_later(&why);
+            self.retry_later(why);
             Break(Next::Sleep(self.pause_until))
         } else {
-            self.leave(self.alarm(rollout), &why, seen)
+            self.leave(self.alarm(rollout), why, seen)
         }
     }
 
@@ -450,7 +512,7 @@ impl Upgrade {
             // The others must not expect it to take a turn.
             return self.enter(State::Waiting, "");
         }
-        if let Some(why) = self.memory.missing_part(seen) {
+        if let Some(why) = self.memory.missing_part(rollout, seen) {
             self.memory.why = why.chars().take(MAX_REASON).collect();
             return Break(Next::Idle);
         }
@@ -465,9 +527,7 @@ impl Upgrade {
     fn soak(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
         let soak = Duration::from_secs(rollout.soak.into());
         let end = self.since + soak;
-        // A part that is starting has not failed: a change of the configuration may restart it.
-        let broken = seen.broken.unwrap_or_default();
-        let outcome = match self.memory.baseline.as_ref().and_then(|baseline| baseline.failed(broken)) {
+        let outcome = match self.memory.failed_part(rollout, seen) {
             Some(why) => Err(Failure::Error(why)),
             None => self.run(Task::Check(rollout.id))?,
         };

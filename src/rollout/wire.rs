@@ -7,13 +7,14 @@
 //! |---|---|---|
 //! | way back | `canary` is 0 | all releases then give a booting machine the target |
 //! | reboot | `image` is `@reboot`, and `abandoned` has the boots | no such image exists, so no machine gets a version from it |
+//! | configuration | `image` is `@config`, and `abandoned` has the ids of the active and the new settings | the same |
 //! | withdrawn | `image` ends with ` (withdrawn)` | the same |
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Action, Kind, Mac, REBOOT, RestartBy, Rollout, Summary};
+use crate::{Action, CONFIG, Kind, Mac, Proposal, REBOOT, RestartBy, Rollout, Summary};
 
 /// First line of the object.
 const FORMAT: &[u8] = b"bootfabric rollout 1\n";
@@ -66,6 +67,12 @@ impl From<Wire> for Rollout {
         let kind = if image == REBOOT {
             image.clear();
             Kind::Reboot { boots: abandoned.drain(..).filter_map(|boot| boot.parse().ok()).collect() }
+        } else if image == CONFIG {
+            image.clear();
+            Kind::Config {
+                proposal: read_proposal(&std::mem::take(&mut abandoned)),
+                is_back: wire.canary == 0,
+            }
         } else if let Some(name) = image.strip_suffix(WITHDRAWN) {
             image = name.to_owned();
             Kind::Withdrawn { was_back: wire.canary == 0 }
@@ -107,14 +114,17 @@ impl From<Wire> for Rollout {
 impl From<Rollout> for Wire {
     fn from(rollout: Rollout) -> Self {
         let canary = match rollout.kind {
-            Kind::Back | Kind::Withdrawn { was_back: true } => 0,
-            Kind::Upgrade | Kind::Reboot { .. } | Kind::Withdrawn { was_back: false } => {
+            Kind::Back | Kind::Config { is_back: true, .. } | Kind::Withdrawn { was_back: true } => 0,
+            Kind::Upgrade | Kind::Reboot { .. } | Kind::Config { .. } | Kind::Withdrawn { .. } => {
                 rollout.canary.max(1)
             }
         };
         let image = rollout.signed_image();
         let abandoned = match rollout.kind {
             Kind::Reboot { boots } => boots.iter().map(u32::to_string).collect(),
+            Kind::Config { proposal, .. } => {
+                [proposal.base, proposal.settings].map(|id| blake3::Hash::from(id).to_string()).into()
+            }
             Kind::Upgrade | Kind::Back | Kind::Withdrawn { .. } => rollout.abandoned,
         };
         Self {
@@ -143,6 +153,15 @@ impl From<Rollout> for Wire {
             soft: rollout.soft,
             ordered: rollout.ordered,
         }
+    }
+}
+
+/// Reads the two ids of a proposal. A damaged one has a base that is never active.
+fn read_proposal(ids: &[String]) -> Proposal {
+    let id = |place: usize| Some(*blake3::Hash::from_hex(ids.get(place)?).ok()?.as_bytes());
+    match (id(0), id(1)) {
+        (Some(base), Some(settings)) => Proposal { base, settings },
+        _ => Proposal::default(),
     }
 }
 
@@ -191,6 +210,7 @@ impl Rollout {
         match self.kind {
             Kind::Upgrade | Kind::Back => self.image.clone(),
             Kind::Reboot { .. } => REBOOT.to_owned(),
+            Kind::Config { .. } => CONFIG.to_owned(),
             Kind::Withdrawn { .. } => format!("{}{WITHDRAWN}", self.image),
         }
     }
@@ -222,7 +242,12 @@ mod tests {
     #[test]
     fn each_kind_is_written_as_earlier_releases_read_it() {
         let of_kind = |kind, image: &str, canary| Rollout { kind, image: image.into(), canary, ..example(2) };
+        let proposal = Proposal { base: [6; 32], settings: [7; 32] };
+        let ids = ["06", "07"].map(|byte| byte.repeat(32));
+        let ids = Vec::from_iter(ids.iter().map(String::as_str));
         for (rollout, image, canary, abandoned) in [
+            (of_kind(Kind::Config { proposal, is_back: false }, "", 2), "@config", 2, ids.clone()),
+            (of_kind(Kind::Config { proposal, is_back: true }, "", 0), "@config", 0, ids),
             (of_kind(Kind::Upgrade, "os", 2), "os", 2, vec![]),
             (of_kind(Kind::Back, "os", 0), "os", 0, vec![]),
             (of_kind(Kind::Reboot { boots: vec![17, 4] }, "", 1), "@reboot", 1, vec!["17", "4"]),

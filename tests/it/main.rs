@@ -82,5 +82,6 @@ mod time;
 mod trials;
 mod upgrade;
 mod vm;
+mod waves;
 mod wrong_files;
 mod years;

@@ -45,6 +45,8 @@ pub(crate) struct Site {
     pub(crate) operator: Operator,
     pub(crate) link: Link,
     pub(crate) computer: Host,
+    /// Whether machines are configured before their init starts. Only then do they record their kernel arguments.
+    pub(crate) configures_first: bool,
     is_private: bool,
 }
 
@@ -54,7 +56,13 @@ impl Site {
         let Some(link) = Link::new(name)? else { return Ok(None) };
         let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
         let computer = link.host("laptop", &format!("{ORIGIN}/21"))?;
-        let site = Self { operator, link, computer, is_private: options.contains("--private") };
+        let site = Self {
+            operator,
+            link,
+            computer,
+            configures_first: false,
+            is_private: options.contains("--private"),
+        };
         site.run(&format!("init --subnet {SUBNET} --pool 10.77.4.1-10.77.4.99 {options}"))?;
         fs::create_dir(site.cluster(""))?;
         site.make_source()?;

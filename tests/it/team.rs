@@ -9,6 +9,7 @@ mod remote;
 mod scripts;
 mod simulation;
 mod undo;
+mod waves;
 
 use std::fs;
 use std::path::Path;

@@ -98,8 +98,8 @@ impl Effects {
         Self { versions, hardware, addresses, secrets, restarts }
     }
 
-    /// Describes them.
-    pub(super) fn lines(&self) -> Vec<String> {
+    /// Describes them, for a change that goes `in_waves` or at once.
+    pub(super) fn lines(&self, in_waves: bool) -> Vec<String> {
         let mut lines = Vec::new();
         lines.extend(self.versions.iter().map(|effect| effect.line("next boot", "nothing")));
         lines.extend(self.hardware.iter().map(|effect| effect.line("hardware", "none")));
@@ -113,7 +113,12 @@ impl Effects {
         if !self.secrets.is_empty() {
             lines.push(format!("secrets change for {}", fold(self.secrets.iter().map(String::as_str))));
         }
-        lines.extend(self.restarts.iter().map(Restart::line));
+        lines.extend(self.restarts.iter().map(|restart| restart.line(in_waves)));
+        if !in_waves && self.restarts.iter().any(Restart::is_of_whole_group) {
+            lines.push(
+                "`config set --waves` changes one machine at a time, and stops at a failure".to_owned(),
+            );
+        }
         lines
     }
 }

@@ -8,7 +8,7 @@ use config::configuration::{compare, names};
 use config::list;
 use fabric::id::NodeId;
 use fabric::swarm::NodePublicKey;
-use fabric::trust::{ConfigurationFiles, Encrypted, Head, Operator};
+use fabric::trust::{ConfigurationFiles, Encrypted, Head, Operator, Settings};
 use model::identity::KeySource;
 use model::settings;
 use node::control::Request;
@@ -102,9 +102,11 @@ pub(super) fn refuse_exposure(
         refuse_leftovers(fabric, &next.files)?;
     }
     let active = opened(target, active_secrets(fabric)?);
+    let proposed = opened(target, proposed_secrets(fabric));
     let (own, shared): (Vec<_>, Vec<_>) =
         next.files.iter().partition(|(name, _)| readers.contains_key(*name));
-    let secrets: SortedMap<_, _> = active.iter().chain(own).map(|(name, content)| (content, name)).collect();
+    let secrets: SortedMap<_, _> =
+        active.iter().chain(&proposed).chain(own).map(|(name, content)| (content, name)).collect();
     for (name, content) in shared.into_iter().filter(|(_, it)| !it.is_empty() && !Encrypted::is_marked(it)) {
         if let Some(secret) = secrets.get(content) {
             bail!(
@@ -139,6 +141,16 @@ fn active_secrets(fabric: &Fabric) -> anyhow::Result<ConfigurationFiles> {
     }
 }
 
+/// Returns the encrypted files of the latest waves, unless that configuration has become active.
+fn proposed_secrets(fabric: &Fabric) -> ConfigurationFiles {
+    let has_active_base = |it: &Settings| it.previous == fabric.settings_id().ok();
+    let proposed = fabric.last_proposed().filter(has_active_base);
+    let files = proposed.and_then(|it| settings::configuration_files(&fabric.store, &it).ok());
+    let mut files = files.unwrap_or_default();
+    files.retain(|_, content| Encrypted::is_marked(content));
+    files
+}
+
 /// Refuses `files` that no field names, if a recent configuration had encrypted files: they may be those secrets.
 /// This is for a configuration without the field `encrypted`. With that field, its review finds such files.
 fn refuse_leftovers(fabric: &Fabric, files: &ConfigurationFiles) -> anyhow::Result<()> {
@@ -150,10 +162,10 @@ fn refuse_leftovers(fabric: &Fabric, files: &ConfigurationFiles) -> anyhow::Resu
     }
     let shared = compare::shared(files);
     left.retain(|name| !shared.contains(name));
-    let history = super::parent::in_force(fabric)?;
+    let history = super::parent::in_force(fabric)?.into_iter().map(|(_, known)| known.statement);
     let mut history = history
-        .iter()
-        .filter_map(|(_, known)| settings::configuration_files(&fabric.store, &known.statement).ok());
+        .chain(fabric.last_proposed())
+        .filter_map(|settings| settings::configuration_files(&fabric.store, &settings).ok());
     ensure!(
         left.is_empty() || !history.any(|files| files.values().any(|content| Encrypted::is_marked(content))),
         "no field names these files, and they may be secrets that all members would get unencrypted: {}. Move them out of the directory, or begin their names with a dot",

@@ -96,7 +96,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     };
     let written = edits.iter().try_for_each(|edit| write(&edit.file, &edit.after));
     let checked = written.and_then(|()| check_rest(&active, &fabric, &args.set, name));
-    let outcome = checked.and_then(|()| set::run(&args.set)).or_else(|error| {
+    let outcome = checked.and_then(|()| set::run(&args.set, None)).or_else(|error| {
         let is_changed = |edit: &&Edit| fs::read_to_string(&edit.file).is_ok_and(|now| now == edit.after);
         edits.iter().filter(is_changed).try_for_each(|edit| write(&edit.file, &edit.before))?;
         Err(error.context(format!("{name} was not replaced, and {} is as before", path.display())))
@@ -303,7 +303,7 @@ fn encrypt_again(args: &SetArgs, machine: &str) -> anyhow::Result<()> {
     let mut again = SetArgs { yes: true, parent, no_undo: false, ..args.clone() };
     // The node may have had no peer when this command began.
     again.files.target = TargetArgs::new(target.common.clone(), target.node.clone());
-    set::run(&again).map(drop)
+    set::run(&again, None).map(drop)
 }
 
 /// Gives `machine` a membership by the list again, with a new key. Returns whether the list

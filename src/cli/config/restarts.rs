@@ -84,7 +84,11 @@ fn whole_groups(configurations: [&Configuration; 2], machines: &SortedSet<Option
 }
 
 impl Restart {
-    pub(super) fn line(&self) -> String {
+    pub(super) fn is_of_whole_group(&self) -> bool {
+        !self.groups.is_empty()
+    }
+
+    pub(super) fn line(&self, in_waves: bool) -> String {
         let names =
             Share { machines: self.machines.clone(), unlisted: self.unlisted, ..Share::default() }.names();
         let count = match (self.machines.len(), self.unlisted) {
@@ -93,10 +97,11 @@ impl Restart {
             (count, false) => format!("{count} machines: "),
             (count, true) => format!("at least {count} machines: "),
         };
-        Printable::line(&format!("restart of {} on {count}{names}{}", self.unit, self.at_once())).to_string()
+        let at_once = if in_waves { String::new() } else { self.at_once() };
+        Printable::line(&format!("restart of {} on {count}{names}{at_once}", self.unit)).to_string()
     }
 
-    /// Says which whole groups restart the unit at the same moment. Advice on how to avoid that belongs here.
+    /// Says which whole groups restart the unit at the same moment.
     fn at_once(&self) -> String {
         match self.groups.as_slice() {
             [] => String::new(),

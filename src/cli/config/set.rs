@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use config::list::Secret;
 use fabric::id::ObjectId;
 use fabric::trust::{Head, Settings};
@@ -16,6 +16,7 @@ use super::super::target::{TargetArgs, warn_of_conflicts};
 use super::super::{families, member, owners};
 use super::effects::{Effects, Side};
 use super::load::{Checked, listed, warn};
+use super::waves::{self, WaveArgs};
 use super::{
     FileArgs, LoadedConfig, Outcome, SetArgs, encrypted, fixed_addresses, http_port, parent, print, subnet,
     too_old,
@@ -58,10 +59,12 @@ pub(super) struct Options<'a> {
     pub(super) no_undo: bool,
     pub(super) retry: bool,
     pub(super) allowed: &'a [Harm],
+    pub(super) waves: Option<&'a WaveArgs>,
 }
 
 /// Runs the command, and leaves it to the caller to print the outcome.
-pub(super) fn run(args: &SetArgs) -> anyhow::Result<Outcome> {
+pub(super) fn run(args: &SetArgs, waves: Option<&WaveArgs>) -> anyhow::Result<Outcome> {
+    waves.map_or(Ok(()), WaveArgs::check)?;
     let FileArgs { path, checks, target } = &args.files;
     let fabric = target.open()?;
     let settings = subnet::assume(fabric.settings()?, args.subnet)?;
@@ -75,6 +78,7 @@ pub(super) fn run(args: &SetArgs) -> anyhow::Result<Outcome> {
         no_undo: args.no_undo,
         retry: args.retry,
         allowed: &args.allow.harms,
+        waves,
     };
     apply(&options, &fabric, &settings, &next)
 }
@@ -125,7 +129,8 @@ fn sign(options: &Options<'_>, fabric: &Fabric, checked: &Checked) -> anyhow::Re
         if is_same && !options.retry {
             remember(fabric.settings_id()?);
             warn_of_conflicts(fabric);
-            return Outcome::unchanged(Some(fabric), &settings, nodes);
+            let waves = fabric.pending_waves().map(|_| waves::take_back(options, fabric)).transpose()?;
+            return Ok(Outcome { waves, ..Outcome::unchanged(Some(fabric), &settings, nodes)? });
         }
         if !target.common.json && !options.retry && (moved == settings || now.files != next.files) {
             print_changes(now, next, encryption.is_changed)?;
@@ -163,16 +168,18 @@ fn sign(options: &Options<'_>, fabric: &Fabric, checked: &Checked) -> anyhow::Re
         new_secret: Secret::generate()?,
         allowed: options.allowed,
     };
-    let Configured { plan, id, settings: signed, memberships } = configure::set(&view, &operator, request)?;
-    member::describe_list(target, fabric, &next.configuration, &memberships)?;
-    let note = families::check(target, &view, &plan)?;
+    let configured = configure::set(&view, &operator, request)?;
+    let Configured { plan, settings: signed, memberships, .. } = &configured;
+    member::describe_list(target, fabric, &next.configuration, memberships)?;
+    let note = families::check(target, &view, plan)?;
     let effects = now.as_ref().zip(plan.after.as_ref()).map(|(now, after)| {
         let old = Side { heads: &fabric.heads, settings: &settings, config: now };
-        let new = Side { heads: &after.heads, settings: &signed, config: next };
+        let new = Side { heads: &after.heads, settings: signed, config: next };
         Effects::new(fabric, &old, &new, &checked.roots, checked.is_thorough)
     });
     if !target.common.json {
-        effects.iter().flat_map(Effects::lines).for_each(|line| eprintln!("{line}"));
+        let lines = effects.iter().flat_map(|effects| effects.lines(options.waves.is_some()));
+        lines.for_each(|line| eprintln!("{line}"));
     }
     target.announce(&plan.effects);
 
@@ -191,6 +198,12 @@ fn sign(options: &Options<'_>, fabric: &Fabric, checked: &Checked) -> anyhow::Re
         }
     }
 
+    let mut in_waves = None;
+    if let Some(args) = options.waves {
+        let now = now.as_ref().context("this program is too old for the active configuration: update it")?;
+        in_waves = args.plan(options, &view, [now, next], &configured)?;
+    }
+    waves::warn_of_pending(options, fabric)?;
     let undoes = losses.warn(&origin.name());
     if options.no_undo {
         losses.refuse_others(settings.generation)?;
@@ -199,15 +212,24 @@ fn sign(options: &Options<'_>, fabric: &Fabric, checked: &Checked) -> anyhow::Re
     // `--yes` was typed before the warning, so it is no answer to it.
     let asks = !options.yes || (undoes && has_terminal());
     ensure!(!asks || confirm(question)?, "nothing was changed");
+    let Configured { plan, id, settings: signed, .. } = configured;
+    let (plan, mut waves) = match in_waves {
+        Some((plan, waves)) => (plan, Some(waves)),
+        None => (plan, None),
+    };
     target.carry_out(fabric, plan)?;
+    remember(id);
+    if let Some((args, waves)) = options.waves.zip(waves.as_mut()) {
+        args.follow(options, waves)?;
+    }
     if let Some(note) = note {
         eprintln!("{note}");
     }
-    remember(id);
     Ok(Outcome {
         generation: signed.generation,
         id: Some(id),
-        set: true,
+        set: waves.as_ref().is_none_or(|waves| waves.done),
+        waves,
         nodes,
         undone: losses.undone,
         effects,

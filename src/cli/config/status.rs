@@ -19,6 +19,8 @@ use node::fleet::facts::ConfigProgress;
 use operator::foreign::is_assigned;
 use operator::marks::Kind;
 use operator::publish::Fabric;
+use operator::waves::object_id;
+use rollout::{Action, Rollout};
 use serde::Serialize;
 
 use super::super::excused::Excused;
@@ -65,6 +67,8 @@ enum State {
     Booting,
     Failed,
     Offline,
+    /// It has a later configuration, which is not active yet.
+    InWaves,
 }
 
 impl State {
@@ -99,6 +103,8 @@ struct Summary {
     /// The machines that are left out, because they run no node.
     foreign: Vec<String>,
     excused: Excused,
+    /// The generation that goes in waves.
+    proposed: Option<u64>,
 }
 
 impl Summary {
@@ -120,7 +126,7 @@ impl Summary {
             (machine, state)
         };
         let machines = seen.into_iter().map(with_state).collect();
-        Self { generation, machines, foreign: Vec::new(), excused: Excused::default() }
+        Self { generation, machines, foreign: Vec::new(), excused: Excused::default(), proposed: None }
     }
 
     /// Leaves out the machines that run a foreign image, and those without a node that are `assigned` one.
@@ -129,6 +135,20 @@ impl Summary {
             .machines
             .extract_if(.., |(it, _)| it.stage == model::foreign::MARK || !it.online && assigned(&it.name));
         self.foreign = foreign.map(|(it, _)| if it.name.is_empty() { it.mac } else { it.name }).collect();
+        self
+    }
+
+    /// Marks the machines that have a proposal from the `waves` that began with this configuration.
+    fn beside_waves(mut self, waves: Option<&Rollout>) -> Self {
+        let Some(waves) = waves else { return self };
+        let is_withdrawn = waves.is_back() && waves.action == Action::Finished;
+        for (machine, state) in &mut self.machines {
+            let runs = machine.online && machine.stage == RUNNING;
+            if runs && machine.configured > self.generation {
+                *state = if is_withdrawn { State::Applying } else { State::InWaves };
+            }
+        }
+        self.proposed = waves.target_proposal().and(waves.proposed_generation());
         self
     }
 
@@ -150,6 +170,7 @@ impl Summary {
             (State::Booting, "booting"),
             (State::Failed, "failed"),
             (State::Offline, "offline"),
+            (State::InWaves, "in waves"),
         ];
         let mut headline = format!("{done} of {all} machines have configuration {}", self.generation);
         for (state, word) in others {
@@ -178,7 +199,10 @@ impl Summary {
             State::Failed if !is_running => vec![format!("cannot boot: {}", machine.failure)],
             _ => vec![
                 when(machine.configured == 0, "has not applied it yet".to_owned()),
-                when(is_behind, format!("has configuration {}", machine.configured)),
+                when(
+                    is_behind || machine.configured > self.generation,
+                    format!("has configuration {}", machine.configured),
+                ),
                 machine.config_problem.clone(),
                 when(machine.needs_reboot, "needs a reboot (`bootfabric node reboot` there)".to_owned()),
             ],
@@ -214,6 +238,9 @@ impl Summary {
     fn print(&self) -> anyhow::Result<()> {
         print_line(&self.headline())?;
         self.lines().iter().try_for_each(|line| print_line(line))?;
+        if let Some(proposed) = self.proposed {
+            print_line(&format!("Configuration {proposed} goes in waves: see `bootfabric rollout status`."))?;
+        }
         if self.count(&[State::Failed]) > 0 {
             print_line("Run `journalctl -u bootfabric` on a machine to see all its problems in full.")?;
         }
@@ -235,13 +262,18 @@ impl Summary {
         });
         let done = self.count(&[State::Done]);
         let machines = machines.collect::<Vec<_>>();
-        serde_json::json!({ "generation": self.generation, "id": id, "done": done, "machines": machines, "foreign": self.foreign })
+        serde_json::json!({ "generation": self.generation, "id": id, "done": done, "machines": machines, "foreign": self.foreign, "in_waves": self.proposed })
     }
 
     /// Fails unless all machines that count have applied the configuration.
     fn verdict(&self, args: &Args) -> anyhow::Result<()> {
         let generation = self.generation;
         let all = self.counted().count();
+        ensure!(
+            self.proposed.is_none() && self.count(&[State::InWaves]) == 0,
+            "a configuration goes in waves: `bootfabric rollout status --follow` waits for them, and `bootfabric rollout finish \
+             --group @config` ends them"
+        );
         let failed = self.count(&[State::Failed]);
         ensure!(failed == 0, "{failed} of {all} machines could not apply configuration {generation}");
         let busy = self.count(&[State::Applying, State::Booting]);
@@ -312,6 +344,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let names = configuration.iter().flat_map(Configuration::names).map(str::to_owned).collect();
     let id = fabric.settings_id()?;
     let assigned = |name: &str| configuration.as_ref().is_ok_and(|it| is_assigned(&fabric, it, Some(name)));
+    let waves = fabric.waves().filter(|waves| waves.proposal().is_some_and(|it| object_id(it.base) == id));
     let began = Instant::now();
     let mut shown = String::new();
     let mut retries = Retries::default();
@@ -320,8 +353,9 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         LazyCell::new(|| configuration.as_ref().is_ok_and(|it| changes_families(&fabric, &settings, it)));
     let summary = loop {
         let status = status_within(&args.target.node.state, patience)?;
-        let mut summary =
-            Summary::new(status.machines, &names, settings.generation).without_foreign(&assigned);
+        let mut summary = Summary::new(status.machines, &names, settings.generation)
+            .without_foreign(&assigned)
+            .beside_waves(waves.as_ref());
         // An operator may mark a machine while the command waits for it.
         summary.excused = within(patience, || Excused::ask(&args.target.node))?;
         let may_succeed =

@@ -24,7 +24,7 @@ use super::{encrypted, find_earlier, parent};
 #[command(after_help = "\
 The earlier files are signed again, with the checks and the question of
 `config set`. Your own files stay as they are. After an undo, the next one needs
---to.
+--to. While a change goes in waves, the command takes that one back.
 
 Examples:
   bootfabric config undo           take back the last change
@@ -59,6 +59,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let fabric = target.open()?;
     let (id, earlier) = match &args.to {
         Some(wanted) => find_earlier(&fabric, wanted)?,
+        // The last change is the one that goes in waves.
+        None if fabric.pending_waves().is_some() => (fabric.settings_id()?, fabric.settings()?),
         None => previous(target, &fabric)?,
     };
     introduce(target, &fabric, id)?;
@@ -77,11 +79,12 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         no_undo: false,
         retry: false,
         allowed: &args.allow.harms,
+        waves: None,
     };
     let mut outcome = set::apply(&options, &fabric, &settings, &next)?;
     outcome.restored = Some(Restored { generation: earlier.generation, id });
     outcome.print(target)?;
-    if outcome.set && !target.common.json {
+    if (outcome.set || outcome.waves.is_some()) && !target.common.json {
         eprintln!(
             "Your own files are unchanged. If they have what was undone, take it back there too, or export the active files \
              with `bootfabric config get DIR`."
@@ -95,6 +98,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
 /// Fails if that change was an undo: of two operators who answer one outage, the second would bring it back.
 fn previous(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<(ObjectId, Settings)> {
     parent::refuse_pending(fabric)?;
+    refuse_after_waves(fabric)?;
     let active = fabric.settings()?;
     let now = files(target, fabric, &active).ok();
     let has_same_files = |earlier: &Settings| now.is_some() && files(target, fabric, earlier).ok() == now;
@@ -116,6 +120,19 @@ fn previous(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<(ObjectId, S
         )));
     }
     Ok((id, earlier))
+}
+
+/// Fails if the last change went in waves, and was taken back. The active configuration is then not the one at fault.
+fn refuse_after_waves(fabric: &Fabric) -> anyhow::Result<()> {
+    let active = fabric.settings()?.generation;
+    let Some(waves) = fabric.waves().filter(|waves| waves.is_back() && waves.to == active.to_string()) else {
+        return Ok(());
+    };
+    Err(Kind::Outdated.error(format!(
+        "configuration {} is taken back already, so nothing was changed. To leave configuration {active} too, choose one \
+         from `bootfabric config log` with --to",
+        waves.from
+    )))
 }
 
 /// Whether two configurations differ only in files that this key cannot decrypt.

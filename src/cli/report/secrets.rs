@@ -16,16 +16,17 @@ pub(super) fn redactor(target: &TargetArgs, subject: Option<&str>) -> Redactor {
     for release in versions::list(&fabric).unwrap_or_default().iter().flat_map(|it| &it.release) {
         redactor.add_kernel_line(&release.cmdline);
     }
-    let Ok(settings) = fabric.settings() else { return redactor };
-    if let Ok(configuration) = fabric.configuration(&settings) {
-        for name in [subject, None].into_iter().chain(configuration.names().map(Some)) {
-            redactor.add_kernel_line(configuration.kernel_args(name));
+    for settings in fabric.settings().ok().into_iter().chain(fabric.last_proposed()) {
+        if let Ok(configuration) = fabric.configuration(&settings) {
+            for name in [subject, None].into_iter().chain(configuration.names().map(Some)) {
+                redactor.add_kernel_line(configuration.kernel_args(name));
+            }
         }
-    }
-    let files = configuration_files(&fabric.store, &settings).unwrap_or_default();
-    let files = encrypted::opened(target, files);
-    for content in compare::secrets(&files).iter().filter_map(|name| files.get(name)) {
-        redactor.add_file(content);
+        let files = configuration_files(&fabric.store, &settings).unwrap_or_default();
+        let files = encrypted::opened(target, files);
+        for content in compare::secrets(&files).iter().filter_map(|name| files.get(name)) {
+            redactor.add_file(content);
+        }
     }
     redactor
 }

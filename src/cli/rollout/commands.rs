@@ -23,9 +23,9 @@ const LEAST: u32 = 5;
 /// What a node checks if a rollout has no health command.
 const USUAL_HEALTH: &str = "[ ! -d /run/systemd/system ] || systemctl is-system-running";
 
-// The options of `rollout start` and `reboot` about each machine's turn.
+// The options of `rollout start`, `reboot` and `config set` about each machine's turn.
 #[derive(Debug, clap::Args)]
-pub(super) struct TurnArgs {
+pub(crate) struct TurnArgs {
     /// Timeout for draining and for health checks
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = patience)]
     patience: u32,
@@ -42,7 +42,7 @@ pub(super) struct TurnArgs {
 
 impl TurnArgs {
     /// Checks the syntax of the operator's commands.
-    pub(super) fn check(&self) -> anyhow::Result<()> {
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
         check_syntax("--drain", &self.drain)?;
         check_syntax("--health", &self.health)?;
         check_syntax("--resume", &self.resume)
@@ -50,9 +50,18 @@ impl TurnArgs {
 
     /// Returns a rollout that has only what these options give.
     pub(super) fn requested(&self) -> Rollout {
+        self.requested_with(USUAL_HEALTH)
+    }
+
+    /// The same for turns without a reboot, in which a unit that has failed earlier must not count.
+    pub(crate) fn requested_without_usual_health(&self) -> Rollout {
+        self.requested_with("true")
+    }
+
+    fn requested_with(&self, usual_health: &str) -> Rollout {
         let typed =
             Commands { drain: self.drain.clone(), health: self.health.clone(), resume: self.resume.clone() };
-        let Commands { drain, health, resume } = typed.expanded(self.patience);
+        let Commands { drain, health, resume } = typed.expanded(self.patience, usual_health);
         Rollout { patience: self.patience, drain, health, resume, ..Rollout::default() }
     }
 }
@@ -67,7 +76,7 @@ struct Commands {
 
 impl Commands {
     /// Replaces the name of a cluster in `drain` by its commands. The operator's health and resume commands still run.
-    fn expanded(self, patience: u32) -> Self {
+    fn expanded(self, patience: u32, usual_health: &str) -> Self {
         let Some((name, script)) = BUILT_IN.iter().find(|(name, _)| *name == self.drain) else { return self };
         let code = script.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let functions = code.collect::<Vec<_>>().join("\n");
@@ -80,7 +89,7 @@ impl Commands {
             commands.resume = format!("(\n{}\n) || exit 1\n{functions}\nresume", commands.resume);
         }
         if functions.contains("\nready() {") {
-            let own = if commands.health.is_empty() { USUAL_HEALTH } else { &commands.health };
+            let own = if commands.health.is_empty() { usual_health } else { &commands.health };
             // A failure's message begins with the command. The parentheses keep the functions from the operator's part.
             commands.health = format!("# --drain {name} and --health\n({functions}\nready) || exit 1\n{own}");
         }
@@ -127,7 +136,7 @@ mod tests {
     #[test]
     fn own_commands_are_added_to_those_of_a_cluster() {
         let typed = Commands { drain: "ceph".into(), health: "mine".into(), resume: "exit 0 # mine".into() };
-        let Commands { health, resume, .. } = typed.expanded(600);
+        let Commands { health, resume, .. } = typed.expanded(600, USUAL_HEALTH);
         assert!(health.ends_with("ready) || exit 1\nmine"), "{health}");
         assert!(resume.contains("# mine\n)") && resume.ends_with("\nresume"), "{resume}");
         check_syntax("--resume", &resume).unwrap();
@@ -137,7 +146,7 @@ mod tests {
     fn the_built_in_commands_contain_nothing_that_systemd_expands() {
         for (name, _) in BUILT_IN {
             let typed = Commands { drain: name.into(), health: String::new(), resume: String::new() };
-            let Commands { drain, health, resume } = typed.expanded(600);
+            let Commands { drain, health, resume } = typed.expanded(600, USUAL_HEALTH);
             assert_eq!(health.is_empty(), name == "slurm");
             for command in [drain, health, resume] {
                 check_syntax(name, &command).unwrap();

@@ -38,6 +38,9 @@ fn headline(known: &RolloutStatus) -> String {
     if rollout.is_withdrawn() {
         return format!("{group}  {image} {from} → {to}  withdrawn");
     }
+    if rollout.is_config() && rollout.is_back() && rollout.action == Action::Finished && !known.in_conflict {
+        return format!("{group}  configuration {to} → {from}  withdrawn");
+    }
     let healthy = known.healthy();
     let down = machines.iter().filter(|machine| machine.is_down()).count();
     let filled = (BAR * healthy).checked_div(machines.len()).unwrap_or(BAR);
@@ -48,10 +51,13 @@ fn headline(known: &RolloutStatus) -> String {
         Action::Go if has_alarm(known) => "STOPPED: a machine is unhealthy".to_owned(),
         Action::Go => format!("{down} of {max_down} down"),
         Action::Hold => "ON HOLD: `bootfabric rollout resume` continues".to_owned(),
+        // Another configuration may have ended the waves.
+        Action::Finished if rollout.is_config() => "ended".to_owned(),
         Action::Finished => "finished".to_owned(),
     };
-    let back = if rollout.kind == rollout::Kind::Back { " (back)" } else { "" };
-    let change = if rollout.is_reboot() { String::new() } else { format!("  {image} {from} → {to}{back}") };
+    let back = if rollout.is_back() { " (back)" } else { "" };
+    let change =
+        if rollout.is_reboot() { String::new() } else { format!("  {} → {to}{back}", rollout.title(from)) };
     format!("{group}{change}  {bar} {healthy} of {} healthy  {note}", machines.len())
 }
 
@@ -94,10 +100,14 @@ fn remedies(known: &RolloutStatus) -> Vec<String> {
     let skip = |machine| format!("`bootfabric rollout skip {0}` continues without {0}", name(machine));
     let mut lines: Vec<String> = known.machines.iter().filter(is_stuck).map(skip).collect();
     if known.machines.iter().any(RolloutMachine::cannot_resume) {
-        lines.push(
-            "if the resume command is wrong, `bootfabric rollout start` with the right one frees them"
-                .to_owned(),
-        );
+        let start = if known.rollout.is_config() { "config set --waves" } else { "rollout start" };
+        lines.push(format!(
+            "if the resume command is wrong, `bootfabric {start}` with the right one frees them"
+        ));
+    }
+    if known.rollout.is_config() {
+        lines.extend(remedies_in_waves(known));
+        return lines;
     }
     if known.rollout.is_withdrawn() {
         return lines;
@@ -143,6 +153,34 @@ fn remedies(known: &RolloutStatus) -> Vec<String> {
     lines
 }
 
+/// Says what else the operator can do about the waves of a configuration.
+fn remedies_in_waves(known: &RolloutStatus) -> Vec<String> {
+    let Rollout { from, to, action, .. } = &known.rollout;
+    let mut lines = Vec::new();
+    if *action == Action::Finished {
+        return lines;
+    }
+    if has_alarm(known) {
+        lines.push("`bootfabric rollout resume` checks the unhealthy machines again".to_owned());
+    }
+    match known.verdict() {
+        Verdict::NeedsAttention if known.rollout.is_back() => {
+            lines.push(format!("`bootfabric config undo` returns all machines to configuration {to} at once"));
+        }
+        Verdict::NeedsAttention => lines.extend([
+            "`bootfabric config set --waves` with corrected files replaces these waves".to_owned(),
+            format!(
+                "`bootfabric rollout back` returns to configuration {from} in waves, and `bootfabric config undo` at once"
+            ),
+        ]),
+        Verdict::Done if !known.rollout.is_back() => lines.push(format!(
+            "`bootfabric rollout finish` makes configuration {to} active; until then, machines boot with {from}"
+        )),
+        Verdict::Done | Verdict::Running => {}
+    }
+    lines
+}
+
 fn describe(known: &RolloutStatus, machine: &RolloutMachine) -> String {
     let Rollout { from, to, .. } = &known.rollout;
     let time = human_seconds(machine.seconds);
@@ -157,7 +195,9 @@ fn describe(known: &RolloutStatus, machine: &RolloutMachine) -> String {
             format!("down from an earlier rollout and silent for {time}{advice}")
         }
         RolloutMachine { online: false, .. } if !machine.is_down() => "does not answer".to_owned(),
-        RolloutMachine { online: false, state, .. } => format!("{state}, silent for {time}{advice}"),
+        RolloutMachine { online: false, .. } => {
+            format!("{}, silent for {time}{advice}", known.activity(machine))
+        }
         RolloutMachine { state: State::Restarting, .. } if known.rollout.restart == RestartBy::External => {
             format!("drained, waiting for its reboot for {time}")
         }
@@ -169,6 +209,9 @@ fn describe(known: &RolloutStatus, machine: &RolloutMachine) -> String {
         RolloutMachine { state: State::Failed | State::Returned, .. } if known.rollout.is_reboot() => {
             format!("FAILED, for {time}")
         }
+        RolloutMachine { unhealthy: true, .. } if known.rollout.is_config() => {
+            format!("FAILED, in service, for {time}")
+        }
         RolloutMachine { unhealthy: true, .. } => format!("FAILED, in service with {to}, for {time}"),
         RolloutMachine { state: State::Returned, .. } if known.rollout.kind == rollout::Kind::Back => {
             format!("FAILED, still running {from}, for {time}")
@@ -178,7 +221,7 @@ fn describe(known: &RolloutStatus, machine: &RolloutMachine) -> String {
         }
         RolloutMachine { state: State::Waiting, why, .. } if !why.is_empty() => "not ready".to_owned(),
         RolloutMachine { state: State::Waiting | State::Staged, .. } => machine.activity(),
-        _ => format!("{}, for {time}", machine.state),
+        _ => format!("{}, for {time}", known.activity(machine)),
     };
     let is_waiting = machine.state == State::Staged;
     let why = match machine.why.as_str() {
@@ -225,18 +268,14 @@ pub(super) fn log(target: &TargetArgs, rollouts: &[RolloutStatus]) -> anyhow::Re
 
 /// Prints the plan of a rollout; with `order`, also lists its machines.
 pub(super) fn plan(group: &str, rollout: &Rollout, names: &[&str], order: bool) -> anyhow::Result<()> {
-    let Rollout { image, from, to, canary, max_down, wave, .. } = rollout;
-    let first = names.iter().take(*canary as usize).copied();
+    let Rollout { image, from, to, canary, max_down, .. } = rollout;
     print_line(&format!("{group}: {image} {from} → {to} on {} machines", names.len()))?;
     if rollout.action == Action::Finished {
         return print_line(&format!(
             "  all are off, so the rollout is finished at once: each boots {image}@{to} next"
         ));
     }
-    print_line(&format!(
-        "  first {}, then waves of {wave}; at most {max_down} are down at once",
-        first.collect::<Vec<_>>().join(", ")
-    ))?;
+    print_line(&format!("  {}", pace(rollout, names)))?;
     if rollout.soft {
         print_line(
             "  each machine keeps its kernel running if it can, and else reboots through its firmware",
@@ -258,6 +297,13 @@ pub(super) fn plan(group: &str, rollout: &Rollout, names: &[&str], order: bool) 
         }
     }
     Ok(())
+}
+
+/// Says in which order the machines with these `names` take their turns.
+pub(crate) fn pace(rollout: &Rollout, names: &[&str]) -> String {
+    let Rollout { canary, max_down, wave, .. } = rollout;
+    let first: Vec<&str> = names.iter().take(*canary as usize).copied().collect();
+    format!("first {}, then waves of {wave}; at most {max_down} are down at once", first.join(", "))
 }
 
 #[cfg(test)]

@@ -1,20 +1,16 @@
 //! `bootfabric reboot`: a rollout that changes no version.
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use compact::{SortedMap, SortedSet};
 use config::configuration::names::{self, fold};
 use linux::mac::Mac;
+use node::control::Request;
 use node::control::status::Status;
-use node::control::status::versions::Versions;
-use node::control::{Request, ask_node};
 use operator::machines::{self, Machine};
 use operator::plan::reboot::{self, Reboot};
-use operator::plan::rollouts;
-use operator::publish::Fabric;
 use operator::view::View;
-use rollout::operator::{Amount, Change};
-use rollout::status::{RolloutStatus, Verdict};
-use rollout::{Action, Rollout};
+use rollout::Rollout;
+use rollout::operator::Amount;
 
 use super::super::allow::AllowArgs;
 use super::super::naming;
@@ -22,10 +18,12 @@ use super::super::output::{confirm, print_json, print_line};
 use super::super::target::TargetArgs;
 use super::commands::TurnArgs;
 use super::sign::node_status;
-use super::{POLL, print};
+use super::wait::{self, Ended};
 
 /// The first edition whose nodes take part in a reboot.
 const FIRST_EDITION: u32 = 13;
+/// What messages call its rollout.
+const SUBJECT: &str = "the reboot";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -123,20 +121,7 @@ fn select(args: &Args, view: &View<'_>, status: &Status) -> anyhow::Result<Vec<S
 }
 
 fn refuse_old_nodes(target: &TargetArgs, status: &Status, machines: &[&Machine]) -> anyhow::Result<()> {
-    let versions: Versions = ask_node(&target.node.state, &Request::Status, None)?;
-    let editions: SortedMap<_, u32> = status
-        .peers
-        .iter()
-        .zip(&versions.peers)
-        .map(|(peer, it)| (peer.address, it.version.edition))
-        .collect();
-    let is_old = |machine: &&Machine| {
-        machine
-            .address
-            .and_then(|address| editions.get(&address))
-            .is_some_and(|edition| *edition < FIRST_EDITION)
-    };
-    let old = machines::names(machines.iter().copied().filter(is_old));
+    let old = machines::names(wait::older_than(target, status, machines, FIRST_EDITION)?);
     ensure!(
         old.is_empty(),
         "the nodes of {old} are too old for this command: run `bootfabric node reboot` on them"
@@ -174,49 +159,10 @@ fn print_plan(rollout: &Rollout, names: &[&str], status: &Status) -> anyhow::Res
 
 /// Shows the progress of the reboot `id` until it is done, and finishes it. Returns the machines that have rebooted.
 fn wait(target: &TargetArgs, id: u32) -> anyhow::Result<Vec<String>> {
-    let mut shown = String::new();
-    loop {
-        let fabric = target.open()?;
-        let rollouts = target.rollouts(&fabric)?;
-        let known = rollouts.iter().find(|known| known.rollout.id == id);
-        let known = known.context("another operator has replaced this reboot: see `bootfabric log`")?;
-        ensure!(
-            target.status(&fabric)?.is_some(),
-            "this computer's node has ended; the machines continue by themselves"
-        );
-        let text = print::status(std::slice::from_ref(known));
-        if text != shown {
-            eprint!("{text}");
-            shown = text;
-        }
-        match known.verdict() {
-            Verdict::NeedsAttention => bail!("the reboot needs a person: see `bootfabric rollout status`"),
-            Verdict::Running => std::thread::sleep(POLL),
-            Verdict::Done => return finish(target, &fabric, known),
-        }
-    }
-}
-
-fn finish(target: &TargetArgs, fabric: &Fabric, known: &RolloutStatus) -> anyhow::Result<Vec<String>> {
-    let view = target.view(fabric)?;
-    let excused =
-        view.machines.iter().filter(|machine| machine.is_excused()).map(|machine| machine.name.as_str());
-    let excused: Vec<&str> = excused.collect();
-    let (rebooted, left): (Vec<_>, Vec<_>) =
-        known.machines.iter().partition(|machine| machine.state.is_done());
-    let (marked, left): (Vec<_>, Vec<_>) =
-        left.into_iter().map(|it| it.name.as_str()).partition(|name| excused.contains(name));
-    ensure!(
-        left.is_empty() && !rebooted.is_empty(),
-        "the reboot has ended without {}: see `bootfabric log`",
-        fold(left.into_iter().chain(marked))
-    );
+    let (fabric, known) = wait::until_done(target, id, SUBJECT)?;
+    let Ended { healthy, marked } = wait::finish(target, &fabric, &known, SUBJECT, &[])?;
     if !marked.is_empty() {
-        eprintln!("not rebooted, because they are marked as off or in repair: {}", fold(marked));
+        eprintln!("not rebooted, because they are marked as off or in repair: {marked}");
     }
-    if known.rollout.action != Action::Finished {
-        let changed = rollouts::change(&view, &target.home()?.operator()?, known, &[Change::Finish], &[])?;
-        target.carry_out(fabric, changed.plan)?;
-    }
-    Ok(rebooted.into_iter().map(|machine| machine.name.clone()).collect())
+    Ok(healthy)
 }

@@ -17,7 +17,7 @@ use operator::plan::participants::Participants;
 use operator::plan::rollouts::{self, Changed, Start, select};
 use operator::publish::Fabric;
 use operator::view::View;
-use rollout::operator::{Amount, Change, Refusal, release_for_all};
+use rollout::operator::{Change, Refusal, release_for_all};
 use rollout::status::RolloutStatus;
 use rollout::{Action, Rollout, State};
 
@@ -34,15 +34,15 @@ const FIRST_REPORT: Duration = Duration::from_secs(2);
 pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
     let StartArgs { target, group, .. } = args;
     args.turn.check()?;
-    let wave: Amount =
-        args.wave.parse().map_err(|remedy| anyhow!("`{}` is not a valid wave size: {remedy}", args.wave))?;
+    let wave = args.pace.wave()?;
     let fabric = target.open()?;
     rollouts::check_target(&fabric, &args.image)?;
     let (image, version) = split(&args.image);
     let view = target.view_with(&fabric, Some(&node_status(target, &fabric)?))?;
     let participants = Participants::of(&view, image, group)?;
     let rollout = args.requested(image, version.unwrap_or_default());
-    let request = rollouts::Request { group, rollout, wave, max_down: args.max_down, all_off: args.all_off };
+    let request =
+        rollouts::Request { group, rollout, wave, max_down: args.pace.max_down, all_off: args.all_off };
     let start = match Start::new(&view, &participants, request) {
         Ok(start) => start,
         Err(error) => {
@@ -93,8 +93,8 @@ impl StartArgs {
         Rollout {
             image: image.to_owned(),
             to: version.to_owned(),
-            canary: self.canary,
-            soak: self.soak,
+            canary: self.pace.canary,
+            soak: self.pace.soak,
             restart: self.restart.into(),
             soft: self.restart == How::Soft,
             ..self.turn.requested()
@@ -180,18 +180,19 @@ pub(super) fn back(BackArgs { health, yes, allow, group: args }: &BackArgs) -> a
     let changed = rollouts::back(&view, &target.home()?.operator()?, known, health.as_deref(), &allow.harms)?;
     print_notes(&changed.notes);
     let group = &known.group;
-    let Rollout { image, from, to, max_down, .. } = &changed.rollout;
-    let message = if all_boot_target(&fabric, group, &changed) {
-        format!("all machines return to {image} {to}")
+    let Rollout { from, to, max_down, .. } = &changed.rollout;
+    let [from, to] = [from, to].map(|version| changed.rollout.title(version));
+    let is_config = changed.rollout.is_config();
+    let message = if is_config || all_boot_target(&fabric, group, &changed) {
+        format!("all machines return to {to}")
     } else {
-        format!("the rollout goes back to {image} {to}")
+        format!("the rollout goes back to {to}")
     };
     target.announce(&changed.plan.effects);
     // Scripts need no --yes.
     if !yes && has_terminal() {
-        eprintln!(
-            "{group}: machines reboot from {image} {from} to {image} {to}; at most {max_down} down at once"
-        );
+        let verb = if is_config { "change" } else { "reboot" };
+        eprintln!("{group}: machines {verb} from {from} to {to}; at most {max_down} down at once");
         ensure!(confirm("Go back?")?, "nothing was changed");
     }
     publish(target, &view, group, changed, &message)
@@ -284,7 +285,9 @@ pub(super) fn finish(args: &FinishArgs) -> anyhow::Result<()> {
             eprintln!("WARNING: {warning}");
             ensure!(args.yes || confirm("Finish it anyway?")?, "nothing was changed");
         }
-        Ok(if all_boot_target(fabric, &known.group, changed) {
+        Ok(if known.rollout.is_config() {
+            format!("configuration {to} is active")
+        } else if all_boot_target(fabric, &known.group, changed) {
             format!("machines boot {image} {to} from now on")
         } else {
             format!("the rollout of {image} {to} is finished")
@@ -326,7 +329,7 @@ fn publish(
 }
 
 /// Asks this machine's node for the list of machines. Gives one that has just connected time to say what it runs.
-pub(super) fn node_status(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<Status> {
+pub(crate) fn node_status(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<Status> {
     target.refuse_other_node(fabric)?;
     let configuration = fabric.configuration(&fabric.settings()?).ok();
     let listed: SortedSet<&str> = configuration.iter().flat_map(Configuration::names).collect();

@@ -23,7 +23,7 @@ impl Configuration {
 
     /// Whether `next` gives the machine `name` another netmask or other routes. Without a fixed address it is taken
     /// to be in the fabric's own subnet.
-    pub(super) fn changes_leased_network(&self, next: &Self, name: Option<&str>) -> bool {
+    pub fn changes_leased_network(&self, next: &Self, name: Option<&str>) -> bool {
         let fixed = name.and_then(|name| self.addresses_of(name).first());
         let Some(&address) = fixed.or(self.link.ranges.first().map(|(first, _)| first)) else { return false };
         let both = self.leased_network(address, name).zip(next.leased_network(address, name));

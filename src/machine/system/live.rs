@@ -34,7 +34,7 @@ use persistent::Persistent;
 pub use queue::retry_pause;
 pub use restarts::restarts;
 pub use runner::Runner;
-pub use systemd::is_booting;
+pub use systemd::{failed_units, is_booting};
 
 /// The services that read a file of ours, by their names in different distributions.
 const SERVICES: [(&str, &[&str]); 3] = [

@@ -16,7 +16,7 @@ pub(crate) use operator::choice::BootingMachine;
 use operator::choice::{Boot, Chooser, release_meant};
 use operator::cold_start::ColdStart;
 use pxe::dhcp::ClientKey;
-use rollout::{ALL, HEAD, REBOOT};
+use rollout::{ALL, CONFIG, HEAD, REBOOT};
 
 use crate::subjects::{
     ActiveSettings, KnownRollout, NOT_KNOWN, Reader, Revision, Rollouts, Shared, any_change,
@@ -170,15 +170,24 @@ impl<'a> Choice<'a> {
         self.heads.object(&format!("{HEAD}{group}")).is_none_or(is_known)
     }
 
-    /// Returns the reboot that applies to the machine `mac`, unless its `other` rollout is newer.
-    pub(crate) fn reboot_for(
+    /// Returns the rollout in which the machine `mac` takes its steps: that of its `image`, a reboot, or the waves of a
+    /// configuration. Returns an error while one of the last two has not arrived, since it may have drained the machine.
+    pub(crate) fn turn_of(
         self,
         mac: Mac,
-        other: Option<&KnownRollout>,
-    ) -> Option<(&'a String, &'a KnownRollout)> {
-        let (group, known) = self.rollouts.by_group.get_key_value(REBOOT)?;
-        let is_newest = other.is_none_or(|other| known.rollout.outranks(&other.rollout));
-        (is_newest && known.rollout.number_of(mac.0).is_some()).then_some((group, known))
+        image: &str,
+    ) -> anyhow::Result<Option<(&'a String, &'a KnownRollout)>> {
+        let mut newest = self.rollout_for(self.settings.own_name.as_deref(), image);
+        for group in [REBOOT, CONFIG] {
+            ensure!(self.has_rollout(group), "a rollout is signed, but has not arrived yet");
+            if let Some((group, known)) = self.rollouts.by_group.get_key_value(group)
+                && known.rollout.number_of(mac.0).is_some()
+                && newest.is_none_or(|(_, other)| known.rollout.outranks(&other.rollout))
+            {
+                newest = Some((group, known));
+            }
+        }
+        Ok(newest)
     }
 
     /// Returns the release that the rollout of `group` means by `label`, a `NAME@VERSION`.
@@ -238,6 +247,7 @@ mod tests {
         (
             heads,
             ActiveSettings {
+                id: None,
                 signed,
                 configuration,
                 own_name: None,

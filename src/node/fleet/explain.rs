@@ -276,6 +276,9 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
         Finding::StuckInRollout(status, _) => {
             let image = status.rollout.signed_image();
             let to = &status.rollout.to;
+            if status.rollout.is_config() {
+                return format!("It runs, but did not complete its change to configuration {to}.");
+            }
             return format!("It booted, but did not complete the rollout of {image} {to}.");
         }
         Finding::Rebooting => "Its system starts, and reboots within an hour each time.",

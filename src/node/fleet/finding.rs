@@ -413,9 +413,10 @@ impl<'a> Finding<'a> {
                 };
             }
             Self::Upgrading(step) => return step.state.to_string().to_lowercase(),
-            Self::StuckInRollout(_, step) => match step.state {
+            Self::StuckInRollout(status, step) => match step.state {
                 _ if step.unhealthy => "failed the health check",
                 _ if step.cannot_resume() => "could not return to service",
+                Step::Returned if status.rollout.is_config() => "fell back to the active configuration",
                 Step::Returned => "fell back to the old version",
                 Step::Unable => "could not take part in the rollout",
                 Step::Waiting => "could not download the new version",

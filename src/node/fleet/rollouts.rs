@@ -108,6 +108,9 @@ fn summary(status: &RolloutStatus) -> RolloutSummary {
     };
     let commands = match (state, first.filter(|first| status.is_stuck(first))) {
         _ if status.in_conflict => vec![Command::new("Show both changes", "sudo bootfabric conflict ls")],
+        (RolloutState::Done, _) if status.rollout.is_config() => {
+            vec![command(status, "Make the configuration active", "finish")]
+        }
         (RolloutState::Done, _) => vec![command(status, "Retire the old version", "finish")],
         (RolloutState::Paused, _) => vec![command(status, "Continue", "resume")],
         (_, Some(first)) => remedies(status, first),
@@ -136,7 +139,7 @@ fn step(status: &RolloutStatus, machine: &RolloutMachine) -> String {
         _ if machine.cannot_resume() => "still drained".to_owned(),
         _ if !machine.online && !machine.is_down() => return "does not answer".to_owned(),
         Step::Healthy if status.is_pending(machine) => "in its soak time".to_owned(),
-        _ => machine.activity().to_lowercase(),
+        _ => status.activity(machine).to_lowercase(),
     };
     match machine.why.as_str() {
         _ if !machine.busy_reason.is_empty() && (machine.queued || machine.why.is_empty()) => {
@@ -163,7 +166,12 @@ pub(super) fn remedies(status: &RolloutStatus, machine: &RolloutMachine) -> Vec<
     }
     commands.push(command(status, "Continue without it", &skip));
     if can_return {
-        commands.push(command(status, "Return all machines to the old version", "back"));
+        let purpose = if status.rollout.is_config() {
+            "Return all machines to the active configuration"
+        } else {
+            "Return all machines to the old version"
+        };
+        commands.push(command(status, purpose, "back"));
     }
     commands
 }

@@ -52,8 +52,11 @@ pub fn summary(
         lines.push(format!("\nrollouts ({})", rollouts.len()));
     }
     for RolloutSummary { group, image, from, to, state, machines, healthy, why, .. } in rollouts {
-        let change =
-            if group == rollout::REBOOT { String::new() } else { format!("  {image} {from} → {to}") };
+        let change = match group.as_str() {
+            rollout::REBOOT => String::new(),
+            rollout::CONFIG => format!("  configuration {from} → {to}"),
+            _ => format!("  {image} {from} → {to}"),
+        };
         lines.push(format!("  {group}{change}  {healthy} of {machines} healthy, {}. {why}", state.name()));
     }
     lines

@@ -6,7 +6,7 @@
 //! Each failure becomes an event with a remedy, and the step is repeated for ever with growing pauses, because peers
 //! come and go.
 //!
-//! [`Download`] reads `heads`, `settings`, `rollouts`, `members` and `phase`, and asks for the network and for sharing.
+//! [`Download`] reads `heads`, `settings`, `own_settings`, `rollouts`, `members` and `phase`, and asks for the network and for sharing.
 //! It alone writes `release`, `downloaded` and `root`. On a machine it ends when all blobs are here.
 
 mod operator_release;
@@ -42,7 +42,9 @@ use crate::content::fetch::{Fetcher, Role, has_store_error, lacks_room};
 use crate::content::root_dropped::{drop_root, is_dropped};
 use crate::peers::machine_states::States;
 use crate::replica::Topic;
-use crate::subjects::{Downloaded, KnownRelease, NotAdmitted, Options, Phase, Reader, Shared, Writer};
+use crate::subjects::{
+    ActiveSettings, Downloaded, KnownRelease, NotAdmitted, Options, Phase, Reader, Shared, Writer,
+};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::transfer::distant::Received;
 
@@ -69,6 +71,7 @@ pub(crate) struct Download {
     pub(crate) events: Events,
     pub(crate) catalog: Catalog,
     pub(crate) planner: BootPlanner,
+    pub(crate) own_settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) phase: Reader<Phase>,
     pub(crate) network: NetworkClient,
     pub(crate) begin_sharing: mpsc::Sender<()>,
@@ -153,7 +156,15 @@ impl Download {
         let check = || async {
             self.fetcher.join().await?;
             let permitted = self.in_time("named an image for this machine", self.planner.permitted()).await?;
-            self.planner.check_sealed(seal, &permitted).await
+            // A store on a disk starts with older settings.
+            let is_current = |own: &Shared<ActiveSettings>| {
+                self.catalog
+                    .settings
+                    .get()
+                    .is_some_and(|active| [own.id, own.signed.previous].contains(&active.id))
+            };
+            let own = self.own_settings.wait(|own| own.clone().filter(is_current)).await;
+            self.planner.check_sealed(seal, &permitted, &own.own_boot_args()).await
         };
         let remedy = "check `bootfabric secure-boot status`, and that a node runs on this switch";
         self.events.emit(self.until_done("release", remedy, check).await);
@@ -226,7 +237,7 @@ impl Download {
             self.wait_approved(known).await;
         }
         if self.options.role.owns_machine() {
-            self.network.ask(settings.known().await).await?;
+            self.network.ask(self.own_settings.known().await).await?;
         }
         Ok(())
     }

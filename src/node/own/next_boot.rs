@@ -167,6 +167,15 @@ impl BootPlanner {
     /// Finds what this machine would boot now, and fetches its kernel and first stage.
     /// `image` is `NAME` or `NAME@VERSION`; by default the machine boots what it would boot from the network.
     pub(crate) async fn next_boot(&self, image: Option<String>) -> anyhow::Result<NextBoot> {
+        self.next_boot_with(image, &self.active_arguments()?).await
+    }
+
+    /// The same with these `arguments` in place of those of the active configuration.
+    pub(super) async fn next_boot_with(
+        &self,
+        image: Option<String>,
+        arguments: &str,
+    ) -> anyhow::Result<NextBoot> {
         let booted = sealed::booted(&self.options.state)?;
         // The task `upgrade` reports a disk that cannot be read.
         let slots = own_slots(&self.options, self.fetcher.store.path()).await.unwrap_or_default();
@@ -184,7 +193,7 @@ impl BootPlanner {
         };
         let known = self.fetcher.release(id).await?;
         let runs = id == running.id;
-        let fresh = self.fresh_line(id, &known.release, &booted)?;
+        let fresh = self.line_with(id, &known.release, &booted, arguments)?;
         if let Some(slots) = slots {
             let line =
                 format!("{fresh} {} {}", slots.label.arguments, disk_arguments(slots.clone(), id).await?);
@@ -256,6 +265,21 @@ impl BootPlanner {
     /// Returns the kernel line that a boot script would contain for this machine.
     /// A site's lease names netmask and router. The line `booted` adds a failed enrolment, and a router that nothing names.
     pub(super) fn fresh_line(&self, id: ObjectId, release: &Release, booted: &str) -> anyhow::Result<String> {
+        self.line_with(id, release, booted, &self.active_arguments()?)
+    }
+
+    fn active_arguments(&self) -> anyhow::Result<String> {
+        Ok(self.catalog.settings.get().context(NOT_KNOWN)?.own_boot_args())
+    }
+
+    /// As [`Self::fresh_line`], with these `arguments` in place of those of the active configuration.
+    pub(super) fn line_with(
+        &self,
+        id: ObjectId,
+        release: &Release,
+        booted: &str,
+        arguments: &str,
+    ) -> anyhow::Result<String> {
         let options = &self.options;
         let active = self.catalog.settings.get().context(NOT_KNOWN)?;
         let ActiveSettings { signed: settings, configuration, own_name, .. } = &*active;
@@ -273,7 +297,7 @@ impl BootPlanner {
             let reachable = options.first_peers.iter().filter(|peer| families.has_ipv4() || peer.is_ipv6());
             peers = reachable.map(|peer| std::net::SocketAddr::new(*peer, port)).collect();
         }
-        let more_args = self.fetcher.swarm.heads(KeepIdentity::of).before(&configuration.boot_args(name));
+        let more_args = self.fetcher.swarm.heads(KeepIdentity::of).before(arguments);
         let (more_args, epoch) = self.fetcher.swarm.heads(|heads| with_epoch(&more_args, heads));
         let holding = self.lease.get();
         let configured = configuration.subnet_of(address.addr()).map(|subnet| subnet.network.prefix());

@@ -15,7 +15,6 @@ use model::secure_boot::{seal, signed_image_of};
 
 use super::firmware::is_revoked;
 use super::next_boot::BootPlanner;
-use crate::subjects::NOT_KNOWN;
 use crate::supervisor::spawn_change;
 
 /// How often the node looks whether the signed data are complete. Nothing announces that a peer has nothing newer.
@@ -59,7 +58,13 @@ impl BootPlanner {
     }
 
     /// Decides what this machine runs, if it has started the image with the seal `runs`. Loads another kernel if needed.
-    pub(super) async fn check_sealed(&self, runs: Hash, permitted: &[ObjectId]) -> anyhow::Result<Event> {
+    /// `arguments` are those that its configuration gives it.
+    pub(super) async fn check_sealed(
+        &self,
+        runs: Hash,
+        permitted: &[ObjectId],
+        arguments: &str,
+    ) -> anyhow::Result<Event> {
         let mut releases = Vec::new();
         for id in permitted {
             releases.push(self.fetcher.release(*id).await?);
@@ -67,11 +72,9 @@ impl BootPlanner {
         let running = releases.iter().find(|known| seal(&known.release) == runs);
         let known = running.or(releases.first()).context("no release is meant for this machine")?;
         let booted = sealed::booted(&self.options.state)?;
-        let settings = self.catalog.settings.get().context(NOT_KNOWN)?;
-        let line = self.fresh_line(known.id, &known.release, &booted)?;
-        let arguments = settings.configuration.boot_args(settings.own_name.as_deref());
+        let line = self.line_with(known.id, &known.release, &booted, arguments)?;
         let kexec =
-            running.is_none() || sealed::needs_kexec(&arguments) || sealed::is_replaced(&self.options.state);
+            running.is_none() || sealed::needs_kexec(arguments) || sealed::is_replaced(&self.options.state);
         let image = format!("{}@{}", known.release.name, known.release.version);
         if kexec {
             let next = self.fetch(known, line.clone()).await?;

@@ -3,7 +3,7 @@
 //!
 //! An operator's computer is never changed: the task runs only on machines that the fabric booted.
 //!
-//! `SystemSync` reads `phase`, `settings`, `services`, `lease`, `firmware_problems` and `disk_problem`, and asks for packages
+//! `SystemSync` reads `phase`, `own_settings`, `settings`, `services`, `lease`, `firmware_problems` and `disk_problem`, and asks for packages
 //! and for the journal's forwarding. Each change goes through its trials, which ask for the network. It alone
 //! writes `configured`.
 
@@ -21,6 +21,7 @@ use compact::SortedSet;
 use config::configuration::layer::Interface;
 use config::configuration::system::System;
 use config::configuration::words::InterfaceAddress;
+use fabric::id::Hash;
 use fabric::swarm::NodeKey;
 use machine::network::ports;
 use machine::system::inquiry::Inquiry;
@@ -29,9 +30,10 @@ use machine::system::{self, Applied};
 use model::event::{Event, Events};
 use model::kernel_line::sealed;
 use model::paths::replace_file;
+use operator::waves::settings_id;
 use pxe::dhcp::host::Holding;
 use pxe::dhcp::{ClientKey, Mode};
-use rollout::Part;
+use rollout::{Part, upgrade};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
@@ -167,7 +169,10 @@ pub(crate) struct OwnSystem {
     pub(crate) key: NodeKey,
     pub(crate) events: Events,
     pub(crate) footprint: Footprint,
+    /// The settings to apply.
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
+    /// Those of the fabric. They alone decide the image and the address of the next boot.
+    pub(crate) active: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) firmware_problems: Reader<Vec<String>>,
     pub(crate) disk_problem: Reader<Option<String>>,
     pub(crate) services: Reader<Services>,
@@ -181,7 +186,7 @@ impl OwnSystem {
     async fn configure_root(&self, root: PathBuf, network: &[String], trials: &mut Trials) {
         let done = async {
             let settings = self.settings.known().await;
-            self.note_booted_with(&settings)?;
+            self.note_booted_with(&settings, &*self.active.known().await)?;
             let rendered = self.render(&settings, &root).await?;
             let (system, applied) = self.write(rendered, root, system::Options::default()).await?;
             trials.before_init(&settings.signed, &system);
@@ -194,7 +199,7 @@ impl OwnSystem {
         problems.splice(0..0, network.iter().cloned());
         let progress = summary(&problems, &["init".to_owned()]);
         let needs_reboot = false;
-        self.configured.set(Configured { generation, progress, needs_reboot, broken: None });
+        self.configured.set(Configured { generation, progress, needs_reboot, broken: None, applied: None });
         self.events.emit(Event::Configured { generation, changed: changed.len(), problems, needs_reboot });
     }
 
@@ -202,6 +207,8 @@ impl OwnSystem {
     /// when the lease has other name servers, or when a change must be undone or applied again.
     async fn follow(&self, settings: &Shared<ActiveSettings>, workers: &mut Workers<'_>) {
         let generation = settings.signed.generation;
+        let active = &self.active.known().await;
+        self.configured.update(|configured| configured.applied = None);
         let resolver = self.lease.read(leased_resolver);
         let mut cards = ports::all();
         let footprint = self.footprint.apply(settings);
@@ -213,7 +220,7 @@ impl OwnSystem {
         let mut written = Written::default();
         self.write_files(settings, workers, &mut written).await;
         workers.runner.retry_all();
-        let moves = self.moves_at_reboot(settings).await;
+        let moves = self.moves_at_reboot(active).await;
         let settled = Instant::now() + SETTLE_TIMEOUT;
         let mut announced: Option<Vec<String>> = None;
         let mut was_waiting = false;
@@ -241,9 +248,12 @@ impl OwnSystem {
             problems.extend(sockets.clone());
             let modules = self.judge_modules(settings, written.system.as_ref());
             problems.extend(modules.problems);
-            let stays = modules.needs_reboot || runner.needs_reboot(&packages.directory);
-            let has_old_lease = self.lease.read(|it| is_outdated(it, settings));
-            let needs_reboot = self.needs_reboot(settings, stays || moves || has_old_lease);
+            let has_old_lease = self.lease.read(|it| is_outdated(it, active));
+            let mut reasons = [modules.needs_reboot, runner.stays_until_reboot(&packages.directory)].concat();
+            reasons.extend(moves.then(|| "address".to_owned()));
+            reasons.extend(has_old_lease.then(|| "lease".to_owned()));
+            let pending_reboot = self.pending_reboot(&boots_with(settings, active), &reasons);
+            let needs_reboot = pending_reboot.is_some();
             if is_settled && (announced.as_ref() != Some(&problems) || written.changed > 0) {
                 for problem in &problems {
                     if announced.as_ref().is_none_or(|known| !known.contains(problem)) {
@@ -276,11 +286,18 @@ impl OwnSystem {
                 progress: summary(&problems, &waiting),
                 needs_reboot,
                 broken: Some(broken.collect()),
+                applied: Some(upgrade::Applied {
+                    proposal: settings.id.filter(|_| settings.id != active.id).map(settings_id),
+                    waits_for: waiting.into_iter().next(),
+                    problems,
+                    trial: trials.standing(active.signed.generation),
+                    pending_reboot,
+                }),
             });
             tokio::select! {
                 () = is_replaced() => return,
                 () = self.lease.until(|now| leased_resolver(now) != resolver) => return,
-                () = self.lease.until(|now| is_outdated(now, settings) != has_old_lease) => {}
+                () = self.lease.until(|now| is_outdated(now, active) != has_old_lease) => {}
                 () = runner.advance() => {}
                 is_due = trials.advance(was_waiting) => if is_due {
                     return;
@@ -350,14 +367,15 @@ impl OwnSystem {
 
     /// Records the configured image and kernel arguments as those of this boot. The record is empty if the kernel line
     /// of a network boot lacks these arguments.
-    fn note_booted_with(&self, settings: &ActiveSettings) -> anyhow::Result<()> {
+    fn note_booted_with(&self, settings: &ActiveSettings, active: &ActiveSettings) -> anyhow::Result<()> {
         let line = sealed::booted(&self.options.state)?;
         let arguments = settings.configuration.kernel_args(settings.own_name.as_deref());
         // The configuration may have changed during the download. A disk's boot loader has its own kernel command line.
-        let is_new =
-            self.options.role.stores_in_memory() && !machine::disk::grub::has_arguments(&line, arguments);
-        let boots_with = if is_new { String::new() } else { boots_with(settings) };
-        let fixed = self.fixed_address(settings).map(|address| address.to_string()).unwrap_or_default();
+        // A turn in waves must bring the arguments all the same.
+        let expects_them = self.options.role.stores_in_memory() || settings.id != active.id;
+        let is_new = expects_them && !machine::disk::grub::has_arguments(&line, arguments);
+        let boots_with = if is_new { String::new() } else { boots_with(settings, active) };
+        let fixed = self.fixed_address(active).map(|address| address.to_string()).unwrap_or_default();
         replace_file(&self.options.state.join(BOOTED_FOR), fixed.as_bytes())?;
         replace_file(&self.options.state.join(BOOTED_WITH), boots_with.as_bytes())
     }
@@ -380,11 +398,11 @@ impl OwnSystem {
         is_on_link && !has_tried && !has_other_server
     }
 
-    /// Whether a change takes effect only after a reboot. Also signals this to other programs.
-    /// `runner_needs` says that a step of the running system, or a new address, waits for one.
-    fn needs_reboot(&self, settings: &ActiveSettings, runner_needs: bool) -> bool {
+    /// Returns a hash of what takes effect only after a reboot, if anything does. Also signals this to other programs.
+    /// The `reasons` name what waits for one, beside the image and the kernel arguments.
+    fn pending_reboot(&self, boots_with: &str, reasons: &[String]) -> Option<u32> {
         let booted = std::fs::read_to_string(self.options.state.join(BOOTED_WITH));
-        let differs = runner_needs || booted.is_ok_and(|booted| booted != boots_with(settings));
+        let differs = !reasons.is_empty() || booted.is_ok_and(|booted| booted != boots_with);
         let noted = std::fs::read_to_string(REBOOT_REQUIRED).unwrap_or_default();
         let done = match (differs, noted.as_str()) {
             (true, "") => std::fs::write(REBOOT_REQUIRED, REBOOT_TEXT),
@@ -394,7 +412,8 @@ impl OwnSystem {
         if let Err(error) = done {
             tracing::warn!(%error, "cannot change {REBOOT_REQUIRED}");
         }
-        differs
+        let [a, b, c, d, ..] = *Hash::of(format!("{boots_with}{reasons:?}").as_bytes()).as_bytes();
+        differs.then_some(u32::from_le_bytes([a, b, c, d]))
     }
 }
 
@@ -404,10 +423,11 @@ fn leased_resolver(holding: &Holding) -> (Vec<Ipv4Addr>, Vec<String>) {
     terms.map(|terms| (terms.name_servers.clone(), terms.search.clone())).unwrap_or_default()
 }
 
-/// Returns the image and the kernel arguments with which this machine would boot.
-fn boots_with(ActiveSettings { signed, configuration, own_name, .. }: &ActiveSettings) -> String {
+/// Returns the image that the `active` settings give to this machine, and the kernel arguments of its `own`.
+fn boots_with(own: &ActiveSettings, active: &ActiveSettings) -> String {
+    let ActiveSettings { signed, configuration, own_name, .. } = active;
     let image = configuration.image_of(own_name.as_deref()).or(signed.image.as_deref()).unwrap_or_default();
-    format!("{image}\n{}\n", configuration.kernel_args(own_name.as_deref()))
+    format!("{image}\n{}\n", own.configuration.kernel_args(own.own_name.as_deref()))
 }
 
 /// Returns a problem if an interface needs DHCP but no network manager provides it.

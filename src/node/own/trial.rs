@@ -28,6 +28,7 @@ use fabric::trust::Settings;
 use futures::future::{BoxFuture, FutureExt};
 use linux::interface::{SLOWEST_PORT, has_link};
 use model::event::{Event, Events};
+use rollout::upgrade;
 use tokio::time::{Instant, sleep_until};
 
 use self::record::{Record, Storage};
@@ -176,6 +177,20 @@ impl Trials {
     pub(super) fn problems(&self) -> Vec<String> {
         let problem = |(change, _): (&Change, _)| undone_entries(change.generation, &names(change));
         self.record.system.undone().map(problem).collect()
+    }
+
+    /// Returns how far the trial has come. Of undone changes, only those after the generation `active` count.
+    pub(super) fn standing(&self, active: u64) -> upgrade::Trial {
+        let Record { network, system, .. } = &self.record;
+        if network.undone().chain(system.undone()).any(|(change, _)| change.generation > active) {
+            upgrade::Trial::Undone
+        } else if !system.is_watching() {
+            upgrade::Trial::Over
+        } else if system.has_passed() {
+            upgrade::Trial::Watched
+        } else {
+            upgrade::Trial::Unconfirmed
+        }
     }
 
     /// Returns what the machine waits for, if it has lost its peers.

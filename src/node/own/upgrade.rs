@@ -2,10 +2,11 @@
 //! [tasks], one at a time.
 //!
 //! [`Upgrader`] reads `phase`, `release`, `heads`, `settings`, `rollouts`, `reports`, `configured` and `members`. It alone writes
-//! `step`, `staged` and `disk_problem`.
+//! `step`, `wanted`, `staged` and `disk_problem`.
 //! Aborting it loses nothing: the next process of the node continues from the saved memory. A kexec carries
 //! the memory into the next kernel. After any other boot the machine waits for the step that other nodes know.
 
+mod failed_units;
 pub(super) mod health;
 mod last_copy;
 pub(crate) mod tasks;
@@ -20,7 +21,7 @@ use machine::carry;
 use model::arch;
 use model::event::{Event, Events};
 use rollout::upgrade::{LastCopy, Memory, Next, Observation, Outcome, Task, Upgrade};
-use rollout::{Action, Part, Report, Rollout, State, Step};
+use rollout::{Action, CONFIG, Proposal, Report, Rollout, State, Step};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -33,8 +34,8 @@ use crate::peers::machine_states::writer::own_boot;
 use crate::peers::machine_states::{self, States};
 use crate::replica::Topic;
 use crate::subjects::{
-    Configured, KnownRelease, Member, Options, OwnStep, Phase, Reader, Rollouts, Shared, Writer, any_change,
-    online,
+    Configured, KnownRelease, Member, Options, OwnStep, Phase, Reader, Rollouts, Shared, Wanted, Writer,
+    any_change, online,
 };
 use crate::supervisor::{self, OnFailure, Stops};
 use crate::transfer::copies::Copies;
@@ -59,6 +60,7 @@ pub(crate) struct Upgrader {
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) configured: Reader<Configured>,
     pub(crate) step: Writer<OwnStep>,
+    pub(crate) wanted: Writer<Wanted>,
     pub(crate) disk_problem: Writer<Option<String>>,
     /// Whether the saved memory belongs to this boot of the machine.
     pub(crate) trusts_file: bool,
@@ -71,7 +73,10 @@ impl supervisor::Task for Upgrader {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let Some(mac) = self.options.mac else { return Ok(()) };
+        let Some(mac) = self.options.mac else {
+            self.wanted.set(Wanted::Active);
+            return Ok(());
+        };
         let file = self.options.state.join(MEMORY);
         if !self.trusts_file {
             let _ = std::fs::remove_file(&file);
@@ -84,7 +89,7 @@ impl supervisor::Task for Upgrader {
             None => self.last_step(mac).await,
         };
         // The service finds the step even if the new version cuts the machine off from the network.
-        save(&file, &memory);
+        self.keep(&file, &memory);
         if !init::stays_node(&self.phase).await {
             return Ok(());
         }
@@ -117,7 +122,22 @@ impl Upgrader {
         let is_from_disk = self.options.first_peers.is_empty()
             && matches!(slots_around(&self.options, self.tasks.fetcher.store.path()).await, Ok(Some(_)));
         let step = if is_from_disk { state.step.after_new_kernel() } else { state.step };
-        Memory::after_boot(step, why, state.baseline)
+        Memory::after_boot(step, why, state.baseline).with_proposal(self.proposal_at_boot(step).await)
+    }
+
+    /// Returns the proposal for which this machine has rebooted, if it has done that through its firmware.
+    async fn proposal_at_boot(&self, step: Step) -> Option<Proposal> {
+        let mut catalog = self.catalog.clone();
+        while step.is_down() && !catalog.read(|choice| choice.has_rollout(CONFIG)).unwrap_or(false) {
+            catalog.changed().await;
+        }
+        catalog.rollouts.read(|rollouts| rollouts.waves()?.proposal_at_boot(step))
+    }
+
+    /// Saves a memory, and then asks for the settings that it names.
+    fn keep(&self, file: &Path, memory: &Memory) {
+        save(file, memory);
+        self.wanted.set(Wanted::of(memory.proposal()));
     }
 
     /// Takes this machine through its rollouts. Never returns.
@@ -144,7 +164,7 @@ impl Upgrader {
             }
             let poll = |seen: &Observation<'_>| upgrade.poll(began.elapsed(), seen, ended.take());
             let last_copy = self.last_copy(mac, &rollouts, &others);
-            let broken = configured.get().broken;
+            let system = configured.get();
             // With the rollouts from above: newer ones might have a step of this machine that `upgrade` lacks.
             let observed = catalog.read(|choice| {
                 observe(
@@ -153,7 +173,7 @@ impl Upgrader {
                     &others,
                     mac,
                     last_copy,
-                    broken.as_deref(),
+                    &system,
                     poll,
                 )
             });
@@ -162,7 +182,7 @@ impl Upgrader {
             if let Some((next, assignment)) = decided {
                 if saved != *upgrade.memory() {
                     saved = upgrade.memory().clone();
-                    save(file, &saved);
+                    self.keep(file, &saved);
                 }
                 if let Some(disk) = &self.tasks.disk {
                     disk.wish.set(self.wish(mac, saved.step, assignment.as_ref(), &next));
@@ -289,17 +309,11 @@ fn observe<T>(
     members: &[Member],
     mac: Mac,
     last_copy: Option<LastCopy>,
-    broken: Option<&[Part]>,
+    system: &Configured,
     decide: impl FnOnce(&Observation<'_>) -> T,
 ) -> Option<(T, Option<Assignment>)> {
-    let name = choice.settings.own_name.as_deref();
-    choice.check_complete(name).ok()?;
-    // Without it, a machine that has just rebooted would not know its resume command.
-    if !choice.has_rollout(rollout::REBOOT) {
-        return None;
-    }
-    let upgrade = choice.rollout_for(name, &runs.release.name);
-    let current = choice.reboot_for(mac, upgrade.map(|(_, known)| known)).or(upgrade);
+    choice.check_complete(choice.settings.own_name.as_deref()).ok()?;
+    let current = choice.turn_of(mac, &runs.release.name).ok()?;
     let assignment = current.map(|(group, known)| {
         let Rollout { from, to, .. } = &*known.rollout;
         let image = known.rollout.moved_image();
@@ -321,7 +335,8 @@ fn observe<T>(
             has_target: assignment.as_ref().is_some_and(|it| it.target.is_some()),
             has_peers: !members.is_empty(),
             last_copy,
-            broken,
+            broken: system.broken.as_deref(),
+            applied: system.applied.as_ref(),
         })
     });
     Some((decided, assignment))
@@ -334,6 +349,9 @@ fn version_in(assignment: Option<&Assignment>, runs: &KnownRelease) -> String {
     if let rollout::Kind::Reboot { boots } = &rollout.kind {
         let has_rebooted = own_boot().is_some_and(|boot| !boots.contains(&boot));
         if has_rebooted { rollout.to.clone() } else { rollout.from.clone() }
+    } else if rollout.is_config() {
+        // Its generations must not be taken for a version of the image.
+        "a configuration".to_owned()
     } else if *target == Some(runs.id) {
         rollout.to.clone()
     } else if *source == Some(runs.id) {

@@ -11,9 +11,11 @@ use compact::{SortedMap, SortedSet};
 use fabric::heads::Heads;
 use fabric::id::{NodeId, ObjectId};
 use fabric::swarm::{MemberInfo, Record, SwarmHandle};
+use fabric::trust::Head;
 use linux::mac::Mac;
+use operator::waves::settings_id;
 use rollout::status::{Details, RolloutStatus};
-use rollout::{HEAD, Report, Reports, Rollout};
+use rollout::{CONFIG, HEAD, Report, Reports, Rollout};
 use tokio::time::{sleep, timeout};
 
 use super::machine_states::{KnownState, States};
@@ -96,8 +98,13 @@ impl RolloutTracker {
         let store = &self.fetcher.store;
         let mut latest = SortedMap::new();
         let mut missing = None;
-        for (group, object) in self.fetcher.swarm.heads(signed_rollouts) {
-            if let Some(same) = known.by_group.get(&group).filter(|known| known.object == object) {
+        let (signed, settings) =
+            self.fetcher.swarm.heads(|heads| (signed_rollouts(heads), heads.object(Head::CONFIG)));
+        for (group, object) in signed {
+            let is_current = group != CONFIG || known.settings == settings;
+            if let Some(same) =
+                known.by_group.get(&group).filter(|known| known.object == object && is_current)
+            {
                 latest.insert(group, same.clone());
             } else if !known.ignored.contains(&object) {
                 match self.fetcher.object(object).await.map(|bytes| Rollout::decode(&bytes)) {
@@ -107,7 +114,7 @@ impl RolloutTracker {
                             group,
                             KnownRollout {
                                 object,
-                                rollout: Arc::new(rollout),
+                                rollout: Arc::new(rollout.beside(settings.map(settings_id))),
                                 is_held: false,
                                 in_conflict: false,
                             },
@@ -125,6 +132,7 @@ impl RolloutTracker {
             store.remove_head(&format!("{KEPT}{}", old.object))?;
         }
         known.by_group = latest;
+        known.settings = settings;
         self.fetcher.swarm.heads(|heads| note_conflicts(known, heads));
         match missing {
             Some(error) => Err(error),
@@ -224,7 +232,10 @@ impl RolloutRequests {
     /// Returns all rollouts for display. Waits for the tracker, so that a script sees what it has just signed.
     pub(crate) async fn list(&self) -> Vec<RolloutStatus> {
         let signed = self.swarm.heads(signed_rollouts);
-        let _ = timeout(READ_TIMEOUT, self.rollouts.until(|known| has_read(known, &signed))).await;
+        let settings = self.swarm.heads(|heads| heads.object(Head::CONFIG));
+        let is_current = |known: &Rollouts| known.waves().is_none() || known.settings == settings;
+        let has_caught_up = self.rollouts.until(|known| has_read(known, &signed) && is_current(known));
+        let _ = timeout(READ_TIMEOUT, has_caught_up).await;
         let states = self.states.read().await;
         let online = online(&self.members.get(), self.options.mac);
         describe(current(&self.rollouts, &self.swarm), &states, &self.swarm.members(), &online)

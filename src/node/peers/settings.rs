@@ -139,6 +139,7 @@ impl Applier {
         let uefi = self.uefi_files();
         let active = self.settings.get().filter(|active| active.uefi != uefi)?;
         Some(Shared::new(ActiveSettings {
+            id: active.id,
             signed: active.signed.clone(),
             configuration: Arc::clone(&active.configuration),
             own_name: active.own_name.clone(),
@@ -247,7 +248,7 @@ impl Applier {
         }
         self.free(&settings::keep_settings(&self.fetcher.store, id, &settings)?);
         let nodes = configuration.len();
-        let active = activate(settings, configuration, self.uefi_files(), &self.options);
+        let active = activate(Some(id), settings, configuration, self.uefi_files(), &self.options);
         *self.last.lock() = Some(id);
         self.put_in_force(active).await?;
         self.events.emit(Event::MachinesSet { generation, nodes });
@@ -257,12 +258,14 @@ impl Applier {
 
 /// Returns the value of the subject `settings` for the node with these options.
 pub(crate) fn activate(
+    id: Option<ObjectId>,
     signed: Settings,
     configuration: Configuration,
     uefi: UefiFiles,
     options: &Options,
 ) -> Shared<ActiveSettings> {
     Shared::new(ActiveSettings {
+        id,
         own_name: options.name_in(&configuration),
         signed,
         configuration: Arc::new(configuration),

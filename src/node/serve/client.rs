@@ -11,6 +11,7 @@ use linux::mac::Mac;
 use model::arch::ARM64_LOADER;
 use model::foreign::{self, once};
 use operator::choice::Boot;
+use operator::waves::object_id;
 use pxe::dhcp::ClientKey;
 use pxe::files::{FileRequest, Service};
 use tokio::time::timeout;
@@ -40,6 +41,8 @@ pub(super) struct BootClient {
     pub(super) is_foreign: bool,
     /// The release of that boot, if this node knows it.
     pub(super) release: Option<Shared<KnownRelease>>,
+    /// Its kernel arguments in the settings that go in waves, if this is the reboot of its turn.
+    pub(super) proposed_args: Option<String>,
     /// The order for one boot that names the release.
     pub(super) order: Option<Hash>,
     /// Whether any machine of the fabric has such an order.
@@ -65,6 +68,17 @@ pub(super) enum KnownBy {
 }
 
 impl NodeFiles {
+    fn proposed_args(&self, mac: Mac, name: Option<&str>, from_firmware: bool) -> Option<String> {
+        let proposal = self.catalog.rollouts.read(|rollouts| {
+            let step = rollouts.step_of(mac)?;
+            rollouts.waves()?.proposal_at_boot(if from_firmware { step.after_firmware() } else { step })
+        })?;
+        let proposed = self.proposals.read(|all| all.get(&object_id(proposal.settings))?.clone().ok())?;
+        // The proposal may give the machine another name.
+        let name = proposed.configuration.name_of(Some(ClientKey::ethernet(mac.0)), None).or(name);
+        Some(proposed.configuration.boot_args(name))
+    }
+
     /// Returns the sender of `request` over `service`, and what it boots next; `None` if no machine can have its address.
     pub(super) async fn boot_client(&self, service: Service, request: &FileRequest) -> Option<BootClient> {
         let address = number_of(&self.catalog.settings, request.client.ip())?;
@@ -103,6 +117,7 @@ impl NodeFiles {
         };
         let order = orders.get(&once::head(&once::machine(name, mac))).map(|order| order.id);
         Some(BootClient {
+            proposed_args: mac.and_then(|mac| self.proposed_args(mac, name, from_firmware)),
             service,
             address,
             source: request.client.ip(),

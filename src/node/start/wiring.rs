@@ -176,7 +176,7 @@ fn set_first_values(
     write.machine.lease.set(lease::inherited(options));
     let StoredSettings { id, signed, configuration } = settings?;
     let is_whole = signed.configuration.is_none_or(|files| store.object(&files).is_some());
-    write.fabric.settings.set(Some(activate(signed, configuration, UefiFiles::default(), options)));
+    write.fabric.settings.set(Some(activate(Some(id), signed, configuration, UefiFiles::default(), options)));
     is_whole.then_some(id)
 }
 

@@ -15,7 +15,8 @@ use linux::mac::Mac;
 use model::foreign::{self, Manifest};
 use model::identity::admission::{NOT_ADMITTED, REVOKED};
 use model::{arch, secure_boot};
-use rollout::{Knowledge, Progress, Reports, Rollout, Step};
+use operator::waves::object_id;
+use rollout::{CONFIG, Knowledge, Progress, Proposal, Reports, Rollout, Step};
 use serde::{Deserialize, Serialize};
 
 use super::{FaultKind, Reader, Shared, Symptom};
@@ -144,12 +145,29 @@ impl NotAdmitted {
 
 /// The settings in force. After a network partition two of them may have the same generation.
 pub(crate) struct ActiveSettings {
+    /// The id of their signed object; `None` for earlier settings that only stand in for undone entries.
+    pub(crate) id: Option<ObjectId>,
     pub(crate) signed: Settings,
     pub(crate) configuration: Arc<Configuration>,
     /// This machine's name in the configuration.
     pub(crate) own_name: Option<String>,
     pub(crate) uefi: UefiFiles,
 }
+
+impl ActiveSettings {
+    /// Whether `proposal` was made from these settings, so that it is not void.
+    pub(crate) fn is_base_of(&self, proposal: Proposal) -> bool {
+        self.id == Some(object_id(proposal.base))
+    }
+
+    /// Returns the kernel arguments that these settings give to this machine.
+    pub(crate) fn own_boot_args(&self) -> String {
+        self.configuration.boot_args(self.own_name.as_deref())
+    }
+}
+
+/// The settings of proposals by their ids, or why this program cannot read them.
+pub(crate) type Proposals = SortedMap<ObjectId, Result<Shared<ActiveSettings>, String>>;
 
 /// What the signed heads say about the boot files of UEFI firmware.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -244,9 +262,16 @@ pub(crate) struct Rollouts {
     /// Objects of rollouts that this program does not understand.
     pub(crate) ignored: SortedSet<ObjectId>,
     pub(crate) steps: Arc<Reports>,
+    /// The signed settings [beside](Rollout::beside) which the rollouts were read.
+    pub(crate) settings: Option<ObjectId>,
 }
 
 impl Rollouts {
+    /// Returns the latest rollout of a configuration.
+    pub(crate) fn waves(&self) -> Option<&Rollout> {
+        self.by_group.get(CONFIG).map(|known| &*known.rollout)
+    }
+
     /// Returns the step that other nodes know of a machine.
     pub(crate) fn step_of(&self, mac: Mac) -> Option<Step> {
         self.steps.get(&mac.0).map(|report| report.step).filter(|step| *step != Step::default())

@@ -5,7 +5,8 @@ use std::net::Ipv4Addr;
 use fabric::id::ObjectId;
 use fabric::swarm::OwnRoot;
 use machine::network::netlink::LinkIndex;
-use rollout::{Baseline, Part, Step};
+use rollout::upgrade::Applied;
+use rollout::{Baseline, Part, Proposal, Step};
 use serde::{Deserialize, Serialize};
 
 /// Whether the machine's own system runs, and who looks after it.
@@ -90,6 +91,28 @@ pub(crate) struct Configured {
     pub(crate) needs_reboot: bool,
     /// The mounts, scratch entries and units that do not work; `None` until the running system has been examined.
     pub(crate) broken: Option<Vec<Part>>,
+    /// What the waves of a configuration need to know; `None` while the system changes to other settings.
+    pub(crate) applied: Option<Applied>,
+}
+
+/// The settings that a machine wants, by its turns in the waves of a configuration.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Wanted {
+    /// The machine does not know its step yet.
+    #[default]
+    Unknown,
+    Active,
+    Proposed(Proposal),
+}
+
+impl Wanted {
+    pub(crate) fn of(proposal: Option<Proposal>) -> Self {
+        proposal.map_or(Self::Active, Self::Proposed)
+    }
+
+    pub(crate) fn proposal(self) -> Option<Proposal> {
+        if let Self::Proposed(proposal) = self { Some(proposal) } else { None }
+    }
 }
 
 /// Whether a machine has applied its configuration.

@@ -132,7 +132,7 @@ impl ColdStart<'_> {
                 match rollout.kind {
                     Kind::Upgrade => labels.push((from, Why::WayBack((*group).to_owned()))),
                     Kind::Back => labels.push((from, Why::Abandoned)),
-                    Kind::Reboot { .. } | Kind::Withdrawn { .. } => {}
+                    Kind::Reboot { .. } | Kind::Config { .. } | Kind::Withdrawn { .. } => {}
                 }
             }
             for (label, why) in labels {

@@ -122,6 +122,10 @@ impl Words<'_> {
         let Rollout { image, from, to, machines, skipped, .. } = &rollout;
         let mut words = match rollout.kind {
             rollout::Kind::Reboot { .. } => format!("reboot of {} machines", machines.len()),
+            rollout::Kind::Config { is_back: false, .. } => {
+                format!("configuration {to} in waves on {} machines", machines.len())
+            }
+            rollout::Kind::Config { is_back: true, .. } => format!("back from configuration {from} to {to}"),
             rollout::Kind::Back | rollout::Kind::Withdrawn { was_back: true } => {
                 format!("{group} back to {image}@{to}")
             }

@@ -15,7 +15,7 @@ use model::names::split;
 use super::{Harm, Plan};
 use crate::publish::{Draft, Intent, Signer};
 use crate::revoked;
-use crate::rollouts::Choices;
+use crate::rollouts::{Choices, supersede_waves};
 use crate::view::View;
 
 /// A configuration to set.
@@ -62,12 +62,37 @@ pub fn set(view: &View<'_>, operator: &Operator, request: Request<'_>) -> anyhow
     }
     let mut signer = view.signer(operator);
     let object = signer.object(&encode_configuration(&files)?);
-    let mut draft = signer.config_draft();
-    draft.builds.clear();
+    let mut draft = head_for(view, &mut signer, &configuration)?;
     if settles {
         draft.intent = Intent::Settle;
     }
-    for label in pins(&configuration) {
+    let (id, settings) = signer.next_settings_with(draft, |settings| {
+        settings.configuration = Some(object);
+        settings.take_subnet(subnet);
+    })?;
+    let memberships = follow_list(view, &mut signer, &configuration, secret.as_ref())?;
+    supersede_waves(&mut signer)?;
+    let plan = Plan::with(view, signer, Some(configuration), allowed)?;
+    Ok(Configured { plan, id, settings, memberships })
+}
+
+/// Makes the `proposed` settings active, with all that [`set`] would have signed beside them.
+pub(super) fn adopt(view: &View<'_>, signer: &mut Signer<'_>, proposed: &Settings) -> anyhow::Result<()> {
+    let configuration = view.fabric.configuration(proposed)?;
+    let draft = head_for(view, signer, &configuration)?;
+    signer.sign_settings(proposed, draft)?;
+    follow_list(view, signer, &configuration, Secret::of(&configuration).as_ref()).map(drop)
+}
+
+/// Returns the head for settings with this `configuration`, without its target. It names the builds of pinned versions.
+fn head_for(
+    view: &View<'_>,
+    signer: &mut Signer<'_>,
+    configuration: &Configuration,
+) -> anyhow::Result<Draft> {
+    let mut draft = signer.config_draft();
+    draft.builds.clear();
+    for label in pins(configuration) {
         draft.builds.extend(signer.builds(label, Some(Head::CONFIG))?);
     }
     for build in renamed_builds_of_log(view)? {
@@ -75,17 +100,22 @@ pub fn set(view: &View<'_>, operator: &Operator, request: Request<'_>) -> anyhow
             draft.builds.push(build);
         }
     }
-    let (id, settings) = signer.next_settings_with(draft, |settings| {
-        settings.configuration = Some(object);
-        settings.take_subnet(subnet);
-    })?;
+    Ok(draft)
+}
+
+/// Signs the memberships that the list of `next` changes, and returns their heads.
+fn follow_list(
+    view: &View<'_>,
+    signer: &mut Signer<'_>,
+    next: &Configuration,
+    secret: Option<&Secret>,
+) -> anyhow::Result<Vec<Head>> {
     let mut memberships = Vec::new();
-    for draft in list_changes(view, &configuration, secret.as_ref())? {
+    for draft in list_changes(view, next, secret)? {
         memberships.push(draft.head.clone());
         signer.sign_draft(draft)?;
     }
-    let plan = Plan::with(view, signer, Some(configuration), allowed)?;
-    Ok(Configured { plan, id, settings, memberships })
+    Ok(memberships)
 }
 
 /// Whether setting the active `configuration` again would change nothing.

@@ -313,7 +313,7 @@ fn stopped_reboot(
         Some(release) => targets.contains(&release),
         None => system.version == rollout.to,
     };
-    if !rollout.is_reboot() && machine.system.as_ref().is_some_and(is_target) {
+    if !rollout.keeps_version() && machine.system.as_ref().is_some_and(is_target) {
         return None;
     }
     let needs_dhcp = rollout.restart != RestartBy::Kexec && !rollout.soft;

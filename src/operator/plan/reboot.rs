@@ -9,7 +9,7 @@ use model::foreign;
 use rollout::operator::{Amount, Candidate, Situation};
 use rollout::{REBOOT, Rollout};
 
-use super::rollouts::{is_unfinished, sign};
+use super::rollouts::{is_unfinished, refuse_busy, sign};
 use super::{Change, Effect, Harm, Plan, effects, require_contact};
 use crate::cold_start::{ColdStart, Obstacle};
 use crate::machines::{Machine, Stage, names};
@@ -55,41 +55,20 @@ impl<'a> Reboot<'a> {
             fold(absent)
         );
         compact::sort_by_key(&mut reboot.machines, |machine| machine.mac == own);
-        reboot.refuse_busy(view)?;
+        let is_under_way =
+            view.rollouts.iter().any(|known| known.rollout.is_reboot() && is_unfinished(known));
+        ensure!(
+            !is_under_way,
+            "another reboot is under way: wait for it, or end it with `bootfabric rollout finish --group {REBOOT}`"
+        );
+        refuse_busy(view, &reboot.machines, REBOOT)?;
         reboot.refuse_foreign(view)?;
         Ok(reboot)
     }
 
-    /// Refuses machines that an unfinished rollout has. A machine reports its step in only one rollout,
-    /// so a reboot would erase the proof that it is healthy.
-    fn refuse_busy(&self, view: &View<'_>) -> anyhow::Result<()> {
-        let chooser = view.choices()?.chooser();
-        for known in view.rollouts.iter().filter(|known| is_unfinished(known)) {
-            let remedy =
-                format!("wait for it, or end it with `bootfabric rollout finish --group {}`", known.group);
-            ensure!(!known.rollout.is_reboot(), "another reboot is under way: {remedy}");
-            let listed: SortedSet<&rollout::Mac> = known.rollout.machines.iter().collect();
-            // A machine that was off at the start is not listed, and has its version from the rollout too.
-            let shared = names(self.machines.iter().copied().filter(|machine| {
-                machine.mac.is_some_and(|mac| listed.contains(&mac.0))
-                    || chooser.rollout_group(Some(&machine.name), &known.rollout.image) == Some(&known.group)
-            }));
-            ensure!(
-                shared.is_empty(),
-                "the rollout of {} has {shared}, and is not finished: {remedy}",
-                known.group
-            );
-        }
-        Ok(())
-    }
-
     /// Refuses machines that would come back without a node, and so would stay drained.
     fn refuse_foreign(&self, view: &View<'_>) -> anyhow::Result<()> {
-        let chooser = view.choices()?.chooser();
-        let is_foreign = |image: &str| foreign::is_image(&view.fabric.heads, image);
-        let leaves =
-            |it: &&Machine| it.order.is_some() || chooser.image_of(Some(&it.name)).is_some_and(is_foreign);
-        let leaving = names(self.machines.iter().copied().filter(leaves));
+        let leaving = names(leaving(view, &self.machines)?);
         ensure!(
             leaving.is_empty(),
             "an order, a foreign image or the local disk decides the next boot of {leaving}, so no node may report its health. \
@@ -128,6 +107,18 @@ impl<'a> Reboot<'a> {
         };
         Ok(situation.reboot(requested, &numbers, max_down))
     }
+}
+
+/// Returns those of the `machines` that would come back from a reboot without a node.
+///
+/// # Errors
+/// If the configuration cannot be read.
+pub fn leaving<'a>(view: &View<'_>, machines: &[&'a Machine]) -> anyhow::Result<Vec<&'a Machine>> {
+    let chooser = view.choices()?.chooser();
+    let is_foreign = |image: &str| foreign::is_image(&view.fabric.heads, image);
+    let leaves =
+        |it: &&Machine| it.order.is_some() || chooser.image_of(Some(&it.name)).is_some_and(is_foreign);
+    Ok(machines.iter().copied().filter(leaves).collect())
 }
 
 /// Signs a reboot.

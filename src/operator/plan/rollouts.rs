@@ -11,9 +11,9 @@ use rollout::status::RolloutStatus;
 use rollout::{Action, HEAD, Kind, Rollout};
 
 use super::participants::Participants;
-use super::{Harm, Plan, Refused, require_contact};
+use super::{Harm, Plan, Refused, require_contact, waves};
 use crate::choice::release_meant;
-use crate::machines::names;
+use crate::machines::{Machine, names};
 use crate::publish::Fabric;
 use crate::view::View;
 use crate::{rollouts, versions};
@@ -101,6 +101,7 @@ impl<'a> Start<'a> {
             ..requested
         };
         let rollout = situation.start(requested, wave, max_down)?;
+        waves::refuse_reboots(view, &rollout)?;
         let silent = names(participants.silent());
         if rollout.action == Action::Finished && !all_off && !silent.is_empty() {
             bail!(Refused::CutOff(format!(
@@ -155,6 +156,28 @@ pub fn is_unfinished(known: &RolloutStatus) -> bool {
     known.rollout.action != Action::Finished && !known.is_over()
 }
 
+/// Refuses `machines` that the unfinished rollout of another group than `own` has. A machine reports its step in only one
+/// rollout, so a second one would erase the proof that it is healthy.
+pub(super) fn refuse_busy(view: &View<'_>, machines: &[&Machine], own: &str) -> anyhow::Result<()> {
+    let chooser = view.choices()?.chooser();
+    for known in view.rollouts.iter().filter(|known| known.group != own && is_unfinished(known)) {
+        let group = &known.group;
+        let listed: SortedSet<&rollout::Mac> = known.rollout.machines.iter().collect();
+        // A machine that was off at the start is not listed, and has its version from the rollout too.
+        let shared = names(machines.iter().copied().filter(|machine| {
+            machine.mac.is_some_and(|mac| listed.contains(&mac.0))
+                || chooser.rollout_group(Some(&machine.name), &known.rollout.image) == Some(group)
+        }));
+        let remedy = if known.rollout.is_config() {
+            waves::END_WAVES.to_owned()
+        } else {
+            format!("wait for it, or end it with `bootfabric rollout finish --group {group}`")
+        };
+        ensure!(shared.is_empty(), "the rollout of {group} has {shared}, and is not finished: {remedy}");
+    }
+    Ok(())
+}
+
 /// Returns the rollout of `group`. Without a group, returns the only one that a command can mean.
 ///
 /// # Errors
@@ -162,7 +185,7 @@ pub fn is_unfinished(known: &RolloutStatus) -> bool {
 pub fn select<'a>(rollouts: &'a [RolloutStatus], group: Option<&str>) -> anyhow::Result<&'a RolloutStatus> {
     let is_meant = |known: &&RolloutStatus| match group {
         Some(wanted) => known.group == wanted,
-        None => is_unfinished(known) || !known.rollout.is_reboot() && !rollouts.iter().any(is_unfinished),
+        None => is_unfinished(known) || !known.rollout.keeps_version() && !rollouts.iter().any(is_unfinished),
     };
     match rollouts.iter().filter(is_meant).collect::<Vec<_>>().as_slice() {
         [one] => Ok(one),
@@ -202,6 +225,7 @@ pub fn back(
     match known.rollout.kind {
         Kind::Withdrawn { .. } => bail!(Refusal::Withdrawn),
         Kind::Reboot { .. } => bail!("a reboot has no way back: `bootfabric rollout finish` ends it"),
+        Kind::Config { .. } => return waves::back(view, operator, known, health, allowed),
         Kind::Back => notes.push(format!(
             "{group} is going back already, so its machines try again. `bootfabric rollout start {image}@{from}` goes forward"
         )),
@@ -212,11 +236,7 @@ pub fn back(
     let situation = Situation { group, rollouts: &view.rollouts, candidates, versions: &[], released: None };
     let mut rollout = situation.back(known);
     rollout.ordered.extend(&participants.ordered);
-    let excused = view.machines.iter().filter(|machine| machine.is_excused() && !machine.is_online);
-    let excused: SortedSet<rollout::Mac> = excused.filter_map(|machine| Some(machine.mac?.0)).collect();
-    rollout.skipped.extend(
-        (0..).zip(&rollout.machines).filter(|(_, mac)| excused.contains(*mac)).map(|(number, _)| number),
-    );
+    skip_excused(view, &mut rollout);
     if let Some(health) = health {
         health.clone_into(&mut rollout.health);
     }
@@ -237,6 +257,15 @@ pub fn back(
     Ok(Changed { plan: sign(view, operator, group, &rollout, allowed)?, rollout, notes })
 }
 
+/// Lets a way back skip the machines that are marked, and offline.
+pub(super) fn skip_excused(view: &View<'_>, rollout: &mut Rollout) {
+    let excused = view.machines.iter().filter(|machine| machine.is_excused() && !machine.is_online);
+    let excused: SortedSet<rollout::Mac> = excused.filter_map(|machine| Some(machine.mac?.0)).collect();
+    rollout.skipped.extend(
+        (0..).zip(&rollout.machines).filter(|(_, mac)| excused.contains(*mac)).map(|(number, _)| number),
+    );
+}
+
 /// Plans `changes` of the rollout `known`. The notes are the reasons to ask before finishing it.
 ///
 /// # Errors
@@ -255,6 +284,9 @@ pub fn change(
     let mut notes = Vec::new();
     if changes.contains(&Change::Finish) && !rollout.is_reboot() {
         notes.extend(finish_warning(&without_excused(view, known)));
+    }
+    if changes.contains(&Change::Finish) && rollout.is_config() {
+        return Ok(Changed { plan: waves::finish(view, operator, &rollout, allowed)?, rollout, notes });
     }
     Ok(Changed { plan: sign(view, operator, &known.group, &rollout, allowed)?, rollout, notes })
 }

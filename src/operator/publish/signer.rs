@@ -246,7 +246,11 @@ impl<'a> Signer<'a> {
         Draft { builds: builds.unwrap_or_default(), ..self.draft(Head::CONFIG.into(), None) }
     }
 
-    fn sign_settings(&mut self, settings: &Settings, mut draft: Draft) -> anyhow::Result<ObjectId> {
+    pub(crate) fn sign_settings(
+        &mut self,
+        settings: &Settings,
+        mut draft: Draft,
+    ) -> anyhow::Result<ObjectId> {
         let id = self.object(SignedSettings::sign(self.operator, settings)?.bytes());
         draft.head.target = Some(id.0);
         self.sign_draft(draft)?;
@@ -285,7 +289,9 @@ impl<'a> Signer<'a> {
     ) -> anyhow::Result<(ObjectId, Settings)> {
         let previous = self.fabric.settings_id()?;
         let mut settings = self.fabric.settings()?;
-        settings.generation = settings.generation.saturating_add(1);
+        // Machines report only the generation, and some may have a proposal.
+        let proposed = self.fabric.waves().and_then(|waves| waves.proposed_generation());
+        settings.generation = settings.generation.max(proposed.unwrap_or(0)).saturating_add(1);
         settings.previous = Some(previous);
         change(&mut settings);
         Ok((self.sign_settings(&settings, draft)?, settings))

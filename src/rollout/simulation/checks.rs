@@ -76,7 +76,14 @@ impl World {
             }
             Task::Load(version) => self.check_version(me, version),
             Task::Reboot(how) if step.state != State::Failed => {
-                self.check_allowed(me, &rollout);
+                if rollout.is_config() {
+                    // During a pause, a machine that has a part of its configuration completes it.
+                    let is_skipped =
+                        rollout.number_of(mac(me)).is_some_and(|place| rollout.is_skipped(place));
+                    assert!(!is_skipped, "m{me} reboots although it is skipped");
+                } else {
+                    self.check_allowed(me, &rollout);
+                }
                 assert!(self.machines[me].is_empty, "m{me} reboots without a drain");
                 assert_eq!(*how != Reboot::Firmware, step.state == State::Starting);
             }
@@ -97,7 +104,7 @@ impl World {
     }
 
     /// Checks that nothing that a machine knows forbids it to go down.
-    fn check_allowed(&self, me: usize, rollout: &Rollout) {
+    pub(super) fn check_allowed(&self, me: usize, rollout: &Rollout) {
         let is_skipped = |node| rollout.number_of(mac(node)).is_none_or(|number| rollout.is_skipped(number));
         assert!(
             rollout.action == Action::Go && !is_skipped(me),
@@ -160,7 +167,9 @@ impl World {
                 assert!(shown.is_some_and(RolloutMachine::is_down), "m{me} is drained: {status:?}");
                 assert_ne!(status.verdict(), Verdict::Done, "m{me} is drained");
             }
-            if shown.is_some_and(|shown| shown.state.is_done() && shown.online) && !machine.has_lost_step {
+            let has_ended = status.rollout.is_config() && status.rollout.action == Action::Finished;
+            let is_healthy = shown.is_some_and(|shown| shown.state.is_done() && shown.online);
+            if is_healthy && !machine.has_lost_step && !has_ended {
                 let is_true = machine.runs == status.rollout.to && machine.drained_by.is_none();
                 assert!(
                     is_true,
@@ -188,7 +197,7 @@ impl World {
                 "the rollout stops without a reason: {status:?}"
             ),
             Verdict::Done if status.healthy() == self.machines.len() => {
-                self.reached.insert(if status.rollout.kind == crate::Kind::Back {
+                self.reached.insert(if status.rollout.is_back() {
                     "a complete way back"
                 } else {
                     "a complete rollout"

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::world::{Defect, Quality, VERSIONS, World, mac, trace};
+use super::waves::System;
+use super::world::{Defect, Quality, Subject, VERSIONS, World, mac, trace};
 use crate::upgrade::{Failure, Memory, Next, Observation, Outcome, Reboot, Task, Upgrade};
 use crate::{Knowledge, Mac, Progress, Report, Reports, RestartBy, Rollout, State, Step};
 
@@ -95,8 +96,11 @@ struct Kernel {
 
 pub(super) struct Machine {
     pub(super) power: Power,
+    /// Its version, or the generation of its configuration.
     pub(super) runs: String,
-    booted: Duration,
+    pub(super) system: System,
+    /// Since when it runs that.
+    pub(super) booted: Duration,
     loaded: Option<Kernel>,
     /// What the running kernel was started with.
     kernel: Kernel,
@@ -119,6 +123,7 @@ impl Machine {
         Self {
             power: Power::Up(Node::start(Memory::default(), Duration::ZERO)),
             runs: VERSIONS[0].to_owned(),
+            system: System::booted_with(VERSIONS[0]),
             booted: Duration::ZERO,
             loaded: None,
             kernel: Kernel::default(),
@@ -140,14 +145,14 @@ impl Machine {
         if let Power::Up(node) = &mut self.power { Some(node) } else { None }
     }
 
+    pub(super) fn is_rebooting(&self) -> bool {
+        self.node().is_some_and(|node| matches!(node.next, Next::Run(Task::Reboot(_))))
+    }
+
     /// Returns when something happens next on this machine.
     pub(super) fn timer(&self) -> Option<Duration> {
         match &self.power {
-            Power::Up(node) => match node.next {
-                Next::Run(_) => Some(node.ends),
-                Next::Sleep(until) => Some(until),
-                Next::Idle => None,
-            },
+            Power::Up(node) => node.timer().into_iter().chain(self.system.timer()).min(),
             Power::Firmware(time) | Power::Kernel(time) => Some(*time),
             Power::Hung => None,
         }
@@ -155,6 +160,14 @@ impl Machine {
 }
 
 impl Node {
+    fn timer(&self) -> Option<Duration> {
+        match self.next {
+            Next::Run(_) => Some(self.ends),
+            Next::Sleep(until) => Some(until),
+            Next::Idle => None,
+        }
+    }
+
     fn start(memory: Memory, now: Duration) -> Box<Self> {
         Box::new(Self {
             upgrade: Upgrade::new(memory, now),
@@ -174,6 +187,7 @@ impl World {
 
     /// Lets a machine's core decide, and does what it says.
     pub(super) fn poll(&mut self, me: usize, ended: Option<Outcome>) {
+        let applied = self.follow_settings(me);
         let view = &self.views[me];
         let now = self.now;
         let has_ended = ended.is_some();
@@ -182,15 +196,17 @@ impl World {
         let known = Knowledge { rollouts: &[rollout], reports: &view.reports(), online: &view.online() };
         let seen = Observation {
             mac: mac(me),
-            runs,
+            runs: if self.subject == Subject::Image { runs } else { "a configuration" },
             progress: Some(Progress::new(rollout, false, known)),
             rollouts: known.rollouts,
             has_target: true,
             has_peers: view.online != 1 << me,
             last_copy: None,
             broken: Some(&[]),
+            applied: applied.as_ref(),
         };
         let before = node.upgrade.memory().step;
+        let had = node.upgrade.memory().proposal();
         let next = node.upgrade.poll(now, &seen, ended);
         let memory = node.upgrade.memory().clone();
         let again = node.upgrade.poll(now, &seen, None);
@@ -205,6 +221,10 @@ impl World {
         }
         self.publish(me, &memory);
         self.check_decision(me, before, &next, is_new);
+        if self.subject == Subject::Configuration {
+            self.check_turn_in_waves(me, before, had, applied.as_ref());
+            self.follow_settings(me);
+        }
         if let (Next::Run(task), true) = (next, is_new) {
             self.begin(me, &task);
         }
@@ -237,6 +257,7 @@ impl World {
             }
             // The driver unloads a kernel that is not needed.
             Task::Resume(_) => machine.loaded = None,
+            Task::Check(_) if self.subject == Subject::Configuration => self.check_health_in_waves(me),
             _ => {}
         }
     }
@@ -245,6 +266,7 @@ impl World {
         let is_quiet = |node: &Node| matches!(node.next, Next::Sleep(_) | Next::Run(Task::Check(_)));
         self.has_changed |= !self.machines[me].node().is_some_and(is_quiet);
         match &self.machines[me].power {
+            Power::Up(node) if node.timer().is_none_or(|timer| timer > self.now) => self.advance_system(me),
             Power::Up(node) => match node.next.clone() {
                 Next::Run(task) => {
                     let outcome = self.finish(me, &task);
@@ -259,9 +281,11 @@ impl World {
     }
 
     fn wake(&mut self, me: usize) {
+        let before = self.machines[me].written.step;
         self.poll(me, None);
         let next = &self.machines[me].node().unwrap().next;
-        assert!(matches!(next, Next::Run(_)), "m{me} woke for nothing: {next:?}");
+        let has_acted = matches!(next, Next::Run(_)) || self.machines[me].written.step != before;
+        assert!(has_acted, "m{me} woke for nothing: {next:?}");
     }
 
     fn load(&mut self, me: usize, version: String) {
@@ -291,6 +315,7 @@ impl World {
             }
             Task::Drain => self.machines[me].is_empty = true,
             Task::Load(version) => self.load(me, version.clone()),
+            Task::LoadConfigured => self.load(me, self.machines[me].runs.clone()),
             Task::LoadSoft if self.is_unlucky(3) => return error(),
             Task::LoadSoft => {
                 let id = self.machines[me].node().unwrap().upgrade.memory().step.rollout;
@@ -380,10 +405,17 @@ impl World {
             self.note_lost_step(me, responder);
             return self.start_kernel(me, Kernel { version: VERSIONS[0].into(), ..Kernel::default() });
         };
-        let version = rollout.version_for(Some(mac(me)), true, &self.views[responder].reports()).to_owned();
         let Record { order, step, has_failure } = self.views[responder].records[me];
+        let version = match self.subject {
+            Subject::Image => {
+                rollout.version_for(Some(mac(me)), true, &self.views[responder].reports()).to_owned()
+            }
+            Subject::Configuration => {
+                self.generation(responder, rollout.proposal_at_boot(step.after_firmware()))
+            }
+        };
         let mut seen = step.after_firmware();
-        if seen.rollout == rollout.id && version == rollout.to {
+        if seen.rollout == rollout.id && (version == rollout.to || rollout.is_config()) {
             seen = seen.after_new_kernel();
         }
         self.check_version(responder, &version);
@@ -401,6 +433,7 @@ impl World {
         let power = Power::Kernel(self.now + self.seconds(10));
         let machine = &mut self.machines[me];
         machine.runs = kernel.version.clone();
+        machine.system = System::booted_with(&kernel.version);
         machine.power = power;
         machine.loaded = None;
         machine.kernel = kernel;
@@ -411,7 +444,7 @@ impl World {
         let epoch = self.machines[me].kernel.epoch;
         match self.quality(&self.machines[me].runs) {
             Quality::Panics => self.reset(me),
-            Quality::Hangs => self.machines[me].power = Power::Hung,
+            Quality::Hangs if self.subject == Subject::Image => self.machines[me].power = Power::Hung,
             _ if neighbours.iter().any(|other| self.views[*other].signed >= epoch) => {
                 self.join(me, &neighbours);
             }
@@ -433,9 +466,13 @@ impl World {
                 if carried.is_none() {
                     self.note_lost_step(me, me);
                 }
-                Memory::after_boot(known.step, String::new(), None)
+                let proposal = self.known_by(me).and_then(|rollout| rollout.proposal_at_boot(known.step));
+                Memory::after_boot(known.step, String::new(), None).with_proposal(proposal)
             }
         };
+        if self.subject == Subject::Configuration {
+            self.machines[me].runs = self.generation(me, memory.proposal());
+        }
         let machine = &mut self.machines[me];
         machine.power = Power::Up(Node::start(memory, self.now));
         machine.booted = self.now;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::machine::{Power, View};
-use super::world::{VERSIONS, World, mac, trace};
+use super::world::{Subject, VERSIONS, World, mac, trace};
 use crate::operator::{Amount, Candidate, Change, Situation, finish_warning};
 use crate::status::{Details, RolloutStatus};
 use crate::{ALL, Knowledge, Progress, RestartBy, Rollout};
@@ -14,10 +14,12 @@ impl World {
         let skip = Change::Skip(self.random.u32(0..u32::try_from(rollout.machines.len()).unwrap()));
         match self.random.u32(0..14) {
             0 | 1 => self.start_rollout(),
+            2 | 3 if self.subject == Subject::Configuration => self.take_waves_back(),
             2 | 3 => self.go_back(),
             4 => self.change(Change::Hold),
             5..=7 => self.change(Change::Resume),
             8 => self.change(skip),
+            9 if self.subject == Subject::Configuration => self.end_waves(),
             9 => self.finish_rollout(),
             10 => {
                 let is_hung = |me: &usize| matches!(self.machines[*me].power, Power::Hung);
@@ -41,7 +43,7 @@ impl World {
     }
 
     /// Runs `command` on what the operator's node knows.
-    fn decide<T>(&self, command: impl FnOnce(&Situation<'_>) -> T) -> T {
+    pub(super) fn decide<T>(&self, command: impl FnOnce(&Situation<'_>) -> T) -> T {
         let view = &self.views[self.operator()];
         let candidate = |me: usize| Candidate {
             mac: mac(me),
@@ -72,7 +74,10 @@ impl World {
         requested.soft = requested.restart == RestartBy::Firmware && random.bool();
         let wave = Amount::Count(random.u32(1..=4));
         let max_down = Amount::Count(random.u32(1..=3));
-        self.start(requested, wave, max_down);
+        match self.subject {
+            Subject::Image => self.start(requested, wave, max_down),
+            Subject::Configuration => self.propose(requested, wave, max_down),
+        }
     }
 
     /// Signs a new rollout, unless `rollout start` would refuse it.
@@ -116,11 +121,12 @@ impl World {
         }
     }
 
-    fn sign(&mut self, command: &str, rollout: Rollout, abandoned: BTreeSet<String>) {
+    pub(super) fn sign(&mut self, command: &str, rollout: Rollout, abandoned: BTreeSet<String>) {
         trace!(self, "{command}: {rollout:?}");
         self.signed.push(rollout.into());
         self.has_changed = true;
         self.abandoned.push(abandoned);
+        self.active.push(self.active.last().copied().unwrap_or(1));
         let operator = self.operator();
         self.views[operator].signed = self.signed.len();
     }

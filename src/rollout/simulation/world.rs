@@ -14,11 +14,19 @@ pub(super) const VERSIONS: [&str; 4] = ["1", "2", "3", "4"];
 /// Time after the last fault in which all machines must have come to rest.
 const CALM: Duration = Duration::from_secs(24 * 3600);
 
+/// What the operator of a world rolls out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Subject {
+    Image,
+    Configuration,
+}
+
 /// How a version behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Quality {
     Good,
     Panics,
+    /// A configuration of this quality cuts its machine off instead.
     Hangs,
     Unhealthy,
     /// It is healthy for a moment after each boot.
@@ -45,6 +53,7 @@ macro_rules! trace {
 pub(super) use trace;
 
 pub(super) struct World {
+    pub(super) subject: Subject,
     pub(super) random: Rng,
     pub(super) traces: bool,
     pub(super) defect: Option<Defect>,
@@ -60,7 +69,9 @@ pub(super) struct World {
     pub(super) signed: Vec<Rc<Rollout>>,
     /// The versions that the operator had abandoned when signing each of `signed`.
     pub(super) abandoned: Vec<BTreeSet<String>>,
-    qualities: [Quality; 4],
+    /// The generation of the settings that were active after each of `signed`.
+    pub(super) active: Vec<u8>,
+    pub(super) qualities: [Quality; 4],
     /// Whether something has happened that the checks have not seen.
     pub(super) has_changed: bool,
     pub(super) reached: BTreeSet<&'static str>,
@@ -71,18 +82,19 @@ pub(super) fn mac(number: usize) -> Mac {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, traces: bool) -> Self {
+    pub(super) fn new(subject: Subject, seed: u64, traces: bool) -> Self {
         use Quality::*;
         let mut random = Rng::with_seed(seed);
         let count = random.usize(1..=7);
         let mut quality = || random.choice([Good, Good, Good, Panics, Hangs, Unhealthy, Relapses]).unwrap();
         let qualities = [Good, quality(), quality(), quality()];
-        Self { random, traces, is_calm: false, qualities, ..Self::calm(count) }
+        Self { subject, random, traces, is_calm: false, qualities, ..Self::calm(count) }
     }
 
     /// Returns `count` machines on which nothing fails by chance. Only the durations of tasks and boots are random.
     pub(super) fn calm(count: usize) -> Self {
         Self {
+            subject: Subject::Image,
             random: Rng::with_seed(0),
             traces: true,
             defect: None,
@@ -93,6 +105,7 @@ impl World {
             sides: vec![false; count + 1],
             signed: Vec::new(),
             abandoned: Vec::new(),
+            active: Vec::new(),
             qualities: [Quality::Good; 4],
             has_changed: true,
             reached: BTreeSet::new(),
@@ -155,6 +168,9 @@ impl World {
             assert!(self.now < end, "the machines do not come to rest");
         }
         self.check_rest();
+        if self.subject == Subject::Configuration {
+            self.check_rest_of_waves();
+        }
     }
 
     pub(super) fn operator(&self) -> usize {
@@ -162,7 +178,8 @@ impl World {
     }
 
     pub(super) fn quality(&self, version: &str) -> Quality {
-        let number = VERSIONS.iter().position(|known| *known == version).unwrap();
+        // The generations of a configuration have no end, and repeat the qualities.
+        let number = (version.parse::<usize>().unwrap() - 1) % VERSIONS.len();
         if self.is_calm { Quality::Good } else { self.qualities[number] }
     }
 

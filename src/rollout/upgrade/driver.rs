@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{Mac, Part, Progress, Rollout, Step, Summary};
+use crate::{Mac, Part, Progress, Rollout, SettingsId, Step, Summary};
 
 /// What the machine sees.
 #[derive(Debug)]
@@ -23,6 +23,37 @@ pub struct Observation<'a> {
     pub last_copy: Option<LastCopy>,
     /// The parts of its configuration that do not work; `None` until the node has applied the configuration.
     pub broken: Option<&'a [Part]>,
+    /// The configuration of its system; `None` while the node changes to another one.
+    pub applied: Option<&'a Applied>,
+}
+
+/// How far a machine's system has a configuration.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Applied {
+    /// The settings, if they are not the active ones.
+    pub proposal: Option<SettingsId>,
+    /// What has failed. Each problem begins with its subject and a colon.
+    pub problems: Vec<String>,
+    /// The first step that is still running.
+    pub waits_for: Option<String>,
+    /// Whether the change has cut the machine off.
+    pub trial: Trial,
+    /// A hash of what needs a reboot, if anything does.
+    pub pending_reboot: Option<u32>,
+}
+
+/// What a machine knows about whether a change has cut it off.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Trial {
+    /// No other node has answered since the last step of the change.
+    Unconfirmed,
+    /// Another node has answered, but the effect may come late.
+    Watched,
+    /// The change stays.
+    #[default]
+    Over,
+    /// The machine has undone the change.
+    Undone,
 }
 
 /// A root in a machine's memory, which no node has that [stays up longer](crate::Knowledge::stays_longer).
@@ -46,6 +77,8 @@ pub enum Task {
     Drain,
     /// Loads the kernel of this version for kexec, with [the memory](super::Memory::after_kexec) for the next boot.
     Load(String),
+    /// Loads the kernel that the machine would boot anyway, with the arguments of its present configuration.
+    LoadConfigured,
     /// Prepares a soft reboot into the target, with the same memory. It fails if the machine needs a full reboot.
     LoadSoft,
     /// Reboots the machine. It ends only if that fails.

@@ -37,6 +37,7 @@ impl Machine {
             has_peers: true,
             last_copy: None,
             broken,
+            applied: None,
         };
         let mut next = self.upgrade.poll(self.now, &seen, None);
         while matches!(&next, Next::Run(task) if !matches!(task, Task::Reboot(_))) {

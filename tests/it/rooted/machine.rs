@@ -1,6 +1,6 @@
 //! Boots a machine: unpacks the root of the version that its boot script names, and starts the real agent in it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -20,14 +20,14 @@ use crate::released::NEW;
 use crate::released::operator::{ORIGIN, each, get};
 
 /// Makes the current directory a root, with the program `$1`, the file of events `$2` and the shared directory `$3`.
-/// Then it runs the other arguments.
+/// Then it runs the other arguments. The kernel line ends with the variable `ARGUMENTS`, and the agent reads `COMMANDS`.
 const MOUNT: &str = r#"mkdir -p cluster run/bootfabric/bin
 touch dev/null run/events run/bootfabric/bin/bootfabric "$2"
 mount -t proc proc proc; mount -t sysfs -o ro sysfs sys; mount --bind /dev/null dev/null
 mount --bind "$1" run/bootfabric/bin/bootfabric; mount --bind "$2" run/events; mount --bind "$3" cluster
-echo 'quiet bootfabric.release=x' >run/cmdline; mount --bind run/cmdline proc/cmdline
+echo quiet bootfabric.release=x $ARGUMENTS >run/cmdline; mount --bind run/cmdline proc/cmdline
 cat /proc/sys/kernel/random/uuid >run/boot_id; mount --bind run/boot_id proc/sys/kernel/random/boot_id
-echo 'enter /' >run/commands
+printf "$COMMANDS" >run/commands
 shift 3; exec "$@" <run/commands"#;
 /// Starts a program that cannot reboot this computer, load modules or set the clock.
 const RESTRICTED: [&str; 3] =
@@ -41,6 +41,14 @@ pub(crate) struct Machine {
     /// The version that it runs, such as `node@1`.
     pub(crate) version: String,
     agent: Process,
+}
+
+/// What a boot script gives to a machine.
+struct Offer {
+    version: String,
+    release: String,
+    /// The kernel arguments that begin with `test.`. The machine gets no others.
+    arguments: String,
 }
 
 /// Returns the hardware address that the guides give the machine at 10.77.0.`NUMBER`.
@@ -65,7 +73,7 @@ impl Site {
     pub(crate) fn reboot(&self, machine: Machine) -> anyhow::Result<Machine> {
         let offered = || self.offered(&machine.host, machine.address).ok();
         wait_until("another version", PATIENCE, || {
-            offered().filter(|(version, _)| *version != machine.version)
+            offered().filter(|offer| offer.version != machine.version)
         })?;
         self.reset(machine)
     }
@@ -103,16 +111,22 @@ impl Site {
         self.operator.path(&format!("{}.key", host.name()))
     }
 
-    /// Returns the version in a machine's boot script, and the id of its release.
-    fn offered(&self, host: &Host, address: Ipv4Addr) -> anyhow::Result<(String, String)> {
+    /// Returns what a machine's boot script gives it.
+    fn offered(&self, host: &Host, address: Ipv4Addr) -> anyhow::Result<Offer> {
         let (_, script) = get(host, ORIGIN, &format!("/boot.ipxe?mac={}", mac_of(address)))?;
         let script = String::from_utf8(script)?;
+        let arguments: BTreeSet<&str> =
+            script.split_whitespace().filter(|word| word.starts_with("test.")).collect();
         let id = script.split_whitespace().find_map(|word| word.strip_prefix("bootfabric.release="));
         let id = id.context("the script names no release")?;
         let versions: Value = serde_json::from_str(&self.run("image ls --json")?)?;
         let found = each(&versions).find(|version| version["id"] == id).context("an unknown release")?;
         let text = |field: &str| found[field].as_str().unwrap_or_default();
-        Ok((format!("{}@{}", text("name"), text("version")), id.to_owned()))
+        Ok(Offer {
+            version: format!("{}@{}", text("name"), text("version")),
+            release: id.to_owned(),
+            arguments: Vec::from_iter(arguments).join(" "),
+        })
     }
 
     fn unpack(&self, version: &str, root: &Path) -> anyhow::Result<()> {
@@ -123,12 +137,17 @@ impl Site {
     }
 
     fn start(&self, host: Host, address: Ipv4Addr) -> anyhow::Result<Machine> {
-        let (version, release) = wait_until("a boot script", PATIENCE, || self.offered(&host, address).ok())?;
+        let Offer { version, release, arguments } =
+            wait_until("a boot script", PATIENCE, || self.offered(&host, address).ok())?;
         let root = tempfile::tempdir_in(self.link.lab.directory())?.keep().join("root");
         self.unpack(&version, &root)?;
         let state = root.join("run/bootfabric");
         fs::create_dir(&state)?;
         fs::create_dir_all(root.join("run/systemd/system"))?;
+        if self.configures_first {
+            // The agent then waits for systemd's socket.
+            fs::write(root.join("run/systemd/private"), "")?;
+        }
         fs::copy(self.key_of(&host), state.join("node.key"))?;
         let trust_root = KeyDir::new(self.operator.path("home/keys")).trust_root()?;
         let config = NodeConfig {
@@ -148,7 +167,9 @@ impl Site {
         command.args(["--mount", "--uts", "sh", "-ec", MOUNT, "sh", NEW]).current_dir(&root);
         command.arg(host.events_path()).arg(self.cluster("")).args(RESTRICTED).args(["chroot", "."]);
         command.args([model::paths::PROGRAM, "agent", "--first-stage", model::paths::CONFIG]);
-        let agent = host.spawn("agent", command.env("PATH", PATH))?;
+        command
+            .env("COMMANDS", if self.configures_first { "configure /\\nenter /\\n" } else { "enter /\\n" });
+        let agent = host.spawn("agent", command.env("PATH", PATH).env("ARGUMENTS", arguments))?;
         events.wait_for_name("configured", PATIENCE).with_context(|| agent.describe())?;
         Ok(Machine { host, address, root, version, agent })
     }

@@ -114,7 +114,7 @@ fn the_script_of_the_guide_deploys_a_commit() -> anyhow::Result<()> {
     let log = site.operator.json("log")?;
     let of_commit = each(&log).filter(|it| it["message"] == format!("{commit} Add a token"));
     let commands: Vec<String> = of_commit.map(|it| text(&it["command"])).collect();
-    assert_eq!(commands, ["rollout finish", "rollout start", "image build", "config set"]);
+    assert_eq!(commands, ["rollout finish", "rollout start", "image build", "config set", "config set"]);
     site.run("hardware")?;
     ensure!(site.run("hardware n2").is_err(), "a machine that is off has reported its hardware");
     Ok(())
@@ -139,6 +139,18 @@ fn the_script_of_the_guide_signs_neither_an_old_commit_nor_files_that_the_image_
     stops("the image has no such unit")?;
     shell(&site, &format!("git checkout -q {older}"))?;
     stops("not the newest commit")
+}
+
+#[test]
+fn the_secret_of_waves_that_were_taken_back_is_not_signed_in_the_clear() -> anyhow::Result<()> {
+    let Some((site, _machine)) = site("waves-secret")? else { return Ok(()) };
+    fs::write(site.operator.path("cluster/token"), SECRET)?;
+    site.run("config set cluster --yes --no-wait --drain 'exit 75'")?;
+    site.run("config undo --yes")?;
+    fs::write(site.operator.path("cluster/cluster.toml"), "node.n1.mac = '52:54:00:00:00:11'\n")?;
+    let refusal = site.run("config set cluster --yes").unwrap_err().to_string();
+    ensure!(refusal.contains("they may be secrets"), "{refusal}");
+    Ok(())
 }
 
 #[test]

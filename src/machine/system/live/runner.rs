@@ -362,17 +362,18 @@ impl Runner {
             .collect()
     }
 
-    /// Whether something that the configuration has dropped or changed stays in effect until the next boot. `packages`
+    /// Returns what the configuration has dropped or changed, and stays in effect until the next boot. `packages`
     /// is the state directory of the packages.
-    pub fn needs_reboot(&self, packages: &Path) -> bool {
+    pub fn stays_until_reboot(&self, packages: &Path) -> Vec<String> {
         let mut mounted = mounted_at(&self.lasting.mount_points()).unwrap_or_default();
         for (action, error) in self.queue.actions() {
             if let (Action::Unmount(point), None) = (action, error) {
                 mounted.remove(point);
             }
         }
-        self.lasting.not_in(&self.configured).any(|key| key.is_there(packages, &mounted))
-            || crate::disk::scratch::needs_reboot(&self.state)
+        let staying = self.lasting.not_in(&self.configured).filter(|key| key.is_there(packages, &mounted));
+        let scratch = crate::disk::scratch::needs_reboot(&self.state).then(|| "scratch".to_owned());
+        staying.map(|key| key.clone().into()).chain(scratch).collect()
     }
 
     fn save(&mut self) {

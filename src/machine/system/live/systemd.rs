@@ -86,6 +86,16 @@ pub async fn is_booting() -> bool {
     state.is_err_and(|failed| ["initializing", "starting"].contains(&failed.why.as_str()))
 }
 
+/// Returns the names of all units that have failed.
+///
+/// # Errors
+/// If `systemctl` fails.
+pub async fn failed_units() -> Result<Vec<String>, String> {
+    let words = ["systemctl", "list-units", "--state=failed", "--plain", "--no-legend", "--full"];
+    let listed = output(&words, TIMEOUT).await.map_err(|failed| failed.why)?;
+    Ok(listed.lines().filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect())
+}
+
 /// Returns what `systemctl` takes for a unit: for a template, the pattern of its instances.
 fn instances(unit: &str) -> String {
     let name = Name::of(unit);

@@ -5,7 +5,7 @@
 /** The commands that the page offers. After its node has died, they come from another, which may be anybody's. */
 const COMMAND = new RegExp('^(ssh root@([\\d.]+|[\\da-f]{1,4}:[\\da-f:]+) (journalctl -u bootfabric|systemctl reboot)|sudo bootfabric (member ls|'
   + '(explain|console|power on|power cycle|member admit|mark clear|config show) \\w[\\w.:-]*( --why| --network-boot)?|'
-  + 'rollout (resume|back|finish|skip \\w[\\w.:-]*) --group [\\w.-]+))$');
+  + 'rollout (resume|back|finish|skip \\w[\\w.:-]*) --group @?[\\w.-]+))$');
 
 /** The node's time minus the browser's, in seconds. Neither clock need be correct. */
 let clockOffset = 0;

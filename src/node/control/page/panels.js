@@ -165,7 +165,7 @@ export function showRollouts({ rollouts }) {
     const parts = barParts([['running', healthy], ['upgrading', down], ['failed', stuck], ['', machines - healthy - down - stuck]]);
     return el('div', { class: 'rollout' },
       el('div', { class: 'row' },
-        el('p', {}, el('b', {}, group), ` ${image} ${from} → ${to}`),
+        el('p', {}, el('b', {}, group), ` ${image === '@config' ? 'configuration' : image} ${from} → ${to}`),
         el('span', { class: 'pill', 'data-state': ROLLOUT_COLOURS[state] ?? 'unseen' }, state)),
       el('div', { class: 'bar' }, ...parts),
       el('p', {}, `${healthy} of ${machines} are healthy. ${why}`),

@@ -41,7 +41,8 @@ struct Module {
 /// What the configured parameters need to take effect.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Verdict {
-    pub(super) needs_reboot: bool,
+    /// The modules that need a reboot, each with its parameters.
+    pub(super) needs_reboot: Vec<String>,
     pub(super) problems: Vec<String>,
 }
 
@@ -120,7 +121,7 @@ impl Loaded {
                      them in /etc/modprobe.d of the image"
                 }
                 false => {
-                    verdict.needs_reboot = true;
+                    verdict.needs_reboot.push(format!("{name} {wanted}"));
                     continue;
                 }
             };
@@ -144,7 +145,7 @@ mod tests {
         let configured =
             [("igb", "a=1 b=\"2\""), ("not-loaded", "c=3")].map(|(name, text)| (name.into(), text.into()));
         let verdict = Loaded([("igb".to_owned(), module)].into()).judge(&configured.into(), |_| is_on_line);
-        (verdict.needs_reboot, verdict.problems.concat())
+        (!verdict.needs_reboot.is_empty(), verdict.problems.concat())
     }
 
     fn early(given: &str) -> Module {

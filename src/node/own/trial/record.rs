@@ -121,7 +121,7 @@ impl Storage {
         let options = Arc::clone(&self.options);
         let read = compact::spawn_blocking(move || {
             let configuration = Configuration::read(&configuration_files(&store, &signed)?, &signed)?;
-            Ok(activate(signed, configuration, UefiFiles::default(), &options))
+            Ok(activate(None, signed, configuration, UefiFiles::default(), &options))
         });
         read.await?
     }

@@ -339,6 +339,11 @@ impl Trial {
         self.open.as_ref().is_some_and(|open| open.undone.is_none())
     }
 
+    /// Whether a peer has answered since the last step of the change that is watched.
+    pub(crate) fn has_passed(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.has_passed)
+    }
+
     /// Whether the machine has lost its peers, and will undo the change unless they return.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.open.as_ref().is_some_and(|open| open.clock.lost.is_some())

@@ -15,13 +15,14 @@ use machine::lazy_root::LazyFiles;
 use machine::{carry, soft_reboot};
 use model::builds;
 use operator::store_plan::{RootFacts, Verdict, plan};
+use operator::waves::object_id;
 use parking_lot::Mutex;
 use rollout::upgrade::{Failure, Memory, Outcome, Reboot, Task};
 use rollout::{Rollout, Step, Summary};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::health;
+use super::{failed_units, health};
 use crate::content::cleaning::node_facts;
 use crate::content::fetch::Fetcher;
 use crate::own::disk::OwnDisk;
@@ -31,11 +32,13 @@ use crate::own::sources::percent;
 use crate::peers::machine_states::{KnownState, States};
 use crate::peers::rollouts::PACE;
 use crate::replica::Topic;
-use crate::subjects::{ActiveSettings, Options, Reader, Shared, Writer};
+use crate::subjects::{ActiveSettings, NOT_KNOWN, Options, Proposals, Reader, Shared, Writer};
 use crate::supervisor::spawn_change;
 
 /// How long the node may take to sign a step.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the settings of waves may take to arrive, before the machine reports that.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of a health check and of the resume command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Exit status of a drain command that means "busy, retry later".
@@ -73,7 +76,9 @@ pub(crate) struct Tasks {
     pub(crate) options: Arc<Options>,
     pub(crate) fetcher: Fetcher,
     pub(crate) planner: BootPlanner,
+    /// The settings of this machine's own system.
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
+    pub(crate) proposals: Reader<Proposals>,
     pub(crate) staged: Writer<Option<BlobId>>,
     /// The installed disk, if it has room for two versions.
     pub(crate) disk: Option<OwnDisk>,
@@ -104,16 +109,8 @@ impl Tasks {
             }
             Task::Announce(step) => cancel.run_until_cancelled(self.announce(step)).await.unwrap_or(Ok(())),
             Task::Drain => self.drain(assigned()?, &cancel).await,
-            Task::Load(version) => {
-                let image = assigned()?.image(&version)?;
-                let loaded = self.load(image, &memory.after_kexec(), &cancel).await.map_err(failure);
-                if let Err(why) = &loaded {
-                    tracing::warn!(
-                        "kexec is not possible, so this machine reboots through its firmware: {why}"
-                    );
-                }
-                loaded
-            }
+            Task::Load(version) => self.load(Some(assigned()?.image(&version)?), &memory, &cancel).await,
+            Task::LoadConfigured => self.load(None, &memory, &cancel).await,
             Task::LoadSoft => {
                 let image = assigned()?.image(&assigned()?.rollout.to)?;
                 self.load_soft(image, &memory.after_kexec(), &cancel).await.map_err(failure)
@@ -136,6 +133,9 @@ impl Tasks {
     async fn download(&self, assignment: &Assignment) -> Outcome {
         self.staged.set(None);
         self.downloaded.set(0);
+        if assignment.rollout.is_config() {
+            return self.await_proposal(&assignment.rollout).await;
+        }
         next_boot::check_running(&self.options.state, self.disk.is_some())
             .map_err(|error| Failure::Unable(format!("{error:#}")))?;
         let target = assignment.target.context("there is no such version").map_err(failure)?;
@@ -196,6 +196,15 @@ impl Tasks {
         Ok(())
     }
 
+    /// Waits until the settings have arrived that these `waves` give to machines.
+    async fn await_proposal(&self, waves: &Rollout) -> Outcome {
+        let Some(proposal) = waves.target_proposal() else { return Ok(()) };
+        let read = self.proposals.wait(|all| all.get(&object_id(proposal.settings)).cloned());
+        let read = timeout(PROPOSAL_TIMEOUT, read).await.context("no node has sent the configuration");
+        let read = read.map_err(|error| Failure::Error(error.to_string()))?;
+        read.map(drop).map_err(Failure::Unable)
+    }
+
     /// Keeps `downloaded` up to date. Never returns.
     async fn report_progress(&self, root: &BlobRef) {
         loop {
@@ -254,7 +263,11 @@ impl Tasks {
                 Failure::BusyBecause(failed.why)
             }
             _ => Failure::Error(failed.why),
-        })
+        })?;
+        if rollout.is_config() {
+            failed_units::record(&self.options.state).await.map_err(Failure::Error)?;
+        }
+        Ok(())
     }
 
     /// Runs the health command (by default, checks that the system has booted) and the image's own checks, once the
@@ -267,7 +280,7 @@ impl Tasks {
         if LazyFiles::of(&self.options.state).is_arriving() {
             return Err(Failure::Error("its root is still being downloaded".to_owned()));
         }
-        let usual = if has_systemd() { "systemctl is-system-running" } else { "" };
+        let usual = if has_systemd() && !rollout.is_config() { "systemctl is-system-running" } else { "" };
         let command = if rollout.health.is_empty() { usual } else { &rollout.health };
         let own = health::programs(health::DIRECTORY.as_ref()).map_err(Failure::Error)?;
         let own = own.iter().map(|path| (path.as_str(), health::words(path)));
@@ -275,6 +288,9 @@ impl Tasks {
         for (name, words) in [(command, shell(command))].into_iter().chain(own).collect::<Vec<_>>() {
             let done = self.execute(words, group, &rollout.summary(), COMMAND_TIMEOUT, cancel).await;
             done.map_err(|failed| Failure::Error(format!("`{}`: {failed}", shortened(name))))?;
+        }
+        if rollout.is_config() {
+            failed_units::check(&self.options.state).await.map_err(Failure::Error)?;
         }
         Ok(())
     }
@@ -319,8 +335,24 @@ impl Tasks {
         Runner::new(&self.options.state, has_systemd())
     }
 
-    async fn load(&self, image: String, memory: &Memory, cancel: &CancellationToken) -> anyhow::Result<()> {
-        let Some(next) = cancel.run_until_cancelled(self.planner.next_boot(Some(image))).await else {
+    /// Loads the kernel of `image` for kexec; by default of what this machine would boot anyway.
+    async fn load(&self, image: Option<String>, memory: &Memory, cancel: &CancellationToken) -> Outcome {
+        let loaded = self.try_to_load(image, &memory.after_kexec(), cancel).await.map_err(failure);
+        if let Err(why) = &loaded {
+            tracing::warn!("kexec is not possible, so this machine reboots through its firmware: {why}");
+        }
+        loaded
+    }
+
+    async fn try_to_load(
+        &self,
+        image: Option<String>,
+        memory: &Memory,
+        cancel: &CancellationToken,
+    ) -> anyhow::Result<()> {
+        let arguments = self.settings.get().context(NOT_KNOWN)?.own_boot_args();
+        let Some(next) = cancel.run_until_cancelled(self.planner.next_boot_with(image, &arguments)).await
+        else {
             return Ok(());
         };
         let next = next?;

@@ -31,7 +31,13 @@ fn configured(text: &str) -> Shared<ActiveSettings> {
     let signed = Settings::default_for_bare_switch("test");
     let text = one_text(text);
     let configuration = Arc::new(Configuration::read(&text, &signed).unwrap());
-    Shared::new(ActiveSettings { signed, configuration, own_name: None, uefi: UefiFiles::default() })
+    Shared::new(ActiveSettings {
+        id: None,
+        signed,
+        configuration,
+        own_name: None,
+        uefi: UefiFiles::default(),
+    })
 }
 
 fn setup(settings: &Writer<Option<Shared<ActiveSettings>>>, clients: Reader<ForeignClients>) -> Setup {

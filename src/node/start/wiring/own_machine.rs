@@ -25,6 +25,7 @@ use crate::own::lease::LeaseKeeper;
 use crate::own::lease::ipv6::Ipv6LeaseKeeper;
 use crate::own::neighbour_table::NeighbourTable;
 use crate::own::network::{Network, NetworkClient};
+use crate::own::settings::OwnSettings;
 use crate::own::soft_reboot::Comparison;
 use crate::own::system::background::{Journal, Packages};
 use crate::own::system::footprint::Footprint;
@@ -37,7 +38,7 @@ use crate::own::watchdog::TrialWatchdog;
 use crate::peers::downloaders::Downloaders;
 use crate::subjects::{
     ActiveSettings, Configured, ContentWriters, FaultSource, MachineWriters, OwnStep, Phase, Requests,
-    Shared, Writer, requests,
+    Shared, Wanted, Writer, requests,
 };
 
 impl Wiring {
@@ -52,6 +53,7 @@ impl Wiring {
             events: self.events.clone(),
             catalog: self.catalog(),
             planner: self.planner(),
+            own_settings: read.own_settings.clone(),
             phase: read.phase.clone(),
             network,
             begin_sharing: begin_sharing.clone(),
@@ -130,6 +132,13 @@ impl Wiring {
 
     /// Starts the tasks that change this machine, as far as this node may, and those that depend on them.
     pub(super) fn start_machine(&mut self, write: MachineWriters, content: ContentWriters) {
+        self.tasks.spawn(OwnSettings {
+            mac: self.options.mac,
+            catalog: self.catalog(),
+            proposals: self.read.proposals.clone(),
+            wanted: self.read.wanted.clone(),
+            own_settings: write.own_settings,
+        });
         let (first_network, network_requests) = requests();
         let (network, requests) = requests();
         let witnesses = Witnesses {
@@ -145,7 +154,7 @@ impl Wiring {
             requests,
             witnesses: witnesses.clone(),
             phase: self.read.phase.clone(),
-            settings: self.read.settings.clone(),
+            settings: self.read.own_settings.clone(),
             lease: self.read.lease.clone(),
             link: write.link,
             leased_address: write.leased_address,
@@ -169,16 +178,18 @@ impl Wiring {
         });
         let role = self.options.role;
         if role.manages_machine() {
-            self.start_upgrade(write.step, write.staged, write.disk_problem);
+            self.start_upgrade(write.step, write.wanted, write.staged, write.disk_problem);
             self.tasks.spawn(HealthChecker {
                 options: Arc::clone(&self.options),
                 events: self.events.clone(),
                 phase: self.read.phase.clone(),
-                settings: self.read.settings.clone(),
+                settings: self.read.own_settings.clone(),
                 configured: self.read.configured.clone(),
                 step: self.read.step.clone(),
                 health_fault: self.fault_slot(FaultSource::Health),
             });
+        } else {
+            write.wanted.set(Wanted::Active);
         }
         // The first agent of a signed image applies nothing to the machine.
         if let Some(identity) = self.options.dhcp_identity()
@@ -255,7 +266,8 @@ impl Wiring {
             options: Arc::clone(options),
             events: self.events.clone(),
             footprint: Footprint(Arc::clone(&self.jobs)),
-            settings: read.settings.clone(),
+            settings: read.own_settings.clone(),
+            active: read.settings.clone(),
             firmware_problems: read.firmware_problems.clone(),
             disk_problem: read.disk_problem.clone(),
             services: read.services.clone(),
@@ -276,7 +288,7 @@ impl Wiring {
             swarm: self.swarm.clone(),
             nodes: self.swarm.watch_members().into(),
             phase: read.phase.clone(),
-            settings: read.settings.clone(),
+            settings: read.own_settings.clone(),
             configured: read.configured.clone(),
             heads: read.heads.clone(),
             host_keys: self.topics.get(),
@@ -288,6 +300,7 @@ impl Wiring {
     fn start_upgrade(
         &mut self,
         step: Writer<OwnStep>,
+        wanted: Writer<Wanted>,
         staged: Writer<Option<BlobId>>,
         disk_problem: Writer<Option<String>>,
     ) {
@@ -297,7 +310,8 @@ impl Wiring {
             options: Arc::clone(options),
             fetcher: self.fetcher(),
             planner: self.planner(),
-            settings: read.settings.clone(),
+            settings: read.own_settings.clone(),
+            proposals: read.proposals.clone(),
             staged,
             disk: None,
             has_loaded: false.into(),
@@ -316,6 +330,7 @@ impl Wiring {
             members: read.members.clone(),
             configured: read.configured.clone(),
             step,
+            wanted,
             disk_problem,
             trusts_file: options.role.continues(),
             states: self.topics.get(),

@@ -16,6 +16,7 @@ use crate::peers::identities::IdentityWriter;
 use crate::peers::machine_states::writer::{Reported, StateWriter};
 use crate::peers::marks::{MarkTracker, Saved};
 use crate::peers::neighbours::Neighbours;
+use crate::peers::proposals::ProposalKeeper;
 use crate::peers::publish::Publisher;
 use crate::peers::rollouts::{RolloutRequests, RolloutTracker};
 use crate::peers::search::PeerSearch;
@@ -144,6 +145,14 @@ impl Wiring {
             states: self.topics.get(),
             holds: self.topics.get(),
             rollouts: write.rollouts,
+        });
+        self.tasks.spawn(ProposalKeeper {
+            options: Arc::clone(options),
+            fetcher: self.fetcher(),
+            settings: read.settings.clone(),
+            rollouts: read.rollouts.clone(),
+            wanted: read.wanted.clone(),
+            proposals: write.proposals,
         });
         self.tasks.spawn(StateWriter {
             options: Arc::clone(options),

@@ -68,6 +68,7 @@ impl Wiring {
             relay: Relay { distant: self.distant(), holders: self.holders() },
             slowness: Slowness { faults: read.faults.clone(), members: read.members.clone() },
             catalog: self.catalog(),
+            proposals: read.proposals.clone(),
             releases: read.releases(),
             members: read.members.clone(),
             services: read.services.clone(),

@@ -1,0 +1,80 @@
+//! Chooses the settings of this machine's own system: the active ones, or a proposal that its turn has given it.
+//!
+//! All that the node does for other machines follows the active settings.
+//!
+//! [`OwnSettings`] reads `settings`, `proposals`, `wanted`, `rollouts` and `heads`. It alone writes `own_settings`.
+
+use std::time::Duration;
+
+use linux::mac::Mac;
+use operator::waves::object_id;
+use rollout::{CONFIG, Rollout};
+use tokio::time::timeout;
+
+use crate::content::choice::Catalog;
+use crate::subjects::{ActiveSettings, Proposals, Reader, Shared, Wanted, Writer, any_change};
+use crate::supervisor::{OnFailure, Stops, Task};
+
+/// How long a node that starts during waves waits for its step and its proposal. Then it takes the active settings.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(crate) struct OwnSettings {
+    pub(crate) mac: Option<Mac>,
+    pub(crate) catalog: Catalog,
+    pub(crate) proposals: Reader<Proposals>,
+    pub(crate) wanted: Reader<Wanted>,
+    pub(crate) own_settings: Writer<Option<Shared<ActiveSettings>>>,
+}
+
+impl Task for OwnSettings {
+    const NAME: &'static str = "own-settings";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::Last;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        self.catalog.settings.known().await;
+        // Otherwise a machine with a proposal would apply the active settings first, and restart its units twice.
+        let _ = timeout(START_TIMEOUT, self.until_certain()).await;
+        loop {
+            let active = self.catalog.settings.known().await;
+            let proposed = self.proposed(&active).and_then(Result::ok);
+            self.own_settings.set(Some(proposed.unwrap_or(active)));
+            any_change([&mut self.catalog.settings, &mut self.proposals, &mut self.wanted]).await;
+        }
+    }
+}
+
+impl OwnSettings {
+    /// Returns the proposal that this machine wants, if it has arrived and is not void.
+    fn proposed(&self, active: &ActiveSettings) -> Option<Result<Shared<ActiveSettings>, String>> {
+        let proposal = self.wanted.get().proposal().filter(|proposal| active.is_base_of(*proposal))?;
+        self.proposals.read(|proposals| proposals.get(&object_id(proposal.settings)).cloned())
+    }
+
+    async fn until_certain(&mut self) {
+        while !self.is_certain() {
+            tokio::select! {
+                () = self.catalog.changed() => {}
+                () = any_change([&mut self.proposals, &mut self.wanted]) => {}
+            }
+        }
+    }
+
+    /// Whether it is known which settings this machine wants, and they are here.
+    fn is_certain(&self) -> bool {
+        let Some(active) = self.catalog.settings.get() else { return false };
+        let may_have_turn = |waves: &Rollout| {
+            waves.can_return() && self.mac.is_some_and(|mac| waves.number_of(mac.0).is_some())
+        };
+        match self.wanted.get() {
+            Wanted::Active => true,
+            Wanted::Proposed(proposal) => !active.is_base_of(proposal) || self.proposed(&active).is_some(),
+            Wanted::Unknown => self
+                .catalog
+                .read(|choice| {
+                    choice.has_rollout(CONFIG) && !choice.rollouts.waves().is_some_and(may_have_turn)
+                })
+                .unwrap_or(false),
+        }
+    }
+}

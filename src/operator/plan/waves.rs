@@ -1,0 +1,185 @@
+//! The plans of a configuration that goes in waves: its start, its end, and the two ways back.
+
+use anyhow::{Context, ensure};
+use compact::SortedSet;
+use fabric::id::{Hash, ObjectId};
+use fabric::trust::Operator;
+use linux::mac::Mac;
+use rollout::operator::{Amount, Candidate, Change, Situation};
+use rollout::status::RolloutStatus;
+use rollout::{Action, CONFIG, Proposal, Rollout, State};
+
+use super::configure::{self, Configured};
+use super::rollouts::{Changed, is_unfinished, refuse_busy, sign, skip_excused};
+use super::{Harm, Plan, require_contact};
+use crate::machines::{Machine, Stage};
+use crate::rollouts;
+use crate::view::View;
+use crate::waves::settings_id;
+
+/// What to do about waves that keep another rollout from starting.
+pub(super) const END_WAVES: &str = "wait for the waves and run `bootfabric rollout finish --group @config`, or take them back \
+                                    with `bootfabric config undo`";
+
+/// The options of `config set --waves`.
+#[derive(Debug, Clone)]
+pub struct Request<'a> {
+    /// The machines, in the order of their turns.
+    pub machines: &'a [&'a Machine],
+    /// The canaries, the times and the commands.
+    pub rollout: Rollout,
+    /// The size of a wave.
+    pub wave: Amount,
+    /// How many machines may be down at once.
+    pub max_down: Amount,
+}
+
+/// Returns the running machines that a change `concerns`, and those that earlier waves may have down. A marked machine
+/// takes no turn. The machine `own` goes last, because its reboot ends the command.
+///
+/// # Errors
+/// If it is not known which machines run.
+pub fn machines<'a>(
+    view: &'a View<'_>,
+    concerns: &dyn Fn(&Machine) -> bool,
+    own: Option<Mac>,
+) -> anyhow::Result<Vec<&'a Machine>> {
+    require_contact(view, "")?;
+    let mut down = SortedSet::new();
+    for known in view.rollouts.iter().filter(|known| known.rollout.is_config()) {
+        let listed = known.rollout.machines.iter().zip(&known.machines);
+        down.extend(listed.filter(|(_, machine)| known.may_take_down(machine)).map(|(mac, _)| Mac(*mac)));
+    }
+    let takes_turn = |machine: &&Machine| {
+        let runs = machine.is_online && machine.stage == Stage::Running && machine.system.is_some();
+        !machine.is_excused()
+            && machine.mac.is_some_and(|mac| down.contains(&mac) || runs && concerns(machine))
+    };
+    let mut machines: Vec<&Machine> = view.machines.iter().filter(takes_turn).collect();
+    compact::sort_by_key(&mut machines, |machine| (!machine.is_online, machine.mac == own));
+    Ok(machines)
+}
+
+/// Plans the waves of the settings that `configured` would make active. It signs no other head.
+///
+/// # Errors
+/// If another rollout has one of the machines, or one of them could not reboot and that is not `allowed`.
+pub fn start(
+    view: &View<'_>,
+    operator: &Operator,
+    configured: &Configured,
+    request: Request<'_>,
+    allowed: &[Harm],
+) -> anyhow::Result<Changed> {
+    let Request { machines, rollout, wave, max_down } = request;
+    refuse_busy(view, machines, CONFIG)?;
+    let proposal =
+        Proposal { base: settings_id(view.fabric.settings_id()?), settings: settings_id(configured.id) };
+    let candidate = |machine: &&Machine| {
+        Some(Candidate { mac: machine.mac?.0, version: String::new(), is_online: machine.is_online })
+    };
+    let requested = Rollout {
+        from: view.choices()?.settings.generation.to_string(),
+        to: configured.settings.generation.to_string(),
+        ..rollout
+    };
+    let candidates: Vec<Candidate> = machines.iter().filter_map(candidate).collect();
+    let rollout = situation(view, &candidates).propose(requested, proposal, wave, max_down);
+    let mut signer = view.signer(operator);
+    let proposed = [Some(configured.id), configured.settings.configuration];
+    for object in &configured.plan.publication().objects {
+        if proposed.contains(&Some(ObjectId(Hash::of(object)))) {
+            signer.object(object);
+        }
+    }
+    rollouts::sign(&mut signer, CONFIG, &rollout)?;
+    Ok(Changed { plan: Plan::new(view, signer, allowed)?, rollout, notes: Vec::new() })
+}
+
+fn situation<'a>(view: &'a View<'_>, candidates: &'a [Candidate]) -> Situation<'a> {
+    Situation { group: CONFIG, rollouts: &view.rollouts, candidates, versions: &[], released: None }
+}
+
+/// Signs the `finished` waves, and makes their proposal active. After a way back, the active settings stay.
+pub(super) fn finish(
+    view: &View<'_>,
+    operator: &Operator,
+    finished: &Rollout,
+    allowed: &[Harm],
+) -> anyhow::Result<Plan> {
+    let mut signer = view.signer(operator);
+    let is_adopted = finished.proposed_generation() == Some(view.choices()?.settings.generation)
+        && view.fabric.waves().is_some_and(|signed| signed.action == Action::Finished);
+    if let Some(proposal) = finished.target_proposal().filter(|_| !is_adopted) {
+        refuse_ended(view)?;
+        configure::adopt(view, &mut signer, &view.fabric.proposed(proposal)?)?;
+    }
+    rollouts::sign(&mut signer, CONFIG, finished)?;
+    Plan::new(view, signer, allowed)
+}
+
+fn refuse_ended(view: &View<'_>) -> anyhow::Result<()> {
+    let generation = view.choices()?.settings.generation;
+    ensure!(
+        view.fabric.pending_waves().is_some(),
+        "these waves have ended, and configuration {generation} is active: `bootfabric config undo` takes that one back"
+    );
+    Ok(())
+}
+
+/// Plans the way back to the active settings, with the limits and the commands of the waves `known`.
+pub(super) fn back(
+    view: &View<'_>,
+    operator: &Operator,
+    known: &RolloutStatus,
+    health: Option<&str>,
+    allowed: &[Harm],
+) -> anyhow::Result<Changed> {
+    refuse_ended(view)?;
+    ensure!(!known.rollout.is_back() || !known.is_over(), "the machines have gone back already");
+    let mut rollout = way_back(view, known);
+    if let Some(health) = health {
+        health.clone_into(&mut rollout.health);
+    }
+    Ok(Changed { plan: sign(view, operator, CONFIG, &rollout, allowed)?, rollout, notes: Vec::new() })
+}
+
+fn way_back(view: &View<'_>, known: &RolloutStatus) -> Rollout {
+    let Rollout { from, to, .. } = &known.rollout;
+    let [active, proposed] = if known.rollout.is_back() { [to, from] } else { [from, to] };
+    let mut candidates = Vec::new();
+    for (mac, machine) in known.rollout.machines.iter().zip(&known.machines) {
+        let has_had_no_turn = matches!(machine.state, State::Waiting | State::Staged | State::Unable);
+        let has_active = if known.rollout.is_back() { machine.state.is_done() } else { has_had_no_turn };
+        let version = if has_active || machine.state == State::Returned { active } else { proposed };
+        candidates.push(Candidate { mac: *mac, version: version.clone(), is_online: machine.online });
+    }
+    let mut rollout = situation(view, &candidates).back(known);
+    skip_excused(view, &mut rollout);
+    rollout
+}
+
+/// Plans that all machines return to the active settings at once.
+///
+/// # Errors
+/// If no machine can have a proposal, or the waves are in conflict.
+pub fn withdraw(view: &View<'_>, operator: &Operator) -> anyhow::Result<Changed> {
+    refuse_ended(view)?;
+    let known = view.rollouts.iter().find(|known| known.group == CONFIG).context("there are no waves")?;
+    let back = if known.rollout.is_back() { known.rollout.clone() } else { way_back(view, known) };
+    let rollout = back.changed(Change::Finish)?;
+    Ok(Changed { plan: sign(view, operator, CONFIG, &rollout, &[])?, rollout, notes: Vec::new() })
+}
+
+/// Refuses a `rollout` of an image that would take machines out of unfinished waves.
+pub(super) fn refuse_reboots(view: &View<'_>, rollout: &Rollout) -> anyhow::Result<()> {
+    let is_open = |known: &&RolloutStatus| known.rollout.is_config() && is_unfinished(known);
+    let Some(waves) = view.rollouts.iter().find(is_open).map(|known| &known.rollout) else { return Ok(()) };
+    let listed: SortedSet<&rollout::Mac> = waves.machines.iter().collect();
+    ensure!(
+        !rollout.machines.iter().any(|mac| listed.contains(mac)),
+        "configuration {} goes in waves on these machines, so nothing was changed: {END_WAVES}",
+        waves.to
+    );
+    Ok(())
+}

@@ -1,0 +1,59 @@
+//! Reads the rollout of a configuration. Its plans are in [`plan::waves`](crate::plan::waves).
+
+use anyhow::Context;
+use fabric::id::{Hash, ObjectId};
+use fabric::trust::{Head, Settings};
+use model::settings::configuration_files;
+use rollout::{Action, CONFIG, HEAD, Proposal, Rollout, SettingsId};
+
+use crate::publish::Fabric;
+
+/// Returns the id of signed settings as a rollout has it.
+#[must_use]
+pub fn settings_id(id: ObjectId) -> SettingsId {
+    *id.0.as_bytes()
+}
+
+/// The reverse of [`settings_id`].
+#[must_use]
+pub fn object_id(id: SettingsId) -> ObjectId {
+    ObjectId(Hash::from_bytes(id))
+}
+
+/// Returns the name of the head of the waves.
+#[must_use]
+pub fn head() -> String {
+    format!("{HEAD}{CONFIG}")
+}
+
+impl Fabric {
+    /// Returns the latest waves as they were signed.
+    pub fn waves(&self) -> Option<Rollout> {
+        Rollout::decode(&self.store.object(&self.heads.object(&head())?)?).ok()
+    }
+
+    /// Returns the waves, if machines may still have a proposal from them in place of the active settings.
+    pub fn pending_waves(&self) -> Option<Rollout> {
+        let waves = self.waves()?;
+        let has_active_base = Some(object_id(waves.proposal()?.base)) == self.heads.object(Head::CONFIG);
+        let is_withdrawn = waves.is_back() && waves.action == Action::Finished;
+        (has_active_base && !is_withdrawn).then_some(waves)
+    }
+
+    /// Returns the settings of the latest waves, whatever became of them. Machines may have had their secrets.
+    pub fn last_proposed(&self) -> Option<Settings> {
+        self.proposed(self.waves()?.proposal()?).ok()
+    }
+
+    /// Returns the settings of a proposal.
+    ///
+    /// # Errors
+    /// If the store lacks them, or their configuration.
+    pub fn proposed(&self, proposal: Proposal) -> anyhow::Result<Settings> {
+        let settings = self.settings_at(object_id(proposal.settings)).ok();
+        let settings = settings.filter(|settings| configuration_files(&self.store, settings).is_ok());
+        settings.context(
+            "the configuration that goes in waves has not arrived on this computer: run this command beside a connected node",
+        )
+    }
+}

@@ -1,0 +1,246 @@
+//! The turn of a machine whose configuration changes in waves. Queue, drain, reboot and checks are those of any upgrade.
+//!
+//! ```text
+//! draining → checking → healthy
+//!             ↓    ↑↓
+//!             ↓  restarting, starting     only if the change needs a reboot
+//!           failed → returned             with the active configuration, and a reboot if that needs one
+//! ```
+//!
+//! The machine names the settings that it wants in its [`Memory`]. The driver applies them, and says how that went.
+
+#[cfg(test)]
+mod tests;
+
+use std::ops::ControlFlow::{Break, Continue};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Applied, Flow, MAX_REASON, Memory, NOT_APPLIED, Next, Observation, Trial, Upgrade, patience};
+use crate::{Action, Progress, Proposal, Rollout, State};
+
+/// Why a machine is not healthy that has undone the change by itself.
+const CUT_OFF: &str = "the change has cut it off from the other nodes";
+
+/// What a machine remembers about its configuration.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Configuration {
+    /// What it applies in place of the active settings.
+    proposal: Option<Proposal>,
+    /// What needed a reboot before its turn. That is no reason for one now.
+    pending_reboot: Option<u32>,
+    /// Whether it has changed its settings since it booted. So no change reboots it twice.
+    may_reboot: bool,
+}
+
+impl Applied {
+    /// Whether the machine has undone its proposal. What it has undone of the active settings is no fault of the waves.
+    fn has_undone_proposal(&self) -> bool {
+        self.proposal.is_some() && self.trial == Trial::Undone
+    }
+}
+
+impl Memory {
+    /// Returns what the machine applies in place of the active settings.
+    #[must_use]
+    pub fn proposal(&self) -> Option<Proposal> {
+        self.config.proposal
+    }
+
+    /// Returns the memory of a machine that boots with this proposal.
+    #[must_use]
+    pub fn with_proposal(self, proposal: Option<Proposal>) -> Self {
+        Self { config: Configuration { proposal, ..Configuration::default() }, ..self }
+    }
+
+    /// Returns the configuration of the system, if it is the one that the machine wants.
+    fn applied<'a>(&self, seen: &Observation<'a>) -> Option<&'a Applied> {
+        seen.applied.filter(|applied| applied.proposal == self.proposal().map(|it| it.settings))
+    }
+
+    /// Returns a problem of the configuration that the machine did not have before its turn.
+    pub(super) fn new_problem(&self, seen: &Observation<'_>) -> Option<String> {
+        self.baseline.as_ref()?.new_problem(&self.applied(seen)?.problems).cloned()
+    }
+
+    /// Returns why the configuration is not in effect yet.
+    pub(super) fn missing_step(&self, seen: &Observation<'_>) -> Option<String> {
+        let Some(applied) = self.applied(seen) else { return Some(NOT_APPLIED.to_owned()) };
+        if applied.has_undone_proposal() {
+            Some(CUT_OFF.to_owned())
+        } else if let Some(problem) = self.new_problem(seen) {
+            Some(problem)
+        } else if let Some(step) = &applied.waits_for {
+            Some(format!("it waits for {step}"))
+        } else if self.step.is_down() && self.has_new_reason_to_reboot(applied) {
+            Some("its reboot has not brought the whole change".to_owned())
+        } else {
+            None
+        }
+    }
+
+    fn has_new_reason_to_reboot(&self, applied: &Applied) -> bool {
+        applied.pending_reboot.is_some() && applied.pending_reboot != self.config.pending_reboot
+    }
+
+    fn must_reboot(&self, applied: &Applied) -> bool {
+        self.config.may_reboot && self.has_new_reason_to_reboot(applied)
+    }
+}
+
+impl Upgrade {
+    /// Takes the next step in the waves of a configuration.
+    pub(super) fn take_part_in_waves(&mut self, progress: &Progress<'_>, seen: &Observation<'_>) -> Flow {
+        use State::*;
+        let rollout = progress.rollout;
+        let step = self.memory.step;
+        if step.state == Failed && step.is_down() {
+            return self.return_to_active(rollout, Returned, seen);
+        }
+        if rollout.action == Action::Finished {
+            return self.end_waves(rollout, seen);
+        }
+        let has_target = self.memory.proposal() == rollout.target_proposal();
+        match (step.state, rollout.number_of(seen.mac)) {
+            (Returned, _) => Break(Next::Idle),
+            (Draining, Some(me)) => self.go_down(progress, me, seen),
+            (Failed, _) if step.alarm == Some(rollout.resumed) => Break(Next::Idle),
+            (Waiting | Staged | Unable, _) if has_target && rollout.is_back() => self.stay(seen),
+            (Waiting | Staged | Unable | Failed, _) if has_target => self.verify(rollout, seen),
+            (Waiting | Staged | Unable, Some(me)) => self.queue(progress, me, seen),
+            (Restarting | Starting, _) if !self.memory.has_rebooted => self.reboot_in_turn(rollout, seen),
+            (Restarting | Starting | Checking, _) if has_target => self.try_config(progress, seen),
+            (Healthy | Settled, _) if has_target => self.watch(rollout, seen),
+            _ => {
+                let why = format!("it has rebooted, and has {} again", rollout.title(&rollout.from));
+                self.enter(if step.is_down() { Failed } else { Returned }, &why)
+            }
+        }
+    }
+
+    /// Gives the target of its rollout to a drained machine.
+    pub(super) fn change_config(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
+        self.memory.config.pending_reboot = seen.applied.and_then(|applied| applied.pending_reboot);
+        self.want(rollout.target_proposal());
+        self.enter(State::Checking, "")
+    }
+
+    fn want(&mut self, proposal: Option<Proposal>) {
+        self.memory.config.proposal = proposal;
+        self.memory.config.may_reboot = true;
+        // That kernel has the arguments of the other settings.
+        self.loaded = None;
+    }
+
+    /// Waits until the change is applied and has not cut the machine off, reboots if it needs that, and checks the health.
+    fn try_config(&mut self, progress: &Progress<'_>, seen: &Observation<'_>) -> Flow {
+        let rollout = progress.rollout;
+        let applied = self.memory.applied(seen).filter(|_| self.memory.step.state == State::Checking);
+        let Some(applied) = applied else { return self.try_version(rollout, seen) };
+        if applied.has_undone_proposal() {
+            return self.give_up(rollout, CUT_OFF, seen);
+        }
+        let problem = self.memory.new_problem(seen);
+        self.memory.why = problem.iter().flat_map(|why| why.chars()).take(MAX_REASON).collect();
+        let must_reboot = self.memory.must_reboot(applied);
+        // The reboot may be what mends the problem.
+        if applied.waits_for.is_some() || problem.is_some() && !must_reboot {
+            return self.try_version(rollout, seen);
+        }
+        // Only the canaries wait for a late effect. A trial ends by itself, so it needs no deadline here.
+        if applied.trial == Trial::Unconfirmed || applied.trial == Trial::Watched && !progress.is_proven() {
+            return Break(Next::Idle);
+        }
+        if must_reboot { self.reboot_in_turn(rollout, seen) } else { self.try_version(rollout, seen) }
+    }
+
+    /// Reboots the machine, unless an operator has skipped it. A pause lets it complete the change that it has begun.
+    fn reboot_in_turn(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
+        let is_skipped = rollout.number_of(seen.mac).is_some_and(|me| rollout.is_skipped(me));
+        if is_skipped && rollout.can_return() {
+            self.enter(State::Failed, "an operator has skipped it before its reboot")
+        } else if is_skipped {
+            self.leave(self.memory.step.with(State::Staged), "", seen)
+        } else {
+            self.restart(rollout, seen)
+        }
+    }
+
+    /// Passes the way back without a turn or a check, because the machine has the active settings.
+    fn stay(&mut self, seen: &Observation<'_>) -> Flow {
+        if self.memory.applied(seen).is_some() { self.enter(State::Healthy, "") } else { Break(Next::Idle) }
+    }
+
+    /// Watches a machine that is back in service. If it undoes the change by itself, the waves stop.
+    fn watch(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
+        if self.memory.applied(seen).is_some_and(Applied::has_undone_proposal) {
+            self.report(self.alarm(rollout), CUT_OFF)
+        } else if self.memory.step.state == State::Healthy && rollout.soak > 0 {
+            self.soak(rollout, seen)
+        } else {
+            Break(Next::Idle)
+        }
+    }
+
+    /// Takes a machine that has failed back to the active settings, and to service. It then reports `state`.
+    fn return_to_active(&mut self, waves: &Rollout, state: State, seen: &Observation<'_>) -> Flow {
+        if self.memory.proposal().is_some() {
+            self.want(None);
+        }
+        if self.await_active(waves, seen)?.is_some_and(|applied| self.memory.must_reboot(applied)) {
+            return self.roll_back(waves);
+        }
+        let why = match self.memory.why.as_str() {
+            _ if state != State::Returned => String::new(),
+            "" => "it did not come up with the new configuration".to_owned(),
+            why => why.to_owned(),
+        };
+        self.leave(self.memory.step.with(state), &why, seen)
+    }
+
+    /// Waits until the system has the active settings, or the patience is over.
+    fn await_active<'a>(&self, waves: &Rollout, seen: &Observation<'a>) -> Flow<Option<&'a Applied>> {
+        let applied = seen.applied.filter(|applied| applied.proposal.is_none());
+        let end = self.since + patience(waves);
+        if applied.is_none_or(|applied| applied.waits_for.is_some()) && self.now < end {
+            return Break(Next::Sleep(end));
+        }
+        Continue(applied)
+    }
+
+    /// Returns a machine to service as it is, because an operator has made a configuration active for all.
+    fn end_waves(&mut self, waves: &Rollout, seen: &Observation<'_>) -> Flow {
+        let step = self.memory.step;
+        if step.is_down() {
+            self.drop_void_proposal(seen);
+            self.await_active(waves, seen)?;
+            return self.leave(step.with(State::Staged), "", seen);
+        }
+        if step.alarm.is_some() {
+            return self.enter(State::Staged, "");
+        }
+        self.memory.why.clear();
+        self.memory.busy.clear();
+        Break(Next::Idle)
+    }
+
+    /// Ends the turn in waves that another rollout has replaced. A change that has not proven itself does not stay.
+    pub(super) fn wind_up_waves(&mut self, waves: &Rollout, seen: &Observation<'_>) -> Flow {
+        match self.memory.step.state {
+            State::Draining => self.leave(self.memory.step.with(State::Staged), "", seen),
+            State::Failed => self.return_to_active(waves, State::Staged, seen),
+            _ => self.enter(State::Failed, "the waves were replaced"),
+        }
+    }
+
+    /// Drops a proposal that no turn is going to replace. Otherwise a machine keeps it until its next turn.
+    pub(super) fn drop_void_proposal(&mut self, seen: &Observation<'_>) {
+        let Some(own) = self.memory.proposal() else { return };
+        let Some(waves) = seen.rollouts.iter().find(|rollout| rollout.is_config()) else { return };
+        let is_withdrawn = waves.is_back() && waves.action == Action::Finished;
+        let has_other_base = waves.proposal().is_some_and(|latest| latest.base != own.base);
+        if is_withdrawn || has_other_base || waves.number_of(seen.mac).is_none() {
+            self.memory.config = Configuration::default();
+        }
+    }
+}
