@@ -6,7 +6,7 @@ use bootfabric_operator::plan::participants::Participants;
 use bootfabric_operator::plan::reboot::{self, Reboot};
 use bootfabric_operator::plan::rollouts::{self, Start};
 use bootfabric_operator::plan::simple::{self, Dhcp};
-use bootfabric_operator::plan::{Harm, Plan, configure, images, retire};
+use bootfabric_operator::plan::{Harm, Plan, configure, images, retire, waves};
 use bootfabric_operator::publish::{Intent, Signer};
 use bootfabric_operator::view::{Sight, View};
 use bootfabric_operator::{conflicts, orders, versions};
@@ -15,8 +15,8 @@ use config::list::member_name;
 use fabric::id::{Hash, NodeId, ObjectId};
 use fabric::trust::{Arch, Operator, Release, RootFormat, RootMode};
 use model::foreign::LOCAL_DISK;
-use rollout::Rollout;
 use rollout::operator::{Amount, Change};
+use rollout::{CONFIG, Rollout};
 
 use crate::files::{Files, IMAGE, Init, mac};
 use crate::steps::Command;
@@ -53,7 +53,13 @@ impl Terminal<'_> {
         let force = allowed.contains(&Harm::Unbootable);
         let allowed = if self.planted == Some(Planted::AllowsAllHarms) { Harm::ALL } else { allowed };
         match command {
-            Command::Set(files) => self.set(files, allowed),
+            Command::Set(files) => self.set(files, false, allowed),
+            Command::Waves(files) => self.set(files, true, allowed),
+            Command::Withdraw => Ok(waves::withdraw(view, operator)?.plan),
+            Command::OldFinish => {
+                let finished = view.fabric.waves().context("there are no waves")?.changed(Change::Finish)?;
+                self.signing(|signer| bootfabric_operator::rollouts::sign(signer, CONFIG, &finished))
+            }
             Command::Build { is_slim } => self.build(*is_slim),
             Command::Retire => Ok(retire::apply(view, operator)?.plan),
             Command::Keep(count) => {
@@ -95,10 +101,14 @@ impl Terminal<'_> {
         Ok(())
     }
 
-    fn set(&self, files: &Files, allowed: &[Harm]) -> anyhow::Result<Plan> {
+    fn set(&self, files: &Files, in_waves: bool, allowed: &[Harm]) -> anyhow::Result<Plan> {
         let Self { shared, table, view, .. } = *self;
         if *files == table.files && configure::is_in_force(table.heads(), &table.configuration) {
-            return self.signing(|_| Ok(()));
+            return match view.fabric.pending_waves() {
+                Some(_) if in_waves => self.back(CONFIG, allowed),
+                Some(_) => Ok(waves::withdraw(view, self.operator)?.plan),
+                None => self.signing(|_| Ok(())),
+            };
         }
         let request = configure::Request {
             files: one_text(&files.text()),
@@ -113,7 +123,18 @@ impl Terminal<'_> {
         if files.text() != table.files.text() {
             shared.note_replaced(configured.id, &table.files);
         }
-        Ok(configured.plan)
+        if !in_waves {
+            return Ok(configured.plan);
+        }
+        self.require_node()?;
+        let machines = waves::machines(view, &|_| true, None)?;
+        if machines.is_empty() {
+            return Ok(configured.plan);
+        }
+        let rollout = Rollout { canary: 1, ..Rollout::default() };
+        let one = Amount::Count(1);
+        let request = waves::Request { machines: &machines, rollout, wave: one, max_down: one };
+        Ok(waves::start(view, self.operator, &configured, request, allowed)?.plan)
     }
 
     fn build(&self, is_slim: bool) -> anyhow::Result<Plan> {

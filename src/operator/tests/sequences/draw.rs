@@ -5,8 +5,8 @@ use std::rc::Rc;
 use bootfabric_operator::marks::Kind;
 use bootfabric_operator::plan::Harm;
 use fastrand::Rng;
-use rollout::ALL;
 use rollout::operator::Change;
+use rollout::{ALL, CONFIG};
 
 use crate::files::{Files, GROUPS, Init, MACHINES};
 use crate::steps::{ANN, CI, Command, Link, Step};
@@ -102,6 +102,7 @@ impl Draw<'_> {
                 let place = pick(self.rng, &[None, Some(1), Some(2)]);
                 vec![Step::Undo(who, place, pick(self.rng, &[Harm::ALL, &[]]))]
             }
+            23..=26 => self.waves(who),
             _ => vec![self.run(who, Self::command)],
         }
     }
@@ -119,6 +120,25 @@ impl Draw<'_> {
         let corrector = pick(self.rng, &[who, CI]);
         let corrections = [Step::Run(corrector, right, &[]), Step::Undo(corrector, None, &[])];
         steps.push(pick(self.rng, &corrections));
+        steps
+    }
+
+    /// Other files go in waves, something happens meanwhile, and somebody ends them.
+    fn waves(&mut self, who: usize) -> Vec<Step> {
+        let allowed = pick(self.rng, &[Harm::ALL, &[], &[]]);
+        let mut steps = vec![Step::Run(who, Command::Waves(self.files(who)), allowed)];
+        match self.rng.u8(..6) {
+            0 => steps.push(self.run(1 - who, Self::choice)),
+            1 => steps.push(self.run(1 - who, Self::remove)),
+            2 => steps.push(Step::Run(1 - who, Command::OldFinish, &[])),
+            _ => steps.push(Step::Wait(pick(self.rng, &[1, 5]))),
+        }
+        let last = pick(self.rng, &[who, 1 - who]);
+        steps.push(match self.rng.u8(..5) {
+            0 => Step::Undo(last, None, &[]),
+            1 => Step::Run(last, Command::Back(CONFIG.into()), &[]),
+            _ => Step::Run(last, Command::Change(CONFIG.into(), Change::Finish), allowed),
+        });
         steps
     }
 
@@ -224,7 +244,8 @@ impl Draw<'_> {
     /// Draws a command that can change the version of a machine.
     fn choice(&mut self, who: usize) -> Command {
         match self.rng.u8(..12) {
-            0..=3 => Command::Set(self.files(who)),
+            0..=2 => Command::Set(self.files(who)),
+            3 => Command::Waves(self.files(who)),
             4 => Command::Build { is_slim: self.rng.bool() },
             5..=6 => Command::Release { version: self.version(who), for_all: self.rng.bool() },
             7..=8 => Command::Start {

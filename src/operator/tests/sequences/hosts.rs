@@ -185,7 +185,8 @@ pub fn wait(hosts: &mut [Host], shared: &Shared, table: &Table, turns: usize) {
 
 /// Whether no pin and no newer rollout has taken `host` from the rollout of `group`.
 fn follows(table: &Table, group: &str, host: &Host) -> bool {
-    group == rollout::REBOOT || judge::deciding_rollout(table, host.name).is_some_and(|(own, _)| own == group)
+    [rollout::REBOOT, rollout::CONFIG].contains(&group)
+        || judge::deciding_rollout(table, host.name).is_some_and(|(own, _)| own == group)
 }
 
 /// Returns what a computer with `table` knows of the machines.

@@ -47,7 +47,9 @@ const SITUATIONS: &[&str] = &[
     "boot cancel",
     "boot once",
     "config set",
+    "config set --waves",
     "config undo",
+    "config undo <of waves>",
     "conflict keep",
     "dhcp resume",
     "dhcp stop",
@@ -61,6 +63,7 @@ const SITUATIONS: &[&str] = &[
     "reboot",
     "rollout back",
     "rollout finish",
+    "rollout finish --group @config <by an old program>",
     "rollout hold",
     "rollout resume",
     "rollout skip",
@@ -79,6 +82,7 @@ const SITUATIONS: &[&str] = &[
     "the right files restore a key",
     "the right files restore a version",
     "up starts without the first version",
+    "waves become active",
 ];
 
 fn number(variable: &str) -> Option<u64> {

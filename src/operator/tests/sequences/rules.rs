@@ -3,6 +3,7 @@
 pub mod present;
 pub mod signing;
 pub mod undo;
+pub mod waves;
 
 use std::collections::BTreeSet;
 
@@ -20,6 +21,8 @@ pub enum Rule {
     UsedVersionsStay,
     /// The right files undo the wrong ones.
     RightFilesUndo,
+    /// Waves change nothing that a power failure or an old node sees, until `finish` does what `config set` would have done.
+    WavesEndAsSet,
     /// A removal does not defeat a choice that its signer has not seen, unless there is a conflict.
     ChoiceSurvivesMeeting,
     /// When the last conflict is settled, the list admits its machines.

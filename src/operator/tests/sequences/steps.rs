@@ -43,6 +43,12 @@ pub enum Step {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Command {
     Set(Files),
+    /// It concerns all running machines.
+    Waves(Files),
+    /// `config undo` while waves are pending.
+    Withdraw,
+    /// `rollout finish` of waves by a program that does not know them.
+    OldFinish,
     Build {
         is_slim: bool,
     },
@@ -80,6 +86,9 @@ impl Command {
     pub fn name(&self) -> &'static str {
         match self {
             Self::Set(_) => "config set",
+            Self::Waves(_) => "config set --waves",
+            Self::Withdraw => "config undo <of waves>",
+            Self::OldFinish => "rollout finish --group @config <by an old program>",
             Self::Build { .. } => "image build",
             Self::Retire => "(the rule of image keep)",
             Self::Keep(_) => "image keep",
@@ -122,7 +131,7 @@ impl fmt::Display for Command {
         let option = |is_set: &bool, text| if *is_set { text } else { "" };
         f.write_str(self.name())?;
         match self {
-            Self::Set(files) => write!(f, " <{files}>"),
+            Self::Set(files) | Self::Waves(files) => write!(f, " <{files}>"),
             Self::Build { is_slim } => f.write_str(option(is_slim, " <without /opt/init>")),
             Self::Keep(count) => write!(f, " {count}"),
             Self::Release { version, for_all } => {
@@ -140,7 +149,7 @@ impl fmt::Display for Command {
             Self::Cancel(machine) | Self::Admit(machine) | Self::Revoke(machine) => write!(f, " {machine}"),
             Self::Settle { keeps_lost: true } => f.write_str(" <the lost change>"),
             Self::Settle { keeps_lost: false } => f.write_str(" <the change in force>"),
-            Self::Retire | Self::StopDhcp | Self::ResumeDhcp => Ok(()),
+            Self::Retire | Self::StopDhcp | Self::ResumeDhcp | Self::Withdraw | Self::OldFinish => Ok(()),
         }
     }
 }

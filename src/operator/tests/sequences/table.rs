@@ -131,6 +131,11 @@ impl Shared {
         if plan.publication().heads.is_empty() {
             return before.clone();
         }
+        self.publish_beside(before, plan)
+    }
+
+    /// The same as a new table, even if the plan has no heads.
+    pub fn publish_beside(&self, before: &Table, plan: &mut Plan) -> Rc<Table> {
         self.put(&plan.publication().objects);
         // The plan has verified the signatures already.
         let mut heads = match plan.after.take() {

@@ -11,14 +11,14 @@ use bootfabric_operator::publish::{Keep, Moment};
 use bootfabric_operator::view::{Lookups, Observed, Sight, View};
 use config::configuration::Configuration;
 use model::settings::MAX_EARLIER;
-use rollout::ALL;
 use rollout::operator::Change;
+use rollout::{ALL, CONFIG};
 
 use crate::commands::{Terminal, defect};
 use crate::files::{Files, MACHINES};
 use crate::hosts::{self, Host, Power, Standing};
 use crate::rules::undo::{self, Memory};
-use crate::rules::{Verdict, present, signing::Signing};
+use crate::rules::{Verdict, present, signing::Signing, waves};
 use crate::steps::{CI, Command, Link, OPERATORS, Step};
 use crate::table::{Shared, Table};
 
@@ -179,8 +179,14 @@ impl World {
 
     /// Runs the script of a deployment. It ends at the first command that fails.
     fn deploy(&mut self, files: &Files) -> Verdict {
-        if !self.run(CI, &Command::Set(files.clone()), &[])? {
+        if !self.run(CI, &Command::Waves(files.clone()), &[])? {
             return Ok(());
+        }
+        if self.computers[CI].table.fabric.pending_waves().is_some() {
+            self.wait(MACHINES.len());
+            if !self.run(CI, &Command::Change(CONFIG.into(), Change::Finish), &[])? {
+                return Ok(());
+            }
         }
         let earlier = self.computers[CI].table.clone();
         if !self.build(CI, &Command::Build { is_slim: false })? {
@@ -204,6 +210,9 @@ impl World {
     fn undo(&mut self, who: usize, place: Option<usize>, allowed: &[Harm]) -> Verdict {
         let entry = place.map(|place| format!(" <entry {place} of its log>")).unwrap_or_default();
         self.note(|| format!("{}$ config undo{entry}, which means:", OPERATORS[who]));
+        if place.is_none() && self.computers[who].table.fabric.pending_waves().is_some() {
+            return self.run(who, &Command::Withdraw, &[]).map(drop);
+        }
         let Computer { table, log, .. } = &self.computers[who];
         let files = match place {
             Some(place) => log.get(place).map(|logged| logged.files.clone()),
@@ -282,7 +291,10 @@ impl World {
             Err(error) => {
                 self.note(|| format!("    refused: {error:#}"));
                 signing.check_failure(&error, &mut self.reached)?;
-                if matches!(error.downcast_ref(), Some(Refused::Harm { .. })) {
+                // Waves are refused for the harms of their files too. The rules judge those for `config set`.
+                let are_files_refused = matches!(command, Command::Waves(files)
+                    if terminal.plan(&Command::Set(files.clone()), allowed).is_err());
+                if matches!(error.downcast_ref(), Some(Refused::Harm { .. })) && !are_files_refused {
                     let mut plan = terminal.plan(command, Harm::ALL);
                     // Another reason may refuse it too.
                     if let Ok(plan) = &mut plan {
@@ -299,6 +311,7 @@ impl World {
         }
         let after = shared.publish(before, &mut plan);
         signing.check_success(&after, &plan.effects, &mut self.reached)?;
+        waves::check(&terminal, command, allowed, &after, &mut self.reached)?;
         self.reached.insert(command.name());
         let restored = self.memory(who).check(&shared, &after, command)?;
         self.reached.extend(restored);

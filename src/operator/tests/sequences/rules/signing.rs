@@ -3,7 +3,7 @@
 use bootfabric_operator::plan::{Effect, Harm};
 use bootfabric_operator::view::Sight;
 use fabric::trust::Head;
-use rollout::{ALL, Action, REBOOT};
+use rollout::{ALL, Action, CONFIG, REBOOT};
 
 use super::{Reached, Rule, Verdict};
 use crate::commands::Asks;
@@ -180,6 +180,7 @@ impl Signing<'_> {
     fn rebooting_into_nothing(&self, after: &Table) -> Vec<(&'static str, Fault)> {
         let group = match self.command {
             Command::Reboot(_) => REBOOT,
+            Command::Waves(_) if after.rollout(CONFIG).is_some() => CONFIG,
             Command::Start { group, .. } => group,
             Command::Back(group) | Command::Change(group, _) => group,
             _ => return Vec::new(),

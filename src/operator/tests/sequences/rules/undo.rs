@@ -80,6 +80,7 @@ impl Memory {
             }
             Command::Release { .. }
             | Command::Remove(_)
+            | Command::Waves(_)
             | Command::Start { .. }
             | Command::Back(_)
             | Command::Change(..)

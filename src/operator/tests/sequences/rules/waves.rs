@@ -1,0 +1,82 @@
+//! The rule for a configuration that goes in waves.
+
+use bootfabric_operator::plan::Harm;
+use bootfabric_operator::waves;
+use rollout::operator::Change;
+use rollout::{Action, CONFIG};
+
+use super::{Reached, Rule, Verdict};
+use crate::commands::Terminal;
+use crate::files::MACHINES;
+use crate::judge;
+use crate::steps::Command;
+use crate::table::Table;
+
+/// Checks a `command` that has led to `after`.
+pub fn check(
+    terminal: &Terminal<'_>,
+    command: &Command,
+    allowed: &[Harm],
+    after: &Table,
+    reached: &mut Reached,
+) -> Verdict {
+    let before = terminal.table;
+    let proposal = before.fabric.pending_waves().and_then(|waves| waves.target_proposal());
+    let has_other_settings = after.settings != before.settings;
+    if has_other_settings {
+        let proposed = before.fabric.waves().and_then(|waves| waves.proposed_generation());
+        let is_finish = *command == Command::Change(CONFIG.into(), Change::Finish);
+        Rule::WavesEndAsSet.require(is_finish || Some(after.settings.generation) > proposed, || {
+            "other settings have the generation of a proposal".into()
+        })?;
+        let has_ended = after.rollout(CONFIG).is_none_or(|waves| waves.action == Action::Finished);
+        Rule::WavesEndAsSet.require(has_ended, || "the waves outlast their base".into())?;
+    }
+    match (command, proposal) {
+        (Command::Change(group, Change::Finish), Some(proposal)) if group == CONFIG => {
+            let files = terminal.shared.files_of(&before.fabric.proposed(proposal).unwrap());
+            Rule::WavesEndAsSet.require(after.files == files, || format!("<{}> is active", after.files))?;
+            reached.insert("waves become active");
+            check_like_set(terminal, &Command::Set(files), after)
+        }
+        (Command::Waves(files), _) if !has_other_settings => {
+            let is_harmless = terminal.plan(&Command::Set(files.clone()), allowed).is_ok();
+            Rule::WavesEndAsSet.require(is_harmless, || "`config set` would refuse these files".into())?;
+            check_unchanged(before, after)
+        }
+        (Command::Back(group) | Command::Change(group, _), _) if group == CONFIG => {
+            check_unchanged(before, after)
+        }
+        (Command::Withdraw, _) => {
+            Rule::WavesEndAsSet
+                .require(after.fabric.pending_waves().is_none(), || "they are pending".into())?;
+            check_unchanged(before, after)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks that only the head of the waves has changed. Old nodes know no other way to a configuration.
+fn check_unchanged(before: &Table, after: &Table) -> Verdict {
+    let own = waves::head();
+    let is_new = |known: &&fabric::heads::KnownHead| {
+        known.head.name != own
+            && before.heads().get(&known.head.name).is_none_or(|old| old.head != known.head)
+    };
+    let changed = after.heads().below("").find(is_new);
+    Rule::WavesEndAsSet
+        .require(changed.is_none(), || format!("it signs {:?}", changed.map(|it| &it.head.name)))
+}
+
+/// Checks that each machine would get the same after `set`.
+fn check_like_set(terminal: &Terminal<'_>, set: &Command, after: &Table) -> Verdict {
+    let shared = terminal.shared;
+    let Ok(mut plan) = terminal.plan(set, Harm::ALL) else { return Ok(()) };
+    let at_once = shared.publish_beside(terminal.table, &mut plan);
+    for name in MACHINES {
+        let [one, other] = [after, &at_once].map(|table| judge::ask(shared, table, name, None));
+        let is_same = one.faults == other.faults && one.releases == other.releases;
+        Rule::WavesEndAsSet.require(is_same, || format!("{name} gets {one:?} in place of {other:?}"))?;
+    }
+    Ok(())
+}
