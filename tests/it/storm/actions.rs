@@ -7,6 +7,7 @@ mod removals;
 mod rollouts;
 mod sicknesses;
 mod team;
+mod waves;
 
 pub(super) use sicknesses::{end_jobs, keep_memory_scarce};
 
@@ -39,6 +40,7 @@ pub(super) const ACTIONS: &[Action] = &[
     row("order", 2, commands::order_or_cancel),
     row("http-port", 1, commands::move_port),
     row("harmful-change", 1, commands::harmful_change),
+    row("waves", 2, waves::send),
     row("archive", 2, commands::archive),
     row("remove", 3, removals::remove),
     row("keep", 1, removals::keep),

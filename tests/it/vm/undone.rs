@@ -1,4 +1,4 @@
-//! Three machines with systemd undo the changes that cut them off.
+//! Three machines with systemd undo the changes that cut them off, and take others in waves.
 
 use std::fs;
 
@@ -6,6 +6,7 @@ use anyhow::ensure;
 use serde_json::Value;
 
 use super::guide::{Guide, eventually, root_with};
+use crate::cluster::MachineNode;
 use crate::released::operator::each;
 
 const MACHINES: &str = "node.n1.mac = '52:54:00:00:00:11'
@@ -24,6 +25,14 @@ table inet filter {
 /// Leaves no port for a connection. The second entry makes the kernel set `vm.dirty_ratio` to 0.
 const NO_PORTS: &str = "all.sysctl.'net.ipv4.ip_local_reserved_ports' = '1024-65535'
 all.sysctl.'vm.dirty_bytes' = 100000000";
+const FAILING_UNIT: &str = "all.units.broken.text = '''
+[Service]
+ExecStart=/bin/sh -c 'touch /run/tried; exit 1'
+[Install]
+WantedBy=multi-user.target
+'''
+";
+const GOOD: &str = "all.files.'/etc/motd'.text = \"in waves\\n\"\nall.kernel-args = 'lab.waves=1'\n";
 
 fn set(guide: &Guide, entries: &str) -> anyhow::Result<()> {
     fs::write(guide.directory.join("cluster.toml"), format!("{MACHINES}{entries}"))?;
@@ -43,8 +52,8 @@ fn wait_until_undone(guide: &Guide, entry: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "soak: three machines with a Debian, which wait twice until they undo a change"]
-fn machines_with_systemd_undo_a_firewall_and_a_sysctl() -> anyhow::Result<()> {
+#[ignore = "soak: three machines with a Debian, which wait twice until they undo a change, and reboot in waves"]
+fn machines_with_systemd_survive_harmful_changes_and_take_a_good_one_in_waves() -> anyhow::Result<()> {
     let Some(guide) = Guide::new("undone", "", None, |_| root_with("debian-nftables", "nftables"))? else {
         return Ok(());
     };
@@ -88,5 +97,67 @@ fn machines_with_systemd_undo_a_firewall_and_a_sysctl() -> anyhow::Result<()> {
     set(&guide, &ONLY_SSH.replace("policy drop", "polcy drop"))?;
     has_state("failed")?;
     guide.lab.origin.operate(&["config", "undo", "--yes"])?;
-    has_state("active")
+    has_state("active")?;
+
+    stop_at_a_failing_unit(&guide, &machines)?;
+    count_only_new_failures(&guide, &machines[0])?;
+    reboot_without_the_operator(&guide, &machines)
+}
+
+/// Signs waves with these entries and `options`. Returns whether the command succeeds.
+fn set_in_waves(guide: &Guide, entries: &str, options: &[&str]) -> anyhow::Result<bool> {
+    fs::write(guide.directory.join("cluster.toml"), format!("{MACHINES}{entries}"))?;
+    let mut command = guide.lab.origin.command(&["config", "set", "--yes", "--waves"]);
+    let output = command.args(options).arg(&guide.directory).output()?;
+    guide.lab.log(&String::from_utf8_lossy(&output.stderr));
+    Ok(output.status.success())
+}
+
+fn stop_at_a_failing_unit(guide: &Guide, machines: &[MachineNode]) -> anyhow::Result<()> {
+    ensure!(!set_in_waves(guide, FAILING_UNIT, &["--patience", "45s"])?, "the waves succeed");
+    for (machine, has_tried) in machines.iter().zip(["yes", "no", "no"]) {
+        guide.lab.sound(machine)?;
+        guide.expect(
+            machine,
+            "! systemctl cat broken; test -e /run/tried && echo yes || echo no",
+            has_tried,
+        )?;
+    }
+    Ok(())
+}
+
+/// Checks a unit that the configuration does not name. It fails in one turn, and has failed before the next.
+fn count_only_new_failures(guide: &Guide, canary: &MachineNode) -> anyhow::Result<()> {
+    let change = "node.n1.groups.waves.gid = 2000";
+    let fail = "systemd-run --unit=other --wait false; true";
+    ensure!(
+        !set_in_waves(guide, change, &["--patience", "20s", "--health", fail])?,
+        "the failure is overlooked"
+    );
+    ensure!(set_in_waves(guide, change, &["--patience", "60s"])?, "the old failure counts");
+    guide.expect(canary, "systemctl reset-failed other; getent group waves", "waves:x:2000:")
+}
+
+fn reboot_without_the_operator(guide: &Guide, machines: &[MachineNode]) -> anyhow::Result<()> {
+    let origin = &guide.lab.origin;
+    ensure!(set_in_waves(guide, GOOD, &["--no-wait", "--max-down", "2"])?, "the waves do not start");
+    eventually("the canary to begin", || {
+        let log: Value = serde_json::from_str(&origin.operate(&["rollout", "log", "--json"])?)?;
+        ensure!(log[0]["machines"][0]["state"] == "checking", "{log}");
+        Ok(())
+    })?;
+    origin.process.kill()?;
+    for machine in machines {
+        let script = "cat /etc/motd; grep -o 'lab.waves=[0-9]' /proc/cmdline";
+        eventually("the change and its reboot", || guide.expect(machine, script, "in waves\nlab.waves=1"))?;
+    }
+    eventually("the waves to be done", || {
+        guide.lab.ssh(&machines[0], "/run/bootfabric/bin/bootfabric rollout status")
+    })?;
+
+    let returned = guide.lab.cluster.start_host("returned", origin.home.clone(), &[])?;
+    eventually("the operator to finish them", || returned.operate(&["rollout", "finish"]))?;
+    let status = returned.operate(&["config", "status", "--wait"])?;
+    ensure!(status.starts_with("3 of 3 machines"), "{status}");
+    machines.iter().try_for_each(|machine| guide.lab.sound(machine))
 }

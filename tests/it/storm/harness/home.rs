@@ -225,6 +225,11 @@ impl Home {
 
     /// Sets a new configuration, which differs from the last one even if `listed` does not.
     pub(crate) fn configure(&mut self) -> anyhow::Result<()> {
+        self.configure_with("")
+    }
+
+    /// The same with these `options` of `config set`.
+    pub(crate) fn configure_with(&mut self, options: &str) -> anyhow::Result<()> {
         self.changes += 1;
         let mut text = self.http_port.map(|port| format!("http-port = {port}\n")).unwrap_or_default();
         writeln!(text, "{}all.vars.change = {}", self.subnets, self.changes)?;
@@ -251,7 +256,7 @@ impl Home {
             }
         }
         fs::write(self.operator.path("cluster.toml"), text)?;
-        self.run("config set --yes cluster.toml").map(drop)
+        self.run(&format!("config set --yes cluster.toml {options}")).map(drop)
     }
 
     /// Orders machines to boot a foreign image once.

@@ -32,6 +32,8 @@ pub(crate) struct Machine {
     pub(crate) free_mib: u64,
     /// The name of the machine that has the same hardware address or key.
     pub(crate) twin: Option<String>,
+    /// The program of its next boot only, in place of the fabric's.
+    pub(crate) next_program: Option<PathBuf>,
     /// The file of the node key that it has at each boot, as from a TPM.
     pub(super) key: Option<PathBuf>,
     /// The web server that has taken its port 80.
@@ -77,6 +79,7 @@ impl Machine {
             is_paused: false,
             free_mib: PLENTY_MIB,
             twin: None,
+            next_program: None,
             key: None,
             web_server: None,
             boot: None,
@@ -91,11 +94,13 @@ impl Machine {
     /// Begins its boot on `host`, and returns at once.
     pub(super) fn power_on(&mut self, host: Host, home: &Home, uses_ipv6: bool) {
         self.boots += 1;
+        let mut stage = home.stage.clone();
+        stage.program = self.next_program.take().unwrap_or(stage.program);
         let boot = Boot {
             mac: self.mac,
             goal: self.goal,
             uses_ipv6,
-            stage: home.stage.clone(),
+            stage,
             key: self.key.clone(),
             directory: host.events_path().with_extension("boot"),
             host,
