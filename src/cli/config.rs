@@ -464,6 +464,14 @@ fn diff(args: &DiffArgs) -> anyhow::Result<()> {
         }
         _ => (now, LoadedConfig::chosen(&args.target, Some(path), &args.secrets, &basis)?),
     };
+    if let Some(waves) =
+        basis.fabric.as_ref().and_then(Fabric::pending_waves).filter(|waves| !waves.is_back())
+    {
+        eprintln!(
+            "note: this leaves out configuration {}, which goes in waves and is not active yet",
+            waves.to
+        );
+    }
     let difference = old.changes_to(&new);
     let effects = basis.fabric.as_ref().map(|fabric| {
         let side = |config| effects::Side { heads: &fabric.heads, settings: &basis.settings, config };

@@ -94,7 +94,10 @@ fn a_failing_change_stops_at_one_machine_and_its_correction_reaches_all() -> any
     site.write("cluster.toml", &slurm("new"))?;
     // A unit that has failed before is no fault of the change.
     fs::write(machines[1].root.join("run/failed"), "")?;
-    site.run(&format!("{} {COMMANDS}", command_of_guide("--no-wait")))?;
+    let at_once = fails(&site, "config set configuration")?;
+    ensure!(at_once.contains("has failed on n1"), "{at_once}");
+    let said = site.operator.done(&format!("{} {COMMANDS}", command_of_guide("--no-wait")))?;
+    ensure!(said.contains("had --health, and these have none"), "{said}");
     let has_new = |machine: &Machine| read(machine, "etc/slurm.conf").starts_with("new");
     wait_until("the canary has the change", PATIENCE, || has_new(&machines[0]).then_some(()))?;
     // The canary is on trial for a minute.
@@ -107,6 +110,7 @@ fn a_failing_change_stops_at_one_machine_and_its_correction_reaches_all() -> any
         "drain n1\nresume n1\ndrain n1\nresume n1\ndrain n2\nresume n2\ndrain n3\nresume n3\n"
     );
     ensure!(machines.iter().all(has_new));
+    ensure!(site.run("status")?.contains("until you run `bootfabric rollout finish`"));
 
     let rebooted = site.reset(machines.pop().context("no machine")?)?;
     ensure!(read(&rebooted, "etc/slurm.conf").starts_with("old"), "it boots with what is not active");

@@ -203,7 +203,7 @@ fn sign(options: &Options<'_>, fabric: &Fabric, checked: &Checked) -> anyhow::Re
         let now = now.as_ref().context("this program is too old for the active configuration: update it")?;
         in_waves = args.plan(options, &view, [now, next], &configured)?;
     }
-    waves::warn_of_pending(options, fabric)?;
+    waves::warn_of_pending(options, &view, in_waves.is_none())?;
     let undoes = losses.warn(&origin.name());
     if options.no_undo {
         losses.refuse_others(settings.generation)?;

@@ -17,7 +17,7 @@ use operator::plan::rollouts::{self, Changed};
 use operator::plan::{Plan, reboot, waves};
 use operator::publish::Fabric;
 use operator::view::View;
-use rollout::{Action, CONFIG, Rollout};
+use rollout::{Action, CONFIG, Rollout, State};
 use serde::Serialize;
 
 use super::super::failure::Kind;
@@ -119,6 +119,7 @@ impl WaveArgs {
         if !target.common.json {
             waves.describe();
         }
+        warn_of_lost_commands(view.fabric, &waves.rollout);
         warn_of_reboots(&status, &chosen, [&now.configuration, &next.configuration]);
         target.announce(&plan.effects);
         Ok(Some((plan, waves)))
@@ -130,6 +131,12 @@ impl WaveArgs {
         if self.no_wait {
             ensure!(target.open()?.pending_waves().is_some(), REPLACED);
             return Ok(());
+        }
+        if !waves.rollout.is_back() {
+            eprintln!(
+                "If you interrupt this command, the machines continue, and `bootfabric rollout finish` is left to you. \
+                 `bootfabric rollout hold` stops them."
+            );
         }
         let (fabric, known) = wait::until_done(target, waves.rollout.id, SUBJECT)?;
         // Otherwise another command has ended them, and the active settings tell how.
@@ -227,6 +234,18 @@ fn without_leaving<'a>(view: &View<'_>, mut chosen: Vec<&'a Machine>) -> anyhow:
     Ok(chosen)
 }
 
+/// Warns if the waves `next` lack a command that the pending ones have. It may be the check that has stopped those.
+fn warn_of_lost_commands(fabric: &Fabric, next: &Rollout) {
+    let Some(earlier) = fabric.pending_waves().filter(|waves| !waves.is_back()) else { return };
+    for (option, had, has) in
+        [("--health", &earlier.health, &next.health), ("--drain", &earlier.drain, &next.drain)]
+    {
+        if !had.is_empty() && has.is_empty() {
+            eprintln!("Warning: the waves that these replace had {option}, and these have none.");
+        }
+    }
+}
+
 /// Warns of what the reboot of a turn does not bring, and of what it brings besides the change.
 fn warn_of_reboots(status: &Status, chosen: &[&Machine], [now, next]: [&Configuration; 2]) {
     let needs_active = |machine: &&Machine| {
@@ -254,7 +273,9 @@ fn warn_of_reboots(status: &Status, chosen: &[&Machine], [now, next]: [&Configur
 }
 
 /// Warns that other files end the pending waves. With `--no-undo`, refuses to end those of another key.
-pub(super) fn warn_of_pending(options: &Options<'_>, fabric: &Fabric) -> anyhow::Result<()> {
+/// `at_once` says that all machines get the other files without waves.
+pub(super) fn warn_of_pending(options: &Options<'_>, view: &View<'_>, at_once: bool) -> anyhow::Result<()> {
+    let fabric = view.fabric;
     let Some(pending) = fabric.pending_waves().filter(|waves| !waves.is_back()) else { return Ok(()) };
     let head = fabric.heads.get(&operator::waves::head()).context("the waves have no head")?;
     let signer = Printable::line(&head.operator_name);
@@ -265,14 +286,26 @@ pub(super) fn warn_of_pending(options: &Options<'_>, fabric: &Fabric) -> anyhow:
         )));
     }
     eprintln!("warning: this replaces configuration {} of `{signer}`, which goes in waves", pending.to);
+    if at_once {
+        let known = view.rollouts.iter().filter(|known| known.group == CONFIG);
+        let failed =
+            known.flat_map(|known| &known.machines).filter(|it| it.state == State::Returned || it.unhealthy);
+        let failed = fold(failed.map(|machine| machine.name.as_str()));
+        if !failed.is_empty() {
+            eprintln!("WARNING: configuration {} has failed on {}.", pending.to, Printable::line(&failed));
+        }
+        eprintln!(
+            "All machines get your files at once. If these still have that change, it goes everywhere."
+        );
+    }
     Ok(())
 }
 
 /// Returns the machines of the pending waves to the active configuration, because the operator has set its files again.
 pub(super) fn take_back(options: &Options<'_>, fabric: &Fabric) -> anyhow::Result<Waves> {
     let target = options.target;
-    warn_of_pending(options, fabric)?;
     let view = target.view(fabric)?;
+    warn_of_pending(options, &view, false)?;
     let operator = target.home()?.operator()?;
     let known = rollouts::select(&view.rollouts, Some(CONFIG))?;
     // A way back that is done has no turn left.
@@ -284,7 +317,7 @@ pub(super) fn take_back(options: &Options<'_>, fabric: &Fabric) -> anyhow::Resul
         None => waves::withdraw(&view, &operator)?,
     };
     let pace = if args.is_some() { "in waves, with the earlier limits and drain" } else { "at once" };
-    eprintln!("the machines that have configuration {} return to {} {pace}", rollout.from, rollout.to);
+    eprintln!("any machine that has configuration {} returns to {} {pace}", rollout.from, rollout.to);
     ensure!(options.yes || confirm("Sign it?")?, "nothing was changed");
     target.carry_out(fabric, plan)?;
     let machines = known.machines.iter().map(|machine| machine.name.clone()).collect();

@@ -168,7 +168,7 @@ fn remedies_in_waves(known: &RolloutStatus) -> Vec<String> {
             lines.push(format!("`bootfabric config undo` returns all machines to configuration {to} at once"));
         }
         Verdict::NeedsAttention => lines.extend([
-            "`bootfabric config set --waves` with corrected files replaces these waves".to_owned(),
+            "`bootfabric config set` with corrected files and the same options replaces these waves".to_owned(),
             format!(
                 "`bootfabric rollout back` returns to configuration {from} in waves, and `bootfabric config undo` at once"
             ),
@@ -247,13 +247,10 @@ pub(super) fn log(target: &TargetArgs, rollouts: &[RolloutStatus]) -> anyhow::Re
         return print_json(&rollouts);
     }
     for known in rollouts {
-        print_line(&format!(
-            "{}  {} {} → {}",
-            known.group,
-            known.rollout.signed_image(),
-            known.rollout.from,
-            known.rollout.to
-        ))?;
+        let Rollout { from, to, .. } = &known.rollout;
+        let subject =
+            if known.rollout.is_config() { "configuration".to_owned() } else { known.rollout.signed_image() };
+        print_line(&format!("{}  {subject} {from} → {to}", known.group))?;
         let mut machines: Vec<&RolloutMachine> = known.machines.iter().collect();
         compact::sort_by_key(&mut machines, |machine| machine.seconds);
         let mut table = Table::indented().right(&[0]);
@@ -303,7 +300,8 @@ pub(super) fn plan(group: &str, rollout: &Rollout, names: &[&str], order: bool) 
 pub(crate) fn pace(rollout: &Rollout, names: &[&str]) -> String {
     let Rollout { canary, max_down, wave, .. } = rollout;
     let first: Vec<&str> = names.iter().take(*canary as usize).copied().collect();
-    format!("first {}, then waves of {wave}; at most {max_down} are down at once", first.join(", "))
+    let verb = if *max_down == 1 { "is" } else { "are" };
+    format!("first {}, then waves of {wave}; at most {max_down} {verb} down at once", first.join(", "))
 }
 
 #[cfg(test)]

@@ -233,7 +233,12 @@ pub(super) fn resume(args: &ResumeArgs) -> anyhow::Result<()> {
                 "machines that have rolled back or failed to drain do not try again: see `bootfabric rollout status`"
             );
         }
-        Ok("the rollout continues".into())
+        let last_step = if known.rollout.target_proposal().is_some() {
+            "; when it is done, `bootfabric rollout finish` makes the configuration active"
+        } else {
+            ""
+        };
+        Ok(format!("the rollout continues{last_step}"))
     })
 }
 

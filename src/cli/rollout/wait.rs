@@ -53,7 +53,11 @@ pub(crate) fn until_done(
             target.status(&fabric)?.is_some(),
             "this computer's node has ended; the machines continue by themselves"
         );
-        let text = print::status(std::slice::from_ref(&known));
+        let mut text = print::status(std::slice::from_ref(&known));
+        if known.verdict() == Verdict::Done {
+            // The rest is advice on what this command does next.
+            text = format!("{}\n", text.lines().next().unwrap_or_default());
+        }
         if text != shown {
             eprint!("{text}");
             shown = text;

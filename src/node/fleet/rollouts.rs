@@ -104,6 +104,9 @@ fn summary(status: &RolloutStatus) -> RolloutSummary {
             format!("It waits for {}: {}.", label(first), step(status, first))
         }
         (RolloutState::Running, _) => format!("Out of service: {down}; the limit is {max_down}."),
+        _ if status.rollout.is_config() => {
+            format!("Machines boot with configuration {from} until you run `bootfabric rollout finish`.")
+        }
         _ => "No machine is left.".to_owned(),
     };
     let commands = match (state, first.filter(|first| status.is_stuck(first))) {

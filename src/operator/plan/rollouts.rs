@@ -15,7 +15,7 @@ use super::{Harm, Plan, Refused, require_contact, waves};
 use crate::choice::release_meant;
 use crate::machines::{Machine, names};
 use crate::publish::Fabric;
-use crate::view::View;
+use crate::view::{Sight, View};
 use crate::{rollouts, versions};
 
 /// The remedy if all machines are really off.
@@ -189,7 +189,11 @@ pub fn select<'a>(rollouts: &'a [RolloutStatus], group: Option<&str>) -> anyhow:
     };
     match rollouts.iter().filter(is_meant).collect::<Vec<_>>().as_slice() {
         [one] => Ok(one),
-        [] => Err(Refused::NoRollout.into()),
+        // Waves that have ended can say what to do instead.
+        [] => Ok(rollouts
+            .iter()
+            .find(|it| group.is_none() && it.rollout.is_config())
+            .ok_or(Refused::NoRollout)?),
         several => {
             let groups: Vec<&str> = several.iter().map(|known| known.group.as_str()).collect();
             bail!("there are several rollouts: select one with --group ({})", groups.join(", "))
@@ -286,6 +290,11 @@ pub fn change(
         notes.extend(finish_warning(&without_excused(view, known)));
     }
     if changes.contains(&Change::Finish) && rollout.is_config() {
+        if view.sight != Sight::Current {
+            notes = vec![
+                "this computer reaches no other node, so it is unknown which machines are healthy".to_owned(),
+            ];
+        }
         return Ok(Changed { plan: waves::finish(view, operator, &rollout, allowed)?, rollout, notes });
     }
     Ok(Changed { plan: sign(view, operator, &known.group, &rollout, allowed)?, rollout, notes })

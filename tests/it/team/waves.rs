@@ -105,7 +105,7 @@ fn waves_are_taken_back_or_replaced_and_the_last_release_ends_them_too() -> anyh
     write(&team, ann, "sixth")?;
     ann.using(last_release()?).done("config set cluster.toml --yes")?;
     wait_for_groups(&team, &["sixth"; 2])?;
-    ensure!(refused(ann, "rollout finish --group @config --yes", "failed")?.contains("have ended"));
+    ensure!(refused(ann, "rollout finish --yes", "failed")?.contains("have ended"));
     ann.done("config status --wait --timeout 60")?;
     ann.done(&format!("{START} node@2")).map(drop)
 }
