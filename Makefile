@@ -105,6 +105,7 @@ long-setup:
 	@$(LOADERS)
 	@tests/assets.sh kernel debian busybox foreign >/dev/null
 	@tests/arm64/prepare.sh
+	@tests/released/build.sh --unoptimised >/dev/null
 
 fuzz: ## fuzz each of our parsers for TIME seconds (default 60; TARGETS='dhcp tar')
 	@tests/setup.sh fuzz

@@ -21,6 +21,7 @@ jobs:
           - name: storm, SEED=${{ github.run_id }}
             command: |
               tests/setup.sh test
+              tests/released/build.sh --unoptimised
               SEED=${{ github.run_id }} MINUTES=15 tests/run.sh --soak --no-capture soak_a_short_storm
           - name: oldest-release
             command: |

@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::power::cycle;
 use super::victim;
+use crate::released::last_release;
 use crate::released::operator::each;
-use crate::released::optimised_last_release;
 use crate::storm::harness::{Machine, eventually};
 use crate::storm::world::World;
 
@@ -19,7 +19,7 @@ pub(super) fn send(world: &mut World) -> anyhow::Result<bool> {
     }
     let Some(old) = victim(world, Machine::is_healthy) else { return Ok(false) };
     world.note(format!("{old} gets the program of the last release"));
-    world.site.machine(&old).next_program = Some(optimised_last_release()?);
+    world.site.machine(&old).next_program = Some(last_release()?);
     cycle(world, std::slice::from_ref(&old))?;
     let active = generation(world)?;
     wait_for(world, &old, active)?;
