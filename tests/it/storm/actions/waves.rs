@@ -31,7 +31,7 @@ pub(super) fn send(world: &mut World) -> anyhow::Result<bool> {
         world.site.home.listed.entry(name.clone()).or_default().is_harmful = true;
     }
     world.note(format!("the operator sends a change in waves; it is harmful: {is_harmful}"));
-    world.site.home.configure_with("--no-wait --health true --patience 2m --max-down 3")?;
+    world.site.home.configure_with("--no-wait --patience 2m --max-down 3")?;
     world.site.home.listed = right;
     let has_begun = wait_for_canary(world, is_harmful).is_ok();
     ensure!(has_begun || healthy.len() < world.workers_that(Machine::is_on).len(), "no canary ends its turn");
