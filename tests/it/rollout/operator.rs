@@ -118,7 +118,7 @@ fn finish_warns_about_an_unproven_version_and_asks_on_a_terminal() -> anyhow::Re
         ensure!(why.contains(words), "{why}");
     }
     let plan = trial.start("test@2", &[("--soak", "5m"), ("--patience", "2h"), ("--max-down", "60%")])?;
-    ensure!(plan.contains("at most 1 are down"), "{plan}");
+    ensure!(plan.contains("at most 1 is down"), "{plan}");
     trial.reaches("m01", "restarting")?;
 
     let terminal = nix::pty::openpty(None, None)?;
