@@ -226,7 +226,10 @@ fn without_leaving<'a>(view: &View<'_>, mut chosen: Vec<&'a Machine>) -> anyhow:
     let leaving = reboot::leaving(view, &chosen)?;
     let names = machines::names(leaving.iter().copied());
     let why = format!("an order, a foreign image or the local disk decides the next boot of {names}");
-    ensure!(leaving.len() < chosen.len(), "{why}, so no machine can take a turn, and nothing was changed");
+    ensure!(
+        leaving.len() < chosen.len(),
+        "{why}, so no machine can take a turn, and nothing was changed. Without waves, all machines get the change at once"
+    );
     if !leaving.is_empty() {
         eprintln!("Warning: {why}. They take no turn, and change at once after the last wave.");
     }

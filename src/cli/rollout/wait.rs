@@ -51,7 +51,8 @@ pub(crate) fn until_done(
             known.with_context(|| format!("another command has replaced {subject}: see `bootfabric log`"))?;
         ensure!(
             target.status(&fabric)?.is_some(),
-            "this computer's node has ended; the machines continue by themselves"
+            "this computer's node has ended; the machines continue by themselves. \
+             Start `bootfabric up` again, and see `bootfabric rollout status`"
         );
         let mut text = print::status(std::slice::from_ref(&known));
         if known.verdict() == Verdict::Done {
