@@ -4,8 +4,8 @@
 //! [`RootDir`]: links and `..` stay inside the root (`openat2(2)`, `RESOLVE_IN_ROOT`), and only regular files are
 //! opened. Paths may begin with `/`.
 //!
-//! A directory that belongs to a user other than root is opened by [`RootDir::foreign`]: its owner could make links at
-//! any moment, so none is followed there.
+//! Users of a running system can make links at any moment. So [`RootDir::node`] and [`RootDir::set_node`] follow none
+//! below a directory that a user can change. They work on the directory that they have opened, and never on a path again.
 
 mod labels;
 mod walk;
@@ -18,12 +18,14 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, open, openat, openat2, readlinkat, renameat};
 use nix::sys::stat::{Mode, SFlag, fstatat, mkdirat};
 use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
 use serde::{Deserialize, Serialize};
 
 use labels::Labels;
+use walk::Links;
 
 /// Largest file that is read whole (bytes).
 const MAX_FILE: u64 = 64 << 20;
@@ -32,7 +34,7 @@ const MAX_FILE: u64 = 64 << 20;
 #[derive(Debug)]
 pub struct RootDir {
     directory: OwnedFd,
-    resolve: ResolveFlag,
+    links: Links,
     /// `None` if new files get no SELinux labels.
     labels: Option<Arc<Labels>>,
 }
@@ -72,13 +74,36 @@ impl RootDir {
     /// Opens the root at `path`.
     pub fn open(path: &Path) -> io::Result<Self> {
         let directory = open(path, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
-        Ok(Self { directory, resolve: ResolveFlag::RESOLVE_IN_ROOT, labels: None })
+        Ok(Self { directory, links: Links::All, labels: None })
     }
 
-    /// Opens a directory with an untrusted owner, such as a home directory. Links in it are not followed.
+    /// Opens a directory whose content is not trusted. No link in it is followed.
     pub fn foreign(&self, path: impl AsRef<Path>) -> io::Result<Self> {
-        let resolve = ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_SYMLINKS;
-        Ok(Self { directory: self.directory(path.as_ref())?, resolve, labels: self.labels.clone() })
+        let directory = self.directory(path.as_ref())?;
+        Ok(Self { directory, links: Links::None, labels: self.labels.clone() })
+    }
+
+    /// Returns the error that names a user's link on the way to the directory `path`, if there is one.
+    pub fn redirection(&self, path: impl AsRef<Path>) -> Option<io::Error> {
+        let error = self.guarded_directory(path.as_ref()).err()?;
+        (error.kind() == ErrorKind::PermissionDenied && error.raw_os_error().is_none()).then_some(error)
+    }
+
+    /// Whether a user may have put the file `path` of this `owner`, or a directory above it, among the files of others.
+    pub fn is_planted(&self, path: impl AsRef<Path>, owner: Owner) -> bool {
+        let is_planted = || {
+            let mut uid = owner.uid;
+            for above in path.as_ref().ancestors().skip(1) {
+                let directory = self.guarded_directory(above)?;
+                let own = nix::sys::stat::fstat(&directory)?.st_uid;
+                if uid != 0 && uid != own && walk::is_shared(&directory)? {
+                    return Ok(true);
+                }
+                uid = own;
+            }
+            io::Result::Ok(false)
+        };
+        owner.uid != 0 && is_planted().unwrap_or(true)
     }
 
     /// Returns what is at `path`. Does not follow a final symlink.
@@ -88,7 +113,7 @@ impl RootDir {
             found => found?,
         };
         let stat = match fstatat(&parent, &name, AtFlags::AT_SYMLINK_NOFOLLOW) {
-            Err(nix::errno::Errno::ENOENT) => return Ok(Node::Nothing),
+            Err(Errno::ENOENT) => return Ok(Node::Nothing),
             stat => stat?,
         };
         let owner = Owner { mode: stat.st_mode & 0o7777, uid: stat.st_uid, gid: stat.st_gid };
@@ -122,8 +147,8 @@ impl RootDir {
         match node {
             Node::Nothing => {
                 return match unlinkat(&parent, &name, UnlinkatFlags::NoRemoveDir) {
-                    Err(nix::errno::Errno::EISDIR) => Ok(unlinkat(&parent, &name, UnlinkatFlags::RemoveDir)?),
-                    Err(nix::errno::Errno::ENOENT) => Ok(()),
+                    Err(Errno::EISDIR) => Ok(unlinkat(&parent, &name, UnlinkatFlags::RemoveDir)?),
+                    Err(Errno::ENOENT) => Ok(()),
                     done => Ok(done?),
                 };
             }
@@ -168,7 +193,13 @@ impl RootDir {
     /// Opens the directory of `path`, and returns the last part of the path.
     fn parent(&self, path: &Path) -> io::Result<(OwnedFd, PathBuf)> {
         let (parent, name) = split(path)?;
-        Ok((self.directory(parent)?, name.into()))
+        Ok((self.guarded_directory(parent)?, name.into()))
+    }
+
+    /// Opens a directory, and follows no link that a user may have made.
+    fn guarded_directory(&self, path: &Path) -> io::Result<OwnedFd> {
+        let links = if self.links == Links::None { Links::None } else { Links::OfRoot };
+        self.resolve_with(links, path, OFlag::O_PATH | OFlag::O_DIRECTORY, 0)
     }
 
     /// Opens a regular file for reading.
@@ -261,14 +292,20 @@ impl RootDir {
     }
 
     fn resolve(&self, path: &Path, flags: OFlag, mode: u32) -> io::Result<OwnedFd> {
+        self.resolve_with(self.links, path, flags, mode)
+    }
+
+    fn resolve_with(&self, links: Links, path: &Path, flags: OFlag, mode: u32) -> io::Result<OwnedFd> {
         let path = if path.as_os_str().is_empty() { Path::new("/") } else { path };
         let mode = Mode::from_bits_truncate(mode);
-        let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC).mode(mode).resolve(self.resolve);
+        let mut resolve = ResolveFlag::RESOLVE_IN_ROOT;
+        resolve.set(ResolveFlag::RESOLVE_NO_SYMLINKS, links != Links::All);
+        let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC).mode(mode).resolve(resolve);
         match openat2(&self.directory, path, how) {
-            // The second means that a rename or mount anywhere on the machine has disturbed a `..`.
-            Err(nix::errno::Errno::ENOSYS | nix::errno::Errno::EAGAIN) => {
-                let follows = !self.resolve.contains(ResolveFlag::RESOLVE_NO_SYMLINKS);
-                Ok(walk::open(&self.directory, path, flags, mode, follows)?)
+            // Linux has the call since 5.6. `EAGAIN` means that a rename or mount anywhere has disturbed a `..`.
+            Err(Errno::ENOSYS | Errno::EAGAIN) => walk::open(&self.directory, path, flags, mode, links),
+            Err(Errno::ELOOP) if links == Links::OfRoot => {
+                walk::open(&self.directory, path, flags, mode, links)
             }
             opened => Ok(opened?),
         }
@@ -407,6 +444,59 @@ pub(crate) mod tests {
         let link = outer.path().join("root/usr/lib/new/program");
         assert_eq!(fs::read_link(&link).unwrap(), Path::new("/run/program"));
         assert_eq!(root.symlink("/other", "/lib/new/program").unwrap_err().kind(), ErrorKind::AlreadyExists);
+    }
+
+    #[test]
+    fn no_link_is_followed_that_a_user_could_have_made() {
+        let file = Node::File { content: Vec::new(), owner: Owner { mode: 0o644, uid: 0, gid: 0 } };
+        // The owner, the group and the mode of `/srv`, and whether links in it and in root's directory below it count.
+        for (uid, gid, mode, followed) in [
+            (0, 0, 0o755, [true, true]),
+            (0, 0, 0o775, [true, true]),
+            (0, 0, 0o1777, [false, true]),
+            (0, 0, 0o777, [false, false]),
+            (0, 990, 0o775, [false, false]),
+            (990, 0, 0o555, [false, false]),
+        ] {
+            let top = tempfile::tempdir().unwrap();
+            let root = RootDir::open(top.path()).unwrap();
+            root.create_dir_all("/etc").unwrap();
+            root.symlink("/etc", "/srv/link").unwrap();
+            root.symlink("/etc", "/srv/below/link").unwrap();
+            root.symlink("srv", "/alias").unwrap();
+            root.set_node("/srv", &Node::Directory(Owner { mode, uid, gid })).unwrap();
+            for start in ["/srv", "/alias"] {
+                let is_written = |link| root.set_node(format!("{start}/{link}/file"), &file).is_ok();
+                assert_eq!(["link", "below/link"].map(is_written), followed, "{start} {uid}:{gid} {mode:o}");
+                assert_eq!(root.redirection(format!("{start}/link")).is_none(), followed[0]);
+                root.set_node(format!("{start}/file"), &file).unwrap();
+            }
+        }
+    }
+
+    #[test]
+    fn a_link_that_comes_and_goes_redirects_no_write() {
+        let top = tempfile::tempdir().unwrap();
+        let root = RootDir::open(top.path()).unwrap();
+        root.create_dir_all("/etc").unwrap();
+        root.create_dir_all("/srv/conf").unwrap();
+        root.symlink("/etc", "/srv/trap").unwrap();
+        root.set_node("/srv", &Node::Directory(Owner { mode: 0o755, uid: 990, gid: 990 })).unwrap();
+        let user = File::open(top.path().join("srv")).unwrap();
+        let mut outcomes = [0; 2];
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                while outcomes.iter().any(|count| *count < 200) {
+                    let written = root.set_node("/srv/conf/link", &Node::Link("any".into()));
+                    outcomes[usize::from(written.is_ok())] += 1;
+                }
+            });
+            while !writer.is_finished() {
+                rustix::fs::renameat_with(&user, "conf", &user, "trap", rustix::fs::RenameFlags::EXCHANGE)
+                    .unwrap();
+            }
+        });
+        assert!(root.names("/etc").unwrap().is_empty());
     }
 
     #[test]

@@ -63,6 +63,10 @@ const USER_FILES: [&str; 4] = [accounts::PASSWD, accounts::GROUP, accounts::SHAD
 /// Timeout and polling interval for that lock. Only an editor holds it for longer.
 const USERS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(100);
+/// Originals of up to this size are always saved (bytes). A user can put a file of any size at some configured paths.
+const SMALL_ORIGINAL: usize = 64 << 10;
+/// Larger ones are saved while all together stay below this, so that the backup can still be read.
+const MAX_ORIGINALS: usize = 48 << 20;
 /// Name of the backup in errors.
 const WHAT: &str = "record of configured files";
 /// Owner and mode of new system directories.
@@ -145,7 +149,7 @@ struct Backup {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Original {
     node: Node,
-    /// The home directory that contains it. Its owner is not trusted.
+    /// The home directory that contains it. Programs of earlier releases follow no link below it.
     home: Option<String>,
     /// Restore only if the path still has this content: the home directory's owner may have changed the file.
     only_if: Option<Node>,
@@ -173,35 +177,19 @@ impl Root {
         if path.starts_with("/run/") { &self.run } else { &self.root }
     }
 
-    /// Calls `done` with the directory and the path in it; links in a home directory are not followed.
-    fn with<T>(
-        &self,
-        path: &str,
-        home: Option<&str>,
-        done: impl FnOnce(&RootDir, &str) -> io::Result<T>,
-    ) -> io::Result<T> {
-        match home.and_then(|home| Some((home, path.strip_prefix(home)?))) {
-            Some((home, inner)) if !inner.is_empty() => done(&self.at(home).foreign(home)?, inner),
-            _ => done(self.at(path), path),
-        }
+    fn node(&self, path: &str) -> io::Result<Node> {
+        self.at(path).node(path)
     }
 
-    fn node(&self, path: &str, home: Option<&str>) -> io::Result<Node> {
-        match self.with(path, home, |directory, path| directory.node(path)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Node::Nothing),
-            found => found,
-        }
-    }
-
-    fn set(&self, path: &str, home: Option<&str>, node: &Node) -> io::Result<()> {
-        self.with(path, home, |directory, path| directory.set_node(path, node))
+    fn set(&self, path: &str, node: &Node) -> io::Result<()> {
+        self.at(path).set_node(path, node)
     }
 
     /// Like [`Root::set`], but the error names a link above `path` whose target is not in the root.
-    fn set_configured(&self, path: &str, home: Option<&str>, node: &Node) -> io::Result<()> {
-        self.set(path, home, node).map_err(|error| {
+    fn set_configured(&self, path: &str, node: &Node) -> io::Result<()> {
+        self.set(path, node).map_err(|error| {
             let mut above = Path::new(path).ancestors().skip(1).filter_map(Path::to_str);
-            let link = above.find(|above| matches!(self.node(above, None), Ok(Node::Link(_))));
+            let link = above.find(|above| matches!(self.node(above), Ok(Node::Link(_))));
             match link.filter(|_| error.kind() == io::ErrorKind::NotFound) {
                 Some(link) => io::Error::other(format!(
                     "the link {link} leads to nothing in the root: choose another path, or make its target in the image"
@@ -252,6 +240,7 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
         return Err(io::Error::other(problems.join("; ")));
     }
     let mut next = Backup::default();
+    let mut saved: usize = backup.nodes.values().map(|original| size(&original.node)).sum();
     for (path, wanted) in &nodes {
         if wanted.stays {
             next.nodes.extend(
@@ -261,9 +250,14 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
         }
         let before = match backup.nodes.get(path) {
             Some(known) => known.clone(),
-            None => match root.node(path, wanted.home.as_deref()) {
+            None => match root.node(path) {
                 Ok(found) if wanted.only_at_first && found != Node::Nothing => continue,
+                Ok(node) if size(&node) > SMALL_ORIGINAL && saved + size(&node) > MAX_ORIGINALS => {
+                    problems.push(format!("{path}: the file there is too large to be saved: remove it"));
+                    continue;
+                }
                 Ok(node) => {
+                    saved += size(&node);
                     let only_if = wanted.only_at_first.then(|| wanted.node.clone());
                     Original { node, home: wanted.home.clone(), only_if }
                 }
@@ -305,13 +299,11 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
     let mut writer = Writer { applied, notes, only: options.only.as_ref() };
     let dropped = backup.nodes.iter().filter(|(path, _)| !next.nodes.contains_key(*path));
     for (path, before) in dropped.collect::<Vec<_>>().into_iter().rev() {
-        let home = before.home.as_deref();
-        if before.only_if.as_ref().is_some_and(|node| root.node(path, home).ok().as_ref() != Some(node)) {
+        if before.only_if.as_ref().is_some_and(|node| root.node(path).ok().as_ref() != Some(node)) {
             continue;
         }
-        let is_removed =
-            before.node == Node::Nothing && matches!(root.node(path, home), Ok(Node::File { .. }));
-        let restore = || match root.set(path, home, &before.node) {
+        let is_removed = before.node == Node::Nothing && matches!(root.node(path), Ok(Node::File { .. }));
+        let restore = || match root.set(path, &before.node) {
             // A home directory that is not empty is kept.
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
             done => done,
@@ -330,7 +322,7 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
         };
         let write = || match USER_FILES.contains(&text.path) && !may_change_users {
             true => Err(io::Error::other(retrying("another program has locked the user database"))),
-            false => root.set(text.path, None, &node),
+            false => root.set(text.path, &node),
         };
         if !writer.write(text.path, &node, false, write) {
             // The old lines are still there.
@@ -340,12 +332,12 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
     }
     for path in backup.directories.iter().rev().filter(|path| !next.directories.contains(*path)) {
         // Somebody else may use it by now.
-        let _ = root.set(path, None, &Node::Nothing);
+        let _ = root.set(path, &Node::Nothing);
     }
     for path in &next.directories {
-        if let Ok(Node::Nothing) = root.node(path, None) {
+        if let Ok(Node::Nothing) = root.node(path) {
             writer.applied.problems.extend(
-                root.set_configured(path, None, &Node::Directory(DIRECTORY))
+                root.set_configured(path, &Node::Directory(DIRECTORY))
                     .err()
                     .map(|error| format!("{path}: {error}")),
             );
@@ -354,10 +346,9 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
     for (path, wanted) in
         nodes.iter().filter(|(path, wanted)| !wanted.stays && next.nodes.contains_key(*path))
     {
-        let home = wanted.home.as_deref();
-        let is_right = root.node(path, home).is_ok_and(|found| wanted.is_met_by(&found));
+        let is_right = root.node(path).is_ok_and(|found| wanted.is_met_by(&found));
         if !is_right {
-            writer.write(path, &wanted.node, false, || root.set_configured(path, home, &wanted.node));
+            writer.write(path, &wanted.node, false, || root.set_configured(path, &wanted.node));
         }
     }
     if next != both {
@@ -378,13 +369,13 @@ pub fn name_others(
 ) -> io::Result<()> {
     let _lock = root.lock()?;
     let is_written_whole = root.backup()?.nodes.contains_key(HOSTS);
-    let Node::File { content, owner } = root.node(HOSTS, None)? else { return Ok(()) };
+    let Node::File { content, owner } = root.node(HOSTS)? else { return Ok(()) };
     let text = lines::decode(&content);
     let renewed = present::renew(&text, now, wrong);
     if is_written_whole || renewed == text {
         return Ok(());
     }
-    root.set(HOSTS, None, &Node::File { content: lines::encode(&renewed), owner })
+    root.set(HOSTS, &Node::File { content: lines::encode(&renewed), owner })
 }
 
 /// Locks users and groups, as lckpwdf(3) does. Returns false if another program keeps the lock.
@@ -441,15 +432,18 @@ impl Writer<'_> {
     }
 }
 
+fn size(node: &Node) -> usize {
+    if let Node::File { content, .. } = node { content.len() } else { 0 }
+}
+
 /// Returns the directories above `path` that exist only for the configuration.
 fn missing_above(root: &Root, path: &str, wanted: &Wanted, backup: &Backup) -> Vec<String> {
     if wanted.home.is_some() || wanted.node == Node::Nothing {
         return Vec::new();
     }
     let above = Path::new(path).ancestors().skip(1).filter_map(Path::to_str).filter(|path| *path != "/");
-    let is_made = |path: &&str| {
-        backup.directories.contains(*path) || matches!(root.node(path, None), Ok(Node::Nothing))
-    };
+    let is_made =
+        |path: &&str| backup.directories.contains(*path) || matches!(root.node(path), Ok(Node::Nothing));
     above.take_while(is_made).map(str::to_owned).collect()
 }
 

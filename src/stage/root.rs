@@ -107,7 +107,9 @@ pub(crate) fn mount(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
     };
     let node = device.path.display().to_string();
     boot.leave_root()?;
-    mount_on("squashfs", &node, Path::new(LOWER), MsFlags::MS_RDONLY, "")
+    // Users can reach this mount, which still has the programs that an administrator has replaced in the overlay.
+    let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    mount_on("squashfs", &node, Path::new(LOWER), flags, "")
         .context("this kernel cannot read the root's squashfs")?;
     let memory = memory::available().context("cannot read how much memory is available")?;
     let written =

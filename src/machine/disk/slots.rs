@@ -201,8 +201,8 @@ impl Slots {
     /// If the disk cannot be read or written to.
     pub fn update(&self, directory: &Path, change: impl FnOnce(&mut State)) -> anyhow::Result<State> {
         // udev skips the events of a disk that is locked itself.
-        let lock = File::create(directory.join("disk.lock")).with_context(cannot_write(directory))?;
-        lock.lock()?;
+        let file = File::create(directory.join("disk.lock")).with_context(cannot_write(directory))?;
+        let _lock = lock_as_root(file)?;
         let mut new = self.state()?;
         change(&mut new);
         for file in [STATE_FILE, STATE_COPY] {
@@ -225,8 +225,7 @@ impl Slots {
         let mount_point = next.state.join("next-root");
         fs::create_dir_all(&mount_point).with_context(cannot_write(&mount_point))?;
         // The previous process of the node may still be writing.
-        let lock = File::open(&mount_point)?;
-        lock.lock()?;
+        let _lock = lock_as_root(File::open(&mount_point)?)?;
         if let Some(installed) = self.find(next.id)? {
             return Ok(installed);
         }
@@ -328,4 +327,11 @@ fn check_room(what: &str, bytes: u64, place: Extent) -> Result<(), Unfit> {
     Err(Unfit(format!(
         "the {what} needs {need} MiB, and its partition has {have} MiB: install a larger disk"
     )))
+}
+
+/// Closes `file` to users, and locks it. Anybody who can open a file can lock it for ever (flock(2)).
+fn lock_as_root(file: File) -> std::io::Result<File> {
+    file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
+    file.lock()?;
+    Ok(file)
 }

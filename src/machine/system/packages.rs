@@ -4,7 +4,6 @@
 //! all its processes are killed on timeout.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -129,8 +128,7 @@ fn prepare(what: &Install, file: &Path) -> std::io::Result<()> {
         Install::Unpack(tar) => (tar, 0o600),
         Install::Container(_) => return Ok(()),
     };
-    std::fs::write(file, content)?;
-    std::fs::set_permissions(file, std::fs::Permissions::from_mode(mode))
+    fabric::whole_file::replace(file, content, mode)
 }
 
 fn command(name: &str, what: &Install, file: &Path) -> Vec<String> {

@@ -196,7 +196,7 @@ impl Planner<'_> {
     pub(super) fn before(&self, path: &str) -> Node {
         match self.backup.nodes.get(path) {
             Some(before) => before.node.clone(),
-            None => self.root.node(path, None).unwrap_or(Node::Special),
+            None => self.root.node(path).unwrap_or(Node::Special),
         }
     }
 
@@ -413,12 +413,9 @@ impl Planner<'_> {
             let home = self.home_above(path);
             let inside = home.as_ref().map(|(home, _)| home.clone());
             let usual = home.as_ref().map_or(ROOT, |(_, owner)| *owner);
-            let before = match self.backup.nodes.get(path) {
-                Some(before) => before.node.clone(),
-                None => self.root.node(path, inside.as_deref()).unwrap_or(Node::Special),
-            };
-            let before = match before {
-                Node::File { owner, .. } => owner,
+            let before = match self.before(path) {
+                // Otherwise the user who created it first would own the configured file.
+                Node::File { owner, .. } if !self.root.at(path).is_planted(path, owner) => owner,
                 Node::Directory(_) => {
                     self.problem(format!(
                         "files.\"{path}\": this is a directory in the image: choose another name"
@@ -459,8 +456,10 @@ impl Planner<'_> {
         let uid = file.owner.as_ref().map_or(Some(usual.uid), |name| self.id(Database::Users, name, path));
         let gid = file.group.as_ref().map_or(Some(usual.gid), |name| self.id(Database::Groups, name, path));
         let mut mode = file.mode.unwrap_or(usual.mode);
-        // Root stands in for an account that is not known.
-        if uid.is_none() || gid.is_none() {
+        // Root stands in for an account that is not known. And a user's own bits are not for the next owner.
+        let is_from_user =
+            file.mode.is_none() && usual.uid != 0 && (uid, gid) != (Some(usual.uid), Some(usual.gid));
+        if uid.is_none() || gid.is_none() || is_from_user {
             mode &= !SET_ID;
         }
         Owner { mode, uid: uid.unwrap_or(0), gid: gid.unwrap_or(0) }

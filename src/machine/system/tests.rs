@@ -291,6 +291,70 @@ fn links_in_a_home_directory_cannot_reach_system_files() {
     }
 }
 
+/// Creates a directory or a file of a user.
+fn as_user(path: &Path, uid: u32, mode: u32, content: Option<&[u8]>) {
+    match content {
+        Some(content) => fs::write(path, content).unwrap(),
+        None => fs::create_dir_all(path).unwrap(),
+    }
+    std::os::unix::fs::chown(path, Some(uid), Some(uid)).unwrap();
+    fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
+}
+
+#[test]
+fn a_link_in_the_directory_of_a_service_redirects_no_file_and_no_mount() {
+    let root = debian();
+    let app = root.path().join("srv/app");
+    as_user(&app, 990, 0o755, None);
+    let text = "all.files.'/srv/app/conf/app.conf'.text = 'one'\n";
+    apply_to(&root, &system(text));
+    let trap = root.path().join("etc/trap");
+    fs::create_dir(&trap).unwrap();
+    fs::remove_dir_all(app.join("conf")).unwrap();
+    symlink("/etc/trap", app.join("conf")).unwrap();
+
+    let text = text.replace("one", "two") + "all.mounts.'/srv/app/conf/data'.what = 'server:/data'\n";
+    let problems = apply_to(&root, &system(&text)).problems;
+    assert_eq!(problems.iter().filter(|it| it.contains("`conf` is a link")).count(), 2, "{problems:?}");
+    assert_eq!(fs::read_dir(&trap).unwrap().count(), 0);
+    assert!(!fs::read_to_string(root.path().join("etc/fstab")).unwrap_or_default().contains("server"));
+}
+
+#[test]
+fn a_user_who_creates_a_path_first_does_not_get_the_file() {
+    let root = debian();
+    let at = |path: &str| root.path().join(path);
+    as_user(&at("var/tmp"), 0, 0o1777, None);
+    as_user(&at("var/tmp/own"), 1001, 0o755, None);
+    as_user(&at("srv/app"), 990, 0o755, None);
+    for path in ["var/tmp/file", "var/tmp/own/file"] {
+        as_user(&at(path), 1001, 0o666, Some(b""));
+    }
+    as_user(&at("srv/app/kept"), 990, 0o640, Some(b""));
+    as_user(&at("srv/app/program"), 990, 0o4755, Some(b""));
+    let text = "[all.files]\n'/var/tmp/file'.text = 'x'\n'/var/tmp/own/file'.text = 'x'\n\
+                '/srv/app/kept'.text = 'x'\n'/srv/app/program' = {text = 'x', owner = 'root'}\n";
+    for _ in 0..2 {
+        apply_to(&root, &system(text));
+        let owner = |path: &str| fs::metadata(at(path)).map(|it| (it.uid(), it.mode() & 0o7777)).unwrap();
+        let owners = ["var/tmp/file", "var/tmp/own/file", "srv/app/kept", "srv/app/program"].map(owner);
+        assert_eq!(owners, [(0, 0o644), (0, 0o644), (990, 0o640), (0, 0o755)]);
+    }
+}
+
+#[test]
+fn a_huge_file_of_a_user_holds_up_only_its_own_path() {
+    let root = debian();
+    as_user(&root.path().join("var/tmp"), 0, 0o1777, None);
+    as_user(&root.path().join("var/tmp/file"), 1001, 0o644, Some(&vec![0; 64 << 20]));
+    for motd in ["one", "two"] {
+        let text = format!("[all.files]\n'/var/tmp/file'.text = 'x'\n'/etc/motd'.text = '{motd}'\n");
+        let problems = apply_to(&root, &system(&text)).problems;
+        assert!(problems.iter().any(|it| it.contains("too large")), "{problems:?}");
+        assert_eq!(fs::read_to_string(root.path().join("etc/motd")).unwrap(), motd);
+    }
+}
+
 #[test]
 fn files_of_lines_keep_other_encodings_and_links() {
     let root = debian();
@@ -439,7 +503,7 @@ fn an_interrupted_apply_loses_nothing() {
     let before = tree(root.path());
     // The machine stopped after it saved the original state and before it wrote any file.
     let system = system("all.files.'/etc/motd'.text = 'new'");
-    let node = opened.node("/etc/motd", None).unwrap();
+    let node = opened.node("/etc/motd").unwrap();
     let backup = Backup {
         nodes: [("/etc/motd".into(), Original { node, home: None, only_if: None })].into(),
         ..Backup::default()

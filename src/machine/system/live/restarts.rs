@@ -47,7 +47,7 @@ impl<'a> Files<'a> {
     }
 
     fn node(&self, path: &str) -> Node {
-        let of_image = || self.root.node(path, None).unwrap_or(Node::Nothing);
+        let of_image = || self.root.node(path).unwrap_or(Node::Nothing);
         self.planned.get(path).cloned().unwrap_or_else(of_image)
     }
 

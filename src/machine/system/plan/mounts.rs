@@ -129,6 +129,14 @@ impl Planner<'_> {
                 self.problem(format!("mounts.\"{point}\": set `what`, the device or the share"));
                 continue;
             };
+            // `mount` follows every link. Accessing a mounted share could block on its server.
+            if !crate::system::is_covered(point, &self.root.mounted)
+                && let Some(error) = self.root.at(point).redirection(point)
+            {
+                self.problem(format!("mounts.\"{point}\": {error}"));
+                lines.remove(&field(point));
+                continue;
+            }
             lines.insert(field(point), line);
             self.mount_point(point);
         }

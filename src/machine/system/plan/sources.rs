@@ -20,7 +20,7 @@ impl Planner<'_> {
             }
             Some(Some(Content::Link(target))) => Node::Link(target.clone()),
             // Its content cannot be rendered now, so it stays as it is.
-            Some(None) => self.root.node(path, None).unwrap_or(Node::Special),
+            Some(None) => self.root.node(path).unwrap_or(Node::Special),
             None => self.before(path),
         }
     }

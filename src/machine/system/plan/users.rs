@@ -149,8 +149,7 @@ impl Planner<'_> {
         self.want(home.clone(), Wanted { only_at_first: true, ..Wanted::new(directory) });
         for name in self.root.root.names(SKELETON).unwrap_or_default() {
             let Some(name) = name.to_str() else { continue };
-            if let Ok(Node::File { content, owner: skeleton }) =
-                self.root.node(&format!("{SKELETON}/{name}"), None)
+            if let Ok(Node::File { content, owner: skeleton }) = self.root.node(&format!("{SKELETON}/{name}"))
             {
                 let node = Node::File { content, owner: Owner { mode: skeleton.mode, ..owner } };
                 let wanted = Wanted { home: Some(home.clone()), only_at_first: true, ..Wanted::new(node) };
@@ -183,7 +182,7 @@ impl Planner<'_> {
         else {
             return;
         };
-        if let Ok(Node::Directory(found)) = self.root.node(&home, None)
+        if let Ok(Node::Directory(found)) = self.root.node(&home)
             && ![0, owner.uid].contains(&found.uid)
             && !self.passwd.lines().filter_map(accounts::id).any(|id| id == found.uid)
         {
@@ -272,13 +271,12 @@ impl Planner<'_> {
             && unknown.any(|name| path.contains(&format!("/{name}/")) || path.contains(&format!("/{name}@")))
     }
 
-    /// Returns the home directory that contains `path`, unless root owns it. Other owners could redirect `path` with a
-    /// symlink.
+    /// Returns the home directory that contains `path`, unless root owns it. New files there belong to its user.
     pub(super) fn home_above(&self, path: &str) -> Option<(String, Owner)> {
         let names = self.passwd.lines().filter_map(accounts::key);
         let homes = names.filter_map(|name| self.home_of_user(name));
         let homes = homes.filter(|(home, owner)| owner.uid != 0 && path != home && is_below(path, home));
-        let is_foreign = |(home, _): &(String, Owner)| match self.root.node(home, None) {
+        let is_foreign = |(home, _): &(String, Owner)| match self.root.node(home) {
             Ok(Node::Directory(owner)) => owner.uid != 0,
             _ => true,
         };
