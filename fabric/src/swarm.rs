@@ -88,7 +88,7 @@ pub use admission::{AdmissionEvent, BulkAccess, BulkToken, NotAToken, Refusal, W
 pub use behaviour::BuildError;
 pub use bulk::{BulkReader, NotHeld};
 pub use bulk_source::BulkSource;
-pub use handle::{PeerInfo, SendError, SwarmHandle};
+pub use handle::{MemberCheck, PeerInfo, SendError, SwarmHandle};
 pub use key::{KeyError, MalformedKey, NodeKey, NodePublicKey};
 pub use member::{
     Keeping, MAX_NAME, MAX_RACK, MAX_VERSION, MemberError, MemberInfo, MemberIpv6, OwnRoot, is_rack,

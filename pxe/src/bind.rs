@@ -7,12 +7,13 @@ mod owner;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
 
 use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, UdpSocket};
 
-pub use owner::PortOwner;
+pub use owner::{PortOwner, listening_users};
 
 /// Listen backlog: enough for all machines of a switch that are powered on together.
 /// The kernel limits it to `net.core.somaxconn`.
@@ -107,6 +108,25 @@ pub fn tcp(addr: SocketAddr) -> Result<TcpListener, BindError> {
         socket.bind(&addr.into())?;
         socket.listen(BACKLOG)?;
         TcpListener::from_std(socket.into())
+    };
+    open().map_err(|source| BindError::new(Transport::Tcp, addr, None, source))
+}
+
+/// Keeps other users from a TCP port for as long as the result exists. It accepts no connections.
+///
+/// Sockets of the same user with `SO_REUSEPORT` can still use the port (socket(7)).
+///
+/// # Errors
+/// The same as for [`tcp`].
+pub fn reserve(addr: SocketAddr) -> Result<OwnedFd, BindError> {
+    let open = || {
+        let socket = open(addr, None, Type::STREAM, Protocol::TCP)?;
+        socket.set_reuse_port(true)?;
+        socket.set_reuse_address(true)?;
+        socket.bind(&addr.into())?;
+        // The option has let it pass old connections. From now on it would let another user's socket pass this one.
+        socket.set_reuse_address(false)?;
+        Ok(socket.into())
     };
     open().map_err(|source| BindError::new(Transport::Tcp, addr, None, source))
 }

@@ -6,6 +6,9 @@ mod document;
 mod machine;
 mod secrets;
 
+use std::fs::File;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -28,8 +31,9 @@ const MAX_EXPLAINED: usize = 5;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The file has versions, hardware, the kernel line, logs and the last packets of a
-boot. It has names, addresses and serial numbers, but no keys or passwords. Read
-it before you send it. Without a node, it has what this computer knows.")]
+boot. It has names, addresses and serial numbers. The secrets that the command
+knows or recognises are removed, so read it for others before you send it.
+Without a node, it has what this computer knows.")]
 pub(crate) struct Args {
     /// A name, hardware address or IP address [default: the fabric]
     #[arg(value_name = "MACHINE")]
@@ -73,7 +77,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         return print_line(&text);
     }
     let path = args.output.clone().unwrap_or_else(|| file_name(subject.as_deref(), &time));
-    std::fs::write(&path, text + "\n")
+    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
+    file.and_then(|mut file| writeln!(file, "{text}"))
         .with_context(|| format!("cannot write {} (name another file with --output)", path.display()))?;
     let missing: Vec<String> = document.missing().iter().map(|line| redactor.apply(line)).collect();
     if target.common.json {

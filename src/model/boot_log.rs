@@ -5,6 +5,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
+use crate::secrets::Redactor;
 use crate::text::Printable;
 
 /// The beginning of the query.
@@ -15,6 +16,44 @@ const MAX_PACKED: usize = 4800;
 const MAX_TEXT: usize = 32 << 10;
 /// Compression level. Higher ones gain little, and the machine may lack memory.
 const LEVEL: i32 = 9;
+
+/// Returns the index of the line at which a crash begins. A panic that follows an oops only says "Fatal exception".
+pub fn start_of_crash(lines: &[String]) -> Option<usize> {
+    const STARTS: [&str; 6] = [
+        "] BUG: ",
+        "] kernel BUG at ",
+        "] Unable to handle kernel ",
+        "] general protection fault",
+        "] Oops: ",
+        "] Kernel panic - ",
+    ];
+    lines.iter().position(|line| STARTS.iter().any(|start| line.contains(start)))
+}
+
+/// Returns the log of a crash without the secrets that can be recognised.
+///
+/// A log that `is_public` also lacks all before the crash, which tells what users did, and the kernel's addresses.
+pub fn of_crash(lines: &[String], is_public: bool) -> Vec<String> {
+    let mut redactor = Redactor::default();
+    redactor.add_command_lines(&lines.join("\n"));
+    let first = if is_public { start_of_crash(lines).unwrap_or(lines.len().saturating_sub(1)) } else { 0 };
+    let text = redactor.apply(&lines.split_at(first).1.join("\n"));
+    text.lines().map(|line| if is_public { without_addresses(line) } else { line.to_owned() }).collect()
+}
+
+/// Replaces each number that is long enough for an address or the content of a register.
+fn without_addresses(line: &str) -> String {
+    const DIGITS: usize = 8;
+    let mut result = String::new();
+    for part in line.split_inclusive(|letter: char| !letter.is_ascii_alphanumeric()) {
+        let word = part.trim_end_matches(|letter: char| !letter.is_ascii_alphanumeric());
+        let digits = word.trim_start_matches("0x");
+        let is_address = digits.len() >= DIGITS && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+        result.push_str(if is_address { "?" } else { word });
+        result.push_str(part.split_at(word.len()).1);
+    }
+    result
+}
 
 /// Returns the query with as many of the last `lines` as fit.
 pub fn query(mut lines: &[String]) -> String {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// The edition of the configuration language that this program reads. It rises by one with the first new field or
 /// value after a release (see `configuration::compat`), or with a new ability that commands must know of.
-pub const EDITION: u32 = 16;
+pub const EDITION: u32 = 17;
 /// The edition of nodes that announce none.
 pub const FIRST_EDITION: u32 = 1;
 

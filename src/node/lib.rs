@@ -39,6 +39,7 @@
 //! | `faults` | `peers/faults/writer` | this node's report of faults, in the swarm | restart | first |
 //! | `files-survey` | `serve/own_files/survey` | `own_files` | restart | first |
 //! | `announcer` | `peers/announce` | the node's description in the swarm | restart | last |
+//! | `claims` | `peers/claims` | the swarm's check of members | restart | last |
 //! | `head-writer` | `peers/heads` | | restart | last |
 //! | `settings` | `peers/settings` | `settings` | restart | last |
 //! | `rollouts` | `peers/rollouts` | `rollouts` | restart | last |

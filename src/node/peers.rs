@@ -4,6 +4,7 @@ pub(crate) mod announce;
 mod ask;
 pub(crate) mod boot_logs;
 pub(crate) mod boot_sets;
+pub(crate) mod claims;
 pub(crate) mod clock;
 pub(crate) mod clones;
 pub(crate) mod conflicts;

@@ -40,6 +40,22 @@ pub struct Report {
     pub is_confirmed: bool,
 }
 
+impl Report {
+    /// Returns what counts of a `step` that another node than the machine's own has signed. `known` has counted so far.
+    ///
+    /// Neighbours speak for a machine while it boots. They can say that it is down, and nothing that lets others go sooner.
+    #[must_use]
+    pub fn from_neighbour(step: Step, known: Option<Self>) -> Self {
+        let round =
+            known.filter(|known| known.step.rollout == step.rollout).map_or(0, |known| known.step.round);
+        let state = if step.state == State::Unable { State::Waiting } else { step.state };
+        match known {
+            Some(known) if known.step == step || !step.is_down() || known.step.alarm.is_some() => known,
+            _ => Self { step: Step { state, round: step.round.min(round), ..step }, is_confirmed: false },
+        }
+    }
+}
+
 /// A machine's state in a rollout. Nodes of all releases decode these, so the list is closed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -140,5 +156,23 @@ mod tests {
         for state in [State::Staged, State::Restarting, State::Healthy, State::Returned] {
             assert_eq!(after(state), state);
         }
+    }
+
+    #[test]
+    fn a_neighbour_can_only_make_a_rollout_more_careful() {
+        let step = |state| Step { rollout: 7, state, ..Step::default() };
+        let own = |step| Some(Report { step, is_confirmed: true });
+        let alarm = Step { alarm: Some(0), ..step(State::Failed) };
+        let rebooting = step(State::Restarting);
+        for forged in
+            [step(State::Healthy), step(State::Unable), Step { round: 9, ..step(State::Staged) }, alarm]
+        {
+            assert_eq!(Some(Report::from_neighbour(forged, own(rebooting))), own(rebooting));
+            let first = Report::from_neighbour(forged, None);
+            assert!(!first.is_confirmed && first.step.round == 0 && first.step.state != State::Unable);
+        }
+        assert_eq!(Some(Report::from_neighbour(rebooting, own(alarm))), own(alarm));
+        let failed = Report::from_neighbour(Step { round: 9, ..step(State::Failed) }, own(rebooting));
+        assert_eq!(failed, Report { step: step(State::Failed), is_confirmed: false });
     }
 }

@@ -17,13 +17,13 @@ use crate::released::operator::{Operator, PARTS};
 /// The records of a panic in the pstore. Part 1 has the last messages.
 const RECORDS: [(&str, &str); 2] = [
     ("dmesg-erst-1", "Panic#1 Part1\n<0>[ 71.5] Kernel panic - not syncing: Fatal exception\n"),
-    ("dmesg-erst-2", "Panic#1 Part2\n<6>[ 70.0] eth0: 100% up & running\n<1>[ 71.0] BUG: bad page\n"),
+    (
+        "dmesg-erst-2",
+        "Panic#1 Part2\n<6>[ 70.0] eth0: 100% up & running\n<1>[ 71.0] BUG: bad page at ffff8881002b4000\n",
+    ),
 ];
-const LOG: [&str; 3] = [
-    "[ 70.0] eth0: 100% up & running",
-    "[ 71.0] BUG: bad page",
-    "[ 71.5] Kernel panic - not syncing: Fatal exception",
-];
+/// What everybody on the switch of an open fabric may read of it.
+const LOG: [&str; 2] = ["[ 71.0] BUG: bad page at ?", "[ 71.5] Kernel panic - not syncing: Fatal exception"];
 /// The time from the crash to the start of the running kernel.
 const DOWNTIME: Duration = Duration::from_secs(3600);
 

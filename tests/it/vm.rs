@@ -45,3 +45,4 @@ mod time;
 mod trial;
 mod tutorial;
 mod undone;
+mod user;

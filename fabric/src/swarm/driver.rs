@@ -141,6 +141,7 @@ struct Serving {
 /// Finding peers, and noticing when they are gone.
 struct Discovery {
     members: Membership,
+    check: Option<super::MemberCheck>,
     twins: Twins,
     /// The members to dial when the twin that stays in the fabric is gone.
     former_peers: Vec<(SocketAddr, NodeId)>,

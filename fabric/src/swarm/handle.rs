@@ -59,6 +59,9 @@ pub(super) enum Purpose {
     Bulk,
 }
 
+/// Compares what a member says about itself with the signed heads. Returns a description in its place if it is false.
+pub type MemberCheck = Box<dyn Fn(&MemberInfo, &Heads) -> Option<MemberInfo> + Send + Sync>;
+
 /// A command to the driver.
 pub(super) enum Command {
     Open {
@@ -70,6 +73,7 @@ pub(super) enum Command {
         me: MemberInfo,
         reply: oneshot::Sender<Result<(), MemberError>>,
     },
+    CheckMembers(MemberCheck),
     /// Heads were merged outside of the driver.
     HeadsChanged(oneshot::Sender<()>),
     HasCaughtUp(oneshot::Sender<bool>),
@@ -180,6 +184,13 @@ impl SwarmHandle {
     #[must_use]
     pub fn watch_members(&self) -> watch::Receiver<Arc<[MemberInfo]>> {
         self.shared.members.subscribe()
+    }
+
+    /// Lets `check` correct the other members before [`Self::members`] and the events report them.
+    ///
+    /// It replaces the earlier check, and runs again whenever members or memberships change.
+    pub async fn check_members(&self, check: MemberCheck) {
+        let _ = self.commands.send(Command::CheckMembers(check)).await;
     }
 
     /// Reports another running node with this node's key, and when it is gone.

@@ -6,6 +6,10 @@ use std::path::Path;
 
 use super::Transport;
 
+/// Columns of a table of sockets, counted from the one after the state.
+const USER: usize = 3;
+const INODE: usize = 5;
+
 /// A process that uses a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortOwner {
@@ -45,8 +49,33 @@ impl PortOwner {
     }
 }
 
+/// Returns the ids of the users whose sockets may accept a connection to a TCP `port` of 127.0.0.1.
+#[must_use]
+pub fn listening_users(port: u16) -> Vec<u64> {
+    let read = |table| fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default();
+    let users = |table| listening(Transport::Tcp, &read(table), port, USER, has_localhost);
+    [users("tcp"), users("tcp6")].concat()
+}
+
+/// Whether an `address` in a table of sockets is 127.0.0.1, or stands for all. Its words have the host's byte order.
+fn has_localhost(address: &str) -> bool {
+    let localhost = format!("{:08X}", u32::from_ne_bytes([127, 0, 0, 1]));
+    address.ends_with(&localhost) || address.ends_with("00000000")
+}
+
 /// Returns the inodes of the sockets in a table of `/proc/net` that listen on `port` (proc(5)).
 fn listening_inodes(transport: Transport, table: &str, port: u16) -> Vec<u64> {
+    listening(transport, table, port, INODE, |_| true)
+}
+
+/// Returns one `column` of those sockets whose address `is_meant`.
+fn listening(
+    transport: Transport,
+    table: &str,
+    port: u16,
+    column: usize,
+    is_meant: fn(&str) -> bool,
+) -> Vec<u64> {
     // 0A is TCP_LISTEN. 07 is TCP_CLOSE, the state of UDP sockets without a peer.
     let listening = match transport {
         Transport::Tcp => "0A",
@@ -57,10 +86,11 @@ fn listening_inodes(transport: Transport, table: &str, port: u16) -> Vec<u64> {
         .skip(1)
         .filter_map(|line| {
             let mut fields = line.split_ascii_whitespace();
-            let local_port = u16::from_str_radix(fields.nth(1)?.rsplit(':').next()?, 16).ok()?;
+            let (address, local_port) = fields.nth(1)?.rsplit_once(':')?;
+            let local_port = u16::from_str_radix(local_port, 16).ok()?;
             let state = fields.nth(1)?;
-            let inode = fields.nth(5)?.parse().ok()?;
-            (local_port == port && state == listening).then_some(inode)
+            let value = fields.nth(column)?.parse().ok()?;
+            (local_port == port && state == listening && is_meant(address)).then_some(value)
         })
         .collect()
 }
@@ -96,5 +126,9 @@ mod tests {
         assert_eq!(listening_inodes(Transport::Tcp, TABLE, 0x45), [4711]);
         assert!(listening_inodes(Transport::Tcp, TABLE, 0x46).is_empty());
         assert!(listening_inodes(Transport::Udp, TABLE, 0x45).is_empty());
+        let users = |table| listening(Transport::Tcp, table, 0x45, USER, has_localhost);
+        assert_eq!(users(TABLE), [0]);
+        let beside = TABLE.replace("0100007F", "0200007F");
+        assert!(users(&beside).is_empty());
     }
 }

@@ -1,6 +1,6 @@
 //! Finds the secrets of a fabric that a log may repeat.
 
-use config::configuration::compare;
+use config::configuration::{compare, compat};
 use image::versions;
 use model::secrets::Redactor;
 use model::settings::configuration_files;
@@ -23,7 +23,7 @@ pub(super) fn redactor(target: &TargetArgs, subject: Option<&str>) -> Redactor {
             }
         }
         let files = configuration_files(&fabric.store, &settings).unwrap_or_default();
-        let files = encrypted::opened(target, files);
+        let files = encrypted::opened(target, compat::as_written(&files).into_owned());
         for content in compare::secrets(&files).iter().filter_map(|name| files.get(name)) {
             redactor.add_file(content);
         }

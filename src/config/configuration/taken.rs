@@ -9,6 +9,20 @@ use super::words::InterfaceAddress;
 use super::{Configuration, options};
 
 impl Configuration {
+    /// Returns a test whether a machine without a fixed address can have an address from DHCP.
+    pub fn may_be_leased(&self) -> impl Fn(Ipv4Addr) -> bool {
+        let taken = self.taken_addresses();
+        move |address| {
+            let is_of_fabric = self.authority_at(address) == Some(super::Authority::Fabric);
+            !taken.contains(&address) && (!is_of_fabric || self.is_in_pool(address))
+        }
+    }
+
+    pub(super) fn is_in_pool(&self, address: Ipv4Addr) -> bool {
+        let mut pools = self.subnets().flat_map(|subnet| &subnet.ranges);
+        pools.any(|(first, last)| (first..=last).contains(&&address))
+    }
+
     /// Returns the numbers of the hosts that it names, as far as they lie in its subnets.
     pub(super) fn taken_addresses(&self) -> BTreeSet<Ipv4Addr> {
         let mut taken: Vec<IpAddr> = self.hosts("", None).into_keys().collect();
@@ -128,5 +142,21 @@ all.mounts.'/home'.what = '[fd09::a09:7]:/home'
 ";
         let taken = read_with_prefix(text).unwrap().taken_addresses();
         assert_eq!(taken, (1..=7).map(|last| Ipv4Addr::new(10, 9, 0, last)).collect());
+    }
+
+    #[test]
+    fn no_machine_has_leased_the_address_of_a_server() {
+        let text =
+            "hosts.'10.77.0.150' = 'head'\n[subnet.'10.77.0.0/22']\npools = '10.77.0.100-10.77.0.200'\n";
+        for (dhcp, expected) in [("fabric", [false, true, false]), ("site", [true, true, false])] {
+            let files = crate::configuration::one_text(&format!("{text}dhcp = '{dhcp}'"));
+            let configuration = Configuration::in_any_fabric(&files).unwrap();
+            let may_be_leased = configuration.may_be_leased();
+            assert_eq!(
+                [5, 120, 150].map(|last| may_be_leased(Ipv4Addr::new(10, 77, 0, last))),
+                expected,
+                "{dhcp}"
+            );
+        }
     }
 }

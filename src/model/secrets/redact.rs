@@ -21,8 +21,13 @@ const NAMES: [&str; 8] = ["pass", "pwd", "secret", "token", "credential", "psk",
 /// Ends of such names in front of a colon. They are fewer, because sentences have colons too.
 const LABELS: [&str; 8] =
     ["password", "passwd", "passphrase", "secret", "token", "authorization", "api-key", "api_key"];
+/// Programs with an option that takes a password, and whose name does not say so.
+const OPTIONS: [(&str, &str); 4] =
+    [("curl", "-u"), ("curl", "--user"), ("ipmitool", "-P"), ("sshpass", "-p")];
 /// Shortest known secret that is removed also without its name. Shorter ones are parts of ordinary words.
 const MIN_KNOWN: usize = 8;
+/// Shortest one that is removed where it is a whole word.
+const MIN_WORD: usize = 5;
 /// Most known secrets: each costs one search of the text.
 const MAX_KNOWN: usize = 4096;
 /// Most lines of a private key: RSA with 4096 bits has 50.
@@ -39,6 +44,8 @@ const SHORT_ID: usize = 8;
 pub struct Redactor {
     /// Each known secret with its replacement, the longest first.
     known: BTreeMap<(Reverse<usize>, String), String>,
+    /// The secrets that are removed only where they are a whole word.
+    short: BTreeSet<String>,
 }
 
 impl Redactor {
@@ -66,12 +73,28 @@ impl Redactor {
         }
     }
 
-    /// Learns the lines of a secret file, and the value at the end of each.
+    /// Learns the kernel lines in a log: those that say "command line".
+    pub fn add_command_lines(&mut self, log: &str) {
+        for line in log.lines().filter(|line| line.to_ascii_lowercase().contains("command line")) {
+            self.add_kernel_line(line);
+        }
+    }
+
+    /// Learns the lines of a secret file, the value at the end of each, and their words.
     pub fn add_file(&mut self, content: &[u8]) {
-        for line in str::from_utf8(content).unwrap_or_default().lines() {
+        let separates = |letter: char| letter.is_whitespace() || "=:,;\"'{}[]<>\u{fffd}".contains(letter);
+        for line in String::from_utf8_lossy(content).lines() {
             self.add_value(line.trim());
             if let Some((_, value)) = line.split_once(['=', ':']) {
                 self.add_value(value.trim().trim_matches(['"', '\'', ',']));
+            }
+            let mut words = line.split(separates).filter(|word| !word.is_empty() && !SWITCHES.contains(word));
+            for word in words.clone().filter(|word| !LABELS.contains(word)) {
+                self.add_value(word);
+            }
+            let last = words.next_back().filter(|word| (MIN_WORD..MIN_KNOWN).contains(&word.len()));
+            if self.short.len() < MAX_KNOWN {
+                self.short.extend(last.map(str::to_owned));
             }
         }
     }
@@ -91,14 +114,15 @@ impl Redactor {
     /// Returns `text` without secrets. A line that says "command line" counts as a kernel line.
     pub fn apply(&self, text: &str) -> String {
         let mut all = self.clone();
-        for line in text.lines().filter(|line| line.to_ascii_lowercase().contains("command line")) {
-            all.add_kernel_line(line);
-        }
+        all.add_command_lines(text);
         let mut text = text.to_owned();
         for ((_, secret), replacement) in &all.known {
             if text.contains(secret) {
                 text = text.replace(secret, replacement);
             }
+        }
+        for secret in &self.short {
+            text = without_word(&text, secret);
         }
         let mut lines = Vec::new();
         let mut left_of_key = 0;
@@ -132,6 +156,20 @@ fn is_secret_name(name: &str) -> bool {
     NAMES.iter().any(|part| name.contains(part))
 }
 
+/// Removes `word` where no letter or digit touches it.
+fn without_word(text: &str, word: &str) -> String {
+    let mut result = String::new();
+    let mut done = 0;
+    for (at, _) in text.match_indices(word) {
+        let end = at + word.len();
+        if !text[..at].ends_with(char::is_alphanumeric) && !text[end..].starts_with(char::is_alphanumeric) {
+            result.extend([&text[done..at], REMOVED]);
+            done = end;
+        }
+    }
+    result + &text[done..]
+}
+
 fn redact_line(line: &str) -> String {
     if super::find_key(line.as_bytes()).is_some() {
         return format!("{REMOVED} a line with a key");
@@ -141,7 +179,9 @@ fn redact_line(line: &str) -> String {
     for word in line.split(' ') {
         words.push(if is_value { REMOVED.to_owned() } else { without_hash(&without_login(word)) });
         let is_option = word.starts_with("--") && !word.contains('=') && is_secret_name(word);
-        is_value = is_option || word.eq_ignore_ascii_case("bearer");
+        let is_known_option =
+            OPTIONS.iter().any(|(program, option)| word == *option && line.contains(program));
+        is_value = is_option || is_known_option || word.eq_ignore_ascii_case("bearer");
     }
     let line = without_named_values(&words.join(" "));
     let line = replace_runs(&line, |letter| letter.is_ascii_hexdigit(), shorten_hex);
@@ -296,6 +336,26 @@ mod tests {
         #[test]
         fn no_text_panics(text in "(command line|token|://|[=:$@?\"' \n]|\\PC){0,40}") {
             let _ = Redactor::default().apply(&text);
+        }
+    }
+
+    #[test]
+    fn a_password_alone_is_removed_whatever_form_its_file_has() {
+        for (file, password) in [
+            (&b"machine repo.example login ann password walnutgarden\n"[..], "walnutgarden"),
+            (b"db.example:5432:*:ann:walnutgarden\n", "walnutgarden"),
+            (br#"{"user":"ann","word":"walnutgarden","port":5}"#, "walnutgarden"),
+            (b"word: walnutgarden # of the site\n", "walnutgarden"),
+            (b"\xff\xfewalnutgarden\n", "walnutgarden"),
+            (b"walnut7\n", "walnut7"),
+        ] {
+            let mut redactor = Redactor::default();
+            redactor.add_file(file);
+            let log = format!("read ({password}), and no walnut77");
+            assert_eq!(redactor.apply(&log), "read ([removed]), and no walnut77");
+        }
+        for line in ["curl -u admin:walnut", "ipmitool -U admin -P walnut"] {
+            assert!(Redactor::default().apply(line).ends_with(REMOVED), "{line}");
         }
     }
 }

@@ -7,10 +7,11 @@ mod text;
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::Path;
+use std::sync::Once;
 use std::time::Duration;
 
 use machine::http::Get;
-use tokio::net::{TcpStream, ToSocketAddrs};
+use tokio::net::TcpStream;
 
 use crate::own::system::METRICS;
 
@@ -20,14 +21,35 @@ const NODE_EXPORTER: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 9100);
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest text of one source (bytes).
 const MAX_TEXT: u64 = 8 << 20;
+/// How the names of the node's own metrics begin. No other source may use them.
+const OWN_PREFIX: &str = "bootfabric_";
+
+/// Whether a user id is that of a service: of a system user, of systemd's `DynamicUser=`, or `nobody`.
+fn is_service(uid: u64) -> bool {
+    matches!(uid, 0..1000 | 61_184..=65_519 | 65_534)
+}
+
+/// Scrapes `node_exporter`, unless a person listens on its port: anybody can.
+async fn scrape_service() -> Option<String> {
+    let stream = TcpStream::connect(NODE_EXPORTER).await.ok()?;
+    let users = compact::spawn_blocking(|| pxe::bind::listening_users(NODE_EXPORTER.1)).await.ok()?;
+    if let Some(uid) = users.iter().find(|uid| !is_service(**uid)) {
+        static WARNED: Once = Once::new();
+        WARNED.call_once(|| {
+            tracing::warn!("/metrics leaves out what the user {uid} serves on port 9100: run node_exporter as a system user");
+        });
+        return None;
+    }
+    if users.is_empty() {
+        return None;
+    }
+    scrape(stream).await.ok()?
+}
 
 /// Returns the metrics of `node_exporter`, if there is one, and those in files.
 pub(crate) async fn collect(state: &Path) -> String {
-    let scraped = match tokio::time::timeout(TIMEOUT, scrape(NODE_EXPORTER)).await {
-        Ok(Ok(text)) => text,
-        // Most machines have no exporter.
-        Ok(Err(_)) | Err(_) => None,
-    };
+    // Most machines have no exporter.
+    let scraped = tokio::time::timeout(TIMEOUT, scrape_service()).await.ok().flatten();
     let directory = state.join(METRICS);
     let join = move || {
         let scraped = scraped.map(|text| ("node_exporter".to_owned(), Some(text)));
@@ -36,7 +58,7 @@ pub(crate) async fn collect(state: &Path) -> String {
         for (name, text) in sources {
             // One malformed line would make Prometheus reject the whole response.
             match text.and_then(|text| text::clean(&text)) {
-                Some(cleaned) => all.push_str(&cleaned),
+                Some(cleaned) => all.push_str(&text::without_prefix(&cleaned, OWN_PREFIX)),
                 None => all.push_str(&malformed(&name)),
             }
         }
@@ -51,8 +73,8 @@ fn malformed(name: &str) -> String {
     format!("bootfabric_metrics_file_malformed{{file=\"{name}\"}} 1\n")
 }
 
-async fn scrape(exporter: impl ToSocketAddrs) -> anyhow::Result<Option<String>> {
-    let text = Get::new("localhost", "/metrics", MAX_TEXT).send(TcpStream::connect(exporter).await?).await?;
+async fn scrape(exporter: TcpStream) -> anyhow::Result<Option<String>> {
+    let text = Get::new("localhost", "/metrics", MAX_TEXT).send(exporter).await?;
     // A number that is cut short would still be a valid sample.
     Ok(text.filter(|text| text.ends_with('\n')))
 }
@@ -88,7 +110,10 @@ mod tests {
                 stream.shutdown(std::net::Shutdown::Write)?;
                 io::copy(&mut stream, &mut io::sink())
             });
-            assert_eq!(scrape(address).await.unwrap().as_deref(), expected);
+            assert_eq!(
+                scrape(TcpStream::connect(address).await.unwrap()).await.unwrap().as_deref(),
+                expected
+            );
         }
     }
 

@@ -97,7 +97,9 @@ impl BootFiles for Pages {
             Route::Blob(id) => blob_for_peer(&self.files.store, id, &request.query),
             // The report reaches the task `boot-steps` as this request's step.
             Route::Report => {
-                if let Some(mac) = self.files.reporter_at(request.client.ip()).await {
+                // A report about this machine comes from one of its users, and would displace the log of its crash.
+                let reporter = self.files.reporter_at(request.client.ip()).await;
+                if let Some(mac) = reporter.filter(|mac| self.status.options.mac != Some(*mac)) {
                     self.boot_logs.keep(mac, &request.query).await;
                 }
                 Ok(ServedFile::memory("text/plain", ""))

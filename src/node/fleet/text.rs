@@ -143,12 +143,9 @@ pub fn table(machines: &[&Machine], now: Time) -> Vec<String> {
 
 /// Returns the end of a log. That of a crash ends with registers, so it is shown from where the crash begins.
 fn excerpt(log: &Log) -> impl Iterator<Item = &String> {
-    // A panic that follows an oops only says "Fatal exception".
-    let starts =
-        ["] BUG: ", "] kernel BUG at ", "] Unable to handle kernel ", "] Oops: ", "] Kernel panic - "];
-    let is_start = |line: &String| log.crash && starts.iter().any(|start| line.contains(start));
+    let start = model::boot_log::start_of_crash(&log.lines).filter(|_| log.crash);
     let end = log.lines.len().saturating_sub(LOG_LINES);
-    log.lines.iter().skip(log.lines.iter().position(is_start).unwrap_or(end)).take(LOG_LINES)
+    log.lines.iter().skip(start.unwrap_or(end)).take(LOG_LINES)
 }
 
 /// Returns the lines of an explanation, with only a part of its log.

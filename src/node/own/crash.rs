@@ -30,7 +30,8 @@ impl Task for CrashReport {
             read => read?,
         };
         let crash: Crash = serde_json::from_slice(&saved)?;
-        self.boot_logs.keep_crash(mac, crash.age(uptime()?), &crash.lines).await;
+        let lines = model::boot_log::of_crash(&crash.lines, !self.options.private);
+        self.boot_logs.keep_crash(mac, crash.age(uptime()?), &lines).await;
         Ok(())
     }
 }

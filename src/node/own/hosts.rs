@@ -148,8 +148,12 @@ impl Hosts {
         let mut keys = None;
         if self.options.private {
             let HostKeys(records) = self.host_keys.read().await;
+            // A member chooses its address, and must not get its key listed for that of a server.
+            let mut leased = machines.clone();
+            let may_be_leased = configuration.may_be_leased();
+            leased.retain(|_, address| may_be_leased(*address));
             keys = Some(
-                self.swarm.heads(|heads| list(&records, configuration, machines, |node| heads.name_of(node))),
+                self.swarm.heads(|heads| list(&records, configuration, &leased, |node| heads.name_of(node))),
             );
         }
         let write = move || {

@@ -159,7 +159,8 @@ impl Upgrader {
             let runs = release.get();
             let others = members.get();
             let rollouts = catalog.rollouts.get();
-            if saved.step == Step::default() && rollouts.step_of(mac).is_some() {
+            let lacks_step = saved.step == Step::default() && rollouts.step_of(mac).is_some();
+            if lacks_step && machine_states::adopts_steps(began.elapsed()) {
                 upgrade = Upgrade::new(self.last_step(mac).await, began.elapsed());
             }
             let poll = |seen: &Observation<'_>| upgrade.poll(began.elapsed(), seen, ended.take());

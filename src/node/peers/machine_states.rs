@@ -35,6 +35,8 @@ const NEW_ATTEMPT: Duration = Duration::from_secs(600);
 /// How long a node with peers waits for their states, so that one peer that sends none cannot hold it up for ever.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_POLL: Duration = Duration::from_millis(100);
+/// How long after its start a node still takes the step of its machine from other nodes.
+const JUST_BOOTED: Duration = Duration::from_secs(600);
 
 /// The state of a machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -297,6 +299,13 @@ pub(crate) async fn caught_up(swarm: &SwarmHandle) {
         }
         tokio::time::sleep(CATCH_UP_POLL).await;
     }
+}
+
+/// Whether a node that has run for this long takes the step of its machine from other nodes, if it has none.
+///
+/// A boot erases the step. Later on, another member could reboot the machine with a step that it has invented.
+pub(crate) fn adopts_steps(running_for: Duration) -> bool {
+    running_for < JUST_BOOTED
 }
 
 /// Whether a node other than `node` wrote one of these records about the machine `mac`.

@@ -186,8 +186,11 @@ fn reports(states: &SortedMap<Mac, KnownState>, nodes: &[MemberInfo], before: &R
         nodes.iter().filter_map(|node| Some((node.node, Mac(node.mac?)))).collect();
     let report = |(mac, known): (&Mac, &KnownState)| {
         let step = known.state.step;
-        let was_confirmed = before.get(&mac.0).is_some_and(|old| old.is_confirmed && old.step == step);
-        (mac.0, Report { step, is_confirmed: was_confirmed || macs.get(&known.author) == Some(mac) })
+        if macs.get(&known.author) == Some(mac) {
+            (mac.0, Report { step, is_confirmed: true })
+        } else {
+            (mac.0, Report::from_neighbour(step, before.get(&mac.0).copied()))
+        }
     };
     states.iter().map(report).collect()
 }

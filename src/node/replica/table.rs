@@ -3,8 +3,13 @@
 use async_trait::async_trait;
 use fabric::swarm::{NewRecord, Record, RecordError, Succession, SwarmHandle};
 use linux::mac::Mac;
+use operator::revoked;
+
+use crate::topic::{DONE_ORDERS, ENDED_MARKS};
 
 /// Reads the records of all nodes, and writes those of this one. [`SwarmHandle`] describes the methods.
+///
+/// Records outlast their author by days, so it leaves out those of revoked members.
 #[async_trait]
 pub(crate) trait RecordTable: Send + Sync {
     async fn records(&self, topic: u8) -> Vec<Record>;
@@ -30,7 +35,17 @@ impl dyn RecordTable {
 #[async_trait]
 impl RecordTable for SwarmHandle {
     async fn records(&self, topic: u8) -> Vec<Record> {
-        Self::records(self, topic).await
+        let mut records = Self::records(self, topic).await;
+        // Without these, an installer would run twice, and a mark would return.
+        if ![DONE_ORDERS, ENDED_MARKS].contains(&topic) {
+            self.heads(|heads| {
+                let is_revoked = |author| !heads.admits(author) && revoked::is_revoked(heads, author);
+                if revoked::is_any(heads) {
+                    records.retain(|record| record.author == self.node() || !is_revoked(record.author));
+                }
+            });
+        }
+        records
     }
 
     async fn put_records(&self, records: Vec<NewRecord>) -> Result<(), RecordError> {

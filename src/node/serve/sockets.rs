@@ -7,7 +7,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use anyhow::Context;
 use model::families::{self, Families};
 use model::node_options::{DhcpMode, NodeConfig};
-use pxe::bind::{self, BindError};
+use model::ports::bulk_port;
+use pxe::bind::{self, BindError, Transport};
 use pxe::dhcp::driver::Sockets as DhcpSockets;
 use pxe::dhcp::interface::Interface;
 use pxe::other_cards::OtherCards;
@@ -18,6 +19,12 @@ use crate::subjects::Role;
 
 /// Port of TFTP (RFC 1350).
 const TFTP_PORT: u16 = 69;
+/// The first edition that takes over the reservation of the swarm's port.
+const WITH_SWARM_SOCKETS: u32 = 17;
+/// How many other ports a node tries for its swarm. Nearly always the first one is free.
+const OTHER_PORTS: usize = 64;
+/// Where it looks for them: above the ports that Linux gives to outgoing connections.
+const SPARE_PORTS: std::ops::Range<u16> = 61_000..65_000;
 
 /// The purpose of a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +40,10 @@ pub(crate) enum SocketRole {
     HttpIpv6,
     /// The second socket of the members' service.
     BulkIpv6,
+    /// Keeps users from the swarm's port while no process listens there. libp2p binds its own sockets.
+    Swarm,
+    /// The same for the node's second address.
+    SwarmIpv6,
     /// The socket of the TFTP service.
     Tftp,
     /// The socket of the DHCP service.
@@ -49,7 +60,11 @@ impl SocketRole {
 
     /// Whether a program of this edition knows the role. It refuses a handover with any other.
     pub(crate) fn is_known_to(self, edition: u32) -> bool {
-        edition >= families::FIRST_EDITION || !matches!(self, Self::HttpIpv6 | Self::BulkIpv6)
+        match self {
+            Self::HttpIpv6 | Self::BulkIpv6 => edition >= families::FIRST_EDITION,
+            Self::Swarm | Self::SwarmIpv6 => edition >= WITH_SWARM_SOCKETS,
+            _ => true,
+        }
     }
 }
 
@@ -103,6 +118,61 @@ impl Sockets {
         let port = listener.local_addr()?.port();
         self.ready.push((SocketRole::Http, listener.into()));
         Ok(port)
+    }
+
+    /// Reserves the swarm's port at these `addresses`, and in a private fabric the port for chunks. Returns the first.
+    ///
+    /// If a user has taken the `usual` port, it chooses another one. Peers read it in the node's description.
+    pub(crate) fn reserve_swarm(&mut self, addresses: &[IpAddr], usual: u16, is_private: bool) -> u16 {
+        let Err(taken @ BindError::InUse { .. }) = self.reserve_swarm_at(addresses, usual, is_private) else {
+            // The swarm reports any other error.
+            return usual;
+        };
+        for port in std::iter::repeat_with(|| fastrand::u16(SPARE_PORTS)).take(OTHER_PORTS) {
+            if self.reserve_swarm_at(addresses, port, is_private).is_ok() {
+                tracing::warn!("{taken}. The node uses port {port} until its next start");
+                return port;
+            }
+        }
+        usual
+    }
+
+    fn reserve_swarm_at(
+        &mut self,
+        addresses: &[IpAddr],
+        port: u16,
+        is_private: bool,
+    ) -> Result<(), BindError> {
+        let roles = [(SocketRole::Swarm, SocketRole::Bulk), (SocketRole::SwarmIpv6, SocketRole::BulkIpv6)];
+        for (address, (swarm, bulk)) in addresses.iter().zip(roles) {
+            self.bind_unless_held(swarm, SocketAddr::new(*address, port), bind::reserve)?;
+            if is_private {
+                let listen = |at| {
+                    let listener = bind::tcp(at)?.into_std();
+                    listener
+                        .map(OwnedFd::from)
+                        .map_err(|error| BindError::new(Transport::Tcp, at, None, error))
+                };
+                self.bind_unless_held(bulk, SocketAddr::new(*address, bulk_port(port)), listen)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes sure that the socket for `role` is bound to `at`.
+    fn bind_unless_held(
+        &mut self,
+        role: SocketRole,
+        at: SocketAddr,
+        bind: impl FnOnce(SocketAddr) -> Result<OwnedFd, BindError>,
+    ) -> Result<(), BindError> {
+        let held = self.take(role).map(std::net::TcpListener::from);
+        let socket = match held.filter(|socket| socket.local_addr().is_ok_and(|own| own == at)) {
+            Some(socket) => socket.into(),
+            None => bind(at)?,
+        };
+        self.ready.push((role, socket));
+        Ok(())
     }
 
     /// Closes the sockets of the boot services, which are bound to an interface.

@@ -76,7 +76,9 @@ impl Startup {
     pub(super) fn find_interface(&mut self) -> anyhow::Result<()> {
         // The state comes first, because the ports of a bond have the same hardware address.
         if let Some(mut network) = network::State::read(&self.config.state) {
-            if self.role.configures_system() && !interface::has_link(network.interface()) {
+            let address = network.base.families.main(network.base.address.addr());
+            let has_address = std::net::UdpSocket::bind((address, 0)).is_ok();
+            if self.role.configures_system() && !(has_address && interface::has_link(network.interface())) {
                 // Its card may have returned while no node ran, and none can start without the address.
                 network.repair(&mut Attempts::default(), Duration::ZERO, false)?;
                 network.write(&self.config.state)?;

@@ -3,7 +3,7 @@
 //! Starts no service.
 
 use std::cell::Cell;
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -31,6 +31,7 @@ use crate::serve::own_files::OwnFiles;
 use crate::serve::sockets::SocketRole;
 use crate::subjects::Role;
 use crate::{control, peers};
+use pxe::bind::BindError;
 
 /// How long a successor waits until its predecessor has closed the store.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,7 +43,9 @@ pub(super) struct Prepared {
     pub(super) settings: Option<StoredSettings>,
     /// The node's number, and the port of the HTTP service.
     pub(super) http: SocketAddrV4,
+    /// The fabric's port of the swarm, and the one on which this node listens.
     pub(super) swarm_port: u16,
+    pub(super) own_swarm_port: u16,
     /// Removes the address again if the start fails. A successor leaves that to the node that it replaces.
     pub(super) added_address: Option<AddedAddress>,
 }
@@ -91,21 +94,40 @@ pub(super) async fn prepare(startup: &mut Startup, events: &Events) -> anyhow::R
     }
     let number = startup.config.address.context("the node has no address")?.addr();
     let main = startup.config.families.main(number);
-    let http_port =
-        match (startup.sockets.bind_http(SocketAddr::new(main, http_port)), startup.config.http_port) {
-            (Ok(port), _) => port,
-            // A machine stays on the port that it has booted with, and reports that.
-            (Err(_), Some(earlier)) if earlier != http_port => {
-                startup.sockets.bind_http(SocketAddr::new(main, earlier))?
-            }
-            (Err(error), _) => return Err(error),
-        };
+    let http_port = bind_http(startup, main, http_port)?;
+    let mut own_swarm_port = swarm_port;
+    if startup.role.owns_machine() && swarm_port != 0 {
+        let addresses = startup.config.families.addresses(number);
+        own_swarm_port = startup.sockets.reserve_swarm(&addresses, swarm_port, startup.config.private);
+    }
     let http = SocketAddrV4::new(number, http_port);
     let control = match early_control {
         Some(control) => control,
         None => control_socket(startup)?,
     };
-    Ok(Prepared { control, store, settings, http, swarm_port, added_address })
+    Ok(Prepared { control, store, settings, http, swarm_port, own_swarm_port, added_address })
+}
+
+/// Binds the socket of the HTTP service, and returns its port. That is the `wanted` one unless another program has it.
+fn bind_http(startup: &mut Startup, address: IpAddr, wanted: u16) -> anyhow::Result<u16> {
+    let mut bind = |port| startup.sockets.bind_http(SocketAddr::new(address, port));
+    let mut bound = bind(wanted);
+    // A machine stays on the port that it has booted with, and reports that.
+    if let Some(earlier) = startup.config.http_port.filter(|earlier| bound.is_err() && *earlier != wanted) {
+        bound = bind(earlier);
+    }
+    match bound {
+        // A user can take a high port after a crash of the node. That must not keep the machine from its configuration.
+        Err(error)
+            if startup.role.owns_machine()
+                && matches!(error.downcast_ref(), Some(BindError::InUse { .. })) =>
+        {
+            let port = bind(0)?;
+            tracing::warn!("{error}. The node uses port {port} instead");
+            Ok(port)
+        }
+        bound => bound,
+    }
 }
 
 /// Checks that the node has a release to start with, or a peer. On an operator's computer it first chooses that release.

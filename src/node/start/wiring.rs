@@ -47,7 +47,7 @@ use crate::supervisor::Supervisor;
 
 /// Starts a node. It boots others as soon as its main loop finds the boot blobs.
 pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Result<Node> {
-    let Prepared { control, store, settings, http, swarm_port, added_address } =
+    let Prepared { control, store, settings, http, swarm_port, own_swarm_port, added_address } =
         prepare(&mut startup, events).await?;
     let options = Arc::new(Options::new(startup.config.clone(), startup.role, startup.key.node_id())?);
     options.save(&startup.config.interface)?;
@@ -59,7 +59,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let jobs = JobLimit::new(&options.state);
     let upload = Some(jobs.combined(limits.upload_limit));
     let bounds = Bounds { limits, upload };
-    let me = describe(&startup, &options, http, swarm_port);
+    let me = describe(&startup, &options, http, own_swarm_port);
     let hardware = Local::new(&startup.config.interface, options.hardware_address());
     let recorder = Recorder { records: events.subscribe(), journal: Journal::default() };
     let diagnostics = diagnostics::Own {
@@ -70,7 +70,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     };
     let own = OwnFacts { hardware: hardware.clone(), boot_logs: Kept::default(), diagnostics };
     let (swarm, exchange, peering, bulk) =
-        start_swarm(&mut startup, &store, &own, &me, &bounds, events, &stop).await?;
+        start_swarm(&mut startup, &store, &own, (&me, swarm_port), &bounds, events, &stop).await?;
     let topics = Topics::new(Arc::new(swarm.clone()));
     let inventory = Inventory::new(swarm.clone(), startup.key.clone(), hardware.clone());
     let boot_logs = BootLogs { swarm: swarm.clone(), key: startup.key.clone(), kept: own.boot_logs };

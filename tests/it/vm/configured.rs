@@ -42,7 +42,7 @@ users.bob.uid = 1
 "#;
 
 /// The same without the user, with another unit.
-const SECOND: &str = r#"
+pub(super) const SECOND: &str = r#"
 [all]
 files."/etc/greeting".text = "changed"
 syslog = "tcp:ORIGIN:5140"
@@ -57,7 +57,7 @@ WantedBy=multi-user.target
 "#;
 
 /// Signs a configuration with a template on the origin.
-fn set(bench: &Debian, text: &str) -> anyhow::Result<()> {
+pub(super) fn set(bench: &Debian, text: &str) -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let text = text.replace("ORIGIN", &bench.origin.node.address.to_string());
     std::fs::write(folder.path().join("all.toml"), text)?;

@@ -133,6 +133,7 @@ fn an_overlay_root_survives_upgrades_and_a_kexec() -> anyhow::Result<()> {
     bench.log(&bench.ssh(&machine, upgrade)?);
     ensure!(bench.ssh(&machine, SERVICE)? == service, "the service's process changed");
     configured::change(&bench, &machine)?;
+    super::user::gains_nothing(&bench, &machine)?;
 
     let home = bench.cluster.make_home("next")?;
     // First the version that the origin has, so that the next one is newer.

@@ -46,6 +46,10 @@ impl Driver {
                     self.dial_at(address, now);
                 }
             }
+            Command::CheckMembers(check) => {
+                self.discovery.check = Some(check);
+                self.discovery.members.mark_changed();
+            }
             Command::Seek => self.discovery.members.dial().seek(now),
             Command::Offence { node, why } => self.offence(node, why, now),
             Command::HasCaughtUp(reply) => {

@@ -116,6 +116,7 @@ pub(in crate::swarm) async fn start(
         },
         discovery: Discovery {
             members,
+            check: None,
             twins: Twins::default(),
             former_peers: Vec::new(),
             met: Bans::default(),

@@ -1,5 +1,6 @@
 //! Does what is due before the driver waits again.
 
+use std::borrow::Cow;
 use std::time::{Duration, Instant};
 
 use libp2p::swarm::ConnectionId;
@@ -145,6 +146,12 @@ impl Driver {
         }
     }
 
+    fn checked<'a>(&self, member: &'a MemberInfo) -> Cow<'a, MemberInfo> {
+        let check = self.discovery.check.as_ref().filter(|_| member.node != self.shared.node);
+        let corrected = check.and_then(|check| self.shared.heads.read(|heads| check(member, heads)));
+        corrected.map_or(Cow::Borrowed(member), Cow::Owned)
+    }
+
     fn publish_members(&mut self) {
         let all = self.discovery.members.live();
         let has_gossipers = self.discovery.members.has_gossipers();
@@ -155,8 +162,9 @@ impl Driver {
             .iter()
             .map(|member| &member.info)
             .filter(|it| it.node == self.shared.node || self.admits(it.node));
-        if !live.clone().eq(self.shared.members.borrow().iter()) {
-            let live: std::sync::Arc<[MemberInfo]> = live.cloned().collect();
+        let live: Vec<Cow<'_, MemberInfo>> = live.map(|member| self.checked(member)).collect();
+        if !live.iter().map(Cow::as_ref).eq(self.shared.members.borrow().iter()) {
+            let live: std::sync::Arc<[MemberInfo]> = live.into_iter().map(Cow::into_owned).collect();
             self.shared.members.send_replace(live.clone());
             self.choose_beacon(&live);
             self.emit(SwarmEvent::Members(live));

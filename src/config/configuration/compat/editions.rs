@@ -57,6 +57,7 @@ fn setting_added_in(setting: &[&str], value: &Value) -> Option<u32> {
         ["health-checks"] => Some(9),
         // The first edition knows `ntp`, but not with a group.
         ["ntp"] | ["scratch", _, "directories"] => Some(11),
+        ["restart" | "health-timeout"] | ["network", _, "rename" | "metric"] => Some(16),
         _ => None,
     }
 }

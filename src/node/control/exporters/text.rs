@@ -21,6 +21,15 @@ pub(super) fn clean(text: &str) -> Option<String> {
     Some(cleaned)
 }
 
+/// Drops the metrics whose names begin with `prefix`. `text` is clean.
+pub(super) fn without_prefix(text: &str, prefix: &str) -> String {
+    let is_other = |line: &&str| {
+        let named = ["# HELP ", "# TYPE "].iter().find_map(|start| line.strip_prefix(start));
+        !named.unwrap_or(line).starts_with(prefix)
+    };
+    text.split_inclusive('\n').filter(is_other).collect()
+}
+
 /// Drops each help text and type that is not the first of its metric, or follows its samples. `text` is clean.
 pub(super) fn without_repeats(text: &str) -> String {
     let mut sampled = SortedSet::new();

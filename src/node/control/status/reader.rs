@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use compact::{SortedMap, SortedSet};
+use config::configuration::Configuration;
+use config::list::machine_name;
 use fabric::exchange::{ExchangeHandle, ShareReport};
 use fabric::id::{BlobId, NodeId};
 use fabric::store::Store;
@@ -26,6 +28,7 @@ use crate::content::keeping::rules::KEEPERS;
 use crate::fleet::addresses::{self, Difference, Observed};
 use crate::fleet::facts::MachineFacts;
 use crate::fleet::images::{Count, Risk};
+use crate::peers::claims;
 use crate::peers::faults::symptoms::{self, Symptoms};
 use crate::peers::machine_states::{KnownState, MachineState, States};
 use crate::peers::{faults, identities};
@@ -238,9 +241,31 @@ impl StatusReader {
         let mut states = self.states.read().await;
         if let Some(settings) = self.catalog.settings.get() {
             let online = online(&self.members.get(), self.options.mac);
+            if self.options.private {
+                self.correct_claims(&mut states, &settings.configuration);
+            }
             super::replaced::correct(&mut states, &settings.configuration, &online);
         }
         states
+    }
+
+    /// Keeps members from moving an online machine to another address, and from taking another machine's name.
+    fn correct_claims(&self, states: &mut SortedMap<Mac, KnownState>, configuration: &Configuration) {
+        let members = self.members.get();
+        self.catalog.swarm.heads(|heads| {
+            for Member { info } in members.iter() {
+                let Some(known) = info.mac.and_then(|mac| states.get_mut(&Mac(mac))) else { continue };
+                let state = &mut known.state;
+                if known.author != info.node && state.is_running() {
+                    state.address = Some(info.address);
+                }
+                if configuration.lists(&state.name)
+                    && claims::is_false(heads, configuration, info.node, &state.name)
+                {
+                    state.name = heads.name_of(info.node).map(machine_name).unwrap_or_default().to_owned();
+                }
+            }
+        });
     }
 
     /// Whether an address belongs to this node's network, or to a subnet of the fabric.

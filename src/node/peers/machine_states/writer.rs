@@ -17,7 +17,7 @@ use pxe::dhcp::ClientKey;
 use tokio::time::{interval, sleep};
 
 use super::run::OwnRun;
-use super::{KnownState, MachineState, States, caught_up, next, wire};
+use super::{KnownState, MachineState, States, adopts_steps, caught_up, next, wire};
 use crate::replica::Topic;
 use crate::subjects::boots::{BootProgress, BootStage, Boots};
 use crate::subjects::failure::Failure;
@@ -54,6 +54,7 @@ pub(crate) struct StateWriter {
     pub(crate) states: Topic<States>,
     /// It outlasts a restart, which would otherwise write old boots over the current states of their machines.
     pub(crate) reported: Reported,
+    pub(crate) started: Instant,
 }
 
 impl Task for StateWriter {
@@ -115,6 +116,12 @@ impl StateWriter {
         let rollouts = self.rollouts.get();
         let mut records = Vec::new();
         for Change { mac, progress, is_new_boot } in changed {
+            // Any user of a running machine can request boot files. Only firmware and root can ask for an address.
+            let is_from_user =
+                !progress.is_firmware && known.get(&mac).is_some_and(|it| self.is_in_service(mac, it));
+            if is_from_user || self.options.mac == Some(mac) {
+                continue;
+            }
             let old = known.get(&mac).map(|known| &known.state);
             let mut new = old.cloned().unwrap_or_default();
             let release = progress.release.and_then(|id| self.releases.get(id));
@@ -147,6 +154,17 @@ impl StateWriter {
         self.states.notify();
     }
 
+    /// Whether the machine `mac` has said itself that it runs and is not about to reboot, and its node is still online.
+    fn is_in_service(&self, mac: Mac, known: &KnownState) -> bool {
+        known.state.is_running()
+            && !known.state.step.is_down()
+            && self
+                .swarm
+                .members()
+                .iter()
+                .any(|member| member.node == known.author && member.mac == Some(mac.0))
+    }
+
     /// Returns the record with this machine's `state`, unless the swarm has it.
     fn own_record(
         &self,
@@ -155,6 +173,11 @@ impl StateWriter {
         known: Option<&KnownState>,
     ) -> Option<(NewRecord, Succession)> {
         let mut new = state.after(known.map(|known| &known.state));
+        if known.is_some_and(|known| known.author != self.options.node)
+            && !adopts_steps(self.started.elapsed())
+        {
+            new.step = state.step;
+        }
         // No node sees the firmware of a machine that starts from its disk.
         if !new.is_running() || known.is_none_or(|known| known.author != self.options.node) {
             new.booted_at = new.booted_at.max(self.swarm.heads(|heads| marks::generation(heads, &new.name)));

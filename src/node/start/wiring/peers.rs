@@ -10,6 +10,7 @@ use pxe::dhcp::Stage;
 
 use super::Wiring;
 use crate::peers::announce::Announcer;
+use crate::peers::claims::Claims;
 use crate::peers::conflicts::ConflictKeeper;
 use crate::peers::heads::{HeadWriter, HeadsLock};
 use crate::peers::identities::IdentityWriter;
@@ -86,6 +87,9 @@ impl Wiring {
             services: read.services.clone(),
             write,
         });
+        if self.options.private {
+            self.tasks.spawn(Claims { swarm: swarm.clone(), settings: read.settings.clone() });
+        }
         self.tasks.spawn(Announcer {
             swarm: swarm.clone(),
             me,
@@ -155,6 +159,7 @@ impl Wiring {
             proposals: write.proposals,
         });
         self.tasks.spawn(StateWriter {
+            started: std::time::Instant::now(),
             options: Arc::clone(options),
             swarm: swarm.clone(),
             settings: read.settings.clone(),

@@ -41,12 +41,12 @@ pub(super) fn describe(
     }
 }
 
-/// Starts swarm and exchange, and in a private fabric the HTTP service for members.
+/// Starts swarm and exchange, and in a private fabric the HTTP service for members. Peers have the `usual_port`.
 pub(super) async fn start_swarm(
     Startup { config, key, sockets, .. }: &mut Startup,
     store: &Store,
     own: &OwnFacts,
-    me: &MemberInfo,
+    (me, usual_port): (&MemberInfo, u16),
     bounds: &Bounds,
     events: &Events,
     stop: &Stop,
@@ -59,7 +59,7 @@ pub(super) async fn start_swarm(
         fabric: FabricTag::of(config.trust_root.as_bytes()),
         heads: Heads::of(config.trust_root, &store.signed_heads()?),
         listen: config.families.addresses(me.address).into_iter().map(swarm_at).collect(),
-        first_peers: reachable.map(swarm_at).collect(),
+        first_peers: reachable.map(|peer| SocketAddr::new(peer, usual_port)).collect(),
         mdns: has_ipv4,
         me: me.clone(),
         objects: Arc::new(store.clone()),
