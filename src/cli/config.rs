@@ -12,6 +12,7 @@ mod import;
 mod load;
 mod parent;
 mod print;
+mod proposed;
 mod replace;
 mod restarts;
 mod secrets;
@@ -43,6 +44,7 @@ use operator::publish::Fabric;
 use super::allow::AllowArgs;
 use super::failure::Kind;
 use super::output::{print_json, print_line};
+use super::propose::Draft;
 use super::target::TargetArgs;
 use basis::{Basis, BasisArgs};
 use load::{CheckArgs, Checked, listed, warn};
@@ -237,6 +239,14 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         Command::Import(args) => import::run(args),
         Command::Replace(args) => replace::run(args),
         Command::Schema => print_line(include_str!("config/schema.json").trim_end()),
+    }
+}
+
+/// Writes the proposal for a command.
+pub(super) fn propose(args: &Args, draft: Draft) -> anyhow::Result<()> {
+    match &args.command {
+        Command::Set { args, .. } => proposed::write(&args.files.path, draft),
+        _ => draft.write(),
     }
 }
 

@@ -29,7 +29,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     for decision in &decisions {
         let time = decision.signed_at.as_deref().unwrap_or("unknown");
         let lost = if decision.lost { "LOST: " } else { "" };
-        table.row(&[&decision.id, &time, &decision.operator, &format!("{lost}{}", decision.line())]);
+        table.row(&[&decision.id, &time, &decision.parties(), &format!("{lost}{}", decision.line())]);
     }
     print_table(&table)?;
     warn_of_conflicts(&fabric);

@@ -4,6 +4,8 @@ use std::fmt;
 
 use node::control::NoNode;
 use operator::plan::Refused;
+use operator::policy::Forbidden;
+use operator::proposal::Invalid;
 use operator::publish::Refusal;
 use serde::Serialize;
 
@@ -29,6 +31,10 @@ pub(super) enum Kind {
     Conflict,
     /// The change would keep machines from booting, and `--allow` does not name that harm.
     Harm,
+    /// The proposal is damaged, or no proposal.
+    InvalidProposal,
+    /// The policy does not allow the proposal.
+    Forbidden,
     /// Any other failure.
     Failed,
 }
@@ -63,6 +69,12 @@ impl Kind {
             Some(Refused::CutOff(_)) => return Self::CutOff,
             Some(Refused::NoNode(_)) => return Self::NoNode,
             Some(Refused::NoRollout) => return Self::NoRollout,
+            None => {}
+        }
+        match error.downcast_ref() {
+            Some(Invalid::Expired(_)) => return Self::Outdated,
+            Some(_) => return Self::InvalidProposal,
+            None if error.is::<Forbidden>() => return Self::Forbidden,
             None => {}
         }
         match error.downcast_ref() {

@@ -17,6 +17,7 @@ use operator::rollouts::Choices;
 
 use super::outlook::Outlook;
 use super::output::{print_json, print_line, print_table};
+use super::propose::Draft;
 use super::target::TargetArgs;
 use listed::{Listed, uses};
 use report::{others, print_parts, row};
@@ -31,6 +32,7 @@ mod keep;
 mod listed;
 mod parts;
 pub(super) mod progress;
+pub(super) mod proposed;
 mod release;
 mod remove;
 mod report;
@@ -96,7 +98,7 @@ struct NameArgs {
 /// Runs the command.
 pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     match args.command {
-        Command::Build(args) => build::run(*args),
+        Command::Build(args) => build::run(*args, None),
         Command::Add(args) => foreign::run(*args),
         Command::Ls(args) => list(&args),
         Command::Show(args) => show(&args),
@@ -110,6 +112,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         Command::Rm(args) => remove::run(&args),
         Command::Keep(args) => keep::run(&args),
         Command::Cache(args) => cache::run(&args),
+    }
+}
+
+/// Writes the proposal for a command.
+pub(super) fn propose(args: Args, draft: Draft) -> anyhow::Result<()> {
+    match args.command {
+        Command::Build(args) => build::run(*args, Some(draft)),
+        _ => draft.write(),
     }
 }
 

@@ -1,11 +1,14 @@
-//! What all commands that sign have in common: the option `--message`, and their name in the log.
+//! What all commands that sign have in common: the options `--message` and `--propose`, and their name in the log.
 
 use std::sync::OnceLock;
 
 use clap::{Arg, ArgMatches, Command};
 
+use super::propose;
+
 /// The commands that sign. Each lets its node catch up before it reads the fabric.
-const SIGNING: [&str; 40] = [
+const SIGNING: [&str; 41] = [
+    "approve",
     "boot cancel",
     "boot once",
     "config replace",
@@ -52,6 +55,8 @@ const WITHOUT_MESSAGE: [&str; 2] = ["key ", "power "];
 const MESSAGE: &str = "message";
 
 static CURRENT: OnceLock<Invocation> = OnceLock::new();
+/// The command of the proposal that this process approves.
+static APPROVED: OnceLock<Invocation> = OnceLock::new();
 
 /// The command that this process runs.
 #[derive(Debug, Default)]
@@ -66,7 +71,12 @@ pub(super) struct Invocation {
 
 /// Returns the command that this process runs.
 pub(super) fn current() -> &'static Invocation {
-    CURRENT.get_or_init(Invocation::default)
+    APPROVED.get().unwrap_or_else(|| CURRENT.get_or_init(Invocation::default))
+}
+
+/// Notes that `approve` continues as the command of its proposal.
+pub(super) fn approve(proposed: Invocation) {
+    APPROVED.get_or_init(|| proposed);
 }
 
 /// Notes the command that the arguments select.
@@ -86,8 +96,13 @@ pub(super) fn begin(mut matches: &ArgMatches) {
     });
 }
 
-/// Adds `--message` to the commands below `group` that sign. `path` has the words that lead to it.
-pub(super) fn with_messages(group: Command, path: &str) -> Command {
+/// Adds the two options to the commands below `group` that have them. `path` has the words that lead to it.
+pub(super) fn with_messages(mut group: Command, path: &str) -> Command {
+    if propose::COMMANDS.contains(&path) {
+        let option = Arg::new(propose::OPTION).long(propose::OPTION).value_name("FILE").help_heading(None);
+        let option = option.value_parser(clap::value_parser!(std::path::PathBuf));
+        group = group.arg(option.help("Only write a proposal for `approve`"));
+    }
     if SIGNING.contains(&path) && !WITHOUT_MESSAGE.iter().any(|start| path.starts_with(start)) {
         let option = Arg::new(MESSAGE).short('m').long(MESSAGE).value_name("TEXT").help_heading(None);
         return group.arg(option.env("BOOTFABRIC_MESSAGE").hide_env(true).help("Why, for `bootfabric log`"));

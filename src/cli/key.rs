@@ -2,6 +2,7 @@
 //!
 //! The root key signs grants and revocations here, and all nodes enforce them.
 
+mod exposure;
 mod revoke;
 
 use std::path::PathBuf;

@@ -4,6 +4,8 @@
 
 mod allocator;
 mod allow;
+mod approval;
+mod approve;
 mod archive;
 mod args;
 mod backup;
@@ -46,6 +48,7 @@ mod own_program;
 mod owners;
 mod page;
 mod power;
+mod propose;
 mod reach;
 mod report;
 mod restore;
@@ -119,6 +122,8 @@ enum Command {
     Rollout(rollout::Args),
     /// Reboot machines cleanly, a few at a time
     Reboot(rollout::reboot::Args),
+    /// Sign what a command with --propose has asked for
+    Approve(approve::Args),
     /// Show who decided what, and when
     Log(decisions::Args),
     /// Settle changes that operators made without knowing of each other
@@ -188,7 +193,7 @@ enum Command {
 #[must_use]
 pub fn main() -> ExitCode {
     announce_commit();
-    let cli = parse().unwrap_or_else(|error| {
+    let (cli, matches) = parse().unwrap_or_else(|error| {
         if error.use_stderr()
             && std::env::args_os().take_while(|word| word != "--").any(|word| word == "--json")
         {
@@ -198,7 +203,31 @@ pub fn main() -> ExitCode {
     });
     output::start_log(cli.verbose);
     model::limits::raise_open_files();
-    let done = match cli.command {
+    let done = propose::Draft::of(&matches).and_then(|draft| match (draft, cli.command) {
+        (None, command) => run(command),
+        (Some(draft), Command::Config(args)) => config::propose(&args, draft),
+        (Some(draft), Command::Image(args)) => image::propose(args, draft),
+        (Some(draft), _) => draft.write(),
+    });
+    match done {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("bootfabric: {error:#}");
+            if invocation::current().wants_json {
+                output::print_failure(failure::Kind::of(&error), &format!("{error:#}"));
+            }
+            if error.is::<::node::control::NoNode>() && lab::is_running() {
+                eprintln!(
+                    "A lab is running. To ask its node: `bootfabric lab exec HOST -- bootfabric COMMAND`"
+                );
+            }
+            ExitCode::from(FAILED)
+        }
+    }
+}
+
+fn run(command: Command) -> anyhow::Result<()> {
+    match command {
         Command::Init(args) => init::run(&args).inspect(|()| own_program::warn()),
         Command::Up(args) => up::run(args),
         Command::Image(args) => image::run(args),
@@ -208,6 +237,7 @@ pub fn main() -> ExitCode {
         Command::Hardware(args) => hardware::run(&args),
         Command::Rollout(args) => rollout::run(&args),
         Command::Reboot(args) => rollout::reboot::run(&args),
+        Command::Approve(args) => approve::run(&args),
         Command::Log(args) => decisions::run(&args),
         Command::Conflict(args) => conflict::run(&args),
         Command::Power(args) => power::run(&args),
@@ -237,21 +267,6 @@ pub fn main() -> ExitCode {
         Command::ScratchUp(args) => disks::set_up(&args),
         Command::SetClock(args) => clock::run(&args),
         Command::Machines(args) => commands_0_1_0::machines::run(&args),
-    };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("bootfabric: {error:#}");
-            if invocation::current().wants_json {
-                output::print_failure(failure::Kind::of(&error), &format!("{error:#}"));
-            }
-            if error.is::<::node::control::NoNode>() && lab::is_running() {
-                eprintln!(
-                    "A lab is running. To ask its node: `bootfabric lab exec HOST -- bootfabric COMMAND`"
-                );
-            }
-            ExitCode::from(FAILED)
-        }
     }
 }
 
@@ -309,11 +324,11 @@ pub fn command() -> clap::Command {
 }
 
 /// Parses the program's arguments.
-fn parse() -> Result<Cli, clap::Error> {
+fn parse() -> Result<(Cli, clap::ArgMatches), clap::Error> {
     let words: Vec<OsString> = std::env::args_os().collect();
     let matches = help::parse(command(), &words)?;
     invocation::begin(&matches);
-    Cli::from_arg_matches(&matches)
+    Ok((Cli::from_arg_matches(&matches)?, matches))
 }
 
 /// Tells the layers below which commit the program was built from: see `build.rs`.

@@ -104,6 +104,15 @@ pub(crate) fn try_print_line(line: &str) -> anyhow::Result<bool> {
     }
 }
 
+/// Prints progress on standard error. If nobody reads that any more, as after a lost SSH connection, the command
+/// continues without messages.
+pub(crate) fn print_progress(text: &str) -> anyhow::Result<()> {
+    if std::io::stderr().write_all(text.as_bytes()).is_err() {
+        nix::unistd::dup2_stderr(std::fs::File::options().write(true).open("/dev/null")?)?;
+    }
+    Ok(())
+}
+
 /// Maximum number of items that [`list`] names.
 const MAX_NAMED: usize = 40;
 

@@ -3,6 +3,7 @@
 use anyhow::ensure;
 use bmc::power::{Action, Boot};
 use clap::Subcommand;
+use model::text::Printable;
 use operator::marks;
 use operator::plan::reboot;
 use serde_json::json;
@@ -12,6 +13,7 @@ use super::bmc_target::{Bmcs, PaceArgs, folded};
 use super::output::{confirm, print_json};
 use super::switching::{FEW, Switched};
 use super::target::TargetArgs;
+use super::{approval, invocation};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -118,7 +120,15 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         ensure!(confirm("Continue?")?, "nothing was changed");
     }
     let reason = if let Command::Off { reason, .. } = &args.command { reason.as_deref() } else { None };
-    let switched = Switched::apply(target, bmcs, pace, names, action, reason.unwrap_or_default())?;
+    let mut reason = reason.unwrap_or_default().to_owned();
+    if let Some(approval) = approval::current() {
+        let what = format!("{} for {}", invocation::current().command, folded(&names));
+        approval.check_power(&bmcs.configuration, &names, &what)?;
+        // Switching has no entry in the log, so the mark names the proposer.
+        reason = Printable::line(format!("for {}: {reason}", approval.proposer).trim_end_matches([':', ' ']))
+            .within(marks::MAX_REASON);
+    }
+    let switched = Switched::apply(target, bmcs, pace, names, action, &reason)?;
     if target.common.json {
         print_json(&json!({ "machines": switched.json() }))?;
     } else {

@@ -226,7 +226,7 @@ impl GroupArgs {
 }
 
 /// Parses a time in whole seconds: `90`, `90s`, `5m` or `1.5h`.
-fn seconds(text: &str) -> Result<u32, String> {
+pub(super) fn seconds(text: &str) -> Result<u32, String> {
     const EXPECTED: &str = "use seconds, or a time such as 90s, 5m, 2h or 3d";
     let text = text.trim();
     if let Ok(seconds) = text.parse() {

@@ -29,7 +29,7 @@ use super::failure::Kind;
 use super::output::print_json;
 use super::reach::Delivery;
 use super::store_0_1_0::convert_old;
-use super::{archive, boot_warnings, invocation};
+use super::{approval, archive, boot_warnings, invocation};
 
 /// How long a node may take to hash and store a new image: a root of some gigabytes on a slow disk.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -269,12 +269,29 @@ impl TargetArgs {
     /// Publishes a plan for `fabric`, and warns of what that changes for machines.
     pub(super) fn carry_out_quietly(&self, fabric: &Fabric, plan: Plan) -> anyhow::Result<Published> {
         self.announce(&plan.effects);
+        if let Some(approval) = approval::current() {
+            approval.check_plan(self, fabric, &plan)?;
+        }
+        self.carry_out_own(fabric, plan)
+    }
+
+    /// As [`Self::carry_out_quietly`], for a plan that needs no approval: it follows from an operator's own rule.
+    pub(super) fn carry_out_own(&self, fabric: &Fabric, plan: Plan) -> anyhow::Result<Published> {
+        self.announce(&plan.effects);
         let mut publication = plan.into_publication();
         let before = boot_warnings::Before::read(fabric);
         publication.check_conflicts(fabric, &self.open()?.heads)?;
         if publication.change(&fabric.heads).is_some() {
             let invocation::Invocation { command, message, .. } = invocation::current();
-            decisions::record(&mut publication, fabric, &self.home()?.operator()?, command, message)?;
+            let proposer = approval::current().map(|approval| approval.proposer.as_str());
+            decisions::record_for(
+                &mut publication,
+                fabric,
+                &self.home()?.operator()?,
+                command,
+                message,
+                proposer,
+            )?;
         }
         let heads = Publication { heads: publication.heads.clone(), ..Publication::default() };
         let published = self.deliver(fabric, publication).or_else(|error| {
@@ -326,7 +343,8 @@ impl TargetArgs {
         Ok(())
     }
 
-    fn deliver(&self, fabric: &Fabric, publication: Publication) -> anyhow::Result<Published> {
+    /// Hands signed heads to the node or the store, without an entry in the log.
+    pub(super) fn deliver(&self, fabric: &Fabric, publication: Publication) -> anyhow::Result<Published> {
         // The node may have started or ended since the fabric was read.
         if self.node_store(&fabric.trust_root)?.is_some() {
             let Delivered { published, reach } =

@@ -17,6 +17,7 @@
 //! | `admission` | whether members admit the listed machines |
 //! | `encrypted` | secrets for some machines only |
 //! | [`compare`] | what changes from one configuration to the next |
+//! | [`confined`] | whether a change stays within some machines |
 //! | [`undone`] | the changes that an older copy would undo |
 //! | [`compat`] | what is signed, so that nodes of earlier releases can read it |
 //! | [`folder`], [`saved`] | the files on an operator's disk, as editors save them |
@@ -31,6 +32,7 @@ pub mod bmc;
 mod check;
 pub mod compare;
 pub mod compat;
+pub mod confined;
 mod devices;
 pub mod directory;
 mod encrypted;

@@ -34,6 +34,7 @@ use linux::module_index::rules::{self, Rules};
 use model::kernel_features;
 
 pub(crate) use self::base::{Base, Programs, read_program};
+pub(crate) use self::base::{PRIVATE, TRUST_ROOT};
 use self::compress::Compressor;
 pub use self::facts::Part;
 pub(crate) use self::facts::{FACTS, Facts, Recorded};

@@ -63,6 +63,7 @@ pub mod oci;
 pub mod options;
 pub mod overlay;
 pub mod progress;
+pub mod proposal;
 pub mod recipe;
 mod reuse;
 mod root;

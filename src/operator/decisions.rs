@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 
 use compact::SortedMap;
 use fabric::heads::{Heads, KnownHead};
+use fabric::id::ObjectId;
 use fabric::store::Store;
 use fabric::trust::{Basis, ChangeId, DatedHead, Head, Operator, Signed, TrustRoot};
 use model::calendar::utc;
@@ -29,6 +30,8 @@ const CHOICES: usize = 14;
 pub const MAX_MESSAGE: usize = 120;
 /// Longest description of a command's effect in bytes. With the message it fills the payload of a head.
 const MAX_WHAT: usize = 110;
+/// Longest name of a proposer in bytes. The description makes room for it.
+pub const MAX_PROPOSER: usize = 32;
 
 /// What one command has signed. Field names are an interface.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +40,9 @@ pub struct Decision {
     pub id: String,
     /// The name of the operator's key.
     pub operator: String,
+    /// Who has proposed it to that operator, if anybody.
+    #[serde(default)]
+    pub proposer: Option<String>,
     /// The time by the signer's clock (RFC 3339); `None` if it is not known.
     pub signed_at: Option<String>,
     /// The command, such as `rollout back`; empty if the log does not have it.
@@ -50,6 +56,13 @@ pub struct Decision {
 }
 
 impl Decision {
+    /// Names its operator, and its proposer if it has one.
+    #[must_use]
+    pub fn parties(&self) -> String {
+        let proposer = self.proposer.as_ref().map(|name| format!(" for {}", Printable::line(name)));
+        format!("{}{}", self.operator, proposer.unwrap_or_default())
+    }
+
     /// Describes it in one line, without its id and its time.
     #[must_use]
     pub fn line(&self) -> String {
@@ -76,7 +89,12 @@ pub fn record(
     command: &str,
     message: &str,
 ) -> anyhow::Result<()> {
-    let Some(change) = publication.change(&fabric.heads) else { return Ok(()) };
+    record_for(publication, fabric, operator, command, message, None)
+}
+
+/// Describes what `publication` decides.
+#[must_use]
+pub fn describe(publication: &Publication, fabric: &Fabric) -> String {
     let is_decision =
         |it: &DatedHead| it.basis.as_ref().is_some_and(|basis| basis.history.is_decided_by(&it.head));
     let decided: Vec<DatedHead> = publication.read().filter(is_decision).collect();
@@ -86,7 +104,25 @@ pub fn record(
         trust_root: fabric.trust_root,
         objects: &publication.objects,
     };
-    let what = words.effect(&decided.iter().map(|it| (&it.head, it.note.as_str())).collect::<Vec<_>>());
+    words.effect(&decided.iter().map(|it| (&it.head, it.note.as_str())).collect::<Vec<_>>())
+}
+
+/// As [`record`], for a change that may have a `proposer`.
+///
+/// # Errors
+/// The same.
+pub fn record_for(
+    publication: &mut Publication,
+    fabric: &Fabric,
+    operator: &Operator,
+    command: &str,
+    message: &str,
+    proposer: Option<&str>,
+) -> anyhow::Result<()> {
+    let Some(change) = publication.change(&fabric.heads) else { return Ok(()) };
+    let proposer = proposer.map(|name| format!("\n{name}")).unwrap_or_default();
+    let what =
+        Printable::line(&describe(publication, fabric)).within(MAX_WHAT.saturating_sub(proposer.len()));
 
     let key = operator.grant().operator().fingerprint();
     let mut slots: Vec<String> = (0..SLOTS).map(|slot| format!("{ENTRY}{slot}/{key}")).collect();
@@ -99,7 +135,7 @@ pub fn record(
     basis.number = latest.unwrap_or(0).saturating_add(1);
     let head = Head { generation: fabric.heads.next_generation(&name), name, target: None };
     let mut entry = DatedHead::new(head, now());
-    entry.note = format!("{command}\n{}\n{message}", Printable::line(&what).within(MAX_WHAT));
+    entry.note = format!("{command}\n{what}\n{message}{proposer}");
     entry.basis = Some(basis);
     publication.heads.push(Signed::sign(operator, &entry)?.bytes().to_vec());
     Ok(())
@@ -132,6 +168,15 @@ impl<'a> Reader<'a> {
         self.words.heads.get(name).map(|known| self.describe(known, &[known]))
     }
 
+    /// Returns who has proposed the settings `id`, if the log still has that.
+    #[must_use]
+    pub fn proposer_of(&self, id: ObjectId) -> Option<String> {
+        let named = format!("({})", id.0.short());
+        let mut decisions = self.entries.values().map(|entry| self.read(entry));
+        let is_it = |it: &Decision| it.what.starts_with("configuration ") && it.what.contains(&named);
+        decisions.find(is_it)?.proposer
+    }
+
     /// Reads an entry of the log. Of another head it reads only who signed it, and when.
     fn read(&self, known: &KnownHead) -> Decision {
         let heads = self.words.heads;
@@ -151,6 +196,7 @@ impl<'a> Reader<'a> {
             command: lines.next().unwrap_or_default(),
             what: lines.next().unwrap_or_default(),
             message: lines.next().unwrap_or_default(),
+            proposer: lines.next(),
             lost: heads.lost().any(|lost| lost.basis.change == known.basis.change),
         }
     }

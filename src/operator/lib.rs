@@ -13,6 +13,8 @@
 //! | [`members`] | the rules for admitting machines to a private fabric |
 //! | [`orders`] | the rules for orders to boot once |
 //! | [`plan`] | what a command would sign, and what that does to machines |
+//! | [`policy`] | what a proposer without a key may change; no I/O |
+//! | [`proposal`] | the file in which a proposer asks for a change |
 //! | [`publish`] | what operators publish: signed heads, objects, blobs |
 //! | [`retention`] | which heads are of no use any more; no I/O |
 //! | [`revoked`] | the keys of machines that operators have revoked |
@@ -34,6 +36,8 @@ pub mod marks;
 pub mod members;
 pub mod orders;
 pub mod plan;
+pub mod policy;
+pub mod proposal;
 pub mod publish;
 pub mod retention;
 pub mod revoked;

@@ -1,7 +1,7 @@
 //! Core: the node keys that an operator has revoked.
 //!
 //! A withdrawn membership has only a name, and a machine can report any name. So a head `revoked-node/ID` records
-//! the key, until an operator admits that key again. Only commands read it: nodes enforce the memberships.
+//! the key, until an operator admits that key again. Nodes ignore the records of such a key.
 
 use config::list;
 use fabric::heads::Heads;
@@ -14,6 +14,11 @@ const PREFIX: &str = "revoked-node/";
 pub fn is_revoked(heads: &Heads, node: NodeId) -> bool {
     let name = format!("{PREFIX}{node}");
     heads.object(&name).is_some() || heads.is_archived(&name)
+}
+
+/// Whether any key may be revoked. That saves asking for each of many nodes.
+pub fn is_any(heads: &Heads) -> bool {
+    heads.below(PREFIX).next().is_some()
 }
 
 /// Returns the head that records whether `node` is `revoked`, unless that is recorded already.

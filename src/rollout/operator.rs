@@ -104,7 +104,8 @@ impl FromStr for Amount {
 
 impl Amount {
     /// Returns this amount of `all` machines, at least 1. `round` is added before the division by 100.
-    fn of(self, all: usize, round: u64) -> u32 {
+    #[must_use]
+    pub fn of(self, all: usize, round: u64) -> u32 {
         match self {
             Self::Count(count) => count,
             Self::Percent(share) => {

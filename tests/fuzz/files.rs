@@ -96,3 +96,33 @@ fn microcode(bytes: &[u8]) -> Option<()> {
 pub(crate) fn event_log(bytes: &[u8]) -> Option<()> {
     linux::efi::event_log::option_roms(bytes).map(drop)
 }
+
+/// Reads a proposal. A fuzzer cannot find the hashes in one, so this also seals the input as the second line, or as the
+/// text of a configuration.
+pub(crate) fn proposal(bytes: &[u8]) -> Option<()> {
+    use config::configuration::folder::Folder;
+    use operator::proposal::{self, Attachment, Proposal};
+
+    let read = |mut input: &[u8]| {
+        let proposal = Proposal::read(&mut input).ok()?;
+        let _ = proposal.check_age(u64::MAX);
+        if let Some(Attachment::Configuration { size, hash }) = proposal.attachment {
+            proposal::read_configuration(&mut input, size, hash).ok()?;
+        }
+        proposal::read_end(&mut input).ok()?;
+        let mut again = Vec::new();
+        proposal.write(&mut again).ok()?;
+        assert_eq!(Proposal::read(&mut again.as_slice()).unwrap(), proposal);
+        Some(())
+    };
+    let line = bytes.trim_ascii_end();
+    let sealed = [b"bootfabric proposal 1\n", line, format!("\n{}\n", Hash::of(line)).as_bytes()].concat();
+    let is_plain = |name: &str| !name.starts_with('/') && name.split('/').all(|part| part != "..");
+    let secret = |name: &str| {
+        assert!(is_plain(name), "the approver would fetch the secret {name:?}");
+        Ok(Vec::new())
+    };
+    let files = Folder::of_proposal([("cluster.toml".to_owned(), bytes.to_vec())].into(), &secret);
+    let has_secret = files.is_ok_and(|folder| folder.files.len() > 1);
+    read(bytes).or_else(|| read(&sealed)).or(has_secret.then_some(()))
+}

@@ -32,6 +32,7 @@ const TARGETS: &[(&str, Target)] = &[
     ("machine-states", machine_states),
     ("membership", fabric::swarm::fuzz::membership),
     ("pe", image::fuzz::pe),
+    ("proposal", files::proposal),
     ("records", |bytes| fabric::swarm::fuzz::records(&parts(bytes))),
     ("redfish", |bytes| bmc::fuzz::redfish(&parts(bytes))),
     ("squashfs", files::squashfs),

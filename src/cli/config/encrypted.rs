@@ -15,6 +15,7 @@ use node::control::Request;
 use node::peers::members::MemberPresence;
 use operator::publish::Fabric;
 
+use super::super::approval;
 use super::super::target::TargetArgs;
 use super::LoadedConfig;
 
@@ -105,8 +106,10 @@ pub(super) fn refuse_exposure(
     let proposed = opened(target, proposed_secrets(fabric));
     let (own, shared): (Vec<_>, Vec<_>) =
         next.files.iter().partition(|(name, _)| readers.contains_key(*name));
-    let secrets: SortedMap<_, _> =
-        active.iter().chain(&proposed).chain(own).map(|(name, content)| (content, name)).collect();
+    // The answer would let a proposer test guesses.
+    let is_known = |(name, _): &(&String, _)| approval::policy().is_none_or(|it| it.has_secret(name));
+    let secrets = active.iter().chain(&proposed).chain(own).filter(is_known);
+    let secrets: SortedMap<_, _> = secrets.map(|(name, content)| (content, name)).collect();
     for (name, content) in shared.into_iter().filter(|(_, it)| !it.is_empty() && !Encrypted::is_marked(it)) {
         if let Some(secret) = secrets.get(content) {
             bail!(

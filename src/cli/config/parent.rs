@@ -10,10 +10,12 @@ use fabric::id::ObjectId;
 use fabric::trust::{ConfigurationFiles, Head, OperatorId, Settings, Verified};
 use model::settings;
 use model::text::Printable;
+use operator::decisions::Reader;
 use operator::home::Home;
 use operator::publish::{Fabric, Signature};
 use serde::Serialize;
 
+use super::super::approval;
 use super::super::failure::Kind;
 use super::super::target::TargetArgs;
 use super::find_earlier;
@@ -109,22 +111,29 @@ impl Losses {
         let is_unrelated = copied.is_some() && seen.is_none() && !is_nearest_to_active(&history, files);
         let seen = if is_unrelated { history.len().checked_sub(1) } else { seen };
         let mut losses = Self { is_unrelated, ..Self::default() };
-        let mut note_key = |key: OperatorId, name: &str| {
-            // A revoked key may be the one that this computer had before.
-            if key != own && !fabric.heads.is_revoked(key) {
+        let log = Reader::new(&fabric.heads, &fabric.store, fabric.trust_root);
+        let proposer = approval::current().map(|approval| &approval.proposer);
+        let mut note_key = |id: Option<ObjectId>, key: OperatorId, name: &str| {
+            let is_own = match proposer {
+                // The approver's key signs for many.
+                Some(proposer) => id.and_then(|id| log.proposer_of(id)).as_ref() == Some(proposer),
+                // A revoked key may be the one that this computer had before.
+                None => key == own || fabric.heads.is_revoked(key),
+            };
+            if !is_own {
                 losses.others.insert(name.to_owned());
             }
         };
         if is_unrelated {
-            chain.iter().for_each(|(_, known)| note_key(known.operator, &known.operator_name));
+            chain.iter().for_each(|(id, known)| note_key(Some(*id), known.operator, &known.operator_name));
         }
         if let Some(known) = pending(fabric) {
-            note_key(known.operator, &known.operator_name);
+            note_key(None, known.operator, &known.operator_name);
             losses.pending = Some(known.operator_name.clone());
         }
         for changes in undone(&history, seen, files).chunk_by(|a, b| a.by == b.by) {
             let Some((id, known)) = changes.first().and_then(|first| chain.get(first.by)) else { continue };
-            note_key(known.operator, &known.operator_name);
+            note_key(Some(*id), known.operator, &known.operator_name);
             losses.undone.push(Loss {
                 generation: known.statement.generation,
                 id: *id,
@@ -177,8 +186,9 @@ impl Losses {
         let others: Vec<String> = self.others.iter().map(|name| format!("`{name}`")).collect();
         Err(Kind::Outdated.error(format!(
             "this would undo changes by {}, so nothing was changed: add them to your files, or undo them with \
-             --parent {active} instead of --no-undo",
-            others.join(" and ")
+             --parent {active}{}",
+            others.join(" and "),
+            if approval::current().is_some() { "" } else { " instead of --no-undo" }
         )))
     }
 }

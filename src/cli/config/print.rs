@@ -1,14 +1,16 @@
 //! What the commands of `bootfabric config` print.
 
+use std::collections::VecDeque;
 use std::io::Write;
 
 use compact::SortedMap;
 use config::configuration::compare::{Difference, FieldChange, FileChange, printable};
 use config::configuration::explain::Explained;
+use config::configuration::folder::secret_names;
 use fabric::id::ObjectId;
 use fabric::trust::{ConfigurationFiles, Settings, Verified};
 use linux::root_dir::{Node, Owner};
-use model::text::Table;
+use model::text::{Printable, Table};
 use operator::publish::Fabric;
 
 use super::super::output::{print_json, print_line, print_table};
@@ -55,7 +57,7 @@ fn is_scratch(field: &str) -> bool {
 
 /// Prints what changes.
 pub(super) fn difference(difference: &Difference, mut to: impl Write) -> anyhow::Result<()> {
-    let Difference { fields, files, others, hosts, machines, reboot } = difference;
+    let Difference { fields, files, .. } = difference;
     if fields.is_empty() && files.is_empty() {
         writeln!(to, "nothing changes")?;
         return Ok(());
@@ -81,6 +83,59 @@ pub(super) fn difference(difference: &Difference, mut to: impl Write) -> anyhow:
         };
         writeln!(to, "{sign} {name}")?;
     }
+    reach(difference, to)
+}
+
+/// Prints what changes between the `old` and the `new` files, and leaves out nothing but secrets: a stranger wrote them.
+pub(super) fn in_full(
+    difference: &Difference,
+    old: &ConfigurationFiles,
+    new: &ConfigurationFiles,
+    mut to: impl Write,
+) -> anyhow::Result<()> {
+    for FieldChange { field, old, new } in &difference.fields {
+        for (sign, value) in [('-', old), ('+', new)] {
+            if let Some(value) = value {
+                writeln!(to, "{sign} {field} = {}", Printable::line(&serde_json::to_string(value)?))?;
+            }
+        }
+    }
+    let secrets = &secret_names(old) | &secret_names(new);
+    for FileChange { name, .. } in &difference.files {
+        let text =
+            |files: &ConfigurationFiles| String::from_utf8(files.get(name).cloned().unwrap_or_default());
+        match (text(old), text(new)) {
+            _ if !new.contains_key(name) => writeln!(to, "- {name}")?,
+            _ if secrets.contains(name) => writeln!(to, "~ {name}: a secret")?,
+            (Ok(before), Ok(after)) => {
+                writeln!(to, "~ {name}:")?;
+                for (sign, line) in changed_lines(&before, &after) {
+                    writeln!(to, "    {sign} {}", Printable::line(line))?;
+                }
+            }
+            _ => writeln!(to, "~ {name}: no text, so it is not shown")?,
+        }
+    }
+    reach(difference, to)
+}
+
+/// Returns the lines of both texts from the first to the last that differs, each with its sign.
+fn changed_lines<'a>(old: &'a str, new: &'a str) -> Vec<(char, &'a str)> {
+    let [mut old, mut new] = [old, new].map(|text| text.lines().collect::<VecDeque<_>>());
+    while !old.is_empty() && old.front() == new.front() {
+        old.pop_front();
+        new.pop_front();
+    }
+    while !old.is_empty() && old.back() == new.back() {
+        old.pop_back();
+        new.pop_back();
+    }
+    old.into_iter().map(|line| ('-', line)).chain(new.into_iter().map(|line| ('+', line))).collect()
+}
+
+/// Prints which machines a change reaches.
+fn reach(difference: &Difference, mut to: impl Write) -> anyhow::Result<()> {
+    let Difference { fields, others, hosts, machines, reboot, .. } = difference;
     if machines.is_empty() {
         writeln!(to, "0 machines change")?;
     } else if machines.len() == 1 {

@@ -51,6 +51,11 @@ impl SecretArgs {
         }
     }
 
+    /// Returns the secret `name` from the command; `None` without one.
+    pub(super) fn fetch(&self, name: &str) -> anyhow::Result<Option<Vec<u8>>> {
+        self.secret_command.as_ref().map(|command| self.ask(command, name)).transpose()
+    }
+
     fn ask(&self, command: &str, name: &str) -> anyhow::Result<Vec<u8>> {
         let mut printed = self.printed.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(content) = printed.get(name) {

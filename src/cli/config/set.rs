@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use config::configuration::Problems;
 use config::list::Secret;
 use fabric::id::ObjectId;
 use fabric::trust::{Head, Settings};
@@ -13,13 +14,13 @@ use operator::publish::Fabric;
 use super::super::compat::{v0_1_1, v0_1_4};
 use super::super::output::{confirm, has_terminal};
 use super::super::target::{TargetArgs, warn_of_conflicts};
-use super::super::{families, member, owners};
+use super::super::{approval, families, member, owners};
 use super::effects::{Effects, Side};
-use super::load::{Checked, listed, warn};
+use super::load::{Checked, listed_as, warn};
 use super::waves::{self, WaveArgs};
 use super::{
-    FileArgs, LoadedConfig, Outcome, SetArgs, encrypted, http_port, parent, print, site_server, subnet,
-    too_old,
+    FileArgs, LoadedConfig, Outcome, SetArgs, encrypted, http_port, parent, print, proposed, site_server,
+    subnet, too_old,
 };
 
 /// Where the files to sign come from.
@@ -29,6 +30,8 @@ pub(super) enum Origin<'a> {
     Disk(&'a Path),
     /// Earlier settings, and their id.
     Log(ObjectId, &'a Settings),
+    /// The proposal that this process approves.
+    Proposal,
 }
 
 impl Origin<'_> {
@@ -37,6 +40,7 @@ impl Origin<'_> {
         match self {
             Self::Disk(path) => path.display().to_string(),
             Self::Log(_, earlier) => format!("configuration {}", earlier.generation),
+            Self::Proposal => "the proposal".to_owned(),
         }
     }
 
@@ -68,11 +72,14 @@ pub(super) fn run(args: &SetArgs, waves: Option<&WaveArgs>) -> anyhow::Result<Ou
     let FileArgs { path, checks, target } = &args.files;
     let fabric = target.open()?;
     let settings = subnet::assume(fabric.settings()?, args.subnet)?;
-    let next = Checked::read(path, &args.secrets, Some(&fabric), &settings, *checks);
-    let next = next.map_err(|error| listed(path, error))?;
+    let (origin, next) = match approval::current().and_then(|approval| approval.files.as_ref()) {
+        Some(files) => (Origin::Proposal, proposed::read(args, files, &fabric, &settings)),
+        None => (Origin::Disk(path), Checked::read(path, &args.secrets, Some(&fabric), &settings, *checks)),
+    };
+    let next = next.map_err(|error| listed_as(&origin.name(), error))?;
     let options = Options {
         target,
-        origin: Origin::Disk(path),
+        origin,
         yes: args.yes,
         parent: args.parent.as_deref(),
         no_undo: args.no_undo,
@@ -92,6 +99,10 @@ pub(super) fn apply(
 ) -> anyhow::Result<Outcome> {
     let findings = next.faults(Some(fabric), settings);
     warn("note", &findings.notes);
+    // Nobody reads a warning there, and the proposer lacks the images for `config check`.
+    if approval::policy().is_some() && !findings.problems.is_empty() {
+        return Err(listed_as(&options.origin.name(), Problems(findings.problems).into()));
+    }
     warn("warning", &findings.problems);
     sign(options, fabric, next)
 }
@@ -150,6 +161,7 @@ fn sign(options: &Options<'_>, fabric: &Fabric, checked: &Checked) -> anyhow::Re
     } else {
         match origin {
             Origin::Disk(path) => parent::Losses::find(target, fabric, home.copy_at(path), &next.files)?,
+            Origin::Proposal => parent::Losses::find(target, fabric, None, &next.files)?,
             Origin::Log(id, _) => parent::Losses::find(target, fabric, Some(id), &next.files)?.of_others(),
         }
     };
@@ -247,7 +259,11 @@ fn is_lost(target: &TargetArgs, fabric: &Fabric, next: &LoadedConfig) -> bool {
 fn print_changes(now: &LoadedConfig, next: &LoadedConfig, is_encrypted_again: bool) -> anyhow::Result<()> {
     let changes = now.changes_to(next);
     if !changes.fields.is_empty() || !changes.files.is_empty() {
-        print::difference(&changes, std::io::stderr().lock())?;
+        if approval::current().is_some_and(|approval| approval.policy.is_none()) {
+            print::in_full(&changes, &now.files, &next.files, std::io::stderr().lock())?;
+        } else {
+            print::difference(&changes, std::io::stderr().lock())?;
+        }
     } else if is_encrypted_again {
         eprintln!("the settings stay the same, and files are encrypted again");
     } else if now.files == next.files {

@@ -11,15 +11,18 @@ use model::units::human_seconds;
 use node::control::ask_node;
 use node::control::status::Status;
 use node::control::status::versions::Versions;
+use operator::decisions::Reader;
 use operator::machines::{self, Machine};
 use operator::plan::configure::Configured;
 use operator::plan::rollouts::{self, Changed};
 use operator::plan::{Plan, reboot, waves};
+use operator::policy::Forbidden;
 use operator::publish::Fabric;
 use operator::view::View;
 use rollout::{Action, CONFIG, Rollout, State};
 use serde::Serialize;
 
+use super::super::approval;
 use super::super::failure::Kind;
 use super::super::output::confirm;
 use super::super::rollout::commands::TurnArgs;
@@ -190,7 +193,18 @@ fn concerned<'a>(
             || changes.others && !now.configuration.lists(&machine.name)
             || machine.mac.is_some_and(|mac| cards.contains(&mac))
     };
-    waves::machines(view, &concerns, status.mac.parse().ok())
+    // A policy has proved that nothing changes for other machines, which the comparison above does not always know.
+    let concerns = |machine: &Machine| {
+        concerns(machine)
+            && approval::policy().is_none_or(|it| it.covers(&now.configuration, Some(&machine.name)))
+    };
+    let machines = waves::machines(view, &concerns, status.mac.parse().ok())?;
+    let is_marked = |machine: &Machine| machine.is_online && machine.is_excused() && concerns(machine);
+    if approval::policy().is_some() && machines.is_empty() && view.machines.iter().any(is_marked) {
+        let why = "all running machines that it concerns are marked, so none would try it first";
+        anyhow::bail!(Forbidden(why.to_owned()));
+    }
+    Ok(machines)
 }
 
 /// Leaves out the machines whose nodes cannot take a turn, and warns of them.
@@ -286,7 +300,14 @@ pub(super) fn warn_of_pending(options: &Options<'_>, view: &View<'_>, at_once: b
     let Some(pending) = fabric.pending_waves().filter(|waves| !waves.is_back()) else { return Ok(()) };
     let head = fabric.heads.get(&operator::waves::head()).context("the waves have no head")?;
     let signer = Printable::line(&head.operator_name);
-    if options.no_undo && head.operator != options.target.home()?.operator()?.grant().operator() {
+    let is_own = match approval::current() {
+        Some(approval) => {
+            let latest = Reader::new(&fabric.heads, &fabric.store, fabric.trust_root).latest(&head.head.name);
+            latest.and_then(|decision| decision.proposer).as_ref() == Some(&approval.proposer)
+        }
+        None => head.operator == options.target.home()?.operator()?.grant().operator(),
+    };
+    if options.no_undo && !is_own {
         return Err(Kind::Outdated.error(format!(
             "configuration {} of `{signer}` goes in waves, so nothing was changed: wait until it is finished or taken back",
             pending.to

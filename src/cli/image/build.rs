@@ -20,10 +20,12 @@ use model::text::Printable;
 use operator::publish::Fabric;
 
 use super::super::owners;
+use super::super::propose::Draft;
 use super::super::target::TargetArgs;
 use super::parts::{self, Parts};
 use super::progress::Bars;
-use super::report::Report;
+use super::proposed::{self, FabricFacts};
+use super::report::{self, Report};
 use super::{add, default_version, last_version, print_what_boots};
 
 #[derive(Debug, clap::Args)]
@@ -88,14 +90,19 @@ pub(super) struct BuildArgs {
     #[arg(long)]
     plain_http: bool,
     #[command(flatten)]
+    facts: FabricFacts,
+    #[command(flatten)]
     parts: Parts,
     #[command(flatten)]
     target: TargetArgs,
 }
 
-pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
+/// Builds the image, and signs it or writes it into the `draft` of a proposal.
+pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
     let source = args.source.or(args.root).context("name a source")?;
-    let operator = args.target.home()?.operator()?;
+    if draft.is_none() {
+        args.target.home()?.operator()?;
+    }
     let recipe = match &source {
         ImageSource::Root(path)
             if path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("toml")) =>
@@ -107,7 +114,8 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     let of_recipe = |field: fn(&Recipe) -> Option<&String>| recipe.as_ref().and_then(field).cloned();
     let name = args.name.or_else(|| of_recipe(|recipe| recipe.name.as_ref()));
     let name = name.context("the image needs a name: use --name, or `name` in a recipe")?;
-    let fabric = args.target.open()?;
+    let destination = args.facts.open(&args.target, draft.is_some())?;
+    let fabric = &destination.fabric;
     let platform = args.arch.unwrap_or(recipe.as_ref().map_or(arch::OWN, |recipe| recipe.arch).into());
     let arch = platform.arch;
     anyhow::ensure!(
@@ -115,18 +123,20 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
         "only container images have variants such as {platform}: use --arch {}",
         arch::debian(arch)
     );
-    secure_boot::check_arch(&fabric, arch)?;
-    let version = match args.version.or_else(|| of_recipe(|recipe| recipe.version.as_ref())) {
+    secure_boot::check_arch(fabric, arch)?;
+    let version = args.version.or_else(|| of_recipe(|recipe| recipe.version.as_ref()));
+    let has_version = version.is_some();
+    let version = match version {
         Some(version) => version,
-        None => default_version(&fabric, &name, arch)?,
+        None => default_version(fabric, &name, arch)?,
     };
     let _temporary = image::gather_temporary_files()?;
-    let mut build_store = BuildStore::create(&fabric)?;
+    let mut build_store = BuildStore::create(fabric)?;
     let mut options = args.parts.options(args.shim);
     if let Some(recipe) = &recipe {
         options.fill_from(recipe.options.clone());
     }
-    let last = last_version(&fabric, &name, arch)?;
+    let last = last_version(fabric, &name, arch)?;
     let mut kept = None;
     if let Some(last) = last.as_ref().filter(|_| !args.defaults) {
         kept = follow(last, &mut options, recipe.is_some(), &build_store);
@@ -136,15 +146,15 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
         build_store.reuse_nothing();
     }
     build_store.ids_from = match &args.ids_from {
-        Some(selector) => Some(named_accounts(&fabric, selector, arch)?),
-        None if recipe.is_some() && !args.new_ids => last_accounts(&fabric, &name, arch)?,
+        Some(selector) => Some(named_accounts(fabric, selector, arch)?),
+        None if recipe.is_some() && !args.new_ids => last_accounts(fabric, &name, arch)?,
         None => None,
     };
     let work = build_store.directory()?;
     let bars = Bars::default();
     // Checked before the source, which can take minutes.
     let pending = RootSource::Tar(work.join("root.tar"));
-    let private = fabric.settings()?.private;
+    let private = destination.is_private;
     let mut shim = ShimSource::None;
     if options.shim {
         shim = ShimSource::Distribution(recipe.is_some().then(|| make::downloads(&work)));
@@ -156,9 +166,11 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     for doubt in image::inputs::doubts(&request.program, loaders)? {
         eprintln!("Warning: {doubt}");
     }
-    secure_boot::check(&fabric, &Keys::of(&args.target.home()?), &request.cmdline)?;
-    versions::check_new(&fabric, &request.name, &request.version, arch)?;
-    versions::check_kind(&fabric, &request.name, false)?;
+    if draft.is_none() {
+        secure_boot::check(fabric, &Keys::of(&args.target.home()?), &request.cmdline)?;
+    }
+    versions::check_new(fabric, &request.name, &request.version, arch)?;
+    versions::check_kind(fabric, &request.name, false)?;
     if recipe.is_some() || !matches!(source, ImageSource::Root(_)) {
         check_kernel(&request, wanted)?;
     }
@@ -171,7 +183,7 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
             recipe.kernel = None;
         }
         let caching = Caching {
-            cache: &Cache::at(args.target.home()?.recipe_cache()?),
+            cache: &Cache::at(destination.cache.clone()),
             reuse: !args.no_cache,
             warn: &|error| eprintln!("Warning: {error:#}"),
         };
@@ -192,6 +204,13 @@ pub(super) fn run(args: BuildArgs) -> anyhow::Result<()> {
     let mut built = build_with(&request, wanted, &shim, &fabric.trust_root, &build_store, &bars)?;
     built.notes.extend(variant_note);
     let has_ipv6 = image::ipv6::is_in_program(&request.program)?;
+    if let Some(draft) = draft {
+        report::warnings(&built, &request.modules, request.shell, private)
+            .iter()
+            .for_each(|it| eprintln!("{it}"));
+        return proposed::write(draft, &build_store, &built.release, has_version, has_ipv6);
+    }
+    let operator = args.target.home()?.operator()?;
     let id = add(&args.target, &operator, &build_store, &mut built.release, Some(has_ipv6), None, &bars)?;
     let report = Report {
         id,

@@ -102,7 +102,7 @@ pub(super) fn after_build(target: &TargetArgs) {
         let fabric = target.open()?;
         let Retired { plan, versions, rollouts } = retire::apply(&target.view(&fabric)?, &operator)?;
         if !plan.publication().heads.is_empty() {
-            target.carry_out_quietly(&fabric, plan)?;
+            target.carry_out_own(&fabric, plan)?;
         }
         anyhow::Ok(Removal { removed: versions, rollouts, freed: 0 }.names())
     };

@@ -55,7 +55,7 @@ impl Report<'_> {
             return Ok(());
         }
         self.print_sizes()?;
-        let mut warnings = self.warnings(fabric.settings()?.private);
+        let mut warnings = warnings(self.built, self.modules, self.wants_shell, fabric.settings()?.private);
         warnings.extend(of_network);
         self.print_new(&fabric, &warnings);
         Ok(())
@@ -90,51 +90,6 @@ impl Report<'_> {
         print_line(&format!("  release {id}"))
     }
 
-    fn warnings(&self, is_private: bool) -> Vec<String> {
-        let built = self.built;
-        let mut warnings = built.notes.clone();
-        if !built.other_kernels.is_empty() {
-            warnings.push(format!(
-                "Other kernels, which the image does not use: {}.",
-                built.other_kernels.join(", ")
-            ));
-        }
-        if !built.absent_modules.is_empty() {
-            let absent: Vec<_> = built.absent_modules.iter().map(|absent| absent.module.as_str()).collect();
-            warnings.push(format!(
-                "Drivers of {} that this kernel lacks: {}.",
-                self.modules.join(", "),
-                absent.join(", ")
-            ));
-        }
-        warnings.extend(missing_firmware(&built.firmware.missing));
-        if let Some((first, rest)) = built.firmware.too_large.split_first() {
-            warnings.push(format!(
-                "Firmware that drivers may request is left out as too large: {first}{}.",
-                others(rest.len())
-            ));
-        }
-        if self.wants_shell && built.first_stage.iter().all(|part| !part.name.contains("shell")) {
-            let source = if built.release.arch == model::arch::OWN {
-                "Debian package busybox-static".to_owned()
-            } else {
-                format!("`{}`", image::cross::install_commands(built.release.arch))
-            };
-            warnings.push(format!("The first stage has no emergency shell ({source} provides one)."));
-        }
-        if !built.secrets.is_empty() {
-            let readers = if is_private { "Every member of the fabric" } else { "Anybody on the network" };
-            let mut lines = vec![format!("{readers} can read these secrets in the image:")];
-            let listed = built.secrets.iter().take(MAX_SECRETS);
-            lines.extend(listed.map(|secret| format!("  {:<16} /{}", secret.kind, secret.path)));
-            if built.secrets.len() > MAX_SECRETS {
-                lines.push(format!("  {} more (--json lists all)", built.secrets.len() - MAX_SECRETS));
-            }
-            warnings.push(lines.join("\n"));
-        }
-        warnings
-    }
-
     /// Prints those `warnings` that this computer has not printed for the last version, and remembers all.
     fn print_new(&self, fabric: &Fabric, warnings: &[String]) {
         let Release { name, arch, .. } = &self.built.release;
@@ -159,6 +114,56 @@ impl Report<'_> {
         // Without the file, the next build prints all.
         let _ = fs::create_dir_all(directory).and_then(|()| fs::write(file, record));
     }
+}
+
+/// Returns the warnings about a version that was `built` with these sets of `modules`.
+pub(super) fn warnings(
+    built: &Built,
+    modules: &[String],
+    wants_shell: bool,
+    is_private: bool,
+) -> Vec<String> {
+    let mut warnings = built.notes.clone();
+    if !built.other_kernels.is_empty() {
+        warnings.push(format!(
+            "Other kernels, which the image does not use: {}.",
+            built.other_kernels.join(", ")
+        ));
+    }
+    if !built.absent_modules.is_empty() {
+        let absent: Vec<_> = built.absent_modules.iter().map(|absent| absent.module.as_str()).collect();
+        warnings.push(format!(
+            "Drivers of {} that this kernel lacks: {}.",
+            modules.join(", "),
+            absent.join(", ")
+        ));
+    }
+    warnings.extend(missing_firmware(&built.firmware.missing));
+    if let Some((first, rest)) = built.firmware.too_large.split_first() {
+        warnings.push(format!(
+            "Firmware that drivers may request is left out as too large: {first}{}.",
+            others(rest.len())
+        ));
+    }
+    if wants_shell && built.first_stage.iter().all(|part| !part.name.contains("shell")) {
+        let source = if built.release.arch == model::arch::OWN {
+            "Debian package busybox-static".to_owned()
+        } else {
+            format!("`{}`", image::cross::install_commands(built.release.arch))
+        };
+        warnings.push(format!("The first stage has no emergency shell ({source} provides one)."));
+    }
+    if !built.secrets.is_empty() {
+        let readers = if is_private { "Every member of the fabric" } else { "Anybody on the network" };
+        let mut lines = vec![format!("{readers} can read these secrets in the image:")];
+        let listed = built.secrets.iter().take(MAX_SECRETS);
+        lines.extend(listed.map(|secret| format!("  {:<16} /{}", secret.kind, secret.path)));
+        if built.secrets.len() > MAX_SECRETS {
+            lines.push(format!("  {} more (--json lists all)", built.secrets.len() - MAX_SECRETS));
+        }
+        warnings.push(lines.join("\n"));
+    }
+    warnings
 }
 
 /// Warns of a firewall in the image that the configuration does not open, and of settings for cards that have no effect.

@@ -4,6 +4,7 @@ use anyhow::{Context, bail, ensure};
 use compact::SortedMap;
 use config::configuration::names::fold;
 use fabric::heads::KnownHead;
+use fabric::id::NodeId;
 use fabric::trust::{Head, RootKey};
 use model::calendar::utc;
 use model::foreign::once;
@@ -11,6 +12,7 @@ use node::control::{Request, ask_node};
 use operator::conflicts;
 use operator::publish::{Fabric, Intent, Signer, now};
 
+use super::exposure::Exposure;
 use super::{Key, RootArgs, listing};
 use crate::cli::compat::v0_1_1;
 use crate::cli::output::{confirm, print_line};
@@ -24,6 +26,9 @@ const MIN_DIGITS: usize = 8;
 What this directory knows of the key's changes stays in force: the command lists
 it, and the root key signs it again. Nodes drop everything else that the key has
 signed, or signs later. So run it beside a node that is connected to the fabric.
+
+In a private fabric, the computers that have joined with the key lose their
+membership. The command ends with the secrets that you should change.
 
 To undo what a thief signed, revoke the key in a backup from before the theft,
 then start the node. See docs/guide/keys.md.")]
@@ -51,11 +56,20 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         key.revoked || keys.iter().any(|other| !other.revoked && other.key != key.key),
         "{label} is the last operator key, and nothing was changed: first create another with `bootfabric key replace NAME`"
     );
-    let kept: Vec<&KnownHead> =
-        fabric.heads.signed_by(key.key).filter(|known| !known.head.name.starts_with(Head::LOG)).collect();
+    let status = target.status(&fabric)?;
+    let exposure = Exposure::of(&fabric, key.key, status.as_ref().map(|status| NodeId(status.node)));
+    let computers = exposure.computers();
+    let stays = |known: &&KnownHead| {
+        let name = &known.head.name;
+        !name.starts_with(Head::LOG) && computers.iter().all(|computer| Head::member(computer) != *name)
+    };
+    let kept: Vec<&KnownHead> = fabric.heads.signed_by(key.key).filter(stays).collect();
     if !key.revoked {
-        let is_connected = target.status(&fabric)?.is_some_and(|status| !status.peers.is_empty());
+        let is_connected = status.is_some_and(|status| !status.peers.is_empty());
         explain(&key, &kept, is_connected);
+        if !computers.is_empty() {
+            eprintln!("The key's computers lose their membership: {}", computers.join(", "));
+        }
         if is_connected {
             v0_1_1::warn_of_revocation(&ask_node(&target.node.state, &Request::Status, None)?);
         }
@@ -73,6 +87,10 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
             }
             eprintln!("warning: {error:#}");
         }
+        exposure.withdraw(target, &root).with_context(|| {
+            let names = computers.join(", ");
+            format!("the key is revoked, but its computers are still members: run `bootfabric member revoke` for {names}")
+        })?;
         // Nodes know an order by the hash of its head, which the root key has signed again.
         for (image, machines) in orders {
             let names = fold(machines.iter().map(String::as_str));
@@ -82,11 +100,13 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
             })?;
         }
     }
+    exposure.print_advice();
     if target.common.json {
         let kept: Vec<&str> = kept.iter().map(|known| known.head.name.as_str()).collect();
-        return target.print_json(
-            &serde_json::json!({ "name": key.name, "key": key.key, "revoked": true, "kept": kept }),
-        );
+        return target.print_json(&serde_json::json!({
+            "name": key.name, "key": key.key, "revoked": true, "kept": kept, "withdrawn": computers,
+            "secrets": exposure.secrets,
+        }));
     }
     print_line(&format!("the key {label} is revoked"))
 }

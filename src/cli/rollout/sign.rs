@@ -26,12 +26,14 @@ use rollout::{Action, Rollout, State};
 use super::super::outlook::{Outlook, architectures};
 use super::super::output::{confirm, has_terminal, print_json, print_line};
 use super::super::target::TargetArgs;
-use super::super::{families, naming};
+use super::super::{approval, families, naming};
 use super::commands::check_syntax;
-use super::{BackArgs, FinishArgs, GroupArgs, How, ResumeArgs, SkipArgs, StartArgs, print, restart};
+use super::{BackArgs, FinishArgs, GroupArgs, How, ResumeArgs, SkipArgs, StartArgs, print, restart, wait};
 
 /// How long a listed machine may take to report its image. An operator's computer may be listed, and never does.
 const FIRST_REPORT: Duration = Duration::from_secs(2);
+/// What messages call a rollout that the command follows.
+const SUBJECT: &str = "the rollout";
 
 pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
     let StartArgs { target, group, .. } = args;
@@ -62,7 +64,9 @@ pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
     print_notes(&participants.notes(Some(rollout)));
     print_notes(&start.warnings);
     warn_about_start(&view, group, rollout)?;
-    let differences = differences(&fabric, rollout);
+    // The comparison may run an image's `rpm`, and an approver runs nothing of a proposer's.
+    let differences =
+        if approval::current().is_some() { SortedMap::new() } else { differences(&fabric, rollout) };
     let left_out = participants.left_out(rollout);
     let result = serde_json::json!({ "group": group, "rollout": rollout, "left_out": left_out, "differences": differences });
     if !target.common.json {
@@ -86,8 +90,17 @@ pub(super) fn start(args: &StartArgs) -> anyhow::Result<()> {
     };
     ensure!(args.yes || confirm("Start it?")?, "nothing was changed");
     target.carry_out(&fabric, plan)?;
+    // The proposer has no node from which it could follow the rollout.
+    let follows = approval::policy().is_some();
+    if follows {
+        let (fabric, known) = wait::until_done(target, rollout.id, SUBJECT)?;
+        wait::finish(target, &fabric, &known, SUBJECT, &[])?;
+    }
     if target.common.json {
         return target.print_json(&result);
+    }
+    if follows {
+        return print_line(&format!("{group}: the rollout of {} is finished", args.image));
     }
     if rollout.action == Action::Finished {
         return print_line("signed; power the machines on");

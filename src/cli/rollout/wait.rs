@@ -14,6 +14,7 @@ use rollout::Action;
 use rollout::operator::Change;
 use rollout::status::{RolloutStatus, Verdict};
 
+use super::super::output::print_progress;
 use super::super::target::TargetArgs;
 use super::{POLL, print};
 
@@ -60,7 +61,7 @@ pub(crate) fn until_done(
             text = format!("{}\n", text.lines().next().unwrap_or_default());
         }
         if text != shown {
-            eprint!("{text}");
+            print_progress(&text)?;
             shown = text;
         }
         match known.verdict() {

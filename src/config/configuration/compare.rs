@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 
 use super::file::field;
-use super::layer::{Entry, SystemLayer};
+use super::layer::SystemLayer;
 use super::text::{Texts, is_text};
 use super::{Configuration, Machine};
 
@@ -192,19 +192,9 @@ impl Layers<'_> {
 
     /// Whether a layer names a file that changed.
     fn names_changed(&self, layer: &SystemLayer) -> bool {
-        let files = layer.files.values().filter_map(|entry| match entry {
-            Entry::Is(file) => Some(file),
-            Entry::Removed => None,
-        });
-        let packages = layer.packages.values().filter_map(|entry| match entry {
-            Entry::Is(package) => Some([&package.run, &package.unpack]),
-            Entry::Removed => None,
-        });
         // A template may also list other machines.
-        let lists = self.others_change && files.clone().any(|file| file.template.is_some());
-        let named = files.flat_map(|file| [&file.template, &file.source, &file.secret, &file.encrypted]);
-        let mut named = named.chain(packages.flatten()).chain([&layer.user_data]).flatten();
-        lists || named.any(|name| self.touched.contains(name.get_ref()))
+        let lists = self.others_change && layer.templates().next().is_some();
+        lists || layer.named_files().any(|name| self.touched.contains(name))
     }
 }
 

@@ -96,6 +96,11 @@ impl LeftOut {
     }
 }
 
+/// Whether only signing makes a file of this name.
+pub(super) fn is_generated(name: &str) -> bool {
+    name.starts_with(LATER)
+}
+
 /// Returns the files to sign for the valid configuration `written`.
 ///
 /// # Errors

@@ -83,6 +83,44 @@ impl Folder {
         Ok(folder)
     }
 
+    /// Reads the files at `path` for a proposal, which has none of the fields `secret` and `encrypted`.
+    ///
+    /// # Errors
+    /// The same as for [`Self::read`], and if such a file is on the disk.
+    pub fn read_without_secrets(path: &Path) -> anyhow::Result<ConfigurationFiles> {
+        let mut files = Self::read_with(path, Some(&|_| Ok(Vec::new())))?.files;
+        for name in secret_names(&files) {
+            files.remove(&name);
+        }
+        Ok(files)
+    }
+
+    /// Completes the `files` of a proposal with their secrets.
+    ///
+    /// # Errors
+    /// If a secret is not available, or the files are not as [`Self::read_without_secrets`] returns them.
+    pub fn of_proposal(mut files: ConfigurationFiles, secrets: SecretSource<'_>) -> anyhow::Result<Self> {
+        // Nodes would read such a file in place of the texts that are judged.
+        if let Some(name) = files.keys().find(|name| compat::is_generated(name)) {
+            bail!("the proposal has the file {name}, which only signing may add");
+        }
+        for name in secret_names(&files) {
+            let shown = name.escape_debug();
+            ensure!(
+                !files.contains_key(&name),
+                "the proposal has a file with the name of the secret {shown}"
+            );
+            ensure!(
+                normalized(&name).as_ref() == Some(&name) && !is_text(&name) && !compat::is_generated(&name),
+                "`{shown}` cannot be the name of a secret: use a plain path, like keys/token"
+            );
+            ensure!(files.len() < MAX_FILES, "a configuration is limited to {MAX_FILES} files");
+            let content = secrets(&name)?;
+            files.insert(name, content);
+        }
+        Ok(Self::of_signed(files))
+    }
+
     /// Returns a folder with `files` that were signed before, and are on no disk.
     pub fn of_signed(files: ConfigurationFiles) -> Self {
         let given = files.keys().map(|name| (name.clone(), name.clone())).collect();
@@ -102,6 +140,13 @@ impl Folder {
             }
         }
     }
+}
+
+/// Returns the values of the fields `secret` and `encrypted` in the texts among `files`.
+pub fn secret_names(files: &ConfigurationFiles) -> SortedSet<String> {
+    let texts = files.iter().filter(|(name, _)| is_text(name));
+    let all = texts.flat_map(|(_, text)| fields::of(&String::from_utf8_lossy(text)));
+    all.filter(|field| field.kind == Kind::Secret).map(|field| field.value).collect()
 }
 
 /// Collects files under their names relative to `top`.
@@ -192,7 +237,7 @@ impl Reader {
             for Field { value, .. } in fields.iter().filter(|field| field.kind == Kind::Secret) {
                 if let Some(found) = self.find(from, value)? {
                     bail!(
-                        "{from}: the secret {value} is to come from a command, but {} exists and may be a placeholder: remove it",
+                        "{from}: the secret {value} is to come from a command or from the approver, but {} exists and may be a placeholder: remove it",
                         self.top.join(found).display()
                     );
                 }

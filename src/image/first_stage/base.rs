@@ -19,7 +19,9 @@ use crate::cross;
 /// Directories that the first stage mounts on or writes to.
 const DIRECTORIES: [&str; 7] = ["bin", "dev", "etc", "proc", "run", "sys", "sysroot"];
 /// Exists if the fabric is private.
-const PRIVATE: &str = "etc/bootfabric/private";
+pub(crate) const PRIVATE: &str = "etc/bootfabric/private";
+/// The file with the fabric's public key.
+pub(crate) const TRUST_ROOT: &str = "etc/bootfabric/trust-root";
 
 /// Paths that are searched for busybox.
 const BUSYBOX: [&str; 3] = ["/bin/busybox", "/usr/bin/busybox", "/usr/lib/busybox/busybox"];
@@ -62,7 +64,7 @@ impl Base {
         }
         // The kernel opens it before anything is mounted.
         archive.character_device("dev/console", 0o600, (5, 1))?;
-        archive.file("etc/bootfabric/trust-root", 0o644, format!("{trust_root}\n").into_bytes())?;
+        archive.file(TRUST_ROOT, 0o644, format!("{trust_root}\n").into_bytes())?;
         let marks = [SEALABLE, machine::soft_reboot::SUPPORTED, machine::soft_reboot::KEEPS_DEVICES];
         for mark in marks.into_iter().chain(private.then_some(PRIVATE)) {
             archive.file(mark, 0o644, Vec::new())?;

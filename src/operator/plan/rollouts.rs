@@ -301,7 +301,7 @@ pub fn change(
 }
 
 /// Returns `known` without the marked machines that have not become healthy. Nobody expects that of them.
-fn without_excused(view: &View<'_>, known: &RolloutStatus) -> RolloutStatus {
+pub(crate) fn without_excused(view: &View<'_>, known: &RolloutStatus) -> RolloutStatus {
     let excused: SortedSet<String> = view
         .machines
         .iter()

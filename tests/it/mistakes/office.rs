@@ -8,7 +8,7 @@ use super::{program, wait_until_running};
 use crate::dhcp_lab::{Link, Node};
 use crate::released::operator::{ORIGIN, Operator, PARTS, release_for};
 
-/// The line of `docs/guide/deploy.md` that sets the configuration.
+/// How a job with a key sets the configuration.
 pub(super) const SET: &str = "config set cluster.toml --yes --no-undo";
 /// The last number in the address of the first machine. The pool begins later.
 pub(super) const FIRST: u8 = 5;

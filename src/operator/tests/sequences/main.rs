@@ -13,6 +13,7 @@
 //! | [`table`] | the signed data of one computer, and the store that all share |
 //! | [`judge`] | what a machine would get after a power failure, by the manual |
 //! | [`rules`] | what must hold after each step |
+//! | [`proposer`] | a second search, over the configurations that a team without a key proposes |
 //! | [`search`] | seeds, threads and shrinking |
 
 #![allow(
@@ -28,6 +29,7 @@ mod draw;
 mod files;
 mod hosts;
 mod judge;
+mod proposer;
 mod rules;
 mod search;
 mod steps;
@@ -74,6 +76,9 @@ const SITUATIONS: &[&str] = &[
     "a harm is allowed",
     "a harm is refused",
     "a harm is refused without a node",
+    "a policy allows a configuration",
+    "a policy allows a rollout",
+    "a policy refuses a change of another group",
     "a reboot into nothing is refused",
     "a rule removes a version",
     "a version stays for a booting machine",

@@ -1,5 +1,6 @@
 //! What must hold after each step. The rules compare what the product did with what the [judge](crate::judge) says.
 
+pub mod policy;
 pub mod present;
 pub mod signing;
 pub mod undo;
@@ -31,6 +32,8 @@ pub enum Rule {
     StatusReports,
     /// An operator's node starts with a version that machines boot.
     NodeStarts,
+    /// What the policy for one group allows changes nothing for another machine.
+    PolicyConfines,
 }
 
 #[derive(Debug)]

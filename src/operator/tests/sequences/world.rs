@@ -18,7 +18,7 @@ use crate::commands::{Terminal, defect};
 use crate::files::{Files, MACHINES};
 use crate::hosts::{self, Host, Power, Standing};
 use crate::rules::undo::{self, Memory};
-use crate::rules::{Verdict, present, signing::Signing, waves};
+use crate::rules::{Verdict, policy, present, signing::Signing, waves};
 use crate::steps::{CI, Command, Link, OPERATORS, Step};
 use crate::table::{Shared, Table};
 
@@ -309,8 +309,10 @@ impl World {
         for effect in &plan.effects {
             self.note(|| format!("    warning: {effect}"));
         }
+        let is_allowed = policy::of_group_a().check_plan(&view, operator, &plan).is_ok();
         let after = shared.publish(before, &mut plan);
         signing.check_success(&after, &plan.effects, &mut self.reached)?;
+        policy::check(&terminal, command, is_allowed, &after, &mut self.reached)?;
         waves::check(&terminal, command, allowed, &after, &mut self.reached)?;
         self.reached.insert(command.name());
         let restored = self.memory(who).check(&shared, &after, command)?;

@@ -1,0 +1,121 @@
+//! `image build` as a proposal: the proposer builds, and the approver signs the result.
+
+use std::io::BufRead;
+use std::path::PathBuf;
+
+use anyhow::Context;
+use fabric::store::{Store, StoreOptions};
+use fabric::trust::{Release, TrustRoot};
+use image::build_store::BuildStore;
+use image::secure_boot::{self, Keys};
+use image::versions;
+use linux::work_dir::WorkDir;
+use model::text::Printable;
+use model::units::human_bytes;
+use operator::proposal::{self, Attachment, size_of};
+use operator::publish::Fabric;
+
+use super::super::output::print_line;
+use super::super::propose::{self, Draft};
+use super::super::target::TargetArgs;
+use super::progress::Bars;
+use super::{add, default_version, print_what_boots};
+
+/// The options with which a computer that lacks the fabric builds for it.
+#[derive(Debug, clap::Args)]
+pub(super) struct FabricFacts {
+    /// With --propose: the fabric's public key
+    #[arg(long, value_name = "KEY", requires = propose::OPTION, conflicts_with_all = ["fabric", "store", "ids_from"])]
+    trust_root: Option<TrustRoot>,
+    /// With --trust-root: the fabric is private
+    #[arg(long, requires = "trust_root")]
+    private: bool,
+}
+
+/// The fabric that an image is built for, as far as this computer knows it.
+pub(super) struct Destination {
+    pub(super) fabric: Fabric,
+    pub(super) is_private: bool,
+    /// Where recipes keep their installed systems.
+    pub(super) cache: PathBuf,
+    /// The directory of an empty store that stands in for the fabric's.
+    _stand_in: Option<WorkDir>,
+}
+
+impl FabricFacts {
+    /// Opens the fabric, or a stand-in for it.
+    pub(super) fn open(&self, target: &TargetArgs, is_proposal: bool) -> anyhow::Result<Destination> {
+        let Some(trust_root) = self.trust_root else {
+            let cache = target.home().and_then(|home| home.recipe_cache());
+            let cache = match cache {
+                Err(_) if is_proposal => anyhow::bail!(
+                    "this computer does not have the fabric, so name it with --trust-root KEY, and add --private if it is private"
+                ),
+                cache => cache?,
+            };
+            let fabric = target.open()?;
+            return Ok(Destination {
+                is_private: fabric.settings()?.private,
+                fabric,
+                cache,
+                _stand_in: None,
+            });
+        };
+        let directory = WorkDir::temporary().context("cannot make a temporary directory")?;
+        let store =
+            Store::open(directory.path(), StoreOptions { durable: false, ..StoreOptions::default() })?;
+        Ok(Destination {
+            fabric: Fabric::of(store, trust_root)?,
+            is_private: self.private,
+            cache: model::paths::assets_directory().join("recipes"),
+            _stand_in: Some(directory),
+        })
+    }
+}
+
+/// Writes a `release` that was built in `place` into a proposal.
+pub(super) fn write(
+    draft: Draft,
+    place: &BuildStore,
+    release: &Release,
+    has_version: bool,
+    has_ipv6: bool,
+) -> anyhow::Result<()> {
+    eprintln!("Built the image {}: {}.", release.name, human_bytes(size_of(release)));
+    let attachment = Attachment::Image { release: Box::new(release.clone()), has_version, has_ipv6 };
+    draft.write_with(Some(attachment), |output| image::proposal::send(place, release, output))
+}
+
+/// Reads the blobs of a proposed `release` from `input`, and signs it.
+pub(crate) fn approve(
+    target: &TargetArgs,
+    mut release: Release,
+    has_version: bool,
+    has_ipv6: bool,
+    input: &mut dyn BufRead,
+) -> anyhow::Result<()> {
+    let home = target.home()?;
+    let fabric = target.open()?;
+    if !has_version {
+        release.version = default_version(&fabric, &release.name, release.arch)?;
+    }
+    versions::check_new(&fabric, &release.name, &release.version, release.arch)?;
+    secure_boot::check(&fabric, &Keys::of(&home), &release.cmdline)?;
+    let _temporary = image::gather_temporary_files()?;
+    let place = BuildStore::create(&fabric)?;
+    let bars = Bars::default();
+    image::proposal::receive(&fabric, &place, &release, input, &bars)?;
+    proposal::read_end(input)?;
+    let Release { name, version, arch, kernel_version, cmdline, .. } = &release;
+    let size = human_bytes(size_of(&release));
+    let facts = format!(
+        "{name}@{version} for {arch} has {size}, the kernel {kernel_version} and the arguments {cmdline}"
+    );
+    eprintln!("{}", Printable::line(&facts));
+    let id = add(target, &home.operator()?, &place, &mut release, Some(has_ipv6), None, &bars)?;
+    if target.common.json {
+        return target.print_json(&serde_json::json!({ "id": id, "release": release }));
+    }
+    print_line(&format!("image {} {}", release.name, release.version))?;
+    print_what_boots(target, id)
+}

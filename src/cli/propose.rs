@@ -1,0 +1,247 @@
+//! The option `--propose`, with which a command writes a proposal for `bootfabric approve` and signs nothing.
+//!
+//! A proposal has the command as it was typed. Only `config set` and `image build` do a part of their work here,
+//! because they read this computer's files.
+
+use std::fs::File;
+use std::io::{BufWriter, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Command};
+use operator::proposal::{Attachment, Proposal, plain_name};
+use operator::publish::now;
+use tempfile::NamedTempFile;
+
+use super::failure::Kind;
+use super::invocation;
+
+/// The name of the option.
+pub(super) const OPTION: &str = "propose";
+/// The two commands with an attachment.
+pub(super) const CONFIG_SET: &str = "config set";
+pub(super) const IMAGE_BUILD: &str = "image build";
+
+/// The commands that have the option. The others need keys, or files of the fabric.
+pub(super) const COMMANDS: [&str; 27] = [
+    "boot cancel",
+    "boot once",
+    CONFIG_SET,
+    "config undo",
+    "conflict keep",
+    "dhcp resume",
+    "dhcp stop",
+    IMAGE_BUILD,
+    "image keep",
+    "image release",
+    "image rm",
+    "mark clear",
+    "mark off",
+    "mark repair",
+    "member admit",
+    "member keep-identity",
+    "member revoke",
+    "power cycle",
+    "power off",
+    "power on",
+    "reboot",
+    "rollout back",
+    "rollout finish",
+    "rollout hold",
+    "rollout resume",
+    "rollout skip",
+    "rollout start",
+];
+
+/// What an option means in a proposal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Class {
+    /// A policy can judge its effect.
+    Plain,
+    /// It is a command for machines, which a policy supplies itself.
+    Hook,
+    /// It overrides a check, or belongs to a command that no policy allows.
+    ForPerson,
+    /// It concerns only the proposer's own command, and stays there.
+    Own,
+    /// It names files or programs of the approver's computer.
+    Local,
+}
+
+/// Returns the class of the option with this long `name`. No proposal may have an option that is not listed here.
+pub(super) fn class_of(name: &str) -> Option<Class> {
+    Some(match name {
+        "all" | "all-machines" | "bios" | "canary" | "drain-timeout" | "dry-run" | "group" | "json"
+        | "limit" | "max-down" | "network-boot" | "no-undo" | "no-wait" | "parent" | "patience"
+        | "reason" | "restart" | "soak" | "timeout" | "wave" | "waves" => Class::Plain,
+        "drain" | "health" | "resume" => Class::Hook,
+        "all-off" | "allow" | "allow-private-keys" | "cycle" | "force" | "image" | "name" | "new-ids"
+        | "replace" | "retry" | "subnet" | "to" | "waiting" => Class::ForPerson,
+        "message" | OPTION | "verbose" | "yes" => Class::Own,
+        "fabric" | "secret-command" | "state" | "store" => Class::Local,
+        _ => return None,
+    })
+}
+
+/// Returns the definition of the command with these `words`.
+pub(super) fn definition<'a>(program: &'a Command, words: &str) -> Option<&'a Command> {
+    words.split(' ').try_fold(program, |group, word| group.find_subcommand(word))
+}
+
+/// A proposal that this process writes.
+pub(super) struct Draft {
+    proposal: Proposal,
+    output: Output,
+}
+
+enum Output {
+    Standard(File),
+    /// The file gets its name when it is complete.
+    Named(NamedTempFile, PathBuf),
+}
+
+impl Draft {
+    /// Returns the proposal that the program's arguments ask for, if they do.
+    pub(super) fn of(mut matches: &ArgMatches) -> anyhow::Result<Option<Self>> {
+        while let Some((_, inner)) = matches.subcommand() {
+            matches = inner;
+        }
+        let Ok(Some(path)) = matches.try_get_one::<PathBuf>(OPTION) else { return Ok(None) };
+        let invocation = invocation::current();
+        let mut proposal = Proposal {
+            proposer: own_name(),
+            written_at: now().context("this computer's clock is not set")?,
+            message: invocation.message.clone(),
+            command: invocation.command.clone(),
+            options: Vec::new(),
+            arguments: Vec::new(),
+            attachment: None,
+        };
+        if proposal.command != IMAGE_BUILD {
+            add_typed(&mut proposal, matches)?;
+        }
+        Ok(Some(Self { proposal, output: Output::open(path)? }))
+    }
+
+    /// Writes a proposal without an attachment.
+    pub(super) fn write(self) -> anyhow::Result<()> {
+        self.write_with(None, |_| Ok(()))
+    }
+
+    /// Writes it with an `attachment`, whose bytes come from `attach`. The attachment stands for the arguments.
+    pub(super) fn write_with(
+        mut self,
+        attachment: Option<Attachment>,
+        attach: impl FnOnce(&mut dyn Write) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        if attachment.is_some() {
+            self.proposal.arguments.clear();
+        }
+        self.proposal.attachment = attachment;
+        let write = |file: &File| {
+            let mut output = BufWriter::new(file);
+            self.proposal.write(&mut output)?;
+            attach(&mut output)?;
+            anyhow::Ok(output.flush()?)
+        };
+        match self.output {
+            Output::Standard(file) => write(&file).context("cannot write the proposal to standard output"),
+            Output::Named(file, path) => {
+                let failed = || format!("cannot write {}", path.display());
+                write(file.as_file()).with_context(failed)?;
+                file.persist(&path).map_err(|error| error.error).with_context(failed)?;
+                eprintln!(
+                    "Nothing is signed yet. On an operator's computer: bootfabric approve {}",
+                    path.display()
+                );
+                Ok(())
+            }
+        }
+    }
+}
+
+impl Output {
+    fn open(path: &Path) -> anyhow::Result<Self> {
+        if path == Path::new("-") {
+            let output = std::io::stdout();
+            ensure!(
+                !output.is_terminal(),
+                "a proposal is no text for a terminal: name a file, or use a pipe"
+            );
+            let file = File::from(output.as_fd().try_clone_to_owned()?);
+            // What this process and its children print must not become a part of the proposal.
+            nix::unistd::dup2_stdout(std::io::stderr())?;
+            return Ok(Self::Standard(file));
+        }
+        // Renaming would replace a device such as /dev/stdout.
+        let is_file = std::fs::symlink_metadata(path).map_or(true, |found| found.is_file());
+        ensure!(is_file, "{} is no regular file: name one, or use `--propose -`", path.display());
+        let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let file =
+            tempfile::Builder::new().permissions(PermissionsExt::from_mode(0o666)).tempfile_in(directory);
+        Ok(Self::Named(file.with_context(|| format!("cannot write {}", path.display()))?, path.to_owned()))
+    }
+}
+
+/// Returns `USER@HOST`.
+fn own_name() -> String {
+    let user = ["SUDO_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok());
+    let user = user.unwrap_or_else(|| nix::unistd::getuid().to_string());
+    let host = nix::unistd::gethostname().unwrap_or_default();
+    plain_name(&format!("{user}@{}", host.to_string_lossy().split('.').next().unwrap_or_default()))
+}
+
+/// Adds the options and arguments of the command line.
+fn add_typed(proposal: &mut Proposal, matches: &ArgMatches) -> anyhow::Result<()> {
+    let mut program = super::command();
+    program.build();
+    let command = definition(&program, &proposal.command).context("this command cannot be proposed")?;
+    for argument in command.get_arguments() {
+        let id = argument.get_id().as_str();
+        if !matches.ids().any(|known| known == id)
+            || matches.value_source(id) != Some(ValueSource::CommandLine)
+        {
+            continue;
+        }
+        let values =
+            matches.get_raw(id).into_iter().flatten().map(|value| value.to_string_lossy().into_owned());
+        let Some(name) = argument.get_long() else {
+            proposal.arguments.extend(values);
+            continue;
+        };
+        match class_of(name) {
+            Some(Class::Own) => {}
+            Some(Class::Local) | None => {
+                bail!(
+                    Kind::Usage.error(format!("--{name} is up to the approver: leave it out with --propose"))
+                );
+            }
+            Some(_) if argument.get_action().takes_values() => {
+                proposal.options.extend(values.map(|value| (name.to_owned(), Some(value))));
+            }
+            Some(_) => proposal.options.push((name.to_owned(), None)),
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_option_of_a_command_that_can_be_proposed_has_a_class() {
+        let program = crate::cli::command();
+        let mut unknown = Vec::new();
+        for words in COMMANDS.into_iter().filter(|words| *words != IMAGE_BUILD) {
+            let names = definition(&program, words).unwrap().get_arguments().filter_map(clap::Arg::get_long);
+            unknown.extend(
+                names.filter(|name| class_of(name).is_none()).map(|name| format!("{words} --{name}")),
+            );
+        }
+        assert!(unknown.is_empty(), "{unknown:?}");
+    }
+}

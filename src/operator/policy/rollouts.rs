@@ -1,0 +1,167 @@
+//! Judges the head of a rollout, of a reboot, or of a configuration's waves.
+
+use model::decision::Decision;
+use rollout::operator::finish_warning;
+use rollout::status::RolloutStatus;
+use rollout::{ALL, Action, Kind, Rollout};
+
+use super::{Judge, Right, require};
+use crate::plan::rollouts::{is_unfinished, without_excused};
+use crate::waves::object_id;
+
+impl Judge<'_> {
+    /// Judges the `encoded` rollout as the next one of `group`.
+    pub(super) fn rollout(&self, group: &str, encoded: &[u8]) -> anyhow::Result<()> {
+        let new = Rollout::decode(encoded)?;
+        let known = self.view.rollouts.iter().find(|known| known.group == group);
+        if let Some(known) =
+            known.filter(|known| known.rollout.id == new.id && known.rollout.skipped != new.skipped)
+        {
+            return self.skips(known, &new);
+        }
+        if known.is_some_and(|known| only_closes(known, &new)) {
+            return Ok(());
+        }
+        self.scope(group, &new)?;
+        self.pauses(group, &new)?;
+        if let Some(known) = known {
+            require(new.is_back() || new.resumed <= known.rollout.resumed, || {
+                format!("only a person can resume the stopped rollout of {group}")
+            })?;
+            if known.rollout.id == new.id {
+                return self.end(known, &new);
+            }
+            if is_unfinished(known) || new.is_back() {
+                self.scope(group, &known.rollout)?;
+            }
+            // A group has one rollout, so the machines of that image lose their version.
+            known.rollout.moved_image().map_or(Ok(()), |image| self.policy.check_image(image))?;
+        }
+        if new.is_withdrawn() {
+            return Ok(());
+        }
+        if new.is_back() {
+            // It has the limits of the rollout that it takes back, which may be a person's.
+            return self.limits(&new, known.map_or(0, |known| known.machines.len()));
+        }
+        self.care(&new)?;
+        new.target_proposal().map_or(Ok(()), |proposal| self.settings(object_id(proposal.settings).0))
+    }
+
+    /// Returns the name of a machine in a rollout; its hardware address if it has none.
+    fn name_of(&self, mac: rollout::Mac) -> String {
+        let mut cards = self.before.configuration.by_hardware();
+        let listed = cards.find(|(key, _)| key.mac() == Some(mac)).map(|(_, name)| name.to_owned());
+        let seen = || self.view.machines.iter().find(|it| it.mac.is_some_and(|own| own.0 == mac));
+        listed.or_else(|| Some(seen()?.label())).unwrap_or_else(|| linux::mac::Mac(mac).to_string())
+    }
+
+    /// Checks that the policy has the kind, the group, the image and the machines of `rollout`.
+    fn scope(&self, group: &str, rollout: &Rollout) -> anyhow::Result<()> {
+        let policy = self.policy;
+        match rollout.kind {
+            Kind::Reboot { .. } => policy.check_right(Right::Reboot)?,
+            Kind::Config { .. } => policy.check_right(Right::Config)?,
+            Kind::Upgrade | Kind::Back | Kind::Withdrawn { .. } => {
+                policy.check_right(Right::Rollout)?;
+                policy.check_image(&rollout.image)?;
+                let has_group = policy.groups.contains(group) || policy.groups.contains(ALL);
+                require(has_group, || format!("its `groups` lack \"{group}\""))?;
+            }
+        }
+        if policy.groups.contains(ALL) {
+            return Ok(());
+        }
+        let names: Vec<String> = rollout.machines.iter().map(|mac| self.name_of(*mac)).collect();
+        policy.check_machines(&self.before.configuration, names.iter().map(String::as_str))
+    }
+
+    /// Allows only a pause while a rollout of `group`, or with one of the same machines, is paused.
+    fn pauses(&self, group: &str, new: &Rollout) -> anyhow::Result<()> {
+        let is_paused = |it: &&RolloutStatus| it.rollout.action == Action::Hold || it.held_by_member;
+        let overlaps = |it: &RolloutStatus| {
+            is_unfinished(it) && it.rollout.machines.iter().any(|mac| new.number_of(*mac).is_some())
+        };
+        let mut paused = self.view.rollouts.iter().filter(is_paused);
+        match paused.find(|it| it.group == group || overlaps(it)) {
+            Some(paused) => require(new.action == Action::Hold, || {
+                format!(
+                    "only a person can resume, replace or take back the paused rollout of {}",
+                    paused.group
+                )
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the plan has a rollout of an image with the machine `mac`.
+    fn moves(&self, mac: rollout::Mac) -> bool {
+        let heads = self.publication.read().map(|dated| dated.head);
+        let ids = heads
+            .filter_map(|head| head.target.filter(|_| matches!(Decision::of(&head), Decision::Rollout(_))));
+        let mut rollouts = ids.filter_map(|id| Rollout::decode(&self.object(id).ok()?).ok());
+        rollouts.any(|it| !it.keeps_version() && it.number_of(mac).is_some())
+    }
+
+    /// Allows that any rollout skips the machines that get a mark, and that a reboot or waves skip those that get another
+    /// version. Those heads are judged themselves.
+    fn skips(&self, known: &RolloutStatus, new: &Rollout) -> anyhow::Result<()> {
+        for place in new.skipped.symmetric_difference(&known.rollout.skipped) {
+            let name = known.machines.get(*place as usize).map_or("", |machine| &machine.name);
+            let is_marked = self.has_head(|decision| decision == Decision::Mark(&name.to_ascii_lowercase()));
+            let mac = new.machines.get(*place as usize);
+            let is_moved = new.keeps_version() && mac.is_some_and(|mac| self.moves(*mac));
+            require(is_marked || is_moved, || {
+                format!("only a person can let a rollout continue without {name}")
+            })?;
+        }
+        let Rollout { skipped, ordered, revision, .. } = new.clone();
+        require(*new == Rollout { skipped, ordered, revision, ..known.rollout.clone() }, || {
+            format!("it changes more of the rollout of {} than the marks need", known.group)
+        })
+    }
+
+    /// Allows a pause. Finishing gives a change to all machines at once, so they must have been healthy with it.
+    fn end(&self, known: &RolloutStatus, new: &Rollout) -> anyhow::Result<()> {
+        let is_adopted = new.target_proposal().is_some()
+            && self.has_settings()
+            && new.proposed_generation() == Some(self.after.settings.generation);
+        let spreads = new.action == Action::Finished && (new.kind == Kind::Upgrade || is_adopted);
+        let warning = finish_warning(&without_excused(self.view, known)).filter(|_| spreads);
+        require(warning.is_none(), || warning.unwrap_or_default())
+    }
+
+    fn care(&self, new: &Rollout) -> anyhow::Result<()> {
+        let policy = self.policy;
+        require(new.action != Action::Finished, || {
+            "no machine is online to try the version first".to_owned()
+        })?;
+        self.limits(new, 0)?;
+        // A reboot has neither option.
+        if new.is_reboot() {
+            return Ok(());
+        }
+        require(new.soak >= policy.soak, || format!("it wants at least --soak {}", policy.soak))?;
+        require(new.canary >= policy.canary, || format!("it wants at least --canary {}", policy.canary))?;
+        // Canaries wait for no soak time.
+        let most = policy.canary.max(policy.max_down.of(new.machines.len(), 0));
+        require(new.canary <= most, || format!("it allows at most --canary {most}"))
+    }
+
+    /// Checks how machines go down. A percentage counts at least `earlier` machines.
+    fn limits(&self, new: &Rollout, earlier: usize) -> anyhow::Result<()> {
+        let most = self.policy.max_down.of(new.machines.len().max(earlier), 0);
+        require(new.max_down <= most, || {
+            format!("its `max-down` allows {most} of these machines down at once")
+        })?;
+        require(!self.policy.drains || !new.drain.is_empty(), || {
+            "it wants machines drained, and this rollout has no --drain".to_owned()
+        })
+    }
+}
+
+/// Whether `new` only says that the rollout `known` is over, which changes no machine.
+fn only_closes(known: &RolloutStatus, new: &Rollout) -> bool {
+    let closed = Rollout { action: Action::Finished, revision: new.revision, ..known.rollout.clone() };
+    known.is_over() && *new == closed
+}
