@@ -78,6 +78,7 @@ mod slurm;
 mod small_disk;
 mod sources;
 mod storm;
+mod strangers;
 mod team;
 mod templates;
 mod time;

@@ -4,10 +4,12 @@ mod conflicts;
 mod cut_off;
 mod keys;
 mod pipeline;
+mod proposals;
 mod reboot;
 mod remote;
 mod scripts;
 mod simulation;
+mod through_ssh;
 mod undo;
 mod waves;
 

@@ -66,6 +66,8 @@ impl Reader {
             self.check_lab(LAB_OF_RECIPE)
         } else if OF_LABS.iter().any(|key| table.contains_key(*key)) {
             self.check_lab(&text)
+        } else if table.contains_key("changes") {
+            self.check_policy(&text)
         } else {
             self.check_configuration(&text, &table, template)
         }
@@ -77,6 +79,13 @@ impl Reader {
         for (name, content) in self.context.files.iter().filter(|(name, _)| text.contains(*name)) {
             self.operator.write(&format!("{directory}{name}"), content);
         }
+    }
+
+    /// `approve` reads its policy before its proposal.
+    fn check_policy(&self, text: &str) -> Result<(), String> {
+        self.save("", "policy.toml", text);
+        let said = self.operator.refused(&["approve", "--policy", "policy.toml", "/dev/null"]);
+        if said.contains("the proposal is empty") { Ok(()) } else { Err(said) }
     }
 
     fn check_lab(&self, text: &str) -> Result<(), String> {

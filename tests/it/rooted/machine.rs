@@ -60,6 +60,12 @@ impl Site {
     /// Boots the machine at 10.77.0.`number`, and waits until it is configured. A private fabric admits it first.
     pub(crate) fn boot(&self, name: &str, number: u8) -> anyhow::Result<Machine> {
         let (host, address) = self.plug(name, number)?;
+        self.boot_on(host, address)
+    }
+
+    /// The same for a host that is [plugged in](Self::plug) already.
+    pub(crate) fn boot_on(&self, host: Host, address: Ipv4Addr) -> anyhow::Result<Machine> {
+        let name = &host.name().to_owned();
         let node = NodeKey::load_or_create(&self.key_of(&host))?.node_id();
         if self.is_private {
             self.run(&format!("member admit {node} --name {name}"))?;
@@ -99,7 +105,19 @@ impl Site {
         self.start(host, address)
     }
 
-    fn plug(&self, name: &str, number: u8) -> anyhow::Result<(Host, Ipv4Addr)> {
+    /// Reboots a machine with its own key, but with the hardware address and the address of the one at 10.77.0.`number`.
+    pub(crate) fn reset_as(&self, machine: Machine, number: u8) -> anyhow::Result<Machine> {
+        let Machine { host, agent, .. } = machine;
+        agent.kill()?;
+        let address = Ipv4Addr::new(10, 77, 0, number);
+        host.namespace().ip(&["link", "set", host.interface(), "address", &mac_of(address)])?;
+        host.namespace().ip(&["address", "flush", "dev", host.interface()])?;
+        host.namespace().ip(&["address", "add", &format!("{address}/21"), "dev", host.interface()])?;
+        self.start(host, address)
+    }
+
+    /// Connects the host of the machine at 10.77.0.`number` to the switch.
+    pub(crate) fn plug(&self, name: &str, number: u8) -> anyhow::Result<(Host, Ipv4Addr)> {
         let address = Ipv4Addr::new(10, 77, 0, number);
         let host = self.link.host(name, &format!("{address}/21"))?;
         host.namespace().ip(&["link", "set", host.interface(), "address", &mac_of(address)])?;

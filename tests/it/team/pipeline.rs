@@ -1,4 +1,4 @@
-//! The guide's script, from a git checkout to a finished rollout, and a replacement that gets its secret.
+//! A job with a key, from a git checkout to a finished rollout, and a replacement that gets its secret.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -10,7 +10,6 @@ use netlab::wait_until;
 
 use super::text;
 use crate::dhcp_lab::PATIENCE;
-use crate::manual::block_with;
 use crate::released::NEW;
 use crate::released::operator::{PARTS, each};
 use crate::rooted::{Machine, Site};
@@ -18,11 +17,11 @@ use crate::rooted::{Machine, Site};
 const CLUSTER: &str = "[node.n1]\nmac = '52:54:00:00:00:11'\nfiles.'/etc/token'.encrypted = 'token'\n";
 const SECRET: &str = "the secret cluster/token\n";
 /// What the guide lets the job run.
-const DEPLOY: &str = "flock --close deploy.lock ./deploy";
+pub(super) const DEPLOY: &str = "flock --close deploy.lock ./deploy";
 /// Imitates the password store.
-const PASS: &str = "#!/bin/sh\n[ \"$1\" = show ] && echo \"the secret $2\"\n";
+pub(super) const PASS: &str = "#!/bin/sh\n[ \"$1\" = show ] && echo \"the secret $2\"\n";
 
-fn write_program(path: &Path, text: &str) -> anyhow::Result<()> {
+pub(super) fn write_program(path: &Path, text: &str) -> anyhow::Result<()> {
     fs::write(path, text)?;
     Ok(fs::set_permissions(path, fs::Permissions::from_mode(0o755))?)
 }
@@ -70,9 +69,9 @@ fn shell(site: &Site, line: &str) -> anyhow::Result<String> {
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }
 
-/// Saves the guide's script, and makes the operator's directory a checkout of a new repository.
+/// Saves the script, and makes the operator's directory a checkout of a new repository.
 fn check_out(site: &Site) -> anyhow::Result<()> {
-    write_program(&site.operator.path("deploy"), &block_with("docs/guide/deploy.md", "rollout start"))?;
+    write_program(&site.operator.path("deploy"), include_str!("deploy-with-key.sh"))?;
     let line = "git init -q --bare origin.git && git init -q && git remote add origin origin.git";
     shell(site, line).map(drop)
 }
@@ -90,7 +89,7 @@ fn wait_for_secret(machine: &Machine) -> anyhow::Result<()> {
 }
 
 #[test]
-fn the_script_of_the_guide_deploys_a_commit() -> anyhow::Result<()> {
+fn the_script_with_a_key_deploys_a_commit() -> anyhow::Result<()> {
     let Some((site, machine)) = site("pipeline")? else { return Ok(()) };
     add_machine_in_repair(&site)?;
     check_out(&site)?;
@@ -121,7 +120,7 @@ fn the_script_of_the_guide_deploys_a_commit() -> anyhow::Result<()> {
 }
 
 #[test]
-fn the_script_of_the_guide_signs_neither_an_old_commit_nor_files_that_the_image_cannot_apply()
+fn the_script_with_a_key_signs_neither_an_old_commit_nor_files_that_the_image_cannot_apply()
 -> anyhow::Result<()> {
     let Some((site, _machine)) = site("stale-job")? else { return Ok(()) };
     check_out(&site)?;
