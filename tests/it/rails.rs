@@ -131,6 +131,9 @@ fn the_boot_card_returns_with_its_lease_and_a_program_that_keeps_undoing_is_repo
     events.wait_for_name("leased", PATIENCE).with_context(|| machine.describe())?;
     wait_until("its boot script", PATIENCE, || site.get(machine.address, "/boot.ipxe").ok())?;
 
+    machine.crash_node(|machine| drop(shell(machine, "ip -4 address flush dev mgmt")))?;
+    has_settings(&machine, &configured)?;
+    wait_until("its boot script", PATIENCE, || site.get(machine.address, "/boot.ipxe").ok())?;
     machine.restart_node()?;
     shell(&machine, "ip route flush dev mgmt");
     has_settings(&machine, &configured)?;

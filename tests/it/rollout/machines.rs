@@ -216,14 +216,19 @@ fn marked_machines_hold_up_no_rollout_and_need_no_person() -> anyhow::Result<()>
     wait_until("the rollout is done", ROLLOUT, || cluster.operate(&["rollout", "status"]).ok())?;
 
     // Its next boot ends the mark, so that a crash is no longer excused.
+    let explains = |what: &str, is_so: fn(&serde_json::Value) -> bool| {
+        wait_until(&format!("m03 {what}"), PATIENCE, || {
+            let output = cluster.run_on(&cluster.machines[0].host, &["explain", "m03", "--json"]).ok()?;
+            is_so(&serde_json::from_slice::<serde_json::Value>(&output.stdout).ok()?["machine"]).then_some(())
+        })
+    };
+    // Without DHCP, a request counts as a boot only while the machine's node is offline.
+    explains("is offline", |machine| machine["up"] != true)?;
     let Machine { host, address, .. } = &cluster.machines[2];
     let release = cluster.booted_by(cluster.origin.address, host)?;
+    explains("boots", |machine| machine["mark"].is_null())?;
     let _agent = cluster.boot(host, *address, &release, vec![cluster.origin.address])?;
-    wait_until("m03 runs unmarked", ROLLOUT, || {
-        let output = cluster.run_on(&cluster.machines[0].host, &["explain", "m03", "--json"]).ok()?;
-        let machine = serde_json::from_slice::<serde_json::Value>(&output.stdout).ok()?["machine"].take();
-        (machine["state"] == "running" && machine["mark"].is_null()).then_some(())
-    })?;
+    explains("runs unmarked", |machine| machine["state"] == "running" && machine["mark"].is_null())?;
     cluster.operate(&["mark", "clear", "m04"])?;
     shows(&cluster, "m04", "running, test 1")?;
     Ok(())

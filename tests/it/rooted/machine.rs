@@ -247,6 +247,21 @@ impl Machine {
         Ok(())
     }
 
+    /// Kills its node, runs `meanwhile`, and starts a new one as its service does.
+    pub(crate) fn crash_node(&mut self, meanwhile: impl FnOnce(&Self)) -> anyhow::Result<()> {
+        // The successor must enter the namespaces while the old node has them.
+        let waiting = self.root.join("run/waiting");
+        let script = format!(
+            ": >/run/waiting; while [ -e /run/waiting ]; do sleep 0.1; done; exec {} agent --take-over /run/bootfabric",
+            model::paths::PROGRAM
+        );
+        let successor = self.host.spawn("successor", &mut self.shell(&script))?;
+        wait_until("the successor", PATIENCE, || waiting.exists().then_some(()))?;
+        std::mem::replace(&mut self.agent, successor).kill()?;
+        meanwhile(self);
+        Ok(fs::remove_file(waiting)?)
+    }
+
     /// Returns the end of its node's log.
     pub(crate) fn describe(&self) -> String {
         self.agent.describe()

@@ -57,6 +57,7 @@ pub(super) const ACTIONS: &[Action] = &[
     row("reconnect", 2, network::reconnect),
     row("wrong-cable", 1, network::wrong_cable),
     row("card-down", 2, network::card_down),
+    row("user-request", 2, network::user_request),
     row("site-outage", 2, network::site_outage),
     row("store-full", 2, |world| sicknesses::lack_room(world, Sickness::FullStore)),
     row("no-memory", 2, |world| sicknesses::lack_room(world, Sickness::NoMemory)),

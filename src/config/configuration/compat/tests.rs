@@ -66,7 +66,7 @@ fn all_texts_and_other_files_come_back() {
     written.insert("more/nodes.toml".into(), b"all.timezone = 'UTC'\n".into());
     written.insert("motd".into(), b"\xffhello".into());
     let signed = signable(&written).unwrap().files;
-    assert_eq!(signed.keys().collect::<Vec<_>>(), ["bootfabric.edition-16", "cluster.toml", "motd"]);
+    assert_eq!(signed.keys().collect::<Vec<_>>(), ["bootfabric.edition-17", "cluster.toml", "motd"]);
     assert_eq!(*as_written(&signed), written);
     // An older program exports all files, and a newer one signs them again.
     assert_eq!(signable(&signed).unwrap().files, signed);

@@ -1,6 +1,6 @@
-//! Cables that are pulled, or plugged in wrongly, and a site's server that fails.
+//! Cables that are pulled, or plugged in wrongly, requests of users, and a site's server that fails.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 
 use crate::storm::harness::{Machine, eventually};
 use crate::storm::world::{FIRST_RACKS, World};
@@ -55,6 +55,24 @@ pub(super) fn card_down(world: &mut World) -> anyhow::Result<bool> {
         ensure!(settings()? == before, "{:?} is not {before:?}", settings()?);
         Ok(())
     })?;
+    Ok(true)
+}
+
+/// A user on a running machine asks a neighbour for a boot script. No node may take that for a boot.
+pub(super) fn user_request(world: &mut World) -> anyhow::Result<bool> {
+    let Some(name) = super::victim(world, Machine::is_healthy) else { return Ok(false) };
+    let rack = world.site.machines[&name].rack;
+    let neighbours = world.workers_that(|it| it.rack == rack && it.name != name && it.is_healthy());
+    let Some(neighbour) = neighbours.first().filter(|_| world.site.racks.network.has_ipv4()) else {
+        return Ok(false);
+    };
+    world.note(format!("a user on {name} requests the boot script of {neighbour}"));
+    let address = world.site.machines[neighbour].address().context("it has no address")?;
+    let port = world.site.home.http_port.unwrap_or(80);
+    // A neighbour that is cut off may not know the port yet. The check `status` judges the effect.
+    if let Err(error) = world.site.machines[&name].get(&format!("http://{address}:{port}/boot.ipxe")) {
+        world.note(format!("{error:#}"));
+    }
     Ok(true)
 }
 
