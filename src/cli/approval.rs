@@ -1,7 +1,7 @@
 //! The approval that this process carries out, as the commands see it.
 //!
-//! `approve` runs a proposal's command in this process. Each plan passes [`Approval::check_plan`] before it is
-//! published, and `power` asks before it switches. There a person answers, or a policy.
+//! `approve` runs a proposal's command in this process. A person or a policy judges each plan before it is
+//! published, and each use of `power` before it switches.
 
 use std::sync::OnceLock;
 
@@ -15,7 +15,6 @@ use operator::policy::{Policy, Right};
 use operator::publish::Fabric;
 
 use super::output::confirm;
-use super::target::TargetArgs;
 
 static CURRENT: OnceLock<Approval> = OnceLock::new();
 
@@ -47,11 +46,8 @@ impl Approval {
         CURRENT.get_or_init(|| self);
     }
 
-    /// Lets the policy judge a `plan` for `fabric`, or asks the person.
-    pub(super) fn check_plan(&self, target: &TargetArgs, fabric: &Fabric, plan: &Plan) -> anyhow::Result<()> {
-        if let Some(policy) = &self.policy {
-            return policy.check_plan(&target.view(fabric)?, &target.home()?.operator()?, plan);
-        }
+    /// Asks the person about a `plan` for `fabric`.
+    pub(super) fn confirm_plan(&self, fabric: &Fabric, plan: &Plan) -> anyhow::Result<()> {
         if plan.publication().heads.is_empty() {
             return Ok(());
         }
@@ -62,7 +58,7 @@ impl Approval {
         self.ask()
     }
 
-    /// The same for switching `machines`, which `what` describes.
+    /// Lets the policy judge the switching of `machines`, or asks the person. `what` describes it.
     pub(super) fn check_power(
         &self,
         configuration: &Configuration,

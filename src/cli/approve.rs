@@ -18,6 +18,7 @@ use operator::publish::now;
 
 use self::policy_file::PolicyFile;
 use super::approval::Approval;
+use super::failure::Kind;
 use super::invocation::{self, Invocation};
 use super::propose::{self, CONFIG_SET, Class, IMAGE_BUILD};
 use super::target::TargetArgs;
@@ -61,10 +62,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     check_form(&proposal)?;
     let proposer = policy.as_ref().map_or(&proposal.proposer, |file| &file.name).clone();
     let own = invocation::current();
-    let message = if own.message.is_empty() { &proposal.message } else { &own.message };
+    let messages = [own.message.as_str(), &proposal.message];
+    let message = Vec::from_iter(messages.into_iter().filter(|it| !it.is_empty())).join("; ");
     invocation::approve(Invocation {
         command: proposal.command.clone(),
-        message: decisions::message(message),
+        message: decisions::message(&message),
         signs: true,
         wants_json: own.wants_json || has_option(&proposal, "json"),
     });
@@ -116,7 +118,7 @@ fn check_form(proposal: &Proposal) -> Result<(), Invalid> {
     if fits { Ok(()) } else { Err(Invalid::Damaged("its command and its content do not match".to_owned())) }
 }
 
-/// Shows a person who asks for what.
+/// Shows the proposer and the command to a person.
 fn introduce(Proposal { proposer, written_at, message, command, options, arguments, .. }: &Proposal) {
     let mut words = Vec::from_iter(arguments.iter().map(|word| quoted(word)));
     for (name, value) in options {
@@ -146,6 +148,10 @@ impl Args {
                 !std::io::stdin().is_terminal(),
                 "name the file of the proposal, or send it to standard input"
             );
+            if !self.yes && self.policy.is_none() {
+                let why = "cannot ask for confirmation while the proposal is on standard input: name its file, or add --yes";
+                return Err(Kind::NeedsConfirmation.error(why));
+            }
             return Ok(Box::new(std::io::stdin().lock()));
         };
         let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;

@@ -1,10 +1,8 @@
-//! What all commands that sign have in common: the options `--message` and `--propose`, and their name in the log.
+//! What all commands that sign have in common: the option `--message`, and their name in the log.
 
 use std::sync::OnceLock;
 
 use clap::{Arg, ArgMatches, Command};
-
-use super::propose;
 
 /// The commands that sign. Each lets its node catch up before it reads the fabric.
 const SIGNING: [&str; 41] = [
@@ -96,13 +94,8 @@ pub(super) fn begin(mut matches: &ArgMatches) {
     });
 }
 
-/// Adds the two options to the commands below `group` that have them. `path` has the words that lead to it.
-pub(super) fn with_messages(mut group: Command, path: &str) -> Command {
-    if propose::COMMANDS.contains(&path) {
-        let option = Arg::new(propose::OPTION).long(propose::OPTION).value_name("FILE").help_heading(None);
-        let option = option.value_parser(clap::value_parser!(std::path::PathBuf));
-        group = group.arg(option.help("Only write a proposal for `approve`"));
-    }
+/// Adds `--message` to the commands below `group` that have it. `path` has the words that lead to it.
+pub(super) fn with_messages(group: Command, path: &str) -> Command {
     if SIGNING.contains(&path) && !WITHOUT_MESSAGE.iter().any(|start| path.starts_with(start)) {
         let option = Arg::new(MESSAGE).short('m').long(MESSAGE).value_name("TEXT").help_heading(None);
         return group.arg(option.env("BOOTFABRIC_MESSAGE").hide_env(true).help("Why, for `bootfabric log`"));

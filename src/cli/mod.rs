@@ -320,7 +320,7 @@ async fn until_stopped(work: impl Future<Output = ()>) -> anyhow::Result<()> {
 #[doc(hidden)]
 #[must_use]
 pub fn command() -> clap::Command {
-    help::with_headings(invocation::with_messages(Cli::command(), ""))
+    help::with_headings(invocation::with_messages(propose::with_option(Cli::command(), ""), ""))
 }
 
 /// Parses the program's arguments.

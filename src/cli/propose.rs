@@ -4,15 +4,15 @@
 //! because they read this computer's files.
 
 use std::fs::File;
-use std::io::{BufWriter, IsTerminal, Write};
+use std::io::{BufWriter, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::parser::ValueSource;
-use clap::{ArgMatches, Command};
-use operator::proposal::{Attachment, Proposal, plain_name};
+use clap::{Arg, ArgMatches, Command};
+use operator::proposal::{Attachment, Proposal, START, plain_name};
 use operator::publish::now;
 use tempfile::NamedTempFile;
 
@@ -89,6 +89,19 @@ pub(super) fn class_of(name: &str) -> Option<Class> {
 /// Returns the definition of the command with these `words`.
 pub(super) fn definition<'a>(program: &'a Command, words: &str) -> Option<&'a Command> {
     words.split(' ').try_fold(program, |group, word| group.find_subcommand(word))
+}
+
+/// Adds the option to the commands below `group` that have it. `path` has the words that lead to it.
+pub(super) fn with_option(group: Command, path: &str) -> Command {
+    if COMMANDS.contains(&path) {
+        let option = Arg::new(OPTION).long(OPTION).value_name("FILE").help_heading(None);
+        let option = option.value_parser(clap::value_parser!(PathBuf));
+        return group.arg(option.help("Only write a proposal for `approve`"));
+    }
+    group.mut_subcommands(|command| {
+        let path = format!("{path} {}", command.get_name());
+        with_option(command, path.trim_start())
+    })
 }
 
 /// A proposal that this process writes.
@@ -179,6 +192,11 @@ impl Output {
         // Renaming would replace a device such as /dev/stdout.
         let is_file = std::fs::symlink_metadata(path).map_or(true, |found| found.is_file());
         ensure!(is_file, "{} is no regular file: name one, or use `--propose -`", path.display());
+        ensure!(
+            is_replaceable(path),
+            "{} exists and is no proposal, so it was not replaced: name a new file after --propose",
+            path.display()
+        );
         let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let file =
             tempfile::Builder::new().permissions(PermissionsExt::from_mode(0o666)).tempfile_in(directory);
@@ -186,10 +204,21 @@ impl Output {
     }
 }
 
+/// Whether nothing but an earlier proposal is lost if the file at `path` is replaced.
+fn is_replaceable(path: &Path) -> bool {
+    let mut start = Vec::new();
+    match File::open(path).and_then(|file| file.take(START.len() as u64).read_to_end(&mut start)) {
+        Ok(_) => START.as_bytes().starts_with(&start),
+        Err(_) => !path.exists(),
+    }
+}
+
 /// Returns `USER@HOST`.
 fn own_name() -> String {
     let user = ["SUDO_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok());
-    let user = user.unwrap_or_else(|| nix::unistd::getuid().to_string());
+    let uid = nix::unistd::getuid();
+    let user = user.or_else(|| Some(nix::unistd::User::from_uid(uid).ok()??.name));
+    let user = user.unwrap_or_else(|| uid.to_string());
     let host = nix::unistd::gethostname().unwrap_or_default();
     plain_name(&format!("{user}@{}", host.to_string_lossy().split('.').next().unwrap_or_default()))
 }

@@ -12,6 +12,7 @@ pub(super) mod sign;
 mod verdict;
 pub(super) mod wait;
 
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -242,17 +243,15 @@ fn patience(text: &str) -> Result<u32, String> {
 }
 
 fn status(args: &StatusArgs) -> anyhow::Result<()> {
-    let mut shown = String::new();
+    let mut follower = print::Follower::new(std::io::stdout().is_terminal());
     let mut resets = if args.reset_hung { Some(reset::Resets::new(&args.group)?) } else { None };
     loop {
         let rollouts = args.group.rollouts()?;
-        let text = print::status(&rollouts);
         let has_reader = if args.group.target.common.json {
             try_print_line(&serde_json::to_string_pretty(&rollouts)?)?
         } else {
-            text == shown || try_print_line(text.trim_end())?
+            !follower.has_news(&rollouts) || try_print_line(print::status(&rollouts).trim_end())?
         };
-        shown = text;
         let verdict = match verdict::of(&rollouts, &Excused::default()) {
             // The marks come with all machines of the fabric, which is too much for each second.
             Verdict::NeedsAttention => verdict::of(&rollouts, &Excused::ask(&args.group.target.node)?),

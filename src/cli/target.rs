@@ -269,8 +269,10 @@ impl TargetArgs {
     /// Publishes a plan for `fabric`, and warns of what that changes for machines.
     pub(super) fn carry_out_quietly(&self, fabric: &Fabric, plan: Plan) -> anyhow::Result<Published> {
         self.announce(&plan.effects);
-        if let Some(approval) = approval::current() {
-            approval.check_plan(self, fabric, &plan)?;
+        if let Some(policy) = approval::policy() {
+            policy.check_plan(&self.view(fabric)?, &self.home()?.operator()?, &plan)?;
+        } else if let Some(approval) = approval::current() {
+            approval.confirm_plan(fabric, &plan)?;
         }
         self.carry_out_own(fabric, plan)
     }

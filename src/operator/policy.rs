@@ -19,7 +19,6 @@ use model::names::split;
 use model::secure_boot::SHIM_HEAD;
 use rollout::ALL;
 use rollout::operator::Amount;
-use serde::Deserialize;
 
 use crate::plan::Plan;
 use crate::publish::Publication;
@@ -27,8 +26,7 @@ use crate::rollouts::Choices;
 use crate::view::View;
 
 /// A kind of change. The names in a policy's file are an interface.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
     /// Add a version of an image.
     Build,
@@ -46,6 +44,19 @@ pub enum Right {
     Power,
     /// Reboot machines.
     Reboot,
+}
+
+impl TryFrom<String> for Right {
+    type Error = String;
+
+    fn try_from(name: String) -> Result<Self, String> {
+        use Right::{Build, Config, Inventory, Mark, Power, Reboot, Release, Rollout};
+        let all = [Build, Release, Rollout, Config, Inventory, Mark, Power, Reboot];
+        all.into_iter().find(|right| right.to_string() == name).ok_or_else(|| {
+            let names = all.map(|right| right.to_string()).join(", ");
+            format!("`{}` is no kind of change: choose from {names}", name.escape_debug())
+        })
+    }
 }
 
 impl fmt::Display for Right {
@@ -119,7 +130,15 @@ impl Policy {
         machines: impl IntoIterator<Item = &'a str>,
     ) -> anyhow::Result<()> {
         let others = fold(machines.into_iter().filter(|name| !self.covers(configuration, Some(name))));
-        require(others.is_empty(), || format!("its `groups` do not have {others}"))
+        require(others.is_empty(), || {
+            let is_empty = |group: &&String| configuration.members(group).is_empty();
+            let hint = self
+                .groups
+                .iter()
+                .find(is_empty)
+                .map(|group| format!(", and no machine is in a group `{group}`"));
+            format!("its `groups` do not have {others}{}", hint.unwrap_or_default())
+        })
     }
 
     /// Judges a change of the configuration. Both sides have their secrets unencrypted.
@@ -261,6 +280,9 @@ impl Judge<'_> {
     fn settings(&self, id: Hash) -> anyhow::Result<()> {
         let old = &self.before.settings;
         let new = SignedSettings::decode(&self.object(id)?)?.verify(&self.view.fabric.trust_root)?;
+        require(new.image == old.image, || {
+            "all machines boot a fabric's first image, so only a person can approve that".to_owned()
+        })?;
         let before = self.configuration(old)?;
         let after = self.configuration(&new)?;
         self.policy.check_configuration(&before, &after)?;
@@ -270,7 +292,7 @@ impl Judge<'_> {
         if self.policy.rights.contains(&Right::Inventory) {
             allowed.take_subnet(&new);
         }
-        require(allowed == new, || "it changes the fabric's subnet or its default image".to_owned())
+        require(allowed == new, || "it changes the fabric's subnet".to_owned())
     }
 
     /// Reads the configuration of `settings`, and decrypts its files.

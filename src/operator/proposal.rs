@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::decisions::MAX_PROPOSER;
 
 /// The first line, without the number of the format.
-const START: &str = "bootfabric proposal ";
+pub const START: &str = "bootfabric proposal ";
 const FORMAT: &str = "1";
 /// Longest line in bytes: room for the names of ten thousand machines.
 const MAX_LINE: u64 = 256 << 10;

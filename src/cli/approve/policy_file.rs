@@ -22,11 +22,12 @@ use crate::cli::rollout::seconds;
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 struct Written {
     name: String,
-    changes: Vec<Right>,
+    changes: OneOrMany<Right>,
     groups: Option<OneOrMany<String>>,
     images: Option<OneOrMany<String>>,
     secrets: Option<OneOrMany<String>>,
-    canary: Option<std::num::NonZeroU32>,
+    #[serde(default, deserialize_with = "count")]
+    canary: Option<u32>,
     #[serde(default, deserialize_with = "time")]
     soak: u32,
     #[serde(default, deserialize_with = "amount")]
@@ -45,12 +46,17 @@ fn text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     }
 }
 
+fn count<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
+    let count = text(from)?.trim().parse().ok().filter(|count| *count > 0);
+    count.map(Some).ok_or_else(|| Error::custom("use a number of machines, at least 1"))
+}
+
 fn time<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
     seconds(&text(from)?).map_err(Error::custom)
 }
 
 fn amount<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Amount>, D::Error> {
-    text(from)?.parse().map(Some).map_err(Error::custom)
+    text(from)?.parse().map(Some).map_err(|_| Error::custom("use a count of at least 1, or 1% to 100%"))
 }
 
 /// A checked file.
@@ -82,11 +88,11 @@ impl PolicyFile {
         );
         let names = |list: Option<OneOrMany<String>>| list.into_iter().flat_map(|list| list.0);
         let policy = Policy {
-            rights: changes.into_iter().collect(),
+            rights: changes.0.into_iter().collect(),
             groups: names(groups).map(|group| group.trim_start_matches('@').to_owned()).collect(),
             images: names(images).collect(),
             secrets: names(secrets).collect(),
-            canary: canary.map_or(1, u32::from),
+            canary: canary.unwrap_or(1),
             soak,
             max_down: max_down.unwrap_or(Amount::Count(1)),
             drains: drain.is_some(),

@@ -28,6 +28,8 @@ pub(super) struct Loss {
     id: ObjectId,
     #[serde(flatten)]
     signature: Signature,
+    #[serde(skip)]
+    proposer: Option<String>,
     /// What happens to each, in the form of `config diff`.
     lines: Vec<String>,
 }
@@ -121,7 +123,7 @@ impl Losses {
                 None => key == own || fabric.heads.is_revoked(key),
             };
             if !is_own {
-                losses.others.insert(name.to_owned());
+                losses.others.insert(author(name, id.and_then(|id| log.proposer_of(id)).as_deref()));
             }
         };
         if is_unrelated {
@@ -138,6 +140,7 @@ impl Losses {
                 generation: known.statement.generation,
                 id: *id,
                 signature: fabric.signature(*id, known),
+                proposer: log.proposer_of(*id),
                 lines: changes.iter().map(line).collect(),
             });
         }
@@ -152,11 +155,11 @@ impl Losses {
 
     /// Prints them for the files that have this `name`. Returns whether any change would be undone.
     pub(super) fn warn(&self, name: &str) -> bool {
-        for Loss { generation, signature, lines, .. } in &self.undone {
+        for Loss { generation, signature, proposer, lines, .. } in &self.undone {
             let time = signature.signed_at.as_ref().map(|time| format!(", {time}")).unwrap_or_default();
             eprintln!(
                 "warning: {name} undoes what `{}` changed in configuration {generation}{time}:",
-                signature.operator
+                author(&signature.operator, proposer.as_deref())
             );
             lines.iter().take(MAX_LISTED).for_each(|line| eprintln!("  {line}"));
             if lines.len() > MAX_LISTED {
@@ -188,9 +191,14 @@ impl Losses {
             "this would undo changes by {}, so nothing was changed: add them to your files, or undo them with \
              --parent {active}{}",
             others.join(" and "),
-            if approval::current().is_some() { "" } else { " instead of --no-undo" }
+            if approval::current().is_some() { " in a new proposal" } else { " instead of --no-undo" }
         )))
     }
+}
+
+/// Names the author of a change as the log does.
+fn author(operator: &str, proposer: Option<&str>) -> String {
+    proposer.map_or_else(|| operator.to_owned(), |proposer| format!("{operator} for {proposer}"))
 }
 
 fn line(Undone { part, active, copy, .. }: &Undone) -> String {

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use config::configuration::Problems;
+use config::configuration::folder::Folder;
+use config::configuration::{Problem, Problems};
 use config::list::Secret;
 use fabric::id::ObjectId;
 use fabric::trust::{Head, Settings};
@@ -16,7 +17,7 @@ use super::super::output::{confirm, has_terminal};
 use super::super::target::{TargetArgs, warn_of_conflicts};
 use super::super::{approval, families, member, owners};
 use super::effects::{Effects, Side};
-use super::load::{Checked, listed_as, warn};
+use super::load::{CheckArgs, Checked, listed_as, warn};
 use super::waves::{self, WaveArgs};
 use super::{
     FileArgs, LoadedConfig, Outcome, SetArgs, encrypted, http_port, parent, print, proposed, site_server,
@@ -100,11 +101,32 @@ pub(super) fn apply(
     let findings = next.faults(Some(fabric), settings);
     warn("note", &findings.notes);
     // Nobody reads a warning there, and the proposer lacks the images for `config check`.
-    if approval::policy().is_some() && !findings.problems.is_empty() {
-        return Err(listed_as(&options.origin.name(), Problems(findings.problems).into()));
+    if approval::policy().is_some() {
+        let new = without_active_faults(options.target, fabric, findings.problems.clone())?;
+        if !new.is_empty() {
+            return Err(listed_as(&options.origin.name(), Problems(new).into()));
+        }
     }
     warn("warning", &findings.problems);
     sign(options, fabric, next)
+}
+
+/// Leaves out the `problems` that the active configuration has too. A proposer may be unable to correct those.
+fn without_active_faults(
+    target: &TargetArgs,
+    fabric: &Fabric,
+    mut problems: Vec<Problem>,
+) -> anyhow::Result<Vec<Problem>> {
+    if problems.is_empty() {
+        return Ok(problems);
+    }
+    let settings = fabric.settings()?;
+    let folder = Folder::of_signed(LoadedConfig::of(target, fabric, &settings)?.files);
+    if let Ok(active) = Checked::of(folder, Some(fabric), &settings, CheckArgs::PREVIEW) {
+        let known = active.faults(Some(fabric), &settings).problems;
+        problems.retain(|new| !known.iter().any(|old| old.field == new.field && old.why == new.why));
+    }
+    Ok(problems)
 }
 
 /// Shows the changes, asks for confirmation, then signs and publishes the configuration.

@@ -1,11 +1,11 @@
 //! `image build` as a proposal: the proposer builds, and the approver signs the result.
 
 use std::io::BufRead;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use fabric::store::{Store, StoreOptions};
-use fabric::trust::{Release, TrustRoot};
+use fabric::trust::{KeyDir, Release, TrustRoot};
 use image::build_store::BuildStore;
 use image::secure_boot::{self, Keys};
 use image::versions;
@@ -16,7 +16,7 @@ use operator::proposal::{self, Attachment, size_of};
 use operator::publish::Fabric;
 
 use super::super::output::print_line;
-use super::super::propose::{self, Draft};
+use super::super::propose::Draft;
 use super::super::target::TargetArgs;
 use super::progress::Bars;
 use super::{add, default_version, print_what_boots};
@@ -24,9 +24,9 @@ use super::{add, default_version, print_what_boots};
 /// The options with which a computer that lacks the fabric builds for it.
 #[derive(Debug, clap::Args)]
 pub(super) struct FabricFacts {
-    /// With --propose: the fabric's public key
-    #[arg(long, value_name = "KEY", requires = propose::OPTION, conflicts_with_all = ["fabric", "store", "ids_from"])]
-    trust_root: Option<TrustRoot>,
+    /// With --propose: the fabric's file root.pub
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["fabric", "store", "ids_from"])]
+    trust_root: Option<PathBuf>,
     /// With --trust-root: the fabric is private
     #[arg(long, requires = "trust_root")]
     private: bool,
@@ -42,14 +42,22 @@ pub(super) struct Destination {
     _stand_in: Option<WorkDir>,
 }
 
+/// Reads a copy of a fabric's public key.
+fn read_trust_root(file: &Path) -> anyhow::Result<TrustRoot> {
+    let directory = file.parent().filter(|_| file.ends_with("root.pub"));
+    let directory =
+        directory.context("--trust-root: name a copy of the fabric's keys/root.pub, with that file name")?;
+    Ok(KeyDir::backup(Path::new(".").join(directory)).trust_root()?)
+}
+
 impl FabricFacts {
     /// Opens the fabric, or a stand-in for it.
     pub(super) fn open(&self, target: &TargetArgs, is_proposal: bool) -> anyhow::Result<Destination> {
-        let Some(trust_root) = self.trust_root else {
+        let Some(file) = &self.trust_root else {
             let cache = target.home().and_then(|home| home.recipe_cache());
             let cache = match cache {
                 Err(_) if is_proposal => anyhow::bail!(
-                    "this computer does not have the fabric, so name it with --trust-root KEY, and add --private if it is private"
+                    "this computer does not have the fabric, so name it with --trust-root root.pub, and add --private if it is private"
                 ),
                 cache => cache?,
             };
@@ -61,11 +69,12 @@ impl FabricFacts {
                 _stand_in: None,
             });
         };
+        anyhow::ensure!(is_proposal, "--trust-root builds only a proposal: add --propose FILE");
         let directory = WorkDir::temporary().context("cannot make a temporary directory")?;
         let store =
             Store::open(directory.path(), StoreOptions { durable: false, ..StoreOptions::default() })?;
         Ok(Destination {
-            fabric: Fabric::of(store, trust_root)?,
+            fabric: Fabric::of(store, read_trust_root(file)?)?,
             is_private: self.private,
             cache: model::paths::assets_directory().join("recipes"),
             _stand_in: Some(directory),

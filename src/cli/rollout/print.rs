@@ -32,6 +32,38 @@ pub(super) fn status(rollouts: &[RolloutStatus]) -> String {
     text
 }
 
+/// Decides when a command that follows rollouts describes them again.
+pub(super) struct Follower {
+    /// Whether a person watches. For a log, the passing of time is no change.
+    is_terminal: bool,
+    last: String,
+}
+
+impl Follower {
+    pub(super) fn new(is_terminal: bool) -> Self {
+        Self { is_terminal, last: String::new() }
+    }
+
+    /// Whether `rollouts` have changed since the last call.
+    pub(super) fn has_news(&mut self, rollouts: &[RolloutStatus]) -> bool {
+        let now = if self.is_terminal { status(rollouts) } else { without_times(rollouts) };
+        std::mem::replace(&mut self.last, now) != self.last
+    }
+}
+
+/// Describes `rollouts` without times, but with the advice and the verdicts that follow from those.
+fn without_times(rollouts: &[RolloutStatus]) -> String {
+    let mut text = String::new();
+    for known in rollouts {
+        let mut timeless = known.clone();
+        for machine in &mut timeless.machines {
+            machine.seconds = 0;
+        }
+        let _ = write!(text, "{}{:?}{:?}", status(&[timeless]), remedies(known), known.verdict());
+    }
+    text
+}
+
 fn headline(known: &RolloutStatus) -> String {
     let RolloutStatus { group, rollout, machines, .. } = known;
     let Rollout { image, from, to, max_down, .. } = rollout;
@@ -328,6 +360,25 @@ mod tests {
 
     fn machine(name: &str, state: State) -> RolloutMachine {
         RolloutMachine { name: name.into(), state, online: true, seconds: 90, ..RolloutMachine::default() }
+    }
+
+    #[test]
+    fn a_log_gets_each_change_once() {
+        let at = |state, seconds| {
+            let machines = vec![RolloutMachine { seconds, ..machine("n1", state) }];
+            let rollout = Rollout { patience: 600, machines: vec![[2; 6]], ..Rollout::default() };
+            [RolloutStatus { rollout, machines, ..RolloutStatus::default() }]
+        };
+        let steps = [
+            at(State::Draining, 1),
+            at(State::Draining, 2),
+            at(State::Checking, 0),
+            at(State::Checking, 9000),
+        ];
+        for (is_terminal, expected) in [(false, [true, false, true, true]), (true, [true; 4])] {
+            let mut follower = Follower::new(is_terminal);
+            assert_eq!(steps.each_ref().map(|step| follower.has_news(step)), expected);
+        }
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! What `reboot` and `config set --waves` share: they need nodes that can take part, and wait until all have.
 
+use std::io::IsTerminal;
+
 use anyhow::{Context, bail, ensure};
 use compact::SortedMap;
 use config::configuration::names::fold;
@@ -44,7 +46,7 @@ pub(crate) fn until_done(
     id: u32,
     subject: &str,
 ) -> anyhow::Result<(Fabric, RolloutStatus)> {
-    let mut shown = String::new();
+    let mut follower = print::Follower::new(std::io::stderr().is_terminal());
     loop {
         let fabric = target.open()?;
         let known = target.rollouts(&fabric)?.into_iter().find(|known| known.rollout.id == id);
@@ -60,9 +62,8 @@ pub(crate) fn until_done(
             // The rest is advice on what this command does next.
             text = format!("{}\n", text.lines().next().unwrap_or_default());
         }
-        if text != shown {
+        if follower.has_news(std::slice::from_ref(&known)) {
             print_progress(&text)?;
-            shown = text;
         }
         match known.verdict() {
             Verdict::NeedsAttention => bail!("{subject} needs a person: see `bootfabric rollout status`"),

@@ -57,9 +57,8 @@ fn propose_text(ann: &Operator, text: &str) -> anyhow::Result<()> {
     propose(ann, "config set proposed")
 }
 
-fn build_words(ann: &Operator, name: &str) -> anyhow::Result<String> {
-    let key = fs::read_to_string(ann.path("home/keys/root.pub"))?;
-    Ok(format!("image build --name {name} --fast {PARTS} --trust-root {key}"))
+fn build_words(name: &str) -> String {
+    format!("image build --name {name} --fast {PARTS} --trust-root home/keys/root.pub")
 }
 
 /// Checks that `approve` with these `options` fails with a `kind` and with `words`, and signs nothing.
@@ -87,10 +86,10 @@ fn a_person_approves_what_a_computer_without_a_fabric_has_proposed() -> anyhow::
     assert_eq!([read("shared"), read("db")], ["walnutgarden", "chestnutmeadow"]);
     ensure!(read("motd").contains("Welcome"));
 
-    propose(&ann, &format!("{} --private", build_words(&ann, "node")?))?;
+    propose(&ann, &format!("{} --private", build_words("node")))?;
     ann.done("approve proposal --yes")?;
     for words in
-        ["image release node@2", "mark repair g1 --reason 'a b' -m Why", "dhcp stop", "image rm node@1"]
+        ["image release node@2", "mark repair g1 --reason 'a b' -m Why", "mark clear g1", "image rm node@1"]
     {
         propose(&ann, words)?;
         is_refused(&ann, "", "needs-confirmation", "--yes")?;
@@ -107,7 +106,7 @@ fn a_person_approves_what_a_computer_without_a_fabric_has_proposed() -> anyhow::
 #[test]
 fn a_damaged_or_outdated_proposal_changes_nothing() -> anyhow::Result<()> {
     let (_directory, ann) = approver()?;
-    let build = build_words(&ann, "node")?;
+    let build = build_words("node");
     propose(&ann, &build)?;
     is_refused(&ann, "--yes", "failed", "with --private")?;
     propose(&ann, &format!("{build} --private"))?;
@@ -135,6 +134,9 @@ fn a_damaged_or_outdated_proposal_changes_nothing() -> anyhow::Result<()> {
 
     let said = |words| String::from_utf8(try_to_propose(&ann, words).stderr).unwrap();
     ensure!(said("config set cluster").contains("exists and may be a placeholder"));
+    fs::write(ann.path("proposal"), CLUSTER)?;
+    ensure!(said("mark off g1").contains("is no proposal, so it was not replaced"));
+    fs::remove_file(ann.path("proposal"))?;
     ensure!(said("config set proposed --secret-command 'cat {name}'").contains("up to the approver"));
     Ok(())
 }
@@ -151,7 +153,6 @@ fn a_policy_refuses_all_that_it_does_not_name() -> anyhow::Result<()> {
         (CLUSTER.replace("group = 'db'", "group = ['db', 'gpu']"), "the groups of d1"),
         (CLUSTER.replace("0.11", "0.13"), "the address of g1"),
         (CLUSTER.replace("gpu team", "nobody"), "the template motd"),
-        (CLUSTER.replace("image = 'node'", "image = 'other'"), "lack \"other\""),
         (own("bmc = {address = '192.0.2.1', user = 'admin'}"), "the BMC of g1"),
         (own("files.'/etc/stolen'.encrypted = 'db'"), "who gets db"),
         (own("files.'/etc/new'.secret = 'root-password'"), "lack \"root-password\""),
@@ -163,12 +164,12 @@ fn a_policy_refuses_all_that_it_does_not_name() -> anyhow::Result<()> {
         ("dhcp stop".to_owned(), "only a person"),
         ("image release node --allow unbootable".to_owned(), "only a person"),
         ("mark off g1".to_owned(), "lack \"mark\""),
-        (format!("{} --private", build_words(&ann, "other")?), "lack \"other\""),
+        (format!("{} --private", build_words("other")), "lack \"other\""),
     ] {
         propose(&ann, &command)?;
         forbidden(words)?;
     }
-    propose(&ann, &format!("{} --private", build_words(&ann, "node")?))?;
+    propose(&ann, &format!("{} --private", build_words("node")))?;
     ann.done("approve proposal --policy policy.toml")?;
     // The other group boots that image too.
     propose(&ann, "image release node@2")?;

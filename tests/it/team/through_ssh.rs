@@ -6,6 +6,7 @@ use std::process::{Command, Output, Stdio};
 
 use anyhow::ensure;
 use netlab::{Host, Process, wait_until};
+use serde_json::Value;
 
 use super::pipeline::{DEPLOY, PASS, write_program};
 use super::text;
@@ -184,7 +185,8 @@ fn the_script_of_the_guide_deploys_through_sshd_without_a_key() -> anyhow::Resul
         "bootfabric config set cluster --propose revert; ssh -T root@head <revert 2>said & \
          until grep -q interrupt said; do kill -0 $!; sleep 0.05; done; kill $!",
     )?;
-    site.operator.wait("log", |log| each(log).filter(|it| it["proposer"] == "ci").count() == 7)?;
+    let has_ended = |log: &Value| each(log).filter(|it| it["proposer"] == "ci").count() == 7;
+    wait_until("the end of the waves", 3 * PATIENCE, || site.operator.json("log").ok().filter(has_ended))?;
     wait_until("the token is gone", PATIENCE, || (!machine.root.join("etc/token").exists()).then_some(()))?;
     Ok(())
 }
@@ -196,12 +198,26 @@ fn a_proposer_finds_no_way_around_a_pause_or_the_waves() -> anyhow::Result<()> {
     let machine = site.boot("n1", 11)?;
     let job = Proposer::new(&site, PROPOSALS_PAGE, "on-call.toml")?;
     let policy = "name = 'ci'\nchanges = ['config', 'mark', 'rollout']\ngroups = 'gpu'\nimages = 'gpu'\n";
-    site.write("etc/bootfabric/on-call.toml", policy)?;
+    fs::write(site.operator.path("etc/bootfabric/on-call.toml"), policy)?;
     let propose = |words: &str| format!("bootfabric {words} --propose - | ssh -T root@head");
 
-    site.write("runner/cluster.toml", &CLUSTER.replace("image = 'gpu'", "image = 'gpu@2'"))?;
+    fs::write(
+        site.operator.path("runner/cluster.toml"),
+        CLUSTER.replace("image = 'gpu'", "image = 'gpu@2'"),
+    )?;
     job.refused(&propose("config set cluster.toml"), "lack \"release\"")?;
-    site.write("runner/cluster.toml", &format!("{CLUSTER}group.gpu.files.'/etc/motd'.text = 'new'\n"))?;
+    fs::write(
+        site.operator.path("runner/cluster.toml"),
+        CLUSTER.replace("group.gpu.image = 'gpu'", "group.gpu = {}"),
+    )?;
+    job.refused(&propose("config set cluster.toml"), "lack \"node\"")?;
+    // The fault that the operator has signed is not the reason.
+    let faulty = format!("{CLUSTER}all.units.missing = 'enabled'\n");
+    site.configure(&faulty)?;
+    fs::write(
+        site.operator.path("runner/cluster.toml"),
+        format!("{faulty}group.gpu.files.'/etc/motd'.text = 'new'\n"),
+    )?;
     job.done(&propose("mark repair n1 --reason x"))?;
     job.refused(&propose("config set cluster.toml"), "none would try it first")?;
     job.done(&propose("mark clear n1"))?;
@@ -239,7 +255,7 @@ fn the_person_on_call_of_the_guide_marks_and_reboots() -> anyhow::Result<()> {
         }
         (reboot.join().unwrap(), machine)
     });
-    assert_eq!(said?, "rebooted and healthy: n1");
+    assert_eq!(said?.lines().last(), Some("rebooted and healthy: n1"));
     ensure!(site.run("log")?.contains("for on-call"));
     machine.map(drop)
 }

@@ -111,7 +111,10 @@ fn others(configuration: &Arc<Configuration>) -> String {
     dhcp.reservations.retain(|it| it.name.as_deref() != Some("a1"));
     let mut readers = configuration.readers();
     readers.retain(|_, machines| machines.contains("b1"));
-    let mut text = format!("{dhcp:?} {:?}", readers.keys().collect::<Vec<_>>());
+    // The order of a hash table differs each time.
+    let mut parts: Vec<String> = format!("{dhcp:#?}").lines().map(str::to_owned).collect();
+    parts.sort();
+    let mut text = format!("{parts:?} {:?}", readers.keys().collect::<Vec<_>>());
     for machine in [Some("b1"), None] {
         text += &format!("{:?}", (configuration.image_of(machine), configuration.kernel_args(machine)));
         for os in ["rocky-9", "gentoo"].map(Os::named) {

@@ -1,5 +1,7 @@
 //! The rule for a proposer. Every command of a sequence is also judged as a proposal under the policy for group `a`.
 
+use std::collections::BTreeSet;
+
 use bootfabric_operator::marks;
 use bootfabric_operator::policy::{Policy, Right};
 use rollout::operator::Amount;
@@ -56,8 +58,8 @@ pub fn check(
                 table.rollouts.iter().filter(is_pending).map(|(_, rollout)| rollout.id).collect();
             let settings =
                 (files.lists(machine), files.covers("a", machine), files.init_of(machine), files.dhcp);
-            let boots =
-                (answer.releases, judge::own_key(table, machine), files.pin_of(machine).map(str::to_owned));
+            let builds: BTreeSet<_> = answer.releases.into_iter().collect();
+            let boots = (builds, judge::own_key(table, machine), files.pin_of(machine).map(str::to_owned));
             (settings, boots, marks::kind(table.heads(), machine), turns)
         };
         let old = facts(before);
