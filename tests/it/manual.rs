@@ -202,6 +202,16 @@ fn no_link_is_broken_and_the_contents_list_every_page() {
 }
 
 #[test]
+fn the_handbook_can_be_read_in_an_evening() {
+    let contents = prose(&root().join("docs/SUMMARY.md"));
+    let (handbook, _) = contents.split_once("# Recipes").unwrap();
+    let pages = handbook.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+    let texts = pages.map(|page| fs::read_to_string(root().join("docs").join(page)).unwrap());
+    let words: usize = texts.map(|text| text.split_whitespace().count()).sum();
+    assert!(words <= 20_000, "the handbook has {words} words: move rare cases to the reference");
+}
+
+#[test]
 fn the_book_redirects_each_page_that_has_moved() {
     let script = fs::read_to_string(root().join(".packaging/book.sh")).unwrap();
     for page in files("docs", "md").iter().filter(|page| has_moved(page)) {
