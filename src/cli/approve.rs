@@ -196,7 +196,10 @@ impl Args {
             Err(error) => {
                 let text = error.to_string();
                 let why = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
-                bail!("cannot run the proposed command: {}", Printable::line(why))
+                bail!(
+                    "cannot run the proposed command: {}. Correct it, and write a new proposal",
+                    Printable::line(why)
+                )
             }
         }
     }

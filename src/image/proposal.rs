@@ -73,7 +73,7 @@ fn check(fabric: &Fabric, place: &BuildStore, release: &Release) -> anyhow::Resu
     ensure!(
         read(TRUST_ROOT)? == Some(format!("{trust_root}\n").into_bytes())
             && read(PRIVATE)?.is_some() == is_private,
-        "the image was built for another fabric: build it with --trust-root {trust_root}, and {} --private",
+        "the image was built for another fabric: build it again with --trust-root and this fabric's keys/root.pub, and {} --private",
         if is_private { "with" } else { "without" }
     );
     Ok(())

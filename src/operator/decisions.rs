@@ -40,7 +40,7 @@ pub struct Decision {
     pub id: String,
     /// The name of the operator's key.
     pub operator: String,
-    /// Who has proposed it to that operator, if anybody.
+    /// The name of the proposer, if the operator has approved a proposal.
     #[serde(default)]
     pub proposer: Option<String>,
     /// The time by the signer's clock (RFC 3339); `None` if it is not known.
@@ -168,7 +168,7 @@ impl<'a> Reader<'a> {
         self.words.heads.get(name).map(|known| self.describe(known, &[known]))
     }
 
-    /// Returns who has proposed the settings `id`, if the log still has that.
+    /// Returns the proposer of the settings `id`, if the log still has their entry.
     #[must_use]
     pub fn proposer_of(&self, id: ObjectId) -> Option<String> {
         let named = format!("({})", id.0.short());

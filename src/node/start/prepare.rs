@@ -20,6 +20,7 @@ use model::families::Families;
 use model::node_options::{DhcpMode, NodeConfig};
 use model::settings::{self, RELEASE_HEAD, SETTINGS_HEAD};
 use operator::publish::{Fabric, update_first_release};
+use pxe::bind::BindError;
 use tokio::net::UnixListener;
 
 use super::begin::Startup;
@@ -31,7 +32,6 @@ use crate::serve::own_files::OwnFiles;
 use crate::serve::sockets::SocketRole;
 use crate::subjects::Role;
 use crate::{control, peers};
-use pxe::bind::BindError;
 
 /// How long a successor waits until its predecessor has closed the store.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);

@@ -23,7 +23,8 @@ const MOTD: &str = "Ask {{ nodes.g1.vars.owner }}\n";
 const POLICY: &str =
     "name = 'ci'\nchanges = ['config', 'build', 'release']\ngroups = 'gpu'\nimages = 'node'\n";
 
-/// Returns an operator who has set the configuration. The directory `proposed` has its files without the secrets.
+/// Creates a fabric with the configuration, and returns its operator. The directory `proposed` has the same files, but no
+/// secrets.
 fn approver() -> anyhow::Result<(TempDir, Operator)> {
     let directory = tempfile::tempdir()?;
     let ann = alone(directory.path(), "--private")?;
@@ -108,7 +109,7 @@ fn a_damaged_or_outdated_proposal_changes_nothing() -> anyhow::Result<()> {
     let (_directory, ann) = approver()?;
     let build = build_words("node");
     propose(&ann, &build)?;
-    is_refused(&ann, "--yes", "failed", "with --private")?;
+    is_refused(&ann, "--yes", "failed", "keys/root.pub, and with --private")?;
     propose(&ann, &format!("{build} --private"))?;
     let whole = fs::read(ann.path("proposal"))?;
     let mut changed = whole.clone();
