@@ -24,12 +24,12 @@ endif
 RUST := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 TIME := 60
 # The tests boot with the iPXE that `make build` brings.
-LOADERS := .packaging/boot-parts.sh $(HOST) target/$(TARGET)/ci
+LOADERS := packaging/boot-parts.sh $(HOST) target/$(TARGET)/ci
 PACKAGES := target/packages$(if $(CROSS),-$(MACHINE))
 # Root's PATH may lack the directories of ip, tcpdump and depmod.
 export PATH := $(PATH):/usr/sbin:/sbin:$(BOOTFABRIC_ASSETS)/servers/bin
 # Some scripts pass commands to other shells in single quotes, on purpose (SC2016).
-SHELLCHECK := shellcheck --exclude=SC2016 $(wildcard .cargo/*.sh src/*/*/*.sh tests/*.sh tests/*/*.sh tests/it/*/*.sh .packaging/*.sh .packaging/debian/p*)
+SHELLCHECK := shellcheck --exclude=SC2016 $(wildcard src/*/*/*.sh tests/*.sh tests/*/*.sh tests/it/*/*.sh packaging/*.sh packaging/debian/p*)
 
 .PHONY: help build install packages demo distributions test check verify soak debian-archive long-setup fuzz docs bench clean setup assets
 
@@ -38,24 +38,24 @@ help: ## print this text
 
 build: ## build the program, statically linked (ARCH=arm64 or amd64 for other machines)
 	@tests/setup.sh build
-	.cargo/for.sh $(MACHINE) build --release
-	@.packaging/boot-parts.sh $(MACHINE) $(BUILT)
+	packaging/cargo-for.sh $(MACHINE) build --release
+	@packaging/boot-parts.sh $(MACHINE) $(BUILT)
 
 # For another architecture it installs only what images need.
 install: ## install what `make build` built, and its manual (PREFIX, DESTDIR, ARCH)
 	@[ -e $(PROGRAM) ] || { echo "Run 'make build$(if $(CROSS), ARCH=$(ARCH))' first." >&2; exit 1; }
-	$(if $(CROSS),,.packaging/install.sh $(PROGRAM) $(PREFIX)/ $(DESTDIR))
+	$(if $(CROSS),,packaging/install.sh $(PROGRAM) $(PREFIX)/ $(DESTDIR))
 	@for file in $(if $(CROSS),$(PROGRAM)) $(BUILT)/busybox; do \
 		[ ! -e $$file ] || install -v -D -t $(DESTDIR)$(PREFIX)/lib/bootfabric/$(MACHINE) $$file || exit; \
 	done
-	$(if $(CROSS),@.packaging/install-loaders.sh $(BUILT) $(DESTDIR)$(PREFIX))
+	$(if $(CROSS),@packaging/install-loaders.sh $(BUILT) $(DESTDIR)$(PREFIX))
 
 # With PROGRAM=FILE it packs that file and builds nothing. Earlier packages are removed only from the default directory.
 packages: $(if $(filter file,$(origin PROGRAM)),build) ## write a .deb, an .rpm and a tar to target/packages (ARCH)
 	@tests/setup.sh packages
 	@$(if $(filter file,$(origin PACKAGES)),rm -rf $(PACKAGES))
 	$(if $(CROSS),$(if $(filter file,$(origin NATIVE)),cargo build --release))
-	@NATIVE='$(NATIVE)' .packaging/build.sh '$(PROGRAM)' '$(PACKAGES)'
+	@NATIVE='$(NATIVE)' packaging/build.sh '$(PROGRAM)' '$(PACKAGES)'
 
 demo: ## boot two virtual machines, BIOS and UEFI (KEEP=DIR keeps the consoles)
 	@tests/setup.sh demo
@@ -112,7 +112,7 @@ fuzz: ## fuzz each of our parsers for TIME seconds (default 60; TARGETS='dhcp ta
 	@tests/fuzz/run.sh $(TIME) $(TARGETS)
 
 docs: ## build the manual as a website in target/book/html
-	@.packaging/book.sh
+	@packaging/book.sh
 
 bench: build ## measure the program of the packages, and write the tables of docs/benchmarks.md (ONLY='login swarm')
 	@tests/setup.sh bench

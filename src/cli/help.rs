@@ -9,7 +9,7 @@ use clap::{ArgMatches, Command};
 
 /// The headings of `bootfabric --help`, each with its commands.
 ///
-/// Each heading begins with "Commands": the scripts in `.packaging` find the lists by that word.
+/// Each heading begins with "Commands": the scripts in `packaging` find the lists by that word.
 const HEADINGS: [(&str, &[&str]); 7] = [
     ("Commands to get started", &["init", "image", "up", "lab"]),
     (

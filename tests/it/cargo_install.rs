@@ -67,16 +67,16 @@ fn inputs(messages: &str) -> Vec<PathBuf> {
     inputs
 }
 
-/// Checks that `.cargo` has nothing that decides whether the code compiles.
+/// Checks that nothing in cargo's configuration decides whether the code compiles.
 fn check_configuration() {
-    let read = |name: &str| fs::read_to_string(Path::new(SOURCES).join(".cargo").join(name)).unwrap();
-    let configuration: toml::Table = toml::from_str(&read("config.toml")).unwrap();
+    let read = |name: &str| fs::read_to_string(Path::new(SOURCES).join(name)).unwrap();
+    let configuration: toml::Table = toml::from_str(&read(".cargo/config.toml")).unwrap();
     let mut keys = Vec::new();
     for (name, table) in &configuration {
         keys.extend(table.as_table().unwrap().keys().map(|key| format!("{name}.{key}")));
     }
     assert_eq!(keys, ["build.rustc-workspace-wrapper", "build.target", "env.RUST_LIB_BACKTRACE"]);
-    let wrapper = read("rustc.sh");
+    let wrapper = read("packaging/rustc-wrapper.sh");
     assert!(!wrapper.contains("--cfg") && !wrapper.contains("export"), "{wrapper}");
 }
 

@@ -213,11 +213,11 @@ fn the_handbook_can_be_read_in_an_evening() {
 
 #[test]
 fn the_book_redirects_each_page_that_has_moved() {
-    let script = fs::read_to_string(root().join(".packaging/book.sh")).unwrap();
+    let script = fs::read_to_string(root().join("packaging/book.sh")).unwrap();
     for page in files("docs", "md").iter().filter(|page| has_moved(page)) {
         let address = page.strip_prefix(root().join("docs")).unwrap().with_extension("html");
         let redirect = format!("\"/{}\" = ", address.display());
-        assert!(script.contains(&redirect), ".packaging/book.sh lacks {redirect}");
+        assert!(script.contains(&redirect), "packaging/book.sh lacks {redirect}");
     }
 }
 

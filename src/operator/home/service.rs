@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn the_directory_is_read_as_the_service_gets_it() {
         for (text, expected) in [
-            (include_str!("../../../.packaging/bootfabric.default"), None),
+            (include_str!("../../../packaging/bootfabric.default"), None),
             ("BOOTFABRIC_DIR=/a\nBOOTFABRIC_DIR=\n", None),
             ("export BOOTFABRIC_DIR=/a\n ; it's=\"\n", None),
             ("# it's=\"\nno variable\n BOOTFABRIC_DIR = /a b's \r\n", Some("/a b's")),

@@ -17,7 +17,7 @@ fn commands_follow_the_settings_of_the_service_and_notice_another_fabric() {
     let program = prefix.path("bin/bootfabric");
     let settings = prefix.path("settings");
     crate::parts::run(std::process::Command::new("install").arg(PROGRAM).arg(&program));
-    let unit = include_str!("../../../.packaging/bootfabric-up.service")
+    let unit = include_str!("../../../packaging/bootfabric-up.service")
         .replace("@SETTINGS@", settings.to_str().unwrap());
     fs::write(prefix.path("lib/systemd/system/bootfabric-up.service"), unit).unwrap();
     let home = ann.home();

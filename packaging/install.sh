@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the program and its files, for `make install` and for all packages. Starts and enables nothing.
 #
-#   .packaging/install.sh PROGRAM PREFIX [DESTDIR]
+#   packaging/install.sh PROGRAM PREFIX [DESTDIR]
 #
 # The service's settings go to $SYSCONFDIR/default/bootfabric, unless that file exists. SYSCONFDIR is /etc for the
 # prefixes /usr and /usr/local, and PREFIX/etc for others. If PROGRAM does not run here, NATIVE names one that does.
@@ -58,6 +58,8 @@ while IFS= read -r file; do
         *.toml | *.steps | *.yml | *.yaml) put "$doc/examples/${file##*/}" <"$source/$file" ;;
     esac
 done < <(cd "$source" && find README.md CHANGELOG.md SECURITY.md LICENSE-* docs -type f)
+# Earlier releases gave the example recipe this name.
+put "$doc/examples/node.toml" <"$source/docs/guide/lab/base.toml"
 put "$doc/examples/bootfabric.default" <"$here/bootfabric.default"
 
 unit=$(<"$here/bootfabric-up.service")

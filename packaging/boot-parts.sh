@@ -2,7 +2,7 @@
 # Downloads what images for an architecture need and this computer's packages lack, and puts it beside the program:
 # Debian 13's iPXE with its licence, and a busybox of another architecture as the emergency shell.
 #
-#   .packaging/boot-parts.sh x86_64|aarch64 DIRECTORY
+#   packaging/boot-parts.sh x86_64|aarch64 DIRECTORY
 set -euo pipefail
 [ $# = 2 ] || { sed -n '2,5s/^#* *//p' "$0" >&2; exit 2; }
 debian=${1/x86_64/amd64} debian=${debian/aarch64/arm64}

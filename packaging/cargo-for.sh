@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs cargo for an architecture. For another one than this computer's, it first sets up the cross compiler.
 #
-#   .cargo/for.sh x86_64|aarch64 ARGUMENT...
+#   packaging/cargo-for.sh x86_64|aarch64 ARGUMENT...
 set -euo pipefail
 arch=${1:-}
 case $arch in

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Packs what install.sh installs: a .deb, an .rpm and a tar, with their checksums in SHA256SUMS.
 #
-#   .packaging/build.sh PROGRAM DIRECTORY
+#   packaging/build.sh PROGRAM DIRECTORY
 #
 # VERSION             of the packages; the default is the program's, with the time and name of its commit
 # MAINTAINER          as "Name <address>"; the default is git's user, else the author of the last commit
