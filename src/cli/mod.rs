@@ -84,10 +84,10 @@ const FAILED: u8 = 1;
     after_help = "\
 First steps:
   sudo bootfabric init                     create a fabric
-  sudo bootfabric image build node.toml    build an image
+  sudo bootfabric image build base.toml    build an image
   sudo bootfabric up --interface eth1      boot the machines on that switch
   sudo bootfabric status                   show all machines
-  bootfabric lab try node.toml             try it in virtual machines first
+  bootfabric lab try base.toml             try it in virtual machines first
 
 `COMMAND -h` shows the usual options; `--help` or `help COMMAND` shows all.
 BOOTFABRIC_DIR sets the fabric's directory for all commands, like --fabric.

@@ -23,7 +23,7 @@ use super::target::TargetArgs;
 #[command(after_help = "\
 First steps:
   bootfabric secure-boot init              create keys; new images are signed
-  bootfabric image build node.toml
+  bootfabric image build base.toml
   bootfabric secure-boot enrol node --option-roms none
 
 Then give the new version to one machine in setup mode, which enrols the keys.

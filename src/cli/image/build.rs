@@ -49,8 +49,8 @@ next version keeps the options of the last, except --kernel, --program and
 --fast. With -v the build lists all parts, and repeats earlier warnings.
 
 Examples:
-  bootfabric image build node.toml
-  bootfabric image build node.toml --arch arm64
+  bootfabric image build base.toml
+  bootfabric image build base.toml --arch arm64
   bootfabric image build root.tar --kernel linux-image.deb --name debian
 
 docs/guide/images.md describes recipes, kernels and container images."

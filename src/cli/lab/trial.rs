@@ -74,11 +74,11 @@ NAME[@VERSION][/ARCH] from your fabric. A foreign image needs --expect.
 An image for arm64 gets two arm64 machines.
 
 Examples:
-  bootfabric lab try node.toml
-  bootfabric lab try node.toml -- --arch arm64
+  bootfabric lab try base.toml
+  bootfabric lab try base.toml -- --arch arm64
   bootfabric lab try debian@7 --from 6 --health 'systemctl is-active slurmd'
   bootfabric lab try memtest --expect Memtest86+
-  bootfabric lab try docker://registry.lab/node:12 -- --kernel linux-image.deb")]
+  bootfabric lab try docker://registry.lab/base:12 -- --kernel linux-image.deb")]
 pub(super) struct Args {
     /// Recipe, root filesystem, container image, or NAME@VERSION
     image: String,
@@ -580,11 +580,11 @@ mod tests {
         };
         let failed =
             Attempt { firmware: "bios".into(), what: "booted".into(), seconds: 9, failure: Some(failure) };
-        let text = verdict("node.toml", std::slice::from_ref(&failed), None);
+        let text = verdict("base.toml", std::slice::from_ref(&failed), None);
         let expected = "  ✘ BIOS  after 9 s: network: no driver for <8086:15f3>\n    → add it with --modules\n    | one\n    | two\n\n\
-                        VERDICT: node.toml does not work on BIOS.";
+                        VERDICT: base.toml does not work on BIOS.";
         assert_eq!(text, expected);
-        let report = junit("node.toml", &[failed]);
+        let report = junit("base.toml", &[failed]);
         assert!(
             report.contains("message=\"network: no driver for &lt;8086:15f3&gt;\">one\ntwo</failure>"),
             "{report}"

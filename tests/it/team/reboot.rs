@@ -22,7 +22,7 @@ const COMMANDS: &str = "--drain 'echo drain $BOOTFABRIC_NODE >>/cluster/log' --r
 fn follow_update(site: &Site, words: &str) -> anyhow::Result<String> {
     let script = block_with("docs/guide/update.md", words)
         .replace("sudo bootfabric", "\"$0\"")
-        .replace("node.toml", &format!("--name node --fast {PARTS}"))
+        .replace("base.toml", &format!("--name base --fast {PARTS}"))
         .replace("rollout start", "rollout start --yes")
         .replace("image keep", "image keep --yes")
         .replace("--soak 5m", "--soak 0");
@@ -53,10 +53,10 @@ fn the_monthly_update_is_rolled_out_and_taken_back_and_old_versions_are_removed(
     follow_update(&site, "rollout start")?;
     machine.wait_for_shutdown()?;
     let machine = site.reboot(machine)?;
-    assert_eq!(machine.version, "node@2");
+    assert_eq!(machine.version, "base@2");
     let progress = follow_update(&site, "rollout finish")?;
     ensure!(
-        progress.contains("1 of 1 healthy") && progress.contains("boot node 2 from now on"),
+        progress.contains("1 of 1 healthy") && progress.contains("boot base 2 from now on"),
         "{progress}"
     );
 
@@ -71,7 +71,7 @@ fn the_monthly_update_is_rolled_out_and_taken_back_and_old_versions_are_removed(
     });
     back?;
     let machine = machine?;
-    assert_eq!(machine.version, "node@1");
+    assert_eq!(machine.version, "base@1");
 
     for number in 3..=6 {
         build_version(number)?;

@@ -240,7 +240,7 @@ fn the_console_of_a_machine_without_a_release_says_so() -> anyhow::Result<()> {
 fn the_recipe_of_the_guide_works_on_arm64_with_one_option() -> anyhow::Result<()> {
     let site = Site::new("recipe", "")?;
     let mut build = Command::new(format!("{SOURCES}/tests/arm64/emulated.sh"));
-    build.args([NEW, "image", "build", &format!("{SOURCES}/docs/guide/lab/node.toml"), "--arch", "arm64"]);
+    build.args([NEW, "image", "build", &format!("{SOURCES}/docs/guide/lab/base.toml"), "--arch", "arm64"]);
     run(build.args(["--name", "node", "--fast", "--fabric", "home"]).current_dir(&site.operator.directory));
     let verdict =
         site.output("lab try node --fabric home --patience 900 --health 'uname -m | grep aarch64'")?;

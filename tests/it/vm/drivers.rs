@@ -93,7 +93,7 @@ fn write_recipe(user: &User) {
     let recipe = recipe.replace("packages = [", "packages = ['linux-headers-amd64', 'vendor-settings.deb', ");
     write(&user.path("auth.conf"), &format!("machine other.example login site password {PASSWORD}\n"));
     let vendor = format!("repositories = ['deb [signed-by=vendor.pub] http://site:{PASSWORD}@{host}/ /']");
-    write(&user.path("node.toml"), &format!("{vendor}\nauth = 'auth.conf'\n{recipe}"));
+    write(&user.path("base.toml"), &format!("{vendor}\nauth = 'auth.conf'\n{recipe}"));
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn the_recipe_of_the_readme_boots_on_real_hardware_with_a_dkms_driver() {
     let user = User::new();
     write_recipe(&user);
     done(&user.run(&["init", "--fabric", "fabric"]));
-    let built = user.with_ids(&["image", "build", "node.toml", "--fast", "--fabric", "fabric"]);
+    let built = user.with_ids(&["image", "build", "base.toml", "--fast", "--fabric", "fabric"]);
     done(&built);
     let said = String::from_utf8(built.stderr).unwrap();
     assert!(!said.contains("secrets") && !said.contains("DKMS"), "{said}");
@@ -114,7 +114,7 @@ fn the_recipe_of_the_readme_boots_on_real_hardware_with_a_dkms_driver() {
     done(&user.run(&[
         "image",
         "export",
-        "node",
+        "base",
         "--blob",
         "root",
         "-o",

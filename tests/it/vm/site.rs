@@ -14,10 +14,10 @@ use crate::released::NEW;
 const LAB: &str = include_str!("../../../docs/guide/lab/site.toml");
 const STEPS: &str = include_str!("../../../docs/guide/lab/site.steps");
 /// The line of the guide's lab that names its image.
-const RECIPE: &str = "source = \"node.toml\"";
+const RECIPE: &str = "source = \"base.toml\"";
 /// One more machine, for whose card the image has no driver. Its fixed version keeps it out of the rollout.
 const ODD: &str =
-    "\n[machine.odd]\nswitch = 'office'\nserial = false\ncard = 'e1000e'\nimage = 'node@1'\non = false\n";
+    "\n[machine.odd]\nswitch = 'office'\nserial = false\ncard = 'e1000e'\nimage = 'base@1'\non = false\n";
 
 /// What a machine has from its lease: the netmask, the router, and a name server with search domains.
 const FROM_LEASE: &str = "set -x; ip -4 address; ip route; cat /etc/resolv.conf; \

@@ -146,8 +146,8 @@ fn the_recipe_of_the_readme_is_healthy_with_secure_boot() {
     let user = User::new();
     let recipe =
         include_str!("../../../README.md").split("```toml\n").nth(1).unwrap().split("```").next().unwrap();
-    fs::write(user.path("node.toml"), recipe).unwrap();
-    let tried = user.with_ids(&["lab", "try", "node.toml", "--secure-boot", "--json"]);
+    fs::write(user.path("base.toml"), recipe).unwrap();
+    let tried = user.with_ids(&["lab", "try", "base.toml", "--secure-boot", "--json"]);
     let shown = verdict(&tried);
     assert!(tried.status.success() && shown["works"] == true, "{shown}");
 }
@@ -162,9 +162,9 @@ fn an_unprivileged_user_tries_a_recipe_of_three_lines() {
     let user = User::new();
     let recipe = "suite = 'bookworm'\nkernel = 'linux-image-cloud-amd64'\n\
                   packages = ['systemd-sysv', 'udev', 'dbus', 'iproute2', 'kmod']\n";
-    fs::write(user.path("node.toml"), recipe).unwrap();
-    let tried = user.with_ids(&["lab", "try", "node.toml", "--json", "--report", "report.html"]);
+    fs::write(user.path("base.toml"), recipe).unwrap();
+    let tried = user.with_ids(&["lab", "try", "base.toml", "--json", "--report", "report.html"]);
     let shown = verdict(&tried);
     assert!(tried.status.success() && shown["works"] == true, "{shown}");
-    assert!(fs::read_to_string(user.path("report.html")).unwrap().contains("VERDICT: node.toml works"));
+    assert!(fs::read_to_string(user.path("report.html")).unwrap().contains("VERDICT: base.toml works"));
 }
