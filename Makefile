@@ -29,7 +29,7 @@ PACKAGES := target/packages$(if $(CROSS),-$(MACHINE))
 # Root's PATH may lack the directories of ip, tcpdump and depmod.
 export PATH := $(PATH):/usr/sbin:/sbin:$(BOOTFABRIC_ASSETS)/servers/bin
 # Some scripts pass commands to other shells in single quotes, on purpose (SC2016).
-SHELLCHECK := shellcheck --exclude=SC2016 $(wildcard src/*/*/*.sh tests/*.sh tests/*/*.sh tests/it/*/*.sh packaging/*.sh packaging/debian/p*)
+SHELLCHECK := shellcheck --exclude=SC2016 $(wildcard src/*/*/*.sh tests/*.sh tests/*/*.sh tests/it/*/*/*.sh packaging/*.sh packaging/debian/p*)
 
 .PHONY: help build install packages demo distributions test check verify soak debian-archive long-setup fuzz docs bench clean setup assets
 
@@ -79,7 +79,7 @@ check: ## check formatting, lints, links in comments, and the licences of librar
 	cargo deny --locked check licenses bans sources
 	@$(SHELLCHECK)
 	tests/page/lint.sh
-	pyflakes3 tests/*.py tests/bench/*.py tests/it/*/*.py
+	pyflakes3 tests/*.py tests/bench/*.py tests/it/*/*/*.py
 
 # Installing packages and making the roots leaves a processor idle, so the tests are compiled meanwhile.
 test: ## run the tests for every day: core, simulation, loopback, namespaces, machines

@@ -1,4 +1,4 @@
-// What the tests of tests/it/page/ look at. The browser runs this before each page.
+// What the tests of tests/it/network/page/ look at. The browser runs this before each page.
 
 const probes = {
   /**

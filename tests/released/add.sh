@@ -20,6 +20,6 @@ source=$(mktemp -d)
 trap 'rm -rf "$source"' EXIT
 git archive "$commit" | tar -x -C "$source"
 BOOTFABRIC_RELEASED=$program BOOTFABRIC_RELEASED_SOURCE=$source BOOTFABRIC_RELEASED_COMMIT=$commit \
-    cargo nextest run --cargo-profile ci --workspace --run-ignored only -E 'test(=released::record)'
+    cargo nextest run --cargo-profile ci --workspace --run-ignored only -E 'test(=network::released::record)'
 grep -qx "$commit" tests/released/releases.txt || echo "$commit" >>tests/released/releases.txt
 echo "Added $commit. Commit tests/released, and list the release as docs/contributing.md describes."

@@ -10,10 +10,10 @@ use anyhow::ensure;
 use netlab::wait_until;
 use serde_json::Value;
 
-use crate::configuration::operator::has;
-use crate::parts::run;
-use crate::released::NEW;
-use crate::released::operator::{Operator, each};
+use crate::network::configuration::operator::has;
+use crate::network::released::NEW;
+use crate::network::released::operator::{Operator, each};
+use crate::support::parts::run;
 
 const SOURCES: &str = env!("CARGO_MANIFEST_DIR");
 const LONG: Duration = Duration::from_secs(900);
@@ -274,6 +274,6 @@ fn the_program_works_with_emulated_pages_of_64_kib_and_is_packed_for_arm64() -> 
     let installed = site.operator.using(site.operator.path("usr/bin/bootfabric"));
     let built = installed.json(&format!("image build --name os {BUSYBOX} --kernel assets/arm64/kernel"))?;
     has(&built.to_string(), &["aarch64", "ipxe-arm64.efi", "emergency shell"]);
-    crate::arm64::refuses_a_cut_kernel(&installed, "arm64/kernel", BUSYBOX);
+    crate::builds::arm64::refuses_a_cut_kernel(&installed, "arm64/kernel", BUSYBOX);
     Ok(())
 }

@@ -275,7 +275,8 @@ fn pxelinux_is_foreign_and_explain_names_the_kernel_that_it_misses() -> anyhow::
     let files = cluster.lab().directory().join("files");
     let tree = files.join("boot");
     std::fs::create_dir_all(tree.join("pxelinux.cfg"))?;
-    let packages = crate::factory::unpacked("trixie", &["pxelinux", "syslinux-common"]).join("usr/lib");
+    let packages =
+        crate::network::factory_keys::unpacked("trixie", &["pxelinux", "syslinux-common"]).join("usr/lib");
     std::fs::copy(packages.join("PXELINUX/pxelinux.0"), tree.join("pxelinux.0"))?;
     std::fs::copy(packages.join("syslinux/modules/bios/ldlinux.c32"), tree.join("ldlinux.c32"))?;
     std::fs::write(tree.join("pxelinux.cfg/default"), "default one\nlabel one\nlinux vmlinuz\n")?;

@@ -13,8 +13,8 @@ use netlab::{Firmware, wait_until};
 
 use crate::cluster::assets::RootKind;
 use crate::cluster::{BOOT_DEADLINE, Boot, Cluster};
-use crate::factory::unpacked;
-use crate::parts::run;
+use crate::network::factory_keys::unpacked;
+use crate::support::parts::run;
 
 /// The address with which the firmware has booted.
 const FIRMWARE_MAC: &str = "52:54:00:d1:ec:09";

@@ -13,9 +13,9 @@ use super::debian::Debian;
 use super::stand_in::StandIn;
 use crate::cluster::assets::{Assets, RootKind};
 use crate::cluster::{Boot, Cluster, STEP_DEADLINE};
-use crate::configuration::operator::has;
-use crate::parts::{done, run};
-use crate::released::NEW;
+use crate::network::configuration::operator::has;
+use crate::network::released::NEW;
+use crate::support::parts::{done, run};
 
 const RECIPE: &str = r#"
 name = "debian"

@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use crate::drivers::vendor::{PASSWORD, Repository, package, write};
-use crate::parts::{User, done, run};
+use crate::builds::drivers::vendor::{PASSWORD, Repository, package, write};
+use crate::support::parts::{User, done, run};
 
 /// A driver that claims to be for the host bridge of the lab's machines, and looks like a network driver.
 const DRIVER: &str = r#"#include <linux/module.h>

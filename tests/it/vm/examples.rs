@@ -1,10 +1,10 @@
-//! Two examples of `docs/guide/lab.md` run as they are printed. `crate::manual` checks the files of all of them.
+//! Two examples of `docs/guide/lab.md` run as they are printed. `crate::repository::manual` checks the files of all of them.
 
 use std::fs;
 use std::process::Command;
 
-use crate::manual::files;
-use crate::parts::done;
+use crate::repository::manual::files;
+use crate::support::parts::done;
 
 fn run(example: &str) {
     let directory = tempfile::tempdir_in("/tmp").unwrap();

@@ -12,10 +12,10 @@ use serde_json::Value;
 
 use crate::cluster::assets::{Assets, RootKind::Busybox};
 use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE};
-use crate::factory::{GRUB, SHIM, signed_loaders, unpacked};
-use crate::parts::{done, run};
-use crate::released::NEW;
-use crate::released::operator::{each, get};
+use crate::network::factory_keys::{GRUB, SHIM, signed_loaders, unpacked};
+use crate::network::released::NEW;
+use crate::network::released::operator::{each, get};
+use crate::support::parts::{done, run};
 
 const LOCKED_DOWN: &str = "Kernel is locked down from EFI Secure Boot";
 const MEMORY_MIB: u32 = 768;

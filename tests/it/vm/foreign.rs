@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use crate::cluster::assets::RootKind;
 use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, STEP_DEADLINE};
-use crate::configuration::operator::has;
-use crate::parts::{User, done, refused, run};
-use crate::released::operator::{Operator, each, get};
-use crate::released::{NEW, optimised_last_release};
+use crate::network::configuration::operator::has;
+use crate::network::released::operator::{Operator, each, get};
+use crate::network::released::{NEW, optimised_last_release};
+use crate::support::parts::{User, done, refused, run};
 
 const MEMTEST: &str = "image add memtest --kernel memtest86+x64.efi --cmdline console=ttyS0,115200";
 /// A part of its screen.

@@ -11,7 +11,7 @@ use netlab::{DiskBus, Hardware, Host, Mac, MachineSpec, wait_until};
 use super::debian::Debian;
 use crate::cluster::assets::{Assets, RootKind};
 use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode};
-use crate::packages::SOURCES;
+use crate::repository::packages::SOURCES;
 
 /// The address of the servers that the pages assume.
 const SERVER: &str = "10.77.0.3/22";

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use crate::cluster::assets::RootKind;
 use crate::cluster::{Boot, Cluster, MachineNode, STEP_DEADLINE};
-use crate::hardware::announce;
-use crate::released::operator::each;
+use crate::network::hardware::announce;
+use crate::network::released::operator::each;
 
 const UUID: &str = "4c4c4544-0042-4d10-8056-b4c04f4d3732";
 

@@ -9,8 +9,8 @@ use super::debian::Debian;
 use super::roots::build_debian;
 use crate::cluster::assets::RootKind;
 use crate::cluster::{Boot, Cluster, MachineNode};
-use crate::released::operator::is_only_error;
-use crate::storm::harness::eventually;
+use crate::network::released::operator::is_only_error;
+use crate::network::storm::harness::eventually;
 
 /// A check that passes once systemd has started everything, unless there is a file `/run/sick`.
 const CONFIGURATION: &str = r#"

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::cluster::assets::{Assets, RootKind};
 use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE};
-use crate::parts::run;
+use crate::support::parts::run;
 
 const MAC: Mac = Mac([0x52, 0x54, 0, 0xd1, 0xec, 9]);
 const UUID: &str = "4c4c4544-0042-4d10-8056-b4c04f4d3732";

@@ -130,7 +130,7 @@ fn d2_d11_d12_x7_bios_and_uefi_boot_beside_dnsmasq_by_the_offer_alone_and_one_la
     // Only an old iPXE lets a machine keep its kernel.
     let files = cluster.lab().directory().join("files");
     std::fs::create_dir(&files)?;
-    std::fs::copy(crate::factory::old_ipxe(), files.join("snponly.efi"))?;
+    std::fs::copy(crate::network::factory_keys::old_ipxe(), files.join("snponly.efi"))?;
     let options = ["--dhcp", "auto", "--files", files.to_str().context("a path")?];
     let origin = cluster.start_host("origin", cluster.make_home("origin")?, &options)?;
     let machines = [(Firmware::Bios, LEAST_MEMORY_MIB), (uefi(UefiBoot::PxeV4), UEFI_MEMORY_MIB)];

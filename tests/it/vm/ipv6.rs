@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::trial::{user_with_parts, verdict};
 use crate::cluster::assets::RootKind;
-use crate::parts::done;
+use crate::support::parts::done;
 
 /// How much of each console and log a failure prints, and of the timeline, in lines.
 const LOG_LINES: usize = 60;

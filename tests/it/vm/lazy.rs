@@ -15,7 +15,7 @@ use nix::sys::signal::Signal;
 use super::debian::Debian;
 use crate::cluster::assets::{Assets, RootKind};
 use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE};
-use crate::parts::run;
+use crate::support::parts::run;
 
 const MIB: usize = 1 << 20;
 /// A file that no boot reads, and no compression changes.

@@ -14,8 +14,8 @@ use netlab::{DirectKernel, Firmware, Host, MachineSpec};
 
 use crate::cluster::assets::{Assets, RootKind};
 use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, STEP_DEADLINE};
-use crate::packages::{SOURCES, make_packages, program};
-use crate::parts::run;
+use crate::repository::packages::{SOURCES, make_packages, program};
+use crate::support::parts::run;
 
 /// The address of the operator's computer, in the fabric's subnet.
 const ADDRESS: &str = "10.77.0.2";

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use crate::cluster::assets::{Assets, RootKind};
-use crate::configuration::operator::{Operator, has};
-use crate::slurm::installed;
+use crate::network::configuration::operator::{Operator, has};
+use crate::network::slurm::installed;
 
 const LAB: &str = "\
 name = 'power'

@@ -11,10 +11,10 @@ use serde_json::json;
 
 use crate::cluster::assets::RootKind;
 use crate::cluster::{BOOT_DEADLINE, Boot, Cluster};
-use crate::dhcp_lab::is_probe;
-use crate::manual::block_with;
-use crate::released::NEW;
-use crate::site_servers::{in_pair, kea, radvd};
+use crate::network::released::NEW;
+use crate::repository::manual::block_with;
+use crate::support::dhcp_lab::is_probe;
+use crate::support::site_servers::{in_pair, kea, radvd};
 
 const INSTALLED: Mac = Mac([0x52, 0x54, 0, 0x51, 0x7e, 1]);
 const BARE: Mac = Mac([0x52, 0x54, 0, 0x51, 0x7e, 2]);

@@ -14,9 +14,9 @@ use crate::cluster::assets::RootKind::Busybox;
 use crate::cluster::{
     Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, by_address, make_disk, spawn_node,
 };
-use crate::racks::site::{ORIGIN, Racks, Relay};
-use crate::released::NEW;
-use crate::released::operator::{each, get};
+use crate::network::racks::site::{ORIGIN, Racks, Relay};
+use crate::network::released::NEW;
+use crate::network::released::operator::{each, get};
 
 const OUTAGE: Duration = Duration::from_secs(300);
 

@@ -8,7 +8,7 @@ use netlab::Hardware;
 use super::guide::{Guide, PATIENCE, eventually};
 use crate::cluster::MachineNode;
 use crate::cluster::assets::RootKind;
-use crate::rails::{configuration, places};
+use crate::network::gpu_rails::{configuration, places};
 
 /// A router, a name for the boot card, a kernel parameter for one rail, and a unit that stands for a mount of Lustre.
 const MORE: &str = r#"

@@ -8,7 +8,7 @@ use netlab::Mac;
 
 use crate::cluster::assets::{Assets, RootKind};
 use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, spawn_node};
-use crate::released::{NEW, optimised_last_release};
+use crate::network::released::{NEW, optimised_last_release};
 
 /// Waits until a machine has booted, and returns the version of its image.
 fn booted(machine: &MachineNode) -> anyhow::Result<String> {
@@ -25,7 +25,7 @@ fn boots_and_replaces(first: &Path, second: &Path) -> anyhow::Result<()> {
         return Ok(());
     };
     let home = cluster.lab().directory().join("origin.home");
-    crate::parts::run(std::process::Command::new(first).args(["init", "--fabric"]).arg(&home));
+    crate::support::parts::run(std::process::Command::new(first).args(["init", "--fabric"]).arg(&home));
     let root = cluster.assets().root(RootKind::Busybox)?;
     let line = Assets::kernel_line("");
     for (version, program) in [("1", first), ("2", second)] {

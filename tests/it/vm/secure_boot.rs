@@ -11,7 +11,7 @@ use crate::cluster::assets::{Assets, RootKind};
 use crate::cluster::{
     BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, check_not_downloaded,
 };
-use crate::parts::run;
+use crate::support::parts::run;
 
 const LOCKED_DOWN: &str = "Kernel is locked down from EFI Secure Boot";
 /// What OVMF prints for a file that it does not start.

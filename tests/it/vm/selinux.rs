@@ -11,7 +11,7 @@ use super::debian::Debian;
 use super::stand_in::StandIn;
 use crate::cluster::assets::{Assets, RootKind};
 use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, failure_of, make_disk};
-use crate::parts::run;
+use crate::support::parts::run;
 
 /// What is written before init starts.
 const FIRST: &str = r#"

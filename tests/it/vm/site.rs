@@ -9,7 +9,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::cluster::assets::{Assets, RootKind};
-use crate::released::NEW;
+use crate::network::released::NEW;
 
 const LAB: &str = include_str!("../../../docs/guide/lab/site.toml");
 const STEPS: &str = include_str!("../../../docs/guide/lab/site.steps");

@@ -10,8 +10,8 @@ use anyhow::Context;
 use super::debian::Debian;
 use crate::cluster::MachineNode;
 use crate::cluster::assets::Assets;
-use crate::parts::run;
-use crate::released::NEW;
+use crate::network::released::NEW;
+use crate::support::parts::run;
 
 /// A kind of system.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -91,7 +91,7 @@ const DIFFERENCES: [Difference; 9] = [
             sed -i -e 's/^passwd:.*/passwd: files altfiles/' \
                 -e 's/^group:.*/group: files [SUCCESS=merge] altfiles/' etc/nsswitch.conf
             cc -shared -fPIC -DNAME=altfiles -DDIRECTORY='"/usr/lib"' \
-                -o usr/lib/libnss_altfiles.so.2 "$SOURCES/tests/it/accounts/source.c""#,
+                -o usr/lib/libnss_altfiles.so.2 "$SOURCES/tests/it/network/accounts/source.c""#,
         fields: "users.eve = {uid = 1240, groups = ['video']}\nfiles.'/etc/owned' = {text = '', owner = 'daemon'}",
         check: "id eve | grep '44(video)' && test $(stat -c %u /etc/owned) = 1",
         ..NONE

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 
 use crate::cluster::assets::{Assets, RootKind};
 
-use crate::parts::{User, done, refused, run};
+use crate::support::parts::{User, done, refused, run};
 
 pub(super) fn verdict(output: &Output) -> serde_json::Value {
     let shown = String::from_utf8_lossy(&output.stderr);

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use crate::configuration::operator::has;
-use crate::parts::{User, done};
+use crate::network::configuration::operator::has;
+use crate::support::parts::{User, done};
 
 #[test]
 #[ignore = "soak: builds a Debian with Slurm, and boots it three times"]

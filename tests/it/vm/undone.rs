@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::guide::{Guide, eventually, root_with};
 use crate::cluster::MachineNode;
-use crate::released::operator::each;
+use crate::network::released::operator::each;
 
 const MACHINES: &str = "node.n1.mac = '52:54:00:00:00:11'
 node.n2.mac = '52:54:00:00:00:12'

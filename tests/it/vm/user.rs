@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::configured::{SECOND, set};
 use super::debian::Debian;
 use crate::cluster::MachineNode;
-use crate::strangers::SERVER;
+use crate::network::untrusted_users::SERVER;
 
 /// Defines `user`, which runs a script as the user, and `get`, with which such a script requests a path of a node.
 const TOOLS: &str = r#"get() { exec 3<>/dev/tcp/$1/80; printf 'GET %s HTTP/1.0\r\n\r\n' "$2" >&3; cat <&3; }

@@ -1,0 +1,295 @@
+//! Two architectures in one fabric, with images that no machine can boot. `vm::arm64` boots real ones.
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::process::Command;
+use std::time::Instant;
+
+use netlab::wait_until;
+use serde_json::{Value, json};
+
+use crate::network::configuration::operator::has;
+use crate::network::foreign_images::script;
+use crate::network::page::explain::boot;
+use crate::network::released::NEW;
+use crate::network::released::operator::{ORIGIN, Operator, PARTS, each, get};
+use crate::support::dhcp_lab::{CLIENTS, Farm, Link, PATIENCE, RETRY};
+use crate::support::parts::{KERNEL, refused, run};
+
+/// The options of `image build` for the files of [`make_parts`].
+pub(crate) const ARM: &str = "--arch arm64 --root arm/root --kernel arm/kernel --modules virtio_net --program arm/init \
+    --no-shell --no-firmware --loader ipxe-arm64.efi=loader";
+/// The DHCP options of arm64 firmware: for PXE, and for HTTP boot.
+const PXE: &[u8] = b"\x3c\x20PXEClient:Arch:00011:UNDI:003000\x5d\x02\x00\x0b";
+const HTTP: &[u8] = b"\x3c\x21HTTPClient:Arch:00019:UNDI:003000\x5d\x02\x00\x13";
+const N7: &str = "02:bf:00:00:00:07";
+
+/// Returns an operator with a new fabric, and with parts for both architectures.
+fn operator(directory: &std::path::Path) -> anyhow::Result<Operator> {
+    let operator = Operator::new(NEW, directory.join("operator"))?;
+    operator.make_parts()?;
+    make_parts(&operator)?;
+    operator.done("init")?;
+    Ok(operator)
+}
+
+/// Makes the parts for arm64 in `arm`. Their kernel has pages of 64 KiB.
+pub(crate) fn make_parts(operator: &Operator) -> anyhow::Result<()> {
+    let arm = Operator::new(NEW, operator.path("arm"))?;
+    arm.make_parts()?;
+    let mut program = fs::read(arm.path("init"))?;
+    program[18] = 183;
+    ["init", "root/sbin/init"].iter().try_for_each(|name| fs::write(arm.path(name), &program))?;
+    let mut kernel = [&b"MZ"[..], &[0; 0x36], b"ARM\x64\0\0\0\0Linux version ", KERNEL.as_bytes()].concat();
+    kernel[0x18] = 0b110;
+    fs::write(arm.path(&format!("kernel/boot/vmlinuz-{KERNEL}")), kernel)?;
+    Ok(())
+}
+
+fn build(operator: &Operator, options: &str) -> anyhow::Result<String> {
+    operator.done(&format!("image build --name os {options}"))
+}
+
+pub(crate) fn id_of(operator: &Operator, image: &str) -> anyhow::Result<String> {
+    Ok(operator.json(&format!("image show {image}"))?["id"].as_str().unwrap().to_owned())
+}
+
+#[test]
+fn a_part_for_the_other_architecture_is_refused_with_its_name() -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let operator = operator(directory.path())?;
+    let files = format!(
+        "cp -r arm/root driver; install -D init driver/lib/modules/{KERNEL}/extra/gpu.ko; xz driver/lib/*/*/*/gpu.ko
+         cp -r arm/kernel mixed; cp init mixed/lib/modules/{KERNEL}/kernel/virtio_net.ko
+         mkdir -p deb/DEBIAN; printf 'Package: a\\nVersion: 1\\nArchitecture: amd64\\n' >deb/DEBIAN/control; dpkg-deb -b deb a.deb
+         printf 'suite = \"bookworm\"\\npackages = [\"a.deb\"]' >deb.toml
+         printf 'suite = \"bookworm\"\\narch = \"arm\"' >typo.toml
+         printf 'suite = \"bookworm\"\\narch = \"arm64\"' >arm.toml; ln -s /bin/false arch-test"
+    );
+    run(Command::new("sh").args(["-ec", &files]).current_dir(&operator.directory));
+    let cases = [
+        (ARM, "arm/root", "root", "`sbin/init`, `root` is a root for 64-bit x86"),
+        (ARM, "arm/kernel", "kernel", "-amd64` in kernel is a kernel for 64-bit x86"),
+        (ARM, "arm/init", "init", "`init` is a program for 64-bit x86"),
+        (ARM, "arm/root", "driver", "extra/gpu.ko.xz` is a module for 64-bit x86"),
+        (ARM, "arm/kernel", "mixed", "virtio_net.ko` is a module for 64-bit x86"),
+        (ARM, "--no-shell", "--tool /bin/sh", "`/bin/sh` is a program for 64-bit x86"),
+        (ARM, "=loader", "=/usr/lib/ipxe/snponly.efi", "snponly.efi` is for another architecture"),
+        (ARM, "arm/root", "deb.toml", "`a.deb` is a package for amd64"),
+        (ARM, "arm/root", "typo.toml", "line 2: `arm` is not an architecture"),
+        (ARM, "--no-shell", "--disk", "installation on a disk is not supported on aarch64"),
+        (ARM, "--no-shell", "--cmdline bootfabric.disk=serial:A", "remove `bootfabric.disk`"),
+        (PARTS, " root", " arm/root", "or build with --arch arm64"),
+        (PARTS, " kernel", " arm/kernel", "in arm/kernel is a kernel for 64-bit ARM"),
+        (PARTS, " init", " arm/init", "`arm/init` is a program for 64-bit ARM"),
+    ];
+    for (options, old, new, why) in cases {
+        has(&refused(&operator.run(&format!("image build --name os {}", options.replace(old, new)))), &[why]);
+    }
+    // A computer that has neither the program nor the emulator.
+    let bare = |options: &str| {
+        let line = format!(
+            "for d in /usr/lib/bootfabric /usr/local/lib/bootfabric; do [ ! -d $d ] || mount -t tmpfs none $d; done
+             cp $0 program; PATH=$PWD:$PATH ./program image build arm.toml --fabric home --name os {options}"
+        );
+        refused(
+            &Command::new("unshare")
+                .args(["-m", "sh", "-c", &line, NEW])
+                .current_dir(&operator.directory)
+                .output()
+                .unwrap(),
+        )
+    };
+    has(&bare(""), &["make build ARCH=arm64 && sudo make install ARCH=arm64"]);
+    has(&bare("--program arm/init --loader ipxe-arm64.efi=loader"), &["apt-get install qemu-user-static"]);
+    operator.done("secure-boot init")?;
+    has(&build(&operator, ARM).unwrap_err().to_string(), &["Secure Boot is not supported on aarch64"]);
+    assert_eq!(operator.json("image ls")?, json!([]));
+    Ok(())
+}
+
+/// Checks that the build refuses the kernel in the directory `assets` without its end.
+pub(crate) fn refuses_a_cut_kernel(operator: &Operator, assets: &str, options: &str) {
+    let copy =
+        "mkdir -p cut/boot; cp -r $0/lib/. cut/lib; head -c -3000000 $0/boot/vmlinuz* >cut/boot/vmlinuz";
+    let kernel = model::paths::assets_directory().join(assets);
+    run(Command::new("sh").args(["-ec", copy]).arg(kernel).current_dir(&operator.directory));
+    has(
+        &build(operator, &format!("{options} --kernel cut")).unwrap_err().to_string(),
+        &["vmlinuz` is cut off"],
+    );
+}
+
+#[test]
+fn a_kernel_that_is_cut_off_is_refused() -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    refuses_a_cut_kernel(&operator(directory.path())?, "kernel/current", "root");
+    Ok(())
+}
+
+#[test]
+fn both_architectures_share_the_versions_of_an_image() -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let operator = operator(directory.path())?;
+    let released = || {
+        let all = operator.json("image ls").unwrap();
+        each(&all)
+            .filter(|it| it["released"] == true)
+            .map(|it| json!([it["version"], it["arch"]]))
+            .collect::<Value>()
+    };
+    (0..160).try_for_each(|number| fs::write(operator.path(&format!("arm/root/{number}")), "x"))?;
+    build(&operator, PARTS)?;
+    has(&build(&operator, ARM)?, &["joins that for x86_64 in os@1"]);
+    assert_eq!(released(), json!([["1", "aarch64"], ["1", "x86_64"]]));
+    has(&refused(&operator.run("secure-boot init")), &["Secure Boot is not supported on aarch64"]);
+    has(&operator.done("image show os/amd64")?, &["image show os@1/aarch64"]);
+    // Each small file takes a page.
+    let line = &operator.json("image show os/arm64")?["release"]["cmdline"];
+    assert_eq!(line, "console=tty0 console=ttyAMA0,115200 bootfabric.unpacked=11");
+
+    has(&build(&operator, PARTS)?, &["os@2 does not exist for aarch64 yet"]);
+    has(&operator.done("image release os")?, &["does not exist for aarch64", "still boot os@1"]);
+    assert!(!operator.done("image set os --cmdline quiet")?.contains("a copy of"));
+    has(
+        &operator.done("image set os/arm64 --cmdline quiet")?,
+        &["a copy of os@1, because os@2 does not exist for aarch64"],
+    );
+    build(&operator, &format!("{ARM} --version 2"))?;
+    assert_eq!(released(), json!([["2", "x86_64"], ["1", "aarch64"]]));
+    assert_eq!(
+        operator.json("image diff os@1 os@3/arm64")?["from"]["release"],
+        id_of(&operator, "os@1/arm64")?
+    );
+    operator.done("image release os")?;
+    assert_eq!(released(), json!([["3", "aarch64"], ["3", "x86_64"]]));
+    has(
+        &build(&operator, &format!("{ARM} --version 2")).unwrap_err().to_string(),
+        &["image rm os@2/aarch64"],
+    );
+    Ok(())
+}
+
+#[test]
+fn a_configuration_is_checked_against_both_releases() -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let operator = operator(directory.path())?;
+    for (root, user) in [("root", "pc"), ("arm/root", "arm")] {
+        fs::create_dir(operator.path(&format!("{root}/etc")))?;
+        fs::write(
+            operator.path(&format!("{root}/etc/passwd")),
+            format!("root:x:0:0::/:/bin/sh\n{user}:x:9:0::/:/bin/sh\n"),
+        )?;
+        fs::write(operator.path(&format!("{root}/etc/group")), "root:x:0:\n")?;
+    }
+    build(&operator, PARTS)?;
+    build(&operator, ARM)?;
+    let check = |owner: &str| {
+        fs::write(
+            operator.path("c.toml"),
+            format!("all.files.'/etc/a' = {{text = 'a', owner = '{owner}'}}"),
+        )?;
+        operator.done("config check c.toml")
+    };
+    has(&check("pc")?, &["fails on aarch64"]);
+    has(&check("arm")?, &["fails on x86_64"]);
+    has(&check("neither").unwrap_err().to_string(), &["neither"]);
+    Ok(())
+}
+
+#[test]
+fn kernel_arguments_that_install_an_arm64_machine_are_refused() -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let operator = operator(directory.path())?;
+    let why = "installation on a disk is not supported on aarch64";
+    build(&operator, ARM)?;
+    for argument in ["bootfabric.root=disk", "bootfabric.disk=serial:A"] {
+        has(&refused(&operator.run(&format!("image set os --cmdline {argument}"))), &[why]);
+    }
+    fs::write(operator.path("c.toml"), "all.kernel-args = 'bootfabric.root=disk bootfabric.disk=serial:A'")?;
+    has(&operator.done("config check c.toml").unwrap_err().to_string(), &["kernel-args", why]);
+    has(&operator.done("config set --yes c.toml")?, &[why]);
+    build(&operator, PARTS)?;
+    has(&operator.done("config check c.toml")?, &[&format!("fails on aarch64: {why}")]);
+    Ok(())
+}
+
+#[test]
+fn a_machine_is_told_that_it_has_no_release_and_then_gets_its_own_from_every_node() -> anyhow::Result<()> {
+    let Some(link) = Link::new("arches")? else { return Ok(()) };
+    let operator = operator(link.lab.directory())?;
+    build(&operator, PARTS)?;
+    let origin = operator.up(&link, "origin", 1)?;
+    let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
+    let offers = |options, file: &str| {
+        wait_until(file, PATIENCE, || {
+            farm.send(9, 1, Ipv4Addr::UNSPECIFIED, options).unwrap();
+            farm.next(Instant::now() + RETRY).filter(|offer| offer.file.ends_with(file))
+        })
+    };
+    offers(PXE, "bootfabric-has-no-image-for-arm64.efi")?;
+    let n7 = boot(&link, &farm, 7, PXE, &["/bootfabric-has-no-image-for-arm64.efi"])?;
+    let why = "the image `os` does not exist for aarch64";
+    let arm = format!("{N7}&arch=arm64");
+    let explained = operator.wait(&format!("explain {N7}"), |it| it["machine"]["detail"] == why)?;
+    assert_eq!(
+        (&explained["machine"]["state"], &explained["machine"]["arch"]),
+        (&json!("failed"), &json!("aarch64"))
+    );
+    has(&explained["causes"].to_string(), &["--arch arm64"]);
+    script(&n7, ORIGIN, &arm, &format!("echo bootfabric: {why}"))?;
+
+    // The loader of an image that no machine boots is on no other node before somebody asks for it.
+    operator.done(&format!("image build --name unused {ARM}"))?;
+    let x86 = id_of(&operator, "os")?;
+    let pc = operator.boot(NEW.as_ref(), &link.host("pc", "10.77.0.2/22")?, 2, &x86, false)?;
+    script(&n7, pc.address, N7, &x86)?;
+    assert_eq!(get(&n7, pc.address, "/ipxe-arm64.efi")?, ("200".into(), b"loader".into()));
+
+    build(&operator, ARM)?;
+    let own = id_of(&operator, "os/arm64")?;
+    script(&n7, pc.address, &arm, &own)?;
+    origin.process.kill()?;
+    offers(PXE, "ipxe-arm64.efi")?;
+    offers(HTTP, "http://10.77.0.2/ipxe-arm64.efi")?;
+    assert!(get(&n7, pc.address, &format!("/boot/{own}/kernel"))?.1.starts_with(b"MZ"));
+    Ok(())
+}
+
+#[test]
+fn a_rollout_of_a_mixed_group_names_the_missing_release() -> anyhow::Result<()> {
+    let Some(link) = Link::new("mixed")? else { return Ok(()) };
+    let operator = operator(link.lab.directory())?;
+    [PARTS, ARM, PARTS].iter().try_for_each(|parts| build(&operator, parts).map(drop))?;
+    let origin = operator.up(&link, "origin", 1)?;
+    let pc = link.host("pc", "10.77.0.2/22")?;
+    let _pc = operator.boot(NEW.as_ref(), &pc, 2, &id_of(&operator, "os@1")?, false)?;
+    let kernel = format!("/boot/{}/kernel", id_of(&operator, "os@1/arm64")?);
+    wait_until("the kernel", PATIENCE, || {
+        get(&origin.host, ORIGIN, &kernel).ok().filter(|it| it.0 == "200")
+    })?;
+    boot(&link, &Farm::new(&link.host("clients", CLIENTS)?)?, 7, PXE, &[&kernel])?;
+    operator.wait(&format!("explain {N7}"), |it| it["machine"]["image"] == "os 1")?;
+    operator.wait("explain pc", |it| it["machine"]["state"] == "running")?;
+    has(&String::from_utf8(operator.run("status").stdout)?, &["running, os 1 x86_64"]);
+
+    let why = refused(&operator.run("rollout start os@2 --yes"));
+    has(&why, &["os@2 does not exist for aarch64", N7, "--arch arm64 --version 2"]);
+    for (image, warns) in [("os@2", true), ("os", false)] {
+        fs::write(operator.path("c.toml"), format!("all.image = '{image}'"))?;
+        assert_eq!(
+            operator.done("config set --yes c.toml")?.contains(&format!("{N7} would find no version")),
+            warns
+        );
+    }
+    operator.done("image add tool --efi /usr/lib/ipxe/snponly.efi")?;
+    has(&refused(&operator.run(&format!("boot once tool {N7}"))), &["tool@1 does not exist for aarch64"]);
+    build(&operator, ARM)?;
+    operator.done("rollout start os@2 --dry-run")?;
+    operator.done("image rm os@1/arm64 --force")?;
+    has(
+        &refused(&operator.run("rollout start os@2 --yes")),
+        &["roll back", "os@1 does not exist for aarch64"],
+    );
+    Ok(())
+}

@@ -1,0 +1,185 @@
+//! From one version to the next: what it keeps, what `image shell` makes, and what the operator learns of the difference.
+
+use std::fs;
+use std::process::Command;
+
+use netlab::wait_until;
+use serde_json::{Value, json};
+
+use crate::builds::source_formats::{OPTIONS, listing, operator};
+use crate::network::configuration::operator::has;
+use crate::network::released::operator::Operator;
+use crate::support::dhcp_lab::PATIENCE;
+use crate::support::parts::{KERNEL, done, refused, run};
+
+const WITH_SHELL: &str = "mkdir root/bin root/etc; cp /bin/busybox root/bin";
+/// The options that no version passes on.
+const ALWAYS: &str = "--name x --kernel kernel --program init --fast";
+
+fn printed(operator: &Operator, words: &str) -> String {
+    let output = operator.run(words);
+    done(&output);
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+#[test]
+fn the_next_version_keeps_the_options_of_the_last_until_they_are_dropped() -> anyhow::Result<()> {
+    let (_directory, operator) = operator(
+        "mkdir -p firmware/intel-ucode; echo own >firmware/intel-ucode/06-8f-08; echo kernel/ext4.ko >>kernel/lib/modules/$V/modules.builtin",
+    )?;
+    let options = "--cmdline 'console=ttyS1 iommu=pt' --disk --root-mode tmpfs --modules virtio_net --no-shell \
+                   --no-root-modules --firmware firmware --tool /bin/busybox --loader ipxe.efi=loader";
+    let first = operator.json(&format!("image build root {ALWAYS} {options}"))?;
+    run(Command::new("rm").args(["-r", "firmware", "loader"]).current_dir(&operator.directory));
+
+    let said = printed(&operator, &format!("image build root {ALWAYS}"));
+    has(
+        &said,
+        &["Keeps from x@1: --cmdline 'console=ttyS1 iommu=pt', --root-mode tmpfs", "--disk", "--defaults"],
+    );
+    let third = operator.json(&format!("image build root {ALWAYS}"))?;
+    for part in ["cmdline", "root_mode", "root", "first_stage", "loaders"] {
+        assert_eq!(third["release"][part], first["release"][part], "{part}");
+    }
+
+    fs::create_dir_all(operator.path("root/lib/firmware/intel-ucode"))?;
+    for name in ["06-8f-08", "06-cf-02"] {
+        fs::write(operator.path("root/lib/firmware/intel-ucode").join(name), format!("the root's {name}"))?;
+    }
+    operator.done(&format!("image build root {ALWAYS}"))?;
+    operator.done("image export x --blob first-stage -o first-stage")?;
+    has(&String::from_utf8_lossy(&fs::read(operator.path("first-stage"))?), &["own\nthe root's 06-cf-02"]);
+
+    operator.done(&format!("image build root {ALWAYS} --defaults --modules virtio_net"))?;
+    let differences = printed(&operator, "image diff x@1 x@5");
+    has(
+        &differences,
+        &[
+            "`console=ttyS1 iommu=pt` → `console=tty0",
+            "tmpfs → overlay",
+            "no longer be installed",
+            "removed ipxe.efi",
+            "tools of the first stage: removed mke2fs",
+        ],
+    );
+    Ok(())
+}
+
+#[test]
+fn a_build_repeats_no_warning_of_the_last_version_unless_asked() -> anyhow::Result<()> {
+    let (_directory, operator) = operator("mkdir root/tmp; echo x >root/tmp/old")?;
+    let build =
+        |more: &str| printed(&operator, &format!("image build root --kernel kernel {OPTIONS} {more}"));
+    has(&build(""), &["/tmp/old"]);
+    fs::create_dir(operator.path("root/run"))?;
+    fs::write(operator.path("root/run/new"), "x")?;
+    let second = build("");
+    assert!(second.contains("/run/new") && !second.contains("/tmp/old") && second.contains("-v"), "{second}");
+    has(&build("-v"), &["/run/new", "/tmp/old", "index of the modules"]);
+    Ok(())
+}
+
+#[test]
+fn a_change_in_a_shell_gives_the_first_stage_and_the_notes_of_the_same_change_in_the_source()
+-> anyhow::Result<()> {
+    if !netlab::ready_or_skip()? {
+        return Ok(());
+    }
+    let change = format!(
+        "mkdir -p etc/modprobe.d tmp lib/firmware/intel-ucode; echo options virtio_net napi_tx=1 >etc/modprobe.d/site.conf
+        echo x >tmp/left; echo new >lib/firmware/intel-ucode/06-8f-08; cd lib/modules/{KERNEL} 2>/dev/null || exit 0
+        mkdir updates; echo vendor >updates/virtio_net.ko; echo updates/virtio_net.ko: >modules.dep"
+    );
+    for (setup, kernel) in [
+        ("cp -a kernel/* root", ""),
+        ("cp -a kernel/lib root", "--kernel kernel"),
+        ("", "--kernel kernel --no-root-modules"),
+    ] {
+        let (_directory, operator) = operator(&format!("{WITH_SHELL}; {setup}"))?;
+        let build =
+            format!("image build root {} {kernel}", OPTIONS.replace("--no-firmware", "--tool /bin/busybox"));
+        let first = operator.json(&build)?;
+        // The kernel of --kernel brings its own index, and depmod cannot read these modules.
+        let change = if kernel.is_empty() {
+            change.as_str()
+        } else {
+            change.split("; cd lib").next().unwrap_or_default()
+        };
+        let saved = operator.bare(&format!("image shell x --json -- busybox sh -ec '{change}'"));
+        done(&saved);
+        let by_shell: Value = serde_json::from_slice(&saved.stdout)?;
+        run(Command::new("sh").args(["-ec", change]).current_dir(operator.path("root")));
+        let by_build = operator.json(&build)?;
+
+        assert_ne!(by_shell["release"]["first_stage"], first["release"]["first_stage"], "{kernel}");
+        for field in ["/release/first_stage", "/release/kernel", "/release/loaders", "/notes", "/first_stage"]
+        {
+            assert_eq!(by_shell.pointer(field), by_build.pointer(field), "{kernel}: {field}");
+        }
+        has(&by_shell["notes"].to_string(), &["/tmp/left"]);
+        let drivers = &operator.json("image diff x@1 x@2")?["differences"]["drivers"];
+        assert_eq!(drivers["changed"], if kernel.is_empty() { json!(["virtio_net"]) } else { json!([]) });
+    }
+    Ok(())
+}
+
+#[test]
+fn a_shell_does_not_hide_a_colleagues_version_and_keeps_its_own_work() -> anyhow::Result<()> {
+    if !netlab::ready_or_skip()? {
+        return Ok(());
+    }
+    let (_directory, operator) = operator(WITH_SHELL)?;
+    operator.done(&format!("image build root --kernel kernel {OPTIONS}"))?;
+    let work = "echo >/etc/slow; until busybox grep -q go /etc/slow; do busybox sleep 0.1; done";
+    let message = std::thread::scope(|scope| {
+        let slow =
+            scope.spawn(|| operator.bare(&format!("image shell x --version slow -- busybox sh -c '{work}'")));
+        let begun = || {
+            let shells = fs::read_dir(operator.path("home/store/shells")).ok()?.flatten();
+            shells.map(|shell| shell.path().join("upper/etc")).find(|etc| etc.join("slow").exists())
+        };
+        let etc = wait_until("the first shell works", PATIENCE, begun).unwrap();
+        let quick = operator.bare("image shell x --version quick -- busybox touch /etc/quick");
+        fs::write(etc.join("slow"), "go\n").unwrap();
+        done(&quick);
+        refused(&slow.join().unwrap())
+    });
+    has(&message, &["x@quick has appeared meanwhile", "bootfabric image shell x@1/x86_64 --resume"]);
+    assert!(listing(&operator)?.contains("etc/quick"));
+
+    let again = message.rsplit("bootfabric ").next().unwrap_or_default().trim();
+    let saved = operator.bare(&format!("{again} -- busybox true"));
+    done(&saved);
+    has(&String::from_utf8_lossy(&saved.stderr), &["Warning: x@quick has appeared"]);
+    assert!(listing(&operator)?.contains("etc/slow"));
+    Ok(())
+}
+
+#[test]
+fn the_difference_names_the_packages_of_dpkg_and_of_the_images_own_rpm() -> anyhow::Result<()> {
+    if !netlab::ready_or_skip()? {
+        return Ok(());
+    }
+    let (_directory, operator) = operator(
+        r#"for version in 1 2; do
+            cp -a root deb$version; mkdir -p deb$version/var/lib/dpkg
+            printf 'Package: ssl\nStatus: install ok installed\nVersion: %s\n' $version >deb$version/var/lib/dpkg/status
+            printf 'Name: ssl\nVersion: %s\nRelease: el\nSummary: x\nLicense: MIT\nBuildArch: noarch\n%%description\n%%files\n' $version >spec
+            rpmbuild --quiet --define "_topdir $PWD/top" -bb spec
+            cp -a root rpm$version
+            rpm --root "$PWD/rpm$version" --dbpath /var/lib/rpm --install --nodeps top/RPMS/noarch/ssl-$version-el.noarch.rpm
+            cp -L --parents /usr/bin/rpm /usr/lib/rpm/rpmrc /usr/lib/rpm/macros $(ldd /usr/bin/rpm | grep -o '/[^ ]*') rpm$version
+        done"#,
+    )?;
+    for source in ["deb1", "deb2", "rpm1", "rpm2"] {
+        operator.done(&format!("image build {source} --kernel kernel {OPTIONS} --version {source}"))?;
+    }
+    has(&printed(&operator, "image diff x@deb1 x@deb2"), &["package ssl: 1 → 2"]);
+    let differences = &operator.json("image diff x@rpm1 x@rpm2")?["differences"];
+    assert_eq!(
+        differences["packages"],
+        json!({"ssl": {"from": "1-el.noarch", "to": "2-el.noarch"}}),
+        "{differences}"
+    );
+    Ok(())
+}

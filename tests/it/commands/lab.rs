@@ -1,0 +1,196 @@
+//! `bootfabric lab deploy` and its commands, as an unprivileged user. No machine boots here: `vm::trial` does that.
+
+mod site;
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::support::parts::{User, done, refused};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+const LAB: &str = "\
+name = 'cables'
+[switch.core]
+[switch.rack]
+uplink = 'core'
+[host.a]
+switch = 'core'
+address = '10.0.0.1/24'
+[host.b]
+switch = 'rack'
+address = '10.0.0.2/24'
+run = 'echo ready; exec sleep 1000'
+[host.c]
+switch = ['core', 'rack']
+address = ['10.0.0.3/24', '10.1.0.1/24']
+on = false
+";
+
+const SCRIPT: &str = "\
+exec a --within 20s -- ping -c 1 -W 1 10.0.0.2
+fault link rack --delay 50ms            # both ways
+exec a -- sh -c 'ping -c 1 -W 2 10.0.0.2 | grep -E \"time=1[0-9][0-9]\"'
+fault link rack --loss 100%
+exec a -- sh -c '! ping -c 1 -W 1 10.0.0.2'
+fault link rack --clear
+exec a --within 20s -- ping -c 1 -W 1 10.0.0.2
+fault split core rack
+exec a -- sh -c '! ping -c 1 -W 1 10.0.0.2'
+fault heal core
+exec a --within 20s -- ping -c 1 -W 1 10.0.0.2
+power on c
+exec c -- ip -4 address show eth1 to 10.1.0.1
+power off c
+wait off c
+expect megabytes-in rack --at-most 1
+";
+
+/// Returns the processes whose command line names `text`.
+fn processes(text: &str) -> Vec<i32> {
+    let entries = fs::read_dir("/proc").unwrap().flatten();
+    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
+    let names = |pid: &i32| {
+        let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        String::from_utf8_lossy(&line).replace('\0', " ").contains(text)
+    };
+    pids.filter(|pid| *pid != std::process::id().cast_signed() && names(pid)).collect()
+}
+
+/// Returns what a lab left in `directory`.
+fn left(directory: &Path) -> Vec<String> {
+    let names = fs::read_dir(directory).unwrap().flatten().map(|entry| entry.file_name());
+    let names = names.map(|name| name.to_string_lossy().into_owned());
+    names.filter(|name| name.starts_with("bootfabric-lab-")).collect()
+}
+
+#[test]
+fn a_user_breaks_cables_with_a_script_and_nothing_outlives_a_killed_lab() {
+    if !netlab::ready_or_skip().unwrap() {
+        return;
+    }
+    let user = User::new();
+    fs::write(user.path("lab.toml"), LAB).unwrap();
+    fs::write(user.path("cables.steps"), SCRIPT).unwrap();
+    done(&user.run(&["lab", "validate", "lab.toml", "cables.steps"]));
+    done(&user.run(&["lab", "run", "cables.steps", "--deploy", "lab.toml", "--report", "report.html"]));
+    assert!(fs::read_to_string(user.path("report.html")).unwrap().contains("✔ power on c"));
+    assert_eq!(left(&user.path(".")), [""; 0]);
+
+    // Errors are found before anything starts.
+    fs::write(user.path("wrong.steps"), "power on d\nfault heal rck\nwat\n").unwrap();
+    let why = refused(&user.run(&["lab", "run", "wrong.steps", "--deploy", "lab.toml"]));
+    for expected in ["wrong.steps:1: the lab has no `d`", "wrong.steps:2: ", "wrong.steps:3: "] {
+        assert!(why.contains(expected), "{why}");
+    }
+    fs::write(user.path("large.toml"), "[switch.s]\n[machine.a]\nswitch = 's'\nmemory = '900T'\n").unwrap();
+    assert!(refused(&user.run(&["lab", "deploy", "large.toml"])).contains("MiB of memory"));
+
+    // Kill a `lab keep` process after startup, then at each stage of startup. A file marks each stage.
+    let directory = user.path(".").canonicalize().unwrap();
+    let daemon = format!("lab keep {}", directory.display());
+    for (moment, file) in
+        [None, Some("keeper.log"), Some("nl-cables-1-0"), Some("lab.sock")].into_iter().enumerate()
+    {
+        let mut deploy = user.command(&["lab", "deploy", "lab.toml"]).spawn().unwrap();
+        if file.is_none() {
+            assert!(deploy.wait().unwrap().success());
+        }
+        let pids = netlab::wait_until("the lab starts", PATIENCE, || {
+            let work = left(&directory).pop()?;
+            let is_there = file.is_none_or(|file| directory.join(work).join(file).exists());
+            Some(processes(&daemon)).filter(|pids| is_there && !pids.is_empty())
+        });
+        // The first process created the namespaces, the second runs inside them, and the rest are its children.
+        let pids = pids.unwrap();
+        let killed = pids.get(moment % 2).unwrap_or(&pids[0]);
+        kill(Pid::from_raw(*killed), Signal::SIGKILL).unwrap();
+        netlab::wait_until("everything is gone", PATIENCE, || {
+            let _ = deploy.try_wait();
+            (left(&directory).is_empty() && processes(&directory.to_string_lossy()).is_empty()).then_some(())
+        })
+        .unwrap_or_else(|error| panic!("{error}: {:?} {:?}", left(&directory), processes(&daemon)));
+    }
+}
+
+#[test]
+fn commands_beside_a_lab_say_what_happens_once() {
+    if !netlab::ready_or_skip().unwrap() {
+        return;
+    }
+    let user = User::new();
+    fs::write(user.path("lab.toml"), LAB).unwrap();
+    done(&user.run(&["lab", "deploy", "lab.toml"]));
+    let waited = user.run(&["lab", "wait", "healthy", "a"]);
+    let count = format!(
+        "echo >>{0}; echo attempt $(wc -l <{0}) >&2; [ $(wc -l <{0}) = 3 ]",
+        user.path("runs").display()
+    );
+    let repeated = user.run(&["lab", "exec", "a", "--within", "60s", "--", "sh", "-c", &count]);
+    let status = user.run(&["status", "--state", "none"]);
+    done(&user.run(&["lab", "destroy"]));
+    assert_eq!(String::from_utf8_lossy(&waited.stderr).lines().last(), Some("a: healthy"));
+    assert_eq!(String::from_utf8_lossy(&repeated.stderr), "attempt 1\nattempt 3\n");
+    assert!(refused(&status).contains("lab exec"));
+}
+
+const SERVICES: &str = "\
+name = 'services'
+fabric = 'own'
+[switch.s]
+[host.origin]
+switch = 's'
+node = true
+[host.web]
+switch = 's'
+address = '10.77.0.9/22'
+run = 'exec busybox httpd -f -h /etc'
+[host.rogue]
+switch = 's'
+on = false
+address = '10.77.0.8/22'
+run = 'dnsmasq --no-daemon --port=0 --dhcp-leasefile=/run/leases --dhcp-range=10.77.0.50,10.77.0.60'
+";
+
+const SERVICES_SCRIPT: &str = "\
+wait serving origin
+exec origin --within 20s -- busybox wget -q -O /dev/null http://10.77.0.9/hostname
+fault silence http --of web
+exec origin -- sh -c '! busybox wget -T 2 -q -O /dev/null http://10.77.0.9/hostname'
+fault speak web
+exec origin --within 20s -- busybox wget -q -O /dev/null http://10.77.0.9/hostname
+exec origin -- sh -c 'bootfabric config set --yes DIR/new.toml && bootfabric config show n1 | grep Etc/UTC'
+exec origin -- sh -c 'bootfabric config show node-1 | grep -c -e norandmaps -e lab-health.run | grep 2'
+fault corrupt origin
+exec origin -- bootfabric status
+exec origin -- sh -c '! bootfabric store verify'
+power off origin
+power on rogue
+exec web --within 30s -- sh -c 'busybox udhcpc -n -q -t 3 -i eth0 -s /bin/true 2>&1 | grep \"lease of 10.77.0.5\"'
+";
+
+#[test]
+fn a_user_breaks_services_with_a_script() {
+    if !netlab::ready_or_skip().unwrap() {
+        return;
+    }
+    let user = User::new();
+    crate::support::parts::make(&user.path("."));
+    fs::create_dir_all(user.path("root/sbin")).unwrap();
+    fs::write(user.path("root/sbin/init"), "init".repeat(100_000)).unwrap();
+    done(&user.run(&["init", "--fabric", "own"]));
+    let build =
+        ["image", "build", "root", "--fast", "--name", "small", "--fabric", "own", "--modules", "virtio"];
+    let parts = ["--no-root-modules", "--no-shell", "--loader", "snponly.efi=loader", "--kernel", "kernel"];
+    done(&user.run(&[&build[..], &parts, &["--program", "/bin/busybox"]].concat()));
+    fs::write(user.path("lab.toml"), SERVICES).unwrap();
+    fs::write(user.path("services.steps"), SERVICES_SCRIPT.replace("DIR", user.path("").to_str().unwrap()))
+        .unwrap();
+    fs::write(user.path("new.toml"), "all.timezone = 'Etc/UTC'\nnode.n1.mac = '52:54:00:00:00:01'\n")
+        .unwrap();
+    done(&user.run(&["lab", "run", "services.steps", "--deploy", "lab.toml"]));
+}

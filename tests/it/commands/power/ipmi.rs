@@ -1,0 +1,94 @@
+//! `ipmi_sim` judges the IPMI commands and the console. Its machine is a file, and its serial port a socket.
+
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use netlab::wait_until;
+
+use super::{PATIENT, partly, store};
+use crate::network::configuration::operator::{Operator, has};
+
+const PATIENCE: Duration = Duration::from_secs(120);
+const CHASSIS: &str = r#"case "$1 $2" in
+"get power") echo "power:$(cat power)" ;;
+"get boot") echo "boot:$(cat boot)" ;;
+"set power") echo "$3" >power; echo "$2 $3" >>did ;;
+"set boot") echo "$2 $3" >>did ;;
+esac
+"#;
+
+/// A process that ends with the test.
+struct Owned(Child);
+
+impl Drop for Owned {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn an_ipmi_bmc_switches_its_machine_and_shows_its_console() {
+    let operator = Operator::new();
+    // No other test has this address, so the port is free.
+    let address = Ipv4Addr::from_bits(0x7f40_0000 | std::process::id());
+    let serial = TcpListener::bind("127.0.0.1:0").unwrap();
+    serial.set_nonblocking(true).unwrap();
+    let lan = format!(
+        "name \"bmc\"\nset_working_mc 0x20\n\
+         startlan 1\naddr {address} 6230\npriv_limit admin\nguid 0123456789abcdef0123456789abcdef\nendlan\n\
+         chassis_control \"sh chassis\"\nsol \"tcp:{}\" 115200\nuser 2 true \"admin\" \"s3cret\" admin 10\n",
+        serial.local_addr().unwrap()
+    );
+    let controller = "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 0 1 0 0x80 0 0\nmc_enable 0x20\n";
+    for (name, text) in
+        [("lan", &*lan), ("controller", controller), ("chassis", CHASSIS), ("power", "0"), ("sim/empty", "")]
+    {
+        operator.write(name, text);
+    }
+    let started =
+        operator.command("ipmi_sim").args(["-n", "-c", "lan", "-f", "controller", "-s", "sim"]).spawn();
+    let _simulator = Owned(started.expect("ipmi_sim: run tests/setup.sh test"));
+    let (mut serial, _) = wait_until("ipmi_sim starts", PATIENCE, || serial.accept().ok()).unwrap();
+    serial.set_read_timeout(Some(PATIENCE)).unwrap();
+    let hung = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let text = format!(
+        "all.bmc = {{protocol = 'ipmi', user = 'admin'}}\nnode.n1.bmc = {{address = '{address}', port = 6230}}\n\
+         node.hung.bmc = {{address = '127.0.0.1', port = {}}}",
+        hung.local_addr().unwrap().port()
+    );
+    operator.write("cluster.toml", text);
+    operator.done(&["config", "set", "--yes", "cluster.toml"]);
+
+    store(&operator, "all", "wrong");
+    has(&partly(operator.run(&["power", "on", "n1", PATIENT])), &["n1: FAILED: wrong user or password"]);
+    has(&operator.refused(&["console", "n1", PATIENT]), &["n1: wrong user or password"]);
+    store(&operator, "all", "s3cret");
+    has(&partly(operator.run(&["power", "status", "hung", "--timeout=1"])), &["the BMC does not answer"]);
+    // At first the BMC ignores the boot device.
+    operator.write("boot", "default");
+    has(&partly(operator.run(&["power", "on", "n1", "--network-boot", PATIENT])), &["does not set it"]);
+    operator.write("boot", "pxe");
+    assert_eq!(operator.done(&["power", "on", "n1", "--network-boot", PATIENT]), "n1: switched on\n");
+    assert_eq!(operator.done(&["power", "on", "n1", PATIENT]), "n1: already on\n");
+    assert_eq!(std::fs::read_to_string(operator.path("did")).unwrap(), "boot pxe\nboot pxe\npower 1\n");
+
+    let mut command = operator.command(env!("CARGO_BIN_EXE_bootfabric"));
+    command.args(["console", "n1", PATIENT]).stdin(Stdio::piped());
+    let mut console =
+        Owned(command.stdout(std::fs::File::create(operator.path("shown")).unwrap()).spawn().unwrap());
+    let mut keys = console.0.stdin.take().unwrap();
+    keys.write_all(b"~.ls\n").unwrap();
+    let mut typed = [0; 5];
+    serial.read_exact(&mut typed).unwrap();
+    assert_eq!(&typed, b"~.ls\n");
+    serial.write_all(b"login: ").unwrap();
+    let is_shown =
+        || std::fs::read_to_string(operator.path("shown")).unwrap().contains("login: ").then_some(());
+    wait_until("the console shows the machine's text", PATIENCE, is_shown).unwrap();
+    has(&operator.refused(&["console", "n1", PATIENT]), &["another session", "--force"]);
+    keys.write_all(b"\x1d").unwrap();
+    assert!(console.0.wait().unwrap().success());
+}

@@ -1,0 +1,198 @@
+//! Attacks on real nodes by strangers on the switch, who know only the fabric's public key and public messages.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+
+use crate::cluster::assets::{Assets, RootKind};
+use crate::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE};
+use anyhow::{Context, ensure};
+use bootfabric::home::Home;
+use bytes::Bytes;
+use fabric::heads::Heads;
+use fabric::id::{Hash, ObjectId};
+use fabric::swarm::{
+    FabricTag, MAX_RECORDS, MAX_VALUE, MemberInfo, NewRecord, NodeKey, ObjectSource, Swarm, SwarmConfig,
+    SwarmHandle,
+};
+use fabric::trust::{Head, KeyDir, SignedHead};
+use netlab::{Cidr, Host, Progress, wait_progress, wait_until};
+use tokio::runtime::Runtime;
+use tokio_util::sync::CancellationToken;
+
+/// Port of the swarm.
+const SWARM: u16 = 7744;
+/// Identities of each stranger.
+const IDENTITIES: usize = 2;
+/// Records that each identity sends: together more than a node's table holds.
+const JUNK: usize = MAX_RECORDS / 3;
+/// Records that it sends at once.
+const BATCH: usize = 320;
+/// Memory that a node may need for tables full of junk.
+const MOST_MORE_MIB: u64 = 100;
+
+/// A machine with several identities, which take part in the swarm but serve nothing.
+struct Stranger {
+    runtime: Runtime,
+    swarms: Vec<SwarmHandle>,
+}
+
+struct Nothing;
+
+impl ObjectSource for Nothing {
+    fn object(&self, _: &ObjectId) -> Option<Bytes> {
+        None
+    }
+}
+
+impl Stranger {
+    /// Starts one that spreads `heads`.
+    fn start(host: &Host, fabric: FabricTag, heads: &Heads, peers: &[SocketAddr]) -> anyhow::Result<Self> {
+        host.run_in(|| {
+            // Its threads are started here and so belong to the namespace.
+            let runtime =
+                tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+            let mut swarms = Vec::new();
+            for number in 0..IDENTITIES {
+                let claims = MemberInfo {
+                    boots: true,
+                    http_port: 80,
+                    spare_mib: 1 << 20,
+                    ..MemberInfo::new(format!("{}-{number}", host.name()), Ipv4Addr::UNSPECIFIED)
+                };
+                let config = SwarmConfig {
+                    key: NodeKey::generate(),
+                    fabric,
+                    heads: heads.clone(),
+                    listen: vec![(Ipv4Addr::UNSPECIFIED, SWARM + number as u16).into()],
+                    first_peers: peers.to_vec(),
+                    mdns: false,
+                    me: claims,
+                    objects: Arc::new(Nothing),
+                    shutdown: CancellationToken::new(),
+                };
+                let (swarm, mut events) = runtime.block_on(Swarm::start(config))?;
+                runtime.spawn(async move { while events.recv().await.is_some() {} });
+                swarms.push(swarm);
+            }
+            Ok(Self { runtime, swarms })
+        })?
+    }
+
+    /// Sends junk records until it has sent [`JUNK`].
+    fn flood(&self) {
+        let flood = |swarm: &SwarmHandle| {
+            let swarm = swarm.clone();
+            self.runtime.spawn(async move {
+                for first in (0..JUNK).step_by(BATCH) {
+                    let record = |number: usize| NewRecord {
+                        topic: (number % 3) as u8,
+                        key: number.to_be_bytes().to_vec(),
+                        value: vec![7; MAX_VALUE],
+                        lifetime: None,
+                    };
+                    // A node may ban it meanwhile.
+                    let _ = swarm.put_records((first..first + BATCH).map(record).collect()).await;
+                }
+            })
+        };
+        let floods: Vec<_> = self.swarms.iter().map(flood).collect();
+        for flood in floods {
+            self.runtime.block_on(flood).unwrap();
+        }
+    }
+
+    /// Returns the signed heads that it has learnt.
+    fn learnt(&self) -> anyhow::Result<Heads> {
+        let swarm = self.swarms.first().context("no identity")?;
+        Ok(wait_until("the signed heads", STEP_DEADLINE, || {
+            swarm.heads(|heads| heads.signed().next().is_some().then(|| heads.clone()))
+        })?)
+    }
+}
+
+/// Signs heads with the names in `heads` for the stranger's own fabric.
+fn forged(heads: &Heads) -> anyhow::Result<Heads> {
+    let keys = tempfile::tempdir()?;
+    let operator = KeyDir::new(keys.path().join("keys")).init("stranger")?;
+    let mut forged = Heads::new(operator.trust_root());
+    for known in heads.below("") {
+        let head = Head { generation: u64::MAX, target: Some(Hash::of(b"his own")), ..known.head.clone() };
+        forged.merge(SignedHead::sign(&operator, &head)?.bytes())?;
+    }
+    Ok(forged)
+}
+
+/// Returns the image that a node hands out to machines.
+fn handed_out(node: &HostNode) -> anyhow::Result<String> {
+    let url = format!("http://{}/boot.ipxe", node.node.address);
+    let output = node.host.command("curl").args(["-sSf", &url]).output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let script = String::from_utf8(output.stdout)?;
+    let title = script.lines().find_map(|line| line.strip_prefix("# bootfabric: ")).unwrap_or(&script);
+    Ok(title.to_owned())
+}
+
+fn resident_mib(node: &HostNode) -> anyhow::Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.process.pid()))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
+    Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? / 1024)
+}
+
+#[test]
+fn strangers_cannot_mislead_delay_or_exhaust_the_nodes_of_an_open_fabric() -> anyhow::Result<()> {
+    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let Some(cluster) = Cluster::in_test(program, "hostile", RootKind::Busybox, Boot::Bios)? else {
+        return Ok(());
+    };
+    let one = cluster.start_host("one", cluster.make_home("one")?, &[])?;
+    let first = one.node.address.to_string();
+    let two = cluster.start_host("two", cluster.make_home("two")?, &["--peer", &first])?;
+    let peers = [&one, &two].map(|node| (node.node.address, SWARM).into());
+    let fabric = FabricTag::of(Home::at(Some(&one.home))?.trust_root()?.as_bytes());
+    let host = |name: &str, last: u8| {
+        let address = Cidr::new_assert(Ipv4Addr::new(10, 77, 0, last).into(), 22);
+        cluster.lab().host_at(name, address, cluster.switch())
+    };
+
+    // The public heads from before the operator releases version 2.
+    let replayer = host("replayer", 2)?;
+    let forger = host("forger", 3)?;
+    let root = Home::at(Some(&one.home))?.trust_root()?;
+    let old = Stranger::start(&replayer, fabric, &Heads::new(root), &peers)?.learnt()?;
+    let state = cluster.lab().directory().join("one.state");
+    let line = Assets::kernel_line("lab.release=2");
+    for arguments in [["set", "busybox", "--cmdline", &line].as_slice(), &["release", "busybox@2"]] {
+        let mut image = Command::new(cluster.program());
+        image.arg("image").args(arguments).arg("--fabric").arg(&one.home).arg("--state").arg(&state);
+        let output = image.output()?;
+        ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+
+    let before = [resident_mib(&one)?, resident_mib(&two)?];
+    let strangers = [
+        Stranger::start(&replayer, fabric, &old, &peers)?,
+        Stranger::start(&forger, fabric, &forged(&old)?, &peers)?,
+    ];
+    strangers.iter().for_each(Stranger::flood);
+    // A new node asks the strangers first.
+    let home = crate::network::fetch_failures::empty_home(&cluster, "three")?;
+    let known = ["--peer", "10.77.0.2", "--peer", "10.77.0.3", "--peer", &first];
+    let three = cluster.start_host("three", home, &known)?;
+    for node in [&one, &two, &three] {
+        wait_progress("version 2", STEP_DEADLINE, || {
+            let title = handed_out(node).unwrap_or_else(|error| error.to_string());
+            Ok(match title.starts_with("busybox 2 ") {
+                true => Progress::Done(()),
+                false => Progress::Pending(format!("{}: {title}", node.host.name())),
+            })
+        })?;
+    }
+    for (node, before) in [&one, &two].into_iter().zip(before) {
+        let now = resident_mib(node)?;
+        println!("{}: {before} MiB before, {now} MiB with junk", node.host.name());
+        ensure!(now <= before + MOST_MORE_MIB, "{} uses {now} MiB, {before} before", node.host.name());
+    }
+    Ok(())
+}

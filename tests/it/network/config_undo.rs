@@ -1,0 +1,253 @@
+//! A machine undoes a change that cuts it off. The firewall and the kernel parameters are real.
+
+use std::net::TcpStream;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use netlab::{Event, Host, wait_until};
+use serde_json::{Value, json};
+
+use crate::network::released::operator::{ORIGIN, Operator, PARTS, each, release_for};
+use crate::network::released::{NEW, last_release};
+use crate::support::built_root::{Machine, Site};
+use crate::support::dhcp_lab::{Link, PATIENCE};
+use crate::support::parts::run;
+
+/// Restarts nftables as its unit does, and logs that. All other units run.
+const SYSTEMCTL: &str = r#"#!/bin/sh
+case "$*" in
+    *restart*nftables*) nft flush ruleset; nft -f /etc/nftables.conf; echo >>/run/restarts ;;
+    show*) shift 3; for unit; do echo ActiveState=active; echo; done ;;
+esac
+"#;
+const ONLY_SSH: &str = "policy drop; tcp dport 22 accept";
+/// Keeps the connections of the node, and lets it open new ones.
+const STATEFUL: &str = "policy drop; ct state established,related accept; tcp dport 22 accept";
+const HARMLESS: &str = "tcp dport 23 drop";
+/// Leaves no port for a connection.
+const NO_PORTS: &str = "sysctl.'net.ipv4.ip_local_reserved_ports' = '1024-65535'\n";
+const SMALL_MTU: &str = "network.fabric = {ports = 'boot', mtu = 1400}\n";
+const FIREWALL_ENTRY: &str = "files.\"/etc/nftables.conf\"";
+
+fn firewall(rules: &str) -> String {
+    let text =
+        format!("table inet filter {{ chain input {{ type filter hook input priority 0; {rules}; }}; }}");
+    format!("{FIREWALL_ENTRY} = {{restart = 'nftables', text = '{text}'}}\n")
+}
+
+/// Makes connections with [`SMALL_MTU`] fail, as they would in a wrong VLAN.
+fn drop_small_mtu(host: &Host) {
+    let chain = "chain out { type filter hook output priority 0; tcp option maxseg size 1360 drop; }";
+    run(host.command("nft").arg(format!("table ip wrong {{ {chain}; }}")));
+}
+
+/// Returns a configuration with these entries for the machines `m1`, `m2` and so on.
+fn configuration(entries: &[&str]) -> String {
+    let section = |(index, entries): (usize, &&str)| {
+        format!("[node.m{0}]\nmac = '52:54:00:00:00:1{0}'\n{entries}\n", index + 1)
+    };
+    entries.iter().enumerate().map(section).collect()
+}
+
+/// Boots one machine for each of these entries.
+fn boot(name: &'static str, entries: &[&str]) -> anyhow::Result<Option<(Site, Vec<Machine>)>> {
+    let Some(site) = Site::new(name, "")? else { return Ok(None) };
+    site.install("nft")?;
+    site.put("bin/systemctl", SYSTEMCTL)?;
+    site.put("usr/lib/systemd/system/nftables.service", "[Service]\nExecStart=nft -f /etc/nftables.conf\n")?;
+    site.put("etc/nftables.conf", "")?;
+    site.build("node")?;
+    site.configure(&configuration(entries))?;
+    site.up()?;
+    let mut machines = Vec::new();
+    for number in 1..=u8::try_from(entries.len())? {
+        machines.push(site.boot(&format!("m{number}"), 10 + number)?);
+    }
+    site.run("config status --wait --timeout 60")?;
+    Ok(Some((site, machines)))
+}
+
+fn output(machine: &Machine, script: &str) -> String {
+    String::from_utf8_lossy(&run(&mut machine.shell(script)).stdout).trim().to_owned()
+}
+
+/// Waits until the output of a script on the machine contains `words`.
+fn shows(machine: &Machine, script: &str, words: &str) -> anyhow::Result<()> {
+    let script = format!("{script}; true");
+    wait_until(&script, 2 * PATIENCE, || output(machine, &script).contains(words).then_some(()))
+        .with_context(|| format!("{}: no {words:?} in {:?}", machine.host.name(), output(machine, &script)))
+}
+
+fn undone(machine: &Machine) -> anyhow::Result<Arc<Event>> {
+    machine.host.events().wait_for_name("config-undone", 3 * PATIENCE).with_context(|| machine.describe())
+}
+
+/// Waits until all machines have the active configuration, with problems that contain these words; empty for none.
+fn report(site: &Site, problems: &[&str]) -> anyhow::Result<()> {
+    let is_reported = |status: &Value| {
+        let has = |(machine, words): (&Value, &&str)| {
+            machine["configured"] == status["generation"]
+                && machine["state"] == if words.is_empty() { "done" } else { "failed" }
+                && machine["problem"].as_str().is_some_and(|problem| problem.contains(words))
+        };
+        each(&status["machines"]).zip(problems).filter(|pair| has(*pair)).count() == problems.len()
+    };
+    site.operator.wait("config status", is_reported).map(drop)
+}
+
+#[test]
+fn a_firewall_that_cuts_all_machines_off_is_undone_and_its_correction_arrives() -> anyhow::Result<()> {
+    let Some((site, machines)) = boot("all-cut-off", &[""; 3])? else { return Ok(()) };
+    site.write("cluster.toml", &configuration(&[firewall(ONLY_SSH).as_str(); 3]))?;
+    let said = site.operator.done("config set --yes configuration")?;
+    ensure!(!said.contains("reached no machine"), "{said}");
+    for machine in &machines {
+        shows(machine, "nft list ruleset", "policy drop")?;
+    }
+    let change =
+        format!("Configuration {} may have cut it off", site.operator.json("config status")?["generation"]);
+    site.operator.wait("explain m1", |it| it["causes"][0].to_string().contains(&change))?;
+
+    site.configure(&configuration(&[firewall(HARMLESS).as_str(); 3]))?;
+    for machine in &machines {
+        shows(machine, "nft list ruleset", HARMLESS)?;
+        ensure!(undone(machine)?.value["entries"] == json!([FIREWALL_ENTRY]));
+        site.computer.run_in(|| TcpStream::connect((machine.address, 80)))??;
+    }
+    report(&site, &[""; 3])
+}
+
+/// The cases share one wait.
+#[test]
+fn each_kind_of_change_is_undone_only_if_it_is_at_fault_and_until_it_changes() -> anyhow::Result<()> {
+    let Some((site, mut machines)) = boot("trials", &[&firewall(HARMLESS), "", "", "", ""])? else {
+        return Ok(());
+    };
+    let generation =
+        site.operator.json("config status")?["generation"].as_u64().context("no generation")? + 1;
+    let unit = "units.extra.text = \"[Service]\\nExecStart=/bin/sh\\n\"\n";
+    let motd = "files.'/etc/motd'.text = 'hello'\n";
+    let harmful = [&firewall(STATEFUL), &(firewall(ONLY_SSH) + unit), NO_PORTS, SMALL_MTU, motd];
+    let reserved = "echo \"<$(cat /proc/sys/net/ipv4/ip_local_reserved_ports)>\"";
+    output(&machines[2], "echo 9999 >/proc/sys/net/ipv4/ip_local_reserved_ports");
+    drop_small_mtu(&machines[3].host);
+    site.configure(&configuration(&harmful))?;
+    shows(&machines[4], "cat /etc/motd", "hello")?;
+    machines[4].host.port().forward(false)?;
+    shows(&machines[1], "nft list ruleset", "policy drop")?;
+    shows(&machines[2], reserved, "<1024-65535>")?;
+    machines[1].restart_node()?;
+    machines[2].restart_node()?;
+
+    let [stateful, only_ssh, no_ports, small_mtu, unplugged] = &machines[..] else { unreachable!() };
+    for (machine, reason, entries) in [
+        (unplugged, "no-answer", json!(["files.\"/etc/motd\""])),
+        (only_ssh, "no-answer", json!([FIREWALL_ENTRY, "units.\"extra.service\""])),
+        (no_ports, "no-answer", json!(["sysctl.\"net.ipv4.ip_local_reserved_ports\""])),
+        (small_mtu, "no-answer", json!(["network"])),
+        (stateful, "blocked", json!([FIREWALL_ENTRY])),
+    ] {
+        let event = undone(machine)?.value.clone();
+        assert_eq!((&event["reason"], &event["entries"]), (&json!(reason), &entries));
+        assert_eq!(event["generation"], generation);
+    }
+    let is_as_before = || {
+        shows(stateful, "nft list ruleset", HARMLESS)?;
+        shows(only_ssh, "echo \"<$(nft list ruleset; cat /etc/systemd/system/extra.service)>\"", "<>")?;
+        shows(no_ports, reserved, "<9999>")?;
+        shows(small_mtu, "cat /sys/class/net/eth0/mtu", "1500")
+    };
+    is_as_before()?;
+    ensure!(small_mtu.host.events().wait_for_name("network-set", PATIENCE)?.value["undone"] == true);
+    // Its peers have not returned, so the change was not at fault.
+    shows(unplugged, "cat /etc/motd", "hello")?;
+    unplugged.host.port().forward(true)?;
+    let named =
+        format!("configuration {generation} cut it off, so the change was undone: correct {FIREWALL_ENTRY}");
+    let problems = [&named, &named, "correct sysctl.", "network: no other node answered for 45 s", ""];
+    report(&site, &problems)?;
+    site.operator.wait("explain m2", |it| it["causes"][0].to_string().contains("--retry"))?;
+    ensure!(!no_ports.root.join("run/reboot-required").exists());
+
+    // An unrelated change applies, and brings no undone entry back.
+    let restarts = || [stateful, only_ssh].map(|machine| output(machine, "wc -l </run/restarts"));
+    let before = restarts();
+    site.configure(&(configuration(&harmful) + "[all]\nfiles.'/etc/issue'.text = 'unrelated'"))?;
+    report(&site, &problems)?;
+    machines.iter().try_for_each(|machine| shows(machine, "cat /etc/issue", "unrelated"))?;
+    is_as_before()?;
+    assert_eq!(restarts(), before);
+
+    // The unit comes with the corrected firewall.
+    let corrected = [harmful[0], &(firewall(HARMLESS) + unit), "", "", motd];
+    site.write("cluster.toml", &configuration(&corrected))?;
+    ensure!(site.run("config set --yes --retry configuration").is_err(), "the files differ");
+    site.run("config set --yes configuration")?;
+    report(&site, &[&named, "", "", "", ""])?;
+    only_ssh.unit("extra.service")?;
+
+    // The operator asks for another trial, and a correction arrives during it.
+    site.run("config set --yes --retry configuration")?;
+    shows(stateful, "nft list ruleset", "policy drop")?;
+    site.configure(&configuration(&[""; 5]))?;
+    report(&site, &[""; 5])?;
+    shows(stateful, "echo \"<$(nft list ruleset)>\"", "<>")?;
+    assert_eq!(stateful.host.events().all().iter().filter(|it| it.is("config-undone")).count(), 1);
+    Ok(())
+}
+
+#[test]
+fn an_upgrade_continues_the_trial_and_the_refusal_of_the_last_release() -> anyhow::Result<()> {
+    let old = last_release()?;
+    let Some(link) = Link::new("old-trial")? else { return Ok(()) };
+    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    operator.make_parts()?;
+    operator.done("init")?;
+    operator.done(&format!("image build --name test --version 1 {PARTS}"))?;
+    let _origin = operator.up(&link, "origin", 1)?;
+    let mut machines = Vec::new();
+    for (number, name) in [(2, "during"), (3, "after")] {
+        let host = link.host(name, &format!("10.77.0.{number}/22"))?;
+        drop_small_mtu(&host);
+        machines.push(operator.boot(&old, &host, number, &release_for(&host, ORIGIN)?, false)?);
+    }
+    operator.wait("config status", |status| status["done"] == 2)?;
+    let set = |more: &str| {
+        std::fs::write(operator.path("cluster.toml"), format!("[all]\n{SMALL_MTU}{more}"))?;
+        operator.done("config set --yes cluster.toml")
+    };
+    let has_mtu = |host: &Host, mtu: &str| {
+        host.namespace().ip(&["link", "show", host.interface()]).is_ok_and(|link| link.contains(mtu))
+    };
+    let upgrade = |host: &Host| {
+        let state = operator.path(&format!("{}.state", host.name()));
+        run(host.command(Path::new(NEW)).args(["node", "upgrade", "--state"]).arg(state));
+    };
+    let is_undone = |host: &Host| -> anyhow::Result<bool> {
+        let set = host.events().wait_for_name("network-set", PATIENCE + Duration::from_secs(30))?;
+        Ok(set.value["undone"] == true && has_mtu(host, "mtu 1500 "))
+    };
+    let during = &machines[0].host;
+    let after = &machines[1].host;
+    set("")?;
+    let is_set = |text: String| text.contains("\"is_set\": true").then_some(());
+    let state = operator.path("during.state/network.json");
+    wait_until("the MTU changes", PATIENCE, || is_set(std::fs::read_to_string(&state).ok()?))?;
+    upgrade(during);
+    ensure!(is_undone(after)?);
+    let events = after.events().from_now();
+    upgrade(after);
+    events.wait_for_name("configured", PATIENCE)?;
+    ensure!(is_undone(during)?);
+
+    set("files.'/etc/motd'.text = 'unrelated'")?;
+    for machine in &machines {
+        operator.wait_for_file(machine, "motd", Some("unrelated"))?;
+        ensure!(has_mtu(&machine.host, "mtu 1500 "));
+        assert_eq!(machine.host.events().all().iter().filter(|it| it.is("network-set")).count(), 1);
+    }
+    let says = |machine: &&Value| machine["problem"].as_str().is_some_and(|it| it.contains("was undone"));
+    operator.wait("config status", |status| each(&status["machines"]).filter(says).count() == 2).map(drop)
+}

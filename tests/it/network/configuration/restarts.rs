@@ -1,0 +1,105 @@
+//! The effect of a change names the restarts that machines then make.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use anyhow::Context;
+use netlab::wait_until;
+use serde_json::{Value, json};
+
+use super::operator::{Operator, has};
+use crate::network::released::operator::each;
+use crate::support::built_root::{EMPTY_PROGRAM, Site};
+use crate::support::dhcp_lab::PATIENCE;
+
+/// Says that every unit runs, and writes each restart to `/run/restarts`.
+const SYSTEMCTL: &str = r#"#!/bin/sh
+case " $* " in
+    *' restart '* | *' try-restart '*) for unit; do :; done; echo "$unit" >>/run/restarts ;;
+    ' show --property=UnitFileState '*) echo UnitFileState=disabled ;;
+    ' show'*) shift 3; for unit; do echo ActiveState=active; echo; done ;;
+esac
+"#;
+const MACHINES: &str = "strangers = 'no'
+node.n1 = {mac = '52:54:00:00:00:11', group = 'compute', vars.slots = 1}
+node.n2 = {mac = '52:54:00:00:00:12', group = 'compute', vars.slots = SLOTS}
+group.compute.files.'/etc/slurm.conf' = {template = 'slurm.conf', restart = 'slurmd'}
+";
+
+/// Returns the units that the `effects` name for `machine`.
+fn predicted(effects: &Value, machine: &str) -> BTreeSet<String> {
+    let own = each(&effects["restarts"]).filter(|it| each(&it["machines"]).any(|name| name == machine));
+    own.map(|it| it["unit"].as_str().unwrap().to_owned()).collect()
+}
+
+#[test]
+fn machines_restart_exactly_the_units_that_the_effect_names() -> anyhow::Result<()> {
+    let Some(site) = Site::new("restarts", "")? else { return Ok(()) };
+    site.put("bin/systemctl", SYSTEMCTL)?;
+    site.put("usr/sbin/nft", EMPTY_PROGRAM)?;
+    site.put("usr/lib/systemd/system/nftables.service", "[Service]\nExecStart=/usr/sbin/nft\n")?;
+    site.build("node")?;
+    site.write("slurm.conf", "Slots={{ slots }}\n")?;
+    let own = |text: &str| format!("all.units.own.text = '''[Service]\nExecStart=/bin/sh {text}'''\n");
+    site.configure(&(MACHINES.replace("SLOTS", "1") + &own("a")))?;
+    site.up()?;
+    let machines = [("n1", site.boot("n1", 11)?), ("n2", site.boot("n2", 12)?)];
+    site.run("config status --wait")?;
+
+    let app = "all.files.'/etc/app.conf' = {text = 'a', restart = 'app'}\n";
+    let masked = "all.units.slurmd = 'masked'\n";
+    for (slots, more, expected) in [
+        ("1", own("a") + "all.files.'/etc/motd'.text = 'hello'", [&[][..], &[]]),
+        ("2", own("a"), [&[], &["slurmd"]]),
+        ("2", own("a") + app, [&["app"], &["app"]]),
+        ("2", own("b"), [&["app", "own"], &["app", "own"]]),
+        ("2", own("b") + "all.agent.open-ports = true", [&["nftables"], &["nftables"]]),
+        ("3", own("b") + masked, [&["nftables"], &["nftables"]]),
+    ] {
+        site.write("cluster.toml", &(MACHINES.replace("SLOTS", slots) + &more))?;
+        for (_, machine) in &machines {
+            fs::write(machine.root.join("run/restarts"), "")?;
+        }
+        let effects = site.operator.json("config set --yes configuration")?["effects"].take();
+        site.operator.bare("config status --wait");
+        for ((name, machine), expected) in machines.iter().zip(expected) {
+            let expected: BTreeSet<_> = expected.iter().map(|unit| format!("{unit}.service")).collect();
+            assert_eq!(predicted(&effects, name), expected, "{name} with {more}");
+            let read = || fs::read_to_string(machine.root.join("run/restarts")).unwrap_or_default();
+            let is_done = || read().lines().map(str::to_owned).collect::<BTreeSet<_>>() == expected;
+            wait_until("the restarts", PATIENCE, || is_done().then_some(()))
+                .with_context(|| format!("{name} with {more} has restarted {}", read()))?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn the_effect_says_when_a_whole_group_restarts_a_unit_at_once() {
+    let operator = Operator::new();
+    let machine = |name, number, group| {
+        format!("node.{name} = {{mac = '02:00:00:00:09:0{number}', group = '{group}'}}\n")
+    };
+    let machines = [machine("s1", 1, "storage"), machine("s2", 2, "storage"), machine("login", 3, "login")];
+    operator.write("cluster/machines.toml", machines.concat() + "[group.storage]\n[group.login]\n");
+    let write = |layer: &str, text: &str| {
+        let file = format!("{layer}.files.'/etc/ceph.conf' = {{text = '{text}', restart = 'ceph.target'}}");
+        operator.write("cluster/ceph.toml", file);
+    };
+    write("group.storage", "first");
+    operator.done(&["config", "set", "--yes", "cluster"]);
+    for (layer, line) in [
+        ("group.storage", "on 2 machines: s[1-2] (the whole group storage at once)\n"),
+        ("all", "(all machines at once)\n"),
+    ] {
+        write(layer, "second");
+        has(&operator.done(&["config", "diff", "cluster"]), &["restart of ceph.target on ", line]);
+        has(&operator.refused(&["config", "set", "cluster"]), &[line]);
+    }
+    write("node.s1", "first");
+    // A new unit starts, which is no restart.
+    operator.write("cluster/unit.toml", "all.units.new.text = '[Service]'");
+    let json: Value = serde_json::from_str(&operator.done(&["config", "diff", "cluster", "--json"])).unwrap();
+    let expected = json!([{ "unit": "ceph.target", "machines": ["s2"], "unlisted": false, "groups": [] }]);
+    assert_eq!(json["effects"]["restarts"], expected);
+}

@@ -1,0 +1,67 @@
+//! `docs/guide/health.md`: the log of a kernel's crash reaches `explain` on another node.
+
+use std::fs;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, ensure};
+use linux::pstore::Crash;
+use linux::uptime::uptime;
+use model::paths::CRASH;
+use serde_json::json;
+
+use crate::network::released::NEW;
+use crate::network::released::operator::{Operator, PARTS};
+use crate::support::dhcp_lab::Link;
+use crate::support::first_stage::{kernel_line, with_line};
+
+/// The records of a panic in the pstore. Part 1 has the last messages.
+const RECORDS: [(&str, &str); 2] = [
+    ("dmesg-erst-1", "Panic#1 Part1\n<0>[ 71.5] Kernel panic - not syncing: Fatal exception\n"),
+    (
+        "dmesg-erst-2",
+        "Panic#1 Part2\n<6>[ 70.0] eth0: 100% up & running\n<1>[ 71.0] BUG: bad page at ffff8881002b4000\n",
+    ),
+];
+/// What everybody on the switch of an open fabric may read of it.
+const LOG: [&str; 2] = ["[ 71.0] BUG: bad page at ?", "[ 71.5] Kernel panic - not syncing: Fatal exception"];
+/// The time from the crash to the start of the running kernel.
+const DOWNTIME: Duration = Duration::from_secs(3600);
+
+#[test]
+fn explain_shows_the_log_that_a_crashed_kernel_has_left() -> anyhow::Result<()> {
+    let Some(link) = Link::new("crash")? else { return Ok(()) };
+    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    operator.done("init --subnet 192.168.8.0/21 --pool 192.168.9.1-192.168.9.99")?;
+    operator.make_parts()?;
+    operator.done(&format!("image build {PARTS} --name node --fast"))?;
+    operator.up_on(&link.host("origin", "192.168.8.1/21")?)?;
+    let host = link.host("n07", "192.168.8.7/21")?;
+    let config = with_line(operator.config_of(&host)?, &kernel_line(&host, "192.168.8.1".parse()?)?);
+
+    // The first stage does this with the real pstore.
+    let started = SystemTime::now() - uptime()?;
+    let crashed = started - DOWNTIME;
+    let pstore = tempfile::tempdir()?;
+    for (name, text) in RECORDS {
+        let path = pstore.path().join(name);
+        fs::write(&path, text)?;
+        fs::File::open(path)?.set_modified(crashed)?;
+    }
+    let crash = Crash::last(pstore.path(), started).context("no crash")?;
+    fs::create_dir(&config.state)?;
+    fs::write(config.state.join(CRASH), serde_json::to_vec(&crash)?)?;
+    operator.start_agent(NEW.as_ref(), &host, &config)?;
+
+    let found =
+        operator.wait("explain n07", |it| it["machine"]["state"] == "running" && !it["log"].is_null())?;
+    assert_eq!(found["log"]["crash"], true);
+    assert_eq!(found["log"]["lines"], json!(LOG));
+    let at = found["log"]["at"].as_u64().context("no time")?;
+    let error = at.abs_diff(crashed.duration_since(SystemTime::UNIX_EPOCH)?.as_secs());
+    ensure!(error < DOWNTIME.as_secs() / 10, "the time of the crash is wrong by {error} s");
+    let printed = |words| String::from_utf8(operator.run(words).stdout);
+    assert_eq!(Vec::from_iter(printed("explain n07 --log")?.lines()), LOG);
+    let text = printed("explain n07")?;
+    ensure!(text.contains("Kernel panic - not syncing"), "{text}");
+    Ok(())
+}

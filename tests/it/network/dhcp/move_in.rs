@@ -1,0 +1,306 @@
+//! Executes `docs/guide/move-in.md` and `leave.md` with the real dnsmasq and the real Kea, and checks who boots each
+//! machine.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::Ipv4Addr;
+use std::time::Instant;
+
+use anyhow::{Context, ensure};
+use netlab::pcap::{DhcpKind, DhcpMessage};
+use netlab::{Host, Mac, Process};
+use serde_json::{Value, json};
+
+use crate::network::foreign_images::script;
+use crate::network::released::NEW;
+use crate::network::released::operator::Operator;
+use crate::support::dhcp_lab::{Farm, Link, PATIENCE, PXE_CLIENT, RETRY, packet, put_image};
+
+const PAGES: &str = concat!(
+    include_str!("../../../../docs/guide/move-in.md"),
+    include_str!("../../../../docs/guide/leave.md")
+);
+const OLD: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 2);
+const NODE: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 5);
+/// The files of the two servers, as the page names them.
+const DNSMASQ: &str = "dnsmasq.conf";
+const KEA: &str = "kea-dhcp4.conf";
+const HOSTS: &str =
+    "name,mac,address\ns1,52:54:00:00:00:11,192.168.50.11\ns2,52:54:00:00:00:12,192.168.50.12\n";
+const BROADCAST: u8 = 0x80;
+
+/// An offer: its server, whether it has an address, and its boot file.
+type Offer<'a> = (Ipv4Addr, bool, &'a str);
+const OLD_BOOTS: Offer<'_> = (OLD, true, "old.efi");
+const OLD_ADDRESS: Offer<'_> = (OLD, true, "");
+const NODE_FILE: Offer<'_> = (NODE, false, "snponly.efi");
+const NODE_BOOTS: Offer<'_> = (NODE, true, "snponly.efi");
+
+/// Returns the fenced blocks in this `language` of the section whose heading begins with `title`.
+fn blocks(title: &str, language: &str) -> Vec<&'static str> {
+    let (_, rest) = PAGES.split_once(&format!("# {title}")).unwrap();
+    let section = rest.split("\n##").next().unwrap();
+    let fenced = section.split("```").skip(1).step_by(2);
+    fenced.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
+}
+
+/// Returns the block of a section that is about `file`.
+fn block_of(file: &str, title: &str, language: &str) -> &'static str {
+    blocks(title, language).into_iter().find_map(|it| it.strip_prefix(&format!("# {file}\n"))).unwrap()
+}
+
+/// Returns the commands of a section, without the program's name.
+fn commands(title: &str) -> Vec<&'static str> {
+    let lines = blocks(title, "sh").into_iter().flat_map(str::lines);
+    lines.map(|line| line.strip_prefix("sudo bootfabric ").unwrap()).collect()
+}
+
+fn patched(text: &str, diff: &str) -> String {
+    let without = |sign: char| -> String {
+        diff.split_inclusive('\n').filter(|line| !line.starts_with(sign)).map(|line| &line[1..]).collect()
+    };
+    assert!(text.contains(&without('+')), "{diff}");
+    text.replace(&without('+'), &without('-'))
+}
+
+/// UEFI firmware. Its host has its address already, so that replies to it alone arrive.
+struct Machine {
+    farm: Farm,
+    mac: Mac,
+    address: Ipv4Addr,
+    xid: u8,
+}
+
+impl Machine {
+    fn new(link: &Link, name: &str, last: u8) -> anyhow::Result<Self> {
+        let address = Ipv4Addr::new(192, 168, 50, last);
+        let mac = Mac([0x52, 0x54, 0, 0, 0, last + 6]);
+        let host = link.host(name, &format!("{address}/24"))?;
+        host.namespace().ip(&["link", "set", host.interface(), "address", &mac.to_string()])?;
+        Ok(Self { farm: Farm::new(&host)?, mac, address, xid: 0 })
+    }
+
+    /// Sends a message, and returns the replies that arrive until a client would repeat it.
+    fn ask(&self, kind: DhcpKind, flags: u8, options: &[u8]) -> anyhow::Result<Vec<DhcpMessage>> {
+        let wanted = [55, 4, 1, 3, 66, 67];
+        let options = [options, &wanted, &PXE_CLIENT].concat();
+        let mut message = packet(self.xid, kind.into(), Ipv4Addr::UNSPECIFIED, &options);
+        message[10] = flags;
+        message[28..34].copy_from_slice(&self.mac.0);
+        self.farm.socket.send_to(&message, "255.255.255.255:67")?;
+        let is_own = |reply: &DhcpMessage| reply.xid == u32::from(self.xid) && reply.chaddr == self.mac;
+        Ok(self.farm.within(RETRY).filter(is_own).collect())
+    }
+
+    /// Boots, and checks that it gets exactly these offers. It takes the address of the old server.
+    fn boot(&mut self, flags: u8, expected: &[Offer<'_>]) -> anyhow::Result<()> {
+        self.xid += 1;
+        let expected: BTreeSet<_> = expected.iter().map(|it| (it.0, it.1, it.2.to_owned())).collect();
+        let mut offers = BTreeSet::new();
+        let end = Instant::now() + PATIENCE;
+        loop {
+            for offer in self.ask(DhcpKind::Discover, flags, &[])? {
+                let has_address = !offer.yiaddr.is_unspecified();
+                ensure!(!has_address || offer.yiaddr == self.address, "{offer:?}");
+                let file = offer
+                    .options
+                    .get(&67)
+                    .map_or(offer.file.as_str().into(), |it| String::from_utf8_lossy(it));
+                let file = file.trim_end_matches('\0').to_owned();
+                offers.insert((offer.server_id().context("no server")?, has_address, file));
+            }
+            if offers.len() >= expected.len() || Instant::now() >= end {
+                break;
+            }
+        }
+        ensure!(offers == expected, "{} gets {offers:?}, not {expected:?}", self.mac);
+        Ok(())
+    }
+
+    /// Takes the offer of the old server.
+    fn request(&self, flags: u8) -> anyhow::Result<()> {
+        let chosen = [&[54, 4][..], &OLD.octets(), &[50, 4], &self.address.octets()].concat();
+        self.ask(DhcpKind::Request, flags, &chosen).map(drop)
+    }
+}
+
+struct Site {
+    link: Link,
+    operator: Operator,
+    /// The name of the old server's file.
+    file: &'static str,
+    old: Host,
+    server: Option<Process>,
+    starts: usize,
+    s1: Machine,
+    s2: Machine,
+}
+
+impl Site {
+    fn stop_server(&mut self) -> anyhow::Result<()> {
+        if let Some(server) = self.server.take() {
+            server.kill()?;
+        }
+        Ok(())
+    }
+
+    /// Starts the old server with this file. The test adds only where it keeps its own data.
+    fn restart_server(&mut self, text: &str) -> anyhow::Result<()> {
+        self.stop_server()?;
+        self.starts += 1;
+        let directory = self.link.lab.directory().join(format!("server{}", self.starts));
+        fs::create_dir(&directory)?;
+        let path = directory.join(self.file);
+        let (mut command, ready) = if self.file == DNSMASQ {
+            fs::write(&path, text)?;
+            let mut command = self.old.command("dnsmasq");
+            command.args([
+                "--keep-in-foreground",
+                "--log-facility=-",
+                "--pid-file=",
+                "--port=0",
+                "--no-ping",
+            ]);
+            command.arg("--leasefile-ro").arg(format!("--conf-file={}", path.display()));
+            (command, "DHCP, IP range")
+        } else {
+            let mut all: Value = serde_json::from_str(text)?;
+            all["Dhcp4"]["lease-database"] = json!({ "type": "memfile", "persist": false });
+            all["Dhcp4"]["loggers"] = json!([{ "name": "kea-dhcp4", "severity": "INFO", "output_options": [{ "output": "stderr" }] }]);
+            fs::write(&path, all.to_string())?;
+            let mut command = self.old.command("kea-dhcp4");
+            command.env("KEA_PIDFILE_DIR", &directory).env("KEA_LOCKFILE_DIR", "none").arg("-c").arg(path);
+            (command, "DHCP4_STARTED")
+        };
+        let server = self.old.spawn(&format!("server{}", self.starts), &mut command)?;
+        server.wait_for_log(ready, PATIENCE)?;
+        self.server = Some(server);
+        Ok(())
+    }
+
+    /// Runs a command of the page, and returns its output. The operator agrees to each change.
+    fn run(&self, command: &str) -> anyhow::Result<String> {
+        let words = command.split(" >").next().unwrap().replace("config set", "config set --yes");
+        let output = self.operator.bare(&words);
+        ensure!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
+    /// Writes `cluster.toml`, and runs the commands of a section.
+    fn follow(&self, title: &str, cluster: &[&str]) -> anyhow::Result<()> {
+        fs::write(self.operator.path("cluster.toml"), cluster.concat())?;
+        commands(title).into_iter().try_for_each(|command| self.run(command).map(drop))
+    }
+
+    /// Checks the offers that both machines get.
+    fn check(&mut self, step: &'static str, s1: &[Offer<'_>], s2: &[Offer<'_>]) -> anyhow::Result<()> {
+        std::thread::scope(|scope| {
+            let other = scope.spawn(|| self.s2.boot(BROADCAST, s2));
+            self.s1.boot(BROADCAST, s1).and(other.join().unwrap()).context(step)
+        })
+    }
+
+    fn wait_for_proxy(&self) -> anyhow::Result<()> {
+        self.operator.wait("status", |status| status["dhcp"]["gives_addresses"] == false).map(drop)
+    }
+
+    /// Checks that the node names the old server's file, although the replies go to `s1` alone, and forgets it
+    /// when the server has the `corrected` file.
+    fn check_old_file_is_named(&mut self, up: &Process, corrected: &str) -> anyhow::Result<()> {
+        const NAMED: &str = "the boot file `old.efi` from the DHCP server 192.168.50.2";
+        let explain = |operator: &Operator, gap: &str| operator.wait("explain s1", |it| it["gap"] == gap);
+        self.s1.boot(0, &[OLD_BOOTS, NODE_FILE])?;
+        explain(&self.operator, "request").context("the node sees a reply that was for the machine alone")?;
+        self.s1.request(0)?;
+        let causes = explain(&self.operator, "boot-file")?["causes"].take();
+        ensure!(causes.as_array().is_some_and(|all| all.len() == 1), "{causes}");
+        ensure!(causes[0]["cause"].to_string().contains(NAMED), "{causes}");
+        ensure!(causes[0]["remedy"].to_string().contains("dhcp-boot"), "{causes}");
+        ensure!(self.run("status")?.contains(NAMED));
+        up.wait_for_log(NAMED, PATIENCE)?;
+
+        self.restart_server(corrected)?;
+        self.s1.boot(0, &[OLD_ADDRESS, NODE_FILE])?;
+        self.s1.request(0)?;
+        explain(&self.operator, "request").map(drop)
+    }
+}
+
+fn follow_the_page(name: &'static str, file: &'static str) -> anyhow::Result<()> {
+    let Some(link) = Link::new(name)? else { return Ok(()) };
+    let laptop = link.host("laptop", &format!("{NODE}/24"))?;
+    let mut site = Site {
+        operator: Operator::new(NEW, link.lab.directory().join("operator"))?,
+        file,
+        old: link.host("old", &format!("{OLD}/24"))?,
+        server: None,
+        starts: 0,
+        s1: Machine::new(&link, "s1", 11)?,
+        s2: Machine::new(&link, "s2", 12)?,
+        link,
+    };
+    let original = block_of(file, "Moving from", "text");
+    let moved = patched(original, block_of(file, "3.", "diff"));
+    let [first, s1, subnet] = ["2.", "3.", "4."].map(|title| blocks(title, "toml")[0]);
+    let (strangers, of_site) = first.split_once("\n\n").context("step 2 has other sections")?;
+    let strangers = &format!("{strangers}\n");
+    site.restart_server(original)?;
+
+    site.follow("1.", &[])?;
+    put_image(&site.operator.path("home"))?;
+    let [set, up] = commands("2.")[..] else { anyhow::bail!("step 2 has other commands") };
+    fs::write(site.operator.path("cluster.toml"), first)?;
+    site.run(set)?;
+    let mut command = laptop.command(NEW);
+    command.args(up.split(' ')).env("BOOTFABRIC_DIR", site.operator.path("home"));
+    let up = laptop.spawn("up", command.env("BOOTFABRIC_STATE", site.operator.path("state")))?;
+    up.wait_for_log("boots no machine", PATIENCE)?;
+    site.check("before the move", &[OLD_BOOTS], &[OLD_BOOTS])?;
+
+    fs::write(site.operator.path("hosts.csv"), HOSTS)?;
+    let imported = site.run(commands("3.")[0])?;
+    ensure!(imported.contains(s1), "{imported}");
+    site.follow("3.", &[first, s1])?;
+    up.wait_for_log("boots only the 1 machine", PATIENCE)?;
+    site.check_old_file_is_named(&up, &moved)?;
+    site.check("s1 has moved", &[OLD_ADDRESS, NODE_FILE], &[OLD_BOOTS])?;
+
+    site.stop_server()?;
+    site.check("the old server is away", &[NODE_FILE], &[])?;
+    let refused = site.run("dhcp resume").unwrap_err().to_string();
+    ensure!(refused.contains("dhcp = \"fabric\""), "{refused}");
+    site.follow("4.", &[strangers, s1, subnet])?;
+    site.check("DHCP is taken over", &[NODE_BOOTS], &[])?;
+
+    let disks = blocks("Boot from the disks", "toml")[0];
+    site.follow("Boot from the disks", &[strangers, s1, subnet, disks])?;
+    script(&site.old, NODE, &site.s1.mac.to_string(), "sanboot")?;
+    site.follow("Boot from the disks", &[strangers, s1, subnet])?;
+
+    ensure!(blocks("Give DHCP to a server", "toml") == [of_site.replace("192.168.50.0/24", "10.77.0.0/22")]);
+    site.follow("Give DHCP to a server", &[first, s1])?;
+    site.restart_server(&moved)?;
+    site.wait_for_proxy()?;
+    site.check("DHCP is given back", &[OLD_ADDRESS, NODE_FILE], &[OLD_BOOTS])?;
+
+    site.restart_server(original)?;
+    site.follow("One machine", &[first])?;
+    site.check("s1 has gone back", &[OLD_BOOTS], &[OLD_BOOTS])?;
+
+    site.follow("One machine", &[of_site, s1])?;
+    up.wait_for_log("WARNING: boots every computer", PATIENCE)?;
+    site.check("strangers are allowed", &[OLD_BOOTS, NODE_FILE], &[OLD_BOOTS, NODE_FILE])?;
+    site.s2.request(BROADCAST)?;
+    site.operator.wait(&format!("explain {}", site.s2.mac), |it| it["gap"] == "boot-file")?;
+    site.follow("All machines", &[s1])?;
+    site.check("all have gone back", &[OLD_BOOTS], &[OLD_BOOTS])
+}
+
+/// Both servers at once, because most of the time is spent waiting.
+#[test]
+fn the_guide_moves_a_machine_from_dnsmasq_and_from_kea_and_back() -> anyhow::Result<()> {
+    std::thread::scope(|scope| {
+        let kea = scope.spawn(|| follow_the_page("move-kea", KEA).context("Kea"));
+        follow_the_page("move-dnsmasq", DNSMASQ).context("dnsmasq").and(kea.join().unwrap())
+    })
+}

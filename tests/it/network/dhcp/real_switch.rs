@@ -1,0 +1,146 @@
+//! `up` on a port that spanning tree blocks, and beside a router with proxy ARP.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use netlab::Host;
+use netlab::pcap::DhcpKind;
+use nix::sys::socket::{
+    AddressFamily, LinkAddr, MsgFlags, SockFlag, SockProtocol, SockType, recvfrom, sendto, setsockopt,
+    socket, sockopt,
+};
+use nix::sys::time::TimeVal;
+
+use super::{SITE_OF_ITS_OWN, start_dnsmasq};
+use crate::support::dhcp_lab::*;
+
+/// The address of the operator's computer in the site's network.
+const IN_SITE: Ipv4Addr = Ipv4Addr::new(192, 168, 7, 5);
+
+fn make_home(link: &Link) -> anyhow::Result<PathBuf> {
+    let home = link.lab.directory().join("home");
+    let mut init = Command::new(env!("CARGO_BIN_EXE_bootfabric"));
+    init.args(["init", "--name", "home", "--subnet", "172.21.4.0/23", "--fabric"]).arg(&home);
+    init.args(["--pool", "172.21.4.10-172.21.5.200"]);
+    crate::support::parts::done(&init.output()?);
+    put_image(&home)?;
+    Ok(home)
+}
+
+/// Makes the switch block each port that comes up from now on, for twice this many seconds.
+fn start_spanning_tree(link: &Link, forward_delay: u32) -> anyhow::Result<()> {
+    let delay = (100 * forward_delay).to_string();
+    let words = ["link", "set", "br0", "type", "bridge", "forward_delay", &delay, "stp_state", "1"];
+    link.switch.namespace().ip(&words)?;
+    Ok(())
+}
+
+/// Lets a computer of the site and firmware ask all the time, until the node offers a boot file from its address in the site.
+fn check_is_a_good_guest(clients: &Host, node: &Host) -> anyhow::Result<()> {
+    let farm = Farm::new(clients)?;
+    let end = Instant::now() + PATIENCE;
+    let mut is_proxy = false;
+    while !is_proxy {
+        ensure!(Instant::now() < end, "the node offers no boot file: {:?}", node.events().all());
+        farm.discover(1)?;
+        farm.send(2, 1, Ipv4Addr::UNSPECIFIED, &PXE_CLIENT)?;
+        for offer in farm.within(Duration::from_millis(300)) {
+            ensure!(offer.yiaddr.octets()[0] != 172, "an address of the fabric: {offer:?}");
+            is_proxy |= offer.server_id() == Some(IN_SITE);
+        }
+    }
+    let addresses = node.namespace().ip(&["-4", "address", "show", "dev", node.interface()])?;
+    ensure!(!addresses.contains("172.21."), "{addresses}");
+    let mut fetch = clients.command("busybox");
+    let page = fetch.args(["wget", "-qO-", &format!("http://{IN_SITE}/boot.ipxe")]).output()?;
+    ensure!(page.stdout.starts_with(b"#!ipxe"), "{page:?}");
+    Ok(())
+}
+
+#[test]
+fn up_behind_spanning_tree_offers_no_address_and_returns_to_the_sites_network() -> anyhow::Result<()> {
+    let Some(link) = Link::new("blocked")? else { return Ok(()) };
+    let home = make_home(&link)?;
+    start_dnsmasq(&link, SITE_OF_ITS_OWN)?;
+    let clients = link.host("clients", "192.168.7.99/24")?;
+    start_spanning_tree(&link, 5)?;
+    let node = link.host("node", &format!("{IN_SITE}/24"))?;
+    let process = link.up(&node, &home, &[])?;
+    check_is_a_good_guest(&clients, &node).with_context(|| process.describe())
+}
+
+#[test]
+fn a_node_whose_cable_is_moved_into_the_sites_network_offers_no_address_there() -> anyhow::Result<()> {
+    let Some(link) = Link::new("replugged")? else { return Ok(()) };
+    let node = link.host("node", &format!("{IN_SITE}/24"))?;
+    let process = link.up(&node, &make_home(&link)?, &[])?;
+    node.events().wait_for_name("node-started", PATIENCE).with_context(|| process.describe())?;
+    let clients = link.host("clients", "192.168.7.99/24")?;
+    let farm = Farm::new(&clients)?;
+    farm.send(9, 1, Ipv4Addr::UNSPECIFIED, &PXE_CLIENT)?;
+    let first = farm.next(Instant::now() + PATIENCE).context("no offer on the empty switch")?;
+    assert_eq!(first.yiaddr.octets()[..2], [172, 21]);
+    drop(farm);
+
+    node.port().down()?;
+    start_dnsmasq(&link, SITE_OF_ITS_OWN)?;
+    start_spanning_tree(&link, 3)?;
+    node.port().up()?;
+    check_is_a_good_guest(&clients, &node).with_context(|| process.describe())
+}
+
+/// Answers every ARP probe as a router with proxy ARP does, until `is_done`. Linux itself leaves probes unanswered.
+fn answer_all_probes(router: &Host, is_done: impl Fn() -> bool) -> anyhow::Result<()> {
+    let open =
+        || socket(AddressFamily::Packet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, SockProtocol::EthAll);
+    let socket = router.run_in(open)??;
+    setsockopt(&socket, sockopt::ReceiveTimeout, &TimeVal::new(0, 50_000))?;
+    let mut probe = [0; 28];
+    while !is_done() {
+        if let Ok((_, Some(sender))) = recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut probe)
+            && probe[..8] == [0, 1, 8, 0, 6, 4, 0, 1]
+            && probe[14..18] == [0; 4]
+        {
+            let answer = [&probe[..7], &[2], &router.mac().0, &probe[24..28], &probe[8..18]].concat();
+            sendto(socket.as_raw_fd(), &answer, &sender, MsgFlags::empty())?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn beside_proxy_arp_a_node_names_the_router_and_grants_its_first_offers() -> anyhow::Result<()> {
+    let Some(link) = Link::new("proxy-arp")? else { return Ok(()) };
+    let home = make_home(&link)?;
+    let router = link.lab.host("router", &link.switch)?;
+    let name = router.mac().to_string();
+    let check = || {
+        let host = link.lab.host("node", &link.switch)?;
+        let process = link.up(&host, &home, &[])?;
+        let started =
+            host.events().wait_for_name("node-started", PATIENCE).with_context(|| process.describe())?;
+        process.wait_for_log(&format!("{name} answers ARP for every address"), PATIENCE)?;
+        let node = Node { host, process, address: started.text("address").context("no address")?.parse()? };
+        let state = link.lab.directory().join("node.own/state");
+        netlab::wait_until("`status` names the router", PATIENCE, || {
+            let mut status = node.host.command(env!("CARGO_BIN_EXE_bootfabric"));
+            let output = status.args(["status", "--state"]).arg(&state).output().ok()?;
+            let text = String::from_utf8(output.stdout).ok()?;
+            (text.contains("proxy ARP") && text.contains(&name)).then_some(())
+        })?;
+        Farm::new(&link.host("clients", "172.21.5.254/23")?)?.lease(&(1..=8).collect::<BTreeSet<_>>())?;
+        ensure!(link.count(DhcpKind::Nak)? == 0, "an offer was withdrawn");
+        ensure!(status(&node)?["dhcp"]["pool_held"] == 9, "{}", status(&node)?["leases"]);
+        Ok(())
+    };
+    std::thread::scope(|scope| {
+        let checking = scope.spawn(check);
+        answer_all_probes(&router, || checking.is_finished())?;
+        checking.join().unwrap()
+    })
+}

@@ -1,0 +1,106 @@
+//! `bootfabric dhcp stop` with several nodes.
+
+use std::collections::BTreeSet;
+
+use anyhow::ensure;
+use netlab::wait_until;
+
+use crate::network::released::operator::{Operator, each};
+use crate::network::released::{NEW, optimised_last_release};
+use crate::support::dhcp_lab::{CLIENTS, Farm, Link, Node, PATIENCE, PXE_CLIENT, RETRY, mac, put_image};
+use crate::support::parts::{refused, run};
+
+/// Returns the operator of a new fabric.
+fn operator(link: &Link) -> anyhow::Result<Operator> {
+    let operator = Operator::new(NEW, link.lab.directory().join("first"))?;
+    operator.done("init")?;
+    put_image(&operator.path("home"))?;
+    Ok(operator)
+}
+
+/// Returns an operator with a copy of the fabric as it is now.
+fn copy(link: &Link, operator: &Operator, name: &str) -> anyhow::Result<Operator> {
+    let other = Operator::new(NEW, link.lab.directory().join(name))?;
+    run(std::process::Command::new("cp").arg("-a").arg(operator.path("home")).arg(other.path("home")));
+    Ok(other)
+}
+
+fn wait_for_responders(operator: &Operator, count: usize) -> anyhow::Result<()> {
+    let responders =
+        |status: &serde_json::Value| each(&status["peers"]).filter(|it| it["serves_boot"] == true).count();
+    operator.wait("status", |status| responders(status) == count).map(drop)
+}
+
+/// Whether a node answers firmware or an operating system.
+fn is_answered(farm: &Farm, client: u8) -> anyhow::Result<bool> {
+    farm.discover(client)?;
+    farm.send(client, 1, std::net::Ipv4Addr::UNSPECIFIED, &PXE_CLIENT)?;
+    Ok(farm.within(RETRY).any(|reply| reply.xid == u32::from(client)))
+}
+
+fn wait_for_stops(node: &Node, count: usize) -> anyhow::Result<()> {
+    Ok(wait_until("the node stops", PATIENCE, || {
+        (node.host.events().all().iter().filter(|it| it.is("dhcp-stopped")).count() == count).then_some(())
+    })?)
+}
+
+#[test]
+fn no_node_answers_after_a_stop_even_if_it_restarts_or_joins_later() -> anyhow::Result<()> {
+    let Some(link) = Link::new("stop")? else { return Ok(()) };
+    let first = operator(&link)?;
+    ensure!(refused(&first.run("dhcp stop")).contains("bootfabric up"), "no node shows the effect");
+    let second = copy(&link, &first, "second")?;
+    let third = copy(&link, &first, "third")?;
+    let _origin = first.up(&link, "origin", 1)?;
+    let mut other = second.up(&link, "other", 2)?;
+    wait_for_responders(&first, 1)?;
+    let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
+    farm.lease(&BTreeSet::from([1]))?;
+
+    farm.send(9, 1, std::net::Ipv4Addr::UNSPECIFIED, &PXE_CLIENT)?;
+    let explain_booting = format!("explain {}", linux::mac::Mac(mac(9)));
+    first.wait(&explain_booting, |it| it["machine"]["state"] == "booting")?;
+
+    let stopped = first.json("dhcp stop")?;
+    ensure!(stopped["stopped"] == true && each(&stopped["answering"]).len() == 0, "{stopped}");
+    ensure!(!is_answered(&farm, 2)?);
+    let status = second.json("status")?;
+    ensure!(status["dhcp_stopped"] == true && status["serves_boot"] == false, "{status}");
+    ensure!(String::from_utf8(second.run("status").stdout)?.contains("DHCP is stopped for all nodes"));
+    for explain in ["explain 02:00:00:00:00:99", &explain_booting] {
+        let causes = first.json(explain)?["causes"].take();
+        ensure!(causes[0]["remedy"].to_string().contains("dhcp resume"), "{causes}");
+    }
+
+    other.process.terminate()?;
+    other.process.wait(PATIENCE)?;
+    other.process = second.up_on(&other.host)?;
+    wait_for_stops(&other, 2)?;
+    wait_for_stops(&third.up(&link, "late", 3)?, 1)?;
+    ensure!(!is_answered(&farm, 3)?);
+
+    first.done("dhcp resume")?;
+    wait_for_responders(&first, 2)?;
+    farm.lease(&BTreeSet::from([4])).map(drop)
+}
+
+#[test]
+#[ignore = "soak: waits until the command gives up"]
+fn a_stop_fails_and_names_a_node_of_the_last_release() -> anyhow::Result<()> {
+    let Some(link) = Link::new("stop-old")? else { return Ok(()) };
+    let first = operator(&link)?;
+    let old = copy(&link, &first, "second")?.using(optimised_last_release()?);
+    let _origin = first.up(&link, "origin", 1)?;
+    let elder = old.up(&link, "elder", 2)?;
+    wait_for_responders(&first, 1)?;
+    if old.help("dhcp stop").is_some() {
+        return first.done("dhcp stop").map(drop);
+    }
+    let refusal = refused(&first.run("dhcp stop"));
+    ensure!(refusal.contains("still answer DHCP: elder."), "{refusal}");
+    ensure!(String::from_utf8(first.run("status").stdout)?.contains("still answer DHCP: elder."));
+
+    elder.process.terminate()?;
+    elder.process.wait(PATIENCE)?;
+    first.done("dhcp stop").map(drop)
+}

@@ -1,0 +1,210 @@
+//! Foreign images with real nodes, and `curl` in place of iPXE. `vm::foreign` boots them.
+
+mod files;
+mod own_files;
+
+use std::fs;
+use std::net::Ipv4Addr;
+
+use anyhow::{Context, ensure};
+use netlab::{Host, wait_until};
+use serde_json::{Value, json};
+
+use crate::network::configuration::operator::has;
+use crate::network::page::explain::{IPXE, boot};
+use crate::network::released::NEW;
+use crate::network::released::operator::{ORIGIN, Operator, each, get, release_for};
+use crate::support::dhcp_lab::{CLIENTS, Farm, Link, Node, PATIENCE, put_image, put_version};
+use crate::support::parts::refused;
+
+/// A real EFI program.
+const EFI: &str = "/usr/lib/ipxe/snponly.efi";
+const N7: &str = "02:bf:00:00:00:07";
+
+/// Adds a version of the image `tool`, and returns the content of its file `live/root`, which is a large download.
+pub(crate) fn add_tool(operator: &Operator) -> anyhow::Result<Vec<u8>> {
+    let mut root = vec![0; 5_000_001];
+    blake3::Hasher::new().finalize_xof().fill(&mut root);
+    fs::create_dir_all(operator.path("live"))?;
+    fs::write(operator.path("live/root"), &root)?;
+    fs::write(operator.path("live/empty"), "")?;
+    if !operator.path("live/debian").exists() {
+        std::os::unix::fs::symlink(".", operator.path("live/debian"))?;
+    }
+    operator.done(&format!(
+        "image add tool --efi {EFI} --file live --cmdline 'fetch={{url}}/live/root host={{name}}'"
+    ))?;
+    Ok(root)
+}
+
+/// Waits until the boot script of a node for the machine `mac` has `text`, and returns it.
+pub(crate) fn script(host: &Host, node: Ipv4Addr, mac: &str, text: &str) -> anyhow::Result<String> {
+    let now = || String::from_utf8(get(host, node, &format!("/boot.ipxe?mac={mac}")).ok()?.1).ok();
+    wait_until(text, PATIENCE, || now().filter(|script| script.contains(text)))
+        .with_context(|| format!("{node}: {:?}", now()))
+}
+
+/// Returns the path of the URL in a script that has `part`.
+pub(crate) fn path_in<'a>(script: &'a str, part: &str) -> &'a str {
+    let url = script.split_whitespace().find(|word| word.contains(part)).expect(script);
+    &url[url.find("/boot/").unwrap()..]
+}
+
+fn configure(operator: &Operator, text: &str) -> anyhow::Result<String> {
+    fs::write(operator.path("cluster.toml"), text)?;
+    operator.done("config set --yes cluster.toml")
+}
+
+/// An operator's node, and machines that run the image `test`.
+struct Fabric {
+    operator: Operator,
+    origin: Node,
+    machines: Vec<Node>,
+    link: Link,
+}
+
+impl Fabric {
+    fn new(name: &'static str, machines: u8, private: bool) -> anyhow::Result<Option<Self>> {
+        let Some(link) = Link::new(name)? else { return Ok(None) };
+        let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+        operator.done(if private { "init --private" } else { "init" })?;
+        put_image(&operator.path("home"))?;
+        put_version(&operator.path("home"), "2")?;
+        let origin = operator.up(&link, "origin", 1)?;
+        let start = |number| {
+            let host = link.host(&format!("m{number}"), &format!("10.77.0.{number}/22"))?;
+            let node =
+                operator.boot(NEW.as_ref(), &host, number, &release_for(&origin.host, ORIGIN)?, private)?;
+            if private {
+                operator
+                    .wait("member ls", |all| each(&all["waiting"]).any(|it| it["name"] == host.name()))?;
+                operator.done(&format!("member admit {}", host.name()))?;
+            }
+            host.events().wait_for_name("node-started", PATIENCE)?;
+            Ok(node)
+        };
+        let machines = (2..2 + machines).map(start).collect::<anyhow::Result<_>>()?;
+        Ok(Some(Self { operator, origin, machines, link }))
+    }
+
+    /// Returns the machines whose stores have the files of `tool`.
+    fn keepers(&self) -> Vec<&Node> {
+        let keeps = |node: &&Node| {
+            let status = self.operator.bare(&format!("status --json --state {}.state", node.host.name()));
+            let status: Value = serde_json::from_slice(&status.stdout).unwrap_or_default();
+            each(&status["blobs"]).any(|it| it["size"].as_u64() > Some(5_000_000) && it["held"] == it["size"])
+        };
+        self.machines.iter().filter(keeps).collect()
+    }
+}
+
+#[test]
+fn every_member_serves_the_files_that_two_keep_after_the_operator_has_left() -> anyhow::Result<()> {
+    let Some(fabric) = Fabric::new("kept", 4, true)? else { return Ok(()) };
+    let root = add_tool(&fabric.operator)?;
+    configure(&fabric.operator, &format!("node.n7 = {{mac = '{N7}', image = 'tool'}}"))?;
+    wait_until("a keeper", PATIENCE, || fabric.keepers().pop())?;
+    fabric.origin.process.kill()?;
+    let keepers = wait_until("two keepers", PATIENCE, || Some(fabric.keepers()).filter(|it| it.len() == 2))?;
+    let client = fabric.link.host("client", CLIENTS)?;
+    let check = |node: &Node| {
+        let script = script(&client, node.address, N7, &format!("fetch=http://{}:80/boot/", node.address))?;
+        let path = path_in(&script, "fetch=");
+        has(&script, &[" host=n7 "]);
+        ensure!(get(&client, node.address, path)?.1 == root, "{} sent other bytes", node.address);
+        let url = format!("http://{}{path}", node.address);
+        let part =
+            client.command("curl").args(["-s", "--noproxy", "*", "-r", "1234567-3456789", &url]).output()?;
+        ensure!(part.stdout == root[1_234_567..=3_456_789], "{} sent another range", node.address);
+        assert_eq!(get(&client, node.address, &path.replace("root", "/empty"))?, ("200".into(), Vec::new()));
+        assert_eq!(get(&client, node.address, &path.replace("root", "debian/EMPTY"))?.0, "200");
+        assert_eq!(get(&client, node.address, &path.replace("root", "none"))?.0, "404");
+        Ok(())
+    };
+    fabric.machines.iter().try_for_each(check)?;
+
+    // One keeper sends wrong bytes to the nodes that relay them.
+    let id = fabric.operator.json("image show tool")?["release"]["root"]["blob"].as_str().unwrap().to_owned();
+    bootfabric::lab::damage(&fabric.operator.path(&format!("{}.store/blobs/{id}", keepers[0].host.name())))?;
+    fabric.machines.iter().filter(|node| node.address != keepers[0].address).try_for_each(check)
+}
+
+#[test]
+fn an_order_counts_for_one_boot_at_every_node_and_status_follows_it() -> anyhow::Result<()> {
+    let Some(Fabric { operator, machines, link, origin: _origin }) = Fabric::new("once", 2, false)? else {
+        return Ok(());
+    };
+    let nodes: Vec<_> = machines.iter().map(|node| node.address).chain([ORIGIN]).collect();
+    add_tool(&operator)?;
+    configure(
+        &operator,
+        &format!("node.n7.mac = '{N7}'\nnode.n8 = {{mac = '02:bf:00:00:00:08', image = 'local-disk'}}"),
+    )?;
+    let n7 = boot(&link, &Farm::new(&link.host("clients", CLIENTS)?)?, 7, IPXE, &[])?;
+    let everywhere = |text| nodes.iter().try_for_each(|node| script(&n7, *node, N7, text).map(drop));
+    let state = |name: &str, state: &str| {
+        operator.wait(&format!("explain {name}"), |it| it["machine"]["state"] == state)
+    };
+    has(&refused(&operator.run("boot once test n7")), &["not a foreign image"]);
+    has(&refused(&operator.run("boot once tool n7 --cycle")), &["no BMC for n7"]);
+    has(&refused(&operator.run("boot once tool n9")), &["no machine or group `n9`"]);
+
+    // Loading the script does not use an order up, and a cancelled one starts nothing.
+    operator.done("boot once tool N7")?;
+    everywhere("host=n7")?;
+    assert_eq!(operator.json("boot ls")?, json!([{ "name": "n7", "image": "tool@1" }]));
+    has(&refused(&operator.run("image rm tool")), &["next boot of n7"]);
+    let cancelled = script(&n7, ORIGIN, N7, "host=n7")?;
+    operator.done("boot cancel n7")?;
+    assert_eq!(operator.json("boot ls")?, json!([]));
+    everywhere("bootfabric.release=")?;
+    assert_eq!(get(&n7, ORIGIN, path_in(&cancelled, "/started"))?.0, "403");
+
+    // A version that is not released.
+    add_tool(&operator)?;
+    operator.done("boot once tool@2 n7")?;
+    let ordered = script(&n7, nodes[0], N7, "loading tool@2")?;
+    get(&n7, nodes[0], path_in(&ordered, "/failed/needs-uefi"))?;
+    has(&state("n7", "failed")?.to_string(), &["could not start tool", "the machine has a BIOS"]);
+    assert_eq!(get(&n7, nodes[0], path_in(&ordered, "/started"))?.0, "200");
+    get(&n7, nodes[0], &path_in(&ordered, "fetch=").replace("root", "optional.efi"))?;
+    assert_eq!(state("n7", "foreign")?["machine"]["image"], "tool 2");
+    operator
+        .wait("explain n7", |it| it["causes"].to_string().contains("It requested `live/optional.efi`"))?;
+    assert_eq!(operator.json("boot ls")?, json!([]));
+    operator.done("config status --wait")?;
+    assert_eq!(operator.json("config status")?["foreign"], json!(["n7", "n8"]));
+    has(&operator.done("rollout start test@2 --dry-run")?, &["foreign image, or boot one next: n[7-8]"]);
+    everywhere("bootfabric.release=")?;
+    assert_eq!(get(&n7, ORIGIN, path_in(&ordered, "/started"))?.0, "403");
+    script(&n7, nodes[1], "02:bf:00:00:00:08", "sanboot")?;
+
+    // Machines that the configuration does not list. They are the only other keepers.
+    has(&operator.done("boot once tool 10.77.0.2 10.77.0.3")?, &["Keep this one running"]);
+    let mac = machines[0].host.mac().to_string();
+    operator.done(&format!("boot once local-disk {mac}"))?;
+    script(&n7, nodes[1], &mac, "sanboot")?;
+    has(&refused(&operator.bare("node kexec --load --state m2.state")), &["only through the firmware"]);
+    Ok(())
+}
+
+#[test]
+fn a_fabric_that_has_lost_its_records_does_not_repeat_an_installation() -> anyhow::Result<()> {
+    let Some(link) = Link::new("blackout")? else { return Ok(()) };
+    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    operator.done("init")?;
+    add_tool(&operator)?;
+    configure(&operator, &format!("node.n7 = {{mac = '{N7}', image = 'local-disk'}}"))?;
+    has(&refused(&operator.run("boot once tool n7")), &["needs a node"]);
+    let Node { host, process, .. } = operator.up(&link, "origin", 1)?;
+    let brought = fs::read(std::path::Path::new(NEW).with_file_name("snponly.efi"));
+    assert!(get(&host, ORIGIN, "/snponly.efi")?.1 == brought.or_else(|_| fs::read(EFI))?);
+    // A foreign image never becomes the default one.
+    script(&host, ORIGIN, "02:bf:00:00:00:09", "the fabric has no image")?;
+    has(&operator.done("boot once tool n7")?, &["Keep this one running"]);
+    assert_eq!(get(&host, ORIGIN, path_in(&script(&host, ORIGIN, N7, "host=n7")?, "/started"))?.0, "200");
+    process.kill()?;
+    let _again = operator.up_on(&host)?;
+    has(&script(&host, ORIGIN, N7, "loading")?, &["sanboot"]);
+    Ok(())
+}

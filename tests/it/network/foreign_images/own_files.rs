@@ -1,0 +1,89 @@
+//! `loaders` with a file that only one node has in `up --files`.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::Ipv4Addr;
+
+use anyhow::Context;
+use netlab::wait_until;
+
+use super::{N7, configure};
+use crate::network::page::explain::{IPXE, boot};
+use crate::network::released::NEW;
+use crate::network::released::operator::{ORIGIN, Operator};
+use crate::support::dhcp_lab::{CLIENTS, Farm, Link, PATIENCE, PXE_CLIENT, RETRY, put_image};
+
+/// The DHCP options of a BIOS: its class and its architecture.
+const BIOS: &[u8] = b"\x3c\x14PXEClient:Arch:00000\x5d\x02\0\0";
+
+#[test]
+fn a_node_names_the_node_that_has_a_file_and_offers_none_that_nobody_has() -> anyhow::Result<()> {
+    let Some(link) = Link::new("own-files")? else { return Ok(()) };
+    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let home = operator.path("home");
+    let files = operator.path("files");
+    operator.done("init")?;
+    put_image(&home)?;
+    configure(&operator, "all.loaders = {bios-ipxe = 'http:test.ipxe?a=b', uefi-pxe-7 = 'tftp:test.efi'}")?;
+    fs::create_dir(&files)?;
+    ["test.ipxe", "test.efi"].iter().try_for_each(|name| fs::write(files.join(name), name))?;
+    let first = link.start("first", 1, &home, &["--files", files.to_str().unwrap()])?;
+    let _other = link.start("other", 2, &home, &["--peer", "10.77.0.1"])?;
+    let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
+    // Waits until so many nodes answer, and all offer the same.
+    let expect = |options: &[u8], nodes: usize, server: Ipv4Addr, file: &str| {
+        let offers = || {
+            (1..=32).for_each(|n| farm.send(n, 1, Ipv4Addr::UNSPECIFIED, options).unwrap());
+            farm.within(RETRY / 2).map(|it| (it.server_id(), it.siaddr, it.file)).collect::<BTreeSet<_>>()
+        };
+        let agree = || {
+            Some(offers())
+                .filter(|all| all.len() == nodes && all.iter().all(|it| it.1 == server && it.2 == file))
+        };
+        wait_until(file, PATIENCE, agree).with_context(|| format!("{:?}", offers())).map(drop)
+    };
+    expect(IPXE, 2, ORIGIN, "http://10.77.0.1/test.ipxe?a=b")?;
+    expect(&PXE_CLIENT, 2, ORIGIN, "test.efi")?;
+    fs::remove_file(files.join("test.efi"))?;
+    expect(&PXE_CLIENT, 2, Ipv4Addr::UNSPECIFIED, "")?;
+    first.process.kill()?;
+    expect(IPXE, 1, Ipv4Addr::UNSPECIFIED, "")
+}
+
+#[test]
+fn a_tree_below_boot_is_served_and_explain_names_the_file_that_it_lacks() -> anyhow::Result<()> {
+    let Some(link) = Link::new("own-tree")? else { return Ok(()) };
+    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    operator.done("init")?;
+    put_image(&operator.path("home"))?;
+    let grub = operator.path("files/boot/grub");
+    fs::create_dir_all(grub.join("i386-pc"))?;
+    for name in ["i386-pc/core.0", "i386-pc/normal.mod", "grub.cfg"] {
+        fs::write(grub.join(name), name)?;
+    }
+    configure(
+        &operator,
+        &format!("node.n7.mac = '{N7}'\nall.loaders.bios-pxe = 'tftp:boot/grub/i386-pc/core.0'"),
+    )?;
+    let files = operator.path("files").display().to_string();
+    let _node = link.start("first", 1, &operator.path("home"), &["--files", &files])?;
+    let n7 = boot(&link, &Farm::new(&link.host("clients", CLIENTS)?)?, 7, BIOS, &[])?;
+    let load = |name: &str| {
+        let mut curl = n7.command("curl");
+        curl.args(["-s", &format!("tftp://{ORIGIN}/boot/grub/{name}")]).output().unwrap().stdout
+    };
+    for name in ["i386-pc/core.0", "i386-pc/normal.mod", "grub.cfg"] {
+        assert_eq!(load(name), name.as_bytes());
+    }
+    for name in ["vmlinuz", "i386-pc/command.lst", "grub.cfg-01-02-bf-00-00-00-07"] {
+        assert!(load(name).is_empty());
+    }
+    let explain = || {
+        let output = operator.bare("explain n7 --json --state ../first.own/state");
+        serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap_or_default()
+    };
+    let names = || Some(explain()).filter(|it| it["causes"].to_string().contains("`boot/grub/vmlinuz`"));
+    let explained = wait_until("the missing file", PATIENCE, names).with_context(explain)?;
+    assert_eq!(explained["machine"]["state"], "foreign");
+    Ok(())
+}

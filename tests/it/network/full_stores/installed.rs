@@ -1,0 +1,255 @@
+//! `docs/guide/disks.md`: an installed disk follows the fabric's version.
+//!
+//! The disk is a loop device. The test starts what GRUB's code reads on it; `vm::disk` lets firmware do that.
+
+use std::fs::{self, File};
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use bootfabric::node::config::NodeConfig;
+use model::kernel_line::Parsed;
+use model::kernel_line::disk::DiskRoot;
+use model::paths::{STATE, STORE};
+use netlab::{Host, Process, wait_until};
+
+use super::{ORIGIN, init};
+use crate::network::released::operator::{ETC, Operator, PARTS, each};
+use crate::network::released::{NEW, last_release};
+use crate::support::dhcp_lab::{Link, PATIENCE};
+use crate::support::first_stage::with_line;
+use crate::support::parts::KERNEL;
+
+/// Starts the program `$1` in the root with the UUID `$3` on the disk `$2`, or else in the image's source.
+const START: &str = r#"mkdir -p mounted
+if [ -n "$3" ]; then mount "$(blkid -c /dev/null -o device -t UUID="$3" "$2"p*)" mounted; else mount --bind ram mounted; fi
+cd mounted; mkdir -p dev proc run sys
+mount -t proc proc proc; mount -t sysfs -o ro sysfs sys; mount -t tmpfs tmpfs run; mount -t tmpfs tmpfs dev
+cp -a /dev/null "$2" "$2"p* dev
+mkdir -p run/bootfabric/store; mount "$2"p3 run/bootfabric/store
+touch run/program; mount --bind "$1" run/program; mount --bind ../line proc/cmdline; cp ../stage.json run
+echo 'enter /' >run/commands
+exec setpriv --inh-caps=-all --bounding-set=-sys_boot,-sys_module,-sys_time \
+    chroot . /run/program agent --first-stage /run/stage.json <run/commands"#;
+
+fn output(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
+    let output = Command::new(program).args(arguments).output()?;
+    ensure!(output.status.success(), "{program}: {output:?}");
+    Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+}
+
+/// An operator, and a machine with an installed disk.
+struct Installed {
+    operator: Operator,
+    host: Host,
+    device: String,
+    _link: Link,
+}
+
+impl Drop for Installed {
+    fn drop(&mut self) {
+        // It waits until the last partition is unmounted.
+        let _ = output("losetup", &["--detach", &self.device]);
+    }
+}
+
+impl Installed {
+    /// Lets `installer` put `node@1` on the disk, with these `options`.
+    fn new(name: &'static str, installer: &Path, options: &str) -> anyhow::Result<Option<Self>> {
+        Self::with_size(name, installer, options, 1 << 30)
+    }
+
+    /// The same, on a disk of this many `bytes`.
+    fn with_size(
+        name: &'static str,
+        installer: &Path,
+        options: &str,
+        bytes: u64,
+    ) -> anyhow::Result<Option<Self>> {
+        let Some(link) = Link::new(name)? else { return Ok(None) };
+        let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+        init(&operator)?;
+        let builtin = operator.path(&format!("kernel/lib/modules/{KERNEL}/modules.builtin"));
+        fs::write(&builtin, fs::read_to_string(&builtin)? + "kernel/ext4.ko\n")?;
+        for directory in ["root/bin", "root/etc"] {
+            fs::create_dir_all(operator.path(directory))?;
+        }
+        ETC.iter().try_for_each(|(name, text)| fs::write(operator.path("root/etc").join(name), text))?;
+        fs::copy("/bin/busybox", operator.path("root/bin/busybox"))?;
+        symlink("busybox", operator.path("root/bin/sh"))?;
+        let path = |name| operator.path(name).display().to_string();
+        output("cp", &["-a", &path("root"), &path("ram")])?;
+        File::create(path("disk"))?.set_len(bytes)?;
+        let device = output("losetup", &["--find", "--show", "--partscan", &path("disk")])?;
+        let origin = link.host("origin", &format!("{ORIGIN}/25"))?;
+        let site = Self { operator, host: link.host("n1", "172.19.8.9/25")?, device, _link: link };
+        site.build(1, "--disk")?;
+        let install = format!("image install node --disk {} --cmdline typed=1 {options}", site.device);
+        site.operator.using(installer).done(&install)?;
+        // The kernel of this computer may not read such tables.
+        output("partx", &["--update", &site.device])?;
+        site.operator.up_on(&origin)?;
+        Ok(Some(site))
+    }
+
+    fn build(&self, version: u8, options: &str) -> anyhow::Result<()> {
+        fs::write(self.operator.path("root/version"), format!("{version}\n"))?;
+        // The last release cannot install two equal loaders.
+        let parts = PARTS.replace("efi=loader", "efi=init");
+        self.operator
+            .done(&format!("image build {parts} --fast --name node --cmdline v={version} {options}"))
+            .map(drop)
+    }
+
+    fn read(&self, partition: &str, file: &str) -> anyhow::Result<String> {
+        let disk = self.operator.path("disk").display().to_string();
+        output("grub-fstest", &[&disk, "cat", &format!("(loop0,gpt{partition})/boot/{file}")])
+    }
+
+    fn line_in(&self, partition: &str) -> anyhow::Result<String> {
+        let menu = self.read(partition, "grub.cfg")?;
+        Ok(menu.lines().find_map(|line| line.split_once("vmlinuz ")).context("no kernel")?.1.to_owned())
+    }
+
+    /// Waits until the next start and the one after it are of these `versions`, and returns their kernel lines.
+    fn starts(&self, versions: [u8; 2]) -> anyhow::Result<[String; 2]> {
+        let lines = || {
+            let block = self.read("2", "grubenv").ok()?;
+            let value = |name: &str| block.lines().find_map(|line| line.strip_prefix(name));
+            let next = if value("trial=")? == "yes" { "spare=" } else { "chosen=" };
+            Some([self.line_in(value(next)?).ok()?, self.line_in(value("chosen=")?).ok()?])
+        };
+        let fits = |lines: &[String; 2]| {
+            lines.iter().zip(versions).all(|(line, it)| line.contains(&format!("v={it} ")))
+        };
+        wait_until("the versions on the disk", PATIENCE, || lines().filter(fits))
+            .with_context(|| format!("{:?}", lines()))
+    }
+
+    fn boot(&self, line: &str) -> anyhow::Result<Process> {
+        let config = NodeConfig {
+            address: Some("172.19.8.9/25".parse()?),
+            volatile: false,
+            state: STATE.into(),
+            store: STORE.into(),
+            events: None,
+            ..with_line(self.operator.config_of(&self.host)?, line)
+        };
+        config.write(&self.operator.path("stage.json"))?;
+        fs::write(self.operator.path("line"), line)?;
+        let root = match Parsed::read(line).line.disk.root {
+            Some(DiskRoot::Existing(uuid)) => uuid,
+            _ => String::new(),
+        };
+        let mut command = self.host.command("unshare");
+        command.args(["--mount", "--uts", "sh", "-ec", START, "sh", NEW, &self.device, &root]);
+        let agent = self.host.spawn("agent", command.current_dir(&self.operator.directory))?;
+        let runs = |it: &serde_json::Value| {
+            it["online"] == true && it["stage"] == "running" && it["image"] == "node"
+        };
+        self.operator
+            .wait("status", |status| each(&status["machines"]).any(runs))
+            .with_context(|| agent.describe())?;
+        Ok(agent)
+    }
+
+    /// Rolls out a version, whose health check reads its root, and waits for a `state`.
+    fn roll_out(&self, version: u8, state: &str) -> anyhow::Result<String> {
+        let health = format!("read found </version; [ $found = {version} ] && [ ! -e /local ]");
+        self.operator
+            .done(&format!("rollout start node@{version} --yes --restart external --health '{health}'"))?;
+        self.reaches(state)
+    }
+
+    /// Waits for a state of the machine in its rollout, and returns the reason.
+    fn reaches(&self, state: &str) -> anyhow::Result<String> {
+        let all = self.operator.wait("rollout status", |all| all[0]["machines"][0]["state"] == state)?;
+        Ok(all[0]["machines"][0]["why"].to_string())
+    }
+}
+
+#[test]
+fn an_installed_machine_starts_a_new_version_once_and_keeps_it_only_if_it_is_healthy() -> anyhow::Result<()> {
+    let Some(site) = Installed::new("two-roots", NEW.as_ref(), "")? else { return Ok(()) };
+    let [first, _] = site.starts([1, 1])?;
+    let mut agent = site.boot(&first)?;
+    let local = |agent: &Process| format!("/proc/{}/root/local", agent.pid());
+    fs::write(local(&agent), "")?;
+    output("chattr", &["+i", &local(&agent)])?;
+
+    site.build(2, "--disk")?;
+    site.roll_out(2, "restarting")?;
+    let [_, after_panic] = site.starts([2, 1])?;
+    agent.kill()?;
+    agent = site.boot(&after_panic)?;
+    site.reaches("returned")?;
+    site.starts([1, 1])?;
+    assert!(fs::exists(local(&agent))?);
+
+    for (version, before) in [(3, 1), (4, 3)] {
+        site.build(version, "--disk")?;
+        site.roll_out(version, "restarting")?;
+        let [line, _] = site.starts([version, before])?;
+        assert_eq!(line.matches("typed=1").count(), 1, "{line}");
+        agent.kill()?;
+        agent = site.boot(&line)?;
+        site.reaches("healthy")?;
+        site.starts([version, version])?;
+        site.operator.done("rollout finish")?;
+    }
+    site.build(5, "--defaults")?;
+    assert!(site.roll_out(5, "unable")?.contains("--disk"));
+    site.starts([4, 4]).map(drop)
+}
+
+#[test]
+fn a_disk_without_a_root_follows_the_release_and_keeps_the_version_that_it_starts() -> anyhow::Result<()> {
+    let Some(site) = Installed::new("two-kernels", NEW.as_ref(), "--no-root")? else { return Ok(()) };
+    let first = site.operator.json("image ls")?[0].take();
+    let [old_line, _] = site.starts([1, 1])?;
+    let agent = site.boot(&old_line)?;
+    site.build(2, "--disk")?;
+    site.operator.done("image release node")?;
+    let [line, _] = site.starts([2, 1])?;
+    agent.kill()?;
+    let agent = site.boot(&line)?;
+    // Its probation lasts longer than this test waits.
+    site.starts([1, 1])?;
+    agent.kill()?;
+    let agent = site.boot(&old_line)?;
+    site.operator.wait("config status", |status| status.to_string().contains("node@2 has started once"))?;
+    site.starts([1, 1])?;
+
+    agent.kill()?;
+    let agent = site.boot(&line)?;
+    site.operator.wait("status", |status| each(&status["machines"]).any(|it| it["version"] == "2"))?;
+    site.operator.done("image rm node@1")?;
+    let has = |directory: &str, id: &serde_json::Value| {
+        Path::new(&format!("/proc/{}/root{STORE}/{directory}{}", agent.pid(), id.as_str().unwrap())).exists()
+    };
+    wait_until("the cleaning", PATIENCE, || (!has("heads/release.", &first["id"])).then_some(()))?;
+    assert!(has("blobs/", &first["release"]["root"]["blob"]));
+    Ok(())
+}
+
+#[test]
+fn a_disk_with_one_slot_starts_as_before_and_says_how_it_gets_a_new_version() -> anyhow::Result<()> {
+    let Some(site) = Installed::with_size("one-root", NEW.as_ref(), "", 640 << 20)? else { return Ok(()) };
+    let line = site.line_in("2")?;
+    let _agent = site.boot(&line)?;
+    site.build(2, "--disk")?;
+    assert!(site.roll_out(2, "unable")?.contains("disk-wipe"));
+    assert_eq!(site.line_in("2")?, line);
+    Ok(())
+}
+
+#[test]
+fn a_disk_of_the_last_release_starts_as_before_and_takes_a_new_version() -> anyhow::Result<()> {
+    let Some(site) = Installed::new("old-roots", &last_release()?, "")? else { return Ok(()) };
+    let [line, _] = site.starts([1, 1])?;
+    let _agent = site.boot(&line)?;
+    site.build(2, "--disk")?;
+    site.roll_out(2, "restarting")?;
+    site.starts([2, 1]).map(drop)
+}

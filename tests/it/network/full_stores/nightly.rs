@@ -1,0 +1,328 @@
+//! Years of nightly builds, compressed.
+
+use std::fmt::Write;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use bootfabric::node::config::NodeConfig;
+use fabric::trust::{Head, SignedHead};
+use netlab::{Host, wait_until};
+use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
+use nix::sys::time::TimeValLike;
+use operator::home::Home;
+
+use super::{ORIGIN, boot, build, fabric_of, init, labels};
+use crate::network::released::operator::{Operator, PARTS, each};
+use crate::network::released::{NEW, last_release};
+use crate::support::dhcp_lab::{Link, PATIENCE};
+use crate::support::first_stage::{kernel_line, with_line};
+use crate::support::parts::{KERNEL, run};
+use crate::support::small_disk::small_disk;
+
+const IMAGES: [&str; 3] = ["node", "gpu", "login"];
+
+/// Returns an operator with Secure Boot and the usual limit of open files, whose images keep `count` versions.
+fn operator(directory: &Path, count: usize) -> anyhow::Result<Operator> {
+    setrlimit(Resource::RLIMIT_NOFILE, 1024, getrlimit(Resource::RLIMIT_NOFILE)?.1)?;
+    let operator = Operator::new(NEW, directory.to_owned())?;
+    init(&operator)?;
+    make_signable(&operator.path(&format!("kernel/boot/vmlinuz-{KERNEL}")))?;
+    operator.done("secure-boot init")?;
+    operator.done(&format!("image keep {count}"))?;
+    Ok(operator)
+}
+
+/// Makes a kernel a UEFI program with one section (Microsoft, "PE Format").
+fn make_signable(path: &Path) -> anyhow::Result<()> {
+    let mut kernel = fs::read(path)?;
+    kernel.resize(0x600, 0);
+    let dos = [(0, 0x5a4d), (0x3c, 0x40)];
+    let coff = [(0x40, 0x4550), (0x44, 0x8664), (0x46, 1), (0x54, 240), (0x56, 0x206)];
+    let optional =
+        [(0x58, 0x20b), (0x78, 0x200), (0x7c, 0x200), (0x90, 0x600), (0x94, 0x400), (0x9c, 10), (0xc4, 16)];
+    let section = [(0x150, 0x200), (0x154, 0x400), (0x158, 0x200), (0x15c, 0x400)];
+    for (at, value) in [&dos[..], &coff, &optional, &section].concat() {
+        kernel[at..at + 2].copy_from_slice(&u16::to_le_bytes(value));
+    }
+    Ok(fs::write(path, kernel)?)
+}
+
+/// Builds the next version of an image, which must give no warning about old ones.
+fn build_next(operator: &Operator, image: &str) -> anyhow::Result<()> {
+    fs::write(operator.path("root/file"), format!("{:?}", std::time::SystemTime::now()))?;
+    let output = operator.bare(&format!("image build {PARTS} --fast --name {image}"));
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success() && !said.contains("no old one") && !said.contains("archived"), "{said}");
+    Ok(())
+}
+
+fn copy(operator: &Operator, name: &str) -> anyhow::Result<Operator> {
+    let copy = Operator::new(NEW, operator.path(name))?;
+    let files = ["home", "root", "kernel", "init", "loader"].map(|name| operator.path(name));
+    run(Command::new("cp").arg("-a").args(files).arg(&copy.directory));
+    Ok(copy)
+}
+
+fn list_machine(operator: &Operator, host: &Host) -> anyhow::Result<()> {
+    let others = "node.g1 = {mac = '02:00:00:00:07:01', image = 'gpu'}\n\
+                  node.l1 = {mac = '02:00:00:00:07:02', image = 'login@2'}\n";
+    fs::write(operator.path("cluster.toml"), format!("node.n1.mac = '{}'\n{others}", host.mac()))?;
+    operator.done("config set cluster.toml --yes").map(drop)
+}
+
+fn archives(operator: &Operator) -> anyhow::Result<usize> {
+    Ok(fabric_of(operator)?.heads.below(Head::ARCHIVE).count())
+}
+
+#[test]
+fn nightly_builds_leave_only_what_is_in_use_and_an_old_disk_brings_nothing_back() -> anyhow::Result<()> {
+    if !netlab::ready_or_skip()? {
+        return Ok(());
+    }
+    let directory = tempfile::tempdir()?;
+    let _disks =
+        ["n1", "spare"].map(|name| small_disk(&directory.path().join(format!("{name}.store")), "6m"));
+    let Some(link) = Link::new("nightly")? else { return Ok(()) };
+    let operator = operator(directory.path(), 2)?;
+    let night = || IMAGES.iter().try_for_each(|image| build_next(&operator, image));
+    let mut host = link.host("n1", "172.19.8.9/25")?;
+    (1..=2).try_for_each(|_| night())?;
+    operator.done("image release gpu")?;
+    list_machine(&operator, &host)?;
+    let old_disk = copy(&operator, "old")?;
+    (3..=27).try_for_each(|_| night())?;
+    assert_eq!(archives(&operator)?, 0);
+
+    let first = build(&operator, 28)?;
+    operator.done("image release node")?;
+    operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
+    let mut agent = boot(&operator, &host, &first)?;
+    let runs = |version: u8| {
+        let version = version.to_string();
+        operator.wait("status", |status| {
+            each(&status["machines"])
+                .any(|it| it["online"] == true && it["stage"] == "running" && it["version"] == version)
+        })
+    };
+    for version in 29..=34 {
+        runs(version - 1)?;
+        IMAGES[1..].iter().try_for_each(|image| build_next(&operator, image))?;
+        operator.done("image release gpu")?;
+        let built = build(&operator, version)?;
+        operator.done(&format!("rollout start node@{version} --yes --restart external --health true"))?;
+        operator.wait("rollout status", |all| all[0]["machines"][0]["state"] == "restarting")?;
+        agent.kill()?;
+        agent = boot(&operator, &host, &built)?;
+        operator.wait("rollout status", |all| all[0]["machines"][0]["state"] == "healthy")?;
+        operator.done("rollout finish")?;
+        if version == 29 {
+            host = link.host("spare", "172.19.8.10/25")?;
+            list_machine(&operator, &host)?;
+            agent.kill()?;
+            operator.wait("status", |status| each(&status["peers"]).count() == 0)?;
+            agent = boot(&operator, &host, &built)?;
+        }
+    }
+    assert_eq!(archives(&operator)?, 1);
+    let kept = labels(&operator)?;
+    // Besides the newest: the pinned version, and the way back at the last build.
+    let in_use = ["gpu@33", "gpu@32", "login@33", "login@32", "login@2", "node@34", "node@33", "node@32"];
+    assert_eq!(kept, in_use);
+
+    old_disk.up_on(&link.host("old", "172.19.8.2/25")?)?;
+    wait_until("the old disk to catch up", PATIENCE, || labels(&old_disk).ok().filter(|now| *now == kept))?;
+    operator.done("key replace next")?;
+    operator.done("key revoke operator --yes")?;
+    assert_eq!(labels(&operator)?, kept);
+    let fabric = fabric_of(&operator)?;
+    assert!(fabric.heads.below("version/").count() < 30 && fabric.heads.is_archived("version/node/2/x86_64"));
+    assert_eq!(fabric.store.garbage()?.freed_blobs().count(), 0);
+    operator.done("secure-boot revoke node@2 --yes")?;
+    let signed = operator.json("secure-boot status")?["signed"].take();
+    assert_eq!((each(&signed).count(), each(&signed).filter(|it| it["revoked"] == true).count()), (100, 1));
+    Ok(())
+}
+
+/// Adds the heads that `image rm` of an earlier release leaves for `count` versions.
+fn add_removed(operator: &Operator, count: usize) -> anyhow::Result<()> {
+    let home = Home::at(Some(&operator.path("home")))?;
+    let key = home.operator()?;
+    let store = home.store()?;
+    let mut heads = store.signed_heads()?;
+    for number in 0..count {
+        let head = Head { name: format!("version/old/{number}/x86_64"), generation: 2, target: None };
+        heads.push(SignedHead::sign(&key, &head)?.bytes().clone());
+    }
+    Ok(store.keep_signed_heads(&heads)?)
+}
+
+#[test]
+fn a_fabric_whose_names_have_run_out_builds_again() -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let operator = Operator::new(NEW, directory.path().to_owned())?;
+    init(&operator)?;
+    add_removed(&operator, 4096)?;
+    build_next(&operator, "old")?;
+    assert!(fabric_of(&operator)?.heads.signed().count() < 20);
+    build_next(&operator, "old")?;
+    assert_eq!(labels(&operator)?, ["old@2", "old@1"]);
+    operator.done("store verify")?;
+    operator.done("backup saved").map(drop)
+}
+
+#[test]
+fn names_are_archived_beside_the_last_release_which_still_boots_afterwards() -> anyhow::Result<()> {
+    let old = last_release()?;
+    let Some(link) = Link::new("old-archive")? else { return Ok(()) };
+    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    init(&operator)?;
+    let built = build(&operator, 1)?;
+    add_removed(&operator, 300)?;
+    operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
+    let new_host = link.host("new", "172.19.8.9/25")?;
+    boot(&operator, &new_host, &built)?;
+    // The first node sees how the archive is made, and the second one boots afterwards.
+    for (number, peers) in [(10, 2), (11, 3)] {
+        let host = link.host(&format!("old{number}"), &format!("172.19.8.{number}/25"))?;
+        let line = kernel_line(&host, ORIGIN)?;
+        let epoch =
+            model::kernel_line::values(&line, "bootfabric.epoch").last().context("no epoch")?.parse()?;
+        let config = NodeConfig { epoch, ..with_line(operator.config_of(&host)?, &line) };
+        operator.start_agent(&old, &host, &config)?;
+        operator.wait("status", |status| each(&status["peers"]).count() == peers)?;
+        operator.done("image keep all")?;
+        assert_eq!(archives(&operator)?, 1);
+        assert!(kernel_line(&new_host, [172, 19, 8, number].into())?.contains(&built.release));
+    }
+    Ok(())
+}
+
+#[test]
+fn the_rule_asks_first_and_removes_the_rollout_of_a_group_that_is_gone() -> anyhow::Result<()> {
+    let Some(link) = Link::new("keep-rule")? else { return Ok(()) };
+    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    init(&operator)?;
+    for image in ["node", "node", "node", "node", "tools", "tools"] {
+        build_next(&operator, image)?;
+    }
+    operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
+    let name_group = |name: &str| {
+        let text = format!("[group.{name}]\n[node.n1]\nmac = '02:00:00:00:07:01'\ngroup = '{name}'\n");
+        fs::write(operator.path("cluster.toml"), text)?;
+        operator.done("config set cluster.toml --yes")
+    };
+    name_group("compute")?;
+    operator.done("rollout start node@2 --group compute --yes")?;
+    operator.done("image keep all --image tools")?;
+    for refused in ["1", "0 --yes", "1 --yes --image typo"] {
+        ensure!(operator.done(&format!("image keep {refused}")).is_err() && labels(&operator)?.len() == 6);
+    }
+    assert_eq!(operator.json("image keep 1 --yes")?["removed"], serde_json::json!(["node@3"]));
+    name_group("cpu")?;
+    build_next(&operator, "node")?;
+    // `config restore` can bring the group back until its configuration has left the log.
+    assert_eq!(labels(&operator)?, ["node@5", "node@2", "node@1", "tools@2", "tools@1"]);
+    for number in 0..model::settings::MAX_EARLIER {
+        name_group(&format!("cpu{number}"))?;
+    }
+    build_next(&operator, "node")?;
+    assert_eq!(labels(&operator)?, ["node@6", "node@1", "tools@2", "tools@1"]);
+    wait_until("the node forgets the rollout", PATIENCE, || operator.json("rollout status").err())?;
+    Ok(())
+}
+
+/// What is measured in a fabric.
+const ROWS: [&str; 9] = [
+    "`image ls` (ms)",
+    "`status` (ms)",
+    "`config set` (ms)",
+    "`mark repair` (ms)",
+    "`image release` (ms)",
+    "`image build` (ms)",
+    "a bare machine's node until it has its root (ms)",
+    "its memory (kB)",
+    "the memory of `up` (kB)",
+];
+
+/// Returns the CPU time of the processes that `work` runs, in milliseconds.
+fn cpu_time(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<f64> {
+    let spent = || {
+        getrusage(UsageWho::RUSAGE_CHILDREN).map(|it| (it.user_time() + it.system_time()).num_microseconds())
+    };
+    let before = spent()?;
+    work()?;
+    Ok(Duration::from_micros((spent()? - before).unsigned_abs()).as_secs_f64() * 1e3)
+}
+
+fn memory(pid: u32) -> anyhow::Result<f64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).context("no memory")?;
+    Ok(line.trim_end_matches("kB").trim().parse()?)
+}
+
+/// Measures the [`ROWS`] in a fabric.
+fn measure(operator: &Operator) -> anyhow::Result<Vec<f64>> {
+    let link = Link::new("ages")?.context("no lab")?;
+    let up = operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
+    let host = link.host("n1", "172.19.8.9/25")?;
+    let config = with_line(operator.config_of(&host)?, &kernel_line(&host, ORIGIN)?);
+    operator.start_agent(NEW.as_ref(), &host, &config)?;
+    let is_root = |event: &netlab::Event| event.is("blob-complete") && event.text("role") == Some("root");
+    host.events().wait_for("the root", PATIENCE, is_root)?;
+    kernel_line(&link.host("n2", "172.19.8.10/25")?, [172, 19, 8, 9].into())?;
+    let agent = node::control::served_by(&node::control::socket_path(&config.state))?;
+    let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(agent))?;
+    let nodes =
+        [Duration::from(clock.now()?).as_secs_f64() * 1e3, memory(agent.unsigned_abs())?, memory(up.pid())?];
+
+    fs::write(operator.path("cluster.toml"), "node.n9.mac = '02:00:00:00:07:01'\n")?;
+    let mut row = Vec::new();
+    for words in
+        ["image ls", "status", "config set cluster.toml --yes", "mark repair n9", "image release node"]
+    {
+        row.push(cpu_time(|| operator.bare(words).status.success().then_some(()).context(words))?);
+    }
+    row.push(cpu_time(|| build_next(operator, "node"))?);
+    row.extend(nodes);
+    Ok(row)
+}
+
+/// Costs rise and fall between two archives, which are 86 builds apart. So it takes the mean of samples around each age.
+#[test]
+#[ignore = "bench: what 5,000 builds add to commands, boots and memory"]
+fn soak_five_thousand_builds() -> anyhow::Result<()> {
+    const AROUND: [usize; 5] = [0, 17, 34, 51, 68];
+    if !netlab::ready_or_skip()? {
+        return Ok(());
+    }
+    let ages = [100, std::env::var("BUILDS").map_or(Ok(5000), |builds| builds.parse())?];
+    let directory = tempfile::tempdir()?;
+    let operator = operator(directory.path(), 10)?;
+    let samples = AROUND.map(|offset| ages.map(|age| age + offset - AROUND[2]));
+    for number in 1..=ages[1] + AROUND[2] {
+        build_next(&operator, IMAGES[(number - 1) % IMAGES.len()])?;
+        if samples.as_flattened().contains(&number) {
+            copy(&operator, &number.to_string())?;
+        }
+        if number % 500 == 0 {
+            println!("{number} builds");
+        }
+    }
+    let mut means = [[0.0; 2]; ROWS.len()];
+    for (side, number) in samples.iter().flat_map(|pair| pair.iter().enumerate()) {
+        let row = measure(&Operator::new(NEW, operator.path(&number.to_string()))?)?;
+        for (mean, value) in means.iter_mut().zip(row) {
+            mean[side] += value / 5.0;
+        }
+    }
+    let mut table = format!("| | {} builds | {} builds | ratio |\n|---|---|---|---|\n", ages[0], ages[1]);
+    for (name, [young, old]) in ROWS.iter().zip(means) {
+        writeln!(table, "| {name} | {young:.0} | {old:.0} | {:.2} |", old / young)?;
+    }
+    println!("{table}");
+    assert_eq!(labels(&operator)?.len(), 31, "ten of each image, and the released one");
+    Ok(())
+}

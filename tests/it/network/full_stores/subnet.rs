@@ -1,0 +1,58 @@
+//! `docs/guide/addresses.md`: the fabric's own subnet grows, or moves.
+
+use std::fs;
+
+use anyhow::ensure;
+use netlab::wait_until;
+
+use super::{ORIGIN, boot, build, fabric_of, init};
+use crate::network::released::operator::Operator;
+use crate::network::released::{NEW, last_release};
+use crate::support::dhcp_lab::{Link, PATIENCE};
+use crate::support::first_stage::kernel_line;
+
+#[test]
+fn the_first_subnet_is_widened_and_then_left_and_the_last_release_reads_both() -> anyhow::Result<()> {
+    let old = last_release()?;
+    let Some(link) = Link::new("subnet-grows")? else { return Ok(()) };
+    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    init(&operator)?;
+    let built = build(&operator, 1)?;
+    let set = |text: &str, options: &str| {
+        fs::write(operator.path("cluster.toml"), text)?;
+        operator.done(&format!("config set cluster.toml --yes {options}"))?;
+        operator.using(&old).done("config check cluster.toml")?;
+        anyhow::Ok(fabric_of(&operator)?.settings()?.subnet.to_string())
+    };
+    let origin = link.host("origin", &format!("{ORIGIN}/25"))?;
+    let up = operator.up_on(&origin)?;
+    assert_eq!(
+        set("[subnet.\"172.19.8.0/21\"]\npools = \"172.19.9.1-172.19.15.200\"\n", "")?,
+        "172.19.8.0/21"
+    );
+    up.kill()?;
+    let up = operator.up_on(&origin)?;
+    let far = link.host("far", "172.19.15.9/21")?;
+    assert!(kernel_line(&far, ORIGIN)?.contains("=172.19.15.9/21 "));
+    let agent = boot(&operator, &far, &built)?;
+
+    for (text, options, remedy) in [
+        ("subnet.'172.19.8.0/24'.pools = '172.19.8.50-172.19.8.99'", "", "config set --subnet"),
+        ("", "--subnet 192.168.64.0/20", "has no pool"),
+    ] {
+        let why = set(text, options).unwrap_err().to_string();
+        ensure!(why.contains(remedy), "{why}");
+    }
+    let moved = "subnet.'192.168.64.0/20'.pools = '192.168.70.1-192.168.70.99'";
+    assert_eq!(set(moved, "--subnet 192.168.64.0/20")?, "192.168.64.0/20");
+    agent.kill()?;
+    up.kill()?;
+    origin.namespace().ip(&["address", "flush", "dev", origin.interface()])?;
+    operator.up_on(&origin)?;
+    let is_new = |event: &&std::sync::Arc<netlab::Event>| {
+        event.is("address-taken") && event.text("address").is_some_and(|it| it.starts_with("192.168.70."))
+    };
+    Ok(wait_until("an address in the new subnet", PATIENCE, || {
+        origin.events().all().iter().find(is_new).map(drop)
+    })?)
+}

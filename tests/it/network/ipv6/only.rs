@@ -1,0 +1,157 @@
+//! Fabrics without IPv4, and the way there and back.
+
+use std::fs;
+use std::net::UdpSocket;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use ipnet::Ipv4Net;
+use netlab::{Event, wait_until};
+use serde_json::Value;
+
+use super::frames::Frames;
+use super::site::{SUBNET, Site, addresses, configuration, download, prefix, url_at};
+use crate::network::racks::network::Network;
+use crate::network::released::NEW;
+use crate::network::released::operator::each;
+use crate::network::storm::harness::eventually;
+use crate::support::dhcp_lab::{Node, PATIENCE};
+use crate::support::parts::refused;
+
+/// The shortest lease that a configuration may have.
+const SHORT_LEASE: &str = "all.lease = 30\n";
+
+#[test]
+fn an_open_fabric_runs_and_renews_its_leases_without_any_ipv4_frame() -> anyhow::Result<()> {
+    let Some(site) = Site::new("v6-open", Network::Ipv6, "")? else { return Ok(()) };
+    let machines = run_fabric(&site, false)?;
+    wait_until("a machine renews its lease", PATIENCE, || {
+        let events = machines[0].host.events().all();
+        (events.iter().filter(|event| event.is("leased-ipv6")).count() > 1).then_some(())
+    })?;
+    let frames = Frames::of(&site.capture)?;
+    frames.some(&format!("eth.src == {} && dhcpv6.msgtype == 5", machines[0].host.mac()))?;
+    frames.none("ip || arp")
+}
+
+#[test]
+fn a_private_fabric_runs_without_any_ipv4_frame() -> anyhow::Result<()> {
+    let Some(site) = Site::new("v6-private", Network::Ipv6, "--private")? else { return Ok(()) };
+    run_fabric(&site, true)?;
+    Frames::of(&site.capture)?.none("ip || arp")
+}
+
+/// Boots two machines, changes their configuration, and checks each place that gives their addresses to other programs.
+fn run_fabric(site: &Site, private: bool) -> anyhow::Result<Vec<Node>> {
+    let operator = &site.operator;
+    site.set(&(configuration(Network::Ipv6, "first") + SHORT_LEASE))?;
+    let origin = site.up(site.host("origin")?)?;
+    let mut machines = Vec::new();
+    for name in ["m1", "m2"] {
+        machines.push(site.boot(name, private)?);
+        if private {
+            operator.wait("member ls", |all| each(&all["waiting"]).any(|one| one["name"] == name))?;
+            operator.done(&format!("member admit {name}"))?;
+        }
+    }
+    site.wait_for_peers(machines.len())?;
+    site.set(&(configuration(Network::Ipv6, "second") + SHORT_LEASE))?;
+    site.wait_for_motd(&machines, "second")?;
+
+    let targets = url_at(prefix().address(origin.address), "targets.json");
+    for (machine, other) in machines.iter().zip(machines.iter().rev()) {
+        let address = prefix().address(machine.address).to_string();
+        let events = machine.host.events();
+        let is_root = |event: &Event| event.is("blob-complete") && event.text("role") == Some("root");
+        events.wait_for("the root", PATIENCE, is_root)?;
+        assert_eq!(events.wait_for_name("leased-ipv6", PATIENCE)?.value["address"], address);
+
+        let mac = machine.host.mac().to_string();
+        let has_address = |shown: &Value| shown["ipv6"] == address && shown["ipv6_only"] == true;
+        let is_shown =
+            |shown: &Value| shown["mac"] == mac && shown["stage"] == "running" && has_address(shown);
+        operator.wait("status", |status| each(&status["machines"]).any(is_shown))?;
+        let inventory = String::from_utf8(operator.bare("inventory").stdout)?;
+        ensure!(inventory.contains(&format!(" ansible_host={address}\n")), "{address}: {inventory}");
+        let listed = download(&origin.host, &targets)?;
+        ensure!(listed.contains(&format!("\"[{address}]:80\"")), "{address}: {listed}");
+        eventually("/etc/hosts names the other machine", || {
+            let hosts = fs::read_to_string(operator.path(&format!("{}.etc/hosts", other.host.name())))?;
+            let has = |wanted: &str| hosts.split_whitespace().any(|word| word == wanted);
+            ensure!(has(&address) && !has(&machine.address.to_string()), "it is:\n{hosts}");
+            Ok(())
+        })?;
+    }
+    Ok(machines)
+}
+
+#[test]
+fn a_running_fabric_leaves_ipv4_and_returns_only_by_way_of_both_families() -> anyhow::Result<()> {
+    let Some(site) = Site::new("v6-change", Network::Ipv4, "")? else { return Ok(()) };
+    let origin = site.up(site.host("origin")?)?;
+    let host = site.fixed_host("m1", 1, Network::Ipv4)?;
+    let config = site.options(&host, &url_at(origin.address, "boot.ipxe"))?;
+    let nodes = [origin, site.start(Path::new(NEW), host, &config)?];
+    let before = site.wait_for_peers(1)?;
+
+    for goal in [Network::Ipv6, Network::Ipv4] {
+        let why = refused(&site.try_set(&configuration(goal, "skipped"))?);
+        assert!(why.to_lowercase().contains("ipv4"), "{why}");
+        for network in [Network::Both, goal] {
+            change(&site, &nodes, network).with_context(|| format!("{network:?}, on the way to {goal:?}"))?;
+        }
+    }
+    site.set(&configuration(Network::Ipv4, "last"))?;
+    site.wait_for_motd(&nodes[1..], "last")?;
+    let after = site.wait_for_peers(1)?;
+    assert_eq!(after["node"], before["node"]);
+    assert_eq!(after["peers"][0]["node"], before["peers"][0]["node"]);
+    Ok(())
+}
+
+#[test]
+fn a_node_that_has_lost_its_peers_answers_commands_and_relays_while_it_changes_its_families()
+-> anyhow::Result<()> {
+    let Some(site) = Site::new("v6-alone", Network::Both, "")? else { return Ok(()) };
+    let host = site.host("origin")?;
+    // Its predecessor may still have this port.
+    let predecessor = host.run_in(|| UdpSocket::bind("[::]:547"))??;
+    let origin = site.up(host)?;
+    drop(predecessor);
+    let host = site.fixed_host("m1", 1, Network::Ipv4)?;
+    let config = site.options(&host, &url_at(origin.address, "boot.ipxe"))?;
+    let peer = site.start(Path::new(NEW), host, &config)?;
+    site.wait_for_peers(1)?;
+    let known = site.operator.path("home/store/peers.json");
+    wait_until("the node remembers its peer", PATIENCE, || known.exists().then_some(()))?;
+    peer.process.terminate()?;
+    site.wait_for_peers(0)?;
+
+    // Each publication now waits for a peer as long as the node waits before it restarts.
+    for network in [Network::Ipv6, Network::Both] {
+        let later = origin.host.events().from_now();
+        let output = site.try_set(&configuration(network, "alone"))?;
+        let said = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success() && said.contains("the node has no peers"), "{said}");
+        later.wait_for_name("node-started", PATIENCE)?;
+        wait_until("the node listens for relays", PATIENCE, || {
+            let sockets = origin.host.command("ss").args(["-Hlun", "sport = 547"]).output().ok()?;
+            (!sockets.stdout.is_empty()).then_some(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Sets another network, and waits until the same processes run in it and have found each other again.
+fn change(site: &Site, nodes: &[Node], network: Network) -> anyhow::Result<()> {
+    let later: Vec<_> = nodes.iter().map(|node| node.host.events().from_now()).collect();
+    // The operator's node may not know yet that its peer has taken the last step.
+    eventually("`config set` takes the next step", || site.set(&configuration(network, "changing")))?;
+    for (node, events) in nodes.iter().zip(later) {
+        events.wait_for_name("node-started", PATIENCE).with_context(|| node.process.describe())?;
+        let wanted = network.families(SUBNET).on_link(Ipv4Net::new(node.address, SUBNET.prefix_len())?);
+        let found = addresses(&node.host)?;
+        ensure!(found == wanted, "{} has {found:?} instead of {wanted:?}", node.host.name());
+    }
+    site.wait_for_peers(nodes.len() - 1).map(drop)
+}

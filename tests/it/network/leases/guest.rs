@@ -1,0 +1,129 @@
+//! A site's server refuses an address, appears late, or keeps the lease of a replaced card.
+
+use std::fs;
+
+use anyhow::{Context, ensure};
+use netlab::{Host, Process, wait_until};
+use serde_json::{Value, json};
+
+use super::{ORIGIN, SERVER, World};
+use crate::network::released::operator::get;
+use crate::network::storm::harness::dhcp;
+use crate::support::dhcp_lab::PATIENCE;
+use crate::support::site_servers::{kea, kea_leases};
+
+const SAME_SUBNET: &str = "--subnet 172.20.0.0/16 --pool 172.20.8.100-172.20.8.200";
+
+/// Returns the settings of a Kea that names a router and a name server. `more` are further fields of its subnet.
+fn settings(more: &Value) -> Value {
+    let mut subnet = json!({
+        "id": 1,
+        "subnet": "172.20.0.0/16",
+        "pools": [{"pool": "172.20.8.100-172.20.8.200"}],
+        "option-data": [{"name": "routers", "data": "172.20.0.254"}, {"name": "domain-name-servers", "data": "172.20.0.53"}],
+    });
+    for (name, value) in more.as_object().into_iter().flatten() {
+        subnet[name] = value.clone();
+    }
+    json!({"subnet4": [subnet]})
+}
+
+#[test]
+fn a_machine_leaves_the_sites_pool_for_boot_loaders_even_before_it_gets_another_address() -> anyhow::Result<()>
+{
+    let Some(world) = World::new("lease-pxe-pool", SAME_SUBNET)? else { return Ok(()) };
+    world.set("subnet.'172.20.0.0/16'.dhcp = 'site'")?;
+    let pools = [
+        json!({"pool": "172.20.7.1-172.20.7.1", "client-class": "pxe"}),
+        json!({"pool": "172.20.8.1-172.20.8.1", "client-class": "others"}),
+    ];
+    let start = |pools: &[Value]| {
+        let mut settings = settings(&json!({"pools": pools}));
+        settings["authoritative"] = true.into();
+        settings["client-classes"] = json!([
+            {"name": "pxe", "test": "substring(option[60].hex,0,9) == 'PXEClient'"},
+            {"name": "others", "test": "not member('pxe')"},
+        ]);
+        kea(&world.site, settings)
+    };
+    let server = start(&pools[..1])?;
+    let _up = world.operator.up_on(&world.origin)?;
+    let machine = world.network_boot(&world.lab.host("m1", &world.switch)?, true)?;
+    assert_eq!(machine.address(), "172.20.7.1");
+    let has_left = || (!machine.ip("-4 address").contains("172.20.7.1")).then_some(());
+    wait_until("the machine gives the address up", PATIENCE, has_left)?;
+
+    server.kill()?;
+    let _server = start(&pools)?;
+    world.wait_for_status("172.20.8.1", &[]).with_context(|| machine.process.describe())?;
+    world.wait_for_resolver(&machine, "nameserver 172.20.0.53\n")
+}
+
+/// Boots a machine from nodes that have this `subnet` section. Then starts Kea, which the next machine finds.
+fn with_late_kea(name: &str, subnet: &str) -> anyhow::Result<Option<(super::Machine, [Process; 2], World)>> {
+    let Some(world) = World::new(name, SAME_SUBNET)? else { return Ok(None) };
+    world.set(&format!("[subnet.'172.20.0.0/16']\n{subnet}"))?;
+    let up = world.operator.up_on(&world.origin)?;
+    let machine = world.network_boot(&world.lab.host("m1", &world.switch)?, true)?;
+    machine.wait_for_any_lease(ORIGIN)?;
+    let server = kea(&world.site, settings(&json!({})))?;
+    // The node of the machine looks for servers when its link returns.
+    machine.host.port().down()?;
+    machine.host.port().up()?;
+    Ok(Some((machine, [up, server], world)))
+}
+
+#[test]
+fn when_the_nodes_yield_their_machines_get_the_sites_router_at_once() -> anyhow::Result<()> {
+    let Some((machine, _running, world)) = with_late_kea("lease-yield", "")? else { return Ok(()) };
+    machine.wait_for_ip("route", "default via 172.20.0.254")?;
+    world.wait_for_resolver(&machine, "nameserver 172.20.0.53\n")
+}
+
+#[test]
+fn another_server_changes_no_route_or_name_server_in_a_subnet_with_routers() -> anyhow::Result<()> {
+    let Some((machine, _running, world)) = with_late_kea("lease-routers", "routers = '172.20.0.250'")? else {
+        return Ok(());
+    };
+    machine.wait_for_any_lease(SERVER)?;
+    // The machine applies a lease before a later configuration.
+    world.set("subnet.'172.20.0.0/16'.routers = '172.20.0.250'\nall.files.'/etc/motd'.text = 'later'")?;
+    world.operator.done("config status --wait")?;
+    let routes = machine.ip("route");
+    ensure!(routes.contains("default via 172.20.0.250") && !routes.contains("172.20.0.254"), "{routes}");
+    let resolver = fs::read_to_string(world.operator.path("m1.etc/resolv.conf")).unwrap_or_default();
+    ensure!(!resolver.contains("172.20.0.53"), "{resolver}");
+    Ok(())
+}
+
+#[test]
+fn a_spare_boots_as_itself_and_the_operator_learns_of_the_old_lease() -> anyhow::Result<()> {
+    let Some(world) = World::new("lease-spare", SAME_SUBNET)? else { return Ok(()) };
+    let old = world.lab.host("old", &world.switch)?;
+    let spare = world.lab.host("spare", &world.switch)?;
+    let reserve = |host: &Host| {
+        let reservation = json!({"hw-address": host.mac().to_string(), "ip-address": "172.20.0.11"});
+        kea(&world.site, settings(&json!({"reservations": [reservation]})))
+    };
+    world.set(&format!(
+        "subnet.'172.20.0.0/16'.dhcp = 'site'\n[node.s1]\nmac = '{}'\naddress = '172.20.0.11'\n",
+        old.mac()
+    ))?;
+    let server = reserve(&old)?;
+    let _up = world.operator.up_on(&world.origin)?;
+    let machine = world.network_boot(&old, true)?;
+    world.wait_for_status("172.20.0.11", &[])?;
+    machine.power_off()?;
+    world.operator.wait("status", |status| status["peers"] == json!([]))?;
+
+    let said = world.operator.done(&format!("config replace s1 {} cluster.toml --yes", spare.mac()))?;
+    ensure!(said.contains(&format!("holds 172.20.0.11 for {}", old.mac())), "{said}");
+    server.kill()?;
+    fs::remove_file(kea_leases(&world.site)?)?;
+    let _server = reserve(&spare)?;
+    let lease = dhcp::lease(&spare, spare.mac())?.context("the spare gets no address")?;
+    assert_eq!(lease.address.to_string(), "172.20.0.11/16");
+    let script = String::from_utf8(get(&spare, ORIGIN, "/boot.ipxe")?.1)?;
+    ensure!(script.contains("boot.ipxe?mac="), "the node takes the spare for the old card:\n{script}");
+    Ok(())
+}

@@ -1,0 +1,44 @@
+//! Foreign images in a fabric whose nodes are not all peers.
+
+use anyhow::ensure;
+use netlab::wait_until;
+
+use super::cluster::{Cluster, address};
+use crate::network::foreign_images::{add_tool, path_in, script};
+use crate::network::released::NEW;
+use crate::network::released::operator::{each, get};
+use crate::support::dhcp_lab::PATIENCE;
+
+#[test]
+#[ignore = "soak: seventy nodes"]
+fn a_foreign_image_outlasts_its_keepers_and_boots_once_from_any_of_seventy_nodes() -> anyhow::Result<()> {
+    const MAC: &str = "02:bf:00:00:00:07";
+    let Some(cluster) = Cluster::new("foreign", 70)? else { return Ok(()) };
+    let mut cluster = cluster.without_multicast()?;
+    let root = add_tool(&cluster.operator)?;
+    std::fs::write(cluster.operator.path("cluster.toml"), format!("node.n7.mac = '{MAC}'"))?;
+    cluster.operator.done("config set --yes cluster.toml")?;
+    (2..=70).try_for_each(|number| cluster.boot(number, NEW))?;
+    cluster.operator.done("boot once tool n7")?;
+    let mut leaves = 1;
+    for _ in 0..6 {
+        cluster.running.remove(&leaves).unwrap().kill()?;
+        let keeps = |number: &u8| {
+            let status = cluster.status(*number).unwrap_or_default();
+            each(&status["blobs"]).any(|it| it["size"].as_u64() > Some(5_000_000) && it["held"] == it["size"])
+        };
+        let keepers = || cluster.running.keys().copied().filter(keeps).collect::<Vec<_>>();
+        leaves = wait_until("two keepers", 2 * PATIENCE, || Some(keepers()).filter(|it| it.len() == 2))?[0];
+    }
+    let client = &cluster.hosts[&1];
+    let mut last = String::new();
+    for node in cluster.running.keys().copied().map(address) {
+        last = script(client, node, MAC, "host=n7")?;
+        ensure!(get(client, node, path_in(&last, "fetch="))?.1 == root, "{node} sent other bytes");
+    }
+    assert_eq!(get(client, address(leaves), path_in(&last, "/started"))?.0, "200");
+    cluster
+        .running
+        .keys()
+        .try_for_each(|number| script(client, address(*number), MAC, "bootfabric.release=").map(drop))
+}

@@ -1,0 +1,119 @@
+//! `status`, `/fleet.json` and the metrics agree about machines that run, fail to configure, and die.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use netlab::wait_until;
+use serde_json::Value;
+
+use super::{Running, command, get, get_with, printed, prints};
+use crate::network::rollout::Cluster;
+use crate::support::dhcp_lab::PATIENCE;
+use crate::support::parts::done;
+
+const RULES: &str = include_str!("../../../../docs/guide/alerts.yml");
+
+#[test]
+fn status_route_and_metrics_follow_the_machines() -> anyhow::Result<()> {
+    let Some(cluster) = Cluster::new("summary", 3, |_| Vec::new())? else { return Ok(()) };
+    let origin = &cluster.origin;
+    let machines = &cluster.machines;
+    let set = |more: &str| {
+        let node = |number: usize, group: &str| {
+            let host = &machines[number].host;
+            format!("[node.{}]\nmac = '{}'\ngroup = '{group}'\n", host.name(), host.mac())
+        };
+        let text = [
+            "subnet.'10.77.0.0/22'.domain = 'lab.example'\n[group.cpu]\nrack = 'r1'\n[group.gpu]\n",
+            &node(0, "cpu"),
+            &node(1, "cpu"),
+            &node(2, "gpu"),
+            more,
+        ];
+        let file = cluster.link.lab.directory().join("cluster.toml");
+        std::fs::write(&file, text.concat())?;
+        cluster.operate(&["config", "set", "--yes", file.to_str().context("a path")?])
+    };
+    set("")?;
+    prints(origin, &["status"], &["All 3 machines are up.\n", "  m[01-03]  running, test 1", "DHCP: "])?;
+    prints(origin, &["status", "--group", "cpu"], &["All 2 machines are up", "m[01-02]  running"])?;
+    prints(origin, &["status", "@gpu,m01"], &["m[01,03]  running"])?;
+    let mac = machines[0].host.mac().to_string().to_uppercase();
+    let address = "10.77.0.1";
+    for typed in ["M01", "m01,", "m01.Lab.example", &mac, address] {
+        prints(origin, &["status", typed], &["The only machine is up", "  m01 "])?;
+        prints(origin, &["explain", typed, "m02"], &["m01 (", "\n\nm02 ("])?;
+        let listed: Value = serde_json::from_str(&cluster.operate(&["hardware", typed, "m02", "--json"])?)?;
+        ensure!(listed[0]["name"] == "m01" && listed[1]["name"] == "m02", "{listed}");
+    }
+    prints(origin, &["status", "--rack", "r1", "m[02-03]"], &["The only machine is up", "10.77.0.2"])?;
+    prints(origin, &["status", "--only", "attention"], &["No machine matches."])?;
+    prints(origin, &["status", "--long"], &["\npeers (3)", "\nleases ("])?;
+    prints(origin, &["explain", "m01", "--json"], &["\"origin\",", "100"])?;
+    let selected: Value = serde_json::from_str(&printed(origin, &["status", "--json", "m[01-02]"])?)?;
+    ensure!(selected["machines"].as_array().map(Vec::len) == Some(2) && selected["peers"][2].is_object());
+    for (words, message) in [
+        (&["m[08-09]"][..], "no machine is called m[08-09]"),
+        (&["m1"], "did you mean `m01`?"),
+        (&["m[1"], "not a list of names"),
+        (&["--group", "cpus"], "groups: all,cpu,gpu"),
+        (&["--only", "dead"], "expected attention, failed"),
+        (&["--state", "down"], "write --only down"),
+    ] {
+        let error = printed(origin, &[&["status"], words].concat()).unwrap_err().to_string();
+        ensure!(error.contains(message), "{error}");
+    }
+
+    let mut watch = Running::start(command(origin, &["status", "--watch", "--only", "down"]))?;
+    watch.line("No machine matches.")?;
+    // A file cannot be below another file.
+    set("files.'/etc/passwd/below'.text = 'x'\n")?;
+    prints(origin, &["status"], &["m03 could not apply the configuration", "needs a person (1)"])?;
+    prints(origin, &["explain", "m03"], &["/etc/passwd/below", "config show m03 --why"])?;
+
+    let client = &machines[0].host;
+    let hardware = get(client, origin, &format!("/fleet.json?hardware={}", client.mac()))?.json()?;
+    ensure!(hardware["problem"] == "" && hardware["lines"][0].is_array(), "{hardware}");
+    let listed =
+        get_with(client, (origin.address, 80), "/fleet.json", Some("Host: localhost\r\nOrigin: http://m01"))?;
+    ensure!(listed.head.contains("Access-Control-Allow-Origin: http://m01"), "{listed:?}");
+    let first = get(client, origin, "/fleet.json")?.json()?;
+    ensure!(first["full"] == true && first["machines"].as_array().map(Vec::len) == Some(4), "{first}");
+    machines[1].agent.kill()?;
+    let mut cursor = first["cursor"].clone();
+    let changes = wait_until("the change arrives", PATIENCE, || {
+        let target = format!("/fleet.json?wait=5&since={}", cursor.as_str()?);
+        let changes = get(client, origin, &target).ok()?.json().ok()?;
+        cursor = changes["cursor"].clone();
+        changes["machines"].as_array()?.iter().any(|it| it["state"] == "down").then_some(changes)
+    })?;
+    let mut names = changes["machines"].as_array().into_iter().flatten().map(|machine| &machine["name"]);
+    ensure!(changes["full"] == false && names.all(|name| name != "origin"), "{changes}");
+    watch.line("m02 went down")?;
+    prints(origin, &["status", "--only", "down"], &["m02  went down ", " s ago"])?;
+    ensure!(
+        get(client, origin, "/fleet.txt")?
+            .content
+            .starts_with("2 of 3 machines are up; m02 went down; m03 could")
+    );
+
+    let metrics = get(client, origin, "/metrics")?.content;
+    for sample in
+        ["machines{state=\"down\"} 1", "machines_with_config_errors 1", "rollouts{state=\"stuck\"} 0"]
+    {
+        ensure!(metrics.contains(&format!("\nbootfabric_{sample}\n")), "{sample}: {metrics}");
+    }
+    for name in RULES.split([' ', '(', '{', ')']).filter(|word| word.starts_with("bootfabric_")) {
+        ensure!(metrics.contains(&format!("# TYPE {} ", name.trim())), "the rules use {name}");
+    }
+    Ok(())
+}
+
+#[test]
+fn promtool_checks_and_tests_the_example_rules() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    for words in ["check rules --lint-fatal docs/guide/alerts.yml", "test rules tests/page/alerts-test.yml"] {
+        done(&Command::new("promtool").args(words.split(' ')).current_dir(root).output().unwrap());
+    }
+}

@@ -1,0 +1,135 @@
+//! Secrets for single machines, with real nodes.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use fabric::swarm::NodeKey;
+use fabric::trust::{Encrypted, decode_configuration};
+use netlab::Host;
+
+use super::key_of;
+use crate::network::configuration::operator::{self as offline, N1, has};
+use crate::network::released::NEW;
+use crate::network::released::operator::{ORIGIN, Operator, each, release_for};
+use crate::support::dhcp_lab::{Link, Node, PATIENCE, put_image};
+
+const KEYTAB: &str = "the keytab of n1";
+
+/// Boots a machine with a new key, and admits it. Also returns the messages of that command.
+fn join(operator: &Operator, origin: &Node, host: &Host, number: u8) -> anyhow::Result<(Node, String)> {
+    let node = operator.boot(NEW.as_ref(), host, number, &release_for(&origin.host, ORIGIN)?, true)?;
+    operator.wait("member ls", |all| each(&all["waiting"]).any(|it| it["name"] == host.name()))?;
+    let messages = operator.done(&format!("member admit {} --replace", host.name()))?;
+    let is_known = |it: &serde_json::Value| it["name"] == host.name() && it["identity"]["mac"].is_string();
+    operator.wait("member ls", |all| each(&all["members"]).any(|it| is_known(it) && it["live"] == true))?;
+    Ok((node, messages))
+}
+
+/// Returns each version of the keytab that the objects in a `store` have.
+fn stored_keytabs(store: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
+    let objects =
+        fs::read_dir(store.join("objects"))?.flatten().filter_map(|entry| fs::read(entry.path()).ok());
+    Ok(objects.filter_map(|bytes| decode_configuration(&bytes).ok()?.remove("n1.keytab")).collect())
+}
+
+#[test]
+fn only_the_named_machine_reads_its_secret_and_a_new_key_needs_it_again() -> anyhow::Result<()> {
+    let Some(link) = Link::new("encrypted")? else { return Ok(()) };
+    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    operator.done("init --private")?;
+    put_image(&operator.path("home"))?;
+    let origin = operator.up(&link, "origin", 1)?;
+    let first = link.host("n1", "10.77.0.2/22")?;
+    let second = link.host("n2", "10.77.0.3/22")?;
+    let configure = |motd: &str| {
+        let text = format!(
+            "all.files.'/etc/motd'.text = '{motd}'\nnode.n2.mac = '{}'\n\
+             node.n1 = {{mac = '{}', files.'/etc/krb5.keytab'.encrypted = 'n1.keytab'}}",
+            second.mac(),
+            first.mac()
+        );
+        fs::write(operator.path("cluster/cluster.toml"), text)?;
+        operator.done("config set --yes cluster")
+    };
+    let complains =
+        || operator.wait("config status", |it| it.to_string().contains("not encrypted for this machine"));
+    fs::create_dir(operator.path("cluster"))?;
+    fs::write(operator.path("cluster/n1.keytab"), KEYTAB)?;
+    has(&configure("1")?, &["admit these machines and run this command again: n1"]);
+    let (n1, messages) = join(&operator, &origin, &first, 2)?;
+    has(&messages, &["Run `bootfabric config set` again for n1"]);
+    let (n2, _) = join(&operator, &origin, &second, 3)?;
+    complains()?;
+    operator.wait_for_file(&n1, "krb5.keytab", None)?;
+
+    has(&configure("2")?, &["encrypted for the present keys of n1"]);
+    operator.wait_for_file(&n1, "krb5.keytab", Some(KEYTAB))?;
+    assert_eq!(fs::metadata(operator.path("n1.etc/krb5.keytab"))?.permissions().mode() & 0o777, 0o600);
+    assert_eq!(operator.json("config set --yes cluster")?["set"], false);
+    operator.wait_for_file(&n2, "motd", Some("2"))?;
+    let stored = stored_keytabs(&operator.path("n2.store"))?;
+    let stored: Option<Vec<_>> = stored.iter().map(|bytes| Encrypted::decode(bytes)).collect();
+    let stored = stored.context("a member has the file unencrypted")?;
+    let reads = |key: NodeKey| stored.iter().any(|it| it.open_as_node(&key).is_some());
+    ensure!(reads(key_of(&operator.path("n1.state"))?) && !reads(key_of(&operator.path("n2.state"))?));
+
+    n1.process.terminate()?;
+    n1.process.wait(PATIENCE)?;
+    for part in ["state", "store", "etc"] {
+        fs::remove_dir_all(operator.path(&format!("n1.{part}")))?;
+    }
+    let (n1, _) = join(&operator, &origin, &first, 2)?;
+    complains()?;
+    // The operator needs no copy of the file.
+    operator.done("config get copy")?;
+    assert_eq!(fs::read_to_string(operator.path("copy/n1.keytab"))?, KEYTAB);
+    let messages = operator.done("config set --yes copy")?;
+    ensure!(messages.contains("encrypted again") && !messages.contains("nothing changes"), "{messages}");
+    operator.wait_for_file(&n1, "krb5.keytab", Some(KEYTAB))
+}
+
+#[test]
+fn no_mistake_publishes_an_encrypted_file() -> anyhow::Result<()> {
+    let entry = format!("{N1}files.'/etc/krb5.keytab'.encrypted = 'n1.keytab'\n");
+    let set = ["config", "set", "--yes", "cluster"];
+    let open = offline::Operator::new();
+    let operator = offline::Operator::with(&["--private"]);
+    for operator in [&open, &operator] {
+        operator.write("cluster/cluster.toml", &entry);
+        operator.write("cluster/n1.keytab", KEYTAB);
+    }
+    has(&open.refused(&set), &["cluster.toml:3", "init --private"]);
+    operator.done(&set);
+    for command in [&["config", "show"][..], &["config", "render", "n1"], &["config", "show", "n1"]] {
+        assert!(!operator.done(command).contains(KEYTAB), "{command:?}");
+    }
+    assert!(!operator.done(&["config", "diff", "cluster"]).contains("n1.keytab"));
+    operator.write("cluster/cluster.toml", entry.replace("encrypted", "secret"));
+    has(&operator.refused(&set), &["all members would get n1.keytab"]);
+    operator.write("cluster/cluster.toml", format!("{entry}files.'/a'.source = 'copy'"));
+    operator.write("cluster/copy", KEYTAB);
+    has(&operator.refused(&set), &["all members would get copy"]);
+    fs::remove_file(operator.path("cluster/copy"))?;
+    operator.write("cluster/motd.in", "{% include 'n1.keytab' %}");
+    for (text, expected) in [
+        (format!("{entry}files.'/a'.secret = 'n1.keytab'"), "another field shares this encrypted file"),
+        (format!("{entry}files.'/a'.template = 'motd.in'"), "is a secret"),
+        (format!("{entry}[os.debian]\nfiles.'/a'.encrypted = 'n1.keytab'"), "use [group] or [node]"),
+        (N1.to_owned(), "would get unencrypted: motd.in, n1.keytab"),
+    ] {
+        operator.write("cluster/cluster.toml", text);
+        has(&operator.refused(&set), &[expected]);
+        has(&operator.refused(&["config", "check", "cluster"]), &[expected]);
+    }
+    operator.write("cluster/cluster.toml", &entry);
+    operator.write("cluster/n1.keytab.old", KEYTAB);
+    has(
+        &operator.refused(&["config", "check", "--private", "cluster"]),
+        &["n1.keytab.old:1", "no field names"],
+    );
+    let stored = stored_keytabs(&operator.path("fabric/store"))?;
+    ensure!(stored.len() == 1 && Encrypted::is_marked(&stored[0]));
+    Ok(())
+}

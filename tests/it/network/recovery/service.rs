@@ -1,0 +1,53 @@
+//! Commands work on the fabric of the service, or say that the node runs another one.
+
+use std::fs;
+
+use super::{Computer, PROGRAM, Site};
+use crate::support::parts::done;
+
+#[test]
+fn commands_follow_the_settings_of_the_service_and_notice_another_fabric() {
+    let Some((site, ann)) = Site::new("service", false) else { return };
+    let _node = ann.up("10.77.0.11");
+    // An installation with a prefix of its own.
+    let prefix = Computer::alone(site.lab.directory(), "prefix");
+    for directory in ["bin", "lib/systemd/system"] {
+        fs::create_dir_all(prefix.path(directory)).unwrap();
+    }
+    let program = prefix.path("bin/bootfabric");
+    let settings = prefix.path("settings");
+    crate::support::parts::run(std::process::Command::new("install").arg(PROGRAM).arg(&program));
+    let unit = include_str!("../../../../packaging/bootfabric-up.service")
+        .replace("@SETTINGS@", settings.to_str().unwrap());
+    fs::write(prefix.path("lib/systemd/system/bootfabric-up.service"), unit).unwrap();
+    let home = ann.home();
+    let state = ann.path("state");
+    fs::write(
+        settings,
+        format!("BOOTFABRIC_DIR={}\nBOOTFABRIC_STATE='{}'\n", home.display(), state.display()),
+    )
+    .unwrap();
+    fs::write(prefix.path("a.toml"), "all.timezone = 'Europe/Berlin'").unwrap();
+    let installed = Computer { program, ..prefix };
+    let set = ["config", "set", "--yes", "a.toml"];
+    done(
+        &installed
+            .command(&set)
+            .env_remove("BOOTFABRIC_DIR")
+            .env_remove("BOOTFABRIC_STATE")
+            .output()
+            .unwrap(),
+    );
+    ann.wait_configured("Berlin");
+
+    // The environment takes precedence.
+    installed.init(false);
+    let beside = |arguments: &[&str]| {
+        let output = installed.command(arguments).env_remove("BOOTFABRIC_STATE").output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stderr).contains("runs another fabric"), "{output:?}");
+        output.status.success()
+    };
+    assert!(beside(&set));
+    assert!(!beside(&["config", "status", "--wait"]));
+    assert!(!beside(&["rollout", "start", "test@2", "--yes"]));
+}

@@ -1,0 +1,167 @@
+//! Nodes of the last release and of this program share one fabric. `vm::released` boots real machines with both.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use serde_json::Value;
+
+use super::operator::{ORIGIN, Operator, PARTS, each, release_for};
+use super::{NEW, data, last_release};
+use crate::support::dhcp_lab::{Link, Node};
+
+/// An operator's node, and the machines `old` and `new` with the two programs.
+pub(super) struct Mixed {
+    pub(super) operator: Operator,
+    origin: Node,
+    pub(super) machines: Vec<Node>,
+    pub(super) link: Link,
+}
+
+impl Mixed {
+    /// `first` creates the fabric and runs the operator's node.
+    pub(super) fn start(first: &Path, old: &Path, private: bool) -> anyhow::Result<Option<Self>> {
+        let Some(link) = Link::new("mixed")? else { return Ok(None) };
+        let operator = Operator::new(first, link.lab.directory().join("operator"))?;
+        operator.make_parts()?;
+        operator.done(if private { "init --private" } else { "init" })?;
+        for version in 1..=2 {
+            operator.done(&format!("image build --name test --version {version} {PARTS}"))?;
+        }
+        let origin = operator.up(&link, "origin", 1)?;
+        let mut machines = Vec::new();
+        for (number, name, program) in [(2, "old", old), (3, "new", Path::new(NEW))] {
+            let host = link.host(name, &format!("10.77.0.{number}/22"))?;
+            machines.push(operator.boot(program, &host, number, &release_for(&host, ORIGIN)?, private)?);
+            if private {
+                operator.wait("member ls", |all| each(&all["waiting"]).any(|one| one["name"] == name))?;
+                operator.done(&format!("member admit {name}"))?;
+            }
+        }
+        let runs = |one: &&Value| one["version"] == "1" && one["stage"] == "running" && one["online"] == true;
+        operator.wait("status", |status| each(&status["machines"]).filter(runs).count() == 2)?;
+        Ok(Some(Self { operator, origin, machines, link }))
+    }
+
+    /// Sets a configuration with `program`, waits until both machines apply it, and returns the messages.
+    pub(super) fn configure(&self, program: &Path, word: &str, more: &str) -> anyhow::Result<String> {
+        fs::write(self.operator.path("next.toml"), format!("all.files.'/etc/motd'.text = '{word}'\n{more}"))?;
+        let messages = self.operator.using(program).done("config set next.toml --yes")?;
+        for machine in &self.machines {
+            self.operator.wait_for_file(machine, "motd", Some(word))?;
+        }
+        Ok(messages)
+    }
+
+    /// Starts a rollout with `program`. Its machines wait for somebody else to reboot them.
+    pub(super) fn start_rollout(&self, program: &Path) -> anyhow::Result<()> {
+        let start = "rollout start test@2 --yes --restart external --health true --wave 2 --max-down 2";
+        self.operator.using(program).done(start)?;
+        Ok(())
+    }
+
+    /// Waits until `program` shows that both machines have the new version, and that one waits for its reboot.
+    pub(super) fn wait_for_first_restart(&self, program: &Path) -> anyhow::Result<()> {
+        self.operator.using(program).wait("rollout status", |all| {
+            let states: Vec<_> = each(&all[0]["machines"]).map(|machine| &machine["state"]).collect();
+            states.len() == 2
+                && states.iter().any(|state| *state == "restarting")
+                && states.iter().all(|state| *state == "restarting" || *state == "staged")
+        })?;
+        Ok(())
+    }
+}
+
+#[test]
+fn configurations_and_rollouts_pass_between_the_last_release_and_this_program() -> anyhow::Result<()> {
+    let old = &*last_release()?;
+    let new = Path::new(NEW);
+    for (first, second, private) in [(old, new, false), (new, old, true)] {
+        let Some(mixed) = Mixed::start(first, old, private)? else { return Ok(()) };
+        // A released node may be unable to ask for confirmation, but it gives one.
+        let messages = mixed.configure(first, "first", "")? + &mixed.configure(second, "second", "")?;
+        let is_sent = first == old && messages.contains("The change was sent to 2 machines.");
+        ensure!(is_sent || messages.contains("The change reached 2 machines."), "{messages}");
+        mixed.start_rollout(second)?;
+        for program in [first, second] {
+            mixed.wait_for_first_restart(program)?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn an_upgraded_node_shows_all_versions_and_the_last_release_applies_what_it_knows() -> anyhow::Result<()> {
+    upgrade_and_use_later_fields(&last_release()?)
+}
+
+/// Upgrades the operator's node from the program `old`, and sets fields of later editions while one machine is old.
+pub(super) fn upgrade_and_use_later_fields(old: &Path) -> anyhow::Result<()> {
+    let new = Path::new(NEW);
+    let Some(mixed) = Mixed::start(old, old, false)? else { return Ok(()) };
+    let operator = mixed.operator.using(new);
+    let before = operator.json("status")?;
+
+    let mut upgrade = mixed.origin.host.command(new);
+    crate::support::parts::run(upgrade.args(["node", "upgrade", "--state"]).arg(operator.path("state")));
+    ensure!(
+        fs::read_link(format!("/proc/{}/exe", mixed.origin.process.pid()))? == new,
+        "the old program runs"
+    );
+    let after = operator
+        .wait("status", |status| each(&status["peers"]).count() == 2 && status["serves_boot"] == true)?;
+    ensure!(after["node"] == before["node"], "the node's identity changed");
+    let peer = |name: &str| each(&after["peers"]).find(|peer| peer["name"] == name).context("no such peer");
+    ensure!(peer("old")?["version"] == before["version"], "{after}");
+    for field in ["version", "commit", "edition"] {
+        ensure!(peer("new")?[field] == after[field], "{field}: {after}");
+    }
+
+    // A primary group came with the second edition.
+    let edition = peer("old")?["edition"].as_u64().context("no edition")?;
+    let is_too_old = edition == 1;
+    let later =
+        "all.users.ann = {uid = 1001, home = '/etc/home/ann', group = 'hpc'}\nall.groups.hpc.gid = 2000\n";
+    let messages = mixed.configure(new, "later", later)?;
+    let warning = messages.lines().find(|line| line.contains("too old"));
+    ensure!(warning.is_some_and(|line| line.ends_with(": old")) == is_too_old, "{messages}");
+    for (name, has_group) in [("old", !is_too_old), ("new", true)] {
+        let users = || fs::read_to_string(operator.path(&format!("{name}.etc/passwd"))).ok();
+        let users = netlab::wait_until("ann", crate::support::dhcp_lab::PATIENCE, || {
+            users().filter(|all| all.contains("ann:"))
+        })?;
+        ensure!(users.contains(":1001:2000:") == has_group, "{name}: {users}");
+    }
+    // Without `disks`, the entry can touch none of this computer.
+    let messages =
+        mixed.configure(new, "third", &format!("{later}all.scratch.local.mount = '/scratch'\n"))?;
+    let warning = messages.lines().find(|line| line.contains("too old"));
+    ensure!(warning.is_some_and(|line| line.ends_with(": old")) == (edition < 3), "{messages}");
+    let fourth =
+        format!("{later}all.agent.cpus = '0'\nall.users.bob = {{uid = 1002, home = '/etc/home/bob'}}\n");
+    let messages = mixed.configure(new, "fourth", &fourth)?;
+    let warning = messages.lines().find(|line| line.contains("too old"));
+    ensure!(warning.is_some_and(|line| line.ends_with(": old")) == (edition < 4), "{messages}");
+    netlab::wait_until("bob on the old machine", crate::support::dhcp_lab::PATIENCE, || {
+        fs::read_to_string(operator.path("old.etc/passwd")).ok().filter(|all| all.contains("bob:"))
+    })?;
+    Ok(())
+}
+
+/// The released program judges what this one signs for it.
+#[test]
+fn the_last_release_accepts_a_configuration_with_all_later_fields() -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let new = Operator::new(NEW, directory.path().to_owned())?;
+    let old = new.using(last_release()?);
+    old.done("init")?;
+    fs::copy(data("inputs/later.toml"), new.path("later.toml"))?;
+    new.done("config set later.toml --yes")?;
+    old.done("config get exported")?;
+    old.done("config check exported")?;
+    let machines = new.json("inventory")?;
+    ensure!(old.json("inventory")? == machines, "the old program sees other machines than {machines}");
+    // An export with the old program loses nothing.
+    ensure!(new.json("config set exported --yes")?["set"] == false, "the configuration has changed");
+    Ok(())
+}

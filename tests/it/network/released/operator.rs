@@ -1,0 +1,244 @@
+//! An operator, nodes and machines that run any release of the program.
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use anyhow::{Context, ensure};
+use bootfabric::node::config::NodeConfig;
+use fabric::trust::KeyDir;
+use netlab::{Host, Process, wait_until};
+use serde_json::Value;
+
+use crate::support::dhcp_lab::{Link, Node, PATIENCE};
+use crate::support::parts;
+
+/// The address of the first operator's node.
+pub(crate) const ORIGIN: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
+/// The options of `image build` for the files of [`Operator::make_parts`].
+pub(crate) const PARTS: &str = "--root root --kernel kernel --modules virtio_net --program init --no-shell \
+    --no-firmware --loader undionly.kpxe=loader --loader snponly.efi=loader";
+/// The files of a machine's `/etc` before it is configured.
+pub(crate) const ETC: [(&str, &str); 4] = [
+    ("passwd", "root:x:0:0::/:/bin/sh\n"),
+    ("group", "root:x:0:\n"),
+    ("motd", "the image's own\n"),
+    ("os-release", "ID=debian\n"),
+];
+/// Starts a node as on a booted machine, with the directory `$1` as `/etc` and an empty `/run`. It finds no program
+/// that could reboot this computer, and no watchdog.
+///
+/// If this computer has a container runtime, the node writes units for it, and then runs commands with `systemd-run`.
+const MACHINE: &str = r#"set -e
+mount --bind "$1" /etc; mount -t tmpfs tmpfs /run
+echo "quiet bootfabric.release=x" >/run/cmdline; mount --bind /run/cmdline /proc/cmdline
+[ ! -e /dev/watchdog ] || mount --bind /dev/null /dev/watchdog
+mkdir /run/bin; : >/run/bin/reboot; ln -s /bin/sh /run/bin/sh
+echo '#!/bin/sh
+while [ "${1#--}" != "$1" ]; do shift; done
+"$@" >/dev/null 2>&1 &' >/run/bin/systemd-run; chmod +x /run/bin/systemd-run
+shift
+echo "enter /" | PATH=/run/bin "$@""#;
+
+/// A program, and a working directory with the fabric `home` and the state of its node.
+#[derive(Clone)]
+pub(crate) struct Operator {
+    pub(crate) program: PathBuf,
+    pub(crate) directory: PathBuf,
+}
+
+impl Operator {
+    pub(crate) fn new(program: impl AsRef<Path>, directory: PathBuf) -> anyhow::Result<Self> {
+        fs::create_dir_all(&directory)?;
+        Ok(Self { program: program.as_ref().to_owned(), directory })
+    }
+
+    /// Returns the same operator with another program.
+    pub(crate) fn using(&self, program: impl AsRef<Path>) -> Self {
+        Self { program: program.as_ref().to_owned(), ..self.clone() }
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.directory.join(name)
+    }
+
+    /// Writes the files for an image of a few hundred bytes, which no machine can boot.
+    pub(crate) fn make_parts(&self) -> anyhow::Result<()> {
+        parts::make(&self.directory);
+        // An ELF header for x86-64, and one segment (elf(5)).
+        let mut program = vec![0; 120];
+        program[..7].copy_from_slice(b"\x7fELF\x02\x01\x01");
+        for (at, value) in [(16, 2), (18, 62), (20, 1), (32, 64), (52, 64), (54, 56), (56, 1), (64, 1)] {
+            program[at] = value;
+        }
+        // Without this mark, a fabric without IPv4 refuses the image.
+        program.extend_from_slice(image::ipv6::MARK);
+        // A build keeps only what the segment covers.
+        program[96] = u8::try_from(program.len())?;
+        fs::create_dir_all(self.path("root/sbin"))?;
+        for name in ["init", "root/sbin/init"] {
+            fs::write(self.path(name), &program)?;
+            fs::set_permissions(self.path(name), fs::Permissions::from_mode(0o755))?;
+        }
+        Ok(())
+    }
+
+    /// Runs the program with exactly these words.
+    pub(crate) fn bare(&self, words: &str) -> Output {
+        let mut command = Command::new(&self.program);
+        command.args(shlex::split(words).unwrap()).current_dir(&self.directory);
+        command.env("BOOTFABRIC_DIR", "home").env("BOOTFABRIC_STATE", "state").output().unwrap()
+    }
+
+    /// Returns the help of the command that `words` begin with; `None` if the program lacks it.
+    pub(crate) fn help(&self, words: &str) -> Option<String> {
+        let output = self.bare(&format!("{words} --help"));
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    /// Runs a command on this fabric and its node. The first release reads no environment variables for them.
+    pub(crate) fn run(&self, words: &str) -> Output {
+        let help = self.help(words).unwrap_or_default();
+        let options = ["--fabric home", "--state state"].into_iter();
+        let known =
+            options.filter(|option| help.contains(&format!("{} <", option.split(' ').next().unwrap())));
+        self.bare(&format!("{words} {}", known.collect::<Vec<_>>().join(" ")))
+    }
+
+    /// Runs a command that must succeed, and returns what it prints on standard error.
+    pub(crate) fn done(&self, words: &str) -> anyhow::Result<String> {
+        let output = self.run(words);
+        let messages = String::from_utf8_lossy(&output.stderr).into_owned();
+        ensure!(output.status.success(), "{words}: {messages}");
+        Ok(messages)
+    }
+
+    /// Returns the JSON of a command, whatever its exit status is, unless it is only an error.
+    pub(crate) fn json(&self, words: &str) -> anyhow::Result<Value> {
+        let output = self.run(&format!("{words} --json"));
+        let json: Value =
+            serde_json::from_slice(&output.stdout).with_context(|| format!("{words}: {output:?}"))?;
+        ensure!(!is_only_error(&json), "{words}: {json}");
+        Ok(json)
+    }
+
+    /// Repeats a command until its JSON is as `wanted`.
+    pub(crate) fn wait(&self, words: &str, wanted: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
+        wait_until(words, PATIENCE, || self.json(words).ok().filter(&wanted))
+            .with_context(|| self.json(words).map_or_else(|error| error.to_string(), |last| last.to_string()))
+    }
+
+    /// Starts the operator's node at 10.77.0.`number`.
+    pub(crate) fn up(&self, link: &Link, name: &str, number: u8) -> anyhow::Result<Node> {
+        let address = Ipv4Addr::new(10, 77, 0, number);
+        let host = link.host(name, &format!("{address}/22"))?;
+        Ok(Node { process: self.up_on(&host)?, host, address })
+    }
+
+    /// Starts the operator's node on a host that has an address.
+    pub(crate) fn up_on(&self, host: &Host) -> anyhow::Result<Process> {
+        let mut up = host.command(&self.program);
+        up.args(["up", "--interface", host.interface(), "--name", host.name(), "--fabric"])
+            .arg(self.path("home"));
+        up.arg("--state").arg(self.path("state")).arg("--events").arg(host.events_path());
+        let events = host.events().from_now();
+        let process = host.spawn("up", &mut up)?;
+        events.wait_for_name("node-started", PATIENCE).with_context(|| process.describe())?;
+        Ok(process)
+    }
+
+    /// Starts `program` as the node of a machine at 10.77.0.`number` that has booted `release` from [`ORIGIN`].
+    /// Its `/etc` is the directory `NAME.etc`, which is made if it is missing.
+    pub(crate) fn boot(
+        &self,
+        program: &Path,
+        host: &Host,
+        number: u8,
+        release: &str,
+        private: bool,
+    ) -> anyhow::Result<Node> {
+        let address = Ipv4Addr::new(10, 77, 0, number);
+        let config = NodeConfig {
+            address: Some(format!("{address}/22").parse()?),
+            first_peers: vec![ORIGIN],
+            release: Some(release.parse()?),
+            private,
+            ..self.config_of(host)?
+        };
+        Ok(Node { host: host.clone(), process: self.start_agent(program, host, &config)?, address })
+    }
+
+    fn file_of(&self, host: &Host, kind: &str) -> PathBuf {
+        self.path(&format!("{}.{kind}", host.name()))
+    }
+
+    /// Returns the options of a machine's node, without those of a boot script.
+    pub(crate) fn config_of(&self, host: &Host) -> anyhow::Result<NodeConfig> {
+        let trust_root = KeyDir::new(self.path("home/keys")).trust_root()?;
+        Ok(NodeConfig {
+            http_port: Some(80),
+            swarm_port: Some(7744),
+            store: self.file_of(host, "store"),
+            state: self.file_of(host, "state"),
+            events: Some(host.events_path().into()),
+            ..NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root)
+        })
+    }
+
+    /// Starts `program` as the first stage does.
+    pub(crate) fn start_agent(
+        &self,
+        program: &Path,
+        host: &Host,
+        config: &NodeConfig,
+    ) -> anyhow::Result<Process> {
+        let file = |kind| self.file_of(host, kind);
+        if !file("etc").exists() {
+            fs::create_dir(file("etc"))?;
+            ETC.iter().try_for_each(|(name, text)| fs::write(file("etc").join(name), text))?;
+        }
+        config.write(&file("stage"))?;
+        let mut agent = host.command("unshare");
+        agent.args(["--mount", "--uts", "sh", "-c", MACHINE, "sh"]).arg(file("etc"));
+        agent.arg(program).args(["agent", "--first-stage"]).arg(file("stage"));
+        Ok(host.spawn("agent", &mut agent)?)
+    }
+
+    /// Waits until the file `name` in the `/etc` of a machine has this text; `None` means that it is missing.
+    pub(crate) fn wait_for_file(&self, machine: &Node, name: &str, text: Option<&str>) -> anyhow::Result<()> {
+        let read = || fs::read_to_string(self.path(&format!("{}.etc/{name}", machine.host.name()))).ok();
+        wait_until(&format!("/etc/{name} is {text:?}"), PATIENCE, || {
+            (read().as_deref() == text).then_some(())
+        })
+        .with_context(|| format!("it is {:?}; {}", read(), machine.process.describe()))
+    }
+}
+
+/// Asks the node at `address` for `path` from `host`, and returns the status code and the body.
+pub(crate) fn get(host: &Host, address: Ipv4Addr, path: &str) -> anyhow::Result<(String, Vec<u8>)> {
+    let mut curl = host.command("curl");
+    curl.args(["-s", "--noproxy", "*", "--max-time", "30", "-w", "%{stderr}%{http_code}"]);
+    let output = curl.arg(format!("http://{address}{path}")).output()?;
+    Ok((String::from_utf8(output.stderr)?, output.stdout))
+}
+
+/// Returns the release that the node at `address` lets the machine `host` boot.
+pub(crate) fn release_for(host: &Host, address: Ipv4Addr) -> anyhow::Result<String> {
+    Ok(wait_until("a boot script names a release", PATIENCE, || {
+        let (_, script) = get(host, address, &format!("/boot.ipxe?mac={}", host.mac())).ok()?;
+        let script = String::from_utf8(script).ok()?;
+        script.split_whitespace().find_map(|word| word.strip_prefix("bootfabric.release=")).map(str::to_owned)
+    })?)
+}
+
+/// Whether a command has printed this in place of its result.
+pub(crate) fn is_only_error(json: &Value) -> bool {
+    json.as_object().is_some_and(|fields| fields.keys().eq(["error"]))
+}
+
+/// Returns the elements of a JSON list; none for another value.
+pub(crate) fn each(list: &Value) -> std::slice::Iter<'_, Value> {
+    list.as_array().map(|list| list.iter()).unwrap_or_default()
+}

@@ -1,0 +1,200 @@
+//! A machine without a disk. Each boot has a new network namespace, so nothing of the last one remains.
+
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use anyhow::{Context, ensure};
+use netlab::{Cidr, Host, Lab, LinkShape, Mac, Process, Switch};
+use nix::sys::signal::Signal;
+
+use super::agent::Agent;
+use super::boot::{Boot, Goal, Progress};
+use super::sickness::CLONE;
+use super::{DEADLINE, Home, Sickness, Status, http};
+use crate::network::racks::network::{Network, add_address};
+
+/// The free memory of a machine that has just booted.
+pub(crate) const PLENTY_MIB: u64 = 900;
+/// Bits per second of each cable. A root of a few megabytes then takes seconds, as a real one does.
+pub(super) const LINK_RATE: u64 = 16_000_000;
+
+pub(crate) struct Machine {
+    pub(crate) name: String,
+    pub(crate) mac: Mac,
+    pub(crate) rack: usize,
+    pub(crate) goal: Goal,
+    /// How often it was powered on.
+    pub(crate) boots: u32,
+    pub(crate) sickness: Option<Sickness>,
+    pub(crate) is_paused: bool,
+    pub(crate) free_mib: u64,
+    /// The name of the machine that has the same hardware address or key.
+    pub(crate) twin: Option<String>,
+    /// The program of its next boot only, in place of the fabric's.
+    pub(crate) next_program: Option<PathBuf>,
+    /// The file of the node key that it has at each boot, as from a TPM.
+    pub(super) key: Option<PathBuf>,
+    /// The web server that has taken its port 80.
+    pub(super) web_server: Option<Process>,
+    boot: Option<Arc<Boot>>,
+}
+
+/// Plugs a host into a switch that passes multicast only if the `network` needs it.
+pub(super) fn plug(
+    lab: &Lab,
+    switch: &Switch,
+    name: &str,
+    mac: Mac,
+    network: Network,
+) -> anyhow::Result<Host> {
+    let host = lab.host(name, switch)?;
+    host.port().filter(network.filter())?;
+    host.port().shape(LinkShape::rate(LINK_RATE))?;
+    host.namespace().ip(&["link", "set", host.interface(), "address", &mac.to_string()])?;
+    if network != Network::Ipv4 {
+        // The kernel has made its link-local address from the old hardware address.
+        host.namespace().ip(&["-6", "address", "flush", "dev", host.interface()])?;
+        add_address(&host, host.interface(), Cidr::new(pxe::ra::link_local(mac.0).into(), 64)?)?;
+    }
+    Ok(host)
+}
+
+/// Returns the hardware address of the computer `name`.
+pub(super) fn mac_of(name: &str) -> Mac {
+    let [a, b, c, d, e, ..] = *blake3::hash(name.as_bytes()).as_bytes();
+    Mac([2, a, b, c, d, e])
+}
+
+impl Machine {
+    pub(super) fn new(name: &str, rack: usize, goal: Goal) -> Self {
+        Self {
+            name: name.into(),
+            mac: mac_of(name),
+            rack,
+            goal,
+            boots: 0,
+            sickness: None,
+            is_paused: false,
+            free_mib: PLENTY_MIB,
+            twin: None,
+            next_program: None,
+            key: None,
+            web_server: None,
+            boot: None,
+        }
+    }
+
+    /// Makes the host for its next boot. This fails while it is on.
+    pub(super) fn plug(&self, lab: &Lab, switch: &Switch, network: Network) -> anyhow::Result<Host> {
+        plug(lab, switch, &self.name, self.mac, network)
+    }
+
+    /// Begins its boot on `host`, and returns at once.
+    pub(super) fn power_on(&mut self, host: Host, home: &Home, uses_ipv6: bool) {
+        self.boots += 1;
+        let mut stage = home.stage.clone();
+        stage.program = self.next_program.take().unwrap_or(stage.program);
+        let boot = Boot {
+            mac: self.mac,
+            goal: self.goal,
+            uses_ipv6,
+            stage,
+            key: self.key.clone(),
+            directory: host.events_path().with_extension("boot"),
+            host,
+            began: Instant::now(),
+            progress: Mutex::default(),
+            steps: Mutex::default(),
+        };
+        self.boot = Some(boot.begin());
+    }
+
+    /// Cuts its power. Only a revocation outlasts that.
+    pub(super) fn power_off(&mut self) -> anyhow::Result<()> {
+        self.sickness = self.sickness.filter(|sickness| *sickness == Sickness::Revoked);
+        self.is_paused = false;
+        self.free_mib = PLENTY_MIB;
+        self.web_server = None;
+        self.boot.take().map_or(Ok(()), |boot| boot.end())
+    }
+
+    /// Stops or continues its agent. Its kernel goes on accepting connections.
+    pub(crate) fn set_paused(&mut self, is_paused: bool) -> anyhow::Result<()> {
+        self.is_paused = is_paused;
+        Ok(self.agent()?.process.signal(if is_paused { Signal::SIGSTOP } else { Signal::SIGCONT })?)
+    }
+
+    pub(crate) fn set_free_memory(&mut self, mib: u64) -> anyhow::Result<()> {
+        self.free_mib = mib;
+        self.agent()?.set_free_memory(mib)
+    }
+
+    pub(crate) fn is_on(&self) -> bool {
+        self.boot.is_some()
+    }
+
+    /// Whether it is off, and not revoked.
+    pub(crate) fn can_power_on(&self) -> bool {
+        !self.is_on() && self.sickness.is_none()
+    }
+
+    pub(crate) fn is_clone(&self) -> bool {
+        self.name.ends_with(CLONE)
+    }
+
+    /// Whether it has booted, and has a node.
+    pub(crate) fn is_running(&self) -> bool {
+        let progress = self.progress();
+        progress.is_done && progress.agent.is_some()
+    }
+
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.is_running() && self.sickness.is_none() && !self.is_paused
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        self.boot.as_ref().map(|boot| boot.progress().clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn address(&self) -> Option<Ipv4Addr> {
+        Some(self.progress().lease?.address.addr())
+    }
+
+    pub(crate) fn host(&self) -> anyhow::Result<&Host> {
+        Ok(&self.boot.as_ref().with_context(|| format!("{} is off", self.name))?.host)
+    }
+
+    pub(crate) fn agent(&self) -> anyhow::Result<Agent> {
+        self.progress().agent.with_context(|| format!("{} has no agent", self.name))
+    }
+
+    /// Downloads a file, as an installer does.
+    pub(crate) fn get(&self, url: &str) -> anyhow::Result<Vec<u8>> {
+        http::get(self.host()?, url, DEADLINE).with_context(|| format!("{} cannot get {url}", self.name))
+    }
+
+    /// Runs `status` on it.
+    pub(crate) fn status(&self) -> anyhow::Result<Status> {
+        let program = &self.boot.as_ref().with_context(|| format!("{} is off", self.name))?.stage.program;
+        Status::ask(program, &self.agent()?.state()).with_context(|| format!("status on {}", self.name))
+    }
+
+    /// Fails with its last steps unless it has reached its goal.
+    pub(crate) fn check_booted(&self) -> anyhow::Result<()> {
+        ensure!(self.progress().is_done, "{} has not booted:\n{}", self.name, self.describe());
+        Ok(())
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        self.boot.as_ref().map_or_else(|| "it is off".to_owned(), |boot| boot.describe())
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        // This ends its thread. The lab removes whatever stays.
+        let _ = self.power_off();
+    }
+}

@@ -1,0 +1,176 @@
+//! `bootfabric reboot`, as `docs/guide/rollout.md` describes it, and the reboots of `docs/guide/update.md`.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::ensure;
+use serde_json::{Value, json};
+
+use super::{START, Team, build, refused, text};
+use crate::network::released::operator::{PARTS, each};
+use crate::network::released::{NEW, last_release};
+use crate::repository::manual::block_with;
+use crate::support::built_root::Site;
+
+const MACHINES: &str = "node.n1.mac = '52:54:00:00:00:11'\nnode.n2.mac = '52:54:00:00:00:12'\nnode.n3.mac = '52:54:00:00:00:13'\n";
+const COMMANDS: &str = "--drain 'echo drain $BOOTFABRIC_NODE >>/cluster/log' --resume 'echo resume $BOOTFABRIC_NODE >>/cluster/log'";
+
+/// Runs the block of `update.md` that has these `words` in a shell, and returns its output.
+///
+/// The source of the site's image takes the place of the recipe, the operator agrees to each change, and nothing soaks.
+fn follow_update(site: &Site, words: &str) -> anyhow::Result<String> {
+    let script = block_with("docs/guide/update.md", words)
+        .replace("sudo bootfabric", "\"$0\"")
+        .replace("base.toml", &format!("--name base --fast {PARTS}"))
+        .replace("rollout start", "rollout start --yes")
+        .replace("image keep", "image keep --yes")
+        .replace("--soak 5m", "--soak 0");
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", &script, NEW]).current_dir(&site.operator.directory);
+    let output = shell.env("BOOTFABRIC_DIR", "home").env("BOOTFABRIC_STATE", "state").output()?;
+    ensure!(output.status.success(), "{script}: {output:?}");
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+#[test]
+fn the_monthly_update_is_rolled_out_and_taken_back_and_old_versions_are_removed() -> anyhow::Result<()> {
+    let Some(site) = Site::new("monthly", "")? else { return Ok(()) };
+    let build_version = |number: u8| {
+        let status = format!("Package: openssl\nStatus: install ok installed\nVersion: 3.{number}\n");
+        site.put("var/lib/dpkg/status", &status)?;
+        follow_update(&site, "image build")
+    };
+    build_version(1)?;
+    site.configure("node.n1.mac = '52:54:00:00:00:11'\n")?;
+    site.up()?;
+    let machine = site.boot("n1", 11)?;
+
+    build_version(2)?;
+    let changes = follow_update(&site, "image diff")?;
+    ensure!(changes.contains("DOWNLOAD") && changes.contains("package openssl: 3.1 → 3.2"), "{changes}");
+
+    follow_update(&site, "rollout start")?;
+    machine.wait_for_shutdown()?;
+    let machine = site.reboot(machine)?;
+    assert_eq!(machine.version, "base@2");
+    let progress = follow_update(&site, "rollout finish")?;
+    ensure!(
+        progress.contains("1 of 1 healthy") && progress.contains("boot base 2 from now on"),
+        "{progress}"
+    );
+
+    let (back, machine) = std::thread::scope(|scope| {
+        let back = scope.spawn(|| follow_update(&site, "rollout back"));
+        let machine = machine.wait_for_shutdown().and_then(|()| site.reboot(machine));
+        if machine.is_err() {
+            // Otherwise the shell would follow the rollout for ten minutes.
+            site.operator.bare("rollout hold");
+        }
+        (back.join().unwrap(), machine)
+    });
+    back?;
+    let machine = machine?;
+    assert_eq!(machine.version, "base@1");
+
+    for number in 3..=6 {
+        build_version(number)?;
+    }
+    follow_update(&site, "image keep")?;
+    let versions = site.operator.json("image ls")?;
+    let mut kept: Vec<String> = each(&versions).map(|it| text(&it["version"])).collect();
+    kept.sort();
+    assert_eq!(kept, ["1", "2", "4", "5", "6"]);
+    Ok(())
+}
+
+#[test]
+fn named_machines_drain_and_reboot_one_after_the_other() -> anyhow::Result<()> {
+    let Some(site) = Site::new("reboot", "")? else { return Ok(()) };
+    site.build("node")?;
+    site.configure(MACHINES)?;
+    site.up()?;
+    let first = site.boot("n1", 11)?;
+    let second = site.boot("n2", 12)?;
+    let other = site.boot("n3", 13)?;
+
+    let (output, rebooted) = std::thread::scope(|scope| {
+        let reboot =
+            scope.spawn(|| site.operator.bare(&format!("reboot 'n[1-2]' --yes --patience 60s {COMMANDS}")));
+        let rebooted = [first, second].map(|machine| site.reboot_when_asked(machine));
+        (reboot.join().unwrap(), rebooted)
+    });
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(fs::read_to_string(site.cluster("log"))?, "drain n1\nresume n1\ndrain n2\nresume n2\n");
+    for machine in rebooted.into_iter().chain([Ok(other)]) {
+        assert!(!machine?.is_shutting_down());
+    }
+    site.run("status --check").map(drop)
+}
+
+#[test]
+fn a_machine_that_has_rebooted_meanwhile_does_not_reboot_again() -> anyhow::Result<()> {
+    let Some(site) = Site::new("reboot-once", "")? else { return Ok(()) };
+    site.build("node")?;
+    site.configure(MACHINES)?;
+    site.up()?;
+    let machine = site.boot("n1", 11)?;
+    site.run("reboot n1 --yes --no-wait --drain 'exit 75'")?;
+    let machine = site.reset(machine)?;
+    site.operator.wait("rollout status", |all| all[0]["machines"][0]["state"] == "healthy")?;
+    assert!(!machine.is_shutting_down());
+    site.run("rollout status").map(drop)
+}
+
+#[test]
+fn a_machine_stays_drained_until_it_is_healthy() -> anyhow::Result<()> {
+    let Some(site) = Site::new("reboot-sick", "")? else { return Ok(()) };
+    site.build("node")?;
+    site.configure(MACHINES)?;
+    site.up()?;
+    let machine = site.boot("n1", 11)?;
+    site.run(&format!(
+        "reboot n1 --yes --no-wait --patience 10s --health 'test -e /cluster/mended' {COMMANDS}"
+    ))?;
+    let _machine = site.reboot_when_asked(machine)?;
+    let why = |all: &Value| text(&all[0]["machines"][0]["why"]);
+    site.operator.wait("rollout status", |all| why(all).starts_with("not healthy"))?;
+    assert_eq!(site.operator.bare("rollout status").status.code(), Some(2));
+    assert_eq!(fs::read_to_string(site.cluster("log"))?, "drain n1\n");
+
+    fs::write(site.cluster("mended"), "")?;
+    site.operator.wait("rollout status", |all| all[0]["machines"][0]["state"] == "healthy")?;
+    assert_eq!(fs::read_to_string(site.cluster("log"))?, "drain n1\nresume n1\n");
+    Ok(())
+}
+
+#[test]
+fn a_rollout_takes_its_machines_out_of_a_reboot_for_good() -> anyhow::Result<()> {
+    let Some(team) = Team::with_machines("reboot-replaced", 1)? else { return Ok(()) };
+    let ann = &team.ann;
+    build(ann)?;
+    ann.done("reboot m1 --yes --no-wait --drain 'exit 75'")?;
+    ann.done(&format!("{START} node@2"))?;
+    let is_skipped = |all: &Value| all[0]["rollout"]["skipped"] == json!([0]);
+    team.wait_on(&team.machines[0], "rollout status --group @reboot", is_skipped).map(drop)
+}
+
+#[test]
+fn a_reboot_accepts_the_last_release_and_refuses_machines_that_are_off_or_in_a_rollout() -> anyhow::Result<()>
+{
+    let old = last_release()?;
+    let Some(team) = Team::new("reboot-refused", &[&old, Path::new(NEW), Path::new(NEW)])? else {
+        return Ok(());
+    };
+    let ann = &team.ann;
+    refused(ann, "reboot m2", "needs-confirmation")?;
+    ann.done("reboot m1 --yes --no-wait --drain 'exit 75'")?;
+    ann.wait("rollout status", |all| all[0]["machines"][0]["round"].as_u64() > Some(0))?;
+    build(ann)?;
+    ann.done(&format!("{START} node@2"))?;
+    ensure!(refused(ann, "reboot m2 --yes", "failed")?.contains("is not finished"));
+    team.machines[2].host.port().down()?;
+    ann.wait("explain m3", |it| it["machine"]["up"] != true)?;
+    ensure!(refused(ann, "reboot m3 --yes", "failed")?.contains("do not run a node"));
+    Ok(())
+}

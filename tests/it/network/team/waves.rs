@@ -1,0 +1,111 @@
+//! The waves of a configuration beside a second operator, and beside nodes and programs of the last release.
+//!
+//! The changes are groups of users. No trial watches those, so no canary waits for a minute.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::ensure;
+use netlab::wait_until;
+use serde_json::{Value, json};
+
+use super::{START, Team, build, colleague, refused};
+use crate::network::released::operator::{Operator, each};
+use crate::network::released::{NEW, last_release};
+use crate::support::dhcp_lab::PATIENCE;
+
+const WAVES: &str = "config set cluster.toml --yes --health true";
+
+/// Writes the operator's files, with a group of this name on all machines.
+fn write(team: &Team, operator: &Operator, group: &str) -> anyhow::Result<()> {
+    let machines = fs::read_to_string(team.ann.path("machines.toml"))?;
+    Ok(fs::write(operator.path("cluster.toml"), format!("{machines}all.groups.{group}.gid = 2000\n"))?)
+}
+
+/// Waits until the machines have these groups, one each; an empty name stands for none.
+fn wait_for_groups(team: &Team, groups: &[&str]) -> anyhow::Result<()> {
+    let group_of = |number: usize| {
+        let text = fs::read_to_string(team.ann.path(&format!("m{number}.etc/group"))).unwrap_or_default();
+        let line = text.lines().find(|line| line.contains(":2000:")).unwrap_or_default();
+        line.split(':').next().unwrap_or_default().to_owned()
+    };
+    let found = || (1..=groups.len()).map(group_of).collect::<Vec<_>>();
+    let waited = wait_until("the groups", PATIENCE, || (found() == groups).then_some(()));
+    ensure!(waited.is_ok(), "machines have {:?} in place of {groups:?}", found());
+    Ok(())
+}
+
+fn are_all_healthy(rollouts: &Value) -> bool {
+    each(&rollouts[0]["machines"]).all(|machine| machine["state"] == "healthy")
+}
+
+#[test]
+fn a_colleague_finishes_waves_and_the_last_release_follows_at_the_end() -> anyhow::Result<()> {
+    let old = last_release()?;
+    let Some(team) = Team::new("waves-old", &[&old, Path::new(NEW), Path::new(NEW)])? else { return Ok(()) };
+    let ann = &team.ann;
+    let bob = colleague(ann, "bob")?;
+    write(&team, ann, "first")?;
+    let go = ann.path("go");
+    let said = ann.done(&format!("{WAVES} --no-wait --drain 'test -e {} || exit 75'", go.display()))?;
+    ensure!(said.contains("the nodes of m1 are too old") && said.contains("waves on m[2-3]"), "{said}");
+    ann.wait("rollout log", |all| each(&all[0]["machines"]).all(|it| it["round"].as_u64() > Some(0)))?;
+    team.origin.process.kill()?;
+    fs::write(go, "")?;
+    team.wait_on(&team.machines[2], "rollout log", are_all_healthy)?;
+    wait_for_groups(&team, &["", "first", "first"])?;
+
+    let _node = team.join(&bob)?;
+    bob.wait("rollout log", are_all_healthy)?;
+    write(&team, &bob, "second")?;
+    ensure!(refused(&bob, "config set cluster.toml --yes --no-undo", "outdated")?.contains("goes in waves"));
+    bob.wait("rollout finish", |_| true)?;
+    bob.done("config status --wait --timeout 60")?;
+    wait_for_groups(&team, &["first"; 3])
+}
+
+#[test]
+fn waves_are_taken_back_or_replaced_and_the_last_release_ends_them_too() -> anyhow::Result<()> {
+    let Some(team) = Team::with_machines("waves-back", 2)? else { return Ok(()) };
+    let ann = &team.ann;
+    build(ann)?;
+    let generation = || anyhow::Ok(ann.json("config status")?["generation"].clone());
+    let active = generation()?;
+    let send = |group: &str| {
+        write(&team, ann, group)?;
+        ann.done(&format!("{WAVES} --no-wait"))?;
+        ann.done("rollout status --follow")?;
+        wait_for_groups(&team, &[group; 2])
+    };
+
+    send("first")?;
+    ensure!(refused(ann, &format!("{START} node@2"), "failed")?.contains("goes in waves"));
+    ensure!(refused(ann, "reboot m1 --yes", "failed")?.contains("is not finished"));
+    ann.done("rollout back")?;
+    ann.done("rollout status --follow")?;
+    wait_for_groups(&team, &[""; 2])?;
+
+    send("second")?;
+    write(&team, ann, "third")?;
+    ann.done(&format!("{WAVES} --no-wait --drain '[ $BOOTFABRIC_NODE = m1 ] || exit 75'"))?;
+    wait_for_groups(&team, &["third", "second"])?;
+    ann.done("config undo --yes")?;
+    ann.done("config status --wait --timeout 60")?;
+    wait_for_groups(&team, &[""; 2])?;
+    ensure!(refused(ann, "config undo --yes", "outdated")?.contains("taken back already"));
+    assert_eq!(generation()?, active);
+
+    // As after a `git revert`.
+    send("fourth")?;
+    let reverted = ann.json("config set machines.toml --yes --waves")?;
+    assert_eq!([&reverted["set"], &reverted["waves"]["done"]], [&json!(false), &json!(true)]);
+    wait_for_groups(&team, &[""; 2])?;
+
+    send("fifth")?;
+    write(&team, ann, "sixth")?;
+    ann.using(last_release()?).done("config set cluster.toml --yes")?;
+    wait_for_groups(&team, &["sixth"; 2])?;
+    ensure!(refused(ann, "rollout finish --yes", "failed")?.contains("have ended"));
+    ann.done("config status --wait --timeout 60")?;
+    ann.done(&format!("{START} node@2")).map(drop)
+}

@@ -1,0 +1,241 @@
+//! Generates the references of commands and configuration fields, and checks the links of the manual.
+//!
+//! The modules below run the manual's examples through the program, and check its promises and figures.
+
+mod blocks;
+mod commands;
+pub(crate) mod declared;
+mod examples;
+mod figures;
+mod interfaces;
+mod promises;
+mod shell;
+mod written_tables;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::network::released::NEW;
+use crate::support::parts::run;
+pub(crate) use blocks::block_with;
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// Compares a generated page with the committed one, or writes it.
+pub(crate) fn check_generated(name: &str, page: &str) {
+    if std::env::var_os("BOOTFABRIC_WRITE_DOCS").is_some() {
+        fs::write(root().join(name), page).unwrap();
+    }
+    assert!(
+        fs::read_to_string(root().join(name)).is_ok_and(|written| written == page),
+        "{name} is out of date: `BOOTFABRIC_WRITE_DOCS=1 tests/run.sh up_to_date` writes it"
+    );
+}
+
+fn output(words: &[&str]) -> String {
+    String::from_utf8(run(Command::new(NEW).args(words).env_clear()).stdout).unwrap()
+}
+
+/// Returns the sections of a command and of those below it.
+fn command(words: &[&str]) -> String {
+    let help = output(&[words, &["--help"]].concat());
+    let level = if words.len() > 1 { "###" } else { "##" };
+    let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
+    let mut page = format!(
+        "\n{level} {}\n\n```text\n{}\n```\n",
+        [&["bootfabric"], words].concat().join(" "),
+        lines.join("\n")
+    );
+    for name in subcommands(&help) {
+        page += &command(&[words, &[name]].concat());
+    }
+    page
+}
+
+/// Whether a line of a help text begins a list of commands.
+pub(crate) fn is_heading_of_commands(line: &str) -> bool {
+    line.starts_with("Commands") && line.ends_with(':')
+}
+
+/// Returns the commands that a help text lists, without `help`.
+pub(crate) fn subcommands(help: &str) -> Vec<&str> {
+    let mut names = Vec::new();
+    for paragraph in help.split("\n\n") {
+        let mut lines = paragraph.lines();
+        if lines.next().is_some_and(is_heading_of_commands) {
+            names.extend(lines.filter_map(|line| line.split_whitespace().next()));
+        }
+    }
+    names.retain(|name| *name != "help");
+    names
+}
+
+#[test]
+fn the_reference_of_commands_is_up_to_date() {
+    let page = format!("# Commands\n\nThis page is generated from `--help`.\n{}", command(&[]));
+    assert!(page.contains("### bootfabric lab fault link"));
+    check_generated("docs/commands.md", &page);
+}
+
+/// Describes the values that a schema allows.
+fn values(schema: &Value) -> String {
+    let either = |all: &Value, each: fn(&Value) -> String| {
+        all.as_array().map(|all| all.iter().map(each).collect::<Vec<_>>().join(" or "))
+    };
+    if let Some((_, name)) = schema["$ref"].as_str().and_then(|path| path.rsplit_once('/')) {
+        return format!("[{name}](#{name})");
+    }
+    if let Some(entry) = schema.get("additionalProperties").filter(|entry| entry.is_object()) {
+        return format!("table of {}", values(entry));
+    }
+    let name =
+        |kind: &Value| kind.as_str().unwrap_or("any").replace("object", "table").replace("array", "list");
+    let choices = ["anyOf", "oneOf", "allOf"].iter().find_map(|key| either(&schema[key], values));
+    choices
+        .or_else(|| either(&schema["enum"], |value| format!("`{value}`")))
+        .or_else(|| schema.get("const").map(|value| format!("`{value}`")))
+        .or_else(|| either(&schema["type"], name))
+        .unwrap_or_else(|| name(&schema["type"]))
+}
+
+/// Returns the table of the fields of `schema`, without those that it shares with `base`.
+fn fields(schema: &Value, base: &Value) -> String {
+    let own = schema["properties"]
+        .as_object()
+        .unwrap()
+        .iter()
+        .filter(|(name, _)| base["properties"].get(name).is_none());
+    own.fold("| field | value | meaning |\n|---|---|---|\n".to_owned(), |table, (name, field)| {
+        let meaning = field["description"].as_str().unwrap_or_default().replace('|', "\\|");
+        format!("{table}| `{name}` | {} | {meaning} |\n", values(field))
+    })
+}
+
+#[test]
+fn the_reference_of_configuration_fields_is_up_to_date() {
+    let schema: Value = serde_json::from_str(&output(&["config", "schema"])).unwrap();
+    let mut page = "# Configuration fields\n\nThis page is generated from `bootfabric config schema`. \
+                    [Configuration](guide/config.md) has examples.\n\n"
+        .to_owned();
+    page += &fields(&schema, &Value::Null);
+    for (name, definition) in schema["definitions"].as_object().unwrap() {
+        let base =
+            [("node", "layer"), ("layer", "system")].into_iter().find(|it| it.0 == name).map(|it| it.1);
+        let more =
+            base.map(|base| format!("It also has all fields of [{base}](#{base}).\n\n")).unwrap_or_default();
+        page += &format!(
+            "\n## {name}\n\n{more}{}",
+            fields(definition, &schema["definitions"][base.unwrap_or_default()])
+        );
+    }
+    check_generated("docs/fields.md", &page);
+}
+
+/// Returns the files below `directory` whose names have this `ending`.
+pub(crate) fn files(directory: &str, ending: &str) -> Vec<PathBuf> {
+    let found = run(Command::new("find").arg(root().join(directory)).args(["-name", &format!("*.{ending}")]));
+    String::from_utf8(found.stdout).unwrap().lines().map(PathBuf::from).collect()
+}
+
+/// Returns a page without its fenced blocks.
+fn prose(page: &Path) -> String {
+    fs::read_to_string(page).unwrap().split("```").step_by(2).collect()
+}
+
+/// Returns the anchors of a page: those of its headings, as mdBook and GitHub make them, and those written in HTML.
+fn anchors(page: &Path) -> BTreeSet<String> {
+    let anchor = |line: &str| {
+        let title = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        title.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
+    };
+    let text = prose(page);
+    let of_headings = text.lines().filter(|line| line.starts_with('#')).map(anchor);
+    let in_html = text.split("<a id=\"").skip(1).filter_map(|rest| rest.split('"').next());
+    of_headings.chain(in_html.map(str::to_owned)).collect()
+}
+
+/// Whether a page only links to the new place of its text.
+fn has_moved(page: &Path) -> bool {
+    prose(page).contains("\nThis page has moved to [")
+}
+
+/// Whether `make docs` publishes this file.
+fn is_in_book(file: &Path) -> bool {
+    let parts = ["docs", "CHANGELOG.md"].map(|name| root().join(name).canonicalize().unwrap());
+    file.canonicalize().is_ok_and(|file| parts.iter().any(|part| file.starts_with(part)))
+}
+
+fn broken_links(page: &Path) -> Vec<String> {
+    let is_broken = |link: &&str| {
+        let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+        let target = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };
+        let leaves_book = is_in_book(page) && !is_in_book(&target);
+        !link.contains("://")
+            && (!target.exists() || leaves_book || !anchor.is_empty() && !anchors(&target).contains(anchor))
+    };
+    prose(page)
+        .split("](")
+        .skip(1)
+        .filter_map(|rest| rest.split(')').next())
+        .filter(is_broken)
+        .map(str::to_owned)
+        .collect()
+}
+
+#[test]
+fn no_link_is_broken_and_the_contents_list_every_page() {
+    let pages = files("docs", "md");
+    let contents = prose(&root().join("docs/SUMMARY.md"));
+    for page in pages.iter().filter(|page| !page.ends_with("SUMMARY.md") && !has_moved(page)) {
+        let link = format!("({})", page.strip_prefix(root().join("docs")).unwrap().display());
+        assert!(contents.contains(&link), "docs/SUMMARY.md lacks {link}");
+    }
+    for page in pages.into_iter().chain(["README.md", "CHANGELOG.md"].map(|name| root().join(name))) {
+        assert_eq!(broken_links(&page), [""; 0], "{}", page.display());
+    }
+}
+
+#[test]
+fn the_handbook_can_be_read_in_an_evening() {
+    let contents = prose(&root().join("docs/SUMMARY.md"));
+    let (handbook, _) = contents.split_once("# Recipes").unwrap();
+    let pages = handbook.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+    let texts = pages.map(|page| fs::read_to_string(root().join("docs").join(page)).unwrap());
+    let words: usize = texts.map(|text| text.split_whitespace().count()).sum();
+    assert!(words <= 20_000, "the handbook has {words} words: move rare cases to the reference");
+}
+
+#[test]
+fn the_book_redirects_each_page_that_has_moved() {
+    let script = fs::read_to_string(root().join("packaging/book.sh")).unwrap();
+    for page in files("docs", "md").iter().filter(|page| has_moved(page)) {
+        let address = page.strip_prefix(root().join("docs")).unwrap().with_extension("html");
+        let redirect = format!("\"/{}\" = ", address.display());
+        assert!(script.contains(&redirect), "packaging/book.sh lacks {redirect}");
+    }
+}
+
+#[test]
+fn a_broken_link_would_be_found() {
+    let page = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&page, "# The `a`, b\n[1](#the-a-b) [2](#c) [3](no-such.md)\n```\n# c\n```").unwrap();
+    assert_eq!(broken_links(page.path()), ["#c", "no-such.md"]);
+}
+
+#[test]
+fn the_pages_that_the_program_names_exist() {
+    let sources: String = files("src", "rs").iter().map(|file| fs::read_to_string(file).unwrap()).collect();
+    let words = sources
+        .split(|c: char| !c.is_ascii_alphanumeric() && !"/-.".contains(c))
+        .map(|word| word.trim_end_matches('.'));
+    let pages: BTreeSet<&str> =
+        words.filter(|word| word.starts_with("docs/") && word.ends_with(".md")).collect();
+    assert!(pages.contains("docs/guide/images.md"));
+    pages.iter().for_each(|page| assert!(root().join(page).exists(), "{page}"));
+}
