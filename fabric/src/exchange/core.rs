@@ -74,7 +74,7 @@ use blob::Blob;
 pub use fetch::RequestId;
 use fetch::{FetchState, Flight};
 use grid::Grid;
-use peer::{Peer, Slot};
+use peer::{NeighbourId, Peer};
 use rate::Rate;
 pub use report::{BlobReport, Holding};
 pub use requests::Failure;
@@ -141,9 +141,9 @@ pub struct Core {
     /// The key by which the neighbours know this node, and the number that represents it in [`rank`].
     me: NodeId,
     name: u64,
-    peers: BTreeMap<Slot, Peer>,
-    slots: BTreeMap<NodeId, Slot>,
-    next_slot: Slot,
+    peers: BTreeMap<NeighbourId, Peer>,
+    neighbours: BTreeMap<NodeId, NeighbourId>,
+    next_neighbour: NeighbourId,
     blobs: BTreeMap<BlobId, Blob>,
     /// The running fetches: the highest priority first, then the oldest.
     fetches: BTreeMap<(Reverse<Priority>, u64), BlobId>,
@@ -173,8 +173,8 @@ impl Core {
             me,
             name: rank::name(me),
             peers: BTreeMap::new(),
-            slots: BTreeMap::new(),
-            next_slot: 0,
+            neighbours: BTreeMap::new(),
+            next_neighbour: 0,
             blobs: BTreeMap::new(),
             fetches: BTreeMap::new(),
             flights: BTreeMap::new(),
@@ -207,23 +207,23 @@ impl Core {
 
     /// Adds a neighbour, or changes the hint of a known one. The swarm bounds their number.
     pub fn peer_up(&mut self, now: Time, key: NodeId, hint: PeerHint) {
-        let slot = match self.slots.get(&key) {
-            Some(&slot) => {
-                if let Some(peer) = self.peers.get_mut(&slot) {
+        let neighbour = match self.neighbours.get(&key) {
+            Some(&neighbour) => {
+                if let Some(peer) = self.peers.get_mut(&neighbour) {
                     peer.hint = hint;
                     peer.backoff_until = Time::default();
                 }
-                slot
+                neighbour
             }
             None => {
-                let slot = self.next_slot;
-                self.next_slot += 1;
-                self.slots.insert(key, slot);
-                self.peers.insert(slot, Peer::new(now, key, hint));
-                slot
+                let neighbour = self.next_neighbour;
+                self.next_neighbour += 1;
+                self.neighbours.insert(key, neighbour);
+                self.peers.insert(neighbour, Peer::new(now, key, hint));
+                neighbour
             }
         };
-        self.blobs.values_mut().for_each(|blob| blob.set_far(slot, hint.far));
+        self.blobs.values_mut().for_each(|blob| blob.set_far(neighbour, hint.far));
         let interesting = self.blobs.iter().filter(|(_, blob)| blob.interested);
         let messages =
             interesting.map(|(&blob, _)| Output::Send { to: key, message: Message::Interested { blob } });
@@ -233,8 +233,8 @@ impl Core {
 
     /// Removes a neighbour. Its pending requests go to other neighbours.
     pub fn peer_down(&mut self, now: Time, key: NodeId) {
-        let Some(&slot) = self.slots.get(&key) else { return };
-        self.remove_peer(now, slot);
+        let Some(&neighbour) = self.neighbours.get(&key) else { return };
+        self.remove_peer(now, neighbour);
         let ids: Vec<BlobId> = self.blobs.keys().copied().collect();
         for blob in ids {
             self.spread(now, blob);
@@ -242,19 +242,19 @@ impl Core {
         self.schedule(now);
     }
 
-    fn remove_peer(&mut self, now: Time, slot: Slot) {
-        let Some(peer) = self.peers.get(&slot) else { return };
+    fn remove_peer(&mut self, now: Time, neighbour: NeighbourId) {
+        let Some(peer) = self.peers.get(&neighbour) else { return };
         let key = peer.key;
-        self.drop_flights_of(slot);
+        self.drop_flights_of(neighbour);
         for blob in self.blobs.values_mut() {
-            let shares = blob.views.get(&slot).is_some_and(|view| view.sharing);
+            let shares = blob.views.get(&neighbour).is_some_and(|view| view.sharing);
             if let Some(share) = blob.share.as_mut().filter(|_| shares) {
                 share.lost(now, key);
             }
-            blob.forget(slot);
+            blob.forget(neighbour);
         }
-        self.peers.remove(&slot);
-        self.slots.remove(&key);
+        self.peers.remove(&neighbour);
+        self.neighbours.remove(&key);
     }
 
     /// Serves the chunks `have` of a blob. They are added to those known; a running fetch continues.
@@ -272,12 +272,13 @@ impl Core {
         }
         let mut blob = Blob::new(Arc::clone(grid), have.clone());
         blob.relays = self.relays;
-        self.peers.iter().for_each(|(&slot, peer)| blob.set_far(slot, peer.hint.far));
+        self.peers.iter().for_each(|(&neighbour, peer)| blob.set_far(neighbour, peer.hint.far));
         self.blobs.insert(id, blob);
-        let remembered = |(&slot, peer): (&Slot, &mut Peer)| peer.interests.remove(&id).then_some(slot);
-        let waiting: Vec<Slot> = self.peers.iter_mut().filter_map(remembered).collect();
-        for slot in waiting {
-            self.interest(slot, id, true);
+        let remembered =
+            |(&neighbour, peer): (&NeighbourId, &mut Peer)| peer.interests.remove(&id).then_some(neighbour);
+        let waiting: Vec<NeighbourId> = self.peers.iter_mut().filter_map(remembered).collect();
+        for neighbour in waiting {
+            self.interest(neighbour, id, true);
         }
         self.spread(now, id);
     }
@@ -335,8 +336,8 @@ impl Core {
     pub fn forget(&mut self, now: Time, id: BlobId) {
         self.end_fetch(id);
         if let Some(blob) = self.blobs.remove(&id) {
-            for (slot, view) in &blob.views {
-                if let Some(peer) = self.peers.get_mut(slot) {
+            for (neighbour, view) in &blob.views {
+                if let Some(peer) = self.peers.get_mut(neighbour) {
                     if view.interested {
                         peer.remember(id);
                     }

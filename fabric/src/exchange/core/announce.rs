@@ -22,11 +22,12 @@ pub(crate) struct Announcer {
 impl Announcer {
     /// Adds a new cell that `holders` neighbours, including seeders, also hold; 0 if none of them is in our rack.
     pub(crate) fn add(&mut self, now: Time, cell: u32, holders: u16, tempo: &Tempo) {
-        let due = now.after(match holders {
+        let wait = match holders {
             0 => tempo.sole_wait(),
             1..RARE => tempo.rare_wait(),
             _ => tempo.common_wait(),
-        });
+        };
+        let due = now + wait;
         self.cells.push(cell);
         self.due = Some(self.due.map_or(due, |old| old.min(due)));
     }

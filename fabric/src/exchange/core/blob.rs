@@ -10,7 +10,7 @@ use super::governor::Governor;
 use super::grid::Grid;
 use super::imports::Imports;
 use super::partners::Partners;
-use super::peer::Slot;
+use super::peer::NeighbourId;
 use super::share::Share;
 use super::tempo::{self, Tempo};
 use super::time::Time;
@@ -27,13 +27,13 @@ pub(crate) struct Blob {
     pub(crate) held: u64,
     /// Cells all of whose chunks this node holds.
     pub(crate) cells: Bitfield,
-    pub(crate) views: BTreeMap<Slot, View>,
+    pub(crate) views: BTreeMap<NeighbourId, View>,
     /// For each cell, how many neighbours hold all of it.
     pub(crate) holders: Vec<u16>,
     /// How many cells no neighbour holds.
     pub(crate) unheld: u32,
     /// Neighbours in other racks, and the cells that must come from there.
-    far: BTreeSet<Slot>,
+    far: BTreeSet<NeighbourId>,
     pub(crate) imports: Option<Box<Imports>>,
     pub(crate) fetch: Option<FetchState>,
     /// Cells that are fetched before all others.
@@ -99,16 +99,16 @@ impl Blob {
         if self.imports.is_some() { tempo } else { tempo.with_relays(self.relays) }
     }
 
-    /// Returns the view of neighbour `slot`, a new one if there is none.
-    pub(crate) fn view(&mut self, slot: Slot) -> &mut View {
-        self.views.entry(slot).or_insert_with(|| View::new(&self.grid, self.far.contains(&slot)))
+    /// Returns the view of `neighbour`, a new one if there is none.
+    pub(crate) fn view(&mut self, neighbour: NeighbourId) -> &mut View {
+        self.views.entry(neighbour).or_insert_with(|| View::new(&self.grid, self.far.contains(&neighbour)))
     }
 
-    /// Adds `chunks` to those of neighbour `slot`. `crowd` is true if it fetched them: the governor then counts them
+    /// Adds `chunks` to those of `neighbour`. `crowd` is true if it fetched them: the governor then counts them
     /// as having left the seeders.
-    pub(crate) fn add(&mut self, slot: Slot, chunks: Range<u32>, crowd: bool) {
+    pub(crate) fn add(&mut self, neighbour: NeighbourId, chunks: Range<u32>, crowd: bool) {
         let Self { grid, views, holders, unheld, governor, far, imports, .. } = self;
-        let view = views.entry(slot).or_insert_with(|| View::new(grid, far.contains(&slot)));
+        let view = views.entry(neighbour).or_insert_with(|| View::new(grid, far.contains(&neighbour)));
         let side = view.counted;
         view.add(grid, chunks, |cell| {
             if let Some(imports) = imports {
@@ -119,24 +119,24 @@ impl Blob {
                 *count += 1;
             }
             if crowd {
-                governor.seen(slot, cell);
+                governor.seen(neighbour, cell);
             }
         });
     }
 
-    /// Replaces the chunks of neighbour `slot` by `have`.
-    pub(crate) fn replace(&mut self, slot: Slot, have: &Bitfield) {
-        self.remove(slot, 0..self.grid.chunks());
+    /// Replaces the chunks of `neighbour` by `have`.
+    pub(crate) fn replace(&mut self, neighbour: NeighbourId, have: &Bitfield) {
+        self.remove(neighbour, 0..self.grid.chunks());
         for run in have.runs() {
             // The copy of a seeder does not show what has reached the crowd.
-            self.add(slot, run, !have.is_full());
+            self.add(neighbour, run, !have.is_full());
         }
     }
 
-    /// Removes `chunks` from those of neighbour `slot`.
-    pub(crate) fn remove(&mut self, slot: Slot, chunks: Range<u32>) {
+    /// Removes `chunks` from those of `neighbour`.
+    pub(crate) fn remove(&mut self, neighbour: NeighbourId, chunks: Range<u32>) {
         let Self { grid, views, holders, unheld, imports, .. } = self;
-        if let Some(view) = views.get_mut(&slot) {
+        if let Some(view) = views.get_mut(&neighbour) {
             let side = view.counted;
             view.remove(grid, chunks, |cell| {
                 if let Some(imports) = imports {
@@ -150,27 +150,27 @@ impl Blob {
         }
     }
 
-    /// Forgets neighbour `slot`.
-    pub(crate) fn forget(&mut self, slot: Slot) {
-        self.remove(slot, 0..self.grid.chunks());
-        self.views.remove(&slot);
-        self.far.remove(&slot);
-        self.partners.others.remove(&slot);
+    /// Forgets `neighbour`.
+    pub(crate) fn forget(&mut self, neighbour: NeighbourId) {
+        self.remove(neighbour, 0..self.grid.chunks());
+        self.views.remove(&neighbour);
+        self.far.remove(&neighbour);
+        self.partners.others.remove(&neighbour);
         if let Some(imports) = &mut self.imports {
-            imports.unclaim(slot);
+            imports.unclaim(neighbour);
         }
-        self.governor.lost(slot);
+        self.governor.lost(neighbour);
         if self.governor.governing() {
             self.governor.recount(&self.views, &self.grid);
         }
     }
 
-    /// Records whether neighbour `slot` is in another rack.
-    pub(crate) fn set_far(&mut self, slot: Slot, far: bool) {
+    /// Records whether `neighbour` is in another rack.
+    pub(crate) fn set_far(&mut self, neighbour: NeighbourId, far: bool) {
         if far {
-            self.far.insert(slot);
+            self.far.insert(neighbour);
         } else {
-            self.far.remove(&slot);
+            self.far.remove(&neighbour);
         }
         if far && self.imports.is_none() {
             let mut imports = Imports::new(self.grid.cells());
@@ -179,12 +179,12 @@ impl Blob {
             }
             self.imports = Some(Box::new(imports));
         }
-        self.update_view(slot, |view| view.far = far);
+        self.update_view(neighbour, |view| view.far = far);
     }
 
-    /// Updates the view of neighbour `slot`, and the near and far counts of its cells.
-    pub(crate) fn update_view(&mut self, slot: Slot, change: impl FnOnce(&mut View)) {
-        let Some(view) = self.views.get_mut(&slot) else { return };
+    /// Updates the view of `neighbour`, and the near and far counts of its cells.
+    pub(crate) fn update_view(&mut self, neighbour: NeighbourId, change: impl FnOnce(&mut View)) {
+        let Some(view) = self.views.get_mut(&neighbour) else { return };
         change(view);
         let before = view.counted;
         let now = view.side();
@@ -198,7 +198,7 @@ impl Blob {
                 imports.gained(cell, now);
             }
             if now == Side::Nowhere {
-                imports.unclaim(slot);
+                imports.unclaim(neighbour);
             }
         }
     }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::blob::Blob;
 use super::fetch::span;
 use super::grid::MAX_CELL;
-use super::peer::Slot;
+use super::peer::NeighbourId;
 use super::picker::Picker;
 use super::view::View;
 
@@ -23,10 +23,10 @@ pub(super) struct Asking {
 }
 
 impl Blob {
-    /// Returns the cells to request from neighbour `slot`. Marks it as exhausted if it holds nothing that is needed.
-    pub(super) fn choose(&mut self, slot: Slot, asking: Asking) -> Option<Range<u32>> {
+    /// Returns the cells to request from `neighbour`. Marks it as exhausted if it holds nothing that is needed.
+    pub(super) fn choose(&mut self, neighbour: NeighbourId, asking: Asking) -> Option<Range<u32>> {
         let fetch = self.fetch.as_ref()?;
-        let view = self.views.get_mut(&slot)?;
+        let view = self.views.get_mut(&neighbour)?;
         let grid = &*self.grid;
         // A cell that our own rack holds once is rare, however many nodes hold it in others.
         let holders = match self.imports.as_deref().filter(|_| !view.far) {

@@ -3,18 +3,20 @@
 //! A neighbour that sends a wrong chunk is asked for it again, and must verify it first. One that sends wrong bytes
 //! again lies, and is banned at once. Any other is left alone while it checks its copy, and banned only if it goes on.
 
+use std::time::Duration;
+
 use super::super::ban::{BadChunk, Ban};
 use super::super::event::ExchangeEvent;
 use super::super::message::Message;
 use super::fetch::RequestId;
-use super::peer::Slot;
-use super::time::{MS, Time};
+use super::peer::NeighbourId;
+use super::time::Time;
 use super::{Core, Output};
 use crate::bitfield::Bitfield;
 use crate::id::BlobId;
 
 /// Pause after a neighbour's first damaged answer. It doubles with each further one.
-const FIRST_PAUSE: u64 = 250 * MS;
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
 /// Pauses before the ban. They add up to a minute, in which a node hashes a blob of several gigabytes.
 pub(super) const MAX_PAUSES: u32 = 8;
 
@@ -42,41 +44,47 @@ impl Core {
         let governed = blob.governor.stop();
         self.send_bitfields(id);
         // Only a complete blob is governed.
-        for peer in governed.iter().filter_map(|slot| self.peers.get(slot)) {
+        for peer in governed.iter().filter_map(|neighbour| self.peers.get(neighbour)) {
             self.outputs.push_back(Output::Send { to: peer.key, message: Message::Open { blob: id } });
         }
         self.spread(now, id);
         self.schedule(now);
     }
 
-    /// Reports a wrong chunk of `slot`. Returns why its request has failed.
-    pub(super) fn report_bad_chunk(&mut self, slot: Slot, proof: BadChunk) -> String {
+    /// Reports a wrong chunk of `neighbour`. Returns why its request has failed.
+    pub(super) fn report_bad_chunk(&mut self, neighbour: NeighbourId, proof: BadChunk) -> String {
         let BadChunk { blob, chunk, expected, got } = proof;
-        if let Some(peer) = self.peers.get(&slot).map(|peer| peer.key) {
+        if let Some(peer) = self.peers.get(&neighbour).map(|peer| peer.key) {
             self.event(ExchangeEvent::BadChunk { blob, peer, chunk, expected, got });
         }
         format!("chunk {chunk} had the wrong hash")
     }
 
-    /// Bans `slot` for a wrong chunk.
-    pub(super) fn ban_liar(&mut self, now: Time, slot: Slot, proof: BadChunk) {
+    /// Bans `neighbour` for a wrong chunk.
+    pub(super) fn ban_liar(&mut self, now: Time, neighbour: NeighbourId, proof: BadChunk) {
         let why = format!("chunk {} of blob {} had the wrong hash", proof.chunk, proof.blob);
-        self.ban(now, slot, Ban { why, proof: Some(proof) });
+        self.ban(now, neighbour, Ban { why, proof: Some(proof) });
     }
 
-    /// Gives `slot`, which has answered request `id` with a damaged chunk, time to check its copy.
-    pub(super) fn pause_damaged(&mut self, now: Time, id: RequestId, slot: Slot, proof: BadChunk) {
-        let Some(peer) = self.peers.get_mut(&slot) else { return };
+    /// Gives `neighbour`, which has answered request `id` with a damaged chunk, time to check its copy.
+    pub(super) fn pause_damaged(
+        &mut self,
+        now: Time,
+        id: RequestId,
+        neighbour: NeighbourId,
+        proof: BadChunk,
+    ) {
+        let Some(peer) = self.peers.get_mut(&neighbour) else { return };
         // All requests that were under way at once count as one.
         if id.0 < peer.paused_at {
             return;
         }
         if peer.pauses == MAX_PAUSES {
-            return self.ban_liar(now, slot, proof);
+            return self.ban_liar(now, neighbour, proof);
         }
-        let pause = FIRST_PAUSE << peer.pauses;
+        let pause = FIRST_PAUSE * (1 << peer.pauses);
         peer.pauses += 1;
         peer.paused_at = self.next_id;
-        self.back_off(now, slot, Some(pause));
+        self.back_off(now, neighbour, Some(pause));
     }
 }

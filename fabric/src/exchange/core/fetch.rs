@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
 use super::grid::Grid;
-use super::peer::Slot;
-use super::time::{SECOND, Time};
+use super::peer::NeighbourId;
+use super::time::Time;
 use super::view::View;
 use crate::bitfield::{Bitfield, Run};
 use crate::id::BlobId;
@@ -91,7 +92,7 @@ impl FetchState {
 /// A request under way.
 #[derive(Debug, Clone)]
 pub(crate) struct Flight {
-    pub(crate) slot: Slot,
+    pub(crate) neighbour: NeighbourId,
     pub(crate) blob: BlobId,
     pub(crate) cells: Range<u32>,
     pub(crate) run: Run,
@@ -105,15 +106,15 @@ pub(crate) struct Flight {
 
 impl Flight {
     /// Returns when its cells may be requested from another peer, if no request may take longer than `overdue_after`.
-    pub(crate) fn late_at(&self, overdue_after: u64) -> Time {
-        self.expected.min(self.asked.after(overdue_after))
+    pub(crate) fn late_at(&self, overdue_after: Duration) -> Time {
+        self.expected.min(self.asked + overdue_after)
     }
 }
 
-/// Returns the timeout of a request (µs): several times the expected time, and longer than a slow start or a busy queue
+/// Returns the timeout of a request: several times the expected time, and longer than a slow start or a busy queue
 /// takes.
-pub(crate) fn patience(expected: u64) -> u64 {
-    (2 * SECOND).saturating_add(expected.saturating_mul(4))
+pub(crate) fn patience(expected: Duration) -> Duration {
+    Duration::from_secs(2).saturating_add(expected.saturating_mul(4))
 }
 
 /// Returns the first run of chunks in `cells` that this node lacks and the peer holds.

@@ -17,13 +17,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::time::Duration;
 
 use super::grid::Grid;
-use super::peer::Slot;
+use super::peer::NeighbourId;
 use super::rank::rank;
 use super::rng::Rng;
 use super::tempo::{self, Tempo};
-use super::time::{MS, SECOND, Time};
+use super::time::{Time, divide, rate_of};
 use super::view::View;
 use crate::bitfield::Bitfield;
 
@@ -31,7 +32,7 @@ use crate::bitfield::Bitfield;
 const BLOCKS: u32 = 64;
 const LONGEST_BLOCK: u32 = 32;
 /// Time between two measurements of the pace.
-const SAMPLE: u64 = 30 * MS;
+const SAMPLE: Duration = Duration::from_millis(30);
 /// Fewest stripes under way, in all and for each neighbour that counts as a partner.
 /// With fewer the uplink idles until the first are fetched and announced; with two for each of 32 neighbours on slow
 /// links the last ones wait longer than [`MIN_PATIENCE`], and a third of a copy is sent twice (measured).
@@ -44,13 +45,13 @@ const MAX_PER_PEER: u32 = 8;
 const MAX_FOR_ONE: u32 = 3 * MAX_PER_PEER;
 /// Shortest time after which an offer that was not taken is made to another neighbour. Governing ends when there has
 /// been nobody to make an offer to for this time.
-const MIN_PATIENCE: u64 = SECOND;
+const MIN_PATIENCE: Duration = Duration::from_secs(1);
 /// Shortest time after which a cell that only one neighbour holds is stuck. It is stretched on slow links.
-const MIN_HOP: u64 = 500 * MS;
+const MIN_HOP: Duration = Duration::from_millis(500);
 /// Number of stuck stripes or ignored offers after which a neighbour gets no more offers.
 const MAX_FAULTS: u32 = 4;
 /// The timeouts of offers and of stuck cells are also at least this multiple of the average delay.
-const PATIENCE: u64 = 6;
+const PATIENCE: u32 = 6;
 
 /// A neighbour in the crowd: its cells and its rack.
 #[derive(Debug, Clone, Copy)]
@@ -75,29 +76,31 @@ struct Active {
     order: u64,
     block: u32,
     /// Cells offered and not announced yet: to which neighbour and when.
-    given: BTreeMap<u32, (Slot, Time)>,
+    given: BTreeMap<u32, (NeighbourId, Time)>,
     /// When each neighbour last got an offer. They take turns, so that all uplinks carry the same.
-    offered: BTreeMap<Slot, Time>,
+    offered: BTreeMap<NeighbourId, Time>,
     /// Offered cells under way for each neighbour that knows it is governed.
-    load: BTreeMap<Slot, u32>,
+    load: BTreeMap<NeighbourId, u32>,
     /// Cells that the crowd holds.
     out: Bitfield,
     /// Cells that only one neighbour holds: that neighbour, and since when.
-    single: BTreeMap<u32, (Slot, Time)>,
+    single: BTreeMap<u32, (NeighbourId, Time)>,
     /// The same for cells that have waited too long and were not offered again yet. They do not count as out.
-    stuck: BTreeMap<u32, (Slot, Time)>,
+    stuck: BTreeMap<u32, (NeighbourId, Time)>,
     /// Cells offered to each rack so far.
     racks: BTreeMap<u64, u32>,
     /// Neighbours with stuck cells or ignored offers.
-    faults: BTreeMap<Slot, Faults>,
+    faults: BTreeMap<NeighbourId, Faults>,
     /// Since when there are cells to offer and nobody to offer them to.
     blocked: Option<Time>,
-    /// Microseconds from the first holder of a cell to the second, smoothed.
-    hop: u64,
+    /// Time from the first holder of a cell to the second, smoothed.
+    hop: Duration,
     now: Time,
-    /// Cells per second that reach the crowd, and microseconds from an offer to its first holder, smoothed.
+    /// Cells per second that reach the crowd, smoothed.
     pace: u64,
-    delay: u64,
+    /// Time from an offer to its first holder, smoothed.
+    delay: Duration,
+    /// When the current measurement of the pace began, and the cells that have reached the crowd since.
     sample: (Time, u32),
     /// The highest pace so far, in bytes per second. It shows a slow link, whereas the pace also falls with slow neighbours.
     best_rate: u64,
@@ -141,10 +144,10 @@ impl Governor {
             racks: BTreeMap::new(),
             faults: BTreeMap::new(),
             blocked: None,
-            hop: 0,
+            hop: Duration::ZERO,
             now,
             pace: 0,
-            delay: 0,
+            delay: Duration::ZERO,
             sample: (now, 0),
             best_rate: 0,
         });
@@ -156,12 +159,12 @@ impl Governor {
     }
 
     /// Ends governing and returns the neighbours that were governed.
-    pub(crate) fn stop(&mut self) -> Vec<Slot> {
+    pub(crate) fn stop(&mut self) -> Vec<NeighbourId> {
         self.active.take().map(|active| active.load.into_keys().collect()).unwrap_or_default()
     }
 
-    /// Records that neighbour `slot` in the crowd holds `cell`.
-    pub(crate) fn seen(&mut self, slot: Slot, cell: u32) {
+    /// Records that `neighbour` in the crowd holds `cell`.
+    pub(crate) fn seen(&mut self, neighbour: NeighbourId, cell: u32) {
         let Some(active) = &mut self.active else { return };
         if let Some(first) = active.stuck.remove(&cell) {
             active.out.insert(cell);
@@ -169,28 +172,28 @@ impl Governor {
         }
         if active.out.insert(cell) {
             active.sample.1 += 1;
-            active.single.insert(cell, (slot, active.now));
+            active.single.insert(cell, (neighbour, active.now));
         } else if let Some(&(first, since)) = active.single.get(&cell)
-            && first != slot
+            && first != neighbour
         {
             active.single.remove(&cell);
             active.faults.entry(first).or_default().stuck = 0;
-            active.hop = smooth(active.hop, active.now.since(since));
+            active.hop = smooth(active.hop, active.now - since);
         }
         self.done |= active.out.is_full();
     }
 
-    /// Offers the cells of neighbour `slot`, which is gone, to others.
-    pub(crate) fn lost(&mut self, slot: Slot) {
+    /// Offers the cells of `neighbour`, which is gone, to others.
+    pub(crate) fn lost(&mut self, neighbour: NeighbourId) {
         let Some(active) = &mut self.active else { return };
-        active.offered.remove(&slot);
-        active.load.remove(&slot);
-        active.faults.remove(&slot);
-        for (cell, _) in active.stuck.extract_if(.., |_, (holder, _)| *holder == slot) {
+        active.offered.remove(&neighbour);
+        active.load.remove(&neighbour);
+        active.faults.remove(&neighbour);
+        for (cell, _) in active.stuck.extract_if(.., |_, (holder, _)| *holder == neighbour) {
             active.fresh.push_front(cell);
         }
         let back: Vec<u32> =
-            active.given.iter().filter(|(_, given)| given.0 == slot).map(|(&cell, _)| cell).collect();
+            active.given.iter().filter(|(_, given)| given.0 == neighbour).map(|(&cell, _)| cell).collect();
         for cell in back {
             active.given.remove(&cell);
             active.fresh.push_front(cell);
@@ -198,7 +201,7 @@ impl Governor {
     }
 
     /// Offers cells again that no neighbour holds any more.
-    pub(crate) fn recount(&mut self, views: &BTreeMap<Slot, View>, grid: &Grid) {
+    pub(crate) fn recount(&mut self, views: &BTreeMap<NeighbourId, View>, grid: &Grid) {
         let Some(active) = &mut self.active else { return };
         let out = crowd_has(views, grid);
         let lost: Vec<u32> = active.out.iter().filter(|&cell| !out.has(cell)).collect();
@@ -220,10 +223,10 @@ impl Governor {
     pub(crate) fn offers(
         &mut self,
         now: Time,
-        crowd: &BTreeMap<Slot, Fetcher<'_>>,
+        crowd: &BTreeMap<NeighbourId, Fetcher<'_>>,
         grid: &Grid,
         early: Option<&Bitfield>,
-    ) -> BTreeMap<Slot, Vec<u32>> {
+    ) -> BTreeMap<NeighbourId, Vec<u32>> {
         let mut offers = BTreeMap::new();
         let Some(active) = &mut self.active else { return offers };
         active.settle(now);
@@ -234,36 +237,37 @@ impl Governor {
         let partners = tempo::fan_out(rate, crowd.len(), has_racks);
         let tempo = Tempo::new(grid, rate, bytes(active.fresh.len() as u64), partners);
         active.unstick(now, early, tempo::stretch(MIN_HOP, active.best_rate));
-        for &slot in crowd.keys() {
-            if let std::collections::btree_map::Entry::Vacant(entry) = active.load.entry(slot) {
+        for &neighbour in crowd.keys() {
+            if let std::collections::btree_map::Entry::Vacant(entry) = active.load.entry(neighbour) {
                 entry.insert(0);
-                offers.insert(slot, Vec::new());
+                offers.insert(neighbour, Vec::new());
             }
         }
-        let trusted = crowd.keys().filter(|&&slot| active.most(slot) > 0).count();
+        let trusted = crowd.keys().filter(|&&neighbour| active.most(neighbour) > 0).count();
         let ahead = u32::try_from(tempo.offered(has_racks) / grid.cell_bytes()).unwrap_or(u32::MAX);
         let stripe = tempo.stripe();
         let limit = limit(trusted.min(partners), stripe, ahead);
         active.arrange(stripe, early);
-        let lacks = |slot, cell| crowd.get(&slot).is_some_and(|fetcher| !fetcher.view.cells.has(cell));
+        let lacks =
+            |neighbour, cell| crowd.get(&neighbour).is_some_and(|fetcher| !fetcher.view.cells.has(cell));
         while active.given.len() < limit as usize {
             let Some(cell) = active.next_fresh() else { break };
-            let willing = active
-                .load
-                .iter()
-                .filter(|&(&slot, &load)| load < active.most(slot) * stripe && lacks(slot, cell));
-            let rack = |slot| crowd.get(&slot).map_or(0, |fetcher| fetcher.rack);
-            let given = |slot| active.racks.get(&rack(slot)).copied().unwrap_or(0);
-            let next = willing.min_by_key(|&(&slot, &load)| (given(slot), load, active.offered.get(&slot)));
-            let Some(slot) = next.map(|(&slot, _)| slot) else {
+            let willing = active.load.iter().filter(|&(&neighbour, &load)| {
+                load < active.most(neighbour) * stripe && lacks(neighbour, cell)
+            });
+            let rack = |neighbour| crowd.get(&neighbour).map_or(0, |fetcher| fetcher.rack);
+            let given = |neighbour| active.racks.get(&rack(neighbour)).copied().unwrap_or(0);
+            let next = willing
+                .min_by_key(|&(&neighbour, &load)| (given(neighbour), load, active.offered.get(&neighbour)));
+            let Some(neighbour) = next.map(|(&neighbour, _)| neighbour) else {
                 active.fresh.push_front(cell);
                 let since = *active.blocked.get_or_insert(now);
-                self.done = active.given.is_empty() || now.since(since) >= MIN_PATIENCE;
+                self.done = active.given.is_empty() || now - since >= MIN_PATIENCE;
                 return offers;
             };
-            let cells = active.give(now, slot, cell..cell + stripe, |cell| lacks(slot, cell));
-            *active.racks.entry(rack(slot)).or_default() += cells.end - cells.start;
-            offers.entry(slot).or_default().extend(cells);
+            let cells = active.give(now, neighbour, cell..cell + stripe, |cell| lacks(neighbour, cell));
+            *active.racks.entry(rack(neighbour)).or_default() += cells.end - cells.start;
+            offers.entry(neighbour).or_default().extend(cells);
         }
         active.blocked = None;
         offers
@@ -272,8 +276,8 @@ impl Governor {
     /// Returns when the oldest offer expires, or governing ends because no neighbour may get offers.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let active = self.active.as_ref()?;
-        let oldest = active.given.values().map(|given| given.1.after(active.patience())).min();
-        oldest.into_iter().chain(active.blocked.map(|since| since.after(MIN_PATIENCE))).min()
+        let oldest = active.given.values().map(|given| given.1 + active.patience()).min();
+        oldest.into_iter().chain(active.blocked.map(|since| since + MIN_PATIENCE)).min()
     }
 }
 
@@ -292,26 +296,32 @@ impl Active {
         }
     }
 
-    /// Offers the first of `cells` to `slot`, and the following ones as far as they are next and it `lacks` them.
-    fn give(&mut self, now: Time, slot: Slot, cells: Range<u32>, lacks: impl Fn(u32) -> bool) -> Range<u32> {
+    /// Offers the first of `cells` to `neighbour`, and the following ones as far as they are next and it `lacks` them.
+    fn give(
+        &mut self,
+        now: Time,
+        neighbour: NeighbourId,
+        cells: Range<u32>,
+        lacks: impl Fn(u32) -> bool,
+    ) -> Range<u32> {
         let mut end = cells.start + 1;
         let joins = |next: u32, end| next == end && end < cells.end && !self.out.has(end) && lacks(end);
         while self.fresh.pop_front_if(|next| joins(*next, end)).is_some() {
             end += 1;
         }
-        self.given.extend((cells.start..end).map(|cell| (cell, (slot, now))));
-        *self.load.entry(slot).or_default() += end - cells.start;
-        self.offered.insert(slot, now);
+        self.given.extend((cells.start..end).map(|cell| (cell, (neighbour, now))));
+        *self.load.entry(neighbour).or_default() += end - cells.start;
+        self.offered.insert(neighbour, now);
         cells.start..end
     }
 
-    /// Returns how many stripes `slot` may have under way.
-    fn most(&self, slot: Slot) -> u32 {
-        let faults = self.faults.get(&slot).map_or(0, |faults| faults.stuck.max(faults.ignored));
+    /// Returns how many stripes `neighbour` may have under way.
+    fn most(&self, neighbour: NeighbourId) -> u32 {
+        let faults = self.faults.get(&neighbour).map_or(0, |faults| faults.stuck.max(faults.ignored));
         if faults < MAX_FAULTS { MAX_FOR_ONE } else { 0 }
     }
 
-    fn patience(&self) -> u64 {
+    fn patience(&self) -> Duration {
         self.delay.saturating_mul(PATIENCE).max(tempo::stretch(MIN_PATIENCE, self.best_rate))
     }
 
@@ -328,20 +338,20 @@ impl Active {
     }
 
     /// Finds stuck cells. Machines wait for the `early` ones, so those are offered again at once.
-    fn unstick(&mut self, now: Time, early: Option<&Bitfield>, least_wait: u64) {
+    fn unstick(&mut self, now: Time, early: Option<&Bitfield>, least_wait: Duration) {
         let wait = self.hop.saturating_mul(PATIENCE).max(least_wait);
-        let stuck: Vec<_> = self.single.extract_if(.., |_, (_, since)| now.since(*since) >= wait).collect();
+        let stuck: Vec<_> = self.single.extract_if(.., |_, (_, since)| now - *since >= wait).collect();
         // Descending, so that a stripe is offered again in one piece.
         let mut previous = None;
-        for (cell, (slot, since)) in stuck.into_iter().rev() {
+        for (cell, (neighbour, since)) in stuck.into_iter().rev() {
             self.out.remove(cell);
             if early.is_some_and(|early| early.has(cell)) {
                 self.fresh.push_front(cell);
             } else {
-                self.stuck.insert(cell, (slot, since));
+                self.stuck.insert(cell, (neighbour, since));
             }
-            let is_new_stripe = previous.replace((cell, slot)) != Some((cell + 1, slot));
-            self.faults.entry(slot).or_default().stuck += u32::from(is_new_stripe);
+            let is_new_stripe = previous.replace((cell, neighbour)) != Some((cell + 1, neighbour));
+            self.faults.entry(neighbour).or_default().stuck += u32::from(is_new_stripe);
         }
     }
 
@@ -351,36 +361,37 @@ impl Active {
         let patience = self.patience();
         let out = &self.out;
         let mut over = Vec::new();
-        for (&cell, &(slot, at)) in &self.given {
+        for (&cell, &(neighbour, at)) in &self.given {
             if out.has(cell) {
-                over.push((cell, slot, Some(now.since(at))));
-            } else if now.since(at) >= patience {
-                over.push((cell, slot, None));
+                over.push((cell, neighbour, Some(now - at)));
+            } else if now - at >= patience {
+                over.push((cell, neighbour, None));
             }
         }
         let mut next_of_stripe = None;
-        for (cell, slot, delay) in over {
+        for (cell, neighbour, delay) in over {
             self.given.remove(&cell);
-            if let Some(load) = self.load.get_mut(&slot) {
+            if let Some(load) = self.load.get_mut(&neighbour) {
                 *load = load.saturating_sub(1);
             }
-            let faults = self.faults.entry(slot).or_default();
+            let faults = self.faults.entry(neighbour).or_default();
             match delay {
                 Some(delay) => {
                     faults.ignored = 0;
                     self.delay = smooth(self.delay, delay);
                 }
                 None => {
-                    let is_new_stripe = next_of_stripe.replace((cell + 1, slot)) != Some((cell, slot));
+                    let is_new_stripe =
+                        next_of_stripe.replace((cell + 1, neighbour)) != Some((cell, neighbour));
                     faults.ignored += u32::from(is_new_stripe);
                     self.fresh.push_back(cell);
                 }
             }
         }
         let (since, count) = self.sample;
-        let elapsed = now.since(since);
+        let elapsed = now - since;
         if elapsed >= SAMPLE {
-            let pace = u64::from(count) * SECOND / elapsed;
+            let pace = rate_of(count.into(), elapsed);
             self.pace = if self.pace == 0 { pace } else { self.pace - self.pace / 4 + pace / 4 };
             self.sample = (now, 0);
         }
@@ -395,12 +406,13 @@ fn limit(trusted: usize, stripe: u32, ahead: u32) -> u32 {
     ahead.clamp(least.saturating_mul(stripe), most.saturating_mul(stripe))
 }
 
-fn smooth(old: u64, sample: u64) -> u64 {
-    if old == 0 { sample } else { old - old / 8 + sample / 8 }
+/// Returns the exponentially weighted moving average, with the weight that TCP gives a round trip (RFC 6298).
+fn smooth(old: Duration, sample: Duration) -> Duration {
+    if old.is_zero() { sample } else { old - divide(old, 8) + divide(sample, 8) }
 }
 
 /// Returns the cells that at least one neighbour without a whole copy holds.
-pub(crate) fn crowd_has(views: &BTreeMap<Slot, View>, grid: &Grid) -> Bitfield {
+pub(crate) fn crowd_has(views: &BTreeMap<NeighbourId, View>, grid: &Grid) -> Bitfield {
     let mut out = Bitfield::empty(grid.cells());
     for view in views.values().filter(|view| !view.complete()) {
         view.cells.iter().for_each(|cell| {
@@ -412,6 +424,7 @@ pub(crate) fn crowd_has(views: &BTreeMap<Slot, View>, grid: &Grid) -> Bitfield {
 
 #[cfg(test)]
 mod tests {
+    use super::super::time::SECOND;
     use super::*;
 
     /// 40 neighbours take what they are offered, and pass nothing on. Returns the cells in the order of their offers.
@@ -420,16 +433,18 @@ mod tests {
             crate::exchange::sim::grid(crate::id::BlobId(crate::id::Hash::of(b"blob")), vec![32 << 10; 64]);
         let mut governor = Governor::default();
         let mut order = Vec::new();
-        let mut views: BTreeMap<Slot, View> = (0..40).map(|slot| (slot, View::new(&grid, false))).collect();
+        let mut views: BTreeMap<NeighbourId, View> =
+            (0..40).map(|neighbour| (neighbour, View::new(&grid, false))).collect();
         governor.start(Time(0), Bitfield::empty(64), &mut Rng::new(1));
         for second in 0..8 {
-            let crowd = views.iter().map(|(&slot, view)| (slot, Fetcher { view, rack: 0 })).collect();
-            for (slot, cells) in governor.offers(Time(second * SECOND), &crowd, &grid, early) {
+            let crowd =
+                views.iter().map(|(&neighbour, view)| (neighbour, Fetcher { view, rack: 0 })).collect();
+            for (neighbour, cells) in governor.offers(Time(second * SECOND), &crowd, &grid, early) {
                 for cell in cells {
                     views
-                        .get_mut(&slot)
+                        .get_mut(&neighbour)
                         .unwrap()
-                        .add(&grid, cell..cell + 1, |cell| governor.seen(slot, cell));
+                        .add(&grid, cell..cell + 1, |cell| governor.seen(neighbour, cell));
                     order.push((second, cell));
                 }
             }

@@ -3,12 +3,13 @@
 //! [`imports`](super::imports) describes the rule.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use super::blob::Blob;
 use super::imports::Imports;
-use super::peer::Slot;
+use super::peer::NeighbourId;
 use super::rank::{self, rank};
-use super::time::{MS, Time};
+use super::time::Time;
 use super::view::{Side, View};
 use super::{Core, Output};
 use crate::bitfield::{Bitfield, Run};
@@ -17,15 +18,15 @@ use crate::id::BlobId;
 
 /// A claim that arrives so soon after our own request has crossed ours: both nodes began at once.
 /// It does not follow the [lag](super::lag): the answer is on its way by then, and a cancellation costs a connection.
-const CROSSING: u64 = 150 * MS;
+const CROSSING: Duration = Duration::from_millis(150);
 
 /// Number of requests to other racks that have priority: the rack waits for cells that only this node was to fetch.
 const URGENT: u32 = 2;
 
 impl Blob {
-    /// Whether neighbour `slot` is in another rack.
-    pub(crate) fn is_far(&self, slot: Slot) -> bool {
-        self.views.get(&slot).is_some_and(|view| view.far)
+    /// Whether `neighbour` is in another rack.
+    pub(crate) fn is_far(&self, neighbour: NeighbourId) -> bool {
+        self.views.get(&neighbour).is_some_and(|view| view.far)
     }
 
     /// Whether cells may be imported and few requests for such cells are under way.
@@ -42,22 +43,22 @@ impl Blob {
         self.imports.as_deref().is_some_and(|imports| imports.needs_update(now))
     }
 
-    /// Handles the claim of neighbour `slot` that it fetches `cells`.
+    /// Handles the claim of `neighbour` that it fetches `cells`.
     /// The claim counts only if the neighbour is in our rack and is reliable.
-    pub(crate) fn claimed(&mut self, now: Time, slot: Slot, cells: Range<u32>) {
-        let near = self.views.get(&slot).is_some_and(|view| view.side() == Side::Near);
+    pub(crate) fn claimed(&mut self, now: Time, neighbour: NeighbourId, cells: Range<u32>) {
+        let near = self.views.get(&neighbour).is_some_and(|view| view.side() == Side::Near);
         let Some(imports) = self.imports.as_mut().filter(|_| near) else { return };
         imports.lag.claimed(now, cells.clone());
         for cell in cells {
             if !self.cells.has(cell) && !imports.is_near(cell) {
-                imports.claim(now, slot, cell);
+                imports.claim(now, neighbour, cell);
             }
         }
     }
 
-    /// Handles the end of a request for `cells` to `slot`.
-    pub(crate) fn import_over(&mut self, slot: Slot, cells: Range<u32>) {
-        let far = self.is_far(slot);
+    /// Handles the end of a request for `cells` to `neighbour`.
+    pub(crate) fn import_over(&mut self, neighbour: NeighbourId, cells: Range<u32>) {
+        let far = self.is_far(neighbour);
         if let Some(imports) = &mut self.imports {
             imports.under_way -= u32::from(far && imports.under_way > 0);
             imports.reconsider(cells.filter(|&cell| far || !self.cells.has(cell)));
@@ -74,21 +75,23 @@ impl Core {
         let Some(fetch) = &blob.fetch else { return };
         let fetches = |view: &View| view.side() == Side::Near && view.fetching();
         let mates = blob.views.iter().filter(|(_, view)| fetches(view));
-        let mates: Vec<u64> =
-            mates.filter_map(|(slot, _)| peers.get(slot)).map(|peer| rank::name(peer.key)).collect();
+        let mates: Vec<u64> = mates
+            .filter_map(|(neighbour, _)| peers.get(neighbour))
+            .map(|peer| rank::name(peer.key))
+            .collect();
         let any_eligible = imports.update_eligible(now, |cell| {
             let wanted = fetch.missing.has(cell) && !fetch.busy.has(cell);
             let ours = rank(*name, cell);
-            wanted.then(|| mates.iter().filter(|&&mate| rank(mate, cell) < ours).count() as u64)
+            wanted.then(|| mates.iter().filter(|&&mate| rank(mate, cell) < ours).count() as u32)
         });
         if any_eligible {
             blob.views.values_mut().filter(|view| view.far).for_each(|view| view.exhausted = false);
         }
     }
 
-    /// Tells our rack that this node fetches `run`, if neighbour `slot` is in another rack.
-    pub(super) fn announce_import(&mut self, now: Time, id: BlobId, slot: Slot, run: Run) {
-        let Some(blob) = self.blobs.get_mut(&id).filter(|blob| blob.is_far(slot)) else { return };
+    /// Tells our rack that this node fetches `run`, if `neighbour` is in another rack.
+    pub(super) fn announce_import(&mut self, now: Time, id: BlobId, neighbour: NeighbourId, run: Run) {
+        let Some(blob) = self.blobs.get_mut(&id).filter(|blob| blob.is_far(neighbour)) else { return };
         let cells = blob.grid.cells_of(run.chunks());
         let Some(imports) = &mut blob.imports else { return };
         imports.under_way += 1;
@@ -103,22 +106,30 @@ impl Core {
         }
     }
 
-    /// Cancels imports that neighbour `slot` began at the same moment, if it ranks before this node.
+    /// Cancels imports that `neighbour` began at the same moment, if it ranks before this node.
     ///
     /// Little of the answer has arrived by then, because the neighbours' uplinks are busy.
-    pub(super) fn cancel_crossed_imports(&mut self, now: Time, id: BlobId, slot: Slot, claimed: &Bitfield) {
+    pub(super) fn cancel_crossed_imports(
+        &mut self,
+        now: Time,
+        id: BlobId,
+        neighbour: NeighbourId,
+        claimed: &Bitfield,
+    ) {
         let Some(blob) = self.blobs.get(&id) else { return };
-        let Some(mate) = self.peers.get(&slot) else { return };
-        if blob.fetch.is_none() || blob.is_far(slot) {
+        let Some(mate) = self.peers.get(&neighbour) else { return };
+        if blob.fetch.is_none() || blob.is_far(neighbour) {
             return;
         }
         let mate = rank::name(mate.key);
-        let imported = |slot: Slot| blob.views.get(&slot).is_some_and(|view| view.far && !view.governed);
+        let imported = |neighbour: NeighbourId| {
+            blob.views.get(&neighbour).is_some_and(|view| view.far && !view.governed)
+        };
         let theirs = |cell: u32| claimed.has(cell) && rank(mate, cell) < rank(self.name, cell);
         let crossed = self.flights.iter().filter(|(_, flight)| {
             flight.blob == id
-                && now.since(flight.asked) < CROSSING
-                && imported(flight.slot)
+                && now - flight.asked < CROSSING
+                && imported(flight.neighbour)
                 && flight.cells.clone().all(theirs)
         });
         let crossed = crossed.map(|(&id, _)| id).collect();

@@ -13,10 +13,11 @@
 //! does not count as a holder until it delivers again. Memory is bounded by the number of cells, whatever neighbours send.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::lag::Lag;
-use super::peer::Slot;
-use super::time::{MS, SECOND, Time};
+use super::peer::NeighbourId;
+use super::time::Time;
 use super::view::Side;
 use crate::bitfield::Bitfield;
 
@@ -25,18 +26,18 @@ use crate::bitfield::Bitfield;
 /// each turn, still imports a tenth of the cells twice, and the last node finishes 4 per cent later.
 ///
 /// It does not follow the rate, because a claim is no faster on a fast link. The first node in the order does not wait.
-const STEP: u64 = 5 * MS;
+const STEP: Duration = Duration::from_millis(5);
 /// Turns after which every node may import: most nodes see only some of the other racks, perhaps not those with the
 /// first turns.
-const MAX_TURNS: u64 = 10;
+const MAX_TURNS: u32 = 10;
 /// Time after which a claim ends if the cell has not arrived, without lag.
-const CLAIM: u64 = 3 * SECOND;
+const CLAIM: Duration = Duration::from_secs(3);
 /// Lags that a turn lasts longer: the announcement of the cell must reach the node before, and its claim must return.
-const LAGS_IN_STEP: u64 = 3;
+const LAGS_IN_STEP: u32 = 3;
 /// Lags that a claim lasts longer: the request, the answer and the announcement of the cell wait too.
-const LAGS_IN_CLAIM: u64 = 4;
+const LAGS_IN_CLAIM: u32 = 4;
 /// Longest wait for a turn, however many nodes come before and whatever the lag.
-const LONGEST_WAIT: u64 = 10 * SECOND;
+const LONGEST_WAIT: Duration = Duration::from_secs(10);
 
 /// The imports of one blob. Exists only if a neighbour is in another rack.
 #[derive(Debug)]
@@ -52,7 +53,7 @@ pub(crate) struct Imports {
     due: BTreeSet<(Time, u32)>,
     waiting: BTreeMap<u32, Time>,
     /// Cells that neighbours in our rack are importing: which neighbour, and until when the claim counts.
-    claims: BTreeMap<u32, (Slot, Time)>,
+    claims: BTreeMap<u32, (NeighbourId, Time)>,
     /// The expiry times of these claims, sorted.
     ends: BTreeSet<(Time, u32)>,
     /// Cells that did not arrive before their claim ended.
@@ -91,7 +92,7 @@ impl Imports {
 
     /// Returns the cells to import before others, if claims lag: all nodes would choose the same rare ones.
     pub(crate) fn preferred(&self) -> Option<&Bitfield> {
-        (self.lag.micros() > 0).then_some(&self.ours)
+        (!self.lag.excess().is_zero()).then_some(&self.ours)
     }
 
     /// Returns how many neighbours in our rack hold `cell`.
@@ -148,21 +149,21 @@ impl Imports {
         }
     }
 
-    /// Records that neighbour `slot` in our rack imports `cell`. Further claims do not extend the first.
-    pub(crate) fn claim(&mut self, now: Time, slot: Slot, cell: u32) {
+    /// Records that `neighbour` in our rack imports `cell`. Further claims do not extend the first.
+    pub(crate) fn claim(&mut self, now: Time, neighbour: NeighbourId, cell: u32) {
         if self.failed.has(cell) {
             return;
         }
         self.make_ineligible(cell);
-        let lasts = CLAIM + LAGS_IN_CLAIM * self.lag.micros();
-        let until = self.claims.get(&cell).map_or(now.after(lasts), |&(_, until)| until);
-        self.claims.insert(cell, (slot, until));
+        let lasts = CLAIM + LAGS_IN_CLAIM * self.lag.excess();
+        let until = self.claims.get(&cell).map_or(now + lasts, |&(_, until)| until);
+        self.claims.insert(cell, (neighbour, until));
         self.ends.insert((until, cell));
     }
 
-    /// Ends the claims of neighbour `slot`: other nodes must import its cells.
-    pub(crate) fn unclaim(&mut self, slot: Slot) {
-        let claimed = self.claims.iter().filter(|(_, claim)| claim.0 == slot);
+    /// Ends the claims of `neighbour`: other nodes must import its cells.
+    pub(crate) fn unclaim(&mut self, neighbour: NeighbourId) {
+        let claimed = self.claims.iter().filter(|(_, claim)| claim.0 == neighbour);
         let claimed: Vec<u32> = claimed.map(|(&cell, _)| cell).collect();
         for cell in claimed {
             self.end_claim(cell);
@@ -201,14 +202,14 @@ impl Imports {
 
     /// Allows the import of cells whose turn has come; true if there are any.
     /// `turn` returns the number of turns to wait for a cell, `None` if this node does not need it.
-    pub(crate) fn update_eligible(&mut self, now: Time, turn: impl Fn(u32) -> Option<u64>) -> bool {
+    pub(crate) fn update_eligible(&mut self, now: Time, turn: impl Fn(u32) -> Option<u32>) -> bool {
         while let Some(&(_, cell)) = self.ends.first().filter(|&&(at, _)| at <= now) {
             self.end_claim(cell);
             self.failed.insert(cell);
             self.changed.insert(cell);
         }
         if self.changed.count() > 0 {
-            let step = STEP + LAGS_IN_STEP * self.lag.micros();
+            let step = STEP + LAGS_IN_STEP * self.lag.excess();
             let none = Bitfield::empty(self.changed.len());
             for cell in std::mem::replace(&mut self.changed, none).iter() {
                 let open = self.far.get(cell as usize).is_some_and(|&count| count > 0)
@@ -222,7 +223,7 @@ impl Imports {
                     } else {
                         self.ours.remove(cell);
                     }
-                    let at = now.after((turns.min(MAX_TURNS) * step).min(LONGEST_WAIT));
+                    let at = now + (turns.min(MAX_TURNS) * step).min(LONGEST_WAIT);
                     self.waiting.insert(cell, at);
                     self.due.insert((at, cell));
                 }
@@ -258,7 +259,7 @@ mod tests {
             imports.claim(now, 1, 0);
             imports.update_eligible(now, |_| Some(0))
         });
-        assert_eq!(eligible, Some(Time(CLAIM)));
+        assert_eq!(eligible, Some(CLAIM.into()));
     }
 
     /// Returns the imports of two cells, after a neighbour has claimed the second as late as counts, again and again.
@@ -266,7 +267,7 @@ mod tests {
         let mut imports = Imports::new(2);
         for _ in 0..100 {
             imports.lag.importing(Time(0), 1..2);
-            imports.lag.claimed(Time(lag::LONGEST), 1..2);
+            imports.lag.claimed(lag::LONGEST.into(), 1..2);
         }
         imports.gained(0, Side::Far);
         imports
@@ -276,15 +277,15 @@ mod tests {
     fn late_claims_lengthen_a_claim_within_a_bound() {
         let mut imports = with_highest_lag();
         imports.claim(Time(0), 1, 0);
-        assert!(!imports.update_eligible(Time(2 * CLAIM), |_| Some(0)));
-        assert!(imports.update_eligible(Time(15 * SECOND), |_| Some(0)));
+        assert!(!imports.update_eligible((2 * CLAIM).into(), |_| Some(0)));
+        assert!(imports.update_eligible(Duration::from_secs(15).into(), |_| Some(0)));
     }
 
     #[test]
     fn late_claims_lengthen_the_turns_within_a_bound() {
         let mut imports = with_highest_lag();
         assert!(!imports.update_eligible(Time(0), |_| Some(MAX_TURNS)));
-        assert_eq!(imports.deadline(), Some(Time(LONGEST_WAIT)));
+        assert_eq!(imports.deadline(), Some(LONGEST_WAIT.into()));
     }
 
     /// A neighbour can repeat its claims and drop its chunks as often as it likes.

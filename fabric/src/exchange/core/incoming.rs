@@ -2,7 +2,7 @@
 
 use super::super::ban::Ban;
 use super::super::message::Message;
-use super::peer::Slot;
+use super::peer::NeighbourId;
 use super::share::RULE;
 use super::time::Time;
 use super::{Core, Output};
@@ -15,27 +15,27 @@ const MESSAGE: u64 = 16;
 impl Core {
     /// Handles a message from `key`. Ignores unknown peers and unknown blobs, but remembers interest in the latter.
     pub fn message(&mut self, now: Time, key: NodeId, message: &Message) {
-        let Some(&slot) = self.slots.get(&key) else { return };
+        let Some(&neighbour) = self.neighbours.get(&key) else { return };
         let id = message.blob();
-        if let Err(why) = self.check(now, slot, message) {
-            return self.offence(now, slot, why);
+        if let Err(why) = self.check(now, neighbour, message) {
+            return self.offence(now, neighbour, why);
         }
-        let had_chunks = self.has_chunks(slot, id);
+        let had_chunks = self.has_chunks(neighbour, id);
         match message {
-            Message::Interested { .. } => self.interest(slot, id, true),
-            Message::NotInterested { .. } => self.interest(slot, id, false),
-            _ => self.apply(now, slot, message),
+            Message::Interested { .. } => self.interest(neighbour, id, true),
+            Message::NotInterested { .. } => self.interest(neighbour, id, false),
+            _ => self.apply(now, neighbour, message),
         }
         self.spread(now, id);
-        if had_chunks && self.has_chunks(slot, id) {
-            self.schedule_one(now, id, slot);
+        if had_chunks && self.has_chunks(neighbour, id) {
+            self.schedule_one(now, id, neighbour);
         } else {
             self.schedule(now);
         }
     }
 
     /// Checks that a message fits the blob, and that its sender causes no more work than an honest one.
-    fn check(&mut self, now: Time, slot: Slot, message: &Message) -> Result<(), &'static str> {
+    fn check(&mut self, now: Time, neighbour: NeighbourId, message: &Message) -> Result<(), &'static str> {
         let Some(grid) = self.blobs.get(&message.blob()).map(|blob| &blob.grid) else { return Ok(()) };
         if runs(message).iter().any(|&run| !grid.contains(run)) {
             return Err("a run outside the blob");
@@ -51,12 +51,12 @@ impl Core {
             | Message::Open { .. } => grid.cells().into(),
             _ => runs(message).iter().map(|run| grid.cells_of(run.chunks()).len() as u64).sum(),
         };
-        let honest = self.peers.get_mut(&slot).is_none_or(|peer| peer.charge(now, MESSAGE + cells));
+        let honest = self.peers.get_mut(&neighbour).is_none_or(|peer| peer.charge(now, MESSAGE + cells));
         honest.then_some(()).ok_or("too many changes in a short time")
     }
 
-    /// Updates the view of `slot` according to a message that was checked.
-    fn apply(&mut self, now: Time, slot: Slot, message: &Message) {
+    /// Updates the view of `neighbour` according to a message that was checked.
+    fn apply(&mut self, now: Time, neighbour: NeighbourId, message: &Message) {
         let id = message.blob();
         let runs = runs(message);
         if let Message::Fetching { .. } = message
@@ -66,62 +66,65 @@ impl Core {
             for run in runs {
                 claimed.insert_all(blob.grid.cells_of(run.chunks()));
             }
-            self.cancel_crossed_imports(now, id, slot, &claimed);
+            self.cancel_crossed_imports(now, id, neighbour, &claimed);
         }
         let Some(blob) = self.blobs.get_mut(&id) else { return };
-        let Some(peer) = self.peers.get(&slot) else { return };
+        let Some(peer) = self.peers.get(&neighbour) else { return };
         match message {
-            Message::Bitfield { have, .. } => blob.replace(slot, have),
-            Message::Have { .. } => runs.iter().for_each(|run| blob.add(slot, run.chunks(), true)),
+            Message::Bitfield { have, .. } => blob.replace(neighbour, have),
+            Message::Have { .. } => runs.iter().for_each(|run| blob.add(neighbour, run.chunks(), true)),
             Message::Dropped { .. } => {
-                blob.view(slot).sharing = false;
-                blob.remove(slot, 0..blob.grid.chunks());
+                blob.view(neighbour).sharing = false;
+                blob.remove(neighbour, 0..blob.grid.chunks());
             }
             Message::Fetching { .. } => {
                 for run in runs {
-                    blob.claimed(now, slot, blob.grid.cells_of(run.chunks()));
+                    blob.claimed(now, neighbour, blob.grid.cells_of(run.chunks()));
                 }
             }
             Message::Offer { .. } => {
-                blob.view(slot);
-                blob.update_view(slot, |view| view.governed = true);
+                blob.view(neighbour);
+                blob.update_view(neighbour, |view| view.governed = true);
                 for run in runs {
                     let cells = blob.grid.cells_of(run.chunks());
-                    blob.view(slot).offer(cells);
+                    blob.view(neighbour).offer(cells);
                 }
             }
-            Message::Open { .. } => blob.update_view(slot, |view| {
+            Message::Open { .. } => blob.update_view(neighbour, |view| {
                 view.opened |= std::mem::take(&mut view.governed);
                 view.offers.clear();
                 view.exhausted = false;
             }),
             Message::Sharing { rule, .. } => {
-                blob.view(slot).sharing = *rule == RULE;
+                blob.view(neighbour).sharing = *rule == RULE;
                 if let Some(share) = &mut blob.share {
                     share.found(peer.key);
                 }
             }
-            Message::Quiet { .. } => blob.view(slot).quiet = true,
+            Message::Quiet { .. } => blob.view(neighbour).quiet = true,
             Message::Interested { .. } | Message::NotInterested { .. } => {}
         }
     }
 
-    /// Whether `slot` holds chunks of `id`.
-    fn has_chunks(&self, slot: Slot, id: BlobId) -> bool {
-        self.blobs.get(&id).and_then(|blob| blob.views.get(&slot)).is_some_and(|view| view.have.count() > 0)
+    /// Whether `neighbour` holds chunks of `id`.
+    fn has_chunks(&self, neighbour: NeighbourId, id: BlobId) -> bool {
+        self.blobs
+            .get(&id)
+            .and_then(|blob| blob.views.get(&neighbour))
+            .is_some_and(|view| view.have.count() > 0)
     }
 
     /// Counts a broken promise or a message that is not valid. Too many of them lead to a ban.
-    pub(super) fn offence(&mut self, now: Time, slot: Slot, why: &str) {
-        if self.peers.get_mut(&slot).is_some_and(super::peer::Peer::offended) {
-            self.ban(now, slot, Ban { why: format!("too many offences, the last: {why}"), proof: None });
+    pub(super) fn offence(&mut self, now: Time, neighbour: NeighbourId, why: &str) {
+        if self.peers.get_mut(&neighbour).is_some_and(super::peer::Peer::offended) {
+            self.ban(now, neighbour, Ban { why: format!("too many offences, the last: {why}"), proof: None });
         }
     }
 
-    /// Removes `slot` and tells the driver to ban it.
-    pub(super) fn ban(&mut self, now: Time, slot: Slot, ban: Ban) {
-        let Some(peer) = self.peers.get(&slot).map(|peer| peer.key) else { return };
-        self.remove_peer(now, slot);
+    /// Removes `neighbour` and tells the driver to ban it.
+    pub(super) fn ban(&mut self, now: Time, neighbour: NeighbourId, ban: Ban) {
+        let Some(peer) = self.peers.get(&neighbour).map(|peer| peer.key) else { return };
+        self.remove_peer(now, neighbour);
         self.outputs.push_back(Output::Ban(peer, ban));
     }
 }

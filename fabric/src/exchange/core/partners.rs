@@ -10,31 +10,32 @@
 //! racks, whose [imports](super::imports) need every announcement.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::super::message::Message;
 use super::blob::Blob;
-use super::peer::Slot;
+use super::peer::NeighbourId;
 use super::rank::{name, rank};
 use super::tempo;
-use super::time::{SECOND, Time};
+use super::time::Time;
 use super::{Core, Output};
 use crate::id::BlobId;
 
 /// Time between two choices. The end of a quiet link costs two bitfields, for which a neighbour has a limited budget.
-const INTERVAL: u64 = SECOND;
+const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The choice for one blob.
 #[derive(Debug, Default)]
 pub(crate) struct Partners {
     /// The neighbours to which this node has sent [`Message::Quiet`].
-    pub(crate) others: BTreeSet<Slot>,
+    pub(crate) others: BTreeSet<NeighbourId>,
     chosen_at: Time,
 }
 
 impl Blob {
-    /// Whether neither this node nor neighbour `slot` wants the other's announcements.
-    pub(crate) fn is_quiet(&self, slot: Slot) -> bool {
-        self.partners.others.contains(&slot) && self.views.get(&slot).is_some_and(|view| view.quiet)
+    /// Whether neither this node nor `neighbour` wants the other's announcements.
+    pub(crate) fn is_quiet(&self, neighbour: NeighbourId) -> bool {
+        self.partners.others.contains(&neighbour) && self.views.get(&neighbour).is_some_and(|view| view.quiet)
     }
 }
 
@@ -44,24 +45,24 @@ impl Core {
         let Some(blob) = self.blobs.get(&id) else { return };
         let others = match &blob.fetch {
             Some(_) if self.starving(now, id) => BTreeSet::new(),
-            Some(fetch) if now.since(blob.partners.chosen_at.max(fetch.began)) < INTERVAL => return,
+            Some(fetch) if now - blob.partners.chosen_at.max(fetch.began) < INTERVAL => return,
             Some(_) => self.unneeded(blob),
             None => BTreeSet::new(),
         };
         let mut messages = Vec::new();
-        for &slot in others.difference(&blob.partners.others) {
-            messages.push((slot, Message::Quiet { blob: id }));
+        for &neighbour in others.difference(&blob.partners.others) {
+            messages.push((neighbour, Message::Quiet { blob: id }));
         }
-        for &slot in blob.partners.others.difference(&others) {
+        for &neighbour in blob.partners.others.difference(&others) {
             if blob.interested {
-                messages.push((slot, Message::Interested { blob: id }));
+                messages.push((neighbour, Message::Interested { blob: id }));
             }
-            if blob.is_quiet(slot) {
-                messages.push((slot, Message::Bitfield { blob: id, have: blob.have.clone() }));
+            if blob.is_quiet(neighbour) {
+                messages.push((neighbour, Message::Bitfield { blob: id, have: blob.have.clone() }));
             }
         }
-        for (slot, message) in messages {
-            if let Some(peer) = self.peers.get(&slot) {
+        for (neighbour, message) in messages {
+            if let Some(peer) = self.peers.get(&neighbour) {
                 self.outputs.push_back(Output::Send { to: peer.key, message });
             }
         }
@@ -71,22 +72,22 @@ impl Core {
     }
 
     /// Returns the neighbours that fetch `blob` too, and whose announcements this node does not need.
-    fn unneeded(&self, blob: &Blob) -> BTreeSet<Slot> {
+    fn unneeded(&self, blob: &Blob) -> BTreeSet<NeighbourId> {
         if blob.share.is_some() || blob.imports.is_some() {
             return BTreeSet::new();
         }
         let mut ranked = Vec::new();
-        for (&slot, view) in &blob.views {
-            let Some(peer) = self.peers.get(&slot) else { continue };
+        for (&neighbour, view) in &blob.views {
+            let Some(peer) = self.peers.get(&neighbour) else { continue };
             // One that has finished keeps its place, so that the end of a crowd changes no link.
             let supplies = view.fetching() || view.complete();
             if supplies && !view.failing {
-                ranked.push((rank(self.name.wrapping_add(name(peer.key)), 0), slot, view.fetching()));
+                ranked.push((rank(self.name.wrapping_add(name(peer.key)), 0), neighbour, view.fetching()));
             }
         }
         ranked.sort_unstable();
         let wanted = tempo::partners(self.rate.per_second());
         let rest = ranked.into_iter().skip(wanted);
-        rest.filter(|(.., is_fetching)| *is_fetching).map(|(_, slot, _)| slot).collect()
+        rest.filter(|(.., is_fetching)| *is_fetching).map(|(_, neighbour, _)| neighbour).collect()
     }
 }

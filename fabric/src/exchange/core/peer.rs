@@ -1,14 +1,15 @@
 //! One neighbour over all blobs: its speed, how many requests it may have, and whether it may be asked at all.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::PeerHint;
 use super::rate::Rate;
-use super::time::{MS, SECOND, Time};
+use super::time::{Time, amount_in};
 use crate::id::{BlobId, NodeId};
 
 /// A neighbour's number in this core.
-pub(crate) type Slot = u32;
+pub(crate) type NeighbourId = u32;
 
 /// Fewest requests that a fetch spreads over its neighbours, before any speed is known. In a swarm other nodes keep a
 /// neighbour's uplink busy between two requests of ours; a lone seeder must never wait for our next one.
@@ -20,13 +21,13 @@ const OFFERED_DEPTH: u32 = 3;
 const MAX_DEPTH: u32 = 16;
 /// How far ahead of a peer's answers bytes are requested, in sending time.
 /// Covers the round trip and our own delays on a fast link.
-const LEAD: u64 = 10 * MS;
+const LEAD: Duration = Duration::from_millis(10);
 /// Sending time of the bytes in one request: a fast peer gets longer requests.
-const REQUEST_TIME: u64 = 10 * MS;
+const REQUEST_TIME: Duration = Duration::from_millis(10);
 /// First backoff of a peer that failed; doubles with each failure in a row.
-const FIRST_BACKOFF: u64 = 250 * MS;
+const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 /// Longest backoff: a machine that reboots is back in about this time.
-const MAX_BACKOFF: u64 = 10 * SECOND;
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// Broken promises or invalid messages that lead to a ban.
 /// Honest mistakes (two messages that crossed) are rare and do not add up to this many.
 const MAX_OFFENCES: u32 = 32;
@@ -136,8 +137,8 @@ impl Peer {
         self.backoff_until <= now
     }
 
-    /// Whether it may be asked for late `bytes`: it is idle, and not known to need more than `longest` microseconds.
-    pub(crate) fn may_race(&self, now: Time, bytes: u64, longest: u64) -> bool {
+    /// Whether it may be asked for late `bytes`: it is idle, and not known to need more than `longest`.
+    pub(crate) fn may_race(&self, now: Time, bytes: u64, longest: Duration) -> bool {
         let is_slow = self.is_outrun || self.rate.per_second().is_some() && self.expected(bytes) > longest;
         self.requests == 0 && self.ready(now) && !is_slow
     }
@@ -160,17 +161,17 @@ impl Peer {
         self.worth(work, REQUEST_TIME).min(work.fair_part() / 2).max(stripe).min(super::grid::MAX_CELL)
     }
 
-    /// Returns the bytes that it can send in `time` microseconds: at its own speed, or at its part of the speed of all,
+    /// Returns the bytes that it can send in `time`: at its own speed, or at its part of the speed of all,
     /// because a peer that gets few requests seems slow.
-    fn worth(&self, work: &Work, time: u64) -> u64 {
+    fn worth(&self, work: &Work, time: Duration) -> u64 {
         let part = work.rate / u64::from(work.suppliers.max(1));
-        let worth = self.rate.per_second().unwrap_or(0).max(part).saturating_mul(time) / SECOND;
+        let worth = amount_in(time, self.rate.per_second().unwrap_or(0).max(part));
         // As in `takes_more`.
         worth.min(self.fetched)
     }
 
-    /// Returns the microseconds until the bytes under way and `more` should have arrived.
-    pub(crate) fn expected(&self, more: u64) -> u64 {
+    /// Returns the time until the bytes under way and `more` should have arrived.
+    pub(crate) fn expected(&self, more: u64) -> Duration {
         self.rate.time_for(self.bytes.saturating_add(more), UNKNOWN_RATE)
     }
 
@@ -199,16 +200,16 @@ impl Peer {
     }
 
     /// Records a failure: the peer is not asked for `backoff`, or for a time that grows with its failures in a row.
-    pub(crate) fn failed(&mut self, now: Time, backoff: Option<u64>) {
+    pub(crate) fn failed(&mut self, now: Time, backoff: Option<Duration>) {
         let grown = FIRST_BACKOFF.saturating_mul(1 << self.failures.min(16)).min(MAX_BACKOFF);
         self.failures = self.failures.saturating_add(1);
-        self.backoff_until = self.backoff_until.max(now.after(backoff.unwrap_or(grown)));
+        self.backoff_until = self.backoff_until.max(now + backoff.unwrap_or(grown));
     }
 
     /// Charges it for a message that makes this node examine `cells`. Returns false and charges nothing if that exceeds
     /// its budget.
     pub(crate) fn charge(&mut self, now: Time, cells: u64) -> bool {
-        let allowed = now.since(self.charged).saturating_mul(WORK_PER_SECOND) / SECOND;
+        let allowed = amount_in(now - self.charged, WORK_PER_SECOND);
         if allowed > 0 {
             self.work = self.work.saturating_sub(allowed);
             self.charged = now;

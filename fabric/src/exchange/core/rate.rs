@@ -1,9 +1,11 @@
 //! Measures how fast bytes arrive, while requests are under way.
 
-use super::time::{SECOND, Time};
+use std::time::Duration;
 
-/// Shortest sample (µs): a shorter one measures bursts rather than the link.
-const SAMPLE: u64 = 20_000;
+use super::time::{Time, rate_of, time_for};
+
+/// Shortest sample: a shorter one measures bursts rather than the link.
+const SAMPLE: Duration = Duration::from_millis(20);
 
 /// Bytes per second over the time in which a peer, or any peer, has requests.
 #[derive(Debug, Clone, Default)]
@@ -23,11 +25,11 @@ impl Rate {
     /// Records the arrival of `bytes`.
     pub(crate) fn received(&mut self, now: Time, bytes: u64) {
         self.bytes += bytes;
-        let elapsed = now.since(self.since);
+        let elapsed = now - self.since;
         if elapsed < SAMPLE && self.per_second.is_some() {
             return;
         }
-        let sample = self.bytes.saturating_mul(SECOND) / elapsed.max(1);
+        let sample = rate_of(self.bytes, elapsed);
         // Moving average with weight 1/4: it follows a change within four samples, but damps a single outlier.
         self.per_second = Some(self.per_second.map_or(sample, |old| old - old / 4 + sample / 4));
         self.since = now;
@@ -39,14 +41,15 @@ impl Rate {
         self.per_second
     }
 
-    /// Returns the microseconds that `bytes` take, at `fallback` bytes per second if nothing was measured.
-    pub(crate) fn time_for(&self, bytes: u64, fallback: u64) -> u64 {
-        bytes.saturating_mul(SECOND) / self.per_second.unwrap_or(fallback).max(1)
+    /// Returns the time that `bytes` take, at `fallback` bytes per second if nothing was measured.
+    pub(crate) fn time_for(&self, bytes: u64, fallback: u64) -> Duration {
+        time_for(bytes, self.per_second.unwrap_or(fallback).max(1)).unwrap_or_default()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::time::SECOND;
     use super::*;
 
     #[test]
@@ -60,6 +63,6 @@ mod tests {
         rate.resumed(Time(90 * SECOND));
         rate.received(Time(90 * SECOND + 50_000), 50_000);
         assert_eq!(rate.per_second(), Some(SECOND));
-        assert_eq!(Rate::default().time_for(500, 1000), SECOND / 2);
+        assert_eq!(Rate::default().time_for(500, 1000), Duration::from_millis(500));
     }
 }

@@ -35,9 +35,9 @@ impl Core {
     #[must_use]
     pub fn holdings(&self, id: &BlobId) -> Vec<Holding> {
         let views = self.blobs.get(id).into_iter().flat_map(|blob| &blob.views);
-        let holding = |(slot, view): (_, &View)| {
+        let holding = |(neighbour, view): (_, &View)| {
             Some(Holding {
-                peer: self.peers.get(slot)?.key,
+                peer: self.peers.get(neighbour)?.key,
                 chunks: view.have.count(),
                 fetches: view.fetching(),
             })

@@ -7,7 +7,7 @@ use super::super::ban::BadChunk;
 use super::super::event::ExchangeEvent;
 use super::blob::Blob;
 use super::fetch::{FetchState, Flight, RequestId};
-use super::peer::{Peer, Slot};
+use super::peer::{NeighbourId, Peer};
 use super::schedule::STARVING;
 use super::time::Time;
 use super::{Core, Output};
@@ -80,7 +80,7 @@ impl Core {
         let raced = self.cancel_losers(&flight);
         let ended = self.end_fetches(now);
         if whole && !at_budget && !again && !raced && !ended {
-            self.schedule_one(now, flight.blob, flight.slot);
+            self.schedule_one(now, flight.blob, flight.neighbour);
         } else {
             self.schedule(now);
         }
@@ -109,18 +109,18 @@ impl Core {
 
     fn delivered(&mut self, now: Time, flight: &Flight) {
         self.rate.received(now, flight.bytes);
-        let Some(peer) = self.peers.get_mut(&flight.slot) else { return };
+        let Some(peer) = self.peers.get_mut(&flight.neighbour) else { return };
         peer.delivered(now, flight.bytes);
         if let Some(blob) = self.blobs.get_mut(&flight.blob) {
-            blob.update_view(flight.slot, |view| view.failing = false);
+            blob.update_view(flight.neighbour, |view| view.failing = false);
         }
         self.note_crawling(now, flight);
     }
 
     fn failed(&mut self, now: Time, id: RequestId, flight: &Flight, failure: Failure) {
-        let Some(peer) = self.peers.get_mut(&flight.slot) else { return };
+        let Some(peer) = self.peers.get_mut(&flight.neighbour) else { return };
         let key = peer.key;
-        let slot = flight.slot;
+        let neighbour = flight.neighbour;
         let blob = flight.blob;
         let why = match failure {
             Failure::NotHeld => {
@@ -130,35 +130,35 @@ impl Core {
                     peer.denied = self.next_id;
                 }
                 if let Some(blob) = self.blobs.get_mut(&blob) {
-                    blob.remove(slot, flight.run.chunks());
-                    blob.update_view(slot, |view| view.denied = true);
+                    blob.remove(neighbour, flight.run.chunks());
+                    blob.update_view(neighbour, |view| view.denied = true);
                 }
                 if first {
-                    self.offence(now, slot, "it did not have chunks that it had announced");
+                    self.offence(now, neighbour, "it did not have chunks that it had announced");
                 }
                 "it does not have the requested chunks".to_owned()
             }
             Failure::Refused { retry_after } => {
-                self.back_off(now, slot, Some(u64::try_from(retry_after.as_micros()).unwrap_or(u64::MAX)));
+                self.back_off(now, neighbour, Some(retry_after));
                 "it is busy".to_owned()
             }
             Failure::Transport(why) => {
-                self.back_off(now, slot, None);
+                self.back_off(now, neighbour, None);
                 why
             }
             Failure::Protocol(why) => {
-                self.back_off(now, slot, None);
-                self.offence(now, slot, &why);
+                self.back_off(now, neighbour, None);
+                self.offence(now, neighbour, &why);
                 why
             }
             Failure::BadChunk(proof) => {
-                let why = self.report_bad_chunk(slot, proof);
-                self.ban_liar(now, slot, proof);
+                let why = self.report_bad_chunk(neighbour, proof);
+                self.ban_liar(now, neighbour, proof);
                 why
             }
             Failure::Damaged(proof) => {
-                let why = self.report_bad_chunk(slot, proof);
-                self.pause_damaged(now, id, slot, proof);
+                let why = self.report_bad_chunk(neighbour, proof);
+                self.pause_damaged(now, id, neighbour, proof);
                 why
             }
             Failure::Local(why) => why,
@@ -166,13 +166,13 @@ impl Core {
         self.event(ExchangeEvent::RequestFailed { blob, peer: key, why });
     }
 
-    /// Stops asking `slot`, which has failed, for a while.
-    pub(super) fn back_off(&mut self, now: Time, slot: Slot, backoff: Option<u64>) {
-        let Some(peer) = self.peers.get_mut(&slot) else { return };
+    /// Stops asking `neighbour`, which has failed, for a while.
+    pub(super) fn back_off(&mut self, now: Time, neighbour: NeighbourId, backoff: Option<Duration>) {
+        let Some(peer) = self.peers.get_mut(&neighbour) else { return };
         peer.failed(now, backoff);
         self.backoff_until = self.backoff_until.max(peer.backoff_until);
         // Other nodes of its rack must not wait for the cells that it announced.
-        self.blobs.values_mut().for_each(|blob| blob.update_view(slot, |view| view.failing = true));
+        self.blobs.values_mut().for_each(|blob| blob.update_view(neighbour, |view| view.failing = true));
     }
 
     /// Removes a request from all counts.
@@ -180,14 +180,14 @@ impl Core {
         let flight = self.flights.remove(&id)?;
         self.expiries.remove(&(flight.deadline, id));
         self.in_flight = self.in_flight.saturating_sub(flight.bytes);
-        if let Some(peer) = self.peers.get_mut(&flight.slot) {
+        if let Some(peer) = self.peers.get_mut(&flight.neighbour) {
             peer.over(flight.bytes);
         }
         if let Some(blob) = self.blobs.get_mut(&flight.blob) {
             if let Some(fetch) = &mut blob.fetch {
                 fetch.over(flight.cells.clone());
             }
-            blob.import_over(flight.slot, flight.cells.clone());
+            blob.import_over(flight.neighbour, flight.cells.clone());
         }
         Some(flight)
     }
@@ -208,7 +208,7 @@ impl Core {
             self.flights.iter().filter(|(_, flight)| settled(flight)).map(|(&id, _)| id).collect();
         for lost in losers.iter().filter_map(|id| self.flights.get(id)).filter(|lost| lost.asked < won.asked)
         {
-            if let Some(peer) = self.peers.get_mut(&lost.slot) {
+            if let Some(peer) = self.peers.get_mut(&lost.neighbour) {
                 peer.is_outrun = true;
             }
         }
@@ -216,9 +216,14 @@ impl Core {
         true
     }
 
-    /// Cancels all requests to `slot`.
-    pub(super) fn drop_flights_of(&mut self, slot: Slot) {
-        let ids = self.flights.iter().filter(|(_, flight)| flight.slot == slot).map(|(&id, _)| id).collect();
+    /// Cancels all requests to `neighbour`.
+    pub(super) fn drop_flights_of(&mut self, neighbour: NeighbourId) {
+        let ids = self
+            .flights
+            .iter()
+            .filter(|(_, flight)| flight.neighbour == neighbour)
+            .map(|(&id, _)| id)
+            .collect();
         self.cancel(ids);
     }
 
@@ -246,9 +251,9 @@ impl Core {
         for id in late {
             let Some(flight) = self.flights.get(&id) else { continue };
             let blob = flight.blob;
-            let slot = flight.slot;
-            self.back_off(now, slot, None);
-            if let Some(peer) = self.peers.get(&slot) {
+            let neighbour = flight.neighbour;
+            self.back_off(now, neighbour, None);
+            if let Some(peer) = self.peers.get(&neighbour) {
                 let peer = peer.key;
                 let why = "no answer within the expected time".to_owned();
                 self.event(ExchangeEvent::RequestFailed { blob, peer, why });
@@ -284,7 +289,7 @@ impl Core {
             .fetches
             .values()
             .filter_map(|id| self.blobs.get(id)?.fetch.as_ref())
-            .map(|fetch| fetch.progress.after(STARVING))
+            .map(|fetch| fetch.progress + STARVING)
             .filter(|&at| at > self.seen);
         [flights, races, backoffs, starving.min()].into_iter().flatten().min()
     }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use super::super::message::Message;
 use super::blob::Blob;
 use super::fetch::FetchState;
-use super::peer::{Peer, Slot};
+use super::peer::{NeighbourId, Peer};
 use super::share::{RULE, Share, Sharer, Verdict};
 use super::time::Time;
 use super::{Core, Output, Priority};
@@ -47,8 +47,8 @@ impl Core {
     pub fn share(&mut self, now: Time, id: BlobId, copies: u8) {
         let Some(blob) = self.blobs.get_mut(&id) else { return };
         blob.share = Some(Box::new(Share::new(self.me, copies.max(1), &blob.grid)));
-        for (slot, _) in blob.views.iter().filter(|(_, view)| view.interested) {
-            if let Some(peer) = self.peers.get(slot) {
+        for (neighbour, _) in blob.views.iter().filter(|(_, view)| view.interested) {
+            if let Some(peer) = self.peers.get(neighbour) {
                 let message = Message::Sharing { blob: id, rule: RULE };
                 self.outputs.push_back(Output::Send { to: peer.key, message });
             }
@@ -92,7 +92,7 @@ impl Core {
             .views
             .iter()
             .filter(|(_, view)| view.interested)
-            .filter_map(|(slot, _)| self.peers.get(slot));
+            .filter_map(|(neighbour, _)| self.peers.get(neighbour));
         let have = &blob.have;
         let messages = keys.map(|peer| Output::Send {
             to: peer.key,
@@ -124,10 +124,11 @@ impl Core {
 }
 
 /// Returns the neighbours that share.
-fn sharers<'a>(share: &Share, blob: &'a Blob, peers: &BTreeMap<Slot, Peer>) -> Vec<Sharer<'a>> {
+fn sharers<'a>(share: &Share, blob: &'a Blob, peers: &BTreeMap<NeighbourId, Peer>) -> Vec<Sharer<'a>> {
     let here = blob.views.iter().filter(|(_, view)| view.sharing);
-    let here =
-        here.filter_map(|(slot, view)| Some(Sharer { key: peers.get(slot)?.key, cells: Some(&view.cells) }));
+    let here = here.filter_map(|(neighbour, view)| {
+        Some(Sharer { key: peers.get(neighbour)?.key, cells: Some(&view.cells) })
+    });
     here.chain(share.absent.keys().map(|&key| Sharer { key, cells: None })).collect()
 }
 

@@ -6,12 +6,13 @@
 //! each cell, and the seeder's link may be needed for machines that boot.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::blob::Blob;
 use super::choice::Asking;
 use super::fetch::{Flight, RequestId, patience, span};
-use super::peer::{Slot, Work};
-use super::time::{SECOND, Time};
+use super::peer::{NeighbourId, Work};
+use super::time::{Time, divide};
 use super::view::View;
 use super::{Core, Output};
 use crate::bitfield::Run;
@@ -23,7 +24,7 @@ const MAX_IN_FLIGHT: u64 = 64 * 1024 * 1024;
 /// Fewest cells under way, so that a fetch can find out how fast it is.
 const MIN_CELLS: u64 = 16;
 /// After this time without bytes a governing seeder is also asked for cells that it did not offer.
-pub(super) const STARVING: u64 = SECOND;
+pub(super) const STARVING: Duration = Duration::from_secs(1);
 /// Most cells with several requests at the end of a fetch.
 const MAX_RACES: usize = 4;
 /// A seeder that has sent its first copy is spared while the rest takes at most this part of the time so far.
@@ -45,7 +46,7 @@ struct Candidate {
     far: bool,
     part: u64,
     load: u64,
-    slot: Slot,
+    neighbour: NeighbourId,
 }
 
 impl Candidate {
@@ -72,11 +73,11 @@ impl Core {
         }
     }
 
-    /// Makes the requests that a change at one neighbour allows: `slot` has more chunks of blob `id`, or has answered a
+    /// Makes the requests that a change at one neighbour allows: `neighbour` has more chunks of blob `id`, or has answered a
     /// request.
     ///
     /// Does the same as [`Core::schedule`] in this case, without examining every neighbour.
-    pub(super) fn schedule_one(&mut self, now: Time, id: BlobId, slot: Slot) {
+    pub(super) fn schedule_one(&mut self, now: Time, id: BlobId, neighbour: NeighbourId) {
         let Some(blob) = self.blobs.get(&id) else { return };
         let shifted = blob.fetch.as_ref().is_some_and(|fetch| fetch.behind != behind(blob));
         if self.fetches.len() != 1 || shifted || self.starving(now, id) || blob.imports_need_update(now) {
@@ -86,9 +87,11 @@ impl Core {
         let Some(fetch) = &blob.fetch else { return };
         let work = self.work(blob, fetch.suppliers.unwrap_or_else(|| self.suppliers(now, blob)));
         // Whether a seeder is spared depends on the requests to all others.
-        let spared = blob.views.iter().filter(|(_, view)| view.opened).map(|(&slot, _)| slot);
-        let candidates =
-            spared.chain([slot]).filter_map(|slot| self.candidate(now, blob, slot, &work)).collect();
+        let spared = blob.views.iter().filter(|(_, view)| view.opened).map(|(&neighbour, _)| neighbour);
+        let candidates = spared
+            .chain([neighbour])
+            .filter_map(|neighbour| self.candidate(now, blob, neighbour, &work))
+            .collect();
         self.ask_in_order(now, id, &work, candidates);
         self.race(now, id);
     }
@@ -96,19 +99,19 @@ impl Core {
     /// Whether no request is under way and the fetch of `id` has received nothing for a while.
     pub(super) fn starving(&self, now: Time, id: BlobId) -> bool {
         let fetch = self.blobs.get(&id).and_then(|blob| blob.fetch.as_ref());
-        self.in_flight == 0 && fetch.is_some_and(|fetch| now.since(fetch.progress) >= STARVING)
+        self.in_flight == 0 && fetch.is_some_and(|fetch| now - fetch.progress >= STARVING)
     }
 
     /// Reserves the neighbours that hold more cells for this fetch: requests for less urgent blobs would fill their
     /// short queues.
-    fn reserve(&self, id: BlobId, reserved: &mut BTreeSet<Slot>) {
+    fn reserve(&self, id: BlobId, reserved: &mut BTreeSet<NeighbourId>) {
         let Some(blob) = self.blobs.get(&id) else { return };
         let more = |view: &View| !view.exhausted && !view.governed && view.have.count() > 0;
-        reserved.extend(blob.views.iter().filter(|(_, view)| more(view)).map(|(&slot, _)| slot));
+        reserved.extend(blob.views.iter().filter(|(_, view)| more(view)).map(|(&neighbour, _)| neighbour));
     }
 
     /// Makes requests for blob `id` until every neighbour has enough or holds nothing more.
-    fn fill(&mut self, now: Time, id: BlobId, reserved: &BTreeSet<Slot>) {
+    fn fill(&mut self, now: Time, id: BlobId, reserved: &BTreeSet<NeighbourId>) {
         let starving = self.starving(now, id);
         let Some(blob) = self.blobs.get_mut(&id) else { return };
         if starving {
@@ -126,8 +129,8 @@ impl Core {
             return;
         }
         let work = self.work(blob, self.suppliers(now, blob));
-        let free = blob.views.keys().filter(|slot| !reserved.contains(slot));
-        let candidates = free.filter_map(|&slot| self.candidate(now, blob, slot, &work)).collect();
+        let free = blob.views.keys().filter(|neighbour| !reserved.contains(neighbour));
+        let candidates = free.filter_map(|&neighbour| self.candidate(now, blob, neighbour, &work)).collect();
         self.ask_in_order(now, id, &work, candidates);
         if let Some(fetch) = self.blobs.get_mut(&id).and_then(|blob| blob.fetch.as_mut()) {
             fetch.suppliers = Some(work.suppliers);
@@ -135,10 +138,11 @@ impl Core {
     }
 
     fn suppliers(&self, now: Time, blob: &Blob) -> u32 {
-        let is_ready = |slot: &Slot| self.peers.get(slot).is_some_and(|peer| peer.ready(now));
-        let usable = |slot: &Slot| is_ready(slot) && !blob.is_quiet(*slot);
+        let is_ready =
+            |neighbour: &NeighbourId| self.peers.get(neighbour).is_some_and(|peer| peer.ready(now));
+        let usable = |neighbour: &NeighbourId| is_ready(neighbour) && !blob.is_quiet(*neighbour);
         let suppliers =
-            blob.views.iter().filter(|(slot, view)| view.have.count() > 0 && usable(slot)).count();
+            blob.views.iter().filter(|(neighbour, view)| view.have.count() > 0 && usable(neighbour)).count();
         u32::try_from(suppliers).unwrap_or(u32::MAX)
     }
 
@@ -161,11 +165,11 @@ impl Core {
             if candidates.first().is_none_or(|candidate| !candidate.urgent()) && self.busy(work.budget) {
                 break;
             }
-            let Some(Candidate { slot, .. }) = candidates.pop_first() else { break };
-            if self.ask(now, id, slot, work)
+            let Some(Candidate { neighbour, .. }) = candidates.pop_first() else { break };
+            if self.ask(now, id, neighbour, work)
                 && let Some(blob) = self.blobs.get(&id)
             {
-                candidates.extend(self.candidate(now, blob, slot, work));
+                candidates.extend(self.candidate(now, blob, neighbour, work));
             }
         }
     }
@@ -183,11 +187,11 @@ impl Core {
             && self.peers.values().map(|peer| peer.bytes.min(budget / 4)).sum::<u64>() >= budget
     }
 
-    /// Returns `slot` as a candidate; `None` if it must not be asked now or holds nothing that is needed.
-    fn candidate(&self, now: Time, blob: &Blob, slot: Slot, work: &Work) -> Option<Candidate> {
-        let view = blob.views.get(&slot).filter(|view| !view.exhausted && view.have.count() > 0)?;
+    /// Returns `neighbour` as a candidate; `None` if it must not be asked now or holds nothing that is needed.
+    fn candidate(&self, now: Time, blob: &Blob, neighbour: NeighbourId, work: &Work) -> Option<Candidate> {
+        let view = blob.views.get(&neighbour).filter(|view| !view.exhausted && view.have.count() > 0)?;
         let offers = view.governed && !view.offers.is_empty();
-        let peer = self.peers.get(&slot).filter(|peer| peer.takes_more(now, work, offers))?;
+        let peer = self.peers.get(&neighbour).filter(|peer| peer.takes_more(now, work, offers))?;
         let imports = view.far && blob.imports_urgent();
         if view.far
             && !offers
@@ -203,50 +207,61 @@ impl Core {
             far: view.far,
             part: u64::from(view.have.count()) * PARTS / u64::from(blob.grid.chunks().max(1)),
             load: peer.bytes,
-            slot,
+            neighbour,
         })
     }
 
-    /// Makes one request to `slot`; false if there is nothing to ask of it.
-    fn ask(&mut self, now: Time, id: BlobId, slot: Slot, work: &Work) -> bool {
+    /// Makes one request to `neighbour`; false if there is nothing to ask of it.
+    fn ask(&mut self, now: Time, id: BlobId, neighbour: NeighbourId, work: &Work) -> bool {
         let random = self.rng.below(u32::MAX);
         let starving = self.starving(now, id);
         let Some(blob) = self.blobs.get(&id) else { return false };
-        let Some(peer) = self.peers.get(&slot) else { return false };
-        let Some(view) = blob.views.get(&slot) else { return false };
+        let Some(peer) = self.peers.get(&neighbour) else { return false };
+        let Some(view) = blob.views.get(&neighbour) else { return false };
         if !peer.takes_more(now, work, view.governed && !view.offers.is_empty()) {
             return false;
         }
         let spares = view.opened && !view.far && self.ends_soon(now, blob) && self.crowd_delivers(now, blob);
         let asking = Asking { random, limit: peer.request_size(work), starving, spares };
         let Some(blob) = self.blobs.get_mut(&id) else { return false };
-        let Some((cells, view)) = blob.choose(slot, asking).zip(blob.views.get(&slot)) else { return false };
+        let Some((cells, view)) = blob.choose(neighbour, asking).zip(blob.views.get(&neighbour)) else {
+            return false;
+        };
         let Some(run) = span(&blob.grid, &blob.have, view, cells) else { return false };
         // The run may cover fewer cells.
         let cells = blob.grid.cells_of(run.chunks());
-        self.request(now, id, slot, cells, run);
+        self.request(now, id, neighbour, cells, run);
         true
     }
 
     /// Whether the fetch of `blob` is near its end. If the crowd is much slower than its seeder, it is not.
     fn ends_soon(&self, now: Time, blob: &Blob) -> bool {
         let left = blob.tempo(self.rate.per_second()).time_left();
-        left.zip(blob.fetch.as_ref()).is_some_and(|(left, fetch)| left < now.since(fetch.began) / SPARE_PART)
+        left.zip(blob.fetch.as_ref())
+            .is_some_and(|(left, fetch)| left < divide(now - fetch.began, SPARE_PART))
     }
 
     /// Whether requests for `blob` are under way to others than its seeders, and none of them is late.
     fn crowd_delivers(&self, now: Time, blob: &Blob) -> bool {
         let is_of_crowd = |flight: &&Flight| {
-            flight.blob == blob.grid.blob() && blob.views.get(&flight.slot).is_some_and(|view| !view.opened)
+            flight.blob == blob.grid.blob()
+                && blob.views.get(&flight.neighbour).is_some_and(|view| !view.opened)
         };
         let first_due = self.flights.values().filter(is_of_crowd).map(|flight| flight.expected).min();
         first_due.is_some_and(|due| due > now)
     }
 
-    fn request(&mut self, now: Time, blob: BlobId, slot: Slot, cells: std::ops::Range<u32>, run: Run) {
+    fn request(
+        &mut self,
+        now: Time,
+        blob: BlobId,
+        neighbour: NeighbourId,
+        cells: std::ops::Range<u32>,
+        run: Run,
+    ) {
         let Some(entry) = self.blobs.get_mut(&blob) else { return };
         let grace = entry.tempo(self.rate.per_second()).race_grace();
-        let Some(peer) = self.peers.get_mut(&slot) else { return };
+        let Some(peer) = self.peers.get_mut(&neighbour) else { return };
         let Some(fetch) = &mut entry.fetch else { return };
         let range = entry.grid.bytes_of(run.chunks());
         let size = range.end - range.start;
@@ -260,19 +275,19 @@ impl Core {
         peer.asked(now, size);
         self.in_flight += size;
         let flight = Flight {
-            slot,
+            neighbour,
             blob,
             cells,
             run,
             bytes: size,
             asked: now,
-            expected: now.after(expected.saturating_mul(2).saturating_add(grace)),
-            deadline: now.after(patience(expected)),
+            expected: now + expected.saturating_mul(2).saturating_add(grace),
+            deadline: now + patience(expected),
         };
         self.expiries.insert((flight.deadline, id));
         self.flights.insert(id, flight);
         self.outputs.push_back(Output::Request { id, peer: peer.key, blob, run, bytes: range });
-        self.announce_import(now, blob, slot, run);
+        self.announce_import(now, blob, neighbour, run);
     }
 
     /// Requests late cells from idle peers too, at the end of a fetch.
@@ -293,26 +308,26 @@ impl Core {
             })
             .collect();
         late.sort_by_key(|flight| flight.expected);
-        let mut asks: Vec<(Slot, std::ops::Range<u32>, Run)> = Vec::new();
+        let mut asks: Vec<(NeighbourId, std::ops::Range<u32>, Run)> = Vec::new();
         for flight in late.into_iter().take(MAX_RACES - fetch.races()) {
-            let is_crawling = blob.views.get(&flight.slot).is_some_and(|view| view.crawls);
-            let idle = blob.views.iter().find(|(slot, view)| {
-                **slot != flight.slot
+            let is_crawling = blob.views.get(&flight.neighbour).is_some_and(|view| view.crawls);
+            let idle = blob.views.iter().find(|(neighbour, view)| {
+                **neighbour != flight.neighbour
                     && !view.governed
                     // Late cells of our own rack are not imported from another.
-                    && (!view.far || blob.is_far(flight.slot) || is_crawling)
-                    && !asks.iter().any(|(asked, ..)| asked == *slot)
-                    && self.peers.get(slot).is_some_and(|peer| peer.may_race(now, flight.bytes, overdue_after))
+                    && (!view.far || blob.is_far(flight.neighbour) || is_crawling)
+                    && !asks.iter().any(|(asked, ..)| asked == *neighbour)
+                    && self.peers.get(neighbour).is_some_and(|peer| peer.may_race(now, flight.bytes, overdue_after))
                     && view.have.has_all(flight.run.chunks())
             });
-            if let Some((&slot, view)) = idle
+            if let Some((&neighbour, view)) = idle
                 && let Some(run) = span(&blob.grid, &blob.have, view, flight.cells.clone())
             {
-                asks.push((slot, blob.grid.cells_of(run.chunks()), run));
+                asks.push((neighbour, blob.grid.cells_of(run.chunks()), run));
             }
         }
-        for (slot, cells, run) in asks {
-            self.request(now, id, slot, cells, run);
+        for (neighbour, cells, run) in asks {
+            self.request(now, id, neighbour, cells, run);
         }
     }
 }
@@ -323,8 +338,8 @@ impl Core {
 fn behind(blob: &Blob) -> bool {
     let mut lacked = 0;
     let mut partners = 0;
-    for (&slot, view) in &blob.views {
-        if view.fetching() && !blob.is_quiet(slot) {
+    for (&neighbour, view) in &blob.views {
+        if view.fetching() && !blob.is_quiet(neighbour) {
             let words = view.cells.words().iter().zip(blob.cells.words());
             lacked += words.map(|(theirs, ours)| u64::from((theirs & !ours).count_ones())).sum::<u64>();
             partners += 1;

@@ -4,15 +4,17 @@
 //! an event, and the node dials more peers. It does not while chunks arrive: in a flash crowd the missing ones are on
 //! their way. It also asks the neighbours that have denied a request what they really hold.
 
+use std::time::Duration;
+
 use super::super::event::ExchangeEvent;
 use super::super::message::Message;
-use super::time::{SECOND, Time};
+use super::time::Time;
 use super::{Core, Output};
 use crate::id::BlobId;
 
 /// Time without any chunk before the event is published, and between two events: new neighbours connect and announce
 /// their chunks well within it.
-const PATIENCE: u64 = 2 * SECOND;
+const PATIENCE: Duration = Duration::from_secs(2);
 
 impl Core {
     /// Publishes an event for each stalled fetch that lacks chunks which no neighbour holds.
@@ -21,7 +23,7 @@ impl Core {
             let Some(blob) = self.blobs.get_mut(id) else { continue };
             let holders = &blob.holders;
             let Some(fetch) = &mut blob.fetch else { continue };
-            if now.since(fetch.progress) < PATIENCE || now.since(fetch.sought) < PATIENCE {
+            if now - fetch.progress < PATIENCE || now - fetch.sought < PATIENCE {
                 continue;
             }
             if self.flights.values().any(|flight| flight.blob == *id) {
@@ -34,9 +36,9 @@ impl Core {
                 let chunks = u32::try_from(chunks).unwrap_or(u32::MAX);
                 self.outputs.push_back(Output::Event(ExchangeEvent::Unheld { blob: *id, chunks }));
             }
-            for (slot, view) in &mut blob.views {
+            for (neighbour, view) in &mut blob.views {
                 if std::mem::take(&mut view.denied)
-                    && let Some(peer) = self.peers.get(slot)
+                    && let Some(peer) = self.peers.get(neighbour)
                 {
                     // The answer is its bitfield.
                     let message = Message::Interested { blob: *id };
@@ -51,7 +53,7 @@ impl Core {
         let due = |id: &BlobId| {
             let blob = self.blobs.get(id).filter(|blob| blob.unheld > 0)?;
             let fetch = blob.fetch.as_ref()?;
-            Some(fetch.progress.max(fetch.sought).after(PATIENCE))
+            Some(fetch.progress.max(fetch.sought) + PATIENCE)
         };
         self.fetches.values().filter_map(due).filter(|&at| at > self.seen).min()
     }

@@ -18,10 +18,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
 use super::grid::Grid;
 use super::rank::{name, rank};
-use super::time::{SECOND, Time};
+use super::time::Time;
 use crate::bitfield::{Bitfield, Run};
 use crate::id::{BlobId, NodeId};
 
@@ -33,11 +34,11 @@ const PART: u64 = 256 * 1024;
 /// not find k copies of each chunk among them.
 const COUNTED: usize = 32;
 /// Time for which a disconnected neighbour counts as one that keeps its share.
-const ABSENCE: u64 = 30 * SECOND;
+const ABSENCE: Duration = Duration::from_secs(30);
 /// Most disconnected neighbours that count: as many as the swarm connects. A hostile node could invent any number.
 const MAX_ABSENT: usize = 64;
 /// Time from the announcement that chunks are gone to freeing them.
-const GRACE: u64 = 3 * SECOND;
+const GRACE: Duration = Duration::from_secs(3);
 
 /// The share of a blob that this node keeps.
 #[derive(Debug)]
@@ -66,7 +67,7 @@ impl Share {
 
     /// Records that neighbour `key` has disconnected.
     pub(crate) fn lost(&mut self, now: Time, key: NodeId) {
-        self.absent.insert(key, now.after(ABSENCE));
+        self.absent.insert(key, now + ABSENCE);
         if self.absent.len() > MAX_ABSENT {
             let oldest = self.absent.iter().min_by_key(|(_, until)| **until).map(|(&key, _)| key);
             oldest.map(|key| self.absent.remove(&key));
@@ -91,7 +92,7 @@ impl Share {
     /// Takes the chunks that can be freed: announced to be gone long enough ago, and not in `have` again.
     pub(super) fn due(&mut self, now: Time, have: &Bitfield) -> Vec<Run> {
         let (due, still): (Vec<_>, Vec<_>) =
-            self.leaving.drain(..).partition(|(since, _)| now.since(*since) >= GRACE);
+            self.leaving.drain(..).partition(|(since, _)| now - *since >= GRACE);
         self.leaving = still;
         let gone = |chunks: &Range<u32>| !chunks.clone().any(|chunk| have.has(chunk));
         due.into_iter().map(|(_, chunks)| chunks).filter(gone).map(Run::from).collect()

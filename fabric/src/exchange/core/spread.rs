@@ -6,7 +6,7 @@ use super::super::event::ExchangeEvent;
 use super::super::message::Message;
 use super::governor::{Fetcher, crowd_has};
 use super::grid::Grid;
-use super::peer::Slot;
+use super::peer::NeighbourId;
 use super::share::RULE;
 use super::time::Time;
 use super::view::View;
@@ -33,11 +33,11 @@ impl Core {
         let Some(blob) = self.blobs.get_mut(&id) else { return };
         let Some(mut cells) = blob.announcer.take(now, blob.complete()) else { return };
         cells.retain(|&cell| blob.cells.has(cell));
-        for (&slot, view) in &blob.views {
-            if !view.interested || blob.is_quiet(slot) {
+        for (&neighbour, view) in &blob.views {
+            if !view.interested || blob.is_quiet(neighbour) {
                 continue;
             }
-            let Some(peer) = self.peers.get(&slot) else { continue };
+            let Some(peer) = self.peers.get(&neighbour) else { continue };
             // An interested neighbour with all chunks watches its copy spread; one that shares relies on our chunks.
             let listens = view.complete() || view.sharing && blob.share.is_some();
             let new_to_it = |cell: &u32| listens || !view.cells.has(*cell);
@@ -56,9 +56,9 @@ impl Core {
             return;
         };
         let fetchers = blob.views.iter().filter(|(_, view)| view.fetching());
-        let crowd: BTreeMap<Slot, Fetcher<'_>> = fetchers
-            .filter_map(|(&slot, view)| {
-                Some((slot, Fetcher { view, rack: self.peers.get(&slot)?.hint.rack }))
+        let crowd: BTreeMap<NeighbourId, Fetcher<'_>> = fetchers
+            .filter_map(|(&neighbour, view)| {
+                Some((neighbour, Fetcher { view, rack: self.peers.get(&neighbour)?.hint.rack }))
             })
             .collect();
         if crowd.is_empty() {
@@ -72,8 +72,8 @@ impl Core {
         }
         if wanted && blob.governor.governing() {
             let offers = blob.governor.offers(now, &crowd, &blob.grid, blob.early.as_ref());
-            for (slot, mut cells) in offers {
-                let Some(peer) = self.peers.get(&slot) else { continue };
+            for (neighbour, mut cells) in offers {
+                let Some(peer) = self.peers.get(&neighbour) else { continue };
                 cells.sort_unstable();
                 let runs = runs_of(&blob.grid, cells.into_iter());
                 let message = Message::Offer { blob: id, runs };
@@ -81,8 +81,8 @@ impl Core {
             }
         }
         if blob.governor.governing() && (!wanted || blob.governor.done()) {
-            for slot in blob.governor.stop() {
-                if let Some(peer) = self.peers.get(&slot) {
+            for neighbour in blob.governor.stop() {
+                if let Some(peer) = self.peers.get(&neighbour) {
                     let message = Message::Open { blob: id };
                     self.outputs.push_back(Output::Send { to: peer.key, message });
                 }
@@ -112,9 +112,9 @@ impl Core {
         }
     }
 
-    /// Records whether neighbour `slot` is interested in `id`, and tells it which chunks this node holds.
-    pub(super) fn interest(&mut self, slot: Slot, id: BlobId, wanted: bool) {
-        let Some(peer) = self.peers.get_mut(&slot) else { return };
+    /// Records whether `neighbour` is interested in `id`, and tells it which chunks this node holds.
+    pub(super) fn interest(&mut self, neighbour: NeighbourId, id: BlobId, wanted: bool) {
+        let Some(peer) = self.peers.get_mut(&neighbour) else { return };
         let Some(blob) = self.blobs.get_mut(&id) else {
             if wanted {
                 peer.remember(id);
@@ -123,7 +123,7 @@ impl Core {
             }
             return;
         };
-        let view = blob.view(slot);
+        let view = blob.view(neighbour);
         view.interested = wanted;
         view.quiet = false;
         if wanted {

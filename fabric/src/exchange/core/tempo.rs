@@ -3,8 +3,10 @@
 //! A delay is a part of the time that the whole blob takes, so it costs the same per cent on every link. The upper
 //! limits apply to large blobs, the lower ones are what timers and round trips allow.
 
+use std::time::Duration;
+
 use super::grid::{Grid, MAX_CELL};
-use super::time::{MS, SECOND};
+use super::time::{amount_in, divide, micros, time_for};
 
 /// The delay of a rare cell's announcement is the sending time of a hundredth of the blob.
 const RARE_PART: u64 = 100;
@@ -13,23 +15,23 @@ const RARE_PART: u64 = 100;
 const EDGE_PART: u64 = 8;
 const LEAST_PART: u64 = 3000;
 /// Limits of that delay. Timers have a resolution of 1 ms.
-const RARE_WAIT: (u64, u64) = (MS, 100 * MS);
+const RARE_WAIT: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
 /// A common cell waits this many times as long as a rare one.
-const COMMON_FACTOR: u64 = 3;
+const COMMON_FACTOR: u32 = 3;
 /// A cell that no other node of our rack holds waits this many times less: the rack waits for it, and such cells arrive
 /// one by one anyway.
 const SOLE_DIVISOR: u64 = 10;
 /// The bytes under way are this part of the blob, within [`HORIZON`] of sending time. Earlier requests would only wait
 /// in queues, and cells that wait cannot be served to others.
 const HORIZON_PART: u64 = 25;
-const HORIZON: (u64, u64) = (20 * MS, 400 * MS);
+const HORIZON: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(400));
 /// Limits of the grace for a late answer. A busy machine may not run a process for as long as the lower one.
-const RACE_GRACE: (u64, u64) = (20 * MS, 100 * MS);
+const RACE_GRACE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(100));
 /// Sending time of a stripe. Each request costs about 0.3 ms of CPU time, whatever its length.
-const STRIPE_TIME: u64 = 20 * MS;
+const STRIPE_TIME: Duration = Duration::from_millis(20);
 /// Below this many bytes per second, 50 Mbit/s, times are [stretched](stretch), at most by [`MAX_STRETCH`].
 const SLOW_LINK: u64 = 6_250_000;
-const MAX_STRETCH: u64 = 5;
+const MAX_STRETCH: u32 = 5;
 /// Fewest stripes for each partner, in the blob and in what is left of it. A node sends its stripe to all partners
 /// in turn, so at the end the last one waits for a stripe of each.
 const STRIPES: u64 = 32;
@@ -60,12 +62,12 @@ pub(crate) fn fan_out(rate: Option<u64>, neighbours: usize, has_racks: bool) -> 
 
 /// Lengthens `time` on a link of `rate` bytes per second, so that as many bytes arrive in it as at 50 Mbit/s. Otherwise
 /// each byte would cost more requests and messages on a slow link. A rate of 0 is unknown.
-pub(crate) fn stretch(time: u64, rate: u64) -> u64 {
-    let stretched = (time * SLOW_LINK).checked_div(rate).unwrap_or(time);
+pub(crate) fn stretch(time: Duration, rate: u64) -> Duration {
+    let stretched = (micros(time) * SLOW_LINK).checked_div(rate).map_or(time, Duration::from_micros);
     stretched.clamp(time, time * MAX_STRETCH)
 }
 
-/// The state of a transfer, as far as its tempo depends on it. Times are in microseconds.
+/// The state of a transfer, as far as its tempo depends on it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Tempo {
     /// Bytes per second; 0 before the first measurement.
@@ -98,20 +100,20 @@ impl Tempo {
     }
 
     /// Returns how long the announcement of a rare cell may wait for further cells.
-    pub(crate) fn rare_wait(&self) -> u64 {
+    pub(crate) fn rare_wait(&self) -> Duration {
         let edge = self.left.min(self.size.saturating_sub(self.left));
         let bytes = (edge / EDGE_PART).clamp(self.size / LEAST_PART, self.size / RARE_PART);
-        self.time_for(bytes, (RARE_WAIT.0, stretch(RARE_WAIT.1, self.rate) / self.relays))
+        self.time_for(bytes, (RARE_WAIT.0, divide(stretch(RARE_WAIT.1, self.rate), self.relays)))
     }
 
     /// Returns the same for a cell that many nodes hold.
-    pub(crate) fn common_wait(&self) -> u64 {
+    pub(crate) fn common_wait(&self) -> Duration {
         self.rare_wait() * COMMON_FACTOR
     }
 
     /// Returns the same for a cell that no other node of our rack holds.
-    pub(crate) fn sole_wait(&self) -> u64 {
-        (self.rare_wait() / SOLE_DIVISOR).max(RARE_WAIT.0)
+    pub(crate) fn sole_wait(&self) -> Duration {
+        divide(self.rare_wait(), SOLE_DIVISOR).max(RARE_WAIT.0)
     }
 
     /// Returns how many bytes should be under way, over all neighbours.
@@ -131,7 +133,7 @@ impl Tempo {
     }
 
     /// Returns how much later than expected an answer must be before its cells are requested from another peer too.
-    pub(crate) fn race_grace(&self) -> u64 {
+    pub(crate) fn race_grace(&self) -> Duration {
         self.time_for(self.size / RARE_PART, RACE_GRACE)
     }
 
@@ -143,17 +145,17 @@ impl Tempo {
     }
 
     /// Returns the time that the rest takes at the present rate; `None` if that is not known.
-    pub(crate) fn time_left(&self) -> Option<u64> {
-        self.left.saturating_mul(SECOND).checked_div(self.rate)
+    pub(crate) fn time_left(&self) -> Option<Duration> {
+        time_for(self.left, self.rate)
     }
 
     /// Returns the sending time of `bytes` within limits; the lower one if the rate is not known.
-    fn time_for(&self, bytes: u64, (least, most): (u64, u64)) -> u64 {
-        bytes.saturating_mul(SECOND).checked_div(self.rate).unwrap_or(0).clamp(least, most)
+    fn time_for(&self, bytes: u64, (least, most): (Duration, Duration)) -> Duration {
+        time_for(bytes, self.rate).unwrap_or_default().clamp(least, most)
     }
 
-    fn bytes_in(&self, time: u64) -> u64 {
-        self.rate.saturating_mul(time) / SECOND
+    fn bytes_in(&self, time: Duration) -> u64 {
+        amount_in(time, self.rate)
     }
 }
 
@@ -163,6 +165,7 @@ mod tests {
 
     use super::*;
 
+    const MS: Duration = Duration::from_millis(1);
     const MIB: u64 = 1 << 20;
     const MBIT: u64 = 125_000;
 
@@ -177,7 +180,7 @@ mod tests {
         let fast = of(10_000 * MBIT);
         let faster = of(20_000 * MBIT);
         assert_eq!((slow.rare_wait(), slow.common_wait(), slow.stripe()), (100 * MS, 300 * MS, 1));
-        assert_eq!((fast.rare_wait() / MS, faster.rare_wait() / MS, fast.stripe()), (4, 2, 4));
+        assert_eq!((fast.rare_wait().as_millis(), faster.rare_wait().as_millis(), fast.stripe()), (4, 2, 4));
         assert!(fast.horizon() > 8 * slow.horizon());
     }
 
@@ -194,7 +197,7 @@ mod tests {
         let of = |mbit| halfway(64 * MIB, 32 * 1024, mbit * MBIT);
         for mbit in [50, 25, 10] {
             assert_eq!(of(mbit).stripe(), 4);
-            assert_eq!(of(mbit).rare_wait() * mbit, 50 * 100 * MS);
+            assert_eq!(of(mbit).rare_wait() * mbit as u32, 50 * 100 * MS);
             assert_eq!(of(mbit).horizon(), of(50).horizon());
         }
         assert_eq!(of(1).rare_wait(), of(10).rare_wait());

@@ -8,17 +8,18 @@
 #[cfg(test)]
 mod tests;
 
+use std::time::Duration;
+
 use super::super::core::Time;
-use super::super::core::time::SECOND;
 
 /// Pause before the first probe: a service that restarts is back in about this time.
-const FIRST_PAUSE: u64 = SECOND;
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// Longest pause. A probe costs a connection request; the second route costs several times the CPU time for each byte.
-const LONGEST_PAUSE: u64 = 60 * SECOND;
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// If the first route worked for this long, the next pause is the shortest one again.
-const STABLE: u64 = LONGEST_PAUSE;
+const STABLE: Duration = LONGEST_PAUSE;
 /// A request that is cancelled sooner than this is no evidence that the route has failed.
-const SILENCE: u64 = SECOND;
+const SILENCE: Duration = Duration::from_secs(1);
 /// Silent requests in a row that count as a failure of the route. A single one may have met a busy peer.
 const MAX_SILENCES: u32 = 2;
 
@@ -60,7 +61,7 @@ pub(super) struct RouteChoice {
     since: Time,
     /// When to probe the first route, while requests take the second.
     retry: Time,
-    pause: u64,
+    pause: Duration,
     probing: bool,
     answers: u64,
     silences: u32,
@@ -76,7 +77,7 @@ impl RouteChoice {
             route_id: RouteId::First,
             since: now,
             retry: now,
-            pause: 0,
+            pause: Duration::ZERO,
             probing: false,
             answers: 0,
             silences: 0,
@@ -140,7 +141,7 @@ impl RouteChoice {
     /// Records that the caller cancelled `attempt`. True if requests leave the first route because of it.
     pub(super) fn cancelled(&mut self, now: Time, attempt: &Attempt) -> bool {
         let silent = attempt.route_id == RouteId::First
-            && now.since(attempt.begun) >= SILENCE
+            && now - attempt.begun >= SILENCE
             && attempt.answers == self.answers
             // Requests that were cancelled together count once.
             && attempt.begun >= self.silent_at;
@@ -162,7 +163,7 @@ impl RouteChoice {
             self.first_answered(now);
         } else if self.route_id == RouteId::Second {
             self.pause = self.pause.saturating_mul(2).min(LONGEST_PAUSE);
-            self.retry = now.after(self.pause);
+            self.retry = now + self.pause;
         }
     }
 
@@ -199,11 +200,11 @@ impl RouteChoice {
         if self.route_id == RouteId::Second || begun < self.since {
             return;
         }
-        let stable = now.since(self.since) >= STABLE;
-        let pause = if stable { 0 } else { self.pause.saturating_mul(2) };
+        let stable = now - self.since >= STABLE;
+        let pause = if stable { Duration::ZERO } else { self.pause.saturating_mul(2) };
         self.pause = pause.clamp(FIRST_PAUSE, LONGEST_PAUSE);
         self.route_id = RouteId::Second;
-        self.retry = now.after(self.pause);
+        self.retry = now + self.pause;
         self.silences = 0;
     }
 }

@@ -30,17 +30,17 @@ fn a_seeder_gives_each_rack_an_equal_part_of_its_first_copy() {
     let view = View::new(&grid, false);
     // Ten neighbours are in the seeder's rack, one or two in each other rack.
     let racks = [1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 2, 3, 3, 4];
-    let crowd: BTreeMap<Slot, Fetcher<'_>> =
-        (0..).zip(racks).map(|(slot, rack)| (slot, Fetcher { view: &view, rack })).collect();
+    let crowd: BTreeMap<NeighbourId, Fetcher<'_>> =
+        (0..).zip(racks).map(|(neighbour, rack)| (neighbour, Fetcher { view: &view, rack })).collect();
     let mut governor = Governor::default();
     governor.start(Time(0), Bitfield::empty(grid.cells()), &mut Rng::new(1));
     let mut given = BTreeMap::<u64, usize>::new();
     for round in 1..=10 {
-        for (slot, offered) in governor.offers(Time(round * SECOND), &crowd, &grid, None) {
-            *given.entry(racks[slot as usize]).or_default() += offered.len();
+        for (neighbour, offered) in governor.offers(Time(round * SECOND), &crowd, &grid, None) {
+            *given.entry(racks[neighbour as usize]).or_default() += offered.len();
             for cell in offered {
-                governor.seen(slot, cell);
-                governor.seen((slot + 1) % 14, cell);
+                governor.seen(neighbour, cell);
+                governor.seen((neighbour + 1) % 14, cell);
             }
         }
     }

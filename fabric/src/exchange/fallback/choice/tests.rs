@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use super::super::super::core::time::MS;
 use super::*;
+use crate::exchange::core::time::{SECOND, micros};
 
 /// Which of the routes work.
 #[derive(Debug, Clone, Copy)]
@@ -77,7 +78,7 @@ proptest! {
             prop_assert!(world.probes.len() <= probes + 1);
             // Once the first route works, requests use it again within the longest pause.
             outage = if first { outage } else { Some(world.now) };
-            let stable = outage.is_none_or(|at| world.now.since(at) > LONGEST_PAUSE);
+            let stable = outage.is_none_or(|at| world.now - at > LONGEST_PAUSE);
             if first && stable {
                 prop_assert_eq!(world.choice.route_id(), RouteId::First);
             }
@@ -108,7 +109,7 @@ proptest! {
             }
             prop_assert!(choice.pause <= LONGEST_PAUSE);
             if choice.route_id() == RouteId::Second {
-                prop_assert!(choice.retry <= now.after(LONGEST_PAUSE));
+                prop_assert!(choice.retry <= now + LONGEST_PAUSE);
             }
         }
     }
@@ -127,7 +128,7 @@ fn an_outage_costs_one_repeated_request_and_few_probes() {
     let pauses: Vec<u64> = world.probes.windows(2).map(|pair| pair[1].since(pair[0]) / SECOND).collect();
     assert_eq!(pauses, [2, 4, 8, 16, 32, 60, 60, 60, 60, 60, 60, 60, 60]);
     world.working.first = true;
-    world.pass(LONGEST_PAUSE);
+    world.pass(micros(LONGEST_PAUSE));
     assert!(world.request().1);
     assert_eq!(world.request().0, [RouteId::First]);
     assert_eq!(world.changes, [RouteId::Second, RouteId::First]);
@@ -152,14 +153,14 @@ fn an_unstable_route_is_probed_less_and_less_often() {
     for pause in [1, 2, 4, 8] {
         world.working.first = false;
         assert!(world.request().1);
-        assert_eq!(world.choice.pause, pause * SECOND);
+        assert_eq!(world.choice.pause, Duration::from_secs(pause));
         world.working.first = true;
-        world.pass(LONGEST_PAUSE);
+        world.pass(micros(LONGEST_PAUSE));
         assert!(world.request().1);
         assert_eq!(world.request().0, [RouteId::First]);
     }
     // It works for long enough.
-    world.pass(STABLE);
+    world.pass(micros(STABLE));
     world.working.first = false;
     assert!(world.request().1);
     assert_eq!(world.choice.pause, FIRST_PAUSE);
