@@ -45,7 +45,7 @@ pub(crate) struct Args {
     /// Exit with status 3 if something needs a person
     #[arg(long, conflicts_with = "watch")]
     check: bool,
-    /// List all machines, peers, blobs, leases and boots
+    /// List all machines, images, peers, blobs, leases and boots
     #[arg(short, long)]
     long: bool,
     #[command(flatten)]
@@ -155,7 +155,7 @@ fn show(args: &Args) -> anyhow::Result<()> {
                 let mut lines = selection.lines(&fleet);
                 if selection.is_all() {
                     lines.push(String::new());
-                    lines.extend(long::brief(&status, &versions, &main));
+                    lines.extend(long::brief(&status, &versions));
                 }
                 lines
             }

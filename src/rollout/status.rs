@@ -106,7 +106,7 @@ impl RolloutMachine {
     pub fn activity(&self) -> String {
         match self.downloaded_percent {
             0 => self.state.to_string(),
-            100 => "comparing the versions".to_owned(),
+            100 => "preparing the new version".to_owned(),
             percent => format!("{}, {percent} %", self.state),
         }
     }
@@ -320,7 +320,7 @@ mod tests {
             |mac: &Mac| Details { downloaded: if mac[5] == 1 { 100 } else { 40 }, ..Details::default() };
         let status = RolloutStatus::new("all".into(), &Progress::new(&rollout, false, known), details);
         let shown: Vec<String> = status.machines.iter().map(RolloutMachine::activity).collect();
-        assert_eq!(shown, ["downloading, 40 %", "comparing the versions", "waiting", "downloading"]);
+        assert_eq!(shown, ["downloading, 40 %", "preparing the new version", "waiting", "downloading"]);
     }
 
     #[test]

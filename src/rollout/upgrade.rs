@@ -270,7 +270,7 @@ impl Upgrade {
                 let why = match (state, self.memory.why.as_str()) {
                     (Failed, "") => "the new version did not come up".to_owned(),
                     (Failed, why) => why.to_owned(),
-                    _ => format!("the machine came back with {}", seen.runs),
+                    _ => format!("the machine came back with version {}", seen.runs),
                 };
                 if step.is_down() {
                     self.leave(step.with(Returned), &why, seen)

@@ -137,7 +137,7 @@ pub(crate) fn configure(boot: &mut Boot, deadline: Duration) -> Result<String, P
         }
         Err(error) => {
             boot.console.print(&format!("warning: {}", error.chain()));
-            Ok("not done; the node of the booted system tries again".to_owned())
+            Ok("left to the node of the booted system".to_owned())
         }
     }
 }

@@ -75,13 +75,15 @@ fn headline(known: &RolloutStatus) -> String {
     }
     let healthy = known.healthy();
     let down = machines.iter().filter(|machine| machine.is_down()).count();
-    let filled = (BAR * healthy).checked_div(machines.len()).unwrap_or(BAR);
+    let is_finished = rollout.action == Action::Finished;
+    let counted = machines.iter().filter(|machine| !(is_finished && is_taken_over(machine))).count();
+    let filled = (BAR * healthy).checked_div(counted).unwrap_or(BAR);
     let bar = "█".repeat(filled) + &"░".repeat(BAR - filled);
     let note = match rollout.action {
         _ if known.in_conflict => "IN CONFLICT: `bootfabric conflict ls` shows its two changes".to_owned(),
         Action::Go if known.held_by_member => "ON HOLD for up to an hour: a member has paused it".to_owned(),
         Action::Go if has_alarm(known) => "STOPPED: a machine is unhealthy".to_owned(),
-        Action::Go => format!("{down} of {max_down} down"),
+        Action::Go => format!("{down} down (at most {max_down})"),
         Action::Hold => "ON HOLD: `bootfabric rollout resume` continues".to_owned(),
         // Another configuration may have ended the waves.
         Action::Finished if rollout.is_config() => "ended".to_owned(),
@@ -90,7 +92,15 @@ fn headline(known: &RolloutStatus) -> String {
     let back = if rollout.is_back() { " (back)" } else { "" };
     let change =
         if rollout.is_reboot() { String::new() } else { format!("  {} → {to}{back}", rollout.title(from)) };
-    format!("{group}{change}  {bar} {healthy} of {} healthy  {note}", machines.len())
+    if counted == 0 && !machines.is_empty() {
+        return format!("{group}{change}  {note}");
+    }
+    format!("{group}{change}  {bar} {healthy} of {counted} healthy  {note}")
+}
+
+/// Whether a later rollout, such as a reboot, has the machine. Its steps in this one are then no longer known.
+fn is_taken_over(machine: &RolloutMachine) -> bool {
+    machine.skipped && machine.state == State::Unable
 }
 
 fn has_alarm(known: &RolloutStatus) -> bool {
@@ -161,8 +171,6 @@ fn remedies(known: &RolloutStatus) -> Vec<String> {
         lines.push(format!("`{command}` gives all machines another version at their next boot"));
     }
     if *action == Action::Finished {
-        // A later rollout, such as a reboot, has the steps of the machines that it has taken over.
-        let is_taken_over = |it: &RolloutMachine| it.skipped && it.state == State::Unable;
         let behind = known.machines.iter().filter(|it| !it.state.is_done() && !is_taken_over(it)).count();
         if behind > 0 {
             lines.push(format!("{behind} did not complete it: `bootfabric rollout log` names them"));
@@ -407,7 +415,7 @@ mod tests {
         assert!(text.starts_with("compute  debian 6 → 7  ░"), "{text}");
         for part in [
             "n1  FAILED, running the old version, for 90 s: not healthy after 600 s",
-            "0 of 3 healthy  1 of 2 down",
+            "0 of 3 healthy  1 down (at most 2)",
             "`bootfabric rollout skip n1` continues without n1",
         ] {
             assert!(text.contains(part), "{text}");
@@ -423,6 +431,16 @@ mod tests {
         known.machines[0].state = State::Unable;
         assert_eq!(known.verdict(), Verdict::NeedsAttention);
         assert!(!status(&[known]).contains("rollout finish"));
+    }
+
+    #[test]
+    fn a_finished_rollout_does_not_count_the_machines_of_a_later_one() {
+        let left = RolloutMachine { skipped: true, ..machine("n1", State::Unable) };
+        let rollout = Rollout { action: Action::Finished, ..Rollout::default() };
+        let mut known = RolloutStatus { rollout, machines: vec![left], ..RolloutStatus::default() };
+        assert!(!headline(&known).contains("healthy"), "{}", headline(&known));
+        known.machines.push(machine("n2", State::Healthy));
+        assert!(headline(&known).ends_with("█ 1 of 1 healthy  finished"), "{}", headline(&known));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The long form of `bootfabric status`, and the lines about the node that the summary shares with it.
+//! The long form of `bootfabric status`, and the end of the summary.
 
 use compact::SortedMap;
 use config::configuration::names::fold;
@@ -14,28 +14,46 @@ use node::fleet::feed::Changes;
 
 /// Most nodes of another version that are named.
 const MAX_NAMED: usize = 16;
+const NO_RELEASE: &str = "no release yet: `bootfabric image build` makes one";
+const NO_KEEPER: &str = "WARNING: no other node has enough memory for its root";
 
-/// Returns what the summary says about this node, the versions of others, the images and the bans.
-pub(super) fn brief(status: &Status, versions: &Versions, main: &MainAddresses) -> Vec<String> {
-    let mut lines = about_node(status, versions, main);
+/// Returns the end of the summary: who gives addresses, and whatever is unusual about this node or the others.
+pub(super) fn brief(status: &Status, versions: &Versions) -> Vec<String> {
+    let mut lines = Vec::from_iter(status.dhcp.as_ref().map(dhcp_line));
+    if status.release.is_none() {
+        lines.push(NO_RELEASE.to_owned());
+    } else if !status.serves_boot {
+        lines.push(format!("this node does not boot machines on {}", status.interface));
+    }
+    lines.extend(status.refused.as_ref().map(|refused| format!("private fabric: {refused}")));
+    for ImageStatus { name, version, .. } in status.images.iter().filter(|image| image.lacks_keepers) {
+        lines.push(format!("image {name} {version}: {NO_KEEPER}"));
+    }
+    lines.extend(other_versions(versions));
+    lines.extend(bans(status));
+    lines.push("`bootfabric status --long` has the details".to_owned());
+    lines
+}
+
+/// Names the nodes that run another version of the program than this one.
+fn other_versions(versions: &Versions) -> Vec<String> {
+    let own = versions.own.version.to_string();
     let mut others = SortedMap::<String, Vec<&str>>::new();
     for NodeVersion { name, version } in &versions.peers {
         others.entry(version.to_string()).or_default().push(name);
     }
-    others.remove(&versions.own.version.to_string());
-    lines.extend(others.into_iter().map(|(version, names)| match names.len() {
-        count if count > MAX_NAMED => format!("bootfabric {version} on {count} nodes"),
-        _ => format!("bootfabric {version} on {}", fold(names)),
-    }));
-    lines.extend(images(status));
-    lines.extend(bans(status));
-    lines.push("\n`bootfabric status --long` lists all machines, peers, blobs, leases and boots.".to_owned());
+    others.remove(&own);
+    let mut lines = Vec::new();
+    for (version, names) in others {
+        let nodes = if names.len() > MAX_NAMED { format!("{} nodes", names.len()) } else { fold(names) };
+        lines.push(format!("bootfabric {version} on {nodes}; this node has {own}"));
+    }
     lines
 }
 
 fn about_node(status: &Status, versions: &Versions, main: &MainAddresses) -> Vec<String> {
     let mut lines = vec![format!(
-        "{}  {}  node {}  {} {}",
+        "this node: {}  {}  id {}  {} {}",
         status.name,
         status.address.map_or_else(|| "no address yet".into(), |number| main.of(number).to_string()),
         status.node.short(),
@@ -44,10 +62,10 @@ fn about_node(status: &Status, versions: &Versions, main: &MainAddresses) -> Vec
     )];
     match &status.release {
         Some(release) => lines.push(format!(
-            "started with the release {} {} (generation {})  {}",
+            "started with the image {} {} (generation {})  {}",
             release.name, release.version, release.generation, release.id
         )),
-        None => lines.push("no release yet: `bootfabric image build` makes one".into()),
+        None => lines.push(NO_RELEASE.to_owned()),
     }
     if status.private {
         lines.push(match &status.refused {
@@ -84,11 +102,11 @@ fn images(status: &Status) -> Vec<String> {
         |table,
          ImageStatus { name, version, machines, keepers, lacks_keepers, only_operator, copies, .. }| {
             let warning = if *lacks_keepers {
-                " (WARNING: no other node has enough memory for its root)"
+                format!(" ({NO_KEEPER})")
             } else if *only_operator {
-                " (only the operator's computer has its root)"
+                " (only the operator's computer has its root)".to_owned()
             } else {
-                ""
+                String::new()
             };
             let nodes = format!(
                 "nodes that run or serve it: {machines}; others that keep it: {keepers}; copies: {copies}{warning}"
@@ -184,7 +202,7 @@ fn add_machine(table: &mut Table, machine: &MachineStatus, main: &MainAddresses,
         _ if !machine.failure.is_empty() => format!("FAILED {ago} ago: {}", machine.failure),
         "running" | "node" if !machine.online => "offline".to_owned(),
         "running" => "running".to_owned(),
-        "node" => format!("downloading its root, for {ago}"),
+        "node" => format!("downloading or unpacking its root, for {ago}"),
         stage => format!("{stage}, for {ago}"),
     };
     if machine.behind {

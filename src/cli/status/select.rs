@@ -5,7 +5,7 @@ use compact::SortedSet;
 use config::configuration::names::{expand, fold};
 use linux::mac::Mac;
 use node::fleet::feed::Changes;
-use node::fleet::overview::sentence;
+use node::fleet::overview::sentence_about_some;
 use node::fleet::{Machine, State, text};
 use rollout::ALL;
 
@@ -137,12 +137,12 @@ impl Selection {
                 return text::table(&machines, fleet.now);
             }
             _ => {
-                let summary = text::summary(&sentence(&machines, &[], false), &machines, &[], &[], fleet.now);
+                let summary = text::summary(&sentence_about_some(&machines), &machines, &[], &[], fleet.now);
                 [summary, node::fleet::cold_start::lines_of(&machines)].concat()
             }
         };
         let has_named = machines.iter().any(|it| self.names.iter().any(|names| is_named(names, it)));
-        if has_named || machines.len() <= FEW {
+        if has_named || (1..=FEW).contains(&machines.len()) {
             lines.push(String::new());
             lines.extend(text::table(&machines, fleet.now));
         }

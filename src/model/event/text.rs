@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use crate::event::Event;
-use crate::node_options::DhcpMode;
 use crate::text::Printable;
 use crate::units::human_bytes;
 
@@ -15,6 +14,8 @@ const PROGRESS_STEP: u64 = 25;
 /// Maximum number of subjects whose latest line is remembered to suppress duplicates. Exceeding it is rare, and only
 /// causes repeated lines.
 const MAX_SUBJECTS: usize = 1024;
+/// The words in the event `node-started` of a node that is the DHCP server of its network.
+pub const GIVES_ADDRESSES: &str = "gives addresses and boot files";
 
 /// Turns the events of some nodes into lines.
 #[derive(Default)]
@@ -59,8 +60,10 @@ fn boot_scope(strangers: bool, listed: usize) -> String {
     }
     match listed {
         0 => format!("boots no machine: the configuration has {ONLY_LISTED}, and lists none"),
-        1 => format!("boots only the 1 machine that the configuration lists ({ONLY_LISTED})"),
-        _ => format!("boots only the {listed} machines that the configuration lists ({ONLY_LISTED})"),
+        1 => format!("boots only the 1 machine that the configuration lists ({ONLY_LISTED}). Power it on"),
+        _ => format!(
+            "boots only the {listed} machines that the configuration lists ({ONLY_LISTED}). Power them on"
+        ),
     }
 }
 
@@ -103,12 +106,11 @@ fn describe(event: &Event) -> Option<(String, String)> {
         Event::BootBlobsDeferred { servers, .. } => {
             about("boot", format!("downloads the root first: {servers} other nodes boot machines"))
         }
-        Event::NodeStarted { address, dhcp, .. } if dhcp.ends_with(DhcpMode::Off.describe(false)) => {
-            about("node", format!("runs at {address}, {dhcp}"))
-        }
-        Event::NodeStarted { address, dhcp, .. } => {
+        Event::NodeStarted { address, dhcp, .. } if dhcp.contains(GIVES_ADDRESSES) => {
             about("node", format!("boots machines from {address}, {dhcp}. Power them on"))
         }
+        // Beside another DHCP server, the line about the scope says which machines it boots.
+        Event::NodeStarted { address, dhcp, .. } => about("node", format!("runs at {address}, {dhcp}")),
         Event::MachinesSet { generation, nodes } => {
             about("machines", format!("applies configuration {generation} ({nodes} machines)"))
         }
@@ -287,6 +289,26 @@ mod tests {
         assert_eq!(line(&stage("02:01", "foreign")).unwrap(), "02:01  starts a foreign image");
         let failed = line(&stage("02:01", "kernel: refused: busy")).unwrap();
         assert_eq!(failed, "02:01  FAILED: kernel: refused: busy");
+    }
+
+    #[test]
+    fn only_a_node_that_would_boot_machines_asks_to_power_them_on() {
+        use crate::node_options::DhcpMode;
+
+        let asks = |event: Event| Report::default().line("a", &event).unwrap().contains("Power them on");
+        let started = |mode: DhcpMode, may_assign| Event::NodeStarted {
+            node: String::new(),
+            name: String::new(),
+            address: Ipv4Addr::LOCALHOST,
+            http_port: 80,
+            dhcp: mode.describe(may_assign).to_owned(),
+        };
+        assert!(asks(started(DhcpMode::Auto, true)) && asks(started(DhcpMode::Full, true)));
+        for mode in [DhcpMode::Auto, DhcpMode::Proxy, DhcpMode::Off] {
+            assert!(!asks(started(mode, false)), "{mode:?}");
+        }
+        assert!(asks(Event::BootScope { strangers: false, listed: 2 }));
+        assert!(!asks(Event::BootScope { strangers: false, listed: 0 }));
     }
 
     #[test]

@@ -458,7 +458,7 @@ impl Gap {
             Self::FirstStageFile => "loading the first stage",
             Self::FirstStage => "starting the kernel",
             Self::Node => "joining the fabric",
-            Self::Root => "downloading the root",
+            Self::Root => "downloading or unpacking the root",
         }
     }
 

@@ -226,16 +226,51 @@ pub(super) fn problems(machines: &[&Machine]) -> Vec<Problem> {
 }
 
 /// Says how many of these machines are up, and what needs a person.
-pub fn sentence(machines: &[&Machine], rollouts: &[RolloutSummary], no_responder: bool) -> String {
-    let counted = || machines.iter().filter(|machine| machine.state != State::Operator);
-    let mut clauses = vec![match (counted().filter(|machine| machine.up).count(), counted().count()) {
-        (_, 0) => "No machine has booted yet".to_owned(),
-        (1, 1) => "The only machine is up".to_owned(),
-        (_, 1) if counted().all(|it| it.state == State::Foreign) => "No machine runs a node".to_owned(),
-        (_, 1) => "The only machine is not up".to_owned(),
-        (up, all) if up == all => format!("All {all} machines are up"),
-        (up, all) => format!("{up} of {all} machines {} up", if up == 1 { "is" } else { "are" }),
-    }];
+fn sentence(machines: &[&Machine], rollouts: &[RolloutSummary], no_responder: bool) -> String {
+    let start = match without_operators(machines).as_slice() {
+        [] => "No machine has booted yet".to_owned(),
+        [only] if only.up => "The only machine is up".to_owned(),
+        [only] if only.state == State::Foreign => "No machine runs a node".to_owned(),
+        [_] => "The only machine is not up".to_owned(),
+        several => how_many_are_up(several, "machines"),
+    };
+    with_clauses(start, machines, rollouts, no_responder)
+}
+
+/// Sums up the `machines` that somebody has selected. The fabric may have others.
+pub fn sentence_about_some(machines: &[&Machine]) -> String {
+    let start = match without_operators(machines).as_slice() {
+        [] => "Only operators' computers match".to_owned(),
+        [only] if only.up => format!("{} is up", only.label()),
+        [only] if only.state == State::Foreign => format!("{} runs no node", only.label()),
+        [only] => format!("{} is not up", only.label()),
+        several => how_many_are_up(several, "selected machines"),
+    };
+    with_clauses(start, machines, &[], false)
+}
+
+fn without_operators<'a>(machines: &[&'a Machine]) -> Vec<&'a Machine> {
+    machines.iter().copied().filter(|machine| machine.state != State::Operator).collect()
+}
+
+fn how_many_are_up(machines: &[&Machine], noun: &str) -> String {
+    let all = machines.len();
+    match machines.iter().filter(|machine| machine.up).count() {
+        up if up == all => format!("All {all} {noun} are up"),
+        1 => format!("1 of {all} {noun} is up"),
+        up => format!("{up} of {all} {noun} are up"),
+    }
+}
+
+/// Continues the `start` of a sentence with what needs a person, or else with why machines are not up.
+fn with_clauses(
+    start: String,
+    machines: &[&Machine],
+    rollouts: &[RolloutSummary],
+    no_responder: bool,
+) -> String {
+    let count = |state| machines.iter().filter(|machine| machine.state == state).count();
+    let mut clauses = vec![start];
     let reasons = by_reason(machines);
     for ((_, note), alike) in reasons.iter().take(MAX_CLAUSES) {
         let mut names = fold(alike);
@@ -262,13 +297,13 @@ pub fn sentence(machines: &[&Machine], rollouts: &[RolloutSummary], no_responder
             (State::Off, "off on purpose"),
             (State::Repair, "in repair"),
         ] {
-            match counted().filter(|machine| machine.state == state).count() {
+            match count(state) {
                 0 => {}
                 1 => clauses.push(format!("1 is {words}")),
                 count => clauses.push(format!("{count} are {words}")),
             }
         }
-        match counted().filter(|machine| machine.state == State::Booting).count() {
+        match count(State::Booting) {
             0 => {}
             1 => clauses.push("1 is booting".to_owned()),
             booting => clauses.push(format!("{booting} are booting")),

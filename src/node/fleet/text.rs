@@ -129,9 +129,10 @@ fn problem_lines(problems: &[Problem], now: Time) -> Vec<String> {
     lines
 }
 
-/// Returns one line for each machine.
+/// Returns a heading, and one line for each machine.
 pub fn table(machines: &[&Machine], now: Time) -> Vec<String> {
     let mut table = Table::indented();
+    table.row(&[&"NAME", &"MAC", &"ADDRESS", &"IMAGE", &"STATE"]);
     for machine in machines {
         let address = machine.main_address().map(|address| address.to_string()).unwrap_or_default();
         let name = machine.label();

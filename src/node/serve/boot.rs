@@ -117,7 +117,7 @@ impl BootServices {
             None => false,
         };
         match (self.options.dhcp, authority) {
-            _ if self.is_stopped() => "but only after `bootfabric dhcp resume`",
+            _ if self.is_stopped() => "answers DHCP only after `bootfabric dhcp resume`",
             (DhcpMode::Auto | DhcpMode::Full, Some(Authority::Site)) => {
                 "gives boot files only, because the configuration leaves addresses to the site's DHCP server"
             }
@@ -125,7 +125,7 @@ impl BootServices {
             (DhcpMode::Auto, _)
                 if authority == Some(Authority::Fabric) || !self.options.families.has_ipv4() =>
             {
-                "gives addresses and boot files"
+                model::event::text::GIVES_ADDRESSES
             }
             (mode, _) => mode.describe(authority.is_some() && !has_yielded),
         }

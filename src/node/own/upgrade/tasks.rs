@@ -31,9 +31,9 @@ use crate::own::soft_reboot::Comparison;
 use crate::own::sources::percent;
 use crate::peers::machine_states::{KnownState, States};
 use crate::peers::rollouts::PACE;
-use crate::replica::Topic;
 use crate::subjects::{ActiveSettings, NOT_KNOWN, Options, Proposals, Reader, Shared, Writer};
 use crate::supervisor::spawn_change;
+use crate::tables::Topic;
 
 /// How long the node may take to sign a step.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -86,7 +86,7 @@ pub(crate) struct Tasks {
     pub(crate) has_loaded: AtomicBool,
     /// The last root that a task has brought into memory, with its release.
     pub(crate) fetched: Mutex<Option<(ObjectId, BlobId)>>,
-    /// How much of the new root has arrived, in percent. It is 100 only while the versions are compared.
+    /// How much of the new root has arrived, in percent. It is 100 while the disk is written, or the versions are compared.
     pub(crate) downloaded: Writer<u8>,
     pub(crate) comparison: Comparison,
     pub(crate) states: Topic<States>,
@@ -173,6 +173,9 @@ impl Tasks {
         tokio::select! {
             done = self.fetcher.prefetch(&release.root) => done.map_err(failure)?,
             () = self.report_progress(&release.root) => {}
+        }
+        if self.disk.is_some() {
+            self.downloaded.set(100);
         }
         if let Some(disk) = &self.disk
             && let Err(error) = disk.install(&known).await

@@ -23,7 +23,7 @@ fn each_of_forty_nodes_serves_a_later_release_for_arm64_without_the_first_node()
         anyhow::Ok(())
     };
     serves(address(2))?;
-    let status = String::from_utf8(cluster.operator.run("status").stdout)?;
+    let status = String::from_utf8(cluster.operator.run("status --long").stdout)?;
     let images = status.split_once("\nimages (2)").map_or("", |(_, images)| images);
     assert!(images.contains("test 1 aarch64") && images.contains("test 1 x86_64"), "{status}");
     cluster.running.remove(&1).unwrap().kill()?;

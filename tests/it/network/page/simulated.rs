@@ -183,7 +183,7 @@ fn small_and_large_fabrics_fit_desktops_and_phones() -> anyhow::Result<()> {
         browser.open(&page.url)?;
         browser.until(&format!("probes.squares() === {}", count + 1))?;
         browser.shows("#downloads", "admin sent about 1.1 copies")?;
-        browser.shows("#booting", "downloading the root")?;
+        browser.shows("#booting", "downloading or unpacking the root")?;
         if count >= 64 {
             browser.shows("#rollouts", "debian 12.4 → 12.5")?;
         }

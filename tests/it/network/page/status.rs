@@ -37,17 +37,19 @@ fn status_route_and_metrics_follow_the_machines() -> anyhow::Result<()> {
     };
     set("")?;
     prints(origin, &["status"], &["All 3 machines are up.\n", "  m[01-03]  running, test 1", "DHCP: "])?;
-    prints(origin, &["status", "--group", "cpu"], &["All 2 machines are up", "m[01-02]  running"])?;
+    let summary = printed(origin, &["status"])?;
+    assert!(!summary.contains("started with") && !summary.contains("images ("), "{summary}");
+    prints(origin, &["status", "--group", "cpu"], &["All 2 selected machines are up", "m[01-02]  running"])?;
     prints(origin, &["status", "@gpu,m01"], &["m[01,03]  running"])?;
     let mac = machines[0].host.mac().to_string().to_uppercase();
     let address = "10.77.0.1";
     for typed in ["M01", "m01,", "m01.Lab.example", &mac, address] {
-        prints(origin, &["status", typed], &["The only machine is up", "  m01 "])?;
+        prints(origin, &["status", typed], &["m01 is up", "  NAME ", "  m01 "])?;
         prints(origin, &["explain", typed, "m02"], &["m01 (", "\n\nm02 ("])?;
         let listed: Value = serde_json::from_str(&cluster.operate(&["hardware", typed, "m02", "--json"])?)?;
         ensure!(listed[0]["name"] == "m01" && listed[1]["name"] == "m02", "{listed}");
     }
-    prints(origin, &["status", "--rack", "r1", "m[02-03]"], &["The only machine is up", "10.77.0.2"])?;
+    prints(origin, &["status", "--rack", "r1", "m[02-03]"], &[" is up.\n", "10.77.0.2"])?;
     prints(origin, &["status", "--only", "attention"], &["No machine matches."])?;
     prints(origin, &["status", "--long"], &["\npeers (3)", "\nleases ("])?;
     prints(origin, &["explain", "m01", "--json"], &["\"origin\",", "100"])?;

@@ -30,7 +30,7 @@ fn follow_update(site: &Site, words: &str) -> anyhow::Result<String> {
     shell.args(["-ec", &script, NEW]).current_dir(&site.operator.directory);
     let output = shell.env("BOOTFABRIC_DIR", "home").env("BOOTFABRIC_STATE", "state").output()?;
     ensure!(output.status.success(), "{script}: {output:?}");
-    Ok(String::from_utf8(output.stdout)?)
+    Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
 }
 
 #[test]
@@ -46,7 +46,8 @@ fn the_monthly_update_is_rolled_out_and_taken_back_and_old_versions_are_removed(
     site.up()?;
     let machine = site.boot("n1", 11)?;
 
-    build_version(2)?;
+    let built = build_version(2)?;
+    ensure!(built.trim_end().ends_with("bootfabric rollout start base@2"), "{built}");
     let changes = follow_update(&site, "image diff")?;
     ensure!(changes.contains("DOWNLOAD") && changes.contains("package openssl: 3.1 → 3.2"), "{changes}");
 
