@@ -10,7 +10,7 @@
 //!
 //! | part | owns |
 //! |---|---|
-//! | `protocol`, `member`, `frame`, `gossip` | messages and their checks |
+//! | `protocol`, `member`, `frame` | messages and their checks |
 //! | `membership`, `members`, `dial`, `places`, `watch`, `health`, `records`, `replicate`, `outbox`, `pace` | cores: state machines without I/O, clock or randomness |
 //! | `shared_heads` | the table of signed heads, for driver, admission and handles |
 //! | `twins` | core: other running nodes with this node's key |
@@ -21,7 +21,7 @@
 //! | `mdns` | the thread that finds nodes by multicast |
 //! | `session` | the task of one peer's channel |
 //! | `objects`, `bulk` | requests for objects and for parts of blobs |
-//! | `driver` | the task that owns the swarm and the cores |
+//! | `driver` | the task that owns the swarm and the cores. `driver/compat` has the gossip of earlier releases |
 //! | `handle`, `bulk_source` | the interface |
 //! | [`sim`] | the cores of many nodes in virtual time |
 //!
@@ -52,7 +52,6 @@ mod fair;
 mod frame;
 #[doc(hidden)]
 pub mod fuzz;
-mod gossip;
 mod handle;
 mod health;
 #[cfg(test)]

@@ -98,7 +98,7 @@ impl TlsClient {
             ClientConfig::builder_with_details(provider::provider(), Arc::new(provider::NoClock))
                 .with_protocol_versions(&[&TLS13])?
                 .dangerous()
-                .with_custom_certificate_verifier(Arc::new(key::Pinned(peer)))
+                .with_custom_certificate_verifier(Arc::new(key::ExpectedKey(peer)))
                 .with_no_client_auth();
         config.enable_sni = false;
         config.resumption = Resumption::disabled();

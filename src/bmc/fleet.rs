@@ -11,7 +11,7 @@ use config::configuration::bmc::{Bmc, Protocol};
 use parking_lot::Mutex;
 
 use crate::failure::Failure;
-use crate::https::{Pinned, Transport};
+use crate::https::{Transport, TrustedBmc};
 use crate::ipmi::Ipmi;
 use crate::ipmitool::{Console, ConsoleOptions, Ipmitool};
 use crate::power::Controller;
@@ -95,7 +95,7 @@ impl Fleet {
                 let mut transport = Transport::new(bmc, timeout);
                 let fingerprint = self.key_of(name, bmc, &mut transport)?;
                 Box::new(Redfish::new(
-                    Pinned { transport, vault: &self.vault, password, fingerprint },
+                    TrustedBmc { transport, vault: &self.vault, password, fingerprint },
                     bmc.system.clone(),
                 ))
             }

@@ -66,14 +66,14 @@ impl<'a> Transport<'a> {
 }
 
 /// The way to one BMC whose key is known.
-pub(crate) struct Pinned<'a> {
+pub(crate) struct TrustedBmc<'a> {
     pub(crate) transport: Transport<'a>,
     pub(crate) vault: &'a Vault,
     pub(crate) password: &'a Password,
     pub(crate) fingerprint: String,
 }
 
-impl Https for Pinned<'_> {
+impl Https for TrustedBmc<'_> {
     fn send(&mut self, request: Request<'_>) -> Result<Response, Failure> {
         let password = self.password.expose();
         let login = format!("{}:{password}", self.transport.bmc.user);

@@ -6,8 +6,8 @@ use model::text::Printable;
 use model::{builds, secure_boot};
 use node::control::status::versions::Versions;
 use operator::home::Home;
+use operator::obsolete;
 use operator::publish::{Fabric, Publication, now};
-use operator::retention;
 
 /// Minimum number of dead heads for an archive. Each command verifies every head and every archive.
 const ENOUGH: usize = 256;
@@ -34,7 +34,7 @@ pub(super) fn due(
     if fabric.heads.signed().count() < ENOUGH {
         return Ok(None);
     }
-    let dead = retention::dead(&fabric.heads, &fabric.configuration(&fabric.settings()?)?, now());
+    let dead = obsolete::dead(&fabric.heads, &fabric.configuration(&fabric.settings()?)?, now());
     if dead.len() < ENOUGH {
         return Ok(None);
     }

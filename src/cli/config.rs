@@ -21,7 +21,6 @@ mod site_server;
 mod skeleton;
 mod status;
 mod subnet;
-mod too_old;
 mod undo;
 mod waves;
 
@@ -42,6 +41,7 @@ use model::settings;
 use operator::publish::Fabric;
 
 use super::allow::AllowArgs;
+use super::compat::editions;
 use super::failure::Kind;
 use super::output::{print_json, print_line};
 use super::propose::Draft;
@@ -270,7 +270,7 @@ impl LoadedConfig {
 
     /// Returns the configuration that `settings` refer to.
     fn of(target: &TargetArgs, fabric: &Fabric, settings: &Settings) -> anyhow::Result<Self> {
-        let files = too_old::written(&settings::configuration_files(&fabric.store, settings)?);
+        let files = editions::written(&settings::configuration_files(&fabric.store, settings)?);
         let files = encrypted::opened(target, files);
         let configuration = Configuration::read(&files, settings);
         let configuration =
@@ -397,7 +397,7 @@ impl Outcome {
 fn show(args: &ShowArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let settings = fabric.settings()?;
-    let files = too_old::written(&settings::configuration_files(&fabric.store, &settings)?);
+    let files = editions::written(&settings::configuration_files(&fabric.store, &settings)?);
     let Some(node) = &args.node else {
         return print::files(&args.target, settings.generation, &files);
     };
@@ -526,7 +526,7 @@ fn get(args: &GetArgs) -> anyhow::Result<()> {
         Some(wanted) => find_earlier(&fabric, wanted)?,
         None => (fabric.settings_id()?, fabric.settings()?),
     };
-    let files = too_old::written(&settings::configuration_files(&fabric.store, &settings)?);
+    let files = editions::written(&settings::configuration_files(&fabric.store, &settings)?);
     let files = encrypted::opened(&args.target, files);
     folder::write(&args.folder, &files)?;
     let closed = files.values().filter(|content| Encrypted::is_marked(content)).count();

@@ -11,8 +11,8 @@ use image::versions::{self, BootedBy, Version};
 use model::secure_boot::SHIM_HEAD;
 use model::text::Table;
 use model::units::human_bytes;
-use operator::choice::{Reason, Share};
-use operator::publish::{Fabric, Keep, Publication, Signer};
+use operator::choice::{Cohort, Reason};
+use operator::publish::{Fabric, Publication, Retention, Signer};
 use operator::rollouts::Choices;
 
 use super::outlook::Outlook;
@@ -203,7 +203,7 @@ pub(super) fn add(
     progress.end();
     target.report_reach();
     published?;
-    if Keep::is_set(&fabric.heads) {
+    if Retention::is_set(&fabric.heads) {
         keep::after_build(target);
     }
     Ok(id)
@@ -235,7 +235,13 @@ pub(super) fn print_what_boots(target: &TargetArgs, id: ObjectId) -> anyhow::Res
             format!("Machines will use {label} from their next boot.")
         }
         (Some(outlook), _) if outlook.has_boots() => {
-            [outlook.sentences("still "), outlook.remedies(&label)].concat().join("\n")
+            let mut lines = [outlook.sentences("still "), outlook.remedies(&label)].concat();
+            if outlook.could_roll_out(&label) && !new.is_foreign() {
+                lines.push(format!(
+                    "To reboot running machines into it, in waves: bootfabric rollout start {label}"
+                ));
+            }
+            lines.join("\n")
         }
         (_, Some(old)) if old.id == id => format!("{label} is released for {} too.", new.arch),
         (_, None) if versions.iter().any(|other| other.released && other.name == *name) => format!(
@@ -267,10 +273,10 @@ fn print_notes(notes: &[String]) {
 fn list(args: &ListArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let versions = versions::list(&fabric)?;
-    let shares = versions::shares(&fabric).unwrap_or_default();
+    let cohorts = versions::cohorts(&fabric).unwrap_or_default();
     if args.target.common.json {
         return print_json(
-            &versions.iter().map(|one| Listed::new(one, &versions, &shares)).collect::<Vec<_>>(),
+            &versions.iter().map(|one| Listed::new(one, &versions, &cohorts)).collect::<Vec<_>>(),
         );
     }
     if versions.is_empty() {
@@ -285,16 +291,16 @@ fn list(args: &ListArgs) -> anyhow::Result<()> {
             &version.version,
             &version.arch,
             &human_bytes(bytes),
-            &state(&version, &shares),
+            &state(&version, &cohorts),
         ]);
     }
     print_table(&table)
 }
 
 /// Describes which machines boot a version, and why: "machines" includes those that the configuration does not list.
-fn state(version: &Version, shares: &[Share]) -> String {
+fn state(version: &Version, cohorts: &[Cohort]) -> String {
     let BootedBy { named, others } = version.booted_by;
-    let uses = uses(version, shares);
+    let uses = uses(version, cohorts);
     let is_certain = uses.iter().any(|it| it.certain);
     let (one, many) = if is_certain { ("boots", "boot") } else { ("may boot", "may boot") };
     let mut why = String::new();
@@ -333,16 +339,16 @@ fn show(args: &NameArgs) -> anyhow::Result<()> {
     if version.is_foreign() {
         return foreign::show(&args.target, &fabric, &version, &release);
     }
-    let shares = versions::shares(&fabric).unwrap_or_default();
+    let cohorts = versions::cohorts(&fabric).unwrap_or_default();
     let first_stage = fabric.store.blob(&release.first_stage.blob).filter(|blob| blob.is_complete());
     // A first stage may lack the list of its parts.
     let parts = first_stage.and_then(|blob| parts(&blob.path()).ok()).unwrap_or_default();
     if args.target.common.json {
-        let mut value = serde_json::to_value(Listed::new(&version, &versions::list(&fabric)?, &shares))?;
+        let mut value = serde_json::to_value(Listed::new(&version, &versions::list(&fabric)?, &cohorts))?;
         value["first_stage"] = serde_json::to_value(&parts)?;
         return print_json(&value);
     }
-    print_line(format!("{} {}  {}", release.name, release.version, state(&version, &shares)).trim_end())?;
+    print_line(format!("{} {}  {}", release.name, release.version, state(&version, &cohorts)).trim_end())?;
     print_line(&format!("release      {}", version.id))?;
     print_line(&format!("kernel       {} for {}", release.kernel_version, release.arch))?;
     print_line(&format!("arguments    {}", release.cmdline))?;

@@ -3,14 +3,14 @@
 use config::release::find_release;
 use fabric::trust::Arch;
 use model::arch;
-use operator::choice::{Reason, Share};
+use operator::choice::{Cohort, Reason};
 use operator::publish::Fabric;
 use operator::rollouts::Choices;
 use rollout::operator::release_for_all;
 
 /// What the machines of one image boot, apart from orders to boot once.
 pub(super) struct Outlook {
-    by_arch: Vec<(Arch, Vec<Share>)>,
+    by_arch: Vec<(Arch, Vec<Cohort>)>,
     /// Whether it covers all machines of the image, and not only a group.
     is_of_all: bool,
 }
@@ -26,35 +26,35 @@ impl Outlook {
         let chooser = choices.chooser();
         let mut by_arch = Vec::new();
         for arch in architectures {
-            let mut shares = chooser.shares(group, *arch);
-            shares.retain(|share| share.image == image);
-            by_arch.push((*arch, shares));
+            let mut cohorts = chooser.cohorts(group, *arch);
+            cohorts.retain(|cohort| cohort.image == image);
+            by_arch.push((*arch, cohorts));
         }
         Self { by_arch, is_of_all: group == rollout::ALL }
     }
 
-    fn shares(&self) -> impl Iterator<Item = &Share> {
-        self.by_arch.iter().flat_map(|(_, shares)| shares)
+    fn cohorts(&self) -> impl Iterator<Item = &Cohort> {
+        self.by_arch.iter().flat_map(|(_, cohorts)| cohorts)
     }
 
     /// Whether any of the machines has a version to boot.
     pub(super) fn has_boots(&self) -> bool {
-        self.shares().any(|share| !share.boots.is_empty())
+        self.cohorts().any(|cohort| !cohort.boots.is_empty())
     }
 
     /// Whether each of the machines boots `label`, and nothing else.
     pub(super) fn all_boot(&self, label: &str) -> bool {
-        self.shares().all(|share| share.boots_only(label))
+        self.cohorts().all(|cohort| cohort.boots_only(label))
     }
 
     /// Returns one sentence for each set of machines. `adverb` stands before the verb, and ends with a space.
     pub(super) fn sentences(&self, adverb: &str) -> Vec<String> {
         let mut by_arch = Vec::new();
-        for (arch, shares) in &self.by_arch {
-            let is_sole = self.is_of_all && shares.len() == 1;
+        for (arch, cohorts) in &self.by_arch {
+            let is_sole = self.is_of_all && cohorts.len() == 1;
             by_arch.push((
                 arch,
-                shares.iter().map(|share| sentence(share, is_sole, adverb)).collect::<Vec<_>>(),
+                cohorts.iter().map(|cohort| sentence(cohort, is_sole, adverb)).collect::<Vec<_>>(),
             ));
         }
         by_arch.dedup_by(|(_, one), (_, other)| one == other);
@@ -72,11 +72,11 @@ impl Outlook {
         let mut has_rollout = false;
         let mut needs_release = false;
         let mut remedies = Vec::new();
-        for share in self.shares().filter(|share| !share.boots_only(label)) {
-            match share.boots.last().map(|boot| &boot.reason) {
+        for cohort in self.cohorts().filter(|cohort| !cohort.boots_only(label)) {
+            match cohort.boots.last().map(|boot| &boot.reason) {
                 Some(Reason::Rollout { .. }) => has_rollout = true,
                 Some(Reason::Pinned) => {
-                    let remedy = format!("For {}, change `image` in the configuration.", share.names());
+                    let remedy = format!("For {}, change `image` in the configuration.", cohort.names());
                     if !remedies.contains(&remedy) {
                         remedies.push(remedy);
                     }
@@ -92,6 +92,12 @@ impl Outlook {
         remedies
     }
 
+    /// Whether some machines boot another version than `label`, and are not pinned to that version.
+    pub(super) fn could_roll_out(&self, label: &str) -> bool {
+        let others = self.cohorts().filter(|cohort| !cohort.boots_only(label));
+        others.filter_map(|cohort| cohort.boots.last()).any(|boot| boot.reason != Reason::Pinned)
+    }
+
     /// Prints what the machines boot and the remedies, unless all of them boot `label`.
     pub(super) fn print_unless_all_boot(&self, label: &str) {
         if !self.all_boot(label) {
@@ -102,17 +108,17 @@ impl Outlook {
     }
 }
 
-fn sentence(share: &Share, is_sole: bool, adverb: &str) -> String {
-    let who = if is_sole { "Machines".to_owned() } else { share.names() };
-    let is_one = !is_sole && !share.unlisted && share.machines.len() == 1;
-    let Some(last) = share.boots.last() else {
+fn sentence(cohort: &Cohort, is_sole: bool, adverb: &str) -> String {
+    let who = if is_sole { "Machines".to_owned() } else { cohort.names() };
+    let is_one = !is_sole && !cohort.unlisted && cohort.machines.len() == 1;
+    let Some(last) = cohort.boots.last() else {
         return format!(
             "{who} {} no version of `{}` to boot.",
             if is_one { "has" } else { "have" },
-            share.image
+            cohort.image
         );
     };
-    let images: Vec<&str> = share.boots.iter().map(|boot| boot.image.as_str()).collect();
+    let images: Vec<&str> = cohort.boots.iter().map(|boot| boot.image.as_str()).collect();
     format!(
         "{who} {adverb}{} {} ({}).",
         if is_one { "boots" } else { "boot" },

@@ -38,8 +38,8 @@ use site::SiteSection;
 
 /// Default machine memory in MiB.
 const MEMORY: u32 = 1024;
-/// Default timeout for a machine to become healthy, in seconds.
-const PATIENCE: u64 = 600;
+/// Default timeout for a machine to become healthy.
+const PATIENCE: std::time::Duration = std::time::Duration::from_secs(600);
 
 /// The contents of a topology file.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -369,7 +369,7 @@ impl Topology {
     /// Returns the timeout for a machine to become healthy.
     #[must_use]
     pub(crate) fn patience(&self) -> std::time::Duration {
-        self.patience.map_or(std::time::Duration::from_secs(PATIENCE), |time| time.0)
+        self.patience.map_or(PATIENCE, |time| time.0)
     }
 
     /// Returns the lab's name.

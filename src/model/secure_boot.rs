@@ -216,7 +216,7 @@ pub fn revocations(heads: &Heads) -> Vec<(Hash, ObjectId)> {
 
 /// Returns the name under which a store keeps the update `id`.
 #[must_use]
-pub fn kept_revocation(id: ObjectId) -> String {
+pub fn revocation_store_head(id: ObjectId) -> String {
     format!("dbx.{id}")
 }
 

@@ -76,7 +76,7 @@ pub fn configuration_files(store: &Store, settings: &Settings) -> anyhow::Result
 ///
 /// # Errors
 /// If the store cannot be written.
-pub fn keep_settings(store: &Store, id: ObjectId, settings: &Settings) -> anyhow::Result<Vec<ObjectId>> {
+pub fn protect_settings(store: &Store, id: ObjectId, settings: &Settings) -> anyhow::Result<Vec<ObjectId>> {
     // In this order a crash leaves no settings without their configuration.
     if let Some(configuration) = settings.configuration {
         store.set_head(CONFIGURATION_HEAD, &configuration)?;

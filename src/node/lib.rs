@@ -16,9 +16,11 @@
 //! | [`peers`] | what nodes tell each other: members, settings, rollouts, states of machines |
 //! | `serve` | booting others: DHCP, TFTP, HTTP, the progress of each boot |
 //! | `content` | blobs: fetching, choosing and keeping images, unpacking and sharing the root |
-//! | `replica` | the swarm's records as typed topics, and its members and heads, behind traits that tests implement |
+//! | `tables` | the swarm's records as typed topics, and its members and heads, behind traits that tests implement |
+//! | [`distribute`], [`recover`] | short-lived nodes for `seed`, `fetch` and `restore`. They run no tasks |
+//! | `root_sources` | which nodes to ask for a root; no I/O |
+//! | `compat` | the rules of nodes of earlier releases |
 //! | `subjects`, `supervisor`, `poll` | the data that tasks share; the owner of the tasks; their common wake-up |
-//! | [`distribute`], [`recover`] | short-lived nodes for `seed`, `fetch` and `restore`. They use only the next row |
 //! | [`root_reader`] | processes of their own that answer reads of a root which is not complete |
 //! | [`defects`] | the kernel arguments with which a version cannot boot |
 //! | `transfer` | what all kinds of nodes need to exchange content |
@@ -57,7 +59,7 @@
 //! | `root-sources` | `own/sources` | `fetched` | restart | first |
 //! | `images` | `content/images` | `in_use`, `held`, `Room` in `faults` | restart | first |
 //! | `downloaders` | `peers/downloaders` | | restart | last |
-//! | `keeper` | `content/keeping` | `kept` | restart | first |
+//! | `keeper` | `content/replicas` | `replicas` | restart | first |
 //! | `copies` | `content/reporting` | `offer`, `reports` | restart | first |
 //! | `foreign-images` | `content/foreign` | `foreign` | restart | first |
 //! | `missing-files` | `serve/missing_files` | the files that DHCP does not offer here | restart | first |
@@ -101,11 +103,12 @@
 //! # Adding a task
 //! 1. Write a struct with a `Reader` for each subject that it reads, and a `Writer` for each that it writes. Put it
 //!    into the lowest module that has what it needs.
-//!    For records, give it a `replica::Topic`, which it can wait for like a subject.
+//!    For records, give it a `tables::Topic`, which it can wait for like a subject.
 //! 2. Implement `supervisor::Task`. Most tasks are a loop: read, act, wait for `any_change`.
 //! 3. Declare its new subjects in `subjects.rs`. If other tasks must change one, give them a `Client` to ask with.
 //! 4. Spawn it in `start/wiring.rs` or one of its submodules, and add its row above.
 
+mod compat;
 mod content;
 pub mod control;
 pub mod defects;
@@ -115,12 +118,13 @@ pub mod own;
 pub mod peers;
 mod poll;
 pub mod recover;
-mod replica;
 pub mod root_reader;
+mod root_sources;
 mod serve;
 mod start;
 mod subjects;
 mod supervisor;
+mod tables;
 mod topic;
 mod transfer;
 

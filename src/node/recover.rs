@@ -22,7 +22,7 @@ use futures::future::try_join_all;
 use model::settings::{MAX_EARLIER, remember_settings};
 use operator::home::Bars;
 use operator::home::peers::{KnownPeers, address_of};
-use operator::publish::{Fabric, keep};
+use operator::publish::{Fabric, follow_heads};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::topic::HOLDERS;
@@ -65,7 +65,7 @@ pub async fn download(
         tracing::warn!("{error:#}; `bootfabric up` may need --peer");
     }
     visitor.leave(heads.as_mut().ok()).await;
-    keep(store, fabric.trust_root, &heads?, &[]).map(drop)
+    follow_heads(store, fabric.trust_root, &heads?, &[]).map(drop)
 }
 
 struct Download<'a> {

@@ -29,11 +29,10 @@ pub(crate) use self::channel::{
 };
 pub use self::fabric::Obstacle;
 pub(crate) use self::fabric::{
-    ActiveSettings, Blockage, ForeignImage, ForeignReleases, HeldReleases, History, KnownRelease,
-    KnownRollout, Member, NOT_KNOWN, NotAdmitted, Obstacles, Proposals, Releases, Rollouts, UefiFiles,
-    online,
+    ActiveSettings, Blockage, ForeignImage, ForeignReleases, History, KnownRelease, KnownRollout, Member,
+    NOT_KNOWN, NotAdmitted, Obstacles, Proposals, ReleaseMap, Releases, Rollouts, UefiFiles, online,
 };
-pub(crate) use self::faults::{FaultSlot, FaultSource, Faults};
+pub(crate) use self::faults::{FaultOutput, FaultSource, Faults};
 pub(crate) use self::fitness::{Fault, FilesSummary, Fitness, Harm, WITNESSES};
 pub use self::fitness::{FaultKind, Symptom};
 pub(crate) use self::machine::{Cards, Configured, Downloaded, Fetched, Link, Offer, OwnStep, Phase, Wanted};
@@ -90,7 +89,7 @@ subjects! {
         obstacles: Obstacles,
     }
     faults: FaultWriters {
-        /// The faults that this node has found in itself. Each source writes its own through a [`FaultSlot`].
+        /// The faults that this node has found in itself. Each source writes its own through a [`FaultOutput`].
         faults: Faults,
     }
     fitness: FitnessWriters {
@@ -125,11 +124,11 @@ subjects! {
         /// The blob of which this node keeps a share, and the state of that share.
         share: Option<(BlobId, ShareReport)>,
         /// The releases whose boot blobs this node holds for other machines.
-        held: HeldReleases,
+        held: ReleaseMap,
         /// The releases that machines boot, or still download, as far as their signed objects have arrived.
-        in_use: HeldReleases,
+        in_use: ReleaseMap,
         /// Changes when this node has downloaded or deleted a root for other machines.
-        kept: Revision,
+        replicas: Revision,
         /// Which nodes have written that they have which roots.
         reports: Arc<Reports>,
         /// What this node has of its own root, and can keep for other machines.

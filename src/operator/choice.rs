@@ -6,7 +6,7 @@
 //!
 //! A version stands for the [build](model::builds) that the signer of the order, pin or rollout saw.
 
-mod shares;
+mod cohorts;
 #[cfg(test)]
 mod tests;
 
@@ -27,7 +27,7 @@ use model::names::split;
 use rollout::{ALL, Action, HEAD, Reports, Rollout};
 use serde::{Deserialize, Serialize};
 
-pub use self::shares::Share;
+pub use self::cohorts::Cohort;
 
 /// A machine that is about to boot.
 #[derive(Debug, Clone, Copy, Default)]

@@ -16,7 +16,7 @@
 //! | [`policy`] | what a proposer without a key may change; no I/O |
 //! | [`proposal`] | the file in which a proposer asks for a change |
 //! | [`publish`] | what operators publish: signed heads, objects, blobs |
-//! | [`retention`] | which heads are of no use any more; no I/O |
+//! | [`obsolete`] | which heads are of no use any more; no I/O |
 //! | [`revoked`] | the keys of machines that operators have revoked |
 //! | [`rollouts`] | reading and signing the rollouts of a fabric; their rules are the crate `rollout` |
 //! | [`store_plan`] | what a store fetches, keeps and deletes; no I/O |
@@ -34,12 +34,12 @@ pub mod home;
 pub mod machines;
 pub mod marks;
 pub mod members;
+pub mod obsolete;
 pub mod orders;
 pub mod plan;
 pub mod policy;
 pub mod proposal;
 pub mod publish;
-pub mod retention;
 pub mod revoked;
 pub mod rollouts;
 pub mod store_plan;

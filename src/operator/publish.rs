@@ -4,12 +4,12 @@
 //! the fabric's store open, or writes them to the store itself. Blobs come first and heads last, so an interruption
 //! leaves garbage at worst.
 
-mod kept;
 mod progress;
-mod rule;
+mod retention;
 mod served;
 mod signature;
 mod signer;
+mod store_heads;
 
 use std::path::PathBuf;
 
@@ -21,17 +21,19 @@ use fabric::heads::{Heads, may_lose, merge_batch};
 use fabric::id::{BlobId, ObjectId};
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{ChangeId, DatedHead, Head, Release, Settings, SignedRelease, SignedSettings, TrustRoot};
-use kept::{clean, drop_rollouts, keep_rollouts, tidy};
-pub use kept::{drop_release, keep, keep_release, kept_releases, remove_releases, save, save_heads};
 use model::settings::SETTINGS_HEAD;
 use model::{builds, foreign, settings};
 pub use progress::Progress;
-pub use rule::Keep;
+pub use retention::Retention;
 use serde::{Deserialize, Serialize};
 pub use served::{booted, update_first_release};
 pub use signature::{Moment, Signature, now};
 pub use signer::{Draft, Intent, Signer};
 pub(crate) use signer::{LEAP, leap};
+use store_heads::{clean, drop_rollouts, protect_rollouts, tidy};
+pub use store_heads::{
+    drop_release, follow_heads, protect_release, protected_releases, remove_releases, save, save_heads,
+};
 
 /// With less free space, in bytes, a removal may be unable to write its heads: thousands of versions take a megabyte.
 const ROOM_FOR_HEADS: u64 = 4 << 20;
@@ -238,7 +240,7 @@ pub fn publish(store: &Store, trust_root: TrustRoot, publication: &Publication) 
     let progress = published.progress();
     let explain = |error| progress.explain(error);
     published.added = add_content(store, &mut heads, &trust_root, publication).map_err(explain)?;
-    keep_rollouts(store, &heads).map_err(explain)?;
+    protect_rollouts(store, &heads).map_err(explain)?;
     save(store, &heads, &[]).map_err(explain)?;
     let rest = drop_rollouts(store, &heads).and_then(|()| tidy(store, trust_root, &heads, &[]));
     published.extend(rest.map_err(|error| Progress::InForce.explain(error))?);
@@ -266,7 +268,7 @@ pub fn make_room(
 }
 
 /// Merges the heads of `publication` into `heads`, then adds its objects and blobs to `store`. Returns the new blobs,
-/// which stay in the store until the next start if [`keep`] does not follow.
+/// which stay in the store until the next start if [`follow_heads`] does not follow.
 ///
 /// # Errors
 /// The same as for [`publish`].

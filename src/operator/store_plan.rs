@@ -183,7 +183,7 @@ fn judge_root(facts: &StoreFacts, root: &RootFacts) -> Verdict {
         return replicate(root, FetchReason::Foreign);
     }
     match root.duty {
-        Some(Duty::Keep) => replicate(root, FetchReason::Keeper),
+        Some(Duty::Replicate) => replicate(root, FetchReason::Keeper),
         _ if facts.role != Role::Memory => Verdict::Keep(KeepReason::WithRelease),
         None if root.has_boot_blobs => Verdict::Keep(KeepReason::WithRelease),
         // The download may still be running, even if nothing has arrived.
@@ -191,10 +191,10 @@ fn judge_root(facts: &StoreFacts, root: &RootFacts) -> Verdict {
         _ if root.stored == Amount::Nothing => Verdict::Keep(KeepReason::Absent),
         Some(Duty::Free) => Verdict::Delete(DeleteReason::Replicated),
         // A part is of use only if no node has the whole.
-        Some(Duty::Hold) if root.stored == Amount::Part && root.is_elsewhere => {
+        Some(Duty::Retain) if root.stored == Amount::Part && root.is_elsewhere => {
             Verdict::Delete(DeleteReason::Partial)
         }
-        Some(Duty::Hold) => Verdict::Keep(KeepReason::Scarce),
+        Some(Duty::Retain) => Verdict::Keep(KeepReason::Scarce),
     }
 }
 

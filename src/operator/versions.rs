@@ -15,7 +15,7 @@ use model::{arch, builds, foreign};
 use rollout::operator::release_for_all;
 use serde::Serialize;
 
-use crate::choice::{Reason, Share};
+use crate::choice::{Cohort, Reason};
 use crate::cold_start::{ColdStart, Need, Why};
 use crate::publish::{Draft, Fabric, Refusal, Signer};
 use crate::rollouts::Choices;
@@ -144,10 +144,10 @@ fn generations(fabric: &Fabric, versions: &[Version]) -> SortedMap<ObjectId, u64
 fn booted(choices: &Choices<'_>) -> SortedMap<ObjectId, BootedBy> {
     let mut booted: SortedMap<ObjectId, BootedBy> = SortedMap::new();
     for need in ColdStart::of(choices).booted() {
-        if let Why::Booted(share, _) = need.why {
+        if let Why::Booted(cohort, _) = need.why {
             let booted_by = booted.entry(need.release).or_default();
-            booted_by.named += share.machines.len();
-            booted_by.others |= share.unlisted;
+            booted_by.named += cohort.machines.len();
+            booted_by.others |= cohort.unlisted;
         }
     }
     booted
@@ -157,11 +157,11 @@ fn booted(choices: &Choices<'_>) -> SortedMap<ObjectId, BootedBy> {
 ///
 /// # Errors
 /// If the configuration cannot be read.
-pub fn shares(fabric: &Fabric) -> anyhow::Result<Vec<Share>> {
+pub fn cohorts(fabric: &Fabric) -> anyhow::Result<Vec<Cohort>> {
     let choices = fabric.choices()?;
     let chooser = choices.chooser();
     let in_use = arch::ALL.into_iter().filter(|arch| arch::has_image(&fabric.heads, *arch));
-    Ok(in_use.flat_map(|arch| chooser.shares(rollout::ALL, arch)).collect())
+    Ok(in_use.flat_map(|arch| chooser.cohorts(rollout::ALL, arch)).collect())
 }
 
 /// Returns the versions that `selector` names, at least one, and all others.
@@ -430,14 +430,14 @@ pub(crate) fn sign_removal(
 
 /// Refuses to remove one of the `versions` if machines boot it.
 fn check_unused(need: &Need, versions: &[Version]) -> anyhow::Result<()> {
-    let Why::Booted(share, reason) = &need.why else { return Ok(()) };
+    let Why::Booted(cohort, reason) = &need.why else { return Ok(()) };
     if versions.iter().all(|version| version.id != need.release) {
         return Ok(());
     }
     let remedy = match reason {
-        Reason::Pinned => format!("change `image` for {} first", share.names()),
+        Reason::Pinned => format!("change `image` for {} first", cohort.names()),
         Reason::Rollout { .. } => {
-            let command = release_for_all(&format!("{}@VERSION", share.image));
+            let command = release_for_all(&format!("{}@VERSION", cohort.image));
             format!("give them another version with `{command}`")
         }
         Reason::Order | Reason::Released => "release another version first".to_owned(),

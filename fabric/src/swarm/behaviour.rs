@@ -18,7 +18,6 @@ use nix::sys::socket::{setsockopt, sockopt};
 use super::address::socket_addr;
 use super::admission::AdmissionControl;
 use super::admission::upgrade::{self, AdmissionUpgrade};
-use super::gossip;
 use super::key::NodeKey;
 use super::limits;
 use super::protocol::Names;
@@ -61,6 +60,7 @@ pub enum BuildError {
 pub(crate) fn build(
     key: &NodeKey,
     names: &Names,
+    gossip: gossipsub::Behaviour,
     admission: Option<Arc<AdmissionControl>>,
 ) -> Result<swarm::Swarm<Behaviour>, BuildError> {
     let local = key.keypair().public().to_peer_id();
@@ -71,7 +71,7 @@ pub(crate) fn build(
     let behaviour = Behaviour {
         limits: limits::Behaviour::new(),
         identify: identify::Behaviour::new(identity),
-        gossip: gossip::behaviour(names).map_err(BuildError::Setup)?,
+        gossip,
         streams: streams::Behaviour::new([names.channel.clone(), names.object.clone(), names.bulk.clone()]),
     };
     let config = swarm::Config::with_tokio_executor()

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::fair::Slots;
+use super::fair::Permits;
 use crate::exchange::SourceError;
 use crate::id::{BlobId, Hash};
 
@@ -126,17 +126,17 @@ pub(super) async fn ask(
     Ok(())
 }
 
-/// Serves one request from `address`, if one of the `slots` is free.
+/// Serves one request from `address`, if one of the `permits` is free.
 pub(crate) async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     reader: Arc<dyn BulkReader>,
     address: IpAddr,
-    slots: &Slots,
+    permits: &Permits,
 ) -> io::Result<()> {
     let mut bytes = [0; REQUEST_LEN];
     timeout(STALL, stream.read_exact(&mut bytes)).await??;
     let (blob, range) = parse(&bytes);
-    let Some(_slot) = slots.take(address) else { return write(&mut stream, &[BUSY]).await };
+    let Some(_permit) = permits.take(address) else { return write(&mut stream, &[BUSY]).await };
     let sane = range.start < range.end && range.end - range.start <= MAX_BULK;
     let first = if sane { reader.read(&blob, piece(&range, range.start)).await } else { Err(NotHeld) };
     let Ok(mut bytes) = first else { return write(&mut stream, &[NOT_HELD]).await };
@@ -200,14 +200,14 @@ mod tests {
         (0..3_000_000u32).map(|n| (n / 7) as u8).collect()
     }
 
-    async fn fetch(range: Range<u64>, slots: usize) -> (Result<(), SourceError>, Vec<u8>) {
+    async fn fetch(range: Range<u64>, permits: usize) -> (Result<(), SourceError>, Vec<u8>) {
         let (asker, holder) = tokio::io::duplex(10_000);
         let blob = BlobId(Hash::of(b"blob"));
         let reader = Arc::new(Half(blob, contents()));
-        let slots = Slots::new(slots);
+        let permits = Permits::new(permits);
         let address = [10, 0, 0, 1].into();
         let mut sink = Vec::new();
-        let serve = async { drop(serve(holder.compat(), reader, address, &slots).await) };
+        let serve = async { drop(serve(holder.compat(), reader, address, &permits).await) };
         let (result, ()) = tokio::join!(ask(asker.compat(), &blob, range, &mut sink, WINDOW), serve);
         (result, sink)
     }
@@ -241,8 +241,8 @@ mod tests {
         let (mut asker, holder) = tokio::io::duplex(10_000);
         let request = request(&BlobId(Hash::of(b"blob")), &(u64::MAX - 10..u64::MAX));
         tokio::io::AsyncWriteExt::write_all(&mut asker, &request).await.unwrap();
-        let slots = Slots::new(1);
-        serve(holder.compat(), Arc::new(Nothing), [10, 0, 0, 1].into(), &slots).await.unwrap();
+        let permits = Permits::new(1);
+        serve(holder.compat(), Arc::new(Nothing), [10, 0, 0, 1].into(), &permits).await.unwrap();
         let mut answer = Vec::new();
         tokio::io::AsyncReadExt::read_to_end(&mut asker, &mut answer).await.unwrap();
         assert_eq!(answer, [NOT_HELD]);

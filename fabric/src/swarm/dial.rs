@@ -6,7 +6,7 @@
 //! member list of a peer that it dialled. The other one learns of the newcomer by gossip and waits for [`YIELD`], or
 //! twice as long if its id is higher. After failures the pauses grow for each address.
 //!
-//! Inbound peers cannot take all slots: the node [always dials some peers itself](MIN_DIALLED_PART), from
+//! Inbound peers cannot take all places: the node [always dials some peers itself](MIN_DIALLED_PART), from
 //! as many IP addresses as possible. So one machine with many keys cannot eclipse it.
 //!
 //! Nodes of the same rack are counted apart: a node wants [nearly all of them](rack_degree), so that the rack imports each

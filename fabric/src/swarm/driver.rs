@@ -6,14 +6,14 @@
 //! All branches are cancel safe: `recv`, `join_next`, `reserve`, `changed` and `select_next_some` lose nothing.
 //!
 //! Its parts: [`connections`] (libp2p events), [`peers`] (greetings and frames), [`admitting`], [`describing`],
-//! [`gossiping`], [`finding`], [`commands`], [`timers`], [`withdrawing`].
+//! [`compat`], [`finding`], [`commands`], [`timers`], [`withdrawing`].
 
 mod admitting;
 mod commands;
+pub(super) mod compat;
 mod connections;
 mod describing;
 mod finding;
-mod gossiping;
 mod peers;
 mod start;
 mod timers;
@@ -35,7 +35,7 @@ use tokio_util::sync::CancellationToken;
 use super::admission::AdmissionControl;
 use super::bans::Bans;
 use super::behaviour::Behaviour;
-use super::fair::Slots;
+use super::fair::Permits;
 use super::frame::{Frame, Goodbye};
 use super::handle::{Command, SwarmState};
 use super::key::NodeKey;
@@ -133,9 +133,9 @@ struct Links {
 /// Requests of peers for objects and blobs.
 struct Serving {
     tasks: JoinSet<()>,
-    requests: Slots,
-    objects: Slots,
-    bulk: Slots,
+    requests: Permits,
+    objects: Permits,
+    bulk: Permits,
 }
 
 /// Finding peers, and noticing when they are gone.

@@ -1,6 +1,6 @@
 //! Core: shares bounded tables among addresses, so that one machine with many keys cannot keep the others out.
 //!
-//! Two rules. Slots that become free within seconds (handshakes, requests) are [`Slots`]: an address may take as many
+//! Two rules. Permits that become free within seconds (handshakes, requests) are [`Permits`]: an address may take as many
 //! as are still free, so half of them at most, and others always find some. Long-lived entries (peers, known addresses)
 //! are replaced: a newcomer takes the place of an entry whose address [has more](eviction_victim) than its own.
 
@@ -39,9 +39,9 @@ pub(crate) fn eviction_victim<O: Ord, K: Ord>(
     if most.len() > own + 1 { most.into_iter().max() } else { None }
 }
 
-/// A number of slots, each taken until its [`Slot`] is dropped. Clones share them.
+/// A number of permits, each taken until its [`Permit`] is dropped. Clones share them.
 #[derive(Debug, Clone)]
-pub(crate) struct Slots {
+pub(crate) struct Permits {
     max: usize,
     shared: Arc<QuotaState>,
 }
@@ -52,13 +52,13 @@ struct QuotaState {
     freed: Notify,
 }
 
-impl Slots {
+impl Permits {
     pub(crate) fn new(max: usize) -> Self {
         Self { max, shared: Arc::default() }
     }
 
-    /// Takes a slot for `address`, unless it has as many as are free.
-    pub(crate) fn take(&self, address: IpAddr) -> Option<Slot> {
+    /// Takes a permit for `address`, unless it has as many as are free.
+    pub(crate) fn take(&self, address: IpAddr) -> Option<Permit> {
         let address = counted_as(address);
         let mut taken = self.shared.taken.lock();
         let free = self.max.saturating_sub(taken.values().sum());
@@ -67,30 +67,30 @@ impl Slots {
             return None;
         }
         taken.insert(address, own + 1);
-        Some(Slot { shared: self.shared.clone(), address })
+        Some(Permit { shared: self.shared.clone(), address })
     }
 
-    /// Waits until there is a slot for `address`. Cancel safe.
-    pub(crate) async fn wait(&self, address: IpAddr) -> Slot {
+    /// Waits until there is a permit for `address`. Cancel safe.
+    pub(crate) async fn wait(&self, address: IpAddr) -> Permit {
         loop {
             // Created first, so that it notices every later release.
             let freed = self.shared.freed.notified();
-            if let Some(slot) = self.take(address) {
-                return slot;
+            if let Some(permit) = self.take(address) {
+                return permit;
             }
             freed.await;
         }
     }
 }
 
-/// A taken slot.
+/// A taken permit.
 #[derive(Debug)]
-pub(crate) struct Slot {
+pub(crate) struct Permit {
     shared: Arc<QuotaState>,
     address: IpAddr,
 }
 
-impl Drop for Slot {
+impl Drop for Permit {
     fn drop(&mut self) {
         let mut taken = self.shared.taken.lock();
         match taken.get_mut(&self.address) {
@@ -116,26 +116,26 @@ mod tests {
     }
 
     #[test]
-    fn one_address_gets_half_of_the_slots_and_others_still_get_one() {
-        let slots = Slots::new(64);
-        let mut taken: Vec<Slot> = std::iter::from_fn(|| slots.take(address(1))).collect();
+    fn one_address_gets_half_of_the_permits_and_others_still_get_one() {
+        let permits = Permits::new(64);
+        let mut taken: Vec<Permit> = std::iter::from_fn(|| permits.take(address(1))).collect();
         assert_eq!(taken.len(), 32);
         for n in 2..6 {
-            taken.push(slots.take(address(n)).unwrap());
+            taken.push(permits.take(address(n)).unwrap());
         }
         drop(taken);
-        assert!(slots.shared.taken.lock().is_empty());
-        assert!(Slots::new(0).take(address(1)).is_none());
+        assert!(permits.shared.taken.lock().is_empty());
+        assert!(Permits::new(0).take(address(1)).is_none());
     }
 
     #[test]
-    fn a_waiting_request_gets_the_next_free_slot() {
-        let slots = Slots::new(1);
-        let first = slots.take(address(1)).unwrap();
-        let mut waiting = std::pin::pin!(slots.wait(address(2)));
+    fn a_waiting_request_gets_the_next_free_permit() {
+        let permits = Permits::new(1);
+        let first = permits.take(address(1)).unwrap();
+        let mut waiting = std::pin::pin!(permits.wait(address(2)));
         assert!(waiting.as_mut().now_or_never().is_none());
         drop(first);
-        assert_eq!(waiting.now_or_never().map(|slot| slot.address), Some(address(2)));
+        assert_eq!(waiting.now_or_never().map(|permit| permit.address), Some(address(2)));
     }
 
     proptest! {

@@ -14,7 +14,7 @@ use libp2p::swarm::{
 };
 
 use super::address::socket_addr;
-use super::fair::{Slot, Slots};
+use super::fair::{Permit, Permits};
 
 /// Most connections that others dialled: two for each peer accepted, and those of nodes that are refused.
 const MAX_CONNECTIONS: usize = 160;
@@ -28,24 +28,24 @@ struct TooMany(IpAddr);
 
 /// The network behaviour that denies connections beyond the limits.
 pub(crate) struct Behaviour {
-    handshakes: Slots,
-    connections: Slots,
-    taken: HashMap<ConnectionId, Slot>,
+    handshakes: Permits,
+    connections: Permits,
+    taken: HashMap<ConnectionId, Permit>,
 }
 
 impl Behaviour {
     pub(crate) fn new() -> Self {
         Self {
-            handshakes: Slots::new(MAX_HANDSHAKES),
-            connections: Slots::new(MAX_CONNECTIONS),
+            handshakes: Permits::new(MAX_HANDSHAKES),
+            connections: Permits::new(MAX_CONNECTIONS),
             taken: HashMap::new(),
         }
     }
 }
 
-fn take(slots: &Slots, remote: &Multiaddr) -> Result<Slot, ConnectionDenied> {
+fn take(permits: &Permits, remote: &Multiaddr) -> Result<Permit, ConnectionDenied> {
     let address = socket_addr(remote).map_or(Ipv4Addr::UNSPECIFIED.into(), |remote| remote.ip());
-    slots.take(address).ok_or_else(|| ConnectionDenied::new(TooMany(address)))
+    permits.take(address).ok_or_else(|| ConnectionDenied::new(TooMany(address)))
 }
 
 impl NetworkBehaviour for Behaviour {

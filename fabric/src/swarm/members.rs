@@ -9,7 +9,7 @@
 //! - A member that shuts down signs a last description, which says so.
 //! - A member that is not [watched](Description::is_watched) renews its description, and is dead after [`max_age`].
 //!
-//! The digests cover the live members. The dead are kept for [`KEEP_DEAD`], so that old news does not bring them back.
+//! The digests cover the live members. The dead are kept for [`REMEMBER_DEAD`], so that old news does not bring them back.
 //! Never owns: signatures (verified before), connections, sockets, clocks.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ use crate::id::NodeId;
 /// Most live members, 0.6 KiB each: a cluster of 10,000 machines. As many dead ones are kept.
 pub(crate) const MAX_MEMBERS: usize = 16_384;
 /// How long a dead member is remembered: longer than nodes of 0.1.4 pass its description on.
-const KEEP_DEAD: Duration = Duration::from_secs(3600);
+const REMEMBER_DEAD: Duration = Duration::from_secs(3600);
 
 /// Target interval between two renewed descriptions that a node receives. Each costs about 3 kB on a node's links.
 const REFRESH_EVERY: Duration = Duration::from_secs(4);
@@ -228,7 +228,7 @@ impl Members {
             } else if is_peer(node) && !entry.member.is_watched() {
                 self.put(Entry { state: State::Alive, expires: Some(now + max_age(live)), ..entry });
             } else if self.dead < MAX_MEMBERS {
-                self.put(Entry { state: State::Dead, expires: Some(now + KEEP_DEAD), ..entry });
+                self.put(Entry { state: State::Dead, expires: Some(now + REMEMBER_DEAD), ..entry });
             } else {
                 self.remove(node);
             }
@@ -274,7 +274,7 @@ impl Members {
                 let timeout = suspicion_timeout(self.live);
                 Some(if is_hearsay { now + timeout } else { at_most(timeout).max(now + timeout / 2) })
             }
-            State::Dead => Some(if is_verdict { at_most(KEEP_DEAD) } else { now + KEEP_DEAD }),
+            State::Dead => Some(if is_verdict { at_most(REMEMBER_DEAD) } else { now + REMEMBER_DEAD }),
         };
         let entry = Entry { member: Arc::clone(member), state, expires };
         if !self.make_room(&entry, was_live, known.is_some()) {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::fair::Slots;
+use super::fair::Permits;
 use crate::id::{Hash, NodeId, ObjectId};
 use crate::store::{MAX_OBJECT, Store};
 
@@ -22,7 +22,7 @@ use crate::store::{MAX_OBJECT, Store};
 pub(crate) const MAX_SERVING: usize = 8;
 /// Requests under way at once; further ones are refused.
 pub(crate) const MAX_REQUESTS: usize = 64;
-/// How long a request waits for a free slot; the client's timeout is longer.
+/// How long a request waits for a free permit; the client's timeout is longer.
 const TURN: Duration = Duration::from_secs(3);
 /// Pauses before busy or failed peers are asked again. The first is short: when two nodes dial each other at once,
 /// requests over the connection that they give up fail, and the other connection works.
@@ -156,19 +156,19 @@ async fn read_exact(stream: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) ->
     Ok(timeout(STALL, stream.read_exact(buffer)).await.map_err(|_| RequestError::Slow)??)
 }
 
-/// Answers one request from `address`, as soon as one of the `slots` is free.
+/// Answers one request from `address`, as soon as one of the `permits` is free.
 pub(crate) async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     address: IpAddr,
     source: Arc<dyn ObjectSource>,
-    slots: &Slots,
+    permits: &Permits,
 ) -> Result<(), RequestError> {
     let mut id = [0; 32];
     read_exact(&mut stream, &mut id).await?;
     let id = ObjectId(Hash::from_bytes(id));
-    let slot = timeout(TURN, slots.wait(address)).await;
+    let permit = timeout(TURN, permits.wait(address)).await;
     let send = async {
-        if slot.is_err() {
+        if permit.is_err() {
             stream.write_all(&[BUSY]).await?;
             return stream.close().await;
         }
@@ -191,7 +191,7 @@ pub(crate) async fn serve(
 mod tests {
     use tokio_util::compat::TokioAsyncReadCompatExt;
 
-    use super::super::fair::Slot;
+    use super::super::fair::Permit;
     use super::*;
 
     struct One(ObjectId, Bytes);
@@ -208,8 +208,8 @@ mod tests {
 
     async fn exchange(held: One, busy: bool, ask_for: ObjectId) -> Result<Bytes, RequestError> {
         let (asker, holder) = tokio::io::duplex(1000);
-        let slots = Slots::new(usize::from(!busy));
-        let serve = serve(holder.compat(), address(0), Arc::new(held), &slots);
+        let permits = Permits::new(usize::from(!busy));
+        let serve = serve(holder.compat(), address(0), Arc::new(held), &permits);
         tokio::join!(fetch(asker.compat(), &ask_for), serve).0
     }
 
@@ -240,8 +240,8 @@ mod tests {
         let (mut asker, holder) = tokio::io::duplex(1000);
         let request = [id.0.as_bytes().as_slice(), b"options of a later version"].concat();
         tokio::io::AsyncWriteExt::write_all(&mut asker, &request).await.unwrap();
-        let slots = Slots::new(1);
-        serve(holder.compat(), address(0), Arc::new(One(id, object)), &slots).await.unwrap();
+        let permits = Permits::new(1);
+        serve(holder.compat(), address(0), Arc::new(One(id, object)), &permits).await.unwrap();
         let mut answer = Vec::new();
         tokio::io::AsyncReadExt::read_to_end(&mut asker, &mut answer).await.unwrap();
         assert_eq!(answer, b"\0\0\0\0\x06object");
@@ -261,14 +261,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn slow_readers_at_one_address_leave_slots_for_others() {
+    async fn slow_readers_at_one_address_leave_permits_for_others() {
         let object = Bytes::from(vec![7; 10_000]);
         let id = ObjectId(Hash::of(&object));
         let held: Arc<dyn ObjectSource> = Arc::new(One(id, object.clone()));
-        let slots = Slots::new(MAX_SERVING);
-        let slow: Vec<Slot> = std::iter::from_fn(|| slots.take(address(1))).collect();
+        let permits = Permits::new(MAX_SERVING);
+        let slow: Vec<Permit> = std::iter::from_fn(|| permits.take(address(1))).collect();
         let (asker, holder) = tokio::io::duplex(1000);
-        let serve = serve(holder.compat(), address(2), held, &slots);
+        let serve = serve(holder.compat(), address(2), held, &permits);
         assert_eq!(tokio::join!(fetch(asker.compat(), &id), serve).0.unwrap(), object);
         assert!(!slow.is_empty());
     }

@@ -11,10 +11,10 @@
 //!
 //! The core [`table`] keeps and merges records; [`replicate`](super::replicate) sends them.
 
+mod authors;
 pub(crate) mod batch;
 pub(super) mod fuzz;
 mod rivals;
-mod shares;
 pub(crate) mod table;
 
 use std::time::Duration;

@@ -16,7 +16,7 @@ const FIRST_DIAL: Duration = Duration::from_millis(1500);
 /// Time between two dials to one address.
 const DIAL_EVERY: Duration = Duration::from_secs(6);
 /// How long a hint or a proof lasts: two dials may fail.
-const KEEP: Duration = Duration::from_secs(20);
+const LIFETIME: Duration = Duration::from_secs(20);
 /// Most addresses that are dialled. The lowest are kept, because they decide who withdraws.
 const MAX_ADDRESSES: usize = 4;
 
@@ -46,7 +46,7 @@ impl Twins {
     pub(super) fn hint(&mut self, at: SocketAddr, now: Instant) {
         self.0.entry(at).or_insert(Suspect {
             dial_at: now + FIRST_DIAL,
-            expires: now + KEEP,
+            expires: now + LIFETIME,
             is_proven: false,
         });
         if self.0.len() > MAX_ADDRESSES {
@@ -64,7 +64,7 @@ impl Twins {
     pub(super) fn prove(&mut self, at: SocketAddr, now: Instant) {
         if let Some(suspect) = self.0.get_mut(&at) {
             suspect.is_proven = true;
-            suspect.expires = now + KEEP;
+            suspect.expires = now + LIFETIME;
         }
     }
 
@@ -108,7 +108,7 @@ mod tests {
         twins.hint(at(1), now);
         assert_eq!(twins.poll(now + FIRST_DIAL), [at(1)]);
         assert_eq!(twins.twin(Some(at(5))), None);
-        assert_eq!(twins.poll(now + KEEP), []);
+        assert_eq!(twins.poll(now + LIFETIME), []);
         assert_eq!(twins.next_deadline(), None);
     }
 
@@ -124,9 +124,9 @@ mod tests {
         assert_eq!(twins.twin(Some(at(9))), Some(Twin { address: at(10), stays: false }));
         assert_eq!(twins.twin(Some(at(40))), Some(Twin { address: at(10), stays: true }));
         twins.prove(at(12), now + DIAL_EVERY);
-        twins.poll(now + KEEP);
+        twins.poll(now + LIFETIME);
         assert_eq!(twins.twin(Some(at(11))), Some(Twin { address: at(12), stays: false }));
-        twins.poll(now + KEEP + DIAL_EVERY);
+        twins.poll(now + LIFETIME + DIAL_EVERY);
         assert_eq!(twins.twin(Some(at(11))), None);
     }
 }

@@ -66,9 +66,9 @@ fn shown_key(shown: &[u8]) -> Option<NodePublicKey> {
 
 /// Accepts one key from the server: that of the node with this id.
 #[derive(Debug)]
-pub(super) struct Pinned(pub(super) NodeId);
+pub(super) struct ExpectedKey(pub(super) NodeId);
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for ExpectedKey {
     fn verify_server_cert(
         &self,
         shown: &CertificateDer<'_>,

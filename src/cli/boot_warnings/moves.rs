@@ -6,7 +6,7 @@ use fabric::id::ObjectId;
 use fabric::trust::Arch;
 use image::versions::Version;
 use model::foreign::once;
-use operator::choice::{Chooser, Share, release_meant};
+use operator::choice::{Chooser, Cohort, release_meant};
 use operator::publish::now;
 
 /// Versions, each with its `NAME@VERSION`.
@@ -26,10 +26,10 @@ pub(super) struct Plan(SortedMap<Option<String>, Versions>);
 impl Plan {
     pub(super) fn of(chooser: &Chooser<'_>) -> Self {
         let mut plan = SortedMap::new();
-        for share in chooser.shares(rollout::ALL, Arch::X86_64) {
+        for cohort in chooser.cohorts(rollout::ALL, Arch::X86_64) {
             let versions: Versions =
-                share.boots.into_iter().filter_map(|boot| Some((boot.release?, boot.image))).collect();
-            for machine in share.machines.into_iter().map(Some).chain(share.unlisted.then_some(None)) {
+                cohort.boots.into_iter().filter_map(|boot| Some((boot.release?, boot.image))).collect();
+            for machine in cohort.machines.into_iter().map(Some).chain(cohort.unlisted.then_some(None)) {
                 plan.insert(machine, versions.clone());
             }
         }
@@ -68,8 +68,8 @@ impl Plan {
     }
 
     /// Groups the machines whose versions differ in `after`.
-    pub(super) fn moves_to(&self, after: &Self) -> SortedMap<Move, Share> {
-        let mut moves = SortedMap::<Move, Share>::new();
+    pub(super) fn moves_to(&self, after: &Self) -> SortedMap<Move, Cohort> {
+        let mut moves = SortedMap::<Move, Cohort>::new();
         let removed = self.0.keys().filter(|machine| !after.0.contains_key(machine));
         for machine in after.0.keys().chain(removed) {
             let old = self.versions(machine.as_deref());
@@ -77,9 +77,9 @@ impl Plan {
             if new.is_empty() || old.keys().eq(new.keys()) {
                 continue;
             }
-            let share = moves.entry(Move { old, new }).or_default();
-            share.machines.extend(machine.clone());
-            share.unlisted |= machine.is_none();
+            let cohort = moves.entry(Move { old, new }).or_default();
+            cohort.machines.extend(machine.clone());
+            cohort.unlisted |= machine.is_none();
         }
         moves
     }

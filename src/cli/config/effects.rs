@@ -7,7 +7,7 @@ use fabric::heads::Heads;
 use fabric::trust::Settings;
 use model::arch;
 use model::text::Printable;
-use operator::choice::{Chooser, Share};
+use operator::choice::{Chooser, Cohort};
 use operator::publish::Fabric;
 use operator::rollouts::borrowed;
 use serde::Serialize;
@@ -127,7 +127,7 @@ impl Effect {
     /// Describes the change of `what`. `none` stands for a missing value.
     fn line(&self, what: &str, none: &str) -> String {
         let names =
-            Share { machines: self.machines.clone(), unlisted: self.unlisted, ..Share::default() }.names();
+            Cohort { machines: self.machines.clone(), unlisted: self.unlisted, ..Cohort::default() }.names();
         let words = |all: &[String]| if all.is_empty() { none.to_owned() } else { all.join(" or ") };
         Printable::line(&format!("{what} of {names}: {} (was {})", words(&self.new), words(&self.old)))
             .to_string()

@@ -45,18 +45,18 @@ impl<'a> Releases<'a> {
     ) -> Self {
         let rollouts = fabric.rollouts();
         let chooser = Chooser::new(&fabric.heads, settings, configuration, borrowed(&rollouts));
-        let mut shares = chooser.shares(rollout::ALL, arch);
+        let mut cohorts = chooser.cohorts(rollout::ALL, arch);
         // The largest share of an image comes last, and decides.
-        compact::sort_by_key(&mut shares, |share| (share.machines.len(), share.unlisted));
+        compact::sort_by_key(&mut cohorts, |cohort| (cohort.machines.len(), cohort.unlisted));
         let mut rolled_out = SortedMap::new();
-        for mut share in shares {
-            let Some(boot) = share.boots.pop() else { continue };
+        for mut cohort in cohorts {
+            let Some(boot) = cohort.boots.pop() else { continue };
             match boot.reason {
                 Reason::Rollout { .. } => {
-                    rolled_out.insert(share.image, boot.image);
+                    rolled_out.insert(cohort.image, boot.image);
                 }
                 Reason::Released => {
-                    rolled_out.remove(&share.image);
+                    rolled_out.remove(&cohort.image);
                 }
                 Reason::Order | Reason::Pinned => {}
             }

@@ -15,9 +15,10 @@ use model::settings;
 use operator::publish::Fabric;
 
 use super::super::failure::Kind;
+use super::LoadedConfig;
 use super::images::{Releases, Roots};
 use super::secrets::SecretArgs;
-use super::{LoadedConfig, too_old};
+use crate::cli::compat::editions;
 
 /// The environment variable that a lab sets on its hosts.
 const IN_LAB: &str = "BOOTFABRIC_IN_LAB";
@@ -74,7 +75,7 @@ impl Checked {
         if let Some(fabric) = fabric.filter(|_| std::env::var_os(IN_LAB).is_some()) {
             keep_own_entries(
                 &mut folder.files,
-                &too_old::written(&settings::configuration_files(&fabric.store, settings)?),
+                &editions::written(&settings::configuration_files(&fabric.store, settings)?),
             );
         }
         let checks = Checks {

@@ -10,7 +10,7 @@ use config::review::restarts::{self, Images};
 use fabric::trust::Arch;
 use machine::system::{Root, live};
 use model::text::Printable;
-use operator::choice::Share;
+use operator::choice::Cohort;
 use operator::publish::Fabric;
 use serde::Serialize;
 
@@ -90,7 +90,7 @@ impl Restart {
 
     pub(super) fn line(&self, in_waves: bool) -> String {
         let names =
-            Share { machines: self.machines.clone(), unlisted: self.unlisted, ..Share::default() }.names();
+            Cohort { machines: self.machines.clone(), unlisted: self.unlisted, ..Cohort::default() }.names();
         let count = match (self.machines.len(), self.unlisted) {
             (0, _) | (1, true) => String::new(),
             (1, false) => "1 machine: ".to_owned(),

@@ -12,7 +12,7 @@ use operator::plan::Harm;
 use operator::plan::configure::{self, Configured, Request};
 use operator::publish::Fabric;
 
-use super::super::compat::{v0_1_1, v0_1_4};
+use super::super::compat::{editions, v0_1_1, v0_1_4};
 use super::super::output::{confirm, has_terminal};
 use super::super::target::{TargetArgs, warn_of_conflicts};
 use super::super::{approval, families, member, owners};
@@ -21,7 +21,7 @@ use super::load::{CheckArgs, Checked, listed_as, warn};
 use super::waves::{self, WaveArgs};
 use super::{
     FileArgs, LoadedConfig, Outcome, SetArgs, encrypted, http_port, parent, print, proposed, site_server,
-    subnet, too_old,
+    subnet,
 };
 
 /// Where the files to sign come from.
@@ -187,7 +187,7 @@ fn sign(options: &Options<'_>, fabric: &Fabric, checked: &Checked) -> anyhow::Re
             Origin::Log(id, _) => parent::Losses::find(target, fabric, Some(id), &next.files)?.of_others(),
         }
     };
-    let mut files = too_old::signable(target, fabric, &next.files, &next.configuration)?;
+    let mut files = editions::signable(target, fabric, &next.files, &next.configuration)?;
     files.extend(encryption.files);
     http_port::warn(fabric, &next.configuration)?;
     v0_1_1::warn_of_templates(target, fabric, &next.configuration)?;

@@ -150,12 +150,12 @@ pub(super) fn show(
     release: &Release,
 ) -> anyhow::Result<()> {
     let manifest = Manifest::of(&fabric.store, release)?;
-    let shares = versions::shares(fabric).unwrap_or_default();
+    let cohorts = versions::cohorts(fabric).unwrap_or_default();
     if target.common.json {
-        let listed = serde_json::to_value(Listed::new(version, &versions::list(fabric)?, &shares))?;
+        let listed = serde_json::to_value(Listed::new(version, &versions::list(fabric)?, &cohorts))?;
         return print_json(&with_manifest(listed, &manifest));
     }
-    print_line(&format!("{} {}  {}", release.name, release.version, state(version, &shares)))?;
+    print_line(&format!("{} {}  {}", release.name, release.version, state(version, &cohorts)))?;
     print_content(release, &manifest)?;
     print_line(&format!("  release     {}", version.id))
 }

@@ -6,7 +6,7 @@ use image::versions::{self, Version};
 use model::text::Table;
 use model::units::human_bytes;
 use operator::plan::retire::{self, Retired};
-use operator::publish::Keep;
+use operator::publish::Retention;
 use serde::Serialize;
 
 use super::super::output::{confirm, list, print_line, print_table};
@@ -24,7 +24,7 @@ Examples:
   bootfabric image keep 10")]
 pub(super) struct KeepArgs {
     /// How many of the newest versions stay, or `all`
-    count: Option<Keep>,
+    count: Option<Retention>,
     /// Only for this image
     #[arg(long, value_name = "NAME", requires = "count")]
     image: Option<String>,
@@ -59,9 +59,9 @@ pub(super) fn run(args: &KeepArgs) -> anyhow::Result<()> {
     let target = &args.target;
     let removal = args.count.map(|count| set(args, count)).transpose()?.unwrap_or_default();
     let fabric = target.open()?;
-    let default = Keep::of(&fabric.heads, None);
-    let rule = |version: Version| (version.name.clone(), Keep::of(&fabric.heads, Some(&version.name)));
-    let rules: SortedMap<String, Keep> = versions::list(&fabric)?.into_iter().map(rule).collect();
+    let default = Retention::of(&fabric.heads, None);
+    let rule = |version: Version| (version.name.clone(), Retention::of(&fabric.heads, Some(&version.name)));
+    let rules: SortedMap<String, Retention> = versions::list(&fabric)?.into_iter().map(rule).collect();
     if target.common.json {
         let mut result = serde_json::to_value(removal)?;
         result["default"] = default.count().into();
@@ -80,7 +80,7 @@ pub(super) fn run(args: &KeepArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn set(args: &KeepArgs, count: Keep) -> anyhow::Result<Removal> {
+fn set(args: &KeepArgs, count: Retention) -> anyhow::Result<Removal> {
     let target = &args.target;
     let operator = target.home()?.operator()?;
     let fabric = target.open()?;

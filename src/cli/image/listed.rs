@@ -2,7 +2,7 @@
 
 use fabric::trust::Release;
 use image::versions::Version;
-use operator::choice::{Reason, Share};
+use operator::choice::{Cohort, Reason};
 use serde::Serialize;
 
 /// A version, with the fields that scripts for release 0.1.0 read.
@@ -36,9 +36,9 @@ pub(super) struct Use<'a> {
 }
 
 /// Returns the machines that boot `version`, by reason.
-pub(super) fn uses<'a>(version: &Version, shares: &'a [Share]) -> Vec<Use<'a>> {
+pub(super) fn uses<'a>(version: &Version, cohorts: &'a [Cohort]) -> Vec<Use<'a>> {
     let mut uses = Vec::new();
-    for Share { boots, machines, unlisted, .. } in shares {
+    for Cohort { boots, machines, unlisted, .. } in cohorts {
         if let Some(boot) = boots.iter().find(|boot| boot.release == Some(version.id)) {
             uses.push(Use { reason: &boot.reason, machines, unlisted: *unlisted, certain: boots.len() == 1 });
         }
@@ -48,12 +48,12 @@ pub(super) fn uses<'a>(version: &Version, shares: &'a [Share]) -> Vec<Use<'a>> {
 
 impl<'a> Listed<'a> {
     /// `all` are the fabric's versions, the newest of each image first.
-    pub(super) fn new(version: &'a Version, all: &[Version], shares: &'a [Share]) -> Self {
+    pub(super) fn new(version: &'a Version, all: &[Version], cohorts: &'a [Cohort]) -> Self {
         let newest = all.iter().find(|other| (&other.name, &other.arch) == (&version.name, &version.arch));
         Self {
             version,
             foreign: version.is_foreign(),
-            boots: uses(version, shares),
+            boots: uses(version, cohorts),
             current: version.booted_by.others,
             newest: newest.is_some_and(|newest| newest.id == version.id),
             bytes: version.release.iter().flat_map(Release::blobs).map(|blob| blob.size).sum(),

@@ -110,9 +110,9 @@ fn report(target: &TargetArgs, released: &[Version]) -> anyhow::Result<()> {
     if !target.common.json {
         return Ok(());
     }
-    let shares = versions::shares(&fabric).unwrap_or_default();
+    let cohorts = versions::cohorts(&fabric).unwrap_or_default();
     let changed = all.iter().filter(|version| released.iter().any(|it| it.id == version.id));
-    target.print_json(&changed.map(|version| Listed::new(version, &all, &shares)).collect::<Vec<_>>())
+    target.print_json(&changed.map(|version| Listed::new(version, &all, &cohorts)).collect::<Vec<_>>())
 }
 
 /// Names the machines that boot something else once before that.

@@ -274,19 +274,19 @@ fn execute(lab: &Client, name: &str, command: &[String], within: Option<&Time>) 
             }
             return done;
         }
-        held = Some(Held { stdout: tempfile::tempfile()?, stderr: tempfile::tempfile()? });
+        held = Some(CapturedOutput { stdout: tempfile::tempfile()?, stderr: tempfile::tempfile()? });
         std::thread::sleep(PAUSE);
     }
 }
 
 /// The output of an attempt that may not be the last.
 /// It is in files, because a pipe would stay open as long as a daemon that the command starts.
-struct Held {
+struct CapturedOutput {
     stdout: File,
     stderr: File,
 }
 
-impl Held {
+impl CapturedOutput {
     fn print(mut self) {
         // The reader may have closed the pipe.
         let _ = self.stdout.rewind().and_then(|()| std::io::copy(&mut self.stdout, &mut std::io::stdout()));
@@ -299,7 +299,7 @@ fn execute_once(
     name: &str,
     command: &[String],
     longest: Option<Duration>,
-    held: Option<&Held>,
+    held: Option<&CapturedOutput>,
 ) -> anyhow::Result<i32> {
     let node = lab.node(name)?;
     if node.kind == "machine" {

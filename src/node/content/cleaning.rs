@@ -10,7 +10,7 @@ use model::builds;
 use operator::publish::{self, Fabric};
 use operator::store_plan::{Build, Own, ReleaseFacts, Role, Room, Standing, StoreFacts, plan};
 
-use crate::subjects::{HeldReleases, KnownRelease, Options, Shared};
+use crate::subjects::{KnownRelease, Options, ReleaseMap, Shared};
 
 /// Returns the facts of a node that runs `own`, with nothing to judge. The room of a disk is not measured.
 pub(crate) fn node_facts(options: &Options, own: Option<&KnownRelease>) -> StoreFacts {
@@ -34,7 +34,7 @@ pub(super) struct Cleaning {
     /// The releases that machines boot, or still download.
     pub(super) wanted: SortedSet<ObjectId>,
     /// Those of them that have arrived, and this node's own.
-    pub(super) known: HeldReleases,
+    pub(super) known: ReleaseMap,
 }
 
 /// What a cleaning has deleted.
@@ -83,7 +83,7 @@ impl Cleaning {
     /// Describes the releases that the store keeps, and the known ones.
     fn releases(&self, role: Role) -> anyhow::Result<Vec<ReleaseFacts>> {
         let mut ids: SortedSet<ObjectId> = self.known.keys().copied().collect();
-        ids.extend(publish::kept_releases(&self.store)?);
+        ids.extend(publish::protected_releases(&self.store)?);
         let signed: SortedSet<ObjectId> = self.swarm.heads(|heads| builds::releases(heads).collect());
         let mut releases = Vec::new();
         for id in ids {

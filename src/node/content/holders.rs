@@ -8,8 +8,8 @@ use compact::SortedSet;
 use fabric::id::{BlobId, Hash, NodeId};
 use fabric::swarm::{MAX_AGE, MemberInfo, NewRecord, Record, SwarmHandle};
 
-use crate::replica::{Contents, RawTopic};
-use crate::subjects::{HeldReleases, KnownRelease, Reader, Shared};
+use crate::subjects::{KnownRelease, Reader, ReleaseMap, Shared};
+use crate::tables::{Contents, RawTopic};
 use crate::topic::{HOLDERS, OWN_FILES};
 use crate::transfer::copies::{Copies, HELD, Reports, Root};
 
@@ -20,7 +20,7 @@ pub(crate) struct Holders {
     /// This node's rack.
     pub(crate) rack: String,
     pub(crate) own: Reader<Option<Shared<KnownRelease>>>,
-    pub(crate) in_use: Reader<HeldReleases>,
+    pub(crate) in_use: Reader<ReleaseMap>,
     pub(crate) reports: Reader<Arc<Reports>>,
 }
 
@@ -68,7 +68,7 @@ impl Holders {
 }
 
 /// Returns the roots of these releases, each once.
-pub(super) fn roots_of(releases: &HeldReleases) -> Vec<Root> {
+pub(super) fn roots_of(releases: &ReleaseMap) -> Vec<Root> {
     Root::all(releases.values().map(|known| (known.id, &known.release)))
 }
 

@@ -21,9 +21,9 @@ use tokio::time::sleep;
 use super::choice::Catalog;
 use super::cleaning::{Cleaning, Deleted, is_same_image, node_facts};
 use super::fetch::{Fetcher, NoMemory, lacks_room};
-use super::keeping::rules::is_awaited;
+use super::replicas::rules::is_awaited;
 use crate::subjects::{
-    Client, Downloaded, Fault, FaultSlot, HeldReleases, KnownRelease, Options, Reader, Shared, Writer,
+    Client, Downloaded, Fault, FaultOutput, KnownRelease, Options, Reader, ReleaseMap, Shared, Writer,
     any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -44,9 +44,9 @@ pub(crate) struct Images {
     pub(crate) still_downloaded: Client<(), SortedSet<ObjectId>>,
     /// Held while a command publishes through this node.
     pub(crate) publishing: Arc<Mutex<()>>,
-    pub(crate) in_use: Writer<HeldReleases>,
-    pub(crate) held: Writer<HeldReleases>,
-    pub(crate) room_fault: FaultSlot,
+    pub(crate) in_use: Writer<ReleaseMap>,
+    pub(crate) held: Writer<ReleaseMap>,
+    pub(crate) room_fault: FaultOutput,
 }
 
 impl Task for Images {
@@ -141,7 +141,7 @@ impl Images {
     /// Cleans the store if it `may_drop` releases, then fetches the `wanted` ones.
     /// Returns the errors: one image that fails does not hold up the others.
     async fn hold(&self, wanted: &SortedSet<ObjectId>, may_drop: bool) -> Vec<anyhow::Error> {
-        let mut releases = HeldReleases::new();
+        let mut releases = ReleaseMap::new();
         let mut errors = Vec::new();
         for &id in wanted {
             match self.release(id).await {
@@ -194,7 +194,7 @@ impl Images {
             self.fetcher.prefetch(blob).await?;
         }
         if self.fetcher.releases.get(known.id).is_none() {
-            publish::keep_release(&self.fetcher.store, known.id)?;
+            publish::protect_release(&self.fetcher.store, known.id)?;
             self.held.update(|held| {
                 held.insert(known.id, known.clone());
             });
@@ -213,21 +213,22 @@ impl Images {
     }
 
     /// Deletes the releases that the plan gives up. `known` are those of `wanted` that have arrived.
-    async fn clean(&self, wanted: &SortedSet<ObjectId>, known: &HeldReleases) -> anyhow::Result<()> {
+    async fn clean(&self, wanted: &SortedSet<ObjectId>, known: &ReleaseMap) -> anyhow::Result<()> {
         let Some(own) = self.fetcher.releases.own.get() else { return Ok(()) };
         // A new version is in the store before its head is in force.
         let _turn = self.publishing.lock().await;
         let store = self.fetcher.store.clone();
-        let kept = publish::kept_releases(&store)?;
+        let protected = publish::protected_releases(&store)?;
         // A command on this computer has deleted the others.
-        self.held
-            .update(|held| held.retain(|id, _| kept.contains(id) || wanted.contains(id) || *id == own.id));
+        self.held.update(|held| {
+            held.retain(|id, _| protected.contains(id) || wanted.contains(id) || *id == own.id);
+        });
         // Mark the releases, so that a machine's garbage collection keeps their unfinished downloads. In a full store,
         // marking fails until the collection has made room, so its error is returned only at the end.
         let mut marked = Ok(());
         if !self.options.role.is_operator() {
-            for &id in known.keys().filter(|id| !kept.contains(id)) {
-                marked = marked.and(publish::keep_release(&store, id));
+            for &id in known.keys().filter(|id| !protected.contains(id)) {
+                marked = marked.and(publish::protect_release(&store, id));
             }
         }
 

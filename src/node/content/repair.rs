@@ -5,8 +5,6 @@
 //!
 //! [`Repair`] reads `share` and the node's events. It alone writes its part of `faults`. It hashes on the blocking pool.
 
-mod before_0_3;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,18 +18,21 @@ use model::event::Event;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::fetch::Fetcher;
-use crate::subjects::{Fault, FaultSlot, Reader};
+use crate::compat::departures;
+use crate::subjects::{Fault, FaultOutput, Reader};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 /// How long a node reports a repair, so that a person learns of a failing disk or memory module.
 const REPORTED: Duration = Duration::from_secs(3600);
 /// Pause before another attempt to fetch, and between two counts of the missing chunks.
 const RETRY: Duration = Duration::from_secs(2);
+/// Pause after the chunks sent last were checked. It bounds the hashing that peers cause by leaving.
+const SENT_PAUSE: Duration = Duration::from_secs(5);
 
 pub(crate) struct Repair {
     pub(crate) fetcher: Fetcher,
     pub(crate) share: Reader<Option<(BlobId, ShareReport)>>,
-    pub(crate) damage_fault: FaultSlot,
+    pub(crate) damage_fault: FaultOutput,
 }
 
 impl Task for Repair {
@@ -48,6 +49,18 @@ impl Task for Repair {
 }
 
 impl Repair {
+    /// Checks the chunks that were sent last whenever a peer leaves: see [`departures`].
+    async fn check_after_departures(&self) -> anyhow::Result<()> {
+        let mut records = self.fetcher.events.subscribe();
+        while departures::next(&mut records).await.is_some() {
+            for blob in self.fetcher.store.open_blobs() {
+                check(&blob, Blob::check_sent).await;
+            }
+            sleep(SENT_PAUSE).await;
+        }
+        Ok(())
+    }
+
     /// Repairs each blob that has dropped chunks, and keeps the fault up to date.
     async fn repair_all(&self) -> anyhow::Result<()> {
         let mut damage = self.fetcher.store.subscribe_damage();

@@ -1,7 +1,7 @@
 //! Tells other nodes which roots this one has, and how much room it has for more. Reads what they say of theirs.
 //!
 //! [`CopyReporter`] never waits for a download, so a copy that is gone is withdrawn at once. It reads `in_use`, `release`,
-//! `downloaded`, `phase`, `share`, `staged`, `kept`, `step`, `fitness`, the topic of holders, and the swarm's members.
+//! `downloaded`, `phase`, `share`, `staged`, `replicas`, `step`, `fitness`, the topic of holders, and the swarm's members.
 //! It alone writes `offer` and `reports`.
 
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use operator::store_plan::Amount;
 use tokio::time::{Instant, sleep};
 
 use super::holders::{self, roots_of};
-use super::keeping::rules::{Duty, KEEPERS, Stored, duty, offer_mib, report_delay};
+use super::replicas::rules::{Duty, REPLICAS, Stored, duty, offer_mib, report_delay};
 use super::root_store::RootStore;
 use crate::poll::next_poll;
-use crate::replica::Topic;
 use crate::subjects::{
-    Downloaded, Fitness, HeldReleases, KnownRelease, Offer, Options, OwnStep, Phase, Reader, Revision,
-    Shared, Writer, any_change,
+    Downloaded, Fitness, KnownRelease, Offer, Options, OwnStep, Phase, Reader, ReleaseMap, Revision, Shared,
+    Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::Topic;
 use crate::transfer::copies::{Copies, Reports, Root};
 
 /// How long changes are batched: members come and go all the time in a large fabric.
@@ -38,14 +38,14 @@ pub(crate) struct CopyReporter {
     pub(crate) options: Arc<Options>,
     pub(crate) store: Arc<dyn RootStore>,
     pub(crate) release: Reader<Option<Shared<KnownRelease>>>,
-    pub(crate) in_use: Reader<HeldReleases>,
+    pub(crate) in_use: Reader<ReleaseMap>,
     /// All nodes, this one included.
     pub(crate) nodes: Reader<Arc<[MemberInfo]>>,
     pub(crate) downloaded: Reader<Downloaded>,
     pub(crate) phase: Reader<Phase>,
     pub(crate) share: Reader<Option<(BlobId, ShareReport)>>,
     pub(crate) staged: Reader<Option<BlobId>>,
-    pub(crate) kept: Reader<Revision>,
+    pub(crate) replicas: Reader<Revision>,
     pub(crate) step: Reader<OwnStep>,
     /// Also changes when a copy becomes damaged, or whole again.
     pub(crate) fitness: Reader<Fitness>,
@@ -120,7 +120,7 @@ impl CopyReporter {
             &mut self.phase,
             &mut self.share,
             &mut self.staged,
-            &mut self.kept,
+            &mut self.replicas,
             &mut self.step,
             &mut self.fitness,
             &mut self.holders,
@@ -174,11 +174,11 @@ impl CopyReporter {
         let copies = Copies { root, nodes: &nodes, reports: &reports };
         let Some(me) = nodes.iter().find(|node| node.node == self.options.node) else { return false };
         match duty(copies, me.node) {
-            Duty::Keep => true,
+            Duty::Replicate => true,
             Duty::Free => false,
-            Duty::Hold if copies.is_holder(me) => true,
-            Duty::Hold if copies.holders().count() >= KEEPERS => false,
-            Duty::Hold => {
+            Duty::Retain if copies.is_holder(me) => true,
+            Duty::Retain if copies.holders().count() >= REPLICAS => false,
+            Duty::Retain => {
                 let since = since.unwrap_or_else(Instant::now);
                 scarce.insert(root.blob.blob, since);
                 since.elapsed() >= report_delay(copies, me)

@@ -104,7 +104,7 @@ impl BootFiles for Pages {
                 }
                 Ok(ServedFile::memory("text/plain", ""))
             }
-            Route::BootLog(mac) => self.boot_logs.kept.file(mac),
+            Route::BootLog(mac) => self.boot_logs.stored.file(mac),
             Route::Applicant(route) => match self.applicants.open(route, request) {
                 // The operator's own files may have a directory with that name.
                 Err(FileError::NotFound) if !self.is_silent() => self.files.loader(&request.name).await,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::transfer::copies::before_0_3::possible_holders;
+use crate::compat::copies::possible_holders;
 use crate::transfer::copies::{Copies, is_operator};
 
 /// An image in use, and its copies.
@@ -48,7 +48,7 @@ impl Risk {
         match self {
             Self::NoCopy => "no node has it: run `bootfabric up` on the computer that built it".into(),
             Self::OnlyOperator => "only the operator's computer has it: keep `bootfabric up` running".into(),
-            Self::OneCopy => format!("only {holder} has it: run `bootfabric up` before that machine reboots"),
+            Self::OneCopy => format!("only {holder} has it: run `bootfabric up` for a second copy"),
         }
     }
 }

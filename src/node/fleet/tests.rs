@@ -11,7 +11,7 @@ use super::feed::Feed;
 use super::overview::Overview;
 use super::rollouts::RolloutState;
 use super::*;
-use crate::peers::machine_states::before_0_3::failure_kind;
+use crate::compat::failures::failure_kind;
 
 fn running(number: usize) -> MachineFacts {
     MachineFacts {

@@ -22,7 +22,7 @@ use crate::subjects::{KnownRelease, Options, Writer};
 use crate::supervisor::spawn_change;
 
 /// The store's head that keeps the chosen version, even if an operator removes it.
-const KEPT: &str = "disk";
+const STORE_HEAD: &str = "disk";
 /// How long a version must run before the disk keeps it, if no rollout checks its health.
 const PROBATION: Duration = Duration::from_secs(60);
 /// First pause after a failure. It doubles up to the longest, because each attempt may write a whole root.
@@ -190,7 +190,7 @@ impl OwnDisk {
         if *shown != Some(state) {
             let fetcher = &self.planner.fetcher;
             if fetcher.store.object(&state.chosen_release).is_some() {
-                fetcher.store.set_head(KEPT, &state.chosen_release)?;
+                fetcher.store.set_head(STORE_HEAD, &state.chosen_release)?;
             }
             fetcher.events.emit(Event::DiskVersions {
                 chosen: state.chosen_release.to_string(),

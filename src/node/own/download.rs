@@ -41,11 +41,11 @@ use crate::content::choice::Catalog;
 use crate::content::fetch::{Fetcher, Role, has_store_error, lacks_room};
 use crate::content::root_dropped::{drop_root, is_dropped};
 use crate::peers::machine_states::States;
-use crate::replica::Topic;
 use crate::subjects::{
     ActiveSettings, Downloaded, KnownRelease, NotAdmitted, Options, Phase, Reader, Shared, Writer,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::Topic;
 use crate::transfer::distant::Received;
 
 /// Initial delay after a failure; it doubles up to the maximum.

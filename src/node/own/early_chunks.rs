@@ -19,9 +19,9 @@ use super::init;
 use crate::content::fetch::Fetcher;
 use crate::content::unpack::Arriving;
 use crate::peers::boot_sets::{self, BootSets};
-use crate::replica::Topic;
 use crate::subjects::{Options, Phase, Reader, Releases, Shared, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::Topic;
 
 /// How long changes are batched: the nodes of a crowd connect one by one.
 const COLLECT: Duration = Duration::from_millis(250);

@@ -54,7 +54,7 @@ impl Task for Firmware {
             let mut has_failed = false;
             let mut missing = Vec::new();
             for (hash, id) in self.heads.wait(open).await {
-                let Ok(update) = self.keep(id).await else {
+                let Ok(update) = self.protect(id).await else {
                     let is_needed =
                         variables.as_ref().is_some_and(|it| !is_revoked(it, hash).unwrap_or(false));
                     if is_needed {
@@ -81,9 +81,9 @@ impl Task for Firmware {
 
 impl Firmware {
     /// Fetches an update, and keeps it for machines that are switched off.
-    async fn keep(&self, id: ObjectId) -> anyhow::Result<bytes::Bytes> {
+    async fn protect(&self, id: ObjectId) -> anyhow::Result<bytes::Bytes> {
         let update = self.fetcher.object(id).await?;
-        self.fetcher.store.set_head(&secure_boot::kept_revocation(id), &id)?;
+        self.fetcher.store.set_head(&secure_boot::revocation_store_head(id), &id)?;
         Ok(update)
     }
 }

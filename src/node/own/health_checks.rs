@@ -25,7 +25,7 @@ use self::rules::{Failure, Results};
 use super::init;
 use super::upgrade::health;
 use crate::subjects::{
-    ActiveSettings, ConfigProgress, Configured, Fault, FaultSlot, Options, OwnStep, Phase, Reader, Shared,
+    ActiveSettings, ConfigProgress, Configured, Fault, FaultOutput, Options, OwnStep, Phase, Reader, Shared,
     any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -44,7 +44,7 @@ pub(crate) struct HealthChecker {
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) configured: Reader<Configured>,
     pub(crate) step: Reader<OwnStep>,
-    pub(crate) health_fault: FaultSlot,
+    pub(crate) health_fault: FaultOutput,
 }
 
 impl Task for HealthChecker {

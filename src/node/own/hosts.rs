@@ -28,9 +28,9 @@ use model::names::is_host_name;
 use pxe::dhcp::ClientKey;
 
 use super::init;
-use crate::replica::{Contents, Topic};
 use crate::subjects::{ActiveSettings, Configured, Options, Phase, Reader, Revision, Shared, any_change};
 use crate::supervisor::{OnFailure, Stops, Task, spawn_change};
+use crate::tables::{Contents, Topic};
 use crate::topic::{self, HOST_KEYS};
 
 /// Types of keys, which are also the names of their files. Others are too long for a record.

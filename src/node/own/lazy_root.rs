@@ -28,9 +28,9 @@ use self::rules::Supply;
 use super::early_chunks::Early;
 use crate::content::fetch::Fetcher;
 use crate::peers::boot_sets::BootSets;
-use crate::replica::Topic;
 use crate::subjects::{KnownRelease, Lazy, Options, Phase, Reader, Shared, Writer};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::Topic;
 use crate::transfer::service::service_for_members;
 
 /// Time between two looks while PID 1 waits for the early chunks, and afterwards.

@@ -3,7 +3,7 @@
 //! The loader has got the address, so the first request only confirms it. The state directory keeps the lease for a
 //! successor; after kexec or a soft reboot the new node confirms it again.
 //!
-//! [`LeaseKeeper`] reads `link`, `phase`, `settings` and `site`. It alone writes `lease` and its part of `faults`.
+//! [`LeaseClient`] reads `link`, `phase`, `settings` and `site`. It alone writes `lease` and its part of `faults`.
 //! The tasks `network` and `system` apply the lease.
 
 pub(crate) mod ipv6;
@@ -27,7 +27,9 @@ use tokio::time::sleep;
 
 use self::link::LinkWatch;
 use self::policy::Situation;
-use crate::subjects::{ActiveSettings, Fault, FaultSlot, Link, Options, Phase, Reader, Shared, Site, Writer};
+use crate::subjects::{
+    ActiveSettings, Fault, FaultOutput, Link, Options, Phase, Reader, Shared, Site, Writer,
+};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 /// File in the state directory with the lease.
@@ -50,7 +52,7 @@ pub(crate) fn is_outdated(holding: &Holding, settings: &ActiveSettings) -> bool 
     configuration.is_understood() && holding.lease.as_ref().is_some_and(outdates)
 }
 
-pub(crate) struct LeaseKeeper {
+pub(crate) struct LeaseClient {
     pub(crate) options: Arc<Options>,
     pub(crate) identity: Identity,
     pub(crate) events: Events,
@@ -59,10 +61,10 @@ pub(crate) struct LeaseKeeper {
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) site: Reader<Site>,
     pub(crate) lease: Writer<Holding>,
-    pub(crate) lease_fault: FaultSlot,
+    pub(crate) lease_fault: FaultOutput,
 }
 
-impl Task for LeaseKeeper {
+impl Task for LeaseClient {
     const NAME: &'static str = "lease";
     const ON_FAILURE: OnFailure = OnFailure::Restart;
     const STOPS: Stops = Stops::First;
@@ -114,7 +116,7 @@ impl Task for LeaseKeeper {
     }
 }
 
-impl LeaseKeeper {
+impl LeaseClient {
     /// Returns the address of the last lease, which the node may not have moved to yet.
     fn address(&self) -> Ipv4Addr {
         self.lease.get().lease.map_or(self.options.address.addr(), |lease| lease.terms.address)

@@ -48,7 +48,7 @@ pub(crate) enum Request {
     /// Applies the interfaces of these settings.
     Set(Shared<ActiveSettings>),
     /// Confirms the change that is unconfirmed.
-    Keep,
+    Confirm,
     /// Returns to the interfaces before that change.
     Undo,
 }
@@ -137,7 +137,7 @@ impl Network {
                 self.repairs.retry();
                 self.set(&settings, changes).await
             }
-            Request::Keep => self.conclude(false).await.map(|()| Outcome::default()),
+            Request::Confirm => self.conclude(false).await.map(|()| Outcome::default()),
             Request::Undo => self.conclude(true).await.map(|()| Outcome::default()),
         }
     }

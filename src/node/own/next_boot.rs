@@ -58,14 +58,14 @@ pub struct NextBoot {
     /// Whether it is running already.
     pub runs: bool,
     /// The kernel.
-    pub kernel: HeldFile,
+    pub kernel: StoredFile,
     /// The first stage.
-    pub first_stage: HeldFile,
+    pub first_stage: StoredFile,
     /// The kernel line.
     pub line: String,
     /// The root, if it is here and there is memory to carry it into the new kernel.
     #[serde(default)]
-    pub root: Option<HeldFile>,
+    pub root: Option<StoredFile>,
     /// Whether the node keeps its key: as a member of a private fabric, or because that key lasts.
     #[serde(default)]
     pub keeps_key: bool,
@@ -73,14 +73,14 @@ pub struct NextBoot {
 
 /// A blob in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeldFile {
+pub struct StoredFile {
     /// Its hash.
     pub blob: BlobId,
     /// Its file.
     pub path: PathBuf,
 }
 
-impl HeldFile {
+impl StoredFile {
     pub(super) fn of(blob: &fabric::store::Blob) -> Self {
         Self { blob: blob.id(), path: blob.path() }
     }
@@ -250,9 +250,9 @@ impl BootPlanner {
         Ok(NextBoot {
             release: id,
             runs: false,
-            kernel: HeldFile::of(&kernel),
-            first_stage: HeldFile::of(&first_stage),
-            root: root.map(|root| HeldFile::of(&root)),
+            kernel: StoredFile::of(&kernel),
+            first_stage: StoredFile::of(&first_stage),
+            root: root.map(|root| StoredFile::of(&root)),
             keeps_key: self.options.private
                 || machine::identity::read(&self.options.state).is_some_and(|own| own.source.is_derived()),
             line,

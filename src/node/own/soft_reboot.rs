@@ -12,7 +12,7 @@ use model::event::{Event, Events};
 use model::kernel_line::{Parsed, sealed};
 use parking_lot::Mutex;
 
-use super::next_boot::{BootPlanner, HeldFile, NextBoot};
+use super::next_boot::{BootPlanner, NextBoot, StoredFile};
 use super::system::{LOADED_MODULES, REBOOT_REQUIRED};
 use crate::subjects::{KnownRelease, Options};
 use crate::supervisor::spawn_change;
@@ -72,7 +72,7 @@ impl BootPlanner {
         ensure!(!LazyFiles::of(&state).is_mounted(), "the running root is not complete in memory");
         comparison.check(self, &new).await?;
         let root = self.fetcher.complete(&new.release.root).context("the new root is not complete")?;
-        let next = NextBoot { root: Some(HeldFile::of(&root)), ..next };
+        let next = NextBoot { root: Some(StoredFile::of(&root)), ..next };
         let links_blobs = self.options.role.stores_in_memory();
         spawn_change(move || {
             next.first_stage.open()?;

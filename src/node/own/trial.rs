@@ -103,7 +103,7 @@ impl Trials {
         }
         let undone = self.record.network.undone().next().map(|(_, reason)| network_problem(reason));
         problems
-            .extend(self.ask(if undone.is_some() { Request::Undo } else { Request::Keep }).await.problems);
+            .extend(self.ask(if undone.is_some() { Request::Undo } else { Request::Confirm }).await.problems);
         problems.splice(0..0, undone);
         problems
     }
@@ -232,7 +232,7 @@ impl Trials {
             Some(Verdict::Redo) => {
                 tracing::warn!("the undone change may not be at fault, so it is applied again");
             }
-            Some(Verdict::Kept | Verdict::Refused) | None => {}
+            Some(Verdict::Confirmed | Verdict::Refused) | None => {}
         }
         verdict
     }

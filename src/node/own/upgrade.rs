@@ -32,12 +32,12 @@ use super::init;
 use crate::content::choice::{BootingMachine, Catalog, Choice};
 use crate::peers::machine_states::writer::own_boot;
 use crate::peers::machine_states::{self, States};
-use crate::replica::Topic;
 use crate::subjects::{
     Configured, KnownRelease, Member, Options, OwnStep, Phase, Reader, Rollouts, Shared, Wanted, Writer,
     any_change, online,
 };
 use crate::supervisor::{self, OnFailure, Stops};
+use crate::tables::Topic;
 use crate::transfer::copies::Copies;
 
 /// The file in the state directory that keeps the [`Memory`].

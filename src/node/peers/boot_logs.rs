@@ -27,9 +27,9 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The logs that this node keeps, oldest first, each as the query that it came in.
 #[derive(Clone, Default)]
-pub(crate) struct Kept(Arc<Mutex<VecDeque<(Mac, String)>>>);
+pub(crate) struct StoredLogs(Arc<Mutex<VecDeque<(Mac, String)>>>);
 
-impl Kept {
+impl StoredLogs {
     /// Answers another node's request for the log of the machine `mac`.
     pub(crate) fn file(&self, mac: &str) -> Result<ServedFile, FileError> {
         let log = mac.parse().ok().and_then(|mac| self.get(mac)).ok_or(FileError::NotFound)?;
@@ -66,7 +66,7 @@ pub struct FoundLog {
 pub(crate) struct BootLogs {
     pub(crate) swarm: SwarmHandle,
     pub(crate) key: NodeKey,
-    pub(crate) kept: Kept,
+    pub(crate) stored: StoredLogs,
 }
 
 impl BootLogs {
@@ -83,7 +83,7 @@ impl BootLogs {
     }
 
     async fn offer(&self, mac: Mac, query: String, value: Vec<u8>) {
-        self.kept.put(mac, query);
+        self.stored.put(mac, query);
         let record = topic::record(BOOT_LOGS, mac.0.to_vec(), value);
         if let Err(error) = self.swarm.put_records(vec![record]).await {
             tracing::debug!(%error, "other nodes do not learn of a boot log");
@@ -96,7 +96,7 @@ impl BootLogs {
         let records = self.swarm.records(BOOT_LOGS).await;
         let latest = latest(&records, mac, is_booting)?;
         let log = if latest.author == self.swarm.node() {
-            self.kept.get(mac)?
+            self.stored.get(mac)?
         } else {
             let members = self.swarm.members();
             let route = format!("{BOOT_LOG}{mac}");
@@ -150,11 +150,11 @@ mod tests {
 
     #[test]
     fn the_log_that_was_written_first_makes_room() {
-        let kept = Kept::default();
+        let stored = StoredLogs::default();
         let mac = |number: u16| Mac([2, 0, 0, 0, number.to_be_bytes()[0], number.to_be_bytes()[1]]);
         for number in (0..256).chain([0, 256]) {
-            kept.put(mac(number), number.to_string());
+            stored.put(mac(number), number.to_string());
         }
-        assert_eq!([0, 1, 256].map(|number| kept.get(mac(number)).is_some()), [true, false, true]);
+        assert_eq!([0, 1, 256].map(|number| stored.get(mac(number)).is_some()), [true, false, true]);
     }
 }

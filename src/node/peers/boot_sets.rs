@@ -11,7 +11,7 @@ use fabric::codec;
 use fabric::content::BlobIndex;
 use fabric::swarm::{MAX_VALUE, NewRecord, Record};
 
-use crate::replica::Contents;
+use crate::tables::Contents;
 use crate::topic::{self, BOOT_SETS};
 
 /// Name of a value in errors.

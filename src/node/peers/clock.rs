@@ -25,7 +25,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::poll::next_poll;
 use crate::serve::route::CLOCK;
-use crate::subjects::{Fault, FaultSlot, Member, Phase, Reader};
+use crate::subjects::{Fault, FaultOutput, Member, Phase, Reader};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 /// The first edition whose nodes tell the time.
@@ -71,7 +71,7 @@ pub(crate) struct Clock {
     pub(crate) phase: Reader<Phase>,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) clocks: Box<dyn Clocks>,
-    pub(crate) clock_fault: FaultSlot,
+    pub(crate) clock_fault: FaultOutput,
 }
 
 impl Task for Clock {

@@ -15,9 +15,9 @@ use linux::mac::Mac;
 use model::families::number_in;
 
 use super::machine_states::States;
-use crate::replica::Topic;
-use crate::subjects::{Fault, FaultSlot, Member, Reader, Revision, any_change};
+use crate::subjects::{Fault, FaultOutput, Member, Reader, Revision, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::Topic;
 
 /// How many different states of one author prove that it runs.
 ///
@@ -31,7 +31,7 @@ pub(crate) struct Clones {
     pub(crate) mac: Option<Mac>,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) contradicted: Reader<Revision>,
-    pub(crate) clone_fault: FaultSlot,
+    pub(crate) clone_fault: FaultOutput,
 }
 
 impl Task for Clones {
@@ -92,8 +92,8 @@ mod tests {
     use fabric::swarm::MemberInfo;
 
     use super::*;
-    use crate::replica::memory::{MemorySwarm, becomes, stays};
     use crate::subjects::{FaultSource, Faults, Writer};
+    use crate::tables::memory::{MemorySwarm, becomes, stays};
     use crate::topic::{self, STATES};
     use crate::transfer::copies::tests::node;
 
@@ -134,7 +134,7 @@ mod tests {
             mac: Some(mac),
             members: own.members.clone(),
             contradicted: contradicted.reader(),
-            clone_fault: FaultSlot::new(&faults, FaultSource::Clones),
+            clone_fault: FaultOutput::new(&faults, FaultSource::Clones),
         });
         for value in 1..=3 {
             assert!(stays(&found, 60, |found| found.all().is_empty()).await, "before state {value}");

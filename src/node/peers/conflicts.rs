@@ -3,7 +3,7 @@
 //! Only the nodes that held a head see it lose, and the table of heads replicates only winners. So records carry the
 //! signed loser, and each node judges it by its own table. Nodes of earlier releases pass the records on.
 //!
-//! [`ConflictKeeper`] reads `heads` and the topic of lost heads, and writes no subject. Aborting it loses nothing.
+//! [`ConflictRelay`] reads `heads` and the topic of lost heads, and writes no subject. Aborting it loses nothing.
 
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ use model::settings::remember_settings;
 use tokio::time::sleep;
 
 use crate::content::fetch::Fetcher;
-use crate::replica::{Contents, Topic};
 use crate::subjects::{Reader, Revision, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::{Contents, Topic};
 use crate::topic::{self, LOST_HEADS};
 
 /// Prefix of the store's own heads that keep lost rollouts.
-const KEPT: &str = "lost.";
+const STORE_HEAD_PREFIX: &str = "lost.";
 /// Most heads that a node writes records for. The others follow when these are settled.
 const MAX_SENT: usize = 256;
 /// The heads that are sent first. They decide what machines boot, and one command signs few of them.
@@ -46,13 +46,13 @@ impl Contents for LostHeads {
     }
 }
 
-pub(crate) struct ConflictKeeper {
+pub(crate) struct ConflictRelay {
     pub(crate) fetcher: Fetcher,
     pub(crate) heads: Reader<Revision>,
     pub(crate) lost: Topic<LostHeads>,
 }
 
-impl Task for ConflictKeeper {
+impl Task for ConflictRelay {
     const NAME: &'static str = "conflicts";
     const ON_FAILURE: OnFailure = OnFailure::Restart;
     const STOPS: Stops = Stops::Last;
@@ -79,8 +79,8 @@ impl Task for ConflictKeeper {
             });
             if has_kept || !lost.is_empty() {
                 has_kept = !lost.is_empty();
-                let (kept, ()) = tokio::join!(self.keep(&lost), self.send(&lost));
-                if let Err(error) = kept {
+                let (protected, ()) = tokio::join!(self.protect(&lost), self.send(&lost));
+                if let Err(error) = protected {
                     tracing::info!("a change that is in conflict has not arrived: {error:#}");
                 }
             }
@@ -92,7 +92,7 @@ impl Task for ConflictKeeper {
     }
 }
 
-impl ConflictKeeper {
+impl ConflictRelay {
     async fn received(&self) -> SortedSet<Bytes> {
         self.lost.read().await.0
     }
@@ -115,7 +115,7 @@ impl ConflictKeeper {
     }
 
     /// Keeps the lost rollouts and configurations, so that an operator can choose them on any computer.
-    async fn keep(&self, lost: &[KnownHead]) -> anyhow::Result<()> {
+    async fn protect(&self, lost: &[KnownHead]) -> anyhow::Result<()> {
         let store = &self.fetcher.store;
         let objects = |prefix: &'static str| {
             let heads = lost.iter().filter(move |known| known.head.name.starts_with(prefix));
@@ -123,22 +123,22 @@ impl ConflictKeeper {
         };
         let rollouts = objects(rollout::HEAD);
         for (name, id) in store.heads()? {
-            if name.starts_with(KEPT) && !rollouts.contains(&id) {
+            if name.starts_with(STORE_HEAD_PREFIX) && !rollouts.contains(&id) {
                 store.remove_head(&name)?;
             }
         }
         let mut done = Ok(());
         for id in rollouts {
-            done = done.and(self.keep_rollout(id).await);
+            done = done.and(self.protect_rollout(id).await);
         }
         for id in objects(Head::CONFIG) {
-            done = done.and(self.keep_settings(id).await);
+            done = done.and(self.protect_settings(id).await);
         }
         done
     }
 
-    async fn keep_rollout(&self, id: ObjectId) -> anyhow::Result<()> {
-        let name = format!("{KEPT}{id}");
+    async fn protect_rollout(&self, id: ObjectId) -> anyhow::Result<()> {
+        let name = format!("{STORE_HEAD_PREFIX}{id}");
         if self.fetcher.store.head(&name)?.is_none() {
             self.fetcher.object(id).await?;
             self.fetcher.store.set_head(&name, &id)?;
@@ -146,7 +146,7 @@ impl ConflictKeeper {
         Ok(())
     }
 
-    async fn keep_settings(&self, id: ObjectId) -> anyhow::Result<()> {
+    async fn protect_settings(&self, id: ObjectId) -> anyhow::Result<()> {
         let fetcher = &self.fetcher;
         let settings = SignedSettings::decode(&fetcher.object(id).await?)?.verify(&fetcher.trust_root)?;
         if let Some(configuration) = settings.configuration {

@@ -23,8 +23,8 @@ pub(crate) use self::own::Own;
 use self::own::Seen;
 use super::ask::get;
 use super::machine_states::States;
-use crate::replica::Topic;
 use crate::serve::route::DIAGNOSTICS;
+use crate::tables::Topic;
 
 /// How long a node may take to answer.
 pub const TIMEOUT: Duration = Duration::from_secs(10);

@@ -14,11 +14,11 @@ use linux::mac::Mac;
 use model::arch;
 
 use super::machine_states::{KnownState, MachineState, States};
-use crate::replica::Topic;
 use crate::subjects::boots::{BOOT, BootStage, INSTALLATION};
 use crate::subjects::foreign_clients::ForeignClients;
 use crate::subjects::{Member, Reader, Requests, online};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::Topic;
 
 pub(crate) struct Downloaders {
     pub(crate) swarm: SwarmHandle,

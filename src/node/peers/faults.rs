@@ -12,8 +12,8 @@ use fabric::id::NodeId;
 use fabric::swarm::{MAX_VALUE, MemberInfo, Record};
 use linux::mac::Mac;
 
-use crate::replica::Contents;
 use crate::subjects::{Fault, FilesSummary};
+use crate::tables::Contents;
 use crate::topic::FAULTS;
 
 /// Name of a report in errors.

@@ -20,12 +20,12 @@ use tokio::time::sleep;
 
 use self::rules::Membership;
 use super::faults::Reports;
-use crate::replica::{SwarmView, Topic};
 use crate::subjects::{
     Fault, FaultKind, Faults, Fitness, Harm, Member, NotAdmitted, Obstacles, Options, Reader, Revision,
     Services, Symptom, Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::{SwarmView, Topic};
 
 /// Shortest time between two looks at the other nodes: thousands may change at once.
 const PACE: Duration = Duration::from_millis(500);

@@ -20,9 +20,9 @@ use pxe::files::{FileError, FileRequest, ServedFile};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::replica::RecordTable;
 use crate::subjects::{ActiveSettings, Options, Reader, Shared};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::RecordTable;
 use crate::topic::{self, IDENTITIES, PUBLIC_KEYS};
 
 /// Name of an identity in errors.

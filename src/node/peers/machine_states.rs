@@ -5,7 +5,6 @@
 //!
 //! This file has the rules, `wire` the format, and [`writer`] the task.
 
-pub(crate) mod before_0_3;
 pub mod fuzz;
 mod run;
 mod wire;
@@ -24,10 +23,10 @@ use pxe::dhcp::lease::compare_counters;
 use rollout::{Baseline, State, Step};
 
 use self::run::Run;
-use crate::replica::Contents;
 use crate::subjects::boots::{BootProgress, BootStage, LastStep, OtherFile};
 use crate::subjects::failure::{Failure, FailureKind};
 use crate::subjects::{ConfigProgress, Fetched, KnownRelease, Lazy, Rollouts};
+use crate::tables::Contents;
 use crate::topic::STATES;
 
 /// After a pause of this length, a machine's next step begins a new series of attempts.
@@ -342,7 +341,7 @@ mod tests {
     /// Returns the failure `STEP: REASON`.
     fn failure(text: &str) -> Option<Failure> {
         let (step, reason) = text.split_once(": ")?;
-        Some(Failure::new(before_0_3::failure_kind(step, reason), step, reason))
+        Some(Failure::new(crate::compat::failures::failure_kind(step, reason), step, reason))
     }
 
     #[test]

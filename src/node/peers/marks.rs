@@ -23,9 +23,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use self::rules::{End, Memory};
 use super::machine_states::States;
-use crate::replica::{Contents, RecordTable, SwarmView, Topic};
 use crate::subjects::{Reader, Revision, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::{Contents, RecordTable, SwarmView, Topic};
 use crate::topic::{self, ENDED_MARKS};
 
 /// Shortest time between two looks at the states: thousands may change at once.

@@ -28,7 +28,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::boot_logs::Kept;
+use super::boot_logs::StoredLogs;
 use super::hardware::local::Local;
 use super::{diagnostics, identities};
 use crate::serve::route::{BOOT_LOG, DIAGNOSTICS, HARDWARE};
@@ -114,7 +114,7 @@ impl Wrapper for OverTls {
 #[derive(Clone)]
 pub(crate) struct OwnFacts {
     pub(crate) hardware: Local,
-    pub(crate) boot_logs: Kept,
+    pub(crate) boot_logs: StoredLogs,
     pub(crate) diagnostics: diagnostics::Own,
 }
 

@@ -14,12 +14,12 @@ use model::event::{Event, Events};
 use operator::members::WaitingStatus;
 
 use super::machine_states;
-use crate::replica::Topics;
 use crate::serve::dhcp;
 use crate::serve::step::Step;
 use crate::serve::steps::Steps;
 use crate::subjects::{Member, NeighbourWriters, NotAdmitted, Reader, Services, WITNESSES};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::Topics;
 use crate::transfer::events::report;
 
 pub(crate) struct Neighbours {

@@ -1,6 +1,6 @@
 //! Fetches and reads the settings that go in waves. Every node has them, so that the operator's node can leave.
 //!
-//! [`ProposalKeeper`] reads `settings`, `rollouts` and `wanted`. It alone writes `proposals`.
+//! [`ProposalFetcher`] reads `settings`, `rollouts` and `wanted`. It alone writes `proposals`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,15 +22,15 @@ use crate::subjects::{
 use crate::supervisor::{OnFailure, Stops, Task};
 
 /// Prefix of the store's own heads that keep a proposal: `proposal.GENERATION.ID`.
-const KEPT: &str = "proposal.";
+const STORE_HEAD_PREFIX: &str = "proposal.";
 /// Suffix of the head that keeps its configuration.
 const FILES: &str = ".files";
 /// How many proposals stay in the store. A trial may return to the entries of one that was replaced.
-const MAX_KEPT: usize = 4;
+const MAX_STORED: usize = 4;
 /// Pause after a proposal could not be fetched.
 const RETRY: Duration = Duration::from_secs(2);
 
-pub(crate) struct ProposalKeeper {
+pub(crate) struct ProposalFetcher {
     pub(crate) options: Arc<Options>,
     pub(crate) fetcher: Fetcher,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
@@ -39,7 +39,7 @@ pub(crate) struct ProposalKeeper {
     pub(crate) proposals: Writer<Proposals>,
 }
 
-impl Task for ProposalKeeper {
+impl Task for ProposalFetcher {
     const NAME: &'static str = "proposals";
     const ON_FAILURE: OnFailure = OnFailure::Restart;
     const STOPS: Stops = Stops::Last;
@@ -71,7 +71,7 @@ impl Task for ProposalKeeper {
     }
 }
 
-impl ProposalKeeper {
+impl ProposalFetcher {
     /// Returns the settings of the latest waves, and those that this machine wants, unless they are void.
     fn needed(&self) -> SortedSet<ObjectId> {
         let Some(active) = self.settings.get() else { return SortedSet::new() };
@@ -85,7 +85,7 @@ impl ProposalKeeper {
         let store = self.fetcher.store.clone();
         let signed =
             SignedSettings::decode(&self.fetcher.object(id).await?)?.verify(&self.options.trust_root)?;
-        let name = format!("{KEPT}{:08}.{id}", signed.generation);
+        let name = format!("{STORE_HEAD_PREFIX}{:08}.{id}", signed.generation);
         store.set_head(&name, &id)?;
         if let Some(files) = signed.configuration {
             self.fetcher.object(files).await?;
@@ -103,10 +103,10 @@ impl ProposalKeeper {
     fn free_oldest(&self, needed: &SortedSet<ObjectId>) -> anyhow::Result<()> {
         let store = &self.fetcher.store;
         let mut heads = store.heads()?;
-        heads.retain(|(name, _)| name.starts_with(KEPT));
+        heads.retain(|(name, _)| name.starts_with(STORE_HEAD_PREFIX));
         let newest_first = heads.iter().rev().filter(|(name, _)| !name.ends_with(FILES));
         let mut freed = Vec::new();
-        for (oldest, _) in newest_first.skip(MAX_KEPT).filter(|(_, id)| !needed.contains(id)) {
+        for (oldest, _) in newest_first.skip(MAX_STORED).filter(|(_, id)| !needed.contains(id)) {
             for (name, object) in heads.iter().filter(|(name, _)| name.starts_with(oldest)) {
                 store.remove_head(name)?;
                 freed.push(*object);

@@ -13,7 +13,7 @@ use fabric::store::Store;
 use fabric::swarm::{MemberInfo, SwarmHandle};
 use fabric::trust::{DatedHead, Head, History, TrustRoot};
 use model::settings::SETTINGS_HEAD;
-use operator::publish::{Progress, Publication, Published, add_content, keep, make_room, save};
+use operator::publish::{Progress, Publication, Published, add_content, follow_heads, make_room, save};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -217,7 +217,8 @@ impl Publisher {
         let heads = self.swarm.heads(Heads::clone);
         let config = heads.object(Head::CONFIG);
         let in_use = self.in_use();
-        let done = compact::spawn_blocking(move || keep(&store, trust_root, &heads, &in_use)).await??;
+        let done =
+            compact::spawn_blocking(move || follow_heads(&store, trust_root, &heads, &in_use)).await??;
         drop((lock, turn));
         self.forget(&done.removed).await;
         for blob in added {

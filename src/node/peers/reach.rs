@@ -26,9 +26,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use self::rules::{Tests, targets};
 use self::tester::Tester;
 use self::witnesses::{MAX_TESTED, Reports, Suspicion, Verdict, WIDEN_AFTER};
-use crate::replica::{SwarmView, Topic};
 use crate::subjects::{ActiveSettings, Member, Obstacles, Options, Reader, Shared, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::{SwarmView, Topic};
 use crate::topic::{self, OBSTACLES};
 
 /// Time before the first test of a member, or after a new configuration.

@@ -21,17 +21,17 @@ use tokio::time::{sleep, timeout};
 use super::machine_states::{KnownState, States};
 use super::publish::Reach;
 use crate::content::fetch::Fetcher;
-use crate::replica::{Contents, Topic};
 use crate::subjects::{
     KnownRollout, Member, Options, Reader, Revision, Rollouts, Writer, any_change, online,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::{Contents, Topic};
 use crate::topic;
 
 /// Interval between checks whether a hold has expired, which no event reports.
 const HOLD_CHECK: Duration = Duration::from_secs(10);
 /// Prefix of the store's own heads that keep the objects of rollouts.
-const KEPT: &str = "rollout.";
+const STORE_HEAD_PREFIX: &str = "rollout.";
 /// Minimum interval between scans of all machine states: thousands may change at once.
 pub(crate) const PACE: Duration = Duration::from_millis(100);
 /// Pause after a rollout could not be fetched.
@@ -109,7 +109,7 @@ impl RolloutTracker {
             } else if !known.ignored.contains(&object) {
                 match self.fetcher.object(object).await.map(|bytes| Rollout::decode(&bytes)) {
                     Ok(Ok(rollout)) => {
-                        store.set_head(&format!("{KEPT}{object}"), &object)?;
+                        store.set_head(&format!("{STORE_HEAD_PREFIX}{object}"), &object)?;
                         latest.insert(
                             group,
                             KnownRollout {
@@ -129,7 +129,7 @@ impl RolloutTracker {
             }
         }
         for old in known.by_group.values().filter(|old| latest.values().all(|new| new.object != old.object)) {
-            store.remove_head(&format!("{KEPT}{}", old.object))?;
+            store.remove_head(&format!("{STORE_HEAD_PREFIX}{}", old.object))?;
         }
         known.by_group = latest;
         known.settings = settings;

@@ -226,9 +226,9 @@ mod tests {
     use pxe::dhcp::{BootEvent, Stage};
 
     use super::*;
-    use crate::replica::memory::{MemoryNode, MemorySwarm, becomes, stays};
     use crate::serve::step::Step;
     use crate::serve::steps::Steps;
+    use crate::tables::memory::{MemoryNode, MemorySwarm, becomes, stays};
     use crate::transfer::copies::tests::node;
 
     /// Records the addresses, and dials none.

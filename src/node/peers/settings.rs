@@ -245,7 +245,7 @@ impl Applier {
         if let Some(text) = &text {
             self.fetcher.store.put_object(text)?;
         }
-        self.free(&settings::keep_settings(&self.fetcher.store, id, &settings)?);
+        self.free(&settings::protect_settings(&self.fetcher.store, id, &settings)?);
         let nodes = configuration.len();
         let active = activate(Some(id), settings, configuration, self.uefi_files(), &self.options);
         *self.last.lock() = Some(id);

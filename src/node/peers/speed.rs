@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::rules::{Load, Measured, Next, Suspicion, Verdict, WITNESSES};
 use crate::serve::route::SPEED_TEST;
-use crate::subjects::{Fault, FaultSlot, Link, Member, Options, Reader};
+use crate::subjects::{Fault, FaultOutput, Link, Member, Options, Reader};
 use crate::supervisor::{OnFailure, Stops, Task};
 
 /// The load is measured over this many short sleeps. If they take much longer, the node is short of processor time.
@@ -76,7 +76,7 @@ pub(crate) struct Speed {
     pub(crate) upload: Option<Arc<UploadLimit>>,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) meter: Box<dyn Meter>,
-    pub(crate) speed_fault: FaultSlot,
+    pub(crate) speed_fault: FaultOutput,
 }
 
 impl Task for Speed {

@@ -14,9 +14,9 @@ use pxe::dhcp::ClientKey;
 use pxe::dhcp::lease::Holder;
 
 use super::dhcp_steps::DhcpSteps;
-use crate::replica::{Contents, Topic};
 use crate::subjects::{ActiveSettings, Reader, Services, Shared};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::{Contents, Topic};
 use crate::topic::{self, DEVICE_ADDRESSES};
 
 /// Name of a record in errors.

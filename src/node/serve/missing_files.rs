@@ -19,9 +19,9 @@ use super::route::Route;
 use super::shim::SHIM_FILE;
 use super::signed_image::is_boot_file;
 use crate::content::holders::{self, FileHolders};
-use crate::replica::{SwarmView, Topic};
 use crate::subjects::{ActiveSettings, Member, Reader, Releases, Services, Shared, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::{SwarmView, Topic};
 
 /// How often a node with its own files looks whether they have come or gone.
 const POLL: Duration = Duration::from_secs(1);

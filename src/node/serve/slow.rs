@@ -81,7 +81,7 @@ mod tests {
     use tokio::io::AsyncReadExt;
 
     use super::*;
-    use crate::subjects::{Fault, FaultSlot, Writer};
+    use crate::subjects::{Fault, FaultOutput, Writer};
 
     struct Endless;
 
@@ -106,7 +106,7 @@ mod tests {
     #[tokio::test]
     async fn a_download_ends_once_and_only_if_another_node_serves() {
         let faults = Arc::new(Writer::<Faults>::default());
-        let fault = FaultSlot::new(&faults, FaultSource::Speed);
+        let fault = FaultOutput::new(&faults, FaultSource::Speed);
         let members = Writer::<Arc<[Member]>>::default();
         let slowness = Slowness { faults: faults.reader(), members: members.reader() };
         let mut first = download(&slowness).await;

@@ -33,17 +33,17 @@ use crate::control::fleet::reader::FleetReader;
 use crate::own::crash::CrashReport;
 use crate::own::job_limit::JobLimit;
 use crate::own::lease;
-use crate::peers::boot_logs::{BootLogs, Kept};
+use crate::peers::boot_logs::{BootLogs, StoredLogs};
 use crate::peers::diagnostics::journal::{Journal, Recorder};
 use crate::peers::diagnostics::{self, Collector};
 use crate::peers::hardware::Inventory;
 use crate::peers::hardware::local::Local;
 use crate::peers::members::OwnFacts;
 use crate::peers::settings::activate;
-use crate::replica::Topics;
 use crate::serve::services::Bounds;
 use crate::subjects::{Faults, Link, Options, Readers, UefiFiles, Writer, Writers};
 use crate::supervisor::Supervisor;
+use crate::tables::Topics;
 
 /// Starts a node. It boots others as soon as its main loop finds the boot blobs.
 pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Result<Node> {
@@ -68,12 +68,12 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         journal: recorder.journal.clone(),
         reading: Arc::default(),
     };
-    let own = OwnFacts { hardware: hardware.clone(), boot_logs: Kept::default(), diagnostics };
+    let own = OwnFacts { hardware: hardware.clone(), boot_logs: StoredLogs::default(), diagnostics };
     let (swarm, exchange, peering, bulk) =
         start_swarm(&mut startup, &store, &own, (&me, swarm_port), &bounds, events, &stop).await?;
     let topics = Topics::new(Arc::new(swarm.clone()));
     let inventory = Inventory::new(swarm.clone(), startup.key.clone(), hardware.clone());
-    let boot_logs = BootLogs { swarm: swarm.clone(), key: startup.key.clone(), kept: own.boot_logs };
+    let boot_logs = BootLogs { swarm: swarm.clone(), key: startup.key.clone(), stored: own.boot_logs };
     let collector = Collector {
         swarm: swarm.clone(),
         key: startup.key.clone(),

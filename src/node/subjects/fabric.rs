@@ -209,13 +209,13 @@ pub(crate) struct ForeignImage {
 pub(crate) type ForeignReleases = SortedMap<ObjectId, Shared<ForeignImage>>;
 
 /// Releases by id.
-pub(crate) type HeldReleases = SortedMap<ObjectId, Shared<KnownRelease>>;
+pub(crate) type ReleaseMap = SortedMap<ObjectId, Shared<KnownRelease>>;
 
 /// Reads the releases into which this node can boot machines: their boot blobs are here, or on the way.
 #[derive(Clone)]
 pub(crate) struct Releases {
     pub(crate) own: Reader<Option<Shared<KnownRelease>>>,
-    pub(crate) held: Reader<HeldReleases>,
+    pub(crate) held: Reader<ReleaseMap>,
 }
 
 impl Releases {
@@ -231,7 +231,7 @@ impl Releases {
         found.min_by_key(|(it, _)| (foreign::is_release(it), it.arch != Arch::X86_64)).map(|(_, blob)| blob)
     }
 
-    pub(crate) fn all(&self) -> HeldReleases {
+    pub(crate) fn all(&self) -> ReleaseMap {
         let mut all = self.held.get();
         all.extend(self.own.get().map(|own| (own.id, own)));
         all

@@ -44,12 +44,12 @@ impl Faults {
 }
 
 /// Writes the fault of one source. It cannot be cloned.
-pub(crate) struct FaultSlot {
+pub(crate) struct FaultOutput {
     faults: Arc<Writer<Faults>>,
     source: FaultSource,
 }
 
-impl FaultSlot {
+impl FaultOutput {
     pub(crate) fn new(faults: &Arc<Writer<Faults>>, source: FaultSource) -> Self {
         Self { faults: Arc::clone(faults), source }
     }
@@ -82,8 +82,8 @@ mod tests {
     fn a_source_changes_only_its_own_fault_and_only_a_change_notifies() {
         let faults = Arc::new(Writer::<Faults>::default());
         let mut reader = faults.reader();
-        let room = FaultSlot::new(&faults, FaultSource::Room);
-        let lease = FaultSlot::new(&faults, FaultSource::Lease);
+        let room = FaultOutput::new(&faults, FaultSource::Room);
+        let lease = FaultOutput::new(&faults, FaultSource::Lease);
         let refused = Fault::LeaseRefused { server: [10, 77, 0, 9].into() };
         assert!(lease.set(Some(refused.clone())));
         assert!(room.set(Some(Fault::StoreFull)));

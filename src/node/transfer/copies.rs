@@ -3,7 +3,6 @@
 //! A node says in its description whether it has the root that it runs, so the machines of an image cost no records. For
 //! any other root it writes a record. Only a few nodes keep such a root.
 
-pub(crate) mod before_0_3;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -16,10 +15,6 @@ use model::foreign;
 
 /// The value of a record whose author has the thing that the key names. An empty value withdraws that.
 pub(crate) const HELD: [u8; 1] = [1];
-/// Most nodes that one download asks.
-const MAX_SOURCES: usize = 32;
-/// Most nodes that it asks if none has the whole root. Each becomes a peer.
-const MAX_PARTIAL_SOURCES: usize = 8;
 
 /// What nodes have written about each root: true if they have it, false if they had it. Some of them may be offline.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,7 +31,7 @@ impl Reports {
         reports
     }
 
-    fn get(&self, blob: BlobId, node: NodeId) -> Option<bool> {
+    pub(crate) fn get(&self, blob: BlobId, node: NodeId) -> Option<bool> {
         self.0.get(&(blob, node)).copied()
     }
 }
@@ -111,31 +106,6 @@ impl<'a> Copies<'a> {
     /// Whether machines keep shares of the root, which together may be all of it.
     pub(crate) fn is_shared(self) -> bool {
         self.nodes.iter().any(|node| self.root.is_run_by(node) && own_root(node) == OwnRoot::Share)
-    }
-
-    /// Returns the nodes that the node `me` asks for the root or for the other blobs of its releases, best first.
-    ///
-    /// Those of its `rack` come first. Nodes differ in their order of equal holders, which therefore share the load.
-    pub(crate) fn sources(self, me: NodeId, rack: &str) -> Vec<&'a MemberInfo> {
-        let mut sources: Vec<_> = self.holders().collect();
-        compact::sort_by_key(&mut sources, |node| (node.hint_from(rack).far, rank_hash(me.0, node)));
-        let mut possible = before_0_3::possible_holders(self);
-        compact::sort_by_key(&mut possible, |node| (self.root.is_run_by(node), rank_hash(me.0, node)));
-        sources.extend(possible);
-        sources.retain(|node| node.node != me && node.http_port > 0);
-        sources.truncate(MAX_SOURCES);
-        sources
-    }
-
-    /// Returns nodes that may have parts of the root: two copies that are damaged in different places make a whole one.
-    pub(crate) fn partial_sources(self, me: NodeId) -> Vec<&'a MemberInfo> {
-        let had_it = |node: &MemberInfo| self.reports.get(self.root.blob.blob, node.node) == Some(false);
-        let mut sources: Vec<_> =
-            self.nodes.iter().filter(|node| had_it(node) || self.root.is_run_by(node)).collect();
-        sources.retain(|node| node.node != me && !self.is_holder(node));
-        compact::sort_by_key(&mut sources, |node| (!had_it(node), rank_hash(me.0, node)));
-        sources.truncate(MAX_PARTIAL_SOURCES);
-        sources
     }
 }
 

@@ -140,16 +140,16 @@ fn machines_that_boot_the_same_for_the_same_reason_are_one_share() {
     let example = Example::new();
     let open = rollout(1, "2", Action::Go);
     let chooser = example.chooser(&[("gpu", &open)]);
-    let shares = |group| {
-        let describe = |share: &Share| {
-            let images: Vec<&str> = share.boots.iter().map(|boot| boot.image.as_str()).collect();
-            format!("{}: {}", share.names(), images.join(" "))
+    let cohorts = |group| {
+        let describe = |cohort: &Cohort| {
+            let images: Vec<&str> = cohort.boots.iter().map(|boot| boot.image.as_str()).collect();
+            format!("{}: {}", cohort.names(), images.join(" "))
         };
-        chooser.shares(group, X86).iter().map(describe).collect::<Vec<_>>()
+        chooser.cohorts(group, X86).iter().map(describe).collect::<Vec<_>>()
     };
-    assert_eq!(shares("gpu"), ["pinned: os@1", "gpu: os@1 os@2"]);
+    assert_eq!(cohorts("gpu"), ["pinned: os@1", "gpu: os@1 os@2"]);
     assert_eq!(
-        shares(ALL),
+        cohorts(ALL),
         [
             "disk: local-disk",
             "pinned: os@1",

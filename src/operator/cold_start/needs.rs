@@ -9,7 +9,7 @@ use model::{arch, builds};
 use rollout::{ALL, Action, Kind};
 
 use super::ColdStart;
-use crate::choice::{Reason, Share, release_meant};
+use crate::choice::{Cohort, Reason, release_meant};
 
 /// A reason for a version to exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl Need {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Why {
     /// These machines boot it. Unlisted machines count even if nodes ignore them: one may still have a lease.
-    Booted(Share, Reason),
+    Booted(Cohort, Reason),
     /// An operator has ordered it for one boot.
     Ordered,
     /// A rollout that is not finished may give it to a machine.
@@ -102,10 +102,10 @@ impl ColdStart<'_> {
     pub fn booted(&self) -> Vec<Need> {
         let mut needs = Vec::new();
         for arch in arch::ALL.into_iter().filter(|arch| arch::has_image(self.heads, *arch)) {
-            for share in self.chooser.shares(ALL, arch) {
-                for boot in &share.boots {
+            for cohort in self.chooser.cohorts(ALL, arch) {
+                for boot in &cohort.boots {
                     let Some(release) = boot.release else { continue };
-                    let why = Why::Booted(share.clone(), boot.reason.clone());
+                    let why = Why::Booted(cohort.clone(), boot.reason.clone());
                     needs.push(Need { release, label: boot.image.clone(), why });
                 }
             }

@@ -36,7 +36,7 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use serde::{Deserialize, Serialize};
 
 use super::copies::KnownCopy;
-use super::gaps::{self, Gap, Holdings};
+use super::gaps::{self, Gap, Inventory};
 use super::restore::{KeyFiles, OPERATOR_KEY, ROOT_KEY, read_key_files};
 use super::{Bars, Home};
 use crate::publish::now;
@@ -110,7 +110,7 @@ impl Snapshot {
         compact::sort_by_key(&mut blobs, |blob| blob.index().index_blob().is_some());
 
         let held = blobs.iter().map(|blob| blob.id()).collect();
-        let holdings = Holdings {
+        let holdings = Inventory {
             trust_root,
             signed: &signed,
             heads: &heads,

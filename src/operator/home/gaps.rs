@@ -24,7 +24,7 @@ pub struct Gap {
 }
 
 /// The names in a store or a backup, and its content.
-pub(super) struct Holdings<'a> {
+pub(super) struct Inventory<'a> {
     pub(super) trust_root: TrustRoot,
     pub(super) signed: &'a [Bytes],
     /// The store's own heads.
@@ -36,7 +36,7 @@ pub(super) struct Holdings<'a> {
     pub(super) blobs: SortedSet<BlobId>,
 }
 
-impl Holdings<'_> {
+impl Inventory<'_> {
     /// Returns all gaps. `was_held` says whether a missing blob has left files behind.
     pub(super) fn gaps(&self, was_held: &dyn Fn(&BlobId) -> bool) -> Vec<Gap> {
         let heads = Heads::of(self.trust_root, self.signed);
@@ -121,7 +121,7 @@ pub(super) fn objects_of(store: &Store) -> anyhow::Result<SortedMap<ObjectId, By
 /// Returns the gaps in `store`. An incomplete image does not count as lost.
 pub fn of_store(store: &Store, trust_root: TrustRoot) -> anyhow::Result<Vec<Gap>> {
     let complete = store.blobs().into_iter().filter(|info| info.complete);
-    let holdings = Holdings {
+    let holdings = Inventory {
         trust_root,
         signed: &store.signed_heads()?,
         heads: &store.heads()?,

@@ -12,8 +12,8 @@ use model::builds;
 use super::{Plan, Refused};
 use crate::cold_start::ColdStart;
 use crate::machines::Machine;
-use crate::publish::{Keep, Signer};
-use crate::retention::is_orphan;
+use crate::obsolete::is_orphan;
+use crate::publish::{Retention, Signer};
 use crate::versions::{self, Version};
 use crate::view::{Sight, View};
 
@@ -35,7 +35,7 @@ pub struct Retired {
 pub fn set_rule(
     view: &View<'_>,
     operator: &Operator,
-    rule: Keep,
+    rule: Retention,
     image: Option<&str>,
 ) -> anyhow::Result<Retired> {
     if let Some(image) = image {
@@ -45,7 +45,7 @@ pub fn set_rule(
     }
     let mut signer = view.signer(operator);
     rule.sign(&mut signer, image)?;
-    if rule == Keep::All {
+    if rule == Retention::All {
         return Ok(Retired {
             plan: Plan::new(view, signer, &[])?,
             versions: Vec::new(),
@@ -124,7 +124,7 @@ fn beyond_count(newest_first: &[Version], rules: &Heads) -> SortedSet<ObjectId> 
     for version in newest_first {
         let place = seen.entry((&version.name, &version.arch)).or_default();
         *place += 1;
-        if Keep::of(rules, Some(&version.name)).count().is_some_and(|count| *place > count) {
+        if Retention::of(rules, Some(&version.name)).count().is_some_and(|count| *place > count) {
             old.insert(version.id);
         }
     }

@@ -17,7 +17,7 @@ use super::*;
 use crate::cold_start::{ObstacleKind, Service, report};
 use crate::machines::{Machine, Stage, System};
 use crate::marks::Kind;
-use crate::publish::{Fabric, Keep, Moment, publish};
+use crate::publish::{Fabric, Moment, Retention, publish};
 use crate::versions;
 use crate::view::{Lookups, Observed};
 
@@ -210,7 +210,7 @@ impl Bench {
     }
 
     fn keep_one(&self) -> Vec<&'static str> {
-        let rule: Keep = "1".parse().unwrap();
+        let rule: Retention = "1".parse().unwrap();
         self.run(|view, operator| Ok(retire::set_rule(view, operator, rule, None)?.plan)).unwrap();
         ["1", "2", "3"].into_iter().filter(|version| self.id(version).is_some()).collect()
     }

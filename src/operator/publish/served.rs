@@ -10,7 +10,7 @@ use fabric::trust::Release;
 use model::settings::RELEASE_HEAD;
 use model::{arch, builds};
 
-use super::{Fabric, is_complete, keep_release};
+use super::{Fabric, is_complete, protect_release};
 use crate::choice::Chooser;
 
 /// Returns the releases that machines boot, those of unlisted machines first. A release may come many times.
@@ -60,7 +60,7 @@ pub fn update_first_release(fabric: &Fabric) -> anyhow::Result<()> {
     let Some(first) = first_release(fabric).filter(|id| Some(*id) != stored) else { return Ok(()) };
     // Nothing else may keep the earlier one, and only a removal deletes a version from an operator's computer.
     if let Some(earlier) = stored.filter(|id| fabric.store.object(id).is_some()) {
-        keep_release(&fabric.store, earlier)?;
+        protect_release(&fabric.store, earlier)?;
     }
     Ok(fabric.store.set_head(RELEASE_HEAD, &first)?)
 }

@@ -176,9 +176,9 @@ impl RootFacts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Duty {
     /// It downloads the root, and keeps it.
-    Keep,
+    Replicate,
     /// It downloads nothing, and keeps a whole copy: too few other nodes have the root.
-    Hold,
+    Retain,
     /// It may delete its copy.
     Free,
 }

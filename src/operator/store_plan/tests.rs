@@ -116,17 +116,21 @@ fn a_root_is_judged_by_duty_and_amount() {
         ..abandoned
     };
     let foreign = RootFacts { is_foreign: true, ..root(Duty::Free, Part) };
-    let wanted = root(Duty::Keep, Nothing);
+    let wanted = root(Duty::Replicate, Nothing);
     let disk = Role::Disk(FULL);
     for (role, root, expected) in [
         (Role::Memory, wanted, Fetch(FetchReason::Keeper)),
-        (disk, root(Duty::Keep, Part), Fetch(FetchReason::Keeper)),
-        (Role::Memory, root(Duty::Keep, Whole), Keep(KeepReason::Replica)),
+        (disk, root(Duty::Replicate, Part), Fetch(FetchReason::Keeper)),
+        (Role::Memory, root(Duty::Replicate, Whole), Keep(KeepReason::Replica)),
         (Role::Memory, RootFacts { has_source: false, ..wanted }, Keep(KeepReason::Awaited)),
         (Role::Memory, RootFacts { has_boot_blobs: false, ..wanted }, Keep(KeepReason::Awaited)),
-        (Role::Memory, root(Duty::Hold, Whole), Keep(KeepReason::Scarce)),
-        (Role::Memory, root(Duty::Hold, Part), Delete(DeleteReason::Partial)),
-        (Role::Memory, RootFacts { is_elsewhere: false, ..root(Duty::Hold, Part) }, Keep(KeepReason::Scarce)),
+        (Role::Memory, root(Duty::Retain, Whole), Keep(KeepReason::Scarce)),
+        (Role::Memory, root(Duty::Retain, Part), Delete(DeleteReason::Partial)),
+        (
+            Role::Memory,
+            RootFacts { is_elsewhere: false, ..root(Duty::Retain, Part) },
+            Keep(KeepReason::Scarce),
+        ),
         (Role::Memory, root(Duty::Free, Whole), Delete(DeleteReason::Replicated)),
         (Role::Memory, root(Duty::Free, Nothing), Keep(KeepReason::Absent)),
         (disk, root(Duty::Free, Whole), Keep(KeepReason::WithRelease)),
@@ -154,7 +158,7 @@ prop_compose! {
 
 prop_compose! {
     fn any_root(number: u64)(
-        duty in select(vec![None, Some(Duty::Keep), Some(Duty::Hold), Some(Duty::Free)]),
+        duty in select(vec![None, Some(Duty::Replicate), Some(Duty::Retain), Some(Duty::Free)]),
         stored in select(vec![Nothing, Part, Whole]),
         [is_foreign, has_boot_blobs, has_source, is_elsewhere] in any::<[bool; 4]>(),
     ) -> RootFacts {

@@ -165,10 +165,10 @@ impl Driver {
     fn serve_object(&mut self, address: IpAddr, stream: Stream) {
         let Some(request) = self.serving.requests.take(address) else { return };
         let source = self.shared.objects.clone();
-        let slots = self.serving.objects.clone();
+        let permits = self.serving.objects.clone();
         self.serving.tasks.spawn(async move {
             let _request = request;
-            if let Err(error) = objects::serve(stream, address, source, &slots).await {
+            if let Err(error) = objects::serve(stream, address, source, &permits).await {
                 tracing::debug!(%error, "a request for an object was not served");
             }
         });
@@ -177,10 +177,10 @@ impl Driver {
     fn serve_bulk(&mut self, address: IpAddr, stream: Stream) {
         let Some(reader) = self.shared.bulk.get().cloned() else { return };
         let Some(request) = self.serving.requests.take(address) else { return };
-        let slots = self.serving.bulk.clone();
+        let permits = self.serving.bulk.clone();
         self.serving.tasks.spawn(async move {
             let _request = request;
-            if let Err(error) = bulk::serve(stream, reader, address, &slots).await {
+            if let Err(error) = bulk::serve(stream, reader, address, &permits).await {
                 tracing::debug!(%error, "a request for a blob was not served");
             }
         });

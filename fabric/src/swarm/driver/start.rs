@@ -22,8 +22,8 @@ use crate::swarm::bans::Bans;
 use crate::swarm::behaviour::{self, BuildError};
 use crate::swarm::bulk::MAX_SERVING_BULK;
 use crate::swarm::dial::{MAX_FIRST_PEERS, Source};
-use crate::swarm::fair::Slots;
-use crate::swarm::gossip;
+use crate::swarm::driver::compat::gossip;
+use crate::swarm::fair::Permits;
 use crate::swarm::handle::{COMMANDS, SwarmHandle, SwarmState};
 use crate::swarm::member::{Description, Presence, Revision};
 use crate::swarm::members::{Members, refresh_after};
@@ -55,7 +55,8 @@ pub(in crate::swarm) async fn start(
     let names = Names::new(tag).map_err(|error| BuildError::Setup(error.to_string()))?;
     let applicant = Applicant { name: me.name.clone(), mac: me.mac, swarm_port: me.swarm_port };
     let admission = bulk_port.map(|port| AdmissionControl::new(node, applicant, heads.clone(), port));
-    let mut swarm = behaviour::build(&key, &names, admission.clone())?;
+    let gossip = gossip::behaviour(&names).map_err(BuildError::Setup)?;
+    let mut swarm = behaviour::build(&key, &names, gossip, admission.clone())?;
     let (listening, listeners) = listen_on(&mut swarm, &listen).await?;
 
     me.node = node;
@@ -110,9 +111,9 @@ pub(in crate::swarm) async fn start(
         links: Links::default(),
         serving: Serving {
             tasks: JoinSet::new(),
-            requests: Slots::new(MAX_REQUESTS),
-            objects: Slots::new(MAX_SERVING),
-            bulk: Slots::new(MAX_SERVING_BULK),
+            requests: Permits::new(MAX_REQUESTS),
+            objects: Permits::new(MAX_SERVING),
+            bulk: Permits::new(MAX_SERVING_BULK),
         },
         discovery: Discovery {
             members,

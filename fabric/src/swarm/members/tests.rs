@@ -45,7 +45,7 @@ fn a_suspect_dies_unless_it_refutes_and_only_a_higher_revision_brings_it_back() 
     members.add(&News::fresh(described(2, 7, Presence::Left)), late).unwrap();
     assert_eq!((members.count(), members.digests()), (1, alone));
     members.add(&news(1, 6, State::Alive), late).unwrap();
-    members.expire_due(|_| false, late + KEEP_DEAD);
+    members.expire_due(|_| false, late + REMEMBER_DEAD);
     assert_eq!([1, 2].map(|number| state(&members, number)), [Some(State::Alive), None]);
 }
 
@@ -64,7 +64,7 @@ fn the_verdict_of_another_node_is_only_a_suspicion() {
 fn a_newcomer_remembers_a_suspect_for_longer_than_the_suspicion_lasts() {
     let (mut members, now) = table();
     members.add(&News { seconds: 3, ..news(1, 5, State::Suspect) }, now);
-    let later = now + KEEP_DEAD / 2;
+    let later = now + REMEMBER_DEAD / 2;
     members.expire_due(|_| false, later);
     members.add(&news(1, 5, State::Alive), later);
     assert_eq!(state(&members, 1), Some(State::Dead));

@@ -1,7 +1,7 @@
 //! Core: the table of records, a state-based CRDT with a bound.
 //!
 //! For each author, topic and key, the record with the highest revision is the current one. The table drops and
-//! refuses [obsolete](super::rivals) records of dead authors. Each author has a [share](super::shares) of the table: if
+//! refuses [obsolete](super::rivals) records of dead authors. Each author has a [share](super::authors) of the table: if
 //! it is full, the author with the most records loses one, dead authors first. So the table depends on the
 //! set of records received and on who is live, not on the order of events. Tables converge when the lists of members do.
 //!
@@ -13,9 +13,9 @@ mod room;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use super::authors::Authors;
 use super::batch::{Batch, Body, Key, Leaf, LeafHash, MAX_LEAVES, Signer};
 use super::rivals::{Live, Rival, Rivals};
-use super::shares::Shares;
 use super::{Draft, MAX_AGE, MAX_KEY, MAX_RECORDS, NewRecord, Record, RecordError, Succession};
 use crate::digests::{BUCKETS, Digests};
 use crate::id::NodeId;
@@ -117,7 +117,7 @@ pub(crate) struct Table {
     revision: u64,
     /// One map for all authors: most have few records, and a map of their own would cost each a kilobyte.
     newest: BTreeMap<(NodeId, Key), Newest>,
-    shares: Shares,
+    authors: Authors,
     rivals: Rivals,
     live: Live,
     batches: BTreeMap<BatchId, StoredBatch>,
@@ -148,7 +148,7 @@ impl Table {
             signer,
             revision: 0,
             newest: BTreeMap::new(),
-            shares: Shares::default(),
+            authors: Authors::default(),
             rivals: Rivals::default(),
             live: Live::default(),
             batches: BTreeMap::new(),
@@ -171,9 +171,9 @@ impl Table {
     pub(crate) fn set_live(&mut self, nodes: impl Iterator<Item = NodeId>, has_gossipers: bool) {
         self.live = if has_gossipers { Live::default() } else { Live::only(nodes.chain([self.me])) };
         let changed =
-            self.shares.authors().filter(|(author, was_live)| self.live.contains(*author) != *was_live);
+            self.authors.liveness().filter(|(author, was_live)| self.live.contains(*author) != *was_live);
         for (author, was_live) in changed.collect::<Vec<_>>() {
-            self.shares.set_live(author, !was_live);
+            self.authors.set_live(author, !was_live);
             for key in self.of(author).map(|(key, _)| key.clone()).collect::<Vec<_>>() {
                 self.drop_obsolete(author, &key);
             }
@@ -346,7 +346,7 @@ impl Table {
             let Body { revision, succession, .. } = body;
             let newest = Newest { revision, hash, batch: id, position, authorship, succession };
             self.newest.insert((author, key.clone()), newest);
-            self.shares.add(author, key.0, self.live.contains(author));
+            self.authors.add(author, key.0, self.live.contains(author));
             self.flip(id, hash);
             if let Some(succession) = succession {
                 self.rivals.insert(Rival::new(author, &key, succession));
@@ -378,7 +378,7 @@ impl Table {
     fn remove(&mut self, author: NodeId, key: Key) {
         let Some(((_, key), newest)) = self.newest.remove_entry(&(author, key)) else { return };
         let Newest { hash, batch, position, succession, .. } = newest;
-        self.shares.remove(author, key.0, self.live.contains(author));
+        self.authors.remove(author, key.0, self.live.contains(author));
         if let Some(succession) = succession {
             self.rivals.remove(&Rival::new(author, &key, succession));
         }

@@ -20,7 +20,7 @@ use super::{Core, Request};
 const PROBES: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a check is kept after its last probe. The limit on probes thus limits the number of checks.
-const KEEP: Duration = Duration::from_secs(1);
+const LIFETIME: Duration = Duration::from_secs(1);
 /// How long a client may take until it answers ARP for a new address: it probes it for up to 7 s (RFC 5227 §2.1).
 const SETTLE: Duration = Duration::from_secs(10);
 
@@ -46,7 +46,9 @@ pub(super) struct Takeovers {
 impl Takeovers {
     /// Whether a host has just answered for an address.
     pub(super) fn is_defended(&self, now: Time, address: Ipv4Addr) -> bool {
-        self.checks.get(&address).is_some_and(|check| check.is_answered && now.since(check.last_probe) < KEEP)
+        self.checks
+            .get(&address)
+            .is_some_and(|check| check.is_answered && now.since(check.last_probe) < LIFETIME)
     }
 
     /// Whether this node has asked for an address.
@@ -86,7 +88,7 @@ impl Core {
         let Some(address) = self.reserved_for(request) else { return Some(as_standby) };
         let now = self.now;
         let client = request.key();
-        self.takeovers.checks.retain(|_, check| now.since(check.last_probe) < KEEP);
+        self.takeovers.checks.retain(|_, check| now.since(check.last_probe) < LIFETIME);
         let holders = self.other_holders(address, client);
         // Firmware tries one card after the other, but an operating system may ask on all at once.
         let is_second =

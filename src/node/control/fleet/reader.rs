@@ -24,9 +24,10 @@ use operator::marks::{self, Generations};
 use pxe::dhcp::Mode;
 
 use super::{Observer, cold_start};
+use crate::compat::copies::{has_downloaded, possible_holders};
 use crate::content::choice::{BootingMachine, Choice};
-use crate::content::keeping::rules::KEEPERS;
 use crate::content::once::pending;
+use crate::content::replicas::rules::REPLICAS;
 use crate::control::status::reader::StatusReader;
 use crate::defects::DefectFinder;
 use crate::fleet::Time;
@@ -41,7 +42,6 @@ use crate::peers::machine_states::KnownState;
 use crate::peers::{identities, rollouts};
 use crate::subjects::boots::BootStage;
 use crate::subjects::{History, Reader, online};
-use crate::transfer::copies::before_0_3::{has_downloaded, possible_holders};
 use crate::transfer::copies::own_root;
 
 /// Other nodes that a page knows, for when this one dies.
@@ -258,7 +258,7 @@ impl FleetReader {
                     })
                     .count(),
             };
-            count < KEEPERS
+            count < REPLICAS
         });
         scarce
     }

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::content::choice::Catalog;
 use crate::content::holders::Holders;
-use crate::content::keeping::rules::KEEPERS;
+use crate::content::replicas::rules::REPLICAS;
 use crate::fleet::addresses::{self, Difference, Observed};
 use crate::fleet::facts::MachineFacts;
 use crate::fleet::images::{Count, Risk};
@@ -32,13 +32,13 @@ use crate::peers::claims;
 use crate::peers::faults::symptoms::{self, Symptoms};
 use crate::peers::machine_states::{KnownState, MachineState, States};
 use crate::peers::{faults, identities};
-use crate::replica::Topic;
 use crate::serve::devices;
 use crate::subjects::boots::Boots;
 use crate::subjects::{
     ActiveSettings, Fitness, ForeignReleases, KnownRelease, Link, Member, NotAdmitted, Obstacles, Options,
     Reader, Releases, Services, Shared, Symptom, online,
 };
+use crate::tables::Topic;
 use crate::transfer::copies::own_root;
 
 /// Reads all that the status shows.
@@ -356,7 +356,7 @@ impl StatusReader {
                 version: known.release.version.clone(),
                 machines,
                 keepers: copies.holders().filter(|node| !runs(node)).count(),
-                lacks_keepers: able.count() < KEEPERS.min(others.count()),
+                lacks_keepers: able.count() < REPLICAS.min(others.count()),
                 copies: count.copies,
                 only_operator: count.risk() == Some(Risk::OnlyOperator),
             }

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use fabric::id::ObjectId;
 use model::builds;
-use operator::publish::{booted, keep_release};
+use operator::publish::{booted, protect_release};
 use tokio::time::sleep;
 
 use super::{Download, REMEDY_FULL};
 use crate::content::choice::Choice;
 use crate::content::fetch::Role;
-use crate::subjects::{Downloaded, HeldReleases, KnownRelease, Shared, any_change};
+use crate::subjects::{Downloaded, KnownRelease, ReleaseMap, Shared, any_change};
 
 /// How long changes are batched: each step of a rollout is one.
 const COLLECT: Duration = Duration::from_millis(200);
@@ -26,7 +26,7 @@ impl Download {
         loop {
             let change = || async {
                 // Only a removal deletes a version from an operator's computer.
-                keep_release(&self.fetcher.store, own.id)?;
+                protect_release(&self.fetcher.store, own.id)?;
                 self.adopt(next).await
             };
             own = self.until_done("release", REMEDY_FULL, change).await;
@@ -76,17 +76,12 @@ impl Download {
 /// Returns a release that machines boot, if they do not boot `own`.
 ///
 /// It is one of the `whole` releases. Only a removal is worth the download of the root of another `held` one.
-fn replacement(
-    choice: Choice<'_>,
-    own: ObjectId,
-    held: &HeldReleases,
-    whole: &HeldReleases,
-) -> Option<ObjectId> {
+fn replacement(choice: Choice<'_>, own: ObjectId, held: &ReleaseMap, whole: &ReleaseMap) -> Option<ObjectId> {
     let booted = booted_releases(choice);
     if booted.contains(&own) {
         return None;
     }
-    let among = |releases: &HeldReleases| booted.iter().copied().find(|id| releases.contains_key(id));
+    let among = |releases: &ReleaseMap| booted.iter().copied().find(|id| releases.contains_key(id));
     let is_signed = builds::releases(choice.heads).any(|id| id == own);
     if is_signed { among(whole) } else { among(whole).or_else(|| among(held)) }
 }

@@ -6,7 +6,8 @@ use fabric::exchange::Holding;
 use fabric::id::NodeId;
 use fabric::swarm::MemberInfo;
 
-use crate::transfer::copies::{Copies, before_0_3, rank_hash};
+use crate::compat;
+use crate::transfer::copies::{Copies, rank_hash};
 
 /// The least time that an early start must save.
 const WORTH: Duration = Duration::from_secs(3);
@@ -30,7 +31,7 @@ pub(super) struct Supply<'a> {
 
 /// What a node has of the root, best first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Holds {
+enum Coverage {
     All,
     /// Its program does not report the roots that it keeps.
     Unknown,
@@ -51,7 +52,7 @@ impl<'a> Supply<'a> {
     ///
     /// Without a boot set only a few machines of a crowd go ahead. The others follow when those have published one.
     pub(super) fn saves_time(&self, missing: u64, rate: Option<u64>, has_boot_set: bool) -> bool {
-        let whole = self.classes().filter(|(holds, _)| *holds == Holds::All).count() as u64;
+        let whole = self.classes().filter(|(holds, _)| *holds == Coverage::All).count() as u64;
         let before = self.holdings.iter().filter(|it| it.fetches && it.peer < self.me).count() as u64;
         let is_long = missing / WORTH.as_secs() >= rate.unwrap_or(USUAL_RATE);
         is_long
@@ -59,16 +60,16 @@ impl<'a> Supply<'a> {
             && (has_boot_set || before * USUAL_READS <= self.copies.root.blob.size / EXTRA_PART * whole)
     }
 
-    fn classes(&self) -> impl Iterator<Item = (Holds, &'a MemberInfo)> {
-        let unknown = before_0_3::possible_holders(self.copies);
+    fn classes(&self) -> impl Iterator<Item = (Coverage, &'a MemberInfo)> {
+        let unknown = compat::copies::possible_holders(self.copies);
         let others = self.copies.nodes.iter().filter(|node| node.node != self.me && node.http_port > 0);
         others.filter_map(move |node| {
             let holds = match self.holdings.iter().find(|it| it.peer == node.node).map(|it| it.chunks) {
-                Some(chunks) if chunks == self.chunks => Holds::All,
-                Some(1..) => Holds::Part,
+                Some(chunks) if chunks == self.chunks => Coverage::All,
+                Some(1..) => Coverage::Part,
                 Some(0) => return None,
-                None if self.copies.is_holder(node) => Holds::All,
-                None if unknown.contains(&node) => Holds::Unknown,
+                None if self.copies.is_holder(node) => Coverage::All,
+                None if unknown.contains(&node) => Coverage::Unknown,
                 None => return None,
             };
             Some((holds, node))

@@ -2,7 +2,7 @@
 //!
 //! The address never changes with it. But a switch that guards addresses forwards only those whose lease it has seen.
 //!
-//! [`Ipv6LeaseKeeper`] reads `link`. In a fabric without IPv4 it alone writes its part of `faults`.
+//! [`Ipv6LeaseClient`] reads `link`. In a fabric without IPv4 it alone writes its part of `faults`.
 
 use std::future::pending;
 use std::net::Ipv6Addr;
@@ -19,20 +19,20 @@ use tokio::time::sleep;
 
 use super::link::LinkWatch;
 use super::now;
-use crate::subjects::{Fault, FaultSlot, Link, Options, Reader};
+use crate::subjects::{Fault, FaultOutput, Link, Options, Reader};
 use crate::supervisor::{OnFailure, Stops, Task};
 
-pub(crate) struct Ipv6LeaseKeeper {
+pub(crate) struct Ipv6LeaseClient {
     pub(crate) options: Arc<Options>,
     pub(crate) identity: Identity,
     pub(crate) address: Ipv6Addr,
     pub(crate) events: Events,
     pub(crate) link: Reader<Link>,
     /// `None` if the lease of IPv4 reports a refusal of the machine's number.
-    pub(crate) lease_fault: Option<FaultSlot>,
+    pub(crate) lease_fault: Option<FaultOutput>,
 }
 
-impl Task for Ipv6LeaseKeeper {
+impl Task for Ipv6LeaseClient {
     const NAME: &'static str = "lease-ipv6";
     const ON_FAILURE: OnFailure = OnFailure::Restart;
     const STOPS: Stops = Stops::First;
@@ -72,7 +72,7 @@ impl Task for Ipv6LeaseKeeper {
     }
 }
 
-impl Ipv6LeaseKeeper {
+impl Ipv6LeaseClient {
     fn send(&self, socket: &mut Option<ClientSocket>, message: &[u8]) -> anyhow::Result<()> {
         let open = match socket.take() {
             Some(open) => open,

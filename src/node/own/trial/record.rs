@@ -62,14 +62,14 @@ pub(super) struct Storage {
     store: Store,
     saved: Record,
     /// The configurations that have a head; `None` until the store was read.
-    kept: Option<SortedSet<ObjectId>>,
+    protected: Option<SortedSet<ObjectId>>,
 }
 
 impl Storage {
     pub(super) fn open(options: Arc<Options>, store: Store) -> (Self, Record) {
         let text = std::fs::read(options.state.join(FILE)).unwrap_or_default();
         let saved = serde_json::from_slice(&text).unwrap_or_else(|_| Record::new());
-        (Self { options, store, saved: saved.clone(), kept: None }, saved)
+        (Self { options, store, saved: saved.clone(), protected: None }, saved)
     }
 
     /// Drops the settings that `record` no longer needs, and saves it if it has changed.
@@ -81,7 +81,7 @@ impl Storage {
             return;
         }
         let done = replace_file(&self.options.state.join(FILE), &text);
-        match done.and_then(|()| self.keep_configurations(record)) {
+        match done.and_then(|()| self.protect_configurations(record)) {
             Ok(()) => self.saved = record.clone(),
             Err(error) => {
                 tracing::warn!("cannot save the trial; a restart of the node will lose it: {error:#}");
@@ -90,11 +90,11 @@ impl Storage {
     }
 
     /// Gives a head to the configurations of the entries that stand in for undone ones, and to no other.
-    fn keep_configurations(&mut self, record: &Record) -> anyhow::Result<()> {
+    fn protect_configurations(&mut self, record: &Record) -> anyhow::Result<()> {
         let versions = record.system.withheld().into_values().flatten();
         let needed: SortedSet<ObjectId> =
             versions.filter_map(|version| record.sources.get(&version.source)?.configuration).collect();
-        if self.kept.as_ref() == Some(&needed) {
+        if self.protected.as_ref() == Some(&needed) {
             return Ok(());
         }
         for id in &needed {
@@ -106,7 +106,7 @@ impl Storage {
                 self.store.gc_objects(&[id])?;
             }
         }
-        self.kept = Some(needed);
+        self.protected = Some(needed);
         Ok(())
     }
 

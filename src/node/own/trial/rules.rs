@@ -112,7 +112,7 @@ pub(crate) struct Observation {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// The change stays.
-    Kept,
+    Confirmed,
     /// The machine must return to the entries before this change.
     Undo(Undone),
     /// The change was at fault, and stays undone.
@@ -387,7 +387,7 @@ impl Trial {
                 return None;
             }
             self.open = None;
-            return Some(Verdict::Kept);
+            return Some(Verdict::Confirmed);
         }
         open.has_passed = false;
         let (since, port) = open.clock.lost.get_or_insert((now, PortTime::default()));

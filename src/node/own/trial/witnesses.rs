@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::peers::machine_states::States;
 use crate::peers::reach::probe::send_full_packet;
-use crate::replica::Topic;
 use crate::subjects::{ActiveSettings, Member, Obstacle, Obstacles, Options, Reader, Shared};
+use crate::tables::Topic;
 
 /// How long one node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

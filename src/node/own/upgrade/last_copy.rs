@@ -5,7 +5,7 @@ use fabric::swarm::MemberInfo;
 use rollout::upgrade::LastCopy;
 use rollout::{Knowledge, Mac};
 
-use crate::content::keeping::rules::keepers;
+use crate::content::replicas::rules::keepers;
 use crate::transfer::copies::Copies;
 
 /// A machine in a rollout.

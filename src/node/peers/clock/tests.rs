@@ -7,8 +7,8 @@ use fabric::swarm::MemberInfo;
 use parking_lot::Mutex;
 
 use super::*;
-use crate::replica::memory::{MemorySwarm, becomes, stays};
 use crate::subjects::{FaultSource, Faults, Writer};
+use crate::tables::memory::{MemorySwarm, becomes, stays};
 use crate::transfer::copies::tests::node;
 
 const HOUR: u64 = 3600;
@@ -46,7 +46,7 @@ async fn a_clock_that_is_set_wrong_is_named_soon_and_a_right_one_causes_few_requ
         phase: phase.reader(),
         members: nodes[0].members.clone(),
         clocks: Box::new(Arc::clone(&fabric)),
-        clock_fault: FaultSlot::new(&faults, FaultSource::Clock),
+        clock_fault: FaultOutput::new(&faults, FaultSource::Clock),
     };
     nodes[0].spawn(clock);
     let faults = faults.reader();

@@ -57,14 +57,14 @@ struct Step {
 }
 
 #[derive(Default)]
-struct Kept {
+struct History {
     events: VecDeque<Arc<Record>>,
     clients: HashMap<Client, VecDeque<Step>>,
 }
 
 /// The last events; cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Journal(Arc<Mutex<Kept>>);
+pub(crate) struct Journal(Arc<Mutex<History>>);
 
 impl Journal {
     /// Returns the node's own events as lines of JSON.
@@ -77,8 +77,8 @@ impl Journal {
 
     /// Returns the steps of a machine, the oldest first: those of DHCP, and the requests from its addresses.
     pub(super) fn steps(&self, mac: Mac, address: Option<Ipv4Addr>) -> Vec<Entry> {
-        let kept = self.0.lock();
-        let of = |client| kept.clients.get(&client).into_iter().flatten();
+        let history = self.0.lock();
+        let of = |client| history.clients.get(&client).into_iter().flatten();
         let mut steps: Vec<&Step> = of(Client::Mac(mac)).collect();
         let addresses: SortedSet<_> = steps.iter().filter_map(|step| step.address).chain(address).collect();
         steps.extend(addresses.into_iter().flat_map(|address| of(Client::Number(address))));
@@ -91,20 +91,20 @@ impl Journal {
     }
 
     fn add(&self, record: Arc<Record>, now: Instant) {
-        let mut kept = self.0.lock();
+        let mut history = self.0.lock();
         if let Some((client, address, text)) = describe(&record.event) {
-            kept.add_step(client, Step { at: now, count: 1, text: within(&text), address });
+            history.add_step(client, Step { at: now, count: 1, text: within(&text), address });
         }
         if is_own(&record.event) {
-            if kept.events.len() >= MAX_EVENTS {
-                kept.events.pop_front();
+            if history.events.len() >= MAX_EVENTS {
+                history.events.pop_front();
             }
-            kept.events.push_back(record);
+            history.events.push_back(record);
         }
     }
 }
 
-impl Kept {
+impl History {
     fn add_step(&mut self, client: Client, mut step: Step) {
         if self.clients.len() >= MAX_CLIENTS && !self.clients.contains_key(&client) {
             // Forget a quarter at once, so that a crowd of new clients does not cause a search for each.
@@ -126,12 +126,12 @@ impl Kept {
 
 /// Cuts a text between words: a secret that was cut in two might not be recognised.
 fn within(text: &str) -> String {
-    let mut kept = Printable::line(text).within(STEP_BYTES);
+    let mut line = Printable::line(text).within(STEP_BYTES);
     if text.len() > STEP_BYTES {
-        kept.truncate(kept.rfind(' ').unwrap_or(0));
-        kept.push_str(" …");
+        line.truncate(line.rfind(' ').unwrap_or(0));
+        line.push_str(" …");
     }
-    kept
+    line
 }
 
 /// Whether an event is about this node, and rare enough to keep.

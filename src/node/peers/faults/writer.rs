@@ -12,9 +12,9 @@ use operator::revoked::is_revoked;
 
 use super::{Report, Reports};
 use crate::poll::next_poll;
-use crate::replica::{SwarmView, Topic};
 use crate::subjects::{Fault, FilesSummary, Fitness, Options, Reader, Services, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::{SwarmView, Topic};
 use crate::topic::{self, FAULTS};
 
 pub(crate) struct FaultWriter {

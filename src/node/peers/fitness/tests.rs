@@ -6,8 +6,8 @@ use tokio::sync::broadcast::Receiver;
 
 use super::*;
 use crate::peers::faults::writer::FaultWriter;
-use crate::replica::memory::{MemoryNode, MemorySwarm, becomes, stays};
-use crate::subjects::{FaultSlot, FaultSource};
+use crate::subjects::{FaultOutput, FaultSource};
+use crate::tables::memory::{MemoryNode, MemorySwarm, becomes, stays};
 use crate::transfer::copies::tests::node;
 
 /// Returns the description of a machine that boots others.
@@ -68,7 +68,7 @@ impl Checked {
     }
 
     fn find(&self, source: FaultSource, fault: Option<Fault>) {
-        FaultSlot::new(&self.faults, source).set(fault);
+        FaultOutput::new(&self.faults, source).set(fault);
     }
 }
 

@@ -14,7 +14,8 @@ use rollout::{Baseline, Step};
 use serde::{Deserialize, Serialize};
 
 use super::run::Run;
-use super::{Attempt, MachineState, before_0_3};
+use super::{Attempt, MachineState};
+use crate::compat::failures::failure_kind;
 use crate::subjects::boots::{BootStage, LastStep, OtherFile};
 use crate::subjects::failure::{Failure, FailureKind};
 use crate::subjects::{ConfigProgress, Fetched, Lazy};
@@ -127,8 +128,7 @@ pub(super) fn decode(value: &[u8]) -> Result<MachineState, CodecError> {
 
 fn decode_failure(text: &str, kind: &[u8]) -> Option<Failure> {
     let (step, reason) = text.split_once(": ")?;
-    let mut kind =
-        codec::decode_prefix(STATE, kind).unwrap_or_else(|_| before_0_3::failure_kind(step, reason));
+    let mut kind = codec::decode_prefix(STATE, kind).unwrap_or_else(|_| failure_kind(step, reason));
     // The id ends up in a shell command.
     if let FailureKind::Admission(request) = &mut kind {
         request.id = request.id.chars().take_while(char::is_ascii_hexdigit).collect();

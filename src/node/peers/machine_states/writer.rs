@@ -18,7 +18,6 @@ use tokio::time::{interval, sleep};
 
 use super::run::OwnRun;
 use super::{KnownState, MachineState, States, adopts_steps, caught_up, next, wire};
-use crate::replica::Topic;
 use crate::subjects::boots::{BootProgress, BootStage, Boots};
 use crate::subjects::failure::Failure;
 use crate::subjects::{
@@ -26,6 +25,7 @@ use crate::subjects::{
     Reader, Releases, Revision, Rollouts, Shared, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
+use crate::tables::Topic;
 
 /// How long a machine whose init has started waits to recover its previous state from peers.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);

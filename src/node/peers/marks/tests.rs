@@ -10,7 +10,7 @@ use operator::marks::Kind;
 
 use super::*;
 use crate::peers::machine_states::example_boot;
-use crate::replica::memory::{MemoryNode, MemorySwarm, becomes, stays};
+use crate::tables::memory::{MemoryNode, MemorySwarm, becomes, stays};
 use crate::transfer::copies::tests::node;
 
 /// Returns a swarm whose machines `ended` and `stays` are marked as off.

@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use super::rules::Outcome;
 use super::*;
 use crate::peers::fitness::tests::{Checked, serving};
-use crate::replica::memory::{MemorySwarm, becomes, stays};
 use crate::subjects::{Fitness, Obstacle};
+use crate::tables::memory::{MemorySwarm, becomes, stays};
 use crate::transfer::copies::tests::id;
 
 /// Gives the outcome of a test from the numbers of the tester and its target.

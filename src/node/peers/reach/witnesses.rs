@@ -3,8 +3,6 @@
 //! A tester that filters its own traffic finds every neighbour blocked. So its report alone takes no node out of
 //! service: other nodes see the report, and test the suspect too.
 
-mod before_0_3;
-
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -14,10 +12,10 @@ use fabric::codec::{self, CodecError};
 use fabric::id::NodeId;
 use fabric::swarm::Record;
 
-use self::before_0_3::List;
-pub(super) use self::before_0_3::is_settled;
-use crate::replica::Contents;
+use crate::compat;
+use crate::compat::obstacles::List;
 use crate::subjects::{Blockage, Obstacle, Obstacles, WITNESSES};
+use crate::tables::Contents;
 use crate::topic::OBSTACLES;
 
 /// Name of a report in errors.
@@ -55,17 +53,28 @@ impl Contents for Reports {
 /// Each obstacle is encoded apart, so that a reader can skip one that it does not know.
 type Rest = Vec<(NodeId, Vec<u8>, bool)>;
 
+/// Whether one witness of an obstacle of this `age` is enough: a second one agrees, is not needed, or has not come.
+pub(super) fn is_settled(blockage: &Blockage, age: Duration) -> bool {
+    blockage.is_confirmed || !blockage.obstacle.stops_boots() || age >= WIDEN_AFTER
+}
+
 /// Encodes a node's `verdicts`. Release 0.2.0 gets those whose target [`is_settled`].
 pub(super) fn encode(
     verdicts: &[Verdict],
     is_settled: impl Fn(NodeId) -> bool,
 ) -> Result<Vec<u8>, CodecError> {
-    let list = before_0_3::list(verdicts, is_settled);
+    let mut settled = List::new();
     let mut rest = Rest::new();
     for Verdict { target, obstacle, only_confirms } in verdicts {
         rest.push((*target, codec::encode(REPORT, obstacle)?, *only_confirms));
+        if let Some(obstacle) = obstacle
+            && !only_confirms
+            && is_settled(*target)
+        {
+            settled.push((*target, obstacle.clone()));
+        }
     }
-    codec::encode(REPORT, &(list, rest))
+    codec::encode(REPORT, &(compat::obstacles::list(settled), rest))
 }
 
 /// Decodes a record of any release. A malformed one has no verdicts.
@@ -76,7 +85,8 @@ pub(super) fn decode(bytes: &[u8]) -> Vec<Verdict> {
         };
         return rest.into_iter().take(MAX_TESTED).filter_map(verdict).collect();
     }
-    before_0_3::decode(bytes)
+    let verdict = |(target, obstacle)| Verdict { target, obstacle: Some(obstacle), only_confirms: false };
+    compat::obstacles::decode(bytes).into_iter().map(verdict).collect()
 }
 
 /// All verdicts about a node that a tester cannot reach.

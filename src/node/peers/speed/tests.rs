@@ -3,8 +3,8 @@
 use parking_lot::Mutex;
 
 use super::*;
-use crate::replica::memory::{MemoryNode, MemorySwarm, becomes, stays};
 use crate::subjects::{FaultSource, Faults, Writer};
+use crate::tables::memory::{MemoryNode, MemorySwarm, becomes, stays};
 use crate::transfer::copies::tests::node;
 
 /// Bytes per second.
@@ -58,7 +58,7 @@ fn start(capacity: u64, mates: u8) -> Sender {
         upload: None,
         members: nodes[0].members.clone(),
         meter: Box::new(Arc::clone(&wire)),
-        speed_fault: FaultSlot::new(&faults, FaultSource::Speed),
+        speed_fault: FaultOutput::new(&faults, FaultSource::Speed),
     };
     speed.requested.notify_one();
     nodes[0].spawn(speed);

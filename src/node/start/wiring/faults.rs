@@ -14,12 +14,12 @@ use crate::peers::speed::{LinkMeter, Speed};
 use crate::serve::own_files::OwnFiles;
 use crate::serve::own_files::survey::FilesSurvey;
 use crate::serve::services::Bounds;
-use crate::subjects::{FaultSlot, FaultSource, FitnessWriters, ReachWriters};
+use crate::subjects::{FaultOutput, FaultSource, FitnessWriters, ReachWriters};
 
 impl Wiring {
     /// Returns the writer for the faults of `source`. Only one task may have it.
-    pub(super) fn fault_slot(&self, source: FaultSource) -> FaultSlot {
-        FaultSlot::new(&self.faults, source)
+    pub(super) fn fault_slot(&self, source: FaultSource) -> FaultOutput {
+        FaultOutput::new(&self.faults, source)
     }
 
     /// Starts the tasks that decide whether this node serves, and publish its faults. No service may run before this.

@@ -11,7 +11,7 @@ use crate::own::next_boot::BootPlanner;
 use crate::peers::heads::HeadsLock;
 use crate::peers::publish::Publisher;
 use crate::peers::settings::SettingsClient;
-use crate::replica::SwarmView;
+use crate::tables::SwarmView;
 use crate::transfer::distant::Distant;
 
 impl Wiring {

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::Wiring;
 use crate::content::images::Images;
-use crate::content::keeping::Keeper;
+use crate::content::replicas::Keeper;
 use crate::content::reporting::CopyReporter;
 use crate::content::sharing::Sharing;
 use crate::content::unpack::Unpacker;
@@ -21,8 +21,8 @@ use crate::own::firmware::Firmware;
 use crate::own::health_checks::HealthChecker;
 use crate::own::hosts::Hosts;
 use crate::own::lazy_root::LazyRoot;
-use crate::own::lease::LeaseKeeper;
-use crate::own::lease::ipv6::Ipv6LeaseKeeper;
+use crate::own::lease::LeaseClient;
+use crate::own::lease::ipv6::Ipv6LeaseClient;
 use crate::own::neighbour_table::NeighbourTable;
 use crate::own::network::{Network, NetworkClient, Repairs};
 use crate::own::settings::OwnSettings;
@@ -100,7 +100,7 @@ impl Wiring {
             reports: read.reports.clone(),
             nodes: self.swarm.watch_members().into(),
             staged: read.staged.clone(),
-            kept: write.kept,
+            replicas: write.replicas,
             unfinished: SortedSet::new(),
         });
         self.tasks.spawn(CopyReporter {
@@ -113,7 +113,7 @@ impl Wiring {
             phase: read.phase.clone(),
             share: read.share.clone(),
             staged: read.staged.clone(),
-            kept: read.kept.clone(),
+            replicas: read.replicas.clone(),
             step: read.step.clone(),
             fitness: read.fitness.clone(),
             holders: self.topics.get(),
@@ -227,7 +227,7 @@ impl Wiring {
         let families = self.options.families;
         let mut lease_fault = Some(self.fault_slot(FaultSource::Lease));
         if let Some(lease_fault) = lease_fault.take_if(|_| families.has_ipv4()) {
-            self.tasks.spawn(LeaseKeeper {
+            self.tasks.spawn(LeaseClient {
                 options: Arc::clone(&self.options),
                 identity,
                 events: self.events.clone(),
@@ -240,7 +240,7 @@ impl Wiring {
             });
         }
         if let Some(address) = families.ipv6(self.options.address.addr()) {
-            self.tasks.spawn(Ipv6LeaseKeeper {
+            self.tasks.spawn(Ipv6LeaseClient {
                 options: Arc::clone(&self.options),
                 identity,
                 address,

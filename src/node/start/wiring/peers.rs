@@ -11,13 +11,13 @@ use pxe::dhcp::Stage;
 use super::Wiring;
 use crate::peers::announce::Announcer;
 use crate::peers::claims::Claims;
-use crate::peers::conflicts::ConflictKeeper;
+use crate::peers::conflicts::ConflictRelay;
 use crate::peers::heads::{HeadWriter, HeadsLock};
 use crate::peers::identities::IdentityWriter;
 use crate::peers::machine_states::writer::{Reported, StateWriter};
 use crate::peers::marks::{MarkTracker, Saved};
 use crate::peers::neighbours::Neighbours;
-use crate::peers::proposals::ProposalKeeper;
+use crate::peers::proposals::ProposalFetcher;
 use crate::peers::publish::Publisher;
 use crate::peers::rollouts::{RolloutRequests, RolloutTracker};
 use crate::peers::search::PeerSearch;
@@ -120,7 +120,7 @@ impl Wiring {
             lock: lock.clone(),
             heads: read.heads.clone(),
         });
-        self.tasks.spawn(ConflictKeeper {
+        self.tasks.spawn(ConflictRelay {
             fetcher: self.fetcher(),
             heads: read.heads.clone(),
             lost: self.topics.get(),
@@ -150,7 +150,7 @@ impl Wiring {
             holds: self.topics.get(),
             rollouts: write.rollouts,
         });
-        self.tasks.spawn(ProposalKeeper {
+        self.tasks.spawn(ProposalFetcher {
             options: Arc::clone(options),
             fetcher: self.fetcher(),
             settings: read.settings.clone(),

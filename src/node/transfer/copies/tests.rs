@@ -7,7 +7,8 @@ use fabric::swarm::Keeping;
 use fabric::swarm::sim::Network;
 
 use super::*;
-use crate::topic;
+use crate::root_sources::MAX_SOURCES;
+use crate::{compat, topic};
 
 pub(crate) fn id(number: u8) -> NodeId {
     NodeId(Hash::of(&[number]))
@@ -103,7 +104,7 @@ fn nodes_that_report_nothing_are_asked_last_and_never_counted() {
     assert_eq!(names(copies.holders()), ["22"]);
     let sources = names(copies.sources(id(99), ""));
     assert_eq!(sources[0], "22");
-    assert!(names(before_0_3::expected_keepers(copies)).iter().all(|name| sources.contains(name)));
+    assert!(names(compat::copies::expected_keepers(copies)).iter().all(|name| sources.contains(name)));
     assert!(sources.len() == 6 && sources.contains(&"21") && sources[5] == "23", "{sources:?}");
 }
 

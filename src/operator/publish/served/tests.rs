@@ -7,7 +7,7 @@ use rollout::{ALL, Action, Rollout};
 use tempfile::TempDir;
 
 use super::*;
-use crate::publish::{Signer, kept_releases, publish};
+use crate::publish::{Signer, protected_releases, publish};
 
 const MACHINE: &str = "group.gpu = {}\nnode.m1 = {mac = '02:00:00:00:00:01', group = 'gpu'}\n";
 
@@ -170,7 +170,7 @@ fn a_start_replaces_an_outdated_head_and_keeps_its_release() {
     crate::publish::drop_release(&home.store, home.id("1")).unwrap();
     update_first_release(&home.fabric()).unwrap();
     assert_eq!(home.starts_with().unwrap(), "3");
-    assert!(kept_releases(&home.store).unwrap().contains(&home.id("1")));
+    assert!(protected_releases(&home.store).unwrap().contains(&home.id("1")));
 }
 
 #[test]

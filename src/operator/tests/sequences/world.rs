@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bootfabric_operator::machines::Stage;
 use bootfabric_operator::marks::Kind;
 use bootfabric_operator::plan::{Harm, Refused};
-use bootfabric_operator::publish::{Keep, Moment};
+use bootfabric_operator::publish::{Moment, Retention};
 use bootfabric_operator::view::{Lookups, Observed, Sight, View};
 use config::configuration::Configuration;
 use model::settings::MAX_EARLIER;
@@ -228,7 +228,7 @@ impl World {
 
     fn build(&mut self, who: usize, command: &Command) -> Verdict<bool> {
         let is_built = self.run(who, command, &[])?;
-        if is_built && Keep::is_set(self.computers[who].table.heads()) {
+        if is_built && Retention::is_set(self.computers[who].table.heads()) {
             self.run(who, &Command::Retire, &[])?;
         }
         Ok(is_built)

@@ -3,7 +3,7 @@
 //! A node of release 0.2.0 or earlier has a *fixed* table: it holds [`MAX_RECORDS`], and evicts an author's highest topic.
 //! While one is live, all nodes do the same, because they would otherwise pull each other's tables for ever.
 
-use super::super::shares::Shares;
+use super::super::authors::Authors;
 use super::super::{Draft, MAX_KEY, MAX_RECORDS};
 use super::{Authorship, Table};
 use crate::id::NodeId;
@@ -38,10 +38,10 @@ impl Table {
 
     fn apply_limits(&mut self) {
         let order: &[u8] = if self.is_fixed { &[] } else { &self.eviction_order };
-        if order != self.shares.order() {
-            self.shares = Shares::new(order.to_vec());
+        if order != self.authors.order() {
+            self.authors = Authors::new(order.to_vec());
             for (author, (topic, _)) in self.newest.keys() {
-                self.shares.add(*author, *topic, self.live.contains(*author));
+                self.authors.add(*author, *topic, self.live.contains(*author));
             }
         }
         self.make_room();
@@ -50,7 +50,7 @@ impl Table {
     /// Evicts records until the table is within its capacity.
     pub(super) fn make_room(&mut self) {
         while self.newest.len() > self.capacity {
-            let loser = self.shares.loser(self.capacity, |author| self.topics_of(author));
+            let loser = self.authors.loser(self.capacity, |author| self.topics_of(author));
             let Some((author, topic)) = loser else { return };
             let range = (author, (topic, Vec::new()))..=(author, (topic, vec![u8::MAX; MAX_KEY]));
             let Some(((_, key), newest)) = self.newest.range(range).next_back() else { return };

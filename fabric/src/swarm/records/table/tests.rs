@@ -166,9 +166,9 @@ fn one_author_cannot_displace_the_records_of_others() {
     for batch in greedy.put((0..100).map(|key| new(key, 0)).collect(), now).0 {
         full.merge(&batch, now).unwrap();
     }
-    assert_eq!((full.newest.len(), full.shares.count(honest.me)), (CAPACITY, 2));
+    assert_eq!((full.newest.len(), full.authors.count(honest.me)), (CAPACITY, 2));
     assert!(full.put(vec![new(1, 1)], now).1.is_ok(), "there is room for another author");
-    assert_eq!((full.newest.len(), full.shares.count(honest.me)), (CAPACITY, 2));
+    assert_eq!((full.newest.len(), full.authors.count(honest.me)), (CAPACITY, 2));
 }
 
 #[test]

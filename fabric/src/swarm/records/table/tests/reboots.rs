@@ -57,7 +57,7 @@ fn boot_three_times(machines: u32, capacity: usize) {
                 table.merge(&batch, now).unwrap();
             }
         }
-        assert!(live.iter().all(|node| table.shares.count(*node) == 4), "boot {boot}");
+        assert!(live.iter().all(|node| table.authors.count(*node) == 4), "boot {boot}");
         assert_eq!(table.newest.len(), 4 * live.len(), "boot {boot}");
     }
 }
@@ -85,16 +85,16 @@ fn no_claim_removes_the_records_of_a_live_node() {
     set_live(&mut table, &live);
     pull(&mut table, &honest, now);
     pull(&mut table, &stranger, now);
-    assert_eq!(table.shares.count(honest.me), 2);
+    assert_eq!(table.authors.count(honest.me), 2);
 
     // If it is declared dead by mistake, it keeps them itself, and they return with it.
     set_live(&mut table, &[stranger.me]);
     set_live(&mut honest, &[stranger.me]);
     pull(&mut honest, &stranger, now);
-    assert_eq!(table.shares.count(honest.me), 0);
+    assert_eq!(table.authors.count(honest.me), 0);
     set_live(&mut table, &live);
     pull(&mut table, &honest, now);
-    assert_eq!(table.shares.count(honest.me), 2);
+    assert_eq!(table.authors.count(honest.me), 2);
 }
 
 #[test]
@@ -115,12 +115,12 @@ fn the_last_state_of_a_dead_machine_stays_until_a_later_one_exists() {
     for from in [&old, &server, &new] {
         pull(&mut table, from, now);
     }
-    assert_eq!(table.shares.count(old.me), 3);
+    assert_eq!(table.authors.count(old.me), 3);
 
     new.put(vec![counted(STATE, 1, 6), host_key(1)], now).1.unwrap();
     pull(&mut table, &new, now);
     assert_eq!(pull(&mut table, &old, now), 0, "replaced records do not return");
-    assert_eq!(table.shares.count(old.me), 1);
+    assert_eq!(table.authors.count(old.me), 1);
     assert_eq!(authors(&table, LEASE, now), [old.me], "the lease that it gave to another client");
 }
 
@@ -135,7 +135,7 @@ fn a_forged_counter_does_not_replace_the_one_that_follows_it() {
     set_live(&mut table, &[forger.me]);
     pull(&mut table, &honest, now);
     pull(&mut table, &forger, now);
-    assert_eq!(table.shares.count(honest.me), 1);
+    assert_eq!(table.authors.count(honest.me), 1);
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn beside_a_released_node_the_table_keeps_what_that_one_keeps() {
     pull(&mut table, &released, now);
     assert_eq!(table.digests(), released.digests());
     set_live(&mut table, &[new.me]);
-    assert_eq!(table.shares.count(old.me), 0, "the last node of 0.1.4 has left");
+    assert_eq!(table.authors.count(old.me), 0, "the last node of 0.1.4 has left");
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn a_full_table_evicts_dead_authors_first_but_leaves_them_a_part() {
     for (written, kept) in [(25, 25), (200, 28)] {
         busy.put((0..written).map(|key| new(key, 0)).collect(), now).1.unwrap();
         pull(&mut table, &busy, now);
-        assert_eq!((table.shares.count(busy.me), table.newest.len()), (kept, 32));
+        assert_eq!((table.authors.count(busy.me), table.newest.len()), (kept, 32));
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! That way an image which few machines run does not disappear with them. The files of a foreign image are such a root.
 //! [`rules`] gives this node's duty, and the [plan](operator::store_plan) decides. [`Keeper`] reads `in_use`, `release`,
-//! `held`, `staged`, `reports` and the swarm's members. It alone writes `kept`.
+//! `held`, `staged`, `reports` and the swarm's members. It alone writes `replicas`.
 
 pub(crate) mod rules;
 #[cfg(test)]
@@ -21,7 +21,7 @@ use self::rules::duty;
 use super::cleaning::node_facts;
 use super::holders::roots_of;
 use super::root_store::RootStore;
-use crate::subjects::{HeldReleases, Options, Reader, Releases, Revision, Writer, any_change};
+use crate::subjects::{Options, Reader, ReleaseMap, Releases, Revision, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::transfer::copies::{Copies, Reports, Root};
 
@@ -34,12 +34,12 @@ pub(crate) struct Keeper {
     pub(crate) options: Arc<Options>,
     pub(crate) store: Arc<dyn RootStore>,
     pub(crate) releases: Releases,
-    pub(crate) in_use: Reader<HeldReleases>,
+    pub(crate) in_use: Reader<ReleaseMap>,
     pub(crate) reports: Reader<Arc<Reports>>,
     /// All nodes, this one included.
     pub(crate) nodes: Reader<Arc<[MemberInfo]>>,
     pub(crate) staged: Reader<Option<BlobId>>,
-    pub(crate) kept: Writer<Revision>,
+    pub(crate) replicas: Writer<Revision>,
     /// The roots whose download this task has begun and not finished. Garbage collection spares them.
     pub(crate) unfinished: SortedSet<BlobId>,
 }
@@ -66,7 +66,7 @@ impl Task for Keeper {
                     Verdict::Delete(_) => self.store.delete(&root.blob).await?,
                     Verdict::Keep(_) | Verdict::Spare(_) => continue,
                 }
-                self.kept.advance();
+                self.replicas.advance();
             }
             sleep(if has_failed { RETRY } else { COLLECT }).await;
             if !has_failed {

@@ -3,6 +3,8 @@
 //! Those nodes have no table of members. While one is live, this node also publishes its description by gossip, and
 //! renews it. A peer subscribes only after it has connected, so a description that none accepts is published again.
 
+pub(crate) mod gossip;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,7 +13,6 @@ use libp2p::gossipsub::{MessageAcceptance, MessageId, PublishError};
 
 use super::Driver;
 use crate::id::{Hash, NodeId};
-use crate::swarm::gossip;
 use crate::swarm::key::node_id;
 use crate::swarm::member::{MemberError, SignedMember};
 use crate::swarm::members::refresh_after;

@@ -17,16 +17,20 @@ fn two_machines_with_room_keep_a_root_that_they_do_not_run() {
     let gpu = root("gpu", 100);
     let mut nodes =
         vec![operator(1), running(2, &gpu, OwnRoot::Whole), node(3, 64), node(4, 512), node(5, 512)];
-    assert_eq!(with_duty(Duty::Keep, &gpu, &nodes, &[1]), [4, 5]);
+    assert_eq!(with_duty(Duty::Replicate, &gpu, &nodes, &[1]), [4, 5]);
     nodes.pop();
-    assert_eq!(with_duty(Duty::Keep, &gpu, &nodes, &[]), [1, 4], "an operator's computer is the last choice");
+    assert_eq!(
+        with_duty(Duty::Replicate, &gpu, &nodes, &[]),
+        [1, 4],
+        "an operator's computer is the last choice"
+    );
 }
 
 #[test]
 fn nodes_that_join_move_no_copy() {
     let gpu = root("gpu", 10);
     let nodes: Vec<_> = (1..=100).map(|number| node(number, 64)).collect();
-    assert_eq!(with_duty(Duty::Keep, &gpu, &nodes, &[1, 2]), [1, 2]);
+    assert_eq!(with_duty(Duty::Replicate, &gpu, &nodes, &[1, 2]), [1, 2]);
 }
 
 #[test]
@@ -56,7 +60,7 @@ fn two_copies_remain_if_all_nodes_delete_at_once_whatever_they_have_heard() {
                 holders.iter().copied().filter(|it| *it == me || random.u8(..4) > 0).collect();
             left += usize::from(!with_duty(Duty::Free, &gpu, &seen, &heard).contains(&me));
         }
-        assert!(left >= holders.len().min(KEEPERS), "seed {seed}");
+        assert!(left >= holders.len().min(REPLICAS), "seed {seed}");
     }
 }
 
@@ -67,10 +71,10 @@ fn a_root_stays_where_nodes_of_earlier_releases_expect_it() {
     nodes.push(old(31, 0));
     let copies = Copies { root: &gpu, nodes: &nodes, reports: &Reports::default() };
     let mut expected: SortedSet<u8> =
-        before_0_3::expected_keepers(copies).iter().map(|node| node.address.octets()[3]).collect();
+        compat::copies::expected_keepers(copies).iter().map(|node| node.address.octets()[3]).collect();
     assert_eq!(expected.len(), 2);
     expected.extend([1, 2]);
-    assert_eq!(with_duty(Duty::Keep, &gpu, &nodes, &[1, 2]), Vec::from_iter(expected));
+    assert_eq!(with_duty(Duty::Replicate, &gpu, &nodes, &[1, 2]), Vec::from_iter(expected));
 }
 
 #[test]
@@ -102,6 +106,6 @@ fn a_keeper_without_room_for_a_further_root_keeps_those_that_it_has() {
     let spare_mib = offer(300, &[(400, 400), (400, 400), (400, 0)]);
     let nodes = [node(1, spare_mib), node(2, 0)];
     let large = root("large", 400);
-    assert_eq!(with_duty(Duty::Keep, &large, &nodes, &[1]), [1]);
-    assert_eq!(with_duty(Duty::Keep, &large, &nodes, &[]), [0; 0]);
+    assert_eq!(with_duty(Duty::Replicate, &large, &nodes, &[1]), [1]);
+    assert_eq!(with_duty(Duty::Replicate, &large, &nodes, &[]), [0; 0]);
 }

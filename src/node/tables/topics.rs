@@ -157,8 +157,8 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::replica::memory::MemorySwarm;
     use crate::subjects::any_change;
+    use crate::tables::memory::MemorySwarm;
     use crate::transfer::copies::tests::node;
 
     struct Count(usize);

@@ -15,14 +15,14 @@ const PROTECTED_PART: usize = 4;
 
 /// The shares of all authors that have records.
 #[derive(Debug, Default)]
-pub(super) struct Shares {
+pub(super) struct Authors {
     /// The topics in the order of eviction. Other topics go before them, the highest first.
     order: Vec<u8>,
     common: Pool,
     protected: Pool,
 }
 
-impl Shares {
+impl Authors {
     pub(super) fn new(order: Vec<u8>) -> Self {
         Self { order, ..Self::default() }
     }
@@ -37,9 +37,9 @@ impl Shares {
     }
 
     /// Returns all authors, and whether they count as live. An author may come twice.
-    pub(super) fn authors(&self) -> impl Iterator<Item = (NodeId, bool)> {
+    pub(super) fn liveness(&self) -> impl Iterator<Item = (NodeId, bool)> {
         let all = self.common.by_author.iter().chain(&self.protected.by_author);
-        all.map(|(author, share)| (*author, share.is_live))
+        all.map(|(author, usage)| (*author, usage.is_live))
     }
 
     pub(super) fn set_live(&mut self, author: NodeId, is_live: bool) {
@@ -75,7 +75,7 @@ impl Shares {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Share {
+struct Usage {
     records: usize,
     is_live: bool,
 }
@@ -83,7 +83,7 @@ struct Share {
 /// Records that compete for room.
 #[derive(Debug, Default)]
 struct Pool {
-    by_author: BTreeMap<NodeId, Share>,
+    by_author: BTreeMap<NodeId, Usage>,
     /// The authors by their number of records.
     live: BTreeSet<(usize, NodeId)>,
     dead: BTreeSet<(usize, NodeId)>,
@@ -94,7 +94,7 @@ struct Pool {
 
 impl Pool {
     fn count(&self, author: NodeId) -> usize {
-        self.by_author.get(&author).map_or(0, |share| share.records)
+        self.by_author.get(&author).map_or(0, |usage| usage.records)
     }
 
     fn set(&mut self, author: NodeId, records: usize, is_live: bool) {
@@ -104,7 +104,7 @@ impl Pool {
             self.of_dead -= if old.is_live { 0 } else { old.records };
         }
         if records > 0 {
-            self.by_author.insert(author, Share { records, is_live });
+            self.by_author.insert(author, Usage { records, is_live });
             self.ranking(is_live).insert((records, author));
             self.records += records;
             self.of_dead += if is_live { 0 } else { records };

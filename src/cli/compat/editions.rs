@@ -8,11 +8,11 @@ use node::control::status::versions::Versions;
 use node::control::{Request, ask_node};
 use operator::publish::Fabric;
 
-use super::super::output::list;
-use super::super::target::TargetArgs;
+use crate::cli::output::list;
+use crate::cli::target::TargetArgs;
 
 /// Returns the files that the operator wrote for the `signed` ones, and warns if this program cannot read all.
-pub(super) fn written(signed: &ConfigurationFiles) -> ConfigurationFiles {
+pub(crate) fn written(signed: &ConfigurationFiles) -> ConfigurationFiles {
     if compat::is_too_new(signed) {
         eprintln!(
             "Warning: a newer bootfabric signed this configuration. The fields that this one does not know are \
@@ -23,7 +23,7 @@ pub(super) fn written(signed: &ConfigurationFiles) -> ConfigurationFiles {
 }
 
 /// Returns the files to sign, and warns about the nodes that will not apply all of them.
-pub(super) fn signable(
+pub(crate) fn signable(
     target: &TargetArgs,
     fabric: &Fabric,
     files: &ConfigurationFiles,

@@ -1,7 +1,7 @@
 //! Core: which nodes keep a root that they do not run, and when a node may delete its copy.
 //!
 //! All nodes put those that have room into the same order: machines before operators' computers, which may leave, holders before
-//! other nodes, and then by a hash. The first [`KEEPERS`] keep the root. So a node that joins moves no copy, and a new
+//! other nodes, and then by a hash. The first [`REPLICAS`] keep the root. So a node that joins moves no copy, and a new
 //! keeper is chosen only when one has left, or has no room any more.
 
 use std::cmp::Reverse;
@@ -11,10 +11,11 @@ use fabric::id::NodeId;
 use fabric::swarm::MemberInfo;
 pub(crate) use operator::store_plan::Duty;
 
-use crate::transfer::copies::{Copies, before_0_3, is_operator, rank_hash};
+use crate::compat;
+use crate::transfer::copies::{Copies, is_operator, rank_hash};
 
 /// Nodes that keep the root of an image which they do not run.
-pub(crate) const KEEPERS: usize = 2;
+pub(crate) const REPLICAS: usize = 2;
 /// A node offers its free memory divided by this number for roots that it does not run.
 const OFFERED_PART: u64 = 2;
 /// Nodes that report a spare copy at once when it is needed.
@@ -34,7 +35,7 @@ pub(crate) fn keepers(copies: Copies<'_>) -> Vec<&MemberInfo> {
     compact::sort_by_key(&mut ranked, |node| {
         (is_operator(node), !copies.is_holder(node), Reverse(rank_hash(root.blob.blob.0, node)))
     });
-    ranked.truncate(KEEPERS);
+    ranked.truncate(REPLICAS);
     ranked
 }
 
@@ -51,14 +52,14 @@ pub(crate) fn is_awaited(copies: Copies<'_>) -> bool {
 /// A node relies only on machines that run the root, and on keepers before it. So two nodes never rely on each other.
 pub(crate) fn duty(copies: Copies<'_>, me: NodeId) -> Duty {
     let keepers = keepers(copies);
-    let expected = before_0_3::expected_keepers(copies);
+    let expected = compat::copies::expected_keepers(copies);
     if keepers.iter().chain(&expected).any(|node| node.node == me) {
-        return Duty::Keep;
+        return Duty::Replicate;
     }
     let is_reliable = |node: &&MemberInfo| {
         node.node != me && !is_operator(node) && (copies.root.is_run_by(node) || keepers.contains(node))
     };
-    if copies.holders().filter(is_reliable).count() >= KEEPERS { Duty::Free } else { Duty::Hold }
+    if copies.holders().filter(is_reliable).count() >= REPLICAS { Duty::Free } else { Duty::Retain }
 }
 
 /// The size of a root that a node does not run, and how much of it the node has, in bytes.

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::content::reporting::CopyReporter;
-use crate::replica::memory::{MemoryNode, MemorySwarm, becomes, stays};
 use crate::subjects::{Downloaded, KnownRelease, Offer, Shared};
+use crate::tables::memory::{MemoryNode, MemorySwarm, becomes, stays};
 use crate::transfer::copies::tests::{node, root};
 
 /// The size of each root, and the memory of a machine that has room for it.
@@ -116,7 +116,7 @@ impl Site {
         let rare = release("rare");
         let in_use = fixed(SortedMap::from([(rare.id, rare)]));
         let own = fixed(Some(release("own")));
-        let kept = Writer::default();
+        let replicas = Writer::default();
         let reporter = CopyReporter {
             options: Arc::clone(&node.options),
             store: store.clone(),
@@ -127,7 +127,7 @@ impl Site {
             phase: Writer::default().reader(),
             share: fixed(None),
             staged: fixed(None),
-            kept: kept.reader(),
+            replicas: replicas.reader(),
             step: Writer::default().reader(),
             fitness: Writer::default().reader(),
             holders: node.topics.get(),
@@ -142,7 +142,7 @@ impl Site {
             reports: reporter.reports.reader(),
             nodes: node.nodes.clone(),
             staged: fixed(None),
-            kept,
+            replicas,
             unfinished: SortedSet::new(),
         });
         node.announce(reporter.offer.reader(), |offer: &Offer, info| {

@@ -9,21 +9,21 @@ use fabric::trust::{Head, Release, TrustRoot};
 use model::settings::RELEASE_HEAD;
 use model::{builds, secure_boot, settings};
 
-use super::Keep;
+use super::Retention;
 use super::served::first_release;
 use super::{Fabric, Published};
 use crate::store_plan::{ReleaseFacts, Role, Standing, StoreFacts, plan};
 
 /// Prefix of the store's own heads for releases: `release.ID` keeps the release ID and its blobs.
-const KEPT_RELEASE: &str = "release.";
+const RELEASE_PREFIX: &str = "release.";
 /// Prefix of the store's own heads for rollouts.
-const KEPT_ROLLOUT: &str = "rollout.";
+const ROLLOUT_PREFIX: &str = "rollout.";
 
 /// Stores `heads`, keeps what they name and the releases `in_use`, and removes the blobs of other releases.
 ///
 /// # Errors
 /// If the store cannot be written.
-pub fn keep(
+pub fn follow_heads(
     store: &Store,
     trust_root: TrustRoot,
     heads: &Heads,
@@ -38,15 +38,15 @@ pub fn keep(
 /// # Errors
 /// If the store cannot be written.
 pub fn save(store: &Store, heads: &Heads, in_use: &[ObjectId]) -> anyhow::Result<()> {
-    let kept = kept_releases(store)?;
+    let kept = protected_releases(store)?;
     let named: SortedSet<ObjectId> = builds::releases(heads).chain(in_use.iter().copied()).collect();
     for id in named {
         if !kept.contains(&id) && store.object(&id).is_some() {
-            keep_release(store, id)?;
+            protect_release(store, id)?;
         }
     }
     for (_, id) in secure_boot::revocations(heads).into_iter().filter(|(_, id)| store.object(id).is_some()) {
-        store.set_head(&secure_boot::kept_revocation(id), &id)?;
+        store.set_head(&secure_boot::revocation_store_head(id), &id)?;
     }
     save_heads(store, &heads.to_store())
 }
@@ -70,8 +70,8 @@ pub(super) fn tidy(
     in_use: &[ObjectId],
 ) -> anyhow::Result<Published> {
     let fabric = Fabric { store: store.clone(), trust_root, heads: heads.clone() };
-    keep_config(&fabric)?;
-    clean(&fabric, kept_releases(store)?.into_iter().collect(), in_use)
+    protect_config(&fabric)?;
+    clean(&fabric, protected_releases(store)?.into_iter().collect(), in_use)
 }
 
 /// Deletes those of the `releases` that the [`plan`] for a command gives up.
@@ -100,7 +100,7 @@ pub fn remove_releases(fabric: &Fabric, ids: &[ObjectId]) -> anyhow::Result<Publ
         drop_release(&fabric.store, id)?;
     }
     let mut done = remove_blobs(&fabric.store, &releases)?;
-    if !ids.is_empty() && Keep::is_set(&fabric.heads) {
+    if !ids.is_empty() && Retention::is_set(&fabric.heads) {
         // Their small objects go too, and old configurations.
         done.removed.extend(fabric.store.gc()?.freed_blobs());
     }
@@ -111,9 +111,9 @@ pub fn remove_releases(fabric: &Fabric, ids: &[ObjectId]) -> anyhow::Result<Publ
 ///
 /// # Errors
 /// If the store cannot be read.
-pub fn kept_releases(store: &Store) -> anyhow::Result<Vec<ObjectId>> {
+pub fn protected_releases(store: &Store) -> anyhow::Result<Vec<ObjectId>> {
     let heads = store.heads()?.into_iter();
-    Ok(heads.filter(|(name, _)| name.starts_with(KEPT_RELEASE)).map(|(_, id)| id).collect())
+    Ok(heads.filter(|(name, _)| name.starts_with(RELEASE_PREFIX)).map(|(_, id)| id).collect())
 }
 
 /// Leaves a release to garbage collection.
@@ -121,7 +121,7 @@ pub fn kept_releases(store: &Store) -> anyhow::Result<Vec<ObjectId>> {
 /// # Errors
 /// If the store cannot be written.
 pub fn drop_release(store: &Store, id: ObjectId) -> anyhow::Result<()> {
-    store.remove_head(&format!("{KEPT_RELEASE}{id}"))?;
+    store.remove_head(&format!("{RELEASE_PREFIX}{id}"))?;
     Ok(())
 }
 
@@ -129,16 +129,16 @@ pub fn drop_release(store: &Store, id: ObjectId) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If the store cannot be written.
-pub fn keep_release(store: &Store, id: ObjectId) -> anyhow::Result<()> {
-    Ok(store.set_head(&format!("{KEPT_RELEASE}{id}"), &id)?)
+pub fn protect_release(store: &Store, id: ObjectId) -> anyhow::Result<()> {
+    Ok(store.set_head(&format!("{RELEASE_PREFIX}{id}"), &id)?)
 }
 
 /// Keeps the settings and the configuration, and sets the release with which a node starts.
-fn keep_config(fabric: &Fabric) -> anyhow::Result<()> {
+fn protect_config(fabric: &Fabric) -> anyhow::Result<()> {
     let Some(id) = fabric.heads.object(Head::CONFIG) else { return Ok(()) };
     let store = &fabric.store;
     let settings = fabric.settings_at(id)?;
-    settings::keep_settings(store, id, &settings)?;
+    settings::protect_settings(store, id, &settings)?;
     match first_release(fabric) {
         Some(release) => store.set_head(RELEASE_HEAD, &release)?,
         None => {
@@ -169,9 +169,9 @@ fn current_rollouts(heads: &Heads) -> SortedSet<ObjectId> {
 }
 
 /// Keeps the current rollouts from garbage collection, as a running node does.
-pub(super) fn keep_rollouts(store: &Store, heads: &Heads) -> anyhow::Result<()> {
+pub(super) fn protect_rollouts(store: &Store, heads: &Heads) -> anyhow::Result<()> {
     for id in current_rollouts(heads).iter().filter(|id| store.object(id).is_some()) {
-        store.set_head(&format!("{KEPT_ROLLOUT}{id}"), id)?;
+        store.set_head(&format!("{ROLLOUT_PREFIX}{id}"), id)?;
     }
     Ok(())
 }
@@ -180,7 +180,7 @@ pub(super) fn keep_rollouts(store: &Store, heads: &Heads) -> anyhow::Result<()> 
 pub(super) fn drop_rollouts(store: &Store, heads: &Heads) -> anyhow::Result<()> {
     let current = current_rollouts(heads);
     for (name, id) in store.heads()? {
-        if name.starts_with(KEPT_ROLLOUT) && !current.contains(&id) {
+        if name.starts_with(ROLLOUT_PREFIX) && !current.contains(&id) {
             store.remove_head(&name)?;
         }
     }

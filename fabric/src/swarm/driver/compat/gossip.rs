@@ -9,10 +9,10 @@ use libp2p::gossipsub::{
     Behaviour, ConfigBuilder, IdentTopic, Message, MessageAuthenticity, MessageId, ValidationMode,
 };
 
-use super::member::SignedMember;
-use super::protocol::Names;
 use crate::codec::{self, CodecError};
 use crate::id::Hash;
+use crate::swarm::member::SignedMember;
+use crate::swarm::protocol::Names;
 
 /// Longest message (bytes): a signed description has less than 700.
 const MAX_MESSAGE: usize = 2048;

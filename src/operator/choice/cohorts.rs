@@ -9,7 +9,7 @@ use super::{Boot, Chooser};
 
 /// Machines of one image that boot the same, for the same reason.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Share {
+pub struct Cohort {
     /// The name of their image.
     pub image: String,
     /// What they [may boot](Chooser::possible_boots).
@@ -20,7 +20,7 @@ pub struct Share {
     pub unlisted: bool,
 }
 
-impl Share {
+impl Cohort {
     /// Returns the names of the machines, as ranges.
     #[must_use]
     pub fn names(&self) -> String {
@@ -42,8 +42,8 @@ impl Share {
 impl Chooser<'_> {
     /// Sorts the machines of `group` by what they boot if they have this architecture.
     #[must_use]
-    pub fn shares(&self, group: &str, arch: Arch) -> Vec<Share> {
-        let mut shares = Vec::<Share>::new();
+    pub fn cohorts(&self, group: &str, arch: Arch) -> Vec<Cohort> {
+        let mut cohorts = Vec::<Cohort>::new();
         // Machines with the same image and the same rollout boot the same.
         let mut places = SortedMap::new();
         for machine in self.configuration.names().map(Some).chain([None]) {
@@ -55,20 +55,20 @@ impl Chooser<'_> {
             let place = *places.entry((chosen, rollout)).or_insert_with(|| {
                 let image = split(chosen).0.to_owned();
                 let boots = self.possible_boots(machine, arch);
-                shares.iter().position(|it| it.image == image && it.boots == boots).unwrap_or_else(|| {
-                    shares.push(Share { image, boots, ..Share::default() });
-                    shares.len() - 1
+                cohorts.iter().position(|it| it.image == image && it.boots == boots).unwrap_or_else(|| {
+                    cohorts.push(Cohort { image, boots, ..Cohort::default() });
+                    cohorts.len() - 1
                 })
             });
-            let Some(share) = shares.get_mut(place) else { continue };
+            let Some(cohort) = cohorts.get_mut(place) else { continue };
             match machine {
-                Some(name) => share.machines.push(name.to_owned()),
-                None => share.unlisted = true,
+                Some(name) => cohort.machines.push(name.to_owned()),
+                None => cohort.unlisted = true,
             }
         }
-        compact::sort_by(&mut shares, |one, other| {
+        compact::sort_by(&mut cohorts, |one, other| {
             (&one.image, &one.boots).cmp(&(&other.image, &other.boots))
         });
-        shares
+        cohorts
     }
 }

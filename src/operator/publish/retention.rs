@@ -18,14 +18,14 @@ const HEAD: &str = "keep";
 
 /// How many versions of an image stay, besides those in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Keep {
+pub enum Retention {
     /// Each one, until an operator removes it.
     All,
     /// So many of the newest.
     Last(NonZeroU16),
 }
 
-impl FromStr for Keep {
+impl FromStr for Retention {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -36,7 +36,7 @@ impl FromStr for Keep {
     }
 }
 
-impl fmt::Display for Keep {
+impl fmt::Display for Retention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::All => f.write_str("all"),
@@ -45,7 +45,7 @@ impl fmt::Display for Keep {
     }
 }
 
-impl Keep {
+impl Retention {
     /// Returns the rule for `image`, or for images that have none of their own. A rule in conflict removes nothing.
     #[must_use]
     pub fn of(heads: &Heads, image: Option<&str>) -> Self {

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use fabric::id::Hash;
 use fabric::swarm::MemberInfo;
 
-use super::{Copies, rank_hash};
+use crate::transfer::copies::{Copies, rank_hash};
 
 /// The nodes of the ranking that keep a root.
 const RANKED: usize = 2;
