@@ -18,7 +18,7 @@ use crate::programs;
 
 /// How long the boot waits for a time server, in seconds.
 const SERVER_TIMEOUT: &str = "4";
-/// How long it waits for the nodes, which are asked at the same time.
+/// How long the boot waits for the nodes, which are asked at the same time.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest answer of a node in bytes, with its head.
 const MAX_ANSWER: u64 = 1024;

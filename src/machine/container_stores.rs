@@ -54,7 +54,7 @@ pub(crate) fn has_layers(root: &RootDir, store: &str) -> bool {
     while let Some(path) = open.pop() {
         match store.names(&path) {
             Ok(names) => open.extend(names.iter().map(|name| path.join(name))),
-            // It is no directory.
+            // The path is not a directory.
             Err(_) if is_in_layer(&path) => return true,
             Err(_) => {}
         }

@@ -60,9 +60,9 @@ pub struct Devices {
 /// A way to ask a node for chunks.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Holder {
-    /// Its HTTP service.
+    /// The node's HTTP service.
     pub address: SocketAddr,
-    /// In a private fabric: its id, and the bearer token for it.
+    /// In a private fabric: the node's id, and the bearer token for it.
     pub private: Option<(NodeId, String)>,
 }
 
@@ -78,14 +78,14 @@ pub struct Waiting {
 pub struct LazyFiles(PathBuf);
 
 impl LazyFiles {
-    /// Returns the one in the state directory `state`.
+    /// Returns the directory `lazy` in the state directory `state`.
     pub fn of(state: &Path) -> Self {
         Self(state.join("lazy"))
     }
 
     /// Makes the directory, and records the mode.
     pub fn create(&self, mode: LazyMode) -> io::Result<()> {
-        // It holds tokens, and the image may have files that only root may read.
+        // The directory holds tokens, and the image may have files that only root may read.
         fs::DirBuilder::new().recursive(true).mode(0o700).create(self.cache())?;
         if !matches!(mode, LazyMode::Cache(_)) {
             File::options().append(true).create(true).open(self.reads_file())?;

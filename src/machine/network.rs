@@ -76,9 +76,9 @@ pub struct Trial {
     pub generation: u64,
     /// The interfaces before the change.
     pub before: Links,
-    /// The interfaces after it.
+    /// The interfaces after the change.
     pub next: Links,
-    /// Whether it was fully applied. If not, the program exited partway through.
+    /// Whether the change was fully applied. If not, the program exited partway through.
     pub is_set: bool,
     /// Nodes that answered before. One of them must answer again.
     pub witnesses: Vec<SocketAddr>,

@@ -29,7 +29,7 @@ pub const SUPPORTED: &str = "etc/bootfabric/soft-reboot";
 pub const KEEPS_DEVICES: &str = "etc/bootfabric/soft-reboot-devices";
 /// Where the first stage finds the previous state directory. The mount point stays until the hand-over.
 pub const PASSED_STATE: &str = "/passed/state";
-/// Where it finds the directory of the previous program, whose memory nothing else would free.
+/// Where the first stage finds the directory of the previous program. Nothing else would free its memory.
 pub const PASSED_PROGRAM: &str = "/passed/bin";
 /// The directory in the state directory whose content becomes that of the next state directory.
 pub const NEXT_STATE: &str = "next-state";
@@ -89,7 +89,7 @@ fn remove(state: &Path) {
     if let Err(error) = private.and_then(|()| umount2(NEXT_ROOT, MntFlags::MNT_DETACH)) {
         tracing::warn!("cannot unmount {NEXT_ROOT}: {error}");
     }
-    // They may not exist.
+    // These directories may not exist.
     let _ = fs::remove_dir(NEXT_ROOT);
     let _ = fs::remove_dir_all(state.join(NEXT_STATE));
 }

@@ -16,9 +16,9 @@ pub enum DiskError {
     /// The disk holds data that is not ours.
     #[error("{} holds {what}; nothing was written", path.display())]
     NotEmpty {
-        /// Its device file.
+        /// The disk's device file.
         path: PathBuf,
-        /// What is on it.
+        /// What is on the disk.
         what: String,
     },
     /// The disk at this path changed since it was checked.

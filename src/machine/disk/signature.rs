@@ -90,7 +90,7 @@ pub(super) enum Weight {
     Hint,
     /// The right bytes in the right place.
     Match,
-    /// It also records that place, or the size of this device, as a copy from another device would not.
+    /// The signature also records that place, or the size of this device. A copy from another device would not.
     Proof,
 }
 

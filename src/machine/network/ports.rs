@@ -83,7 +83,7 @@ pub fn find(ports: &[Port], wanted: &str) -> Result<String, String> {
                 )
             });
             let known = known.collect::<Vec<_>>().join(", ");
-            // Its driver may still be loading.
+            // The card's driver may still be loading.
             Err(retrying(format!("this machine has no card {wanted}; it has {known}")))
         }
         several => {

@@ -49,11 +49,11 @@ pub(super) enum Question {
 /// The names to look up in the directory services.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Lookup {
-    /// Their names in nsswitch.conf.
+    /// The names of the services in nsswitch.conf.
     pub(super) services: Vec<String>,
-    /// The record of their earlier answers, as the plan has read it.
+    /// The record of the services' earlier answers, as the plan has read it.
     pub(super) known: String,
-    /// The accounts that they must have, each with the field and the reason to report otherwise.
+    /// The accounts that the services must have, each with the field and the reason to report otherwise.
     pub(super) required: SortedMap<String, (String, String)>,
     /// Local accounts that give way if a service has their name.
     pub(super) optional: SortedSet<String>,
@@ -62,9 +62,9 @@ pub(super) struct Lookup {
 /// What the system has said.
 #[derive(Debug, Default)]
 struct Answer {
-    /// Where it disagrees: the field, and the reason with its remedy.
+    /// Where the system disagrees: the field, and the reason with its remedy.
     problems: Vec<(String, String)>,
-    /// The accounts that it lacks, such as `user ann`.
+    /// The accounts that the system lacks, such as `user ann`.
     missing: Vec<String>,
     /// Whether a later answer may add something, although nothing is wrong.
     is_open: bool,

@@ -100,9 +100,9 @@ struct Source {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Wanted {
     pub(super) node: Node,
-    /// The home directory that contains it.
+    /// The home directory that contains the path.
     pub(super) home: Option<String>,
-    /// Whether to create it only if it is missing, so that its owner may change it later.
+    /// Whether to create the path only if it is missing, so that its owner may change it later.
     pub(super) only_at_first: bool,
     /// Whether to leave both the path and its saved original untouched.
     pub(super) stays: bool,
@@ -170,7 +170,7 @@ pub(super) fn plan(system: &System, root: &Root, backup: &Backup) -> Plan {
     planner.firewall();
     planner.own_cards();
     planner.containers();
-    // Last, because it lists all that the plan puts into the directories on disks.
+    // Last, because this step lists all that the plan puts into the directories on disks.
     planner.scratch();
     planner.plan
 }
@@ -325,7 +325,7 @@ impl Planner<'_> {
             let servers = servers.iter().map(|server| format!("nameserver {server}\n")).collect::<String>();
             self.want(resolver, Wanted::text(domain + &servers));
             if self.has_program("NetworkManager") {
-                // It would replace the file whenever one of its own interfaces changes.
+                // NetworkManager would replace /etc/resolv.conf whenever one of its own interfaces changes.
                 let text = "[main]\nrc-manager=unmanaged\n";
                 self.want("/etc/NetworkManager/conf.d/bootfabric.conf", Wanted::text(text));
             }
@@ -393,7 +393,7 @@ impl Planner<'_> {
     fn files(&mut self) {
         for (path, file) in &self.system.files {
             let Some(file) = file else {
-                // Its content cannot be rendered now.
+                // The file's content cannot be rendered now.
                 self.want(path.clone(), Wanted::staying());
                 continue;
             };

@@ -75,9 +75,9 @@ pub fn open(root: &Path, kernel: Kernel) -> anyhow::Result<SharedImage> {
 /// What an image's own settings mean for the node's network.
 #[derive(Debug, Default)]
 pub struct NetworkWarnings {
-    /// It starts a firewall that would block the node's ports.
+    /// The image starts a firewall that would block the node's ports.
     pub firewall: Option<String>,
-    /// It has settings for cards that have no effect.
+    /// The image has settings for network cards, and these settings have no effect.
     pub ignored_cards: Option<String>,
 }
 

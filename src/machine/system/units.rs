@@ -120,7 +120,7 @@ fn enable(plan: &mut Planner<'_>, name: &str, must: bool) {
         plan.problem(format!("units.\"{name}\": {NO_INSTALL}"));
     }
     if let Some(mask) = &unit.mask {
-        // Without this link it is the unit of the distribution again.
+        // Removing the link that masks the unit restores the distribution's unit.
         plan.want(mask.clone(), Wanted::new(Node::Nothing));
     }
     // The text of a template only defines it: other entries enable its instances.

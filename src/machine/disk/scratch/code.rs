@@ -38,7 +38,7 @@ impl From<String> for Code {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Shape<'a> {
     pub(super) serial: &'a str,
-    /// Its size and its block size in bytes.
+    /// The disk's size and its block size in bytes.
     pub(super) size: u64,
     pub(super) block: u64,
     /// The partitions that the kernel knows. They count if the table is neither GPT nor MBR.

@@ -44,12 +44,12 @@ pub(super) enum Change {
     Reformatted,
     /// Another program has written this beside the filesystem's superblock.
     Added(&'static str),
-    /// It has a signature of this, which may also be a part of a file, or older than the filesystem.
+    /// The disk has a signature of this, which may also be a part of a file, or older than the filesystem.
     Possible(&'static str),
 }
 
 impl Change {
-    /// Whether it is certain that the disk is no longer scratch. Mounting it could destroy data.
+    /// Whether the disk is certainly no longer scratch. Mounting such a disk could destroy data.
     pub(super) fn is_certain(self) -> bool {
         !matches!(self, Self::Possible(_))
     }

@@ -16,11 +16,11 @@ pub struct Slot(pub(in crate::disk) usize);
 /// The one start that the spare version gets before it is chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trial {
-    /// It is not wanted.
+    /// No trial is wanted.
     No,
-    /// It is the next start.
+    /// The next start is the trial.
     Due,
-    /// It has begun, and the version is not chosen. One that hangs must not start after each power cut.
+    /// The trial has begun, and the version is not chosen. A version that hangs must not start after each power cut.
     Used,
 }
 

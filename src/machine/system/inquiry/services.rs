@@ -56,10 +56,10 @@ pub(super) async fn time(
     }
 }
 
-/// Returns a server that chrony does not list. `None` also if it takes no commands, as a hardened one may.
+/// Returns a server that chrony does not list. `None` also if chrony takes no commands, as a hardened one may.
 async fn unused(servers: &[String]) -> Option<String> {
     let mut left = servers.to_vec();
-    // It lists an address only once, under the name by which it got it first.
+    // chrony lists an address only once, under the first name that led to that address.
     for spelling in ["-N", "-n"] {
         if left.is_empty() {
             break;

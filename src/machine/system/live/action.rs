@@ -117,7 +117,7 @@ impl Action {
             Self::Restart(unit) if systemd::is_wanted(unit).await => {
                 systemd::queue_job("restart", unit).await
             }
-            // `try-restart` would leave it down, although this change may be the correction.
+            // `try-restart` would leave a failed unit down, although this change may be the correction.
             Self::TryRestart(unit) if systemd::is_wanted(unit).await && systemd::has_failed(unit).await => {
                 systemd::queue_job("restart", unit).await
             }

@@ -26,12 +26,12 @@ struct Entry {
     id: Id,
     action: Action,
     added: Instant,
-    /// When it may start; `None` while it runs.
+    /// When the action may start; `None` while it runs.
     due: Option<Instant>,
     failures: u32,
-    /// Why it failed the last time.
+    /// Why the action failed the last time.
     error: Option<String>,
-    /// Whether it waits for [`Queue::retry_all`].
+    /// Whether the action waits for [`Queue::retry_all`].
     is_parked: bool,
     /// Whether an attempt has ended, even one before [`Queue::retry_all`].
     was_tried: bool,
@@ -47,9 +47,9 @@ pub(super) struct Queue {
 /// How an action depends on another.
 enum Need {
     Nothing,
-    /// It waits for the other's first attempt, at most for [`GRACE`].
+    /// The action waits for the other's first attempt, at most for [`GRACE`].
     Briefly,
-    /// It waits for the other's first attempt.
+    /// The action waits for the other's first attempt.
     Attempt,
     Success,
 }

@@ -34,7 +34,7 @@ const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(60);
 const OTHER_INIT: Duration = Duration::from_secs(5);
 /// How often units are checked while one starts. A service that fails within this time never counts as started.
 const CHECK_STARTING: Duration = Duration::from_secs(1);
-/// How often they are checked while one has failed, and otherwise.
+/// How often units are checked while one has failed, and otherwise.
 const CHECK_FAILED: Duration = Duration::from_secs(5);
 const CHECK_AT_REST: Duration = Duration::from_secs(30);
 
@@ -212,7 +212,7 @@ impl Runner {
             Some(ended) = self.tasks.join_next() => match ended {
                 Ok(Ended::Action(id, result)) => self.action_ended(id, result),
                 Ok(Ended::Check(round, health)) if round == self.round => self.check_ended(health),
-                // It is outdated, or was aborted.
+                // The check is outdated, or the task was aborted.
                 Ok(Ended::Check(..)) | Err(_) => {}
             },
             () = tokio::time::sleep_until(deadline.unwrap_or(now).into()), if deadline.is_some() => {}

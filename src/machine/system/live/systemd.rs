@@ -31,9 +31,9 @@ pub(super) enum Health {
     Fine,
     Starting,
     Failed,
-    /// It has failed, and its `Restart=` starts it again.
+    /// The unit has failed, and its `Restart=` starts it again.
     Restarting,
-    /// It is enabled, but systemd has not tried to start it: a unit that it requires has failed.
+    /// The unit is enabled, but systemd has not tried to start it: a unit that it requires has failed.
     NeverStarted,
     /// systemd has no file for it, or cannot load that.
     Missing,

@@ -26,7 +26,7 @@ const NODE_PASSWORD: &str = "/etc/rancher/node/password";
 /// What `config check` needs to know about the runtimes of an image.
 #[derive(Debug, Default)]
 pub(in crate::system) struct Stores {
-    /// Their directories that are on no other filesystem than the root.
+    /// The runtimes' directories that are on no other filesystem than the root.
     pub(in crate::system) on_root: Vec<String>,
     /// What may not work, with the remedy.
     pub(in crate::system) warnings: Vec<String>,

@@ -35,7 +35,7 @@ fn needs(name: &str, text: &str, directory: &str) -> bool {
         // A line without a key continues the one before.
         let (key, value) = line.split_once('=').map_or(("", line), |(key, value)| (key.trim(), value.trim()));
         if key == "DefaultDependencies" && ["no", "false", "off", "0"].contains(&value) {
-            // It may start before the disks.
+            // The service may start before the disks.
             return false;
         }
         let mut words = value

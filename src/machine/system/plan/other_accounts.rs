@@ -46,7 +46,7 @@ impl Planner<'_> {
     fn directory_services(&self, database: Database) -> Vec<String> {
         let mut sources = self.sources(database);
         sources.retain(|source| match source.as_str() {
-            // Enterprise Linux names it on every system.
+            // Enterprise Linux names this source on every system.
             "sss" => self.has_program("sssd"),
             "compat" => {
                 let file = self.content(&format!("/etc/{}", database.name())).unwrap_or_default();

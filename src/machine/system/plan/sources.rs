@@ -19,7 +19,7 @@ impl Planner<'_> {
                 Node::File { content: content.clone(), owner: ROOT }
             }
             Some(Some(Content::Link(target))) => Node::Link(target.clone()),
-            // Its content cannot be rendered now, so it stays as it is.
+            // The entry's content cannot be rendered now, so the file stays as it is.
             Some(None) => self.root.node(path).unwrap_or(Node::Special),
             None => self.before(path),
         }

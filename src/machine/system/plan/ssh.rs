@@ -32,7 +32,7 @@ struct Server {
     exceptions: Vec<(String, Places)>,
     /// Whether the server reads [`SSHD`] before that first value.
     reads_ours_first: bool,
-    /// Whether it reads that file at all.
+    /// Whether the server reads that file at all.
     reads_ours: bool,
     files: usize,
     /// The words of all other directives outside of `Match` blocks, by keyword.

@@ -22,7 +22,7 @@ const SETTINGS: [&str; 4] =
 /// What a release says about its kernel.
 #[derive(Debug)]
 pub struct Kernel {
-    /// Its architecture.
+    /// The kernel's architecture.
     pub arch: Arch,
     /// What `uname -r` prints.
     pub version: String,

@@ -47,7 +47,7 @@ fn settings(text: &str) -> Vec<(&str, &str)> {
 fn program_of(command: &str) -> Option<&str> {
     let program = command.trim_start_matches(['@', ':', '+', '!']).split_whitespace().next()?;
     let is_plain = program.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._+-".contains(&byte));
-    // Behind `-` it may fail. The first stage provides the node's own program.
+    // A command with the prefix `-` may fail. The first stage provides the node's own program.
     Some(program)
         .filter(|_| is_plain && !program.starts_with('-') && program.rsplit('/').next() != Some("bootfabric"))
 }

@@ -2,10 +2,10 @@
 
 use super::super::Planner;
 
-/// Where its settings are after an installation from a package, or from source.
+/// Where enroot's settings are after an installation from a package, or from source.
 const SETTINGS: [&str; 2] = ["/etc/enroot/enroot.conf", "/usr/local/etc/enroot/enroot.conf"];
 const KEY: &str = "ENROOT_TEMP_PATH";
-/// Its default, unless that is on an overlay, which refuses whiteouts. enroot lets the shell expand the value at each run.
+/// enroot's default, unless that is on an overlay, which refuses whiteouts. enroot lets the shell expand the value at each run.
 const VALUE: &str =
     r#"$(test "$(stat -f -c %T "${TMPDIR:-/tmp}")" = overlayfs && echo /dev/shm || echo "${TMPDIR:-/tmp}")"#;
 

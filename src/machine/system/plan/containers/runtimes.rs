@@ -55,7 +55,7 @@ const PODMAN: Runtime = Runtime {
     services: &[],
     options: &[],
 };
-/// Its other directories hold what an image may bring, such as manifests and archives of containers.
+/// The other directories of k3s hold what an image may bring, such as manifests and archives of containers.
 pub(super) const K3S: Runtime = Runtime {
     programs: &["k3s"],
     data: "/var/lib/rancher/k3s",
