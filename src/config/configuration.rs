@@ -24,7 +24,7 @@
 //! | [`progress`] | how a machine says that it retries a step |
 //! | [`explain`] | the values of one machine, and where each is defined |
 //!
-//! [`Configuration::read`] reads and checks it. DHCP, the boot script and `machine::system` query the result.
+//! [`Configuration::read`] reads and checks the configuration. DHCP, the boot script and `machine::system` query the result.
 //! `docs/guide/config.md` describes the format.
 
 pub(crate) mod admission;

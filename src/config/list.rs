@@ -175,9 +175,9 @@ pub fn changes(
 pub struct Gate<'a> {
     /// The fabric.
     pub trust_root: TrustRoot,
-    /// Its signed heads.
+    /// The node's signed heads.
     pub heads: &'a Heads,
-    /// Its active configuration.
+    /// The node's active configuration.
     pub configuration: &'a Configuration,
     /// The nodes that are online.
     pub online: &'a [NodeId],

@@ -34,14 +34,14 @@ pub const BOOT_VLAN: &str = "boot.";
 pub struct Base {
     /// The network card that the firmware booted over.
     pub port: String,
-    /// Its hardware address.
+    /// That card's hardware address.
     pub mac: Mac,
     /// The tag of the boot network on that card.
     #[serde(default)]
     pub vlan: Option<u16>,
     /// The machine's address in the fabric, or without IPv4 its number.
     pub address: Ipv4Net,
-    /// The kinds of addresses that it has there.
+    /// The kinds of addresses that the machine has in the fabric.
     #[serde(default)]
     pub families: Families,
     /// The default router.

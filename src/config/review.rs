@@ -84,9 +84,9 @@ pub struct Findings {
 /// What a check says about a field.
 #[derive(Debug)]
 enum Remark {
-    /// It does not work.
+    /// The field does not work.
     Fault(String),
-    /// It may not work.
+    /// The field may not work.
     Note(String),
 }
 

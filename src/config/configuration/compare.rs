@@ -47,7 +47,7 @@ pub struct FileChange {
     pub name: String,
     /// Whether the file exists before the change.
     pub old: bool,
-    /// Whether it exists after the change.
+    /// Whether the file exists after the change.
     pub new: bool,
 }
 

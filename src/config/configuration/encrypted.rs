@@ -1,7 +1,7 @@
 //! The field `encrypted`: a secret that only the machines with that entry can read.
 //!
-//! The signed configuration has the file under its usual name, as [`Encrypted`]. `config set` encrypts it, and a node
-//! decrypts it just before it writes its system.
+//! The signed configuration has the file under its usual name, as [`Encrypted`]. `config set` encrypts the file, and a node
+//! decrypts the file just before writing its system.
 
 use compact::{SortedMap, SortedSet};
 use fabric::swarm::NodeKey;

@@ -121,7 +121,7 @@ impl<T: Layered + Clone> Layered for Entry<T> {
 pub(crate) trait Shorthand: Sized {
     /// Describes the expected syntax, for error messages.
     const FORM: &'static str;
-    /// Whether it can be a table.
+    /// Whether the entry can be a table.
     const IS_TABLE: bool = true;
 
     /// Reads a string or a number.
@@ -365,7 +365,7 @@ impl Shorthand for File {
 pub struct Unit {
     /// The unit file, if the image has none.
     pub text: Option<String>,
-    /// Whether it starts with the system.
+    /// Whether the unit starts with the system.
     pub state: Option<UnitState>,
 }
 
@@ -382,11 +382,11 @@ impl Unit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum UnitState {
-    /// It starts with the system.
+    /// The unit starts with the system.
     Enabled,
-    /// It starts only on demand.
+    /// The unit starts only on demand.
     Disabled,
-    /// It cannot start.
+    /// The unit cannot start.
     Masked,
 }
 

@@ -222,7 +222,7 @@ impl Os {
 /// Identifies the machine whose system is requested.
 #[derive(Debug, Clone, Copy)]
 pub struct SystemQuery<'a> {
-    /// Its name in the configuration.
+    /// The machine's name in the configuration.
     pub machine: Option<&'a str>,
     /// Its host name.
     pub name: &'a str,

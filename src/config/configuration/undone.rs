@@ -29,9 +29,9 @@ pub enum Part {
 /// A change that a copy lacks.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Undone {
-    /// The position in the history of the configuration that made it.
+    /// The position in the history of the configuration that made the change.
     pub by: usize,
-    /// What it changed.
+    /// The part that was changed.
     pub part: Part,
     /// The active value; `None` if the change was a removal. It means something only for a field.
     pub active: Option<toml::Value>,

@@ -278,7 +278,7 @@ enum Field<'a> {
     Name(&'a str),
     Tag(&'a str),
     Ignore,
-    /// What it is, and why it is not carried over.
+    /// What the field is, and why it is not carried over.
     Other(&'static str, &'static str),
     /// What is wrong, as the end of a sentence about its line.
     Bad(&'static str),

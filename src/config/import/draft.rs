@@ -186,9 +186,9 @@ impl Remarks {
 pub struct Imported {
     /// The configuration as TOML.
     pub configuration: String,
-    /// The number of its machines.
+    /// The number of machines in the configuration.
     pub machines: usize,
-    /// What it lacks of the file.
+    /// What the imported file has and the configuration lacks.
     pub not_carried_over: Vec<Remark>,
     /// What else the operator should know.
     pub notes: Vec<String>,

@@ -40,7 +40,7 @@ impl Attempts {
             let is_card = links.get(name).is_some_and(|link| link.kind == Kind::Port);
             match self.indexes.insert(name.clone(), seen.index) {
                 Some(index) if is_card && index != seen.index => self.forget(),
-                // It may have returned while no node ran.
+                // The card may have returned while no node ran.
                 None if is_card && !seen.is_up => {}
                 _ => continue,
             }

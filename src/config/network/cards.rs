@@ -30,7 +30,7 @@ pub fn renamed(links: &Links, renames: &Renames) -> Links {
         if let Some(new) = renames.get(name) {
             result.insert(new.clone(), link);
         } else {
-            // It may be a card that is gone, and whose name another has taken.
+            // This link may be a card that is gone, and whose name another card has taken.
             result.entry(name.clone()).or_insert(link);
         }
     }

@@ -192,9 +192,9 @@ impl Link {
 pub enum Step {
     /// Gives a card another name. The card may be down afterwards.
     Rename {
-        /// Its present name.
+        /// The card's present name.
         from: String,
-        /// Its new name.
+        /// The card's new name.
         to: String,
     },
     /// Removes a routing rule.

@@ -13,7 +13,7 @@ use super::observed::{Observed, Seen};
 /// What differs.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Repair {
-    /// What restores it, in an order that the kernel accepts.
+    /// The steps that restore the interfaces, in an order that the kernel accepts.
     pub steps: Vec<Step>,
     /// What no step can restore: the name of an interface, and the reason.
     pub problems: Vec<(String, String)>,

@@ -39,13 +39,13 @@ pub struct Verdict {
 /// How an image has a kernel module.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Module {
-    /// The kernel contains it.
+    /// The kernel contains the module.
     BuiltIn,
-    /// The root or the first stage has its file.
+    /// The root or the first stage has the module's file.
     Loadable,
     /// The kernel's modules are in the root, and this is none of them.
     Missing,
-    /// It is not found, for this reason. The kernel may have its feature in another way.
+    /// The module is not found, for this reason. The kernel may have its feature in another way.
     NotFound(String),
 }
 
@@ -271,11 +271,11 @@ pub fn check_sudoers(path: &str, content: &[u8]) -> Result<(), String> {
 pub enum Script<'a> {
     /// An ELF program.
     Binary,
-    /// It needs these programs: the interpreter, and the one that `env` looks up.
+    /// The file needs these programs: the interpreter, and the one that `env` looks up.
     Interpreted(Vec<&'a str>),
-    /// It has no line `#!`.
+    /// The file has no line `#!`.
     Unmarked,
-    /// Its line `#!` does not work, for this reason.
+    /// The file's line `#!` does not work, for this reason.
     Broken(&'static str),
 }
 

@@ -81,7 +81,7 @@ impl<'de, T: FromStr<Err: fmt::Display>> Deserialize<'de> for OrFalse<T> {
                 if is { self.visit_str("true") } else { Ok(OrFalse(None)) }
             }
             fn visit_i64<E: Error>(self, number: i64) -> Result<OrFalse<T>, E> {
-                // It could be meant as a count of CPUs, or lack its unit.
+                // The number could be meant as a count of CPUs, or lack its unit.
                 self.visit_str::<E>(&number.to_string())?;
                 Err(E::custom(format!(
                     "this names CPUs and does not count them: write \"{number}\" for CPU {number}"

@@ -239,7 +239,7 @@ pub struct Volume {
     pub disks: Option<Disks>,
     /// How many disks a rule takes; `None` for all.
     pub count: Option<NonZeroU8>,
-    /// What they are formatted as.
+    /// What the disks are formatted as.
     #[serde(rename = "type")]
     pub kind: Kind,
     /// The mount point; `None` for swap.

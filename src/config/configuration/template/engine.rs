@@ -28,7 +28,7 @@ pub(super) struct Rendered {
 /// Why a template has no output.
 pub(super) struct Failure {
     pub(super) problem: Problem,
-    /// Whether it exceeds a limit, so that another attempt would take long.
+    /// Whether the template exceeds a limit, so that another attempt would take long.
     pub(super) is_over_limit: bool,
 }
 

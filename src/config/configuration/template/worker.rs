@@ -123,7 +123,7 @@ impl Drop for Worker {
         if let Some(child) = &mut self.child
             && matches!(child.try_wait(), Ok(None))
         {
-            // It may end by itself meanwhile.
+            // The child process may end by itself meanwhile.
             let _ = child.kill();
             let _ = child.wait();
         }

@@ -28,7 +28,7 @@ pub(super) struct Device {
     pub(super) address: String,
     pub(super) prefix: Option<u8>,
     pub(super) has_bad_netmask: bool,
-    /// With its prefix length.
+    /// The IPv6 address with its prefix length.
     pub(super) ipv6: String,
     pub(super) gateway: String,
     pub(super) mtu: String,

@@ -15,7 +15,7 @@ use crate::configuration::file::field;
 
 /// The routers of the boot network, the name servers, and the first search domain.
 pub(super) type Options = [Vec<String>; 3];
-/// Their names in a subnet, and as DHCP options of a machine.
+/// The names of these options in a subnet, and as DHCP options of a machine.
 const OPTIONS: [(&str, &str); 3] = [
     ("routers", "options.routers"),
     ("dns", "options.domain-name-servers"),
@@ -91,7 +91,7 @@ impl Devices<'_> {
             }
             (fields, device)
         } else if let Some((_, id)) = device.vlan() {
-            // Its own `hwaddr` is that of its card.
+            // The VLAN's own `hwaddr` is that of its card.
             let parent = parent(self.all, device).filter(|it| it.kind == "bond" || self.port(it).is_some());
             let parent = parent.unwrap_or(device);
             // The kernel names a partition by its key in hexadecimal.
