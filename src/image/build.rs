@@ -48,7 +48,7 @@ pub struct BuildRequest {
     pub kernel: Option<KernelSource>,
     /// Name of the image.
     pub name: String,
-    /// Its version.
+    /// Version of the image.
     pub version: String,
     /// Kernel arguments.
     pub cmdline: String,
@@ -217,7 +217,7 @@ pub(crate) struct Supplies {
     /// `None` if the root has the kernel.
     pub(crate) own_kernel: Option<Kernel>,
     pub(crate) base: Base,
-    /// Their names and contents.
+    /// The names and contents of the loaders.
     pub(crate) loaders: Vec<(String, Vec<u8>)>,
     pub(crate) options: Recorded,
     /// The versions that compressed parts can come from.

@@ -19,11 +19,11 @@ pub struct ImageDiff {
 /// The download for one blob.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct BlobDiff {
-    /// Its role: a loader's name, `kernel`, `first-stage` or `root`.
+    /// The blob's role: a loader's name, `kernel`, `first-stage` or `root`.
     pub role: String,
     /// The blob.
     pub blob: BlobId,
-    /// Its download.
+    /// The size of the download.
     #[serde(flatten)]
     pub download: DownloadSize,
 }

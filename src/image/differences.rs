@@ -32,11 +32,11 @@ impl<T: PartialEq> Change<T> {
 /// The names that differ between two sets of files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Names {
-    /// Only the new version has them.
+    /// The files that only the new version has.
     pub added: Vec<String>,
-    /// Only the old one has them.
+    /// The files that only the old version has.
     pub removed: Vec<String>,
-    /// Their content differs.
+    /// The files whose content differs.
     pub changed: Vec<String>,
 }
 

@@ -65,7 +65,7 @@ pub(crate) struct Request<'a> {
     pub(crate) kernel: &'a Kernel,
     /// Sets of modules and single ones.
     pub(crate) modules: &'a [String],
-    /// Their parameters and blacklist.
+    /// The parameters and the blacklist of the modules.
     pub(crate) rules: &'a Rules,
     /// Where firmware comes from.
     pub(crate) firmware: &'a FirmwareSource,

@@ -32,7 +32,7 @@ const MAX_WARNINGS: usize = 20;
 pub struct Request {
     /// Name of the image.
     pub name: String,
-    /// Its version.
+    /// Version of the image.
     pub version: String,
     /// The architecture of its programs.
     pub arch: Arch,

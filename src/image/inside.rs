@@ -53,7 +53,7 @@ pub struct Inside<'a> {
 impl Drop for Inside<'_> {
     fn drop(&mut self) {
         for path in self.mounted.iter().rev() {
-            // Otherwise it is unmounted when the process ends.
+            // If this fails, the path is unmounted when the process ends.
             let _ = umount2(path, MntFlags::MNT_DETACH);
         }
         if let Some(path) = &self.created {

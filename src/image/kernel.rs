@@ -120,7 +120,7 @@ pub(crate) struct Kernel {
     pub(crate) others: Vec<String>,
     /// Whether the kernel can unpack an initramfs compressed with zstd; `None` if its configuration is missing.
     pub(crate) unpacks_zstd: Option<bool>,
-    /// What else it can do.
+    /// What else the kernel can do.
     pub(crate) features: Features,
     /// The root that links in the directory of the modules refer to.
     root: PathBuf,

@@ -37,7 +37,7 @@ use crate::options::Options;
 pub struct Recipe {
     /// Name of the image.
     pub name: Option<String>,
-    /// Its version.
+    /// Version of the image.
     pub version: Option<String>,
     /// The architecture of its packages.
     pub arch: Arch,

@@ -37,13 +37,13 @@ pub(crate) struct Versions(Vec<Version>);
 
 /// The blocks of an earlier root.
 pub(crate) struct Blocks {
-    /// Its version, as `NAME@VERSION`.
+    /// The version that has this root, as `NAME@VERSION`.
     pub(crate) label: String,
     pub(crate) earlier: Earlier,
 }
 
 impl Versions {
-    /// Lists those of `fabric` by image, the newest first.
+    /// Lists the versions of `fabric` by image, the newest first.
     pub(crate) fn of(fabric: &Fabric) -> anyhow::Result<Self> {
         let mut all = Vec::new();
         for version in versions::list(fabric)? {

@@ -46,7 +46,7 @@ pub fn sign(
     enrolment: Option<&Enrolment>,
     place: &BuildStore,
 ) -> anyhow::Result<Option<SignedImage>> {
-    // They have the line and the seal of the version that this one was made from.
+    // Signed loaders have the line and the seal of the version that this one was made from.
     release.loaders.retain(|loader| !secure_boot::is_signed(loader));
     if secure_boot::certificate(&fabric.heads).is_none() {
         return Ok(None);

@@ -28,7 +28,7 @@ const SHIMS: [&str; 5] = [
     "usr/lib/bootupd/updates/EFI/*/shimx64.efi",
     "usr/lib/efi/shim/*/EFI/*/shimx64.efi",
 ];
-/// Where they have a GRUB that can use the network.
+/// Where these distributions have a GRUB that can use the network.
 const GRUBS: [&str; 4] = [
     "usr/lib/grub/x86_64-efi-signed/grubnetx64.efi.signed",
     "boot/efi/EFI/*/grubx64.efi",
@@ -47,7 +47,7 @@ const ALONE: &str = "Warning: machines get the loader `shim` only if `loaders` i
 /// Whether an image takes shim and GRUB from its distribution.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ShimSource {
-    /// It does not.
+    /// The image takes neither.
     #[default]
     None,
     /// From this directory laid out like `/`, if there is one, else from the root, else from beside the kernel.
@@ -123,7 +123,7 @@ pub(crate) fn complete(
     Ok(Some(format!("Warning: machines {refusal}. {needs}")))
 }
 
-/// Returns the loader `name`. If `loaders` lack it, it is added from the first of the `places` that has it.
+/// Returns the loader `name`. If `loaders` lack that loader, adds it from the first of the `places` that has it.
 fn take(
     loaders: &mut Vec<(String, Vec<u8>)>,
     name: &str,

@@ -17,7 +17,7 @@ pub fn gather_temporary_files() -> anyhow::Result<WorkDir> {
     let mode = if nix::unistd::geteuid().is_root() { 0o755 } else { 0o1777 };
     std::fs::set_permissions(directory.path(), PermissionsExt::from_mode(mode))
         .map_err(TemporaryError::from)?;
-    // It fails only for a process that has chosen a directory before.
+    // This call fails only for a process that has chosen a directory before.
     let _ = tempfile::env::override_temp_dir(directory.path());
     Ok(directory)
 }

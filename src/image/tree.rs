@@ -32,7 +32,7 @@ pub struct Tree {
 impl Drop for Tree {
     fn drop(&mut self) {
         for path in [self.root(), self.lower()] {
-            // Otherwise it is unmounted when the process ends.
+            // If this fails, the path is unmounted when the process ends.
             let _ = umount2(&path, MntFlags::MNT_DETACH);
         }
         if self.in_memory {

@@ -56,7 +56,7 @@ pub(crate) fn join(stub: &[u8], kernel: &[u8], initrd: &[u8], cmdline: &str) -> 
         !cmdline.trim().is_empty(),
         "the kernel arguments are empty, so the image would accept any from its loader: give at least one"
     );
-    // The kernel last: it may use the memory behind it while it unpacks itself.
+    // The kernel comes last: while unpacking itself, it may use the memory behind its section.
     with_sections(stub, &[(".cmdline", cmdline.as_bytes()), (".initrd", initrd), (".linux", kernel)])
 }
 

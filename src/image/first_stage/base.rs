@@ -62,7 +62,7 @@ impl Base {
         for name in DIRECTORIES {
             archive.directory(name)?;
         }
-        // The kernel opens it before anything is mounted.
+        // The kernel opens the console before anything is mounted.
         archive.character_device("dev/console", 0o600, (5, 1))?;
         archive.file(TRUST_ROOT, 0o644, format!("{trust_root}\n").into_bytes())?;
         let marks = [SEALABLE, machine::soft_reboot::SUPPORTED, machine::soft_reboot::KEEPS_DEVICES];

@@ -55,7 +55,7 @@ pub struct Part {
     pub name: String,
     /// Number of its files.
     pub files: usize,
-    /// Their bytes.
+    /// The size of its files in bytes.
     pub bytes: u64,
 }
 

@@ -24,7 +24,7 @@ const EFI_APPLICATION: u16 = 10;
 pub(super) struct Kernel {
     pub(super) bios: bool,
     pub(super) uefi: bool,
-    /// Its longest command line.
+    /// The longest command line that the kernel accepts.
     pub(super) max_line: usize,
     /// The kernel in a compressed file or a stub, which not every iPXE starts.
     pub(super) unpacked: Option<Vec<u8>>,
@@ -37,9 +37,9 @@ struct Pe {
     subsystem: u16,
     /// Where the last section ends in the file.
     end: u64,
-    /// Whether it is a unified kernel image with its own arguments.
+    /// Whether the file is a unified kernel image with its own arguments.
     has_arguments: bool,
-    /// Whether it is one with its own initrd.
+    /// Whether the file is a unified kernel image with its own initrd.
     has_initrd: bool,
 }
 

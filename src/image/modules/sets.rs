@@ -106,7 +106,7 @@ const HELPER: Group = Group { need: Need::Optional, ..DRIVER };
 // The build checks that the kernel has those which the root mode needs.
 const ROOT: Group = Group { load: true, members: &["loop", "squashfs", "overlay"], ..HELPER };
 
-// Without it, init waits for the whole root.
+// Without this module, init waits for the whole root.
 const LAZY_ROOT: Group = Group { members: &["nbd"], ..HELPER };
 
 // Newer kernels have zram's compressors inside zram itself.
@@ -282,7 +282,7 @@ const CONSOLE: Group = Group {
     ..HELPER
 };
 
-// They reset a machine that hangs in a new version. Distributions do not load them by themselves.
+// Watchdogs reset a machine that hangs in a new version. Distributions do not load them by themselves.
 pub(super) const WATCHDOGS: Group = Group {
     members: &["wdat_wdt", "iTCO_wdt", "lpc_ich", "i2c_i801", "sp5100_tco", "i6300esb", "hpwdt", "sbsa_gwdt"],
     ..HELPER

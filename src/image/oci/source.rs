@@ -13,7 +13,7 @@ pub enum ImageSource {
     Layout {
         /// Its directory.
         directory: PathBuf,
-        /// Which of its images; `None`: the only one.
+        /// Which image of the layout to take; `None`: the only one.
         tag: Option<String>,
     },
     /// `oci-archive:FILE[:TAG]` or `docker-archive:FILE[:TAG]`: a tar with such a layout, or the output of `docker
@@ -21,7 +21,7 @@ pub enum ImageSource {
     Archive {
         /// The tar.
         file: PathBuf,
-        /// Which of its images; `None`: the only one.
+        /// Which image of the tar to take; `None`: the only one.
         tag: Option<String>,
     },
     /// `docker://[HOST[:PORT]/]NAME[:TAG|@DIGEST]`: an image in a registry, without its scheme.

@@ -81,7 +81,7 @@ const REMOVE_HOST_FILE: &str =
 fn setup_files(recipe: &Recipe) -> Vec<PlacedFile> {
     let file = |path: &str, content, mode| PlacedFile { path: path.to_owned(), content, mode, owner: None };
     let mut files = recipe.keys.clone();
-    // Their owners may not exist yet.
+    // The owners of the pin files may not exist yet.
     files.extend(
         recipe
             .package_pins

@@ -15,19 +15,19 @@ const MODULE_PARENTS: [&str; 5] = ["lib", "usr", "usr/lib", "lib/modules", "usr/
 /// Facts about a root.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Survey {
-    /// The newest time in it, in seconds since 1970, which becomes the date of the image.
+    /// The newest time in the root, in seconds since 1970, which becomes the date of the image.
     pub(super) newest: u32,
     /// Bytes of all files.
     pub(super) bytes: u64,
-    /// Its size when unpacked.
+    /// The root's size when unpacked.
     pub(super) content: Content,
     pub(super) has_init: bool,
     pub(super) has_systemd: bool,
-    /// Kernel versions that it has modules for.
+    /// Kernel versions that the root has modules for.
     pub(super) module_versions: BTreeSet<String>,
     /// The paths in its directories of modules.
     pub(super) module_paths: BTreeSet<String>,
-    /// Which directories it has, of those that matter here.
+    /// Which directories the root has, of those that matter here.
     pub(super) directories: BTreeSet<String>,
     /// A file that is in the place of such a directory.
     pub(super) in_the_way: Option<String>,

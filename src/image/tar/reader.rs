@@ -27,7 +27,7 @@ pub(crate) enum TarError {
     /// Not a tar at all.
     #[error("not a tar archive (plain, or compressed with gzip, xz or zstd)")]
     NotATar,
-    /// It ends too early.
+    /// The archive ends too early.
     #[error("the archive is cut off after `{after}`: download or copy it again")]
     Truncated {
         /// The last member that began.
