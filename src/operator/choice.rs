@@ -45,7 +45,7 @@ pub struct BootingMachine<'a> {
 pub struct Boot {
     /// `NAME@VERSION`, or the local disk.
     pub image: String,
-    /// Its release for the machine's architecture; `None` for the local disk.
+    /// The release of that version for the machine's architecture; `None` for the local disk.
     pub release: Option<ObjectId>,
     /// Why this one.
     pub reason: Reason,
@@ -55,18 +55,18 @@ pub struct Boot {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(tag = "reason", rename_all = "kebab-case")]
 pub enum Reason {
-    /// An operator has ordered it for one boot.
+    /// An operator has ordered the version for one boot.
     Order,
     /// The configuration names the version, or the local disk.
     Pinned,
-    /// The newest rollout of its groups gives it that version.
+    /// The newest rollout of the machine's groups gives the machine that version.
     Rollout {
         /// The group of the rollout.
         group: String,
         /// Whether an operator has finished the rollout.
         finished: bool,
     },
-    /// It is the released version of its image.
+    /// The version is the released version of its image.
     Released,
 }
 

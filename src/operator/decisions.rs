@@ -51,7 +51,7 @@ pub struct Decision {
     pub what: String,
     /// The operator's message; may be empty.
     pub message: String,
-    /// Whether it is not in force, because of a conflict that nobody has settled.
+    /// Whether the decision is not in force, because of a conflict that nobody has settled.
     pub lost: bool,
 }
 

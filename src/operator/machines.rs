@@ -19,20 +19,21 @@ use crate::marks::{self, Kind};
 /// How far a machine had come when a node last heard of it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Stage {
-    /// The configuration lists it, and no node has seen it.
+    /// The configuration lists the machine, and no node has seen it.
     #[default]
     Unseen,
-    /// The configuration lists it, and this computer reaches no node that could have seen it. It may be running.
+    /// The configuration lists the machine, and this computer reaches no node that could have seen it.
+    /// The machine may be running.
     Unknown,
-    /// Its boot advances.
+    /// The machine's boot advances.
     Booting,
-    /// Its boot has failed, or does not advance.
+    /// The machine's boot has failed, or does not advance.
     Stalled,
-    /// Its system has started.
+    /// The machine's system has started.
     Running,
-    /// It has started a foreign image, or its local disk.
+    /// The machine has started a foreign image, or its local disk.
     Foreign,
-    /// It is an operator's computer, which runs no image.
+    /// The machine is an operator's computer, which runs no image.
     Operator,
 }
 
@@ -43,7 +44,7 @@ pub struct System {
     pub image: String,
     /// The version.
     pub version: String,
-    /// Its release, if the machine has reported that.
+    /// The release of that version, if the machine has reported that.
     pub release: Option<ObjectId>,
     /// Whether the machine has only a part of the root, and reads the rest from other nodes.
     pub is_partial: bool,

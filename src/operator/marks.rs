@@ -33,9 +33,9 @@ pub type Generations = SortedMap<String, u64>;
 pub enum Kind {
     /// The machine is off until its next boot.
     Off,
-    /// It was switched on, and its firmware has not asked for an address yet.
+    /// The machine was switched on, and its firmware has not asked for an address yet.
     On,
-    /// It is out of service until an operator clears the mark.
+    /// The machine is out of service until an operator clears the mark.
     Repair,
 }
 

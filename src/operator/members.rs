@@ -36,7 +36,7 @@ pub struct MemberStatus {
     pub operator: String,
     /// Whether the machine is online.
     pub live: bool,
-    /// Where its key comes from; none if that is not known.
+    /// Where the machine's key comes from; none if that is not known.
     pub source: Option<KeySource>,
     /// What the machine says about its key.
     pub identity: Option<Identity>,

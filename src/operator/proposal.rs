@@ -66,9 +66,9 @@ pub enum Attachment {
     Image {
         /// The release to sign.
         release: Box<Release>,
-        /// Whether the proposer has named its version. Otherwise it gets the next one.
+        /// Whether the proposer has named the image's version. Otherwise the image gets the next one.
         has_version: bool,
-        /// Whether its first stage can boot without IPv4.
+        /// Whether the image's first stage can boot without IPv4.
         has_ipv6: bool,
     },
 }
@@ -76,10 +76,10 @@ pub enum Attachment {
 /// Why a proposal is not read.
 #[derive(Debug, thiserror::Error)]
 pub enum Invalid {
-    /// It is empty: often the command that was to write it has failed.
+    /// The proposal is empty: often the command that was to write it has failed.
     #[error("the proposal is empty: look at the messages of the command that was to write it")]
     Empty,
-    /// It is another kind of file.
+    /// The file is not a proposal.
     #[error(
         "this is no proposal: `--propose FILE` writes one, as in `bootfabric config set cluster --propose FILE`"
     )]
@@ -87,10 +87,10 @@ pub enum Invalid {
     /// A later program has written it.
     #[error("the proposal is from a later version of bootfabric: upgrade this one")]
     Later,
-    /// It has changed on its way, or is malformed.
+    /// The proposal has changed on its way, or is malformed.
     #[error("the proposal is damaged ({0}): write it again, and send it as a binary file")]
     Damaged(String),
-    /// It is too old.
+    /// The proposal is too old.
     #[error("the proposal is {0} days old, and expired after 7: write it again")]
     Expired(u64),
     /// Reading has failed.

@@ -139,7 +139,7 @@ pub struct Publication {
 /// Why a change is not signed, or not published.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
-    /// It was signed for a state that is not the latest one.
+    /// The change was signed for a state that is not the latest one.
     #[error(
         "another operator was quicker: `{operator}` changed `{name}` while this command ran, so nothing was changed. \
          Review that, and try again"
@@ -150,7 +150,7 @@ pub enum Refusal {
         /// The name of the key that signed the latest one.
         operator: String,
     },
-    /// Its subject is in conflict.
+    /// The subject of the change is in conflict.
     #[error(
         "there are two changes of {0}, so nothing was changed: `bootfabric conflict ls` shows them, and how to keep one"
     )]

@@ -15,39 +15,39 @@ pub use self::facts::{Amount, Build, Duty, Own, ReleaseFacts, Role, Room, RootFa
 /// What happens to a release or a root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// The node downloads it.
+    /// The node downloads the release or root.
     Fetch(FetchReason),
-    /// The node neither downloads nor deletes it.
+    /// The node neither downloads nor deletes the release or root.
     Keep(KeepReason),
-    /// It stays while the disk has room, and shortens the next download and the way back.
+    /// The release or root stays while the disk has room, and shortens the next download and the way back.
     Spare(SpareReason),
-    /// The node deletes it.
+    /// The node deletes the release or root.
     Delete(DeleteReason),
 }
 
 /// Why a node downloads a root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FetchReason {
-    /// The node is one of its keepers.
+    /// The node is one of the root's keepers.
     Keeper,
-    /// It has the files of a foreign image, which an operator cannot build again.
+    /// The root has the files of a foreign image, which an operator cannot build again.
     Foreign,
 }
 
 /// Why a release or a root stays as it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeepReason {
-    /// The node does not know its own release yet, so this may be it.
+    /// The node does not know its own release yet, so this release or root may be its own.
     OwnUnknown,
-    /// This machine runs it.
+    /// This machine runs the release or root.
     Own,
-    /// This machine boots it next.
+    /// This machine boots the release or root next.
     Staged,
-    /// Machines boot it, or still download it.
+    /// Machines boot the release or root, or still download it.
     InUse,
-    /// A head names it, and this may be its only copy.
+    /// A head names the release or root, and this may be its only copy.
     Signed,
-    /// It has lost its head, as by a revocation, but no operator has removed it.
+    /// The release has lost its head, as by a revocation, but no operator has removed it.
     NotRemoved,
     /// The node is to keep the root, and has all of it.
     Replica,
@@ -57,7 +57,7 @@ pub enum KeepReason {
     Scarce,
     /// The root goes only with its release.
     WithRelease,
-    /// The store has nothing of it.
+    /// The store has nothing of the release or root.
     Absent,
 }
 
@@ -71,17 +71,17 @@ pub enum SpareReason {
 /// Why a release or a root is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeleteReason {
-    /// No machine needs it, and it takes memory.
+    /// No machine needs the release or root, which takes memory.
     Unused,
-    /// No head names it.
+    /// No head names the release or root.
     Unsigned,
-    /// An operator has removed it.
+    /// An operator has removed the release or root.
     Removed,
-    /// It is the oldest spare release, and the disk is short of room.
+    /// The release is the oldest spare one, and the disk is short of room.
     NoRoom,
     /// Enough other nodes have the root.
     Replicated,
-    /// It is a part of a root that another node has whole.
+    /// The store has only a part of a root that another node has whole.
     Partial,
 }
 
@@ -137,7 +137,7 @@ fn judge_release(facts: &StoreFacts, release: &ReleaseFacts) -> Verdict {
         (Role::Disk(_) | Role::Command, Standing::Unsigned) => Verdict::Delete(DeleteReason::Unsigned),
         (Role::Operator | Role::Command, Standing::Signed) => Verdict::Keep(KeepReason::Signed),
         (Role::Disk(_), Standing::Signed) => match generations_behind(facts, release) {
-            // It may have been built on this machine.
+            // The release may have been built on this machine.
             0 => Verdict::Keep(KeepReason::Signed),
             generations => Verdict::Spare(SpareReason::Behind(generations)),
         },

@@ -15,13 +15,13 @@ use crate::rollouts::Choices;
 /// How much this computer knows about the machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sight {
-    /// Its node reaches its peers, or has never had any.
+    /// This computer's node reaches its peers, or has never had any.
     Current,
-    /// Its node has had peers, and reaches none.
+    /// This computer's node has had peers, and reaches none.
     CutOff,
-    /// No node runs on it. One that ran earlier had peers.
+    /// No node runs on this computer. A node that ran earlier had peers.
     NoNode,
-    /// No node runs on it, and none has ever had a peer there.
+    /// No node runs on this computer, and none has ever had a peer here.
     NoMachines,
 }
 

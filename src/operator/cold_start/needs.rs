@@ -16,7 +16,7 @@ use crate::choice::{Cohort, Reason, release_meant};
 pub struct Need {
     /// The release.
     pub release: ObjectId,
-    /// Its `NAME@VERSION`.
+    /// The release's `NAME@VERSION`.
     pub label: String,
     /// The reason.
     pub why: Why,
@@ -37,17 +37,17 @@ impl Need {
 /// Why a version is needed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Why {
-    /// These machines boot it. Unlisted machines count even if nodes ignore them: one may still have a lease.
+    /// These machines boot the version. Unlisted machines count even if nodes ignore them: one may still have a lease.
     Booted(Cohort, Reason),
-    /// An operator has ordered it for one boot.
+    /// An operator has ordered the version for one boot.
     Ordered,
-    /// A rollout that is not finished may give it to a machine.
+    /// A rollout that is not finished may give the version to a machine.
     RollingOut,
-    /// It is the released version of a foreign image, which an operator can order at any time.
+    /// The version is the released version of a foreign image, which an operator can order at any time.
     Orderable,
-    /// A machine that is given its image boots it.
+    /// A machine that is given the image boots this version.
     Released,
-    /// `rollout back` returns this group to it.
+    /// `rollout back` returns this group to the version.
     WayBack(String),
     /// The last `rollout back` has left it. An operator may want to examine it, or to try it again.
     Abandoned,

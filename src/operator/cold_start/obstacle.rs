@@ -21,13 +21,13 @@ pub enum Obstacle {
     OtherCard,
     /// An operator would have to admit the machine.
     NotAdmitted,
-    /// It would get no version, for this reason.
+    /// The machine would get no version, for this reason.
     NoVersion(String),
-    /// This version of its rollout does not exist, and it would get another one.
+    /// This version of the machine's rollout does not exist, and the machine would get another one.
     VersionGone(String),
-    /// Its version cannot boot with its kernel arguments, for this reason.
+    /// The machine's version cannot boot with the machine's kernel arguments, for this reason.
     Defect(String),
-    /// It loads or reads this version now, which does not exist.
+    /// The machine loads or reads this version now, which does not exist.
     Stranded(String),
 }
 
@@ -119,13 +119,13 @@ impl Obstacle {
         matches!(self, Self::NoMembership | Self::OtherCard | Self::NotAdmitted)
     }
 
-    /// Whether it stops a reboot even if no node has to answer DHCP, as with kexec.
+    /// Whether the obstacle stops a reboot even if no node has to answer DHCP, as with kexec.
     #[must_use]
     pub fn is_about_version(&self) -> bool {
         matches!(self, Self::NoVersion(_) | Self::Defect(_))
     }
 
-    /// Whether it stops a reboot through the firmware while the other machines keep running.
+    /// Whether the obstacle stops a reboot through the firmware while the other machines keep running.
     #[must_use]
     pub fn stops_reboot(&self) -> bool {
         self.is_about_version() || matches!(self, Self::DhcpStopped | Self::NotListed)

@@ -16,14 +16,14 @@ const FILE: &str = "address.json";
 /// The network settings that a machine had last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastAddress {
-    /// The card that had them.
+    /// The card that had these settings.
     pub mac: Mac,
-    /// Its address.
+    /// The machine's address.
     pub address: Ipv4Net,
-    /// The kinds of addresses that it had.
+    /// The kinds of addresses that the machine had.
     #[serde(default)]
     pub families: Families,
-    /// Its default router.
+    /// The machine's default router.
     pub gateway: Option<Ipv4Addr>,
 }
 

@@ -19,7 +19,7 @@ pub struct Gap {
     pub what: String,
     /// The object or blob; `None` for a signed head.
     pub item: Option<Item>,
-    /// Whether it is lost. Otherwise the store may never have fetched it: no node needs every image.
+    /// Whether the item is lost. Otherwise the store may never have fetched it: no node needs every image.
     pub is_lost: bool,
 }
 

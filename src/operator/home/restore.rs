@@ -159,7 +159,7 @@ impl Drop for Restore {
     fn drop(&mut self) {
         // The next restore removes what is left.
         let _ = fs::remove_dir_all(self.staged.path());
-        // Fails unless it is empty.
+        // Removing the directory fails unless it is empty.
         if let Some(directory) = &self.created {
             let _ = fs::remove_dir(directory);
         }

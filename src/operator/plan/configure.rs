@@ -22,7 +22,7 @@ use crate::view::View;
 pub struct Request<'a> {
     /// Its files as they are signed, without the secret of the list.
     pub files: ConfigurationFiles,
-    /// What they say.
+    /// What the files say.
     pub configuration: Arc<Configuration>,
     /// Settings with the fabric's own subnet as it is to be.
     pub subnet: &'a Settings,

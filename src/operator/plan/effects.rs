@@ -23,19 +23,20 @@ const MAX_NAMES: usize = 200;
 /// What gets worse for a machine.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Change {
-    /// The configuration drops it. It would then meet this obstacle, or boot as an unlisted machine.
+    /// The configuration drops the machine. The machine would then meet this obstacle, or boot as an unlisted machine.
     Dropped(Option<Obstacle>),
-    /// It is offline, and its name gets other hardware. That is worth a word only if most machines have it.
+    /// The machine is offline, and its name gets other hardware.
+    /// This is reported only if the fabric or a group loses most of its machines.
     Replaced,
-    /// It runs, and the list gets another UUID for it. Nodes do not know which one is right.
+    /// The machine runs, and the list gets another UUID for it. Nodes do not know which one is right.
     OtherUuid,
-    /// It stays listed, and loses the membership that it has by the list.
+    /// The machine stays listed, and loses the membership that it has by the list.
     Disconnected,
-    /// It would meet this obstacle after a power failure.
+    /// The machine would meet this obstacle after a power failure.
     Obstacle(Obstacle),
-    /// It is to reboot, and would meet this obstacle.
+    /// The machine is to reboot, and would meet this obstacle.
     Reboot(Obstacle),
-    /// It could not return to this version, which is removed.
+    /// The machine could not return to this version, which is removed.
     NoWayBack(String),
 }
 

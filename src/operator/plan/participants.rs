@@ -20,17 +20,17 @@ use crate::view::View;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Absence {
-    /// It runs a foreign image, or boots one next.
+    /// The machine runs a foreign image, or boots one next.
     Foreign,
-    /// The configuration gives it another image.
+    /// The configuration gives the machine another image.
     OtherImage,
-    /// The configuration pins its version.
+    /// The configuration pins the machine's version.
     Pinned,
-    /// It is marked as in repair.
+    /// The machine is marked as in repair.
     Repair,
-    /// The configuration gives it the image, but it still runs another one.
+    /// The configuration gives the machine the image, but the machine still runs another one.
     RunsOtherImage,
-    /// It is offline, or marked as off.
+    /// The machine is offline, or marked as off.
     Off,
 }
 

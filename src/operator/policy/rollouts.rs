@@ -41,7 +41,7 @@ impl Judge<'_> {
             return Ok(());
         }
         if new.is_back() {
-            // It has the limits of the rollout that it takes back, which may be a person's.
+            // The new rollout has the limits of the one that it takes back, which may be a person's.
             return self.limits(&new, known.map_or(0, |known| known.machines.len()));
         }
         self.care(&new)?;

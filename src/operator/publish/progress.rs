@@ -5,9 +5,9 @@
 pub enum Progress {
     /// The fabric is as it was.
     Unchanged,
-    /// It has deleted the files of the versions that it removes, to make room for its heads.
+    /// The publication has deleted the files of the versions that it removes, to make room for its heads.
     Deleted,
-    /// Its heads are in force.
+    /// The publication's heads are in force.
     InForce,
 }
 

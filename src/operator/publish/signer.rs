@@ -24,15 +24,15 @@ pub(crate) fn leap(generation: u64) -> u64 {
 /// Why a head is signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Intent {
-    /// An operator decides about its name. That is refused while the name is in conflict.
+    /// An operator decides about the head's name. That is refused while the name is in conflict.
     Decide,
     /// An operator chooses between the heads that are in conflict.
     Settle,
-    /// It adapts the last decision to a change of something else. Losing it is no conflict.
+    /// The head adapts the last decision to a change of something else. Losing this head is no conflict.
     Adjust,
-    /// It says what has happened, and decides nothing. Losing it is no conflict.
+    /// The head says what has happened, and decides nothing. Losing this head is no conflict.
     Record,
-    /// As [`Self::Record`], and it starts an empty history: the heads that it replaces are no conflict either.
+    /// As [`Self::Record`], and the head starts an empty history. The heads that it replaces are no conflict either.
     Renew,
 }
 
@@ -41,7 +41,7 @@ pub enum Intent {
 pub struct Draft {
     /// The statement.
     pub head: Head,
-    /// Why it is signed.
+    /// Why the head is signed.
     pub intent: Intent,
     /// A text for people.
     pub note: String,

@@ -101,7 +101,7 @@ pub fn remove_releases(fabric: &Fabric, ids: &[ObjectId]) -> anyhow::Result<Publ
     }
     let mut done = remove_blobs(&fabric.store, &releases)?;
     if !ids.is_empty() && Retention::is_set(&fabric.heads) {
-        // Their small objects go too, and old configurations.
+        // The small objects of these releases are deleted too, and so are old configurations.
         done.removed.extend(fabric.store.gc()?.freed_blobs());
     }
     Ok(done)

@@ -8,7 +8,7 @@ use super::Plan;
 
 /// Spare releases leave the store's size divided by this number free, so that the machine can offer room as a keeper.
 const FREE_PART: u64 = 4;
-/// They also leave room for the blobs of new versions.
+/// Spare releases also leave room for the blobs of new versions.
 pub(super) const MOST_BLOBS: usize = MAX_BLOBS * 3 / 4;
 /// Versions that differ only in their kernel arguments share all blobs, but each takes one of the store's heads.
 pub(super) const MOST_SPARE: usize = 256;
@@ -67,13 +67,13 @@ pub enum Role {
 pub struct Room {
     /// The bytes that the store may have.
     pub total: u64,
-    /// The bytes that it can still take.
+    /// The bytes that the store can still take.
     pub available: u64,
-    /// The bytes that it lacks of all boot blobs in use, and of the roots that this machine may run.
+    /// The bytes that the store lacks of all boot blobs in use, and of the roots that this machine may run.
     pub missing: u64,
-    /// The number of its blobs.
+    /// The number of blobs in the store.
     pub blobs: usize,
-    /// Whether its garbage has just been collected.
+    /// Whether the store's garbage has just been collected.
     pub is_collected: bool,
 }
 
@@ -90,7 +90,7 @@ impl Room {
 pub struct Own {
     /// The release.
     pub release: ObjectId,
-    /// Its root.
+    /// The root of that release.
     pub root: BlobId,
 }
 
@@ -103,7 +103,7 @@ pub struct ReleaseFacts {
     pub is_used: bool,
     /// What the signed heads say of it.
     pub standing: Standing,
-    /// Its place among the versions of its image. Without that, it is never spare.
+    /// Its place among the versions of its image. Without that, the release is never spare.
     pub build: Option<Build>,
 }
 
@@ -144,9 +144,9 @@ pub struct RootFacts {
     pub blob: BlobId,
     /// This node's duty; `None` if the root has gone out of use since this node began to download it.
     pub duty: Option<Duty>,
-    /// How much of it the store has.
+    /// How much of the root the store has.
     pub stored: Amount,
-    /// Whether it has the files of a foreign image.
+    /// Whether the root has the files of a foreign image.
     pub is_foreign: bool,
     /// Whether the node has the boot blobs of one of its releases.
     pub has_boot_blobs: bool,
@@ -175,21 +175,21 @@ impl RootFacts {
 /// What a node does about a root that it does not run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Duty {
-    /// It downloads the root, and keeps it.
+    /// The node downloads the root, and keeps it.
     Replicate,
-    /// It downloads nothing, and keeps a whole copy: too few other nodes have the root.
+    /// The node downloads nothing, and keeps a whole copy: too few other nodes have the root.
     Retain,
-    /// It may delete its copy.
+    /// The node may delete its copy.
     Free,
 }
 
 /// How much of a blob a store has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Amount {
-    /// The store has no file for it.
+    /// The store has no file for the blob.
     Nothing,
-    /// Its download is unfinished, or it is damaged.
+    /// The download is unfinished, or the blob is damaged.
     Part,
-    /// All of it.
+    /// The store has the whole blob.
     Whole,
 }
