@@ -15,9 +15,9 @@ const DIGITS: usize = 8;
 /// What became of the build that a decision is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Meant {
-    /// It exists.
+    /// The build exists.
     Release(ObjectId),
-    /// An operator has removed it. Its name may now be that of another build.
+    /// An operator has removed the build. Its name may now be that of another build.
     Removed,
     /// Another build has its name, and this table has not received its head yet.
     NotHere,

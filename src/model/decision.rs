@@ -47,9 +47,9 @@ pub enum Decision<'a> {
     DhcpResume,
     /// An operator's key exists.
     Key {
-        /// Its public key.
+        /// The public key.
         id: &'a str,
-        /// Its name.
+        /// The key's name.
         name: &'a str,
     },
     /// This operator's key is revoked.

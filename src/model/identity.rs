@@ -96,16 +96,16 @@ impl KeepIdentity {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum KeySource {
-    /// It is random, and lost at the next boot through the firmware.
+    /// The key is random, and lost at the next boot through the firmware.
     #[default]
     Memory,
     /// The store on a disk.
     Disk,
-    /// The TPM derives it.
+    /// The TPM derives the key.
     Tpm,
     /// A UEFI variable.
     Variable,
-    /// A member hands it over, because the configuration lists the machine.
+    /// A member hands the key over, because the configuration lists the machine.
     List,
     /// The node runs on an operator's computer.
     Operator,

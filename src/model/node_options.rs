@@ -70,7 +70,7 @@ impl From<DhcpMode> for ProxyStyle {
 pub struct NodeConfig {
     /// The interface of the boot link.
     pub interface: String,
-    /// Its hardware address, `52:54:00:…`.
+    /// That interface's hardware address, `52:54:00:…`.
     pub mac: String,
     /// The node's IPv4 address, or without IPv4 its number; `None` until it has chosen one.
     pub address: Option<Ipv4Net>,

@@ -67,7 +67,7 @@ impl Kind {
         }
     }
 
-    /// Whether it lets its readers sign for a fabric.
+    /// Whether a secret of this kind lets its readers sign for a fabric.
     pub const fn signs(self) -> bool {
         matches!(self, Self::FabricKey | Self::Backup)
     }

@@ -150,7 +150,7 @@ fn describe(event: &Event) -> Option<(String, String)> {
         {
             about(stage, format!("WARNING: {reason}"))
         }
-        // Without an address, it is about another host, such as one that claims all addresses.
+        // Without an address, the event is about another host, such as one that claims all addresses.
         Event::Dhcp { stage, address: None, reason: Some(reason), .. } if stage == "foreign" => {
             about(stage, format!("WARNING: {reason}"))
         }

@@ -14,9 +14,9 @@ pub struct Values<'a> {
     pub url: &'a str,
     /// The machine's name.
     pub name: &'a str,
-    /// Its address.
+    /// The machine's address.
     pub address: &'a str,
-    /// Its `kernel-args` in the configuration.
+    /// The machine's `kernel-args` in the configuration.
     pub kernel_args: &'a str,
 }
 

@@ -11,16 +11,16 @@ use super::WAITING;
 
 /// How an agent's reason for waiting begins if the machine never was a member.
 pub const NOT_ADMITTED: &str = "this machine waits to be admitted";
-/// How it begins if the machine was revoked.
+/// How that reason begins if the machine was revoked.
 pub const REVOKED: &str = "the membership of this machine was revoked";
 const BEFORE_ID: &str = ", its id is ";
 
 /// A machine's request to be admitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// The id of its node, or the beginning of that; empty if the report was cut short.
+    /// The id of the machine's node, or the beginning of that; empty if the report was cut short.
     pub id: String,
-    /// Whether it was a member before.
+    /// Whether the machine was a member before.
     pub is_revoked: bool,
 }
 

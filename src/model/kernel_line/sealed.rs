@@ -63,7 +63,7 @@ pub fn line(release: &Release, settings: &Settings, heads: &Heads) -> String {
     let (arguments, epoch) = super::with_epoch(&appendable(&release.cmdline), heads);
     let mut line =
         format!("{ALWAYS} {RETAIN} {arguments} bootfabric.epoch={epoch} bootfabric.sealed={}", seal(release));
-    // A machine needs it before it is admitted, and can read the heads.
+    // A machine needs this setting before it is admitted and can read the heads.
     if KeepIdentity::of(heads) != KeepIdentity::default() {
         line.push_str(&format!(" {}", KeepIdentity::of(heads).argument()));
     }

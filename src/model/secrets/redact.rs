@@ -63,7 +63,7 @@ impl Redactor {
             let value = written.trim_matches(['"', ',']);
             if !is_harmless(name, value) {
                 self.add(format!("{name}={}", written.trim_end_matches(',')), format!("{name}={REMOVED}"));
-                // The kernel repeats it without its quotes.
+                // The kernel repeats the value without its quotes.
                 self.add(format!("{name}={value}"), format!("{name}={REMOVED}"));
                 self.add_value(value);
             }
