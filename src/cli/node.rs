@@ -200,7 +200,7 @@ fn leave_to_systemd(node: i32) {
     if !std::env::var("MAINPID").is_ok_and(|main| main == node.to_string()) {
         return;
     }
-    // It closes its sockets a moment before it ends.
+    // The node closes its sockets a moment before it ends.
     let deadline = Instant::now() + RESTART_TIMEOUT;
     while Instant::now() < deadline {
         if std::fs::read_link(format!("/proc/{node}/exe")).is_err() {

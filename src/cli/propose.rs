@@ -61,13 +61,13 @@ pub(super) const COMMANDS: [&str; 27] = [
 pub(super) enum Class {
     /// A policy can judge its effect.
     Plain,
-    /// It is a command for machines, which a policy supplies itself.
+    /// The option is a command for machines, which a policy supplies itself.
     Hook,
-    /// It overrides a check, or belongs to a command that no policy allows.
+    /// The option overrides a check, or belongs to a command that no policy allows.
     ForPerson,
-    /// It concerns only the proposer's own command, and stays there.
+    /// The option concerns only the proposer's own command, and stays there.
     Own,
-    /// It names files or programs of the approver's computer.
+    /// The option names files or programs of the approver's computer.
     Local,
 }
 

@@ -7,7 +7,7 @@ use node::peers::publish::Reach;
 #[derive(Debug, Clone)]
 pub(super) struct Delivery {
     pub(super) reach: Reach,
-    /// Why it reached no machine; `None` if it reached one.
+    /// Why the change reached no machine; `None` if it reached one.
     pub(super) obstacle: Option<Obstacle>,
     /// Whether this computer knows that the fabric has had other nodes.
     pub(super) knows_machines: bool,
@@ -22,7 +22,7 @@ pub(super) enum Obstacle {
     Refused(String),
     /// The node has no peers.
     Alone,
-    /// Its peers did not answer in time. They may have the change: it may even have cut them off.
+    /// The node's peers did not answer in time. They may have the change, which may even have cut them off.
     Silence,
     /// The change admits the fabric's first machines, which have not joined yet.
     Joining,

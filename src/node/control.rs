@@ -53,28 +53,28 @@ pub enum Request {
     Status,
     /// The whole fabric. The answer is a text or a [`fleet::Refusal`].
     Fleet {
-        /// What about it.
+        /// What the client wants to know about the fabric.
         query: fleet::Query,
     },
-    /// Its events from now on.
+    /// The node's events from now on.
     Events,
-    /// A change of its store.
+    /// A change of the node's store.
     Store(store::StoreRequest),
-    /// The machines that it sees: members, and those that wait to be admitted.
+    /// The machines that the node sees: members, and those that wait to be admitted.
     Members,
     /// The hardware of machines.
     Hardware {
-        /// Their hardware addresses.
+        /// The machines' hardware addresses.
         macs: Vec<String>,
     },
     /// The versions, the kernel line and the logs of a machine, without secrets.
     Diagnostics {
-        /// Its hardware address; by default this node's.
+        /// The machine's hardware address; by default this node's.
         mac: Option<Mac>,
     },
     /// The last packets of a machine's boots.
     Trace {
-        /// Its hardware address.
+        /// The machine's hardware address.
         mac: Mac,
     },
     /// The node's fabric and store.
@@ -90,7 +90,7 @@ pub enum Request {
     Rollouts,
     /// Pause a rollout, so that no further machine starts. Only in private fabrics.
     HoldRollout {
-        /// Its group.
+        /// The rollout's group.
         group: String,
         /// Whether to answer with the [`Reach`](crate::peers::publish::Reach). Commands before 0.2.0 expect `null`.
         #[serde(default)]

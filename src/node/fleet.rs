@@ -52,29 +52,30 @@ pub type Time = i64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
-    /// A step of its boot or of a rollout failed, it reboots again and again, or a read of its root waits.
+    /// A step of a boot or of a rollout failed, the machine reboots again and again, or a read of its root waits.
     Failed,
-    /// Its boot does not advance, and it reports no reason.
+    /// The machine's boot does not advance, and the machine reports no reason.
     Silent,
-    /// It ran, and its node no longer answers.
+    /// The machine ran, and its node no longer answers.
     Down,
-    /// It waits to be admitted to a private fabric.
+    /// The machine waits to be admitted to a private fabric.
     Waiting,
-    /// It runs, but a part of its configuration failed, its address differs, its node has a fault, or too few keep its image.
+    /// The machine runs, but a part of its configuration failed, its address differs, its node has a fault, or too few nodes
+    /// keep its image.
     Misconfigured,
-    /// Its boot advances.
+    /// The machine's boot advances.
     Booting,
-    /// A rollout has taken it out of service.
+    /// A rollout has taken the machine out of service.
     Upgrading,
-    /// Its system runs.
+    /// The machine's system runs.
     Running,
-    /// It has started a foreign image or its local disk, so it runs no node.
+    /// The machine has started a foreign image or its local disk, so it runs no node.
     Foreign,
-    /// An operator has switched it off, or said that it is off.
+    /// An operator has switched the machine off, or said that it is off.
     Off,
-    /// An operator has taken it out of service.
+    /// An operator has taken the machine out of service.
     Repair,
-    /// The configuration lists it, but no node has seen it.
+    /// The configuration lists the machine, but no node has seen it.
     Unseen,
     /// An operator's computer: a node that runs no image. It is not counted as a machine.
     Operator,
@@ -191,7 +192,7 @@ pub struct Machine {
     /// The kinds of its node's faults, the worst first.
     #[serde(default, skip_serializing_if = "is_default")]
     pub faults: Vec<String>,
-    /// Why it would not boot after a power failure, and the remedy. The text follows its name.
+    /// Why the machine would not boot after a power failure, and the remedy. The text follows the machine's name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cold_start: String,
 }

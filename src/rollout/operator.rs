@@ -210,7 +210,7 @@ impl Situation<'_> {
             wave: Amount::Percent(100).of(machines.len(), 0),
             max_down: max_down.of(machines.len(), 0),
             restart: RestartBy::Firmware,
-            // It tells this reboot from one that somebody else starts meanwhile.
+            // The id distinguishes this reboot from one that somebody else starts meanwhile.
             id: boots.first().copied().unwrap_or_default(),
             machines,
             ..requested

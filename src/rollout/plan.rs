@@ -37,9 +37,9 @@ pub enum Kind {
         /// Whether machines give them up again.
         is_back: bool,
     },
-    /// An operator has [withdrawn](crate::operator::withdrawal) it. It only returns its machines to service.
+    /// An operator has [withdrawn](crate::operator::withdrawal) the rollout, which now only returns its machines to service.
     Withdrawn {
-        /// Whether it was a way back.
+        /// Whether the withdrawn rollout was a way back.
         was_back: bool,
     },
 }
@@ -111,7 +111,7 @@ pub struct Summary {
     pub from: String,
     /// The version that its machines change to.
     pub to: String,
-    /// Its resume command.
+    /// The rollout's resume command.
     pub resume: String,
 }
 

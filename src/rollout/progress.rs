@@ -122,7 +122,7 @@ impl Rollout {
             _ if step.rollout != self.id => !step.is_down() && is_proven(),
             State::Restarting | State::Starting | State::Checking | State::Healthy | State::Settled => true,
             State::Failed | State::Returned | State::Unable => false,
-            // It is down anyway, so it needs no turn.
+            // The machine is down anyway, so it needs no turn.
             State::Waiting | State::Staged | State::Draining => is_proven(),
         };
         if is_new { &self.to } else { self.safe_version() }

@@ -27,7 +27,7 @@ pub struct RolloutStatus {
     /// Whether machines are left, and none of them can continue without an operator.
     #[serde(default)]
     pub blocked: bool,
-    /// Whether it waits, because two operators have changed it without knowing of each other.
+    /// Whether the rollout waits, because two operators have changed it without knowing of each other.
     #[serde(default)]
     pub in_conflict: bool,
 }
@@ -71,15 +71,15 @@ pub struct RolloutMachine {
 /// What a machine's replicated state says besides its step.
 #[derive(Debug, Clone, Default)]
 pub struct Details {
-    /// Its name.
+    /// The machine's name.
     pub name: String,
-    /// The failure that it reports about a rollout.
+    /// The failure that the machine reports about a rollout.
     pub why: String,
-    /// Why its last drain was busy.
+    /// Why the machine's last drain was busy.
     pub busy: String,
     /// The age of the state in seconds.
     pub seconds: u64,
-    /// How much of a rollout's version it has downloaded, in percent.
+    /// How much of a rollout's version the machine has downloaded, in percent.
     pub downloaded: u8,
 }
 
@@ -202,7 +202,7 @@ impl RolloutStatus {
             State::Draining | State::Restarting if machine.online => {
                 machine.seconds > u64::from(self.rollout.drain_seconds()) + patience + MAX_BOOT_SECONDS
             }
-            // It may drain first, and then prove that it is healthy.
+            // The machine may drain first, and then prove that it is healthy.
             _ if machine.is_down() => machine.seconds > 2 * patience + MAX_BOOT_SECONDS,
             State::Staged if machine.queued => false,
             State::Waiting | State::Staged if !machine.why.is_empty() && machine.seconds > patience => true,

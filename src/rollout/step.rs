@@ -60,28 +60,28 @@ impl Report {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
-    /// It has not finished its download.
+    /// The machine has not finished its download.
     #[default]
     Waiting,
-    /// It waits for its turn.
+    /// The machine waits for its turn.
     Staged,
-    /// It is being drained.
+    /// The machine is being drained.
     Draining,
-    /// It is shutting down, or waiting for an external reboot.
+    /// The machine is shutting down, or waiting for an external reboot.
     Restarting,
-    /// It has the new kernel.
+    /// The machine has the new kernel.
     Starting,
-    /// It runs the new version and is not known to be healthy.
+    /// The machine runs the new version and is not known to be healthy.
     Checking,
     /// The new version does not work here.
     Failed,
-    /// It is back on the old version.
+    /// The machine is back on the old version.
     Returned,
-    /// It cannot run the new version, and stays up.
+    /// The machine cannot run the new version, and stays up.
     Unable,
-    /// It runs the new version and is in service.
+    /// The machine runs the new version and is in service.
     Healthy,
-    /// It was healthy for the whole soak time.
+    /// The machine was healthy for the whole soak time.
     Settled,
 }
 

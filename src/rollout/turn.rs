@@ -153,7 +153,7 @@ impl Progress<'_> {
             others.proven += usize::from(is_proven);
             others.done += usize::from(is_proven || step.state.is_done() && !is_skipped);
             if is_skipped {
-                // It is about to end its drain.
+                // A skipped machine that still drains counts as down: it is about to end its drain.
                 others.down +=
                     usize::from(is_online && down_elsewhere.unwrap_or(step.state) == State::Draining);
                 continue;

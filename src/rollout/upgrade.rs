@@ -54,12 +54,12 @@ const MAX_REASON: usize = 120;
 pub struct Memory {
     /// The step that the machine publishes.
     pub step: Step,
-    /// The failure that it publishes; empty if there is none.
+    /// The failure that the machine publishes; empty if there is none.
     pub why: String,
-    /// Why its last drain was busy, until another one ends. That is no failure.
+    /// Why the machine's last drain was busy, until another one ends. That is no failure.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub busy: String,
-    /// What did not work when its turn began; `None` if that is not known, or no check needs it.
+    /// What did not work when the machine's turn began; `None` if that is not known, or no check needs it.
     #[serde(default)]
     pub baseline: Option<Baseline>,
     /// Whether the machine has booted since it was drained.
@@ -85,7 +85,7 @@ impl Memory {
         }
     }
 
-    /// Whether it is the machine's turn, and it waits because of a [`LastCopy`].
+    /// Whether the machine has its turn, and waits because of a [`LastCopy`].
     #[must_use]
     pub fn waits_for_copy(&self) -> bool {
         self.step.state == State::Staged && self.why.starts_with(LAST_COPY)
@@ -497,7 +497,7 @@ impl Upgrade {
         if rollout.can_return() {
             self.enter(State::Failed, why)
         } else if rollout.is_reboot() && rollout.action != Action::Finished {
-            // It stays drained. Nothing that it could boot would be better.
+            // The machine stays drained. Nothing that it could boot would be better.
             self.retry_later(why);
             Break(Next::Sleep(self.pause_until))
         } else {

@@ -1,7 +1,7 @@
-//! A rollout as it is signed, and as JSON has it.
+//! The signed format of a rollout, and its JSON form.
 //!
-//! The format has no field for the [`Kind`]. Each kind is written so that nodes and commands of all releases keep it, and
-//! do the right thing without knowing it:
+//! The format has no field for the [`Kind`]. Each kind is written so that nodes and commands of all releases preserve the
+//! kind, and do the right thing without knowing that kind:
 //!
 //! | kind | written as | because |
 //! |---|---|---|

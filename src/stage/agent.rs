@@ -119,7 +119,7 @@ impl Agent {
         for _ in 0..MAX_READS {
             match running.stdout.read(&mut buffer) {
                 Ok(0) => {
-                    // It has closed its output. Without events it is of no use.
+                    // The agent has closed its output. Without events, the agent is of no use.
                     self.kill();
                     break;
                 }
@@ -169,7 +169,7 @@ impl Agent {
     /// Kills the agent. It is restarted like any agent that died.
     pub(crate) fn kill(&self) {
         if let Some(running) = &self.running {
-            // It may have ended already.
+            // The agent may have ended already.
             let _ = kill(running.pid, Signal::SIGKILL);
         }
     }
@@ -179,7 +179,7 @@ impl Agent {
         self.due = None;
         if let Some(running) = &self.running {
             self.ending = true;
-            // It may have ended already.
+            // The agent may have ended already.
             let _ = kill(running.pid, Signal::SIGTERM);
         }
     }

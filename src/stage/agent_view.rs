@@ -45,11 +45,11 @@ pub(crate) struct Failure {
 /// The agent waits to be admitted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Waiting {
-    /// Why the fabric refuses it.
+    /// Why the fabric refuses the agent.
     pub(crate) reason: String,
     /// What an administrator can do.
     pub(crate) remedy: String,
-    /// When it said so last.
+    /// When the agent last reported that it waits.
     pub(crate) at: Duration,
 }
 

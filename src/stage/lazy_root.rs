@@ -54,7 +54,7 @@ pub(crate) fn prepare(boot: &mut Boot) -> anyhow::Result<()> {
 
 /// Starts the reader, and sets up the devices for `blob`, of which `held` bytes are here.
 pub(crate) fn attach(boot: &mut Boot, blob: Blob, held: u64) -> Result<LazyRoot, PhaseError> {
-    // It may be built into the kernel. If it is missing, connecting fails.
+    // The module may be built into the kernel. If it is missing, connecting fails.
     let _ = boot.modules()?.load(nbd::MODULE);
     let files = files();
     let device = LoopDevice::free(&mut |pause| boot.idle(pause))?;
@@ -77,7 +77,7 @@ pub(crate) fn attach(boot: &mut Boot, blob: Blob, held: u64) -> Result<LazyRoot,
 
 /// Starts the reader, and waits until it runs: opening the device would else wait for ever.
 fn start_reader(socket: UnixStream) -> anyhow::Result<()> {
-    // No `wait` for it: PID 1 reaps all children.
+    // No `wait` for the reader: PID 1 reaps all children.
     let reader = reader_command(Path::new(STATE)).stdin(OwnedFd::from(socket)).stdout(Stdio::piped()).spawn();
     let mut output = reader.context("cannot start the reader")?.stdout.context("the reader has no output")?;
     ensure!(output.read(&mut [0])? == 1, "the reader has ended; `dmesg` says why");

@@ -24,7 +24,7 @@ pub(crate) fn is_current(root: &Path) -> bool {
         let opened = RootDir::open(root).ok()?;
         let mut cache = Vec::new();
         opened.file("/etc/ld.so.cache").ok()?.read_to_end(&mut cache).ok()?;
-        // Its strings end with a zero byte. The first one follows binary data.
+        // The cache's strings end with a zero byte. The first one follows binary data.
         let paths = cache
             .split(|byte| *byte == 0)
             .filter_map(|text| text.get(text.iter().position(|byte| *byte == b'/')?..));

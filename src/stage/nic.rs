@@ -74,7 +74,7 @@ fn read(path: &Path) -> Option<Nic> {
         name: path.file_name()?.to_str()?.to_owned(),
         index: LinkIndex(field("ifindex")?.parse().ok()?),
         mac: field("address")?.parse().ok().filter(|mac: &Mac| mac.is_unicast())?,
-        // Reading it fails (EINVAL) while the interface is down.
+        // Reading `carrier` fails (EINVAL) while the interface is down.
         carrier: field("carrier").is_some_and(|carrier| carrier == "1"),
     })
 }

@@ -96,7 +96,7 @@ pub(crate) fn mount(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
     if kind != RootKind::Overlay {
         return Ok("the agent unpacks the root".to_owned());
     }
-    // It stays open until it is mounted.
+    // The loop device must stay open until it is mounted.
     let complete;
     let (blob, device, coming) = match &boot.lazy {
         Some(lazy) => (lazy.blob.clone(), &lazy.device, lazy.coming),

@@ -37,14 +37,14 @@ pub(crate) fn is_pending() -> bool {
 /// Kills the processes that systemd has spared, and unmounts the filesystems that it has passed on.
 /// Returns what the new `/run` needs from the old one.
 pub(crate) fn end_previous() -> anyhow::Result<Records> {
-    // It fails if there are none.
+    // `kill` fails if there are no processes.
     let _ = kill(Pid::from_raw(-1), Signal::SIGKILL);
     let records = Records::read(Path::new("/"));
     unmount(&["/dev", "/proc", "/sys", "/run"])?;
     Ok(records)
 }
 
-/// Resets the network, and frees the memory of the previous system. Makes what it has prepared the state directory.
+/// Resets the network, and frees the memory of the previous system. What that system has prepared becomes the state directory.
 ///
 /// The kernel's filesystems and `/run` must be mounted.
 pub(crate) fn take_over(boot: &mut Boot, records: &Records) -> anyhow::Result<()> {

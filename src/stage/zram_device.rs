@@ -95,7 +95,7 @@ pub(crate) fn free_all() -> bool {
     let names = fs::read_dir("/sys/block").into_iter().flatten().flatten().map(|entry| entry.file_name());
     let numbers = names.filter_map(|name| name.to_str()?.strip_prefix("zram")?.parse::<u32>().ok());
     let free = |number: &u32| match number {
-        // The driver makes it when it is loaded, and images expect it.
+        // The driver creates zram0 when the module is loaded, and images expect that device.
         0 => fs::write("/sys/block/zram0/reset", "1"),
         _ => fs::write(Path::new(CONTROL).join("hot_remove"), number.to_string()),
     };

@@ -21,9 +21,9 @@ use super::restarts::{self, Restart};
 pub(super) struct Effects {
     /// What machines boot next.
     versions: Vec<Effect>,
-    /// Their hardware addresses.
+    /// The machines' hardware addresses.
     hardware: Vec<Effect>,
-    /// Their fixed addresses.
+    /// The machines' fixed addresses.
     addresses: Vec<Effect>,
     /// The machines that get another secret, a new one, or lose one.
     secrets: Vec<String>,
@@ -35,7 +35,7 @@ pub(super) struct Effects {
 #[derive(Debug, Serialize)]
 struct Effect {
     machines: Vec<String>,
-    /// Whether it also changes for the machines that the configuration does not list.
+    /// Whether the same change applies to the machines that the configuration does not list.
     unlisted: bool,
     old: Vec<String>,
     new: Vec<String>,

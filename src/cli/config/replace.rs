@@ -265,7 +265,7 @@ fn move_membership(
         }
     }
     if let Some(node) = running.filter(|_| holder(&name) != running) {
-        // It was admitted by the list, or before it had this name.
+        // The new machine was admitted by the list, or before it had this name.
         if let Some(earlier) = fabric.heads.name_of(node) {
             changes.insert(earlier, None);
         }

@@ -124,7 +124,7 @@ struct Stored<'a> {
 #[derive(Clone)]
 enum Content {
     Root(SharedImage, Os),
-    /// Its root is not here, so a skeleton stands in for it.
+    /// The image's root is not here, so a skeleton stands in for the root.
     Unknown,
     Foreign,
 }

@@ -67,7 +67,7 @@ enum State {
     Booting,
     Failed,
     Offline,
-    /// It has a later configuration, which is not active yet.
+    /// The machine has a later configuration, which is not active yet.
     InWaves,
 }
 

@@ -56,7 +56,7 @@ pub(super) fn add(document: &mut Document, target: &TargetArgs, explanation: &Ex
         let what = if log.crash { "crash" } else { "failed boot" };
         document.add(&format!("{name}: log of its {what}"), &log.lines.join("\n"));
     }
-    // The version that it runs, else the one that it would boot.
+    // The version that the machine runs, else the one that it would boot.
     let running = machine.image.split_once(' ').map(|(image, version)| format!("{image}@{version}"));
     let next = explanation.boots.as_ref().map(|boots| boots.image.clone());
     if let Some(image) = running.or(next).filter(|image| image.contains('@') && !image.starts_with('-')) {

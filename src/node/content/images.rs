@@ -204,7 +204,7 @@ impl Images {
                 version: known.release.version.clone(),
             });
         } else if self.options.role.is_operator() {
-            // Its own release may change while machines still boot this one.
+            // This node's own release may change while machines still boot the release `known`.
             self.held.update(|held| {
                 held.entry(known.id).or_insert_with(|| known.clone());
             });

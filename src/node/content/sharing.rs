@@ -45,7 +45,7 @@ impl Task for Sharing {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        // After a restart it continues without a request.
+        // After a restart the task continues without a request.
         let mut needs_request = self.share.get().is_none();
         loop {
             if needs_request && self.begin.recv().await.is_none() {

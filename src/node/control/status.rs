@@ -31,13 +31,13 @@ pub struct Status {
     pub name: String,
     /// The interface of the boot link.
     pub interface: String,
-    /// Its hardware address.
+    /// The node's hardware address.
     pub mac: String,
-    /// Its address.
+    /// The node's address.
     pub address: Option<Ipv4Addr>,
     /// Version of the program.
     pub version: String,
-    /// Whether it boots others.
+    /// Whether the node boots others.
     pub serves_boot: bool,
     /// Whether the fabric is private.
     #[serde(default)]
@@ -111,7 +111,7 @@ pub struct MachineStatus {
     /// How far it has booted: `dhcp`, `loader`, `script`, `kernel`, `first-stage`, `node`, `running`, `foreign`; `waiting` until a
     /// private fabric admits it; empty if it was not seen yet.
     pub stage: String,
-    /// What keeps it from booting: `STAGE: REASON`; empty if nothing does.
+    /// What keeps the machine from booting: `STAGE: REASON`; empty if nothing does.
     pub failure: String,
     /// Whether its node is online.
     pub online: bool,

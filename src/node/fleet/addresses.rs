@@ -81,7 +81,7 @@ pub struct Difference {
     pub observed: Option<Ipv4Addr>,
     /// The other host that has the fixed address; empty if none is known.
     pub holder: String,
-    /// Why it differs.
+    /// Why the actual address differs from the fixed one.
     pub reason: Reason,
     /// The addresses and the holder, for people.
     pub detail: String,
@@ -129,7 +129,7 @@ pub(crate) fn differences(
         let holder = match &host.seen {
             Some((_, address)) if *address == configured => continue,
             Some(_) => machine.map(|it| describe(it)).or(leased.get(&configured).map(ToString::to_string)),
-            // Without its hardware address, a lease may be its own.
+            // The host's hardware address is unknown, so a lease of the address may be the host's own.
             None => match machine.filter(|it| it.name != name) {
                 Some(machine) => Some(describe(machine)),
                 None => continue,

@@ -17,11 +17,11 @@ const NAMES: usize = 60;
 pub struct Unbootable {
     /// The kind of the obstacle.
     pub obstacle: ObstacleKind,
-    /// Their names as ranges, shortened if necessary. It is `machines` if the fabric has none yet.
+    /// Their names as ranges, shortened if necessary. The text is `machines` if the fabric has none yet.
     pub names: String,
-    /// Their number.
+    /// How many machines there are.
     pub count: usize,
-    /// What would happen to them, and the remedy. It follows the names.
+    /// What would happen to the machines, and the remedy. The text follows the names.
     pub note: String,
 }
 

@@ -23,20 +23,20 @@ pub struct Explanation {
     pub machine: Machine,
     /// What is missing or wrong, as a word for scripts; empty if nothing is.
     pub gap: String,
-    /// How far it came.
+    /// How far the machine came.
     pub reached: String,
-    /// When it came that far; `None` if no node has seen it.
+    /// When the machine came that far; `None` if no node has seen it.
     pub reached_at: Option<Time>,
     /// The likely causes, the most likely first. For a boot that advances: those to check if it stops.
     pub causes: Vec<Cause>,
     /// Commands that help.
     pub commands: Vec<Command>,
-    /// The nodes that sent the most of its root, each with its part in percent.
+    /// The nodes that sent the most of the machine's root, each with its part in percent.
     pub sources: Vec<(String, u8)>,
-    /// The log of its last failed boot, if it has not run since; else that of the crash before this boot.
+    /// The log of the machine's last failed boot, if the machine has not run since; else that of the crash before this boot.
     #[serde(default)]
     pub log: Option<Log>,
-    /// What it boots next; `None` if there is nothing, or that is not known.
+    /// What the machine boots next; `None` if there is nothing, or that is not known.
     #[serde(default)]
     pub boots: Option<Boots>,
 }
@@ -44,9 +44,9 @@ pub struct Explanation {
 /// The messages of the kernel and the first stage until a failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Log {
-    /// When it failed.
+    /// When the machine failed.
     pub at: Time,
-    /// Whether its kernel crashed. Otherwise a phase of the first stage failed.
+    /// Whether the machine's kernel crashed. Otherwise a phase of the first stage failed.
     #[serde(default)]
     pub crash: bool,
     /// The messages, oldest first.

@@ -181,7 +181,7 @@ pub struct MachineFacts {
     pub is_image_lost: bool,
     /// Generation of the settings applied to its system; 0 if none.
     pub configured: u64,
-    /// How far it has applied them.
+    /// How far the machine has applied those settings.
     pub config: ConfigProgress,
     /// Whether a change of its configuration waits for a reboot.
     pub needs_reboot: bool,

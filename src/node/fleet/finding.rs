@@ -30,24 +30,24 @@ const JUST_BOOTED: u64 = 120;
 /// The step of a boot that did not follow the last one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Gap {
-    /// A node had no address for it, or refused the one that it requested.
+    /// A node had no address for the machine, or refused the one that the machine requested.
     Address,
-    /// It got an offer, and sent no REQUEST.
+    /// The machine got an offer, and sent no REQUEST.
     Request,
-    /// It got a boot file's name from a proxy, and its address from another server, if at all.
+    /// The machine got a boot file's name from a proxy, and its address from another server, if at all.
     Proxy,
-    /// Another DHCP server gave it a boot file too, and it has loaded none from a node.
+    /// Another DHCP server gave the machine a boot file too, and the machine has loaded none from a node.
     OtherFile,
     Loader,
     Script,
     Kernel,
-    /// It has the kernel, but not the file of the first stage.
+    /// The machine has the kernel, but not the file of the first stage.
     FirstStageFile,
-    /// It has both, and the first stage has not reached the network.
+    /// The machine has the kernel and the file of the first stage, but the first stage has not reached the network.
     FirstStage,
-    /// Its first stage has reported, and its node has not joined.
+    /// The machine's first stage has reported, and its node has not joined.
     Node,
-    /// Its node has joined, and its init has not started.
+    /// The machine's node has joined, and its init has not started.
     Root,
 }
 
@@ -56,7 +56,7 @@ pub(super) enum Gap {
 pub(super) enum Pace {
     Advancing,
     Silent,
-    /// It makes steps, but begins again before its node joins.
+    /// The machine makes steps, but begins again before its node joins.
     Looping,
 }
 
@@ -66,29 +66,29 @@ pub(super) enum Finding<'a> {
     Operator,
     Unseen,
     Down,
-    /// An operator's mark explains why it is not in service.
+    /// An operator's mark explains why the machine is not in service.
     Marked(&'a Mark),
     Running {
         is_applying: bool,
     },
-    /// It has started a foreign image, or has one and was not seen.
+    /// The machine has started a foreign image, or has one and was not seen.
     Foreign,
     Misconfigured,
-    /// It runs on another address than its fixed one.
+    /// The machine runs on another address than its fixed one.
     OtherAddress(&'a Difference),
-    /// Its system has started several times within a short time.
+    /// The machine's system has started several times within a short time.
     Rebooting,
     /// A read waits for a part of the root that is not on the machine.
     RootMissing,
-    /// It only caches its root, and too few nodes keep all of it.
+    /// The machine only caches its root, and too few nodes keep the whole root.
     FewHolders,
-    /// A neighbour cannot reach it. It is a machine that runs, or an operator's computer.
+    /// A neighbour cannot reach the machine, which is a running machine or an operator's computer.
     Unreachable {
         obstacle: &'a Obstacle,
         detail: &'a str,
         is_operator: bool,
     },
-    /// Its node has a fault. It is a machine that runs, or an operator's computer.
+    /// The node of a running machine or of an operator's computer has a fault.
     Sick {
         symptom: &'a Symptom,
         is_operator: bool,
@@ -99,7 +99,7 @@ pub(super) enum Finding<'a> {
         is_revoked: bool,
     },
     Booting(Gap, Pace),
-    /// Its image has no release for its architecture.
+    /// The machine's image has no release for its architecture.
     OtherArch,
     /// A stage before the first stage has failed, or a phase of it.
     Failed(&'a Failure),
@@ -335,7 +335,7 @@ impl<'a> Finding<'a> {
         }
     }
 
-    /// Whether it is unknown when this state began. It began at some time before the machine's last report.
+    /// Whether the time at which this state began is unknown. The state began at some time before the machine's last report.
     pub(super) fn has_no_beginning(&self) -> bool {
         matches!(self, Self::Running { .. } | Self::Misconfigured | Self::OtherAddress(_) | Self::Operator)
     }

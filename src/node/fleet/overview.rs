@@ -90,9 +90,9 @@ pub struct Problem {
     pub note: String,
     /// Their names as ranges, shortened if necessary.
     pub names: String,
-    /// Their number.
+    /// How many machines there are.
     pub count: usize,
-    /// When it happened to the first of them; `None` if that is not known.
+    /// When the problem began for the first of the machines; `None` if that is not known.
     pub since: Option<Time>,
     /// The id of one of them.
     pub machine: String,

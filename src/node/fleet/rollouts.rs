@@ -15,11 +15,11 @@ const MAX_NEXT: usize = 5;
 pub enum RolloutState {
     /// Machines take their turns.
     Running,
-    /// A person has paused it.
+    /// A person has paused the rollout.
     Paused,
-    /// It does not continue until a person acts.
+    /// The rollout does not continue until a person acts.
     Stuck,
-    /// No machine is left, and nobody has finished it yet.
+    /// No machine is left, and nobody has finished the rollout yet.
     Done,
 }
 

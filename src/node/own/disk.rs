@@ -32,11 +32,11 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
 /// What is known about the running version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Proof {
-    /// It is on trial, has failed, or reaches no other node.
+    /// The version is on trial or has failed, or the machine is down or reaches no other node.
     Nothing,
     /// The machine is in service.
     InService,
-    /// It has passed the checks of a rollout.
+    /// The version has passed the checks of a rollout.
     Healthy,
 }
 

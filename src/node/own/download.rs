@@ -269,7 +269,7 @@ impl Download {
             return self.without_root(release).await;
         }
         let is_stored = self.fetcher.store.blob(&root.blob).is_some();
-        // Its memory was checked before the system took its own, and most of it is still to be downloaded.
+        // For a mounted root, memory was checked before the system took its share. Most of the root is still to be downloaded.
         let is_mounted = options.role.continues() && LazyFiles::of(&options.state).is_mounted();
         let plan =
             RootPlan::new(options, release.root_mode, is_dropped(&options.state, &root.blob), is_stored);

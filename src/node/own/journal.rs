@@ -95,7 +95,7 @@ async fn send_until_error(server: &str, state: &Path, mut works: impl FnMut()) -
         Err(_) => "--boot".to_owned(),
     };
     let mut journal = unpin_child(&mut Command::new("journalctl"))
-        // Without `--all` it leaves out messages of more than 4 KB.
+        // Without `--all`, journalctl leaves out messages of more than 4 KB.
         .args(["--follow", "--no-tail", "--output=json", "--all", FIELDS, &from])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

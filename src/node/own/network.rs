@@ -73,10 +73,10 @@ pub(crate) enum Standing {
     Unconfirmed {
         /// The nodes that answered before the change.
         witnesses: Vec<SocketAddr>,
-        /// The MTU before it, if that was smaller.
+        /// The MTU before the change, if that MTU was smaller.
         smaller_mtu: Option<u32>,
     },
-    /// They were not set, because a node of release 0.4.0 has undone them.
+    /// The interfaces were not set, because a node of release 0.4.0 has undone them.
     Refused { lost_large_packets: bool },
 }
 
@@ -210,7 +210,7 @@ impl Network {
                 problems.extend(refused);
                 state.trial = Some(Trial { is_set: true, ..trial });
             }
-            // Its steps are already reverted.
+            // The steps of the failed change are already reverted.
             Err(error) => {
                 problems.push(format!("network: {error:#}"));
                 state.trial = unconfirmed;
@@ -247,7 +247,7 @@ impl Network {
         let next = trial.next.clone();
         spawn_change(move || half.restore(&next)).await?;
         if state.links != trial.before {
-            // It was a correction, and the change before it is still unconfirmed.
+            // The reverted change was a correction, and the change before it is still unconfirmed.
             state.trial = Some(Trial { is_set: true, next: state.links.clone(), ..trial });
         }
         state.write(&self.options.state)
@@ -268,7 +268,7 @@ impl Network {
         let files = LazyFiles::of(&self.options.state);
         let mut followed = Holding::default();
         while files.is_arriving() {
-            // Without its address the machine would never get the rest.
+            // Without its address, the machine would never get the rest of the root.
             if self.lease.get() != followed {
                 followed = self.lease.get();
                 self.follow_lease().await;

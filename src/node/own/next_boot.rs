@@ -114,7 +114,7 @@ impl NextBoot {
         kexec::load(&kernel, &initramfs, &self.line)
     }
 
-    /// Returns what its first stage gets. `key` is the file of the node's key.
+    /// Returns what the first stage of this release gets. `key` is the file of the node's key.
     pub(super) fn carried<'a>(&'a self, key: &'a Path, step: Option<&'a [u8]>) -> Carried<'a> {
         Carried {
             root: self.root.as_ref().map(|root| root.path.as_path()),

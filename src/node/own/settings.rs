@@ -60,7 +60,7 @@ impl OwnSettings {
         }
     }
 
-    /// Whether it is known which settings this machine wants, and they are here.
+    /// Whether the node knows which settings this machine wants, and has those settings.
     fn is_certain(&self) -> bool {
         let Some(active) = self.catalog.settings.get() else { return false };
         let may_have_turn = |waves: &Rollout| {

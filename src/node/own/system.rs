@@ -62,7 +62,7 @@ const BOOTED_FOR: &str = "booted-for-address";
 pub(crate) const METRICS: &str = "metrics";
 /// Exists while a change needs a reboot, following Debian's convention.
 pub(super) const REBOOT_REQUIRED: &str = "/run/reboot-required";
-/// Its content. A file with different content belongs to another program.
+/// The content of `REBOOT_REQUIRED`. A file with different content belongs to another program.
 const REBOOT_TEXT: &str =
     "*** System restart required: the configuration starts this machine differently ***\n";
 

@@ -351,7 +351,7 @@ fn version_in(assignment: Option<&Assignment>, runs: &KnownRelease) -> String {
         let has_rebooted = own_boot().is_some_and(|boot| !boots.contains(&boot));
         if has_rebooted { rollout.to.clone() } else { rollout.from.clone() }
     } else if rollout.is_config() {
-        // Its generations must not be taken for a version of the image.
+        // The rollout's generations must not be taken for a version of the image.
         "a configuration".to_owned()
     } else if *target == Some(runs.id) {
         rollout.to.clone()

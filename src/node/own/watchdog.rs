@@ -29,7 +29,7 @@ const NO_WAY_OUT: &str = "/sys/class/watchdog/watchdog0/nowayout";
 /// Programs of images that use the watchdog themselves.
 const OTHERS: [&str; 4] =
     ["/usr/sbin/sbd", "/usr/sbin/watchdog", "/usr/sbin/watchdogd", "/usr/sbin/wd_keepalive"];
-/// How often it is fed.
+/// How often the watchdog is fed.
 const FEED: Duration = Duration::from_secs(5);
 /// Shortest and longest timeout, in seconds. Some hardware supports at most ten minutes.
 const LEAST: u32 = 60;
@@ -115,7 +115,7 @@ impl Task for TrialWatchdog {
                 (None, _) => None,
             };
             tokio::select! {
-                // Also if it has not started: its driver may load late.
+                // Also if the watchdog has not started: its driver may load late.
                 () = sleep(FEED), if trial.is_some() => {}
                 () = any_change([&mut self.release, &mut self.step, &mut self.rollouts]) => {}
             }

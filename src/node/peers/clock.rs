@@ -85,7 +85,7 @@ impl Task for Clock {
         let mut known = None;
         loop {
             let was_set = self.sleep_unless_set(pause).await;
-            // Alone, it has nothing to compare, and the first members must not wait for the longest pause.
+            // A node that is alone has nothing to compare, and the first members must not wait for the longest pause.
             if known.is_none() {
                 self.members.until(|members| !members.is_empty()).await;
             }

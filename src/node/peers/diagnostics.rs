@@ -1,6 +1,6 @@
 //! Collects what a bug report needs from other nodes: the logs of a machine, and the packets of its boot.
 //!
-//! None of it is replicated. The node that wants it requests it, and each node removes secrets before it answers.
+//! None of this data is replicated. A node requests the data when needed, and each node removes secrets before it answers.
 
 pub(crate) mod journal;
 mod own;

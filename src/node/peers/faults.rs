@@ -29,9 +29,9 @@ type Value = (Vec<Vec<u8>>, Vec<[u8; 6]>, Option<FilesSummary>);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Report {
     pub(crate) faults: Vec<Fault>,
-    /// The revoked machines that ask it for admission. They cannot write a record themselves.
+    /// The revoked machines that ask the node for admission. They cannot write a record themselves.
     pub(crate) revoked: Vec<Mac>,
-    /// Its `up --files`.
+    /// The node's `up --files`.
     pub(crate) files: Option<FilesSummary>,
 }
 

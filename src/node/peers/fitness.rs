@@ -63,7 +63,8 @@ impl Task for FitnessCheck {
             let harm = Harm::of(symptoms.iter().map(|symptom| symptom.kind));
             let is_sick = harm != Harm::None;
             let others = if is_sick { self.others().await } else { Vec::new() };
-            // Without peers it learns of no change. `connected` and `faults` change with this.
+            // A node that has withdrawn for its twin has no peers, so it learns of no change in the fabric.
+            // `connected` and `faults` change with `twin`, and wake this task.
             let has_withdrawn = self.twin.get().is_some_and(|twin| twin.stays);
             let standing = if has_withdrawn {
                 Standing::Silent

@@ -34,13 +34,13 @@ const FIRST_EDITION: u32 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
-    /// It has.
+    /// The machine has reported its hardware.
     Reported,
-    /// Its node is of a release that cannot.
+    /// The machine's node is of a release that cannot report hardware.
     TooOld,
-    /// Its node is not online.
+    /// The machine's node is not online.
     Offline,
-    /// Its node gave no valid answer.
+    /// The machine's node gave no valid answer.
     Failed,
 }
 
@@ -49,11 +49,11 @@ pub enum State {
 pub struct Report {
     /// The machine's hardware address.
     pub mac: String,
-    /// Whether it has answered.
+    /// Whether the machine has answered.
     pub state: State,
-    /// Why it has not, and what to do; empty if it has.
+    /// Why the machine has not answered, and what to do; empty if it has answered.
     pub problem: String,
-    /// Its hardware. All texts are safe to print.
+    /// The machine's hardware. All texts are safe to print.
     pub hardware: Option<Hardware>,
 }
 

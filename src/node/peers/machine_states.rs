@@ -58,7 +58,7 @@ pub(crate) struct MachineState {
     pub(crate) config: ConfigProgress,
     /// Whether a change of its configuration waits for a reboot.
     pub(crate) needs_reboot: bool,
-    /// Its progress in a rollout.
+    /// The machine's progress in a rollout.
     pub(crate) step: Step,
     pub(crate) boot: Attempt,
     pub(crate) fetched: Fetched,
@@ -70,7 +70,7 @@ pub(crate) struct MachineState {
     pub(crate) baseline: Option<Baseline>,
     /// How much of that rollout's version has arrived, in percent, while it downloads.
     pub(crate) downloaded: u8,
-    /// Why its last drain in that rollout was busy.
+    /// Why the machine's last drain in that rollout was busy.
     pub(crate) busy: String,
 }
 

@@ -39,11 +39,11 @@ const POLL: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Contact {
-    /// Its peers answer, and its store has what they have.
+    /// The node's peers answer, and the node's store has what they have.
     Current,
-    /// It has never seen another node.
+    /// The node has never seen another node.
     First,
-    /// It has had peers. None answers, or what they have has not arrived.
+    /// The node has had peers. None answers, or what they have has not arrived.
     CutOff,
 }
 

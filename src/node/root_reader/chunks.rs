@@ -69,7 +69,7 @@ struct Local {
 /// The reads that have waited for long.
 #[derive(Default)]
 struct Waits {
-    /// Their number, by the first byte that they lack.
+    /// How many reads wait, by the first byte that they lack.
     by_offset: BTreeMap<u64, usize>,
     printed: Option<Instant>,
     /// When a missing chunk last arrived.
@@ -91,7 +91,7 @@ impl Chunks {
             cache: Cache::open(&files, limit),
             recent: VecDeque::new(),
             read,
-            // The agent removes it when the boot is over.
+            // The agent removes this file when the boot is over.
             reads: File::options().append(true).open(files.reads_file()).ok(),
         };
         let _ = files.set_waiting(None);
@@ -215,7 +215,7 @@ impl Chunks {
                 self.waits.lock().delivered = Some(Instant::now());
                 return data;
             }
-            // On a slow link it may just wait for its turn.
+            // On a slow link, this read may just be waiting for its turn.
             let others_arrive = self.waits.lock().delivered.is_some_and(|at| at.elapsed() < REPORT_AFTER);
             if others_arrive && began.elapsed() < REPEAT {
                 continue;
@@ -276,7 +276,7 @@ impl Drop for Wait<'_> {
 
 impl Waits {
     fn publish(&self, files: &LazyFiles) {
-        // The console says it too.
+        // An error is ignored, because the console reports a waiting read too.
         let _ = files.set_waiting(self.by_offset.keys().next().map(|&offset| Waiting { offset }));
     }
 }

@@ -1,8 +1,8 @@
 //! Serves boot files from the store to firmware, which can neither verify them nor request a part again.
 //!
-//! Each piece is read and verified just before it is sent, so a disk that damages a kernel never makes a machine boot
-//! it: the node [repairs](crate::content::repair) the blob while the client waits, as it does for chunks that have not
-//! arrived yet. The client waits for the store's signal, but not longer than [`STALL`].
+//! Each piece is read and verified just before it is sent, so a machine never boots a kernel that a disk has damaged.
+//! The node [repairs](crate::content::repair) the blob while the client waits. The client also waits for chunks that have not
+//! arrived yet. It waits for the store's signal, but not longer than [`STALL`].
 
 use std::ops::Range;
 use std::sync::Arc;

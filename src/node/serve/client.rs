@@ -61,7 +61,7 @@ pub(super) struct Machine {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum KnownBy {
     Query,
-    /// It has its address from this fabric.
+    /// The client has its address from this fabric.
     Lease,
     ArpTable,
     Nothing,

@@ -12,9 +12,9 @@ const ARP_TABLE: &str = "/proc/net/arp";
 
 /// What this node knows of the machine at an address.
 pub(super) enum Host {
-    /// It has its address from this fabric.
+    /// The machine has its address from this fabric.
     Leased(LeasedClient),
-    /// It has no lease, as beside another DHCP server, but is in the ARP table.
+    /// The machine has no lease, as beside another DHCP server, but is in the ARP table.
     Neighbour(Mac),
     Unknown,
 }

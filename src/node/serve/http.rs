@@ -128,7 +128,7 @@ impl HttpService {
         // The operator may return to an earlier port.
         let is_over = |(listener, at): &mut (Listener, Instant)| *at <= now || listener.at.port() == port;
         for (listener, _) in self.earlier.extract_if(.., is_over) {
-            // Its running transfers go on.
+            // The listener's running transfers continue.
             listener.stop.cancel();
         }
         // Lets the servers close their sockets.

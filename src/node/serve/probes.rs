@@ -2,7 +2,7 @@
 
 /// How the names of such files begin: those of iPXE, of shim, and GRUB's for one machine or one network.
 const STARTS: [&str; 4] = ["autoexec.ipxe", "revocations", "shim_certificate", "grub.cfg-"];
-/// How they end: GRUB's lists, translations and fonts.
+/// How the names of such files end: GRUB's lists, translations and fonts.
 const ENDS: [&str; 4] = [".lst", ".mo", ".gmo", ".pf2"];
 /// Whole names: those of GRUB, Anaconda and cloud-init.
 const NAMES: [&str; 8] = [

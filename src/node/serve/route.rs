@@ -109,7 +109,7 @@ pub(crate) enum Page {
 pub(crate) enum View {
     /// The page.
     Document,
-    /// Its data.
+    /// The page's data.
     Json,
     /// The summary of `bootfabric status`.
     Text,

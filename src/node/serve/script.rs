@@ -64,7 +64,7 @@ const LONG_LINE: usize = 1900;
 pub(crate) struct Script<'a> {
     /// The release to boot.
     pub release: ObjectId,
-    /// Its architecture.
+    /// The release's architecture.
     pub arch: Arch,
     /// Epoch of the signed heads. The machine boots no others until its own heads have reached it.
     pub epoch: u64,
@@ -72,9 +72,9 @@ pub(crate) struct Script<'a> {
     pub title: String,
     /// Kernel arguments of the release.
     pub cmdline: &'a str,
-    /// Version of its kernel.
+    /// Version of the release's kernel.
     pub kernel_version: &'a str,
-    /// Whether it has a shim.
+    /// Whether the release has a shim.
     pub has_shim: bool,
     /// Kernel arguments of the configuration for this machine.
     pub more_args: &'a str,

@@ -23,7 +23,7 @@ const TFTP_PORT: u16 = 69;
 const WITH_SWARM_SOCKETS: u32 = 17;
 /// How many other ports a node tries for its swarm. Nearly always the first one is free.
 const OTHER_PORTS: usize = 64;
-/// Where it looks for them: above the ports that Linux gives to outgoing connections.
+/// Where a node looks for those other ports: above the ports that Linux gives to outgoing connections.
 const SPARE_PORTS: std::ops::Range<u16> = 61_000..65_000;
 
 /// The purpose of a socket.

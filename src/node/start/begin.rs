@@ -79,7 +79,7 @@ impl Startup {
             let address = network.base.families.main(network.base.address.addr());
             let has_address = std::net::UdpSocket::bind((address, 0)).is_ok();
             if self.role.configures_system() && !(has_address && interface::has_link(network.interface())) {
-                // Its card may have returned while no node ran, and none can start without the address.
+                // The network card may have returned while no node ran, and no node can start without the address.
                 network.repair(&mut Attempts::default(), Duration::ZERO, false)?;
                 network.write(&self.config.state)?;
             }
@@ -91,7 +91,7 @@ impl Startup {
             }
         } else if interface::hardware_address(&self.config.interface).is_ok_and(|mac| mac == self.config.mac)
         {
-            // It stays. A bridge or a VLAN has the same hardware address as the interface below it.
+            // The interface stays the same. A bridge or a VLAN has the same hardware address as the interface below it.
         } else if let Some(name) = interface::by_hardware_address(&self.config.mac)? {
             self.config.interface = name;
         }

@@ -48,9 +48,9 @@ const POLL: Duration = Duration::from_millis(200);
 pub(crate) struct Handover {
     /// The node's configuration.
     pub config: NodeConfig,
-    /// Its secret key: the successor is the same node.
+    /// The node's secret key: the successor is the same node.
     pub key: Vec<u8>,
-    /// The leases it knows, encoded as they are replicated.
+    /// The leases the node knows, encoded as they are replicated.
     pub leases: Vec<u8>,
     /// The purpose of each socket, in the order in which they follow.
     pub sockets: Vec<SocketRole>,

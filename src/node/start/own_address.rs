@@ -36,7 +36,7 @@ const MAX_TRIES: usize = 16;
 const LINK_POLL: Duration = Duration::from_millis(50);
 const QUIET_WAIT: Duration = Duration::from_secs(2);
 
-/// An address for the node, and why the interface needs it; `None` if it has it.
+/// An address for the node, and why the address must be added; `None` if the interface has it already.
 type Chosen = (Ipv4Net, Option<String>);
 
 /// The address that a node has chosen.

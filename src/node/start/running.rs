@@ -60,9 +60,9 @@ const MAX_FIRST_PEERS: usize = 16;
 /// What the process does after the node has stopped.
 #[derive(Debug)]
 pub enum Ended {
-    /// It exits.
+    /// The process exits.
     Exit,
-    /// It executes `program`, which takes the node back from the temporary successor.
+    /// The process executes `program`, which takes the node back from the temporary successor.
     Execute {
         /// The program.
         program: std::path::PathBuf,
@@ -303,7 +303,7 @@ impl Node {
     async fn move_to(self, address: Ipv4Net) -> Startup {
         let families = self.options.families;
         let mut startup = self.stop_for_new_addresses(families, Duration::ZERO).await;
-        // Its leases were granted from the old address. The other nodes send those that still hold.
+        // The node's leases were granted from the old address. The other nodes send those that still hold.
         startup.leases.clear();
         let config = &mut startup.config;
         drop(AddedAddress::of(config));
@@ -338,7 +338,7 @@ impl Node {
         let mut sockets = std::mem::take(&mut self.sockets).into_handover();
         sockets.retain(|(role, _)| role.is_for_boot() || *role == SocketRole::Control);
         let mut startup = self.into_startup(leases, sockets);
-        // The nodes that it has started with may be long gone.
+        // The peers that this node started with may be long gone.
         let present = members.iter().filter_map(|Member { info }| match families {
             Families::Ipv6(_) => Some(info.ipv6?.address.into()),
             Families::Ipv4 | Families::Both(_) => Some(info.main_address()),

@@ -21,19 +21,19 @@ pub enum BootStage {
     /// The machine has no boot file yet.
     #[default]
     Dhcp,
-    /// It loads its loader.
+    /// The machine loads its loader.
     Loader,
-    /// It loads the boot script.
+    /// The machine loads the boot script.
     Script,
-    /// It loads its kernel.
+    /// The machine loads its kernel.
     Kernel,
-    /// It loads or runs its first stage.
+    /// The machine loads or runs its first stage.
     FirstStage,
-    /// Its node has joined the swarm.
+    /// The machine's node has joined the swarm.
     Node,
-    /// Its own init has started.
+    /// The machine's own init has started.
     Running,
-    /// It has started a foreign image, or its local disk.
+    /// The machine has started a foreign image, or its local disk.
     Foreign,
 }
 
@@ -127,7 +127,7 @@ pub(crate) struct Boot {
     pub(crate) address: Option<Ipv4Addr>,
     /// Its last step, for people: a DHCP message, a stage, or a failure.
     pub(crate) step: String,
-    /// Whether it has loaded a kernel. If so, the next DISCOVER from its firmware starts a new boot.
+    /// Whether the machine has loaded a kernel. If so, the next DISCOVER from its firmware starts a new boot.
     pub(crate) has_kernel: bool,
     pub(crate) bytes: u64,
     pub(crate) began: Instant,
@@ -142,19 +142,19 @@ pub(crate) struct BootProgress {
     pub(crate) stage: BootStage,
     /// `None` if the stage says it all.
     pub(crate) last: Option<LastStep>,
-    /// The DHCP class of its firmware or loader; empty if another node has answered it.
+    /// The DHCP class of the machine's firmware or loader; empty if another node has answered it.
     pub(crate) class: String,
-    /// Its architecture, if a DHCP class has revealed it.
+    /// The machine's architecture, if a DHCP class has revealed it.
     pub(crate) arch: Option<Arch>,
-    /// Why it is stuck.
+    /// Why the machine is stuck.
     pub(crate) failure: Option<Failure>,
     /// Whether this boot has shown that earlier failures are over.
     pub(crate) ends_failures: bool,
-    /// The release that it loads.
+    /// The release that the machine loads.
     pub(crate) release: Option<ObjectId>,
-    /// Whether its firmware has begun a boot, and has no kernel yet.
+    /// Whether the machine's firmware has begun a boot, and has no kernel yet.
     pub(crate) is_firmware: bool,
-    /// The last file that it has requested in vain; empty if there is none.
+    /// The last file that the machine has requested in vain; empty if there is none.
     pub(crate) missing: String,
     /// What another DHCP server has named in its latest exchange, unless it has loaded a file from this node since.
     pub(crate) other_file: Option<OtherFile>,

@@ -46,16 +46,16 @@ pub enum Obstacle {
         /// The UDP ports.
         udp: Vec<u16>,
     },
-    /// It is in the same subnet and has other peers, but does not answer ARP.
+    /// The neighbour is in the same subnet and has other peers, but does not answer ARP.
     Isolation,
     /// Small packets arrive, but none of this size.
     Mtu(u32),
-    /// Another server answers on this port, which is that of its HTTP service.
+    /// Another server answers on this port, which is that of the neighbour's HTTP service.
     PortTaken(u16),
 }
 
 impl Obstacle {
-    /// Whether it stops a machine that boots from the neighbour. Firmware uses no large packets.
+    /// Whether the obstacle stops a machine that boots from the neighbour. Firmware uses no large packets.
     pub(crate) fn stops_boots(&self) -> bool {
         self.kind().is_some()
     }

@@ -9,17 +9,17 @@ use super::{Fault, Writer};
 pub(crate) enum FaultSource {
     /// The node cannot store the boot blobs of an image in use.
     Room,
-    /// Its store has or had damaged chunks.
+    /// The node's store has or had damaged chunks.
     Damage,
-    /// It sends too slowly.
+    /// The node sends too slowly.
     Speed,
-    /// Another node has its hardware address or its key.
+    /// Another node has this node's hardware address or key.
     Clones,
-    /// Its clock is far from those of most other nodes.
+    /// The node's clock is far from those of most other nodes.
     Clock,
     /// A health check fails outside of a rollout.
     Health,
-    /// A server has refused the lease of its address, or has let the lease end.
+    /// A server has refused the lease of the node's address, or has let the lease end.
     Lease,
 }
 

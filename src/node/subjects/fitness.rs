@@ -47,68 +47,68 @@ impl Fitness {
 /// Something that a node has found wrong with itself. Nodes send it to each other: add variants at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Fault {
-    /// Its store has no room for the boot blobs of an image in use.
+    /// The node's store has no room for the boot blobs of an image in use.
     StoreFull,
-    /// It has too little free memory for them.
+    /// The node has too little free memory for those boot blobs.
     NoMemory,
-    /// Chunks in its store are damaged, and no node has sent good ones yet.
+    /// Chunks in the node's store are damaged, and no node has sent good ones yet.
     Damaged {
         /// How many.
         chunks: u32,
     },
-    /// It has lately replaced damaged chunks.
+    /// The node has lately replaced damaged chunks.
     Repaired {
         /// How many.
         chunks: u32,
     },
-    /// It sends much more slowly than other nodes.
+    /// The node sends much more slowly than other nodes.
     Slow {
-        /// The rate that it has measured.
+        /// The rate that the node has measured.
         bytes_per_second: u64,
     },
-    /// Another running node has its hardware address.
+    /// Another running node has this node's hardware address.
     SameMac {
         /// The address of that node.
         other: Ipv4Addr,
     },
-    /// Another running node has its node key.
+    /// Another running node has this node's key.
     SameKey {
         /// The address of that node.
         other: Ipv4Addr,
     },
-    /// A node of another fabric answers DHCP on its switch.
+    /// A node of another fabric answers DHCP on this node's switch.
     OtherFabric {
         /// The address of that node.
         server: Ipv4Addr,
     },
-    /// A health check of its machine fails.
+    /// A health check of the node's machine fails.
     HealthCheck {
-        /// The name of its file.
+        /// The name of the check's file.
         check: String,
-        /// The last line of its output, or another reason.
+        /// The last line of the check's output, or another reason.
         line: String,
     },
-    /// Its clock is far from those of most other nodes.
+    /// The node's clock is far from those of most other nodes.
     Clock {
-        /// By how much it is ahead; negative if it is behind.
+        /// By how much the clock is ahead; negative if it is behind.
         seconds: i64,
     },
-    /// A DHCP server refuses its address.
+    /// A DHCP server refuses the node's address.
     LeaseRefused {
         /// That server.
         server: Ipv4Addr,
     },
-    /// The lease of its address has ended, and no server answers.
+    /// The lease of the node's address has ended, and no server answers.
     LeaseEnded {
         /// The server that had granted it.
         server: Ipv4Addr,
     },
-    /// A device on its switch answers ARP for every address.
+    /// A device on the node's switch answers ARP for every address.
     ProxyArp {
-        /// Its hardware address.
+        /// The device's hardware address.
         device: [u8; 6],
     },
-    /// The site's DHCP server has not given it a lease since its start.
+    /// The site's DHCP server has not given the node a lease since the node started.
     NoLease,
 }
 
@@ -163,35 +163,35 @@ impl Fault {
 pub enum FaultKind {
     /// An operator has revoked the node, and it still runs.
     Revoked,
-    /// A neighbour cannot reach its ports.
+    /// A neighbour cannot reach the node's ports.
     Blocked,
-    /// Another server answers on its HTTP port.
+    /// Another server answers on the node's HTTP port.
     PortTaken,
-    /// Another running node has its node key.
+    /// Another running node has this node's key.
     SameKey,
-    /// Another running node has its hardware address.
+    /// Another running node has this node's hardware address.
     SameMac,
-    /// Its store has no room for the boot blobs of an image in use.
+    /// The node's store has no room for the boot blobs of an image in use.
     StoreFull,
-    /// It has too little free memory for them.
+    /// The node has too little free memory for those boot blobs.
     NoMemory,
-    /// Its store has damaged chunks.
+    /// The node's store has damaged chunks.
     Damaged,
-    /// It sends much more slowly than other nodes.
+    /// The node sends much more slowly than other nodes.
     Slow,
-    /// A health check of its machine fails.
+    /// A health check of the node's machine fails.
     HealthCheck,
-    /// It uses its address without a lease.
+    /// The node uses its address without a lease.
     Lease,
-    /// Its clock is far from those of most other nodes.
+    /// The node's clock is far from those of most other nodes.
     Clock,
-    /// Another fabric answers DHCP on its switch.
+    /// Another fabric answers DHCP on this node's switch.
     OtherFabric,
-    /// A device on its switch answers ARP for every address.
+    /// A device on the node's switch answers ARP for every address.
     ProxyArp,
-    /// Machines get other files from its `up --files` than from other nodes.
+    /// Machines get other files from the node's `up --files` than from other nodes.
     FilesDiffer,
-    /// It has lately replaced damaged chunks.
+    /// The node has lately replaced damaged chunks.
     Repaired,
 }
 
@@ -259,9 +259,9 @@ impl FaultKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Harm {
     None,
-    /// They boot late, or its script sends them to other nodes.
+    /// The machines boot late, or the node's script sends them to other nodes.
     Impaired,
-    /// They do not get its script.
+    /// The machines do not get the node's script.
     Unreachable,
 }
 

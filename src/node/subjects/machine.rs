@@ -85,9 +85,9 @@ pub(crate) struct Cards {
 pub(crate) struct Offer {
     /// The release that this node runs.
     pub(crate) release: Option<ObjectId>,
-    /// How much it has of the root of that release.
+    /// How much this node has of the root of that release.
     pub(crate) own_root: OwnRoot,
-    /// Memory for roots that it does not run.
+    /// Memory for roots that this node does not run.
     pub(crate) spare_mib: u32,
 }
 
@@ -128,10 +128,10 @@ impl Wanted {
 /// Whether a machine has applied its configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ConfigProgress {
-    /// It has nothing left to do.
+    /// The machine has nothing left to do.
     #[default]
     Done,
-    /// Nothing has failed, and it waits for this step.
+    /// Nothing has failed, and the machine waits for this step.
     Waits(String),
     /// This is the first thing that has failed.
     Failed(String),
@@ -165,15 +165,15 @@ impl ConfigProgress {
 pub(crate) struct OwnStep {
     /// `None` until the machine knows its step.
     pub(crate) step: Option<Step>,
-    /// The failure that it reports; empty if there is none.
+    /// The failure that the machine reports; empty if there is none.
     pub(crate) why: String,
-    /// Why its last drain was busy.
+    /// Why the machine's last drain was busy.
     pub(crate) busy: String,
-    /// Whether it is the machine's turn, and it waits until another node has a root that it holds.
+    /// Whether the machine has its turn, and waits until another node has a root that the machine holds.
     pub(crate) waits_for_copy: bool,
-    /// What did not work when its turn began.
+    /// What did not work when the machine's turn began.
     pub(crate) baseline: Option<Baseline>,
-    /// How much of the new version has arrived, in percent, while it downloads.
+    /// How much of the new version has arrived, in percent, while the machine downloads it.
     pub(crate) downloaded: u8,
 }
 

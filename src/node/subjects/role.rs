@@ -10,13 +10,13 @@ use model::node_options::NodeConfig;
 pub(crate) enum Origin {
     /// An operator ran `up`, and sees its errors.
     Operator,
-    /// The first stage of a bare machine started it.
+    /// The first stage of a bare machine started the node.
     FirstStage,
-    /// It continues the work of another process.
+    /// The node continues the work of another process.
     Successor,
-    /// It serves during `node upgrade`, until the upgraded process takes over again.
+    /// The node serves during `node upgrade`, until the upgraded process takes over again.
     StandIn,
-    /// It starts again in the same process: its successor has failed, or it has other addresses now.
+    /// The node starts again in the same process: its successor has failed, or it has other addresses now.
     Resumed,
 }
 
@@ -32,9 +32,9 @@ enum Storage {
 /// Who decides about the system of the machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ownership {
-    /// The fabric booted it.
+    /// The fabric booted the machine.
     Fabric,
-    /// It is an operator's computer, which the node never changes.
+    /// The machine is an operator's computer, which the node never changes.
     Operator,
 }
 

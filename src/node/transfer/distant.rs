@@ -113,7 +113,7 @@ impl Distant {
         let is_near = holdings.iter().any(|holding| holding.chunks == blob.index().count());
         let follows = holdings.iter().any(|holding| holding.fetches && holding.peer < self.swarm.node());
         if is_near && priority == Priority::Prefetch {
-            // It may only be waiting for more urgent downloads.
+            // The prefetch may only be waiting for more urgent downloads.
             u32::MAX
         } else if is_near || follows {
             PATIENT_WINDOWS

@@ -32,9 +32,9 @@ pub(crate) enum Outcome {
     /// The node works, but lacks the chunk or is busy.
     Declined,
     Failed,
-    /// It has sent a wrong chunk, but not again after it was asked to check it.
+    /// The node has sent a wrong chunk, but not again after a request to check the chunk.
     Damaged,
-    /// It has sent a wrong chunk twice.
+    /// The node has sent a wrong chunk twice.
     WrongBytes,
     /// Another node has answered the same request sooner.
     Outrun,

@@ -236,7 +236,7 @@ impl World {
         let is_proven = waves.is_proven(&self.views[me].reports());
         assert!(*trial == Trial::Over || is_proven, "the canary m{me} does not wait for its trial");
         let wanted = self.arguments(&waves.to);
-        // It may have needed that reboot before its turn.
+        // The machine may have needed that reboot before its turn.
         let is_old_need = self.signed.iter().any(|it| it.id != waves.id);
         assert!(self.arguments(kernel) == wanted || is_old_need, "m{me} is checked before its reboot");
     }

@@ -29,7 +29,7 @@ pub(super) enum Quality {
     /// A configuration of this quality cuts its machine off instead.
     Hangs,
     Unhealthy,
-    /// It is healthy for a moment after each boot.
+    /// A machine with this version is healthy for a moment after each boot.
     Relapses,
 }
 

@@ -25,11 +25,11 @@ const CUT_OFF: &str = "the change has cut it off from the other nodes";
 /// What a machine remembers about its configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Configuration {
-    /// What it applies in place of the active settings.
+    /// What the machine applies in place of the active settings.
     proposal: Option<Proposal>,
-    /// What needed a reboot before its turn. That is no reason for one now.
+    /// What needed a reboot before the machine's turn. That is no reason for one now.
     pending_reboot: Option<u32>,
-    /// Whether it has changed its settings since it booted. So no change reboots it twice.
+    /// Whether the machine has changed its settings since it booted. So no change reboots the machine twice.
     may_reboot: bool,
 }
 

@@ -123,10 +123,10 @@ pub type Outcome = Result<(), Failure>;
 /// What the driver does until the next poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Next {
-    /// It runs this task, or lets it continue.
+    /// The driver runs this task, or lets the task continue.
     Run(Task),
-    /// It runs nothing, and polls again at this time.
+    /// The driver runs nothing, and polls again at this time.
     Sleep(Duration),
-    /// It runs nothing.
+    /// The driver runs nothing.
     Idle,
 }

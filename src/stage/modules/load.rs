@@ -99,7 +99,7 @@ impl Modules {
         print_through_kernel(&format!(
             "warning: the module {name} refused `{parameters}`, and was loaded without parameters"
         ));
-        // The node reports it in `config status`. The console has the warning in any case.
+        // The node reports the refusal in `config status`. The console has the warning in any case.
         let list = File::options().create(true).append(true).open(rules::REFUSED);
         let _ = list.and_then(|mut list| writeln!(list, "{name}"));
         Ok(())

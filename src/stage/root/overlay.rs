@@ -51,7 +51,7 @@ pub(super) fn mount(boot: &mut Boot, memory: u64) -> anyhow::Result<String> {
 /// Checks that the writable layer can be on compressed memory.
 fn check_zram(boot: &mut Boot, size: u64) -> anyhow::Result<()> {
     ensure!(size >= Empty::Xfs.min_size(), "{} MiB are too small for {}", size >> 20, Empty::Xfs.name());
-    // Its sectors cannot be as large as every page.
+    // The sectors of xfs cannot be as large as every page size.
     ensure!(linux::memory::page_size() == Empty::Xfs.block_size(), "xfs on zram needs pages of 4 KiB");
     zram::load_drivers(boot, Empty::Xfs)
 }

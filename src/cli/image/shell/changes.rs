@@ -29,7 +29,7 @@ impl Unsaved {
         let create = || {
             fs::create_dir_all(&parent)?;
             let directory = WorkDir::create(&parent, "")?;
-            // It may get setuid programs.
+            // The directory may get setuid programs.
             fs::set_permissions(directory.path(), PermissionsExt::from_mode(0o700))?;
             fs::write(directory.path().join(BASE), format!("{}\n{}", base.full_label(), base.id))?;
             std::io::Result::Ok(Self { directory })

@@ -69,10 +69,11 @@ pub(crate) struct Stored {
     pub(crate) held: u64,
 }
 
-/// Returns the room that a node offers, in MiB: a power of two, so that it seldom changes.
+/// Returns the room that a node offers, in MiB: a power of two, so that the offer seldom changes.
 ///
-/// Its store can take `free` more bytes. What it has of the `roots` counts as free, so that keeping a root does not disqualify
-/// it. It offers less than any root that it cannot store, and nothing if a root that it has is too large for it.
+/// The node's store can take `free` more bytes. What the node has of the `roots` counts as free, so that keeping a root does
+/// not disqualify the node. The offer is less than any root that the node cannot store. It is zero if the node has a whole
+/// root that is larger than the offer.
 pub(crate) fn offer_mib(free: u64, roots: &[Stored]) -> u32 {
     let held: u64 = roots.iter().map(|root| root.held).sum();
     let mut offer = free.saturating_add(held) / OFFERED_PART;

@@ -23,12 +23,12 @@ pub enum Query {
     },
     /// The [explanation](crate::fleet::explain::Explanation) of one machine.
     Machine {
-        /// Its name, hardware address or IP address.
+        /// The machine's name, hardware address or IP address.
         name: String,
     },
     /// The hardware of one machine, which the node asks that machine for.
     Hardware {
-        /// Its hardware address.
+        /// The machine's hardware address.
         mac: Mac,
     },
     /// The summary as text.

@@ -15,7 +15,7 @@ const LISTS: [&str; 4] = ["peers", "machines", "leases", "boots"];
 /// The addresses of one host in a status.
 #[derive(Debug, Clone, Copy, Deserialize)]
 pub struct Addresses {
-    /// Its number, if that is known.
+    /// The host's number, if that is known.
     #[serde(rename = "address")]
     pub number: Option<Ipv4Addr>,
     /// Its IPv6 address, if it has one.

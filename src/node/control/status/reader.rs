@@ -364,7 +364,7 @@ impl StatusReader {
     }
 }
 
-/// Returns what its state says about a machine.
+/// Returns what a machine's state says about the machine.
 fn facts(known: &KnownState) -> MachineFacts {
     let state = known.state.clone();
     let uptime = state.run.uptime(known.age).filter(|_| state.is_running() && !state.run.has_ended);

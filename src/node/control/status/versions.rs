@@ -17,7 +17,7 @@ pub struct Versions {
     /// The node that answered.
     #[serde(flatten)]
     pub own: NodeVersion,
-    /// Its peers, in the order of the status.
+    /// That node's peers, in the order of the status.
     pub peers: Vec<NodeVersion>,
 }
 

@@ -33,7 +33,7 @@ pub(super) struct Supply<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Coverage {
     All,
-    /// Its program does not report the roots that it keeps.
+    /// The node's program does not report which roots the node keeps.
     Unknown,
     Part,
 }

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::subjects::{Link, Reader};
 
-/// How long it waits after a change of an interface, so that a link that flaps causes few requests.
+/// How long the node waits after a change of an interface, so that a link that flaps causes few requests.
 const SETTLE: Duration = Duration::from_secs(1);
 
 /// The interface, and how often its link has dropped or returned.

@@ -13,11 +13,11 @@ pub(super) struct Situation<'a> {
     pub(super) configuration: Option<&'a Configuration>,
     /// The machine's name in the configuration.
     pub(super) listed_as: Option<&'a str>,
-    /// Its host name if it is not listed.
+    /// The machine's host name if the configuration does not list the machine.
     pub(super) provisional_name: &'a str,
     pub(super) address: Ipv4Addr,
     pub(super) holding: &'a Holding,
-    /// The offer of the server that its node has yielded to.
+    /// The offer of the server that the machine's node has yielded to.
     pub(super) offer: Option<ServerOffer>,
 }
 

@@ -35,7 +35,7 @@ impl Network {
         // After a takeover the site's MTU stays until the next boot, as the neighbours' does.
         let Some(lease) = holding.site_lease().filter(|_| !holding.is_withdrawn) else { return Ok(()) };
         let mtu = lease.terms.mtu.map(u32::from);
-        // Without the settings it is not known whether they name an MTU.
+        // The settings may name an MTU, so the node must have them first.
         let Some(settings) = self.settings.get() else { return Ok(()) };
         let mut state = self.state()?;
         if state.base.mtu == mtu || state.trial.is_some() {

@@ -34,7 +34,7 @@ struct Module {
     /// Whether it was loaded before the configuration was known.
     is_early: bool,
     is_built_in: bool,
-    /// Whether it refused them.
+    /// Whether the module refused its parameters.
     refused: bool,
 }
 

@@ -162,7 +162,7 @@ impl Tasks {
             };
             let has_room = fits && self.options.root_cache(release.root_mode).is_none();
             if !is_here && !has_room {
-                // It downloads the root from its neighbours when it boots.
+                // The machine downloads the root from its neighbours when it boots.
                 return Ok(());
             }
             if !is_here {

@@ -27,7 +27,7 @@ use crate::subjects::{Options, Reader, Services};
 const AGENT_LOG: &str = "agent.log";
 /// What follows the time in each message of the first stage.
 const FIRST_STAGE: &str = "] bootfabric: ";
-/// Its last message before it starts init.
+/// The first stage's last message before it starts init.
 const HAND_OVER: &str = "] bootfabric: handing over to ";
 /// The time of the kernel's first messages.
 const LOG_START: &str = "[    0.000000]";

@@ -123,7 +123,7 @@ struct Reporter<'a> {
     report: &'a Report,
     /// Whether it is in this node's subnet.
     is_near: bool,
-    /// Whether its id is lower. Of two nodes that report the same, that one continues.
+    /// Whether its id is lower than this node's. Of two nodes that report the same, the one with the lower id continues.
     is_first: bool,
 }
 

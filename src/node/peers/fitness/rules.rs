@@ -10,9 +10,9 @@ use crate::subjects::{Harm, WITNESSES};
 /// What a node knows about its membership.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Membership {
-    /// Whether its signed heads admit it. An open fabric admits every node.
+    /// Whether the signed heads that the node has admit the node. An open fabric admits every node.
     pub(super) is_admitted: bool,
-    /// How many members have refused it since one accepted it.
+    /// How many members have refused the node since a member last accepted it.
     pub(super) refusals: usize,
     pub(super) has_peers: bool,
 }

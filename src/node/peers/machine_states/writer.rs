@@ -52,7 +52,7 @@ pub(crate) struct StateWriter {
     pub(crate) contradicted: Reader<Revision>,
     pub(crate) faults: Reader<Faults>,
     pub(crate) states: Topic<States>,
-    /// It outlasts a restart, which would otherwise write old boots over the current states of their machines.
+    /// Outlasts a restart of the task, which would otherwise write old boots over the current states of their machines.
     pub(crate) reported: Reported,
     pub(crate) started: Instant,
 }

@@ -43,9 +43,9 @@ pub(super) fn targets<'a>(
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Passed,
-    /// It answers in some way, so it lives.
+    /// The tested machine answers in some way, so it is alive.
     Failed(Obstacle),
-    /// It does not answer at all. This is the obstacle, unless it has died.
+    /// The tested machine does not answer at all. This is the obstacle, unless the machine has died.
     Silent(Obstacle),
 }
 

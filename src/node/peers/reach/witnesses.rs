@@ -33,7 +33,7 @@ pub(crate) struct Verdict {
     pub(super) target: NodeId,
     /// `None` if a suspect has passed the test.
     pub(super) obstacle: Option<Obstacle>,
-    /// Whether it can only confirm another verdict. A router may filter what a second witness in another subnet sends.
+    /// Whether this verdict can only confirm another one. A router may filter what a second witness in another subnet sends.
     pub(super) only_confirms: bool,
 }
 
@@ -177,7 +177,7 @@ pub(super) fn between(ring: &[Ipv4Addr], tester: Ipv4Addr, target: Ipv4Addr) -> 
 /// Whether a node begins to test a suspect, if `rank` nodes come before it and the suspicion has lasted for `age`.
 pub(super) fn is_asked(suspicion: &Suspicion, rank: usize, is_near: bool, age: Duration) -> bool {
     let can_test = match &suspicion.obstacle {
-        // It takes no node out of service.
+        // This obstacle takes no node out of service.
         Obstacle::Mtu(_) => false,
         // TFTP and ARP do not cross a router.
         Obstacle::Isolation => is_near,

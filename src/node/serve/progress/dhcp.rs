@@ -19,9 +19,9 @@ const SCRIPT_DHCP: Duration = Duration::from_secs(20);
 /// What kind of client a machine is at present.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Class {
-    /// This node has seen its packet.
+    /// This node has seen the machine's packet.
     Seen(ClientClass),
-    /// It got its address from another node.
+    /// The machine got its address from another node.
     Elsewhere,
 }
 
