@@ -130,9 +130,9 @@ pub struct SwarmConfig {
 /// Why a node cannot be a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Incompatibility {
-    /// It belongs to another fabric.
+    /// The node belongs to another fabric.
     OtherFabric(FabricTag),
-    /// It belongs to this fabric but supports other protocol versions.
+    /// The node belongs to this fabric but supports other protocol versions.
     OtherProtocol(ProtocolRange),
 }
 

@@ -153,7 +153,7 @@ impl Namespace {
         wait_progress(&format!("the processes in {} to end", self.name), KILL_WAIT, || {
             let inside = self.pids()?;
             for &pid in &inside {
-                // Fails only when it has ended meanwhile.
+                // Fails only when the process has ended meanwhile.
                 let _ = kill(pid, Signal::SIGKILL);
             }
             Ok(if inside.is_empty() {

@@ -292,7 +292,7 @@ impl Port {
 
     /// Deletes the cable, if it still exists.
     pub(crate) fn unplug(&self) -> Result<()> {
-        // Its sockets would keep the namespace alive.
+        // The relay's sockets would keep the namespace alive.
         let relay = self.0.relay.lock().take();
         if relay.is_some() && self.switch_namespace().exists() {
             let [near, _] = self.relay_interfaces();

@@ -10,11 +10,11 @@ const POLL: Duration = Duration::from_millis(25);
 /// Result of one check of a condition.
 #[derive(Debug)]
 pub enum Progress<T> {
-    /// It is true.
+    /// The condition is true.
     Done(T),
     /// Not yet. The text describes the state, for the error after a timeout.
     Pending(String),
-    /// It cannot become true any more. The text gives the reason.
+    /// The condition cannot become true any more. The text gives the reason.
     Hopeless(String),
 }
 

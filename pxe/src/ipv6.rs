@@ -23,16 +23,16 @@ pub struct Prefix(Ipv6Addr);
 /// The text is not the prefix of a subnet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadPrefix {
-    /// It is no IPv6 address with a length.
+    /// The text is not an IPv6 address with a length.
     #[error("an IPv6 prefix with its length is expected, like fd77::/64")]
     Format,
-    /// It has another length.
+    /// The prefix length is not 64.
     #[error("firmware needs a prefix of 64 bits: choose a /64, like {0}")]
     Length(Prefix),
-    /// It names one host.
+    /// The text names one host.
     #[error("this is the address of one host: write its prefix, {0}")]
     Host(Prefix),
-    /// It is link-local, multicast or reserved.
+    /// The prefix is link-local, multicast or reserved.
     #[error("machines cannot have addresses there: choose a global or a unique local prefix, like fd77::/64")]
     Kind,
 }

@@ -14,7 +14,7 @@ const MAX_OUTPUT: usize = 1 << 20;
 
 /// What a program has done.
 pub(crate) struct Output {
-    /// Its exit status; `None` after a signal.
+    /// The program's exit status; `None` after a signal.
     pub(crate) code: Option<i32>,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
@@ -32,7 +32,7 @@ pub(crate) fn run(mut command: Command, input: &str, timeout: Duration) -> Resul
     }
     let outputs = read(&mut child, Instant::now() + timeout);
     if outputs.is_err() {
-        // It may have ended meanwhile.
+        // The program may have ended meanwhile.
         let _ = child.kill();
     }
     let code = child.wait().map_err(local)?.code();

@@ -15,39 +15,39 @@ pub enum Failure {
     /// The configuration gives the machine no BMC.
     #[error("no BMC: set bmc.address in the configuration")]
     NoBmc,
-    /// The operator has stored no password for it.
+    /// The operator has stored no password for the BMC.
     #[error("no password: store one with `bootfabric bmc password`")]
     NoPassword,
-    /// It is off, out of reach, or hangs.
+    /// The BMC is off, out of reach, or hangs.
     #[error("the BMC does not answer ({0}): check its cable, bmc.address and bmc.protocol, or reset the BMC")]
     NoAnswer(String),
-    /// It has no kind of TLS that curl accepts.
+    /// The BMC has no kind of TLS that curl accepts.
     #[error(
         "the TLS handshake failed ({0}): check bmc.port; if the BMC is old, update its firmware, or set bmc.protocol = \"ipmi\""
     )]
     Handshake(String),
-    /// It refused the user or the password.
+    /// The BMC refused the user or the password.
     #[error(
         "wrong user or password, not retried: check bmc.user, or store another with `bootfabric bmc password`"
     )]
     Login,
-    /// Its TLS key is not the pinned one.
+    /// The BMC's TLS key is not the pinned one.
     #[error(
         "the certificate has changed, so no password was sent: if you replaced or reset the BMC, run `bootfabric bmc trust`"
     )]
     KeyChanged,
-    /// Its TLS key is not the one in the configuration.
+    /// The BMC's TLS key is not the one in the configuration.
     #[error(
         "the certificate does not match bmc.fingerprint, so no password was sent: correct or remove that field"
     )]
     WrongFingerprint,
-    /// It has refused the request, or cannot do it.
+    /// The BMC has refused the request, or cannot do it.
     #[error("{0}")]
     Refused(String),
     /// A file or a program of this computer failed.
     #[error("{0}")]
     Local(String),
-    /// It takes no boot settings while the firmware runs.
+    /// The BMC takes no boot settings while the firmware runs.
     #[error("the BMC refuses a network boot while the firmware starts: use `bootfabric power cycle`")]
     InFirmware,
     /// A cycle failed halfway.

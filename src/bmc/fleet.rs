@@ -150,7 +150,7 @@ pub fn each<T: Send>(names: &[String], limit: usize, work: &(dyn Fn(&str) -> T +
     };
     std::thread::scope(|scope| {
         for _ in 1..limit.min(names.len()) {
-            // With fewer threads it only takes longer.
+            // If a thread cannot be started, the work only takes longer.
             let _ = std::thread::Builder::new().spawn_scoped(scope, worker);
         }
         worker();

@@ -86,7 +86,7 @@ impl Https for TrustedBmc<'_> {
     }
 
     fn remember(&mut self, path: &str) {
-        // Without it, the next command only takes longer.
+        // If the path cannot be stored, the next command only takes longer.
         let _ = self.vault.set_system(self.transport.bmc, &self.fingerprint, path);
     }
 

@@ -15,7 +15,7 @@ const PLACEHOLDERS: [&str; 2] =
 /// What a BMC says about the link of a port. If it describes a port twice, the greater value counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Link {
-    /// It does not say, or the port is disabled, virtual or not Ethernet.
+    /// The BMC does not say, or the port is disabled, virtual or not Ethernet.
     Unknown,
     /// The port has a link, and can boot.
     Up,
@@ -26,9 +26,9 @@ pub enum Link {
 /// What a BMC knows about its machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hardware {
-    /// Its network ports, each with its link.
+    /// The machine's network ports, each with its link.
     pub cards: SortedMap<Mac, Link>,
-    /// Its UUID in lowercase, as the BMC spells it.
+    /// The machine's UUID in lowercase, as the BMC spells it.
     pub uuid: String,
 }
 

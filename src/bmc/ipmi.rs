@@ -108,7 +108,7 @@ impl<S: Sessions> Controller for Ipmi<S> {
     }
 
     fn hardware(&mut self) -> Result<Hardware, Failure> {
-        // It has a command for the UUID, but BMCs answer in three different byte orders.
+        // IPMI has a command for the UUID, but BMCs answer in three different byte orders.
         Err(Failure::Refused("IPMI does not list MAC addresses: use --power-on, or Redfish".to_owned()))
     }
 

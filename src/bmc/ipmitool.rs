@@ -73,7 +73,7 @@ impl Console {
             failure => failure,
         })?;
         if options.takes_over {
-            // It fails if there is no other session.
+            // This command fails if there is no other session.
             let _ = bmc.run(&["sol", "deactivate"]);
         }
         let mut command = bmc.sessions.command(bmc.cipher.unwrap_or_default())?;

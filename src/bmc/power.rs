@@ -24,13 +24,13 @@ const REPEAT_PAUSE: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
-    /// It is on.
+    /// The machine is on.
     On,
-    /// It is off.
+    /// The machine is off.
     Off,
-    /// It will be on soon.
+    /// The machine will be on soon.
     PoweringOn,
-    /// It will be off soon.
+    /// The machine will be off soon.
     PoweringOff,
 }
 

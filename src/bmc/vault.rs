@@ -67,9 +67,9 @@ impl TryFrom<String> for Password {
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Source {
-    /// It is stored.
+    /// The password is stored.
     Password(Password),
-    /// A shell command prints it. `{name}` stands for the machine.
+    /// A shell command prints the password. `{name}` stands for the machine.
     Command(String),
 }
 
@@ -129,7 +129,7 @@ impl Vault {
         let mut text = String::new();
         file.read_to_string(&mut text).with_context(cannot)?;
         serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
-            // Unless it is about the syntax, the parser's own message may quote a password.
+            // Unless the error is about the syntax, the parser's own message may quote a password.
             let why = if error.is_data() {
                 "no valid `password` or `command`".to_owned()
             } else {

@@ -17,13 +17,13 @@ const PANIC: &str = "Kernel panic";
 /// Why a machine failed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// What it was doing: a phase of the first stage, or for example `kernel`, `health` or `rollout`.
+    /// What the machine was doing: a phase of the first stage, or for example `kernel`, `health` or `rollout`.
     pub phase: String,
     /// The reason.
     pub why: String,
     /// What to do about it; empty if that is not known.
     pub remedy: String,
-    /// The end of its console.
+    /// The end of the machine's console.
     pub console: String,
 }
 
@@ -36,13 +36,13 @@ impl Failure {
 /// A machine's boot progress.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct BootWatch {
-    /// Whether a rollout decides when it is healthy.
+    /// Whether a rollout decides when the machine is healthy.
     in_rollout: bool,
     /// A phase of the first stage, or what comes before or after those.
     phase: String,
-    /// Its address, once it serves as a node.
+    /// The machine's address, once it serves as a node.
     address: String,
-    /// The step that it is retrying, and since when.
+    /// The step that the machine is retrying, and since when.
     failing: Option<(Duration, Failure)>,
     /// Bytes of a download in progress.
     bytes: Option<u64>,
@@ -124,7 +124,7 @@ impl BootWatch {
         }
     }
 
-    /// Returns whether it is healthy or has failed, once that is clear.
+    /// Returns whether the machine is healthy or has failed, once that is clear.
     fn outcome(&self, now: Duration, retry_timeout: Duration) -> Option<Result<(), Failure>> {
         let stuck = self.failing.as_ref().filter(|(since, _)| now.saturating_sub(*since) >= retry_timeout);
         self.outcome.clone().or_else(|| stuck.map(|(_, failure)| Err(failure.clone())))

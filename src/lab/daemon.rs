@@ -211,7 +211,7 @@ impl Daemon {
     /// If it cannot be started.
     pub(crate) fn power_on(&self, name: &str) -> anyhow::Result<()> {
         match self.node(name)?.on {
-            // It has switched itself off.
+            // The machine has switched itself off.
             Some(On::Machine(machine)) if !machine.is_running() => self.power_off(name)?,
             Some(_) => return Ok(()),
             None => {}

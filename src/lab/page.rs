@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 /// What a machine did.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Lane {
-    /// Its name.
+    /// The machine's name.
     pub(crate) name: String,
-    /// Its phases, one after the other.
+    /// The machine's phases, one after the other.
     pub(crate) parts: Vec<Part>,
     /// The end of its console.
     pub(crate) console: String,

@@ -44,11 +44,11 @@ pub struct Rehearsal<'a> {
 pub struct Attempt {
     /// `bios` or `uefi`; `arm64` for both machines of that architecture.
     pub firmware: String,
-    /// What it did: where it booted from, for example.
+    /// What the machine did: where it booted from, for example.
     pub what: String,
-    /// Seconds until it was healthy, or failed.
+    /// Seconds until the machine was healthy, or failed.
     pub seconds: u64,
-    /// Why it failed; `None` if it is healthy.
+    /// Why the machine failed; `None` if it is healthy.
     pub failure: Option<Failure>,
 }
 

@@ -57,10 +57,10 @@ fn inside(command: &mut Command, arguments: impl IntoIterator<Item = OsString>) 
 pub struct Prerequisites {
     /// Missing prerequisites.
     pub missing: Vec<Missing>,
-    /// What it lacks to build images from recipes, which a lab itself does not need.
+    /// What this computer lacks to build images from recipes, which a lab itself does not need.
     #[serde(default)]
     pub missing_for_recipes: Vec<Missing>,
-    /// What it lacks for features that only some labs use.
+    /// What this computer lacks for features that only some labs use.
     #[serde(default)]
     pub missing_for_features: Vec<Missing>,
     /// `kvm`, or `tcg` if machines must be emulated, which takes 10 to 30 times as long.
@@ -197,7 +197,7 @@ impl WorkDir {
         let lock = File::create(&path)?;
         lock.lock()?;
         if !path.exists() {
-            // Another lab mistook it for a stale directory.
+            // Another lab mistook the new directory for a stale one.
             return Self::create(parent);
         }
         let mut cleaner = Command::new("flock");

@@ -94,10 +94,10 @@ pub enum Admit {
 pub struct ImageSource {
     /// The source argument of `bootfabric image build`.
     pub source: String,
-    /// Its options.
+    /// The options of that command.
     #[serde(default)]
     options: Vec<String>,
-    /// The architectures to build it for.
+    /// The architectures to build the image for.
     arch: Option<OneOrMany<ArchName>>,
 }
 
@@ -105,21 +105,21 @@ pub struct ImageSource {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub(crate) struct Defaults {
-    /// Their architecture.
+    /// The machines' architecture.
     arch: Option<ArchName>,
-    /// Their firmware.
+    /// The machines' firmware.
     pub(crate) firmware: Option<FirmwareKind>,
-    /// The family over which their UEFI boots.
+    /// The family over which the machines' UEFI boots.
     pub(crate) boot_over: Option<BootOver>,
-    /// Their memory.
+    /// The machines' memory.
     pub(crate) memory: Option<Mebibytes>,
-    /// The model of their network cards.
+    /// The model of the machines' network cards.
     pub(crate) card: Option<CardModel>,
-    /// Whether they have a TPM.
+    /// Whether the machines have a TPM.
     pub(crate) tpm: Option<bool>,
-    /// The state of their Secure Boot.
+    /// The state of the machines' Secure Boot.
     pub(crate) secure_boot: Option<SecureBoot>,
-    /// Their disks.
+    /// The machines' disks.
     pub(crate) disks: Option<Spanned<Vec<Disk>>>,
     /// The protocol of their BMCs.
     pub(crate) bmc: Option<Protocol>,
@@ -207,7 +207,7 @@ pub struct MachineSection {
     /// Its network cards, all on its switch.
     #[serde(default = "one")]
     pub(crate) cards: u8,
-    /// Their model.
+    /// The model of its network cards.
     pub(crate) card: Option<CardModel>,
     /// Whether it has a graphics card.
     #[serde(default)]

@@ -56,9 +56,9 @@ pub struct Job {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct Failed {
-    /// Its exit status, if it ended by itself.
+    /// The command's exit status, if it ended by itself.
     pub code: Option<i32>,
-    /// The last line of its output, or another reason.
+    /// The last line of the command's output, or another reason.
     pub why: String,
 }
 
@@ -217,7 +217,7 @@ async fn run_in_group(
     let mut output = Output::new(Some(pipe::Receiver::from_owned_fd(reader.into())?));
     let why = tokio::select! {
         status = output.read_during(child.wait()) => {
-            // It may have started a daemon on purpose.
+            // The command may have started a daemon on purpose.
             group.0 = None;
             return Ok(output.end(status?.code()).await);
         }

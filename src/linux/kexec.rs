@@ -20,7 +20,7 @@ use nix::unistd::Pid;
 /// Number of `kexec_file_load(2)`; the C library does not define it for every architecture.
 const KEXEC_FILE_LOAD: c_long = if cfg!(target_arch = "x86_64") { 320 } else { 294 };
 
-/// Its flag that unloads the kernel (linux/kexec.h).
+/// The flag of `kexec_file_load(2)` that unloads the kernel (linux/kexec.h).
 const KEXEC_FILE_UNLOAD: c_long = 1;
 
 /// How long programs may take to exit on a system without systemd.

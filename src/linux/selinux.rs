@@ -27,9 +27,9 @@ const DEFAULT_POLICY: &str = "targeted";
 /// What happens to an access that the policy does not allow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// It is logged.
+    /// The access is logged.
     Permissive,
-    /// It is logged and denied.
+    /// The access is logged and denied.
     Enforcing,
 }
 

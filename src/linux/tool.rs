@@ -100,7 +100,7 @@ pub const HASH_TO_LIST: Tool = Tool::new("hash-to-efi-sig-list", "efitools");
 /// Why an external program did not do its work.
 #[derive(Debug, thiserror::Error)]
 pub enum ToolError {
-    /// It is not installed.
+    /// The program is not installed.
     #[error("the program `{name}` is missing: install it (Debian: apt install {package})")]
     Missing {
         /// Name of the program.
@@ -108,7 +108,7 @@ pub enum ToolError {
         /// Its Debian package.
         package: &'static str,
     },
-    /// It lacks something that we use.
+    /// The program lacks something that we use.
     #[error("`{name}` has version {found}, and bootfabric needs {oldest} or later")]
     TooOld {
         /// Name of the program.
@@ -118,7 +118,7 @@ pub enum ToolError {
         /// The first version that would do.
         oldest: Version,
     },
-    /// It could not be started, or a pipe to it failed.
+    /// The program could not be started, or a pipe to it failed.
     #[error("cannot run `{name}`")]
     Run {
         /// Name of the program.
@@ -126,7 +126,7 @@ pub enum ToolError {
         /// The cause.
         source: std::io::Error,
     },
-    /// It failed.
+    /// The program failed.
     #[error("`{name}` failed ({status}): {stderr}")]
     Failed {
         /// Name of the program.

@@ -72,7 +72,7 @@ impl WorkDir {
         &self.path
     }
 
-    /// Lets it stay, however this command ends.
+    /// Lets the directory stay, however this command ends.
     pub fn keep(&self) -> io::Result<()> {
         File::create(self.path.join(KEEP)).map(drop)
     }
@@ -82,7 +82,7 @@ impl WorkDir {
         if self.is_kept() { fs::remove_file(self.path.join(KEEP)) } else { Ok(()) }
     }
 
-    /// Whether it stays.
+    /// Whether the directory stays after this command ends.
     pub fn is_kept(&self) -> bool {
         self.path.join(KEEP).exists()
     }

@@ -85,7 +85,7 @@ pub use time::Time;
 /// The location of a neighbour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PeerHint {
-    /// Whether it is in another rack. We then request only chunks that no node of our rack holds or fetches.
+    /// Whether the neighbour is in another rack. We then request only chunks that no node of our rack holds or fetches.
     pub far: bool,
     /// A number that all neighbours of one rack have in common. A seeder gives each rack an equal part of its first
     /// copy, so that no rack has to give the others more than its links carry.

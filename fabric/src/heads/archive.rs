@@ -151,7 +151,7 @@ impl Heads {
                 self.remove(&name);
             }
             for lost in self.lost.remove(&name).unwrap_or_default() {
-                // Fails if it is covered too, or loses again.
+                // Fails if the lost head is covered too, or loses again.
                 let _ = self.merge(&lost.bytes);
             }
         }

@@ -133,7 +133,7 @@ pub enum StoreError {
     CannotCollect {
         /// The head or pin that names the object.
         root: Root,
-        /// Why it cannot be read.
+        /// Why the object cannot be read.
         source: Box<StoreError>,
     },
     /// The store's size limit is too low.

@@ -115,7 +115,7 @@ impl Store {
     fn install_recent(&self, aside: &Path, file: &File, index: BlobIndex) -> Result<BlobRef, StoreError> {
         let dir = self.dir();
         match self.blob(&index.blob()) {
-            // Its content is in a file outside of the store; this file replaces it.
+            // The blob's content is in a file outside of the store; the imported file replaces that one.
             Some(blob) if blob.is_lent() => self.make_room(&index)?,
             Some(blob) => {
                 let file = File::open(aside).map_err(|error| dir.error("open", aside, error))?;

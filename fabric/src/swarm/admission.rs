@@ -50,8 +50,8 @@ pub enum AdmissionEvent {
 /// Why a machine is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub enum Refusal {
-    /// No operator has admitted it.
+    /// No operator has admitted the machine.
     NotAdmitted,
-    /// Its membership was withdrawn, or its name was given to another key.
+    /// The machine's membership was withdrawn, or its name was given to another key.
     Withdrawn,
 }

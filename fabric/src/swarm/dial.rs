@@ -194,7 +194,7 @@ impl DialPolicy {
         };
         if let Some(known) = self.addresses.get_mut(&at) {
             if known.failures >= MAX_FAILURES && !known.first && node.is_some() {
-                // Its machine is back.
+                // The machine at this address is back.
                 known.failures = 0;
                 known.not_before = now + wait;
             }

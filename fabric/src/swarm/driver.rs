@@ -199,7 +199,7 @@ impl Driver {
                 }
                 Some(ended) = self.links.tasks.join_next(), if !self.links.tasks.is_empty() => {
                     if let Ok((session, why)) = ended {
-                        // Its last frames say why it ends, or whom to dial instead.
+                        // The session's last frames say why the session ends, or whom to dial instead.
                         self.take_frames(self.frames.len());
                         self.on_session_end(session, &why, Instant::now());
                     }

@@ -53,9 +53,9 @@ pub(crate) struct TableDigests {
 /// Why a node ends a connection on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Goodbye {
-    /// It shuts down.
+    /// The node shuts down.
     Leaving,
-    /// It has as many peers as it accepts; it sent a list of others before.
+    /// The node has as many peers as it accepts; it sent a list of others before.
     Full,
 }
 

@@ -250,7 +250,7 @@ impl SwarmHandle {
     /// # Errors
     /// [`MemberError`] if a text is too long.
     pub async fn update_me(&self, me: MemberInfo) -> Result<(), MemberError> {
-        // It does not matter after the swarm has shut down.
+        // The description does not matter after the swarm has shut down.
         self.ask(|reply| Command::UpdateMe { me, reply }).await.unwrap_or(Ok(()))
     }
 

@@ -37,28 +37,28 @@ pub struct MemberInfo {
     /// The node's IPv4 address on the fabric's network; unspecified while it has none. Without IPv4 it only
     /// identifies the node.
     pub address: Ipv4Addr,
-    /// The port where it serves blobs and boot files over HTTP; 0 if it does not.
+    /// The port where the node serves blobs and boot files over HTTP; 0 if the node does not.
     pub http_port: u16,
-    /// Whether it boots bare machines: answers their DHCP requests and serves the boot blobs.
+    /// Whether the node boots bare machines: answers their DHCP requests and serves the boot blobs.
     pub boots: bool,
-    /// The port of its swarm. If it is 0 the swarm fills in the port where it listens.
+    /// The port of the node's swarm. If the port is 0 the swarm fills in the port where it listens.
     pub swarm_port: u16,
-    /// The hardware address of its interface on the fabric's network.
+    /// The hardware address of the node's interface on the fabric's network.
     pub mac: Option<[u8; 6]>,
-    /// The version of its program, at most [`MAX_VERSION`] bytes.
+    /// The version of the node's program, at most [`MAX_VERSION`] bytes.
     pub version: String,
-    /// The protocol versions it supports. The swarm fills in its own.
+    /// The protocol versions that the node supports. The swarm fills in its own.
     pub protocols: ProtocolRange,
-    /// Its rack, at most [`MAX_RACK`] bytes; empty if unknown.
+    /// The node's rack, at most [`MAX_RACK`] bytes; empty if unknown.
     pub rack: String,
-    /// The release that it runs.
+    /// The release that the node runs.
     pub release: Option<ObjectId>,
-    /// Memory that it offers for content which it does not need itself (MiB).
+    /// Memory that the node offers for content which it does not need itself (MiB).
     pub spare_mib: u32,
-    /// What it keeps; `None` if its program does not say that. In the signed form it follows the presence.
+    /// What the node keeps; `None` if its program does not say that. In the signed form this field follows the presence.
     #[serde(skip)]
     pub keeping: Option<Keeping>,
-    /// Its IPv6 address. In the signed form it comes last.
+    /// The node's IPv6 address. In the signed form this field comes last.
     #[serde(skip)]
     pub ipv6: Option<MemberIpv6>,
 }
@@ -75,9 +75,9 @@ pub struct MemberIpv6 {
 /// What a node says about the content that it keeps.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Keeping {
-    /// How much it has of the root of its release.
+    /// How much the node has of the root of its release.
     pub own_root: OwnRoot,
-    /// Whether it is an operator's computer, which may leave at any moment.
+    /// Whether the node is an operator's computer, which may leave at any moment.
     pub is_operator: bool,
 }
 
@@ -239,11 +239,11 @@ impl Revision {
 /// How a node shows that it lives. One byte after the [`MemberInfo`] says so; nodes of 0.1.4 ignore it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
-    /// It runs release 0.1.4 or an earlier one, which write no such byte, and renews its description by gossip.
+    /// The node runs release 0.1.4 or an earlier one, which write no such byte, and renews its description by gossip.
     Gossips = 0,
-    /// It replicates the table of members, and refutes suspicions.
+    /// The node replicates the table of members, and refutes suspicions.
     Refutes = 1,
-    /// It has shut down.
+    /// The node has shut down.
     Left = 2,
 }
 
@@ -257,10 +257,10 @@ pub(crate) struct Description {
     pub(crate) info: MemberInfo,
     pub(crate) revision: Revision,
     pub(crate) presence: Presence,
-    /// Whether its table of records has a fixed capacity, and no order of eviction.
+    /// Whether the node's table of records has a fixed capacity, and no order of eviction.
     pub(crate) has_fixed_table: bool,
     pub(crate) signed: SignedMember,
-    /// Stands for it in the digests of the table of members.
+    /// Stands for the description in the digests of the table of members.
     pub(crate) digest: u64,
 }
 
@@ -299,7 +299,7 @@ impl Description {
         Arc::new(Self { info, revision, presence, has_fixed_table: table_rules == 0, signed, digest })
     }
 
-    /// Whether its predecessor in the ring of ids answers for it. That takes an address to dial.
+    /// Whether the node's predecessor in the ring of ids answers for the node. That takes an address to dial.
     pub(crate) fn is_watched(&self) -> bool {
         self.presence != Presence::Gossips && self.info.swarm_address().is_some()
     }

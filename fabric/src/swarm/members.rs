@@ -257,10 +257,11 @@ impl Members {
         let is_hearsay = is_verdict && was_live && !has_left;
         let state = match *state {
             _ if has_left => State::Dead,
-            // It cannot refute, and expires by itself.
+            // A member that gossips cannot refute, and expires by itself.
             _ if is_hearsay && member.presence == Presence::Gossips => return None,
             _ if is_hearsay => State::Suspect,
-            // It either refutes or dies. Until then it must not come back, or get more time on a newcomer.
+            // A suspect either refutes or dies. Until then, a suspicion must not bring the member back to life,
+            // or give the member more time on a node that has just joined.
             State::Suspect if !was_live => State::Dead,
             state => state,
         };

@@ -1,9 +1,10 @@
 //! Core: keeps the list of live members, and decides whom to dial.
 //!
-//! It joins the [table of members](super::members), the [watch](super::watch) over the peers, and the
-//! [dial policy](super::dial). Each node answers for the member that follows it in the ring of ids: it stays connected to
-//! it, and suspects it when the connection breaks or cannot be made. So every member has a watcher, also after many have
-//! died together, and a node at rest sends one ping at a time, however large the fabric is.
+//! This module joins the [table of members](super::members), the [watch](super::watch) over the peers, and the
+//! [dial policy](super::dial). Each node answers for the member that follows it in the ring of ids, its successor: the
+//! node stays connected to the successor, and suspects the successor when the connection breaks or cannot be made.
+//! So every member has a watcher, also after many have died together, and a node at rest sends one ping at a time,
+//! however large the fabric is.
 //!
 //! Never owns: signatures, sockets, clocks.
 
@@ -191,7 +192,7 @@ impl Membership {
             // Each newcomer gets another sample.
             let first = usize::from(to.info.node.0.as_bytes()[0]) % step;
             list.extend(live.into_iter().skip(first).step_by(step));
-            // It must exceed the revisions of its earlier run, even if that counts as dead.
+            // The newcomer must exceed the revisions of its earlier run, even if that run counts as dead.
             list.extend(self.table().get(to.info.node).map(|known| &known.member));
         }
         list.extend(Some(self.own()).filter(|own| own.revision != greeted));
@@ -217,7 +218,7 @@ impl Membership {
         self.lost.remove(&node);
         self.merge_description(Arc::clone(peer), false, now);
         if peer.presence != Presence::Gossips {
-            // It sends its digest next.
+            // The peer sends its digest next.
             self.replica.peer_up(node, 0);
         }
         self.peers.insert(node, Arc::clone(peer));
@@ -478,7 +479,7 @@ impl Membership {
             gap.filter(is_open).take(2 * MAX_PROBES).map(|it| Arc::clone(&it.member)).collect();
         let Self { search, replica, dial, is_dial_changed, grace, .. } = self;
         if open.iter().any(|member| search.suspected.contains(&member.info.node)) {
-            // It has refuted, so a firewall or a switch is in the way.
+            // A member that this node suspected has refuted the suspicion, so a firewall or a switch is in the way.
             return search.rest(first, now);
         }
         let probes = std::mem::take(&mut search.probes);

@@ -131,14 +131,15 @@ struct Neighbour {
     neighbours: Arc<BTreeSet<NodeId>>,
     is_well_connected: bool,
     digest: u64,
-    /// Whether its digest was equal to ours when it arrived. It sends what it has got since, or a new digest.
+    /// Whether the neighbour's digest was equal to ours when that digest arrived.
+    /// The neighbour sends what it has got since, or a new digest.
     agreed: bool,
     /// Its digest at the last pull from it.
     pulled: Option<u64>,
     last_pull: Option<Instant>,
     /// Whether the last pull brought only a part of what differs.
     partial: bool,
-    /// Its position in the queue for pulls. It goes to the end when it connects, and after each pull.
+    /// Its position in the queue for pulls. The neighbour goes to the end when it connects, and after each pull.
     ticket: u64,
     answer_after: Option<Instant>,
 }

@@ -66,7 +66,7 @@ impl Channel {
     /// Delivers the peer's messages for the exchange to `inbox`, in their order.
     /// Until then they wait, and with them all later frames.
     pub fn deliver_to(&self, inbox: mpsc::Sender<(NodeId, Message)>) {
-        // Fails if it was called before: the first inbox counts.
+        // Fails if this method was called before: the first inbox counts.
         let _ = self.0.inbox.set(inbox);
     }
 }

@@ -201,7 +201,7 @@ impl Watch {
             }
             actions.push(if !peer.awaits_answer {
                 peer.ask(place.is_some() || peer.is_regular, now);
-                // It may have another successor by now.
+                // The peer may have another successor by now.
                 peer.is_regular &= now < peer.last + MISSED;
                 Action::Ping(*node)
             } else if now >= peer.asked + schedule.grace + ANSWER_WITHIN {

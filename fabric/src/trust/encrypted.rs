@@ -1,7 +1,8 @@
 //! Content that only some nodes and operators can read.
 //!
 //! A random key encrypts the content with ChaCha20-Poly1305. Each reader gets that key in a sealed box of libsodium's
-//! kind, for the X25519 form of their Ed25519 key. It does not say who wrote it: put it into a signed statement.
+//! kind, for the X25519 form of their Ed25519 key. The encrypted content does not say who wrote it: put the
+//! encrypted content into a signed statement.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ use crate::swarm::NodeKey;
 
 /// The first bytes of the encoded form.
 const MAGIC: &[u8] = b"bootfabric encrypted 1\n";
-/// Its name in errors.
+/// What error messages call encrypted content.
 const WHAT: &str = "encrypted file";
 /// Each key encrypts one message, so the nonce can be fixed.
 const NONCE: [u8; 12] = [0; 12];

@@ -19,7 +19,7 @@ pub enum TrustError {
     Kind {
         /// What was expected.
         what: &'static str,
-        /// Its kind.
+        /// The kind that the statement has.
         kind: u8,
     },
     /// A later version of the program wrote the statement.
@@ -29,7 +29,7 @@ pub enum TrustError {
     Format {
         /// What was expected.
         what: &'static str,
-        /// Its format.
+        /// The format that the statement has.
         format: u8,
         /// The newest format that this program reads.
         known: u8,

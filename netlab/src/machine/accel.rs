@@ -146,7 +146,7 @@ fn collect(mut stdout: impl Read, output: &Mutex<Output>) {
 
 /// Ends QEMU. A thread reaps it, because it may be stuck in the kernel for a long time.
 fn end(mut child: Child) {
-    // Fails only when it has ended already.
+    // Fails only when QEMU has ended already.
     let _ = child.kill();
     std::thread::spawn(move || child.wait());
 }

@@ -173,7 +173,7 @@ fn serial_ports(args: &mut Arguments, hardware: &Hardware, files: &Files) {
     if hardware.is_arm64 {
         arm64_devices(args, hardware);
     } else if hardware.lacks_serial_console {
-        // `-serial` would make it the first port.
+        // `-serial` would make the event port the first serial port.
         args.add("-device", "isa-serial,chardev=events,index=1");
     } else {
         args.add("-serial", "chardev:events");

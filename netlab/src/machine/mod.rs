@@ -59,7 +59,7 @@ struct Inner {
     process: Process,
     /// The user-space cables; empty if the machine uses taps.
     cables: Mutex<Vec<Cable>>,
-    /// Its TPM, until the power is cut.
+    /// The machine's TPM, until the power is cut.
     tpm: Mutex<Option<Tpm>>,
     console: Console,
     events: EventLog,
@@ -403,7 +403,7 @@ impl Owned for Inner {
     fn shut_down(&self) -> Result<()> {
         self.process.kill()?;
         self.tpm.lock().take();
-        // Their sockets would keep the namespace alive.
+        // The cables' sockets would keep the namespace alive.
         self.cables.lock().clear();
         self.console.close();
         self.port.unplug()?;

@@ -38,11 +38,11 @@ pub struct Flow {
     pub protocol: Protocol,
     /// The sender.
     pub source: Ipv4Addr,
-    /// Its port.
+    /// The sender's port.
     pub source_port: u16,
     /// The receiver.
     pub destination: Ipv4Addr,
-    /// Its port.
+    /// The receiver's port.
     pub destination_port: u16,
 }
 

@@ -217,7 +217,7 @@ fn can_run_script(packet: &Packet, is_uefi: bool) -> bool {
     const BZIMAGE: u8 = 24;
     let features = packet.option(IPXE_OPTIONS).unwrap_or_default();
     let has = |feature| sub_option(features, feature).is_some();
-    // Without TFTP it lists no features, or could not load another iPXE either.
+    // An iPXE that does not list TFTP lists no features at all, or could not load another iPXE either.
     !has(TFTP) || has(HTTP) && (is_uefi || has(BZIMAGE))
 }
 

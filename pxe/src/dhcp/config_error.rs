@@ -22,7 +22,7 @@ pub enum ConfigError {
         server: Ipv4Addr,
         /// The network.
         address: Ipv4Addr,
-        /// Its prefix.
+        /// The network's prefix length.
         prefix: u8,
     },
     /// Two subnets overlap.
@@ -36,7 +36,7 @@ pub enum ConfigError {
     Reservation {
         /// The client.
         client: ClientMatch,
-        /// Its address.
+        /// The reserved address.
         address: Ipv4Addr,
         /// The reason.
         why: &'static str,

@@ -90,9 +90,9 @@ const MISSED_OFFER: Duration = Duration::from_millis(250);
 pub struct Arrival {
     /// The sender.
     pub source: SocketAddrV4,
-    /// Whether it was sent to this node's own address rather than broadcast.
+    /// Whether the packet was sent to this node's own address rather than broadcast.
     pub unicast: bool,
-    /// The port that it was sent to: 67 or 4011.
+    /// The port that the packet was sent to: 67 or 4011.
     pub port: u16,
 }
 
@@ -109,7 +109,7 @@ impl Arrival {
 pub enum Output {
     /// Send a packet.
     Send {
-        /// Its bytes.
+        /// The packet's bytes.
         packet: Vec<u8>,
         /// The destination; 255.255.255.255 means broadcast on the link.
         to: SocketAddrV4,
@@ -175,7 +175,7 @@ struct Request {
     packet: Packet,
     client: Client,
     arrival: Arrival,
-    /// Whether its client has missed an answer of a node. A switch with DHCP snooping may have dropped that.
+    /// Whether its client has missed an answer of a node. A switch with DHCP snooping may have dropped that answer.
     is_repeated: bool,
     /// The DHCPv6 message that `packet` was translated from.
     ipv6: Option<Box<Exchange>>,

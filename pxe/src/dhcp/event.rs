@@ -70,7 +70,7 @@ pub struct BootEvent {
     pub stage: Stage,
     /// The client's hardware address.
     pub client: Holder,
-    /// Its class, if a packet of it caused this event.
+    /// The client's class, if a packet of the client caused this event.
     pub class: Option<ClientClass>,
     /// The address concerned.
     pub address: Option<Ipv4Addr>,

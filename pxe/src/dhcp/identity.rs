@@ -47,7 +47,7 @@ const PLACEHOLDERS: [[u8; 16]; 2] = [
 /// The text is not the UUID of one machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadMachineId {
-    /// It is not a UUID.
+    /// The text is not a UUID.
     #[error("not a UUID: write it as `dmidecode -s system-uuid` does, 4c4c4544-0042-4d10-8056-b4c04f4d3732")]
     Format,
     /// The firmware has a placeholder in place of a UUID.

@@ -21,7 +21,7 @@ pub struct Interface {
 /// Why an interface cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum InterfaceError {
-    /// It does not exist.
+    /// The interface does not exist.
     #[error("there is no network interface {name}; this machine has: {present}")]
     NotFound {
         /// The missing name.
@@ -29,7 +29,7 @@ pub enum InterfaceError {
         /// The existing names.
         present: String,
     },
-    /// It has no Ethernet address.
+    /// The interface has no Ethernet address.
     #[error("the interface {0} has no Ethernet address: name an Ethernet or Wi-Fi interface")]
     NotEthernet(String),
     /// The kernel did not list the interfaces.

@@ -103,7 +103,7 @@ pub struct Lease {
     pub holder: Holder,
     /// The address.
     pub address: Ipv4Addr,
-    /// Its state.
+    /// The lease's state.
     pub state: LeaseState,
     /// The version of this lease.
     pub version: Version,
@@ -177,7 +177,7 @@ pub struct LeaseRecord {
     pub holder: Holder,
     /// The address.
     pub address: Ipv4Addr,
-    /// Its state.
+    /// The lease's state.
     pub state: LeaseState,
     /// The counter of the change.
     pub counter: u64,

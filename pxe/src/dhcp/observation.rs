@@ -4,18 +4,18 @@ use std::net::Ipv4Addr;
 
 use super::client::ClientKey;
 
-/// Something about a client that this node has answered. It follows the events of that answer.
+/// Something about a client that this node has answered. The observation follows the events of that answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Observation {
     /// The client's firmware is U-Boot.
     UBoot {
-        /// Its hardware address.
+        /// The client's hardware address.
         client: ClientKey,
     },
     /// A server outside of the fabric gives the client a boot file that no node serves.
     OtherBootFile {
-        /// Its hardware address.
+        /// The client's hardware address.
         client: ClientKey,
         /// That server.
         server: Ipv4Addr,

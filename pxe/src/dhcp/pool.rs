@@ -129,7 +129,7 @@ impl Pool {
 }
 
 /// Chooses an address for a node that has none: the first of its own probe sequence that is not in `taken`. The caller
-/// checks it with [`super::arp::probe`] and adds it to `taken` if it is in use.
+/// checks the address with [`super::arp::probe`] and, if it is in use, adds it to `taken`.
 #[must_use]
 pub fn pick_own_address(subnet: &Subnet, own: &ClientKey, taken: &BTreeSet<Ipv4Addr>) -> Option<Ipv4Addr> {
     Pool::new(subnet)

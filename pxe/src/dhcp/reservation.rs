@@ -20,7 +20,7 @@ pub struct Overrides {
     pub options: BTreeMap<u8, Vec<u8>>,
     /// Lease times; they replace [`Config::times`](super::Config::times).
     pub times: Option<LeaseTimes>,
-    /// Whether it is a switch, a BMC or the like. Its class is always `plain`, whatever it calls itself.
+    /// Whether the client is a switch, a BMC or the like. Its class is always `plain`, whatever it calls itself.
     pub is_device: bool,
 }
 

@@ -55,7 +55,7 @@ pub enum Outgoing {
     Link(Frame),
     /// A message for a relay, from port 547.
     Relay {
-        /// Its bytes.
+        /// The message's bytes.
         message: Vec<u8>,
         /// The relay.
         to: SocketAddrV6,

@@ -41,7 +41,7 @@ pub enum Verdict {
     Aborted {
         /// Error code.
         code: u16,
-        /// Its text.
+        /// The text of the ERROR.
         message: String,
     },
     /// The client did not answer for too long.

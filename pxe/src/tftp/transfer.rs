@@ -125,7 +125,8 @@ impl Job {
         lockstep: bool,
     ) -> ControlFlow<Report, Thread> {
         let mut buffer = [0; PACKET_BUFFER];
-        // Re-armed only when it fires or would be late: a deadline that moves with every ACK costs no timer operation.
+        // The alarm is re-armed only when it fires or would be late: a deadline that moves with every ACK costs no
+        // timer operation.
         let mut alarm = Box::pin(sleep_until(Instant::now().into()));
         loop {
             let mut silent = true;

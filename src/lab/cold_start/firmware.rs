@@ -45,21 +45,21 @@ pub(super) struct Boots {
 /// What happens to a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
-    /// It gets a new script.
+    /// The machine gets a new script.
     Script,
-    /// Its request reaches the script's present peer.
+    /// The machine's request reaches the script's present peer.
     Request(Part),
-    /// Its agent starts.
+    /// The machine's agent starts.
     Agent,
     /// The agent has the release, and decides what to download first.
     Release,
-    /// It has put off the boot blobs, and checks whether they are needed.
+    /// The agent has put off the boot blobs, and checks whether they are needed.
     Demand,
-    /// It has the boot blobs.
+    /// The agent has the boot blobs.
     Serves,
-    /// It checks whether its root still waits.
+    /// The agent checks whether its root still waits.
     Yields,
-    /// Something is due in its server.
+    /// Something is due in the machine's server.
     Wake,
 }
 
@@ -71,7 +71,7 @@ struct Client {
     attempts: usize,
     has_kernel: bool,
     has_begun_root: bool,
-    /// Since when its root waits for the kernels of others.
+    /// Since when the download of the machine's root waits for the kernels of others.
     yields: Option<(u64, Yield)>,
 }
 

@@ -51,9 +51,9 @@ pub enum Request {
 pub enum Answer {
     /// A progress message.
     Message(String),
-    /// It is done.
+    /// The request is done.
     Done(serde_json::Value),
-    /// It failed.
+    /// The request failed.
     Failed(String),
 }
 
@@ -124,9 +124,9 @@ pub enum Measure {
 /// A change to a link. `None` fields are left unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct LinkChange {
-    /// Whether it is connected.
+    /// Whether the link is connected.
     pub up: Option<bool>,
-    /// Its rate in each direction.
+    /// The link's rate in each direction.
     pub rate: Option<Rate>,
     /// Whether to clear earlier faults first.
     pub clear: bool,
@@ -163,7 +163,7 @@ impl LinkChange {
 /// The state of a node or switch.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// Its name.
+    /// The name of the node or switch.
     pub name: String,
     /// `switch`, `host` or `machine`.
     pub kind: String,
@@ -188,9 +188,9 @@ pub struct NodeStatus {
 /// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Executed {
-    /// Its exit status.
+    /// The command's exit status.
     pub status: i32,
-    /// What it printed.
+    /// What the command printed.
     pub output: String,
 }
 

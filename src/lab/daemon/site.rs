@@ -70,7 +70,7 @@ impl Daemon {
     /// Lets the other computers ask for addresses in turn.
     fn run_computers(&self) {
         for (transaction, number) in (1..u32::MAX).zip((0..computers::COUNT).cycle()) {
-            // Their host may be off, or its cable pulled.
+            // The host of these computers may be off, or its cable pulled.
             if self.ask_for_address(number, transaction).is_err() {
                 std::thread::sleep(INTERVAL);
             }

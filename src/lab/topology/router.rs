@@ -163,7 +163,7 @@ impl Topology {
         if options.is_empty() {
             return run.to_owned();
         }
-        // Where it relays nothing, it would answer that it has no address, and iPXE takes the first answer.
+        // Where dnsmasq relays nothing, it would answer that it has no address, and iPXE takes the first answer.
         format!(
             "sysctl -qw net.ipv6.conf.all.forwarding=1 && {run} --enable-ra --leasefile-ro \
              '--dhcp-ignore=tag:!known'{options}"

@@ -123,7 +123,7 @@ impl Topology {
                 options: Vec::new(),
                 run,
                 link: None,
-                // They were plugged in long ago.
+                // The site's hosts were plugged in long ago.
                 blocked: Some(Time(Duration::ZERO)),
                 on: true,
             };

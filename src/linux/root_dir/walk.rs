@@ -29,9 +29,9 @@ pub(super) enum Links {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Access {
     Nothing,
-    /// They can add names, but cannot replace those of root, as in `/tmp`.
+    /// Other users can add names, but cannot replace those of root, as in `/tmp`.
     Add,
-    /// They can replace any name, or the directory itself.
+    /// Other users can replace any name, or the directory itself.
     Replace,
 }
 

@@ -84,9 +84,9 @@ pub(super) struct Piece {
 pub(super) struct Part {
     /// Index of the file.
     pub(super) entry: usize,
-    /// Its offset in the file.
+    /// The offset of this part in the file.
     pub(super) at: u64,
-    /// Its offset in the piece.
+    /// The offset of this part in the piece.
     pub(super) from: u32,
     pub(super) length: u32,
 }

@@ -124,8 +124,8 @@ impl Peer {
     /// Whether another request may go to it now, for cells that it `offered` or for any.
     pub(crate) fn takes_more(&self, now: Time, work: &Work, offered: bool) -> bool {
         let least = if offered && self.failures == 0 { OFFERED_DEPTH } else { 0 };
-        // No more than it has sent so far: the queue of an idle link takes the first bytes at once, and makes a peer
-        // look a hundred times as fast as it is.
+        // Request no more than the peer has sent so far: the queue of an idle link takes the first bytes at once, and
+        // makes a peer look a hundred times as fast as it is.
         let most = work.fair_part().min(self.fetched);
         self.ready(now)
             && self.requests < self.depth(work).max(least)

@@ -24,9 +24,9 @@ pub struct BlobReport {
 pub struct Holding {
     /// The neighbour.
     pub peer: NodeId,
-    /// The number of its chunks.
+    /// The number of chunks that the neighbour holds.
     pub chunks: u32,
-    /// Whether it fetches the others.
+    /// Whether the neighbour fetches the other chunks.
     pub fetches: bool,
 }
 

@@ -6,11 +6,11 @@
 //! - drops a part only when k sharing neighbours that rank above it *announce that they hold it*.
 //!
 //! **Why each part keeps k copies.** Consider the k holders of a part that rank highest among all sharing nodes. None
-//! of them may drop it: too few holders rank above it. Outdated views do no harm: if a holder has dropped the part
-//! since its last message, it did so because k holders rank above it, and these also rank above every node that relies
-//! on it. So any view, however partial or late, is sufficient to drop a part. Only failed nodes reduce the number of
-//! copies, and the nodes that then rank among the k fetch the part again. The proof is by induction over the dropped
-//! parts; the tests check it against a model.
+//! of them may drop the part: too few holders rank above each of them. Outdated views do no harm: if a holder has
+//! dropped the part since its last message, it did so because k holders rank above that holder, and these also rank
+//! above every node that relies on that holder. So any view, however partial or late, is sufficient to drop a part.
+//! Only failed nodes reduce the number of copies, and the nodes that then rank among the k fetch the part again.
+//! The proof is by induction over the dropped parts; the tests check it against a model.
 //!
 //! **Delays.** A neighbour that has disconnected still counts as a future holder for [`ABSENCE`]: an agent that is
 //! being upgraded is back by then. A node first announces that it no longer holds a part and frees it [`GRACE`] later,

@@ -28,42 +28,45 @@ pub(crate) enum Side {
 /// | `sharing` | message `Sharing` with the rule of this version | message `Dropped` |
 /// | `governed` | message `Offer` | message `Open` |
 /// | `opened` | message `Open` after an `Offer` | never |
-/// | `exhausted` | `schedule.rs`, when there is nothing to ask of it | new chunks or offers of it; a request for the blob that failed or was cancelled; cells that may now be imported; starvation |
-/// | `far` | its [`PeerHint`](super::PeerHint) | its next hint |
-/// | `failing` | a request to it that failed | a request to it that succeeded |
-/// | `crawls` | `crawl.rs`, when it is slow and so is the fetch | a faster answer |
-/// | `denied` | a request for chunks that it did not hold | `seek.rs`, which asks for its bitfield |
+/// | `exhausted` | `schedule.rs`, when there is nothing to ask of the neighbour | see below |
+/// | `far` | the neighbour's [`PeerHint`](super::PeerHint) | its next hint |
+/// | `failing` | a request to the neighbour that failed | a request to the neighbour that succeeded |
+/// | `crawls` | `crawl.rs`, when the neighbour is slow and so is the fetch | a faster answer |
+/// | `denied` | a request for chunks that the neighbour did not hold | `seek.rs`, which asks for its bitfield |
+///
+/// `exhausted` is cleared by new chunks or offers of the neighbour; a request for the blob that failed or was cancelled;
+/// cells that may now be imported; starvation.
 #[derive(Debug)]
 pub(crate) struct View {
-    /// Chunks that it holds.
+    /// Chunks that the neighbour holds.
     pub(crate) have: Bitfield,
-    /// Cells all of whose chunks it holds.
+    /// Cells all of whose chunks the neighbour holds.
     pub(crate) cells: Bitfield,
     /// Chunks in those cells.
     whole: u32,
-    /// It wants to know which chunks we hold.
+    /// The neighbour wants to know which chunks we hold.
     pub(crate) interested: bool,
-    /// It has enough other suppliers: see [`partners`](super::partners).
+    /// The neighbour has enough other suppliers: see [`partners`](super::partners).
     pub(crate) quiet: bool,
-    /// It keeps a share of the blob, by the same rule as this node.
+    /// The neighbour keeps a share of the blob, by the same rule as this node.
     pub(crate) sharing: bool,
-    /// It answers only requests for what it offers.
+    /// The neighbour answers only requests for what it offers.
     pub(crate) governed: bool,
-    /// It has stopped governing, because one full copy was out or nobody took its offers.
+    /// The neighbour has stopped governing, because one full copy was out or nobody took its offers.
     pub(crate) opened: bool,
-    /// Cells that it offered, in its order.
+    /// Cells that the neighbour offered, in its order.
     pub(crate) offers: VecDeque<u32>,
-    /// There is nothing to ask of it until something changes.
+    /// There is nothing to ask of the neighbour until something changes.
     pub(crate) exhausted: bool,
-    /// It is in another rack.
+    /// The neighbour is in another rack.
     pub(crate) far: bool,
-    /// Its last request failed.
+    /// The last request to the neighbour failed.
     pub(crate) failing: bool,
-    /// It is in our rack, but so slow that the rack does not wait for it.
+    /// The neighbour is in our rack, but so slow that the rack does not wait for it.
     pub(crate) crawls: bool,
-    /// It may hold more than `have`: a whole run was removed because it lacked some chunk of it.
+    /// The neighbour may hold more than `have`: a whole run was removed because the neighbour lacked some chunk of that run.
     pub(crate) denied: bool,
-    /// Where its cells have been counted.
+    /// Where the neighbour's cells have been counted.
     pub(crate) counted: Side,
 }
 
@@ -102,17 +105,17 @@ impl View {
         }
     }
 
-    /// Whether it fetches the whole blob.
+    /// Whether the neighbour fetches the whole blob.
     pub(crate) fn fetching(&self) -> bool {
         self.interested && !self.complete() && !self.sharing
     }
 
-    /// Whether it holds the whole blob.
+    /// Whether the neighbour holds the whole blob.
     pub(crate) fn complete(&self) -> bool {
         self.have.is_full()
     }
 
-    /// Whether it holds chunks of cells that it does not hold whole.
+    /// Whether the neighbour holds chunks of cells that it does not hold whole.
     pub(crate) fn has_partial_cells(&self) -> bool {
         self.have.count() > self.whole
     }

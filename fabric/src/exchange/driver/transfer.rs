@@ -129,7 +129,7 @@ impl Transfer {
         let expected = entry.id.0;
         let got = Hash::of(sent);
         if expected == got {
-            // The store found it wrong a moment ago.
+            // The store found the chunk wrong a moment ago.
             return Failure::Local(format!("chunk {chunk} of blob {blob} changed in this machine's memory"));
         }
         Failure::BadChunk(BadChunk { blob, chunk, expected, got })

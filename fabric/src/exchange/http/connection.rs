@@ -139,7 +139,7 @@ async fn connect(
 
 /// What follows a connection that ended without an error.
 enum Next {
-    /// It was idle, or the peer closes it.
+    /// The connection was idle, the peer closes it, or a request on it was cancelled.
     Reconnect,
     /// The source was dropped.
     Shutdown,

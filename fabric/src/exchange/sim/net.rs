@@ -38,7 +38,7 @@ struct Flow {
     window: u32,
     /// Whether the flow is in its sender's ring.
     active: bool,
-    /// Its two racks, if they differ.
+    /// The racks of the flow's two ends, if they differ.
     crosses: Option<(u32, u32)>,
     /// Nothing arrives before this time, because a lost segment is sent again.
     bytes_clear: u64,

@@ -126,7 +126,7 @@ impl Blob {
     fn rename_to(&self, to: &Path, like: &File) -> io::Result<bool> {
         let file = self.file();
         let mode = like.metadata()?.permissions().mode();
-        // The store may not have flushed it, and nothing verifies it after it has left.
+        // The store may not have flushed the file, and nothing verifies the file after it has left the store.
         file.sync_all()?;
         file.set_permissions(Permissions::from_mode(mode & 0o777))?;
         let Err(error) = fs::rename(self.path(), to) else { return Ok(true) };

@@ -9,12 +9,12 @@ use super::waiting::Applicant;
 /// The dialler's first message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Credentials {
-    /// Its own signed membership, if it has one.
+    /// The dialler's own signed membership, if it has one.
     pub(crate) mine: Option<Vec<u8>>,
-    /// The listener's signed membership, if it knows it: the listener may have been admitted a moment ago.
+    /// The listener's signed membership, if the dialler knows it: the listener may have been admitted a moment ago.
     /// Or a revocation, if the listener refused the dialler last time or is not a member.
     pub(crate) yours: Option<Vec<u8>>,
-    /// Its description, if it has no membership.
+    /// The dialler's description, if the dialler has no membership.
     pub(crate) applicant: Option<Applicant>,
 }
 

@@ -100,7 +100,7 @@ impl Driver {
         let remote = known.remote;
         let link = session.link.clone();
         let revision = session.revision;
-        // It may have been banned after it opened this connection.
+        // The node may have been banned after it opened this connection.
         if self.shared.bans.lock().has(node, now) || self.has_withdrawn() {
             return link.cancel();
         }
@@ -110,13 +110,14 @@ impl Driver {
             return link.cancel();
         }
         let Greeting { hello, member } = greeting;
-        // It may displace a twin, whose description the table forgets if that was the only peer.
+        // The new peer may displace a twin. Take the twin's description first: if the twin was the only peer,
+        // the table forgets all other live members when the twin is dropped.
         let elsewhere = self.discovery.members.table().get(node).map(|known| Arc::clone(&known.member));
         let elsewhere = elsewhere.filter(|known| known.info.swarm_address() != member.info.swarm_address());
         self.drop_peer(node, Parting::Dropped, now);
         let full = !self.make_room(&place, self.discovery.members.is_predecessor(&member));
         let mut members = self.discovery.members.introductions(&member, revision, full);
-        // The long lists have it already, and no room for more.
+        // The long lists of members contain the twin's description already, and have no room for more.
         if !full && member.presence != Presence::Gossips {
             members.extend(elsewhere);
         }

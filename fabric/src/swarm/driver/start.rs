@@ -70,7 +70,7 @@ pub(in crate::swarm) async fn start(
     let own = Description::sign(&key, tag, me.clone(), Revision(0), Presence::Refutes)?;
 
     let now = Instant::now();
-    // Its first peers get the first chance.
+    // This node tries its first peers before it uses mDNS.
     let mdns_at = mdns.then(|| if first_peers.is_empty() { now } else { now + MDNS_SETTLE });
     let mut members = Membership::new(Members::new(own), now);
     for peer in first_peers {

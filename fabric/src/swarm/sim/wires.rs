@@ -54,7 +54,7 @@ struct Socket {
     machine: usize,
     boot: u32,
     is_open: bool,
-    /// When its last message arrives.
+    /// When the last message that this socket has sent arrives.
     last_arrival: u64,
     unacknowledged: VecDeque<Option<Message>>,
 }

@@ -1,5 +1,5 @@
-//! The addresses whose use this node has confirmed itself: it sent the client's ACK or saw it on the link, or it saw the
-//! client answer ARP.
+//! The addresses whose use this node has confirmed itself: this node sent the client's ACK, saw that ACK on the
+//! link, or saw the client answer ARP.
 //!
 //! Lease records come from other nodes, and anybody can write them. They decide which addresses a client is offered, but
 //! they never take an address from a client whose use of it is confirmed.

@@ -35,9 +35,9 @@ pub(super) struct Fabrics {
 #[derive(Debug, Clone, Copy)]
 struct Sighting {
     seen: Time,
-    /// When it was last reported, if it is a node of another fabric on this link.
+    /// When the node was last reported, if it belongs to another fabric on this link.
     reported: Option<Time>,
-    /// When it was last reported as another server, if it is a node of this fabric.
+    /// When the node was last reported as another server, if it belongs to this fabric.
     reported_as_server: Option<Time>,
 }
 

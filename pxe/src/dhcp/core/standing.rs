@@ -9,12 +9,12 @@ use super::{Core, Request};
 /// How far a node takes part in answering clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Standing {
-    /// It answers in its turn.
+    /// The node answers in its turn.
     #[default]
     Serving,
-    /// It answers a client only if no node that [answers](super::Node::answers) lives in the client's subnet.
+    /// The node answers a client only if no node that [answers](super::Node::answers) lives in the client's subnet.
     Reserve,
-    /// It answers nothing.
+    /// The node answers nothing.
     Silent,
 }
 

@@ -21,7 +21,8 @@ const PROBES: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a check is kept after its last probe. The limit on probes thus limits the number of checks.
 const LIFETIME: Duration = Duration::from_secs(1);
-/// How long a client may take until it answers ARP for a new address: it probes it for up to 7 s (RFC 5227 §2.1).
+/// How long a client may take until it answers ARP for a new address: the client probes the address for up to 7 s
+/// (RFC 5227 §2.1).
 const SETTLE: Duration = Duration::from_secs(10);
 
 /// The ARP probes that find out whether a host uses a reserved address.

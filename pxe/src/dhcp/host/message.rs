@@ -31,9 +31,9 @@ const ETHERNET: u8 = 1;
 /// What servers know a machine by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
-    /// The hardware address of its boot card.
+    /// The hardware address of the machine's boot card.
     pub mac: [u8; 6],
-    /// Its UUID.
+    /// The machine's UUID.
     pub machine: Option<MachineId>,
 }
 

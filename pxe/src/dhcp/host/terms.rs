@@ -28,26 +28,26 @@ const MIN_RETRY: Duration = Duration::from_secs(60);
 pub struct Terms {
     /// The client's address.
     pub address: Ipv4Addr,
-    /// The length of its netmask.
+    /// The length of the client's netmask.
     pub prefix: u8,
-    /// Its routes, the default one included.
+    /// The client's routes, the default one included.
     pub routes: Vec<Route>,
-    /// Its name servers.
+    /// The client's name servers.
     pub name_servers: Vec<Ipv4Addr>,
-    /// Its search domains.
+    /// The client's search domains.
     pub search: Vec<String>,
-    /// Its host name.
+    /// The client's host name.
     pub name: Option<String>,
     /// The DHCP server.
     pub server: Ipv4Addr,
-    /// The boot server that it names.
+    /// The boot server that the DHCP server names.
     pub boot_server: Option<Ipv4Addr>,
     /// Whether the server is a node of a fabric.
     pub is_from_node: bool,
-    /// The MTU of its link.
+    /// The MTU of the client's link.
     #[serde(default)]
     pub mtu: Option<u16>,
-    /// Its NTP servers.
+    /// The client's NTP servers.
     #[serde(default)]
     pub time_servers: Vec<Ipv4Addr>,
 }
@@ -57,7 +57,7 @@ pub struct Terms {
 pub struct Route {
     /// The first address of the destination.
     pub network: Ipv4Addr,
-    /// Its prefix length; 0 for the default route.
+    /// The destination's prefix length; 0 for the default route.
     pub prefix: u8,
     /// The router; `None` if the destination is on the link.
     pub via: Option<Ipv4Addr>,
@@ -66,15 +66,15 @@ pub struct Route {
 /// Terms that a server has granted, and their times.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// What it grants.
+    /// What the lease grants.
     pub terms: Terms,
-    /// When the client asked for it.
+    /// When the client asked for the lease.
     pub began_at: Duration,
-    /// When the client asks the server to extend it (T1).
+    /// When the client asks the server to extend the lease (T1).
     pub renew_at: Duration,
-    /// When it asks any server (T2).
+    /// When the client asks any server (T2).
     pub rebind_at: Duration,
-    /// When it ends.
+    /// When the lease ends.
     pub ends_at: Duration,
 }
 

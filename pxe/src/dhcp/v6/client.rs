@@ -3,8 +3,8 @@
 //! Contract: call [`Client::poll`] after each input, and at [`Client::deadline`] at the latest. Times are those of one
 //! monotonic clock.
 //!
-//! It ignores all other servers, whose addresses contain no number. A running machine never gives its address up: it
-//! asks for it for as long as it runs, so that switches which guard addresses keep their binding.
+//! The client ignores all other servers, whose addresses contain no number. A running machine never gives its address up:
+//! the machine asks for the address for as long as it runs, so that switches which guard addresses keep their binding.
 
 use std::net::Ipv6Addr;
 use std::time::Duration;
@@ -44,9 +44,9 @@ pub enum Outcome {
 
 #[derive(Debug, Clone, Copy)]
 enum State {
-    /// It looks for an offer, preferably of this address.
+    /// The client looks for an offer, preferably of this address.
     Looking(Option<Ipv6Addr>),
-    /// It requests an offered address.
+    /// The client requests an offered address.
     Offered(Ipv6Addr),
     /// The machine uses this address, whose lease ends at that time or has ended.
     Running(Ipv6Addr, Duration),
@@ -129,7 +129,7 @@ impl Client {
             self.began_at = now;
         }
         let pause = Duration::from_secs(PAUSES[self.sent.min(PAUSES.len() - 1)]);
-        // It varies by up to an eighth, so that machines drift apart.
+        // The pause varies by up to an eighth, so that machines drift apart.
         self.send_at = now + pause + pause * (self.transaction % 64) / 512;
         self.sent = self.sent.saturating_add(1);
         Some(self.encode(now))

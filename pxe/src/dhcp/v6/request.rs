@@ -29,16 +29,16 @@ const ETHERNET: [u8; 2] = [0, 1];
 /// Why bytes are not the message of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// It ends before its header does, or a relay has left it out.
+    /// The message ends before its header does, or a relay has left it out.
     #[error("the message is cut off")]
     Short,
-    /// It, or one of its options, exceeds a bound.
+    /// The message, or one of its options, exceeds a bound.
     #[error("the message or one of its options is too long")]
     Long,
-    /// It has passed more than eight relays.
+    /// The message has passed more than eight relays.
     #[error("the message has passed too many relays")]
     Relays,
-    /// It has no DUID.
+    /// The message has no DUID.
     #[error("the client identifier (option 1) is missing")]
     NoClient,
 }
@@ -54,12 +54,12 @@ pub(in super::super) enum Sender {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Relay {
     pub(super) hops: u8,
-    /// Its address on the client's link.
+    /// The relay's address on the client's link.
     pub(super) link: Ipv6Addr,
     /// The client, or the relay before it.
     pub(super) peer: Ipv6Addr,
     pub(super) interface_id: Option<Vec<u8>>,
-    /// Its option 135, by which it asks for the reply at its source port (RFC 8357).
+    /// The relay's option 135, by which the relay asks for the reply at its source port (RFC 8357).
     pub(super) source_port: Option<[u8; 2]>,
     /// The client's Ethernet address (RFC 6939).
     mac: Option<[u8; 6]>,

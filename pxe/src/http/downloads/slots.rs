@@ -37,7 +37,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(4);
 pub struct DownloadRequest {
     /// The address of the client.
     pub client: IpAddr,
-    /// Its kind.
+    /// The client's kind.
     pub agent: Agent,
     /// How long the client waits for a slot.
     pub max_wait: Duration,

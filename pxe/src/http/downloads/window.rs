@@ -53,9 +53,9 @@ pub(super) struct Window {
 enum Step {
     /// Nothing is known about the link.
     Start,
-    /// It tries more downloads than `width`, with which it had `rate`.
+    /// The window tries more downloads than `width`, with which the link had `rate`.
     Wider { width: usize, rate: Sent },
-    /// It tries fewer.
+    /// The window tries fewer downloads.
     Narrower { width: usize, rate: Sent },
     /// The link was full at `rate`.
     Rest { until: Instant, rate: Sent },
