@@ -20,7 +20,7 @@ type Machines<'a> = [(&'a str, Option<IpAddr>)];
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Ansible:       bootfabric inventory >hosts && ansible -i hosts compute -m ping
-ClusterShell:  docs/guide/operations.md shows how to add a group source")]
+ClusterShell:  docs/guide/ansible.md shows how to add a group source")]
 pub(crate) struct Args {
     /// Print only the names of the machines in this group, or in `all`
     #[arg(long, value_name = "GROUP")]

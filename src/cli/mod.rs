@@ -92,7 +92,8 @@ First steps:
 `COMMAND -h` shows the usual options; `--help` or `help COMMAND` shows all.
 BOOTFABRIC_DIR sets the fabric's directory for all commands, like --fabric.
 
-Exit status: 0 success; 1 failure, see standard error; 2 wrong arguments."
+Exit status: 0 success; 1 failure, see standard error; 2 wrong arguments.
+`rollout status` and `status --check` have their own: see their help."
 )]
 struct Cli {
     #[command(subcommand)]

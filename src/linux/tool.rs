@@ -44,12 +44,6 @@ impl fmt::Display for Version {
     }
 }
 
-/// Packs a squashfs. Builds use this crate's own [packer](crate::squashfs::pack).
-pub const MKSQUASHFS: Tool = Tool::new("mksquashfs", "squashfs-tools").since(4, 5, "-version");
-/// Packs a squashfs from a tar.
-pub const TAR2SQFS: Tool = Tool::new("tar2sqfs", "squashfs-tools-ng").since(1, 0, "--version");
-/// Enters a user namespace.
-pub const UNSHARE: Tool = Tool::new("unshare", "util-linux");
 /// Turns a packed root into a tar.
 pub const SQFS2TAR: Tool = Tool::new("sqfs2tar", "squashfs-tools-ng").since(1, 0, "--version");
 /// The same, if it must also compress the tar.
@@ -274,7 +268,7 @@ mod tests {
 
     #[test]
     fn versions_are_read_from_the_real_programs() {
-        for tool in [MKSQUASHFS, TAR2SQFS, SQFS2TAR, MKE2FS] {
+        for tool in [SQFS2TAR, MKE2FS] {
             tool.check().unwrap();
             let error = tool.since(99, 0, tool.oldest.unwrap().1).check().unwrap_err();
             assert!(error.to_string().contains("needs 99.0 or later"), "{error}");

@@ -88,9 +88,7 @@ pub struct Policy {
 
 /// Why a policy refuses a change.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "the policy does not allow this, so nothing was changed: {0}. Change the proposal, or ask an operator to approve it"
-)]
+#[error("the policy does not allow this: {0}. Change the proposal, or ask an operator to approve it")]
 pub struct Forbidden(pub String);
 
 /// Fails with [`Forbidden`] unless a rule `holds`.

@@ -40,7 +40,7 @@ has which.
   --column mac=\"LAN2 MAC\"   takes the column with this title
   --column name=3           takes the third column
   --column address=         takes no column
-See docs/guide/hardware.md and docs/guide/warewulf.md.
+See docs/guide/import.md and docs/guide/warewulf.md.
 
 Exit status: 1 if the file has errors. The other machines are still printed.")]
 pub(super) struct Args {

@@ -285,10 +285,10 @@ fn the_documented_cluster_gives_each_of_forty_machines_its_part() {
     assert!(login.files.contains_key("/etc/profile.d/proxy.sh") && login.sysctl.is_empty());
 }
 
-/// The example of docs/guide/operations.md for a RAID controller.
+/// The example of docs/guide/metrics.md for a RAID controller.
 #[test]
 fn the_documented_metrics_are_valid() {
-    let page = include_str!("../../../docs/guide/operations.md");
+    let page = include_str!("../../../docs/guide/metrics.md");
     let (_, rest) = page.split_once("```toml\n").expect("a block");
     let text = rest.split_once("```").expect("its end").0;
     let configuration = Configuration::read_for_operator(&one_text(text), &settings(), &no_heads());

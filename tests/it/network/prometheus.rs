@@ -120,7 +120,7 @@ fn the_unit_of_the_guide_adds_its_metrics_to_those_of_a_machine() -> anyhow::Res
         "[Install]\nWantedBy=multi-user.target\n",
     )?;
     site.build("node")?;
-    site.configure(&block_with("docs/guide/operations.md", "raid.service"))?;
+    site.configure(&block_with("docs/guide/metrics.md", "raid.service"))?;
     site.up()?;
     let machine = site.boot("n1", 11)?;
 

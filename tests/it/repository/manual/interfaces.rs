@@ -57,7 +57,7 @@ fn clustershell_finds_the_groups_with_the_file_of_the_guide() {
     let nodes = "'n[01-03]'.group = 'compute'\n'login[1-2]'.group = 'login'";
     operator.write("cluster.toml", format!("[group.compute]\n[group.login]\n[node]\n{nodes}"));
     operator.done(&["config", "set", "--yes", "cluster.toml"]);
-    let source = block_with("docs/guide/operations.md", "map:");
+    let source = block_with("docs/guide/ansible.md", "map:");
     operator.write("clustershell/groups.conf", format!("[Main]\ndefault: bootfabric\n{source}"));
     let path = format!("{}:{}", Path::new(NEW).parent().unwrap().display(), std::env::var("PATH").unwrap());
     let nodeset = |arguments: &[&str]| {
