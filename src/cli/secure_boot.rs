@@ -24,7 +24,7 @@ use super::target::TargetArgs;
 First steps:
   bootfabric secure-boot init              create keys; new images are signed
   bootfabric image build base.toml
-  bootfabric secure-boot enrol node --option-roms none
+  bootfabric secure-boot enrol base --option-roms none
 
 Then give the new version to one machine in setup mode, which enrols the keys.
 docs/guide/secure-boot.md describes the steps and their risks.")]
