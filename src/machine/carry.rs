@@ -4,6 +4,8 @@
 //! For kexec they are in a second archive appended to the first stage. The kernel unpacks it into `DIRECTORY`. A boot
 //! loader can put the kernel there too, with [`kernel_header`].
 
+pub mod room;
+
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -25,16 +27,8 @@ pub(crate) const STEP: &str = "step.json";
 pub(crate) const IDENTITY: &str = "identity.json";
 /// Takes the place of a key that was moved.
 const TAKEN: &str = "taken";
-/// The kernel reads at most 2 GiB (kernel_read_file in fs/kernel_read_file.c), which includes the boot blobs.
-const MAX_SIZE: u64 = (2 << 30) - (256 << 20);
-/// Copies of the root in memory during the load: the blob, the file that the kernel reads, the kernel's buffer, and the
-/// segment for the new kernel.
-const COPIES: u64 = 4;
-
-/// Whether a root of `bytes` can be carried, if `available` bytes are free before it is downloaded.
-pub fn has_room(bytes: u64, available: u64) -> bool {
-    bytes <= MAX_SIZE && available / COPIES >= bytes
-}
+/// A retained initramfs is read only if it takes at most this part of the free memory.
+const RETAINED_PART: u64 = 4;
 
 /// What a kernel passes to the next one.
 #[derive(Debug, Clone, Copy)]
@@ -159,7 +153,7 @@ pub fn take_blobs(store: &Store, state: &Path, progress: &dyn Fn(u64, u64)) -> a
         }
     }
     // A machine with too little memory must live to say so.
-    if !has_first_stage && let Some(initramfs) = initrd::retained(memory::available()? / COPIES)? {
+    if !has_first_stage && let Some(initramfs) = initrd::retained(memory::available()? / RETAINED_PART)? {
         store.add_bytes(first_stage_in(&initramfs))?;
     }
     Ok(())
@@ -253,11 +247,5 @@ mod tests {
         let first_stage = zstd::encode_all(&b"the program"[..], 1).unwrap();
         let initramfs = [first_stage.clone(), kernel_header(first_stage.len() as u64, 0)].concat();
         assert_eq!(first_stage_in(&initramfs), first_stage);
-    }
-
-    #[test]
-    fn a_root_is_carried_only_if_it_fits_in_memory() {
-        assert!(has_room(100 << 20, 400 << 20) && !has_room(101 << 20, 400 << 20));
-        assert!(!has_room(4 << 30, u64::MAX));
     }
 }

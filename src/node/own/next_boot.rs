@@ -6,7 +6,7 @@
 //! a unified kernel image's) are kept.
 
 use std::fs::File;
-use std::io::Seek;
+use std::io::{Read, Seek};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use fabric::content::BlobRef;
 use fabric::id::{BlobId, ObjectId};
 use fabric::trust::Release;
 use linux::{efi, kexec, memory};
+use machine::carry::room::{self, Load};
 use machine::carry::{self, Carried};
 use machine::disk::slots::Slots;
 use model::families::Families;
@@ -63,7 +64,7 @@ pub struct NextBoot {
     pub first_stage: StoredFile,
     /// The kernel line.
     pub line: String,
-    /// The root, if it is here and there is memory to carry it into the new kernel.
+    /// The root, if it is here. The load carries it into the new kernel if there is enough memory.
     #[serde(default)]
     pub root: Option<StoredFile>,
     /// Whether the node keeps its key: as a member of a private fabric, or because that key lasts.
@@ -109,7 +110,14 @@ impl NextBoot {
         let kernel = self.kernel.open()?;
         let mut first_stage = self.first_stage.open()?;
         let key = Options::key_file(state);
-        let initramfs = carry::archive(state, &mut first_stage, self.carried(&key, step));
+        let mut carried = self.carried(&key, step);
+        let load = measure(&kernel, &first_stage)?;
+        let available = memory::available()?;
+        load.check(available)?;
+        carried.root = carried
+            .root
+            .filter(|root| root.metadata().is_ok_and(|root| load.can_carry(root.len(), available)));
+        let initramfs = carry::archive(state, &mut first_stage, carried);
         let initramfs = initramfs.context("cannot build the initramfs for kexec")?;
         kexec::load(&kernel, &initramfs, &self.line)
     }
@@ -124,6 +132,14 @@ impl NextBoot {
             step,
         }
     }
+}
+
+/// Reads the sizes of a load from its files.
+fn measure(mut kernel: &File, first_stage: &File) -> std::io::Result<Load> {
+    let mut header = Vec::new();
+    kernel.take(room::HEADER).read_to_end(&mut header)?;
+    kernel.rewind()?;
+    Ok(Load::new(kernel.metadata()?.len(), first_stage.metadata()?.len()).with_header(&header))
 }
 
 /// Checks that this machine can restart by kexec. `has_slots` says whether its disk has room for two versions.
@@ -245,8 +261,6 @@ impl BootPlanner {
             .with_context(|| format!("no node sent the kernel within {} s", BLOBS_TIMEOUT.as_secs()))??;
         ensure!(line.len() <= MAX_LINE, "the kernel line would be {} characters long", line.len());
         let root = self.fetcher.complete(&release.root);
-        let size = release.root.size;
-        let root = root.filter(|_| memory::available().is_ok_and(|free| carry::has_room(size, free + size)));
         Ok(NextBoot {
             release: id,
             runs: false,

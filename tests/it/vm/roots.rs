@@ -134,6 +134,7 @@ fn an_overlay_root_survives_upgrades_and_a_kexec() -> anyhow::Result<()> {
     ensure!(bench.ssh(&machine, SERVICE)? == service, "the service's process changed");
     configured::change(&bench, &machine)?;
     super::user::gains_nothing(&bench, &machine)?;
+    kexec_never_exhausts_the_memory(&bench, &machine)?;
 
     let home = bench.cluster.make_home("next")?;
     // First the version that the origin has, so that the next one is newer.
@@ -155,6 +156,25 @@ fn an_overlay_root_survives_upgrades_and_a_kexec() -> anyhow::Result<()> {
     ensure!(line.contains(" lab.release=2 ") && line.contains(&format!("={address}/")), "{line}");
     ensure!(loaders() == before, "the machine went through its firmware");
     bench.sound(&machine)
+}
+
+/// Loads a kernel with too little free memory for anything, and then with too little for the root.
+fn kexec_never_exhausts_the_memory(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
+    let load_with = |free_mib: u32| {
+        let script = format!(
+            r"mkdir -p /run/full && mount -t tmpfs -o size=100% full /run/full
+            free=$(sed -n 's/^MemAvailable: *\([0-9]*\) kB/\1/p' /proc/meminfo)
+            fallocate -l $((free - {free_mib} * 1024))K /run/full/file
+            bootfabric node kexec --load 2>&1; echo status $?
+            umount /run/full"
+        );
+        bench.ssh(machine, &script)
+    };
+    let refused = load_with(120)?;
+    ensure!(refused.contains("MiB of free memory") && refused.ends_with("status 1"), "{refused}");
+    let loaded = load_with(240)?;
+    ensure!(loaded.ends_with("status 0"), "{loaded}");
+    bench.ssh(machine, "grep -x 'oom_kill 0' /proc/vmstat").map(drop)
 }
 
 /// The root is the mounted blob, and what the machine writes goes to compressed memory.

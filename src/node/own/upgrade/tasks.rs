@@ -10,9 +10,10 @@ use fabric::id::{BlobId, ObjectId};
 use linux::command::{Failed, Job, Runner};
 use linux::kexec::{self, Restart, has_systemd};
 use linux::memory;
+use machine::carry::room::Load;
 use machine::disk::slots::Unfit;
 use machine::lazy_root::LazyFiles;
-use machine::{carry, soft_reboot};
+use machine::soft_reboot;
 use model::builds;
 use operator::store_plan::{RootFacts, Verdict, plan};
 use operator::waves::object_id;
@@ -158,7 +159,8 @@ impl Tasks {
                 // Jobs may be running, so the root gets at most half of what is free.
                 self.planner.check_soft(release).is_ok() && size <= free / 2
             } else {
-                carry::has_room(size, free)
+                Load::new(release.kernel.size, release.first_stage.size)
+                    .can_carry(size, free.saturating_sub(size))
             };
             let has_room = fits && self.options.root_cache(release.root_mode).is_none();
             if !is_here && !has_room {
