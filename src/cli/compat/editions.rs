@@ -9,7 +9,7 @@ use node::control::{Request, ask_node};
 use operator::publish::Fabric;
 
 use crate::cli::output::list;
-use crate::cli::target::TargetArgs;
+use crate::cli::target::{TargetArgs, has_known_peers};
 
 /// Returns the files that the operator wrote for the `signed` ones, and warns if this program cannot read all.
 pub(crate) fn written(signed: &ConfigurationFiles) -> ConfigurationFiles {
@@ -30,14 +30,18 @@ pub(crate) fn signable(
     configuration: &Configuration,
 ) -> anyhow::Result<ConfigurationFiles> {
     let Signable { files, left_out } = compat::signable(files)?;
-    if !left_out.is_empty() {
-        let mut versions: Option<Versions> = None;
-        if target.status(fabric)?.is_some() {
-            versions = Some(ask_node(&target.node.state, &Request::Status, None)?);
-        }
-        if let Some(warning) = warning(&left_out, configuration, versions.as_ref()) {
-            eprintln!("{warning}");
-        }
+    if left_out.is_empty() {
+        return Ok(files);
+    }
+    let mut versions: Option<Versions> = None;
+    if target.status(fabric)?.is_some() {
+        versions = Some(ask_node(&target.node.state, &Request::Status, None)?);
+    } else if !has_known_peers(fabric) {
+        // A new fabric has no old nodes.
+        return Ok(files);
+    }
+    if let Some(warning) = warning(&left_out, configuration, versions.as_ref()) {
+        eprintln!("{warning}");
     }
     Ok(files)
 }

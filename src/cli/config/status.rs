@@ -204,7 +204,7 @@ impl Summary {
                     format!("has configuration {}", machine.configured),
                 ),
                 machine.config_problem.clone(),
-                when(machine.needs_reboot, "needs a reboot (`bootfabric node reboot` there)".to_owned()),
+                when(machine.needs_reboot, "needs a reboot (`bootfabric reboot` does that)".to_owned()),
             ],
         };
         if let Some(kind) = self.excused.mark_of(&machine.name) {

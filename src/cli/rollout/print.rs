@@ -92,7 +92,9 @@ fn headline(known: &RolloutStatus) -> String {
     let back = if rollout.is_back() { " (back)" } else { "" };
     let change =
         if rollout.is_reboot() { String::new() } else { format!("  {} → {to}{back}", rollout.title(from)) };
-    if counted == 0 && !machines.is_empty() {
+    // Machines forget a finished reboot at their next rollout, or in a power failure.
+    let is_past = is_finished && rollout.is_reboot() || counted == 0 && !machines.is_empty();
+    if is_past {
         return format!("{group}{change}  {note}");
     }
     format!("{group}{change}  {bar} {healthy} of {counted} healthy  {note}")
@@ -441,6 +443,8 @@ mod tests {
         assert!(!headline(&known).contains("healthy"), "{}", headline(&known));
         known.machines.push(machine("n2", State::Healthy));
         assert!(headline(&known).ends_with("█ 1 of 1 healthy  finished"), "{}", headline(&known));
+        known.rollout.kind = rollout::Kind::Reboot { boots: Vec::new() };
+        assert_eq!(headline(&known).trim(), "finished");
     }
 
     #[test]

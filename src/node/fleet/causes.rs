@@ -113,8 +113,8 @@ const NO_REQUEST: [Text; 3] = [
 const PROXY: [Text; 4] = [
     (
         "The other DHCP server gives it no address.",
-        "Start that server, or look for the hardware address in its log. If you have removed it, set `dhcp = \"fabric\"` \
-         for the subnet (docs/guide/move-in.md).",
+        "Start that server and reset the machine, or look for the hardware address in the server's log. If you have \
+         removed the server, set `dhcp = \"fabric\"` for the subnet (docs/guide/move-in.md).",
     ),
     ("Its firmware ignores the proxy's offer.", "Start the node with `up --dhcp proxy-4011`."),
     NO_LOADER[0],
