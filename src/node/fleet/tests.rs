@@ -214,8 +214,9 @@ fn the_age_of_a_report_is_not_shown_as_the_time_that_a_machine_has_run() {
     for (machine, state) in [(running(1), "running"), (misconfigured, "misconfigured")] {
         let facts = facts([machine]);
         let explained = explain(&facts, "n01").unwrap();
-        for lines in [text::table(&[&explained.machine], facts.now), text::explanation(&explained)] {
-            assert!(lines[0].contains(state) && !lines[0].contains(" for "), "{lines:?}");
+        let row = text::table(&[&explained.machine], facts.now).remove(1);
+        for line in [row, text::explanation(&explained).remove(0)] {
+            assert!(line.contains(state) && !line.contains(" for "), "{line}");
         }
     }
 }
@@ -224,7 +225,7 @@ fn the_age_of_a_report_is_not_shown_as_the_time_that_a_machine_has_run() {
 fn a_machine_shows_when_it_booted_as_long_as_it_is_up() {
     let line = |machine| {
         let facts = facts([MachineFacts { uptime: Some(7200), ..machine }]);
-        text::table(&[&machines(&facts)[0]], facts.now).remove(0)
+        text::table(&[&machines(&facts)[0]], facts.now).remove(1)
     };
     assert!(line(running(1)).ends_with("running, booted 2 h ago"));
     assert!(!line(MachineFacts { online: false, ..running(1) }).contains("booted"));

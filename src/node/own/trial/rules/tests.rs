@@ -131,21 +131,21 @@ fn outage(outage: std::ops::Range<u64>, loses_link: bool) -> World {
 fn only_a_change_that_is_at_fault_stays_undone() {
     let calm = World::default;
     for (change, world, verdicts, result) in [
-        ("a=2", calm(), "Kept 60", "a=2"),
-        ("a=2", World { busy_until: 100, ..calm() }, "Kept 155", "a=2"),
-        ("a=2", World { busy_until: 5000, ..calm() }, "Kept 655", "a=2"),
+        ("a=2", calm(), "Confirmed 60", "a=2"),
+        ("a=2", World { busy_until: 100, ..calm() }, "Confirmed 155", "a=2"),
+        ("a=2", World { busy_until: 5000, ..calm() }, "Confirmed 655", "a=2"),
         ("a=drop b=1", calm(), "Silence 45, Refused 45", "a=1"),
         ("b=drop", calm(), "Silence 45, Refused 45", "a=1"),
         ("a=late", calm(), "Silence 75, Refused 75", "a=1"),
         ("a=closed", calm(), "Blocked 65, Refused 65", "a=1"),
-        ("a=2", World { is_always_blocked: true, ..calm() }, "Kept 60", "a=2"),
+        ("a=2", World { is_always_blocked: true, ..calm() }, "Confirmed 60", "a=2"),
         ("a=drop", World { is_alone: true, ..calm() }, "", "a=drop"),
         // The switch fails briefly, for longer, and for good.
-        ("a=2", outage(0..40, false), "Kept 60", "a=2"),
-        ("a=2", outage(0..70, false), "Silence 45, Redo 70, Kept 130", "a=2"),
-        ("a=2", outage(0..300, true), "Silence 45, Redo 300, Kept 360", "a=2"),
+        ("a=2", outage(0..40, false), "Confirmed 60", "a=2"),
+        ("a=2", outage(0..70, false), "Silence 45, Redo 70, Confirmed 130", "a=2"),
+        ("a=2", outage(0..300, true), "Silence 45, Redo 300, Confirmed 360", "a=2"),
         ("a=2", outage(0..5000, false), "Silence 45, Redo 90", "a=2"),
-        ("a=2", outage(61..5000, false), "Kept 60", "a=2"),
+        ("a=2", outage(61..5000, false), "Confirmed 60", "a=2"),
         // It fails together with a harmful change.
         ("a=drop", outage(0..300, true), "Silence 45, Redo 300, Silence 345, Refused 346", "a=1"),
     ] {
@@ -160,11 +160,11 @@ fn undone_entries_are_tried_again_only_if_one_changes_or_the_operator_asks() {
     let mut machine = Machine::with("a=drop b=1", World::default());
     machine.verdicts();
     for (next, verdicts, result) in [
-        ("a=drop b=1 c=1", "Kept 1060", "a=1 c=1"),
+        ("a=drop b=1 c=1", "Confirmed 1060", "a=1 c=1"),
         // The same files again are the request.
         ("a=drop b=1 c=1", "Silence 2045, Refused 2045", "a=1 c=1"),
         ("a=drop b=1 c=drop", "Silence 3045, Refused 3045", "a=1 c=1"),
-        ("a=2 b=1 c=drop", "Kept 4060", "a=2 b=1 c=1"),
+        ("a=2 b=1 c=drop", "Confirmed 4060", "a=2 b=1 c=1"),
         ("a=2 b=1 c=1", "", "a=2 b=1 c=1"),
     ] {
         machine.set(next);
@@ -186,7 +186,7 @@ fn undone_entries_are_tried_again_only_if_one_changes_or_the_operator_asks() {
 fn a_change_during_a_trial_applies_at_once() {
     for (first, second, next, verdicts, result) in [
         // Corrections.
-        ("a=closed", 30, "a=2", "Kept 90", "a=2"),
+        ("a=closed", 30, "a=2", "Confirmed 90", "a=2"),
         ("a=closed", 30, "a=1", "", "a=1"),
         ("a=closed", 30, "a=drop", "Silence 75, Refused 75", "a=1"),
         // The machine returns to the configuration before, and further only if that does not help.
@@ -222,12 +222,12 @@ fn a_restart_of_the_node_at_any_moment_changes_no_result() {
 #[test]
 fn the_first_answer_ends_the_trial_of_a_network() {
     for (change, world, verdicts) in [
-        ("a=2", World::default(), "Kept 0"),
+        ("a=2", World::default(), "Confirmed 0"),
         ("a=jumbo", World::default(), "LargePackets 0"),
         // Spanning tree blocks the port after the change, or after its undo.
-        ("a=2", outage(0..30, false), "Kept 30"),
+        ("a=2", outage(0..30, false), "Confirmed 30"),
         ("a=drop", outage(45..75, false), "Silence 45, Refused 75"),
-        ("a=2", outage(0..300, true), "Silence 45, Redo 300, Kept 300"),
+        ("a=2", outage(0..300, true), "Silence 45, Redo 300, Confirmed 300"),
     ] {
         let mut machine = Machine::new(Scope::Network, world);
         machine.set(change);
