@@ -1,6 +1,6 @@
 //! Reads the lists of files of foreign images.
 //!
-//! Every node knows them. The [keepers](super::keeping) and the operators' computers store the files themselves, and the
+//! Every node knows them. The [keepers](super::replicas) and the operators' computers store the files themselves, and the
 //! other nodes [relay](super::relay) them.
 //!
 //! [`ForeignImages`] reads `release` and `held`. It alone writes `foreign`.

@@ -1,7 +1,7 @@
 //! The images that machines of the fabric boot, whatever this machine runs itself.
 //!
 //! Every node keeps the boot blobs of all images in use, so that it can boot any machine, and the object that begins the index of
-//! each root, so that a machine gets it from any neighbour. Only [some nodes](super::keeping) keep the roots.
+//! each root, so that a machine gets it from any neighbour. Only [some nodes](super::replicas) keep the roots.
 //!
 //! [`Images`] reads `heads`, `settings`, `rollouts`, `release`, `downloaded`, `reports` and `connected`. It alone writes `in_use`,
 //! `held` and its part of `faults`.
