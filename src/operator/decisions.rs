@@ -51,7 +51,7 @@ pub struct Decision {
     pub what: String,
     /// The operator's message; may be empty.
     pub message: String,
-    /// Whether the decision is not in force, because of a conflict that nobody has settled.
+    /// Whether an open conflict keeps the decision from being in force.
     pub lost: bool,
 }
 

@@ -17,7 +17,7 @@ const MAX_NAMED: usize = 16;
 const NO_RELEASE: &str = "no release yet: `bootfabric image build` makes one";
 const NO_KEEPER: &str = "WARNING: no other node has enough memory for its root";
 
-/// Returns the end of the summary: who gives addresses, and whatever is unusual about this node or the others.
+/// Returns the end of the summary: the state of DHCP, and any problem of this node or of other nodes.
 pub(super) fn brief(status: &Status, versions: &Versions) -> Vec<String> {
     let mut lines = Vec::from_iter(status.dhcp.as_ref().map(dhcp_line));
     if status.release.is_none() {

@@ -19,7 +19,7 @@ pub enum RolloutState {
     Paused,
     /// The rollout does not continue until a person acts.
     Stuck,
-    /// No machine is left, and nobody has finished the rollout yet.
+    /// No machine is left to upgrade. The rollout waits for `rollout finish`.
     Done,
 }
 
