@@ -18,7 +18,7 @@ use operator::view::View;
 use self::nodes::Nodes;
 use super::excused::Excused;
 use super::output::list;
-use super::target::{TargetArgs, has_known_peers};
+use super::target::{TargetArgs, may_have_machines};
 
 /// Checks a `plan` that may replace the configuration. Returns a note to print once it is published.
 pub(super) fn check(
@@ -68,7 +68,7 @@ fn check_nodes(target: &TargetArgs, fabric: &Fabric, next: &Configuration) -> an
         let nodes: Nodes = ask_node(&target.node.state, &Request::Status, None)?;
         return nodes.check(next, &Excused::ask(&target.node)?);
     }
-    if has_known_peers(fabric) {
+    if may_have_machines(fabric) {
         eprintln!(
             "Warning: this computer reaches no other node, so it cannot check that they keep an address. If machines \
              are running, connect `bootfabric up` to them first."

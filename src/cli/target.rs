@@ -64,6 +64,11 @@ pub(super) fn has_known_peers(fabric: &Fabric) -> bool {
     !KnownPeers::read(fabric.store.path()).is_ok_and(|known| known.addresses().is_empty())
 }
 
+/// Whether `fabric` may have machines: a node with its store has seen another one, or the store was restored.
+pub(super) fn may_have_machines(fabric: &Fabric) -> bool {
+    KnownPeers::exist_in(fabric.store.path())
+}
+
 /// Reads the fabric of this machine's node, which needs no fabric directory.
 pub(super) fn open_node(node: &NodeArgs) -> Option<Fabric> {
     let NodeFabric { trust_root, store } = node.ask(&Request::Fabric, None).ok()?;
@@ -335,7 +340,7 @@ impl TargetArgs {
     fn archive(&self, fabric: &Fabric) -> anyhow::Result<()> {
         let nodes = || {
             if self.is_cut_off() || self.status(fabric)?.is_none() {
-                return Ok(if has_known_peers(fabric) { Nodes::Unknown } else { Nodes::None });
+                return Ok(if may_have_machines(fabric) { Nodes::Unknown } else { Nodes::None });
             }
             Ok(Nodes::Online(ask_node(&self.node.state, &Request::Status, None)?))
         };

@@ -9,7 +9,7 @@ use node::control::{Request, ask_node};
 use operator::publish::Fabric;
 
 use crate::cli::output::list;
-use crate::cli::target::{TargetArgs, has_known_peers};
+use crate::cli::target::{TargetArgs, may_have_machines};
 
 /// Returns the files that the operator wrote for the `signed` ones, and warns if this program cannot read all.
 pub(crate) fn written(signed: &ConfigurationFiles) -> ConfigurationFiles {
@@ -36,7 +36,7 @@ pub(crate) fn signable(
     let mut versions: Option<Versions> = None;
     if target.status(fabric)?.is_some() {
         versions = Some(ask_node(&target.node.state, &Request::Status, None)?);
-    } else if !has_known_peers(fabric) {
+    } else if !may_have_machines(fabric) {
         // A new fabric has no old nodes.
         return Ok(files);
     }

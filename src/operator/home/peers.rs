@@ -2,6 +2,8 @@
 //!
 //! The list is beside the content of the store, the only lasting directory that every node knows. It is only a hint,
 //! and concerns one computer on one network: no backup and no copy contains it.
+//!
+//! A restore leaves an empty list, because its fabric may have machines that this computer has not met.
 
 use std::io::ErrorKind;
 use std::net::SocketAddrV4;
@@ -39,6 +41,12 @@ impl KnownPeers {
         let mut known = read.with_context(|| format!("cannot read {}", path.display()))?;
         known.peers.truncate(MAX_PEERS);
         Ok(known)
+    }
+
+    /// Whether the directory of a `store` has a list, even an empty or a damaged one.
+    #[must_use]
+    pub fn exist_in(store: &Path) -> bool {
+        store.join(FILE).exists()
     }
 
     /// Replaces the list in the directory of a `store`.

@@ -15,6 +15,7 @@ use fabric::whole_file;
 
 use super::Home;
 use super::copies::KnownCopy;
+use super::peers::KnownPeers;
 use crate::publish::Fabric;
 
 /// The subdirectory for unfinished work.
@@ -141,6 +142,9 @@ impl Restore {
         if Store::exists(&store) {
             let _lock = Store::open(&store, StoreOptions::default()).context("stop the node first")?;
             rename(&store, &self.staged.path().join("empty"))?;
+        }
+        if !KnownPeers::exist_in(self.store.path()) {
+            KnownPeers::default().write(self.store.path())?;
         }
         // With the keys first, a restore that is interrupted here can be repeated.
         if self.staged.has_keys() {

@@ -174,6 +174,30 @@ fn a_fabric_whose_names_have_run_out_builds_again() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_restored_computer_allows_for_old_nodes_until_it_has_met_the_machines() -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let operator = Operator::new(NEW, directory.path().to_owned())?;
+    init(&operator)?;
+    operator.done("backup saved")?;
+    let text = "all.users.ann = {uid = 1001, group = 'hpc'}\nall.groups.hpc.gid = 2000\n";
+    fs::write(operator.path("cluster.toml"), text)?;
+    let notes_old_nodes = || {
+        let output = operator.bare("config set cluster.toml --yes");
+        let said = String::from_utf8(output.stderr)?;
+        ensure!(output.status.success(), "{said}");
+        Ok(said.contains("machines with an older bootfabric"))
+    };
+    assert!(!notes_old_nodes()?, "a new fabric has no old nodes");
+
+    fs::remove_dir_all(operator.path("home"))?;
+    operator.done("restore saved")?;
+    add_removed(&operator, 300)?;
+    assert!(notes_old_nodes()?);
+    assert_eq!(archives(&operator)?, 0);
+    Ok(())
+}
+
+#[test]
 fn names_are_archived_beside_the_last_release_which_still_boots_afterwards() -> anyhow::Result<()> {
     let old = last_release()?;
     let Some(link) = Link::new("old-archive")? else { return Ok(()) };
