@@ -161,7 +161,12 @@ impl Draft {
             anyhow::Ok(output.flush()?)
         };
         match self.output {
-            Output::Standard(file) => write(&file).context("cannot write the proposal to standard output"),
+            Output::Standard(file) => match write(&file) {
+                Err(error) if is_broken_pipe(&error) => anyhow::bail!(
+                    "the command after the pipe has ended before it read the whole proposal: see its message"
+                ),
+                written => written.context("cannot write the proposal to standard output"),
+            },
             Output::Named(file, path) => {
                 let failed = || format!("cannot write {}", path.display());
                 write(file.as_file()).with_context(failed)?;
@@ -174,6 +179,11 @@ impl Draft {
             }
         }
     }
+}
+
+fn is_broken_pipe(error: &anyhow::Error) -> bool {
+    let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<std::io::Error>());
+    causes.any(|cause| cause.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
 impl Output {

@@ -146,6 +146,8 @@ fn the_script_of_the_guide_deploys_through_sshd_without_a_key() -> anyhow::Resul
     job.refused(&deploy, "the policy does not allow this")?;
     job.refused(&format!("git checkout -q {older}; {deploy}"), "not the newest commit")?;
     job.done("git checkout -q -")?;
+    let closed_pipe = "mkfifo pipe; exec 3<>pipe 4>pipe 3<&-; rm pipe";
+    job.refused(&format!("{closed_pipe}; bootfabric config set cluster --propose - >&4"), "after the pipe")?;
 
     // A person's reboot stays in its head after its end.
     let machine = std::thread::scope(|scope| {
