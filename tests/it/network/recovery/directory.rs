@@ -19,12 +19,13 @@ pub(super) fn computers(parent: &Path) -> [Computer; 3] {
     computers
 }
 
-/// Returns all files below `path` but locks.
+/// Returns all files below `path` but locks and the list of peers, which belongs to one computer.
 pub(super) fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let found =
         run(Command::new("find").arg(path).args(["-type", "f", "!", "-name", "lock", "-printf", "%P\n"]));
     let names = String::from_utf8(found.stdout).unwrap();
-    names.lines().map(|name| (name.into(), fs::read(path.join(name)).unwrap())).collect()
+    let names = names.lines().filter(|name| !name.ends_with("peers.json"));
+    names.map(|name| (name.into(), fs::read(path.join(name)).unwrap())).collect()
 }
 
 fn states(keys: &Value) -> Vec<(&str, bool, bool)> {
