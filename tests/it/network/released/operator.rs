@@ -30,7 +30,8 @@ pub(crate) const ETC: [(&str, &str); 4] = [
 /// Starts a node as on a booted machine, with the directory `$1` as `/etc` and an empty `/run`. It finds no program
 /// that could reboot this computer, and no watchdog.
 ///
-/// If this computer has a container runtime, the node writes units for it, and then runs commands with `systemd-run`.
+/// If this computer has a container runtime, the node writes units for it, and so assumes that systemd runs.
+/// It then gets a `systemd-run` that only starts the command, and a `systemctl` that only lists no failed units.
 const MACHINE: &str = r#"set -e
 mount --bind "$1" /etc; mount -t tmpfs tmpfs /run
 echo "quiet bootfabric.release=x" >/run/cmdline; mount --bind /run/cmdline /proc/cmdline
@@ -39,6 +40,8 @@ mkdir /run/bin; : >/run/bin/reboot; ln -s /bin/sh /run/bin/sh
 echo '#!/bin/sh
 while [ "${1#--}" != "$1" ]; do shift; done
 "$@" >/dev/null 2>&1 &' >/run/bin/systemd-run; chmod +x /run/bin/systemd-run
+echo '#!/bin/sh
+[ "$1" = list-units ]' >/run/bin/systemctl; chmod +x /run/bin/systemctl
 shift
 echo "enter /" | PATH=/run/bin "$@""#;
 
