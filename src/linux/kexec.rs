@@ -5,6 +5,7 @@
 use std::ffi::{CString, c_long};
 use std::fs::File;
 use std::os::fd::AsRawFd;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
@@ -154,6 +155,7 @@ pub fn soft_reboot() -> anyhow::Result<()> {
     run("systemctl", &["soft-reboot"])
 }
 
+/// Runs a program that asks init for a shutdown.
 fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     // An ssh session may lack the directories of an administrator's programs.
@@ -168,7 +170,9 @@ fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
     command.env("SYSTEMCTL_SKIP_AUTO_KEXEC", "1").env("SYSTEMCTL_SKIP_AUTO_SOFT_REBOOT", "1");
     let status = command.args(arguments).stdin(Stdio::null()).status();
     let status = status.with_context(|| format!("cannot run {}", found.display()))?;
-    ensure!(status.success(), "`{program} {}` failed with {status}", arguments.join(" "));
+    // Init may send SIGTERM to all processes before the program has exited.
+    let is_shutting_down = status.signal() == Some(libc::SIGTERM);
+    ensure!(status.success() || is_shutting_down, "`{program} {}` failed with {status}", arguments.join(" "));
     Ok(())
 }
 
@@ -209,6 +213,13 @@ pub(crate) fn is_loaded() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reboot_command_that_the_shutdown_ends_has_succeeded() {
+        assert!(run("sh", &["-c", "kill -TERM $$"]).is_ok());
+        assert!(run("sh", &["-c", "kill -KILL $$"]).is_err());
+        assert!(run("sh", &["-c", "exit 1"]).is_err());
+    }
 
     #[test]
     fn a_thread_that_hangs_is_abandoned() {

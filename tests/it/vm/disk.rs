@@ -209,7 +209,8 @@ fn an_installed_machine_takes_six_rollouts_and_starts_alone_after_each() -> anyh
     {
         it.roll_out(version, options)?;
         it.reaches(state)?;
-        ensure!(it.machine.machine.console().contains("Kernel panic") == (version == 5));
+        let has_panicked = it.machine.machine.console().contains("Kernel panic");
+        ensure!(has_panicked == (version == 5), "version {version}: {}", it.machine.machine.describe());
         it.starts_alone(starts)?;
     }
 
