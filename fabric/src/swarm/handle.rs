@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio_util::task::TaskTracker;
@@ -312,11 +313,20 @@ impl SwarmHandle {
     /// Whether a peer answers now. A node notices only after some seconds that its link is down.
     /// If none answers, the result takes four seconds.
     pub async fn is_in_contact(&self) -> bool {
-        let pings = self.ask(|reply| Command::ConfirmHeads { signed: Vec::new(), reply }).await;
-        let answers: Vec<_> =
-            pings.iter().flatten().map(|(link, ping)| Box::pin(link.answered(*ping))).collect();
-        !answers.is_empty()
-            && tokio::time::timeout(ANSWER_WITHIN, futures::future::select_all(answers)).await.is_ok()
+        // When two nodes dial each other at once, one connection replaces the other, whose ping is lost.
+        const ROUNDS: u32 = 8;
+        let mut answers = FuturesUnordered::new();
+        for _ in 0..ROUNDS {
+            let pings = self.ask(|reply| Command::ConfirmHeads { signed: Vec::new(), reply }).await;
+            for (link, ping) in pings.into_iter().flatten() {
+                answers.push(async move { link.answered(ping).await });
+            }
+            if let Ok(answer) = tokio::time::timeout(ANSWER_WITHIN / ROUNDS, answers.next()).await {
+                // Without a peer there is nothing to wait for.
+                return answer.is_some();
+            }
+        }
+        false
     }
 
     /// Whether this node has peers, and has received the records of each.

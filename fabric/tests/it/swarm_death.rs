@@ -59,6 +59,23 @@ async fn only_a_peer_that_has_received_a_record_confirms_it() {
     assert_eq!(a.handle.confirm_record(2, vec![7]).await, 0, "the connection only seems to work");
 }
 
+#[tokio::test]
+async fn a_node_is_in_contact_if_a_new_connection_works_while_the_old_one_is_silent() {
+    let unknown = Ipv4Addr::UNSPECIFIED;
+    let a = Node::start(Spec { address: unknown, ..Spec::default() }).await;
+    assert!(!a.handle.is_in_contact().await, "it has no peer");
+    let freeze = CancellationToken::new();
+    let proxy = freezing_proxy(a.address(), freeze.clone()).await;
+    let b = Node::start(Spec { address: unknown, ..Spec::knowing([proxy]) }).await;
+    let c = Node::start(Spec { address: unknown, ..Spec::default() }).await;
+    a.until_peer(b.id()).await;
+    assert!(a.handle.is_in_contact().await);
+    freeze.cancel();
+    tokio::task::yield_now().await;
+    let (is_in_contact, ()) = tokio::join!(a.handle.is_in_contact(), a.handle.dial(c.address()));
+    assert!(is_in_contact);
+}
+
 #[test]
 fn a_peer_whose_process_ends_is_noticed_by_all() {
     let doomed = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
