@@ -54,8 +54,8 @@ fn warn_of_fixed_addresses(target: &TargetArgs, fabric: &Fabric, now: &Configura
         && let Some(dhcp) = status.dhcp.filter(|dhcp| !dhcp.gives_addresses)
     {
         eprintln!(
-            "Warning: this node gives no addresses, because {}. Check that the other server reserves the same ones for \
-             {}: a reboot alone does not change them.",
+            "Warning: this node gives no addresses, because {}. Check that the other server reserves the fixed addresses \
+             of {}: a reboot alone does not change them.",
             dhcp.reason,
             fold(changed)
         );

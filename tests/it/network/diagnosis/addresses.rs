@@ -103,7 +103,7 @@ fn beside_a_sites_server_status_names_each_address_that_differs() -> anyhow::Res
 
     machine.wait_for_stage("yielded")?;
     let said = configure(address(13), address(20))?;
-    ensure!(said.contains("the other server reserves the same ones for s1:"), "{said}");
+    ensure!(said.contains("the other server reserves the fixed addresses of s1:"), "{said}");
     office.operator.done("config status --wait")?;
     let applied = office.operator.json("config status")?;
     ensure!(each(&applied["machines"]).all(|it| it["state"] == "done"), "a reboot cannot help: {applied}");
