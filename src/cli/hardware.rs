@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::excused::Excused;
 use super::naming;
 use super::output::{print_json, print_line};
-use super::target::{TargetArgs, has_known_peers};
+use super::target::{TargetArgs, may_have_machines};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -69,7 +69,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         lines.iter().try_for_each(|line| print_line(line))?;
     }
     if machines.is_empty() {
-        let is_lost = status.peers.is_empty() && has_known_peers(&fabric);
+        let is_lost = status.peers.is_empty() && may_have_machines(&fabric);
         eprintln!("{}", if is_lost { LOST_PEERS } else { "No machine has booted yet." });
     }
     let mut problems = SortedMap::<&str, Vec<&str>>::new();

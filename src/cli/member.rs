@@ -24,7 +24,7 @@ use operator::revoked;
 
 use super::naming;
 use super::output::{print_json, print_line};
-use super::target::{TargetArgs, has_known_peers};
+use super::target::{TargetArgs, may_have_machines};
 pub(super) use identities::identity_lines;
 pub(super) use listed::describe_list;
 use show::WITHDRAWN_KEY;
@@ -210,7 +210,7 @@ fn admit(args: &AdmitArgs) -> anyhow::Result<()> {
     }
     let is_chosen = |waiting: &&WaitingStatus| chosen.iter().any(|(_, node)| *node == waiting.node);
     let asked: Vec<_> = members.waiting.iter().filter(is_chosen).collect();
-    let are_first = !asked.is_empty() && !has_known_peers(&fabric);
+    let are_first = !asked.is_empty() && !may_have_machines(&fabric);
     let mut said = identities::ask(&asked, fabric.settings_with_port()?.http_port);
     chosen.retain(|(name, node)| {
         let is_withdrawn = said.get(node).is_some_and(|identity| identity.source == KeySource::List);

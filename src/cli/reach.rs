@@ -36,7 +36,7 @@ impl Delivery {
     }
 
     /// Describes a change for which the node with this `status` has no confirmation. Old nodes report no `reach`.
-    pub(super) fn unconfirmed(reach: Option<Reach>, status: &Status, has_known_peers: bool) -> Self {
+    pub(super) fn unconfirmed(reach: Option<Reach>, status: &Status, may_have_machines: bool) -> Self {
         // The list of an old node can be out of date while it has no connection.
         let online = if status.peers.iter().any(|peer| peer.connected) { status.peers.len() } else { 0 };
         let reach = reach.unwrap_or(Reach { confirmed: (online == 0).then_some(0), online });
@@ -46,7 +46,7 @@ impl Delivery {
             None => Obstacle::Silence,
         });
         let has_seen = status.machines.iter().any(|it| it.stage == "running" && it.mac != status.mac);
-        Self { reach, obstacle, knows_machines: has_known_peers || has_seen }
+        Self { reach, obstacle, knows_machines: may_have_machines || has_seen }
     }
 
     /// Notes that the change admits the first machines. Until they have joined, no peer can confirm it.

@@ -59,11 +59,6 @@ pub(super) struct TargetArgs {
     warned: Arc<Mutex<SortedSet<String>>>,
 }
 
-/// Whether a node with the store of `fabric` has ever seen another one. A damaged list of peers counts as yes.
-pub(super) fn has_known_peers(fabric: &Fabric) -> bool {
-    !KnownPeers::read(fabric.store.path()).is_ok_and(|known| known.addresses().is_empty())
-}
-
 /// Whether `fabric` may have machines: a node with its store has seen another one, or the store was restored.
 pub(super) fn may_have_machines(fabric: &Fabric) -> bool {
     KnownPeers::exist_in(fabric.store.path())
@@ -265,8 +260,8 @@ impl TargetArgs {
             }
             // The change is made, so a node that has ended since is no error.
             _ => match self.status(fabric) {
-                Ok(Some(status)) => Delivery::unconfirmed(reach, &status, has_known_peers(fabric)),
-                _ => Delivery::without_node(has_known_peers(fabric)),
+                Ok(Some(status)) => Delivery::unconfirmed(reach, &status, may_have_machines(fabric)),
+                _ => Delivery::without_node(may_have_machines(fabric)),
             },
         });
     }
@@ -375,7 +370,7 @@ impl TargetArgs {
             error => error.into(),
         })?;
         let published = publish::publish(&store, fabric.trust_root, &publication)?;
-        self.set_delivery(Delivery::without_node(has_known_peers(fabric)));
+        self.set_delivery(Delivery::without_node(may_have_machines(fabric)));
         Ok(published)
     }
 

@@ -6,7 +6,7 @@ use node::defects::DefectFinder;
 use operator::publish::{Fabric, Moment};
 use operator::view::{Lookups, Observed, Sight, View};
 
-use super::target::{TargetArgs, has_known_peers};
+use super::target::{TargetArgs, may_have_machines};
 
 impl TargetArgs {
     /// Returns all that is known about `fabric`, with or without a node.
@@ -37,7 +37,7 @@ impl TargetArgs {
         let sight = match status {
             Some(_) if self.is_cut_off() => Sight::CutOff,
             Some(_) => Sight::Current,
-            None if has_known_peers(fabric) => Sight::NoNode,
+            None if may_have_machines(fabric) => Sight::NoNode,
             None => Sight::NoMachines,
         };
         let mut machines = Vec::new();

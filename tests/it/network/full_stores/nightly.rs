@@ -198,6 +198,25 @@ fn a_restored_computer_allows_for_old_nodes_until_it_has_met_the_machines() -> a
 }
 
 #[test]
+fn a_restored_computer_retires_no_version_until_it_has_met_the_machines() -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let operator = Operator::new(NEW, directory.path().to_owned())?;
+    init(&operator)?;
+    for _ in 0..4 {
+        build_next(&operator, "node")?;
+    }
+    let versions = labels(&operator)?;
+    operator.done("backup saved")?;
+    fs::remove_dir_all(operator.path("home"))?;
+    operator.done("restore saved")?;
+
+    let said = String::from_utf8(operator.bare("image keep 1 --yes").stderr)?;
+    ensure!(said.contains("knows which versions machines run"), "{said}");
+    assert_eq!(labels(&operator)?, versions);
+    Ok(())
+}
+
+#[test]
 fn names_are_archived_beside_the_last_release_which_still_boots_afterwards() -> anyhow::Result<()> {
     let old = last_release()?;
     let Some(link) = Link::new("old-archive")? else { return Ok(()) };

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use fabric::store::{Store, StoreOptions};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Computer, copy, list};
 use crate::support::parts::run;
@@ -19,13 +19,15 @@ pub(super) fn computers(parent: &Path) -> [Computer; 3] {
     computers
 }
 
-/// Returns all files below `path` but locks and the list of peers, which belongs to one computer.
+/// Returns all files below `path` but locks and the empty list of peers that a restore adds.
 pub(super) fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let found =
         run(Command::new("find").arg(path).args(["-type", "f", "!", "-name", "lock", "-printf", "%P\n"]));
     let names = String::from_utf8(found.stdout).unwrap();
-    let names = names.lines().filter(|name| !name.ends_with("peers.json"));
-    names.map(|name| (name.into(), fs::read(path.join(name)).unwrap())).collect()
+    let files = names.lines().map(|name| (PathBuf::from(name), fs::read(path.join(name)).unwrap()));
+    let is_empty_list =
+        |content: &[u8]| serde_json::from_slice::<Value>(content).is_ok_and(|it| it == json!({"peers": []}));
+    files.filter(|(name, content)| !(name.ends_with("peers.json") && is_empty_list(content))).collect()
 }
 
 fn states(keys: &Value) -> Vec<(&str, bool, bool)> {
