@@ -47,6 +47,7 @@ pub(super) fn move_port(world: &mut World) -> anyhow::Result<bool> {
     world.note(format!("the operator sets http-port to {port:?}"));
     world.site.home.http_port = port;
     world.site.home.configure()?;
+    world.site.update_site_url()?;
     Ok(true)
 }
 

@@ -37,17 +37,29 @@ pub(super) struct GuestRack {
     server: Process,
     /// A computer that is none of the fabric's.
     stranger: Farm,
-    outages: u8,
+    /// How often the server has been started again.
+    restarts: u8,
 }
 
-fn start_server(host: &Host, name: &str, leases: &Path) -> anyhow::Result<Process> {
+impl GuestRack {
+    /// Starts the server after it has been stopped.
+    fn start_again(&mut self, http_port: Option<u16>) -> anyhow::Result<()> {
+        self.restarts += 1;
+        let name = format!("dnsmasq{}", self.restarts);
+        self.server = start_server(&self.host, &name, &self.leases, http_port)?;
+        Ok(())
+    }
+}
+
+fn start_server(host: &Host, name: &str, leases: &Path, http_port: Option<u16>) -> anyhow::Result<Process> {
+    let port = http_port.map(|port| format!(":{port}")).unwrap_or_default();
     let mut dnsmasq = host.command("dnsmasq");
     dnsmasq.args(["-d", "-C", "/dev/null", "--port=0", "--no-ping", "--dhcp-authoritative"]).args([
         format!("--dhcp-leasefile={}", leases.display()),
         format!("--dhcp-range={POOL},{LEASE_SECONDS}"),
         format!("--dhcp-option=option:router,{}", ROUTER.addr()),
         format!("--dhcp-host={},set:first", mac_of(FIRST_GUEST)),
-        format!("--dhcp-boot=tag:first,http://{ORIGIN}/boot.ipxe"),
+        format!("--dhcp-boot=tag:first,http://{ORIGIN}{port}/boot.ipxe"),
         // The imitation of iPXE gets only broadcasts while it has no address.
         "--dhcp-broadcast".to_owned(),
     ]);
@@ -64,10 +76,10 @@ impl Site {
         let host = plug(&self.lab, &switch, "site-server", mac_of("site-server"), Network::Ipv4)?;
         host.add_address(SERVER.parse()?)?;
         let leases = self.lab.directory().join("site.leases");
-        let server = start_server(&host, "dnsmasq", &leases)?;
+        let server = start_server(&host, "dnsmasq", &leases, self.home.http_port)?;
         let stranger = plug(&self.lab, &switch, "site-client", mac_of("site-client"), Network::Ipv4)?;
         let stranger = Farm::new(&stranger)?;
-        self.guest_rack = Some(GuestRack { number, leases, host, server, stranger, outages: 0 });
+        self.guest_rack = Some(GuestRack { number, leases, host, server, stranger, restarts: 0 });
         Ok(())
     }
 
@@ -88,16 +100,22 @@ impl Site {
     pub(crate) fn interrupt_site_server(&mut self) -> anyhow::Result<()> {
         let rack = self.guest_rack.as_mut().context("there is no guest rack")?;
         rack.server.kill()?;
-        rack.outages += 1;
-        let client = mac(rack.outages);
+        let number = rack.restarts + 1;
+        let client = mac(number);
         for _ in 0..UNANSWERED {
-            rack.stranger.discover(rack.outages)?;
+            rack.stranger.discover(number)?;
             let mut answers = rack.stranger.within(Duration::from_secs(1));
             let offer = answers.find(|it| it.chaddr.0 == client && !it.yiaddr.is_unspecified());
             ensure!(offer.is_none(), "a node has offered an address of the site: {offer:?}");
         }
-        rack.server = start_server(&rack.host, &format!("dnsmasq{}", rack.outages), &rack.leases)?;
-        Ok(())
+        rack.start_again(self.home.http_port)
+    }
+
+    /// Gives the server of that rack the URL with the present `http-port`, as `docs/guide/networks.md` asks.
+    pub(crate) fn update_site_url(&mut self) -> anyhow::Result<()> {
+        let Some(rack) = &mut self.guest_rack else { return Ok(()) };
+        rack.server.kill()?;
+        rack.start_again(self.home.http_port)
     }
 
     /// Returns the router's address in `rack`, if that is the guest rack.
