@@ -198,7 +198,7 @@ fn a_restored_computer_allows_for_old_nodes_until_it_has_met_the_machines() -> a
 }
 
 #[test]
-fn a_restored_computer_retires_no_version_until_it_has_met_the_machines() -> anyhow::Result<()> {
+fn a_restored_computer_retires_no_version_while_no_node_runs() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     let operator = Operator::new(NEW, directory.path().to_owned())?;
     init(&operator)?;

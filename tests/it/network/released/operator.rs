@@ -31,7 +31,7 @@ pub(crate) const ETC: [(&str, &str); 4] = [
 /// that could reboot this computer, and no watchdog.
 ///
 /// If this computer has a container runtime, the node writes units for it, and so assumes that systemd runs.
-/// It then gets a `systemd-run` that only starts the command, and a `systemctl` that only lists no failed units.
+/// So two scripts stand in: `systemd-run` starts its command, and `systemctl` fails except for an empty `list-units`.
 const MACHINE: &str = r#"set -e
 mount --bind "$1" /etc; mount -t tmpfs tmpfs /run
 echo "quiet bootfabric.release=x" >/run/cmdline; mount --bind /run/cmdline /proc/cmdline
