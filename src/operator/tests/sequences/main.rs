@@ -36,9 +36,15 @@ mod steps;
 mod table;
 mod world;
 
+use std::rc::Rc;
+
+use draw::{Beginning, Past};
+use rollout::ALL;
 use rules::Rule;
 use search::Search;
-use world::Planted;
+use steps::{ANN, CI, Command, Link, Step};
+use table::Shared;
+use world::{Planted, World};
 
 /// Much faster than musl's allocator.
 #[global_allocator]
@@ -119,6 +125,31 @@ fn after_any_commands_the_cluster_still_starts() {
 #[ignore = "soak: long sequences reach rare orders of commands, and the end of `config log`"]
 fn soak_after_long_sequences_the_cluster_still_starts() {
     check(3000, 60);
+}
+
+/// A limit that only one random sequence in about 70,000 reaches.
+#[test]
+fn status_reports_machines_whose_version_the_other_side_has_used_and_removed() {
+    let beginning = Beginning { is_private: false, refuses_strangers: true, past: Past::Finished };
+    let mut steps = beginning.steps();
+    steps.extend([
+        Step::Run(ANN, Command::Back(ALL.into()), &[]),
+        Step::Link(ANN, Link::CutOff),
+        Step::Run(ANN, Command::Release { version: "2".into(), for_all: false }, &[]),
+        Step::Run(ANN, Command::Remove("2".into()), &[]),
+        Step::Run(CI, Command::Start { version: "2".into(), group: "a", all_off: false }, &[]),
+    ]);
+    let mut world = World::new(Rc::new(Shared::new()), beginning.is_private);
+    for step in &steps {
+        world.step(step).unwrap();
+    }
+    world.reached.clear();
+
+    world.step(&Step::Link(ANN, Link::Connected)).unwrap();
+
+    let answer = judge::ask(&world.shared, &world.cluster, "a1", None);
+    assert_eq!(answer.faults, [judge::Fault::Replaced("2".into())].into());
+    assert!(world.reached.contains("status reports a machine"));
 }
 
 /// Checks that the search finds the `planted` fault by `rule`, and shrinks it to at most `steps`.

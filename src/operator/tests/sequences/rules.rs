@@ -24,7 +24,8 @@ pub enum Rule {
     RightFilesUndo,
     /// Waves change nothing that a power failure or an old node sees, until `finish` does what `config set` would have done.
     WavesEndAsSet,
-    /// A removal does not defeat a choice that its signer has not seen, unless there is a conflict.
+    /// A removal does not defeat a choice that its signer has not seen, unless there is a conflict, or the signer's side
+    /// has used the version too.
     ChoiceSurvivesMeeting,
     /// When the last conflict is settled, the list admits its machines.
     SettlingRepairsList,

@@ -40,6 +40,8 @@ pub struct Computer {
     pub table: Rc<Table>,
     /// The tables in which it has seen a new configuration, the newest first. That is its `config log`.
     pub log: Vec<Rc<Table>>,
+    /// The table that it shared with the machines when it lost its link.
+    last_shared: Rc<Table>,
     /// The machines as they were when it lost its link.
     last_seen: Vec<Host>,
     /// What stands for the world's memory while it has no link.
@@ -82,6 +84,7 @@ impl World {
             link: Link::Connected,
             table: cluster.clone(),
             log: Vec::new(),
+            last_shared: cluster.clone(),
             last_seen: Vec::new(),
             memory: Memory::default(),
         };
@@ -153,6 +156,7 @@ impl World {
         self.note(|| format!("{}: the link is now {link:?}", OPERATORS[who]));
         let computer = &mut self.computers[who];
         if computer.link == Link::Connected {
+            computer.last_shared = self.cluster.clone();
             computer.last_seen.clone_from(&self.hosts);
             computer.memory.clone_from(&self.memory);
         }
@@ -161,13 +165,14 @@ impl World {
             return Ok(());
         }
         let own = computer.table.clone();
+        let common = computer.last_shared.clone();
         let before = self.cluster.clone();
         let merged = self.shared.merge(&before, &own);
         if !Rc::ptr_eq(&merged, &before) {
             self.memory = Memory::default();
         }
         self.spread(&merged);
-        if self.has_forced { Ok(()) } else { present::check_meeting(self, [&before, &own]) }
+        if self.has_forced { Ok(()) } else { present::check_meeting(self, &common, [&before, &own]) }
     }
 
     fn spread(&mut self, table: &Rc<Table>) {

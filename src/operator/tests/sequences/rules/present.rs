@@ -4,12 +4,12 @@ use bootfabric_operator::cold_start::{ColdStart, Service, report};
 use bootfabric_operator::machines::{Stage, complete};
 use bootfabric_operator::publish::update_first_release;
 use bootfabric_operator::view::Sight;
-use fabric::trust::Head;
+use fabric::trust::{Arch, Head};
 use model::settings::RELEASE_HEAD;
 
 use super::{Rule, Verdict};
 use crate::commands::defect;
-use crate::files::mac;
+use crate::files::{IMAGE, mac};
 use crate::hosts::{self, Host, Power, Standing};
 use crate::judge::{self, Fault};
 use crate::table::Table;
@@ -75,8 +75,20 @@ pub fn check_status(world: &mut World) -> Verdict {
     Ok(())
 }
 
+/// Whether the version that `fault` misses was used after the table `common`, and then removed on the same side.
+///
+/// Each use raises the generation of the version's head, so that removal outranks a single use on the other side.
+fn is_removed_after_use(fault: &Fault, common: &Table, merged: &Table) -> bool {
+    let (Fault::NoVersion(version) | Fault::Replaced(version)) = fault else { return false };
+    let name = Head::version(IMAGE, version, Arch::X86_64);
+    let Some(shared) = common.heads().get(&name) else { return false };
+    let Some(winner) = merged.heads().get(&name) else { return false };
+    winner.head.target.is_none() && winner.head.generation > shared.head.generation + 1
+}
+
 /// Checks that a machine which had its versions on both `sides` still has them, unless the choices are in conflict.
-pub fn check_meeting(world: &mut World, sides: [&Table; 2]) -> Verdict {
+/// The sides have parted with the table `common`.
+pub fn check_meeting(world: &mut World, common: &Table, sides: [&Table; 2]) -> Verdict {
     let merged = &world.cluster;
     if merged.has_conflict() {
         world.reached.insert("a conflict");
@@ -94,6 +106,10 @@ pub fn check_meeting(world: &mut World, sides: [&Table; 2]) -> Verdict {
             faults.into_iter().find(Fault::is_lost_version)
         };
         let Some(fault) = lacks_version(merged) else { continue };
+        // The guide for teams states this limit. `check_status` requires that the machine is reported.
+        if is_removed_after_use(&fault, common, merged) {
+            continue;
+        }
         let is_old = sides.iter().any(|side| lacks_version(side).is_some());
         Rule::ChoiceSurvivesMeeting
             .require(is_old, || format!("{} gets {fault:?} from the meeting", host.name))?;
