@@ -54,6 +54,8 @@ pub struct Answer {
     pub faults: BTreeSet<Fault>,
     /// The builds that it may boot. The first is the one before its turn in a rollout, and the last the one after it.
     pub releases: Vec<ObjectId>,
+    /// Whether it has no build to boot before its turn, even if it has one for afterwards.
+    pub lacks_first_build: bool,
     /// The build to which `rollout back` would return it after `finish`.
     pub way_back: Option<ObjectId>,
     /// Its key by the list.
@@ -67,10 +69,15 @@ impl Answer {
         self.faults.iter().filter(is_new).collect()
     }
 
-    /// Whether it has another fault than `before`, or has lost the last build that it could boot.
+    /// Whether it had a build to start with `before`, and has none now. Its faults can be the same.
+    pub fn loses_first_build(&self, before: &Self) -> bool {
+        self.lacks_first_build && !before.lacks_first_build
+    }
+
+    /// Whether it has another fault than `before`, or has lost the first or the last build that it could boot.
     pub fn is_worse_than(&self, before: &Self) -> bool {
         let loses_last_build = self.releases.is_empty() && !before.releases.is_empty();
-        loses_last_build || !self.faults.is_subset(&before.faults)
+        self.loses_first_build(before) || loses_last_build || !self.faults.is_subset(&before.faults)
     }
 }
 
@@ -134,6 +141,7 @@ fn choose_versions(table: &Table, machine: &str, answer: &mut Answer) {
     } else {
         chosen.push(("released", released));
     }
+    answer.lacks_first_build = chosen[0].1.or(fallback).is_none();
     for (version, release) in chosen {
         answer.releases.extend(release.or(fallback));
         if release.is_none() {

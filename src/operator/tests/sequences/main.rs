@@ -38,7 +38,9 @@ mod world;
 
 use std::rc::Rc;
 
+use bootfabric_operator::plan::Harm;
 use draw::{Beginning, Past};
+use files::Files;
 use rollout::ALL;
 use rules::Rule;
 use search::Search;
@@ -150,6 +152,28 @@ fn status_reports_machines_whose_version_the_other_side_has_used_and_removed() {
     let answer = judge::ask(&world.shared, &world.cluster, "a1", None);
     assert_eq!(answer.faults, [judge::Fault::Replaced("2".into())].into());
     assert!(world.reached.contains("status reports a machine"));
+}
+
+/// The machines lack `node@1` before and after the change. First it is the goal of their rollout, and then its start.
+#[test]
+fn a_change_is_refused_if_machines_would_start_with_a_version_that_is_already_lost() {
+    let beginning = Beginning { is_private: false, refuses_strangers: true, past: Past::Open };
+    let mut steps = beginning.steps();
+    steps.extend([
+        Step::Wait(5),
+        Step::Run(ANN, Command::Start { version: "1".into(), group: "a", all_off: false }, &[]),
+        Step::Run(ANN, Command::Remove("1".into()), &[Harm::Unbootable]),
+    ]);
+    let mut world = World::new(Rc::new(Shared::new()), beginning.is_private);
+    for step in &steps {
+        world.step(step).unwrap();
+    }
+    world.reached.clear();
+    let without_a = Files { groups: ["b"].into(), ..Files::complete(true, false) };
+
+    world.step(&Step::Run(ANN, Command::Set(without_a), &[])).unwrap();
+
+    assert!(world.reached.contains("a harm is refused"));
 }
 
 /// Checks that the search finds the `planted` fault by `rule`, and shrinks it to at most `steps`.

@@ -15,6 +15,9 @@ use crate::judge::{self, Fault};
 use crate::table::Table;
 use crate::world::{Planted, World};
 
+/// The step in which uses of a version raise its generation. Other heads raise it by one.
+const LEAP: u64 = 256;
+
 /// Returns the machines that are online, and those that are listed and expected back.
 fn in_service(world: &World) -> impl Iterator<Item = &Host> {
     world.hosts.iter().filter(|host| match host.standing(&world.cluster, Sight::Current) {
@@ -77,13 +80,15 @@ pub fn check_status(world: &mut World) -> Verdict {
 
 /// Whether the version that `fault` misses was used after the table `common`, and then removed on the same side.
 ///
-/// Each use raises the generation of the version's head, so that removal outranks a single use on the other side.
+/// A use raises the generation of the version's head to the next multiple of [`LEAP`]. So the removal that follows outranks
+/// a single use on the other side.
 fn is_removed_after_use(fault: &Fault, common: &Table, merged: &Table) -> bool {
     let (Fault::NoVersion(version) | Fault::Replaced(version)) = fault else { return false };
     let name = Head::version(IMAGE, version, Arch::X86_64);
     let Some(shared) = common.heads().get(&name) else { return false };
     let Some(winner) = merged.heads().get(&name) else { return false };
-    winner.head.target.is_none() && winner.head.generation > shared.head.generation + 1
+    let first_use = (shared.head.generation + 1).next_multiple_of(LEAP);
+    winner.head.target.is_none() && winner.head.generation > first_use
 }
 
 /// Checks that a machine which had its versions on both `sides` still has them, unless the choices are in conflict.

@@ -139,16 +139,17 @@ impl Signing<'_> {
         // A build may get the name of a removed version that a rollout still names. It only warns of that.
         let fills_gap =
             matches!(self.command, Command::Build { .. }) && old.faults.iter().any(Fault::is_lost_version);
-        if is_at_stake && !faults.is_empty() && !fills_gap || faults.contains(&&Fault::Stranded) {
+        let is_harmed = !faults.is_empty() || new.loses_first_build(&old);
+        if is_at_stake && is_harmed && !fills_gap || faults.contains(&&Fault::Stranded) {
             Rule::HarmIsRefused
-                .require(self.allows(Harm::Unbootable), || format!("{name} gets {faults:?}"))?;
+                .require(self.allows(Harm::Unbootable), || format!("{name} had {old:?}, and gets {new:?}"))?;
             reached.insert("a harm is allowed");
         }
         let address = mac(name).to_string();
         let is_named = effects.iter().flat_map(|it| &it.machines).any(|it| it == name || *it == address);
         let loses_way_back =
             old.way_back.is_some_and(|release| !after.has(release)) && new.releases == old.releases;
-        let is_worse = !faults.is_empty() || loses_way_back || self.is_dropped(host, after);
+        let is_worse = is_harmed || loses_way_back || self.is_dropped(host, after);
         Rule::EffectIsNamed.require(is_named || !is_worse, || format!("{name} had {old:?}, and gets {new:?}"))
     }
 
