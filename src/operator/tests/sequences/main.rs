@@ -15,6 +15,7 @@
 //! | [`rules`] | what must hold after each step |
 //! | [`proposer`] | a second search, over the configurations that a team without a key proposes |
 //! | [`search`] | seeds, threads and shrinking |
+//! | [`rare`] | fixed sequences that the usual seeds do not reach |
 
 #![allow(
     unreachable_pub,
@@ -30,23 +31,16 @@ mod files;
 mod hosts;
 mod judge;
 mod proposer;
+mod rare;
 mod rules;
 mod search;
 mod steps;
 mod table;
 mod world;
 
-use std::rc::Rc;
-
-use bootfabric_operator::plan::Harm;
-use draw::{Beginning, Past};
-use files::Files;
-use rollout::ALL;
 use rules::Rule;
 use search::Search;
-use steps::{ANN, CI, Command, Link, Step};
-use table::Shared;
-use world::{Planted, World};
+use world::Planted;
 
 /// Much faster than musl's allocator.
 #[global_allocator]
@@ -127,53 +121,6 @@ fn after_any_commands_the_cluster_still_starts() {
 #[ignore = "soak: long sequences reach rare orders of commands, and the end of `config log`"]
 fn soak_after_long_sequences_the_cluster_still_starts() {
     check(3000, 60);
-}
-
-/// A limit that only one random sequence in about 70,000 reaches.
-#[test]
-fn status_reports_machines_whose_version_the_other_side_has_used_and_removed() {
-    let beginning = Beginning { is_private: false, refuses_strangers: true, past: Past::Finished };
-    let mut steps = beginning.steps();
-    steps.extend([
-        Step::Run(ANN, Command::Back(ALL.into()), &[]),
-        Step::Link(ANN, Link::CutOff),
-        Step::Run(ANN, Command::Release { version: "2".into(), for_all: false }, &[]),
-        Step::Run(ANN, Command::Remove("2".into()), &[]),
-        Step::Run(CI, Command::Start { version: "2".into(), group: "a", all_off: false }, &[]),
-    ]);
-    let mut world = World::new(Rc::new(Shared::new()), beginning.is_private);
-    for step in &steps {
-        world.step(step).unwrap();
-    }
-    world.reached.clear();
-
-    world.step(&Step::Link(ANN, Link::Connected)).unwrap();
-
-    let answer = judge::ask(&world.shared, &world.cluster, "a1", None);
-    assert_eq!(answer.faults, [judge::Fault::Replaced("2".into())].into());
-    assert!(world.reached.contains("status reports a machine"));
-}
-
-/// The machines lack `node@1` before and after the change. First it is the goal of their rollout, and then its start.
-#[test]
-fn a_change_is_refused_if_machines_would_start_with_a_version_that_is_already_lost() {
-    let beginning = Beginning { is_private: false, refuses_strangers: true, past: Past::Open };
-    let mut steps = beginning.steps();
-    steps.extend([
-        Step::Wait(5),
-        Step::Run(ANN, Command::Start { version: "1".into(), group: "a", all_off: false }, &[]),
-        Step::Run(ANN, Command::Remove("1".into()), &[Harm::Unbootable]),
-    ]);
-    let mut world = World::new(Rc::new(Shared::new()), beginning.is_private);
-    for step in &steps {
-        world.step(step).unwrap();
-    }
-    world.reached.clear();
-    let without_a = Files { groups: ["b"].into(), ..Files::complete(true, false) };
-
-    world.step(&Step::Run(ANN, Command::Set(without_a), &[])).unwrap();
-
-    assert!(world.reached.contains("a harm is refused"));
 }
 
 /// Checks that the search finds the `planted` fault by `rule`, and shrinks it to at most `steps`.

@@ -184,6 +184,12 @@ impl Signing<'_> {
             Command::Waves(_) if after.rollout(CONFIG).is_some() => CONFIG,
             Command::Start { group, .. } => group,
             Command::Back(group) | Command::Change(group, _) => group,
+            Command::Settle { .. } => {
+                let mut rollouts = after.rollouts.iter();
+                let kept = rollouts.find(|(group, rollout)| self.before.rollout(group) != Some(rollout));
+                let Some((group, _)) = kept else { return Vec::new() };
+                group
+            }
             _ => return Vec::new(),
         };
         let rollout = after.rollout(group).unwrap();
