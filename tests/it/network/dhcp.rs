@@ -242,6 +242,13 @@ fn beside_kea_a_node_is_a_proxy() -> anyhow::Result<()> {
 fn all_nodes_yield_when_kea_answers_a_shared_probe() -> anyhow::Result<()> {
     let Some(link) = Link::new("shared")? else { return Ok(()) };
     let nodes = link.nodes(&link.make_home("shared", POOL)?, 3)?;
+    // If Kea answered one of these probes, no node would need a shared one.
+    wait_until("each node has sent both probes of its start", PATIENCE, || {
+        let messages = link.capture.trace().ok()?.dhcp;
+        let probes = messages.iter().filter(|seen| seen.kind == DhcpKind::Discover && is_probe(seen));
+        let count = |node: &Node| probes.clone().filter(|seen| seen.chaddr == node.host.mac()).count();
+        nodes.iter().all(|node| count(node) >= 2).then_some(())
+    })?;
     let farm = Farm::new(&link.host("early", "10.77.3.252/22")?)?;
     start_kea(&link, SITE)?;
     // Kea sends each offer to its client's hardware address, so the nodes hear only a REQUEST name it.
