@@ -143,7 +143,8 @@ fn a_machine_reboots_in_its_turn_and_again_if_it_fails() -> anyhow::Result<()> {
         let rebooted: Vec<_> = machines.into_iter().map(|machine| site.reboot_when_asked(machine)).collect();
         (set.join().unwrap(), rebooted)
     });
-    let mut machines = rebooted.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
+    let rebooted = rebooted.into_iter().collect::<anyhow::Result<Vec<_>>>();
+    let mut machines = rebooted.with_context(|| format!("`config set` ended with {result:?}"))?;
     ensure!(result?.contains("is active"));
     assert_eq!(log(&site), "drain n1\nresume n1\ndrain n2\nresume n2\n");
     ensure!(machines.iter().all(|machine| read(machine, "run/cmdline").contains("test.good")));
