@@ -242,7 +242,7 @@ fn beside_kea_a_node_is_a_proxy() -> anyhow::Result<()> {
 fn all_nodes_yield_when_kea_answers_a_shared_probe() -> anyhow::Result<()> {
     let Some(link) = Link::new("shared")? else { return Ok(()) };
     let nodes = link.nodes(&link.make_home("shared", POOL)?, 3)?;
-    // If Kea answered one of these probes, no node would need a shared one.
+    // A node probes twice at its start. If Kea answered those probes, no node would send a shared one.
     wait_until("each node has sent both probes of its start", PATIENCE, || {
         let messages = link.capture.trace().ok()?.dhcp;
         let probes = messages.iter().filter(|seen| seen.kind == DhcpKind::Discover && is_probe(seen));
