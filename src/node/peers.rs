@@ -15,6 +15,7 @@ pub(crate) mod fitness;
 pub mod hardware;
 pub(crate) mod heads;
 pub(crate) mod identities;
+pub(crate) mod last_steps;
 pub(crate) mod machine_states;
 pub(crate) mod marks;
 pub mod members;

@@ -325,6 +325,12 @@ pub(crate) fn example_boot(name: &str, mac: Mac, booted_at: u64) -> (NewRecord, 
     state.record(mac, Some(fabric::swarm::MAX_AGE)).unwrap()
 }
 
+/// Returns the record with which a node says that the machine `mac` has reached `step`.
+#[cfg(test)]
+pub(crate) fn example_step(mac: Mac, step: Step) -> (NewRecord, Succession) {
+    MachineState { step, ..MachineState::default() }.record(mac, None).unwrap()
+}
+
 #[cfg(test)]
 mod tests {
     use fabric::id::Hash;

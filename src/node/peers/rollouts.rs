@@ -181,7 +181,11 @@ fn has_read(known: &Rollouts, signed: &SortedMap<String, ObjectId>) -> bool {
 
 /// Returns the steps of all machines. A step is confirmed if the machine's own node has signed it, and stays so when
 /// that node goes offline. `before` is the previous result.
-fn reports(states: &SortedMap<Mac, KnownState>, nodes: &[MemberInfo], before: &Reports) -> Reports {
+pub(super) fn reports(
+    states: &SortedMap<Mac, KnownState>,
+    nodes: &[MemberInfo],
+    before: &Reports,
+) -> Reports {
     let macs: SortedMap<NodeId, Mac> =
         nodes.iter().filter_map(|node| Some((node.node, Mac(node.mac?)))).collect();
     let report = |(mac, known): (&Mac, &KnownState)| {

@@ -19,10 +19,10 @@ use tokio::time::timeout;
 use super::files::{LOADER_TIMEOUT, NodeFiles, field, loader_names};
 use super::hosts::{Host, host_at, number_of};
 use super::route::Route;
-use crate::content::choice::BootingMachine;
+use crate::content::choice::{BootingMachine, Choice};
 use crate::content::once::pending;
 use crate::subjects::boots::Boots;
-use crate::subjects::{KnownRelease, Shared};
+use crate::subjects::{KnownRelease, Rollouts, Shared};
 
 /// A machine that requests a script or a loader, and what it boots next.
 pub(super) struct BootClient {
@@ -68,11 +68,16 @@ pub(super) enum KnownBy {
 }
 
 impl NodeFiles {
-    fn proposed_args(&self, mac: Mac, name: Option<&str>, from_firmware: bool) -> Option<String> {
-        let proposal = self.catalog.rollouts.read(|rollouts| {
-            let step = rollouts.step_of(mac)?;
-            rollouts.waves()?.proposal_at_boot(if from_firmware { step.after_firmware() } else { step })
-        })?;
+    fn proposed_args(
+        &self,
+        rollouts: &Rollouts,
+        mac: Mac,
+        name: Option<&str>,
+        from_firmware: bool,
+    ) -> Option<String> {
+        let step = rollouts.step_of(mac)?;
+        let step = if from_firmware { step.after_firmware() } else { step };
+        let proposal = rollouts.waves()?.proposal_at_boot(step)?;
         let proposed = self.proposals.read(|all| all.get(&object_id(proposal.settings))?.clone().ok())?;
         // The proposal may give the machine another name.
         let name = proposed.configuration.name_of(Some(ClientKey::ethernet(mac.0)), None).or(name);
@@ -102,7 +107,12 @@ impl NodeFiles {
         let from_firmware =
             mac.is_some_and(|mac| self.boots.read(|boots| boots.is_firmware(&mac.to_string())));
         let orders = pending(&self.catalog.swarm).await;
+        let rollouts = match mac {
+            Some(mac) => self.rollouts.with_step_of(mac).await,
+            None => self.catalog.rollouts.get(),
+        };
         let chosen = self.catalog.read(|choice| {
+            let choice = Choice { rollouts: &rollouts, ..choice };
             let booting = BootingMachine { name, mac, from_firmware };
             let likely = choice.chooser().with_orders(&orders).next_boot(booting, arch);
             let is_foreign = likely.as_ref().is_ok_and(|boot| foreign::is_image(choice.heads, &boot.image));
@@ -117,7 +127,7 @@ impl NodeFiles {
         };
         let order = orders.get(&once::head(&once::machine(name, mac))).map(|order| order.id);
         Some(BootClient {
-            proposed_args: mac.and_then(|mac| self.proposed_args(mac, name, from_firmware)),
+            proposed_args: mac.and_then(|mac| self.proposed_args(&rollouts, mac, name, from_firmware)),
             service,
             address,
             source: request.client.ip(),

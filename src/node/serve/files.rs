@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use config::configuration::Configuration;
 use fabric::content::BlobRef;
 use fabric::id::ObjectId;
@@ -14,6 +15,7 @@ use fabric::store::Store;
 use fabric::swarm::MemberInfo;
 use fabric::trust::{Arch, Release};
 use ipnet::Ipv4Net;
+use linux::mac::Mac;
 use model::arch::{self, ARM64_LOADER};
 use model::families::Families;
 use model::identity::KeepIdentity;
@@ -37,7 +39,8 @@ use crate::subjects::Writer;
 use crate::subjects::boots::Boots;
 use crate::subjects::foreign_clients::ForeignClients;
 use crate::subjects::{
-    ActiveSettings, Fitness, ForeignReleases, KnownRelease, Member, Proposals, Reader, Releases, Services,
+    ActiveSettings, Fitness, ForeignReleases, KnownRelease, Member, Proposals, Reader, Releases, Rollouts,
+    Services,
 };
 use crate::transfer::blobs::served;
 
@@ -70,6 +73,13 @@ pub(super) struct Recipient<'a> {
     mates: usize,
 }
 
+/// The rollouts as a boot must see them. The module `peers` implements this, because it reads the states of machines.
+#[async_trait]
+pub(crate) trait CurrentRollouts: Send + Sync {
+    /// Returns the rollouts with the last step of the machine `mac` that has arrived at this node.
+    async fn with_step_of(&self, mac: Mac) -> Rollouts;
+}
+
 /// The files of one node.
 pub(crate) struct NodeFiles {
     /// The node's address.
@@ -81,6 +91,7 @@ pub(crate) struct NodeFiles {
     pub(crate) fetcher: Fetcher,
     pub(crate) own: Option<OwnFiles>,
     pub(crate) catalog: Catalog,
+    pub(crate) rollouts: Box<dyn CurrentRollouts>,
     pub(crate) proposals: Reader<Proposals>,
     pub(crate) releases: Releases,
     pub(crate) foreign: Reader<ForeignReleases>,

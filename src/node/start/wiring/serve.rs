@@ -11,6 +11,7 @@ use crate::content::foreign::ForeignImages;
 use crate::content::relay::Relay;
 use crate::control::pages::Pages;
 use crate::peers::identities::Applicants;
+use crate::peers::last_steps::LastSteps;
 use crate::peers::speed::witness::Witness;
 use crate::serve::boot::BootServices;
 use crate::serve::devices::DeviceAddresses;
@@ -75,6 +76,11 @@ impl Wiring {
             relay: Relay { distant: self.distant(), holders: self.holders() },
             slowness: Slowness { faults: read.faults.clone(), members: read.members.clone() },
             catalog: self.catalog(),
+            rollouts: Box::new(LastSteps {
+                nodes: self.swarm.watch_members().into(),
+                states: self.topics.get(),
+                rollouts: read.rollouts.clone(),
+            }),
             proposals: read.proposals.clone(),
             releases: read.releases(),
             members: read.members.clone(),

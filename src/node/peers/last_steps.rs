@@ -1,0 +1,111 @@
+//! Reads the step of one machine at the moment when that machine requests a boot file.
+//!
+//! A machine reboots as soon as a node has confirmed its step, and the step decides what it boots. The subject `rollouts`
+//! may lack it: the tracker reads steps only after a pause, and not at all while it waits for the object of a rollout.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use fabric::swarm::MemberInfo;
+use linux::mac::Mac;
+use rollout::Action;
+
+use super::machine_states::{States, newest};
+use super::rollouts::reports;
+use crate::serve::files::CurrentRollouts;
+use crate::subjects::{KnownRollout, Reader, Rollouts};
+use crate::tables::Topic;
+
+pub(crate) struct LastSteps {
+    /// All nodes, this one included.
+    pub(crate) nodes: Reader<Arc<[MemberInfo]>>,
+    pub(crate) states: Topic<States>,
+    pub(crate) rollouts: Reader<Rollouts>,
+}
+
+#[async_trait]
+impl CurrentRollouts for LastSteps {
+    async fn with_step_of(&self, mac: Mac) -> Rollouts {
+        let takes_part = |known: &KnownRollout| {
+            known.rollout.action != Action::Finished && known.rollout.number_of(mac.0).is_some()
+        };
+        // Other boots must not cost a copy of all states.
+        if !self.rollouts.read(|rollouts| rollouts.by_group.values().any(takes_part)) {
+            return self.rollouts.get();
+        }
+        let mut records = self.states.records().await;
+        records.retain(|record| record.key == mac.0);
+        let mut rollouts = self.rollouts.get();
+        let last = reports(&newest(&records), &self.nodes.get(), &rollouts.steps);
+        Arc::make_mut(&mut rollouts.steps).extend(last);
+        rollouts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use fabric::id::{Hash, ObjectId};
+    use rollout::{Report, Rollout, State, Step};
+
+    use super::*;
+    use crate::peers::machine_states::example_step;
+    use crate::subjects::Writer;
+    use crate::tables::memory::MemorySwarm;
+    use crate::transfer::copies::tests::node;
+
+    const MAC: Mac = Mac([2; 6]);
+
+    fn step(state: State) -> Step {
+        Step { rollout: 7, state, ..Step::default() }
+    }
+
+    /// Returns the version that a machine boots if the tracker has read `tracked`, and the node `author` has written
+    /// `written` since. The machine's own node has the number 1, and has stopped by then.
+    async fn version(tracked: State, author: u8, written: State) -> String {
+        let rollout = Arc::new(Rollout {
+            id: 7,
+            from: "old".to_owned(),
+            to: "new".to_owned(),
+            machines: vec![MAC.0],
+            canary: 1,
+            ..Rollout::default()
+        });
+        let known = KnownRollout {
+            object: ObjectId(Hash::of(b"rollout")),
+            rollout: Arc::clone(&rollout),
+            is_held: false,
+            in_conflict: false,
+        };
+        let rollouts = Writer::default();
+        rollouts.set(Rollouts {
+            by_group: [("all".to_owned(), known)].into(),
+            steps: Arc::new([(MAC.0, Report { step: step(tracked), is_confirmed: true })].into()),
+            ..Rollouts::default()
+        });
+        let swarm = MemorySwarm::new();
+        let server = swarm.join(node(9, 0));
+        let writer = swarm.join(MemberInfo { mac: (author == 1).then_some(MAC.0), ..node(author, 0) });
+        let record = example_step(MAC, step(written));
+        writer.topics.get::<States>().write_replaceable(vec![record]).await.unwrap();
+        writer.stop().await;
+
+        let last_steps = LastSteps {
+            nodes: server.nodes.clone(),
+            states: server.topics.get(),
+            rollouts: rollouts.reader(),
+        };
+        let current = last_steps.with_step_of(MAC).await;
+        rollout.version_for(Some(MAC.0), false, &current.steps).to_owned()
+    }
+
+    #[tokio::test]
+    async fn a_machine_boots_by_a_step_that_the_tracker_has_not_read() {
+        assert_eq!(version(State::Draining, 1, State::Restarting).await, "new");
+        assert_eq!(version(State::Checking, 1, State::Failed).await, "old");
+    }
+
+    #[tokio::test]
+    async fn another_node_cannot_say_that_the_machine_is_healthy() {
+        assert_eq!(version(State::Staged, 2, State::Healthy).await, "old");
+    }
+}
