@@ -152,7 +152,10 @@ impl Policy {
             );
         }
         if let Some(what) = confined::of_others(old, new, &self.others(old)) {
-            return Err(Forbidden(format!("it changes {what}, outside of the policy's `groups`")).into());
+            return Err(Forbidden(format!(
+                "it changes {what}, outside of the policy's `groups`: `bootfabric config diff` lists the changed fields"
+            ))
+            .into());
         }
         if let Some(name) = confined::of_secrets(old, new).into_iter().find(|name| !self.has_secret(name)) {
             return Err(Forbidden(format!(

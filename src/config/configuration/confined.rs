@@ -152,9 +152,13 @@ pub fn of_others(old: &Configuration, new: &Configuration, others: &[Option<&str
     let reaches_changed = reaching(old, &changed);
     for machine in others.iter().copied() {
         let name = label(machine);
-        let is_same = old.kernel_args(machine) == new.kernel_args(machine)
-            && old.image_of(machine) == new.image_of(machine)
-            && machine.is_none_or(|name| before.get(name) == after.get(name))
+        if old.kernel_args(machine) != new.kernel_args(machine) {
+            return Some(format!("the kernel arguments of {name}"));
+        }
+        if old.image_of(machine) != new.image_of(machine) {
+            return Some(format!("the image of {name}"));
+        }
+        let is_same = machine.is_none_or(|name| before.get(name) == after.get(name))
             && settings(old, machine).eq(settings(new, machine));
         if !is_same {
             return Some(format!("the settings of {name}"));
