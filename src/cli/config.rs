@@ -38,6 +38,7 @@ use fabric::id::ObjectId;
 use fabric::trust::{ConfigurationFiles, Encrypted, Settings};
 use machine::system::{Root, plan};
 use model::settings;
+use model::units::counted;
 use operator::publish::Fabric;
 
 use super::allow::AllowArgs;
@@ -390,7 +391,7 @@ impl Outcome {
         } else {
             "the configuration is valid; nothing was changed".to_owned()
         };
-        print_line(&format!("{what} ({} machines)", self.nodes))
+        print_line(&format!("{what} ({})", counted(self.nodes, "machine")))
     }
 }
 

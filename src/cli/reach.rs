@@ -1,5 +1,6 @@
 //! Tells the operator how many machines a signed change has reached, and what to do if it reached none.
 
+use model::units::counted;
 use node::control::status::Status;
 use node::peers::publish::Reach;
 
@@ -69,18 +70,17 @@ impl Delivery {
     pub(super) fn line(&self) -> String {
         const NONE: &str = "Warning: the change reached no machine";
         let Reach { confirmed, online } = self.reach;
-        let machines = |count| format!("{count} {}", if count == 1 { "machine" } else { "machines" });
         match (&self.obstacle, confirmed) {
-            (None, Some(count)) if count >= online => format!("The change reached {}.", machines(count)),
+            (None, Some(count)) if count >= online => format!("The change reached {}.", counted(count, "machine")),
             (None, Some(count)) => {
                 format!(
                     "The change reached {} directly, and spreads to all {online} online.",
-                    machines(count)
+                    counted(count, "machine")
                 )
             }
             (None, None) => format!(
                 "The change was sent to {}. The node confirms its arrival after `bootfabric node upgrade`.",
-                machines(online)
+                counted(online, "machine")
             ),
             (Some(Obstacle::NoNode), _) if self.knows_machines => format!(
                 "{NONE}: no node of this fabric runs on this computer. Start one with `bootfabric up`, or name its \

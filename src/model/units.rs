@@ -21,9 +21,22 @@ pub fn human_seconds(seconds: u64) -> String {
     format!("{} {}", seconds / unit.0, unit.1)
 }
 
+/// Formats a number with a noun whose plural ends in `s`: `1 machine`, `2 machines`.
+pub fn counted(count: usize, noun: &str) -> String {
+    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{human_bytes, human_seconds};
+    use super::{counted, human_bytes, human_seconds};
+
+    #[test]
+    fn only_one_is_singular() {
+        assert_eq!(
+            [0, 1, 2].map(|count| counted(count, "machine")),
+            ["0 machines", "1 machine", "2 machines"]
+        );
+    }
 
     #[test]
     fn durations_have_one_unit() {

@@ -21,6 +21,7 @@ use lab::topology::needs::search_path;
 use lab::topology::{MachineInstance, TOP, Topology};
 use linux::memory;
 use model::text::Table;
+use model::units::counted;
 use operator::home::Home;
 use operator::publish::Fabric;
 
@@ -164,10 +165,10 @@ pub(super) fn validate(file: &Path, script: Option<&Path>) -> anyhow::Result<()>
     let steps = script.map(|script| read_script(script, &topology.kinds())).transpose()?;
     check_named_files(&topology, file)?;
     check_computer(&topology)?;
-    let machines = topology.machines().len();
-    let hosts = topology.host.len();
-    let steps = steps.map_or(String::new(), |steps| format!(", {} steps", steps.len()));
-    print_line(&format!("no errors: {machines} machines, {hosts} hosts{steps}"))
+    let machines = counted(topology.machines().len(), "machine");
+    let hosts = counted(topology.host.len(), "host");
+    let steps = steps.map_or(String::new(), |steps| format!(", {}", counted(steps.len(), "step")));
+    print_line(&format!("no errors: {machines}, {hosts}{steps}"))
 }
 
 pub(super) fn deploy(args: &DeployArgs) -> anyhow::Result<()> {

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use model::text::Table;
-use model::units::human_seconds;
+use model::units::{counted, human_seconds};
 use rollout::operator::release_for_all;
 use rollout::status::{RolloutMachine, RolloutStatus, Verdict};
 use rollout::{Action, RestartBy, Rollout, State};
@@ -308,7 +308,7 @@ pub(super) fn log(target: &TargetArgs, rollouts: &[RolloutStatus]) -> anyhow::Re
 /// Prints the plan of a rollout; with `order`, also lists its machines.
 pub(super) fn plan(group: &str, rollout: &Rollout, names: &[&str], order: bool) -> anyhow::Result<()> {
     let Rollout { image, from, to, canary, max_down, .. } = rollout;
-    print_line(&format!("{group}: {image} {from} → {to} on {} machines", names.len()))?;
+    print_line(&format!("{group}: {image} {from} → {to} on {}", counted(names.len(), "machine")))?;
     if rollout.action == Action::Finished {
         return print_line(&format!(
             "  all are off, so the rollout is finished at once: each boots {image}@{to} next"

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 
 use crate::event::Event;
 use crate::text::Printable;
-use crate::units::human_bytes;
+use crate::units::{counted, human_bytes};
 
 /// Percent between two progress lines of one download.
 const PROGRESS_STEP: u64 = 25;
@@ -112,7 +112,7 @@ fn describe(event: &Event) -> Option<(String, String)> {
         // Beside another DHCP server, the line about the scope says which machines it boots.
         Event::NodeStarted { address, dhcp, .. } => about("node", format!("runs at {address}, {dhcp}")),
         Event::MachinesSet { generation, nodes } => {
-            about("machines", format!("applies configuration {generation} ({nodes} machines)"))
+            about("machines", format!("applies configuration {generation} ({})", counted(*nodes, "machine")))
         }
         Event::MachinesRefused { generation, error } => {
             about("machines", format!("WARNING: cannot apply configuration {generation}: {error}"))

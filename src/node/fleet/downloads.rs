@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use compact::{SortedMap, SortedSet};
 use config::configuration::names::{fold, sorted};
+use model::units::counted;
 use serde::{Deserialize, Serialize};
 
 use super::facts::MachineFacts;
@@ -51,14 +52,13 @@ impl Downloads {
         let downloaded: u64 = receivers.iter().map(|machine| u64::from(machine.percent)).sum();
         let is_complete = sent.values().sum::<u64>() * 100 >= downloaded * COMPLETE;
         let sentence = format!(
-            "{} sent {}{} {}.{} copies of the root for {} {}.",
+            "{} sent {}{} {}.{} copies of the root for {}.",
             at.get(top).map_or_else(|| top.to_string(), |machine| machine.label().to_owned()),
             if is_origin(top) { "" } else { "the most: " },
             if is_complete { "about" } else { "at least" },
             most / 100,
             most / 10 % 10,
-            receivers.len(),
-            if receivers.len() == 1 { "machine" } else { "machines" },
+            counted(receivers.len(), "machine"),
         );
 
         let senders = sent.keys().filter_map(|address| at.get(address).copied());

@@ -1,6 +1,7 @@
 //! The fabric at a glance: one sentence, the counts, and what needs a person. Its size is bounded.
 
 use compact::SortedMap;
+use model::units::counted;
 use operator::conflicts::Conflict;
 use serde::{Deserialize, Serialize};
 
@@ -275,7 +276,7 @@ fn with_clauses(
     for ((_, note), alike) in reasons.iter().take(MAX_CLAUSES) {
         let mut names = fold(alike);
         if names.len() > SHORT_NAMES {
-            names = format!("{} {}", alike.len(), if alike.len() == 1 { "machine" } else { "machines" });
+            names = counted(alike.len(), "machine");
         }
         clauses.push(format!("{names} {note}"));
     }

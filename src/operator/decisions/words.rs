@@ -9,6 +9,7 @@ use fabric::trust::{Head, SignedSettings, TrustRoot};
 use model::builds;
 use model::decision::Decision;
 use model::foreign::once;
+use model::units::counted;
 use rollout::{Action, Rollout};
 
 use crate::marks::Kind;
@@ -121,9 +122,9 @@ impl Words<'_> {
         };
         let Rollout { image, from, to, machines, skipped, .. } = &rollout;
         let mut words = match rollout.kind {
-            rollout::Kind::Reboot { .. } => format!("reboot of {} machines", machines.len()),
+            rollout::Kind::Reboot { .. } => format!("reboot of {}", counted(machines.len(), "machine")),
             rollout::Kind::Config { is_back: false, .. } => {
-                format!("configuration {to} in waves on {} machines", machines.len())
+                format!("configuration {to} in waves on {}", counted(machines.len(), "machine"))
             }
             rollout::Kind::Config { is_back: true, .. } => format!("back from configuration {from} to {to}"),
             rollout::Kind::Back | rollout::Kind::Withdrawn { was_back: true } => {
