@@ -198,11 +198,12 @@ fn a_restored_computer_allows_for_old_nodes_until_it_has_met_the_machines() -> a
 }
 
 #[test]
-fn a_restored_computer_retires_no_version_while_no_node_runs() -> anyhow::Result<()> {
-    let directory = tempfile::tempdir()?;
-    let operator = Operator::new(NEW, directory.path().to_owned())?;
+fn a_restored_computer_retires_no_version_until_its_node_has_a_peer() -> anyhow::Result<()> {
+    let Some(link) = Link::new("restored")? else { return Ok(()) };
+    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
     init(&operator)?;
-    for _ in 0..4 {
+    let first = build(&operator, 1)?;
+    for _ in 0..3 {
         build_next(&operator, "node")?;
     }
     let versions = labels(&operator)?;
@@ -210,9 +211,20 @@ fn a_restored_computer_retires_no_version_while_no_node_runs() -> anyhow::Result
     fs::remove_dir_all(operator.path("home"))?;
     operator.done("restore saved")?;
 
-    let said = String::from_utf8(operator.bare("image keep 1 --yes").stderr)?;
-    ensure!(said.contains("knows which versions machines run"), "{said}");
-    assert_eq!(labels(&operator)?, versions);
+    let is_refused = |remedy: &str| {
+        let said = String::from_utf8(operator.bare("image keep 1 --yes").stderr)?;
+        ensure!(said.contains(&format!("knows which versions machines run: {remedy}")), "{said}");
+        ensure!(labels(&operator)? == versions);
+        Ok(())
+    };
+    is_refused("run `bootfabric up`")?;
+    operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
+    is_refused("check this computer's link")?;
+
+    boot(&operator, &link.host("n1", "172.19.8.9/25")?, &first)?;
+    operator.wait("status", |status| each(&status["peers"]).len() == 1)?;
+    operator.done("image keep 1 --yes")?;
+    ensure!(labels(&operator)?.len() < versions.len());
     Ok(())
 }
 
