@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_skipped_counteds_until_its_drain_has_ended() {
+    fn a_skipped_machine_counts_until_its_drain_has_ended() {
         let rollout = Rollout { max_down: 1, skipped: [0].into(), ..example(2) };
         let waits = |state, offline| reason(&rollout, &reports(&rollout, &[state, Staged]), offline, 1);
         assert_eq!(waits(Draining, &[]), Some(WaitReason::Down(1)));
