@@ -111,7 +111,7 @@ impl TargetArgs {
         Ok(Fabric { store, trust_root, heads: verified.clone() })
     }
 
-    /// Whether the node has had peers, and did not reach them when the command began.
+    /// Whether the fabric may have other nodes, and this one did not reach them when the command began.
     pub(super) fn is_cut_off(&self) -> bool {
         self.contact.get() == Some(&Some(Contact::CutOff))
     }

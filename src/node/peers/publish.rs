@@ -98,11 +98,11 @@ impl Publisher {
     /// # Errors
     /// If the store cannot be written.
     pub(crate) async fn catch_up(&self) -> anyhow::Result<Contact> {
-        if self.has_known_peers.get() {
-            let _ = timeout_at(self.started + JOIN_TIMEOUT, self.connected.until(|peers| *peers > 0)).await;
-        }
         // A restored store has an empty list of peers, although its fabric may have machines.
         let is_new = !self.has_known_peers.get() && !KnownPeers::exist_in(self.store.path());
+        if !is_new {
+            let _ = timeout_at(self.started + JOIN_TIMEOUT, self.connected.until(|peers| *peers > 0)).await;
+        }
         let contact = if is_new && self.swarm.peers().is_empty() {
             Contact::First
         } else if self.swarm.is_in_contact().await && timeout(CATCH_UP, self.receive()).await.is_ok() {
