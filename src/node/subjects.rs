@@ -103,7 +103,7 @@ subjects! {
         ended_marks: Generations,
     }
     search: SearchWriters {
-        /// Whether an operator's node has ever seen another node, in this run or an earlier one.
+        /// Whether an operator's node has ever seen another node, in this run or an earlier one. A restored store counts as yes.
         has_known_peers: bool,
     }
     fabric: FabricWriters {

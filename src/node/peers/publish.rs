@@ -13,7 +13,6 @@ use fabric::store::Store;
 use fabric::swarm::{MemberInfo, SwarmHandle};
 use fabric::trust::{DatedHead, Head, History, TrustRoot};
 use model::settings::SETTINGS_HEAD;
-use operator::home::peers::KnownPeers;
 use operator::publish::{Progress, Publication, Published, add_content, follow_heads, make_room, save};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, MutexGuard};
@@ -98,12 +97,10 @@ impl Publisher {
     /// # Errors
     /// If the store cannot be written.
     pub(crate) async fn catch_up(&self) -> anyhow::Result<Contact> {
-        // A restored store has an empty list of peers, although its fabric may have machines.
-        let is_new = !self.has_known_peers.get() && !KnownPeers::exist_in(self.store.path());
-        if !is_new {
+        if self.has_known_peers.get() {
             let _ = timeout_at(self.started + JOIN_TIMEOUT, self.connected.until(|peers| *peers > 0)).await;
         }
-        let contact = if is_new && self.swarm.peers().is_empty() {
+        let contact = if self.swarm.peers().is_empty() && !self.has_known_peers.get() {
             Contact::First
         } else if self.swarm.is_in_contact().await && timeout(CATCH_UP, self.receive()).await.is_ok() {
             // A timeout is no error: the objects may be lost, and only a new change can replace them.

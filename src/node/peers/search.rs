@@ -77,7 +77,8 @@ impl Task for PeerSearch {
             tracing::warn!("{error:#}; if this node finds no peer, name one with --peer");
             KnownPeers::default()
         }));
-        self.has_known_peers.set(!known.get().addresses().is_empty());
+        // An empty list counts too: `restore` writes one, because the fabric may have machines.
+        self.has_known_peers.set(KnownPeers::exist_in(&self.store));
         let reader = known.reader();
         tokio::join!(self.remember(&known), self.search(&reader), self.warn_if_alone(), self.dial_servers());
         Ok(())
