@@ -8,6 +8,7 @@ use compact::SortedMap;
 use fabric::id::BlobId;
 use fabric::trust::RootMode;
 use model::event::Event;
+use model::units::counted;
 
 use crate::progress::{ProgressMeter, mebibytes};
 
@@ -263,7 +264,7 @@ impl AgentView {
     /// Formats the progress of the download `role`.
     pub(crate) fn download_text(&self, role: &str) -> Option<String> {
         let Download { progress, peers, .. } = self.downloads.get(role)?;
-        Some(format!("{}  {peers} peer{}", progress.text(), if *peers == 1 { "" } else { "s" }))
+        Some(format!("{}  {}", progress.text(), counted(*peers, "peer")))
     }
 
     /// Forgets all but the last failure and the root mode: a new agent reports everything again.

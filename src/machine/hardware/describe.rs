@@ -1,7 +1,7 @@
 //! Describes hardware in lines for people. Does no I/O.
 
 use compact::SortedMap;
-use model::units::human_bytes;
+use model::units::{self, human_bytes};
 
 use super::{Card, Disk, Hardware, Memory, Module, Port, Processors};
 
@@ -88,10 +88,13 @@ impl Hardware {
 impl Processors {
     fn text(&self) -> String {
         let Self { model, sockets, cores, threads } = self;
-        let plural = |count: usize, word| format!("{count} {word}{}", if count == 1 { "" } else { "s" });
         match *threads {
             0 => model.clone(),
-            _ => format!("{sockets} x {model}, {}, {}", plural(*cores, "core"), plural(*threads, "thread")),
+            _ => format!(
+                "{sockets} x {model}, {}, {}",
+                units::counted(*cores, "core"),
+                units::counted(*threads, "thread")
+            ),
         }
     }
 }
