@@ -1,7 +1,7 @@
 //! Reads the step of one machine at the moment when that machine requests a boot file.
 //!
 //! A machine reboots as soon as a node has confirmed its step, and the step decides what it boots. The subject `rollouts`
-//! may lack it: the tracker reads steps only after a pause, and not at all while it waits for the object of a rollout.
+//! may lack that step: its tracker pauses between reads, and stops reading while the object of a rollout is missing.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ impl CurrentRollouts for LastSteps {
         let takes_part = |known: &KnownRollout| {
             known.rollout.action != Action::Finished && known.rollout.number_of(mac.0).is_some()
         };
-        // Other boots must not cost a copy of all states.
+        // Reading one state copies those of all machines, so only the machines of an unfinished rollout pay for that.
         if !self.rollouts.read(|rollouts| rollouts.by_group.values().any(takes_part)) {
             return self.rollouts.get();
         }
@@ -59,9 +59,9 @@ mod tests {
         Step { rollout: 7, state, ..Step::default() }
     }
 
-    /// Returns the version that a machine boots if the tracker has read `tracked`, and the node `author` has written
-    /// `written` since. The machine's own node has the number 1, and has stopped by then.
-    async fn version(tracked: State, author: u8, written: State) -> String {
+    /// Returns the version that a machine boots if the tracker has read `tracked`, and `written` has arrived since.
+    /// Its author has stopped, so nothing shows that the machine itself has signed it.
+    async fn version(tracked: State, written: State) -> String {
         let rollout = Arc::new(Rollout {
             id: 7,
             from: "old".to_owned(),
@@ -84,7 +84,7 @@ mod tests {
         });
         let swarm = MemorySwarm::new();
         let server = swarm.join(node(9, 0));
-        let writer = swarm.join(MemberInfo { mac: (author == 1).then_some(MAC.0), ..node(author, 0) });
+        let writer = swarm.join(node(1, 0));
         let record = example_step(MAC, step(written));
         writer.topics.get::<States>().write_replaceable(vec![record]).await.unwrap();
         writer.stop().await;
@@ -100,12 +100,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_machine_boots_by_a_step_that_the_tracker_has_not_read() {
-        assert_eq!(version(State::Draining, 1, State::Restarting).await, "new");
-        assert_eq!(version(State::Checking, 1, State::Failed).await, "old");
+        assert_eq!(version(State::Draining, State::Restarting).await, "new");
+        assert_eq!(version(State::Checking, State::Failed).await, "old");
     }
 
     #[tokio::test]
-    async fn another_node_cannot_say_that_the_machine_is_healthy() {
-        assert_eq!(version(State::Staged, 2, State::Healthy).await, "old");
+    async fn only_the_machine_itself_can_say_that_it_is_healthy() {
+        assert_eq!(version(State::Staged, State::Healthy).await, "old");
     }
 }

@@ -150,6 +150,7 @@ fn a_policy_refuses_all_that_it_does_not_name() -> anyhow::Result<()> {
     for (text, words) in [
         (format!("{CLUSTER}group.db.timezone = 'UTC'"), "the settings of d1"),
         (format!("{CLUSTER}group.db.kernel-args = 'quiet'"), "the kernel arguments of d1"),
+        (format!("{CLUSTER}group.db.image = 'node'"), "the image of d1"),
         (format!("{CLUSTER}os.debian.timezone = 'UTC'"), "all machines"),
         (format!("strangers = 'no'\n{CLUSTER}"), "`strangers`"),
         (CLUSTER.replace("group = 'db'", "group = ['db', 'gpu']"), "the groups of d1"),
