@@ -220,6 +220,8 @@ fn a_restored_computer_retires_no_version_until_its_node_has_a_peer() -> anyhow:
     is_refused("run `bootfabric up`")?;
     operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
     is_refused("check this computer's link")?;
+    let status = String::from_utf8(operator.bare("status").stdout)?;
+    ensure!(status.contains("has not found its earlier peers"), "{status}");
 
     boot(&operator, &link.host("n1", "172.19.8.9/25")?, &first)?;
     operator.wait("status", |status| each(&status["peers"]).len() == 1)?;
