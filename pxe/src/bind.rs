@@ -18,6 +18,8 @@ pub use owner::{PortOwner, listening_users};
 /// Listen backlog: enough for all machines of a switch that are powered on together.
 /// The kernel limits it to `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
+/// Only root can bind a lower port.
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 
 /// Transport of a listening socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,7 +136,8 @@ pub fn reserve(addr: SocketAddr) -> Result<OwnedFd, BindError> {
 /// Opens a UDP socket that reports the local address of each datagram (`IP_PKTINFO`). An IPv6 address also accepts IPv4
 /// clients. Needs a tokio runtime.
 ///
-/// With a `device` it receives packets of that interface only (`SO_BINDTODEVICE`).
+/// With a `device` it receives packets of that interface only (`SO_BINDTODEVICE`). Servers for other interfaces can
+/// then still bind a privileged port, even if they choose their device only afterwards, as dnsmasq does.
 ///
 /// # Errors
 /// [`BindError`]; it names the process that uses the port, if that is visible.
@@ -147,6 +150,10 @@ pub fn udp(addr: SocketAddr, device: Option<&str>) -> Result<UdpSocket, BindErro
             setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?;
         }
         socket.bind(&addr.into())?;
+        // Set only now, so that a server which has the port already is noticed. Any user could share a higher port.
+        if device.is_some() && (1..FIRST_UNPRIVILEGED_PORT).contains(&addr.port()) {
+            socket.set_reuse_address(true)?;
+        }
         UdpSocket::from_std(socket.into())
     };
     open().map_err(|source| BindError::new(Transport::Udp, addr, device, source))

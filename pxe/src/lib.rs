@@ -8,6 +8,7 @@ pub mod bind;
 mod damage;
 pub mod dhcp;
 pub mod files;
+pub mod firewall;
 pub mod http;
 pub mod ipv6;
 pub mod link_changes;

@@ -1,4 +1,4 @@
-//! The kernel's notifications about interfaces, addresses and routes (rtnetlink(7)).
+//! The kernel's notifications about interfaces, addresses and routes (rtnetlink(7)), and about the firewall.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -34,6 +34,23 @@ const LOSSES: &[SockFilter] = &[
     op(libc::BPF_RET | libc::BPF_K, 0, 0, u32::MAX),
     op(libc::BPF_RET | libc::BPF_K, 0, 0, 0),
 ];
+/// Passes all but the routes of routing daemons, which add and remove them all day.
+const WITHOUT_DAEMONS: &[SockFilter] = &[
+    // `nlmsg_type`
+    op(libc::BPF_LD | libc::BPF_H | libc::BPF_ABS, 0, 0, 4),
+    if_type(libc::RTM_NEWROUTE, 1, 0),
+    if_type(libc::RTM_DELROUTE, 0, 3),
+    // `rtm_protocol`: VPNs and network managers use these.
+    op(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, 0, 0, 21),
+    op(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, 0, RTPROT_DHCP),
+    op(libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K, 1, 0, libc::RTPROT_STATIC as u32),
+    op(libc::BPF_RET | libc::BPF_K, 0, 0, u32::MAX),
+    op(libc::BPF_RET | libc::BPF_K, 0, 0, 0),
+];
+/// The protocol of a DHCP client's routes (linux/rtnetlink.h).
+const RTPROT_DHCP: u32 = 16;
+/// The group `NFNLGRP_NFTABLES` as a bit.
+const NFTABLES: i32 = 1 << (libc::NFNLGRP_NFTABLES - 1);
 /// `NLM_F_REPLACE`.
 const REPLACE: u16 = 0x100;
 /// The group `RTNLGRP_IPV6_RULE`, which has no name as a bit.
@@ -70,7 +87,7 @@ impl LinkChanges {
     /// # Errors
     /// If the socket cannot be opened.
     pub fn open() -> io::Result<Self> {
-        Self::subscribe(libc::RTMGRP_LINK | libc::RTMGRP_IPV4_IFADDR)
+        Self::subscribe(SockProtocol::NetlinkRoute, libc::RTMGRP_LINK | libc::RTMGRP_IPV4_IFADDR)
     }
 
     /// Subscribes to interfaces, and to addresses, routes and rules that disappear. Needs a tokio runtime.
@@ -80,14 +97,34 @@ impl LinkChanges {
     pub fn of_losses() -> io::Result<Self> {
         let ipv4 = libc::RTMGRP_IPV4_IFADDR | libc::RTMGRP_IPV4_ROUTE | libc::RTMGRP_IPV4_RULE;
         let ipv6 = libc::RTMGRP_IPV6_IFADDR | libc::RTMGRP_IPV6_ROUTE | IPV6_RULE;
-        let changes = Self::subscribe(libc::RTMGRP_LINK | ipv4 | ipv6)?;
+        let changes = Self::subscribe(SockProtocol::NetlinkRoute, libc::RTMGRP_LINK | ipv4 | ipv6)?;
         SockRef::from(changes.0.get_ref()).attach_filter(LOSSES)?;
         Ok(changes)
     }
 
-    fn subscribe(groups: i32) -> io::Result<Self> {
+    /// Subscribes to IPv4 addresses, and to routes and rules, also new ones. Needs a tokio runtime.
+    ///
+    /// # Errors
+    /// If the socket cannot be opened.
+    pub fn of_routing() -> io::Result<Self> {
+        let ipv4 = libc::RTMGRP_IPV4_IFADDR | libc::RTMGRP_IPV4_ROUTE | libc::RTMGRP_IPV4_RULE;
+        let changes =
+            Self::subscribe(SockProtocol::NetlinkRoute, ipv4 | libc::RTMGRP_IPV6_ROUTE | IPV6_RULE)?;
+        SockRef::from(changes.0.get_ref()).attach_filter(WITHOUT_DAEMONS)?;
+        Ok(changes)
+    }
+
+    /// Subscribes to the rules of nftables, which today's iptables, ufw and firewalld write too. Needs a tokio runtime.
+    ///
+    /// # Errors
+    /// If the kernel has no netfilter, or the process lacks `CAP_NET_ADMIN`.
+    pub fn of_firewall() -> io::Result<Self> {
+        Self::subscribe(SockProtocol::NetlinkNetFilter, NFTABLES)
+    }
+
+    fn subscribe(protocol: SockProtocol, groups: i32) -> io::Result<Self> {
         let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
-        let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkRoute)?;
+        let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, protocol)?;
         bind(socket.as_raw_fd(), &NetlinkAddr::new(0, groups.cast_unsigned()))?;
         register(socket).map(Self)
     }

@@ -8,13 +8,17 @@
 //! | [`observed`] | what the kernel has |
 //! | [`repair`] | the steps that restore what is missing there |
 //! | [`attempts`] | when to stop restoring a setting that another program keeps undoing |
+//! | [`serving`] | whether a node can serve, on any computer |
+//! | [`fault`] | why it cannot, and the remedy |
 
 pub mod attempts;
 pub mod cards;
+pub mod fault;
 pub mod links;
 pub mod observed;
 pub mod repair;
 pub mod resolve;
+pub mod serving;
 
 use std::net::Ipv4Addr;
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `step` | carries out the steps that `config::network` plans |
 //! | `observe`, [`repair`] | reads the kernel's network, and restores what it has lost |
+//! | [`serving`] | asks the kernel whether a node can serve, also on an operator's computer |
 //! | [`online`] | delays `network-online.target` |
 //! | [`ports`] | finds network cards by PCI address or hardware address |
 //! | [`netlink`], `generic`, `ethtool` | requests to the kernel |
@@ -22,6 +23,7 @@ mod observe;
 pub mod online;
 pub mod ports;
 pub mod repair;
+pub mod serving;
 pub(crate) mod step;
 
 use std::io;

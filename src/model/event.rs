@@ -230,6 +230,24 @@ pub enum Event {
         /// The kinds of the faults that it still has. It serves with them if its subnet has no healthier node.
         faults: Vec<String>,
     },
+    /// This node's own network keeps machines from reaching it.
+    CannotServe {
+        /// The kind of the fault.
+        fault: String,
+        /// What the node has found.
+        cause: String,
+        /// What to do about it.
+        remedy: String,
+    },
+    /// This node finds nothing wrong with its own network any more.
+    CanServe,
+    /// The other nodes would lack something without this operator's node.
+    Needed {
+        /// What they would lack.
+        reasons: Vec<String>,
+    },
+    /// The other nodes have all that this operator's node has.
+    NotNeeded,
     /// A step of a DHCP exchange.
     Dhcp {
         /// Hardware address of the client.

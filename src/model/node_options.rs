@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use fabric::id::ObjectId;
 use fabric::trust::{RootMode, TrustRoot};
-use ipnet::{Ipv4Net, Ipv6Net};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use pxe::dhcp::Mode;
 use pxe::dhcp::config::ProxyStyle;
 use serde::{Deserialize, Serialize};
@@ -166,6 +166,12 @@ impl NodeConfig {
             volatile: true,
             awaits_disk: false,
         }
+    }
+
+    /// Returns the addresses that the node has added to an operator's computer.
+    #[must_use]
+    pub fn added_addresses(&self) -> Vec<IpNet> {
+        self.added_address.map(IpNet::V4).into_iter().chain(self.added_ipv6.map(IpNet::V6)).collect()
     }
 
     /// Returns the first peers of both families.

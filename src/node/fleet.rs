@@ -12,6 +12,7 @@
 //! | [`boots`] | what one machine boots next |
 //! | [`cold_start`] | the machines that would not come back after a power failure |
 //! | `faults` | the words for each fault of a node |
+//! | `network_faults` | the causes that nodes have found in their own network |
 //! | [`feed`] | what changed since a reader last asked |
 //! | [`text`] | the same for a terminal |
 //!
@@ -28,6 +29,7 @@ mod faults;
 pub mod feed;
 mod finding;
 pub mod images;
+mod network_faults;
 pub mod overview;
 pub mod rollouts;
 #[cfg(test)]

@@ -73,8 +73,10 @@
 //! | `recorder` | `peers/diagnostics/journal` | the last events, for bug reports | restart | first |
 //! | `lease` | `own/lease` | `lease`, `Lease` in `faults` | restart | first |
 //! | `lease-ipv6` | `own/lease/ipv6` | without IPv4, `Lease` in `faults` | restart | first |
-//! | `network` | `own/network` | `link`, `leased_address`, `cards` | restart | first |
+//! | `network` | `own/network` | `link`, `new_address`, `is_network_checked`, `cards`, `Network` in `faults` | restart | first |
 //! | `neighbour-table` | `own/neighbour_table` | | restart | first |
+//! | `router` | `own/router` | `silent_router` | restart | first |
+//! | `needed` | `peers/needed` | `needed_for` | restart | first |
 //! | `firmware` | `own/firmware` | `firmware_problems` | restart | first |
 //! | `system` | `own/system` | `configured` | restart | first |
 //! | `packages` | `own/system/background` | its progress, for `system` | restart | first |

@@ -16,6 +16,7 @@ pub(crate) mod lease;
 pub(crate) mod neighbour_table;
 pub(crate) mod network;
 pub mod next_boot;
+pub(crate) mod router;
 mod sealed;
 pub(crate) mod settings;
 pub(crate) mod soft_reboot;

@@ -19,6 +19,7 @@ pub(crate) mod last_steps;
 pub(crate) mod machine_states;
 pub(crate) mod marks;
 pub mod members;
+pub(crate) mod needed;
 pub(crate) mod neighbours;
 pub(crate) mod proposals;
 pub mod publish;

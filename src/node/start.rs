@@ -8,7 +8,9 @@
 //! | [`wiring`] | starts swarm, services and tasks, and gives each its channels |
 //! | [`running`] | the main loop, the shutdown, and the [`handover`] |
 //! | [`site_address`] | tells the main loop when the node must start again from another address |
+//! | [`signals`], [`added_address`] | what ends a node, and what it then takes off an operator's computer |
 
+mod added_address;
 pub(crate) mod begin;
 mod families;
 mod handover;
@@ -17,5 +19,6 @@ mod own_address;
 mod prepare;
 mod remote;
 pub(crate) mod running;
+mod signals;
 mod site_address;
 mod wiring;

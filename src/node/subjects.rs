@@ -14,13 +14,14 @@ mod options;
 mod role;
 mod services;
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use ::fabric::exchange::ShareReport;
 use ::fabric::id::{BlobId, NodeId};
 use ::fabric::store::Blob;
 use compact::SortedSet;
-use ipnet::Ipv4Net;
+use config::network::serving::NewAddress;
 use operator::marks::Generations;
 use pxe::dhcp::host::Holding;
 
@@ -106,6 +107,12 @@ subjects! {
         /// Whether an operator's node has ever seen another node, in this run or an earlier one. A restored store counts as yes.
         has_known_peers: bool,
     }
+    operator: OperatorWriters {
+        /// What the other nodes would lack without the node of this operator's computer.
+        needed_for: Vec<String>,
+        /// The machines' router, if no host answers for it.
+        silent_router: Option<Ipv4Addr>,
+    }
     fabric: FabricWriters {
         /// The fabric's settings and their configuration.
         settings: Option<Shared<ActiveSettings>>,
@@ -160,7 +167,9 @@ subjects! {
         /// The DHCP lease of this machine's address.
         lease: Holding,
         /// The interface's new address, with which the node must start again.
-        leased_address: Option<Ipv4Net>,
+        new_address: Option<NewAddress>,
+        /// Whether the node has checked that it can serve, whatever the result.
+        is_network_checked: bool,
         /// The machine's cards, and the settings that they lack.
         cards: Cards,
         /// What the firmware has refused: the fabric's keys, or a revocation.

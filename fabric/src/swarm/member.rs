@@ -79,6 +79,8 @@ pub struct Keeping {
     pub own_root: OwnRoot,
     /// Whether the node is an operator's computer, which may leave at any moment.
     pub is_operator: bool,
+    /// Whether the node has added its address to that computer, which then needs no DHCP lease.
+    pub has_added_address: bool,
 }
 
 /// How much a node has of the root of its release.
@@ -98,6 +100,7 @@ impl Keeping {
     const HAS_SHARE: u8 = 2;
     const HAS_WHOLE: u8 = 4;
     const IS_OPERATOR: u8 = 8;
+    const HAS_ADDED_ADDRESS: u8 = 16;
 
     fn encode(keeping: Option<Self>) -> u8 {
         let Some(keeping) = keeping else { return 0 };
@@ -106,7 +109,9 @@ impl Keeping {
             OwnRoot::Share => Self::HAS_SHARE,
             OwnRoot::Whole => Self::HAS_WHOLE,
         };
-        Self::IS_PRESENT | root | if keeping.is_operator { Self::IS_OPERATOR } else { 0 }
+        let operator = if keeping.is_operator { Self::IS_OPERATOR } else { 0 };
+        let address = if keeping.has_added_address { Self::HAS_ADDED_ADDRESS } else { 0 };
+        Self::IS_PRESENT | root | operator | address
     }
 
     /// Ignores the bits of later versions.
@@ -118,8 +123,9 @@ impl Keeping {
         } else {
             OwnRoot::Missing
         };
-        (bits & Self::IS_PRESENT != 0)
-            .then_some(Self { own_root, is_operator: bits & Self::IS_OPERATOR != 0 })
+        let is_operator = bits & Self::IS_OPERATOR != 0;
+        let has_added_address = bits & Self::HAS_ADDED_ADDRESS != 0;
+        (bits & Self::IS_PRESENT != 0).then_some(Self { own_root, is_operator, has_added_address })
     }
 }
 
@@ -460,8 +466,9 @@ mod tests {
         let key = NodeKey::generate();
         let tag = FabricTag::of(b"a");
         for own_root in [OwnRoot::Missing, OwnRoot::Share, OwnRoot::Whole] {
-            for is_operator in [false, true] {
-                let info = MemberInfo { keeping: Some(Keeping { own_root, is_operator }), ..member(&key) };
+            for (is_operator, has_added_address) in [(false, false), (true, false), (true, true)] {
+                let keeping = Some(Keeping { own_root, is_operator, has_added_address });
+                let info = MemberInfo { keeping, ..member(&key) };
                 let own = Description::sign(&key, tag, info.clone(), Revision(1), Presence::Refutes).unwrap();
                 assert_eq!(own.signed.verify(tag).unwrap().info, info);
                 let earlier: (Revision, MemberInfo, u8) = codec::decode_prefix("", &own.signed.body).unwrap();

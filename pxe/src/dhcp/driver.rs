@@ -11,7 +11,7 @@ mod relay_port;
 mod sockets;
 mod task;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -57,7 +57,9 @@ pub enum DriverError {
     Config(#[from] ConfigError),
     /// Another process uses the port.
     #[error(
-        "UDP port {port} is in use by {}: stop it, or run next to it with --dhcp off",
+        "UDP port {port} is in use by {}: stop it, or limit it to other interfaces. NetworkManager runs a dnsmasq for \
+         a shared connection: share the internet as in docs/guide/your-network.md instead. With --dhcp off the node \
+         starts, but boots no machine",
         owner.as_ref().map_or_else(|| "another process".to_owned(), ToString::to_string)
     )]
     PortInUse {
@@ -202,6 +204,14 @@ impl DhcpHandle {
     /// [`Stopped`].
     pub async fn set_nodes(&self, nodes: Vec<Node>) -> Result<(), Stopped> {
         self.send(|core, now| core.set_nodes(now, nodes)).await
+    }
+
+    /// Sets the computers that get no lease: see [`Core::set_leaseless`].
+    ///
+    /// # Errors
+    /// [`Stopped`].
+    pub async fn set_leaseless(&self, computers: BTreeSet<ClientKey>) -> Result<(), Stopped> {
+        self.send(|core, _| core.set_leaseless(computers)).await
     }
 
     /// Sets how far this node takes part in answering clients: see [`Core::set_standing`].

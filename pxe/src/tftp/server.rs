@@ -176,6 +176,10 @@ impl Service {
     }
 
     fn on_datagram(self: &Arc<Self>, datagram: &[u8], arrival: Arrival, is_only_card: bool) {
+        // An empty datagram is a probe of the firewall.
+        if datagram.is_empty() {
+            return;
+        }
         if datagram == crate::ping::PING {
             // The neighbour asks again.
             let _ = self.listener.try_send_to(crate::ping::PONG, arrival.client);

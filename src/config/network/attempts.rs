@@ -15,15 +15,17 @@ const LASTING: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(600);
 
 /// The recent repairs of a machine's network. Times are durations since any fixed moment.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone)]
 pub struct Attempts {
+    lasting: Duration,
+    pause: Duration,
     rows: Vec<Row>,
     /// The last index of each card.
     indexes: SortedMap<String, u32>,
 }
 
 /// The repetitions of one step.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Row {
     step: Step,
     count: u32,
@@ -32,7 +34,18 @@ struct Row {
     error: Option<String>,
 }
 
+impl Default for Attempts {
+    fn default() -> Self {
+        Self::with_times(LASTING, PAUSE)
+    }
+}
+
 impl Attempts {
+    /// Returns no attempts. A setting that is `lasting` so long ends a row, and a `pause` follows a full one.
+    pub fn with_times(lasting: Duration, pause: Duration) -> Self {
+        Self { lasting, pause, rows: Vec::new(), indexes: SortedMap::new() }
+    }
+
     /// Returns the cards of `links` that are new since the last call. A new card is a new start for all steps.
     pub fn returned(&mut self, links: &Links, observed: &Observed) -> SortedSet<String> {
         let mut returned = SortedSet::new();
@@ -64,7 +77,8 @@ impl Attempts {
         now: Duration,
         run: impl FnOnce() -> Result<(), String>,
     ) -> Result<(), String> {
-        self.rows.retain(|row| now < row.last + if row.count < MAX_IN_A_ROW { LASTING } else { PAUSE });
+        self.rows
+            .retain(|row| now < row.last + if row.count < MAX_IN_A_ROW { self.lasting } else { self.pause });
         let known = self.rows.iter().position(|row| row.step == *step);
         let mut row = match known {
             Some(index) => self.rows.swap_remove(index),

@@ -25,6 +25,8 @@ pub struct Seen {
     pub card: Option<String>,
     /// Whether it is set up.
     pub is_up: bool,
+    /// Whether it has a carrier.
+    pub has_link: bool,
     /// Whether it has a link, and no address that the kernel still tests.
     pub is_ready: bool,
     /// Its MTU in bytes.
@@ -48,6 +50,17 @@ impl Observed {
     /// Returns the interface with this name.
     pub fn named(&self, name: &str) -> Option<&Seen> {
         self.interfaces.iter().find(|seen| seen.name == name)
+    }
+
+    /// Returns the name of the interface with this index.
+    pub fn name_of(&self, index: u32) -> Option<&str> {
+        self.interfaces.iter().find(|seen| seen.index == index).map(|seen| seen.name.as_str())
+    }
+
+    /// Returns the interface that has this address, with any prefix. A port gets no packets, and does not count.
+    pub fn holder_of(&self, address: IpNet) -> Option<&Seen> {
+        let has_address = |seen: &Seen| seen.addresses.iter().any(|own| own.addr() == address.addr());
+        self.interfaces.iter().find(|seen| seen.master.is_none() && has_address(seen))
     }
 
     /// Finds those of the `links` that exist. A card may have another name.

@@ -39,7 +39,10 @@ pub fn repair(base: &Base, links: &Links, observed: &Observed, returned: &Sorted
         };
         possible.insert(name.clone(), link.clone());
         if seen.master.is_some() && link.master.is_none() {
-            if !link.addresses.is_subset(&seen.addresses) {
+            repair.steps.extend(comparison.leave_port(link, seen));
+            let is_lost =
+                |address| !seen.addresses.contains(address) && observed.holder_of(*address).is_none();
+            if link.addresses.iter().any(is_lost) {
                 let why =
                     "another program has put it into a bond or bridge: describe that in `network` instead";
                 repair.problems.push((name.clone(), why.to_owned()));
@@ -93,6 +96,23 @@ impl Comparison<'_> {
         has.routes.retain(|route| seen.has_route(route) || self.has_yielded(route));
         has.rules = &link.rules & &self.observed.rules;
         has
+    }
+
+    /// Returns the steps that take from a port the addresses that another program has moved to its bridge.
+    ///
+    /// The node may have restored them in the middle of that move, and their routes would hide those of the bridge.
+    fn leave_port(&self, link: &Link, port: &Seen) -> Vec<Step> {
+        let mut steps = Vec::new();
+        for address in link.addresses.intersection(&port.addresses) {
+            let Some(bridge) = self.observed.holder_of(*address) else { continue };
+            steps.push(Step::RemoveAddress(port.name.clone(), *address));
+            for route in link.routes.iter().filter(|route| port.has_route(route)) {
+                if route.to.addr().is_ipv4() == address.addr().is_ipv4() {
+                    steps.push(Step::AddRoute(bridge.name.clone(), route.clone()));
+                }
+            }
+        }
+        steps
     }
 
     /// Whether another route rightly has the place of `route`.

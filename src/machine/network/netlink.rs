@@ -70,6 +70,11 @@ impl NetlinkError {
         matches!(self, Self::Refused { source, .. } if source.kind() == io::ErrorKind::AlreadyExists)
     }
 
+    /// Whether the process lacks `CAP_NET_ADMIN`.
+    pub fn is_denied(&self) -> bool {
+        matches!(self, Self::Refused { source, .. } if source.raw_os_error() == Some(Errno::EPERM as i32))
+    }
+
     /// Whether the object to remove did not exist.
     pub(super) fn is_gone(&self) -> bool {
         match self {
@@ -304,6 +309,37 @@ pub(super) fn add_subnet_route(link: LinkIndex, address: Ipv4Net) -> Result<(), 
     message.header.protocol = RouteProtocol::Kernel;
     message.attributes.push(RouteAttribute::PrefSource(RouteAddress::Inet(address.addr())));
     request("set the route", RouteNetlinkMessage::NewRoute(message), NLM_F_CREATE | NLM_F_APPEND)
+}
+
+/// Where the kernel sends a packet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Routed {
+    Through(LinkIndex),
+    /// The destination is an address of this computer.
+    Local,
+    Nowhere,
+}
+
+/// Asks the kernel how it would route a packet, with all its rules and tables, as `ip route get` does.
+pub(super) fn route_to(to: IpAddr, from: IpAddr) -> Result<Routed, NetlinkError> {
+    let mut message = RouteMessage::default();
+    message.header.address_family = family(to);
+    message.header.destination_prefix_length = IpNet::from(to).prefix_len();
+    message.header.source_prefix_length = IpNet::from(from).prefix_len();
+    message.attributes = vec![RouteAttribute::Destination(to.into()), RouteAttribute::Source(from.into())];
+    let route = match ask(NETLINK_ROUTE, "find the route", RouteNetlinkMessage::GetRoute(message), 0) {
+        Ok(Some(RouteNetlinkMessage::NewRoute(route))) => route,
+        Ok(_) | Err(NetlinkError::Refused { .. }) => return Ok(Routed::Nowhere),
+        Err(error) => return Err(error),
+    };
+    if route.header.kind == RouteType::Local {
+        return Ok(Routed::Local);
+    }
+    let interface = route.attributes.into_iter().find_map(|attribute| match attribute {
+        RouteAttribute::Oif(index) => Some(LinkIndex(index)),
+        _ => None,
+    });
+    Ok(interface.map_or(Routed::Nowhere, Routed::Through))
 }
 
 /// Removes a route.

@@ -63,6 +63,7 @@ fn interface(message: &[u8]) -> Option<Seen> {
         name: text(&attributes, libc::IFLA_IFNAME)?,
         card: card(&attributes),
         is_up: flags & libc::IFF_UP != 0,
+        has_link: flags & libc::IFF_LOWER_UP != 0,
         is_ready: flags & libc::IFF_RUNNING != 0,
         mtu: number(&attributes, libc::IFLA_MTU)?,
         master: number(&attributes, libc::IFLA_MASTER),

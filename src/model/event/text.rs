@@ -22,12 +22,14 @@ pub const GIVES_ADDRESSES: &str = "gives addresses and boot files";
 pub struct Report {
     /// The latest line about each machine or download, by node and subject.
     latest: BTreeMap<(String, String), String>,
+    /// The nodes that cannot serve, and whether they would have asked to power the machines on.
+    unable: BTreeMap<String, bool>,
 }
 
 impl Report {
     /// Returns the line for an event of the node `from`; `None` if it is not worth one.
     pub fn line(&mut self, from: &str, event: &Event) -> Option<String> {
-        let (subject, line) = describe(event)?;
+        let (subject, line) = self.describe_for(from, event)?;
         if self.latest.len() >= MAX_SUBJECTS {
             self.latest.clear();
         }
@@ -38,6 +40,32 @@ impl Report {
         }
         latest.clone_from(&line);
         Some(line)
+    }
+
+    /// Returns the subject and the line of an event. Only a node that can serve asks to power the machines on.
+    fn describe_for(&mut self, from: &str, event: &Event) -> Option<(String, String)> {
+        match (event, self.unable.get_mut(from)) {
+            (Event::CannotServe { cause, remedy, .. }, _) => {
+                self.unable.entry(from.to_owned()).or_default();
+                Some((
+                    "serving".to_owned(),
+                    format!("WARNING: this node cannot serve machines: {cause}. {remedy}"),
+                ))
+            }
+            (Event::CanServe, _) => {
+                let request = if self.unable.remove(from)? { ". Power them on" } else { " again" };
+                Some(("serving".to_owned(), format!("this node can serve machines{request}")))
+            }
+            (Event::NodeStarted { address, dhcp, .. }, Some(would_ask)) if dhcp.contains(GIVES_ADDRESSES) => {
+                *would_ask = true;
+                Some(("node".to_owned(), format!("runs at {address}, and waits for the end of that fault")))
+            }
+            (Event::BootScope { strangers: false, listed: 1.. }, Some(would_ask)) => {
+                *would_ask = true;
+                None
+            }
+            _ => describe(event),
+        }
     }
 }
 
@@ -188,6 +216,12 @@ fn describe(event: &Event) -> Option<(String, String)> {
             about("fitness", format!("WARNING: leaves the booting of machines to other nodes: {reason}"))
         }
         Event::ServesAgain { .. } => about("fitness", "boots machines again".to_owned()),
+        Event::Needed { reasons } => {
+            about("needed", format!("keep this node running: {}", reasons.join("; ")))
+        }
+        Event::NotNeeded => {
+            about("needed", "the cluster no longer needs this node: you can stop it with Ctrl-C".to_owned())
+        }
         Event::Incompatible { peer, reason } => about(peer, format!("WARNING: ignores {peer}: {reason}")),
         Event::BadChunk { node, address, chunk, .. } => {
             about(node, format!("WARNING: {address} sent a wrong chunk ({chunk}); it was dropped"))
@@ -309,6 +343,20 @@ mod tests {
         }
         assert!(asks(Event::BootScope { strangers: false, listed: 2 }));
         assert!(!asks(Event::BootScope { strangers: false, listed: 0 }));
+    }
+
+    #[test]
+    fn a_node_that_cannot_serve_asks_to_power_machines_on_only_afterwards() {
+        let mut report = Report::default();
+        let mut line = |event: &Event| report.line("a", event).unwrap_or_default();
+        let fault =
+            Event::CannotServe { fault: "network".into(), cause: "why".into(), remedy: "How.".into() };
+        assert_eq!(line(&Event::CanServe), "");
+        assert_eq!(line(&fault), "WARNING: this node cannot serve machines: why. How.");
+        assert_eq!(line(&Event::BootScope { strangers: false, listed: 2 }), "");
+        assert_eq!(line(&Event::CanServe), "this node can serve machines. Power them on");
+        assert!(line(&fault).starts_with("WARNING"));
+        assert_eq!(line(&Event::CanServe), "this node can serve machines again");
     }
 
     #[test]

@@ -100,6 +100,8 @@ fn concerns_fabric(event: &Event) -> bool {
         | Event::DhcpResumed
         | Event::SteppedBack { .. }
         | Event::ServesAgain { .. }
+        | Event::CannotServe { .. }
+        | Event::CanServe
         | Event::PeerBanned { .. }
         | Event::HandoverFailed { .. }
         | Event::TaskFailed { .. } => true,

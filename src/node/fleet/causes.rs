@@ -139,7 +139,11 @@ const MISSING_LOADER: Text = (
 );
 const SECURE_BOOT: Text = (
     "Secure Boot refused the file: it is not signed, signed with other keys, or revoked.",
-    "The console then says \"Access Denied\". With the factory's keys, build the image with `--shim`. With your own, check `bootfabric secure-boot status` (docs/guide/secure-boot.md).",
+    "The console then says \"Access Denied\". Switch Secure Boot off, or with the factory's keys build the image with `--shim`. With your own keys, check `bootfabric secure-boot status` (docs/guide/secure-boot.md).",
+);
+const SECURE_BOOT_BESIDE_SERVER: Text = (
+    SECURE_BOOT.0,
+    "The console then says \"Access Denied\". Switch Secure Boot off. The factory's keys need an image with `--shim`, and the other DHCP server must then name the boot file (docs/guide/factory-keys.md). With your own keys, check `bootfabric secure-boot status`.",
 );
 const LOADER_HANGS: Text = (
     "The loader hangs, or cannot drive the card.",
@@ -233,6 +237,10 @@ const OWN_FIREWALL: Text = (
     "A firewall on this computer blocks the node's ports.",
     "Open them (docs/guide/networks.md lists them).",
 );
+const BRIDGE_FILTER: Text = (
+    "It is a virtual machine, and its hypervisor filters bridged traffic, as it does once Docker runs there.",
+    "On the hypervisor, run `iptables -I FORWARD -i BRIDGE -o BRIDGE -j ACCEPT`.",
+);
 const ISOLATION: Text = (
     "The switch isolates the ports of machines from each other (protected ports, private VLAN).",
     "Turn that off for the boot network (docs/guide/networks.md).",
@@ -260,7 +268,7 @@ const NO_MEMORY: Text = (
 );
 const NO_MEMORY_FOR_ROOT: Text = (
     NO_MEMORY.0,
-    "Put `bootfabric.root-cache=512M` into its `kernel-args`: an overlay root then keeps only that much in memory (docs/guide/roots.md). Or add memory, build a smaller image, or install on a disk.",
+    "Add memory, build a smaller image, or install on a disk. Or put `bootfabric.root-cache=SIZE` into its `kernel-args`: an overlay root then keeps only that much in memory, so choose less than the root's size by what is missing (docs/guide/roots.md).",
 );
 const DISK: Text = (
     "The disk is missing, too small, in use or faulty, or holds other data.",
@@ -343,12 +351,18 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
         Finding::FewHolders => vec![FEW_HOLDERS],
         Finding::Unreachable { obstacle, is_operator, .. } => match obstacle {
             Obstacle::Firewall { .. } => {
-                vec![if is_operator { OWN_FIREWALL } else { FIREWALL }, faults::cause(FaultKind::Blocked)]
+                vec![
+                    if is_operator { OWN_FIREWALL } else { FIREWALL },
+                    faults::cause(FaultKind::Blocked),
+                    BRIDGE_FILTER,
+                ]
             }
             Obstacle::Isolation => vec![ISOLATION],
             Obstacle::Mtu(_) => vec![MTU],
             Obstacle::PortTaken(_) => vec![faults::cause(FaultKind::PortTaken)],
         },
+        // The node has found the exact cause.
+        Finding::Sick { symptom, .. } if symptom.remedy.is_some() => Vec::new(),
         Finding::Sick { symptom, .. } => vec![faults::cause(symptom.kind)],
         Finding::Waiting { .. } if machine.has_run_since_revoked() => vec![faults::cause(FaultKind::Revoked)],
         Finding::Waiting { is_revoked, .. } => vec![if is_revoked { REVOKED } else { ADMISSION }],
@@ -368,7 +382,7 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
         machine.faults.iter().filter(|it| !matches!(it.kind, FaultKind::Revoked | FaultKind::Blocked))
     {
         let text = faults::cause(fault.kind);
-        if !texts.contains(&text) {
+        if fault.remedy.is_none() && !texts.contains(&text) {
             texts.push(text);
         }
     }
@@ -383,6 +397,11 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
         } else {
             restarts.chain(texts).collect()
         };
+    }
+    if dhcp.proxy
+        && let Some(text) = texts.iter_mut().find(|text| **text == SECURE_BOOT)
+    {
+        *text = SECURE_BOOT_BESIDE_SERVER;
     }
     let no_release = (!machine.no_release.is_empty()).then(|| Cause {
         cause: format!("There is no image for it: {}.", machine.no_release),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::boots::Boots;
 use super::facts::{Facts, Failure, FaultKind, MachineFacts, Obstacle};
 use super::finding::{Finding, Findings, Gap, Pace};
-use super::{Machine, State, Time, addresses, causes, rollouts};
+use super::{Machine, State, Time, addresses, causes, network_faults, rollouts};
 use crate::subjects::boots::BootStage;
 
 /// Everything about one machine.
@@ -154,6 +154,7 @@ fn explanation(facts: &Facts, machine: &MachineFacts) -> Explanation {
             format!("It has {address} by DHCP. No node remembers that it asked for a boot file.");
         explanation.causes = causes::of_lease_without_boot(facts.dhcp);
     }
+    explanation.causes.splice(..0, network_faults::own(machine));
     explanation.causes.splice(..0, causes::recent_change(&finding, machine, &facts.changes));
     // These come first, because no other remedy helps while they last.
     let is_known = |obstacle: &&BootObstacle| match obstacle {
@@ -164,6 +165,7 @@ fn explanation(facts: &Facts, machine: &MachineFacts) -> Explanation {
     };
     explanation.causes.splice(..0, machine.boot_obstacles.iter().filter(|it| !is_known(it)).map(cause_of));
     addresses::add_cause(&mut explanation, &facts.addresses);
+    explanation.causes.splice(..0, network_faults::of_servers(&finding, machine, facts));
     explanation
 }
 
@@ -190,6 +192,7 @@ fn gap(finding: &Finding<'_>) -> String {
         Finding::Unreachable { obstacle: Obstacle::Isolation, .. } => "isolation",
         Finding::Unreachable { obstacle: Obstacle::Mtu(_), .. } => "mtu",
         Finding::Unreachable { obstacle: Obstacle::PortTaken(_), .. } => FaultKind::PortTaken.name(),
+        Finding::Sick { symptom, .. } if symptom.kind == FaultKind::Blocked => "firewall",
         Finding::Sick { symptom, .. } => symptom.kind.name(),
         Finding::Waiting { .. } => "admission",
         Finding::StuckInRollout(..) => "rollout",

@@ -6,6 +6,7 @@ use super::facts::FaultKind;
 pub(super) fn note(kind: FaultKind) -> &'static str {
     match kind {
         FaultKind::Revoked => "stayed on with a revoked key",
+        FaultKind::Network => "could not boot others because of a network fault",
         FaultKind::Blocked => "could not boot others because of a firewall",
         FaultKind::PortTaken => "could not boot others because another server has the HTTP port",
         FaultKind::SameKey => "shared a node key with another machine",
@@ -30,6 +31,10 @@ pub(super) fn cause(kind: FaultKind) -> (&'static str, &'static str) {
         FaultKind::Revoked => (
             "An operator has revoked its membership, and it is still on.",
             "Switch it off. Admit it again only if the machine can be trusted.",
+        ),
+        FaultKind::Network => (
+            "The node's interface, its address or a route keeps machines from reaching it.",
+            "Check `ip address`, `ip route` and `ip rule` there. The node serves again by itself.",
         ),
         FaultKind::Blocked => (
             "An access list on a switch or a router blocks the node's ports.",

@@ -163,6 +163,10 @@ impl<'a> Findings<'a> {
         });
         let worst = machine.faults.first();
         let sick = worst.and_then(|symptom| match symptom.kind {
+            // The node has found its own firewall.
+            FaultKind::Blocked if symptom.remedy.is_some() && unreachable.is_none() => {
+                Some(Finding::Sick { symptom, is_operator })
+            }
             FaultKind::Blocked | FaultKind::PortTaken => unreachable,
             _ => Some(Finding::Sick { symptom, is_operator }),
         });

@@ -78,6 +78,9 @@ pub struct Overview {
     /// Another DHCP server that gives addresses in a subnet with `dhcp = "fabric"`.
     #[serde(default)]
     pub other_server: Option<std::net::Ipv4Addr>,
+    /// The router that machines get, if no host answers for it. Only an operator's node checks that.
+    #[serde(default)]
+    pub silent_router: Option<std::net::Ipv4Addr>,
     /// Where machines got their roots.
     pub downloads: Downloads,
 }
@@ -146,6 +149,7 @@ impl Overview {
             unbootable_count: facts.machines.iter().filter(|it| !it.boot_obstacles.is_empty()).count(),
             waiting_for_site: facts.dhcp.waits_for_site,
             other_server: facts.dhcp.rival,
+            silent_router: facts.dhcp.silent_router,
             downloads: Downloads::new(&facts.machines),
         }
     }

@@ -484,7 +484,7 @@ fn with_fault(kind: FaultKind, machine: MachineFacts) -> MachineFacts {
         _ => None,
     };
     MachineFacts {
-        faults: vec![Symptom { kind, detail: "words".into() }],
+        faults: vec![Symptom::new(kind, "words".into())],
         obstacle: obstacle.map(|obstacle| (obstacle, "words".into())),
         online: kind != FaultKind::Revoked,
         ..machine

@@ -10,6 +10,7 @@ use super::images::Risk;
 use super::overview::{Overview, Problem, problems};
 use super::rollouts::RolloutSummary;
 use super::{Machine, State, Time, addresses, cold_start, fold_within};
+use crate::own::router::silent_router_note;
 
 /// Longest list of names in a line, in bytes.
 const NAMES: usize = 200;
@@ -67,6 +68,7 @@ pub fn of_fabric(overview: &Overview, machines: &[&Machine], now: Time) -> Vec<S
     let mut lines = summary(&overview.sentence, machines, &overview.rollouts, &overview.conflicts, now);
     lines.extend(cold_start::lines(&overview.cold_start));
     lines.extend(addresses::lines(overview));
+    lines.extend(overview.silent_router.map(|router| format!("\nnote: {}", silent_router_note(router))));
     // Before the first machine has booted, every image is on the operator's computer alone.
     let has_machines = machines.iter().any(|machine| machine.up && machine.state != State::Operator);
     let mut table = Table::indented();

@@ -5,10 +5,13 @@
 //! record, until its [trial](super::trial) says to keep it or to undo it.
 //!
 //! [`Network`] takes these requests, and reads `members`, `phase`, `settings` and `lease`. It alone writes `link`,
-//! `leased_address` and `cards`. Between requests it [restores](repair) what the kernel loses.
+//! `new_address`, `is_network_checked`, `cards` and its part of `faults`. Between requests it [restores](repair) what the
+//! kernel loses, and [checks](serving) that the node can serve. On an operator's computer it does only the latter.
 
+mod firewall;
 mod lease;
 mod repair;
+mod serving;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -18,7 +21,8 @@ use std::time::Duration;
 use anyhow::Context;
 use config::network::links::{Links, steps};
 use config::network::resolve::Mistake;
-use ipnet::Ipv4Net;
+use config::network::serving::NewAddress;
+use futures::future::OptionFuture;
 use machine::lazy_root::LazyFiles;
 use machine::network::{State, Trial, managers};
 use model::event::{Event, Events};
@@ -28,6 +32,8 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 pub(crate) use self::repair::Repairs;
+use self::serving::Additions;
+pub(crate) use self::serving::Serving;
 use super::trial::witnesses::Witnesses;
 use crate::subjects::{
     ActiveSettings, Cards, Client, Link, Options, Phase, Reader, Requests, Shared, Writer,
@@ -98,9 +104,10 @@ pub(crate) struct Network {
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) lease: Reader<Holding>,
     pub(crate) link: Writer<Link>,
-    pub(crate) leased_address: Writer<Option<Ipv4Net>>,
+    pub(crate) new_address: Writer<Option<NewAddress>>,
     pub(crate) cards: Writer<Cards>,
     pub(crate) repairs: Repairs,
+    pub(crate) serving: Serving,
 }
 
 impl Task for Network {
@@ -110,10 +117,20 @@ impl Task for Network {
 
     async fn run(&mut self) -> anyhow::Result<()> {
         let changes = LinkChanges::of_losses()?;
+        let mut additions = None;
+        let mut is_only_check = false;
         self.follow_lease().await;
         loop {
-            self.repair().await;
-            let keeps_network = self.keeps_network();
+            let checks_serving = self.checks_serving();
+            if checks_serving && additions.is_none() {
+                additions = Some(Additions::subscribe()?);
+            }
+            if is_only_check {
+                self.check_serving().await;
+            } else {
+                self.repair().await;
+            }
+            is_only_check = false;
             tokio::select! {
                 Some((request, answer)) = self.requests.recv() => {
                     let outcome = self.serve(request, &changes).await.unwrap_or_else(|error| Outcome::failed(&error));
@@ -123,7 +140,10 @@ impl Task for Network {
                 }
                 () = self.lease.changed() => self.follow_lease().await,
                 () = self.phase.changed() => {}
-                () = self.repairs.due(&changes), if keeps_network => {}
+                () = self.repairs.due(&changes), if checks_serving => {}
+                Some(()) = OptionFuture::from(additions.as_ref().map(|additions| self.serving.due(additions))) => {
+                    is_only_check = true;
+                }
             }
         }
     }
@@ -301,8 +321,13 @@ impl Network {
 
     /// Notifies the rest of the node of the interface that now has its address.
     fn announce(&self, state: &State) -> anyhow::Result<()> {
-        self.link.set(Link::named(state.interface()));
-        self.options.save(state.interface())
+        self.follow(Link::named(state.interface()))
+    }
+
+    /// Lets the rest of the node use this interface.
+    fn follow(&self, link: Link) -> anyhow::Result<()> {
+        let name = link.name.clone();
+        if self.link.set(link) { self.options.save(&name) } else { Ok(()) }
     }
 }
 

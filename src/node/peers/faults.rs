@@ -36,11 +36,17 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Leaves out the revoked machines for which a record has no room.
+    /// Leaves out what a record has no room for: first revoked machines, then the end of a health check's line.
     fn shortened(mut self) -> Self {
         self.revoked.truncate(MAX_REVOKED);
-        while !self.revoked.is_empty() && self.encode().is_ok_and(|bytes| bytes.len() > MAX_VALUE) {
-            self.revoked.pop();
+        while self.encode().is_ok_and(|bytes| bytes.len() > MAX_VALUE) {
+            let line = self.faults.iter_mut().find_map(|fault| match fault {
+                Fault::HealthCheck { line, .. } => Some(line),
+                _ => None,
+            });
+            if self.revoked.pop().is_none() && line.and_then(String::pop).is_none() {
+                break;
+            }
         }
         self
     }
@@ -91,6 +97,8 @@ impl Reports {
 
 #[cfg(test)]
 mod tests {
+    use config::network::fault::{NetworkFault, Problem};
+
     use super::*;
 
     #[test]
@@ -111,8 +119,12 @@ mod tests {
             revoked: vec![Mac([255; 6]); MAX_REVOKED],
             files: Some(FilesSummary { digest: u64::MAX, replaces_loader: true }),
         };
-        let report = report.shortened();
+        let mut report = report.shortened();
         assert!(!report.revoked.is_empty());
+        let name = "n".repeat(15);
+        let problem = Problem::Overlap { other: name.clone(), network: "fd09::/64".parse().unwrap() };
+        report.faults.push(Fault::Network(NetworkFault { interface: name, problem }));
+        let report = report.shortened();
         let bytes = report.encode().unwrap();
         assert!(bytes.len() <= MAX_VALUE, "{}", bytes.len());
         assert_eq!(Report::decode(&bytes), Some(report));

@@ -123,7 +123,9 @@ impl FitnessCheck {
 
     /// Returns what is wrong with this node, without the claims of a single neighbour.
     fn symptoms(&self) -> Vec<Symptom> {
-        let mut symptoms: Vec<Symptom> = self.faults().iter().map(Fault::symptom).collect();
+        let faults = self.faults();
+        let mut symptoms: Vec<Symptom> =
+            faults.iter().filter(|fault| fault.is_certain()).map(Fault::symptom).collect();
         let blockage = self.obstacles.read(|all| all.get(&self.options.node).cloned());
         symptoms.extend(blockage.filter(|it| it.is_confirmed).and_then(|it| it.symptom()));
         if self.is_revoked() {
@@ -143,7 +145,8 @@ impl FitnessCheck {
                 continue;
             }
             let reported = reports.of(info).into_iter().flat_map(|report| &report.faults);
-            let mut kinds: Vec<FaultKind> = reported.map(Fault::kind).collect();
+            let mut kinds: Vec<FaultKind> =
+                reported.filter(|fault| fault.is_certain()).map(Fault::kind).collect();
             let blockage = obstacles.get(&info.node).filter(|it| it.is_confirmed);
             kinds.extend(blockage.and_then(|it| it.obstacle.kind()));
             harms.push(Harm::of(kinds));

@@ -92,7 +92,7 @@ impl Neighbours {
         self.write.members.set(others.collect());
         if let Some(dhcp) = self.services.get().dhcp {
             // Fails if the service has ended.
-            let _ = dhcp.handle.set_nodes(dhcp::nodes(&self.write.members.get())).await;
+            let _ = dhcp::set_members(&dhcp.handle, &self.write.members.get()).await;
         }
     }
 

@@ -1,6 +1,7 @@
 //! Starts TFTP and DHCP when the boot blobs are here, and again when the node's address moves to another interface.
 //!
-//! [`BootServices`] reads `downloaded`, `link`, `settings`, `members` and `fitness`. It alone writes `services`.
+//! [`BootServices`] reads `downloaded`, `is_network_checked`, `link`, `settings`, `members` and `fitness`. It alone
+//! writes `services`.
 //! The node's main loop drives it, because it needs the sockets, which a handover needs too.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -38,7 +39,12 @@ pub(crate) struct BootServices {
     pub(crate) events: Events,
     pub(crate) steps: Steps,
     pub(crate) downloaded: Reader<Downloaded>,
+    pub(crate) is_network_checked: Reader<bool>,
     pub(crate) link: Reader<Link>,
+    /// The interface that the sockets of TFTP and DHCP are bound to.
+    pub(crate) bound_to: Link,
+    /// Whether the services have tried to start there. That fails if the interface disappears meanwhile.
+    pub(crate) has_tried: bool,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) fitness: Reader<Fitness>,
@@ -50,7 +56,6 @@ pub(crate) struct BootServices {
 
 /// The services on one interface.
 pub(crate) struct Started {
-    link: Link,
     tftp: TftpServer,
     stop_tftp: CancellationToken,
     stop_dhcp: CancellationToken,
@@ -59,10 +64,12 @@ pub(crate) struct Started {
 impl BootServices {
     /// Waits until the services must [start](Self::start). Cancel safe.
     pub(crate) async fn due(&self) {
-        match &self.started {
-            None => self.downloaded.until(|part| *part >= Downloaded::BootBlobs).await,
-            Some(started) => self.link.until(|link| link.index != started.link.index).await,
+        if self.has_tried {
+            return self.link.until(|link| link.index != self.bound_to.index).await;
         }
+        self.downloaded.until(|part| *part >= Downloaded::BootBlobs).await;
+        // A fault is reported before the node says that it serves.
+        self.is_network_checked.until(|is_checked| *is_checked).await;
     }
 
     /// Starts the services on the interface that has the node's address, and stops those on another one.
@@ -76,9 +83,26 @@ impl BootServices {
             if let Some(tftp) = self.stop_tftp() {
                 tftp.stopped().await;
             }
-            sockets.release_boot();
         }
         let link = self.link.get();
+        if link.index != self.bound_to.index {
+            sockets.release_boot();
+        }
+        self.bound_to = link.clone();
+        self.has_tried = true;
+        match self.start_on(&link, sockets, tasks).await {
+            // The check of the network reports that, and finds the next interface.
+            Err(_) if Link::named(&link.name).index != link.index || link.index.is_none() => Ok(()),
+            started => started,
+        }
+    }
+
+    async fn start_on(
+        &mut self,
+        link: &Link,
+        sockets: &mut Sockets,
+        tasks: &mut Supervisor,
+    ) -> anyhow::Result<()> {
         let stop_tftp = CancellationToken::new();
         let stop_dhcp = CancellationToken::new();
         let files = Arc::clone(&self.files);
@@ -87,7 +111,7 @@ impl BootServices {
         let steps = services::to_steps(self.steps.clone(), self.settings.clone());
         let tftp = services::start_tftp(sockets, cards, families, files, steps, stop_tftp.clone())?;
         self.services.update(|services| services.tftp = Some(Shared(Arc::clone(tftp.counters()))));
-        self.started = Some(Started { link: link.clone(), tftp, stop_tftp, stop_dhcp: stop_dhcp.clone() });
+        self.started = Some(Started { tftp, stop_tftp, stop_dhcp: stop_dhcp.clone() });
         if self.options.dhcp != DhcpMode::Off {
             self.start_dhcp(cards, sockets, tasks, stop_dhcp).await?;
         }
@@ -184,7 +208,7 @@ impl BootServices {
         dhcp.handle.merge(dhcp::leases(&self.swarm.records(LEASES).await)).await?;
         loop {
             let members = self.members.get();
-            dhcp.handle.set_nodes(dhcp::nodes(&members)).await?;
+            dhcp::set_members(&dhcp.handle, &members).await?;
             if members == self.members.get() {
                 return Ok(());
             }

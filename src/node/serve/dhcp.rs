@@ -11,10 +11,10 @@ use fabric::codec;
 use fabric::id::NodeId;
 use fabric::swarm::{NewRecord, Record, Succession, SwarmHandle};
 use pxe::dhcp::core::Node;
-use pxe::dhcp::driver::{self, BootEvents, DhcpHandle, Replication, Sockets as DhcpSockets};
+use pxe::dhcp::driver::{self, BootEvents, DhcpHandle, Replication, Sockets as DhcpSockets, Stopped};
 use pxe::dhcp::observation::Observation;
 use pxe::dhcp::table::STALE_KEEP;
-use pxe::dhcp::{Config, LeaseRecord, LeaseState, MemberId, Stage, Standing};
+use pxe::dhcp::{ClientKey, Config, LeaseRecord, LeaseState, MemberId, Stage, Standing};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::TryRecvError;
 use tokio_util::sync::CancellationToken;
@@ -92,14 +92,17 @@ fn keep(sockets: &mut Sockets, bound: &DhcpSockets) -> std::io::Result<()> {
     }
 }
 
-/// Returns the members as the DHCP service needs them.
-pub(crate) fn nodes(members: &[Member]) -> Vec<Node> {
+/// Tells the DHCP service the other nodes, and which of their computers need no lease.
+pub(crate) async fn set_members(dhcp: &DhcpHandle, members: &[Member]) -> Result<(), Stopped> {
+    let leaseless = members.iter().filter(|member| member.info.keeping.unwrap_or_default().has_added_address);
+    let leaseless = leaseless.filter_map(|member| member.info.mac.map(ClientKey::ethernet));
+    dhcp.set_leaseless(leaseless.collect()).await?;
     let node = |Member { info, .. }: &Member| Node {
         id: member_id(info.node),
         address: Some(info.address),
         answers: info.boots,
     };
-    members.iter().map(node).collect()
+    dhcp.set_nodes(members.iter().map(node).collect()).await
 }
 
 /// The value of a lease record: address, state, counter, counter of the claim, milliseconds left. The holder is the

@@ -42,6 +42,7 @@ impl Task for Scope {
             }
             if let Some(scope) = self.change().await {
                 self.events.emit(scope);
+                self.warn_about_shim();
             }
         }
     }
@@ -55,6 +56,15 @@ fn may_change_scope(event: &Event) -> bool {
 }
 
 impl Scope {
+    fn warn_about_shim(&self) {
+        if self.settings.get().is_some_and(|settings| settings.uefi.has_shim && !settings.uefi.are_signed) {
+            tracing::warn!(
+                "beside another DHCP server, machines get iPXE instead of the image's shim, and Secure Boot refuses \
+                 that. Let that server name the boot file (docs/guide/factory-keys.md)"
+            );
+        }
+    }
+
     /// Returns the event to emit, if the node now boots other machines as a proxy than it has reported.
     async fn change(&mut self) -> Option<Event> {
         let current = self.current().await;

@@ -13,7 +13,7 @@ use config::configuration::Configuration;
 use config::network::Base;
 use ipnet::{IpNet, Ipv4Net};
 use machine::network::netlink::{self, LinkIndex};
-use machine::network::{State, ipv6};
+use machine::network::{State, ipv6, serving};
 use model::families::Families;
 use model::node_options::NodeConfig;
 use pxe::bind::{BindError, Transport};
@@ -138,7 +138,7 @@ impl Change {
         } else {
             // The operator's own addresses stay.
             let (kept, unwanted): (Vec<_>, Vec<_>) =
-                added_by_node(config).partition(|it| wanted.contains(it));
+                config.added_addresses().into_iter().partition(|it| wanted.contains(it));
             remove(&config.interface, unwanted);
             config.added_address = None;
             config.added_ipv6 = None;
@@ -203,16 +203,10 @@ fn add_if_missing(interface: &str, address: IpNet, role: Role) -> anyhow::Result
     Ok(true)
 }
 
-/// Returns the addresses that the node has added to an operator's computer.
-pub(super) fn added_by_node(config: &NodeConfig) -> impl Iterator<Item = IpNet> + use<> {
-    config.added_address.map(IpNet::V4).into_iter().chain(config.added_ipv6.map(IpNet::V6))
-}
-
 /// Removes addresses from an interface, which may no longer exist.
 pub(super) fn remove(interface: &str, addresses: Vec<IpNet>) {
-    let Ok(link) = LinkIndex::of(interface) else { return };
     for address in addresses {
-        if let Err(error) = netlink::remove_address(link, address) {
+        if let Err(error) = serving::remove_address(interface, address) {
             tracing::warn!("cannot remove {address} from {interface}: {error}");
         }
     }

@@ -13,8 +13,8 @@ use config::configuration::Configuration;
 use ipnet::{IpNet, Ipv4Net};
 use linux::interface::has_link;
 use linux::mac::Mac;
-use machine::network::ipv6;
 use machine::network::netlink::{self, LinkIndex};
+use machine::network::{ipv6, serving};
 use model::event::{Event, Events};
 use model::families::{Families, Prefix};
 use model::node_options::{DhcpMode, NodeConfig};
@@ -26,7 +26,7 @@ use pxe::dhcp::pool::pick_own_address;
 use pxe::dhcp::probe::FabricId;
 use pxe::dhcp::{Authority, ClientKey, MemberId, Network, Stage, Subnet};
 
-use super::{families, remote};
+use super::remote;
 use crate::serve::dhcp;
 use crate::serve::site_server::SiteServer;
 
@@ -87,8 +87,10 @@ impl AddressChooser<'_> {
         }
         let added = reason.is_some() && self.has_ipv4;
         if added {
-            netlink::add_address(LinkIndex(interface.index), chosen.into())
-                .with_context(|| format!("cannot add {chosen} to {}", interface.name))?;
+            if self.is_attended {
+                refuse_conflict(&interface.name, &[chosen.into()])?;
+            }
+            add_address(&interface.name, chosen)?;
         }
         if let Some(mut reason) = reason {
             if !self.has_ipv4 {
@@ -384,26 +386,22 @@ async fn take_from_pool(
     )
 }
 
-/// The addresses that a node has added to an operator's computer. Dropping this removes them from the interface.
-pub(crate) struct AddedAddress {
-    interface: String,
-    addresses: Vec<IpNet>,
-}
-
-impl AddedAddress {
-    pub(crate) fn of(config: &NodeConfig) -> Self {
-        Self { interface: config.interface.clone(), addresses: families::added_by_node(config).collect() }
-    }
-
-    /// Leaves the addresses on the interface.
-    pub(crate) fn keep(mut self) {
-        self.addresses.clear();
+/// Refuses an interface on which the node could not serve, and addresses that would cut the computer off a network.
+pub(super) fn refuse_conflict(interface: &str, added: &[IpNet]) -> anyhow::Result<()> {
+    match serving::find_conflict(interface, added)? {
+        Some(fault) => anyhow::bail!("{}. {}", fault.cause(), fault.remedy()),
+        None => Ok(()),
     }
 }
 
-impl Drop for AddedAddress {
-    fn drop(&mut self) {
-        families::remove(&self.interface, std::mem::take(&mut self.addresses));
+/// Adds the node's address to an interface.
+fn add_address(interface: &str, address: Ipv4Net) -> anyhow::Result<()> {
+    match serving::add_address(interface, address.into()) {
+        Err(error) if error.is_denied() => anyhow::bail!(
+            "no permission to add {address} to {interface}: run as root, or with CAP_NET_ADMIN. A container also needs \
+             the host's network, as with `docker run --network host --cap-add NET_ADMIN`"
+        ),
+        added => added.with_context(|| format!("cannot add {address} to {interface}")),
     }
 }
 

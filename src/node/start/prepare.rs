@@ -23,8 +23,9 @@ use operator::publish::{Fabric, update_first_release};
 use pxe::bind::BindError;
 use tokio::net::UnixListener;
 
+use super::added_address::AddedAddress;
 use super::begin::Startup;
-use super::own_address::{AddedAddress, AddressChooser, OwnAddress};
+use super::own_address::{AddressChooser, OwnAddress, refuse_conflict};
 use super::{families, installed};
 use crate::content::fetch::PROGRESS_PACE;
 use crate::serve::dhcp;
@@ -62,6 +63,10 @@ pub(super) async fn prepare(startup: &mut Startup, events: &Events) -> anyhow::R
     // A new node binds its control socket first, which shows that no other node runs. A successor may have to replace
     // the socket of a running node, so it waits until it has the store and the ports.
     let early_control = if startup.role.continues() { None } else { Some(control_socket(startup)?) };
+    if startup.role.is_attended() {
+        AddedAddress::remove_leftovers(&startup.config.state);
+        refuse_conflict(&startup.config.interface, &[])?;
+    }
     if startup.own_files.is_none() {
         startup.own_files = startup.config.files.as_deref().map(OwnFiles::below).transpose()?;
     }
@@ -125,6 +130,9 @@ fn bind_http(startup: &mut Startup, address: IpAddr, wanted: u16) -> anyhow::Res
             let port = bind(0)?;
             tracing::warn!("{error}. The node uses port {port} instead");
             Ok(port)
+        }
+        Err(error) if matches!(error.downcast_ref(), Some(BindError::InUse { .. })) => {
+            anyhow::bail!("{error}, with `http-port` in the configuration (docs/guide/networks.md)")
         }
         bound => bound,
     }

@@ -2,7 +2,7 @@
 //!
 //! A node that has handed over stays until the successor serves. If the successor fails before that, the node starts
 //! again in the same process, with the sockets, the key and the leases that it has passed on. It also starts again
-//! at another address: when its machine's lease has a new one, or when it must be [near a site's server](super::site_address).
+//! at another address: when its interface has a new one, or when it must be [near a site's server](super::site_address).
 //! And it does so when the configuration gives it [IPv6, or takes IPv4 away](super::families).
 
 use std::os::fd::OwnedFd;
@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use config::network::serving::NewAddress;
 use fabric::codec;
 use fabric::exchange::ExchangeHandle;
 use fabric::store::Store;
 use fabric::swarm::{NodeKey, SwarmHandle};
 use futures::future::{OptionFuture, join_all};
-use ipnet::Ipv4Net;
 use model::event::{Event, Events};
 use model::families::Families;
 use model::node_options::NodeConfig;
@@ -23,17 +23,17 @@ use pxe::dhcp::LeaseRecord;
 use pxe::http::HttpServer;
 use pxe::tftp::TftpServer;
 use tokio::net::UnixStream;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{RwLock, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::added_address::AddedAddress;
 use super::begin::{LEASES, Startup};
 use super::families::{Change, FamilyWatch};
 use super::handover::{self, Handover};
 use super::installed;
-use super::own_address::AddedAddress;
+use super::signals::Signals;
 use super::site_address::SiteAddress;
 use super::wiring;
 use crate::control::requests::Successor;
@@ -75,23 +75,24 @@ pub enum Ended {
 enum Interruption {
     Signal,
     Successor(Successor),
-    NewAddress(Ipv4Net),
+    NewAddress(NewAddress),
     NewFamilies(Change),
 }
 
 /// Runs a node until a signal, a failure or a successor ends it.
 pub(crate) async fn run(startup: Startup, events: &Events) -> anyhow::Result<Ended> {
     let mut node = wiring::start(startup, events).await?;
-    let mut signals = Signals::new()?;
+    let mut signals = Signals::new(node.options.role)?;
     let mut transfers = JoinSet::new();
     let mut next_handover = Instant::now();
     let mut pause = PAUSES.0;
     loop {
         let Successor { stream, then, edition } = match node.serve(&mut signals, next_handover).await {
             Ok(Interruption::Successor(successor)) => successor,
-            Ok(Interruption::NewAddress(address)) => {
-                tracing::warn!("moving to {address}");
-                let startup = node.move_to(address).await;
+            Ok(Interruption::NewAddress(new)) => {
+                let address = new.address;
+                tracing::warn!("starting again with the address {address}");
+                let startup = node.move_to(new).await;
                 node =
                     resume(startup, events).await.with_context(|| format!("cannot serve from {address}"))?;
                 continue;
@@ -105,6 +106,7 @@ pub(crate) async fn run(startup: Startup, events: &Events) -> anyhow::Result<End
                 continue;
             }
             ended => {
+                node.warn_if_needed();
                 node.end().await;
                 return ended.map(|_| Ended::Exit);
             }
@@ -143,23 +145,6 @@ fn remember(config: &NodeConfig, role: Role) {
     }
 }
 
-/// The signals that end a node.
-struct Signals([Signal; 2]);
-
-impl Signals {
-    fn new() -> std::io::Result<Self> {
-        Ok(Self([signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?]))
-    }
-
-    async fn next(&mut self) {
-        let [terminate, interrupt] = &mut self.0;
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    }
-}
-
 /// Stops the services that the supervisor does not own.
 #[derive(Default)]
 pub(super) struct Stop {
@@ -182,7 +167,8 @@ pub(super) struct Node {
     pub(super) events: Events,
     pub(super) link: Reader<Link>,
     pub(super) phase: Reader<Phase>,
-    pub(super) leased_address: Reader<Option<Ipv4Net>>,
+    pub(super) new_address: Reader<Option<NewAddress>>,
+    pub(super) needed_for: Reader<Vec<String>>,
     pub(super) members: Reader<Arc<[Member]>>,
     pub(super) tasks: Supervisor,
     pub(super) boot: BootServices,
@@ -203,9 +189,9 @@ impl Node {
         loop {
             tokio::select! {
                 () = signals.next() => return Ok(Interruption::Signal),
-                address = self.leased_address.wait(|it| *it) => return Ok(Interruption::NewAddress(address)),
+                new = self.new_address.known() => return Ok(Interruption::NewAddress(new)),
                 Some(address) = OptionFuture::from(self.site_address.as_mut().map(SiteAddress::better)) => {
-                    return Ok(Interruption::NewAddress(address));
+                    return Ok(Interruption::NewAddress(NewAddress { address, is_added: false }));
                 }
                 change = self.families.next(&self.boot.services) => return Ok(Interruption::NewFamilies(change)),
                 error = self.tasks.fatal() => return Err(error),
@@ -246,6 +232,17 @@ impl Node {
         let mut servers = self.http.take().map(HttpService::into_servers).unwrap_or_default();
         servers.extend(self.bulk.take());
         (servers, self.boot.stop_tftp())
+    }
+
+    fn warn_if_needed(&self) {
+        let reasons = self.needed_for.get();
+        if !reasons.is_empty() {
+            tracing::warn!(
+                "the cluster still needs this node: {}. Machines that wait for it continue when you run \
+                 `bootfabric up` again",
+                reasons.join("; ")
+            );
+        }
     }
 
     /// Shuts down in order.
@@ -299,8 +296,8 @@ impl Node {
         Some(self.into_startup(leases, sockets))
     }
 
-    /// Stops the node without waiting for its clients. Returns what it starts with at `address`.
-    async fn move_to(self, address: Ipv4Net) -> Startup {
+    /// Stops the node without waiting for its clients. Returns what it starts with at the new address.
+    async fn move_to(self, NewAddress { address, is_added }: NewAddress) -> Startup {
         let families = self.options.families;
         let mut startup = self.stop_for_new_addresses(families, Duration::ZERO).await;
         // The node's leases were granted from the old address. The other nodes send those that still hold.
@@ -308,7 +305,7 @@ impl Node {
         let config = &mut startup.config;
         drop(AddedAddress::of(config));
         config.address = Some(address);
-        config.added_address = None;
+        config.added_address = is_added.then_some(address);
         config.added_ipv6 = None;
         remember(config, startup.role);
         startup

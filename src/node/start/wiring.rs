@@ -3,6 +3,7 @@
 mod control;
 mod faults;
 mod handles;
+mod operator_tasks;
 mod own_machine;
 mod peers;
 mod serve;
@@ -117,6 +118,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     wiring.start_clock();
     let (publisher, rollouts) = wiring.start_fabric(write.fabric, last_settings);
     wiring.start_machine(write.machine, write.content);
+    wiring.start_operator(write.operator);
     let successors = wiring.start_control(control, views, publisher, rollouts, &stop);
     if let Some(added) = added_address {
         added.keep();
@@ -149,7 +151,8 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         events,
         link: read.link,
         phase: read.phase,
-        leased_address: read.leased_address,
+        new_address: read.new_address,
+        needed_for: read.needed_for,
         members: read.members,
         tasks,
         boot,

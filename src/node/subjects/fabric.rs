@@ -101,7 +101,7 @@ impl Blockage {
 
     /// Returns the node's fault, if the obstacle stops boots.
     pub(crate) fn symptom(&self) -> Option<Symptom> {
-        Some(Symptom { kind: self.obstacle.kind()?, detail: self.describe() })
+        Some(Symptom::new(self.obstacle.kind()?, self.describe()))
     }
 }
 

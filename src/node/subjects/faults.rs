@@ -21,11 +21,13 @@ pub(crate) enum FaultSource {
     Health,
     /// A server has refused the lease of the node's address, or has let the lease end.
     Lease,
+    /// The node's own interface, routes or firewall keep machines from reaching it.
+    Network,
 }
 
 impl FaultSource {
     /// The number of sources. It names the last one.
-    const COUNT: usize = Self::Lease as usize + 1;
+    const COUNT: usize = Self::Network as usize + 1;
 }
 
 /// The current fault of each source.

@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use config::network::fault::{NetworkFault, Problem};
 use linux::mac::Mac;
 use model::text::Printable;
 use model::units::{human_bytes, human_seconds};
@@ -110,10 +111,12 @@ pub(crate) enum Fault {
     },
     /// The site's DHCP server has not given the node a lease since the node started.
     NoLease,
+    /// The node's own interface, routes or firewall keep machines from reaching it.
+    Network(NetworkFault),
 }
 
 impl Fault {
-    /// Longest name and line of a health check in bytes. With all other faults, they fit into one record.
+    /// Longest name and line of a health check in bytes. With most other faults, they fit into one record.
     pub(crate) const MAX_CHECK: usize = 40;
     pub(crate) const MAX_LINE: usize = 120;
 
@@ -131,11 +134,22 @@ impl Fault {
             Self::Clock { .. } => FaultKind::Clock,
             Self::LeaseRefused { .. } | Self::LeaseEnded { .. } | Self::NoLease => FaultKind::Lease,
             Self::ProxyArp { .. } => FaultKind::ProxyArp,
+            Self::Network(NetworkFault { problem: Problem::Firewall(_), .. }) => FaultKind::Blocked,
+            Self::Network(_) => FaultKind::Network,
         }
+    }
+
+    /// Whether the fault can make the node step back. A firewall needs [`WITNESSES`]: its rules may treat real
+    /// machines unlike the node's probes, and neighbours test only a node that serves.
+    pub(crate) fn is_certain(&self) -> bool {
+        self.kind() != FaultKind::Blocked
     }
 
     pub(crate) fn symptom(&self) -> Symptom {
         let detail = match self {
+            Self::Network(fault) => {
+                return Symptom { kind: self.kind(), detail: fault.cause(), remedy: Some(fault.remedy()) };
+            }
             Self::StoreFull => "its store has no room for the kernel of an image in use".to_owned(),
             Self::NoMemory => "it has too little free memory for the kernel of an image in use".to_owned(),
             Self::Damaged { chunks } => format!("damaged chunks that no node has replaced: {chunks}"),
@@ -154,7 +168,7 @@ impl Fault {
                 format!("its clock is {} {side} those of most nodes", human_seconds(seconds.unsigned_abs()))
             }
         };
-        Symptom { kind: self.kind(), detail }
+        Symptom::new(self.kind(), detail)
     }
 }
 
@@ -163,7 +177,9 @@ impl Fault {
 pub enum FaultKind {
     /// An operator has revoked the node, and it still runs.
     Revoked,
-    /// A neighbour cannot reach the node's ports.
+    /// The node's interface, address or routes keep machines from reaching it.
+    Network,
+    /// A neighbour cannot reach the node's ports, or the node's own firewall blocks them.
     Blocked,
     /// Another server answers on the node's HTTP port.
     PortTaken,
@@ -197,8 +213,9 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// All kinds, in order.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Revoked,
+        Self::Network,
         Self::Blocked,
         Self::PortTaken,
         Self::SameKey,
@@ -220,6 +237,7 @@ impl FaultKind {
     pub fn name(self) -> &'static str {
         match self {
             Self::Revoked => "revoked",
+            Self::Network => "network",
             Self::Blocked => "blocked",
             Self::PortTaken => "port-taken",
             Self::SameKey => "same-key",
@@ -240,7 +258,7 @@ impl FaultKind {
 
     pub(crate) fn harm(self) -> Harm {
         match self {
-            Self::Revoked | Self::Blocked | Self::PortTaken => Harm::Unreachable,
+            Self::Revoked | Self::Network | Self::Blocked | Self::PortTaken => Harm::Unreachable,
             Self::SameKey | Self::SameMac | Self::StoreFull | Self::NoMemory | Self::Damaged | Self::Slow => {
                 Harm::Impaired
             }
@@ -279,11 +297,17 @@ pub struct Symptom {
     pub kind: FaultKind,
     /// What was found.
     pub detail: String,
+    /// What to do, if the node has found the exact cause in its own network.
+    pub remedy: Option<String>,
 }
 
 impl Symptom {
+    pub(crate) fn new(kind: FaultKind, detail: String) -> Self {
+        Self { kind, detail, remedy: None }
+    }
+
     pub(crate) fn revoked() -> Self {
-        Self { kind: FaultKind::Revoked, detail: "its membership was revoked".to_owned() }
+        Self::new(FaultKind::Revoked, "its membership was revoked".to_owned())
     }
 }
 

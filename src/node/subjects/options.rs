@@ -8,7 +8,7 @@ use anyhow::Context;
 use config::configuration::Configuration;
 use fabric::id::{Hash, NodeId, ObjectId};
 use fabric::trust::{Release, RootMode, TrustRoot};
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use linux::mac::Mac;
 use machine::lazy_root::{LazyFiles, LazyMode};
 use model::families::Families;
@@ -131,6 +131,16 @@ impl Options {
     /// Returns the address at which other nodes reach this one.
     pub(crate) fn main_address(&self) -> IpAddr {
         self.families.main(self.address.addr())
+    }
+
+    /// See [`NodeConfig::added_addresses`].
+    pub(crate) fn added_addresses(&self) -> Vec<IpNet> {
+        self.config.added_addresses()
+    }
+
+    /// Whether the node runs with `up --files`.
+    pub(crate) fn serves_own_files(&self) -> bool {
+        self.config.files.is_some()
     }
 
     /// Returns the hardware address as text, of whatever kind it is.

@@ -40,6 +40,8 @@ pub(super) struct Responders {
     /// Their addresses.
     addresses: BTreeSet<Ipv4Addr>,
     subnets: BTreeMap<Network, OfSubnet>,
+    /// The computers whose nodes have configured their address themselves.
+    leaseless: BTreeSet<ClientKey>,
 }
 
 /// The nodes that answer for one subnet.
@@ -83,6 +85,19 @@ impl Core {
             self.table.put(Lease { expires, ..lease });
         }
         self.forget_dead_rivals();
+    }
+
+    /// Sets the computers that get no lease, because their nodes have configured an address themselves.
+    ///
+    /// The DHCP client of such a computer would replace its default route and its name server. When the lease ends,
+    /// the client would remove the node's address.
+    pub fn set_leaseless(&mut self, computers: BTreeSet<ClientKey>) {
+        self.responders.leaseless = computers;
+    }
+
+    /// Whether a request comes from the system of such a computer. Its firmware is served as any other.
+    pub(super) fn is_leaseless(&self, request: &Request) -> bool {
+        self.responders.leaseless.contains(&request.key()) && !request.client.class.boots()
     }
 
     /// Ranks the nodes for new settings.

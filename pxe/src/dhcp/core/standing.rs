@@ -44,6 +44,6 @@ impl Core {
         if request.ipv6.as_ref().is_some_and(|exchange| !self.takes_part(request, exchange)) {
             return false;
         }
-        self.serves(self.subnet_of_request(request))
+        !self.is_leaseless(request) && self.serves(self.subnet_of_request(request))
     }
 }

@@ -131,6 +131,10 @@ impl Task {
         for _ in 0..READS_PER_WAKE {
             let received = self.endpoints.try_receive(boot, &mut self.request);
             let Ok((length, arrival)) = received.inspect_err(log_error) else { return };
+            // An empty datagram is a probe of the firewall.
+            if length == 0 {
+                continue;
+            }
             budget -= self.read_replies(budget);
             self.core.handle_packet(self.now(), self.request.get(..length).unwrap_or_default(), arrival);
             self.carry_out(Core::poll_packet);

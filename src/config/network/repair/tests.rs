@@ -33,6 +33,7 @@ fn applied(text: &str) -> (Links, Observed) {
             name: name.clone(),
             card: (link.kind == Kind::Port).then(|| format!("card of {name}")),
             is_up: true,
+            has_link: true,
             is_ready: true,
             mtu: link.mtu,
             master: link.master.as_ref().map(index_of),
@@ -192,6 +193,28 @@ fn a_person_may_replace_the_lease_s_route_and_bridge_a_card() {
     seen(&mut observed, "ib0").addresses.clear();
     let Repair { steps, problems } = compare(&links, &observed);
     assert!(steps.is_empty() && problems[0].1.contains("bond or bridge"), "{steps:?}");
+}
+
+#[test]
+fn an_address_that_has_moved_to_a_bridge_leaves_the_port_with_its_routes() {
+    let (links, mut observed) = applied("");
+    let address = IpNet::from(base().address);
+    seen(&mut observed, "eth0").master = Some(99);
+    assert_eq!(compare(&links, &observed), Repair::default(), "the other program is not done");
+
+    observed.interfaces.push(Seen {
+        index: 99,
+        name: "br0".into(),
+        addresses: [address].into(),
+        ..Seen::default()
+    });
+    let default = Route::default_via(base().gateway.unwrap().into());
+    let steps = vec![Step::RemoveAddress("eth0".into(), address), Step::AddRoute("br0".into(), default)];
+    assert_eq!(compare(&links, &observed), Repair { steps, problems: Vec::new() });
+
+    seen(&mut observed, "eth0").addresses.clear();
+    seen(&mut observed, "eth0").routes.clear();
+    assert_eq!(compare(&links, &observed), Repair::default());
 }
 
 #[test]

@@ -125,6 +125,7 @@ impl FleetReader {
         DhcpFacts {
             waits_for_site: site.has_waiting_clients,
             rival: site.rival,
+            silent_router: self.status.silent_router.get(),
             no_responder: !self.status.serves_boot()
                 && !self.status.members.get().iter().any(|it| it.info.boots),
             is_stopped: self.status.is_dhcp_stopped(),

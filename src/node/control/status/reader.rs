@@ -57,6 +57,7 @@ pub(crate) struct StatusReader {
     pub(crate) share: Reader<Option<(BlobId, ShareReport)>>,
     pub(crate) obstacles: Reader<Obstacles>,
     pub(crate) fitness: Reader<Fitness>,
+    pub(crate) silent_router: Reader<Option<std::net::Ipv4Addr>>,
     pub(crate) boots: Reader<Boots>,
     pub(crate) fault_reports: Topic<faults::Reports>,
     pub(crate) states: Topic<States>,

@@ -101,7 +101,7 @@ mod tests {
         let release = runs.then(|| ObjectId(Hash::of(b"release")));
         let info = MemberInfo::new(number.to_string(), [10, 77, 0, number].into());
         let keeping =
-            (runs && spare_mib > 0).then_some(Keeping { own_root: OwnRoot::Whole, is_operator: false });
+            (runs && spare_mib > 0).then_some(Keeping { own_root: OwnRoot::Whole, ..Keeping::default() });
         MemberInfo { node, release, spare_mib, keeping, http_port: 80, rack: rack.to_owned(), ..info }
     }
 

@@ -3,6 +3,7 @@
 use compact::SortedSet;
 use config::network::Base;
 use config::network::links::{Links, Route};
+use config::network::serving::NewAddress;
 use ipnet::Ipv4Net;
 use machine::network::State;
 use model::kernel_line::{sealed, sets};
@@ -67,7 +68,7 @@ impl Network {
         let mut state = self.state()?;
         let base = leased(&state.base, &lease.terms, self.takes_router())?;
         let own = (state.base.address.addr(), state.base.address.prefix_len());
-        let has_address = Interface::find(state.interface())?.addresses.contains(&own);
+        let has_address = Interface::find(&self.link.get().name)?.addresses.contains(&own);
         if base == state.base && has_address {
             return Ok(());
         }
@@ -83,7 +84,8 @@ impl Network {
             state.write(&directory)
         });
         changed.await??;
-        self.leased_address.set(Some(address).filter(|it| it.addr() != self.options.address.addr()));
+        let has_moved = address.addr() != self.options.address.addr();
+        self.new_address.set(has_moved.then_some(NewAddress { address, is_added: false }));
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use pxe::link_changes::LinkChanges;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Network, RELOAD_TIMEOUT, notify_managers};
-use crate::subjects::{Cards, Link, Phase};
+use crate::subjects::{Cards, Phase};
 use crate::supervisor::spawn_change;
 
 /// The wait after a notification. A driver and udev send several in a row.
@@ -59,16 +59,17 @@ impl Network {
         self.options.role.configures_system() && self.phase.get() != Phase::FirstStage
     }
 
-    /// Restores what the kernel has lost, and publishes what is still missing.
+    /// Restores what the kernel has lost, publishes what is still missing, and checks that the node can serve.
     pub(super) async fn repair(&mut self) {
         self.repairs.due = None;
-        if !self.keeps_network() || self.options.mac.is_none() {
-            return;
-        }
-        if let Err(error) = self.try_to_repair().await {
+        if self.keeps_network()
+            && self.options.mac.is_some()
+            && let Err(error) = self.try_to_repair().await
+        {
             self.repairs.due = Some(Instant::now() + RETRY);
             self.cards.update(|cards| cards.problems = vec![format!("network: {error:#}")]);
         }
+        self.check_serving().await;
     }
 
     async fn try_to_repair(&mut self) -> anyhow::Result<()> {
@@ -85,10 +86,6 @@ impl Network {
         if recorded.as_ref() != Some(&state) {
             // The kernel forgets the router when the link goes down, so the record must exist before that.
             state.write(&self.options.state)?;
-        }
-        let link = Link::named(state.interface());
-        if link.index.is_some() && link != self.link.get() {
-            self.announce(&state)?;
         }
         if recorded.is_some_and(|recorded| !recorded.links.keys().eq(state.links.keys())) {
             notify_managers(&state.links).await;

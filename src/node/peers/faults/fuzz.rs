@@ -6,7 +6,9 @@ use super::Report;
 pub fn faults(value: &[u8]) -> Option<()> {
     let report = Report::decode(value)?;
     for fault in &report.faults {
-        assert!(!fault.symptom().detail.contains(char::is_control), "{fault:?}");
+        let symptom = fault.symptom();
+        let text = symptom.detail + &symptom.remedy.unwrap_or_default();
+        assert!(!text.contains(char::is_control), "{fault:?}");
     }
     let again = Report::decode(&report.encode().ok()?);
     assert_eq!(again, Some(report));

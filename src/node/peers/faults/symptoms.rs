@@ -47,6 +47,8 @@ pub(crate) fn by_machine(nodes: &[MemberInfo], reports: &Reports, obstacles: &Ob
     }
     for symptoms in all.values_mut() {
         compact::sort(symptoms);
+        // A node's own finding has a remedy, which that of its neighbours lacks.
+        compact::sort_by_key(symptoms, |symptom| (symptom.kind, symptom.remedy.is_none()));
         symptoms.dedup_by_key(|symptom| symptom.kind);
     }
     all
@@ -86,7 +88,7 @@ impl Files {
         } else {
             return None;
         };
-        Some(Symptom { kind: FaultKind::FilesDiffer, detail: detail.to_owned() })
+        Some(Symptom::new(FaultKind::FilesDiffer, detail.to_owned()))
     }
 }
 

@@ -104,6 +104,7 @@ impl Wiring {
             share: self.read.share.clone(),
             obstacles: self.read.obstacles.clone(),
             fitness: self.read.fitness.clone(),
+            silent_router: self.read.silent_router.clone(),
             boots: self.read.boots.clone(),
             fault_reports: self.topics.get(),
             states: self.topics.get(),

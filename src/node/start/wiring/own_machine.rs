@@ -23,8 +23,7 @@ use crate::own::hosts::Hosts;
 use crate::own::lazy_root::LazyRoot;
 use crate::own::lease::LeaseClient;
 use crate::own::lease::ipv6::Ipv6LeaseClient;
-use crate::own::neighbour_table::NeighbourTable;
-use crate::own::network::{Network, NetworkClient, Repairs};
+use crate::own::network::{Network, NetworkClient, Repairs, Serving};
 use crate::own::settings::OwnSettings;
 use crate::own::soft_reboot::Comparison;
 use crate::own::system::background::{Journal, Packages};
@@ -157,9 +156,16 @@ impl Wiring {
             settings: self.read.own_settings.clone(),
             lease: self.read.lease.clone(),
             link: write.link,
-            leased_address: write.leased_address,
+            new_address: write.new_address,
             cards: write.cards,
             repairs: Repairs::default(),
+            serving: Serving::new(
+                self.read.link.get().name,
+                self.read.settings.clone(),
+                self.read.services.clone(),
+                self.fault_slot(FaultSource::Network),
+                write.is_network_checked,
+            ),
         });
         self.tasks.spawn(Firmware {
             options: Arc::clone(&self.options),
@@ -199,9 +205,6 @@ impl Wiring {
             && self.options.unchecked.is_none()
         {
             self.start_leases(identity, write.lease);
-        }
-        if !role.owns_machine() {
-            self.tasks.spawn(NeighbourTable { settings: self.read.settings.clone() });
         }
         if role.configures_system() {
             let trial = trial::Inputs {

@@ -36,7 +36,14 @@ pub(super) fn describe(
         mac: options.mac.map(|mac| mac.0),
         rack: startup.config.rack.clone(),
         version: Version::own().announced(),
-        keeping: Some(Keeping { is_operator: options.role.is_operator(), ..Keeping::default() }),
+        keeping: Some(Keeping {
+            is_operator: options.role.is_operator(),
+            has_added_address: options
+                .added_addresses()
+                .iter()
+                .any(|added| added.addr() == options.main_address()),
+            ..Keeping::default()
+        }),
         ..MemberInfo::new(options.name.clone(), *http.ip())
     }
 }

@@ -38,7 +38,7 @@ pub(crate) fn operator(number: u8) -> MemberInfo {
 }
 
 pub(crate) fn running(number: u8, root: &Root, own_root: OwnRoot) -> MemberInfo {
-    let keeping = Some(Keeping { own_root, is_operator: false });
+    let keeping = Some(Keeping { own_root, ..Keeping::default() });
     MemberInfo { release: Some(root.releases[0]), keeping, ..old(number, 64) }
 }
 

@@ -1,0 +1,46 @@
+//! The faults that nodes have found in their own network, as causes. They are observed, so they come before all guesses.
+
+use crate::fleet::explain::Cause;
+use crate::fleet::facts::{Facts, MachineFacts};
+use crate::fleet::finding::Finding;
+
+/// Most nodes that an explanation names.
+const MAX_NODES: usize = 3;
+
+/// Returns the cause and the remedy that the node of a machine reports.
+fn reported(machine: &MachineFacts) -> Option<(&str, &str)> {
+    machine.faults.iter().find_map(|fault| Some((fault.detail.as_str(), fault.remedy.as_deref()?)))
+}
+
+/// Returns the fault of a machine's own node.
+pub(super) fn own(machine: &MachineFacts) -> Option<Cause> {
+    let (cause, remedy) = reported(machine)?;
+    Some(Cause { cause: format!("Its node cannot serve machines: {cause}."), remedy: remedy.to_owned() })
+}
+
+/// Returns the faults of the nodes that would boot or see a machine, unless that runs.
+///
+/// The fault of the node that answers always counts. Those of others count if no healthy node boots machines.
+pub(super) fn of_servers(finding: &Finding<'_>, machine: &MachineFacts, facts: &Facts) -> Vec<Cause> {
+    let needs_server = matches!(
+        finding,
+        Finding::Unseen | Finding::Down | Finding::Booting(..) | Finding::Failed(_) | Finding::RootMissing
+    );
+    if !needs_server {
+        return Vec::new();
+    }
+    let others = facts.machines.iter().filter(|other| other.online && other.id != machine.id);
+    let has_healthy = others.clone().any(|other| !other.is_not_serving && reported(other).is_none());
+    let mut causes = Vec::new();
+    for node in others.filter(|other| !has_healthy || other.name == facts.node) {
+        if let Some((cause, remedy)) = reported(node) {
+            let name = node.label();
+            causes.push(Cause {
+                cause: format!("The node {name} cannot serve machines: {cause}."),
+                remedy: format!("On {name}: {remedy}"),
+            });
+        }
+    }
+    causes.truncate(MAX_NODES);
+    causes
+}
