@@ -46,14 +46,17 @@ pub(super) fn check(name: &str) -> Option<Remark> {
     Some(Remark::Fault(why))
 }
 
-/// Finds a parameter that names a card by its entry in `network`. Cards keep the names that the kernel gives them.
+/// Finds a parameter that names a NIC by its entry in `network`. Without `rename`, a NIC keeps the kernel's name.
 pub(super) fn check_card(name: &str, interfaces: &Interfaces) -> Option<Remark> {
     let (_, parts) = split(name);
     let card = interface(&parts).first()?.replace('/', ".");
+    let entry = interfaces.get(&card);
+    if entry.is_some_and(|entry| entry.rename == Some(true)) {
+        return None;
+    }
     let is_card = card == "boot"
-        || interfaces
-            .get(&card)
-            .is_some_and(|it| it.ports.is_some() && it.bond.is_none() && it.bridge != Some(true));
+        || entry
+            .is_some_and(|entry| entry.ports.is_some() && entry.bond.is_none() && entry.bridge != Some(true));
     let is_of_kernel = ["eth", "en", "ib"].iter().any(|prefix| card.starts_with(prefix))
         && card.contains(|c: char| c.is_ascii_digit());
     (is_card && !is_of_kernel).then(|| {
@@ -102,5 +105,14 @@ mod tests {
         let interfaces: Interfaces = toml::from_str(text).unwrap();
         let is_noted = |card| check_card(&format!("net.ipv4.conf.{card}.tag"), &interfaces).is_some();
         assert_eq!(["outside", "boot", "ib0", "b", "all"].map(is_noted), [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn a_renamed_nic_is_called_by_its_entry() {
+        let text = "rail1 = {ports = 'pci:0000:18:00.0', rename = true}\n\
+                    rail2 = {ports = 'pci:0000:19:00.0', rename = false}";
+        let interfaces: Interfaces = toml::from_str(text).unwrap();
+        let is_noted = |name| check_card(&format!("net.ipv4.conf.{name}.arp_ignore"), &interfaces).is_some();
+        assert_eq!(["rail1", "rail2"].map(is_noted), [false, true]);
     }
 }
