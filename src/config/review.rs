@@ -11,7 +11,7 @@
 //! | `families` | subnets without a prefix, and settings that need IPv4 |
 //! | [`restarts`] | the units that a change restarts |
 //! | `faults`, [`image`] | entries that machines could not apply |
-//! | `accounts`, `infiniband`, `kernel_args`, `modules`, `mounts`, `ssh_keys`, `sysctl`, `units` | such entries of one kind each |
+//! | `accounts`, `infiniband`, `kernel_args`, `modules`, `mounts`, [`ssh_keys`], `sysctl`, `units` | such entries of one kind each |
 //!
 //! Nodes make none of them. A signed configuration keeps applying when images come and go, and when checks are added.
 
@@ -30,7 +30,7 @@ mod network;
 mod places;
 pub mod restarts;
 mod secrets;
-mod ssh_keys;
+pub mod ssh_keys;
 mod subnets;
 mod sysctl;
 mod units;

@@ -165,6 +165,9 @@ fn of_layer(layer: &SystemLayer, files: &ConfigurationFiles) -> Vec<(String, Str
             faults.push((field("files", path), why.to_owned()));
         }
         faults.extend(image::check_sudoers(path, content).err().map(|why| (field("files", path), why)));
+        if ssh_keys::is_file_of_keys(path) {
+            faults.extend(ssh_keys::check_file(content).err().map(|why| (field("files", path), why)));
+        }
     }
     for (device, options) in present(&layer.swap) {
         faults.extend(mounts::check_swap(&options.0).err().map(|why| (field("swap", &device.0), why)));

@@ -35,6 +35,29 @@ const OPTIONS: [&str; 17] = [
     "x11-forwarding",
 ];
 
+/// Whether `path` is one of the usual places of such lines.
+pub fn is_file_of_keys(path: &str) -> bool {
+    let (directory, name) = path.rsplit_once('/').unwrap_or_default();
+    ["authorized_keys", "authorized_keys2"].contains(&name) || directory.ends_with("/authorized_keys.d")
+}
+
+/// Checks the `content` of a file of keys.
+///
+/// # Errors
+/// Describes the first line that sshd would ignore.
+pub fn check_file(content: &[u8]) -> Result<(), String> {
+    if model::secrets::find_key(content).is_some() {
+        return Err("this is a private key: use its .pub file".into());
+    }
+    if content.starts_with("\u{feff}".as_bytes()) || content.contains(&0) {
+        return Err("sshd reads only plain text: save the keys as UTF-8 without a byte order mark".into());
+    }
+    for (line, number) in String::from_utf8_lossy(content).lines().zip(1_usize..) {
+        check(line).map_err(|why| format!("sshd would ignore line {number}, because {why}"))?;
+    }
+    Ok(())
+}
+
 /// Checks one line. The error never quotes a key, which may be a private one.
 pub(super) fn check(line: &str) -> Result<(), String> {
     let line = line.trim_matches([' ', '\t']);
@@ -62,6 +85,12 @@ pub(super) fn check(line: &str) -> Result<(), String> {
         if !is_known || !value.starts_with('"') || !value.ends_with('"') {
             return Err(format!("`{option}` is not an option of sshd, like no-pty or from=\"10.0.0.0/8\""));
         }
+    }
+    if key == "AAAA…" {
+        return Err(
+            "`AAAA…` is a placeholder: paste the line from your .pub file, such as ~/.ssh/id_ed25519.pub"
+                .into(),
+        );
     }
     let bytes = BASE64.decode(key).unwrap_or_default();
     let is_whole = strings(&bytes).is_some_and(|all| match all.as_slice() {

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use anyhow::anyhow;
 use config::configuration::saved;
+use config::review::ssh_keys;
 use model::arch;
 use serde::Deserialize;
 use toml::Spanned;
@@ -76,7 +77,7 @@ struct RawRecipe {
 #[serde(deny_unknown_fields)]
 struct RawFile {
     path: Spanned<String>,
-    content: Option<String>,
+    content: Option<Spanned<String>>,
     source: Option<Spanned<String>>,
     mode: Option<Spanned<String>>,
     owner: Option<Spanned<String>>,
@@ -291,8 +292,8 @@ impl Checker<'_> {
             self.problem(at.clone(), format!("`{path}` is listed twice"));
         }
         let content = match (file.content, file.source) {
-            (Some(text), None) => Some(Content::Bytes(text.into_bytes())),
-            (None, Some(source)) => self.existing(&source).map(Content::File),
+            (Some(text), None) => Some((text.span(), Content::Bytes(text.into_inner().into_bytes()))),
+            (None, Some(source)) => self.existing(&source).map(|found| (source.span(), Content::File(found))),
             (one, _) => {
                 let why = if one.is_some() { "not both" } else { "one of the two" };
                 self.problem(at, format!("`{path}` needs `content` or `source`, {why}"));
@@ -312,7 +313,25 @@ impl Checker<'_> {
                 is_word(user, "_-.") && is_word(group, "_-.")
             })
         });
-        Some(PlacedFile { path, content: content?, mode: mode.unwrap_or(DEFAULT_MODE), owner })
+        let (place, content) = content?;
+        if ssh_keys::is_file_of_keys(&path)
+            && let Err(why) = check_ssh_keys(&content)
+        {
+            self.problem(place, format!("`{path}`: {why}"));
+        }
+        Some(PlacedFile { path, content, mode: mode.unwrap_or(DEFAULT_MODE), owner })
+    }
+}
+
+/// Checks a file of SSH keys. An image has no password, so a bad key locks its owner out of the machines.
+fn check_ssh_keys(content: &Content) -> Result<(), String> {
+    match content {
+        Content::Bytes(bytes) => ssh_keys::check_file(bytes),
+        Content::File(path) => {
+            let bytes =
+                fs::read(path).map_err(|error| format!("cannot read `{}`: {error}", path.display()))?;
+            ssh_keys::check_file(&bytes)
+        }
     }
 }
 

@@ -169,3 +169,33 @@ fn package_files_must_be_debian_packages() {
         assert!(problems.iter().all(|problem| problem.why.contains("not a Debian package")), "{problems:?}");
     }
 }
+
+#[test]
+fn a_file_of_ssh_keys_is_refused_if_sshd_would_ignore_a_line() {
+    const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOLntIp2qDLcHQtpmvTQRpngYe6x/cA4Vz7evDPiKR+r";
+    let directory = tempfile::tempdir().unwrap();
+    let place = |path: &str, content: &[u8]| {
+        fs::write(directory.path().join("keys"), content).unwrap();
+        Recipe::parse(&format!("suite = 'a'\n[[files]]\npath = '{path}'\nsource = 'keys'"), directory.path())
+    };
+    let (start, end) = KEY.split_at(50);
+    let private = format!("-----BEGIN OPENSSH PRIVATE KEY-----\n{}\n", "b3Bl".repeat(17));
+    for (content, words) in [
+        (format!("# ann\n{KEY}\n{start}\n{end}\n"), "line 3, because this ssh-ed25519 key is incomplete"),
+        (format!("\u{feff}{KEY}\n"), "byte order mark"),
+        (private, "private key"),
+    ] {
+        for path in
+            ["/root/.ssh/authorized_keys", "/home/a/.ssh/authorized_keys2", "/etc/ssh/authorized_keys.d/a"]
+        {
+            let problems = place(path, content.as_bytes()).unwrap_err();
+            assert!(
+                matches!(&problems[..], [Problem { line: 4, why }] if why.contains(words)),
+                "{problems:?}"
+            );
+        }
+        place("/etc/motd", content.as_bytes()).unwrap();
+    }
+    let good = [format!("\n# ann\r\n{KEY}\r\nno-pty {KEY} J").as_bytes(), b"\xfcrgen"].concat();
+    place("/root/.ssh/authorized_keys", &good).unwrap();
+}

@@ -9,6 +9,7 @@ use std::process::{Command, Output};
 
 use crate::network::released::NEW;
 use crate::network::released::operator::{Operator, PARTS};
+use crate::repository::manual::block_with;
 
 /// A small system that uses all fields.
 const RECIPE: &str = r#"
@@ -186,6 +187,13 @@ fn mistakes_are_reported_before_anything_is_fetched() {
     assert!(unnamed.contains("--name"), "{unnamed}");
     let name = refused("suite = 'bookworm'\nname = 'NO!'\nversion = '1'", &[]);
     assert!(name.contains("name"), "{name}");
+    for page in ["README.md", "docs/guide/first-boot.md"] {
+        let recipe = block_with(page, "suite = ");
+        let line = 1 + recipe.lines().position(|line| line.contains("AAAA…")).unwrap();
+        let key = refused(&recipe, &[]);
+        assert!(key.contains(&format!("line {line}: `/root/.ssh/authorized_keys`")), "{key}");
+        assert!(key.contains("is a placeholder") && key.contains(".pub file"), "{key}");
+    }
 }
 
 #[test]

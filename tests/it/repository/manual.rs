@@ -21,7 +21,7 @@ use serde_json::Value;
 
 use crate::network::released::NEW;
 use crate::support::parts::run;
-pub(crate) use blocks::block_with;
+pub(crate) use blocks::{block_with, recipe_of_readme};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))

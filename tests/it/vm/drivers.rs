@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use crate::builds::drivers::vendor::{PASSWORD, Repository, package, write};
+use crate::repository::manual::recipe_of_readme;
 use crate::support::parts::{User, done, run};
 
 /// A driver that claims to be for the host bridge of the lab's machines, and looks like a network driver.
@@ -87,8 +88,7 @@ fn write_recipe(user: &User) {
     let rules = [("etc/modprobe.d/vendor.conf", "options vendor_card level=7\nblacklist i2c_i801\n")];
     package(&user.path("."), "vendor-settings", "vendor-dkms", &rules);
     let host = Repository::publish(&user.path(".")).host;
-    let readme = include_str!("../../../README.md");
-    let recipe = readme.split("```toml\n").nth(1).unwrap().split("```").next().unwrap();
+    let recipe = recipe_of_readme();
     assert!(recipe.contains("kernel = \"linux-image-amd64\""), "{recipe}");
     let recipe = recipe.replace("packages = [", "packages = ['linux-headers-amd64', 'vendor-settings.deb', ");
     write(&user.path("auth.conf"), &format!("machine other.example login site password {PASSWORD}\n"));

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use crate::cluster::assets::{Assets, RootKind};
+use crate::repository::manual::recipe_of_readme;
 
 use crate::support::parts::{User, done, refused, run};
 
@@ -144,9 +145,7 @@ fn the_recipe_of_the_readme_is_healthy_with_secure_boot() {
         return;
     }
     let user = User::new();
-    let recipe =
-        include_str!("../../../README.md").split("```toml\n").nth(1).unwrap().split("```").next().unwrap();
-    fs::write(user.path("base.toml"), recipe).unwrap();
+    fs::write(user.path("base.toml"), recipe_of_readme()).unwrap();
     let tried = user.with_ids(&["lab", "try", "base.toml", "--secure-boot", "--json"]);
     let shown = verdict(&tried);
     assert!(tried.status.success() && shown["works"] == true, "{shown}");

@@ -62,6 +62,11 @@ pub(crate) fn block_with(name: &str, words: &str) -> String {
     block.unwrap_or_else(|| panic!("no block of {name} has `{words}`")).text
 }
 
+/// Returns the recipe of the README, with a real SSH key in place of the placeholder.
+pub(crate) fn recipe_of_readme() -> String {
+    with_values(&block_with("README.md", "suite = "))
+}
+
 impl Page {
     pub(super) fn blocks(&self) -> Vec<Block> {
         let mut blocks = Vec::new();
