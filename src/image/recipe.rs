@@ -4,9 +4,10 @@
 //! |---|---|
 //! | `file`, `date` | reading and checking a recipe |
 //! | `sources` | where packages come from if the recipe names no mirror |
+//! | `proxy`, `mirror_lists` | what else the build takes from this computer's apt |
 //! | `keys`, `credentials` | the keys and passwords of repositories |
 //! | `make` | the two steps: installing packages, and customizing that system |
-//! | `mmdebstrap`, `hooks` | running `mmdebstrap` |
+//! | `mmdebstrap`, `hooks`, `hints` | running `mmdebstrap`, and explaining its errors |
 //! | `cache`, `key` | keeping installed systems, and what decides whether one can be reused |
 //!
 //! The result is a tar, which becomes an image like any other root. No privileges are needed where user namespaces are
@@ -16,17 +17,19 @@ pub mod cache;
 mod credentials;
 mod date;
 mod file;
+mod hints;
 mod hooks;
 mod key;
 mod keys;
 pub mod make;
+mod mirror_lists;
 mod mmdebstrap;
+mod proxy;
 mod sources;
 
 use std::path::PathBuf;
 
 use fabric::trust::Arch;
-use linux::tool::ToolError;
 
 pub use make::{RecipeOutput, make};
 
@@ -125,71 +128,4 @@ pub struct Problem {
     pub line: usize,
     /// What is wrong.
     pub why: String,
-}
-
-/// What gpgv and, from Debian 13 on, sqv say about a signature whose key apt lacks or that has expired.
-const UNKNOWN_KEY: [&str; 4] = ["NO_PUBKEY", "EXPKEYSIG", "Missing key", "Expired on"];
-
-/// Returns a hint for errors of `mmdebstrap` that do not suggest a fix themselves.
-fn hint(error: &ToolError, recipe: &Recipe) -> String {
-    let ToolError::Failed { stderr, .. } = error else { return String::new() };
-    let has = |known: &[&str]| known.iter().any(|known| stderr.contains(known));
-    let hint = match () {
-        () if has(&["No space left on device"]) => {
-            return format!(
-                " (no space left: installing needs about 2 GB in `{}`, which TMPDIR can change, and 2 GB in the store; `bootfabric image cache clear` may free some)",
-                std::env::temp_dir().display()
-            );
-        }
-        () if has(&UNKNOWN_KEY) && !(recipe.keys.is_empty() && recipe.repositories.is_empty()) => {
-            " (the repository that apt names below is signed with another key: download its vendor's current key, and name it with `[signed-by=FILE]`)"
-        }
-        () if has(&UNKNOWN_KEY) => {
-            " (the keys of the archive are missing: install debian-archive-keyring or ubuntu-keyring, or name a file with them in `keyring`; a repository names its key with `[signed-by=FILE]`)"
-        }
-        () if has(&["Certificate verification failed", "certificate verify failed"]) => {
-            " (the archive's certificate is not trusted: copy that of its authority to /usr/local/share/ca-certificates/NAME.crt on this computer, and run `update-ca-certificates`; apt's `CaInfo` and the recipe's `files` do not apply)"
-        }
-        () if has(&[
-            "Temporary failure resolving",
-            "Could not resolve",
-            "Could not connect",
-            "Connection failed",
-        ]) =>
-        {
-            " (the archive cannot be reached: check the network, http_proxy, and `mirror`)"
-        }
-        () if has(&["401  Unauthorized", "403  Forbidden"]) => {
-            " (the archive refuses access: check the user name and password in `auth` or in its address)"
-        }
-        () if has(&["/var/lib/dkms/"]) => {
-            " (DKMS cannot build a driver: check that its version supports this kernel)"
-        }
-        () if has(&["does not have a Release file", "404  Not Found"]) => {
-            " (the archive has no such suite: check `suite` and `mirror`)"
-        }
-        () if has(&["subuid", "newuidmap", "unshare"]) => {
-            " (without root this needs user namespaces: the Debian package uidmap, and lines for this user in /etc/subuid and /etc/subgid)"
-        }
-        () => "",
-    };
-    hint.to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_unknown_authority_is_not_taken_for_a_missing_suite() {
-        let recipe = Recipe::parse("suite = 'bookworm'", std::path::Path::new("/")).unwrap();
-        let stderr = "Certificate verification failed: The certificate is NOT trusted.\n\
-                      E: The repository does not have a Release file.";
-        let error = ToolError::Failed {
-            name: "mmdebstrap",
-            status: std::process::ExitStatus::default(),
-            stderr: stderr.to_owned(),
-        };
-        assert!(hint(&error, &recipe).contains("update-ca-certificates"));
-    }
 }

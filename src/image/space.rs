@@ -4,8 +4,10 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use anyhow::ensure;
 use linux::work_dir::WorkDir;
 use model::units::human_bytes;
+use nix::sys::statvfs::{FsFlags, statvfs};
 
 /// Puts all further temporary files of this process and its tools into one directory, which no killed build leaves behind.
 ///
@@ -20,6 +22,20 @@ pub fn gather_temporary_files() -> anyhow::Result<WorkDir> {
     // This call fails only for a process that has chosen a directory before.
     let _ = tempfile::env::override_temp_dir(directory.path());
     Ok(directory)
+}
+
+/// Refuses a temporary directory in which programs cannot run. Packages are installed there.
+pub(crate) fn check_programs_run() -> anyhow::Result<()> {
+    let directory = std::env::temp_dir();
+    let is_noexec =
+        statvfs(&directory).is_ok_and(|filesystem| filesystem.flags().contains(FsFlags::ST_NOEXEC));
+    ensure!(
+        !is_noexec,
+        "cannot install packages in `{}`, which is mounted with `noexec`: set TMPDIR to a directory without that option, \
+         as in `sudo TMPDIR=/var/tmp bootfabric …`",
+        directory.display()
+    );
+    Ok(())
 }
 
 /// Returns the error of writing the file `path`, which needs `bytes`.

@@ -50,6 +50,8 @@ pub const SQFS2TAR: Tool = Tool::new("sqfs2tar", "squashfs-tools-ng").since(1, 0
 pub const COMPRESSING_SQFS2TAR: Tool = SQFS2TAR.since(1, 1, "--version");
 /// Installs the Debian of a recipe. It gives hooks apt's configuration from 0.8 on.
 pub const MMDEBSTRAP: Tool = Tool::new("mmdebstrap", "mmdebstrap").since(0, 8, "--version");
+/// Prints the configuration of apt.
+pub const APT_CONFIG: Tool = Tool::new("apt-config", "apt");
 /// Tests whether programs of another architecture run here.
 pub const ARCH_TEST: Tool = Tool::new("arch-test", "arch-test");
 /// Reads Debian packages.

@@ -22,14 +22,23 @@ pub(super) fn remove_lists() -> String {
 ///
 /// Hides all of a word between `://` and its last `@`, because a password may hold a `/` by mistake.
 pub(super) fn hidden(text: &str) -> String {
-    let hide = |word: &str| match word.split_once("://") {
+    replaced(text, "***@")
+}
+
+/// Returns `text` without the credentials in its addresses.
+pub(super) fn removed(text: &str) -> String {
+    replaced(text, "")
+}
+
+fn replaced(text: &str, by: &str) -> String {
+    let replace = |word: &str| match word.split_once("://") {
         Some((scheme, rest)) if !rest.starts_with('/') => match rest.rsplit_once('@') {
-            Some((_, host)) => format!("{scheme}://***@{host}"),
+            Some((_, host)) => format!("{scheme}://{by}{host}"),
             None => word.to_owned(),
         },
         _ => word.to_owned(),
     };
-    text.split_inclusive(char::is_whitespace).map(hide).collect()
+    text.split_inclusive(char::is_whitespace).map(replace).collect()
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The hooks (mmdebstrap(1)) that a recipe needs.
 //!
-//! For the installation they give apt its repositories, keys, pins and passwords, install local packages, and download the
+//! For the installation they give apt its repositories, keys, pins, proxies and passwords, install local packages, and download the
 //! kernel's packages. Later they unpack that system, place files, and run the recipe's commands. Each run ends
 //! without the passwords. They use `chroot`, so that no link of the root leads out of it. The kernel is unpacked beside
 //! the root instead of installed, which would add an initramfs and the tools that make one.
@@ -19,6 +19,8 @@ use crate::tar::{END, Kind, Member, padding};
 const LIST: &str = "/etc/apt/sources.list.d/recipe.list";
 /// The recipe's `auth` file during the build.
 const AUTH: &str = "/etc/apt/auth.conf.d/recipe.conf";
+/// The proxies of this computer during the build. A file that the recipe places comes later, and takes precedence.
+const PROXY: &str = "/etc/apt/apt.conf.d/00bootfabric-proxy";
 /// Directory in the root for local packages, until they are installed.
 const PACKAGES: &str = "bootfabric-packages";
 /// The private key that DKMS generates to sign modules, on Debian and on Ubuntu.
@@ -78,7 +80,7 @@ const REMOVE_HOST_FILE: &str =
     r#"if [ -f "$1$file" ] && [ ! -L "$1$file" ] && cmp -s "$file" "$1$file"; then rm "$1$file"; fi"#;
 
 /// Returns the files that apt needs before it reads its sources.
-fn setup_files(recipe: &Recipe) -> Vec<PlacedFile> {
+fn setup_files(recipe: &Recipe, proxy: &str) -> Vec<PlacedFile> {
     let file = |path: &str, content, mode| PlacedFile { path: path.to_owned(), content, mode, owner: None };
     let mut files = recipe.keys.clone();
     // The owners of the pin files may not exist yet.
@@ -94,24 +96,22 @@ fn setup_files(recipe: &Recipe) -> Vec<PlacedFile> {
         files.push(file(LIST, Content::Bytes(lines.into_bytes()), 0o644));
     }
     files.extend(recipe.auth.iter().map(|auth| file(AUTH, Content::Bytes(auth.clone().into_bytes()), 0o600)));
+    files.push(file(PROXY, Content::Bytes(proxy.into()), 0o600));
     files
 }
 
-/// Writes the archives that the hooks copy from `scratch` into the root.
-pub(super) fn write_uploads(recipe: &Recipe, scratch: &Path) -> anyhow::Result<()> {
-    write_files(&setup_files(recipe), &scratch.join(SETUP))?;
+/// Writes the archives that the hooks copy from `scratch` into the root. `proxy` has lines of an `apt.conf`.
+pub(super) fn write_uploads(recipe: &Recipe, proxy: &str, scratch: &Path) -> anyhow::Result<()> {
+    write_files(&setup_files(recipe, proxy), &scratch.join(SETUP))?;
     write_files(&recipe.files, &scratch.join(FILES))
 }
 
 /// Returns the hooks that run before apt reads its sources.
-pub(super) fn setup(recipe: &Recipe, scratch: &Path) -> Vec<String> {
-    setup_with_keys_below("$1", recipe, scratch)
+pub(super) fn setup(scratch: &Path) -> Vec<String> {
+    setup_with_keys_below("$1", scratch)
 }
 
-fn setup_with_keys_below(directory: &str, recipe: &Recipe, scratch: &Path) -> Vec<String> {
-    if setup_files(recipe).is_empty() {
-        return Vec::new();
-    }
+fn setup_with_keys_below(directory: &str, scratch: &Path) -> Vec<String> {
     let unpack = format!("tar -xf \"$1/{FILES}\" -C \"$1\" && rm \"$1/{FILES}\"");
     vec![upload(&scratch.join(SETUP), FILES), unpack, move_keys(ROOT, directory)]
 }
@@ -140,13 +140,13 @@ pub(super) fn install(recipe: &Recipe, scratch: &Path) -> Vec<String> {
     if !recipe.keys.is_empty() {
         hooks.push(move_keys("$1", ""));
     }
-    hooks.push(in_root(&format!("{}\nrm -f {AUTH}", credentials::remove_lists())));
+    hooks.push(in_root(&format!("{}\nrm -f {AUTH} {PROXY}", credentials::remove_lists())));
     hooks
 }
 
 /// Returns the hooks that unpack the installed system, and give it back the files with passwords.
-pub(super) fn restore(recipe: &Recipe, scratch: &Path) -> Vec<String> {
-    let mut hooks = setup_with_keys_below("", recipe, scratch);
+pub(super) fn restore(scratch: &Path) -> Vec<String> {
+    let mut hooks = setup_with_keys_below("", scratch);
     hooks.push(UNPACK_SYSTEM.to_owned());
     hooks
 }
@@ -165,7 +165,8 @@ pub(super) fn customize(recipe: &Recipe, scratch: &Path) -> Vec<String> {
     let placed: Vec<&str> =
         ["/etc/apt/sources.list", LIST].into_iter().filter(|path| is_placed(path)).collect();
     hooks.push(format!("{} remove-credentials {}", in_root(&credentials::remove()), placed.join(" ")));
-    let secrets: Vec<&str> = DKMS_KEYS.into_iter().chain([AUTH]).filter(|path| !is_placed(path)).collect();
+    let secrets: Vec<&str> =
+        DKMS_KEYS.into_iter().chain([AUTH, PROXY]).filter(|path| !is_placed(path)).collect();
     hooks.push(in_root(&format!("rm -f {}", secrets.join(" "))));
     let copied: Vec<&str> = HOST_FILES.into_iter().filter(|path| !is_placed(path)).collect();
     hooks.push(format!("for file in {}; do {REMOVE_HOST_FILE}; done", copied.join(" ")));
@@ -269,7 +270,7 @@ mod tests {
         let text = "suite = 'x'\ncommands = ['one', \"it's two\"]\n[[files]]\npath = \"/a'b\"\ncontent = 'c'\nmode = '4755'\nowner = 'games'";
         let recipe = Recipe::parse(text, Path::new("/")).unwrap();
         let dir = tempfile::tempdir().unwrap();
-        write_uploads(&recipe, dir.path()).unwrap();
+        write_uploads(&recipe, "", dir.path()).unwrap();
         let hooks = customize(&recipe, dir.path());
         assert_eq!(hooks.len(), 8, "{hooks:?}");
         assert!(hooks[0].starts_with("upload "), "{hooks:?}");

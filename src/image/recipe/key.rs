@@ -1,6 +1,6 @@
 //! Decides whether two installations are the same, by hashing all that can change one.
 //!
-//! Passwords are not hashed. They only decide whether a repository answers, which every build checks anyway.
+//! Passwords and proxies are not hashed. They only decide whether a repository answers, which every build checks anyway.
 
 use std::fs::{self, File};
 use std::path::Path;

@@ -9,12 +9,14 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 use linux::tool::{DPKG_DEB, MMDEBSTRAP, Running, TAR, ToolError};
+use memchr::memmem;
 use model::arch;
 
 use super::cache::{Cache, Installed, Label};
+use super::hints::{self, Access, Origin};
 use super::hooks::{self, KERNEL, cannot_write};
 use super::mmdebstrap::{self, Archive, CUSTOMIZE_STEPS, INSTALL_STEPS, SYSTEM};
-use super::{Content, PlacedFile, Recipe, hint, is_pin, key, sources};
+use super::{Content, PlacedFile, Recipe, is_pin, key, mirror_lists, proxy, sources};
 use crate::progress::{Progress, Step};
 use crate::tar::{Kind, TarReader};
 
@@ -26,6 +28,9 @@ const EPOCH: &str = "SOURCE_DATE_EPOCH";
 
 /// The file in the scratch directory with the files of kernel, shim and GRUB: one tar after the other.
 const DOWNLOADS: &str = "downloads.tar";
+
+/// The beginning of all errors of `mmdebstrap`.
+const CANNOT_MAKE: &str = "cannot make the system that the recipe describes";
 
 /// The result of a recipe.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,33 +98,42 @@ pub fn downloads(scratch: &Path) -> PathBuf {
 
 /// A build that has asked the archive.
 struct Build<'a> {
-    recipe: &'a Recipe,
+    /// The recipe, with what apt in the root needs for its sources.
+    recipe: Recipe,
     scratch: &'a Path,
     progress: &'a dyn Progress,
     mirrors: Vec<String>,
+    /// The proxies of this computer, as lines of an `apt.conf`.
+    proxy: String,
+    access: Access,
     archive: Archive,
     /// The latest time of files, in seconds since 1970. Two builds from the same packages get the same one.
     epoch: Option<String>,
 }
 
 impl<'a> Build<'a> {
-    fn prepare(recipe: &'a Recipe, scratch: &'a Path, progress: &'a dyn Progress) -> anyhow::Result<Self> {
-        let tool = |error| failure(error, recipe);
-        MMDEBSTRAP.check().map_err(tool)?;
+    fn prepare(recipe: &Recipe, scratch: &'a Path, progress: &'a dyn Progress) -> anyhow::Result<Self> {
+        MMDEBSTRAP.check().context(CANNOT_MAKE)?;
+        crate::space::check_programs_run()?;
         recipe.local_packages.iter().try_for_each(|path| check_package(path, recipe))?;
         crate::cross::check_emulator(recipe.arch)?;
-        let mirrors = mirrors(recipe, scratch)?;
-        hooks::write_uploads(recipe, scratch)?;
-        let ask = mmdebstrap::ask(recipe, scratch, &mirrors).map_err(tool)?;
+        let own_sources = sources_of_machine(recipe);
+        let (mirrors, origin) = mirrors(recipe, own_sources.as_deref(), scratch)?;
+        let recipe = with_needs_of_sources(recipe, own_sources.as_deref())?;
+        let proxy = proxy::of_machine().context("cannot ask apt for its proxy")?;
+        let access = Access { origin, has_proxy: !proxy.is_empty() };
+        let tool = |error| failure(error, &recipe, &access);
+        hooks::write_uploads(&recipe, &proxy, scratch)?;
+        let ask = mmdebstrap::ask(&recipe, scratch, &mirrors).map_err(tool)?;
         progress.begin(Step::PackageLists, None);
         let archive = mmdebstrap::run(&ask, Stdio::null(), &[], progress).map_err(tool)?;
         let chosen = std::env::var(EPOCH).ok().or(recipe.date.map(|date| date.to_string()));
         let epoch = chosen.or(archive.published.map(|date| date.to_string()));
-        Ok(Self { recipe, scratch, progress, mirrors, archive, epoch })
+        Ok(Self { recipe, scratch, progress, mirrors, proxy, access, archive, epoch })
     }
 
     fn label(&self, archive: &Archive) -> anyhow::Result<Label> {
-        key::label(self.recipe, archive, self.epoch.as_deref())
+        key::label(&self.recipe, archive, self.epoch.as_deref())
     }
 
     fn dated(&self, mut command: Command) -> Command {
@@ -129,16 +143,16 @@ impl<'a> Build<'a> {
 
     /// Installs the packages. Also returns the state of the archive that it has installed from.
     fn install(&self) -> anyhow::Result<(Installed, Archive)> {
-        let mut archive = self.install_once(self.recipe)?;
-        let package_pins = package_pins(self.recipe, &self.scratch.join(SYSTEM))
+        let mut archive = self.install_once(&self.recipe)?;
+        let package_pins = package_pins(&self.recipe, &self.scratch.join(SYSTEM))
             .context("cannot read the installed system")?;
         // apt chooses all packages at once, before the pins of any of them exist.
         if !package_pins.is_empty() {
             let pinned = Recipe { package_pins, ..self.recipe.clone() };
-            hooks::write_uploads(&pinned, self.scratch)?;
+            hooks::write_uploads(&pinned, &self.proxy, self.scratch)?;
             let _ = fs::remove_dir_all(self.scratch.join(KERNEL));
             archive = self.install_once(&pinned)?;
-            hooks::write_uploads(self.recipe, self.scratch)?;
+            hooks::write_uploads(&self.recipe, &self.proxy, self.scratch)?;
         }
         let downloads = self.scratch.join(DOWNLOADS);
         let output = File::create(&downloads).with_context(|| cannot_write(&downloads))?;
@@ -151,14 +165,14 @@ impl<'a> Build<'a> {
     }
 
     fn install_once(&self, recipe: &Recipe) -> anyhow::Result<Archive> {
-        let tool = |error| failure(error, recipe);
+        let tool = |error| failure(error, recipe, &self.access);
         let command = mmdebstrap::install(recipe, self.scratch, &self.mirrors).map_err(tool)?;
         mmdebstrap::run(&self.dated(command), Stdio::null(), INSTALL_STEPS, self.progress).map_err(tool)
     }
 
     /// Places the files and runs the commands, and unpacks the kernel meanwhile.
     fn customize(&self, installed: Installed) -> anyhow::Result<RecipeOutput> {
-        let tool = |error| failure(error, self.recipe);
+        let tool = |error| failure(error, &self.recipe, &self.access);
         // Files that the cache has not taken free their space as soon as they are closed.
         for name in [SYSTEM, DOWNLOADS] {
             let _ = fs::remove_file(self.scratch.join(name));
@@ -170,7 +184,8 @@ impl<'a> Build<'a> {
             fs::create_dir_all(&kernel).with_context(|| cannot_write(&kernel))?;
             unpacking = Some(start_unpacking(installed.downloads, &kernel).map_err(tool)?);
         }
-        let command = mmdebstrap::customize(self.recipe, self.scratch, &self.mirrors, &root).map_err(tool)?;
+        let command =
+            mmdebstrap::customize(&self.recipe, self.scratch, &self.mirrors, &root).map_err(tool)?;
         mmdebstrap::run(&self.dated(command), installed.system.into(), CUSTOMIZE_STEPS, self.progress)
             .map_err(tool)?;
         if let Some(unpacking) = unpacking {
@@ -198,8 +213,12 @@ fn package_pins(recipe: &Recipe, system: &Path) -> anyhow::Result<Vec<PlacedFile
     Ok(pins)
 }
 
-fn failure(error: ToolError, recipe: &Recipe) -> anyhow::Error {
-    let context = format!("cannot make the system that the recipe describes{}", hint(&error, recipe));
+fn failure(error: ToolError, recipe: &Recipe, access: &Access) -> anyhow::Error {
+    let hint = match &error {
+        ToolError::Failed { stderr, .. } => hints::of(stderr, recipe, access),
+        _ => None,
+    };
+    let context = hint.map_or_else(|| CANNOT_MAKE.to_owned(), |hint| format!("{CANNOT_MAKE} ({hint})"));
     anyhow::Error::new(error).context(context)
 }
 
@@ -217,21 +236,53 @@ fn check_package(path: &Path, recipe: &Recipe) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the mirrors for `mmdebstrap`. An empty list selects its default for the suite.
-fn mirrors(recipe: &Recipe, scratch: &Path) -> anyhow::Result<Vec<String>> {
+/// Returns this computer's sources as a file in the newer format, if the build uses them.
+fn sources_of_machine(recipe: &Recipe) -> Option<String> {
     if !recipe.mirrors.is_empty() {
-        return Ok(recipe.mirrors.clone());
+        return None;
     }
     // Ubuntu has one archive for amd64, and another for all other architectures.
     let has_arch = |sources: &String| recipe.arch == arch::OWN || !sources.contains("ubuntu");
-    let Some(sources) =
-        sources::of_machine(Path::new(APT), &recipe.suite, &recipe.components).filter(has_arch)
-    else {
-        return Ok(Vec::new());
+    sources::of_machine(Path::new(APT), &recipe.suite, &recipe.components).filter(has_arch)
+}
+
+/// Returns the mirrors for `mmdebstrap`, and who has chosen them. An empty list selects its default for the suite.
+fn mirrors(
+    recipe: &Recipe,
+    own_sources: Option<&str>,
+    scratch: &Path,
+) -> anyhow::Result<(Vec<String>, Origin)> {
+    if !recipe.mirrors.is_empty() {
+        return Ok((recipe.mirrors.clone(), Origin::Recipe));
+    }
+    let Some(sources) = own_sources else {
+        return Ok((Vec::new(), Origin::Distribution { others: sources::archives(Path::new(APT)) }));
     };
     let path = scratch.join("machine.sources");
     fs::write(&path, sources).with_context(|| cannot_write(&path))?;
-    Ok(vec![path.display().to_string()])
+    Ok((vec![path.display().to_string()], Origin::Machine))
+}
+
+/// Adds what apt in the root needs to use the sources of the build: their mirror lists, and certificates for HTTPS.
+fn with_needs_of_sources(recipe: &Recipe, own_sources: Option<&str>) -> anyhow::Result<Recipe> {
+    let mut recipe = recipe.clone();
+    let own_sources = own_sources.unwrap_or_default();
+    let mut lists = mirror_lists::named_in(own_sources)?;
+    // The author of a recipe chooses the packages for the addresses in it, whose archive may lack this one.
+    let has_https = |list: &PlacedFile| matches!(&list.content, Content::Bytes(text) if memmem::find(text, b"https://").is_some());
+    let needs_certificates = own_sources.contains("https://") || lists.iter().any(has_https);
+    if needs_certificates && recipe.variant != "essential" {
+        recipe.packages.push("ca-certificates".to_owned());
+    }
+    for line in recipe.mirrors.iter().chain(&recipe.repositories) {
+        lists.extend(mirror_lists::named_in(line)?);
+    }
+    for list in lists {
+        if recipe.files.iter().all(|file| file.path != list.path) {
+            recipe.files.push(list);
+        }
+    }
+    Ok(recipe)
 }
 
 /// Appends the tar of each package in the directory `packages` to `output`, and removes that directory.
@@ -252,4 +303,28 @@ fn start_unpacking(tars: File, directory: &Path) -> Result<Running, ToolError> {
     command.args(["--extract", "--preserve-permissions", "--ignore-zeros", "--file=-"]);
     command.current_dir(directory).stdin(tars);
     TAR.start(command)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_root_gets_certificates_if_the_sources_of_this_computer_use_https() {
+        let recipe = Recipe::parse("suite = 'trixie'", Path::new("/")).unwrap();
+        let list = tempfile::NamedTempFile::new().unwrap();
+        for (address, expected) in [("https://a/debian", &["ca-certificates"][..]), ("http://a/debian", &[])]
+        {
+            fs::write(&list, address).unwrap();
+            for sources in
+                [format!("URIs: {address}"), format!("URIs: mirror+file:{}", list.path().display())]
+            {
+                assert_eq!(
+                    with_needs_of_sources(&recipe, Some(&sources)).unwrap().packages,
+                    expected,
+                    "{sources}"
+                );
+            }
+        }
+    }
 }

@@ -66,7 +66,7 @@ impl Archive {
 pub(super) fn ask(recipe: &Recipe, scratch: &Path, mirrors: &[String]) -> Result<Command, ToolError> {
     let mut command = common(recipe)?;
     command.args(["--variant=custom", "--format=null", "--skip=update", "--skip=cleanup"]);
-    add_hooks(&mut command, "setup", &hooks::setup(recipe, scratch));
+    add_hooks(&mut command, "setup", &hooks::setup(scratch));
     add_hooks(&mut command, "setup", &[hooks::archive_state("fetch")]);
     command.arg("--").args([&recipe.suite, "/dev/null"]).args(mirrors);
     Ok(command)
@@ -78,7 +78,7 @@ pub(super) fn install(recipe: &Recipe, scratch: &Path, mirrors: &[String]) -> Re
     command.arg(format!("--variant={}", recipe.variant)).arg("--format=tar");
     command.args(recipe.packages.iter().map(|package| format!("--include={}", recipe.package(package))));
     command.args(LATER_CLEANUP.map(|part| format!("--skip={part}")));
-    add_hooks(&mut command, "setup", &hooks::setup(recipe, scratch));
+    add_hooks(&mut command, "setup", &hooks::setup(scratch));
     add_hooks(&mut command, "extract", &[hooks::archive_state("read")]);
     add_hooks(&mut command, "customize", &hooks::install(recipe, scratch));
     command.arg("--").arg(&recipe.suite).arg(scratch.join(SYSTEM)).args(mirrors);
@@ -95,7 +95,7 @@ pub(super) fn customize(
     let mut command = common(recipe)?;
     // Commands get dpkg's own start-stop-daemon, as after any installation of dpkg.
     command.args(["--variant=custom", "--format=tar", "--skip=update", "--skip=chroot/start-stop-daemon"]);
-    add_hooks(&mut command, "setup", &hooks::restore(recipe, scratch));
+    add_hooks(&mut command, "setup", &hooks::restore(scratch));
     add_hooks(&mut command, "customize", &hooks::customize(recipe, scratch));
     command.arg("--").arg(&recipe.suite).arg(root).args(mirrors);
     Ok(command)

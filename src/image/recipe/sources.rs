@@ -16,9 +16,8 @@ struct Entry {
     signed_by: Option<String>,
 }
 
-/// Returns the entries for `suite` below `etc` (`/etc/apt`) as one file in the newer format; `None` if there are none.
-/// `components`, unless empty, replaces theirs.
-pub(super) fn of_machine(etc: &Path, suite: &str, components: &[String]) -> Option<String> {
+/// Returns the entries below `etc` (`/etc/apt`) that have the component `main`.
+fn entries(etc: &Path) -> Vec<Entry> {
     let mut files = vec![etc.join("sources.list")];
     let listed = fs::read_dir(etc.join("sources.list.d")).into_iter().flatten().flatten();
     let mut parts: Vec<PathBuf> = listed.map(|entry| entry.path()).collect();
@@ -33,6 +32,24 @@ pub(super) fn of_machine(etc: &Path, suite: &str, components: &[String]) -> Opti
             _ => {}
         }
     }
+    entries.retain(|entry| !entry.addresses.is_empty() && entry.components.iter().any(|part| part == "main"));
+    entries
+}
+
+/// Describes the archives below `etc` as `ADDRESS (SUITE)`, without updates and backports.
+pub(super) fn archives(etc: &Path) -> Vec<String> {
+    let mut archives = Vec::new();
+    for entry in entries(etc) {
+        if let Some(suite) = entry.suites.iter().find(|suite| !suite.contains(['-', '/'])) {
+            archives.extend(entry.addresses.iter().map(|address| format!("{address} ({suite})")));
+        }
+    }
+    archives
+}
+
+/// Returns the entries for `suite` below `etc` as one file in the newer format; `None` if there are none.
+/// `components`, unless empty, replaces theirs.
+pub(super) fn of_machine(etc: &Path, suite: &str, components: &[String]) -> Option<String> {
     let wanted = [
         suite.to_owned(),
         format!("{suite}-updates"),
@@ -40,12 +57,9 @@ pub(super) fn of_machine(etc: &Path, suite: &str, components: &[String]) -> Opti
         format!("{suite}/updates"),
     ];
     let mut text = String::new();
-    for mut entry in entries {
+    for mut entry in entries(etc) {
         entry.suites.retain(|one| wanted.contains(one));
-        if entry.suites.is_empty()
-            || entry.addresses.is_empty()
-            || !entry.components.iter().any(|part| part == "main")
-        {
+        if entry.suites.is_empty() {
             continue;
         }
         if !components.is_empty() {

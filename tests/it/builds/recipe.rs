@@ -2,6 +2,7 @@
 
 mod cache;
 mod complete;
+mod own_apt;
 
 use std::fs;
 use std::path::PathBuf;

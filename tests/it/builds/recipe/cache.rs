@@ -11,7 +11,7 @@ use crate::builds::drivers::vendor::{self, PASSWORD, Repository, package, write}
 use crate::support::parts::{self, User, done, refused, run};
 
 /// Makes the package `base` with the version `$0`. Its dpkg does nothing: mmdebstrap unpacks essential packages itself.
-const BASE: &str = r#"rm -rf base; mkdir -p repo base/DEBIAN base/bin base/sbin base/etc base/dev base/proc base/sys
+pub(super) const BASE: &str = r#"rm -rf base; mkdir -p repo base/DEBIAN base/bin base/sbin base/etc base/dev base/proc base/sys
 cp /bin/busybox base/bin
 for name in sh cat chmod grep rm sed tar; do ln -s busybox base/bin/$name; done
 for name in bin/dpkg sbin/init; do echo '#!/bin/sh' >base/$name; chmod 755 base/$name; done
