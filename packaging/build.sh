@@ -116,7 +116,7 @@ Architecture: $architecture
 Maintainer: $maintainer
 Installed-Size: $size
 Recommends: ipxe, kmod, mmdebstrap
-Suggests: arch-test, busybox-static, iproute2, ipxe-qemu, nftables, ovmf, qemu-efi-aarch64, qemu-system-arm, qemu-system-x86, qemu-user-static, sbsigntool, seabios, skopeo, squashfs-tools-ng, tcpdump, uidmap
+Suggests: arch-test, busybox-static, e2fsprogs, iproute2, ipxe-qemu, nftables, ovmf, qemu-efi-aarch64, qemu-system-arm, qemu-system-x86, qemu-user-static, sbsigntool, seabios, skopeo, squashfs-tools-ng, tcpdump, uidmap
 Section: admin
 Priority: optional
 Description: ${summary,}

@@ -110,6 +110,11 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
         return Err(anyhow!("{error:#}: its changes are discarded"));
     }
     if !args.discard {
+        if let Err(error) = tree.flush() {
+            // A later --resume could not tell which files are damaged.
+            unsaved.directory.release()?;
+            return Err(anyhow!("{error:#}: they are discarded"));
+        }
         unsaved.directory.keep()?;
     }
     let changes = changes(&tree.upper(), &tree.lower())?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::{Read, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -10,7 +11,7 @@ use std::time::Duration;
 use netlab::wait_until;
 
 use crate::support::parts::{KERNEL, run};
-use crate::support::small_disk::small_disk;
+use crate::support::small_disk::{small_disk, small_overlay};
 
 /// Deadline for events that come at once.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -410,6 +411,46 @@ fn a_shell_on_a_full_disk_leaves_nothing_but_its_work() {
     crate::support::parts::refused(&shell(&["--resume", name], "false"));
     crate::support::parts::done(&shell(&["--resume", name], "/bin/busybox rm /srv/noise"));
     assert_eq!(shell(&["--discard"], "/bin/busybox cat /etc/new").stdout, b"work\n");
+    assert_eq!(names(&fabric.join("store/shells")), [""; 0]);
+}
+
+#[test]
+fn a_shell_in_a_container_saves_resumes_and_notices_a_full_disk() {
+    if !netlab::ready_or_skip().unwrap() {
+        return;
+    }
+    let bench = Bench::new();
+    let fabric = bench.path("fabric");
+    fs::rename(&fabric, bench.path("outside")).unwrap();
+    let _overlay = small_overlay(&fabric, "64m");
+    run(Command::new("cp").arg("-aT").arg(bench.path("outside")).arg(&fabric));
+
+    // No version can be made of a root without an init, so the changes are kept.
+    let script = "echo work >/etc/new; /bin/busybox rm -r /srv/deep /sbin/init";
+    let message = crate::support::parts::refused(&bench.shell(&[], script));
+    let name = message.split("--resume ").nth(1).expect(&message).split_whitespace().next().unwrap();
+    let script = "echo '#!/bin/sh' >/sbin/init; /bin/busybox chmod 755 /sbin/init";
+    let saved = bench.shell(&["--resume", name], script);
+    crate::support::parts::done(&saved);
+    let saved: serde_json::Value = serde_json::from_slice(&saved.stdout).unwrap();
+    assert_eq!(saved["changes"], serde_json::json!({"added": 1, "changed": 1, "removed": 1}));
+    let seen = bench.shell(&["--discard"], "test ! -e /srv/deep; /bin/busybox cat /etc/new");
+    assert!(seen.stdout.starts_with(b"work\n"), "{seen:?}");
+
+    // Another program fills the disk after the shell has begun. The shell's own writes still succeed.
+    let before = bench.images();
+    let script = "echo ready; read line; /bin/busybox dd if=/dev/urandom of=/srv/noise bs=1M count=4";
+    let mut shell = bench.bootfabric(&["image", "shell", "test"]);
+    shell.args(["--", "/bin/busybox", "sh", "-euc", script]);
+    let mut shell =
+        shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    shell.stdout.as_mut().unwrap().read_exact(&mut [0; 6]).unwrap();
+    fs::write(fabric.join("filler"), vec![1; 64 << 20]).unwrap_err();
+    shell.stdin.take().unwrap().write_all(b"\n").unwrap();
+    let message = crate::support::parts::refused(&shell.wait_with_output().unwrap());
+    assert!(message.contains("is its disk full?"), "{message}");
+    fs::remove_file(fabric.join("filler")).unwrap();
+    assert_eq!(bench.images(), before);
     assert_eq!(names(&fabric.join("store/shells")), [""; 0]);
 }
 

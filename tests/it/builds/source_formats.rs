@@ -8,6 +8,7 @@ use crate::network::configuration::operator::has;
 use crate::network::released::NEW;
 use crate::network::released::operator::Operator;
 use crate::support::parts::{KERNEL, done, refused, run};
+use crate::support::small_disk::small_disk;
 
 pub(crate) const OPTIONS: &str = "--name x --modules virtio_net --program init --no-shell --no-firmware --fast \
     --loader undionly.kpxe=loader --loader snponly.efi=loader";
@@ -147,14 +148,16 @@ fn what_a_root_cannot_hold_is_named_and_widens_no_access() -> anyhow::Result<()>
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
+    let (_directory, operator) = operator("mv root plain")?;
+    // The temporary directory may lie on an overlay, which refuses to hold the marks of another one.
+    let _disk = small_disk(&operator.path("root"), "16m");
     // The list is that of `setfacl -m u:33:rw` on a file with mode 0600.
-    let (_directory, operator) = operator(
-        r#"cd root; mkdir -p bin var/layer/replaced; cp /bin/busybox bin; mknod var/layer/removed c 0 0; echo >key
+    let script = r#"cp -aT plain root; cd root; mkdir -p bin var/layer/replaced; cp /bin/busybox bin; mknod var/layer/removed c 0 0; echo >key
         chown 1000 sbin/init; chmod -x sbin/init; python3 -c 'import os, struct
 os.setxattr("var/layer/replaced", "trusted.overlay.opaque", b"y")
 os.setxattr("key", "system.posix_acl_access", struct.pack("<I" + "HHi" * 5, 2, 1,6,-1, 2,6,33, 4,0,-1, 16,6,-1, 32,0,-1))'
-        tar --acls -cf ../acls.tar .; tar --xattrs -cf ../xattrs.tar ."#,
-    )?;
+        tar --acls -cf ../acls.tar .; tar --xattrs -cf ../xattrs.tar ."#;
+    run(Command::new("sh").args(["-ec", script]).current_dir(&operator.directory));
     for source in ["acls.tar", "xattrs.tar", "root"] {
         let notes = build(&operator, &format!("{source} --kernel kernel"))?["notes"].to_string();
         has(

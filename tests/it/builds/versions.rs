@@ -1,15 +1,15 @@
 //! From one version to the next: what it keeps, what `image shell` makes, and what the operator learns of the difference.
 
 use std::fs;
-use std::process::Command;
+use std::io::{Read, Write};
+use std::process::{Command, Stdio};
 
-use netlab::wait_until;
 use serde_json::{Value, json};
 
 use crate::builds::source_formats::{OPTIONS, listing, operator};
 use crate::network::configuration::operator::has;
+use crate::network::released::NEW;
 use crate::network::released::operator::Operator;
-use crate::support::dhcp_lab::PATIENCE;
 use crate::support::parts::{KERNEL, done, refused, run};
 
 const WITH_SHELL: &str = "mkdir root/bin root/etc; cp /bin/busybox root/bin";
@@ -130,20 +130,15 @@ fn a_shell_does_not_hide_a_colleagues_version_and_keeps_its_own_work() -> anyhow
     }
     let (_directory, operator) = operator(WITH_SHELL)?;
     operator.done(&format!("image build root --kernel kernel {OPTIONS}"))?;
-    let work = "echo >/etc/slow; until busybox grep -q go /etc/slow; do busybox sleep 0.1; done";
-    let message = std::thread::scope(|scope| {
-        let slow =
-            scope.spawn(|| operator.bare(&format!("image shell x --version slow -- busybox sh -c '{work}'")));
-        let begun = || {
-            let shells = fs::read_dir(operator.path("home/store/shells")).ok()?.flatten();
-            shells.map(|shell| shell.path().join("upper/etc")).find(|etc| etc.join("slow").exists())
-        };
-        let etc = wait_until("the first shell works", PATIENCE, begun).unwrap();
-        let quick = operator.bare("image shell x --version quick -- busybox touch /etc/quick");
-        fs::write(etc.join("slow"), "go\n").unwrap();
-        done(&quick);
-        refused(&slow.join().unwrap())
-    });
+    let mut slow = Command::new(NEW);
+    slow.args("image shell x --fabric home --state state --version slow -- busybox sh -ec".split(' '));
+    slow.arg("echo >/etc/slow; echo ready; read line").current_dir(&operator.directory);
+    let mut slow = slow.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    slow.stdout.as_mut().unwrap().read_exact(&mut [0; 6])?;
+    let quick = operator.bare("image shell x --version quick -- busybox touch /etc/quick");
+    slow.stdin.take().unwrap().write_all(b"\n")?;
+    let message = refused(&slow.wait_with_output()?);
+    done(&quick);
     has(&message, &["x@quick has appeared meanwhile", "bootfabric image shell x@1/x86_64 --resume"]);
     assert!(listing(&operator)?.contains("etc/quick"));
 

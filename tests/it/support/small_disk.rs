@@ -1,4 +1,4 @@
-//! A small filesystem, for tests of a full disk.
+//! Filesystems of a test's own: a small one for tests of a full disk, and an overlay as in a container.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,4 +23,15 @@ pub(crate) fn small_disk(path: &Path, size: &str) -> SmallDisk {
     let size = format!("size={size}");
     mount(Some("test"), path, Some("tmpfs"), MsFlags::empty(), Some(size.as_str())).unwrap();
     SmallDisk(path.to_owned())
+}
+
+/// Mounts an empty overlay of `size` at `path`, in the same way. Its layers lie on a tmpfs, which it covers.
+pub(crate) fn small_overlay(path: &Path, size: &str) -> [SmallDisk; 2] {
+    let disk = small_disk(path, size);
+    for layer in ["lower", "upper", "work"] {
+        fs::create_dir(path.join(layer)).unwrap();
+    }
+    let options = format!("lowerdir={0}/lower,upperdir={0}/upper,workdir={0}/work", path.display());
+    mount(Some("test"), path, Some("overlay"), MsFlags::empty(), Some(options.as_str())).unwrap();
+    [SmallDisk(path.to_owned()), disk]
 }

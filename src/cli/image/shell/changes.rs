@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow};
+use image::tree::stored_changes;
 use image::versions::Version;
 use linux::work_dir::WorkDir;
 use operator::home::SHELLS;
@@ -60,7 +61,7 @@ impl Unsaved {
             "these changes were not made in {}. To continue with them: {}\nIf that build no longer exists, their files are in {}",
             base.label(),
             unsaved.command(),
-            unsaved.directory.path().join("upper").display()
+            stored_changes(unsaved.directory.path()).display()
         );
         Ok(unsaved)
     }
