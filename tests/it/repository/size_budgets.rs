@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
@@ -11,9 +12,15 @@ use serde_json::Value;
 use crate::cluster::assets::Assets;
 use crate::network::released::NEW;
 use crate::network::released::operator::{Operator, each};
+use crate::support::parts::run;
 
-/// The default first stage without the program, for Debian 12's cloud kernel. It has 4.05 MB, which Debian's updates change a little.
-const FIRST_STAGE: u64 = 4_500_000;
+// Debian decides how large a module or busybox is. We decide which modules a first stage has, what we add, and how we pack it.
+/// The default modules, in thousandths of the bytes of all modules. They have 150 in the cloud kernels of Debian 12 and 13.
+const MODULES_PER_MILLE: u64 = 165;
+/// What the default first stage has beside the program, the modules and busybox. It has 11 kB.
+const OWN_FILES: u64 = 50_000;
+/// The packed first stage, in thousandths of its content. It has 257 for Debian 12, and 235 for Debian 13.
+const PACKED_PER_MILLE: u64 = 280;
 /// The default loaders together. They have 0.39 MB.
 const LOADERS: u64 = 500_000;
 /// The program in the profile `ci`, before compression. It has 28.0 MB.
@@ -21,6 +28,19 @@ const PROGRAM: u64 = 29_000_000;
 
 fn size(blob: &Value) -> anyhow::Result<u64> {
     blob["size"].as_u64().with_context(|| format!("{blob} has no size"))
+}
+
+/// Returns the bytes of all modules of a `kernel`, unpacked.
+fn all_modules(kernel: &Path) -> anyhow::Result<u64> {
+    const LIST: &str = r"find . -name '*.ko' -printf '%s\n'
+        find . -name '*.ko.xz' -exec xz --robot --list {} + | awk '/^totals/ { print $5 }'";
+    let listed = run(Command::new("sh").args(["-ec", LIST]).current_dir(kernel));
+    let mut bytes = 0;
+    for line in String::from_utf8(listed.stdout)?.lines() {
+        bytes += line.parse::<u64>()?;
+    }
+    ensure!(bytes > 0, "{} has no modules", kernel.display());
+    Ok(bytes)
 }
 
 #[test]
@@ -35,8 +55,29 @@ fn the_default_first_stage_and_loaders_stay_small() -> anyhow::Result<()> {
     operator.done(&format!("image build --name small --kernel '{}' {options}", kernel.display()))?;
     let shown = operator.json("image show small")?;
 
-    let first_stage = size(&shown["release"]["first_stage"])?;
-    ensure!(first_stage <= FIRST_STAGE, "the first stage has {first_stage} bytes: {}", shown["first_stage"]);
+    let parts = &shown["first_stage"];
+    let mut content = 0;
+    let mut modules = 0;
+    let mut own = 0;
+    for part in each(parts) {
+        let name = part["name"].as_str().context("a part has no name")?;
+        let bytes = part["bytes"].as_u64().context("a part has no size")?;
+        content += bytes;
+        if name.starts_with("modules: ") {
+            modules += bytes;
+        } else if name != "emergency shell (busybox)" {
+            own += bytes;
+        }
+    }
+    let share = 1000 * modules / all_modules(&kernel)?;
+    ensure!(
+        (1..=MODULES_PER_MILLE).contains(&share),
+        "the first stage has {share} thousandths of all modules: {parts}"
+    );
+    ensure!(own <= OWN_FILES, "our own files have {own} bytes: {parts}");
+    let packed = size(&shown["release"]["first_stage"])?;
+    ensure!(1000 * packed <= PACKED_PER_MILLE * content, "{content} bytes are packed into {packed}: {parts}");
+
     let mut loaders = 0;
     for loader in each(&shown["release"]["loaders"]) {
         loaders += size(&loader["blob"])?;
