@@ -38,7 +38,9 @@ pub(crate) fn kea(host: &Host, mut settings: Value) -> anyhow::Result<Process> {
     let file = directory.join("kea-dhcp4.conf");
     fs::write(&file, json!({"Dhcp4": settings}).to_string())?;
     let mut command = host.command("kea-dhcp4");
-    command.arg("-c").arg(file).env("KEA_PIDFILE_DIR", directory).env("KEA_LOCKFILE_DIR", "none");
+    command.arg("-c").arg(file).env("KEA_PIDFILE_DIR", &directory).env("KEA_LOCKFILE_DIR", "none");
+    // From 2.6.3 on, Kea refuses leases and libraries in other directories than these.
+    command.env("KEA_DHCP_DATA_DIR", directory).env("KEA_HOOKS_PATH", kea_hooks()?);
     let process = host.spawn(&process_name("kea"), &mut command)?;
     process.wait_for_log("DHCP4_STARTED", PATIENCE)?;
     Ok(process)
