@@ -27,11 +27,12 @@ TIME := 60
 LOADERS := packaging/boot-parts.sh $(HOST) target/$(TARGET)/ci
 PACKAGES := target/packages$(if $(CROSS),-$(MACHINE))
 # Root's PATH may lack the directories of ip, tcpdump and depmod.
-export PATH := $(PATH):/usr/sbin:/sbin:$(BOOTFABRIC_ASSETS)/servers/bin
+# An unpacked server comes before an installed one, which AppArmor may confine.
+export PATH := $(BOOTFABRIC_ASSETS)/servers/bin:$(PATH):/usr/sbin:/sbin
 # Some scripts pass commands to other shells in single quotes, on purpose (SC2016).
 SHELLCHECK := shellcheck --exclude=SC2016 $(wildcard src/*/*/*.sh tests/*.sh tests/*/*.sh tests/it/*/*/*.sh packaging/*.sh packaging/debian/p*)
 
-.PHONY: help build install packages demo distributions test check verify soak debian-archive long-setup fuzz docs bench clean setup assets
+.PHONY: help build install packages demo distributions test check verify soak debian-archive requirements long-setup fuzz docs bench clean setup assets
 
 help: ## print this text
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -82,8 +83,7 @@ check: ## check formatting, lints, links in comments, and the licences of librar
 	pyflakes3 tests/*.py tests/bench/*.py tests/it/*/*/*.py
 
 # Installing packages and making the roots leaves a processor idle, so the tests are compiled meanwhile.
-test: ## run the tests for every day: core, simulation, loopback, namespaces, machines
-	@tests/setup.sh build
+test: requirements ## run the tests for every day: core, simulation, loopback, namespaces, machines
 	@{ tests/setup.sh test && $(LOADERS) && tests/assets.sh kernel debian busybox >/dev/null; } & setup=$$!; \
 	cargo test --no-run --workspace --profile ci; built=$$?; wait $$setup && exit $$built
 	@tests/run.sh
@@ -95,12 +95,16 @@ soak: long-setup ## run the other long tests, for hours (PART=2/4, CONTINUE=1)
 	@tests/released/build.sh >/dev/null
 	@tests/run.sh --rest $(if $(CONTINUE),--continue) $(if $(PART),--partition hash:$(PART))
 
-debian-archive: ## boot what today's Debian testing and backports contain
+debian-archive: requirements ## boot what today's Debian testing and backports contain
 	@tests/setup.sh test
 	@$(LOADERS)
 	@tests/run.sh --archive
 
-long-setup:
+requirements:
+	@tests/setup.sh requirements
+	@tests/requirements.sh
+
+long-setup: requirements
 	@tests/setup.sh soak
 	@$(LOADERS)
 	@tests/assets.sh kernel debian busybox foreign >/dev/null

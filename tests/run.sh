@@ -9,7 +9,7 @@
 # Further arguments go to `cargo nextest run`, for example the name of a test. Its -E adds tests to the selection.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-PATH=$PATH:/usr/sbin:/sbin:${BOOTFABRIC_ASSETS:-${XDG_CACHE_HOME:-$HOME/.cache}/bootfabric}/servers/bin
+PATH=${BOOTFABRIC_ASSETS:-${XDG_CACHE_HOME:-$HOME/.cache}/bootfabric}/servers/bin:$PATH:/usr/sbin:/sbin
 
 # The tests with virtual machines together. A new one has to replace or join another, or to become a soak test.
 machine_minutes=30

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs missing dependencies and prints why each is needed. The Rust toolchain must already be installed.
 #
-#   tests/setup.sh [build|cross|check|fuzz|packages|demo|distributions|test|soak|bench]     cross, check, fuzz and demo include build, test includes demo, soak and bench include test
+#   tests/setup.sh [build|cross|check|fuzz|packages|demo|distributions|test|soak|bench|requirements|in-debian]     cross, check, fuzz and demo include build, test includes demo, soak and bench include test
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 cache=${BOOTFABRIC_ASSETS:-${XDG_CACHE_HOME:-$HOME/.cache}/bootfabric}
@@ -35,7 +35,7 @@ demo='
 qemu-system-x86_64                     qemu-system-x86   virtual machines
 /usr/share/OVMF/OVMF_CODE_4M.fd        ovmf              UEFI firmware
 /usr/share/seabios/bios-256k.bin       seabios           BIOS firmware
-/usr/lib/ipxe/qemu/pxe-virtio.rom      ipxe-qemu         the network card ROM of BIOS machines
+/usr/share/doc/ipxe-qemu               ipxe-qemu         the network card ROM of BIOS machines
 /usr/lib/ipxe/snponly.efi              ipxe              network boot loaders
 /usr/share/keyrings/debian-archive-keyring.gpg debian-archive-keyring verifying the loaders of other Debian releases
 ip                                     iproute2          network namespaces
@@ -78,7 +78,6 @@ curl                                   curl              an HTTP and TFTP client
 ssh                                    openssh-client    commands in machines
 dropbearkey                            dropbear-bin      reading the SSH host keys of machines
 tftp                                   tftp-hpa          a TFTP client
-dhclient                               isc-dhcp-client   a DHCP client
 dhcpcd                                 dhcpcd-base       a DHCP client
 /lib/systemd/systemd-networkd          systemd           a DHCP client
 dnsmasq                                dnsmasq-base      a DHCP and TFTP server
@@ -109,6 +108,16 @@ softhsm2-util                          softhsm2          a PKCS#11 token
 containers='
 buildah                                buildah           building the Containerfiles of the guide
 '
+requirements='
+ip                                     iproute2          trying whether this computer allows labs
+nft                                    nftables          the same
+losetup                                mount             trying whether it has loop devices
+'
+in_debian='
+mmdebstrap                             mmdebstrap        making a minimal Debian
+/usr/share/keyrings/debian-archive-keyring.gpg debian-archive-keyring verifying its packages
+git                                    git               cloning the repository into it
+'
 bench='
 b3sum                                  b3sum             hashing to compare with
 perfdhcp                               kea-admin         DHCP load
@@ -116,7 +125,7 @@ udp-sender                             udpcast           multicast to compare wi
 /usr/share/doc/python3-libtorrent      python3-libtorrent BitTorrent to compare with
 '
 
-# Installing these would start services, or add rules for udev and the initramfs, so they are unpacked into the cache:
+# Installing these would start services, or add rules for udev, the initramfs or AppArmor, so they are unpacked into the cache:
 # program | Debian package | what it is for
 test_servers='
 kea-dhcp4                              kea-dhcp4-server  a DHCP server
@@ -141,6 +150,7 @@ slurmd                                 slurmd            its nodes
 slurmstepd                             slurmd            its jobs
 ipmitool                               ipmitool          an IPMI client
 ipmi_sim                               openipmi          an emulated BMC
+dhclient                               isc-dhcp-client   a DHCP client
 dhcrelay                               isc-dhcp-relay    a DHCP relay
 firewalld                              firewalld         a firewall that must pass the ports of the node
 ufw                                    ufw               another one
@@ -169,6 +179,8 @@ case ${1:-build} in
     test) needs=$build$demo$test servers=$test_servers ;;
     soak) needs=$build$packing$demo$test$soak servers=$test_servers$soak_servers ;;
     bench) needs=$build$demo$test$bench servers=$test_servers$bench_servers ;;
+    requirements) needs=$build$requirements servers= ;;
+    in-debian) needs=$in_debian servers= ;;
     *) sed -n '2,4s/^#* *//p' "$0" >&2; exit 2 ;;
 esac
 
@@ -217,20 +229,20 @@ fi
 
 # Unpacks the package $2 and its missing libraries, and writes the wrapper bin/$1 that runs the program $1.
 unpack() {
-    local root=$cache/servers/$2 program packages lib libraries
+    local root=$cache/servers/$2 program packages lib libraries options=
     if [ ! -e "$root/complete" ]; then
         need_apt
         update
         rm -rf "$root"
         mkdir -p "$root" "$cache/servers/bin"
-        mapfile -t packages < <(apt-get install -s -q --no-install-recommends "$2" | awk '$1 == "Inst" { print $2 }')
+        mapfile -t packages < <(apt-get install -s -q --reinstall --no-install-recommends "$2" | awk '$1 == "Inst" { print $2 }')
         (cd "$root" && apt-get download -q -o APT::Sandbox::User=root "${packages[@]}" >&2)
         for package in "$root"/*.deb; do dpkg-deb -x "$package" "$root"; done
         rm "$root"/*.deb
         touch "$root/complete"
     fi
     # From Debian 13 on, packages have only usr/lib.
-    [ -e "$root/lib" ] || ln -s usr/lib "$root/lib"
+    [ -e "$root/lib" ] || ln -sfn usr/lib "$root/lib"
     program=$(find "$root" \( -path "*bin/$1" -o -path "*bin/$1-wlm" \) | head -n 1)
     # Debian adds -wlm to the names of Slurm's programs, which recognise themselves by their usual names.
     if [[ $program == *-wlm ]]; then
@@ -239,17 +251,32 @@ unpack() {
     fi
     lib=$root/usr/lib/$(uname -m)-linux-gnu
     libraries=$lib:$root/lib/${lib##*/}:$lib/slurm-wlm:$root/usr/lib/syslog-ng:$root/usr/libexec/sudo
+    # From Debian 13 on, sshd starts two more programs for each connection.
+    if [ "$1" = sshd ] && [ -e "$root/usr/lib/openssh/sshd-session" ]; then
+        printf -v options ' -o %q' "SshdSessionPath=$root/usr/lib/openssh/sshd-session" "SshdAuthPath=$root/usr/lib/openssh/sshd-auth"
+    fi
     # rsyslog loads its own modules from another place.
-    printf '#!/bin/sh\nLD_LIBRARY_PATH=%q RSYSLOG_MODDIR=%q exec %q "$@"\n' "$libraries" "$lib/rsyslog" "$program" \
-        >"$cache/servers/bin/$1"
-    chmod +x "$cache/servers/bin/$1"
+    printf '#!/bin/sh\nLD_LIBRARY_PATH=%q RSYSLOG_MODDIR=%q exec %q "$@"%s\n' "$libraries" "$lib/rsyslog" "$program" "$options" \
+        >"$cache/servers/bin/.$1"
+    chmod +x "$cache/servers/bin/.$1"
+    # The tests of another checkout may be using the old wrapper.
+    mv "$cache/servers/bin/.$1" "$cache/servers/bin/$1"
+}
+
+# Succeeds if the tests can use the installed program $1. A profile of AppArmor would deny it their files, but does not apply to a copy.
+is_usable() {
+    command -v "$1" >/dev/null && ! compgen -G "/etc/apparmor.d/*bin.$1" >/dev/null
 }
 
 while read -r program package reason; do
     [ -n "$program" ] || continue
-    command -v "$program" >/dev/null && continue
-    [ -x "$cache/servers/bin/$program" ] && continue
-    echo "Unpacking $package: $reason" >&2
+    if [ -x "$cache/servers/bin/$program" ]; then
+        # An earlier version of this script may have written another wrapper.
+        [ "$0" -nt "$cache/servers/bin/$program" ] || continue
+    else
+        is_usable "$program" && continue
+        echo "Unpacking $package: $reason" >&2
+    fi
     unpack "$program" "$package"
 done <<<"$servers"
 

@@ -31,6 +31,9 @@ jobs:
           key: released-${{ hashFiles('tests/released/releases.txt') }}
       # The checkout belongs to another user than the container's root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # The runner's Ubuntu forbids that, also in a privileged container. Some tests run as the user `nobody`.
+      - name: Let ordinary users make user namespaces
+        run: sysctl --ignore kernel.apparmor_restrict_unprivileged_userns=0
       - run: rustup component add clippy rustfmt
       # Keeps the compiled libraries and cargo-nextest, but not the crates of this workspace.
       - uses: Swatinem/rust-cache@v2

@@ -1,4 +1,5 @@
-# The long tests, and those that need the registries of container images. docs/contributing.md describes the jobs.
+# The long tests, those that need the registries of container images, and the README's commands in a minimal Debian.
+# docs/contributing.md describes the jobs.
 name: Weekly
 
 on:
@@ -31,9 +32,13 @@ jobs:
             command: make verify
           - name: distributions
             command: make distributions
+          - name: debian-12
+            command: tests/in-debian.sh 12 demo test
+          - name: debian-13
+            command: tests/in-debian.sh 13 demo test
     runs-on: ubuntu-24.04
     timeout-minutes: 300
-    # The same container as in ci.yml, which gives the reasons.
+    # The same container and sysctl as in ci.yml, which gives the reasons.
     container:
       image: rust:1.95-bookworm
       options: --privileged --init -v /dev:/dev
@@ -44,6 +49,8 @@ jobs:
           # The oldest release is built from the history.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Let ordinary users make user namespaces
+        run: sysctl --ignore kernel.apparmor_restrict_unprivileged_userns=0
       # tests/setup.sh takes Kubernetes from conda-forge.
       - uses: mamba-org/setup-micromamba@v3
         if: matrix.name == 'verify'

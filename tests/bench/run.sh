@@ -12,7 +12,7 @@ BOOTFABRIC_PROGRAM=$(realpath -e "$1")
 export BOOTFABRIC_PROGRAM
 shift
 cd "$(dirname "$0")/../.."
-PATH=$PATH:/usr/sbin:/sbin:${BOOTFABRIC_ASSETS:-${XDG_CACHE_HOME:-$HOME/.cache}/bootfabric}/servers/bin
+PATH=${BOOTFABRIC_ASSETS:-${XDG_CACHE_HOME:-$HOME/.cache}/bootfabric}/servers/bin:$PATH:/usr/sbin:/sbin
 page=docs/benchmarks.md
 results=$PWD/target/bench
 

@@ -7,4 +7,5 @@ pub(crate) mod layers;
 pub(crate) mod long_tests;
 pub(crate) mod manual;
 pub(crate) mod packages;
+pub(crate) mod requirements;
 pub(crate) mod size_budgets;

@@ -100,7 +100,7 @@ impl Site {
     pub(crate) fn install(&self, name: &str) -> anyhow::Result<()> {
         /// Prints its file and what `ldd` says. A wrapper of `tests/setup.sh` names both in its last line.
         const LIST: &str = r#"file=$(command -v "$0")
-if [ "$(head -c 2 "$file")" = '#!' ]; then eval "export $(sed -n 's/ exec \(.*\) "$@"$/ file=\1/p' "$file")"; fi
+if [ "$(head -c 2 "$file")" = '#!' ]; then eval "export $(sed -n 's/ exec \(.*\) "$@".*/ file=\1/p' "$file")"; fi
 echo "$file"; ldd "$file""#;
         let listed = String::from_utf8(run(Command::new("bash").args(["-ec", LIST, name])).stdout)?;
         let copy = |from: &str, to: &str| -> anyhow::Result<u64> {
