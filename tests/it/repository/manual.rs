@@ -7,6 +7,7 @@ mod commands;
 pub(crate) mod declared;
 mod examples;
 mod figures;
+mod handbook;
 mod interfaces;
 mod promises;
 mod shell;

@@ -37,15 +37,15 @@ fn context() -> Context {
 }
 
 /// Somebody who follows pages from top to bottom, in one directory.
-struct Reader {
-    operator: Operator,
+pub(super) struct Reader {
+    pub(super) operator: Operator,
     /// The options of `bootfabric init`.
     init: Vec<String>,
     context: Context,
 }
 
 impl Reader {
-    fn new(init: &[String]) -> Self {
+    pub(super) fn new(init: &[String]) -> Self {
         let operator = Operator::with(&init.iter().map(String::as_str).collect::<Vec<_>>());
         Self { operator, init: init.to_vec(), context: context() }
     }
@@ -103,7 +103,13 @@ impl Reader {
         }
     }
 
-    fn check_configuration(&self, text: &str, table: &Table, template: Option<&str>) -> Result<(), String> {
+    /// Writes an example as the directory `cluster`.
+    pub(super) fn write_configuration(
+        &self,
+        text: &str,
+        table: &Table,
+        template: Option<&str>,
+    ) -> Result<(), String> {
         let directory = self.operator.path("cluster");
         if directory.exists() {
             fs::remove_dir_all(directory).unwrap();
@@ -113,6 +119,11 @@ impl Reader {
         for name in values_of(table, "template") {
             self.operator.write(&format!("cluster/{name}"), template.ok_or("no template follows")?);
         }
+        Ok(())
+    }
+
+    fn check_configuration(&self, text: &str, table: &Table, template: Option<&str>) -> Result<(), String> {
+        self.write_configuration(text, table, template)?;
         // With `--subnet` the check needs no fabric, so the images need not be built.
         let subnet = self.init.iter().skip_while(|word| *word != "--subnet").nth(1);
         let mut words =
@@ -167,7 +178,7 @@ fn machines_for(example: &Table) -> String {
 }
 
 /// Returns the strings that `key` has in any table.
-fn values_of<'a>(table: &'a Table, key: &str) -> Vec<&'a str> {
+pub(super) fn values_of<'a>(table: &'a Table, key: &str) -> Vec<&'a str> {
     let mut values = Vec::from_iter(table.get(key).and_then(Value::as_str));
     for inner in table.values().filter_map(Value::as_table) {
         values.extend(values_of(inner, key));
