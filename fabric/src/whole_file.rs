@@ -16,6 +16,26 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     sync_parent(path)
 }
 
+/// As [`replace`], with the mode 0644 whatever the umask is.
+///
+/// # Errors
+/// If the file cannot be written: then the old one is unchanged.
+pub fn replace_readable(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let file = readable_beside(path, bytes)?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    sync_parent(path)
+}
+
+/// As [`replace_readable`], for a file that need not outlast a power failure. It does not wait for the disk.
+///
+/// # Errors
+/// If the file cannot be written: then the old one is unchanged.
+pub fn replace_readable_unsynced(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    readable_beside(path, bytes)?.persist(path)?;
+    Ok(())
+}
+
 /// Writes `bytes` to the new file `path`; `mode` is subject to the umask.
 ///
 /// # Errors
@@ -29,6 +49,13 @@ fn write_beside(path: &Path, bytes: &[u8], mode: u32) -> io::Result<NamedTempFil
     let mut file = Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(parent(path))?;
     file.write_all(bytes)?;
     file.as_file().sync_all()?;
+    Ok(file)
+}
+
+fn readable_beside(path: &Path, bytes: &[u8]) -> io::Result<NamedTempFile> {
+    let mut file = NamedTempFile::new_in(parent(path))?;
+    file.write_all(bytes)?;
+    file.as_file().set_permissions(Permissions::from_mode(0o644))?;
     Ok(file)
 }
 

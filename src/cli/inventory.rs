@@ -1,6 +1,8 @@
 //! `bootfabric inventory`: lists all machines for tools such as Ansible.
 
+use std::io::{ErrorKind, IsTerminal};
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
 
 use anyhow::Context;
 use compact::SortedMap;
@@ -8,6 +10,7 @@ use config::configuration::Configuration;
 use config::configuration::names::sorted;
 use config::configuration::words::ANSIBLE_GROUPS;
 use node::control::status::MachineStatus;
+use node::own::SshFiles;
 use rollout::ALL;
 use serde_json::{Value, json};
 
@@ -20,7 +23,8 @@ type Machines<'a> = [(&'a str, Option<IpAddr>)];
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Ansible:       bootfabric inventory >hosts && ansible -i hosts compute -m ping
-ClusterShell:  docs/guide/ansible.md shows how to add a group source")]
+ClusterShell:  docs/guide/ansible.md shows how to add a group source
+SSH by name:   docs/guide/first-boot.md shows how to use --ssh-config")]
 pub(crate) struct Args {
     /// Print only the names of the machines in this group, or in `all`
     #[arg(long, value_name = "GROUP")]
@@ -34,6 +38,12 @@ pub(crate) struct Args {
     /// Write `_` for `-` in the names of groups, as Ansible prefers
     #[arg(long, conflicts_with_all = ["group", "groups", "hosts"])]
     underscores: bool,
+    /// Print the settings with which ssh finds machines by name
+    #[arg(long, conflicts_with_all = ["group", "groups", "hosts", "underscores", "list", "json"])]
+    ssh_config: bool,
+    /// Print the machines' current SSH host keys; needs no root
+    #[arg(long, conflicts_with_all = ["group", "groups", "hosts", "underscores", "list", "json", "ssh_config"])]
+    known_hosts: bool,
     // Ansible passes this flag to dynamic inventories.
     #[arg(long, hide = true)]
     list: bool,
@@ -42,6 +52,12 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
+    if args.ssh_config {
+        return print_ssh_config(&args.target.node.state);
+    }
+    if args.known_hosts {
+        return print_known_hosts(&args.target.node.state);
+    }
     let fabric = args.target.open()?;
     let configuration = fabric.configuration(&fabric.settings()?);
     let configuration = configuration.context("this program is too old for the configuration: update it")?;
@@ -91,6 +107,35 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         return print_json(&ansible(&machines, &groups));
     }
     lines(&machines, &groups).iter().try_for_each(|line| print_line(line))
+}
+
+fn print_ssh_config(state: &Path) -> anyhow::Result<()> {
+    let files = SshFiles::of(state)?;
+    warn_without_list(&files);
+    print_line(&files.include())
+}
+
+/// Prints nothing while no node runs, and succeeds: `ssh` ends every connection whose `KnownHostsCommand` fails.
+fn print_known_hosts(state: &Path) -> anyhow::Result<()> {
+    let files = SshFiles::of(state)?;
+    if std::io::stdout().is_terminal() {
+        warn_without_list(&files);
+    }
+    match std::fs::read_to_string(&files.known_hosts) {
+        Ok(text) => text.lines().try_for_each(print_line),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error).with_context(|| format!("cannot read {}", files.known_hosts.display())),
+    }
+}
+
+fn warn_without_list(files: &SshFiles) {
+    if !std::fs::metadata(&files.config).is_ok_and(|file| file.len() > 0) {
+        eprintln!(
+            "Warning: no node lists machines in {} yet. `bootfabric up` does so while it runs; a node of an earlier \
+             version needs `bootfabric node upgrade`.",
+            files.config.display()
+        );
+    }
 }
 
 /// Returns the lines of /etc/hosts for a machine: one for each of its addresses.

@@ -25,3 +25,5 @@ pub mod system;
 pub(crate) mod trial;
 pub(crate) mod upgrade;
 pub(crate) mod watchdog;
+
+pub use self::hosts::ssh_client::SshFiles;

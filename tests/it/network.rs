@@ -2,6 +2,7 @@
 
 pub(crate) mod accounts;
 pub(crate) mod attacks;
+pub(crate) mod beginner;
 pub(crate) mod config_undo;
 pub(crate) mod config_waves;
 pub(crate) mod configuration;

@@ -18,7 +18,8 @@ impl Configuration {
         }
     }
 
-    pub(super) fn is_in_pool(&self, address: Ipv4Addr) -> bool {
+    /// Whether `address` is in a pool of any subnet.
+    pub fn is_in_pool(&self, address: Ipv4Addr) -> bool {
         let mut pools = self.subnets().flat_map(|subnet| &subnet.ranges);
         pools.any(|(first, last)| (first..=last).contains(&&address))
     }

@@ -2,11 +2,14 @@
 //!
 //! `/etc/hosts` gets the machines that do not run on a fixed address. A peer cannot choose the name under which it is listed.
 //!
-//! Each member publishes its SSH host keys as signed records. They are listed under the name that an operator admitted it
-//! with (`member/NAME`). An open fabric cannot prove who a machine is, so no keys are listed there.
+//! Each machine publishes its SSH host keys as signed records. They are listed under the name that an operator admitted it
+//! with (`member/NAME`). An open fabric cannot prove who a machine is, so its machines list no keys. There only an
+//! operator who chooses to uses them, through [`ssh_client`].
 //!
 //! [`Hosts`] reads `phase`, `settings`, `configured`, `heads`, the topic of host keys, and the swarm's members.
 //! It writes no subject.
+
+pub(crate) mod ssh_client;
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr};
@@ -41,7 +44,7 @@ const FILES: [&str; 2] = ["/etc/ssh/ssh_known_hosts", "/etc/ssh/ssh_known_hosts2
 const NOTE: &str = "# Written by the bootfabric node from the keys of all members.\n";
 /// How long changes are batched: many machines may start at once.
 const COLLECT: Duration = Duration::from_secs(1);
-/// How often a member looks for keys of its own while it cannot watch their directory.
+/// How often a machine looks for keys of its own while it cannot watch their directory.
 const KEYS_INTERVAL: Duration = Duration::from_secs(10);
 /// The directory of the SSH server's keys.
 const KEYS: &str = "/etc/ssh";
@@ -49,7 +52,14 @@ const KEYS: &str = "/etc/ssh";
 /// Current IPv4 addresses, or without IPv4 numbers, by machine name.
 type Addresses = SortedMap<String, Ipv4Addr>;
 
-/// The SSH host keys of all members. The signed heads say to which machine each belongs.
+/// The name that a node may use, and the address that it says it has.
+struct Claim {
+    name: String,
+    address: Ipv4Addr,
+    node: NodeId,
+}
+
+/// The SSH host keys of all machines.
 pub(crate) struct HostKeys(Vec<Record>);
 
 impl Contents for HostKeys {
@@ -87,8 +97,11 @@ impl Task for Hosts {
         let mut machines = Addresses::new();
         loop {
             let own = own_keys(Path::new(KEYS));
-            if self.options.private && own != published {
-                match self.host_keys.write_about_node(self.options.mac, own.clone()).await {
+            if own != published {
+                // Every node stores every record, and an operator's `ssh` needs only one key.
+                let count = if self.options.private { KINDS.len() } else { 1 };
+                let records = own.iter().take(count).cloned().collect();
+                match self.host_keys.write_about_node(self.options.mac, records).await {
                     Ok(()) => published.clone_from(&own),
                     Err(error) => tracing::warn!(%error, "cannot publish this machine's SSH host keys"),
                 }
@@ -101,8 +114,9 @@ impl Task for Hosts {
             }
             let Self { options, nodes, settings, configured, heads, host_keys, .. } = self;
             tokio::select! {
-                () = any_change([nodes, settings, configured, heads, host_keys]) => {}
-                () = keys_differ(&own), if options.private => {}
+                () = any_change([nodes, settings, configured, heads]) => {}
+                () = any_change([host_keys]), if options.private => {}
+                () = keys_differ(&own) => {}
             }
             tokio::time::sleep(COLLECT).await;
         }
@@ -113,21 +127,8 @@ impl Hosts {
     /// Returns the other machines that do not run on a fixed address. `before` is the previous result.
     fn current_addresses(&self, configuration: &Configuration, before: &Addresses) -> Addresses {
         let options = &self.options;
-        let nodes = self.nodes.get();
-        let without_mac = without_mac(configuration);
-        // An operator's own computer runs no image of the fabric.
-        let machines = nodes.iter().filter(|member| member.node != options.node && member.release.is_some());
-        let claims = self.swarm.heads(|heads| {
-            let name = |member: &MemberInfo| match options.private {
-                true => heads
-                    .name_of(member.node)
-                    .map(machine_name)
-                    .filter(|name| is_host_name(name))
-                    .map(str::to_owned),
-                false => name_in_open_fabric(member, configuration, &without_mac),
-            };
-            machines.filter_map(|member| Some((name(member)?, member.address))).collect()
-        });
+        let claims = claims(&self.nodes.get(), options, &self.swarm, configuration);
+        let claims = claims.into_iter().map(|claim| (claim.name, claim.address)).collect();
         let mut accepted = accept(claims, configuration, Some(options.address), before);
         // The configuration has written this machine's own line.
         if let Some(own) = self.settings.get().and_then(|settings| settings.own_name.clone()) {
@@ -166,6 +167,32 @@ impl Hosts {
         };
         spawn_change(write).await?
     }
+}
+
+/// Returns the claims of the other machines among `nodes`.
+fn claims(
+    nodes: &[MemberInfo],
+    options: &Options,
+    swarm: &SwarmHandle,
+    configuration: &Configuration,
+) -> Vec<Claim> {
+    let without_mac = without_mac(configuration);
+    // An operator's own computer runs no image of the fabric.
+    let machines = nodes.iter().filter(|member| member.node != options.node && member.release.is_some());
+    swarm.heads(|heads| {
+        let name = |member: &MemberInfo| match options.private {
+            true => heads
+                .name_of(member.node)
+                .map(machine_name)
+                .filter(|name| is_host_name(name))
+                .map(str::to_owned),
+            false => name_in_open_fabric(member, configuration, &without_mac),
+        };
+        let claim = |member: &MemberInfo| {
+            Some(Claim { name: name(member)?, address: member.address, node: member.node })
+        };
+        machines.filter_map(claim).collect()
+    })
 }
 
 /// Waits until this machine's keys are other ones than `known`: the SSH server may make them after the node has started.
@@ -259,6 +286,13 @@ fn own_keys(directory: &Path) -> Vec<NewRecord> {
     KINDS.iter().filter_map(read).collect()
 }
 
+/// Returns the type and the key in a `record`, unless they could be more than the end of one line.
+fn public_key(record: &Record) -> Option<&str> {
+    let key = std::str::from_utf8(&record.value).ok()?;
+    let is_printable = key.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic());
+    (is_printable && key.split(' ').count() == 2).then_some(key)
+}
+
 /// Returns the text of a list of known hosts (sshd(8)). `others` are the machines that do not run on a fixed address.
 /// `name_of` returns the name that an operator gave to a node.
 fn list<'a>(
@@ -269,16 +303,9 @@ fn list<'a>(
 ) -> String {
     let mut lines = SortedMap::new();
     for record in records {
-        let (Some(name), Ok(key)) =
-            (name_of(record.author).map(machine_name), std::str::from_utf8(&record.value))
-        else {
+        let (Some(name), Some(key)) = (name_of(record.author).map(machine_name), public_key(record)) else {
             continue;
         };
-        let is_key =
-            key.split(' ').count() == 2 && key.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic());
-        if !is_key {
-            continue;
-        }
         let addresses: Vec<_> = configuration.addresses_of(name).iter().chain(others.get(name)).collect();
         let domain = configuration.domain(addresses.first().map(|address| **address));
         let mut names = vec![name.to_owned()];

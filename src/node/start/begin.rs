@@ -1,5 +1,7 @@
 //! Collects a node's configuration, key and sockets for each way of starting.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -120,7 +122,12 @@ pub(crate) async fn begin(start: Start) -> anyhow::Result<Startup> {
 fn without_predecessor(config: NodeConfig, origin: Origin) -> anyhow::Result<Startup> {
     let state = &config.state;
     let key = Options::key_file(&config.state);
-    std::fs::create_dir_all(state).with_context(|| format!("cannot make {}", state.display()))?;
+    if !state.is_dir() {
+        // Whatever the umask is, the `ssh` of every user reads files there.
+        std::fs::create_dir_all(state)
+            .and_then(|()| std::fs::set_permissions(state, Permissions::from_mode(0o755)))
+            .with_context(|| format!("cannot make {}", state.display()))?;
+    }
     Ok(Startup::new(config, origin, NodeKey::load_or_create(&key)?))
 }
 

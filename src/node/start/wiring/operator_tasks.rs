@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::own::hosts::ssh_client::SshClient;
 use crate::own::neighbour_table::NeighbourTable;
 use crate::own::router::RouterCheck;
 use crate::peers::needed::NeedWatch;
@@ -15,6 +16,14 @@ impl Wiring {
         }
         let read = &self.read;
         self.tasks.spawn(NeighbourTable { settings: read.settings.clone() });
+        self.tasks.spawn(SshClient {
+            options: Arc::clone(&self.options),
+            swarm: self.swarm.clone(),
+            nodes: self.swarm.watch_members().into(),
+            settings: read.settings.clone(),
+            heads: read.heads.clone(),
+            host_keys: self.topics.get(),
+        });
         // The process that is being upgraded has said all this, and says it again afterwards.
         if self.options.role.is_stand_in() {
             return;
