@@ -13,9 +13,9 @@ use node::peers::hardware::{MAX_MACHINES, Report, State, TIMEOUT};
 use serde::Serialize;
 
 use super::excused::Excused;
-use super::naming;
 use super::output::{print_json, print_line};
 use super::target::{TargetArgs, may_have_machines};
+use super::{naming, no_node};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -48,8 +48,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let configuration = fabric.configuration(&fabric.settings()?);
     let configuration = configuration.context("this program is too old for the configuration: update it")?;
     let status = args.target.status(&fabric)?;
-    let status =
-        status.context("only a running node can ask the machines: start one with `bootfabric up`")?;
+    let status = status.with_context(|| {
+        format!("only a running node can ask the machines: {}", no_node::remedy(&args.target.node.state))
+    })?;
     let range = (!args.range.is_empty()).then(|| args.range.join(","));
     let chosen = choose(range.as_deref(), &configuration, &status.machines)?;
     let mut machines = Vec::new();

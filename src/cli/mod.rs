@@ -41,6 +41,7 @@ mod mark;
 mod marking;
 mod member;
 mod naming;
+mod no_node;
 mod node;
 mod outlook;
 pub mod output;
@@ -210,7 +211,7 @@ pub fn main() -> ExitCode {
         (Some(draft), Command::Image(args)) => image::propose(args, draft),
         (Some(draft), _) => draft.write(),
     });
-    match done {
+    match done.map_err(no_node::blame_service) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("bootfabric: {error:#}");

@@ -15,6 +15,7 @@ mod metrics;
 pub mod page;
 pub(crate) mod pages;
 pub(crate) mod requests;
+mod silence;
 pub mod status;
 pub mod store;
 
@@ -217,6 +218,14 @@ pub(crate) async fn answer(stream: &mut UnixStream, value: &impl Serialize) -> i
 #[error("no node answers at {0}: start one with `bootfabric up`, or name its directory with --state")]
 pub struct NoNode(String);
 
+impl NoNode {
+    /// Returns the path of the control socket.
+    #[must_use]
+    pub fn socket(&self) -> &Path {
+        Path::new(&self.0)
+    }
+}
+
 /// Explains why there is no connection to the node behind `path`, and what to do.
 fn unreachable(path: &Path, error: &io::Error) -> anyhow::Error {
     let path = path.display();
@@ -253,12 +262,18 @@ pub(crate) async fn ask_line(
     deadline: Option<Duration>,
 ) -> anyhow::Result<String> {
     let stream = ask(path, request).await?;
+    // A process in another PID namespace has the id 0.
+    let process = stream.peer_cred().ok().and_then(|peer| peer.pid()).filter(|pid| *pid > 0);
     let mut line = String::new();
     let mut reader = BufReader::new(stream.take(MAX_ANSWER));
-    tokio::time::timeout(deadline.unwrap_or(TIMEOUT), reader.read_line(&mut line))
-        .await
-        .context("the node did not answer in time")?
-        .context("cannot read the node's answer")?;
+    let Ok(read) = tokio::time::timeout(deadline.unwrap_or(TIMEOUT), reader.read_line(&mut line)).await
+    else {
+        match process {
+            Some(pid) => bail!("the node did not answer in time: {}", silence::explain(path, pid)),
+            None => bail!("the node did not answer in time"),
+        }
+    };
+    read.context("cannot read the node's answer")?;
     ensure!(!line.is_empty(), "the node closed the connection without an answer");
     Ok(line)
 }

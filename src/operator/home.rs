@@ -44,6 +44,12 @@ pub type Bars<'a> = &'a dyn Fn(&str, u64) -> Box<dyn Fn(u64)>;
 /// Environment variable with the fabric's directory, for commands without `--fabric`.
 const DIRECTORY: &str = "BOOTFABRIC_DIR";
 
+/// The default directory of root.
+const OF_ROOT: &str = "/var/lib/bootfabric";
+
+/// The default directory of other users, below their home directory.
+const OF_USER: &str = ".local/share/bootfabric";
+
 /// Name of the directory with the passwords of BMCs.
 const BMC: &str = "bmc";
 
@@ -72,12 +78,14 @@ impl Home {
             return Ok(Self(path));
         }
         if nix::unistd::geteuid().is_root() {
-            return Ok(Self(service::directory()?.unwrap_or_else(|| "/var/lib/bootfabric".into())));
+            return Ok(Self(service::directory()?.unwrap_or_else(|| OF_ROOT.into())));
         }
-        let data = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from);
-        let data = data.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/share")));
-        let data = data.context("no HOME in the environment: name the directory with --fabric DIR")?;
-        Ok(Self(data.join("bootfabric")))
+        if let Some(data) = std::env::var_os("XDG_DATA_HOME") {
+            return Ok(Self(Path::new(&data).join("bootfabric")));
+        }
+        let home = std::env::var_os("HOME");
+        let home = home.context("no HOME in the environment: name the directory with --fabric DIR")?;
+        Ok(Self(Path::new(&home).join(OF_USER)))
     }
 
     /// Returns its path.
@@ -145,11 +153,31 @@ impl Home {
             return Ok(());
         }
         self.refuse_store_without_keys()?;
+        if let Some(other) = self.across_sudo() {
+            bail!("there is no fabric in {}, but {other}", self.0.display());
+        }
         bail!(
             "there is no fabric in {}: create one with `bootfabric init`, recover one with `bootfabric restore`, or name \
              another directory with --fabric",
             self.0.display()
         )
+    }
+
+    /// Describes the fabric that the same person has made with sudo, or without it, and how to use that one.
+    fn across_sudo(&self) -> Option<String> {
+        if !nix::unistd::geteuid().is_root() {
+            let is_meant = self.0.ends_with(OF_USER) && Self(OF_ROOT.into()).keys().path().is_dir();
+            return is_meant.then(|| format!("root has one in {OF_ROOT}: run this command with sudo"));
+        }
+        let user = std::env::var("SUDO_USER").ok().filter(|_| self.0 == Path::new(OF_ROOT))?;
+        // Only new versions of sudo set this variable. A static program finds no users of LDAP by their names.
+        let home = match std::env::var_os("SUDO_HOME") {
+            Some(home) => PathBuf::from(home),
+            None => nix::unistd::User::from_name(&user).ok()??.dir,
+        };
+        let other = Self(home.join(OF_USER));
+        let path = shlex::try_quote(other.0.to_str()?).ok()?;
+        other.has_keys().then(|| format!("{user} has one: add `--fabric {path}`"))
     }
 
     fn refuse_store_without_keys(&self) -> anyhow::Result<()> {

@@ -135,6 +135,7 @@ impl Blob {
             Ok((writer, File::open(&path)?))
         };
         let (writer, file) = open().map_err(|error| dir.error("open", &path, error))?;
+        dir.give_to_owner(&path);
         let have = held(&file, &index);
         let journal = Journal::replace(dir, &dir.journal(&id), &have)?;
         let phase = Phase::Partial(Arc::new(Writer::new(writer, journal)));

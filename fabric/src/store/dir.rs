@@ -2,9 +2,10 @@
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
+use nix::unistd::geteuid;
 use parking_lot::Mutex;
 use tempfile::NamedTempFile;
 use tokio::sync::watch;
@@ -41,6 +42,8 @@ pub(super) struct Dir {
     reader: bool,
     /// Whether the journals are right: see [`StoreOptions::durable`].
     pub(super) trusts_journals: bool,
+    /// The user and the group of the directory, if root writes to the store of another user.
+    other_owner: Option<(u32, u32)>,
     /// `None` for a reader, and after the store was handed over to another process.
     lock: Mutex<Option<DirLock>>,
     /// Notifies when a blob has dropped damaged chunks.
@@ -63,6 +66,7 @@ impl Dir {
             whole: options.whole,
             reader: false,
             trusts_journals: !options.durable && matches!(options.lock, LockMode::Wait(_)),
+            other_owner: other_owner(root),
             lock: Mutex::new(Some(lock)),
             damage: watch::Sender::new(()),
         };
@@ -71,7 +75,9 @@ impl Dir {
         for name in ["blobs", "partial", "indexes", "objects", "heads", "pins", "tmp"] {
             let path = dir.root.join(name);
             fs::create_dir_all(&path).map_err(|error| dir.error("create", &path, error))?;
+            dir.give_to_owner(&path);
         }
+        dir.give_to_owner(&root.join("lock"));
         if is_new {
             dir.write_whole(&Self::format_file(root), format!("{FORMAT}\n").as_bytes())?;
         }
@@ -86,6 +92,7 @@ impl Dir {
             whole: true,
             reader: true,
             trusts_journals: false,
+            other_owner: None,
             lock: Mutex::new(None),
             damage: watch::Sender::new(()),
         };
@@ -247,11 +254,24 @@ impl Dir {
     /// Renames, and flushes the directories if the store is durable.
     pub(super) fn rename(&self, from: &Path, to: &Path) -> Result<(), StoreError> {
         self.check_lock()?;
+        self.give_to_owner(from);
         let rename = || {
             fs::rename(from, to)?;
             to.parent().map_or(Ok(()), |parent| self.sync_directory(parent))
         };
         rename().map_err(|error| self.error("rename", from, error))
+    }
+
+    /// Gives what root has created to the store's owner, who could not use the store otherwise.
+    pub(super) fn give_to_owner(&self, path: &Path) {
+        let Some((user, group)) = self.other_owner else { return };
+        // A file with another hard link may be outside of the store too.
+        if fs::symlink_metadata(path).is_ok_and(|found| found.is_dir() || found.nlink() == 1)
+            && let Err(error) = lchown(path, Some(user), Some(group))
+        {
+            // Some filesystems have no owners. Elsewhere the owner's next command names the remedy.
+            tracing::debug!(path = %path.display(), %error, "cannot give a file to the store's owner");
+        }
     }
 
     /// Removes a file if it exists.
@@ -325,8 +345,28 @@ impl Dir {
             let available = self.space().map_or(0, |space| space.available);
             return StoreError::Full { dir: self.root.clone(), needed, available };
         }
-        StoreError::Io { action, path: path.into(), source }
+        StoreError::Io { action, path: path.into(), source: with_remedy(&self.root, source) }
     }
+}
+
+/// Returns the user and the group of `root`, if this process is root and the directory is another user's.
+fn other_owner(root: &Path) -> Option<(u32, u32)> {
+    let found = fs::metadata(root).ok()?;
+    (geteuid().is_root() && found.uid() != 0).then(|| (found.uid(), found.gid()))
+}
+
+/// Adds the remedy to an `error` that refuses users access to their own store in `root`.
+fn with_remedy(root: &Path, error: io::Error) -> io::Error {
+    let user = geteuid();
+    let is_own = || !user.is_root() && fs::metadata(root).is_ok_and(|found| found.uid() == user.as_raw());
+    if error.kind() != io::ErrorKind::PermissionDenied || !is_own() {
+        return error;
+    }
+    let remedy = format!("sudo chown -R {user} {}", root.display());
+    io::Error::new(
+        error.kind(),
+        format!("{error}. If a command with sudo has left files of root there, run `{remedy}`"),
+    )
 }
 
 /// Removes access for everybody but the owner; earlier versions left stores readable.

@@ -29,6 +29,7 @@ use super::super::output::confirm;
 use super::super::target::TargetArgs;
 use super::load::listed;
 use super::{LoadedConfig, SetArgs, encrypted, set};
+use crate::cli::no_node;
 
 /// Interval between polls of the machines that wait to be admitted.
 const POLL: Duration = Duration::from_millis(500);
@@ -76,7 +77,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let status = target.status(&fabric)?;
     ensure!(
         status.is_some() || !is_private,
-        "only a running node sees the new machine: start one with `bootfabric up`"
+        "only a running node sees the new machine: {}",
+        no_node::remedy(&target.node.state)
     );
     let active = LoadedConfig::of(target, &fabric, &fabric.settings()?)?;
     let name = active.listed(&args.node)?;

@@ -188,7 +188,7 @@ impl Saved {
         }
         let text = serde_json::to_vec(&self.value).map_err(std::io::Error::from);
         // Root's node may write it for the directory's owner.
-        match text.and_then(|text| whole_file::replace(path, &text, 0o644)) {
+        match text.and_then(|text| whole_file::replace_readable(path, &text)) {
             Ok(()) => self.written = self.value.clone(),
             Err(error) => tracing::warn!("cannot write {}: {error}", path.display()),
         }

@@ -43,7 +43,7 @@ impl SiteServer {
             return Ok(());
         }
         let path = store.join(SITE_SERVER);
-        whole_file::replace(&path, &serde_json::to_vec_pretty(self)?, 0o644)
+        whole_file::replace_readable(&path, &serde_json::to_vec_pretty(self)?)
             .with_context(|| format!("cannot write {}", path.display()))
     }
 

@@ -56,7 +56,7 @@ impl KnownPeers {
     pub fn write(&self, store: &Path) -> anyhow::Result<()> {
         let path = store.join(FILE);
         // Root's node may write it for the directory's owner.
-        whole_file::replace(&path, &serde_json::to_vec_pretty(self)?, 0o644)
+        whole_file::replace_readable(&path, &serde_json::to_vec_pretty(self)?)
             .with_context(|| format!("cannot write {}", path.display()))
     }
 

@@ -1,5 +1,6 @@
 //! The computer of `docs/guide/first-boot.md`: the default directories, a strict umask, and a user who sometimes forgets sudo.
 
+mod messages;
 mod ssh;
 
 use std::fs;
