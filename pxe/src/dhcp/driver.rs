@@ -190,6 +190,11 @@ pub fn start_on_cards(
 }
 
 impl DhcpHandle {
+    /// Waits until the service has ended, and has closed its sockets on other interfaces.
+    pub async fn stopped(&self) {
+        self.commands.closed().await;
+    }
+
     /// Sets the live members; this node is always included.
     ///
     /// # Errors

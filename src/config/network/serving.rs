@@ -94,7 +94,11 @@ fn locate<'a>(needs: &Needs, observed: &'a Observed) -> Option<&'a Seen> {
     if named.is_some_and(|seen| seen.master.is_none()) {
         return named;
     }
-    observed.holder_of(needs.address).or(named)
+    // The bridge may have lost the address since the node has followed it there.
+    let is_followed = |seen: &&Seen| {
+        needs.last_index == Some(seen.index) && named.is_some_and(|port| port.master == Some(seen.index))
+    };
+    observed.holder_of(needs.address).or_else(|| observed.interfaces.iter().find(is_followed)).or(named)
 }
 
 fn has_address(seen: &Seen, address: IpNet) -> bool {

@@ -7,7 +7,7 @@ use config::network::attempts::Attempts;
 use config::network::fault::{NetworkFault, Problem};
 use config::network::links::Step;
 use config::network::observed::Seen;
-use config::network::serving::{Needs, Path, compare, conflict};
+use config::network::serving::{Comparison, Needs, Path, compare, conflict};
 use ipnet::IpNet;
 
 use crate::network::netlink::{self, LinkIndex, NetlinkError, Routed};
@@ -36,7 +36,8 @@ pub fn check(
     now: Duration,
 ) -> Result<Checked, NetlinkError> {
     let mut observed = observe()?;
-    let mut steps = compare(needs, &observed, &[]).steps;
+    let Comparison { interface, mut steps, .. } = compare(needs, &observed, &[]);
+    let needs = &Needs { last_index: interface.map(|seen| seen.index), ..needs.clone() };
     steps.retain(|step| attempts.attempt(step, now, || run(step).map_err(|error| error.to_string())).is_ok());
     if !steps.is_empty() {
         observed = observe()?;

@@ -80,6 +80,10 @@ impl BootServices {
     ) -> anyhow::Result<()> {
         if self.started.is_some() {
             self.inherited = self.stop_dhcp().await;
+            // They may also listen on the new interface, if that had an address of the subnet before.
+            if let Some(dhcp) = self.services.get().dhcp {
+                dhcp.handle.stopped().await;
+            }
             if let Some(tftp) = self.stop_tftp() {
                 tftp.stopped().await;
             }

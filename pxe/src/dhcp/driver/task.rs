@@ -44,6 +44,7 @@ pub(super) struct Task {
     endpoints: Endpoints,
     /// `None` if the node never gives addresses.
     port: Option<PortWatch>,
+    /// Comes after the sockets, so that they are closed when `DhcpHandle::stopped` returns.
     commands: mpsc::Receiver<Command>,
     outputs: Outputs,
     start: Instant,

@@ -74,7 +74,10 @@ fn the_node_follows_its_nic_and_its_address_but_takes_no_other_interface() {
     assert_eq!(result(true, &[other, interface(1, "usb0", &[])]).0, "usb0");
 
     let port = Seen { master: Some(3), ..interface(1, "eth1", &[]) };
-    assert_eq!(result(false, &[port, interface(3, "br0", &[OWN])]), ("br0".into(), vec![], None));
+    assert_eq!(result(false, &[port.clone(), interface(3, "br0", &[OWN])]), ("br0".into(), vec![], None));
+    let flushed = kernel(&[port, interface(3, "br0", &[])]);
+    let followed = Needs { last_index: Some(3), ..needs(true) };
+    assert_eq!(compare(&followed, &flushed, &[]).steps, [Step::AddAddress("br0".into(), net(OWN))]);
 
     // A VLAN has the MAC address of the NIC below it, which leads to another network.
     let vlan = Needs { interface: "eth1.20".into(), nic: None, ..needs(true) };
