@@ -37,6 +37,7 @@ pub(crate) mod released;
 pub(crate) mod rollout;
 pub(crate) mod root_cache;
 pub(crate) mod seed_and_fetch;
+pub(crate) mod serving;
 pub(crate) mod slurm;
 pub(crate) mod storm;
 pub(crate) mod team;

@@ -19,6 +19,17 @@ fn a_node_whose_port_80_is_taken_answers_no_machine() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_node_whose_replies_go_into_a_vpn_steps_back() -> anyhow::Result<()> {
+    let Some(mut site) = Site::running("vpn", &Options::default(), 2)? else { return Ok(()) };
+    site.make_sick("m1", Sickness::Vpn)?;
+    wait_for_faults(&site, "m1", &["network"])?;
+    wait_until_it_steps_back(&site, "m1")?;
+    site.visit(0, VISITORS)?;
+    site.heal("m1")?;
+    wait_for_recovery(&mut site, "m1")
+}
+
+#[test]
 #[ignore = "soak: waits a minute for a node's tests of its speed"]
 fn a_slow_node_is_named_and_is_no_first_source() -> anyhow::Result<()> {
     // The slow node needs 16 s for this kernel, which is time enough to find its fault.

@@ -65,6 +65,7 @@ pub(super) const ACTIONS: &[Action] = &[
     row("damage", 2, sicknesses::damage),
     row("slow", 1, |world| sicknesses::strike(world, Sickness::Slow)),
     row("firewall", 2, |world| sicknesses::with_operator(world, Sickness::Firewall)),
+    row("vpn", 1, |world| sicknesses::strike(world, Sickness::Vpn)),
     row("port-taken", 2, |world| sicknesses::with_operator(world, Sickness::PortTaken)),
     row("same-mac", 1, sicknesses::same_mac),
     row("same-key", 1, |world| sicknesses::strike(world, Sickness::SameKey)),

@@ -14,7 +14,7 @@ const AGENTS: u64 = 48;
 /// One seed in this many has a private fabric.
 const PRIVATE_SEEDS: u64 = 3;
 /// The rows that need a DHCPv4 server of somebody else. A storm without IPv4 has none, and so no guest rack either.
-const NEED_IPV4: [&str; 2] = ["wrong-cable", "leases"];
+const NEED_IPV4: [&str; 3] = ["wrong-cable", "vpn", "leases"];
 
 pub(super) struct Plan {
     pub(super) seed: u64,

@@ -17,7 +17,12 @@ pub(super) fn strike(world: &mut World, sickness: Sickness) -> anyhow::Result<bo
     }
     // The clone of a machine with a fixed address would get no address in another rack.
     let fixed = world.workers_that(|machine| world.site.home.has_fixed_address(&machine.name));
-    let fits = |machine: &Machine| sickness != Sickness::SameMac || !fixed.contains(&machine.name);
+    // The VPN takes a part of the first rack's pool.
+    let fits = |machine: &Machine| match sickness {
+        Sickness::SameMac => !fixed.contains(&machine.name),
+        Sickness::Vpn => machine.rack == 0,
+        _ => true,
+    };
     let Some(name) = victim(world, |machine| machine.is_healthy() && fits(machine)) else { return Ok(false) };
     world.note(format!("{name} becomes sick: {sickness:?}"));
     world.site.make_sick(&name, sickness)?;

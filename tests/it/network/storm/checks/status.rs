@@ -27,8 +27,10 @@ pub(super) fn check(world: &mut World) -> anyhow::Result<()> {
 
 /// Whether a machine would spoil boots that others can serve. It learns of its fault later than `status` names that.
 fn must_step_back(site: &Site, machine: &Machine) -> bool {
-    let spoils =
-        matches!(machine.sickness, Some(Sickness::Firewall | Sickness::PortTaken | Sickness::Revoked));
+    let spoils = matches!(
+        machine.sickness,
+        Some(Sickness::Firewall | Sickness::Vpn | Sickness::PortTaken | Sickness::Revoked)
+    );
     let healthy = site.names(|other| other.rack == machine.rack && other.is_healthy());
     spoils && machine.is_running() && !healthy.is_empty()
 }
@@ -125,7 +127,7 @@ fn can_be_known(site: &Site, machine: &Machine, sickness: Sickness) -> anyhow::R
         Sickness::SameMac | Sickness::SameKey => {
             machine.twin.as_ref().is_some_and(|twin| site.machines[twin].agent().is_ok())
         }
-        Sickness::Firewall | Sickness::PortTaken | Sickness::Revoked => true,
+        Sickness::Firewall | Sickness::Vpn | Sickness::PortTaken | Sickness::Revoked => true,
     })
 }
 

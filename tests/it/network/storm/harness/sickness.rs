@@ -25,6 +25,9 @@ const FIREWALL: &str = "add table inet sick; add chain inet sick in { type filte
 /// What a `hostPort` of Kubernetes does.
 const REDIRECT: &str = "add table inet sick; add chain inet sick in { type nat hook prerouting priority -100; }; \
     add rule inet sick in tcp dport { 80, 7780 } redirect to :8081";
+/// Takes a part of the first rack's pool into a tunnel, as a VPN does.
+const VPN: &str =
+    "ip link add vpn0 up type veth peer far; ip link set far up; ip route add 10.77.0.224/27 dev vpn0";
 /// The end of the name of a clone.
 pub(super) const CLONE: &str = "-clone";
 
@@ -36,6 +39,8 @@ pub(crate) enum Sickness {
     Damaged(u64),
     Slow,
     Firewall,
+    /// A route takes its replies to some machines elsewhere.
+    Vpn,
     /// Another web server gets the requests for its HTTP port.
     PortTaken,
     /// A clone with its hardware address boots in the next rack.
@@ -54,6 +59,8 @@ impl Sickness {
             Self::Damaged(_) => &["damaged", "repaired"],
             Self::Slow => &["slow"],
             Self::Firewall => &["blocked"],
+            // Neighbours in that part of the pool cannot reach it.
+            Self::Vpn => &["network", "blocked"],
             Self::PortTaken => &["port-taken"],
             Self::SameMac => &["same-mac"],
             Self::SameKey => &["same-key"],
@@ -74,6 +81,7 @@ impl Site {
             Sickness::Damaged(offset) => self.damage(name, offset)?,
             Sickness::Slow => machine.host()?.port().shape(LinkShape::rate(SLOW_RATE))?,
             Sickness::Firewall => run(machine.host()?.command("nft").arg(FIREWALL))?,
+            Sickness::Vpn => run(machine.host()?.command("sh").args(["-ec", VPN]))?,
             Sickness::PortTaken => {
                 let empty = self.lab.directory().join("empty");
                 fs::create_dir_all(&empty)?;
@@ -111,6 +119,7 @@ impl Site {
                     server.kill()?;
                 }
             }
+            Some(Sickness::Vpn) => _ = machine.host()?.namespace().ip(&["link", "delete", "vpn0"])?,
             Some(Sickness::SameMac | Sickness::SameKey) => self.remove_clone(name),
             Some(Sickness::Revoked) => _ = self.home.admit(name)?,
         }

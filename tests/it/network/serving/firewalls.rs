@@ -1,0 +1,42 @@
+//! The real ufw and firewalld block the node, and judge the command that it prints.
+
+use anyhow::{Context, ensure};
+
+use crate::network::serving::{BUS, Laptop, boot, install};
+use crate::support::dhcp_lab::PATIENCE;
+
+/// Starts the node behind a firewall, and runs the command that the node prints.
+fn follow_the_remedy(laptop: &Laptop, program: &str) -> anyhow::Result<()> {
+    let node = laptop.up("")?;
+    let remedy =
+        laptop.wait_until_explained("firewall blocks 67/udp, 69/udp, 4011/udp, 80/tcp, 7744/tcp on eth0")?;
+    ensure!(boot(&laptop.client).is_err(), "the firewall blocks nothing");
+    let command = remedy.split('`').nth(1).context("there is no command")?;
+    ensure!(command.starts_with(&format!("sudo {program} ")), "{remedy}");
+    node.wait_for_log(command, PATIENCE)?;
+    ensure!(!node.log_tail().contains("Power them on"), "{}", node.describe());
+
+    laptop.run(&format!("PATH=/usr/sbin:/usr/bin; {command}"))?;
+    node.wait_for_log("Power them on", PATIENCE)?;
+    laptop.wait_until_it_serves().map(drop)
+}
+
+#[test]
+fn the_command_that_up_prints_opens_ufw() -> anyhow::Result<()> {
+    let Some(laptop) = Laptop::new("own-ufw")? else { return Ok(()) };
+    let set_up = "cp /usr/share/ufw/iptables/*.rules /etc/ufw; printf 'ENABLED=no\\nLOGLEVEL=off\\n' >/etc/ufw/ufw.conf
+        printf 'IPT_SYSCTL=\\nIPT_MODULES=\\n' >>/etc/default/ufw; /usr/sbin/ufw --force enable";
+    laptop.run(&format!("{}\n{set_up}", install("ufw")))?;
+    follow_the_remedy(&laptop, "ufw")
+}
+
+#[test]
+fn the_command_that_up_prints_opens_firewalld() -> anyhow::Result<()> {
+    let Some(laptop) = Laptop::new("own-firewalld")? else { return Ok(()) };
+    laptop.run(&format!("{}\n{BUS}", install("firewalld")))?;
+    let daemon = "exec /usr/bin/python3 /usr/sbin/firewalld --nofork --nopid --log-target console";
+    let firewalld = laptop.host.spawn("firewalld", &mut laptop.shell(daemon))?;
+    netlab::wait_until("firewalld runs", PATIENCE, || laptop.run("/usr/bin/firewall-cmd --state").ok())
+        .with_context(|| firewalld.describe())?;
+    follow_the_remedy(&laptop, "firewall-cmd")
+}
