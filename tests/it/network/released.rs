@@ -46,6 +46,12 @@ pub(crate) fn optimised_last_release() -> anyhow::Result<PathBuf> {
     released_program("bootfabric")
 }
 
+/// Builds an earlier release without optimisation, unless the cache has it, and returns its program.
+pub(crate) fn build_release(commit: &str) -> anyhow::Result<PathBuf> {
+    let built = crate::support::parts::run(Command::new(data("build.sh")).args(["--unoptimised", commit]));
+    Ok(String::from_utf8(built.stdout)?.trim_end().into())
+}
+
 /// Returns `BOOTFABRIC_RELEASED`, or else a file that `tests/released/build.sh` keeps for the last release.
 fn released_program(file: &str) -> anyhow::Result<PathBuf> {
     let commit = releases().pop().context("there is no release")?;

@@ -3,15 +3,13 @@
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, ensure};
 
 use super::beside::{Mixed, upgrade_and_use_later_fields};
 use super::operator::{ORIGIN, each, get, release_for};
-use super::{NEW, data};
+use super::{NEW, build_release};
 use crate::support::dhcp_lab::{CLIENTS, Node, PATIENCE};
-use crate::support::parts::run;
 
 /// Builds the oldest release whose nodes can still join, unless the cache has it, and returns its program.
 fn oldest_release() -> anyhow::Result<PathBuf> {
@@ -19,9 +17,7 @@ fn oldest_release() -> anyhow::Result<PathBuf> {
     let (before, _) = page.split_once(" and later can still join").context("the promise is gone")?;
     let release = before.rsplit(' ').next().unwrap();
     let (_, row) = page.split_once(&format!("\n| {release} | `")).context("the release has no commit")?;
-    let commit = row.split('`').next().unwrap();
-    let built = run(Command::new(data("build.sh")).args(["--unoptimised", commit]));
-    Ok(String::from_utf8(built.stdout)?.trim_end().into())
+    build_release(row.split('`').next().unwrap())
 }
 
 /// Waits until a machine has its root, and returns the addresses of the nodes that have sent it.

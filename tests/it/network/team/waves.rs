@@ -11,10 +11,12 @@ use serde_json::{Value, json};
 
 use super::{START, Team, build, colleague, refused};
 use crate::network::released::operator::{Operator, each};
-use crate::network::released::{NEW, last_release};
+use crate::network::released::{NEW, build_release, last_release};
 use crate::support::dhcp_lab::PATIENCE;
 
 const WAVES: &str = "config set cluster.toml --yes --health true";
+/// The last release that knows no waves.
+const WITHOUT_WAVES: &str = "bf47f69";
 
 /// Writes the operator's files, with a group of this name on all machines.
 fn write(team: &Team, operator: &Operator, group: &str) -> anyhow::Result<()> {
@@ -40,20 +42,31 @@ fn are_all_healthy(rollouts: &Value) -> bool {
 }
 
 #[test]
-fn a_colleague_finishes_waves_and_the_last_release_follows_at_the_end() -> anyhow::Result<()> {
-    let old = last_release()?;
-    let Some(team) = Team::new("waves-old", &[&old, Path::new(NEW), Path::new(NEW)])? else { return Ok(()) };
+fn a_colleague_finishes_waves_in_which_the_last_release_takes_its_turn() -> anyhow::Result<()> {
+    finish_waves_beside(&last_release()?, true)
+}
+
+#[test]
+#[ignore = "soak: builds a release of its own"]
+fn a_colleague_finishes_waves_and_a_release_without_them_follows_at_the_end() -> anyhow::Result<()> {
+    finish_waves_beside(&build_release(WITHOUT_WAVES)?, false)
+}
+
+/// Sends waves to three machines, of which the first runs the program `old`.
+fn finish_waves_beside(old: &Path, takes_turn: bool) -> anyhow::Result<()> {
+    let Some(team) = Team::new("waves-old", &[old, Path::new(NEW), Path::new(NEW)])? else { return Ok(()) };
     let ann = &team.ann;
     let bob = colleague(ann, "bob")?;
     write(&team, ann, "first")?;
     let go = ann.path("go");
     let said = ann.done(&format!("{WAVES} --no-wait --drain 'test -e {} || exit 75'", go.display()))?;
-    ensure!(said.contains("the nodes of m1 are too old") && said.contains("waves on m[2-3]"), "{said}");
+    ensure!(said.contains("the nodes of m1 are too old") != takes_turn, "{said}");
+    ensure!(said.contains(if takes_turn { "waves on m[1-3]" } else { "waves on m[2-3]" }), "{said}");
     ann.wait("rollout log", |all| each(&all[0]["machines"]).all(|it| it["round"].as_u64() > Some(0)))?;
     team.origin.process.kill()?;
     fs::write(go, "")?;
     team.wait_on(&team.machines[2], "rollout log", are_all_healthy)?;
-    wait_for_groups(&team, &["", "first", "first"])?;
+    wait_for_groups(&team, &[if takes_turn { "first" } else { "" }, "first", "first"])?;
 
     let _node = team.join(&bob)?;
     bob.wait("rollout log", are_all_healthy)?;

@@ -35,7 +35,6 @@ pub(super) fn send(world: &mut World) -> anyhow::Result<bool> {
     world.site.home.listed = right;
     let has_begun = wait_for_canary(world, is_harmful).is_ok();
     ensure!(has_begun || healthy.len() < world.workers_that(Machine::is_on).len(), "no canary ends its turn");
-    ensure!(configured(&world.site.machines[&old])? == active, "{old} has taken a turn");
 
     match world.dice.below(3) {
         0 if !is_harmful => {
