@@ -13,6 +13,7 @@ mod distributions;
 mod drivers;
 mod examples;
 mod factory;
+mod first_boot;
 mod foreign;
 mod guide;
 mod hardware;

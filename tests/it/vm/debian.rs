@@ -11,6 +11,20 @@ use anyhow::{Context, ensure};
 /// Deadline for a command over ssh; filling the memory of an emulated machine takes minutes.
 const SSH_DEADLINE: Duration = Duration::from_secs(400);
 
+/// Options of ssh for a machine that needs no password.
+pub(super) const SSH_OPTIONS: [&str; 8] = [
+    "StrictHostKeyChecking=no",
+    "UserKnownHostsFile=/dev/null",
+    "PreferredAuthentications=none",
+    "LogLevel=ERROR",
+    // One attempt a second until `timeout`: the ssh server starts long after the agent.
+    "ConnectionAttempts=1000",
+    "ConnectTimeout=60",
+    // A machine that reboots does not close its connections.
+    "ServerAliveInterval=5",
+    "ServerAliveCountMax=6",
+];
+
 /// A lab whose origin has an image of Debian with an ssh server.
 pub(crate) struct Debian {
     pub(crate) cluster: Cluster,
@@ -57,18 +71,7 @@ impl Debian {
     pub(crate) fn ssh_command(&self, machine: &MachineNode) -> anyhow::Result<Command> {
         let mut ssh = self.origin.host.command("timeout");
         ssh.arg(SSH_DEADLINE.as_secs().to_string()).args(["ssh", "-F", "none", "-o", "BatchMode=no"]);
-        for option in [
-            "StrictHostKeyChecking=no",
-            "UserKnownHostsFile=/dev/null",
-            "PreferredAuthentications=none",
-            "LogLevel=ERROR",
-            // One attempt a second until `timeout`: the ssh server starts long after the agent.
-            "ConnectionAttempts=1000",
-            "ConnectTimeout=60",
-            // A machine that reboots does not close its connections.
-            "ServerAliveInterval=5",
-            "ServerAliveCountMax=6",
-        ] {
+        for option in SSH_OPTIONS {
             ssh.args(["-o", option]);
         }
         ssh.arg(format!("root@{}", machine.started()?.address));
