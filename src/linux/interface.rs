@@ -17,8 +17,9 @@ pub const SLOWEST_PORT: Duration = Duration::from_secs(45);
 /// Whether `interface` is up and has a link.
 pub fn has_link(interface: &str) -> bool {
     let mut entries = getifaddrs().into_iter().flatten();
-    entries
-        .any(|entry| entry.interface_name == interface && entry.flags.contains(InterfaceFlags::IFF_RUNNING))
+    // The kernel may clear `IFF_RUNNING` up to a second late, also for an interface that was just set up.
+    let has_link = InterfaceFlags::IFF_RUNNING | InterfaceFlags::IFF_LOWER_UP;
+    entries.any(|entry| entry.interface_name == interface && entry.flags.contains(has_link))
 }
 
 /// Parses `ADDRESS/PREFIX`. Unlike the parser of [`Ipv4Net`], it rejects octets with leading zeros, which other
