@@ -1,11 +1,12 @@
-//! Tests this computer's own IPv4 firewall with packets that never leave it.
+//! Tests this computer's own IPv4 firewall with packets that the kernel loops back.
 //!
 //! A packet to the computer's own address arrives on `lo`, which every firewall accepts. But Linux loops a multicast
 //! packet back on the interface that sends it, and does not transmit one whose TTL is 0 (`ip_mc_output`). A raw socket
 //! may give such a packet any addresses (raw(7)). So the firewall judges it as a machine's packet, whichever program
 //! has set the rules, and the same socket receives it only if it has passed.
 //!
-//! TCP discards a looped segment. A UDP probe is empty, and the boot services ignore that.
+//! TCP discards a looped segment. A UDP probe is empty, and the boot services ignore that. A probe reaches the link
+//! only if a rule reroutes outgoing packets, as one that sets a mark does. No router forwards it.
 
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, SocketAddrV4};

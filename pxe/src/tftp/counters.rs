@@ -1,5 +1,7 @@
 //! Counters of the TFTP service.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use parking_lot::Mutex;
 
 use super::report::Report;
@@ -7,7 +9,7 @@ use crate::service_event::Outcome;
 
 /// The live counters.
 #[derive(Debug, Default)]
-pub struct TftpCounters(pub(super) Mutex<TftpStats>);
+pub struct TftpCounters(pub(super) Mutex<TftpStats>, AtomicU64);
 
 /// The counters at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -49,7 +51,17 @@ impl TftpCounters {
         stats.bytes += report.bytes;
     }
 
-    /// Reads all counters.
+    pub(super) fn pinged(&self) {
+        self.1.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns how many [pings](crate::ping) of neighbours have arrived.
+    #[must_use]
+    pub fn pings(&self) -> u64 {
+        self.1.load(Ordering::Relaxed)
+    }
+
+    /// Reads the counters of requests and transfers.
     #[must_use]
     pub fn snapshot(&self) -> TftpStats {
         *self.0.lock()

@@ -181,6 +181,7 @@ impl Service {
             return;
         }
         if datagram == crate::ping::PING {
+            self.counters.pinged();
             // The neighbour asks again.
             let _ = self.listener.try_send_to(crate::ping::PONG, arrival.client);
             return;

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// Longest name of an interface in bytes (netdevice(7)).
 const MAX_NAME: usize = 15;
+/// Longest name of a chain of nftables, with its family and its table, that a text shows.
+const MAX_CHAIN: usize = 40;
 /// Most ports of a protocol that a text names. A node has fewer.
 const MAX_PORTS: usize = 8;
 
@@ -79,7 +81,7 @@ pub struct Blocked {
 }
 
 /// What sets the rules of a firewall. Only the remedy depends on it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Manager {
     /// An unknown program, or a person.
     Unknown,
@@ -89,6 +91,18 @@ pub enum Manager {
     Firewalld,
     /// The image and the configuration of a booted machine.
     Configuration,
+    /// iptables.
+    Iptables,
+    /// nftables, with the family, the table and the name of the chain that drops the packets.
+    Nftables(String),
+}
+
+impl Manager {
+    /// Returns [`Self::Nftables`], unless a command cannot show these names as they are.
+    pub fn nftables(family: &str, table: &str, name: &str) -> Self {
+        let chain = format!("{family} {table} {name}");
+        if is_plain_chain(&chain) { Self::Nftables(chain) } else { Self::Unknown }
+    }
 }
 
 impl NetworkFault {
@@ -124,7 +138,8 @@ impl NetworkFault {
 
     /// Says what to do on that computer, as sentences.
     pub fn remedy(&self) -> String {
-        const OTHER_SUBNET: &str = "a fabric in another subnet (`bootfabric init --subnet`)";
+        const OTHER_SUBNET: &str =
+            "the fabric to another subnet with `bootfabric config set --subnet` (docs/guide/addresses.md)";
         let name = plain(&self.interface);
         match &self.problem {
             Problem::Gone => "Plug the adapter in again, or load its driver.".to_owned(),
@@ -137,7 +152,7 @@ impl NetworkFault {
             Problem::Port { master } => {
                 let master = plain(master);
                 format!(
-                    "Move the node's address to {master}, or run `sudo bootfabric up --interface {master}`."
+                    "Start `up` again with `--interface {master}`. A running node also follows its address to {master}."
                 )
             }
             Problem::NoAddress(address) => {
@@ -149,7 +164,8 @@ impl NetworkFault {
                 "Make the network manager leave {name} alone, as with `sudo nmcli device set {name} managed no`."
             ),
             Problem::Overlap { other, .. } => format!(
-                "Use {OTHER_SUBNET}. If you need no host of that range on {}, give {name} an address yourself.",
+                "Move {OTHER_SUBNET}. If no host on {} is in the fabric's subnet, you can also give {name} an address in \
+                 that subnet yourself, with `ip address add`.",
                 plain(other)
             ),
             Problem::NoRoute { to } => format!(
@@ -157,11 +173,11 @@ impl NetworkFault {
             ),
             Problem::Route { to, other } => format!(
                 "Take the subnet out of the VPN or the routes of {}: see `ip route get {to}` and `ip rule`. \
-                 Or use {OTHER_SUBNET}.",
+                 Or move {OTHER_SUBNET}.",
                 plain(other)
             ),
             Problem::SameSubnet { other } => {
-                format!("Remove the address of {} in that subnet, or use {OTHER_SUBNET}.", plain(other))
+                format!("Remove the address of {} in that subnet, or move {OTHER_SUBNET}.", plain(other))
             }
             Problem::Firewall(blocked) => blocked.remedy(name),
         }
@@ -194,14 +210,17 @@ impl Blocked {
         parts.join(", ")
     }
 
+    /// Returns a `command` for each protocol, which gets its name and its closed ports with commas between them.
+    fn commands(&self, command: impl Fn(&str, &str) -> String) -> Vec<String> {
+        self.ports().iter().map(|(protocol, ports)| command(protocol, &ports.join(","))).collect()
+    }
+
     fn remedy(&self, interface: &str) -> String {
-        match self.manager {
+        match &self.manager {
             Manager::Ufw => {
-                let mut commands = Vec::new();
-                for (protocol, ports) in self.ports() {
-                    let ports = ports.join(",");
-                    commands.push(format!("sudo ufw allow in on {interface} proto {protocol} to any port {ports}"));
-                }
+                let mut commands = self.commands(|protocol, ports| {
+                    format!("sudo ufw allow in on {interface} proto {protocol} to any port {ports}")
+                });
                 if self.replies {
                     commands.push(format!("sudo ufw allow out on {interface}"));
                 }
@@ -219,7 +238,19 @@ impl Blocked {
                 "Set `agent.open-ports = true` in [all] of the configuration, and run `bootfabric config set`."
                     .to_owned()
             }
-            Manager::Unknown | Manager::Firewalld | Manager::Configuration => {
+            Manager::Iptables if !self.replies => {
+                let commands = self.commands(|protocol, ports| {
+                    format!("sudo iptables -I INPUT -i {interface} -p {protocol} -m multiport --dports {ports} -j ACCEPT")
+                });
+                format!("Run `{}`, and add that to your saved rules.", commands.join(" && "))
+            }
+            Manager::Nftables(chain) if !self.replies && is_plain_chain(chain) => {
+                let commands = self.commands(|protocol, ports| {
+                    format!("sudo nft 'insert rule {chain} iifname \"{interface}\" {protocol} dport {{ {ports} }} accept'")
+                });
+                format!("Run `{}`, and add that to your saved rules.", commands.join(" && "))
+            }
+            _ => {
                 "Accept these packets in its rules, which `sudo nft list ruleset` or `sudo iptables-save` shows."
                     .to_owned()
             }
@@ -229,10 +260,16 @@ impl Blocked {
 
 /// Returns the name of an interface, unless a shell or a terminal would interpret it. It may come from another node.
 fn plain(name: &str) -> &str {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    let is_safe =
-        (1..=MAX_NAME).contains(&name.len()) && name.bytes().all(is_plain) && !name.starts_with('-');
-    if is_safe { name } else { "INTERFACE" }
+    if name.len() <= MAX_NAME && is_plain(name) { name } else { "INTERFACE" }
+}
+
+fn is_plain_chain(chain: &str) -> bool {
+    chain.len() <= MAX_CHAIN && chain.split(' ').count() == 3 && chain.split(' ').all(is_plain)
+}
+
+fn is_plain(word: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    !word.is_empty() && !word.starts_with('-') && word.bytes().all(is_allowed)
 }
 
 #[cfg(test)]

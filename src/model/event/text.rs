@@ -58,7 +58,10 @@ impl Report {
             }
             (Event::NodeStarted { address, dhcp, .. }, Some(would_ask)) if dhcp.contains(GIVES_ADDRESSES) => {
                 *would_ask = true;
-                Some(("node".to_owned(), format!("runs at {address}, and waits for the end of that fault")))
+                Some((
+                    "node".to_owned(),
+                    format!("runs at {address}, and boots machines as soon as you have fixed that"),
+                ))
             }
             (Event::BootScope { strangers: false, listed: 1.. }, Some(would_ask)) => {
                 *would_ask = true;

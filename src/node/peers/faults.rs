@@ -97,7 +97,7 @@ impl Reports {
 
 #[cfg(test)]
 mod tests {
-    use config::network::fault::{NetworkFault, Problem};
+    use config::network::fault::{Blocked, Manager, NetworkFault, Problem};
 
     use super::*;
 
@@ -122,7 +122,13 @@ mod tests {
         let mut report = report.shortened();
         assert!(!report.revoked.is_empty());
         let name = "n".repeat(15);
-        let problem = Problem::Overlap { other: name.clone(), network: "fd09::/64".parse().unwrap() };
+        let manager = Manager::Nftables("c".repeat(40));
+        let problem = Problem::Firewall(Blocked {
+            tcp: vec![u16::MAX; 3],
+            udp: vec![67, 69, 4011],
+            replies: true,
+            manager,
+        });
         report.faults.push(Fault::Network(NetworkFault { interface: name, problem }));
         let report = report.shortened();
         let bytes = report.encode().unwrap();

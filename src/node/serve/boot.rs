@@ -149,6 +149,9 @@ impl BootServices {
             (DhcpMode::Auto | DhcpMode::Full, Some(Authority::Site)) => {
                 "gives boot files only, because the configuration leaves addresses to the site's DHCP server"
             }
+            (DhcpMode::Auto, None) if !has_yielded && !self.options.added_addresses().is_empty() => {
+                "gives boot files only, because the fabric has no pool in this subnet"
+            }
             // Without IPv4 a node yields to no other server.
             (DhcpMode::Auto, _)
                 if authority == Some(Authority::Fabric) || !self.options.families.has_ipv4() =>

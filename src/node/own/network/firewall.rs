@@ -1,20 +1,23 @@
 //! Finds out which of the node's ports this computer's own firewall blocks.
 
+mod manager;
+
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
-use std::path::Path;
+use std::ops::RangeFrom;
 
 use config::network::fault::{Blocked, Manager};
 use model::ports::{Ports, TFTP};
 use pxe::bind::Transport;
 use pxe::firewall::{self, Fate, Probe};
+use pxe::tftp::TftpCounters;
 
 /// The ports of DHCP (RFC 2131), and that of PXE's boot server.
 const DHCP_SERVER: u16 = 67;
 const DHCP_CLIENT: u16 = 68;
 const BOOT_SERVER: u16 = 4011;
-/// Stands for the port of a client or of a TFTP transfer. Linux gives it to no connection.
-const ANY_PORT: u16 = 65_001;
+/// Stand for the port of a client or of a TFTP transfer. By default Linux gives them to no connection.
+const ANY_PORTS: RangeFrom<u16> = 61_000..;
 /// Stands for a client without an address, because a probe cannot come from 0.0.0.0.
 const NO_ADDRESS: Ipv4Addr = Ipv4Addr::new(0, 0, 0, 1);
 
@@ -32,16 +35,63 @@ pub(super) struct Traffic {
     pub(super) is_machine: bool,
 }
 
+/// Tests the firewall, and believes real traffic more than its probes.
+///
+/// Some rules drop only a probe: those about broadcasts or MAC addresses, and one that wants DHCP from 0.0.0.0.
+#[derive(Default)]
+pub(super) struct Firewall {
+    /// What the probes have found last, and the count of [`arrivals`] when they first did.
+    finding: Option<(Blocked, u64)>,
+}
+
+impl Firewall {
+    /// Returns what the firewall blocks; `None` if machines can boot.
+    pub(super) async fn test(
+        &mut self,
+        traffic: Traffic,
+        tftp: Option<&TftpCounters>,
+    ) -> io::Result<Option<Blocked>> {
+        let is_machine = traffic.is_machine;
+        let probed =
+            compact::spawn_blocking(move || traffic.find_blocked()).await.map_err(io::Error::other)?;
+        let Some(blocked) = probed? else {
+            self.finding = None;
+            return Ok(None);
+        };
+        let arrived = tftp.map_or(0, |counters| arrivals(&blocked, counters));
+        match &self.finding {
+            Some((known, at_first)) if *known == blocked && arrived > *at_first => return Ok(None),
+            _ => self.finding = Some((blocked.clone(), arrived)),
+        }
+        let manager = if is_machine { Manager::Configuration } else { manager::find().await };
+        Ok(Some(Blocked { manager, ..blocked }))
+    }
+}
+
+/// Counts the packets of other hosts that could not have come if those ports were `blocked`.
+fn arrivals(blocked: &Blocked, tftp: &TftpCounters) -> u64 {
+    let requests = tftp.snapshot().requests;
+    if blocked.udp.contains(&TFTP) {
+        requests + tftp.pings()
+    } else if blocked.udp.contains(&DHCP_SERVER) {
+        requests
+    } else {
+        0
+    }
+}
+
 impl Traffic {
     /// Returns what the firewall blocks; `None` if machines can boot. Blocks for a moment if it does.
-    pub(super) fn find_blocked(&self) -> io::Result<Option<Blocked>> {
+    fn find_blocked(&self) -> io::Result<Option<Blocked>> {
         let first = self.test()?;
         // An overloaded kernel drops packets too.
         if first.is_some() { self.test() } else { Ok(first) }
     }
 
     fn test(&self) -> io::Result<Option<Blocked>> {
-        let requests = self.requests();
+        // Connection tracking would treat a repeated probe as the rules did the first time.
+        let any_port = fastrand::u16(ANY_PORTS);
+        let requests = self.requests(any_port);
         let fates = firewall::test(&self.interface, &requests)?;
         let closed = |transport: Transport| {
             let mut ports = Vec::new();
@@ -54,16 +104,17 @@ impl Traffic {
         };
         let tcp = closed(Transport::Tcp);
         let udp = closed(Transport::Udp);
-        let replies = firewall::test(&self.interface, &self.replies())?.contains(&Fate::DroppedOutgoing);
+        let replies =
+            firewall::test(&self.interface, &self.replies(any_port))?.contains(&Fate::DroppedOutgoing);
         // Chunks take the swarm's own streams if their port is closed.
         let stops_boots = replies
             || tcp.iter().any(|port| Some(*port) != self.ports.bulk)
             || udp.iter().any(|port| *port != BOOT_SERVER || self.needs_boot_server);
-        Ok(stops_boots.then(|| Blocked { tcp, udp, replies, manager: self.manager() }))
+        Ok(stops_boots.then(|| Blocked { tcp, udp, replies, manager: Manager::Unknown }))
     }
 
     /// Returns a machine's first packet to each port of the node.
-    fn requests(&self) -> Vec<Probe> {
+    fn requests(&self, any_port: u16) -> Vec<Probe> {
         let request = |transport, from_port, port| Probe {
             transport,
             from: SocketAddrV4::new(self.machine, from_port),
@@ -76,18 +127,18 @@ impl Traffic {
         };
         let mut probes = vec![
             discover,
-            request(Transport::Udp, ANY_PORT, TFTP),
+            request(Transport::Udp, any_port, TFTP),
             request(Transport::Udp, DHCP_CLIENT, BOOT_SERVER),
         ];
         let Ports { http, swarm, bulk } = self.ports;
         probes.extend(
-            [http, swarm].into_iter().chain(bulk).map(|port| request(Transport::Tcp, ANY_PORT, port)),
+            [http, swarm].into_iter().chain(bulk).map(|port| request(Transport::Tcp, any_port, port)),
         );
         probes
     }
 
     /// Returns the node's replies that a stateful firewall takes for new connections: an offer, and a block of TFTP.
-    fn replies(&self) -> [Probe; 2] {
+    fn replies(&self, any_port: u16) -> [Probe; 2] {
         let reply = |from_port, to| Probe {
             transport: Transport::Udp,
             from: SocketAddrV4::new(self.node, from_port),
@@ -95,20 +146,7 @@ impl Traffic {
         };
         [
             reply(DHCP_SERVER, SocketAddrV4::new(Ipv4Addr::BROADCAST, DHCP_CLIENT)),
-            reply(ANY_PORT, SocketAddrV4::new(self.machine, ANY_PORT)),
+            reply(any_port, SocketAddrV4::new(self.machine, any_port)),
         ]
-    }
-
-    fn manager(&self) -> Manager {
-        let ufw = std::fs::read_to_string("/etc/ufw/ufw.conf").unwrap_or_default();
-        if self.is_machine {
-            Manager::Configuration
-        } else if ufw.lines().any(|line| line.trim() == "ENABLED=yes") {
-            Manager::Ufw
-        } else if Path::new("/run/firewalld").exists() {
-            Manager::Firewalld
-        } else {
-            Manager::Unknown
-        }
     }
 }

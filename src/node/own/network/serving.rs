@@ -27,7 +27,7 @@ use pxe::link_changes::LinkChanges;
 use tokio::time::{Instant, sleep_until};
 
 use crate::own::network::Network;
-use crate::own::network::firewall::Traffic;
+use crate::own::network::firewall::{Firewall, Traffic};
 use crate::subjects::{
     ActiveSettings, Fault, FaultOutput, Link, Options, Phase, Reader, Services, Shared, Writer, any_change,
 };
@@ -35,8 +35,10 @@ use crate::supervisor::spawn_change;
 
 /// The wait after a new route or rule, which come in bursts. It also bounds the checks on a machine with many containers.
 const SETTLE: Duration = Duration::from_secs(1);
-/// Pause between two checks while the node has a fault. The legacy iptables, for one, sends no notifications.
+/// Pause between two checks while the node has a fault.
 const RETRY: Duration = Duration::from_secs(2);
+/// The same for a firewall. The legacy iptables sends no notifications, and `ufw limit` allows five probes in 30 s.
+const FIREWALL_RETRY: Duration = Duration::from_secs(8);
 /// How long an address may be missing before the node takes another. A DHCP client removes it before it renews it.
 const ADDRESS_GRACE: Duration = Duration::from_secs(2);
 /// How long a restored address must stay, and the pause after it has not for several times.
@@ -54,6 +56,7 @@ pub(crate) struct Serving {
     interface: String,
     nic: Option<String>,
     attempts: Attempts,
+    firewall: Firewall,
     started: Instant,
     /// When the next check is due; `None` at rest.
     due: Option<Instant>,
@@ -90,6 +93,7 @@ impl Serving {
             interface,
             nic: None,
             attempts: Attempts::with_times(CONTEST, CONTEST),
+            firewall: Firewall::default(),
             started: Instant::now(),
             due: None,
             lost_address_at: None,
@@ -123,9 +127,12 @@ impl Network {
         self.serving.due = None;
         if self.checks_serving() {
             let found = self.find_fault().await;
-            if !matches!(found, Ok(None)) {
-                self.serving.due = Some(Instant::now() + RETRY);
-            }
+            let pause = match &found {
+                Ok(None) => None,
+                Ok(Some(NetworkFault { problem: Problem::Firewall(_), .. })) => Some(FIREWALL_RETRY),
+                _ => Some(RETRY),
+            };
+            self.serving.due = pause.map(|pause| Instant::now() + pause);
             match found {
                 Ok(fault) => self.report(fault),
                 // Interfaces may change while the kernel lists them.
@@ -144,7 +151,7 @@ impl Network {
         let machines =
             if boots_machines { sample_machines(self.options.address, configuration) } else { Vec::new() };
         let Checked { interface, steps, problem } = self.compare(&needs, &machines).await?;
-        steps.iter().for_each(log);
+        steps.iter().filter_map(event_of).for_each(|event| self.events.emit(event));
         let Some(seen) = interface else {
             return Ok(Some(NetworkFault { interface: self.link.get().name, problem: Problem::Gone }));
         };
@@ -248,7 +255,7 @@ impl Network {
 
     /// Returns the problem, if the firewall blocks a `machine`. Only neighbours can test the rules for IPv6.
     async fn test_firewall(
-        &self,
+        &mut self,
         interface: &str,
         machine: Ipv4Addr,
         configuration: Option<&Configuration>,
@@ -265,7 +272,8 @@ impl Network {
             needs_boot_server: self.options.dhcp == DhcpMode::Proxy4011,
             is_machine: self.options.role.owns_machine(),
         };
-        match compact::spawn_blocking(move || traffic.find_blocked()).await.ok()? {
+        let tftp = self.serving.services.get().tftp;
+        match self.serving.firewall.test(traffic, tftp.as_deref()).await {
             Ok(blocked) => blocked.map(Problem::Firewall),
             Err(error) => {
                 tracing::debug!(%error, "cannot test the firewall");
@@ -292,10 +300,10 @@ impl Network {
     }
 }
 
-fn log(step: &Step) {
-    if let Step::AddAddress(interface, address) = step {
-        tracing::warn!("{interface} had lost the node's address {address}, so the node has added it again");
-    }
+fn event_of(step: &Step) -> Option<Event> {
+    let Step::AddAddress(interface, IpNet::V4(address)) = step else { return None };
+    let reason = format!("the node has added it again to {interface}, which had lost it");
+    Some(Event::AddressTaken { address: address.addr(), prefix: address.prefix_len(), reason })
 }
 
 /// Returns addresses that machines may have in the subnet of the node at `own`. A fixed one comes first.

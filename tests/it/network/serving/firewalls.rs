@@ -1,4 +1,4 @@
-//! The real ufw and firewalld block the node, and judge the command that it prints.
+//! Real firewalls block the node, and judge the command that it prints.
 
 use anyhow::{Context, ensure};
 
@@ -16,7 +16,7 @@ fn follow_the_remedy(laptop: &Laptop, program: &str) -> anyhow::Result<()> {
     node.wait_for_log(command, PATIENCE)?;
     ensure!(!node.log_tail().contains("Power them on"), "{}", node.describe());
 
-    laptop.run(&format!("PATH=/usr/sbin:/usr/bin; {command}"))?;
+    laptop.run(&format!("PATH=/usr/sbin:/usr/bin:$PATH; {command}"))?;
     node.wait_for_log("Power them on", PATIENCE)?;
     laptop.wait_until_it_serves().map(drop)
 }
@@ -39,4 +39,33 @@ fn the_command_that_up_prints_opens_firewalld() -> anyhow::Result<()> {
     netlab::wait_until("firewalld runs", PATIENCE, || laptop.run("/usr/bin/firewall-cmd --state").ok())
         .with_context(|| firewalld.describe())?;
     follow_the_remedy(&laptop, "firewall-cmd")
+}
+
+#[test]
+fn the_command_that_up_prints_opens_nftables() -> anyhow::Result<()> {
+    let Some(laptop) = Laptop::new("own-nftables")? else { return Ok(()) };
+    laptop.run(
+        "nft 'table inet filter { chain input { type filter hook input priority 0; policy drop; iif lo accept; }; }'",
+    )?;
+    follow_the_remedy(&laptop, "nft")
+}
+
+#[test]
+fn the_command_that_up_prints_opens_iptables() -> anyhow::Result<()> {
+    let Some(laptop) = Laptop::new("own-iptables")? else { return Ok(()) };
+    laptop.run("iptables -A INPUT -i lo -j ACCEPT; iptables -A INPUT -j REJECT")?;
+    follow_the_remedy(&laptop, "iptables")
+}
+
+#[test]
+fn a_machine_that_gets_through_refutes_a_rule_that_drops_only_probes() -> anyhow::Result<()> {
+    let Some(laptop) = Laptop::new("broadcast-rule")? else { return Ok(()) };
+    laptop.run(
+        "nft 'table ip f { chain i { type filter hook input priority 0; udp dport 67 accept; pkttype broadcast drop; }; }'",
+    )?;
+    let node = laptop.up("")?;
+    laptop.wait_until_explained("firewall blocks 69/udp")?;
+    boot(&laptop.client)?;
+    node.wait_for_log("Power them on", PATIENCE)?;
+    laptop.wait_until_it_serves().map(drop)
 }
