@@ -1,15 +1,16 @@
 //! `up` shares its computer with a network manager, DHCP clients and servers, and other networks.
 
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 
 use anyhow::{Context, ensure};
+use ipnet::Ipv4Net;
 use netlab::pcap::DhcpKind;
 use netlab::wait_until;
 use nix::sys::signal::Signal;
 
-use crate::network::serving::{BUS, Laptop, install, output};
+use crate::network::serving::{ANSWER, BUS, Laptop, install, output};
 use crate::repository::manual::block_with;
-use crate::support::dhcp_lab::PATIENCE;
+use crate::support::dhcp_lab::{CLIENTS, PATIENCE};
 
 const PAGE: &str = "docs/guide/your-network.md";
 
@@ -25,7 +26,7 @@ fn refusal(laptop: &Laptop, first: &str) -> anyhow::Result<String> {
 fn up_refuses_a_port_of_a_bridge_and_an_address_that_would_hide_the_site() -> anyhow::Result<()> {
     let Some(laptop) = Laptop::new("refusals")? else { return Ok(()) };
     let said = refusal(&laptop, "ip link add vmbr0 up type bridge; ip link set eth0 master vmbr0")?;
-    ensure!(said.contains("up --interface vmbr0"), "{said}");
+    ensure!(said.contains("`--interface vmbr0`"), "{said}");
     let site = "ip link delete vmbr0; ip link add eth1 up type veth peer far; ip link set far up
         ip address add 10.77.9.5/16 dev eth1";
     let said = refusal(&laptop, site)?;
@@ -168,6 +169,13 @@ fn a_silent_router_is_noted_and_the_guide_makes_the_first_node_that_router() -> 
     let listener = server.run_in(|| TcpListener::bind("192.0.2.1:443"))??;
     laptop.client.run_in(|| TcpStream::connect_timeout(&listener.local_addr()?, PATIENCE))??;
     assert_eq!(listener.accept()?.1.ip().to_string(), "192.0.2.5");
+    // The way in stays closed.
+    server.namespace().ip(&["route", "add", "10.77.0.0/22", "via", "192.0.2.5"])?;
+    let inside = laptop.client.run_in(|| TcpListener::bind("0.0.0.0:22"))??;
+    let machine = SocketAddr::from((CLIENTS.parse::<Ipv4Net>()?.addr(), inside.local_addr()?.port()));
+    let connect = || TcpStream::connect_timeout(&machine, ANSWER);
+    laptop.host.run_in(connect)??;
+    ensure!(server.run_in(connect)?.is_err(), "the site reaches a machine");
     assert_eq!(laptop.wait_until_it_serves()?, Ipv4Addr::new(10, 77, 0, 1));
     ensure!(!is_noted());
     Ok(())
