@@ -120,7 +120,13 @@ fn a_node_behind_a_firewall_is_named_and_one_witness_does_not_take_it_out_of_ser
         .success()
     );
     let explained = wait_for_gap(&site, "m1", "firewall")?;
-    assert_eq!(explained["machine"]["detail"], "origin cannot reach 7744/tcp, 69/udp");
+    let own = "its own firewall blocks 67/udp, 69/udp, 4011/udp, 7744/tcp on eth0";
+    assert_eq!(explained["machine"]["detail"], own);
+    // Now its own probes pass, as with a filter in the switch.
+    ensure!(nft("add rule inet f i ip ttl 0 accept")?.success());
+    let is_reported =
+        |explained: &Value| explained["machine"]["detail"] == "origin cannot reach 7744/tcp, 69/udp";
+    wait_until("the report", 3 * PATIENCE, || site.operator.json("explain m1").ok().filter(is_reported))?;
     let status = String::from_utf8(site.operator.run("status").stdout)?;
     ensure!(status.contains("m1 could not boot others because of a firewall"), "{status}");
     let is_named = |status: &Value| each(&status["machines"]).any(|it| it["faults"][0] == "blocked");

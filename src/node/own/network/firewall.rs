@@ -110,7 +110,7 @@ impl Traffic {
         let stops_boots = replies
             || tcp.iter().any(|port| Some(*port) != self.ports.bulk)
             || udp.iter().any(|port| *port != BOOT_SERVER || self.needs_boot_server);
-        Ok(stops_boots.then(|| Blocked { tcp, udp, replies, manager: Manager::Unknown }))
+        Ok(stops_boots.then_some(Blocked { tcp, udp, replies, manager: Manager::Unknown }))
     }
 
     /// Returns a machine's first packet to each port of the node.
