@@ -155,7 +155,7 @@ pub struct NewAddress {
     pub is_added: bool,
 }
 
-/// Who gives out the addresses around a node.
+/// The source of the addresses in a node's subnet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Addressing {
     /// Another server, or a person.

@@ -138,7 +138,7 @@ impl Change {
         } else {
             // The operator's own addresses stay.
             let (kept, unwanted): (Vec<_>, Vec<_>) =
-                config.added_addresses().into_iter().partition(|it| wanted.contains(it));
+                config.added_addresses().into_iter().partition(|added| wanted.contains(added));
             remove(&config.interface, unwanted);
             config.added_address = None;
             config.added_ipv6 = None;
