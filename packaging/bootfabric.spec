@@ -17,7 +17,7 @@ Summary: %{own_summary}
 License: (Apache-2.0 OR MIT) AND GPL-2.0-only
 Packager: %{maintainer}
 AutoReqProv: no
-Recommends: kmod, squashfs-tools-ng
+Recommends: kmod, squashfs-tools-ng, xz
 
 %description
 %(cat '%{packaging}/description.txt')

@@ -115,7 +115,7 @@ Version: $version
 Architecture: $architecture
 Maintainer: $maintainer
 Installed-Size: $size
-Recommends: ipxe, kmod, mmdebstrap
+Recommends: ipxe, kmod, mmdebstrap, xz-utils
 Suggests: arch-test, busybox-static, e2fsprogs, iproute2, ipxe-qemu, nftables, ovmf, qemu-efi-aarch64, qemu-system-arm, qemu-system-x86, qemu-user-static, sbsigntool, seabios, skopeo, squashfs-tools-ng, tcpdump, uidmap
 Section: admin
 Priority: optional

@@ -45,6 +45,7 @@ nft                                    nftables          faults on links
 mmdebstrap                             mmdebstrap        the Debian root of the machines
 newuidmap                              uidmap            recipes, built without root
 depmod                                 kmod              dependencies of kernel modules
+xz                                     xz-utils          compressed roots and kernel modules
 '
 test='
 /usr/lib/systemd/boot/efi/linuxx64.efi.stub systemd-boot-efi unified kernel images
@@ -70,7 +71,6 @@ losetup                                mount             files as disks
 gpg                                    gpg               signing the repository of a vendor
 gpg-agent                              gpg-agent         the same
 cpio                                   cpio              reading initramfs archives
-xz                                     xz-utils          compressed roots and kernel modules
 zstd                                   zstd              compressed roots
 umoci                                  umoci             container images to import
 skopeo                                 skopeo            container images in archives and registries
