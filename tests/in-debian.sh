@@ -100,7 +100,7 @@ run_inside() {
     done
     # What cargo installs in the root may need the root's C library, so it stays there.
     env -i -C $clone "${variables[@]}" HOME=/root LANG=C.UTF-8 CARGO_INSTALL_ROOT=/usr/local \
-        PATH="$toolchain/bin:/usr/local/bin:/usr/sbin:/usr/bin:/opt/bin:$CARGO_HOME/bin" "$@"
+        PATH="$toolchain/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/opt/bin:$CARGO_HOME/bin" "$@"
 }
 
 # Is the first process of the new namespaces. When it ends, the kernel ends all their processes and removes their mounts.

@@ -176,7 +176,8 @@ fn the_image_gets_the_mirror_list_of_this_computer() {
     computer.unpack();
 
     // The image has no apt, so this computer's reads the image's /etc/apt.
-    let update = "mkdir -p lists/partial; cp vendor.gpg root/etc/apt/trusted.gpg; unshare --mount sh -euc '
+    let update = "mkdir -p lists/partial root/etc/apt/trusted.gpg.d; cp vendor.gpg root/etc/apt/trusted.gpg.d
+        unshare --mount sh -euc '
         mount --bind root/etc/apt /etc/apt; unset http_proxy
         apt-get update --error-on=any -o Dir::State::Lists=$PWD/lists -o Dir::Cache=$PWD/lists -o APT::Sandbox::User=root'";
     computer.server.take_targets();

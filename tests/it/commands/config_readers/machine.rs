@@ -19,7 +19,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_bootfabric");
 const START: &str = r#"cd "$0" && mkdir -p proc sys dev && : >dev/null && : >bootfabric && : >events && : >>"$2"
 mount -t proc proc proc && mount -t sysfs -o ro sysfs sys && mount --bind /dev/null dev/null
 mount --bind "$1" bootfabric && mount --bind "$2" events && mount --bind cmdline proc/cmdline
-echo 'enter /' | setpriv --bounding-set=-sys_boot chroot . /bootfabric agent --first-stage /node.json"#;
+echo 'enter /' | PATH=$PATH:/bin setpriv --bounding-set=-sys_boot chroot . /bootfabric agent --first-stage /node.json"#;
 /// Stands in for a running systemd. It logs its arguments, and files in `/run` say how each unit behaves.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 echo "$*" >>/run/calls
