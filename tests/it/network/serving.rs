@@ -172,12 +172,14 @@ fn unpacked(package: &str) -> String {
 }
 
 /// Returns the shell's commands that show the files of an unpacked package, and those of `./etc`, in their places.
+///
+/// In a container the root is an overlay, and the kernel allows only one more on top of it.
 fn install(package: &str) -> String {
     format!(
         "package={}; mkdir -p etc
         if [ -d $package ]; then
-            mount -t overlay usr -o lowerdir=$package/usr:/usr /usr
-            mount -t overlay lib -o lowerdir=$package/lib/:/usr/lib /usr/lib
+            mkdir /run/usr; [ -L $package/lib ] || cp -a $package/lib /run/usr
+            mount -t overlay usr -o lowerdir=/run/usr:$package/usr:/usr /usr
             cp -rn $package/etc/. etc
         fi
         mkdir /run/etc /run/work; cp -a etc/. /run/etc; chmod 755 /run/etc
