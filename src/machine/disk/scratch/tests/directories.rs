@@ -153,6 +153,9 @@ fn a_running_machine_hides_no_files_and_abandons_none() {
 
 #[test]
 fn a_wider_or_narrower_path_hides_no_data() {
+    // A boot hides a checkout in `/srv` or `/mnt`.
+    let guide =
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guide/state.md")).unwrap();
     let Some(mut machine) = Machine::new(32) else { return };
     let entry = |path| format!("state = {{disks = 'nvme', keep = true, directories = '{path}'}}");
     machine.boot(0, "");
@@ -166,8 +169,6 @@ fn a_wider_or_narrower_path_hides_no_data() {
         "{failure}"
     );
     assert!(fs::write(format!("{DATA}/new"), "").is_err());
-    let guide =
-        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guide/state.md")).unwrap();
     let commands =
         guide.split("```").find_map(|block| block.strip_prefix("sh\n").filter(|it| it.contains("mv ")));
     let commands = commands.unwrap().replace("/srv/db", DATA).replace("srv-db", "srv-db%2da");
