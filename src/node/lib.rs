@@ -45,7 +45,7 @@
 //! | `head-writer` | `peers/heads` | | restart | last |
 //! | `settings` | `peers/settings` | `settings` | restart | last |
 //! | `rollouts` | `peers/rollouts` | `rollouts` | restart | last |
-//! | `proposals` | `peers/proposals` | `proposals` | restart | last |
+//! | `proposals` | `peers/candidates` | `candidates` | restart | last |
 //! | `own-settings` | `own/settings` | `own_settings` | restart | last |
 //! | `machine-states` | `peers/machine_states/writer` | states of machines, in the swarm | restart | last |
 //! | `marks` | `peers/marks` | `ended_marks` | restart | first |

@@ -30,8 +30,8 @@ pub(crate) use self::channel::{
 };
 pub use self::fabric::Obstacle;
 pub(crate) use self::fabric::{
-    ActiveSettings, Blockage, ForeignImage, ForeignReleases, History, KnownRelease, KnownRollout, Member,
-    NOT_KNOWN, NotAdmitted, Obstacles, Proposals, ReleaseMap, Releases, Rollouts, UefiFiles, online,
+    ActiveSettings, Blockage, Candidates, ForeignImage, ForeignReleases, History, KnownRelease, KnownRollout,
+    Member, NOT_KNOWN, NotAdmitted, Obstacles, ReleaseMap, Releases, Rollouts, UefiFiles, online,
 };
 pub(crate) use self::faults::{FaultOutput, FaultSource, Faults};
 pub(crate) use self::fitness::{Fault, FilesSummary, Fitness, Harm, WITNESSES};
@@ -119,7 +119,7 @@ subjects! {
         /// The rollouts, and the step of each machine.
         rollouts: Rollouts,
         /// The settings that go in waves, and those that this machine still has from earlier waves.
-        proposals: Proposals,
+        candidates: Candidates,
     }
     content: ContentWriters {
         /// The release that this machine runs, or that an operator's node holds completely.
@@ -178,7 +178,7 @@ subjects! {
         disk_problem: Option<String>,
         /// Whether reads of this machine's root may need the network.
         lazy: Lazy,
-        /// Whether this machine wants the fabric's settings, or a proposal.
+        /// Whether this machine wants the fabric's settings, or a candidate.
         wanted: Wanted,
         /// The settings of this machine's own system.
         own_settings: Option<Shared<ActiveSettings>>,

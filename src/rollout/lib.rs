@@ -7,7 +7,8 @@
 //! |---|---|
 //! | `plan` | what the operator signs: [`Rollout`] |
 //! | `wire` | its encoding |
-//! | `proposal` | the settings of a configuration that goes in waves: [`Proposal`] |
+//! | `waves` | the rollout of a configuration: [`Waves`], and its settings, the [`Candidate`] |
+//! | `terms` | the words in which messages describe each kind: [`Terms`] |
 //! | [`operator`] | how `start`, `back` and the other commands make and change it |
 //! | `step` | what each machine reports: [`Step`] |
 //! | `progress` | what a node knows about all machines, and which version it gives to one that boots |
@@ -22,18 +23,20 @@ mod baseline;
 pub mod operator;
 mod plan;
 mod progress;
-mod proposal;
 #[cfg(test)]
 mod simulation;
 pub mod status;
 mod step;
+mod terms;
 mod turn;
 pub mod upgrade;
+mod waves;
 mod wire;
 
 pub use baseline::{Baseline, Part};
-pub use plan::{ALL, Action, CONFIG, HEAD, Kind, REBOOT, RestartBy, Rollout, Summary};
+pub use plan::{ALL, Action, CONFIG, HEAD, Kind, Proof, REBOOT, RestartBy, Rollout, Summary};
 pub use progress::{Knowledge, Progress};
-pub use proposal::{Proposal, SettingsId};
 pub use step::{Mac, Report, Reports, State, Step};
+pub use terms::Terms;
+pub use waves::{Candidate, SettingsId, Waves};
 pub use wire::FormatError;

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use crate::status::{RolloutStatus, Verdict};
-use crate::{ALL, Action, Kind, Mac, Proposal, RestartBy, Rollout, State};
+use crate::{ALL, Action, Candidate, Kind, Mac, RestartBy, Rollout, State};
 
 /// How many replaced rollouts and abandoned versions a rollout remembers.
 const HISTORY: usize = 16;
 
 /// A machine of the group that has the image.
 #[derive(Debug, Clone)]
-pub struct Candidate {
+pub struct Participant {
     /// Its hardware address.
     pub mac: Mac,
     /// The version that it runs, or ran last.
@@ -28,7 +28,7 @@ pub struct Situation<'a> {
     /// The latest rollout of each group.
     pub rollouts: &'a [RolloutStatus],
     /// The group's machines, in the order of their turns.
-    pub candidates: &'a [Candidate],
+    pub participants: &'a [Participant],
     /// The image's versions.
     pub versions: &'a [String],
     /// The image's released version.
@@ -126,7 +126,7 @@ impl Situation<'_> {
     /// If there is no machine, or there is no other version to return to.
     pub fn start(&self, requested: Rollout, wave: Amount, max_down: Amount) -> Result<Rollout, Refusal> {
         let group = self.group.to_owned();
-        if self.candidates.is_empty() {
+        if self.participants.is_empty() {
             return Err(Refusal::NoMachines {
                 group,
                 target: format!("{}@{}", requested.image, requested.to),
@@ -146,10 +146,10 @@ impl Situation<'_> {
         }
         abandoned.retain(|version| *version != requested.to);
         let unfinished = self.unfinished();
-        let are_all_off = self.candidates.iter().all(|it| !it.is_online);
-        let is_awaited = |it: &Candidate| unfinished.get(&it.mac).is_some_and(|counts| *counts);
-        let mut listed: Vec<&Candidate> =
-            self.candidates.iter().filter(|it| it.is_online || are_all_off || is_awaited(it)).collect();
+        let are_all_off = self.participants.iter().all(|it| !it.is_online);
+        let is_awaited = |it: &Participant| unfinished.get(&it.mac).is_some_and(|counts| *counts);
+        let mut listed: Vec<&Participant> =
+            self.participants.iter().filter(|it| it.is_online || are_all_off || is_awaited(it)).collect();
         listed.sort_by_key(|it| !it.is_online);
         let machines: Vec<Mac> = listed.iter().map(|it| it.mac).collect();
         let rollout = self.renew(Rollout {
@@ -170,12 +170,13 @@ impl Situation<'_> {
     pub fn back(&self, known: &RolloutStatus) -> Rollout {
         // The old version is proven, so machines do not wait on the bad one for canaries or a soak time. They reboot
         // fully, because the bad one may have changed their kernel.
+        let waves = known.rollout.as_waves();
         let kind =
-            known.rollout.proposal().map_or(Kind::Back, |proposal| Kind::Config { proposal, is_back: true });
+            waves.map_or(Kind::Back, |waves| Kind::Config { candidate: waves.candidate, is_back: true });
         let mut back = Rollout { kind, canary: 0, soak: 0, soft: false, ..known.rollout.clone() };
         if !known.rollout.is_back() {
             std::mem::swap(&mut back.from, &mut back.to);
-            if !back.is_config() {
+            if back.moved_image().is_some() {
                 back.abandoned.insert(0, back.from.clone());
                 back.abandoned.truncate(HISTORY);
             }
@@ -184,8 +185,8 @@ impl Situation<'_> {
         if self.group != ALL {
             back.number = self.next_number();
         }
-        let online = self.candidates.iter().filter(|machine| machine.is_online);
-        let mut machines: Vec<&Candidate> = online.collect();
+        let online = self.participants.iter().filter(|machine| machine.is_online);
+        let mut machines: Vec<&Participant> = online.collect();
         // Machines that have nothing to do must not be ahead of the others.
         machines.sort_by_key(|machine| machine.version == back.to);
         let listed = || known.rollout.machines.iter().zip(&known.machines);
@@ -197,10 +198,10 @@ impl Situation<'_> {
         self.renew(back)
     }
 
-    /// Returns a rollout that reboots the candidates. `requested` has the times and the commands.
+    /// Returns a rollout that reboots the participants. `requested` has the times and the commands.
     #[must_use]
     pub fn reboot(&self, requested: Rollout, boots: &[u32], max_down: Amount) -> Rollout {
-        let machines: Vec<Mac> = self.candidates.iter().map(|it| it.mac).collect();
+        let machines: Vec<Mac> = self.participants.iter().map(|it| it.mac).collect();
         self.renew(Rollout {
             number: self.next_number(),
             kind: Kind::Reboot { boots: boots.to_vec() },
@@ -217,15 +218,21 @@ impl Situation<'_> {
         })
     }
 
-    /// Returns a rollout that gives a `proposal` to the candidates. `requested` has the two generations, the canaries,
+    /// Returns a rollout that gives a `candidate` to the participants. `requested` has the two generations, the canaries,
     /// the times and the commands.
     #[must_use]
-    pub fn propose(&self, requested: Rollout, proposal: Proposal, wave: Amount, max_down: Amount) -> Rollout {
-        let machines: Vec<Mac> = self.candidates.iter().map(|it| it.mac).collect();
-        let [a, b, c, d, ..] = proposal.settings;
+    pub fn start_waves(
+        &self,
+        requested: Rollout,
+        candidate: Candidate,
+        wave: Amount,
+        max_down: Amount,
+    ) -> Rollout {
+        let machines: Vec<Mac> = self.participants.iter().map(|it| it.mac).collect();
+        let [a, b, c, d, ..] = candidate.settings;
         self.renew(Rollout {
             number: self.next_number(),
-            kind: Kind::Config { proposal, is_back: false },
+            kind: Kind::Config { candidate, is_back: false },
             wave: wave.of(machines.len(), 99),
             max_down: max_down.of(machines.len(), 0),
             id: u32::from_le_bytes([a, b, c, d]),
@@ -292,7 +299,7 @@ impl Situation<'_> {
         if let Some(open) = previous.filter(|known| is_open(known)) {
             return Some(open.rollout.safe_version());
         }
-        let mut running = self.candidates.iter().filter(|it| it.is_online).map(|it| &it.version);
+        let mut running = self.participants.iter().filter(|it| it.is_online).map(|it| &it.version);
         let common = running.next().filter(|first| running.all(|other| other == *first));
         let common = common.filter(|version| self.versions.contains(version) && !abandoned.contains(version));
         if let Some(version) = common.or(previous.map(|known| &known.rollout.to)) {
@@ -303,7 +310,7 @@ impl Situation<'_> {
         }
         // The new version is released, and machines that have not rebooted run several others.
         let mut counts = BTreeMap::<&str, usize>::new();
-        for Candidate { version, .. } in self.candidates.iter().filter(|it| it.is_online) {
+        for Participant { version, .. } in self.participants.iter().filter(|it| it.is_online) {
             if version != new && self.versions.contains(version) && !abandoned.contains(version) {
                 *counts.entry(version).or_default() += 1;
             }
@@ -363,7 +370,7 @@ pub fn withdrawal(rollouts: &[RolloutStatus], known: &RolloutStatus, released: &
     rollout.kind = Kind::Withdrawn { was_back: rollout.kind == Kind::Back };
     rollout.abandoned.retain(|version| version != released);
     let situation =
-        Situation { group: &known.group, rollouts, candidates: &[], versions: &[], released: None };
+        Situation { group: &known.group, rollouts, participants: &[], versions: &[], released: None };
     Rollout { action: Action::Finished, ..situation.renew(rollout) }
 }
 
@@ -382,7 +389,7 @@ pub fn is_open(known: &RolloutStatus) -> bool {
 #[must_use]
 pub fn finish_warning(known: &RolloutStatus) -> Option<String> {
     let target = known.rollout.title(&known.rollout.to);
-    let follow = if known.rollout.is_config() { "apply it at once" } else { "boot it at their next reboot" };
+    let follow = known.rollout.terms().after_finish;
     let healthy = known.healthy();
     let all = known.machines.len();
     if healthy == 0 {
@@ -475,10 +482,15 @@ mod tests {
 
     /// Starts a rollout of version 8 with two canaries. The machines are those of the example, and run version 6.
     fn start(rollouts: &[RolloutStatus], online: [bool; 3]) -> Rollout {
-        let candidate = |(mac, is_online)| Candidate { mac, version: "6".into(), is_online };
-        let candidates: Vec<_> = example(3).machines.into_iter().zip(online).map(candidate).collect();
-        let situation =
-            Situation { group: ALL, rollouts, candidates: &candidates, versions: &[], released: Some("6") };
+        let participant = |(mac, is_online)| Participant { mac, version: "6".into(), is_online };
+        let participants: Vec<_> = example(3).machines.into_iter().zip(online).map(participant).collect();
+        let situation = Situation {
+            group: ALL,
+            rollouts,
+            participants: &participants,
+            versions: &[],
+            released: Some("6"),
+        };
         let requested = Rollout { image: "debian".into(), to: "8".into(), canary: 2, ..Rollout::default() };
         situation.start(requested, Amount::Count(1), Amount::Count(1)).unwrap()
     }
@@ -503,11 +515,12 @@ mod tests {
     fn the_released_version_is_rolled_out_to_machines_that_run_several_others() {
         let versions = ["6", "7", "8"].map(str::to_owned);
         let old_version = |running: [&str; 4]| {
-            let candidates = running.map(|it| Candidate { mac: [2; 6], version: it.into(), is_online: true });
+            let participants =
+                running.map(|it| Participant { mac: [2; 6], version: it.into(), is_online: true });
             let situation = Situation {
                 group: ALL,
                 rollouts: &[],
-                candidates: &candidates,
+                participants: &participants,
                 versions: &versions,
                 released: Some("8"),
             };
@@ -565,7 +578,7 @@ mod tests {
         let lost = Rollout { id: 9, resume: "undrain".into(), action: Action::Hold, ..example(2) };
         let rollouts = [status(&winner, &Reports::new())];
         let situation =
-            Situation { group: ALL, rollouts: &rollouts, candidates: &[], versions: &[], released: None };
+            Situation { group: ALL, rollouts: &rollouts, participants: &[], versions: &[], released: None };
         for chosen in [&winner, &lost] {
             let settled = situation.settle(chosen, std::slice::from_ref(&lost));
             assert_eq!(settled.action, chosen.action);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::wire::Wire;
-use crate::{Mac, Proposal};
+use crate::{Candidate, Mac};
 
 /// Prefix of the heads that name rollouts: `rollout/GROUP`.
 pub const HEAD: &str = "rollout/";
@@ -33,7 +33,7 @@ pub enum Kind {
     /// versions are generations of the settings.
     Config {
         /// The new settings.
-        proposal: Proposal,
+        candidate: Candidate,
         /// Whether machines give them up again.
         is_back: bool,
     },
@@ -128,6 +128,15 @@ pub enum Action {
     Finished,
 }
 
+/// What a machine must show after its turn to count as healthy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Proof {
+    /// Its system has booted completely, and the mounts, scratch entries and units work that worked before.
+    Booted,
+    /// It has applied the configuration, and has no problem and no failed unit that it did not have before.
+    Applied,
+}
+
 /// How machines reboot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -163,29 +172,39 @@ impl Rollout {
         matches!(self.kind, Kind::Reboot { .. })
     }
 
-    /// Whether it changes the [configuration](Kind::Config).
+    /// Returns what a machine must show after its turn, beside the health command.
     #[must_use]
-    pub fn is_config(&self) -> bool {
-        matches!(self.kind, Kind::Config { .. })
+    pub fn proof(&self) -> Proof {
+        match self.kind {
+            Kind::Upgrade | Kind::Back | Kind::Reboot { .. } | Kind::Withdrawn { .. } => Proof::Booted,
+            Kind::Config { .. } => Proof::Applied,
+        }
+    }
+
+    /// Whether a machine that loads a kernel in its turn loads that of the target.
+    /// `is_loaded` says whether the kernel belongs to a version of the image.
+    #[must_use]
+    pub fn is_target_kernel(&self, is_loaded: impl FnOnce(&str) -> bool) -> bool {
+        match self.kind {
+            Kind::Upgrade | Kind::Back | Kind::Reboot { .. } | Kind::Withdrawn { .. } => is_loaded(&self.to),
+            // Only the kernel's arguments change.
+            Kind::Config { .. } => true,
+        }
     }
 
     /// Whether it is about no image. Such a rollout applies only to the machines that it lists.
     #[must_use]
     pub fn keeps_version(&self) -> bool {
-        self.is_reboot() || self.is_config()
+        match self.kind {
+            Kind::Reboot { .. } | Kind::Config { .. } => true,
+            Kind::Upgrade | Kind::Back | Kind::Withdrawn { .. } => false,
+        }
     }
 
     /// Whether it undoes an earlier rollout.
     #[must_use]
     pub fn is_back(&self) -> bool {
         matches!(self.kind, Kind::Back | Kind::Config { is_back: true, .. })
-    }
-
-    /// Names one of its versions for people, as in `debian 7` or `configuration 7`.
-    #[must_use]
-    pub fn title(&self, version: &str) -> String {
-        let subject = if self.is_config() { "configuration" } else { &self.image };
-        format!("{subject} {version}")
     }
 
     /// Whether it takes precedence over `other` for a machine that is in both.

@@ -157,14 +157,12 @@ impl RolloutStatus {
     /// Describes the state of a machine in the words of this kind of rollout.
     #[must_use]
     pub fn activity(&self, machine: &RolloutMachine) -> String {
-        let Rollout { from, to, .. } = &self.rollout;
-        let active = if self.rollout.is_back() { to } else { from };
+        let Some(waves) = self.rollout.as_waves() else { return machine.activity() };
         match machine.state {
-            _ if !self.rollout.is_config() => machine.activity(),
             State::Starting => "booting".to_owned(),
             State::Checking => "applying and checking".to_owned(),
             State::Returned if machine.why.starts_with(DRAIN_FAILS) => "FAILED, unchanged".to_owned(),
-            State::Returned => format!("FAILED, back on configuration {active}"),
+            State::Returned => format!("FAILED, back on configuration {}", waves.base_version()),
             _ => machine.activity(),
         }
     }
@@ -220,7 +218,7 @@ impl RolloutStatus {
     /// Nor need the way back to the active configuration.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        let needs_finish = !self.rollout.keeps_version() || self.rollout.target_proposal().is_some();
+        let needs_finish = !self.rollout.keeps_version() || self.rollout.target_candidate().is_some();
         (self.rollout.action == Action::Finished || !needs_finish) && self.verdict() == Verdict::Done
     }
 

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use self::config::Configuration;
 use crate::step::LAST_ROUND;
 use crate::turn::WaitReason;
-use crate::{Action, Baseline, Progress, RestartBy, Rollout, State, Step, Summary};
+use crate::{Action, Baseline, Kind, Progress, Proof, RestartBy, Rollout, State, Step, Summary};
 pub use driver::{Applied, Failure, LastCopy, Next, Observation, Outcome, Reboot, Task, Trial};
 
 /// First pause after a task has failed, or the machine was busy. It doubles up to [`LONGEST_PAUSE`].
@@ -99,27 +99,29 @@ impl Memory {
             State::Failed => Self::after_boot(self.step, self.why.clone(), baseline),
             _ => Self::after_boot(self.step.with(State::Starting), String::new(), baseline),
         };
-        memory.with_proposal(self.proposal())
+        memory.with_candidate(self.candidate())
     }
 
     /// Returns why the machine is not healthy yet, if a part that worked before its turn does not work.
     fn missing_part(&self, rollout: &Rollout, seen: &Observation<'_>) -> Option<String> {
-        if rollout.is_config() {
-            return self.missing_step(seen);
-        }
-        let baseline = self.baseline.as_ref()?;
-        match seen.broken {
-            Some(broken) => baseline.missing(broken),
-            None => Some(NOT_APPLIED.to_owned()),
+        match rollout.proof() {
+            Proof::Booted => {
+                let baseline = self.baseline.as_ref()?;
+                match seen.broken {
+                    Some(broken) => baseline.missing(broken),
+                    None => Some(NOT_APPLIED.to_owned()),
+                }
+            }
+            Proof::Applied => self.missing_step(seen),
         }
     }
 
     /// The same for the soak time. A part that is starting has not failed: a change of the configuration may restart it.
     fn failed_part(&self, rollout: &Rollout, seen: &Observation<'_>) -> Option<String> {
-        if rollout.is_config() {
-            return self.new_problem(seen);
+        match rollout.proof() {
+            Proof::Booted => self.baseline.as_ref()?.failed(seen.broken.unwrap_or_default()),
+            Proof::Applied => self.new_problem(seen),
         }
-        self.baseline.as_ref()?.failed(seen.broken.unwrap_or_default())
     }
 }
 
@@ -221,13 +223,13 @@ impl Upgrade {
         }
         let step = self.memory.step;
         if !step.is_down() {
-            self.drop_void_proposal(seen);
+            self.drop_void_candidate(seen);
         }
         match &seen.progress {
-            Some(progress) if progress.rollout.id == step.rollout && progress.rollout.is_config() => {
-                self.take_part_in_waves(progress, seen)
-            }
-            Some(progress) if progress.rollout.id == step.rollout => self.take_part(progress, seen),
+            Some(progress) if progress.rollout.id == step.rollout => match progress.rollout.as_waves() {
+                Some(waves) => self.take_part_in_waves(waves, progress, seen),
+                None => self.take_part(progress, seen),
+            },
             _ if step.is_down() => self.wind_up(seen),
             Some(Progress { rollout, .. }) if rollout.number_of(seen.mac).is_some() => {
                 self.download = None;
@@ -263,9 +265,11 @@ impl Upgrade {
         match (step.state, rollout.number_of(seen.mac)) {
             (Waiting | Staged | Unable, Some(me)) if !is_finished => self.queue(progress, me, seen),
             (Waiting | Staged | Unable | Returned, _) => Break(Next::Idle),
-            (Draining, Some(me)) => self.go_down(progress, me, seen),
-            (Restarting, Some(me)) if is_leaving => self.go_down(progress, me, seen),
-            (Starting, Some(me)) if !self.memory.has_rebooted => self.go_down(progress, me, seen),
+            (Draining, Some(me)) => self.go_down(progress, me, seen, Self::restart),
+            (Restarting, Some(me)) if is_leaving => self.go_down(progress, me, seen, Self::restart),
+            (Starting, Some(me)) if !self.memory.has_rebooted => {
+                self.go_down(progress, me, seen, Self::restart)
+            }
             (state, _) => {
                 let why = match (state, self.memory.why.as_str()) {
                     (Failed, "") => "the new version did not come up".to_owned(),
@@ -284,9 +288,8 @@ impl Upgrade {
     /// Ends the turn in a rollout that another one has replaced, or that does not apply to this machine any more.
     fn wind_up(&mut self, seen: &Observation<'_>) -> Flow {
         let step = self.memory.step;
-        let is_its_origin = |it: &&&Rollout| it.is_config() && it.summary_of(step.rollout).is_some();
-        if let Some(waves) = seen.rollouts.iter().find(is_its_origin) {
-            return self.wind_up_waves(waves, seen);
+        if let Some(waves) = seen.waves().find(|waves| waves.rollout.summary_of(step.rollout).is_some()) {
+            return self.wind_up_waves(waves.rollout, seen);
         }
         let is_on_trial = step.state != State::Draining && self.drained_by(seen).to == seen.runs;
         match seen.progress.as_ref().map(|progress| progress.rollout) {
@@ -304,7 +307,7 @@ impl Upgrade {
         let step = self.memory.step;
         let obstacle = match &self.download {
             _ if progress.rollout.is_reboot() => None,
-            _ if !seen.has_target && !progress.rollout.is_config() => {
+            _ if !seen.has_target && !progress.rollout.keeps_version() => {
                 Some("there is no such version for its architecture".to_owned())
             }
             Some(result) => result.clone().err(),
@@ -339,10 +342,11 @@ impl Upgrade {
             self.memory.why = why.chars().take(MAX_REASON).collect();
             return Break(Next::Idle);
         }
-        self.memory.baseline = if progress.rollout.is_config() {
-            Some(Baseline::of_problems(seen.applied.map_or(&[], |applied| &applied.problems)))
-        } else {
-            seen.broken.and_then(Baseline::of)
+        self.memory.baseline = match progress.rollout.proof() {
+            Proof::Booted => seen.broken.and_then(Baseline::of),
+            Proof::Applied => {
+                Some(Baseline::of_problems(seen.applied.map_or(&[], |applied| &applied.problems)))
+            }
         };
         self.enter(State::Draining, "")
     }
@@ -356,8 +360,14 @@ impl Upgrade {
         Continue(())
     }
 
-    /// Drains the machine and reboots it into the new version, unless the operator objects meanwhile.
-    fn go_down(&mut self, progress: &Progress<'_>, me: usize, seen: &Observation<'_>) -> Flow {
+    /// Drains the machine and then makes the `change`, unless the operator objects meanwhile.
+    fn go_down(
+        &mut self,
+        progress: &Progress<'_>,
+        me: usize,
+        seen: &Observation<'_>,
+        change: fn(&mut Self, &Rollout, &Observation<'_>) -> Flow,
+    ) -> Flow {
         let rollout = progress.rollout;
         let step = self.memory.step;
         let is_external = rollout.restart == RestartBy::External;
@@ -371,10 +381,7 @@ impl Upgrade {
             self.drain(rollout, seen)?;
             return Continue(());
         }
-        if rollout.is_config() {
-            return self.change_config(rollout, seen);
-        }
-        self.restart(rollout, seen)
+        change(self, rollout, seen)
     }
 
     /// Reboots a drained machine into the target of its rollout.
@@ -393,10 +400,13 @@ impl Upgrade {
         self.announce()?;
         self.memory.why = note.chars().take(MAX_REASON).collect();
         let why = self.reboot(how)?;
-        if rollout.is_config() {
-            return self.give_up(rollout, &why, seen);
+        match rollout.kind {
+            Kind::Upgrade | Kind::Back | Kind::Reboot { .. } | Kind::Withdrawn { .. } => {
+                self.leave(step.with(State::Returned), &why, seen)
+            }
+            // The machine has applied a part of the change already.
+            Kind::Config { .. } => self.give_up(rollout, &why, seen),
         }
-        self.leave(step.with(State::Returned), &why, seen)
     }
 
     fn drain(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
@@ -432,7 +442,12 @@ impl Upgrade {
             Some((loaded, how)) if loaded == version => return Continue(*how),
             _ => {}
         }
-        let task = if rollout.is_config() { Task::LoadConfigured } else { Task::Load(version.to_owned()) };
+        let task = match rollout.kind {
+            Kind::Upgrade | Kind::Back | Kind::Reboot { .. } | Kind::Withdrawn { .. } => {
+                Task::Load(version.to_owned())
+            }
+            Kind::Config { .. } => Task::LoadConfigured,
+        };
         let how = self.run(task)?.map_or(Reboot::Firmware, |()| Reboot::Kexec);
         self.loaded = Some((version.to_owned(), how));
         Continue(how)

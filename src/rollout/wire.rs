@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Action, CONFIG, Kind, Mac, Proposal, REBOOT, RestartBy, Rollout, Summary};
+use crate::{Action, CONFIG, Candidate, Kind, Mac, REBOOT, RestartBy, Rollout, Summary};
 
 /// First line of the object.
 const FORMAT: &[u8] = b"bootfabric rollout 1\n";
@@ -72,7 +72,7 @@ impl From<Wire> for Rollout {
         } else if image == CONFIG {
             image.clear();
             Kind::Config {
-                proposal: read_proposal(&std::mem::take(&mut abandoned)),
+                candidate: read_candidate(&std::mem::take(&mut abandoned)),
                 is_back: wire.canary == 0,
             }
         } else if let Some(name) = image.strip_suffix(WITHDRAWN) {
@@ -125,8 +125,8 @@ impl From<Rollout> for Wire {
         let image = rollout.signed_image();
         let abandoned = match rollout.kind {
             Kind::Reboot { boots } => boots.iter().map(u32::to_string).collect(),
-            Kind::Config { proposal, .. } => {
-                [proposal.base, proposal.settings].map(|id| blake3::Hash::from(id).to_string()).into()
+            Kind::Config { candidate, .. } => {
+                [candidate.base, candidate.settings].map(|id| blake3::Hash::from(id).to_string()).into()
             }
             Kind::Upgrade | Kind::Back | Kind::Withdrawn { .. } => rollout.abandoned,
         };
@@ -160,12 +160,12 @@ impl From<Rollout> for Wire {
     }
 }
 
-/// Reads the two ids of a proposal. A damaged one has a base that is never active.
-fn read_proposal(ids: &[String]) -> Proposal {
+/// Reads the two ids of a candidate. A damaged one has a base that is never active.
+fn read_candidate(ids: &[String]) -> Candidate {
     let id = |place: usize| Some(*blake3::Hash::from_hex(ids.get(place)?).ok()?.as_bytes());
     match (id(0), id(1)) {
-        (Some(base), Some(settings)) => Proposal { base, settings },
-        _ => Proposal::default(),
+        (Some(base), Some(settings)) => Candidate { base, settings },
+        _ => Candidate::default(),
     }
 }
 
@@ -246,12 +246,12 @@ mod tests {
     #[test]
     fn each_kind_is_written_as_earlier_releases_read_it() {
         let of_kind = |kind, image: &str, canary| Rollout { kind, image: image.into(), canary, ..example(2) };
-        let proposal = Proposal { base: [6; 32], settings: [7; 32] };
+        let candidate = Candidate { base: [6; 32], settings: [7; 32] };
         let ids = ["06", "07"].map(|byte| byte.repeat(32));
         let ids = Vec::from_iter(ids.iter().map(String::as_str));
         for (rollout, image, canary, abandoned) in [
-            (of_kind(Kind::Config { proposal, is_back: false }, "", 2), "@config", 2, ids.clone()),
-            (of_kind(Kind::Config { proposal, is_back: true }, "", 0), "@config", 0, ids),
+            (of_kind(Kind::Config { candidate, is_back: false }, "", 2), "@config", 2, ids.clone()),
+            (of_kind(Kind::Config { candidate, is_back: true }, "", 0), "@config", 0, ids),
             (of_kind(Kind::Upgrade, "os", 2), "os", 2, vec![]),
             (of_kind(Kind::Back, "os", 0), "os", 0, vec![]),
             (of_kind(Kind::Reboot { boots: vec![17, 4] }, "", 1), "@reboot", 1, vec!["17", "4"]),

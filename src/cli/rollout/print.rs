@@ -6,7 +6,7 @@ use model::text::Table;
 use model::units::{counted, human_seconds};
 use rollout::operator::release_for_all;
 use rollout::status::{RolloutMachine, RolloutStatus, Verdict};
-use rollout::{Action, RestartBy, Rollout, State};
+use rollout::{Action, Kind, Proof, RestartBy, Rollout, State};
 
 use super::super::output::{print_json, print_line, print_table};
 use super::super::target::TargetArgs;
@@ -70,8 +70,12 @@ fn headline(known: &RolloutStatus) -> String {
     if rollout.is_withdrawn() {
         return format!("{group}  {image} {from} → {to}  withdrawn");
     }
-    if rollout.is_config() && rollout.is_back() && rollout.action == Action::Finished && !known.in_conflict {
-        return format!("{group}  configuration {to} → {from}  withdrawn");
+    if let Some(waves) = rollout.as_waves().filter(|waves| waves.is_withdrawn() && !known.in_conflict) {
+        return format!(
+            "{group}  configuration {} → {}  withdrawn",
+            waves.base_version(),
+            waves.candidate_version()
+        );
     }
     let healthy = known.healthy();
     let down = machines.iter().filter(|machine| machine.is_down()).count();
@@ -85,9 +89,7 @@ fn headline(known: &RolloutStatus) -> String {
         Action::Go if has_alarm(known) => "STOPPED: a machine is unhealthy".to_owned(),
         Action::Go => format!("{down} down (at most {max_down})"),
         Action::Hold => "ON HOLD: `bootfabric rollout resume` continues".to_owned(),
-        // Another configuration may have ended the waves.
-        Action::Finished if rollout.is_config() => "ended".to_owned(),
-        Action::Finished => "finished".to_owned(),
+        Action::Finished => rollout.terms().over.to_owned(),
     };
     let back = if rollout.is_back() { " (back)" } else { "" };
     let change =
@@ -139,32 +141,40 @@ fn machine_lines(known: &RolloutStatus) -> Vec<String> {
 
 /// Says what the operator can do.
 fn remedies(known: &RolloutStatus) -> Vec<String> {
-    let Rollout { image, from, action, .. } = &known.rollout;
     let is_stuck = |it: &&RolloutMachine| known.is_stuck(it) || (it.earlier && !it.online && !it.skipped);
     let skip = |machine| format!("`bootfabric rollout skip {0}` continues without {0}", name(machine));
     let mut lines: Vec<String> = known.machines.iter().filter(is_stuck).map(skip).collect();
     if known.machines.iter().any(RolloutMachine::cannot_resume) {
-        let start = if known.rollout.is_config() { "config set --waves" } else { "rollout start" };
+        let start = known.rollout.terms().start_command;
         lines.push(format!(
             "if the resume command is wrong, `bootfabric {start}` with the right one frees them"
         ));
     }
-    if known.rollout.is_config() {
-        lines.extend(remedies_in_waves(known));
-        return lines;
+    match known.rollout.kind {
+        Kind::Upgrade | Kind::Back => lines.extend(remedies_for_image(known)),
+        Kind::Reboot { .. } => lines.extend(remedies_in_reboot(known)),
+        Kind::Config { .. } => lines.extend(remedies_in_waves(known)),
+        Kind::Withdrawn { .. } => {}
     }
-    if known.rollout.is_withdrawn() {
-        return lines;
+    lines
+}
+
+/// Says what else the operator can do about a reboot.
+fn remedies_in_reboot(known: &RolloutStatus) -> Vec<String> {
+    let mut lines = Vec::new();
+    if has_alarm(known) {
+        lines.push("`bootfabric rollout resume` checks the unhealthy machines again".to_owned());
     }
-    if known.rollout.is_reboot() {
-        if has_alarm(known) {
-            lines.push("`bootfabric rollout resume` checks the unhealthy machines again".to_owned());
-        }
-        if known.verdict() == Verdict::NeedsAttention {
-            lines.push(format!("`bootfabric rollout finish --group {}` ends the reboot", known.group));
-        }
-        return lines;
+    if known.verdict() == Verdict::NeedsAttention {
+        lines.push(format!("`bootfabric rollout finish --group {}` ends the reboot", known.group));
     }
+    lines
+}
+
+/// Says what else the operator can do about the rollout of an image.
+fn remedies_for_image(known: &RolloutStatus) -> Vec<String> {
+    let Rollout { image, from, action, .. } = &known.rollout;
+    let mut lines = Vec::new();
     let has_failed = |it: &RolloutMachine| {
         known.is_stuck(it) && (it.state == State::Returned || it.unhealthy || it.is_down())
     };
@@ -180,7 +190,7 @@ fn remedies(known: &RolloutStatus) -> Vec<String> {
         return lines;
     }
     if known.machines.iter().any(|machine| machine.state == State::Returned && !machine.skipped) {
-        let again = if known.rollout.kind == rollout::Kind::Back { "back" } else { "start" };
+        let again = if known.rollout.kind == Kind::Back { "back" } else { "start" };
         lines.push(format!("another `bootfabric rollout {again}` lets failed machines try again"));
     }
     if has_alarm(known) {
@@ -251,11 +261,11 @@ fn describe(known: &RolloutStatus, machine: &RolloutMachine) -> String {
         RolloutMachine { state: State::Failed | State::Returned, .. } if known.rollout.is_reboot() => {
             format!("FAILED, for {time}")
         }
-        RolloutMachine { unhealthy: true, .. } if known.rollout.is_config() => {
-            format!("FAILED, in service, for {time}")
-        }
-        RolloutMachine { unhealthy: true, .. } => format!("FAILED, in service with {to}, for {time}"),
-        RolloutMachine { state: State::Returned, .. } if known.rollout.kind == rollout::Kind::Back => {
+        RolloutMachine { unhealthy: true, .. } => match known.rollout.proof() {
+            Proof::Booted => format!("FAILED, in service with {to}, for {time}"),
+            Proof::Applied => format!("FAILED, in service, for {time}"),
+        },
+        RolloutMachine { state: State::Returned, .. } if known.rollout.kind == Kind::Back => {
             format!("FAILED, still running {from}, for {time}")
         }
         RolloutMachine { state: State::Healthy, .. } if known.is_pending(machine) => {
@@ -290,9 +300,13 @@ pub(super) fn log(target: &TargetArgs, rollouts: &[RolloutStatus]) -> anyhow::Re
     }
     for known in rollouts {
         let Rollout { from, to, .. } = &known.rollout;
-        let subject =
-            if known.rollout.is_config() { "configuration".to_owned() } else { known.rollout.signed_image() };
-        print_line(&format!("{}  {subject} {from} → {to}", known.group))?;
+        let origin = match known.rollout.kind {
+            Kind::Upgrade | Kind::Back | Kind::Config { .. } => known.rollout.title(from),
+            Kind::Reboot { .. } | Kind::Withdrawn { .. } => {
+                format!("{} {from}", known.rollout.signed_image())
+            }
+        };
+        print_line(&format!("{}  {origin} → {to}", known.group))?;
         let mut machines: Vec<&RolloutMachine> = known.machines.iter().collect();
         compact::sort_by_key(&mut machines, |machine| machine.seconds);
         let mut table = Table::indented().right(&[0]);
@@ -443,7 +457,7 @@ mod tests {
         assert!(!headline(&known).contains("healthy"), "{}", headline(&known));
         known.machines.push(machine("n2", State::Healthy));
         assert!(headline(&known).ends_with("█ 1 of 1 healthy  finished"), "{}", headline(&known));
-        known.rollout.kind = rollout::Kind::Reboot { boots: Vec::new() };
+        known.rollout.kind = Kind::Reboot { boots: Vec::new() };
         assert_eq!(headline(&known).trim(), "finished");
     }
 

@@ -6,6 +6,7 @@ use linux::mac::Mac;
 use model::names::is_host_name;
 use operator::cold_start::Obstacle as BootObstacle;
 use operator::marks::{Kind, Mark};
+use rollout::Proof;
 use serde::{Deserialize, Serialize};
 
 use super::boots::Boots;
@@ -279,10 +280,10 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
         Finding::StuckInRollout(status, _) => {
             let image = status.rollout.signed_image();
             let to = &status.rollout.to;
-            if status.rollout.is_config() {
-                return format!("It runs, but did not complete its change to configuration {to}.");
-            }
-            return format!("It booted, but did not complete the rollout of {image} {to}.");
+            return match status.rollout.proof() {
+                Proof::Booted => format!("It booted, but did not complete the rollout of {image} {to}."),
+                Proof::Applied => format!("It runs, but did not complete its change to configuration {to}."),
+            };
         }
         Finding::Rebooting => "Its system starts, and reboots within an hour each time.",
         Finding::Failed(failure @ Failure { step, .. }) => match failure.stage() {

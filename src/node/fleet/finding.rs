@@ -420,8 +420,7 @@ impl<'a> Finding<'a> {
             Self::StuckInRollout(status, step) => match step.state {
                 _ if step.unhealthy => "failed the health check",
                 _ if step.cannot_resume() => "could not return to service",
-                Step::Returned if status.rollout.is_config() => "fell back to the active configuration",
-                Step::Returned => "fell back to the old version",
+                Step::Returned => return format!("fell back to {}", status.rollout.terms().fallback),
                 Step::Unable => "could not take part in the rollout",
                 Step::Waiting => "could not download the new version",
                 _ => "did not come back from the rollout",

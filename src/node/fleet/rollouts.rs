@@ -1,7 +1,7 @@
 //! Rollouts in a few lines: how far each is, which machines are next, and why it waits.
 
 use rollout::status::{RolloutMachine, RolloutStatus, Verdict};
-use rollout::{Action, Rollout, State as Step};
+use rollout::{Action, Kind, Rollout, State as Step};
 use serde::{Deserialize, Serialize};
 
 use super::explain::{Command, command_name};
@@ -104,17 +104,18 @@ fn summary(status: &RolloutStatus) -> RolloutSummary {
             format!("It waits for {}: {}.", label(first), step(status, first))
         }
         (RolloutState::Running, _) => format!("Out of service: {down}; the limit is {max_down}."),
-        _ if status.rollout.is_config() => {
-            format!("Machines boot with configuration {from} until you run `bootfabric rollout finish`.")
-        }
-        _ => "No machine is left.".to_owned(),
+        _ => match status.rollout.kind {
+            Kind::Upgrade | Kind::Back | Kind::Reboot { .. } | Kind::Withdrawn { .. } => {
+                "No machine is left.".to_owned()
+            }
+            Kind::Config { .. } => {
+                format!("Machines boot with configuration {from} until you run `bootfabric rollout finish`.")
+            }
+        },
     };
     let commands = match (state, first.filter(|first| status.is_stuck(first))) {
         _ if status.in_conflict => vec![Command::new("Show both changes", "sudo bootfabric conflict ls")],
-        (RolloutState::Done, _) if status.rollout.is_config() => {
-            vec![command(status, "Make the configuration active", "finish")]
-        }
-        (RolloutState::Done, _) => vec![command(status, "Retire the old version", "finish")],
+        (RolloutState::Done, _) => vec![command(status, status.rollout.terms().finish, "finish")],
         (RolloutState::Paused, _) => vec![command(status, "Continue", "resume")],
         (_, Some(first)) => remedies(status, first),
         (_, None) => Vec::new(),
@@ -169,12 +170,8 @@ pub(super) fn remedies(status: &RolloutStatus, machine: &RolloutMachine) -> Vec<
     }
     commands.push(command(status, "Continue without it", &skip));
     if can_return {
-        let purpose = if status.rollout.is_config() {
-            "Return all machines to the active configuration"
-        } else {
-            "Return all machines to the old version"
-        };
-        commands.push(command(status, purpose, "back"));
+        let purpose = format!("Return all machines to {}", status.rollout.terms().fallback);
+        commands.push(command(status, &purpose, "back"));
     }
     commands
 }

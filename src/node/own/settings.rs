@@ -1,8 +1,8 @@
-//! Chooses the settings of this machine's own system: the active ones, or a proposal that its turn has given it.
+//! Chooses the settings of this machine's own system: the active ones, or a candidate that its turn has given it.
 //!
 //! All that the node does for other machines follows the active settings.
 //!
-//! [`OwnSettings`] reads `settings`, `proposals`, `wanted`, `rollouts` and `heads`. It alone writes `own_settings`.
+//! [`OwnSettings`] reads `settings`, `candidates`, `wanted`, `rollouts` and `heads`. It alone writes `own_settings`.
 
 use std::time::Duration;
 
@@ -12,16 +12,16 @@ use rollout::{CONFIG, Rollout};
 use tokio::time::timeout;
 
 use crate::content::choice::Catalog;
-use crate::subjects::{ActiveSettings, Proposals, Reader, Shared, Wanted, Writer, any_change};
+use crate::subjects::{ActiveSettings, Candidates, Reader, Shared, Wanted, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 
-/// How long a node that starts during waves waits for its step and its proposal. Then it takes the active settings.
+/// How long a node that starts during waves waits for its step and its candidate. Then it takes the active settings.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct OwnSettings {
     pub(crate) mac: Option<Mac>,
     pub(crate) catalog: Catalog,
-    pub(crate) proposals: Reader<Proposals>,
+    pub(crate) candidates: Reader<Candidates>,
     pub(crate) wanted: Reader<Wanted>,
     pub(crate) own_settings: Writer<Option<Shared<ActiveSettings>>>,
 }
@@ -33,29 +33,29 @@ impl Task for OwnSettings {
 
     async fn run(&mut self) -> anyhow::Result<()> {
         self.catalog.settings.known().await;
-        // Otherwise a machine with a proposal would apply the active settings first, and restart its units twice.
+        // Otherwise a machine with a candidate would apply the active settings first, and restart its units twice.
         let _ = timeout(START_TIMEOUT, self.until_certain()).await;
         loop {
             let active = self.catalog.settings.known().await;
-            let proposed = self.proposed(&active).and_then(Result::ok);
-            self.own_settings.set(Some(proposed.unwrap_or(active)));
-            any_change([&mut self.catalog.settings, &mut self.proposals, &mut self.wanted]).await;
+            let candidate = self.candidate(&active).and_then(Result::ok);
+            self.own_settings.set(Some(candidate.unwrap_or(active)));
+            any_change([&mut self.catalog.settings, &mut self.candidates, &mut self.wanted]).await;
         }
     }
 }
 
 impl OwnSettings {
-    /// Returns the proposal that this machine wants, if it has arrived and is not void.
-    fn proposed(&self, active: &ActiveSettings) -> Option<Result<Shared<ActiveSettings>, String>> {
-        let proposal = self.wanted.get().proposal().filter(|proposal| active.is_base_of(*proposal))?;
-        self.proposals.read(|proposals| proposals.get(&object_id(proposal.settings)).cloned())
+    /// Returns the candidate that this machine wants, if it has arrived and is not void.
+    fn candidate(&self, active: &ActiveSettings) -> Option<Result<Shared<ActiveSettings>, String>> {
+        let candidate = self.wanted.get().candidate().filter(|candidate| active.is_base_of(*candidate))?;
+        self.candidates.read(|candidates| candidates.get(&object_id(candidate.settings)).cloned())
     }
 
     async fn until_certain(&mut self) {
         while !self.is_certain() {
             tokio::select! {
                 () = self.catalog.changed() => {}
-                () = any_change([&mut self.proposals, &mut self.wanted]) => {}
+                () = any_change([&mut self.candidates, &mut self.wanted]) => {}
             }
         }
     }
@@ -68,7 +68,9 @@ impl OwnSettings {
         };
         match self.wanted.get() {
             Wanted::Active => true,
-            Wanted::Proposed(proposal) => !active.is_base_of(proposal) || self.proposed(&active).is_some(),
+            Wanted::Candidate(candidate) => {
+                !active.is_base_of(candidate) || self.candidate(&active).is_some()
+            }
             Wanted::Unknown => self
                 .catalog
                 .read(|choice| {

@@ -297,7 +297,7 @@ impl OwnSystem {
                 needs_reboot,
                 broken: Some(broken.collect()),
                 applied: Some(upgrade::Applied {
-                    proposal: settings.id.filter(|_| settings.id != active.id).map(settings_id),
+                    candidate: settings.id.filter(|_| settings.id != active.id).map(settings_id),
                     waits_for: waiting.into_iter().next(),
                     problems,
                     trial: trials.standing(active.signed.generation),

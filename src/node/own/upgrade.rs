@@ -21,7 +21,7 @@ use machine::carry;
 use model::arch;
 use model::event::{Event, Events};
 use rollout::upgrade::{LastCopy, Memory, Next, Observation, Outcome, Task, Upgrade};
-use rollout::{Action, CONFIG, Proposal, Report, Rollout, State, Step};
+use rollout::{Action, CONFIG, Candidate, Kind, Report, Rollout, State, Step};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -122,22 +122,22 @@ impl Upgrader {
         let is_from_disk = self.options.first_peers.is_empty()
             && matches!(slots_around(&self.options, self.tasks.fetcher.store.path()).await, Ok(Some(_)));
         let step = if is_from_disk { state.step.after_new_kernel() } else { state.step };
-        Memory::after_boot(step, why, state.baseline).with_proposal(self.proposal_at_boot(step).await)
+        Memory::after_boot(step, why, state.baseline).with_candidate(self.candidate_at_boot(step).await)
     }
 
-    /// Returns the proposal for which this machine has rebooted, if it has done that through its firmware.
-    async fn proposal_at_boot(&self, step: Step) -> Option<Proposal> {
+    /// Returns the candidate for which this machine has rebooted, if it has done that through its firmware.
+    async fn candidate_at_boot(&self, step: Step) -> Option<Candidate> {
         let mut catalog = self.catalog.clone();
         while step.is_down() && !catalog.read(|choice| choice.has_rollout(CONFIG)).unwrap_or(false) {
             catalog.changed().await;
         }
-        catalog.rollouts.read(|rollouts| rollouts.waves()?.proposal_at_boot(step))
+        catalog.rollouts.read(|rollouts| rollouts.waves()?.candidate_at_boot(step))
     }
 
     /// Saves a memory, and then asks for the settings that it names.
     fn keep(&self, file: &Path, memory: &Memory) {
         save(file, memory);
-        self.wanted.set(Wanted::of(memory.proposal()));
+        self.wanted.set(Wanted::of(memory.candidate()));
     }
 
     /// Takes this machine through its rollouts. Never returns.
@@ -347,20 +347,24 @@ fn observe<T>(
 fn version_in(assignment: Option<&Assignment>, runs: &KnownRelease) -> String {
     let own = &runs.release.version;
     let Some(Assignment { rollout, source, target, .. }) = assignment else { return own.clone() };
-    if let rollout::Kind::Reboot { boots } = &rollout.kind {
-        let has_rebooted = own_boot().is_some_and(|boot| !boots.contains(&boot));
-        if has_rebooted { rollout.to.clone() } else { rollout.from.clone() }
-    } else if rollout.is_config() {
+    match &rollout.kind {
+        Kind::Reboot { boots } => {
+            let has_rebooted = own_boot().is_some_and(|boot| !boots.contains(&boot));
+            if has_rebooted { rollout.to.clone() } else { rollout.from.clone() }
+        }
         // The rollout's generations must not be taken for a version of the image.
-        "a configuration".to_owned()
-    } else if *target == Some(runs.id) {
-        rollout.to.clone()
-    } else if *source == Some(runs.id) {
-        rollout.from.clone()
-    } else if rollout.to == *own && target.is_some() {
-        format!("{own}, built earlier")
-    } else {
-        own.clone()
+        Kind::Config { .. } => "a configuration".to_owned(),
+        Kind::Upgrade | Kind::Back | Kind::Withdrawn { .. } => {
+            if *target == Some(runs.id) {
+                rollout.to.clone()
+            } else if *source == Some(runs.id) {
+                rollout.from.clone()
+            } else if rollout.to == *own && target.is_some() {
+                format!("{own}, built earlier")
+            } else {
+                own.clone()
+            }
+        }
     }
 }
 

@@ -177,8 +177,8 @@ impl MachineState {
         let mut rollouts = rollouts.by_group.values().map(|known| &known.rollout);
         let runs =
             |version: &str| self.release.is_some_and(|id| model::builds::plain(version, id) == self.version);
-        let is_new = rollouts
-            .any(|rollout| rollout.id == self.step.rollout && (rollout.is_config() || runs(&rollout.to)));
+        let is_new =
+            rollouts.any(|rollout| rollout.id == self.step.rollout && rollout.is_target_kernel(runs));
         // The machine has loaded the new kernel. Another request from its firmware means that the kernel failed.
         if progress.release.is_some() && is_new && !is_firmware {
             self.step = self.step.after_new_kernel();

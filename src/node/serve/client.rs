@@ -42,7 +42,7 @@ pub(super) struct BootClient {
     /// The release of that boot, if this node knows it.
     pub(super) release: Option<Shared<KnownRelease>>,
     /// Its kernel arguments in the settings that go in waves, if this is the reboot of its turn.
-    pub(super) proposed_args: Option<String>,
+    pub(super) candidate_args: Option<String>,
     /// The order for one boot that names the release.
     pub(super) order: Option<Hash>,
     /// Whether any machine of the fabric has such an order.
@@ -68,7 +68,7 @@ pub(super) enum KnownBy {
 }
 
 impl NodeFiles {
-    fn proposed_args(
+    fn candidate_args(
         &self,
         rollouts: &Rollouts,
         mac: Mac,
@@ -77,11 +77,11 @@ impl NodeFiles {
     ) -> Option<String> {
         let step = rollouts.step_of(mac)?;
         let step = if from_firmware { step.after_firmware() } else { step };
-        let proposal = rollouts.waves()?.proposal_at_boot(step)?;
-        let proposed = self.proposals.read(|all| all.get(&object_id(proposal.settings))?.clone().ok())?;
-        // The proposal may give the machine another name.
-        let name = proposed.configuration.name_of(Some(ClientKey::ethernet(mac.0)), None).or(name);
-        Some(proposed.configuration.boot_args(name))
+        let candidate = rollouts.waves()?.candidate_at_boot(step)?;
+        let settings = self.candidates.read(|all| all.get(&object_id(candidate.settings))?.clone().ok())?;
+        // The candidate may give the machine another name.
+        let name = settings.configuration.name_of(Some(ClientKey::ethernet(mac.0)), None).or(name);
+        Some(settings.configuration.boot_args(name))
     }
 
     /// Returns the sender of `request` over `service`, and what it boots next; `None` if no machine can have its address.
@@ -127,7 +127,7 @@ impl NodeFiles {
         };
         let order = orders.get(&once::head(&once::machine(name, mac))).map(|order| order.id);
         Some(BootClient {
-            proposed_args: mac.and_then(|mac| self.proposed_args(&rollouts, mac, name, from_firmware)),
+            candidate_args: mac.and_then(|mac| self.candidate_args(&rollouts, mac, name, from_firmware)),
             service,
             address,
             source: request.client.ip(),

@@ -39,7 +39,7 @@ use crate::subjects::Writer;
 use crate::subjects::boots::Boots;
 use crate::subjects::foreign_clients::ForeignClients;
 use crate::subjects::{
-    ActiveSettings, Fitness, ForeignReleases, KnownRelease, Member, Proposals, Reader, Releases, Rollouts,
+    ActiveSettings, Candidates, Fitness, ForeignReleases, KnownRelease, Member, Reader, Releases, Rollouts,
     Services,
 };
 use crate::transfer::blobs::served;
@@ -92,7 +92,7 @@ pub(crate) struct NodeFiles {
     pub(crate) own: Option<OwnFiles>,
     pub(crate) catalog: Catalog,
     pub(crate) rollouts: Box<dyn CurrentRollouts>,
-    pub(crate) proposals: Reader<Proposals>,
+    pub(crate) candidates: Reader<Candidates>,
     pub(crate) releases: Releases,
     pub(crate) foreign: Reader<ForeignReleases>,
     pub(crate) relay: Relay,
@@ -195,8 +195,8 @@ impl NodeFiles {
         let machine = recipient.client.machine.name.as_deref();
         let Release { name, version, generation, .. } = &known.release;
         let keep = self.catalog.swarm.heads(KeepIdentity::of);
-        let proposed = recipient.client.proposed_args.clone();
-        let more_args = keep.before(&proposed.unwrap_or_else(|| configuration.boot_args(machine)));
+        let candidate_args = recipient.client.candidate_args.clone();
+        let more_args = keep.before(&candidate_args.unwrap_or_else(|| configuration.boot_args(machine)));
         let (more_args, epoch) = self.catalog.swarm.heads(|heads| with_epoch(&more_args, heads));
         // This node may not have given up IPv4 yet, and then names its peers by that.
         let has_ipv4 = configuration.has_ipv4() || source.is_ipv4();

@@ -16,7 +16,7 @@ use model::foreign::{self, Manifest};
 use model::identity::admission::{NOT_ADMITTED, REVOKED};
 use model::{arch, secure_boot};
 use operator::waves::object_id;
-use rollout::{CONFIG, Knowledge, Progress, Proposal, Reports, Rollout, Step};
+use rollout::{CONFIG, Candidate, Knowledge, Progress, Reports, Rollout, Step};
 use serde::{Deserialize, Serialize};
 
 use super::{FaultKind, Reader, Shared, Symptom};
@@ -155,9 +155,9 @@ pub(crate) struct ActiveSettings {
 }
 
 impl ActiveSettings {
-    /// Whether `proposal` was made from these settings, so that it is not void.
-    pub(crate) fn is_base_of(&self, proposal: Proposal) -> bool {
-        self.id == Some(object_id(proposal.base))
+    /// Whether `candidate` was made from these settings, so that it is not void.
+    pub(crate) fn is_base_of(&self, candidate: Candidate) -> bool {
+        self.id == Some(object_id(candidate.base))
     }
 
     /// Returns the kernel arguments that these settings give to this machine.
@@ -166,8 +166,8 @@ impl ActiveSettings {
     }
 }
 
-/// The settings of proposals by their ids, or why this program cannot read them.
-pub(crate) type Proposals = SortedMap<ObjectId, Result<Shared<ActiveSettings>, String>>;
+/// The settings of candidates by their ids, or why this program cannot read them.
+pub(crate) type Candidates = SortedMap<ObjectId, Result<Shared<ActiveSettings>, String>>;
 
 /// What the signed heads say about the boot files of UEFI firmware.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use fabric::swarm::OwnRoot;
 use machine::network::netlink::LinkIndex;
 use machine::network::ports::Port;
 use rollout::upgrade::Applied;
-use rollout::{Baseline, Part, Proposal, Step};
+use rollout::{Baseline, Candidate, Part, Step};
 use serde::{Deserialize, Serialize};
 
 /// Whether the machine's own system runs, and who looks after it.
@@ -112,16 +112,16 @@ pub(crate) enum Wanted {
     #[default]
     Unknown,
     Active,
-    Proposed(Proposal),
+    Candidate(Candidate),
 }
 
 impl Wanted {
-    pub(crate) fn of(proposal: Option<Proposal>) -> Self {
-        proposal.map_or(Self::Active, Self::Proposed)
+    pub(crate) fn of(candidate: Option<Candidate>) -> Self {
+        candidate.map_or(Self::Active, Self::Candidate)
     }
 
-    pub(crate) fn proposal(self) -> Option<Proposal> {
-        if let Self::Proposed(proposal) = self { Some(proposal) } else { None }
+    pub(crate) fn candidate(self) -> Option<Candidate> {
+        if let Self::Candidate(candidate) = self { Some(candidate) } else { None }
     }
 }
 

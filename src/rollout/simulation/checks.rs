@@ -6,7 +6,7 @@ use super::machine::{CHECK_SECONDS, View};
 use super::world::{World, mac};
 use crate::status::{RolloutMachine, RolloutStatus, Verdict};
 use crate::upgrade::{FIRST_PAUSE, LONGEST_PAUSE, Next, Reboot, SOAK_PAUSE, Task};
-use crate::{Action, Rollout, State, Step};
+use crate::{Action, Kind, Rollout, State, Step, Waves};
 
 /// What the simulations must reach between them, so that they cannot pass by doing nothing.
 ///
@@ -76,7 +76,7 @@ impl World {
             }
             Task::Load(version) => self.check_version(me, version),
             Task::Reboot(how) if step.state != State::Failed => {
-                if rollout.is_config() {
+                if let Kind::Config { .. } = rollout.kind {
                     // During a pause, a machine that has a part of its configuration completes it.
                     let is_skipped =
                         rollout.number_of(mac(me)).is_some_and(|place| rollout.is_skipped(place));
@@ -167,7 +167,7 @@ impl World {
                 assert!(shown.is_some_and(RolloutMachine::is_down), "m{me} is drained: {status:?}");
                 assert_ne!(status.verdict(), Verdict::Done, "m{me} is drained");
             }
-            let has_ended = status.rollout.is_config() && status.rollout.action == Action::Finished;
+            let has_ended = status.rollout.as_waves().is_some_and(Waves::has_ended);
             let is_healthy = shown.is_some_and(|shown| shown.state.is_done() && shown.online);
             if is_healthy && !machine.has_lost_step && !has_ended {
                 let is_true = machine.runs == status.rollout.to && machine.drained_by.is_none();

@@ -206,7 +206,7 @@ impl World {
             applied: applied.as_ref(),
         };
         let before = node.upgrade.memory().step;
-        let had = node.upgrade.memory().proposal();
+        let had = node.upgrade.memory().candidate();
         let next = node.upgrade.poll(now, &seen, ended);
         let memory = node.upgrade.memory().clone();
         let again = node.upgrade.poll(now, &seen, None);
@@ -411,11 +411,11 @@ impl World {
                 rollout.version_for(Some(mac(me)), true, &self.views[responder].reports()).to_owned()
             }
             Subject::Configuration => {
-                self.generation(responder, rollout.proposal_at_boot(step.after_firmware()))
+                self.generation(responder, rollout.candidate_at_boot(step.after_firmware()))
             }
         };
         let mut seen = step.after_firmware();
-        if seen.rollout == rollout.id && (version == rollout.to || rollout.is_config()) {
+        if seen.rollout == rollout.id && rollout.is_target_kernel(|target| version == target) {
             seen = seen.after_new_kernel();
         }
         self.check_version(responder, &version);
@@ -466,12 +466,12 @@ impl World {
                 if carried.is_none() {
                     self.note_lost_step(me, me);
                 }
-                let proposal = self.known_by(me).and_then(|rollout| rollout.proposal_at_boot(known.step));
-                Memory::after_boot(known.step, String::new(), None).with_proposal(proposal)
+                let candidate = self.known_by(me).and_then(|rollout| rollout.candidate_at_boot(known.step));
+                Memory::after_boot(known.step, String::new(), None).with_candidate(candidate)
             }
         };
         if self.subject == Subject::Configuration {
-            self.machines[me].runs = self.generation(me, memory.proposal());
+            self.machines[me].runs = self.generation(me, memory.candidate());
         }
         let machine = &mut self.machines[me];
         machine.power = Power::Up(Node::start(memory, self.now));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::machine::{Power, View};
 use super::world::{Subject, VERSIONS, World, mac, trace};
-use crate::operator::{Amount, Candidate, Change, Situation, finish_warning};
+use crate::operator::{Amount, Change, Participant, Situation, finish_warning};
 use crate::status::{Details, RolloutStatus};
 use crate::{ALL, Knowledge, Progress, RestartBy, Rollout};
 
@@ -45,7 +45,7 @@ impl World {
     /// Runs `command` on what the operator's node knows.
     pub(super) fn decide<T>(&self, command: impl FnOnce(&Situation<'_>) -> T) -> T {
         let view = &self.views[self.operator()];
-        let candidate = |me: usize| Candidate {
+        let participant = |me: usize| Participant {
             mac: mac(me),
             version: self.machines[me].runs.clone(),
             is_online: view.online & 1 << me != 0,
@@ -53,7 +53,7 @@ impl World {
         command(&Situation {
             group: ALL,
             rollouts: self.status(view).as_slice(),
-            candidates: &(0..self.machines.len()).map(candidate).collect::<Vec<_>>(),
+            participants: &(0..self.machines.len()).map(participant).collect::<Vec<_>>(),
             versions: &VERSIONS.map(str::to_owned),
             released: Some(VERSIONS[0]),
         })
@@ -76,7 +76,7 @@ impl World {
         let max_down = Amount::Count(random.u32(1..=3));
         match self.subject {
             Subject::Image => self.start(requested, wave, max_down),
-            Subject::Configuration => self.propose(requested, wave, max_down),
+            Subject::Configuration => self.start_waves(requested, wave, max_down),
         }
     }
 

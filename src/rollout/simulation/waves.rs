@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::world::{Quality, World, mac, trace};
 use crate::operator::{Amount, Change, Situation};
 use crate::upgrade::{Applied, Trial};
-use crate::{Action, Proposal, Rollout, State, Step};
+use crate::{Action, Candidate, Rollout, State, Step};
 
 /// What these simulations must reach between them.
 pub(super) const NOTABLE: [&str; 10] = [
@@ -18,7 +18,7 @@ pub(super) const NOTABLE: [&str; 10] = [
     "a complete rollout",
     "a complete way back",
     "a failure during the soak time",
-    "a proposal that outlasts its waves",
+    "a candidate that outlasts its waves",
     "a reboot in a turn",
     "a reboot that goes back",
     "a resume for a replaced rollout",
@@ -56,10 +56,10 @@ impl World {
         self.active[..self.views[node].signed].last().copied().unwrap_or(1)
     }
 
-    /// Returns the generation that a machine gets from `node`, if it wants this `proposal`.
-    pub(super) fn generation(&self, node: usize, proposal: Option<Proposal>) -> String {
+    /// Returns the generation that a machine gets from `node`, if it wants this `candidate`.
+    pub(super) fn generation(&self, node: usize, candidate: Option<Candidate>) -> String {
         let active = self.active_at(node);
-        proposal.filter(|it| it.base == [active; 32]).map_or(active, |it| it.settings[0]).to_string()
+        candidate.filter(|it| it.base == [active; 32]).map_or(active, |it| it.settings[0]).to_string()
     }
 
     /// Returns a number that stands for the kernel arguments of a generation.
@@ -74,9 +74,9 @@ impl World {
 
     /// Lets a machine begin to apply the settings that it wants. Returns what it has, unless it is changing.
     pub(super) fn follow_settings(&mut self, me: usize) -> Option<Applied> {
-        self.known_by(me).filter(|rollout| rollout.is_config())?;
-        let proposal = self.machines.get(me)?.node()?.upgrade.memory().proposal();
-        let wanted = self.generation(me, proposal);
+        self.known_by(me)?.as_waves()?;
+        let candidate = self.machines.get(me)?.node()?.upgrade.memory().candidate();
+        let wanted = self.generation(me, candidate);
         let machine = &self.machines[me];
         if *machine.system.applies.as_ref().unwrap_or(&machine.runs) != wanted {
             let timer = Some(self.now + self.seconds(PHASE_SECONDS));
@@ -86,7 +86,7 @@ impl World {
         let system = &self.machines[me].system;
         let arguments = self.arguments(&wanted);
         system.applies.is_none().then(|| Applied {
-            proposal: proposal.filter(|_| wanted != self.active_at(me).to_string()).map(|it| it.settings),
+            candidate: candidate.filter(|_| wanted != self.active_at(me).to_string()).map(|it| it.settings),
             trial: system.trial,
             pending_reboot: (arguments != self.arguments(&system.kernel)).then_some(arguments),
             ..Applied::default()
@@ -118,10 +118,10 @@ impl World {
     }
 
     /// Signs the waves of the next generation, for the machines that `config set --waves` would list.
-    pub(super) fn propose(&mut self, requested: Rollout, wave: Amount, max_down: Amount) {
+    pub(super) fn start_waves(&mut self, requested: Rollout, wave: Amount, max_down: Amount) {
         let active = self.active_at(self.operator());
         let generation = self.next_generation();
-        let proposal = Proposal { base: [active; 32], settings: [generation; 32] };
+        let candidate = Candidate { base: [active; 32], settings: [generation; 32] };
         let requested = Rollout {
             image: String::new(),
             from: active.to_string(),
@@ -130,16 +130,17 @@ impl World {
             ..requested
         };
         let waves = self.decide(|situation| {
-            let mut candidates = situation.candidates.to_vec();
-            candidates.retain(|candidate| {
-                candidate.is_online
+            let mut participants = situation.participants.to_vec();
+            participants.retain(|participant| {
+                participant.is_online
                     || situation.rollouts.iter().any(|known| {
-                        let place = known.rollout.number_of(candidate.mac);
+                        let place = known.rollout.number_of(participant.mac);
                         place.is_some_and(|place| known.may_take_down(&known.machines[place]))
                     })
             });
-            candidates.sort_by_key(|candidate| !candidate.is_online);
-            Situation { candidates: &candidates, ..*situation }.propose(requested, proposal, wave, max_down)
+            participants.sort_by_key(|participant| !participant.is_online);
+            Situation { participants: &participants, ..*situation }
+                .start_waves(requested, candidate, wave, max_down)
         });
         if !waves.machines.is_empty() {
             self.sign("config set --waves", waves, BTreeSet::new());
@@ -147,11 +148,11 @@ impl World {
     }
 
     fn next_generation(&self) -> u8 {
-        let proposed = self.signed.last().and_then(|waves| waves.proposed_generation()).unwrap_or(0);
-        self.active_at(self.operator()).max(u8::try_from(proposed).unwrap()) + 1
+        let latest = self.signed.last().and_then(|waves| waves.candidate_generation()).unwrap_or(0);
+        self.active_at(self.operator()).max(u8::try_from(latest).unwrap()) + 1
     }
 
-    /// Whether machines may still have a proposal.
+    /// Whether machines may still have a candidate.
     fn are_waves_pending(&self) -> bool {
         self.signed.last().unwrap().action != Action::Finished
     }
@@ -184,20 +185,20 @@ impl World {
         *self.active.last_mut().unwrap() = active;
     }
 
-    /// Checks what a machine has decided. Before, it had the step `before`, wanted the proposal `had`, and saw `applied`.
+    /// Checks what a machine has decided. Before, it had the step `before`, wanted the candidate `had`, and saw `applied`.
     pub(super) fn check_turn_in_waves(
         &mut self,
         me: usize,
         before: Step,
-        had: Option<Proposal>,
+        had: Option<Candidate>,
         applied: Option<&Applied>,
     ) {
         let waves = self.known_by(me).unwrap().clone();
         let machine = &self.machines[me];
         let step = machine.written.step;
-        let has = machine.node().unwrap().upgrade.memory().proposal();
+        let has = machine.node().unwrap().upgrade.memory().candidate();
         if has != had && has.is_some() {
-            assert!(machine.is_empty, "m{me} takes a proposal without a drain");
+            assert!(machine.is_empty, "m{me} takes a candidate without a drain");
             self.check_allowed(me, &waves);
         }
         let is_void = had.is_some_and(|had| had.base != [self.active_at(me); 32]);
@@ -212,8 +213,8 @@ impl World {
             }
             (State::Checking, State::Restarting | State::Starting) => "a reboot in a turn",
             (State::Failed, State::Failed) if machine.is_rebooting() => "a reboot that goes back",
-            (_, State::Staged) if has.is_some() && has != waves.proposal() => {
-                "a proposal that outlasts its waves"
+            (_, State::Staged) if has.is_some() && has != waves.as_waves().map(|waves| waves.candidate) => {
+                "a candidate that outlasts its waves"
             }
             _ => return,
         };
@@ -246,11 +247,11 @@ impl World {
         let waves = self.signed.last().unwrap();
         let active = self.active_at(self.operator()).to_string();
         for (me, machine) in self.machines.iter().enumerate() {
-            let has_proposal = machine.runs != active;
-            assert!(!has_proposal || self.are_waves_pending(), "m{me} keeps configuration {}", machine.runs);
+            let has_candidate = machine.runs != active;
+            assert!(!has_candidate || self.are_waves_pending(), "m{me} keeps configuration {}", machine.runs);
             let has_failed = machine.written.step.state == State::Returned;
             assert!(
-                !has_failed || waves.is_back() || machine.runs != waves.to || !has_proposal,
+                !has_failed || waves.is_back() || machine.runs != waves.to || !has_candidate,
                 "m{me} keeps what has failed"
             );
         }

@@ -17,7 +17,7 @@ use std::ops::ControlFlow::{Break, Continue};
 use serde::{Deserialize, Serialize};
 
 use super::{Applied, Flow, MAX_REASON, Memory, NOT_APPLIED, Next, Observation, Trial, Upgrade, patience};
-use crate::{Action, Progress, Proposal, Rollout, State};
+use crate::{Candidate, Progress, Rollout, State, Waves};
 
 /// Why a machine is not healthy that has undone the change by itself.
 const CUT_OFF: &str = "the change has cut it off from the other nodes";
@@ -26,36 +26,45 @@ const CUT_OFF: &str = "the change has cut it off from the other nodes";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Configuration {
     /// What the machine applies in place of the active settings.
-    proposal: Option<Proposal>,
+    #[serde(rename = "proposal")]
+    candidate: Option<Candidate>,
     /// What needed a reboot before the machine's turn. That is no reason for one now.
     pending_reboot: Option<u32>,
     /// Whether the machine has changed its settings since it booted. So no change reboots the machine twice.
     may_reboot: bool,
 }
 
+impl<'a> Observation<'a> {
+    /// Returns the waves among the latest rollouts.
+    pub(super) fn waves(&self) -> impl Iterator<Item = Waves<'a>> {
+        self.rollouts.iter().copied().filter_map(Rollout::as_waves)
+    }
+}
+
 impl Applied {
-    /// Whether the machine has undone its proposal. What it has undone of the active settings is no fault of the waves.
-    fn has_undone_proposal(&self) -> bool {
-        self.proposal.is_some() && self.trial == Trial::Undone
+    /// Whether the machine has undone its candidate. What it has undone of the active settings is no fault of the waves.
+    fn has_undone_candidate(&self) -> bool {
+        self.candidate.is_some() && self.trial == Trial::Undone
     }
 }
 
 impl Memory {
     /// Returns what the machine applies in place of the active settings.
     #[must_use]
-    pub fn proposal(&self) -> Option<Proposal> {
-        self.config.proposal
+    pub fn candidate(&self) -> Option<Candidate> {
+        self.config.candidate
     }
 
-    /// Returns the memory of a machine that boots with this proposal.
+    /// Returns the memory of a machine that boots with this candidate.
     #[must_use]
-    pub fn with_proposal(self, proposal: Option<Proposal>) -> Self {
-        Self { config: Configuration { proposal, ..Configuration::default() }, ..self }
+    pub fn with_candidate(self, candidate: Option<Candidate>) -> Self {
+        Self { config: Configuration { candidate, ..Configuration::default() }, ..self }
     }
 
     /// Returns the configuration of the system, if it is the one that the machine wants.
     fn applied<'a>(&self, seen: &Observation<'a>) -> Option<&'a Applied> {
-        seen.applied.filter(|applied| applied.proposal == self.proposal().map(|it| it.settings))
+        seen.applied
+            .filter(|applied| applied.candidate == self.candidate().map(|candidate| candidate.settings))
     }
 
     /// Returns a problem of the configuration that the machine did not have before its turn.
@@ -66,7 +75,7 @@ impl Memory {
     /// Returns why the configuration is not in effect yet.
     pub(super) fn missing_step(&self, seen: &Observation<'_>) -> Option<String> {
         let Some(applied) = self.applied(seen) else { return Some(NOT_APPLIED.to_owned()) };
-        if applied.has_undone_proposal() {
+        if applied.has_undone_candidate() {
             Some(CUT_OFF.to_owned())
         } else if let Some(problem) = self.new_problem(seen) {
             Some(problem)
@@ -90,20 +99,25 @@ impl Memory {
 
 impl Upgrade {
     /// Takes the next step in the waves of a configuration.
-    pub(super) fn take_part_in_waves(&mut self, progress: &Progress<'_>, seen: &Observation<'_>) -> Flow {
+    pub(super) fn take_part_in_waves(
+        &mut self,
+        waves: Waves<'_>,
+        progress: &Progress<'_>,
+        seen: &Observation<'_>,
+    ) -> Flow {
         use State::*;
-        let rollout = progress.rollout;
+        let rollout = waves.rollout;
         let step = self.memory.step;
         if step.state == Failed && step.is_down() {
             return self.return_to_active(rollout, Returned, seen);
         }
-        if rollout.action == Action::Finished {
+        if waves.has_ended() {
             return self.end_waves(rollout, seen);
         }
-        let has_target = self.memory.proposal() == rollout.target_proposal();
+        let has_target = self.memory.candidate() == waves.target();
         match (step.state, rollout.number_of(seen.mac)) {
             (Returned, _) => Break(Next::Idle),
-            (Draining, Some(me)) => self.go_down(progress, me, seen),
+            (Draining, Some(me)) => self.go_down(progress, me, seen, Self::change_config),
             (Failed, _) if step.alarm == Some(rollout.resumed) => Break(Next::Idle),
             (Waiting | Staged | Unable, _) if has_target && rollout.is_back() => self.stay(seen),
             (Waiting | Staged | Unable | Failed, _) if has_target => self.verify(rollout, seen),
@@ -119,14 +133,14 @@ impl Upgrade {
     }
 
     /// Gives the target of its rollout to a drained machine.
-    pub(super) fn change_config(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
+    fn change_config(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
         self.memory.config.pending_reboot = seen.applied.and_then(|applied| applied.pending_reboot);
-        self.want(rollout.target_proposal());
+        self.want(rollout.target_candidate());
         self.enter(State::Checking, "")
     }
 
-    fn want(&mut self, proposal: Option<Proposal>) {
-        self.memory.config.proposal = proposal;
+    fn want(&mut self, candidate: Option<Candidate>) {
+        self.memory.config.candidate = candidate;
         self.memory.config.may_reboot = true;
         // That kernel has the arguments of the other settings.
         self.loaded = None;
@@ -137,7 +151,7 @@ impl Upgrade {
         let rollout = progress.rollout;
         let applied = self.memory.applied(seen).filter(|_| self.memory.step.state == State::Checking);
         let Some(applied) = applied else { return self.try_version(rollout, seen) };
-        if applied.has_undone_proposal() {
+        if applied.has_undone_candidate() {
             return self.give_up(rollout, CUT_OFF, seen);
         }
         let problem = self.memory.new_problem(seen);
@@ -173,7 +187,7 @@ impl Upgrade {
 
     /// Watches a machine that is back in service. If it undoes the change by itself, the waves stop.
     fn watch(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
-        if self.memory.applied(seen).is_some_and(Applied::has_undone_proposal) {
+        if self.memory.applied(seen).is_some_and(Applied::has_undone_candidate) {
             self.report(self.alarm(rollout), CUT_OFF)
         } else if self.memory.step.state == State::Healthy && rollout.soak > 0 {
             self.soak(rollout, seen)
@@ -184,7 +198,7 @@ impl Upgrade {
 
     /// Takes a machine that has failed back to the active settings, and to service. It then reports `state`.
     fn return_to_active(&mut self, waves: &Rollout, state: State, seen: &Observation<'_>) -> Flow {
-        if self.memory.proposal().is_some() {
+        if self.memory.candidate().is_some() {
             self.want(None);
         }
         if self.await_active(waves, seen)?.is_some_and(|applied| self.memory.must_reboot(applied)) {
@@ -200,7 +214,7 @@ impl Upgrade {
 
     /// Waits until the system has the active settings, or the patience is over.
     fn await_active<'a>(&self, waves: &Rollout, seen: &Observation<'a>) -> Flow<Option<&'a Applied>> {
-        let applied = seen.applied.filter(|applied| applied.proposal.is_none());
+        let applied = seen.applied.filter(|applied| applied.candidate.is_none());
         let end = self.since + patience(waves);
         if applied.is_none_or(|applied| applied.waits_for.is_some()) && self.now < end {
             return Break(Next::Sleep(end));
@@ -212,7 +226,7 @@ impl Upgrade {
     fn end_waves(&mut self, waves: &Rollout, seen: &Observation<'_>) -> Flow {
         let step = self.memory.step;
         if step.is_down() {
-            self.drop_void_proposal(seen);
+            self.drop_void_candidate(seen);
             self.await_active(waves, seen)?;
             return self.leave(step.with(State::Staged), "", seen);
         }
@@ -233,13 +247,10 @@ impl Upgrade {
         }
     }
 
-    /// Drops a proposal that no turn is going to replace. Otherwise a machine keeps it until its next turn.
-    pub(super) fn drop_void_proposal(&mut self, seen: &Observation<'_>) {
-        let Some(own) = self.memory.proposal() else { return };
-        let Some(waves) = seen.rollouts.iter().find(|rollout| rollout.is_config()) else { return };
-        let is_withdrawn = waves.is_back() && waves.action == Action::Finished;
-        let has_other_base = waves.proposal().is_some_and(|latest| latest.base != own.base);
-        if is_withdrawn || has_other_base || waves.number_of(seen.mac).is_none() {
+    /// Drops a candidate that no turn is going to replace. Otherwise a machine keeps it until its next turn.
+    pub(super) fn drop_void_candidate(&mut self, seen: &Observation<'_>) {
+        let Some(own) = self.memory.candidate() else { return };
+        if seen.waves().next().is_some_and(|waves| !waves.lets_keep(own, seen.mac)) {
             self.memory.config = Configuration::default();
         }
     }

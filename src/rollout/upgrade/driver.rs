@@ -31,7 +31,7 @@ pub struct Observation<'a> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Applied {
     /// The settings, if they are not the active ones.
-    pub proposal: Option<SettingsId>,
+    pub candidate: Option<SettingsId>,
     /// What has failed. Each problem begins with its subject and a colon.
     pub problems: Vec<String>,
     /// The first step that is still running.

@@ -19,7 +19,7 @@ use operator::store_plan::{RootFacts, Verdict, plan};
 use operator::waves::object_id;
 use parking_lot::Mutex;
 use rollout::upgrade::{Failure, Memory, Outcome, Reboot, Task};
-use rollout::{Rollout, Step, Summary};
+use rollout::{Proof, Rollout, Step, Summary, Waves};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -32,14 +32,14 @@ use crate::own::soft_reboot::Comparison;
 use crate::own::sources::percent;
 use crate::peers::machine_states::{KnownState, States};
 use crate::peers::rollouts::PACE;
-use crate::subjects::{ActiveSettings, NOT_KNOWN, Options, Proposals, Reader, Shared, Writer};
+use crate::subjects::{ActiveSettings, Candidates, NOT_KNOWN, Options, Reader, Shared, Writer};
 use crate::supervisor::spawn_change;
 use crate::tables::Topic;
 
 /// How long the node may take to sign a step.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the settings of waves may take to arrive, before the machine reports that.
-const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(30);
+const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of the resume command.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 /// Exit status of a drain command that means "busy, retry later".
@@ -79,7 +79,7 @@ pub(crate) struct Tasks {
     pub(crate) planner: BootPlanner,
     /// The settings of this machine's own system.
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
-    pub(crate) proposals: Reader<Proposals>,
+    pub(crate) candidates: Reader<Candidates>,
     pub(crate) staged: Writer<Option<BlobId>>,
     /// The installed disk, if it has room for two versions.
     pub(crate) disk: Option<OwnDisk>,
@@ -134,8 +134,8 @@ impl Tasks {
     async fn download(&self, assignment: &Assignment) -> Outcome {
         self.staged.set(None);
         self.downloaded.set(0);
-        if assignment.rollout.is_config() {
-            return self.await_proposal(&assignment.rollout).await;
+        if let Some(waves) = assignment.rollout.as_waves() {
+            return self.await_candidate(waves).await;
         }
         next_boot::check_running(&self.options.state, self.disk.is_some())
             .map_err(|error| Failure::Unable(format!("{error:#}")))?;
@@ -202,10 +202,10 @@ impl Tasks {
     }
 
     /// Waits until the settings have arrived that these `waves` give to machines.
-    async fn await_proposal(&self, waves: &Rollout) -> Outcome {
-        let Some(proposal) = waves.target_proposal() else { return Ok(()) };
-        let read = self.proposals.wait(|all| all.get(&object_id(proposal.settings)).cloned());
-        let read = timeout(PROPOSAL_TIMEOUT, read).await.context("no node has sent the configuration");
+    async fn await_candidate(&self, waves: Waves<'_>) -> Outcome {
+        let Some(candidate) = waves.target() else { return Ok(()) };
+        let read = self.candidates.wait(|all| all.get(&object_id(candidate.settings)).cloned());
+        let read = timeout(CANDIDATE_TIMEOUT, read).await.context("no node has sent the configuration");
         let read = read.map_err(|error| Failure::Error(error.to_string()))?;
         read.map(drop).map_err(Failure::Unable)
     }
@@ -269,7 +269,7 @@ impl Tasks {
             }
             _ => Failure::Error(failed.why),
         })?;
-        if rollout.is_config() {
+        if rollout.proof() == Proof::Applied {
             failed_units::record(&self.options.state).await.map_err(Failure::Error)?;
         }
         Ok(())
@@ -285,7 +285,10 @@ impl Tasks {
         if LazyFiles::of(&self.options.state).is_arriving() {
             return Err(Failure::Error("its root is still being downloaded".to_owned()));
         }
-        let usual = if has_systemd() && !rollout.is_config() { "systemctl is-system-running" } else { "" };
+        let usual = match rollout.proof() {
+            Proof::Booted if has_systemd() => "systemctl is-system-running",
+            Proof::Booted | Proof::Applied => "",
+        };
         let command = if rollout.health.is_empty() { usual } else { &rollout.health };
         let own = health::programs(health::DIRECTORY.as_ref()).map_err(Failure::Error)?;
         let own = own.iter().map(|path| (path.as_str(), health::words(path)));
@@ -295,7 +298,7 @@ impl Tasks {
             let done = self.execute(words, group, &rollout.summary(), limit, cancel).await;
             done.map_err(|failed| Failure::Error(format!("`{}`: {failed}", shortened(name))))?;
         }
-        if rollout.is_config() {
+        if rollout.proof() == Proof::Applied {
             failed_units::check(&self.options.state).await.map_err(Failure::Error)?;
         }
         Ok(())

@@ -134,7 +134,7 @@ impl Wiring {
         self.tasks.spawn(OwnSettings {
             mac: self.options.mac,
             catalog: self.catalog(),
-            proposals: self.read.proposals.clone(),
+            candidates: self.read.candidates.clone(),
             wanted: self.read.wanted.clone(),
             own_settings: write.own_settings,
         });
@@ -319,7 +319,7 @@ impl Wiring {
             fetcher: self.fetcher(),
             planner: self.planner(),
             settings: read.own_settings.clone(),
-            proposals: read.proposals.clone(),
+            candidates: read.candidates.clone(),
             staged,
             disk: None,
             has_loaded: false.into(),

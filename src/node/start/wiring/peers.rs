@@ -10,6 +10,7 @@ use pxe::dhcp::Stage;
 
 use super::Wiring;
 use crate::peers::announce::Announcer;
+use crate::peers::candidates::CandidateFetcher;
 use crate::peers::claims::Claims;
 use crate::peers::conflicts::ConflictRelay;
 use crate::peers::heads::{HeadWriter, HeadsLock};
@@ -17,7 +18,6 @@ use crate::peers::identities::IdentityWriter;
 use crate::peers::machine_states::writer::{Reported, StateWriter};
 use crate::peers::marks::{MarkTracker, Saved};
 use crate::peers::neighbours::Neighbours;
-use crate::peers::proposals::ProposalFetcher;
 use crate::peers::publish::Publisher;
 use crate::peers::rollouts::{RolloutRequests, RolloutTracker};
 use crate::peers::search::PeerSearch;
@@ -150,13 +150,13 @@ impl Wiring {
             holds: self.topics.get(),
             rollouts: write.rollouts,
         });
-        self.tasks.spawn(ProposalFetcher {
+        self.tasks.spawn(CandidateFetcher {
             options: Arc::clone(options),
             fetcher: self.fetcher(),
             settings: read.settings.clone(),
             rollouts: read.rollouts.clone(),
             wanted: read.wanted.clone(),
-            proposals: write.proposals,
+            candidates: write.candidates,
         });
         self.tasks.spawn(StateWriter {
             started: std::time::Instant::now(),

@@ -81,7 +81,7 @@ impl Wiring {
                 states: self.topics.get(),
                 rollouts: read.rollouts.clone(),
             }),
-            proposals: read.proposals.clone(),
+            candidates: read.candidates.clone(),
             releases: read.releases(),
             members: read.members.clone(),
             services: read.services.clone(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::super::{Reboot, Task, Upgrade};
 use super::*;
-use crate::proposal::example;
+use crate::waves::example;
 use crate::{Knowledge, Reports};
 
 /// The only machine of some waves. All its tasks succeed.
@@ -21,7 +21,7 @@ impl Machine {
         let upgrade = Upgrade::new(Memory::default(), Duration::ZERO);
         let mut machine = Self { waves: example(1), upgrade, now: Duration::ZERO };
         machine.sees(before);
-        assert_eq!(machine.upgrade.memory().proposal(), machine.waves.proposal());
+        assert_eq!(machine.upgrade.memory().candidate(), machine.waves.target_candidate());
         machine
     }
 
@@ -57,24 +57,27 @@ fn active(problems: &[&str]) -> Applied {
     Applied { problems: problems.iter().map(|it| (*it).to_owned()).collect(), ..Applied::default() }
 }
 
-fn proposed(problems: &[&str]) -> Applied {
-    Applied { proposal: example(1).proposal().map(|it| it.settings), ..active(problems) }
+fn changed(problems: &[&str]) -> Applied {
+    Applied {
+        candidate: example(1).target_candidate().map(|candidate| candidate.settings),
+        ..active(problems)
+    }
 }
 
 #[test]
 fn only_a_problem_that_the_machine_did_not_have_before_takes_it_back() {
     let old = "mount /data: retrying: no route";
     let mut machine = Machine::in_its_turn(&active(&[old]));
-    machine.sees(&proposed(&["mount /data: retrying: timeout"]));
+    machine.sees(&changed(&["mount /data: retrying: timeout"]));
     assert_eq!(machine.state(), State::Healthy);
 
     let mut machine = Machine::in_its_turn(&active(&[old]));
-    let broken = proposed(&[old, "new.service has failed: see the journal"]);
+    let broken = changed(&[old, "new.service has failed: see the journal"]);
     let Next::Sleep(end) = machine.sees(&broken) else { panic!("it has no deadline") };
     assert_eq!(machine.upgrade.memory().why, "new.service has failed: see the journal");
     machine.now = end;
     machine.sees(&broken);
-    assert_eq!((machine.state(), machine.upgrade.memory().proposal()), (State::Failed, None));
+    assert_eq!((machine.state(), machine.upgrade.memory().candidate()), (State::Failed, None));
     machine.sees(&Applied { waits_for: Some("restart old.service".into()), ..active(&[old]) });
     assert_eq!(machine.state(), State::Failed, "it is in service before its units run");
     machine.sees(&active(&[old]));
@@ -85,13 +88,13 @@ fn only_a_problem_that_the_machine_did_not_have_before_takes_it_back() {
 #[test]
 fn a_reboot_that_was_needed_before_is_not_that_of_the_turn() {
     let mut machine = Machine::in_its_turn(&Applied { pending_reboot: Some(1), ..active(&[]) });
-    machine.sees(&Applied { pending_reboot: Some(1), ..proposed(&[]) });
+    machine.sees(&Applied { pending_reboot: Some(1), ..changed(&[]) });
     assert_eq!(machine.state(), State::Healthy);
 }
 
 #[test]
 fn a_machine_reboots_once_and_fails_if_that_does_not_bring_the_change() {
-    let needs_reboot = Applied { pending_reboot: Some(2), ..proposed(&[]) };
+    let needs_reboot = Applied { pending_reboot: Some(2), ..changed(&[]) };
     let mut machine = Machine::in_its_turn(&Applied { pending_reboot: Some(1), ..active(&[]) });
     assert_eq!(machine.sees(&needs_reboot), Next::Run(Task::Reboot(Reboot::Kexec)));
     machine.upgrade = Upgrade::new(machine.upgrade.memory().after_kexec(), machine.now);
@@ -105,7 +108,15 @@ fn a_machine_reboots_once_and_fails_if_that_does_not_bring_the_change() {
 #[test]
 fn a_machine_in_service_that_undoes_the_change_stops_the_waves() {
     let mut machine = Machine::in_its_turn(&active(&[]));
-    machine.sees(&proposed(&[]));
-    machine.sees(&Applied { trial: Trial::Undone, ..proposed(&[]) });
+    machine.sees(&changed(&[]));
+    machine.sees(&Applied { trial: Trial::Undone, ..changed(&[]) });
     assert!(machine.upgrade.memory().step.alarm.is_some());
+}
+
+#[test]
+fn the_saved_memory_has_the_field_names_of_earlier_releases() {
+    let memory = Memory::default().with_candidate(example(1).target_candidate());
+    let saved = serde_json::to_value(&memory).unwrap();
+    assert_eq!(saved["config"]["proposal"]["settings"][0], 7);
+    assert_eq!(serde_json::from_value::<Memory>(saved).unwrap(), memory);
 }

@@ -7,7 +7,7 @@ use fabric::trust::{Arch, DatedHead, Head, Release, RootFormat, RootMode, Signed
 use image::versions;
 use operator::publish::{Intent, Signer};
 use operator::{conflicts, marks, rollouts};
-use rollout::operator::{Amount, Candidate, Change, Situation};
+use rollout::operator::{Amount, Change, Participant, Situation};
 use rollout::status::RolloutStatus;
 use rollout::{ALL as ALL_MACHINES, Rollout};
 
@@ -94,12 +94,12 @@ fn statuses(signer: &Signer<'_>) -> Vec<RolloutStatus> {
 }
 
 /// Returns the machines of `group`, which run what they would boot.
-fn candidates(world: &mut World, signer: &Signer<'_>, group: &str) -> Vec<Candidate> {
+fn participants(world: &mut World, signer: &Signer<'_>, group: &str) -> Vec<Participant> {
     let mut all = Vec::new();
     for (number, machine) in (0..).zip(members(group)) {
         let label =
             world.boots(signer.fabric, machine).first().map(|(_, label)| label.clone()).unwrap_or_default();
-        all.push(Candidate {
+        all.push(Participant {
             mac: [2, 0, 0, 0, 0, number],
             version: label.replace("node@", ""),
             is_online: true,
@@ -126,7 +126,7 @@ fn start(world: &mut World, signer: &mut Signer<'_>) -> anyhow::Result<String> {
     let situation = Situation {
         group,
         rollouts: &statuses(signer),
-        candidates: &candidates(world, signer, group),
+        participants: &participants(world, signer, group),
         versions: &all.iter().map(|it| it.version.clone()).collect::<Vec<_>>(),
         released: all.iter().find(|it| it.released).map(|it| it.version.as_str()),
     };
@@ -157,11 +157,11 @@ fn change(world: &mut World, signer: &mut Signer<'_>) -> anyhow::Result<String> 
     let group = &known.group;
     let change =
         world.dice.pick(&[None, None, Some(Change::Hold), Some(Change::Resume), Some(Change::Finish)]);
-    let candidates = &candidates(world, signer, group);
+    let participants = &participants(world, signer, group);
     let rollout = match change {
         Some(change) => known.rollout.changed(change)?,
         None => {
-            Situation { group, rollouts: &statuses, candidates, versions: &[], released: None }.back(&known)
+            Situation { group, rollouts: &statuses, participants, versions: &[], released: None }.back(&known)
         }
     };
     match world.defect {

@@ -1,6 +1,6 @@
 //! Fetches and reads the settings that go in waves. Every node has them, so that the operator's node can leave.
 //!
-//! [`ProposalFetcher`] reads `settings`, `rollouts` and `wanted`. It alone writes `proposals`.
+//! [`CandidateFetcher`] reads `settings`, `rollouts` and `wanted`. It alone writes `candidates`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,29 +17,30 @@ use tokio::time::sleep;
 use super::settings::activate;
 use crate::content::fetch::Fetcher;
 use crate::subjects::{
-    ActiveSettings, Options, Proposals, Reader, Rollouts, Shared, UefiFiles, Wanted, Writer, any_change,
+    ActiveSettings, Candidates, Options, Reader, Rollouts, Shared, UefiFiles, Wanted, Writer, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 
-/// Prefix of the store's own heads that keep a proposal: `proposal.GENERATION.ID`.
+/// Prefix of the store's own heads that keep a candidate: `proposal.GENERATION.ID`. Earlier releases read them too.
 const STORE_HEAD_PREFIX: &str = "proposal.";
 /// Suffix of the head that keeps its configuration.
 const FILES: &str = ".files";
-/// How many proposals stay in the store. A trial may return to the entries of one that was replaced.
+/// How many candidates stay in the store. A trial may return to the entries of one that was replaced.
 const MAX_STORED: usize = 4;
-/// Pause after a proposal could not be fetched.
+/// Pause after a candidate could not be fetched.
 const RETRY: Duration = Duration::from_secs(2);
 
-pub(crate) struct ProposalFetcher {
+pub(crate) struct CandidateFetcher {
     pub(crate) options: Arc<Options>,
     pub(crate) fetcher: Fetcher,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) rollouts: Reader<Rollouts>,
     pub(crate) wanted: Reader<Wanted>,
-    pub(crate) proposals: Writer<Proposals>,
+    pub(crate) candidates: Writer<Candidates>,
 }
 
-impl Task for ProposalFetcher {
+impl Task for CandidateFetcher {
+    // Events have this name.
     const NAME: &'static str = "proposals";
     const ON_FAILURE: OnFailure = OnFailure::Restart;
     const STOPS: Stops = Stops::Last;
@@ -47,13 +48,13 @@ impl Task for ProposalFetcher {
     async fn run(&mut self) -> anyhow::Result<()> {
         loop {
             let needed = self.needed();
-            self.proposals.update(|proposals| proposals.retain(|id, _| needed.contains(id)));
-            let known = self.proposals.get();
+            self.candidates.update(|candidates| candidates.retain(|id, _| needed.contains(id)));
+            let known = self.candidates.get();
             let mut is_complete = true;
             for id in needed.iter().filter(|id| !known.contains_key(id)) {
                 match self.fetch(*id).await {
                     Ok(read) => {
-                        self.proposals.update(|proposals| drop(proposals.insert(*id, read)));
+                        self.candidates.update(|candidates| drop(candidates.insert(*id, read)));
                         self.free_oldest(&needed)?;
                     }
                     Err(error) => {
@@ -71,13 +72,13 @@ impl Task for ProposalFetcher {
     }
 }
 
-impl ProposalFetcher {
+impl CandidateFetcher {
     /// Returns the settings of the latest waves, and those that this machine wants, unless they are void.
     fn needed(&self) -> SortedSet<ObjectId> {
         let Some(active) = self.settings.get() else { return SortedSet::new() };
-        let latest = self.rollouts.read(|rollouts| rollouts.waves().and_then(Rollout::target_proposal));
-        let all = latest.into_iter().chain(self.wanted.get().proposal());
-        all.filter(|proposal| active.is_base_of(*proposal)).map(|it| object_id(it.settings)).collect()
+        let latest = self.rollouts.read(|rollouts| rollouts.waves().and_then(Rollout::target_candidate));
+        let all = latest.into_iter().chain(self.wanted.get().candidate());
+        all.filter(|candidate| active.is_base_of(*candidate)).map(|it| object_id(it.settings)).collect()
     }
 
     /// Fetches and keeps the settings `id` with their configuration. The inner error says why they are of no use here.
@@ -99,7 +100,7 @@ impl ProposalFetcher {
         Ok(read.await?.map_err(|error| format!("its node cannot read the configuration: {error:#}")))
     }
 
-    /// Deletes all but the newest proposals, and those that are `needed`. An operator's computer leaves that to `store gc`.
+    /// Deletes all but the newest candidates, and those that are `needed`. An operator's computer leaves that to `store gc`.
     fn free_oldest(&self, needed: &SortedSet<ObjectId>) -> anyhow::Result<()> {
         let store = &self.fetcher.store;
         let mut heads = store.heads()?;
