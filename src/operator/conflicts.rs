@@ -135,7 +135,7 @@ fn settle_rollout(
         bail!("that rollout of {group} has not arrived on this computer: {FETCH}")
     };
     let is_lost = fabric.heads.object(&chosen.head.name) != chosen.head.object();
-    if let Some(proposal) = rollout.target_proposal().filter(|_| is_lost) {
+    if let Some(proposal) = rollout.target_candidate().filter(|_| is_lost) {
         fabric.proposed(proposal)?;
     }
     let needs_version = is_lost && rollout.moved_image().is_some();
@@ -143,7 +143,7 @@ fn settle_rollout(
     ensure!(!needs_version || model::arch::ALL.into_iter().any(exists), REMOVED);
     let lost: Vec<Rollout> =
         fabric.heads.lost_of(&chosen.head.name).iter().filter_map(|it| read(&it.head)).collect();
-    let situation = Situation { group, rollouts: statuses, candidates: &[], versions: &[], released: None };
+    let situation = Situation { group, rollouts: statuses, participants: &[], versions: &[], released: None };
     let head = rollouts::draft(signer, group, &situation.settle(&rollout, &lost))?.head;
     signer.sign_draft(Draft { head, ..chosen })
 }

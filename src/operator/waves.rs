@@ -4,7 +4,7 @@ use anyhow::Context;
 use fabric::id::{Hash, ObjectId};
 use fabric::trust::{Head, Settings};
 use model::settings::configuration_files;
-use rollout::{Action, CONFIG, HEAD, Proposal, Rollout, SettingsId};
+use rollout::{Action, CONFIG, Candidate, HEAD, Rollout, SettingsId};
 
 use crate::publish::Fabric;
 
@@ -32,25 +32,26 @@ impl Fabric {
         Rollout::decode(&self.store.object(&self.heads.object(&head())?)?).ok()
     }
 
-    /// Returns the waves, if machines may still have a proposal from them in place of the active settings.
+    /// Returns the waves, if machines may still have a candidate from them in place of the active settings.
     pub fn pending_waves(&self) -> Option<Rollout> {
         let waves = self.waves()?;
-        let has_active_base = Some(object_id(waves.proposal()?.base)) == self.heads.object(Head::CONFIG);
+        let has_active_base =
+            Some(object_id(waves.as_waves()?.candidate.base)) == self.heads.object(Head::CONFIG);
         let is_withdrawn = waves.is_back() && waves.action == Action::Finished;
         (has_active_base && !is_withdrawn).then_some(waves)
     }
 
     /// Returns the settings of the latest waves, whatever became of them. Machines may have had their secrets.
     pub fn last_proposed(&self) -> Option<Settings> {
-        self.proposed(self.waves()?.proposal()?).ok()
+        self.proposed(self.waves()?.as_waves()?.candidate).ok()
     }
 
-    /// Returns the settings of a proposal.
+    /// Returns the settings of a candidate.
     ///
     /// # Errors
     /// If the store lacks them, or their configuration.
-    pub fn proposed(&self, proposal: Proposal) -> anyhow::Result<Settings> {
-        let settings = self.settings_at(object_id(proposal.settings)).ok();
+    pub fn proposed(&self, candidate: Candidate) -> anyhow::Result<Settings> {
+        let settings = self.settings_at(object_id(candidate.settings)).ok();
         let settings = settings.filter(|settings| configuration_files(&self.store, settings).is_ok());
         settings.context(
             "the configuration that goes in waves has not arrived on this computer: run this command beside a connected node",

@@ -148,7 +148,7 @@ impl Summary {
                 *state = if is_withdrawn { State::Applying } else { State::InWaves };
             }
         }
-        self.proposed = waves.target_proposal().and(waves.proposed_generation());
+        self.proposed = waves.target_candidate().and(waves.candidate_generation());
         self
     }
 
@@ -344,7 +344,9 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let names = configuration.iter().flat_map(Configuration::names).map(str::to_owned).collect();
     let id = fabric.settings_id()?;
     let assigned = |name: &str| configuration.as_ref().is_ok_and(|it| is_assigned(&fabric, it, Some(name)));
-    let waves = fabric.waves().filter(|waves| waves.proposal().is_some_and(|it| object_id(it.base) == id));
+    let waves = fabric
+        .waves()
+        .filter(|waves| waves.as_waves().is_some_and(|waves| object_id(waves.candidate.base) == id));
     let began = Instant::now();
     let mut shown = String::new();
     let mut retries = Retries::default();

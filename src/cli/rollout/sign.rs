@@ -213,8 +213,7 @@ pub(super) fn back(BackArgs { health, yes, allow, group: args }: &BackArgs) -> a
     let group = &known.group;
     let Rollout { from, to, max_down, .. } = &changed.rollout;
     let [from, to] = [from, to].map(|version| changed.rollout.title(version));
-    let is_config = changed.rollout.is_config();
-    let message = if is_config || all_boot_target(&fabric, group, &changed) {
+    let message = if changed.rollout.as_waves().is_some() || all_boot_target(&fabric, group, &changed) {
         format!("all machines return to {to}")
     } else {
         format!("the rollout goes back to {to}")
@@ -222,7 +221,7 @@ pub(super) fn back(BackArgs { health, yes, allow, group: args }: &BackArgs) -> a
     target.announce(&changed.plan.effects);
     // Scripts need no --yes.
     if !yes && has_terminal() {
-        let verb = if is_config { "change" } else { "reboot" };
+        let verb = changed.rollout.terms().turn;
         eprintln!("{group}: machines {verb} from {from} to {to}; at most {max_down} down at once");
         ensure!(confirm("Go back?")?, "nothing was changed");
     }
@@ -264,7 +263,7 @@ pub(super) fn resume(args: &ResumeArgs) -> anyhow::Result<()> {
                 "machines that have rolled back or failed to drain do not try again: see `bootfabric rollout status`"
             );
         }
-        let last_step = if known.rollout.target_proposal().is_some() {
+        let last_step = if known.rollout.target_candidate().is_some() {
             "; when it is done, `bootfabric rollout finish` makes the configuration active"
         } else {
             ""
@@ -321,7 +320,7 @@ pub(super) fn finish(args: &FinishArgs) -> anyhow::Result<()> {
             eprintln!("WARNING: {warning}");
             ensure!(args.yes || confirm("Finish it anyway?")?, "nothing was changed");
         }
-        Ok(if known.rollout.is_config() {
+        Ok(if known.rollout.as_waves().is_some() {
             format!("configuration {to} is active")
         } else if all_boot_target(fabric, &known.group, changed) {
             format!("machines boot {image} {to} from now on")

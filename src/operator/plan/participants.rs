@@ -8,7 +8,7 @@ use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use model::builds;
 use model::names::split;
-use rollout::operator::Candidate;
+use rollout::operator::Participant;
 use rollout::{ALL, Action, Rollout};
 
 use crate::choice::Chooser;
@@ -138,11 +138,15 @@ impl<'a> Participants<'a> {
     }
 
     /// Returns the machines that may take turns. No rollout waits for one that is marked as off.
-    pub(super) fn candidates(&self) -> Vec<Candidate> {
+    pub(super) fn candidates(&self) -> Vec<Participant> {
         let candidate = |machine: &Machine, is_online| {
             let exact = machine.release().and_then(|id| self.versions.get(&id));
             let version = exact.or(machine.system.as_ref().map(|system| &system.version));
-            Some(Candidate { mac: machine.mac?.0, version: version.cloned().unwrap_or_default(), is_online })
+            Some(Participant {
+                mac: machine.mac?.0,
+                version: version.cloned().unwrap_or_default(),
+                is_online,
+            })
         };
         if self.free.iter().any(|machine| machine.is_online) {
             self.free.iter().filter_map(|machine| candidate(machine, machine.is_online)).collect()

@@ -6,7 +6,7 @@ use config::configuration::names::fold;
 use fabric::trust::Operator;
 use linux::mac::Mac;
 use model::foreign;
-use rollout::operator::{Amount, Candidate, Situation};
+use rollout::operator::{Amount, Participant, Situation};
 use rollout::{REBOOT, Rollout};
 
 use super::rollouts::{is_unfinished, refuse_busy, sign};
@@ -96,12 +96,12 @@ impl<'a> Reboot<'a> {
                 format!("{} has just begun to boot: try again, or leave it out", machine.name)
             })?;
             numbers.push(*number);
-            candidates.push(Candidate { mac: mac.0, version: String::new(), is_online: true });
+            candidates.push(Participant { mac: mac.0, version: String::new(), is_online: true });
         }
         let situation = Situation {
             group: REBOOT,
             rollouts: &view.rollouts,
-            candidates: &candidates,
+            participants: &candidates,
             versions: &[],
             released: None,
         };

@@ -90,7 +90,7 @@ impl<'a> Start<'a> {
         let situation = Situation {
             group,
             rollouts: &view.rollouts,
-            candidates: &participants.candidates(),
+            participants: &participants.candidates(),
             versions: &known.iter().map(|it| it.version.clone()).collect::<Vec<_>>(),
             released: known.iter().find(|it| it.released).map(|it| it.version.as_str()),
         };
@@ -168,7 +168,7 @@ pub(super) fn refuse_busy(view: &View<'_>, machines: &[&Machine], own: &str) -> 
             machine.mac.is_some_and(|mac| listed.contains(&mac.0))
                 || chooser.rollout_group(Some(&machine.name), &known.rollout.image) == Some(group)
         }));
-        let remedy = if known.rollout.is_config() {
+        let remedy = if known.rollout.as_waves().is_some() {
             waves::END_WAVES.to_owned()
         } else {
             format!("wait for it, or end it with `bootfabric rollout finish --group {group}`")
@@ -192,7 +192,7 @@ pub fn select<'a>(rollouts: &'a [RolloutStatus], group: Option<&str>) -> anyhow:
         // Waves that have ended can say what to do instead.
         [] => Ok(rollouts
             .iter()
-            .find(|it| group.is_none() && it.rollout.is_config())
+            .find(|it| group.is_none() && it.rollout.as_waves().is_some())
             .ok_or(Refused::NoRollout)?),
         several => {
             let groups: Vec<&str> = several.iter().map(|known| known.group.as_str()).collect();
@@ -237,7 +237,13 @@ pub fn back(
     }
     let participants = Participants::of_way_back(view, image, group)?;
     let candidates = &participants.candidates();
-    let situation = Situation { group, rollouts: &view.rollouts, candidates, versions: &[], released: None };
+    let situation = Situation {
+        group,
+        rollouts: &view.rollouts,
+        participants: candidates,
+        versions: &[],
+        released: None,
+    };
     let mut rollout = situation.back(known);
     rollout.ordered.extend(&participants.ordered);
     skip_excused(view, &mut rollout);
@@ -289,7 +295,7 @@ pub fn change(
     if changes.contains(&Change::Finish) && !rollout.is_reboot() {
         notes.extend(finish_warning(&without_excused(view, known)));
     }
-    if changes.contains(&Change::Finish) && rollout.is_config() {
+    if changes.contains(&Change::Finish) && rollout.as_waves().is_some() {
         if view.sight != Sight::Current {
             notes = vec![
                 "this computer reaches no other node, so it is unknown which machines are healthy".to_owned(),

@@ -5,9 +5,9 @@ use compact::SortedSet;
 use fabric::id::{Hash, ObjectId};
 use fabric::trust::Operator;
 use linux::mac::Mac;
-use rollout::operator::{Amount, Candidate, Change, Situation};
+use rollout::operator::{Amount, Change, Participant, Situation};
 use rollout::status::RolloutStatus;
-use rollout::{Action, CONFIG, Proposal, Rollout, State};
+use rollout::{Action, CONFIG, Candidate, Rollout, State};
 
 use super::configure::{self, Configured};
 use super::rollouts::{Changed, is_unfinished, refuse_busy, sign, skip_excused};
@@ -46,7 +46,7 @@ pub fn machines<'a>(
 ) -> anyhow::Result<Vec<&'a Machine>> {
     require_contact(view, "")?;
     let mut down = SortedSet::new();
-    for known in view.rollouts.iter().filter(|known| known.rollout.is_config()) {
+    for known in view.rollouts.iter().filter(|known| known.rollout.as_waves().is_some()) {
         let listed = known.rollout.machines.iter().zip(&known.machines);
         down.extend(listed.filter(|(_, machine)| known.may_take_down(machine)).map(|(mac, _)| Mac(*mac)));
     }
@@ -74,17 +74,17 @@ pub fn start(
     let Request { machines, rollout, wave, max_down } = request;
     refuse_busy(view, machines, CONFIG)?;
     let proposal =
-        Proposal { base: settings_id(view.fabric.settings_id()?), settings: settings_id(configured.id) };
+        Candidate { base: settings_id(view.fabric.settings_id()?), settings: settings_id(configured.id) };
     let candidate = |machine: &&Machine| {
-        Some(Candidate { mac: machine.mac?.0, version: String::new(), is_online: machine.is_online })
+        Some(Participant { mac: machine.mac?.0, version: String::new(), is_online: machine.is_online })
     };
     let requested = Rollout {
         from: view.choices()?.settings.generation.to_string(),
         to: configured.settings.generation.to_string(),
         ..rollout
     };
-    let candidates: Vec<Candidate> = machines.iter().filter_map(candidate).collect();
-    let rollout = situation(view, &candidates).propose(requested, proposal, wave, max_down);
+    let candidates: Vec<Participant> = machines.iter().filter_map(candidate).collect();
+    let rollout = situation(view, &candidates).start_waves(requested, proposal, wave, max_down);
     let mut signer = view.signer(operator);
     let proposed = [Some(configured.id), configured.settings.configuration];
     for object in &configured.plan.publication().objects {
@@ -96,8 +96,14 @@ pub fn start(
     Ok(Changed { plan: Plan::new(view, signer, allowed)?, rollout, notes: Vec::new() })
 }
 
-fn situation<'a>(view: &'a View<'_>, candidates: &'a [Candidate]) -> Situation<'a> {
-    Situation { group: CONFIG, rollouts: &view.rollouts, candidates, versions: &[], released: None }
+fn situation<'a>(view: &'a View<'_>, candidates: &'a [Participant]) -> Situation<'a> {
+    Situation {
+        group: CONFIG,
+        rollouts: &view.rollouts,
+        participants: candidates,
+        versions: &[],
+        released: None,
+    }
 }
 
 /// Signs the `finished` waves, and makes their proposal active. After a way back, the active settings stay.
@@ -108,9 +114,9 @@ pub(super) fn finish(
     allowed: &[Harm],
 ) -> anyhow::Result<Plan> {
     let mut signer = view.signer(operator);
-    let is_adopted = finished.proposed_generation() == Some(view.choices()?.settings.generation)
+    let is_adopted = finished.candidate_generation() == Some(view.choices()?.settings.generation)
         && view.fabric.waves().is_some_and(|signed| signed.action == Action::Finished);
-    if let Some(proposal) = finished.target_proposal().filter(|_| !is_adopted) {
+    if let Some(proposal) = finished.target_candidate().filter(|_| !is_adopted) {
         refuse_ended(view)?;
         configure::adopt(view, &mut signer, &view.fabric.proposed(proposal)?)?;
     }
@@ -152,7 +158,7 @@ fn way_back(view: &View<'_>, known: &RolloutStatus) -> Rollout {
         let has_had_no_turn = matches!(machine.state, State::Waiting | State::Staged | State::Unable);
         let has_active = if known.rollout.is_back() { machine.state.is_done() } else { has_had_no_turn };
         let version = if has_active || machine.state == State::Returned { active } else { proposed };
-        candidates.push(Candidate { mac: *mac, version: version.clone(), is_online: machine.online });
+        candidates.push(Participant { mac: *mac, version: version.clone(), is_online: machine.online });
     }
     let mut rollout = situation(view, &candidates).back(known);
     skip_excused(view, &mut rollout);
@@ -173,7 +179,7 @@ pub fn withdraw(view: &View<'_>, operator: &Operator) -> anyhow::Result<Changed>
 
 /// Refuses a `rollout` of an image that would take machines out of unfinished waves.
 pub(super) fn refuse_reboots(view: &View<'_>, rollout: &Rollout) -> anyhow::Result<()> {
-    let is_open = |known: &&RolloutStatus| known.rollout.is_config() && is_unfinished(known);
+    let is_open = |known: &&RolloutStatus| known.rollout.as_waves().is_some() && is_unfinished(known);
     let Some(waves) = view.rollouts.iter().find(is_open).map(|known| &known.rollout) else { return Ok(()) };
     let listed: SortedSet<&rollout::Mac> = waves.machines.iter().collect();
     ensure!(

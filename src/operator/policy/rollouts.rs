@@ -45,7 +45,7 @@ impl Judge<'_> {
             return self.limits(&new, known.map_or(0, |known| known.machines.len()));
         }
         self.care(&new)?;
-        new.target_proposal().map_or(Ok(()), |proposal| self.settings(object_id(proposal.settings).0))
+        new.target_candidate().map_or(Ok(()), |proposal| self.settings(object_id(proposal.settings).0))
     }
 
     /// Returns the name of a machine in a rollout; its hardware address if it has none.
@@ -123,9 +123,9 @@ impl Judge<'_> {
 
     /// Allows a pause. Finishing gives a change to all machines at once, so they must have been healthy with it.
     fn end(&self, known: &RolloutStatus, new: &Rollout) -> anyhow::Result<()> {
-        let is_adopted = new.target_proposal().is_some()
+        let is_adopted = new.target_candidate().is_some()
             && self.has_settings()
-            && new.proposed_generation() == Some(self.after.settings.generation);
+            && new.candidate_generation() == Some(self.after.settings.generation);
         let spreads = new.action == Action::Finished && (new.kind == Kind::Upgrade || is_adopted);
         let warning = finish_warning(&without_excused(self.view, known)).filter(|_| spreads);
         require(warning.is_none(), || warning.unwrap_or_default())

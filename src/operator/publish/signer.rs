@@ -290,7 +290,7 @@ impl<'a> Signer<'a> {
         let previous = self.fabric.settings_id()?;
         let mut settings = self.fabric.settings()?;
         // Machines report only the generation, and some may have a proposal.
-        let proposed = self.fabric.waves().and_then(|waves| waves.proposed_generation());
+        let proposed = self.fabric.waves().and_then(|waves| waves.candidate_generation());
         settings.generation = settings.generation.max(proposed.unwrap_or(0)).saturating_add(1);
         settings.previous = Some(previous);
         change(&mut settings);

@@ -21,10 +21,10 @@ pub fn check(
     reached: &mut Reached,
 ) -> Verdict {
     let before = terminal.table;
-    let proposal = before.fabric.pending_waves().and_then(|waves| waves.target_proposal());
+    let proposal = before.fabric.pending_waves().and_then(|waves| waves.target_candidate());
     let has_other_settings = after.settings != before.settings;
     if has_other_settings {
-        let proposed = before.fabric.waves().and_then(|waves| waves.proposed_generation());
+        let proposed = before.fabric.waves().and_then(|waves| waves.candidate_generation());
         let is_finish = *command == Command::Change(CONFIG.into(), Change::Finish);
         Rule::WavesEndAsSet.require(is_finish || Some(after.settings.generation) > proposed, || {
             "other settings have the generation of a proposal".into()
