@@ -71,7 +71,10 @@ impl Dir {
             damage: watch::Sender::new(()),
         };
         let is_new = !dir.check_format()?;
-        dir.if_exists("empty", &dir.tmp(), fs::remove_dir_all(dir.tmp()))?;
+        // On a full disk, the directory could not be created again.
+        if !is_empty_directory(&dir.tmp()) {
+            dir.if_exists("empty", &dir.tmp(), fs::remove_dir_all(dir.tmp()))?;
+        }
         for name in ["blobs", "partial", "indexes", "objects", "heads", "pins", "tmp"] {
             let path = dir.root.join(name);
             fs::create_dir_all(&path).map_err(|error| dir.error("create", &path, error))?;
@@ -230,7 +233,15 @@ impl Dir {
     }
 
     /// Replaces a file; readers and crashes see the old file or the new one.
+    ///
+    /// A file that has this content already stays. So a node that repeats its writes at its start needs no free space.
     pub(super) fn write_whole(&self, path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
+        self.check_lock()?;
+        if let Some(file) = with_content(path, bytes) {
+            // The process that wrote it may have ended before it flushed.
+            let flushed = self.sync(&file).and_then(|()| self.sync_parent(path));
+            return flushed.map_err(|error| self.error("flush", path, error));
+        }
         let mut file = self.temporary_file()?;
         let written = file.write_all(bytes).and_then(|()| self.sync(file.as_file()));
         written.map_err(|error| self.error_for("write", path, error, bytes.len() as u64))?;
@@ -257,7 +268,7 @@ impl Dir {
         self.give_to_owner(from);
         let rename = || {
             fs::rename(from, to)?;
-            to.parent().map_or(Ok(()), |parent| self.sync_directory(parent))
+            self.sync_parent(to)
         };
         rename().map_err(|error| self.error("rename", from, error))
     }
@@ -294,6 +305,10 @@ impl Dir {
     /// Flushes the entries of a directory to the device if the store is durable.
     pub(super) fn sync_directory(&self, path: &Path) -> io::Result<()> {
         if self.durable { File::open(path)?.sync_all() } else { Ok(()) }
+    }
+
+    fn sync_parent(&self, path: &Path) -> io::Result<()> {
+        path.parent().map_or(Ok(()), |parent| self.sync_directory(parent))
     }
 
     pub(super) fn space(&self) -> Result<Space, StoreError> {
@@ -347,6 +362,22 @@ impl Dir {
         }
         StoreError::Io { action, path: path.into(), source: with_remedy(&self.root, source) }
     }
+}
+
+/// Opens `path` if it is a regular file that contains exactly `bytes`.
+fn with_content(path: &Path, bytes: &[u8]) -> Option<File> {
+    let length = bytes.len() as u64;
+    fs::symlink_metadata(path).ok().filter(|found| found.is_file() && found.len() == length)?;
+    let file = File::open(path).ok()?;
+    let mut content = Vec::with_capacity(bytes.len());
+    (&file).take(length + 1).read_to_end(&mut content).ok()?;
+    (content == bytes).then_some(file)
+}
+
+/// Whether `path` is a directory without entries, and not a symbolic link to one.
+fn is_empty_directory(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|found| found.is_dir())
+        && fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
 }
 
 /// Returns the user and the group of `root`, if this process is root and the directory is another user's.

@@ -31,8 +31,11 @@ impl DirLock {
             match file.try_lock() {
                 Ok(()) => {
                     let pid = std::process::id();
-                    let written = file.set_len(0).and_then(|()| writeln!(file, "{pid}"));
-                    return written.map(|()| Self(file)).map_err(|error| io("write", error));
+                    // Only error messages need the id, and a full disk must not keep the store closed.
+                    if let Err(error) = file.set_len(0).and_then(|()| writeln!(file, "{pid}")) {
+                        tracing::debug!(path = %path.display(), %error, "cannot write the process id");
+                    }
+                    return Ok(Self(file));
                 }
                 Err(TryLockError::Error(error)) => return Err(io("lock", error)),
                 Err(TryLockError::WouldBlock)

@@ -79,6 +79,40 @@ fn child_fills_a_tmpfs() {
     assert_claims_hold(&partial, &bytes);
 }
 
+#[test]
+fn a_store_on_a_full_filesystem_opens_and_accepts_what_it_has() {
+    let dir = tempfile::tempdir().unwrap();
+    let output = finish(child(own_mounts(), "store_full::child_repeats_its_writes", dir.path()));
+    assert!(output.contains("tmpfs was full"), "the child did nothing: {output}");
+}
+
+#[test]
+#[ignore = "child: a_store_on_a_full_filesystem_opens_and_accepts_what_it_has starts it in a mount namespace"]
+fn child_repeats_its_writes() {
+    let Some(dir) = child_dir() else { return };
+    mount(Some("tmpfs"), &dir, Some("tmpfs"), MsFlags::empty(), Some("size=1m")).unwrap();
+    let write_all = |store: &Store| {
+        let object = store.put_object(b"a release").unwrap();
+        store.set_head("release", &object).unwrap();
+        store.keep_signed_heads(&["a signed head".into()]).unwrap();
+        object
+    };
+    let store = open(&dir);
+    let object = write_all(&store);
+    let other = store.put_object(b"another release").unwrap();
+    drop(store);
+    // Another program takes the block of the process id as soon as it is free.
+    fs::write(dir.join("lock"), "").unwrap();
+    let mut filler = fs::File::create(dir.join("filler")).unwrap();
+    while filler.write(&[1; 4096]).is_ok() {}
+
+    let store = open(&dir);
+    write_all(&store);
+    assert!(store.set_head("release", &other).unwrap_err().is_full());
+    assert_eq!(store.head("release").unwrap(), Some(object));
+    println!("tmpfs was full");
+}
+
 /// Creates a file outside of the tmpfs.
 fn source(bytes: &[u8]) -> tempfile::NamedTempFile {
     let mut file = tempfile::NamedTempFile::new().unwrap();
