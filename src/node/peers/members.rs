@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use async_trait::async_trait;
+use bytes::Bytes;
 use compact::SortedMap;
 use config::list;
 use fabric::id::NodeId;
@@ -31,20 +32,26 @@ use tokio_util::sync::CancellationToken;
 use super::boot_logs::StoredLogs;
 use super::hardware::local::Local;
 use super::{diagnostics, identities};
+use crate::content::fetch::lacks_room;
 use crate::serve::route::{BOOT_LOG, DIAGNOSTICS, HARDWARE};
 use crate::serve::services;
 use crate::serve::sockets::{SocketRole, Sockets};
 use crate::transfer::blobs::blob_for_peer;
 
-/// Signs this node's own membership as `operator`, if it has none.
-pub(crate) fn admit_self(store: &Store, operator: &Operator, name: &str, node: NodeId) -> anyhow::Result<()> {
+/// Signs this node's own membership as `operator`, if it has none. Returns the signed heads that a full store could not take.
+pub(crate) fn admit_self(
+    store: &Store,
+    operator: &Operator,
+    name: &str,
+    node: NodeId,
+) -> anyhow::Result<Vec<Bytes>> {
     let fabric = Fabric::of(store.clone(), operator.trust_root())?;
     if fabric.heads.admits(node) {
-        return Ok(());
+        return Ok(Vec::new());
     }
     if let Err(error) = fabric.heads.check_key(operator.grant().operator(), operator.grant().name()) {
         tracing::warn!("this node cannot admit itself: {error}");
-        return Ok(());
+        return Ok(Vec::new());
     }
     let name = plain_name(name, node);
     let head = Head::member(&name);
@@ -59,7 +66,15 @@ pub(crate) fn admit_self(store: &Store, operator: &Operator, name: &str, node: N
         draft.head.generation = draft.head.generation.max(now);
     }
     signer.sign_draft(draft)?;
-    publish(store, fabric.trust_root, &signer.publication).map(drop)
+    match publish(store, fabric.trust_root, &signer.publication) {
+        Ok(_) => Ok(Vec::new()),
+        // The node has a new key after each boot of its computer, and must boot machines then.
+        Err(error) if lacks_room(&error) => {
+            tracing::warn!("cannot store this node's membership, so the node keeps it in memory: {error:#}");
+            Ok(signer.publication.heads.iter().cloned().map(Bytes::from).collect())
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// A running swarm of members with its HTTP service.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
+use bytes::Bytes;
 use config::network::attempts::Attempts;
 use fabric::codec;
 use fabric::swarm::NodeKey;
@@ -52,6 +53,8 @@ pub(crate) struct Startup {
     pub(super) own_files: Option<OwnFiles>,
     /// Signs the node's membership if it has none.
     pub(super) operator: Option<Operator>,
+    /// The signed heads that the node has beside those of its store, which had no room for them.
+    pub(super) unsaved_heads: Vec<Bytes>,
     /// Whether the node chooses its address by whether another DHCP server answers, and so may have to choose again.
     pub(super) may_move: bool,
 }
@@ -70,6 +73,7 @@ impl Startup {
             sockets: Sockets::default(),
             own_files: None,
             operator: None,
+            unsaved_heads: Vec::new(),
             may_move,
         }
     }

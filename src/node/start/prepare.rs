@@ -79,7 +79,7 @@ pub(super) async fn prepare(startup: &mut Startup, events: &Events) -> anyhow::R
     if let Some(operator) = startup.operator.take()
         && config.private
     {
-        peers::members::admit_self(&store, &operator, &config.name, node)?;
+        startup.unsaved_heads = peers::members::admit_self(&store, &operator, &config.name, node)?;
     }
     check_release(&store, config, startup.role)?;
     // A port in use is an error now, not when the first machine boots.

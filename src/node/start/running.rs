@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use bytes::Bytes;
 use config::network::serving::NewAddress;
 use fabric::codec;
 use fabric::exchange::ExchangeHandle;
@@ -160,6 +161,8 @@ pub(super) struct Node {
     pub(super) options: Arc<Options>,
     pub(super) key: NodeKey,
     pub(super) own_files: Option<OwnFiles>,
+    /// See [`Startup::unsaved_heads`].
+    pub(super) unsaved_heads: Vec<Bytes>,
     pub(super) sockets: Sockets,
     pub(super) store: Store,
     pub(super) swarm: SwarmHandle,
@@ -350,13 +353,24 @@ impl Node {
     /// Returns what this process starts the stopped node with again.
     fn into_startup(self, leases: Vec<LeaseRecord>, sockets: Vec<(SocketRole, OwnedFd)>) -> Startup {
         let may_move = self.site_address.is_some();
-        let Self { options, key, own_files, link, phase, .. } = self;
+        let Self { options, key, own_files, unsaved_heads, link, phase, .. } = self;
         // A machine whose service cannot start must not count as healthy in a rollout, so its node keeps waiting for it.
         let phase = if phase.get() == Phase::Running { Phase::Running } else { Phase::AwaitsService };
         let role = options.role.resumed();
         let config = options.config(&link.get().name);
         let sockets = Sockets::received(sockets);
-        Startup { config, role, phase, key, leases, sockets, own_files, operator: None, may_move }
+        Startup {
+            config,
+            role,
+            phase,
+            key,
+            leases,
+            sockets,
+            own_files,
+            operator: None,
+            unsaved_heads,
+            may_move,
+        }
     }
 
     /// Sends state and sockets to the successor, and waits until it serves. Closes the control socket here.

@@ -124,7 +124,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         added.keep();
     }
     let Wiring { options, store, swarm, exchange, events, read, tasks, .. } = wiring;
-    let Startup { key, sockets, own_files, may_move, .. } = startup;
+    let Startup { key, sockets, own_files, unsaved_heads, may_move, .. } = startup;
     let site_address = may_move.then(|| SiteAddress {
         options: Arc::clone(&options),
         yields: boot.steps.subscribe(&[Stage::Yielded]),
@@ -144,6 +144,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         options,
         key,
         own_files,
+        unsaved_heads,
         sockets,
         store,
         swarm,

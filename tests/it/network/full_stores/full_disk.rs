@@ -1,15 +1,18 @@
-//! `docs/guide/operations.md`: commands on a full disk.
+//! `docs/guide/operations.md`: commands and the node on a full disk.
 
 use std::fs::{self, File};
 use std::io;
 
 use anyhow::{Context, ensure};
+use bootfabric::node::config::NodeConfig;
+use fabric::swarm::NodeKey;
+use netlab::Event;
 
 use super::{ORIGIN, ROOT_BYTES, build, init};
 use crate::network::released::NEW;
 use crate::network::released::operator::{Operator, PARTS, each};
-use crate::support::dhcp_lab::Link;
-use crate::support::first_stage::kernel_line;
+use crate::support::dhcp_lab::{Link, PATIENCE};
+use crate::support::first_stage::{kernel_line, with_line};
 use crate::support::parts::KERNEL;
 use crate::support::small_disk::small_disk;
 
@@ -73,6 +76,63 @@ fn change_on_a_full_disk(name: &'static str, has_node: bool) -> anyhow::Result<(
 #[test]
 fn on_a_full_disk_a_failed_release_changes_nothing_and_a_removal_makes_room() -> anyhow::Result<()> {
     change_on_a_full_disk("full-store", false)
+}
+
+/// Restarts `up` on a full disk, and boots a machine from it.
+fn start_on_a_full_disk(name: &'static str, private: bool) -> anyhow::Result<()> {
+    if !netlab::ready_or_skip()? {
+        return Ok(());
+    }
+    let directory = tempfile::tempdir()?;
+    let _disk = small_disk(&directory.path().join("home"), "12m");
+    let Some(link) = Link::new(name)? else { return Ok(()) };
+    let operator = Operator::new(NEW, directory.path().to_owned())?;
+    let options = if private { "--private" } else { "" };
+    operator.done(&format!("init --subnet 172.19.8.0/25 --pool 172.19.8.50-172.19.8.99 {options}"))?;
+    operator.make_parts()?;
+    let usual = build(&operator, 1)?;
+    let pinned = build(&operator, 2)?;
+    let unlisted = link.host("n1", "172.19.8.9/25")?;
+    let listed = link.host("n2", "172.19.8.10/25")?;
+    fs::write(
+        operator.path("cluster.toml"),
+        format!("node.n2 = {{mac = '{}', image = 'node@2'}}", listed.mac()),
+    )?;
+    operator.done("config set cluster.toml --yes")?;
+    let config = operator.config_of(&listed)?;
+    if private {
+        fs::create_dir(&config.state)?;
+        let node = NodeKey::load_or_create(&config.state.join("node.key"))?.node_id();
+        operator.done(&format!("member admit {node} --name n2"))?;
+    }
+    let origin = link.host("origin", &format!("{ORIGIN}/25"))?;
+    let first = operator.up_on(&origin)?;
+    kernel_line(&listed, ORIGIN)?;
+    first.kill()?;
+    // A power failure empties the state directory, so the node gets a new key.
+    fs::remove_dir_all(operator.path("state"))?;
+
+    fill(&operator, 0)?;
+    let _second = operator.up_on(&origin)?;
+    let line = kernel_line(&unlisted, ORIGIN)?;
+    ensure!(line.contains(&usual.release), "{line}");
+    let config = NodeConfig { private, ..with_line(config, &kernel_line(&listed, ORIGIN)?) };
+    let agent = operator.start_agent(NEW.as_ref(), &listed, &config)?;
+    let is_root = |event: &Event| event.is("blob-complete") && event.text("blob") == Some(&pinned.root);
+    listed.events().wait_for("the root", PATIENCE, is_root).with_context(|| agent.describe())?;
+    let status = operator.json("status")?;
+    ensure!(status["serves_boot"] == true && status["release"].is_object(), "{status}");
+    Ok(())
+}
+
+#[test]
+fn up_on_a_full_disk_boots_all_versions_of_its_store() -> anyhow::Result<()> {
+    start_on_a_full_disk("full-start", false)
+}
+
+#[test]
+fn up_on_a_full_disk_boots_the_machines_of_a_private_fabric() -> anyhow::Result<()> {
+    start_on_a_full_disk("full-private", true)
 }
 
 #[test]
