@@ -15,13 +15,14 @@ use node::fleet::feed::Changes;
 /// Most nodes of another version that are named.
 const MAX_NAMED: usize = 16;
 const NO_RELEASE: &str = "no release yet: `bootfabric image build` makes one";
+const NOT_STARTED: &str = "this node has not started with an image yet: its log says what it waits for";
 const NO_KEEPER: &str = "WARNING: no other node has enough memory for its root";
 
 /// Returns the end of the summary: the state of DHCP, and any problem of this node or of other nodes.
 pub(super) fn brief(status: &Status, versions: &Versions) -> Vec<String> {
     let mut lines = Vec::from_iter(status.dhcp.as_ref().map(dhcp_line));
     if status.release.is_none() {
-        lines.push(NO_RELEASE.to_owned());
+        lines.push(without_release(status).to_owned());
     } else if !status.serves_boot {
         lines.push(format!("this node does not boot machines on {}", status.interface));
     }
@@ -33,6 +34,11 @@ pub(super) fn brief(status: &Status, versions: &Versions) -> Vec<String> {
     lines.extend(bans(status));
     lines.push("`bootfabric status --long` has the details".to_owned());
     lines
+}
+
+/// Explains why the node has no release of its own.
+fn without_release(status: &Status) -> &'static str {
+    if status.images.is_empty() && status.blobs.is_empty() { NO_RELEASE } else { NOT_STARTED }
 }
 
 /// Names the nodes that run another version of the program than this one.
@@ -65,7 +71,7 @@ fn about_node(status: &Status, versions: &Versions, main: &MainAddresses) -> Vec
             "started with the image {} {} (generation {})  {}",
             release.name, release.version, release.generation, release.id
         )),
-        None => lines.push(NO_RELEASE.to_owned()),
+        None => lines.push(without_release(status).to_owned()),
     }
     if status.private {
         lines.push(match &status.refused {
