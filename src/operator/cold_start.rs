@@ -8,12 +8,14 @@
 //! |---|---|
 //! | [`ColdStart::prospects`] | Would the machine get an address, be admitted, and find the version that was chosen for it? |
 //! | [`ColdStart::needs`] | Which versions are in use, and which are a way back? |
+//! | [`ColdStart::usage`] | Which replaced versions stay in use on a node, given what that node observes? |
 //!
 //! It reads what operators have signed. Which computers have a copy of a version is a separate question.
 
 mod needs;
 mod obstacle;
 mod report;
+mod usage;
 
 use std::net::Ipv4Addr;
 
@@ -31,6 +33,7 @@ use rollout::{HEAD, Rollout};
 pub use self::needs::{Need, Why};
 pub use self::obstacle::{Obstacle, ObstacleKind};
 pub use self::report::{Finding, Service, report};
+pub use self::usage::{Arrival, Observed, Usage};
 use crate::choice::{BootingMachine, Chooser, release_meant};
 use crate::machines::{Machine, Stage};
 use crate::rollouts::{Choices, borrowed};

@@ -143,6 +143,6 @@ impl Cleaning {
     }
 }
 
-pub(super) fn is_same_image(one: &Release, other: &Release) -> bool {
+fn is_same_image(one: &Release, other: &Release) -> bool {
     one.name == other.name && one.arch == other.arch
 }

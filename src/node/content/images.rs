@@ -12,14 +12,15 @@ use std::time::Duration;
 use compact::SortedSet;
 use fabric::id::ObjectId;
 use fabric::trust::Release;
-use model::builds;
 use model::event::Event;
+use operator::cold_start::{Arrival, Observed, Usage};
 use operator::publish;
+use operator::store_plan::Build;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use super::choice::Catalog;
-use super::cleaning::{Cleaning, Deleted, is_same_image, node_facts};
+use super::cleaning::{Cleaning, Deleted, node_facts};
 use super::fetch::{Fetcher, NoMemory, lacks_room};
 use super::replicas::rules::is_awaited;
 use crate::subjects::{
@@ -57,17 +58,20 @@ impl Task for Images {
     async fn run(&mut self) -> anyhow::Result<()> {
         loop {
             let mut is_current = true;
-            let mut lingering = SortedSet::new();
-            if let Ok((chosen, is_complete)) = self.chosen() {
+            let mut has_lingering = false;
+            if let Ok((usage, is_complete)) = self.usage() {
                 // A revocation can arrive before the heads that replace those of the revoked key. Until they
-                // arrive, `chosen` lacks releases that are still in use.
+                // arrive, `usage` lacks releases that are still in use.
                 let has_caught_up = self.fetcher.swarm.has_caught_up().await;
                 // No subject changes when a peer turns out to have no newer heads.
                 is_current = has_caught_up || self.fetcher.connected.get() == 0;
-                // The heads may have caught up only after `chosen` was computed.
-                let may_drop = is_complete && has_caught_up && self.chosen().is_ok_and(|now| now.0 == chosen);
-                lingering = self.lingering(&chosen).await;
-                let errors = self.hold(&(&chosen | &lingering), may_drop).await;
+                // The heads may have caught up only after `usage` was computed.
+                let may_drop = is_complete
+                    && has_caught_up
+                    && self.usage().is_ok_and(|(now, _)| now.chosen == usage.chosen);
+                let in_use = usage.on_node(&self.observe(&usage).await);
+                has_lingering = in_use != usage.chosen;
+                let errors = self.hold(&in_use, may_drop).await;
                 self.room_fault.set(errors.iter().find_map(room_fault));
                 if let Some(error) = errors.first() {
                     tracing::warn!("cannot download an image that other machines boot: {error:#}");
@@ -82,60 +86,61 @@ impl Task for Images {
                 () = catalog.changed() => {}
                 () = any_change([downloaded, &mut releases.own, &mut holders.reports, connected]) => {}
                 () = sleep(RETRY), if !is_current => {}
-                () = sleep(LINGER_CHECK), if !lingering.is_empty() => {}
+                () = sleep(LINGER_CHECK), if has_lingering => {}
             }
         }
     }
 }
 
 impl Images {
-    /// Returns the releases that operators have chosen, and whether enough is known to choose this machine's own.
-    fn chosen(&self) -> anyhow::Result<(SortedSet<ObjectId>, bool)> {
+    /// Returns which releases operators have chosen, and whether enough is known to choose this machine's own.
+    fn usage(&self) -> anyhow::Result<(Usage, bool)> {
         self.catalog.read(|choice| {
-            (choice.images_in_use(publish::now()), choice.own_release(self.options.mac).is_ok())
+            (choice.cold_start().usage(publish::now()), choice.own_release(self.options.mac).is_ok())
         })
     }
 
-    /// Returns the releases that are not `chosen` any more, and from which some machine still downloads, or whose
-    /// successor has not arrived.
-    async fn lingering(&self, chosen: &SortedSet<ObjectId>) -> SortedSet<ObjectId> {
-        // A version that an operator has removed, or whose key is revoked, has no head, and goes at once.
-        let mut replaced: SortedSet<ObjectId> =
-            self.fetcher.swarm.heads(|heads| builds::releases(heads).collect());
-        replaced.retain(|id| !chosen.contains(id));
-        if replaced.is_empty() {
-            return replaced;
+    /// Gathers the facts that decide whether the replaced releases of `usage` are still in use.
+    async fn observe(&self, usage: &Usage) -> Observed {
+        if usage.replaced.is_empty() {
+            return Observed::default();
         }
-        let needed: SortedSet<ObjectId> = match self.still_downloaded.ask(()).await {
-            Ok(needed) => needed,
-            // Without an answer, all releases in use stay.
-            Err(_) => self.in_use.get().into_keys().collect(),
+        let downloaded = self.still_downloaded.ask(()).await.ok();
+        let before = self.in_use.get();
+        let mut observed = Observed {
+            used_before: before.keys().copied().collect(),
+            downloaded,
+            booting: self.options.release,
+            lacks_room: self.room_fault.get().is_some(),
+            ..Observed::default()
         };
-        let mut lingering = &replaced & &needed;
-        for known in self.in_use.get().values().filter(|known| replaced.contains(&known.id)) {
-            if self.awaits_successor(&known.release, chosen).await {
-                lingering.insert(known.id);
+        for known in before.values().filter(|known| usage.replaced.contains(&known.id)) {
+            if self.is_replica(&known.release) {
+                observed.replicas.insert(known.id, Build::of(&known.release));
             }
         }
-        lingering
+        if !observed.replicas.is_empty() {
+            for &id in &usage.chosen {
+                observed.arrivals.insert(id, self.arrival(id).await);
+            }
+        }
+        observed
     }
 
-    /// Whether this node keeps the root of `old` for others, and no machine has that of a `chosen` version yet.
-    async fn awaits_successor(&self, old: &Release, chosen: &SortedSet<ObjectId>) -> bool {
-        let is_own = self.fetcher.releases.own.get().is_some_and(|own| own.release.root == old.root);
-        let keeps = !is_own && !self.options.role.is_operator() && self.fetcher.complete(&old.root).is_some();
-        if !keeps || self.room_fault.get().is_some() {
-            return false;
-        }
+    /// Whether this machine has the whole root of `release`, and does not run it.
+    fn is_replica(&self, release: &Release) -> bool {
+        let is_own = self.fetcher.releases.own.get().is_some_and(|own| own.release.root == release.root);
+        !is_own && !self.options.role.is_operator() && self.fetcher.complete(&release.root).is_some()
+    }
+
+    async fn arrival(&self, id: ObjectId) -> Arrival {
+        let Ok(known) = self.release(id).await else { return Arrival::Unknown };
         let holders = &self.fetcher.holders;
-        // Skip the release that this machine boots: it needs the room, and only outdated heads on its disk name `old`.
-        for &id in chosen.iter().filter(|id| Some(**id) != self.options.release) {
-            let Ok(new) = self.release(id).await else { return true };
-            if is_same_image(&new.release, old) && holders.copies(&holders.root_of(&new), is_awaited) {
-                return true;
-            }
+        if holders.copies(&holders.root_of(&known), is_awaited) {
+            Arrival::Awaited(Build::of(&known.release))
+        } else {
+            Arrival::Arrived
         }
-        false
     }
 
     /// Cleans the store if it `may_drop` releases, then fetches the `wanted` ones.
