@@ -16,6 +16,7 @@
 //! Nodes make none of them. A signed configuration keeps applying when images come and go, and when checks are added.
 
 mod accounts;
+pub mod boot;
 mod encrypted;
 mod families;
 pub mod faults;

@@ -1,12 +1,11 @@
-//! Finds the kernel arguments with which a version cannot boot, as far as a store has its root.
+//! Finds the settings with which a version cannot boot, as far as a store has its root.
 
 use compact::SortedMap;
-use config::configuration::words::SHORT_KERNEL_ARGS;
-use config::review::image::that_stop_the_boot;
+use config::review::boot::{BootSettings, ImageLine};
 use fabric::heads::Heads;
 use fabric::id::{BlobId, ObjectId};
 use fabric::store::Store;
-use fabric::trust::{Arch, TrustRoot};
+use fabric::trust::TrustRoot;
 use machine::system::trial;
 use operator::publish::Fabric;
 use parking_lot::Mutex;
@@ -18,8 +17,8 @@ const MAX_KNOWN: usize = 256;
 #[derive(Debug)]
 pub struct DefectFinder {
     fabric: Fabric,
-    /// The architecture and the root of each release, and the length of its kernel arguments.
-    roots: Mutex<SortedMap<ObjectId, (Arch, BlobId, usize)>>,
+    /// The root and the kernel arguments of each release.
+    roots: Mutex<SortedMap<ObjectId, (BlobId, ImageLine)>>,
     programs: Mutex<SortedMap<(BlobId, String), bool>>,
 }
 
@@ -31,17 +30,16 @@ impl DefectFinder {
         Self { fabric, roots: Mutex::default(), programs: Mutex::default() }
     }
 
-    /// Says why `release` cannot boot with the configuration's `arguments`; `None` if it can, or the store lacks it. Blocks.
-    pub fn find(&self, release: ObjectId, arguments: &str) -> Option<String> {
-        // This runs for each machine, and few lines have such an argument.
-        if !arguments.contains("init=") && !arguments.contains("disk") && arguments.len() <= SHORT_KERNEL_ARGS
-        {
+    /// Says why `release` cannot boot with a machine's `settings`; `None` if it can, or the store lacks it. Blocks.
+    pub fn find(&self, release: ObjectId, settings: &BootSettings<'_>) -> Option<String> {
+        if !settings.is_risky() {
             return None;
         }
         let read = || {
-            self.fabric.release(release).ok().flatten().map(|it| (it.arch, it.root.blob, it.cmdline.len()))
+            let release = self.fabric.release(release).ok()??;
+            Some((release.root.blob, ImageLine::new(release.arch, &release.cmdline)))
         };
-        let (arch, root, own_length) = remembered(&self.roots, release, read)?;
+        let (root, image_line) = remembered(&self.roots, release, read)?;
         let has_program = |name: &str| {
             let look = || {
                 let blob = self.fabric.store.blob(&root).filter(|blob| blob.is_complete())?;
@@ -50,7 +48,7 @@ impl DefectFinder {
             };
             remembered(&self.programs, (root, name.to_owned()), look).unwrap_or(true)
         };
-        that_stop_the_boot(arguments, own_length, arch, &has_program).into_iter().next().map(|(_, why)| why)
+        settings.defects(image_line, &has_program).into_iter().next().map(|(_, why)| why)
     }
 }
 

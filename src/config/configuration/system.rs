@@ -350,6 +350,20 @@ impl Configuration {
         whole
     }
 
+    /// Returns the layers that a machine has with any distribution.
+    pub(crate) fn own_layers(&self, machine: Option<&str>) -> impl Iterator<Item = &SystemLayer> {
+        let machine = machine.and_then(|name| self.machines.get(name));
+        let own = machine.into_iter().flat_map(|machine| {
+            machine.groups.iter().filter_map(|group| self.groups.get(group)).chain(&machine.systems)
+        });
+        self.system.iter().chain(own).map(Arc::as_ref)
+    }
+
+    /// Returns the content of a file of the configuration, if there is one with this `name`.
+    pub(crate) fn source(&self, name: &str) -> Option<&[u8]> {
+        self.files.get(name).map(Vec::as_slice)
+    }
+
     fn file(
         &self,
         file: layer::File,
@@ -378,7 +392,7 @@ impl Configuration {
 
     /// Returns the content of a file of the configuration.
     fn file_content(&self, name: &str) -> Vec<u8> {
-        self.files.get(name).cloned().unwrap_or_default()
+        self.source(name).unwrap_or_default().to_vec()
     }
 
     fn package(&self, package: layer::Package) -> Option<Package> {

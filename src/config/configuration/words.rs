@@ -1,5 +1,6 @@
 //! Parsers for the values of a configuration. Errors say what to write instead.
 
+use std::borrow::Borrow;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -147,6 +148,12 @@ macro_rules! word {
             fn try_from(text: String) -> Result<Self, String> {
                 let check: fn(&str) -> Result<(), String> = $check;
                 check(&text).map(|()| Self(text))
+            }
+        }
+
+        impl std::borrow::Borrow<str> for $name {
+            fn borrow(&self) -> &str {
+                &self.0
             }
         }
 
@@ -409,6 +416,12 @@ bounded!(
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) struct UnitName(pub(crate) String);
+
+impl Borrow<str> for UnitName {
+    fn borrow(&self) -> &str {
+        &self.0
+    }
+}
 
 impl TryFrom<String> for UnitName {
     type Error = String;

@@ -8,15 +8,16 @@ use std::sync::Arc;
 
 use compact::SortedSet;
 use fabric::trust::Arch;
-use model::kernel_line::{Parsed, init_of};
+use model::kernel_line::init_of;
 
+use super::boot::{BootSettings, ImageLine, Place};
 use super::machines::Trials;
 use super::places::Places;
 use super::{Findings, Kind, host_name, infiniband, modules, network};
 use crate::configuration::file::field;
 use crate::configuration::interfaces::{Interfaces, is_complete};
 use crate::configuration::system::{Os, System, SystemQuery};
-use crate::configuration::words::{InterfaceAddress, MAX_KERNEL_ARGS, SHORT_KERNEL_ARGS};
+use crate::configuration::words::InterfaceAddress;
 use crate::configuration::{Configuration, Problem};
 
 /// Maximum number of kinds of machines to check against one image, unless the operator asks for all.
@@ -111,6 +112,7 @@ pub(super) fn check<'a>(
         let image = image?;
         let mut image = image.borrow_mut();
         let os = image.os();
+        let image_line = ImageLine::new(image.arch(), image.kernel_args());
         let problems = Trials::new(configuration, places, is_thorough).on(&kinds, &os).problems;
         let mut findings = Findings { problems, notes: Vec::new() };
         compact::sort_by_key(&mut kinds, |kind| std::cmp::Reverse(kind.machines.len()));
@@ -127,12 +129,14 @@ pub(super) fn check<'a>(
                 verdicts.push((kind, of_network(&*image, &interfaces)));
             }
             for (arguments, kind) in kind.by_kernel_args(configuration) {
-                for (word, why) in
-                    that_stop_the_boot(arguments, image.kernel_args().len(), image.arch(), &|name| {
-                        image.has_program(name)
-                    })
-                {
-                    findings.problems.push(kind.argument_problem(configuration, places, word, label(why)));
+                let settings = BootSettings::of(configuration, kind.first(), Some(&os));
+                for (place, why) in settings.defects(image_line, &|name| image.has_program(name)) {
+                    findings.problems.push(match place {
+                        Place::Argument(word) => {
+                            kind.argument_problem(configuration, places, word, label(why))
+                        }
+                        Place::Field(path) => kind.problem(configuration, places, &path, label(why)),
+                    });
                 }
                 verdicts.push((kind, of_built_in_modules(&*image, &system, arguments)));
             }
@@ -158,35 +162,6 @@ pub(super) fn check<'a>(
         let why = format!("not checked against the image {name}: {error:#}");
         Findings { problems: Vec::new(), notes: vec![note(why)] }
     })
-}
-
-/// Finds the kernel `arguments` with which an image for `arch` cannot boot. Returns a word of each, and the reason.
-/// The image's own arguments have `own_length` bytes.
-pub fn that_stop_the_boot(
-    arguments: &str,
-    own_length: usize,
-    arch: Arch,
-    has_program: &dyn Fn(&str) -> bool,
-) -> Vec<(&'static str, String)> {
-    let line = Parsed::read(arguments).line;
-    let mut found = Vec::new();
-    if let Some(init) = line.init.as_ref().map(|init| init.to_string_lossy())
-        && !has_program(&init)
-    {
-        found.push(("init=", format!("there is no {init}, so the machine cannot boot: correct `init=`")));
-    }
-    if let Err(why) = line.disk.check_arch(arch) {
-        found.push(("disk", why));
-    }
-    let total = arguments.len() + own_length;
-    if arguments.len() > SHORT_KERNEL_ARGS && total > MAX_KERNEL_ARGS {
-        let why = format!(
-            "the kernel arguments total {total} bytes with those of the image; the limit is {MAX_KERNEL_ARGS}: shorten \
-             `kernel-args` or `--cmdline`"
-        );
-        found.push(("", why));
-    }
-    found
 }
 
 /// Checks that an image has the modules and the network manager that `interfaces` need.

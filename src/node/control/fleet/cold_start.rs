@@ -1,6 +1,7 @@
 //! Asks the [cold start](operator::cold_start) about the machines that this node knows.
 
 use compact::SortedSet;
+use config::review::boot::BootSettings;
 use operator::cold_start::{Obstacle, Service, report};
 use operator::machines::Machine;
 
@@ -26,7 +27,7 @@ pub(super) fn ask(
     };
     let ask = |choice: Choice<'_>| {
         let mut prospects =
-            choice.cold_start().prospects(&typed, &|release, arguments| finder.find(release, arguments));
+            choice.cold_start().prospects(&typed, &|release, settings| finder.find(release, settings));
         // A rollout that has not arrived may remove an obstacle.
         for prospect in prospects.iter_mut().filter(|it| choice.check_complete(it.listed_as).is_err()) {
             prospect.obstacles.clear();
@@ -56,14 +57,14 @@ fn look_into_roots(catalog: &Catalog, finder: &DefectFinder) {
     let Some(settings) = catalog.settings.get() else { return };
     let configuration = &settings.configuration;
     let machines = configuration.names().map(Some).chain([None]);
-    let lines: SortedSet<&str> =
-        machines.map(|name| configuration.kernel_args(name)).filter(|line| line.contains("init=")).collect();
-    if lines.is_empty() {
+    let all = machines.map(|name| BootSettings::of(configuration, name, None));
+    let risky: SortedSet<BootSettings<'_>> = all.filter(BootSettings::is_risky).collect();
+    if risky.is_empty() {
         return;
     }
     for release in catalog.images_in_use().unwrap_or_default() {
-        for line in &lines {
-            finder.find(release, line);
+        for settings in &risky {
+            finder.find(release, settings);
         }
     }
 }

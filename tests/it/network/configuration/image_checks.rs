@@ -131,6 +131,18 @@ fn settings_of_the_image_that_defeat_an_entry_are_noted() {
 }
 
 #[test]
+fn entries_that_stop_the_boot_are_faults() {
+    let operator = Operator::new();
+    operator.build(&operator.root("usr/lib/systemd/systemd"), &assets().kernel().unwrap(), "");
+    operator.expect(&[
+        ("kernel-args = 'quiet rdinit=/nope'", "replaces the first stage"),
+        ("files.'/sbin/init'.text = 'hello'", "/sbin/init cannot run"),
+        ("units.'multi-user.target' = 'masked'", "multi-user.target is masked"),
+        ("units.'sleep.target' = 'masked'", ""),
+    ]);
+}
+
+#[test]
 fn containers_of_the_image_that_stay_on_the_root_get_a_note() {
     let operator = Operator::new();
     let root = operator.root(

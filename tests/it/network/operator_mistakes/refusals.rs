@@ -16,9 +16,15 @@ const QUESTION: &str = "[y/N]";
 fn a_configuration_that_cannot_boot_is_signed_only_if_the_harm_is_named() -> anyhow::Result<()> {
     let Some(office) = Office::running("no-init")? else { return Ok(()) };
     let operator = &office.operator;
-    office.write(&format!("all.kernel-args = 'init=/nope'\n{}", office.listing()))?;
-    let message = refused_as_harm(operator, SET)?;
-    ensure!(message.contains("--allow unbootable"), "{message}");
+    for (entry, words) in [
+        ("kernel-args = 'rdinit=/nope'", "replaces the first stage"),
+        ("files.'/sbin/init'.text = 'hello'", "/sbin/init cannot run"),
+        ("kernel-args = 'init=/nope'", "there is no /nope"),
+    ] {
+        office.write(&format!("all.{entry}\n{}", office.listing()))?;
+        let message = refused_as_harm(operator, SET)?;
+        ensure!(message.contains(words) && message.contains("--allow unbootable"), "{message}");
+    }
     let allowed = operator.json(&format!("{SET} --allow unbootable"))?;
     ensure!(allowed["set"] == true, "{allowed}");
 
