@@ -23,6 +23,7 @@ use compact::{SortedMap, SortedSet};
 use config::configuration::Authority;
 use config::configuration::Configuration;
 use config::list;
+use config::review::boot::BootSettings;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::trust::{Arch, Head, Settings};
@@ -38,8 +39,8 @@ use crate::choice::{BootingMachine, Chooser, release_meant};
 use crate::machines::{Machine, Stage};
 use crate::rollouts::{Choices, borrowed};
 
-/// Says why a release cannot boot with some kernel arguments; `None` if it can, or if that is not known.
-pub type Defects<'a> = dyn Fn(ObjectId, &str) -> Option<String> + 'a;
+/// Says why a release cannot boot with a machine's settings; `None` if it can, or if that is not known.
+pub type Defects<'a> = dyn Fn(ObjectId, &BootSettings<'_>) -> Option<String> + 'a;
 
 /// All that operators have signed about booting.
 #[derive(Debug)]
@@ -79,11 +80,11 @@ struct Versions {
 }
 
 impl Versions {
-    /// Says why one of them cannot boot with these kernel `arguments`, whichever architecture the machine has.
-    fn defect(&self, arguments: &str, defects: &Defects<'_>) -> Option<Obstacle> {
+    /// Says why one of them cannot boot with these `settings`, whichever architecture the machine has.
+    fn defect(&self, settings: &BootSettings<'_>, defects: &Defects<'_>) -> Option<Obstacle> {
         let mut why = None;
         for releases in &self.releases {
-            why = Some(releases.iter().find_map(|id| defects(*id, arguments))?);
+            why = Some(releases.iter().find_map(|id| defects(*id, settings))?);
         }
         why.map(Obstacle::Defect)
     }
@@ -133,7 +134,7 @@ impl<'a> ColdStart<'a> {
                 self.address(machine, listed_as, &crowded),
                 self.admission(machine, prospect, &by_list),
                 versions.obstacle.clone(),
-                versions.defect(self.configuration.kernel_args(listed_as), defects),
+                versions.defect(&BootSettings::of(self.configuration, listed_as, None), defects),
                 stranded(machine, &existing),
             ];
             prospect.obstacles.extend(obstacles.into_iter().flatten());

@@ -137,8 +137,8 @@ impl Bench {
             }
         }
         let lookups = Lookups {
-            defects: Box::new(|_, arguments| {
-                arguments.contains("init=").then(|| "there is no such init".to_owned())
+            defects: Box::new(|_, settings| {
+                settings.arguments.contains("init=").then(|| "there is no such init".to_owned())
             }),
             log: Box::new(|| fabric.logged_configurations()),
         };

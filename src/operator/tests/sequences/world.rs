@@ -267,7 +267,7 @@ impl World {
         let log = if self.planted == Some(Planted::EmptyLog) { &[] } else { computer.log.as_slice() };
         let configuration = |table: &Rc<Table>| Arc::<Configuration>::clone(&table.configuration);
         let lookups = Lookups {
-            defects: Box::new(|release, arguments| defect(shared, release, arguments)),
+            defects: Box::new(|release, settings| defect(shared, release, settings.arguments)),
             log: Box::new(move || Ok(log.iter().map(configuration).collect())),
         };
         let moment = Moment { seconds: Some(1_800_000_000 + self.clock), nonce: self.clock };

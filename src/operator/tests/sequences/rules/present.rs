@@ -37,8 +37,8 @@ fn reported(world: &World, is_stopped: bool) -> Vec<&'static str> {
         machines.retain(|machine| !machine.name.is_empty());
     }
     let shared = &world.shared;
-    let prospects =
-        ColdStart::of(&choices).prospects(&machines, &|release, line| defect(shared, release, line));
+    let prospects = ColdStart::of(&choices)
+        .prospects(&machines, &|release, settings| defect(shared, release, settings.arguments));
     let findings = report(&machines, &prospects, Service { is_stopped, ..Service::default() });
     let is_reported =
         |name: &&str| findings.iter().flat_map(|it| &it.machines).any(|it| it.mac == Some(mac(name)));
