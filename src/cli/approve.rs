@@ -1,28 +1,24 @@
-//! `bootfabric approve`: reads a proposal, and runs its command on the present state of the fabric.
+//! `bootfabric approve`: reads a proposal, and carries its request out on the present state of the fabric.
 
+mod parse;
 mod policy_file;
 
-use std::ffi::OsString;
 use std::fs::File;
 use std::io::{BufRead, BufReader, IsTerminal};
 use std::path::PathBuf;
-use std::sync::OnceLock;
 
-use anyhow::{Context, bail, ensure};
-use clap::FromArgMatches;
+use anyhow::{Context, ensure};
 use model::calendar::utc;
-use model::text::Printable;
+use operator::author::{Approver, Author};
 use operator::decisions;
-use operator::proposal::{self, Attachment, Invalid, Proposal};
+use operator::proposal::{self, Attachment, Proposal};
 use operator::publish::now;
 
-use self::policy_file::PolicyFile;
-use super::approval::Approval;
+use super::config::SecretArgs;
 use super::failure::Kind;
-use super::invocation::{self, Invocation};
-use super::propose::{self, CONFIG_SET, Class, IMAGE_BUILD};
+use super::session::Session;
 use super::target::TargetArgs;
-use super::{Cli, image};
+use super::{image, invocation, output};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -43,9 +39,8 @@ pub(crate) struct Args {
     /// Approve what this policy allows, without asking
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
-    /// Shell command that prints the secret file {name}
-    #[arg(long, value_name = "COMMAND")]
-    secret_command: Option<String>,
+    #[command(flatten)]
+    secrets: SecretArgs,
     /// Skip confirmation
     #[arg(short, long, conflicts_with = "policy")]
     yes: bool,
@@ -54,68 +49,58 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    let policy = args.policy.as_deref().map(PolicyFile::read).transpose()?;
-    args.target.home()?.operator()?;
+    let by_policy = args.policy.as_deref().map(policy_file::read).transpose()?;
+    let key = args.target.home()?.operator()?;
     let mut input = args.open()?;
-    let mut proposal = Proposal::read(&mut input)?;
+    let proposal = Proposal::read(&mut input)?;
     proposal.check_age(now().unwrap_or(0))?;
-    check_form(&proposal)?;
-    let proposer = policy.as_ref().map_or(&proposal.proposer, |file| &file.name).clone();
-    let own = invocation::current();
-    let messages = [own.message.as_str(), &proposal.message];
-    let message = Vec::from_iter(messages.into_iter().filter(|it| !it.is_empty())).join("; ");
-    invocation::approve(Invocation {
+    parse::check_form(&proposal)?;
+    let approver = by_policy.unwrap_or_else(|| {
+        introduce(&proposal);
+        Approver::Person { proposer: proposal.proposer.clone() }
+    });
+    let messages = [invocation::current().message.as_str(), &proposal.message];
+    let message = Vec::from_iter(messages.into_iter().filter(|text| !text.is_empty())).join("; ");
+    let author = Author {
+        key: Ok(key),
+        approver,
         command: proposal.command.clone(),
         message: decisions::message(&message),
-        signs: true,
-        wants_json: own.wants_json || has_option(&proposal, "json"),
-    });
-    match &policy {
-        Some(file) => file.prepare(&mut proposal)?,
-        None => introduce(&proposal),
-    }
+    };
 
-    let answer = if args.yes { OnceLock::from(true) } else { OnceLock::new() };
-    let mut approval = Approval { proposer, policy: policy.map(|file| file.policy), files: None, answer };
-    match proposal.attachment.take() {
+    let mut target = args.target.clone();
+    target.common.json |= proposal.options.iter().any(|(name, _)| name == "json");
+    let session = Session::of_proposal(&target, author, args.yes).with_secrets(args.secrets.clone());
+    carry_out(&session, proposal, input).inspect_err(|error| {
+        if session.wants_json() {
+            output::print_failure(Kind::of(error), &format!("{error:#}"));
+        }
+    })
+}
+
+fn carry_out(session: &Session, mut proposal: Proposal, mut input: Box<dyn BufRead>) -> anyhow::Result<()> {
+    let policy = session.author.policy();
+    let files = match proposal.attachment.take() {
         Some(Attachment::Image { release, has_version, has_ipv6 }) => {
-            approval.begin();
-            return image::proposed::approve(&args.target, *release, has_version, has_ipv6, &mut input);
+            // Before the blobs are read, which may be gigabytes.
+            policy.map_or(Ok(()), |policy| policy.check_build(&release.name))?;
+            return image::proposed::approve(session, *release, has_version, has_ipv6, &mut input);
         }
         Some(Attachment::Configuration { size, hash }) => {
-            approval.files = Some(proposal::read_configuration(&mut input, size, hash)?);
-            proposal.arguments = vec!["proposal".to_owned()];
+            Some(proposal::read_configuration(&mut input, size, hash)?)
         }
-        None => {}
-    }
+        None => None,
+    };
     proposal::read_end(&mut input)?;
     // A question needs the standard input.
     drop(input);
-    let command = args.parse(proposal)?;
-    approval.begin();
-    super::run(command.command)
-}
-
-fn has_option(proposal: &Proposal, name: &str) -> bool {
-    proposal.options.iter().any(|(own, _)| own == name)
-}
-
-/// Refuses what `--propose` never writes. Only listed options reach the parser, so none can name a file of this computer.
-fn check_form(proposal: &Proposal) -> Result<(), Invalid> {
-    let Proposal { command, options, arguments, attachment, .. } = proposal;
-    let is_known =
-        |name: &str| matches!(propose::class_of(name), Some(Class::Plain | Class::Hook | Class::ForPerson));
-    if !propose::COMMANDS.contains(&command.as_str()) || !options.iter().all(|(name, _)| is_known(name)) {
-        return Err(Invalid::Later);
+    let request = parse::request(&proposal, files)?;
+    // Before a shell checks the syntax of the request's commands.
+    policy.map_or(Ok(()), |policy| policy.check_request(&request, &proposal.command))?;
+    if policy.is_none() && request.commands().named().iter().any(|(_, command)| !command.is_empty()) {
+        eprintln!("Machines would run its --drain, --health or --resume as root.");
     }
-    let fits = match attachment {
-        Some(Attachment::Configuration { .. }) => command == CONFIG_SET && arguments.is_empty(),
-        Some(Attachment::Image { .. }) => {
-            command == IMAGE_BUILD && arguments.is_empty() && options.is_empty()
-        }
-        None => command != CONFIG_SET && command != IMAGE_BUILD,
-    };
-    if fits { Ok(()) } else { Err(Invalid::Damaged("its command and its content do not match".to_owned())) }
+    session.run(request)
 }
 
 /// Shows the proposer and the command to a person.
@@ -129,9 +114,6 @@ fn introduce(Proposal { proposer, written_at, message, command, options, argumen
     eprintln!("  {}", format!("bootfabric {command} {}", words.join(" ")).trim_end());
     if !message.is_empty() {
         eprintln!("  \"{}\"", decisions::message(message));
-    }
-    if options.iter().any(|(name, _)| propose::class_of(name) == Some(Class::Hook)) {
-        eprintln!("Machines would run its --drain, --health or --resume as root.");
     }
 }
 
@@ -156,79 +138,5 @@ impl Args {
         };
         let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
         Ok(Box::new(BufReader::new(file)))
-    }
-
-    /// Returns the command of `proposal`, with the options of this computer.
-    fn parse(&self, proposal: Proposal) -> anyhow::Result<Cli> {
-        let program = super::command();
-        let definition = propose::definition(&program, &proposal.command).context(Invalid::Later)?;
-        let TargetArgs { common, node, .. } = &self.target;
-        let secret_command = self.secret_command.as_ref().map(OsString::from);
-        let with_value = [
-            ("fabric", common.fabric.clone().map(OsString::from)),
-            ("store", common.store.clone().map(OsString::from)),
-            ("state", Some(node.state.clone().into())),
-            ("secret-command", secret_command),
-        ];
-        // The approval asks in place of the command. Without --parent, a proposal must not undo what it has not seen.
-        let flags = [
-            ("yes", true),
-            ("json", common.json && !has_option(&proposal, "json")),
-            ("no-undo", !has_option(&proposal, "parent") && !has_option(&proposal, "no-undo")),
-        ];
-        let has = |name| definition.get_arguments().any(|argument| argument.get_long() == Some(name));
-
-        let mut words = vec![OsString::from("bootfabric")];
-        words.extend(proposal.command.split(' ').map(OsString::from));
-        for (name, value) in with_value.into_iter().filter(|(name, _)| has(name)) {
-            words.extend(value.map(|value| OsString::from_iter([format!("--{name}=").into(), value])));
-        }
-        for (name, _) in flags.into_iter().filter(|(name, is_set)| *is_set && has(name)) {
-            words.push(format!("--{name}").into());
-        }
-        for (name, value) in proposal.options {
-            words.push(value.map_or_else(|| format!("--{name}"), |value| format!("--{name}={value}")).into());
-        }
-        words.push("--".into());
-        words.extend(proposal.arguments.into_iter().map(OsString::from));
-        match program.try_get_matches_from(words).and_then(|matches| Cli::from_arg_matches(&matches)) {
-            Ok(command) => Ok(command),
-            Err(error) => {
-                let text = error.to_string();
-                let why = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
-                bail!(
-                    "cannot run the proposed command: {}. Correct it, and write a new proposal",
-                    Printable::line(why)
-                )
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_proposal_can_name_files_or_programs_of_the_approver() {
-        let proposal = |command: &str, option: &str| Proposal {
-            proposer: "ci".into(),
-            written_at: 0,
-            message: String::new(),
-            command: command.into(),
-            options: vec![(option.into(), Some("x".into()))],
-            arguments: Vec::new(),
-            attachment: None,
-        };
-        assert!(check_form(&proposal("reboot", "max-down")).is_ok());
-        for option in
-            ["fabric", "store", "state", "secret-command", "propose", "root-key", "fabric=x --reason", ""]
-        {
-            assert!(check_form(&proposal("reboot", option)).is_err(), "{option}");
-        }
-        for command in ["config set", "image build", "image shell", "key add", "approve", "reboot --state x"]
-        {
-            assert!(check_form(&proposal(command, "max-down")).is_err(), "{command}");
-        }
     }
 }

@@ -10,6 +10,7 @@ use compact::SortedMap;
 use config::configuration::Configuration;
 use config::configuration::names::fold;
 use indicatif::{ProgressBar, ProgressStyle};
+use operator::request::BmcPace;
 use serde_json::{Value, json};
 
 use super::excused::Excused;
@@ -31,6 +32,18 @@ pub(super) struct PaceArgs {
     /// Timeout for each answer of a BMC
     #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT, value_parser = clap::value_parser!(u64).range(1..=3600))]
     timeout: u64,
+}
+
+impl From<&PaceArgs> for BmcPace {
+    fn from(args: &PaceArgs) -> Self {
+        Self { limit: args.limit, timeout: args.timeout }
+    }
+}
+
+impl From<BmcPace> for PaceArgs {
+    fn from(BmcPace { limit, timeout }: BmcPace) -> Self {
+        Self { limit, timeout }
+    }
 }
 
 impl PaceArgs {

@@ -1,28 +1,20 @@
 //! `bootfabric boot`: lets machines boot a foreign image, or their local disk, once.
 
-mod rollouts;
-
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
-use bmc::power::{Action, Boot};
+use anyhow::Context;
 use clap::Subcommand;
-use compact::{SortedMap, SortedSet};
-use config::configuration::Configuration;
+use compact::SortedMap;
 use config::configuration::names::fold;
-use image::versions;
-use model::foreign::once;
-use node::control::Request;
-use operator::machines::{Machine, check_arch};
-use operator::publish::{Fabric, Signer};
-use operator::{foreign, orders};
+use operator::plan::boots::Ordered;
+use operator::request::{Cycle, NetworkBoot, Request, Switch};
 use serde_json::json;
 
 use super::bmc_target::{Bmcs, PaceArgs, folded};
-use super::compat::v0_1_4;
-use super::naming;
-use super::output::{confirm, print_json, print_line};
-use super::switching::{FEW, Switched};
+use super::output::{print_json, print_line};
+use super::propose;
+use super::session::{Pending, Session};
+use super::switching::{Switched, action};
 use super::target::TargetArgs;
 
 /// How long the node may take to find the image, and to tell its peers.
@@ -43,10 +35,12 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Boot a foreign image at the next network boot, within 24 hours
+    #[command(args = propose::options())]
     Once(OnceArgs),
     /// List the machines that have such a boot ahead
     Ls(TargetArgs),
     /// Let machines boot their own image next
+    #[command(args = propose::options())]
     Cancel(RangeArgs),
 }
 
@@ -79,112 +73,46 @@ struct RangeArgs {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
+    let (target, yes) = match &args.command {
+        Command::Ls(target) => return list(target),
+        Command::Once(args) => (&args.range.target, args.yes),
+        Command::Cancel(args) => (&args.target, false),
+    };
+    request(args).map_or(Ok(()), |request| Session::new(target, yes).run(request))
+}
+
+/// Returns what the command asks to sign; `None` if it only reads.
+pub(super) fn request(args: &Args) -> Option<Request> {
     match &args.command {
-        Command::Once(args) => boot_once(args),
-        Command::Ls(target) => list(target),
-        Command::Cancel(args) => cancel(args),
+        Command::Ls(_) => None,
+        Command::Once(OnceArgs { image, cycle, bios, pace, range, .. }) => {
+            let boot = if *bios { NetworkBoot::Bios } else { NetworkBoot::Uefi };
+            let cycle = cycle.then(|| Cycle { boot, pace: pace.into() });
+            Some(Request::BootOnce { image: image.clone(), range: range.range.join(","), cycle })
+        }
+        Command::Cancel(args) => Some(Request::CancelBoot { range: args.range.join(",") }),
     }
 }
 
-impl RangeArgs {
-    /// Returns the configuration, and the names by which orders know the machines.
-    fn select(&self, fabric: &Fabric) -> anyhow::Result<(Configuration, Vec<String>)> {
-        self.target.refuse_other_node(fabric)?;
-        let status = self.target.status(fabric)?;
-        let mut seen = status
-            .context("this command needs a node on this computer: start `bootfabric up`, or use sudo")?
-            .machines;
-        let configuration = fabric.configuration(&fabric.settings()?);
-        let configuration =
-            configuration.context("this program is too old for the configuration: update it")?;
-        // Operators' computers do not boot from the network.
-        seen.retain(|it| it.stage != "running" || !it.image.is_empty());
-        let listed: SortedSet<&str> = configuration.names().collect();
-        for machine in seen.iter_mut().filter(|it| !listed.contains(it.name.as_str())) {
-            machine.name = once::machine(None, machine.mac.parse().ok());
-        }
-        let range = self.range.join(",");
-        let names = configuration.select_among(&range, &naming::with_seen(Some(&configuration), &seen));
-        let names = names.map_err(anyhow::Error::msg)?;
-        ensure!(!names.is_empty(), "`{range}` has no machines in the active configuration");
-        Ok((configuration, names))
-    }
-}
-
-impl OnceArgs {
-    /// Returns the image as `NAME@VERSION`, or the local disk.
-    fn resolve(&self, fabric: &Fabric) -> anyhow::Result<String> {
-        let image = &self.image;
-        let Some(id) = orders::release_of(&fabric.heads, image)? else { return Ok(image.clone()) };
-        let version = versions::list(fabric)?.into_iter().find(|version| version.id == id);
-        let version = version.with_context(|| format!("the released version of `{image}` was removed"))?;
-        if self.cycle
-            && let Some(release) = &version.release
-        {
-            orders::check_firmware(fabric, image, release, self.bios)?;
-        }
-        Ok(version.label())
-    }
-
-    /// Refuses machines that would not boot the image.
-    fn check(
-        &self,
-        fabric: &Fabric,
-        configuration: &Configuration,
-        image: &str,
-        names: &[&str],
-    ) -> anyhow::Result<()> {
-        foreign::check_machines(fabric, configuration, image, names.iter().copied())?;
-        let view = self.range.target.view(fabric)?;
-        let wanted: SortedSet<&str> = names.iter().copied().collect();
-        let is_meant = |it: &&Machine| {
-            wanted.contains(it.name.as_str()) || wanted.contains(once::machine(None, it.mac).as_str())
-        };
-        let mut meant: Vec<&Machine> = view.machines.iter().filter(is_meant).collect();
-        // Marked machines count only if the operator means exactly those.
-        if !meant.iter().all(|machine| machine.is_excused()) {
-            meant.retain(|machine| !machine.is_excused());
-        }
-        check_arch(&fabric.heads, image, meant)?;
-        orders::check_identified(configuration, names)?;
-        if self.cycle {
-            orders::check_bmcs(configuration, names)?;
-        }
-        v0_1_4::refuse_order(&self.range.target)
-    }
-}
-
-fn boot_once(args: &OnceArgs) -> anyhow::Result<()> {
-    let target = &args.range.target;
-    let operator = target.home()?.operator()?;
-    let fabric = target.open()?;
-    let image = args.resolve(&fabric)?;
-    let (configuration, machines) = args.range.select(&fabric)?;
-    let names: Vec<&str> = machines.iter().map(String::as_str).collect();
-    let ranges = folded(&machines);
-    args.check(&fabric, &configuration, &image, &names)?;
-    if !args.yes && names.len() > FEW {
-        let when = if args.cycle { "lose their power now, and boot" } else { "will boot" };
-        eprintln!("{} machines {when} {image}: {ranges}", names.len());
-        ensure!(confirm("Continue?")?, "nothing was changed");
-    }
-    let mut signer = Signer::new(&fabric, &operator);
-    orders::sign(&mut signer, &image, &names)?;
-    target.publish_quietly(&fabric, signer.publication)?;
-    target.warn_of_reach();
-    let request = Request::BootOnce { image: image.clone(), machines: machines.clone() };
+pub(super) fn present_once(pending: &Pending<'_>, ordered: &Ordered) -> anyhow::Result<()> {
+    let session = pending.session;
+    let target = &session.target;
+    let Ordered { image, machines, cycle } = ordered;
+    let ranges = folded(machines);
+    pending.commit_then(Session::warn_of_reach)?;
+    let request = node::control::Request::BootOnce { image: image.clone(), machines: machines.clone() };
     let may_leave: bool = match target.node.ask(&request, Some(TIMEOUT)) {
         Ok(may_leave) => may_leave,
         Err(error) => {
             // This order has replaced any earlier one, which may have taken the machines out of a rollout.
-            if let Err(why) = rollouts::rejoin(target, &names) {
+            if let Err(why) = session.sign_quietly(Request::RejoinRollouts { machines: machines.clone() }) {
                 eprintln!("Warning: cannot return the machines to their rollout: {why:#}");
             }
             return Err(error.context("the machines will boot their own image"));
         }
     };
     let remains = || format!("the next boot is still {image}, unless you use `bootfabric boot cancel`");
-    rollouts::leave(target, &names).with_context(remains)?;
+    session.sign_quietly(Request::LeaveRollouts { machines: machines.clone() }).with_context(remains)?;
     if !may_leave {
         eprintln!(
             "Warning: no other node can serve {image} to these machines yet. Keep this one running until they boot."
@@ -194,12 +122,12 @@ fn boot_once(args: &OnceArgs) -> anyhow::Result<()> {
         print_line(&format!("{ranges}: the next network boot within 24 hours is {image}"))?;
     }
     let mut switched = None;
-    if args.cycle {
-        switched = Some(cycle(args, machines.clone()).with_context(remains)?);
+    if let Some(cycle) = cycle {
+        switched = Some(cut_power(session, *cycle, machines.clone()).with_context(remains)?);
     }
     if target.common.json {
         let power = switched.as_ref().map(Switched::json);
-        target.print_json(&json!({ "machines": machines, "image": image, "power": power }))?;
+        session.print_json(&json!({ "machines": machines, "image": image, "power": power }))?;
     } else if let Some(switched) = &switched {
         switched.print()?;
     }
@@ -210,30 +138,25 @@ fn boot_once(args: &OnceArgs) -> anyhow::Result<()> {
 }
 
 /// Cuts the power of the `machines`, and lets them boot from the network.
-fn cycle(args: &OnceArgs, machines: Vec<String>) -> anyhow::Result<Switched> {
-    let target = &args.range.target;
-    let boot = if args.bios { Boot::NetworkBios } else { Boot::Network };
-    Switched::apply(target, Bmcs::open(target)?, &args.pace, machines, Action::Cycle(boot), "")
+fn cut_power(
+    session: &Session,
+    Cycle { boot, pace }: Cycle,
+    machines: Vec<String>,
+) -> anyhow::Result<Switched> {
+    let bmcs = Bmcs::open(&session.target)?;
+    Switched::apply(session, bmcs, &pace.into(), machines, action(Switch::Cycle(Some(boot))), "")
 }
 
-fn cancel(args: &RangeArgs) -> anyhow::Result<()> {
-    let target = &args.target;
-    let operator = target.home()?.operator()?;
-    let fabric = target.open()?;
-    let (_, machines) = args.select(&fabric)?;
-    let names: Vec<&str> = machines.iter().map(String::as_str).collect();
-    let mut signer = Signer::new(&fabric, &operator);
-    orders::cancel(&mut signer, &names)?;
-    if !signer.publication.heads.is_empty() {
-        target.publish_quietly(&fabric, signer.publication)?;
-        target.warn_of_reach();
-    }
-    rollouts::rejoin(target, &names)
+pub(super) fn present_cancel(pending: &Pending<'_>, machines: &[String]) -> anyhow::Result<()> {
+    let session = pending.session;
+    pending.commit_then(Session::warn_of_reach)?;
+    session
+        .sign_quietly(Request::RejoinRollouts { machines: machines.to_vec() })
         .context("the orders are cancelled, but the machines are not back in their rollout: try again")?;
-    if target.common.json {
-        return target.print_json(&json!({ "machines": names }));
+    if session.wants_json() {
+        return session.print_json(&json!({ "machines": machines }));
     }
-    print_line(&format!("{}: the next boot follows the configuration", folded(&machines)))
+    print_line(&format!("{}: the next boot follows the configuration", folded(machines)))
 }
 
 fn list(target: &TargetArgs) -> anyhow::Result<()> {

@@ -8,7 +8,6 @@ use image::versions::{self, Version};
 use model::secure_boot::{SHIM_HEAD, certificate, signed_image_of};
 use operator::choice::Chooser;
 use operator::publish::Fabric;
-use rollout::Rollout;
 
 use self::moves::Plan;
 
@@ -63,17 +62,6 @@ fn plan(fabric: &Fabric) -> Option<Plan> {
 pub(super) fn preview(fabric: &Fabric, after: &Chooser<'_>) -> Vec<String> {
     let Some(before) = plan(fabric) else { return Vec::new() };
     factory_keys::list(fabric, &versions::list(fabric).unwrap_or_default(), &before, &Plan::of(after))
-}
-
-/// Returns the [`preview`] for a new rollout of `group`.
-pub(super) fn preview_rollout(
-    fabric: &Fabric,
-    group: &str,
-    rollout: &Rollout,
-) -> anyhow::Result<Vec<String>> {
-    let mut choices = fabric.choices()?;
-    choices.set_rollout(group, rollout);
-    Ok(preview(fabric, &choices.chooser()))
 }
 
 /// Returns one warning for each booted version that the fabric's own keys refuse, or that enrols them.

@@ -5,31 +5,24 @@
 mod assign;
 mod basis;
 mod effects;
-pub(super) mod encrypted;
-mod http_port;
 mod images;
 mod import;
 mod load;
-mod parent;
 mod print;
-mod proposed;
 mod replace;
 mod restarts;
 mod secrets;
 mod set;
-mod site_server;
 mod skeleton;
 mod status;
-mod subnet;
 mod undo;
 mod waves;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 use clap::Subcommand;
-use config::configuration::compare::{Difference, compare, secrets};
+use config::configuration::compare::secrets;
 use config::configuration::directory::Directory;
 use config::configuration::explain::explain;
 use config::configuration::system::{Os, SystemQuery};
@@ -39,17 +32,26 @@ use fabric::trust::{ConfigurationFiles, Encrypted, Settings};
 use machine::system::{Root, plan};
 use model::settings;
 use model::units::counted;
+use operator::loaded::{History, LoadedConfig};
+use operator::plan::set_config::{Loss, Restored, encryption};
 use operator::publish::Fabric;
+use operator::request::{Request, Source};
+use operator::view::Reviewed;
 
 use super::allow::AllowArgs;
-use super::compat::editions;
 use super::failure::Kind;
+use super::invocation::message_option;
 use super::output::{print_json, print_line};
-use super::propose::Draft;
+use super::propose::{self, Draft};
+use super::session::Session;
 use super::target::TargetArgs;
 use basis::{Basis, BasisArgs};
-use load::{CheckArgs, Checked, listed, warn};
-use secrets::{PreviewSecretArgs, SecretArgs};
+pub(super) use images::Roots;
+pub(super) use load::review;
+use load::{CheckArgs, listed};
+use secrets::PreviewSecretArgs;
+pub(super) use secrets::SecretArgs;
+pub(super) use set::{present, print_changes};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -84,6 +86,7 @@ Example:
   mac = \"52:54:00:00:00:01\"           # or uuid, or client-id
   address = \"10.77.0.10\"
   group = \"compute\"")]
+    #[command(args = propose::options())]
     Set {
         #[command(flatten)]
         args: SetArgs,
@@ -91,6 +94,7 @@ Example:
         waves: Option<waves::WaveArgs>,
     },
     /// Return to the configuration before, or to an earlier one
+    #[command(args = propose::options())]
     Undo(undo::Args),
     /// Check a configuration without applying it
     Check(CheckOnlyArgs),
@@ -112,6 +116,7 @@ Example:
     /// Convert a CSV list or another tool's hosts to a configuration
     Import(import::Args),
     /// Give a machine's name and settings to new hardware
+    #[command(arg = message_option())]
     Replace(replace::Args),
     /// Print a JSON Schema for editor completion and validation
     Schema,
@@ -227,8 +232,11 @@ struct GetArgs {
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     match &args.command {
-        Command::Set { args, waves } => set::run(args, waves.as_ref())?.print(&args.files.target),
-        Command::Undo(args) => undo::run(args),
+        Command::Set { args, waves } => {
+            let request = args.request(args.read()?, waves.as_ref())?;
+            Session::new(&args.files.target, args.yes).run(Request::SetConfig(Box::new(request)))
+        }
+        Command::Undo(args) => Session::new(&args.target, args.yes).run(args.request()),
         Command::Check(args) => check(args),
         Command::Show(args) => show(args),
         Command::Render(args) => render(args),
@@ -243,81 +251,69 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     }
 }
 
+/// Returns the request of a proposed command, with the `files` that it brings; `None` if there is no such proposal.
+pub(super) fn request(args: &Args, files: Option<ConfigurationFiles>) -> anyhow::Result<Option<Request>> {
+    Ok(match (&args.command, files) {
+        (Command::Set { args, waves }, Some(files)) => {
+            let mut request = args.request(Source::Proposal(files), waves.as_ref())?;
+            // Without --parent, a proposal must not undo what its proposer has not seen.
+            request.no_undo = request.parent.is_none();
+            Some(Request::SetConfig(Box::new(request)))
+        }
+        (Command::Undo(args), None) => Some(args.request()),
+        _ => None,
+    })
+}
+
 /// Writes the proposal for a command.
 pub(super) fn propose(args: &Args, draft: Draft) -> anyhow::Result<()> {
     match &args.command {
-        Command::Set { args, .. } => proposed::write(&args.files.path, draft),
+        Command::Set { args, .. } => set::propose(&args.files.path, draft),
         _ => draft.write(),
     }
 }
 
-/// A configuration with its files.
-struct LoadedConfig {
-    files: ConfigurationFiles,
-    configuration: Arc<Configuration>,
-}
-
-impl LoadedConfig {
-    /// Reads the operator's files for a preview, and reports all errors in them.
-    fn read(
-        path: &Path,
-        secrets: &SecretArgs,
-        fabric: Option<&Fabric>,
-        settings: &Settings,
-    ) -> anyhow::Result<Self> {
-        let checked = Checked::read(path, secrets, fabric, settings, CheckArgs::PREVIEW);
-        Ok(checked.map_err(|error| listed(path, error))?.loaded)
-    }
-
-    /// Returns the configuration that `settings` refer to.
-    fn of(target: &TargetArgs, fabric: &Fabric, settings: &Settings) -> anyhow::Result<Self> {
-        let files = editions::written(&settings::configuration_files(&fabric.store, settings)?);
-        let files = encrypted::opened(target, files);
-        let configuration = Configuration::read(&files, settings);
-        let configuration =
-            configuration.context("this program is too old for the configuration: update it")?;
-        Ok(Self { files, configuration: Arc::new(configuration) })
-    }
-
-    /// Returns the files of the option `--from`; without it, the active configuration.
-    fn chosen(
-        target: &TargetArgs,
-        from: Option<&Path>,
-        secrets: &PreviewSecretArgs,
-        Basis { fabric, settings }: &Basis,
-    ) -> anyhow::Result<Self> {
-        match (from, fabric) {
-            (Some(path), _) => Self::read(path, &secrets.chosen(), fabric.as_ref(), settings),
-            (None, Some(fabric)) => Self::of(target, fabric, settings),
-            (None, None) => {
-                bail!("without a fabric there is no active configuration: name its files with --from")
-            }
+/// Returns the files of the option `--from`; without it, the active configuration.
+fn chosen(
+    target: &TargetArgs,
+    from: Option<&Path>,
+    secrets: &PreviewSecretArgs,
+    Basis { fabric, settings }: &Basis,
+) -> anyhow::Result<LoadedConfig> {
+    match (from, fabric) {
+        (Some(path), _) => load::preview(path, &secrets.chosen(), fabric.as_ref(), settings),
+        (None, Some(fabric)) => load::signed(target, fabric, settings),
+        (None, None) => {
+            bail!("without a fabric there is no active configuration: name its files with --from")
         }
-    }
-
-    fn changes_to(&self, next: &Self) -> Difference {
-        compare((&self.files, &self.configuration), (&next.files, &next.configuration))
     }
 }
 
 fn check(CheckOnlyArgs { files: args, secrets, basis }: &CheckOnlyArgs) -> anyhow::Result<()> {
     let Basis { fabric, settings } = basis.open(&args.target)?;
-    let checked = Checked::read(&args.path, &secrets.chosen(), fabric.as_ref(), &settings, args.checks)
-        .and_then(|checked| {
-            let findings = checked.faults(fabric.as_ref(), &settings);
-            warn("note", &findings.notes);
-            ensure!(findings.problems.is_empty(), Problems(findings.problems));
-            // The text for older nodes counts towards the size limit.
-            compat::signable(&checked.loaded.files)?;
-            if let Some(fabric) = &fabric {
-                encrypted::refuse_exposure(&args.target, fabric, &checked.loaded)?;
-            }
-            Ok(checked.loaded.configuration)
-        });
-    match checked {
-        Ok(configuration) => {
-            Outcome::unchanged(fabric.as_ref(), &settings, configuration.len())?.print(&args.target)
+    let folder = secrets.chosen().read(&args.path);
+    let reviewed = folder
+        .and_then(|folder| review(folder, fabric.as_ref(), &settings, args.checks.into(), &Roots::default()));
+    let checked = reviewed.and_then(|Reviewed { config, faults, remarks }| {
+        for line in Problems(remarks).lines() {
+            eprintln!("note: {line}");
         }
+        ensure!(faults.is_empty(), Problems(faults));
+        // The text for older nodes counts towards the size limit.
+        compat::signable(&config.files)?;
+        if let Some(fabric) = &fabric {
+            let key = args.target.home().and_then(|home| home.operator()).ok();
+            let history = || History::of(fabric);
+            if let Some(warning) = encryption::check_exposure(fabric, &history, key.as_ref(), None, &config)?
+            {
+                eprintln!("{warning}");
+            }
+        }
+        Ok(config.configuration)
+    });
+    match checked {
+        Ok(configuration) => Outcome::unchanged(fabric.as_ref(), &settings, configuration.len())?
+            .print(&Session::new(&args.target, false)),
         Err(error) => {
             if args.target.common.json
                 && let Some(Problems(problems)) = error.downcast_ref()
@@ -339,11 +335,11 @@ struct Outcome {
     set: bool,
     nodes: usize,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    undone: Vec<parent::Loss>,
+    undone: Vec<Loss>,
     #[serde(skip_serializing_if = "Option::is_none")]
     effects: Option<effects::Effects>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    restored: Option<undo::Restored>,
+    restored: Option<Restored>,
     #[serde(skip_serializing_if = "Option::is_none")]
     waves: Option<waves::Waves>,
 }
@@ -362,9 +358,9 @@ impl Outcome {
         })
     }
 
-    fn print(&self, target: &TargetArgs) -> anyhow::Result<()> {
-        if target.common.json {
-            return target.print_json(self);
+    fn print(&self, session: &Session) -> anyhow::Result<()> {
+        if session.wants_json() {
+            return session.print_json(self);
         }
         if let Some(waves) = self.waves.as_ref().filter(|_| !self.set) {
             let next = if waves.rollout.is_back() {
@@ -398,7 +394,7 @@ impl Outcome {
 fn show(args: &ShowArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let settings = fabric.settings()?;
-    let files = editions::written(&settings::configuration_files(&fabric.store, &settings)?);
+    let files = load::written(&settings::configuration_files(&fabric.store, &settings)?);
     let Some(node) = &args.node else {
         return print::files(&args.target, settings.generation, &files);
     };
@@ -408,7 +404,7 @@ fn show(args: &ShowArgs) -> anyhow::Result<()> {
     let (node, mut explained) = if let Some(explained) = values(node)? {
         (node.clone(), explained)
     } else {
-        let name = LoadedConfig::of(&args.target, &fabric, &settings)?.listed(node)?;
+        let name = listed_name(&load::signed(&args.target, &fabric, &settings)?.configuration, node)?;
         let explained = values(&name)?.unwrap_or_default();
         (name, explained)
     };
@@ -420,24 +416,17 @@ fn show(args: &ShowArgs) -> anyhow::Result<()> {
     print::explained(&args.target, &explained, args.why)
 }
 
-impl LoadedConfig {
-    /// Returns the name of the listed machine that `typed` means.
-    fn listed(&self, typed: &str) -> anyhow::Result<String> {
-        let directory = Directory::of(&self.configuration);
-        directory.find(typed).map(str::to_owned).with_context(|| {
-            let advice = directory.advice(typed, "`bootfabric inventory` lists all");
-            format!("the configuration has no machine `{}`: {advice}", typed.escape_debug())
-        })
-    }
+/// Returns the name of the listed machine that `typed` means.
+fn listed_name(configuration: &Configuration, typed: &str) -> anyhow::Result<String> {
+    let directory = Directory::of(configuration);
+    directory.find(typed).map(str::to_owned).with_context(|| {
+        let advice = directory.advice(typed, "`bootfabric inventory` lists all");
+        format!("the configuration has no machine `{}`: {advice}", typed.escape_debug())
+    })
 }
 
 fn render(args: &RenderArgs) -> anyhow::Result<()> {
-    let known = LoadedConfig::chosen(
-        &args.target,
-        args.from.as_deref(),
-        &args.secrets,
-        &args.basis.open(&args.target)?,
-    )?;
+    let known = chosen(&args.target, args.from.as_deref(), &args.secrets, &args.basis.open(&args.target)?)?;
     let os = Os::named(&args.os);
     ensure!(
         known.configuration.knows(&os),
@@ -445,7 +434,7 @@ fn render(args: &RenderArgs) -> anyhow::Result<()> {
         args.os,
         args.os
     );
-    let listed = match known.listed(&args.node) {
+    let listed = match listed_name(&known.configuration, &args.node) {
         // Machines without a name in the configuration are called `node-MAC`.
         Err(_) if args.node.starts_with("node-") => None,
         listed => Some(listed?),
@@ -466,14 +455,14 @@ fn render(args: &RenderArgs) -> anyhow::Result<()> {
 
 fn diff(args: &DiffArgs) -> anyhow::Result<()> {
     let basis = args.basis.open(&args.target)?;
-    let now = LoadedConfig::chosen(&args.target, args.from.as_deref(), &args.secrets, &basis)?;
+    let now = chosen(&args.target, args.from.as_deref(), &args.secrets, &basis)?;
     let path = Path::new(&args.other);
     let (old, new) = match &basis.fabric {
         Some(fabric) if args.from.is_none() && !path.exists() => {
-            let (_, earlier) = find_earlier(fabric, &args.other)?;
-            (LoadedConfig::of(&args.target, fabric, &earlier)?, now)
+            let (_, earlier) = History::of(fabric)?.find(&args.other)?;
+            (load::signed(&args.target, fabric, &earlier)?, now)
         }
-        _ => (now, LoadedConfig::chosen(&args.target, Some(path), &args.secrets, &basis)?),
+        _ => (now, chosen(&args.target, Some(path), &args.secrets, &basis)?),
     };
     if let Some(waves) =
         basis.fabric.as_ref().and_then(Fabric::pending_waves).filter(|waves| !waves.is_back())
@@ -486,7 +475,7 @@ fn diff(args: &DiffArgs) -> anyhow::Result<()> {
     let difference = old.changes_to(&new);
     let effects = basis.fabric.as_ref().map(|fabric| {
         let side = |config| effects::Side { heads: &fabric.heads, settings: &basis.settings, config };
-        effects::Effects::new(fabric, &side(&old), &side(&new), &images::Roots::default(), false)
+        effects::Effects::new(fabric, &side(&old), &side(&new), &Roots::default(), false)
     });
     if args.target.common.json {
         let mut json = serde_json::to_value(difference)?;
@@ -497,44 +486,27 @@ fn diff(args: &DiffArgs) -> anyhow::Result<()> {
     effects.iter().flat_map(|effects| effects.lines(false)).try_for_each(|line| print_line(&line))
 }
 
-/// Finds settings by their generation, or by a prefix of their id.
-fn find_earlier(fabric: &Fabric, wanted: &str) -> anyhow::Result<(ObjectId, Settings)> {
-    let all = settings::earlier_settings(&fabric.store, &fabric.trust_root)?;
-    let is_wanted = |id: &ObjectId, settings: &Settings| {
-        let is_id = wanted.len() >= 4 && id.to_string().starts_with(wanted);
-        is_id || settings.generation.to_string() == wanted
-    };
-    let mut found = all.into_iter().filter(|(id, known)| is_wanted(id, &known.statement));
-    match (found.next(), found.next()) {
-        (Some((id, known)), None) => Ok((id, known.statement)),
-        (Some(_), Some(_)) => {
-            bail!("there are two configurations {wanted}: select one by id (`config log`)")
-        }
-        (None, _) => bail!("there is no configuration {wanted}: `config log` lists them"),
-    }
-}
-
 fn log(target: &TargetArgs) -> anyhow::Result<()> {
     let fabric = target.open()?;
-    let all = settings::earlier_settings(&fabric.store, &fabric.trust_root)?;
-    let in_force: Vec<ObjectId> = parent::in_force(&fabric)?.into_iter().map(|(id, _)| id).collect();
-    print::log(target, &fabric, &all, &in_force)
+    let history = History::of(&fabric)?;
+    let in_force = history.clone().leading_to(fabric.settings_id()?);
+    let in_force: Vec<ObjectId> = in_force.into_iter().map(|(id, _)| id).collect();
+    print::log(target, &fabric, &history.0, &in_force)
 }
 
 fn get(args: &GetArgs) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let (id, settings) = match &args.at {
-        Some(wanted) => find_earlier(&fabric, wanted)?,
+        Some(wanted) => History::of(&fabric)?.find(wanted)?,
         None => (fabric.settings_id()?, fabric.settings()?),
     };
-    let files = editions::written(&settings::configuration_files(&fabric.store, &settings)?);
-    let files = encrypted::opened(&args.target, files);
+    let files = load::signed_files(&args.target, &fabric, &settings)?;
     folder::write(&args.folder, &files)?;
     let closed = files.values().filter(|content| Encrypted::is_marked(content)).count();
     if closed > 0 {
         eprintln!("note: this computer has no key for {closed} of the files, so they stay encrypted");
     }
-    parent::remember(&args.target.home()?, &args.folder, id);
+    set::remember(&args.target.home()?, &args.folder, id);
     let count = files.len();
     let generation = settings.generation;
     if args.target.common.json {

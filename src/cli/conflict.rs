@@ -1,17 +1,19 @@
 //! `bootfabric conflict`: changes that operators made without knowing of each other.
 
 use clap::Subcommand;
-use fabric::heads::KnownHead;
 use fabric::trust::Head;
 use model::foreign::once;
 use model::text::Printable;
 use operator::conflicts::{self, Conflict};
-use operator::plan::{configure, simple};
+use operator::plan::matches_list;
+use operator::plan::simple::KeptChange;
 use operator::publish::Fabric;
+use operator::request::Request;
 
 use super::allow::AllowArgs;
-use super::families;
 use super::output::{print_json, print_line};
+use super::propose;
+use super::session::{Pending, Session};
 use super::target::TargetArgs;
 
 #[derive(Debug, clap::Args)]
@@ -29,6 +31,7 @@ enum Command {
     /// List the conflicts, each with its two changes
     Ls(TargetArgs),
     /// Settle a conflict: keep one of its changes
+    #[command(args = propose::options())]
     Keep(KeepArgs),
 }
 
@@ -46,7 +49,21 @@ struct KeepArgs {
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     match &args.command {
         Command::Ls(target) => list(target),
-        Command::Keep(args) => keep(args),
+        Command::Keep(keep) => Session::new(&keep.target, false).run(keep.request()),
+    }
+}
+
+/// Returns what the command asks to sign; `None` if it only reads.
+pub(super) fn request(args: &Args) -> Option<Request> {
+    match &args.command {
+        Command::Ls(_) => None,
+        Command::Keep(keep) => Some(keep.request()),
+    }
+}
+
+impl KeepArgs {
+    fn request(&self) -> Request {
+        Request::KeepChange { id: self.id.clone(), allowed: self.allow.harms.clone() }
     }
 }
 
@@ -68,41 +85,32 @@ fn list(target: &TargetArgs) -> anyhow::Result<()> {
         .try_for_each(|line| print_line(&Printable::line(&line).to_string()))
 }
 
-fn keep(KeepArgs { id, allow, target }: &KeepArgs) -> anyhow::Result<()> {
-    let operator = target.home()?.operator()?;
-    let fabric = target.open()?;
-    let id = id.trim().to_ascii_lowercase();
-    let chosen = conflicts::heads_of(&fabric.heads, &id);
-    let view = target.view(&fabric)?;
-    let plan = simple::keep_change(&view, &operator, &id, &allow.harms)?;
-    let note = families::check(target, &view, &plan)?;
-    target.carry_out(&fabric, plan)?;
-    if let Some(note) = note {
-        eprintln!("{note}");
-    }
-    print_remaining_steps(&target.open()?, &chosen);
-    let mut settled = all(&fabric);
-    settled.retain(|conflict| conflict.in_force.id == id || conflict.lost.id == id);
-    if target.common.json {
-        return target.print_json(&serde_json::json!({ "kept": id, "settled": settled }));
+pub(super) fn present(pending: &Pending<'_>, KeptChange { id, heads }: &KeptChange) -> anyhow::Result<()> {
+    let session = pending.session;
+    pending.commit()?;
+    print_remaining_steps(&session.open()?, heads);
+    let mut settled = all(pending.fabric());
+    settled.retain(|conflict| conflict.in_force.id == *id || conflict.lost.id == *id);
+    if session.wants_json() {
+        return session.print_json(&serde_json::json!({ "kept": id, "settled": settled }));
     }
     for Conflict { in_force, lost, .. } in &settled {
-        let kept = if lost.id == id { lost } else { in_force };
+        let kept = if lost.id == *id { lost } else { in_force };
         print_line(&format!("in force: {}", Printable::line(&kept.what)))?;
     }
     Ok(())
 }
 
 /// Says what the `chosen` heads need besides being in force in `fabric`.
-fn print_remaining_steps(fabric: &Fabric, chosen: &[&KnownHead]) {
-    if chosen.iter().any(|known| known.head.name.starts_with(once::HEAD) && known.head.target.is_some()) {
+fn print_remaining_steps(fabric: &Fabric, chosen: &[Head]) {
+    if chosen.iter().any(|head| head.name.starts_with(once::HEAD) && head.target.is_some()) {
         eprintln!(
             "Warning: this ends both orders to boot once. If a machine has not booted yet, repeat `bootfabric boot once`."
         );
     }
-    if chosen.iter().any(|known| known.head.name == Head::CONFIG || known.head.membership().is_some())
+    if chosen.iter().any(|head| head.name == Head::CONFIG || head.membership().is_some())
         && let Ok(choices) = fabric.choices()
-        && !configure::matches_list(&fabric.heads, &choices.configuration)
+        && !matches_list(&fabric.heads, &choices.configuration)
     {
         eprintln!(
             "Warning: the listed members are not those of this configuration. Export it with `bootfabric config get`, \

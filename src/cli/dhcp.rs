@@ -2,19 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use clap::Subcommand;
-use config::configuration::Authority;
-use config::configuration::Configuration;
 use config::configuration::names::fold;
-use model::settings::{configuration_files, is_dhcp_stopped};
 use model::text::Printable;
 use node::control::status::Status;
-use operator::plan::simple::{self, Dhcp};
+use operator::plan::simple::{Dhcp, NO_RESPONDER, NO_WITNESS};
 use operator::publish::Fabric;
+use operator::request::Request;
 use serde_json::json;
 
 use super::output::print_line;
+use super::propose;
+use super::session::{Pending, Session};
 use super::target::TargetArgs;
 
 /// How long `resume` waits: a node checks the server for 30 s.
@@ -24,11 +24,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long no node may answer: a sick node of an older release steps in when all others have stopped.
 const SETTLE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(500);
-/// The error if a command cannot watch its effect.
-const NO_WITNESS: &str = "no node of this fabric runs on this computer: run `bootfabric up`, with `--dhcp off` unless it is to boot machines, or name its directory with --state";
-/// The error if neither this node nor another one boots machines.
-const NO_RESPONDER: &str =
-    "no node that is online answers DHCP: run `bootfabric up` on the machines' switch, without `--dhcp off`";
 /// What to do about nodes that do not stop.
 const REMEDY: &str = "Upgrade the program there (docs/guide/upgrades.md), or switch them off; `bootfabric status` shows their versions";
 
@@ -47,6 +42,7 @@ keep running. Another DHCP server must renew their leases and boot them.
 See docs/guide/move-in.md.
 
 Exit status: 1 if a node that is online still answers. The command names it.")]
+    #[command(args = propose::options())]
     Stop(TargetArgs),
     /// Undo `dhcp stop`, or take over from a DHCP server that is gone
     #[command(after_help = "\
@@ -58,45 +54,42 @@ and takes over if it is silent for 30 s. No node takes over a subnet with
 `dhcp = \"site\"`: change that field instead. The command waits for this
 computer's node, and fails if that gives no addresses afterwards. A node with
 `--dhcp off` passes the request on, and fails because it cannot see the result.")]
+    #[command(args = propose::options())]
     Resume(TargetArgs),
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    match &args.command {
-        Command::Stop(target) => stop(target, &target.open()?),
-        Command::Resume(target) => {
-            let fabric = target.open()?;
-            if is_dhcp_stopped(&fabric.heads) {
-                undo_stop(target, &fabric)
-            } else {
-                take_over(target, &fabric)
-            }
-        }
+    let (Command::Stop(target) | Command::Resume(target)) = &args.command;
+    Session::new(target, false).run(request(args))
+}
+
+pub(super) fn request(args: &Args) -> Request {
+    match args.command {
+        Command::Stop(_) => Request::StopDhcp,
+        Command::Resume(_) => Request::ResumeDhcp,
     }
 }
 
-fn sign(target: &TargetArgs, fabric: &Fabric, request: Dhcp) -> anyhow::Result<()> {
-    let operator = target.home()?.operator()?;
-    target.carry_out_quietly(fabric, simple::dhcp(&target.view_for_warnings(fabric), &operator, request)?)?;
-    target.warn_of_reach();
-    Ok(())
+/// Publishes the `change`, and watches its effect.
+pub(super) fn present(pending: &Pending<'_>, change: Dhcp) -> anyhow::Result<()> {
+    pending.commit_then(Session::warn_of_reach)?;
+    match change {
+        Dhcp::Stop => watch_stop(pending.session, pending.fabric()),
+        Dhcp::UndoStop => watch_resumption(pending.session, pending.fabric()),
+        Dhcp::TakeOver => watch_takeover(pending.session, pending.fabric()),
+    }
 }
 
 /// Returns the status of this computer's node, which shows the effect of a command.
-fn status(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<Status> {
-    target.status(fabric)?.context(NO_WITNESS)
+fn status(session: &Session, fabric: &Fabric) -> anyhow::Result<Status> {
+    session.target.status(fabric)?.context(NO_WITNESS)
 }
 
-fn stop(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
-    if let Some(refused) = status(target, fabric)?.refused {
-        bail!("this computer's node cannot reach the others: {refused}");
-    }
-    sign(target, fabric, Dhcp::Stop)?;
-
+fn watch_stop(session: &Session, fabric: &Fabric) -> anyhow::Result<()> {
     let began = Instant::now();
     let mut last_answer = began;
     let names = loop {
-        let names = answering(&status(target, fabric)?);
+        let names = answering(&status(session, fabric)?);
         if !names.is_empty() {
             last_answer = Instant::now();
         }
@@ -105,8 +98,8 @@ fn stop(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
         }
         std::thread::sleep(POLL);
     };
-    if target.common.json {
-        target.print_json(&json!({ "stopped": names.is_empty(), "answering": names }))?;
+    if session.wants_json() {
+        session.print_json(&json!({ "stopped": names.is_empty(), "answering": names }))?;
     } else if names.is_empty() {
         print_line("No node that is online answers DHCP. `bootfabric dhcp resume` undoes this.")?;
     }
@@ -136,25 +129,22 @@ pub(super) fn stopped_lines(status: &Status) -> Vec<String> {
     lines
 }
 
-fn undo_stop(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
-    status(target, fabric)?;
-    sign(target, fabric, Dhcp::UndoStop)?;
-
+fn watch_resumption(session: &Session, fabric: &Fabric) -> anyhow::Result<()> {
     let began = Instant::now();
     let dhcp = loop {
         std::thread::sleep(POLL);
-        let status = status(target, fabric)?;
+        let status = status(session, fabric)?;
         let names = answering(&status);
         let failure = match status.dhcp {
             Some(dhcp) if status.serves_boot => break dhcp,
             Some(_) => "this node boots no machines: `bootfabric status` says why",
             None if names.is_empty() => NO_RESPONDER,
-            None => return print_remote(target, &names),
+            None => return print_remote(session, &names),
         };
         ensure!(began.elapsed() < TIMEOUT, "the stop has ended, but {failure}");
     };
-    if target.common.json {
-        return target.print_json(&json!({ "gives_addresses": dhcp.gives_addresses }));
+    if session.wants_json() {
+        return session.print_json(&json!({ "gives_addresses": dhcp.gives_addresses }));
     }
     if dhcp.gives_addresses {
         return print_line(
@@ -167,27 +157,15 @@ fn undo_stop(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
     ))
 }
 
-fn take_over(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
-    let before = status(target, fabric)?;
-    let settings = fabric.settings()?;
-    let configuration = Configuration::read(&configuration_files(&fabric.store, &settings)?, &settings).ok();
-    let authority = configuration.zip(before.address).and_then(|(it, own)| it.authority_at(own));
-    ensure!(
-        authority != Some(Authority::Site),
-        "the configuration leaves the addresses to the site's DHCP server. To take over, stop that server, write \
-         `dhcp = \"fabric\"` in place of `dhcp = \"site\"`, and run `bootfabric config set`"
-    );
-    ensure!(before.dhcp.is_some() || !answering(&before).is_empty(), NO_RESPONDER);
-    sign(target, fabric, Dhcp::TakeOver)?;
-
+fn watch_takeover(session: &Session, fabric: &Fabric) -> anyhow::Result<()> {
     eprintln!("Nodes that give no addresses look for the other server for 30 s.");
     ensure!(
-        before.dhcp.is_some(),
+        status(session, fabric)?.dhcp.is_some(),
         "the request is signed, but this node answers no DHCP and cannot see the result: run `bootfabric status` on a machine"
     );
     let began = Instant::now();
     loop {
-        let dhcp = status(target, fabric)?.dhcp.context("this node has stopped answering DHCP")?;
+        let dhcp = status(session, fabric)?.dhcp.context("this node has stopped answering DHCP")?;
         if dhcp.gives_addresses {
             break;
         }
@@ -198,16 +176,16 @@ fn take_over(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<()> {
         );
         std::thread::sleep(POLL);
     }
-    if target.common.json {
-        return target.print_json(&json!({ "gives_addresses": true }));
+    if session.wants_json() {
+        return session.print_json(&json!({ "gives_addresses": true }));
     }
     print_line("This node gives addresses.")
 }
 
 /// Prints the result on a computer that answers no DHCP: the `names` of the nodes that do.
-fn print_remote(target: &TargetArgs, names: &[String]) -> anyhow::Result<()> {
-    if target.common.json {
-        return target.print_json(&json!({ "gives_addresses": false, "answering": names }));
+fn print_remote(session: &Session, names: &[String]) -> anyhow::Result<()> {
+    if session.wants_json() {
+        return session.print_json(&json!({ "gives_addresses": false, "answering": names }));
     }
     let names = fold(names.iter().map(String::as_str));
     print_line(&format!("These nodes answer DHCP again: {}", Printable::line(&names)))

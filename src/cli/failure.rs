@@ -69,6 +69,8 @@ impl Kind {
             Some(Refused::CutOff(_)) => return Self::CutOff,
             Some(Refused::NoNode(_)) => return Self::NoNode,
             Some(Refused::NoRollout) => return Self::NoRollout,
+            Some(Refused::Outdated(_)) => return Self::Outdated,
+            Some(Refused::InvalidConfiguration(_)) => return Self::InvalidConfiguration,
             None => {}
         }
         match error.downcast_ref() {

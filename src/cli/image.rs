@@ -2,22 +2,24 @@
 
 use clap::Subcommand;
 use fabric::id::ObjectId;
-use fabric::trust::{Arch, Operator, Release};
+use fabric::trust::{Arch, Release};
 use image::build_store::BuildStore;
 use image::parts;
 use image::progress::{Progress, Step};
 use image::secure_boot::{self, Enrolment, Keys};
 use image::versions::{self, BootedBy, Version};
-use model::secure_boot::SHIM_HEAD;
 use model::text::Table;
 use model::units::human_bytes;
 use operator::choice::{Cohort, Reason};
-use operator::publish::{Fabric, Publication, Retention, Signer};
-use operator::rollouts::Choices;
+use operator::outlook::Outlook;
+use operator::plan::Outcome;
+use operator::publish::{Fabric, Retention};
+use operator::request::{AddVersion, Request};
 
-use super::outlook::Outlook;
+use super::invocation::message_option;
 use super::output::{print_json, print_line, print_table};
-use super::propose::Draft;
+use super::propose::{self, Draft};
+use super::session::Session;
 use super::target::TargetArgs;
 use listed::{Listed, uses};
 use report::{others, print_parts, row};
@@ -28,13 +30,13 @@ mod diff;
 mod export;
 mod foreign;
 pub(crate) mod install;
-mod keep;
+pub(super) mod keep;
 mod listed;
 mod parts;
 pub(super) mod progress;
 pub(super) mod proposed;
-mod release;
-mod remove;
+pub(super) mod release;
+pub(super) mod remove;
 mod report;
 mod set;
 mod shell;
@@ -51,12 +53,15 @@ enum Command {
     /// Build an image and sign it
     // Scripts for earlier releases use `image import`.
     #[command(alias = "import")]
+    #[command(args = propose::options())]
     Build(Box<build::BuildArgs>),
     /// Add a foreign image: a memory test, an installer, another system
+    #[command(arg = message_option())]
     Add(Box<foreign::AddArgs>),
     /// List images, and which versions machines boot
     Ls(ListArgs),
     /// Release a version; machines use it from their next boot
+    #[command(args = propose::options())]
     Release(release::ReleaseArgs),
     /// Show the parts of an image
     Show(NameArgs),
@@ -67,14 +72,18 @@ enum Command {
     /// Export the root as a tar, or a part as a file
     Export(export::ExportArgs),
     /// Create a new version by editing the root in a shell
+    #[command(arg = message_option())]
     Shell(shell::ShellArgs),
     /// Create a new version with different settings
+    #[command(arg = message_option())]
     Set(set::SetArgs),
     /// Make a unified kernel image for UEFI
     Uki(uki::UkiArgs),
     /// Remove an image or a version from the whole fabric
+    #[command(args = propose::options())]
     Rm(remove::RemoveArgs),
     /// Remove old versions now, and after each build
+    #[command(args = propose::options())]
     Keep(keep::KeepArgs),
     /// List or remove the installed systems that recipes reuse
     Cache(cache::CacheArgs),
@@ -102,16 +111,26 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         Command::Add(args) => foreign::run(*args),
         Command::Ls(args) => list(&args),
         Command::Show(args) => show(&args),
-        Command::Release(args) => release::run(&args),
+        Command::Release(args) => Session::new(&args.target, false).run(args.request()),
         Command::Diff(args) => diff::run(&args),
         Command::Install(args) => install::run(&args),
         Command::Export(args) => export::run(&args),
         Command::Shell(args) => shell::run(&args),
         Command::Set(args) => set::run(args),
         Command::Uki(args) => uki::run(args),
-        Command::Rm(args) => remove::run(&args),
-        Command::Keep(args) => keep::run(&args),
+        Command::Rm(args) => Session::new(&args.target, false).run(args.request()),
+        Command::Keep(args) => Session::new(&args.target, args.yes).run(args.request()),
         Command::Cache(args) => cache::run(&args),
+    }
+}
+
+/// Returns what the command asks to sign; `None` if it only reads, or makes a version from this computer's files.
+pub(super) fn request(args: &Args) -> Option<Request> {
+    match &args.command {
+        Command::Release(args) => Some(args.request()),
+        Command::Rm(args) => Some(args.request()),
+        Command::Keep(args) => Some(args.request()),
+        _ => None,
     }
 }
 
@@ -163,48 +182,36 @@ fn left_behind<'a>(all: &'a [Version], new: &'a Version) -> impl Iterator<Item =
 /// Signs `release` as a new version, and publishes it with the blobs in `build_store`.
 /// `has_ipv6` tells whether its first stage can boot without IPv4, if that is a new one.
 pub(super) fn add(
-    target: &TargetArgs,
-    operator: &Operator,
+    session: &Session,
     build_store: &BuildStore,
     release: &mut Release,
     has_ipv6: Option<bool>,
     enrolment: Option<&Enrolment>,
     progress: &dyn Progress,
 ) -> anyhow::Result<ObjectId> {
-    let before = target.open()?;
-    let signed = if model::foreign::is_release(release) {
-        None
-    } else {
-        secure_boot::sign(&before, &Keys::of(&target.home()?), release, enrolment, build_store)?
-    };
-    // Read again: another operator may have published something during the build.
-    let fabric = target.open()?;
-    let mut signer = Signer::new(&fabric, operator);
-    let id = match has_ipv6 {
-        Some(has_ipv6) => versions::add_with(&mut signer, release, has_ipv6)?,
-        None => versions::add(&mut signer, release)?,
-    };
-    // A first version is released at once.
-    let now = fabric.choices().ok();
-    let after = Choices::after(&fabric, now.as_ref(), &signer.publication, None).ok();
-    super::families::check_versions(now.as_ref(), after.as_ref())?;
-    if let Some(signed) = signed {
-        signer.head(signed.head(), Some(signed.sha256))?;
-        signer.head(signed.signer_head(), model::secure_boot::certificate(&before.heads))?;
+    let before = session.open()?;
+    let mut signed = None;
+    if !model::foreign::is_release(release) {
+        let keys = Keys::of(&session.target.home()?);
+        signed = secure_boot::sign(&before, &keys, release, enrolment, build_store)?;
     }
-    if let Some(shim) = model::shim::of(release)
-        && fabric.heads.get(SHIM_HEAD).is_none()
-    {
-        signer.head(SHIM_HEAD.to_owned(), Some(shim.blob.0))?;
-    }
-    let publication = Publication { blobs: Some(build_store.path().to_owned()), ..signer.publication };
+    let request = AddVersion {
+        release: release.clone(),
+        has_ipv6: has_ipv6.unwrap_or_else(|| image::ipv6::is_inherited(&before, release)),
+        signed: signed.map(|image| (image, model::secure_boot::certificate(&before.heads))),
+        blobs: Some(build_store.path().to_owned()),
+    };
     progress.begin(Step::Publish, None);
-    let published = target.publish_quietly(&fabric, publication);
+    let outcome = session.sign_quietly(Request::AddVersion(Box::new(request)));
     progress.end();
-    target.report_reach();
-    published?;
-    if Retention::is_set(&fabric.heads) {
-        keep::after_build(target);
+    session.report_reach();
+    let Outcome::Added { id, release: added } = outcome? else { anyhow::bail!("the plan adds no version") };
+    *release = *added;
+    // The version is signed, so a failure here is only a warning.
+    if Retention::is_set(&before.heads)
+        && let Err(error) = session.sign_quietly(Request::RetireVersions)
+    {
+        eprintln!("Warning: the new version is signed, but no old one is removed: {error:#}");
     }
     Ok(id)
 }

@@ -9,8 +9,9 @@ use ipnet::Ipv4Net;
 use linux::interface::parse_cidr;
 use model::identity::KeepIdentity;
 use model::ports::{self, Ports};
+use model::secure_boot::CERTIFICATE_HEAD;
 use operator::home::Home;
-use operator::publish::{Fabric, Signer, publish};
+use operator::publish::Fabric;
 
 use super::output::{print_json, print_line};
 
@@ -94,20 +95,14 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     settings.http_port = args.http_port;
     let trust_root = home.init(&settings)?;
     if args.keep_identity != KeepIdentity::default() {
-        let fabric = Fabric::of(home.store()?, trust_root)?;
-        let operator = home.operator()?;
-        let mut signer = Signer::new(&fabric, &operator);
-        signer.head(KeepIdentity::HEAD.to_owned(), Some(args.keep_identity.target()))?;
-        publish(&fabric.store, trust_root, &signer.publication)?;
+        home.add_first_head(KeepIdentity::HEAD, args.keep_identity.target())?;
     }
     if args.secure_boot {
-        let fabric = Fabric::of(home.store()?, trust_root)?;
         let remedy = "the fabric is created, but without Secure Boot: repeat `bootfabric secure-boot init`";
-        publish(
-            &fabric.store,
-            trust_root,
-            &super::secure_boot::switch_on(&home, &fabric, None).context(remedy)?,
-        )?;
+        let fabric = Fabric::of(home.store()?, trust_root)?;
+        let certificate = super::secure_boot::prepare_keys(&home, &fabric, None).context(remedy)?;
+        drop(fabric);
+        home.add_first_head(CERTIFICATE_HEAD, certificate)?;
     }
     if args.json {
         let mut settings = serde_json::to_value(&settings)?;

@@ -2,20 +2,22 @@
 //!
 //! The root key signs grants and revocations here, and all nodes enforce them.
 
-mod exposure;
 mod revoke;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use clap::Subcommand;
-use fabric::heads::{Heads, KnownKey};
 use fabric::trust::{Grant, OperatorId, RootKey};
 use model::text::Table;
 use operator::home::Home;
-use operator::publish::{Fabric, Publication, now};
+use operator::keys::{self, Key, check_name};
+use operator::publish::Fabric;
+use operator::request::Request;
 
 use super::output::{print_json, print_line, print_table};
+use super::session::Session;
 use super::target::TargetArgs;
 
 #[derive(Debug, clap::Args)]
@@ -133,86 +135,22 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     }
 }
 
-/// An operator key. Field names are an interface.
-#[derive(Debug, Clone, serde::Serialize)]
-struct Key {
-    name: String,
-    /// The public key.
-    key: OperatorId,
-    fingerprint: String,
-    revoked: bool,
-    /// Whether this computer signs with it.
-    own: bool,
-    /// Whether a signed head lists it.
-    #[serde(skip)]
-    listed: bool,
-}
-
-impl Key {
-    fn new(name: &str, key: OperatorId) -> Self {
-        Self {
-            name: name.into(),
-            key,
-            fingerprint: key.fingerprint(),
-            revoked: false,
-            own: false,
-            listed: false,
-        }
-    }
-}
-
-/// Returns the keys that `fabric` knows and that of `home`, sorted by name.
-fn keys(home: &Home, fabric: &Fabric) -> Vec<Key> {
-    let own = home.operator().ok().filter(|operator| operator.trust_root() == fabric.trust_root);
-    let own = own
-        .map(|operator| Key { own: true, ..Key::new(operator.grant().name(), operator.grant().operator()) });
-    let known = |known: KnownKey| Key {
-        revoked: known.revoked,
-        own: own.as_ref().is_some_and(|own| own.key == known.id),
-        listed: known.listed,
-        ..Key::new(&known.name, known.id)
-    };
-    let mut keys: Vec<Key> = fabric.heads.keys().into_iter().map(known).collect();
-    if !keys.iter().any(|key| key.own) {
-        keys.extend(own);
-    }
-    compact::sort_by(&mut keys, |one, other| one.name.cmp(&other.name));
-    keys
-}
-
-/// Signs the heads that list those of `keys` that are not listed yet, such as the first key of a fabric.
-fn listing(root: &RootKey, keys: &[Key]) -> anyhow::Result<Publication> {
-    let unlisted = keys.iter().filter(|key| !key.listed && !key.name.is_empty());
-    let heads = unlisted.map(|key| Ok(Heads::list_key(root, key.key, &key.name, now())?.to_vec()));
-    Ok(Publication { heads: heads.collect::<anyhow::Result<_>>()?, ..Publication::default() })
-}
-
-/// Refuses the name of a valid key.
-fn check_name(name: &str, keys: &[Key]) -> anyhow::Result<()> {
-    ensure!(
-        keys.iter().all(|key| key.revoked || key.name != name),
-        "there is already a key called `{name}`: choose another name (`bootfabric key ls` shows them)"
-    );
-    Ok(())
-}
-
 impl RootArgs {
-    /// Returns the fabric, its root key and its operator keys.
-    fn open(&self) -> anyhow::Result<(Fabric, RootKey, Vec<Key>)> {
+    /// Returns the fabric and its root key.
+    fn open(&self, session: &Session) -> anyhow::Result<(Fabric, Arc<RootKey>)> {
         let home = self.target.home()?;
-        let fabric = self.target.open()?;
+        let fabric = session.open()?;
         let root = home.keys().root_key(self.root_key.as_deref())?;
         ensure!(root.public() == fabric.trust_root, "this is the root key of another fabric");
         // Only check that there are settings. A thief may have signed unreadable ones, which must not stop a revocation.
         fabric.settings_id()?;
-        let keys = keys(&home, &fabric);
-        Ok((fabric, root, keys))
+        Ok((fabric, Arc::new(root)))
     }
 }
 
 fn list(target: &TargetArgs) -> anyhow::Result<()> {
     let fabric = target.open()?;
-    let keys = keys(&target.home()?, &fabric);
+    let keys = keys::list(&fabric, target.home()?.operator().ok().as_ref());
     if target.common.json {
         return print_json(&keys);
     }
@@ -247,28 +185,14 @@ fn request(args: &LocalArgs) -> anyhow::Result<()> {
 }
 
 fn add(args: &AddArgs) -> anyhow::Result<()> {
-    let (fabric, root, mut keys) = args.root.open()?;
-    ensure!(
-        !fabric.heads.is_root(args.key),
-        "this is the fabric's trust root: use the key from `key request`"
-    );
-    match keys.iter().find(|key| key.key == args.key) {
-        Some(Key { revoked: true, .. }) => {
-            anyhow::bail!("this key is revoked for ever: run `bootfabric key request` in a new directory")
-        }
-        // The same command prints the same grant again.
-        Some(Key { name, .. }) => ensure!(*name == args.name, "this key already has the name `{name}`"),
-        None => {
-            check_name(&args.name, &keys)?;
-            keys.push(Key::new(&args.name, args.key));
-        }
-    }
+    let session = Session::new(&args.root.target, false);
+    let (fabric, root) = args.root.open(&session)?;
+    session.sign(Request::AddKey { root: root.clone(), name: args.name.clone(), key: args.key })?;
     let grant = hex::encode(root.grant(args.key, &args.name)?.bytes());
-    args.root.target.publish(&fabric, listing(&root, &keys)?)?;
     let name = &args.name;
     let fingerprint = args.key.fingerprint();
     if args.root.target.common.json {
-        return args.root.target.print_json(
+        return session.print_json(
             &serde_json::json!({ "name": name, "key": args.key, "fingerprint": fingerprint, "grant": grant }),
         );
     }
@@ -305,14 +229,17 @@ fn accept(args: &AcceptArgs) -> anyhow::Result<()> {
 fn replace(args: &ReplaceArgs) -> anyhow::Result<()> {
     let target = &args.root.target;
     let home = args.root.target.home()?;
+    let session = Session::new(target, false);
     let old = home.operator().ok();
     // A directory that is still to be restored has keys at most.
     let has_fabric = home.has_keys() && (home.has_content()? || target.common.store.is_some());
     let (fabric, root, mut keys) = if has_fabric && home.trust_root().is_ok() {
-        args.root.open().map(|(fabric, root, keys)| (Some(fabric), root, keys))?
+        let (fabric, root) = args.root.open(&session)?;
+        let keys = keys::list(&fabric, old.as_ref());
+        (Some(fabric), root, keys)
     } else {
         let own = old.iter().map(|old| Key::new(old.grant().name(), old.grant().operator()));
-        (None, home.keys().root_key(args.root.root_key.as_deref())?, own.collect())
+        (None, Arc::new(home.keys().root_key(args.root.root_key.as_deref())?), own.collect())
     };
     check_name(&args.name, &keys)?;
     if fabric.is_none() {
@@ -320,13 +247,15 @@ fn replace(args: &ReplaceArgs) -> anyhow::Result<()> {
     }
     let key = home.keys().replace_operator(&root, &args.name)?.grant().operator();
     keys.push(Key::new(&args.name, key));
-    if let Some(fabric) = &fabric {
-        target
-            .publish(fabric, listing(&root, &keys)?)
+    if fabric.is_some() {
+        session
+            .sign(Request::ListKeys { root, keys })
             .context("the new key works, but other nodes do not list it yet")?;
     }
     if target.common.json {
-        return target.print_json(&Key { own: true, ..Key::new(&args.name, key) });
+        let mut own = Key::new(&args.name, key);
+        own.own = true;
+        return session.print_json(&own);
     }
     print_line(&format!("this computer signs as `{}` ({})", args.name, key.fingerprint()))?;
     if fabric.is_none() {

@@ -1,15 +1,19 @@
 //! `bootfabric mark`: says that machines are off on purpose, or in repair.
 
-use anyhow::{Context, ensure};
 use clap::Subcommand;
-use config::configuration::names::fold;
 use operator::marks::{self, Kind};
-use operator::publish::Intent;
+use operator::publish::Fabric;
+use operator::request::Request;
 use serde_json::json;
 
+use super::bmc_target::folded;
 use super::output::print_line;
+use super::session::{Pending, Session};
 use super::target::TargetArgs;
-use super::{marking, naming};
+use super::{failure, propose};
+
+/// How often marks are signed if other commands change the same rollout meanwhile.
+pub(super) const ATTEMPTS: usize = 3;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -24,10 +28,13 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Mark machines as off, until their next boot
+    #[command(args = propose::options())]
     Off(SetArgs),
     /// Mark machines as in repair, until you clear the mark
+    #[command(args = propose::options())]
     Repair(SetArgs),
     /// Remove the marks of machines
+    #[command(args = propose::options())]
     Clear(RangeArgs),
 }
 
@@ -50,28 +57,44 @@ struct RangeArgs {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    let (kind, reason, RangeArgs { range, target }) = match &args.command {
-        Command::Off(args) => (Some(Kind::Off), args.reason.as_deref(), &args.range),
-        Command::Repair(args) => (Some(Kind::Repair), args.reason.as_deref(), &args.range),
+    let (Command::Off(SetArgs { range, .. })
+    | Command::Repair(SetArgs { range, .. })
+    | Command::Clear(range)) = &args.command;
+    Session::new(&range.target, false).run(request(args))
+}
+
+pub(super) fn request(args: &Args) -> Request {
+    let (kind, reason, RangeArgs { range, .. }) = match &args.command {
+        Command::Off(args) => (Some(Kind::Off), args.reason.clone(), &args.range),
+        Command::Repair(args) => (Some(Kind::Repair), args.reason.clone(), &args.range),
         Command::Clear(range) => (None, None, range),
     };
-    let fabric = target.open()?;
-    let configuration = fabric.configuration(&fabric.settings()?);
-    let configuration = configuration.context("this program is too old for the configuration: update it")?;
-    let mut seen = target.status(&fabric)?.map(|status| status.machines).unwrap_or_default();
-    // A mark belongs to a name.
-    seen.retain(|machine| !machine.name.is_empty());
-    let names = configuration.select_among(&range.join(","), &naming::with_seen(Some(&configuration), &seen));
-    let names = names.map_err(anyhow::Error::msg)?;
-    let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    ensure!(!names.is_empty(), "`{}` has no machines in the active configuration", range.join(","));
-    if kind == Some(Kind::Off) {
-        marks::refuse_in_repair(&fabric.heads, &names)?;
+    Request::Mark { range: range.join(","), kind, reason }
+}
+
+pub(super) fn present(
+    pending: &Pending<'_>,
+    machines: &[String],
+    kind: Option<Kind>,
+    reason: Option<&str>,
+) -> anyhow::Result<()> {
+    let session = pending.session;
+    let generations = |fabric: &Fabric| -> Vec<u64> {
+        machines.iter().map(|name| marks::generation(&fabric.heads, name)).collect()
+    };
+    let mut signed = pending.commit().map(drop);
+    for _ in 1..ATTEMPTS {
+        // An operator must see a mark that somebody else has just changed, before replacing it.
+        let is_outdated =
+            signed.as_ref().is_err_and(|error| failure::Kind::of(error) == failure::Kind::Outdated);
+        if is_outdated && generations(&session.open()?) == generations(pending.fabric()) {
+            let again = Request::Mark { range: machines.join(","), kind, reason: reason.map(str::to_owned) };
+            signed = session.sign(again).map(drop);
+        }
     }
-    marking::set(target, &names, kind, reason.unwrap_or_default(), Intent::Decide)?;
-    target.report_reach();
-    if target.common.json {
-        return target.print_json(&json!({ "machines": names, "mark": kind, "reason": reason }));
+    signed?;
+    if session.wants_json() {
+        return session.print_json(&json!({ "machines": machines, "mark": kind, "reason": reason }));
     }
-    print_line(&format!("{}: {}", fold(names), kind.map_or("not marked", Kind::word)))
+    print_line(&format!("{}: {}", folded(machines), kind.map_or("not marked", Kind::word)))
 }

@@ -2,11 +2,11 @@
 //!
 //! Data goes to standard output, messages go to standard error. Every listing has `--json`.
 
+#![warn(clippy::disallowed_methods)]
+
 mod allocator;
 mod allow;
-mod approval;
 mod approve;
-mod archive;
 mod args;
 mod backup;
 mod bmc_target;
@@ -15,7 +15,6 @@ mod boot;
 mod boot_warnings;
 mod clock;
 mod commands_0_1_0;
-mod compat;
 mod completions;
 mod config;
 mod conflict;
@@ -26,7 +25,6 @@ mod disks;
 mod excused;
 mod explain;
 mod failure;
-mod families;
 mod fetch;
 mod hardware;
 mod help;
@@ -38,24 +36,22 @@ mod key;
 mod lab;
 mod log;
 mod mark;
-mod marking;
 mod member;
 mod naming;
 mod no_node;
 mod node;
-mod outlook;
 pub mod output;
 mod own_program;
 mod owners;
 mod page;
 mod power;
 mod propose;
-mod reach;
 mod report;
 mod restore;
 mod rollout;
 mod secure_boot;
 mod seed;
+mod session;
 mod sim;
 mod status;
 mod store;
@@ -65,7 +61,6 @@ mod target;
 mod terminal;
 mod transfer_bar;
 mod up;
-mod view;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -123,8 +118,10 @@ enum Command {
     /// Roll out a new image version to running machines
     Rollout(rollout::Args),
     /// Reboot machines cleanly, a few at a time
+    #[command(args = propose::options())]
     Reboot(rollout::reboot::Args),
     /// Sign what a command with --propose has asked for
+    #[command(arg = invocation::message_option())]
     Approve(approve::Args),
     /// Show who decided what, and when
     Log(decisions::Args),
@@ -322,7 +319,7 @@ async fn until_stopped(work: impl Future<Output = ()>) -> anyhow::Result<()> {
 #[doc(hidden)]
 #[must_use]
 pub fn command() -> clap::Command {
-    help::with_headings(invocation::with_messages(propose::with_option(Cli::command(), ""), ""))
+    help::with_headings(Cli::command())
 }
 
 /// Parses the program's arguments.

@@ -77,9 +77,9 @@ pub(crate) fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
     print_line(&text)
 }
 
-/// Prints a failure as one line of JSON, unless [`print_json`] has printed the command's result.
+/// Prints a failure as one line of JSON, unless the command has printed its result or its failure.
 pub(super) fn print_failure(kind: Kind, message: &str) {
-    if !HAS_PRINTED_JSON.load(Ordering::Relaxed) {
+    if !HAS_PRINTED_JSON.swap(true, Ordering::Relaxed) {
         // The message is on standard error too.
         let _ = print_line(&serde_json::json!({ "error": { "kind": kind, "message": message } }).to_string());
     }
@@ -111,14 +111,4 @@ pub(crate) fn print_progress(text: &str) -> anyhow::Result<()> {
         nix::unistd::dup2_stderr(std::fs::File::options().write(true).open("/dev/null")?)?;
     }
     Ok(())
-}
-
-/// Maximum number of items that [`list`] names.
-const MAX_NAMED: usize = 40;
-
-/// Joins the first of `all` with commas, and counts the others.
-pub(crate) fn list(all: impl ExactSizeIterator<Item = String>) -> String {
-    let more = all.len().saturating_sub(MAX_NAMED);
-    let more = (more > 0).then(|| format!("and {more} more"));
-    all.take(MAX_NAMED).chain(more).collect::<Vec<_>>().join(", ")
 }

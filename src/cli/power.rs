@@ -1,19 +1,19 @@
 //! `bootfabric power`: switches machines through their BMCs.
 
-use anyhow::ensure;
-use bmc::power::{Action, Boot};
+use bmc::power::Action;
 use clap::Subcommand;
-use model::text::Printable;
 use operator::marks;
-use operator::plan::reboot;
+use operator::plan::boots::Switching;
+use operator::request::{NetworkBoot, Power, Request, Switch};
 use serde_json::json;
 
 use super::allow::AllowArgs;
-use super::bmc_target::{Bmcs, PaceArgs, folded};
-use super::output::{confirm, print_json};
-use super::switching::{FEW, Switched};
+use super::bmc_target::{Bmcs, PaceArgs};
+use super::output::print_json;
+use super::propose;
+use super::session::{Pending, Session};
+use super::switching::{Switched, action};
 use super::target::TargetArgs;
-use super::{approval, invocation};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -34,6 +34,7 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Switch machines on
+    #[command(arg = propose::option())]
     On {
         #[command(flatten)]
         boot: BootArgs,
@@ -41,6 +42,7 @@ enum Command {
         range: RangeArgs,
     },
     /// Cut the power of machines, without a shutdown
+    #[command(arg = propose::option())]
     Off {
         /// Skip confirmation
         #[arg(short, long)]
@@ -53,6 +55,7 @@ enum Command {
     },
     /// Cut the power of machines, and switch them on
     #[command(visible_alias = "reset")]
+    #[command(arg = propose::option())]
     Cycle {
         /// Skip confirmation
         #[arg(short, long)]
@@ -90,46 +93,54 @@ struct BootArgs {
 }
 
 impl BootArgs {
-    fn boot(&self) -> Boot {
-        match (self.network_boot, self.bios) {
-            (false, _) => Boot::Usual,
-            (true, false) => Boot::Network,
-            (true, true) => Boot::NetworkBios,
-        }
+    fn boot(&self) -> Option<NetworkBoot> {
+        self.network_boot.then_some(if self.bios { NetworkBoot::Bios } else { NetworkBoot::Uefi })
     }
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    let (action, asks, RangeArgs { range, pace, target }) = match &args.command {
-        Command::On { boot, range } => (Action::On(boot.boot()), false, range),
-        Command::Off { yes, range, .. } => (Action::Off, !yes, range),
-        Command::Cycle { yes, boot, range, .. } => (Action::Cycle(boot.boot()), !yes, range),
-        Command::Status(range) => (Action::Status, false, range),
+    let (range, yes) = match &args.command {
+        Command::On { range, .. } | Command::Status(range) => (range, false),
+        Command::Off { yes, range, .. } | Command::Cycle { yes, range, .. } => (range, *yes),
     };
-    let bmcs = Bmcs::open(target)?;
-    let names = bmcs.select(&range.join(","))?;
-    if let Command::Cycle { allow, .. } = &args.command {
-        let fabric = target.open()?;
-        // A node that hangs must not keep an operator from resetting machines.
-        if let Ok(view) = target.view(&fabric) {
-            target.announce(&reboot::power_cycle(&view, &names, &allow.harms)?);
+    let session = Session::new(&range.target, yes);
+    if let Some(request) = request(args) {
+        return session.run(request);
+    }
+    let bmcs = Bmcs::open(&range.target)?;
+    let names = bmcs.select(&range.range.join(","))?;
+    report(&session, Switched::apply(&session, bmcs, &range.pace, names, Action::Status, "")?)
+}
+
+/// Returns what the command asks for; `None` if it only reads.
+pub(super) fn request(args: &Args) -> Option<Request> {
+    let (switch, reason, allowed, range) = match &args.command {
+        Command::On { boot, range } => (Switch::On(boot.boot()), None, Vec::new(), range),
+        Command::Off { reason, range, .. } => (Switch::Off, reason.clone(), Vec::new(), range),
+        Command::Cycle { allow, boot, range, .. } => {
+            (Switch::Cycle(boot.boot()), None, allow.harms.clone(), range)
         }
-    }
-    if asks && names.len() > FEW {
-        eprintln!("This cuts the power of {} machines: {}", names.len(), folded(&names));
-        ensure!(confirm("Continue?")?, "nothing was changed");
-    }
-    let reason = if let Command::Off { reason, .. } = &args.command { reason.as_deref() } else { None };
-    let mut reason = reason.unwrap_or_default().to_owned();
-    if let Some(approval) = approval::current() {
-        let what = format!("{} for {}", invocation::current().command, folded(&names));
-        approval.check_power(&bmcs.configuration, &names, &what)?;
-        // Switching has no entry in the log, so the mark names the proposer.
-        reason = Printable::line(format!("for {}: {reason}", approval.proposer).trim_end_matches([':', ' ']))
-            .within(marks::MAX_REASON);
-    }
-    let switched = Switched::apply(target, bmcs, pace, names, action, &reason)?;
-    if target.common.json {
+        Command::Status(_) => return None,
+    };
+    Some(Request::Power(Power {
+        range: range.range.join(","),
+        switch,
+        reason: reason.unwrap_or_default(),
+        allowed,
+        pace: (&range.pace).into(),
+    }))
+}
+
+pub(super) fn present(pending: &Pending<'_>, switching: Switching) -> anyhow::Result<()> {
+    let session = pending.session;
+    let Switching { machines, switch, reason, pace } = switching;
+    pending.commit()?;
+    let bmcs = Bmcs::open(&session.target)?;
+    report(session, Switched::apply(session, bmcs, &pace.into(), machines, action(switch), &reason)?)
+}
+
+fn report(session: &Session, switched: Switched) -> anyhow::Result<()> {
+    if session.wants_json() {
         print_json(&json!({ "machines": switched.json() }))?;
     } else {
         switched.print()?;

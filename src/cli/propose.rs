@@ -11,13 +11,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Args, Command};
 use operator::proposal::{Attachment, Proposal, START, plain_name};
 use operator::publish::now;
 use tempfile::NamedTempFile;
 
+use super::config::SecretArgs;
 use super::failure::Kind;
 use super::invocation;
+use super::target::TargetArgs;
 
 /// The name of the option.
 pub(super) const OPTION: &str = "propose";
@@ -25,83 +27,44 @@ pub(super) const OPTION: &str = "propose";
 pub(super) const CONFIG_SET: &str = "config set";
 pub(super) const IMAGE_BUILD: &str = "image build";
 
-/// The commands that have the option. The others need keys, or files of the fabric.
-pub(super) const COMMANDS: [&str; 27] = [
-    "boot cancel",
-    "boot once",
-    CONFIG_SET,
-    "config undo",
-    "conflict keep",
-    "dhcp resume",
-    "dhcp stop",
-    IMAGE_BUILD,
-    "image keep",
-    "image release",
-    "image rm",
-    "mark clear",
-    "mark off",
-    "mark repair",
-    "member admit",
-    "member keep-identity",
-    "member revoke",
-    "power cycle",
-    "power off",
-    "power on",
-    "reboot",
-    "rollout back",
-    "rollout finish",
-    "rollout hold",
-    "rollout resume",
-    "rollout skip",
-    "rollout start",
-];
-
-/// What an option means in a proposal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Class {
-    /// A policy can judge its effect.
-    Plain,
-    /// The option is a command for machines, which a policy supplies itself.
-    Hook,
-    /// The option overrides a check, or belongs to a command that no policy allows.
-    ForPerson,
-    /// The option concerns only the proposer's own command, and stays there.
-    Own,
-    /// The option names files or programs of the approver's computer.
-    Local,
+/// Returns the option, for each command that needs neither keys nor files of the fabric.
+pub(super) fn option() -> Arg {
+    let option = Arg::new(OPTION).long(OPTION).value_name("FILE").help_heading(None);
+    let option = option.display_order(invocation::LAST - 1).value_parser(clap::value_parser!(PathBuf));
+    option.help("Only write a proposal for `approve`")
 }
 
-/// Returns the class of the option with this long `name`. No proposal may have an option that is not listed here.
-pub(super) fn class_of(name: &str) -> Option<Class> {
-    Some(match name {
-        "all" | "all-machines" | "bios" | "canary" | "drain-timeout" | "dry-run" | "group" | "json"
-        | "limit" | "max-down" | "network-boot" | "no-undo" | "no-wait" | "parent" | "patience"
-        | "reason" | "restart" | "soak" | "timeout" | "wave" | "waves" => Class::Plain,
-        "drain" | "health" | "resume" => Class::Hook,
-        "all-off" | "allow" | "allow-private-keys" | "cycle" | "force" | "image" | "name" | "new-ids"
-        | "replace" | "retry" | "subnet" | "to" | "waiting" => Class::ForPerson,
-        "message" | OPTION | "verbose" | "yes" => Class::Own,
-        "fabric" | "secret-command" | "state" | "store" => Class::Local,
-        _ => return None,
-    })
+/// Returns the options of a command that can be proposed, and leaves an entry in the log.
+pub(super) fn options() -> [Arg; 2] {
+    [option(), invocation::message_option()]
+}
+
+/// Whom an option of a command concerns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// The option is a part of the request, and travels in a proposal.
+    Request,
+    /// The option concerns only the proposer's own command, and stays there.
+    Proposer,
+    /// The option names files or programs of the computer that signs. `approve` has it too.
+    Approver,
+}
+
+/// Returns whom `option` concerns.
+pub(super) fn scope_of(option: &Arg) -> Scope {
+    let id = option.get_id().as_str();
+    let of_approver = SecretArgs::augment_args(TargetArgs::augment_args(Command::new("approve")));
+    match id {
+        OPTION | invocation::MESSAGE | "verbose" | "yes" | "help" => Scope::Proposer,
+        "json" => Scope::Request,
+        _ if of_approver.get_arguments().any(|own| own.get_id() == id) => Scope::Approver,
+        _ => Scope::Request,
+    }
 }
 
 /// Returns the definition of the command with these `words`.
 pub(super) fn definition<'a>(program: &'a Command, words: &str) -> Option<&'a Command> {
     words.split(' ').try_fold(program, |group, word| group.find_subcommand(word))
-}
-
-/// Adds the option to the commands below `group` that have it. `path` has the words that lead to it.
-pub(super) fn with_option(group: Command, path: &str) -> Command {
-    if COMMANDS.contains(&path) {
-        let option = Arg::new(OPTION).long(OPTION).value_name("FILE").help_heading(None);
-        let option = option.value_parser(clap::value_parser!(PathBuf));
-        return group.arg(option.help("Only write a proposal for `approve`"));
-    }
-    group.mut_subcommands(|command| {
-        let path = format!("{path} {}", command.get_name());
-        with_option(command, path.trim_start())
-    })
 }
 
 /// A proposal that this process writes.
@@ -251,36 +214,18 @@ fn add_typed(proposal: &mut Proposal, matches: &ArgMatches) -> anyhow::Result<()
             proposal.arguments.extend(values);
             continue;
         };
-        match class_of(name) {
-            Some(Class::Own) => {}
-            Some(Class::Local) | None => {
+        match scope_of(argument) {
+            Scope::Proposer => {}
+            Scope::Approver => {
                 bail!(
                     Kind::Usage.error(format!("--{name} is up to the approver: leave it out with --propose"))
                 );
             }
-            Some(_) if argument.get_action().takes_values() => {
+            Scope::Request if argument.get_action().takes_values() => {
                 proposal.options.extend(values.map(|value| (name.to_owned(), Some(value))));
             }
-            Some(_) => proposal.options.push((name.to_owned(), None)),
+            Scope::Request => proposal.options.push((name.to_owned(), None)),
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_option_of_a_command_that_can_be_proposed_has_a_class() {
-        let program = crate::cli::command();
-        let mut unknown = Vec::new();
-        for words in COMMANDS.into_iter().filter(|words| *words != IMAGE_BUILD) {
-            let names = definition(&program, words).unwrap().get_arguments().filter_map(clap::Arg::get_long);
-            unknown.extend(
-                names.filter(|name| class_of(name).is_none()).map(|name| format!("{words} --{name}")),
-            );
-        }
-        assert!(unknown.is_empty(), "{unknown:?}");
-    }
 }

@@ -7,7 +7,6 @@ pub(super) mod commands;
 pub(super) mod print;
 pub(super) mod reboot;
 mod reset;
-pub(super) mod restart;
 pub(super) mod sign;
 mod verdict;
 pub(super) mod wait;
@@ -16,19 +15,21 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Subcommand;
+use config::configuration::layer::Restart;
 use lab::units::Time;
-use node::control::Request;
+use operator::request::{Pace, Request, StartRollout};
 use rollout::ALL;
 use rollout::operator::Amount;
 use rollout::status::{RolloutStatus, Verdict};
 
 use self::commands::TurnArgs;
-use self::restart::How;
 use super::allow::AllowArgs;
 use super::excused::Excused;
 use super::failure::Kind;
 use super::output::try_print_line;
 use super::owners::OwnerArgs;
+use super::propose;
+use super::session::Session;
 use super::target::TargetArgs;
 
 /// Polling interval of `--follow`.
@@ -62,6 +63,7 @@ firmware, soft (keep the kernel running if it is unchanged) or external.
 Example:
   bootfabric rollout start debian@7 --group compute --max-down 2 \\
     --drain slurm --health 'systemctl is-active slurmd'")]
+    #[command(args = propose::options())]
     Start(StartArgs),
     /// Show progress; exit status: 0 done, 1 running, 2 needs attention
     Status(StatusArgs),
@@ -70,14 +72,19 @@ Example:
     Log(GroupArgs),
     /// Pause a rollout; machines in progress continue
     #[command(visible_alias = "pause")]
+    #[command(args = propose::options())]
     Hold(GroupArgs),
     /// Continue after a pause, or after a failure during the soak time
+    #[command(args = propose::options())]
     Resume(ResumeArgs),
     /// Stop waiting for a machine
+    #[command(args = propose::options())]
     Skip(SkipArgs),
     /// Roll back to the old version, with the same limits
+    #[command(args = propose::options())]
     Back(BackArgs),
     /// Finalise a rollout: the new version or configuration applies to all
+    #[command(args = propose::options())]
     Finish(FinishArgs),
 }
 
@@ -116,25 +123,50 @@ struct StartArgs {
 // The options of `rollout start` and `config set` about the order of the turns.
 #[derive(Debug, clap::Args)]
 pub(super) struct PaceArgs {
-    /// Machines that go first, before any wave
-    #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(super) canary: u32,
+    /// Machines that go first, before any wave [default: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    canary: Option<u32>,
     /// Wave size, as a count or percentage
     #[arg(long, value_name = "N|N%", default_value = "10%")]
     wave: String,
     /// Maximum machines down at once
     #[arg(long, value_name = "N|N%", default_value = "1")]
-    pub(super) max_down: Amount,
-    /// How long each wave must stay healthy
-    #[arg(long, value_name = "TIME", default_value = "0", value_parser = seconds)]
-    pub(super) soak: u32,
+    max_down: Amount,
+    /// How long each wave must stay healthy [default: 0]
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    soak: Option<u32>,
 }
 
 impl PaceArgs {
-    pub(super) fn wave(&self) -> anyhow::Result<Amount> {
-        self.wave
-            .parse()
-            .map_err(|remedy| anyhow::anyhow!("`{}` is not a valid wave size: {remedy}", self.wave))
+    pub(super) fn pace(&self) -> anyhow::Result<Pace> {
+        let wave = self.wave.parse();
+        let wave =
+            wave.map_err(|remedy| anyhow::anyhow!("`{}` is not a valid wave size: {remedy}", self.wave))?;
+        Ok(Pace { canary: self.canary, wave, max_down: self.max_down, soak: self.soak })
+    }
+}
+
+/// The values of `--restart`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum How {
+    /// Boot the new kernel directly, without firmware
+    Kexec,
+    /// Reboot through the firmware
+    Firmware,
+    /// Restart only userspace if the kernel is unchanged, else through the firmware
+    Soft,
+    /// Leave it to a person or a workload manager
+    External,
+}
+
+impl From<How> for Restart {
+    fn from(how: How) -> Self {
+        match how {
+            How::Kexec => Self::Kexec,
+            How::Firmware => Self::Firmware,
+            How::Soft => Self::Soft,
+            How::External => Self::External,
+        }
     }
 }
 
@@ -202,22 +234,58 @@ struct FinishArgs {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    match &args.command {
-        Command::Start(args) => sign::start(args),
-        Command::Status(args) => status(args),
-        Command::Log(args) => print::log(&args.target, &args.rollouts()?),
-        Command::Hold(args) => sign::hold(args),
-        Command::Resume(args) => sign::resume(args),
-        Command::Skip(args) => sign::skip(args),
-        Command::Back(args) => sign::back(args),
-        Command::Finish(args) => sign::finish(args),
-    }
+    let (target, yes) = match &args.command {
+        Command::Status(args) => return status(args),
+        Command::Log(args) => return print::log(&args.target, &args.rollouts()?),
+        Command::Hold(args) if args.target.home()?.operator().is_err() => return sign::hold_as_member(args),
+        Command::Start(args) => (&args.target, args.yes),
+        Command::Hold(group)
+        | Command::Resume(ResumeArgs { group, .. })
+        | Command::Skip(SkipArgs { group, .. }) => (&group.target, false),
+        Command::Back(BackArgs { group, yes, .. }) | Command::Finish(FinishArgs { group, yes, .. }) => {
+            (&group.target, *yes)
+        }
+    };
+    request(args)?.map_or(Ok(()), |request| Session::new(target, yes).run(request))
+}
+
+/// Returns what the command asks to sign; `None` if it only reads.
+pub(super) fn request(args: &Args) -> anyhow::Result<Option<Request>> {
+    Ok(Some(match &args.command {
+        Command::Status(_) | Command::Log(_) => return Ok(None),
+        Command::Start(args) => Request::StartRollout(Box::new(StartRollout {
+            image: args.image.clone(),
+            group: args.group.clone(),
+            pace: args.pace.pace()?,
+            turn: args.turn.turn(),
+            restart: args.restart.map(Restart::from),
+            all_off: args.all_off,
+            accepts_new_ids: args.owners.new_ids,
+            allowed: args.allow.harms.clone(),
+            is_dry_run: args.dry_run,
+        })),
+        Command::Hold(args) => Request::Hold { group: args.group.clone() },
+        Command::Resume(ResumeArgs { allow, group }) => {
+            Request::Resume { group: group.group.clone(), allowed: allow.harms.clone() }
+        }
+        Command::Skip(SkipArgs { nodes, group }) => {
+            Request::Skip { group: group.group.clone(), machines: nodes.join(",") }
+        }
+        Command::Back(BackArgs { health, allow, group, .. }) => Request::TakeBack {
+            group: group.group.clone(),
+            health: health.clone(),
+            allowed: allow.harms.clone(),
+        },
+        Command::Finish(FinishArgs { allow, group, .. }) => {
+            Request::Finish { group: group.group.clone(), allowed: allow.harms.clone() }
+        }
+    }))
 }
 
 impl GroupArgs {
     /// Asks this machine's node for the rollouts.
     fn rollouts(&self) -> anyhow::Result<Vec<RolloutStatus>> {
-        let mut all: Vec<RolloutStatus> = self.target.node.ask(&Request::Rollouts, None)?;
+        let mut all: Vec<RolloutStatus> = self.target.node.ask(&node::control::Request::Rollouts, None)?;
         all.retain(|known| self.group.as_ref().is_none_or(|group| *group == known.group));
         if all.is_empty() {
             return Err(Kind::NoRollout.error("there is no rollout: `bootfabric rollout start` starts one"));

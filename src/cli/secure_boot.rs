@@ -1,5 +1,6 @@
 //! `bootfabric secure-boot`: switches Secure Boot on and off, and shows and exports its keys.
 
+mod old_nodes;
 mod versions;
 
 use std::path::PathBuf;
@@ -8,15 +9,18 @@ use anyhow::{Context, ensure};
 use fabric::id::Hash;
 use image::secure_boot::{Keys, Role, Token};
 use linux::efi::signatures::{self, Entry};
-use model::secure_boot::{self, CERTIFICATE_HEAD, SIGNED_IMAGE};
+use model::secure_boot::{self, SIGNED_IMAGE};
 use model::text::Table;
 use operator::home::Home;
-use operator::publish::{Fabric, Publication, Signer};
+use operator::plan::secure_boot::{check_enable, require};
+use operator::publish::Fabric;
+use operator::request::Request;
 use serde_json::json;
 
 use super::boot_warnings;
-use super::compat::v0_1_2;
-use super::output::{confirm, print_json, print_line, print_table};
+use super::invocation::message_option;
+use super::output::{print_json, print_line, print_table};
+use super::session::Session;
 use super::target::TargetArgs;
 
 #[derive(Debug, clap::Args)]
@@ -36,18 +40,23 @@ pub(crate) struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Create the keys, and sign all new images
+    #[command(arg = message_option())]
     Init(InitArgs),
     /// Show the keys, and which versions are signed
     Status(TargetArgs),
     /// Create a signed version of an existing image
+    #[command(arg = message_option())]
     Sign(versions::SignArgs),
     /// Create a version that enrols the keys in the firmware
+    #[command(arg = message_option())]
     Enrol(versions::EnrolArgs),
     /// Write the certificates, for a firmware's menu or a BMC
     Export(ExportArgs),
     /// Make all machines refuse a signed version for ever
+    #[command(arg = message_option())]
     Revoke(versions::RevokeArgs),
     /// Stop signing images; the keys stay
+    #[command(arg = message_option())]
     Off(OffArgs),
 }
 
@@ -84,7 +93,7 @@ struct OffArgs {
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     match &args.command {
         Command::Init(args) => init(args),
-        Command::Status(target) => status(target),
+        Command::Status(target) => status(&Session::new(target, false)),
         Command::Sign(args) => versions::sign(args),
         Command::Enrol(args) => versions::enrol(args),
         Command::Export(args) => export(args),
@@ -94,28 +103,17 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 /// Opens a fabric that has Secure Boot.
-fn open(target: &TargetArgs) -> anyhow::Result<Fabric> {
-    let fabric = target.open()?;
-    ensure!(
-        secure_boot::certificate(&fabric.heads).is_some(),
-        "Secure Boot is off in this fabric: `bootfabric secure-boot init` switches it on"
-    );
+fn open(session: &Session) -> anyhow::Result<Fabric> {
+    let fabric = session.open()?;
+    require(&fabric.heads)?;
     Ok(fabric)
 }
 
-/// Signs the switch to Secure Boot, with the keys that exist or with new ones.
-pub(super) fn switch_on(home: &Home, fabric: &Fabric, token: Option<&Token>) -> anyhow::Result<Publication> {
-    let operator = home.operator()?;
+/// Makes the keys for Secure Boot, unless they exist. Returns the hash of their certificate.
+pub(super) fn prepare_keys(home: &Home, fabric: &Fabric, token: Option<&Token>) -> anyhow::Result<Hash> {
+    home.operator()?;
+    check_enable(&fabric.heads)?;
     let keys = Keys::of(home);
-    ensure!(
-        secure_boot::certificate(&fabric.heads).is_none(),
-        "Secure Boot is on already: see `bootfabric secure-boot status`"
-    );
-    ensure!(
-        !model::arch::has_image(&fabric.heads, fabric::trust::Arch::Aarch64),
-        "Secure Boot is not supported on aarch64, and this fabric has images for it: remove them with \
-         `bootfabric image rm NAME/arm64`, and give those machines another fabric"
-    );
     if keys.exist() {
         let old = keys.file(Role::Db, "crt");
         ensure!(
@@ -127,25 +125,25 @@ pub(super) fn switch_on(home: &Home, fabric: &Fabric, token: Option<&Token>) -> 
     } else {
         keys.create(&fabric.settings()?.name, token)?;
     }
-    let mut signer = Signer::new(fabric, &operator);
-    signer.head(CERTIFICATE_HEAD.into(), Some(Hash::of(&keys.certificate(Role::Db)?)))?;
-    Ok(signer.publication)
+    Ok(Hash::of(&keys.certificate(Role::Db)?))
 }
 
 fn init(InitArgs { db_key, db_certificate, target }: &InitArgs) -> anyhow::Result<()> {
     let token =
         db_key.clone().zip(db_certificate.clone()).map(|(uri, certificate)| Token { uri, certificate });
     let home = target.home()?;
-    let fabric = target.open()?;
+    let session = Session::new(target, false);
+    let fabric = session.open()?;
     let keys = Keys::of(&home);
     let had_keys = keys.exist();
-    match switch_on(&home, &fabric, token.as_ref()).and_then(|change| target.publish(&fabric, change)) {
+    let certificate = prepare_keys(&home, &fabric, token.as_ref());
+    match certificate.and_then(|certificate| session.sign(Request::EnableSecureBoot(certificate))) {
         Err(error) if !had_keys && keys.exist() => {
             return Err(error.context("the keys are made, and the same command will use them"));
         }
         done => done?,
     };
-    status(target)?;
+    status(&session)?;
     if had_keys {
         eprintln!("The keys that the fabric had before sign again. No firmware has changed.");
         return Ok(());
@@ -159,7 +157,8 @@ fn init(InitArgs { db_key, db_certificate, target }: &InitArgs) -> anyhow::Resul
     Ok(())
 }
 
-fn status(target: &TargetArgs) -> anyhow::Result<()> {
+fn status(session: &Session) -> anyhow::Result<()> {
+    let target = &session.target;
     let fabric = target.open()?;
     let keys = Keys::of(&target.home()?);
     let certificate = secure_boot::certificate(&fabric.heads);
@@ -174,11 +173,11 @@ fn status(target: &TargetArgs) -> anyhow::Result<()> {
         .filter(|it| it.is_booted())
         .map(image::versions::Version::label)
         .collect();
-    let old = v0_1_2::old_nodes(target, &fabric)?;
+    let old = old_nodes::old_nodes(target, &fabric)?;
     let can_sign = certificate.is_some() && image::secure_boot::check(&fabric, &keys, "").is_ok();
     if target.common.json {
         let on = certificate.is_some();
-        return target.print_json(
+        return session.print_json(
             &json!({ "on": on, "can_sign": can_sign, "signed": signed, "unsigned": unsigned, "old_nodes": old }),
         );
     }
@@ -215,7 +214,9 @@ fn status(target: &TargetArgs) -> anyhow::Result<()> {
 }
 
 fn export(ExportArgs { directory, target }: &ExportArgs) -> anyhow::Result<()> {
-    let certificate = secure_boot::certificate(&open(target)?.heads);
+    let heads = target.open()?.heads;
+    require(&heads)?;
+    let certificate = secure_boot::certificate(&heads);
     let keys = Keys::of(&target.home()?);
     let mut files = Vec::new();
     if let Some(certificate) = certificate {
@@ -250,12 +251,7 @@ fn export(ExportArgs { directory, target }: &ExportArgs) -> anyhow::Result<()> {
 }
 
 fn off(OffArgs { yes, target }: &OffArgs) -> anyhow::Result<()> {
-    let fabric = open(target)?;
-    let operator = target.home()?.operator()?;
-    eprintln!("Machines whose firmware has Secure Boot switched on will not boot from this fabric.");
-    ensure!(*yes || confirm("Stop signing images?")?, "nothing has changed");
-    let mut signer = Signer::new(&fabric, &operator);
-    signer.head(CERTIFICATE_HEAD.into(), None)?;
-    target.publish(&fabric, signer.publication)?;
-    status(target)
+    let session = Session::new(target, *yes);
+    session.sign(Request::DisableSecureBoot)?;
+    status(&session)
 }

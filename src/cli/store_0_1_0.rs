@@ -46,6 +46,10 @@ pub(crate) fn convert_old(home: &Home, path: &Path) -> anyhow::Result<()> {
     let mut signer = Signer::new(&fabric, &operator);
     let settings = sign(&mut signer)?;
     members::sign(&mut signer)?;
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a migration signs what the store had, and decides nothing"
+    )]
     publish(&fabric.store, fabric.trust_root, &signer.publication)?;
     for (name, _) in fabric.store.heads()? {
         if OLD_REST.iter().any(|old| name.starts_with(old)) {

@@ -2,18 +2,29 @@
 
 use bmc::failure::Failure;
 use bmc::power::{Action, Boot, Outcome, State, apply};
-use config::configuration::names::fold;
 use operator::marks::Kind;
+use operator::request::{NetworkBoot, Request, Switch};
 use serde_json::json;
 
-use super::bmc_target::{Bmcs, PaceArgs, error_json, excuses, lines, note_pins, verdict};
+use super::bmc_target::{Bmcs, PaceArgs, error_json, excuses, folded, lines, note_pins, verdict};
 use super::excused::Excused;
-use super::marking;
+use super::mark::ATTEMPTS;
 use super::output::print_line;
-use super::target::TargetArgs;
+use super::session::Session;
 
-/// Most machines that are switched off without a question.
-pub(super) const FEW: usize = 3;
+/// Returns what a BMC does for `switch`.
+pub(super) fn action(switch: Switch) -> Action {
+    let boot = |wanted| match wanted {
+        None => Boot::Usual,
+        Some(NetworkBoot::Uefi) => Boot::Network,
+        Some(NetworkBoot::Bios) => Boot::NetworkBios,
+    };
+    match switch {
+        Switch::On(wanted) => Action::On(boot(wanted)),
+        Switch::Off => Action::Off,
+        Switch::Cycle(wanted) => Action::Cycle(boot(wanted)),
+    }
+}
 
 /// What an action has done to each machine.
 pub(super) struct Switched {
@@ -28,7 +39,7 @@ pub(super) struct Switched {
 impl Switched {
     /// Applies `action` to the machines, and marks them with the `reason`.
     pub(super) fn apply(
-        target: &TargetArgs,
+        session: &Session,
         bmcs: Bmcs,
         pace: &PaceArgs,
         names: Vec<String>,
@@ -38,13 +49,13 @@ impl Switched {
         let fleet = bmcs.fleet(&names, pace.timeout())?;
         let results = pace.each(&names, &|name| fleet.with(name, |bmc| apply(bmc, action)));
         note_pins(&fleet);
-        let mut excused = excuses(target, &names, &results);
+        let mut excused = excuses(&session.target, &names, &results);
         if matches!(action, Action::On(_) | Action::Cycle(_)) {
             // These actions are meant for machines that are off.
             excused = excused.in_repair();
         }
         let switched = Self { bmcs, action, names, results, excused };
-        switched.mark(target, reason);
+        switched.mark(session, reason);
         Ok(switched)
     }
 
@@ -53,7 +64,7 @@ impl Switched {
     }
 
     /// Tells the fabric which machines are off on purpose, and which will boot.
-    fn mark(&self, target: &TargetArgs, reason: &str) {
+    fn mark(&self, session: &Session, reason: &str) {
         let kind = match self.action {
             Action::Off => Kind::Off,
             Action::On(_) | Action::Cycle(_) => Kind::On,
@@ -64,16 +75,23 @@ impl Switched {
             let Ok(outcome) = result else { continue };
             let was_on_already = matches!(self.action, Action::On(_)) && outcome.before == State::On;
             if !was_on_already {
-                names.push(name.as_str());
+                names.push(name.clone());
             }
         }
         if names.is_empty() {
             return;
         }
+        let request = Request::RecordPower { machines: names.clone(), kind, reason: reason.to_owned() };
+        let mut signed = session.sign_quietly(request.clone());
+        for _ in 1..ATTEMPTS {
+            if signed.is_err() {
+                signed = session.sign_quietly(request.clone());
+            }
+        }
         // The power has changed, so a failure is only a warning.
-        match marking::set(target, &names, Some(kind), reason, operator::publish::Intent::Record) {
-            Ok(()) => target.warn_of_reach(),
-            Err(error) => eprintln!("warning: cannot mark {} as {}: {error:#}", fold(names), kind.word()),
+        match signed {
+            Ok(_) => session.warn_of_reach(),
+            Err(error) => eprintln!("warning: cannot mark {} as {}: {error:#}", folded(&names), kind.word()),
         }
     }
 

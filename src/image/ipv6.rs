@@ -1,20 +1,11 @@
-//! Knows which versions have a first stage that can boot without IPv4.
-//!
-//! The head of such a version has a note. Every store has the heads, even without releases and blobs, and programs that
-//! do not know the note ignore it. A version without the note counts as too old.
+//! Finds out whether a first stage can boot without IPv4. [`operator::ipv6`] knows that of the signed versions.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::Context;
-use config::configuration::Configuration;
-use fabric::heads::Heads;
-use fabric::id::ObjectId;
 use fabric::trust::Release;
-use model::{arch, builds};
-use operator::choice::Chooser;
+use operator::ipv6::capable;
 use operator::publish::Fabric;
-use operator::versions::IPV6_NOTE;
 
 /// The text that marks a program with IPv6. It must never change.
 ///
@@ -38,31 +29,10 @@ pub(crate) fn is_in(program: &[u8]) -> bool {
 }
 
 /// Whether `release` has the first stage of a version that has IPv6.
-pub(crate) fn is_inherited(fabric: &Fabric, release: &Release) -> bool {
+#[must_use]
+pub fn is_inherited(fabric: &Fabric, release: &Release) -> bool {
     let mut others = capable(&fabric.heads).filter_map(|id| fabric.release(id).ok().flatten());
     others.any(|other| other.first_stage == release.first_stage)
-}
-
-/// Returns the versions without IPv6 that machines may boot, as `NAME@VERSION`. Foreign images have no first stage.
-#[must_use]
-pub fn lacking(heads: &Heads, configuration: &Configuration, chooser: &Chooser<'_>) -> BTreeSet<String> {
-    let capable: BTreeSet<ObjectId> = capable(heads).collect();
-    let unlisted = configuration.allows_strangers().then_some(None);
-    let mut lacking = BTreeSet::new();
-    for machine in configuration.names().map(Some).chain(unlisted) {
-        for boot in arch::ALL.into_iter().flat_map(|arch| chooser.possible_boots(machine, arch)) {
-            if chooser.is_built(&boot) && boot.release.is_some_and(|id| !capable.contains(&id)) {
-                lacking.insert(boot.image);
-            }
-        }
-    }
-    lacking
-}
-
-fn capable(heads: &Heads) -> impl Iterator<Item = ObjectId> {
-    builds::below(heads, "version/")
-        .filter(|(known, ..)| known.note == IPV6_NOTE)
-        .map(|(_, release, _)| release)
 }
 
 #[cfg(test)]

@@ -281,7 +281,7 @@ fn a_version_has_ipv6_if_its_build_says_so_or_it_keeps_such_a_first_stage() {
     let lacking = || {
         let fabric = bench.fabric();
         let choices = fabric.choices().unwrap();
-        let all = ipv6::lacking(&fabric.heads, &choices.configuration, &choices.chooser());
+        let all = operator::ipv6::lacking(&fabric.heads, &choices.configuration, &choices.chooser());
         all.into_iter().collect::<Vec<_>>().join(" ")
     };
     let with_new_stage = |version: &str| Release {

@@ -31,7 +31,7 @@ use fabric::trust::TrustRoot;
 use linux::mac::Mac;
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::sys::socket::{Backlog, getsockopt};
-use operator::publish::Publication;
+use operator::commit::Approved;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -86,7 +86,7 @@ pub enum Request {
     /// The boots that machines are in, by their hardware addresses. Each start of a kernel has another number.
     Boots,
     /// Store what an operator signed, apply it, and pass it on.
-    Publish(Publication),
+    Publish(Approved),
     /// The rollouts, and how far their machines are.
     Rollouts,
     /// Pause a rollout, so that no further machine starts. Only in private fabrics.

@@ -136,7 +136,7 @@ fn settle_rollout(
     };
     let is_lost = fabric.heads.object(&chosen.head.name) != chosen.head.object();
     if let Some(proposal) = rollout.target_candidate().filter(|_| is_lost) {
-        fabric.proposed(proposal)?;
+        fabric.candidate(proposal)?;
     }
     let needs_version = is_lost && rollout.moved_image().is_some();
     let exists = |arch| builds::find(&fabric.heads, &rollout.image, &rollout.to, arch).is_some();

@@ -11,14 +11,15 @@ use compact::SortedMap;
 use fabric::heads::{Heads, KnownHead};
 use fabric::id::ObjectId;
 use fabric::store::Store;
-use fabric::trust::{Basis, ChangeId, DatedHead, Head, Operator, Signed, TrustRoot};
+use fabric::trust::{Basis, ChangeId, DatedHead, Head, Signed, TrustRoot};
 use model::calendar::utc;
 use model::text::Printable;
 use serde::{Deserialize, Serialize};
 
 use self::words::Words;
+use crate::author::Author;
 use crate::marks;
-use crate::publish::{Fabric, Publication, now};
+use crate::publish::{Fabric, Moment, Publication};
 
 /// Prefix of the entries.
 const ENTRY: &str = "log/c";
@@ -78,20 +79,6 @@ pub fn message(text: &str) -> String {
     Printable::line(text.trim().lines().next().unwrap_or_default()).within(MAX_MESSAGE).trim().to_owned()
 }
 
-/// Adds the entry of the log for `publication`, unless that decides nothing.
-///
-/// # Errors
-/// If the entry cannot be signed.
-pub fn record(
-    publication: &mut Publication,
-    fabric: &Fabric,
-    operator: &Operator,
-    command: &str,
-    message: &str,
-) -> anyhow::Result<()> {
-    record_for(publication, fabric, operator, command, message, None)
-}
-
 /// Describes what `publication` decides.
 #[must_use]
 pub fn describe(publication: &Publication, fabric: &Fabric) -> String {
@@ -107,20 +94,17 @@ pub fn describe(publication: &Publication, fabric: &Fabric) -> String {
     words.effect(&decided.iter().map(|it| (&it.head, it.note.as_str())).collect::<Vec<_>>())
 }
 
-/// As [`record`], for a change that may have a `proposer`.
-///
-/// # Errors
-/// The same.
-pub fn record_for(
+/// Adds the entry of the log for `publication`, unless that decides nothing.
+pub(crate) fn record(
     publication: &mut Publication,
     fabric: &Fabric,
-    operator: &Operator,
-    command: &str,
-    message: &str,
-    proposer: Option<&str>,
+    author: &Author,
+    moment: Moment,
 ) -> anyhow::Result<()> {
     let Some(change) = publication.change(&fabric.heads) else { return Ok(()) };
-    let proposer = proposer.map(|name| format!("\n{name}")).unwrap_or_default();
+    let operator = author.key()?;
+    let Author { command, message, .. } = author;
+    let proposer = author.proposer().map(|name| format!("\n{name}")).unwrap_or_default();
     let what =
         Printable::line(&describe(publication, fabric)).within(MAX_WHAT.saturating_sub(proposer.len()));
 
@@ -134,7 +118,7 @@ pub fn record_for(
     let latest = fabric.heads.below(ENTRY).map(|known| known.basis.number).max();
     basis.number = latest.unwrap_or(0).saturating_add(1);
     let head = Head { generation: fabric.heads.next_generation(&name), name, target: None };
-    let mut entry = DatedHead::new(head, now());
+    let mut entry = DatedHead::new(head, moment.seconds);
     entry.note = format!("{command}\n{what}\n{message}{proposer}");
     entry.basis = Some(basis);
     publication.heads.push(Signed::sign(operator, &entry)?.bytes().to_vec());

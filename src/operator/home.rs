@@ -32,6 +32,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use fabric::id::Hash;
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{KeyDir, Operator, Settings, TrustRoot};
 use model::settings;
@@ -256,6 +257,19 @@ impl Home {
         signer.settings(settings)?;
         publish(&fabric.store, fabric.trust_root, &signer.publication)?;
         Ok(fabric.trust_root)
+    }
+
+    /// Signs one more head of a fabric that [`Self::init`] has just created. No node has it yet, and no log.
+    ///
+    /// # Errors
+    /// If the fabric has changed since, or writing fails.
+    pub fn add_first_head(&self, name: &str, target: Hash) -> anyhow::Result<()> {
+        let operator = self.operator()?;
+        let fabric = Fabric::of(self.store()?, operator.trust_root())?;
+        anyhow::ensure!(fabric.settings()?.previous.is_none(), "the fabric is not new");
+        let mut signer = Signer::new(&fabric, &operator);
+        signer.head(name.to_owned(), Some(target))?;
+        publish(&fabric.store, fabric.trust_root, &signer.publication).map(drop)
     }
 }
 

@@ -71,6 +71,10 @@ pub struct Machine {
     pub mark: Option<Kind>,
     /// What an order lets it boot once, as `NAME@VERSION`.
     pub order: Option<String>,
+    /// The generation of the settings that it has applied.
+    pub configured: u64,
+    /// Whether a reboot would give it another version.
+    pub is_behind: bool,
 }
 
 impl Machine {

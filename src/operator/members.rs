@@ -4,11 +4,15 @@ use anyhow::{bail, ensure};
 use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::list::{self, machine_name};
+use fabric::heads::KnownHead;
 use fabric::id::NodeId;
 use fabric::swarm::Waiting;
 use linux::mac::Mac;
 use model::identity::{Identity, KeySource};
 use serde::{Deserialize, Serialize};
+
+use crate::publish::Fabric;
+use crate::revoked;
 
 /// The members and the machines that wait.
 #[derive(Debug, Default)]
@@ -21,6 +25,21 @@ pub struct Members {
     pub reported: SortedMap<NodeId, String>,
     /// Why some of them count as revoked.
     pub revoked: SortedMap<NodeId, String>,
+}
+
+/// The machines that a node of a private fabric sees.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct MemberPresence {
+    /// Members that are online.
+    pub online: Vec<NodeId>,
+    /// Machines that wait to be admitted.
+    pub waiting: Vec<WaitingStatus>,
+    /// What members say about their keys.
+    #[serde(default)]
+    pub identities: SortedMap<NodeId, Identity>,
+    /// The public keys of the members that can decrypt files.
+    #[serde(default)]
+    pub public_keys: Vec<[u8; 32]>,
 }
 
 /// A member. Field names are an interface.
@@ -68,6 +87,48 @@ impl From<&Waiting> for WaitingStatus {
 }
 
 impl Members {
+    /// Joins the memberships of a private fabric with what its node sees, and with the `identities` that are remembered.
+    ///
+    /// # Errors
+    /// If the fabric is not private.
+    pub fn of(
+        fabric: &Fabric,
+        configuration: Option<&Configuration>,
+        presence: MemberPresence,
+        mut identities: SortedMap<NodeId, Identity>,
+    ) -> anyhow::Result<Self> {
+        ensure!(fabric.settings()?.private, "the fabric is not private: it has no members");
+        let MemberPresence { online, waiting, identities: published, .. } = presence;
+        identities.extend(published);
+        let member = |known: &KnownHead| {
+            let (name, node) = known.head.membership()?;
+            let identity = node.and_then(|node| identities.get(&node)).cloned();
+            let by_name = node.filter(|_| list::is_listed(name)).map(|_| KeySource::List);
+            Some(MemberStatus {
+                name: name.to_owned(),
+                node,
+                generation: known.head.generation,
+                operator: known.operator_name.clone(),
+                live: node.is_some_and(|node| online.contains(&node)),
+                source: identity.as_ref().map(|identity| identity.source).or(by_name),
+                identity,
+            })
+        };
+        let members = fabric.heads.below("member/").filter_map(member).collect();
+        let mut members = Self { members, waiting, ..Self::default() };
+        if let Some(configuration) = configuration {
+            members.name_by(configuration);
+        }
+        for WaitingStatus { node, name, .. } in &members.waiting {
+            let reported = members.reported.get(node).map(|name| plain_name(name, *node));
+            let why = revoked::objection(&fabric.heads, *node, &plain_name(name, *node), reported.as_deref());
+            if let Some(why) = why {
+                members.revoked.insert(*node, why);
+            }
+        }
+        Ok(members)
+    }
+
     /// Names the waiting machines by their hardware addresses. They cannot read the configuration themselves.
     pub fn name_by(&mut self, configuration: &Configuration) {
         for machine in &mut self.waiting {

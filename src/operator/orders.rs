@@ -15,6 +15,7 @@ use model::foreign::{self, Manifest, once};
 use rollout::operator::Change;
 use rollout::status::RolloutStatus;
 
+use crate::machines::{Machine, Stage};
 use crate::marks::{self, Kind, Skipped};
 use crate::publish::{Draft, Fabric, Signer};
 use crate::rollouts::{self, Choices};
@@ -98,24 +99,6 @@ pub fn leave_rollouts(
     marks::skip_in_rollouts(signer, rollouts, machines, Some(Kind::Off), Change::SkipForOrder)
 }
 
-/// Whether a rollout has left out any machine because of an order.
-pub fn affect_rollouts(fabric: &Fabric) -> bool {
-    fabric.rollouts().iter().any(|(_, rollout)| !rollout.ordered.is_empty())
-}
-
-/// A machine as a running node sees it.
-#[derive(Debug, Clone, Copy)]
-pub struct SeenMachine<'a> {
-    /// Its hardware address.
-    pub mac: Mac,
-    /// Its name; may be empty.
-    pub name: &'a str,
-    /// What messages call it.
-    pub label: &'a str,
-    /// Whether it is online and has no mark.
-    pub is_available: bool,
-}
-
 /// The machines that one rollout had left out because of their orders, by their labels.
 #[derive(Debug)]
 pub struct Rejoined {
@@ -131,28 +114,29 @@ pub struct Rejoined {
 pub fn rejoin_rollouts(
     signer: &mut Signer<'_>,
     choices: &Choices<'_>,
-    seen: &[SeenMachine<'_>],
+    seen: &[Machine],
     machines: &[&str],
 ) -> anyhow::Result<Vec<Rejoined>> {
-    let is_meant = |machine: &&SeenMachine<'_>| {
-        let unlisted_name = once::machine(None, Some(machine.mac));
-        machines.contains(&machine.name) || machines.contains(&unlisted_name.as_str())
+    let is_meant = |machine: &&Machine| {
+        let unlisted_name = once::machine(None, machine.mac);
+        machines.contains(&machine.name.as_str()) || machines.contains(&unlisted_name.as_str())
     };
-    let meant: Vec<&SeenMachine<'_>> = seen.iter().filter(is_meant).collect();
+    let meant: Vec<(&Machine, Mac)> =
+        seen.iter().filter(is_meant).filter_map(|machine| Some((machine, machine.mac?))).collect();
     let chooser = choices.chooser();
     let mut all = Vec::new();
     for (group, old) in &choices.rollouts {
         let mut rollout = old.clone();
         let mut rejoined = Rejoined { group: group.clone(), returned: Vec::new(), absent: Vec::new() };
-        for machine in meant.iter().filter(|machine| old.can_rejoin(machine.mac.0)) {
-            if chooser.rollout_group(Some(machine.name), &old.image) != Some(group) {
+        for (machine, mac) in meant.iter().filter(|(_, mac)| old.can_rejoin(mac.0)) {
+            if chooser.rollout_group(Some(&machine.name), &old.image) != Some(group) {
                 continue;
             }
-            if machine.is_available {
-                rollout = rollout.changed(Change::Rejoin(machine.mac.0))?;
-                rejoined.returned.push(machine.label.to_owned());
+            if machine.is_online && machine.stage == Stage::Running && machine.mark.is_none() {
+                rollout = rollout.changed(Change::Rejoin(mac.0))?;
+                rejoined.returned.push(machine.label());
             } else {
-                rejoined.absent.push(machine.label.to_owned());
+                rejoined.absent.push(machine.label());
             }
         }
         if !rejoined.returned.is_empty() {

@@ -1,45 +1,176 @@
 //! Core: what a command would sign, and what that does to machines.
 //!
-//! A plan is a function of a [`View`] and a request. It publishes nothing, prints nothing and reads no clock.
-//! Every [`Plan`] has compared the [cold start](crate::cold_start) before and after its heads.
+//! [`plan`] is a function of a [`View`] and a [`Request`]. It publishes nothing, prints nothing and reads no clock.
+//! Only it makes a [`Plan`], and every plan has compared the [cold start](crate::cold_start) before and after its heads.
 //!
 //! | module | plans |
 //! |---|---|
-//! | [`configure`] | `config set` |
-//! | [`waves`] | `config set --waves`, and what ends that |
-//! | [`images`] | `image release`, `image rm` |
-//! | [`retire`] | `image keep` |
-//! | [`rollouts`], [`participants`] | `rollout start`, `back`, `finish`, `hold`, `resume`, `skip` |
-//! | [`reboot`] | `reboot`, `power cycle` |
-//! | [`simple`] | `conflict keep`, `dhcp`, `member admit`, `member revoke` |
-//! | this one | any other heads: of builds, [marks](crate::marks), [orders](crate::orders), keys and Secure Boot |
-//! | `effects` | for all of them: what gets worse, and which of that is refused |
+//! | [`set_config`], `configure` | `config set`, `config undo`: the rules, and the heads |
+//! | `waves` | the rollout of `config set --waves`, and what ends it |
+//! | [`images`], [`retire`] | new versions, `image release`, `image rm`; `image keep` |
+//! | [`rollouts`], [`participants`], [`restart`] | `rollout start`, `back`, `finish`, `hold`, `resume`, `skip` |
+//! | [`reboot`] | `reboot` |
+//! | [`boots`] | `mark`, `power`, `boot once`, `boot cancel` |
+//! | [`simple`] | `conflict keep`, `dhcp` |
+//! | [`members`] | `member admit`, `member revoke`, and the members of `config replace` |
+//! | [`keys`], [`secure_boot`], [`archive`] | `key`, `secure-boot`, and the archives of old heads |
+//! | `effects`, [`families`], [`owners`] | for all of them: what gets worse, and which of that is refused |
 
-pub mod configure;
+pub mod archive;
+pub mod boots;
+mod configure;
 mod effects;
+pub mod families;
 pub mod images;
+pub mod keys;
+pub mod members;
+mod note;
+mod outcome;
+pub mod owners;
 pub mod participants;
+mod question;
 pub mod reboot;
+pub mod restart;
 pub mod retire;
 pub mod rollouts;
+pub mod secure_boot;
+pub mod set_config;
 pub mod simple;
 #[cfg(test)]
 mod tests;
-pub mod waves;
+mod waves;
 
 use std::sync::Arc;
 
 use compact::SortedSet;
 use config::configuration::Configuration;
 use fabric::id::ObjectId;
+use fabric::trust::Operator;
 use model::builds;
 use model::decision::Decision;
 
+pub use self::configure::{is_in_force, matches_list};
 pub use self::effects::{Change, Effect};
+pub use self::note::{Names, Note, list};
+pub use self::outcome::Outcome;
+pub use self::question::{Asked, Question};
+use crate::author::Author;
 use crate::cold_start::ColdStart;
 use crate::publish::{Publication, Signer};
+use crate::request::Request;
 use crate::rollouts::Choices;
 use crate::view::{Sight, View};
+
+/// The answer to a request.
+#[derive(Debug)]
+pub struct Planned {
+    /// What the operator should know, also if the request is refused.
+    pub notes: Vec<Note>,
+    /// The plan with its particulars, or why there is none.
+    pub result: anyhow::Result<(Plan, Outcome)>,
+}
+
+/// Decides what becomes of a `request` of `author`.
+#[must_use]
+pub fn plan(view: &View<'_>, author: &Author, request: Request) -> Planned {
+    let mut planner = Planner { view, author, notes: Vec::new() };
+    let result = planner.plan(request);
+    Planned { notes: planner.notes, result }
+}
+
+/// A plan with its particulars, or why there is none.
+type Decided = anyhow::Result<(Plan, Outcome)>;
+
+/// What the rules of a request read, and the notes that they have made so far.
+struct Planner<'a> {
+    view: &'a View<'a>,
+    author: &'a Author,
+    notes: Vec<Note>,
+}
+
+impl<'a> Planner<'a> {
+    fn plan(&mut self, mut request: Request) -> Decided {
+        if let Some(policy) = self.author.policy() {
+            policy.check_request(&request, &self.author.command)?;
+            policy.complete(&mut request);
+        }
+        match request {
+            Request::SetConfig(request) => set_config::set(self, *request),
+            Request::UndoConfig(request) => set_config::undo::undo(self, &request),
+
+            Request::AddVersion(request) => images::add(self, *request),
+            Request::Release { selector, for_all, accepts_new_ids, allowed } => {
+                images::release(self, &selector, for_all, accepts_new_ids, &allowed)
+            }
+            Request::RemoveVersions { selector, force } => images::remove(self, &selector, force),
+            Request::KeepVersions { rule, image } => retire::keep(self, rule, image.as_deref()),
+            Request::RetireVersions => retire::after_build(self),
+            Request::Archive => archive::archive(self),
+
+            Request::StartRollout(request) => rollouts::start::start(self, &request),
+            Request::Reboot(request) => reboot::reboot(self, &request),
+            Request::TakeBack { group, health, allowed } => {
+                rollouts::take_back(self, group.as_deref(), health.as_deref(), &allowed)
+            }
+            Request::Hold { group } => rollouts::hold(self, group.as_deref()),
+            Request::Resume { group, allowed } => rollouts::resume(self, group.as_deref(), &allowed),
+            Request::Skip { group, machines } => rollouts::skip(self, group.as_deref(), &machines),
+            Request::Finish { group, allowed } => rollouts::finish(self, group.as_deref(), &allowed),
+            Request::Complete { id, allowed } => rollouts::complete(self, id, &allowed),
+
+            Request::Mark { range, kind, reason } => boots::mark(self, &range, kind, reason),
+            Request::Power(request) => boots::power(self, &request),
+            Request::RecordPower { machines, kind, reason } => {
+                boots::record_power(self, &machines, kind, &reason)
+            }
+            Request::BootOnce { image, range, cycle } => boots::boot_once(self, &image, &range, cycle),
+            Request::CancelBoot { range } => boots::cancel(self, &range),
+            Request::LeaveRollouts { machines } => boots::leave_rollouts(self, &machines),
+            Request::RejoinRollouts { machines } => boots::rejoin_rollouts(self, &machines),
+
+            Request::KeepChange { id, allowed } => simple::keep_change(self, &id, &allowed),
+            Request::StopDhcp => simple::stop_dhcp(self),
+            Request::ResumeDhcp => simple::resume_dhcp(self),
+
+            Request::Admit { machine, name, replace } => {
+                members::admit(self, machine.as_deref(), name.as_deref(), replace)
+            }
+            Request::RevokeMember { member } => members::revoke(self, &member),
+            Request::KeepIdentity(when) => members::keep_identity(self, when),
+            Request::RecordRevoked(nodes) => members::record_revoked(self, nodes),
+            Request::MoveMembership { machine, other_names, running } => {
+                members::move_membership(self, &machine, &other_names, running)
+            }
+            Request::RenewListing { machine } => members::renew_listing(self, &machine),
+            Request::AdmitSuccessor { machine, node } => members::admit_successor(self, &machine, node),
+
+            Request::AddKey { root, name, key } => keys::add(self, &root, &name, key),
+            Request::ListKeys { root, keys } => keys::list(self, &root, &keys),
+            Request::RevokeKey { root, key } => keys::revoke(self, &root, &key),
+            Request::ExpelComputers { root, members } => keys::expel(self, &root, &members),
+
+            Request::EnableSecureBoot(certificate) => secure_boot::enable(self, certificate),
+            Request::DisableSecureBoot => secure_boot::disable(self),
+            Request::RevokeSigned { label, updates } => secure_boot::revoke(self, &label, &updates),
+        }
+    }
+
+    fn note(&mut self, note: impl Into<Note>) {
+        self.notes.push(note.into());
+    }
+
+    fn note_all<T: Into<Note>>(&mut self, notes: impl IntoIterator<Item = T>) {
+        self.notes.extend(notes.into_iter().map(Into::into));
+    }
+
+    fn key(&self) -> anyhow::Result<&'a Operator> {
+        self.author.key()
+    }
+
+    fn signer(&self) -> anyhow::Result<Signer<'a>> {
+        Ok(self.view.signer(self.key()?))
+    }
+}
 
 /// What cannot be right, unless a person says so.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,12 +215,17 @@ pub enum Refused {
     /// No rollout fits the request.
     #[error("there is no such rollout: `bootfabric rollout status` lists them")]
     NoRollout,
+    /// The request was made for a state that is not the latest one.
+    #[error("{0}")]
+    Outdated(String),
+    /// The files of a configuration have these errors.
+    #[error("{0}")]
+    InvalidConfiguration(String),
 }
 
 impl Refused {
     /// Returns the refusal of a node that is cut off. `consequence` says what is unknown, and `remedy` may add a sentence.
-    #[must_use]
-    pub fn cut_off(consequence: &str, remedy: &str) -> Self {
+    fn cut_off(consequence: &str, remedy: &str) -> Self {
         Self::CutOff(format!(
             "this computer's node does not reach its peers, so {consequence}, and nothing was changed: check its \
              link, and try again{remedy}"
@@ -106,42 +242,100 @@ fn require_contact(view: &View<'_>, remedy: &str) -> Result<(), Refused> {
     }
 }
 
+/// What [`commit`](crate::commit::commit) does with a plan.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Mandate {
+    /// Nothing: the request is fulfilled already, or is a dry run.
+    Nothing,
+    /// Gets it approved, logs it and publishes it.
+    Decision,
+    /// The same without an entry in the log: the root key has signed it, and this computer's own key may be revoked.
+    Unlogged,
+    /// Logs and publishes it without an approval: it follows from a rule that operators have signed.
+    Rule,
+    /// Gets the switching of these machines approved.
+    Switching(Vec<String>),
+}
+
 /// Signed heads that are not published yet, with their effects.
 #[derive(Debug)]
 pub struct Plan {
     publication: Publication,
-    /// What gets worse for machines.
-    pub effects: Vec<Effect>,
+    pub(crate) mandate: Mandate,
+    pub(crate) effects: Vec<Effect>,
+    pub(crate) questions: Vec<Question>,
+    /// What the operator should know once it is published.
+    epilogue: Vec<Note>,
     /// What will be in force. `None` if the change does not concern booting, or if the configuration cannot be read.
-    pub after: Option<Choices<'static>>,
+    pub(crate) after: Option<Choices<'static>>,
 }
 
 impl Plan {
-    /// Returns the plan for what `signer` has signed.
-    ///
-    /// # Errors
-    /// [`Refused::Harm`] for a harm that is not `allowed`.
-    pub fn new(view: &View<'_>, signer: Signer<'_>, allowed: &[Harm]) -> anyhow::Result<Self> {
+    /// Returns what gets worse for machines.
+    #[must_use]
+    pub fn effects(&self) -> &[Effect] {
+        &self.effects
+    }
+
+    /// Returns what the operator should know once it is published.
+    #[must_use]
+    pub fn epilogue(&self) -> &[Note] {
+        &self.epilogue
+    }
+
+    /// Returns what will be in force; `None` if the change does not concern booting, or the configuration cannot be read.
+    #[must_use]
+    pub fn after(&self) -> Option<&Choices<'static>> {
+        self.after.as_ref()
+    }
+
+    /// Returns the signed heads.
+    pub(crate) fn publication(&self) -> &Publication {
+        &self.publication
+    }
+
+    fn of(publication: Publication, effects: Vec<Effect>, after: Option<Choices<'static>>) -> Self {
+        let mandate = Mandate::Decision;
+        Self { publication, mandate, effects, questions: Vec::new(), epilogue: Vec::new(), after }
+    }
+
+    /// Returns the plan that signs nothing.
+    fn nothing() -> Self {
+        Self::of(Publication::default(), Vec::new(), None).under(Mandate::Nothing)
+    }
+
+    /// Returns the plan for what `signer` has signed. Fails with [`Refused::Harm`] for a harm that is not `allowed`.
+    fn new(view: &View<'_>, signer: Signer<'_>, allowed: &[Harm]) -> anyhow::Result<Self> {
         Self::with(view, signer, None, allowed)
     }
 
-    /// Returns the plan for a `publication` that cannot change how any machine boots, which needs no view.
-    ///
-    /// # Errors
-    /// Returns the publication if it can.
-    pub fn without_effect(publication: Publication) -> Result<Self, Publication> {
-        if publication.read().any(|dated| concerns_booting(Decision::of(&dated.head))) {
-            return Err(publication);
-        }
-        Ok(Self { publication, effects: Vec::new(), after: None })
-    }
-
     /// Returns the plan for a `publication` of a command whose name says what it does. No effect refuses it.
-    #[must_use]
-    pub fn on_purpose(view: &View<'_>, publication: Publication) -> Self {
+    fn on_purpose(view: &View<'_>, publication: Publication) -> Self {
+        if !publication.read().any(|dated| concerns_booting(Decision::of(&dated.head))) {
+            return Self::of(publication, Vec::new(), None);
+        }
         let after = Choices::after(view.fabric, view.choices().ok(), &publication, None).ok();
         let effects = after.as_ref().map(|after| effects::compare(view, after)).unwrap_or_default();
-        Self { publication, effects, after }
+        Self::of(publication, effects, after)
+    }
+
+    fn under(self, mandate: Mandate) -> Self {
+        Self { mandate, ..self }
+    }
+
+    /// Makes it the plan that signs nothing, if it has no heads.
+    fn unless_empty(self) -> Self {
+        if self.publication.heads.is_empty() { self.under(Mandate::Nothing) } else { self }
+    }
+
+    fn asking(mut self, questions: impl IntoIterator<Item = Question>) -> Self {
+        self.questions.extend(questions);
+        self
+    }
+
+    fn ending_with<T: Into<Note>>(mut self, notes: impl IntoIterator<Item = T>) -> Self {
+        self.epilogue.extend(notes.into_iter().map(Into::into));
+        self
     }
 
     /// As [`Self::new`]. `next` is the new configuration, if there is one.
@@ -159,19 +353,7 @@ impl Plan {
             effects::refuse(&effects, allowed)?;
             claim_versions(view, after, &mut signer)?;
         }
-        Ok(Self { publication: signer.publication, effects, after })
-    }
-
-    /// Returns the signed heads.
-    #[must_use]
-    pub fn publication(&self) -> &Publication {
-        &self.publication
-    }
-
-    /// Returns the signed heads, to publish them.
-    #[must_use]
-    pub fn into_publication(self) -> Publication {
-        self.publication
+        Ok(Self::of(signer.publication, effects, after))
     }
 }
 

@@ -1,18 +1,21 @@
 //! Core: what a proposer without a key may change.
 //!
-//! A policy judges a [`Plan`]: the heads that the approver is about to publish, and what they mean for machines. So it
-//! does not matter which command or which files have led there. It refuses each kind of head that it does not name.
+//! A policy first refuses the requests that it can never allow. Then it judges the [`Plan`]: the heads that the
+//! approver is about to publish, and what they mean for machines. There it does not matter which command or which
+//! files have led to them. It refuses each kind of head that it does not name.
 
+mod requests;
 mod rollouts;
 
 use std::fmt;
+use std::sync::Arc;
 
 use compact::SortedSet;
 use config::configuration::names::fold;
 use config::configuration::{Configuration, compat, confined};
 use config::list;
 use fabric::id::{Hash, ObjectId};
-use fabric::trust::{DatedHead, Encrypted, Operator, Settings, SignedSettings, decode_configuration};
+use fabric::trust::{DatedHead, Operator, Settings, SignedSettings, decode_configuration};
 use model::arch;
 use model::decision::Decision;
 use model::names::split;
@@ -20,8 +23,10 @@ use model::secure_boot::SHIM_HEAD;
 use rollout::ALL;
 use rollout::operator::Amount;
 
+use crate::loaded::opened;
 use crate::plan::Plan;
 use crate::publish::Publication;
+use crate::request::Commands;
 use crate::rollouts::Choices;
 use crate::view::View;
 
@@ -82,8 +87,8 @@ pub struct Policy {
     pub soak: u32,
     /// Most machines that are down at once.
     pub max_down: Amount,
-    /// Whether machines must be drained before they go down.
-    pub drains: bool,
+    /// The only shell commands that machines may get. With a drain, machines must be drained before they go down.
+    pub commands: Commands,
 }
 
 /// Why a policy refuses a change.
@@ -141,6 +146,16 @@ impl Policy {
         })
     }
 
+    /// Judges the switching of `machines` through their BMCs.
+    pub(crate) fn check_switching<'a>(
+        &self,
+        configuration: &Configuration,
+        machines: impl IntoIterator<Item = &'a str>,
+    ) -> anyhow::Result<()> {
+        self.check_right(Right::Power)?;
+        self.check_machines(configuration, machines)
+    }
+
     /// Judges a change of the configuration. Both sides have their secrets unencrypted.
     pub fn check_configuration(&self, old: &Configuration, new: &Configuration) -> anyhow::Result<()> {
         self.check_right(Right::Config)?;
@@ -192,7 +207,7 @@ impl Policy {
     }
 
     /// Judges a `plan` that the approver, `operator`, has made for `view`.
-    pub fn check_plan(&self, view: &View<'_>, operator: &Operator, plan: &Plan) -> anyhow::Result<()> {
+    pub(crate) fn check_plan(&self, view: &View<'_>, operator: &Operator, plan: &Plan) -> anyhow::Result<()> {
         if let Some(effect) = plan.effects.iter().find(|effect| effect.harm.is_some()) {
             return Err(Forbidden(effect.to_string()).into());
         }
@@ -233,9 +248,7 @@ impl Judge<'_> {
             (Decision::Member(name), _) if list::is_listed(name) && self.has_settings() => Ok(()),
             // A version that comes into use is signed again.
             (Decision::Version { .. }, Some(id)) if known == Some(id) => Ok(()),
-            (Decision::Version { image, .. }, Some(_)) if known.is_none() => {
-                policy.check_right(Right::Build).and_then(|()| policy.check_image(image))
-            }
+            (Decision::Version { image, .. }, Some(_)) if known.is_none() => policy.check_build(image),
             (Decision::SignedImage(_) | Decision::ImageSigner(_), Some(_)) => {
                 policy.check_right(Right::Build)
             }
@@ -299,18 +312,11 @@ impl Judge<'_> {
     }
 
     /// Reads the configuration of `settings`, and decrypts its files.
-    fn configuration(&self, settings: &Settings) -> anyhow::Result<Configuration> {
+    fn configuration(&self, settings: &Settings) -> anyhow::Result<Arc<Configuration>> {
         let object = settings.configuration.map(|id| self.object(id.0)).transpose()?;
         let signed = object.map(|object| decode_configuration(&object)).transpose()?.unwrap_or_default();
         require(!compat::is_too_new(&signed), || "this program is too old for the configuration".to_owned())?;
-        let mut files = compat::as_written(&signed).into_owned();
-        for content in files.values_mut() {
-            if let Some(opened) = Encrypted::decode(content).and_then(|it| it.open_as_operator(self.operator))
-            {
-                *content = opened;
-            }
-        }
-        Configuration::read(&files, settings)
+        self.view.lookups.read(&opened(&signed, Some(self.operator)), settings)
     }
 
     /// Checks that the machines outside of the policy's groups can boot exactly what they could before.

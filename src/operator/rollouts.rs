@@ -11,7 +11,6 @@ use fabric::heads::Heads;
 use fabric::id::{Hash, ObjectId};
 use fabric::trust::{Head, Settings, SignedSettings, decode_configuration};
 use model::decision::Decision;
-use model::settings::earlier_settings;
 use rollout::status::{Details, RolloutMachine, RolloutStatus};
 use rollout::{Action, CONFIG, HEAD, Kind, Knowledge, Progress, Reports, Rollout};
 
@@ -141,20 +140,6 @@ impl Fabric {
         let settings = self.settings()?;
         let configuration = Arc::new(self.configuration(&settings)?);
         Ok(Choices { heads: Cow::Borrowed(&self.heads), settings, configuration, rollouts: self.rollouts() })
-    }
-
-    /// Reads the configurations that `config log` has, the newest first. Skips those that cannot be read.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
-    pub fn logged_configurations(&self) -> anyhow::Result<Vec<Arc<Configuration>>> {
-        let mut logged = earlier_settings(&self.store, &self.trust_root)?;
-        logged.dedup_by_key(|(_, settings)| settings.statement.configuration);
-        Ok(logged
-            .iter()
-            .filter_map(|(_, settings)| self.configuration(&settings.statement).ok())
-            .map(Arc::new)
-            .collect())
     }
 }
 

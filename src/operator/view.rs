@@ -1,13 +1,22 @@
 //! All that a command knows about its fabric when it signs.
 
+mod lookups;
+mod nodes;
+
 use std::fmt;
 use std::sync::Arc;
 
+use anyhow::Context;
 use config::configuration::Configuration;
+use config::configuration::directory::Directory;
+use config::review::boot::BootSettings;
+use fabric::id::ObjectId;
 use fabric::trust::Operator;
+use model::settings::configuration_files;
 use rollout::status::RolloutStatus;
 
-use crate::cold_start::Defects;
+pub use self::lookups::{Lookups, Reviewed, RootPair};
+pub use self::nodes::{Addressing, LocalNode, Node};
 use crate::machines::{self, Machine, Stage};
 use crate::publish::{Fabric, Moment, Signer};
 use crate::rollouts::Choices;
@@ -30,46 +39,36 @@ pub enum Sight {
 pub struct Observed {
     /// How far that can be trusted.
     pub sight: Sight,
+    /// The node itself, if one runs on this computer.
+    pub node: Option<LocalNode>,
     /// The machines that it knows.
     pub machines: Vec<Machine>,
     /// The signed rollouts with their progress.
     pub rollouts: Vec<RolloutStatus>,
 }
 
-/// Configurations, the newest first.
-pub type Log = Vec<Arc<Configuration>>;
-
-/// What a command reads only if it needs it.
-pub struct Lookups<'a> {
-    /// Looks into the root of a version.
-    pub defects: Box<Defects<'a>>,
-    /// Returns the configurations of `config log`.
-    pub log: Box<dyn Fn() -> anyhow::Result<Log> + 'a>,
-}
-
-impl fmt::Debug for Lookups<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Lookups")
-    }
-}
-
 /// The input of a [plan](crate::plan).
-#[derive(Debug)]
 pub struct View<'a> {
     /// The signed heads, and the objects that they name. Plans only read it.
     pub fabric: &'a Fabric,
     /// How much is known about the machines.
     pub sight: Sight,
+    /// The node on this computer, with its peers.
+    pub node: Option<LocalNode>,
     /// The machines that nodes have seen, and those that only the configuration lists.
     pub machines: Vec<Machine>,
     /// The signed rollouts with their progress.
     pub rollouts: Vec<RolloutStatus>,
-    /// Whether the pools count. They do unless a node has seen that another server assigns the addresses.
-    pub uses_pools: bool,
     /// The time.
     pub moment: Moment,
-    pub(crate) lookups: Lookups<'a>,
+    pub(crate) lookups: Box<dyn Lookups + 'a>,
     pub(crate) choices: anyhow::Result<Choices<'a>>,
+}
+
+impl fmt::Debug for View<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("View").field("sight", &self.sight).finish_non_exhaustive()
+    }
 }
 
 impl<'a> View<'a> {
@@ -79,10 +78,10 @@ impl<'a> View<'a> {
         fabric: &'a Fabric,
         choices: anyhow::Result<Choices<'a>>,
         observed: Observed,
-        lookups: Lookups<'a>,
+        lookups: Box<dyn Lookups + 'a>,
         moment: Moment,
     ) -> Self {
-        let Observed { sight, mut machines, rollouts } = observed;
+        let Observed { sight, node, mut machines, rollouts } = observed;
         let unseen = match sight {
             Sight::Current | Sight::NoMachines => Stage::Unseen,
             Sight::CutOff | Sight::NoNode => Stage::Unknown,
@@ -90,7 +89,7 @@ impl<'a> View<'a> {
         if let Ok(choices) = &choices {
             machines = machines::complete(machines, &choices.configuration, &fabric.heads, unseen);
         }
-        Self { fabric, sight, machines, rollouts, uses_pools: true, moment, lookups, choices }
+        Self { fabric, sight, node, machines, rollouts, moment, lookups, choices }
     }
 
     /// Returns what decides which versions machines boot.
@@ -101,9 +100,65 @@ impl<'a> View<'a> {
         self.choices.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))
     }
 
+    /// Returns the active configuration.
+    pub(crate) fn configuration(&self) -> anyhow::Result<&Configuration> {
+        let choices = self.choices().context("this program is too old for the configuration: update it")?;
+        Ok(&choices.configuration)
+    }
+
+    /// Reads the configurations of `config log`, the newest first. Skips those that cannot be read.
+    pub(crate) fn log(&self) -> anyhow::Result<Vec<Arc<Configuration>>> {
+        let mut logged = self.lookups.history()?.0;
+        logged.dedup_by_key(|(_, known)| known.statement.configuration);
+        let mut configurations = Vec::new();
+        for (_, known) in logged {
+            let files = configuration_files(&self.fabric.store, &known.statement);
+            configurations.extend(files.and_then(|files| self.lookups.read(&files, &known.statement)));
+        }
+        Ok(configurations)
+    }
+
+    /// Says why a release cannot boot with a machine's settings.
+    pub(crate) fn defects(&self) -> impl Fn(ObjectId, &BootSettings<'_>) -> Option<String> {
+        |release, settings| self.lookups.defect(release, settings)
+    }
+
+    /// Returns the node on this computer. Without one, the error begins with `why` the request needs it.
+    pub(crate) fn require_node(&self, why: &'static str) -> anyhow::Result<&LocalNode> {
+        self.node.as_ref().ok_or_else(|| self.lookups.why_no_node().context(why))
+    }
+
+    /// Whether the pools count. They do unless the node has seen that another server assigns the addresses.
+    pub(crate) fn uses_pools(&self) -> bool {
+        !matches!(self.node.as_ref().map(|node| &node.addressing), Some(Addressing::BootFilesOnly(_)))
+    }
+
+    /// Returns the listed machines, and the `seen` ones.
+    pub(crate) fn directory<'b>(&self, seen: impl Iterator<Item = &'b Machine>) -> Directory {
+        let mut directory = self.configuration().map(Directory::of).unwrap_or_default();
+        // Online machines come first: the address of an offline one may have gone to another machine.
+        let (online, offline): (Vec<_>, Vec<_>) = seen.partition(|machine| machine.is_online);
+        for machine in online.into_iter().chain(offline) {
+            let mac = machine.mac.map(|mac| mac.to_string()).unwrap_or_default();
+            directory.add_seen(&machine.name, &mac, machine.address);
+        }
+        directory
+    }
+
+    /// Returns the names in a `range` of machines and groups. It may name listed machines, and the `seen` ones.
+    pub(crate) fn select<'b>(
+        &self,
+        range: &str,
+        seen: impl Iterator<Item = &'b Machine>,
+    ) -> anyhow::Result<Vec<String>> {
+        let names = self.configuration()?.select_among(range, &self.directory(seen));
+        let names = names.map_err(anyhow::Error::msg)?;
+        anyhow::ensure!(!names.is_empty(), "`{range}` has no machines in the active configuration");
+        Ok(names)
+    }
+
     /// Returns a signer for a change of this view.
-    #[must_use]
-    pub fn signer(&self, operator: &'a Operator) -> Signer<'a> {
+    pub(crate) fn signer(&self, operator: &'a Operator) -> Signer<'a> {
         Signer::at(self.fabric, operator, self.moment)
     }
 }

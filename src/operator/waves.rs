@@ -42,15 +42,15 @@ impl Fabric {
     }
 
     /// Returns the settings of the latest waves, whatever became of them. Machines may have had their secrets.
-    pub fn last_proposed(&self) -> Option<Settings> {
-        self.proposed(self.waves()?.as_waves()?.candidate).ok()
+    pub fn last_candidate(&self) -> Option<Settings> {
+        self.candidate(self.waves()?.as_waves()?.candidate).ok()
     }
 
     /// Returns the settings of a candidate.
     ///
     /// # Errors
     /// If the store lacks them, or their configuration.
-    pub fn proposed(&self, candidate: Candidate) -> anyhow::Result<Settings> {
+    pub fn candidate(&self, candidate: Candidate) -> anyhow::Result<Settings> {
         let settings = self.settings_at(object_id(candidate.settings)).ok();
         let settings = settings.filter(|settings| configuration_files(&self.store, settings).is_ok());
         settings.context(

@@ -9,6 +9,7 @@ use model::settings;
 
 use super::replaced;
 use crate::cli::config;
+use crate::cli::invocation::message_option;
 use crate::cli::output::{print_json, print_line};
 use crate::cli::target::TargetArgs;
 
@@ -21,6 +22,7 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// The same as `config set --yes`
+    #[command(arg = message_option())]
     Set(FileArgs),
     /// The same as `config check`
     Check(FileArgs),

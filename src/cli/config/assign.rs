@@ -13,7 +13,7 @@ use node::control::{Request, ask_node};
 
 use super::super::output::print_line;
 use super::super::target::TargetArgs;
-use super::LoadedConfig;
+use super::load;
 
 /// Interval between polls of the fabric's machine list.
 const POLL: Duration = Duration::from_millis(300);
@@ -48,7 +48,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     args.target.refuse_other_node(&fabric)?;
     let settings = fabric.settings()?;
-    let known = LoadedConfig::of(&args.target, &fabric, &settings)?;
+    let known = load::signed(&args.target, &fabric, &settings)?;
     let mut waiting = Waiting {
         names: expand(&args.names).map_err(anyhow::Error::msg)?,
         seen: known.configuration.by_hardware().map(|(key, _)| key.to_string()).collect(),

@@ -77,7 +77,7 @@ impl<'a> Releases<'a> {
 
 /// The roots that a command has opened.
 #[derive(Default)]
-pub(super) struct Roots(RefCell<SortedMap<ObjectId, SharedImage>>);
+pub(in crate::cli) struct Roots(RefCell<SortedMap<ObjectId, SharedImage>>);
 
 impl Roots {
     /// Opens the root of a release, if the store has all of it.

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use config::configuration::folder::Folder;
 use config::configuration::{Problem, Problems, compat, one_text, saved};
 use config::import::files::Disk;
 use config::import::{format, list};
@@ -10,10 +11,11 @@ use fabric::trust::{MAX_CONFIGURATION, Settings, encode_configuration};
 use ipnet::Ipv4Net;
 use model::text::Printable;
 use operator::publish::Fabric;
+use operator::request::Checks;
 
 use super::super::output::{print_json, print_line};
 use super::super::target::TargetArgs;
-use super::load::{CheckArgs, Checked};
+use super::{Roots, review};
 
 /// Largest file in MiB. A nodes.conf of 10,000 machines has about 4.
 const MAX_FILE: u64 = 16;
@@ -110,18 +112,18 @@ fn check(text: &str, fabric: &Fabric, settings: &Settings) -> anyhow::Result<Vec
     let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
     let path = directory.path().join(NAME);
     std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
-    let mut problems =
-        match Checked::read(&path, &super::SecretArgs::default(), Some(fabric), settings, CheckArgs::DEFAULT)
-        {
-            Ok(checked) => {
-                compat::signable(&checked.loaded.files).map_err(|_| too_large())?;
-                let mut faults = checked.faults(Some(fabric), settings).problems;
-                // The first line has no field. It gets the faults that an image has with any configuration.
-                faults.retain(|fault| fault.line > 1);
-                faults
-            }
-            Err(error) => error.downcast::<Problems>()?.0,
-        };
+    let mut problems = match Folder::read(&path)
+        .and_then(|folder| review(folder, Some(fabric), settings, Checks::default(), &Roots::default()))
+    {
+        Ok(checked) => {
+            compat::signable(&checked.config.files).map_err(|_| too_large())?;
+            let mut faults = checked.faults;
+            // The first line has no field. It gets the faults that an image has with any configuration.
+            faults.retain(|fault| fault.line > 1);
+            faults
+        }
+        Err(error) => error.downcast::<Problems>()?.0,
+    };
     // A lab adds a file of its own.
     problems.retain(|problem| problem.file == NAME);
     Ok(problems)

@@ -2,23 +2,26 @@
 
 use std::path::Path;
 
+use anyhow::Context;
 use config::configuration::folder::Folder;
-use config::configuration::{Configuration, Problem, Problems};
-use config::review::{self, Checks, Findings, Signed};
-use fabric::trust::{Arch, Release, Settings};
+use config::configuration::{Configuration, Problem, Problems, compat};
+use config::review::{self, Findings, Signed};
+use fabric::trust::{Arch, ConfigurationFiles, Release, Settings};
 use lab::topology::configuration::keep_own_entries;
 use model::arch;
 use model::identity::KeepIdentity;
 use model::kernel_line::sealed;
 use model::secure_boot::{self, SIGNED_IMAGE};
 use model::settings;
+use operator::loaded::{LoadedConfig, opened};
+use operator::plan::set_config::{Note, listed_as};
 use operator::publish::Fabric;
+use operator::request::Checks;
+use operator::view::Reviewed;
 
-use super::super::failure::Kind;
-use super::LoadedConfig;
 use super::images::{Releases, Roots};
 use super::secrets::SecretArgs;
-use crate::cli::compat::editions;
+use crate::cli::target::TargetArgs;
 
 /// The environment variable that a lab sets on its hosts.
 const IN_LAB: &str = "BOOTFABRIC_IN_LAB";
@@ -34,55 +37,98 @@ pub(super) struct CheckArgs {
     allow_private_keys: bool,
 }
 
-impl CheckArgs {
-    /// As without options.
-    pub(super) const DEFAULT: Self = Self { all_machines: false, allow_private_keys: false };
-    /// For commands that only show what would happen.
-    pub(super) const PREVIEW: Self = Self { all_machines: false, allow_private_keys: true };
+impl From<CheckArgs> for Checks {
+    fn from(args: CheckArgs) -> Self {
+        Self { is_thorough: args.all_machines, allows_private_keys: args.allow_private_keys }
+    }
 }
 
-/// A valid configuration from an operator's disk.
-pub(super) struct Checked {
+/// Returns the files that the operator wrote for the `signed` ones, and warns if this program cannot read all.
+pub(super) fn written(signed: &ConfigurationFiles) -> ConfigurationFiles {
+    if compat::is_too_new(signed) {
+        eprintln!("{}", Note::TooNew);
+    }
+    compat::as_written(signed).into_owned()
+}
+
+/// Returns the files that `settings` name, with those decrypted that this computer's key can read.
+pub(super) fn signed_files(
+    target: &TargetArgs,
+    fabric: &Fabric,
+    settings: &Settings,
+) -> anyhow::Result<ConfigurationFiles> {
+    let files = written(&settings::configuration_files(&fabric.store, settings)?);
+    let key = target.home().and_then(|home| home.operator()).ok();
+    Ok(opened(&files, key.as_ref()))
+}
+
+/// Returns the configuration that `settings` name.
+pub(super) fn signed(
+    target: &TargetArgs,
+    fabric: &Fabric,
+    settings: &Settings,
+) -> anyhow::Result<LoadedConfig> {
+    let files = signed_files(target, fabric, settings)?;
+    let configuration = Configuration::read(&files, settings);
+    let configuration = configuration.context("this program is too old for the configuration: update it")?;
+    Ok(LoadedConfig { files, configuration: configuration.into() })
+}
+
+/// Reads the operator's files for a command that only shows what would happen, and reports all errors in them.
+pub(super) fn preview(
+    path: &Path,
+    secrets: &SecretArgs,
+    fabric: Option<&Fabric>,
+    settings: &Settings,
+) -> anyhow::Result<LoadedConfig> {
+    let checks = Checks { is_thorough: false, allows_private_keys: true };
+    let checked = secrets.read(path).and_then(|folder| Checked::of(folder, fabric, settings, checks));
+    Ok(checked.map_err(|error| listed(path, error))?.loaded)
+}
+
+/// Checks the files of a `folder`, also against the roots of their images. Without a `fabric`, each image is taken to exist.
+///
+/// # Errors
+/// [`Problems`] with all errors in them.
+pub(in crate::cli) fn review(
     folder: Folder,
-    pub(super) loaded: LoadedConfig,
+    fabric: Option<&Fabric>,
+    settings: &Settings,
+    checks: Checks,
+    roots: &Roots,
+) -> anyhow::Result<Reviewed> {
+    let checked = Checked::of(folder, fabric, settings, checks)?;
+    let findings = checked.faults(fabric, settings, roots);
+    Ok(Reviewed { config: checked.loaded, faults: findings.problems, remarks: findings.notes })
+}
+
+/// A valid configuration.
+struct Checked {
+    folder: Folder,
+    loaded: LoadedConfig,
     notes: Vec<Problem>,
-    pub(super) is_thorough: bool,
-    pub(super) roots: Roots,
+    is_thorough: bool,
 }
 
 impl Checked {
-    /// Reads the operator's files. Without a `fabric`, each image is taken to exist.
-    ///
-    /// # Errors
-    /// [`Problems`] with all errors in them, or why they cannot be read.
-    pub(super) fn read(
-        path: &Path,
-        secrets: &SecretArgs,
-        fabric: Option<&Fabric>,
-        settings: &Settings,
-        args: CheckArgs,
-    ) -> anyhow::Result<Self> {
-        Self::of(secrets.read(path)?, fabric, settings, args)
-    }
-
-    /// Checks the files of a `folder`, as [`Self::read`] does.
-    pub(super) fn of(
+    /// Checks the files of a `folder`, without looking into roots.
+    fn of(
         mut folder: Folder,
         fabric: Option<&Fabric>,
         settings: &Settings,
-        args: CheckArgs,
+        Checks { is_thorough, allows_private_keys }: Checks,
     ) -> anyhow::Result<Self> {
         if let Some(fabric) = fabric.filter(|_| std::env::var_os(IN_LAB).is_some()) {
             keep_own_entries(
                 &mut folder.files,
-                &editions::written(&settings::configuration_files(&fabric.store, settings)?),
+                &written(&settings::configuration_files(&fabric.store, settings)?),
             );
         }
-        let checks = Checks {
+        let checks = review::Checks {
             settings,
             image: &|image| fabric.map_or(Ok(()), |fabric| has_image(fabric, image)),
-            allows_private_keys: args.allow_private_keys,
-            is_thorough: args.all_machines,
+            allows_private_keys,
+            is_thorough,
         };
         let (configuration, notes) = Configuration::review(&folder.files, &checks).map_err(|mut error| {
             if let Some(Problems(problems)) = error.downcast_mut() {
@@ -96,14 +142,14 @@ impl Checked {
         folder.name_as_given(&mut problems);
         anyhow::ensure!(problems.is_empty(), Problems(problems));
         let loaded = LoadedConfig { files: folder.files.clone(), configuration };
-        Ok(Self { folder, loaded, notes, is_thorough: args.all_machines, roots: Roots::default() })
+        Ok(Self { folder, loaded, notes, is_thorough })
     }
 
     /// Finds the entries that machines could not apply, with the images that the store has.
-    pub(super) fn faults(&self, fabric: Option<&Fabric>, settings: &Settings) -> Findings {
-        let mut findings = self.faults_on(Arch::X86_64, fabric, settings);
+    fn faults(&self, fabric: Option<&Fabric>, settings: &Settings, roots: &Roots) -> Findings {
+        let mut findings = self.faults_on(Arch::X86_64, fabric, settings, roots);
         if fabric.is_some_and(|it| arch::ALL.into_iter().all(|arch| arch::has_image(&it.heads, arch))) {
-            findings = Findings::of_both(findings, self.faults_on(Arch::Aarch64, fabric, settings));
+            findings = Findings::of_both(findings, self.faults_on(Arch::Aarch64, fabric, settings, roots));
         }
         findings.notes.extend(self.notes.iter().cloned());
         self.folder.name_as_given(&mut findings.problems);
@@ -112,15 +158,15 @@ impl Checked {
     }
 
     /// Finds the faults with the releases for `arch`. An image without one is checked with the release that it has.
-    fn faults_on(&self, arch: Arch, fabric: Option<&Fabric>, settings: &Settings) -> Findings {
+    fn faults_on(&self, arch: Arch, fabric: Option<&Fabric>, settings: &Settings, roots: &Roots) -> Findings {
         let LoadedConfig { files, configuration } = &self.loaded;
         let releases = fabric.map(|fabric| Releases::new(fabric, settings, configuration, arch));
         let release_of = |image: Option<&str>| releases.as_ref()?.of(image).filter(|it| !it.is_foreign());
         let root_of = |image: Option<&str>| {
             let found = release_of(image)?;
-            Some((found.name.clone(), self.roots.open(fabric?, &found)?))
+            Some((found.name.clone(), roots.open(fabric?, &found)?))
         };
-        let signed_of = |image: Option<&str>| signed(fabric?, settings, &release_of(image)?.release);
+        let signed_of = |image: Option<&str>| signed_start(fabric?, settings, &release_of(image)?.release);
         review::faults(configuration, files, &root_of, &signed_of, self.is_thorough)
     }
 }
@@ -137,7 +183,7 @@ fn has_image(fabric: &Fabric, image: &str) -> Result<(), String> {
 }
 
 /// Describes how firmware starts a release, if it is signed for Secure Boot.
-fn signed(fabric: &Fabric, settings: &Settings, release: &Release) -> Option<Signed> {
+fn signed_start(fabric: &Fabric, settings: &Settings, release: &Release) -> Option<Signed> {
     secure_boot::loader(release, SIGNED_IMAGE).map(|_| Signed {
         line: sealed::line(release, settings, &fabric.heads),
         is_private: settings.private,
@@ -145,23 +191,7 @@ fn signed(fabric: &Fabric, settings: &Settings, release: &Release) -> Option<Sig
     })
 }
 
-/// Prints each problem behind `label` to standard error.
-pub(super) fn warn(label: &str, problems: &[Problem]) {
-    Problems(problems.to_vec()).lines().iter().for_each(|line| eprintln!("{label}: {line}"));
-}
-
 /// Puts each error in the files at `path` on a line of its own.
 pub(super) fn listed(path: &Path, error: anyhow::Error) -> anyhow::Error {
     listed_as(&path.display().to_string(), error)
-}
-
-/// The same for files that have this `name`.
-pub(super) fn listed_as(name: &str, error: anyhow::Error) -> anyhow::Error {
-    match error.downcast::<Problems>() {
-        Ok(problems) => {
-            let lines = problems.lines().into_iter().map(|line| format!("\n  {line}"));
-            Kind::InvalidConfiguration.error(lines.collect::<String>()).context(format!("{name} has errors"))
-        }
-        Err(error) => error,
-    }
 }

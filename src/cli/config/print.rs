@@ -11,30 +11,11 @@ use fabric::id::ObjectId;
 use fabric::trust::{ConfigurationFiles, Settings, Verified};
 use linux::root_dir::{Node, Owner};
 use model::text::{Printable, Table};
+use operator::plan::set_config::{MAX_LISTED, shown_value as value};
 use operator::publish::Fabric;
 
 use super::super::output::{print_json, print_line, print_table};
 use super::super::target::TargetArgs;
-
-/// Maximum number of fields and names to list.
-pub(super) const MAX_LISTED: usize = 40;
-
-/// Formats a value on one line.
-pub(super) fn value(value: &toml::Value) -> String {
-    let text = match value {
-        toml::Value::String(text) => text.clone(),
-        toml::Value::Array(all) => all.iter().map(self::value).collect::<Vec<_>>().join(" "),
-        toml::Value::Integer(number) => number.to_string(),
-        toml::Value::Float(number) => number.to_string(),
-        toml::Value::Boolean(is) => is.to_string(),
-        toml::Value::Datetime(time) => time.to_string(),
-        toml::Value::Table(_) => "{}".to_owned(),
-    };
-    match text.split_once('\n') {
-        Some((first, rest)) if !rest.is_empty() => format!("{first} …"),
-        _ => text.trim_end().to_owned(),
-    }
-}
 
 /// Joins names; long lists are truncated.
 fn names(all: &[String]) -> String {

@@ -8,28 +8,27 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use compact::SortedMap;
 use config::configuration::Authority;
 use config::configuration::Configuration;
 use config::configuration::file::field;
 use config::configuration::folder::Folder;
-use config::list::{self, Secret};
 use fabric::id::NodeId;
-use fabric::trust::Head;
 use linux::mac::Mac;
-use node::control::Request;
 use node::control::status::Status;
-use node::peers::members::MemberPresence;
-use operator::publish::{Fabric, Signer};
-use operator::revoked;
+use operator::loaded::LoadedConfig;
+use operator::members::MemberPresence;
+use operator::plan::Outcome as Planned;
+use operator::plan::set_config::encryption::awaits_key;
+use operator::publish::Fabric;
+use operator::request::Request;
 use toml::de::DeTable;
 
-use super::super::member::record_revoked;
-use super::super::output::confirm;
-use super::super::target::TargetArgs;
-use super::load::listed;
-use super::{LoadedConfig, SetArgs, encrypted, set};
+use super::load::{self, listed};
+use super::{Outcome, SetArgs, listed_name, set};
+use crate::cli::member::record_revoked;
 use crate::cli::no_node;
+use crate::cli::session::Session;
+use crate::cli::target::TargetArgs;
 
 /// Interval between polls of the machines that wait to be admitted.
 const POLL: Duration = Duration::from_millis(500);
@@ -72,7 +71,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         mac.with_context(|| format!("`{text}` is not the hardware address of a card, like 52:54:00:12:34:56"))
     };
     let new: Vec<String> = args.macs.split(',').map(parse).collect::<anyhow::Result<_>>()?;
-    let fabric = target.open()?;
+    let session = Session::new(target, args.set.yes);
+    let fabric = session.open()?;
     let is_private = fabric.settings()?.private;
     let status = target.status(&fabric)?;
     ensure!(
@@ -80,8 +80,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         "only a running node sees the new machine: {}",
         no_node::remedy(&target.node.state)
     );
-    let active = LoadedConfig::of(target, &fabric, &fabric.settings()?)?;
-    let name = active.listed(&args.node)?;
+    let active = load::signed(target, &fabric, &fabric.settings()?)?;
+    let name = listed_name(&active.configuration, &args.node)?;
     let name = name.as_str();
     let machines = status.iter().flat_map(|status| &status.machines);
     let old: Vec<_> = machines.filter(|it| it.name == name && !new.contains(&it.mac)).collect();
@@ -100,13 +100,13 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     };
     let written = edits.iter().try_for_each(|edit| write(&edit.file, &edit.after));
     let checked = written.and_then(|()| check_rest(&active, &fabric, &args.set, name));
-    let outcome = checked.and_then(|()| set::run(&args.set, None)).or_else(|error| {
+    let outcome = checked.and_then(|()| set_files(&session, &args.set)).or_else(|error| {
         let is_changed = |edit: &&Edit| fs::read_to_string(&edit.file).is_ok_and(|now| now == edit.after);
         edits.iter().filter(is_changed).try_for_each(|edit| write(&edit.file, &edit.before))?;
         Err(error.context(format!("{name} was not replaced, and {} is as before", path.display())))
     })?;
     if !target.common.json {
-        outcome.print(target)?;
+        outcome.print(&session)?;
     }
     for lease in status.iter().flat_map(|status| &status.leases) {
         if lease.state == "bound" && old.iter().any(|machine| machine.mac == lease.client) {
@@ -127,7 +127,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     if is_private {
         let old: Vec<String> =
             old.iter().map(|machine| format!("node-{}", machine.mac.replace(':', ""))).collect();
-        move_membership(args, name, &old, &new, running)?;
+        move_membership(&session, args, name, old, &new, running)?;
         encrypt_again(&args.set, name).with_context(|| {
             format!("{name} is replaced, but lacks its encrypted files: run `bootfabric config set` again while it runs")
         })?;
@@ -135,7 +135,16 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         eprintln!("power on the new {name}");
     }
     // A script gets a result only if all steps have succeeded.
-    if target.common.json { outcome.print(target) } else { Ok(()) }
+    if target.common.json { outcome.print(&session) } else { Ok(()) }
+}
+
+/// Runs `config set`, without printing its result.
+fn set_files(session: &Session, args: &SetArgs) -> anyhow::Result<Outcome> {
+    let request = Request::SetConfig(Box::new(args.request(args.read()?, None)?));
+    session.plan(request, |pending, planned| match planned {
+        Planned::Configured(configured) => set::commit(&pending, *configured),
+        _ => bail!("the plan sets no configuration"),
+    })
 }
 
 /// Says what the site's DHCP server needs, if that gives the machine `name` its fixed address.
@@ -170,7 +179,7 @@ fn rewrite(file: &Path, text: &str) -> std::io::Result<()> {
 
 /// Checks that the operator's files change only the machine `name`. They replace the whole configuration.
 fn check_rest(active: &LoadedConfig, fabric: &Fabric, args: &SetArgs, name: &str) -> anyhow::Result<()> {
-    let next = LoadedConfig::read(&args.files.path, &args.secrets, Some(fabric), &fabric.settings()?)?;
+    let next = load::preview(&args.files.path, &args.secrets, Some(fabric), &fabric.settings()?)?;
     let changes = active.changes_to(&next);
     let own = format!("{}.", field("node", name));
     let fields = changes.fields.into_iter().map(|change| change.field).filter(|it| !it.starts_with(&own));
@@ -248,61 +257,32 @@ fn place(text: &str, name: &str, field: &str) -> Option<Range<usize>> {
 
 /// Revokes the old machine, which may also be a member under one of `other_names`, and admits the new one.
 fn move_membership(
+    session: &Session,
     args: &Args,
     machine: &str,
-    other_names: &[String],
+    other_names: Vec<String>,
     macs: &[String],
     running: Option<NodeId>,
 ) -> anyhow::Result<()> {
-    let target = &args.set.files.target;
-    let fabric = target.open()?;
     let name = machine.to_ascii_lowercase();
-    let by_list = list::member_name(machine);
-    let holder =
-        |name: &str| fabric.heads.get(&Head::member(name)).and_then(|known| known.head.membership()?.1);
-    let mut changes = SortedMap::new();
-    for member in other_names.iter().chain([&name, &by_list]) {
-        if holder(member).is_some_and(|node| Some(node) != running) {
-            changes.insert(member.as_str(), None);
-        }
+    let machine = machine.to_owned();
+    let moved = session.sign(Request::MoveMembership { machine: machine.clone(), other_names, running })?;
+    if let Planned::Displaced(former) = moved {
+        record_revoked(session, former);
     }
-    if let Some(node) = running.filter(|_| holder(&name) != running) {
-        // The new machine was admitted by the list, or before it had this name.
-        if let Some(earlier) = fabric.heads.name_of(node) {
-            changes.insert(earlier, None);
-        }
-        changes.insert(&name, Some(node));
-    }
-    if running.is_some() && holder(&by_list) == running {
-        changes.retain(|member, _| **member != by_list && **member != name);
-    }
-    if !other_names.is_empty() && changes.values().all(Option::is_some) && holder(&name).is_none() {
-        eprintln!(
-            "warning: the old machine is no member as {name}: if it has another name in `bootfabric member ls`, revoke that"
-        );
-    }
-    if fabric.configuration(&fabric.settings()?)?.admits_listed() {
-        eprintln!(
-            "warning: the old machine could read the keys of all listed machines. If it is in the wrong hands, see \
-             \"After a theft\" in docs/guide/private-fabric.md"
-        );
-    }
-    let former = changes.keys().copied().filter_map(holder).collect();
-    sign_members(target, &fabric, &changes.into_iter().collect::<Vec<_>>())?;
-    record_revoked(target, former);
-    let is_listed = renew_listing(target, machine)?;
+    let renewed = session.sign(Request::RenewListing { machine: machine.clone() })?;
     if running.is_some() {
         return Ok(());
     }
     eprintln!("power on the new {name}");
-    if is_listed {
+    if matches!(renewed, Planned::AdmittedByList) {
         return Ok(());
     }
-    let node = wait_for(target, macs, Duration::from_secs(args.timeout))?;
-    // Any machine can report this hardware address, so the operator confirms the id.
-    let question = format!("Admit {node} as {name}? The machine shows its id on its console.");
-    ensure!(args.set.yes || confirm(&question)?, "{name} was not admitted");
-    sign_members(target, &target.open()?, &[(name.as_str(), Some(node))])
+    let node = wait_for(&session.target, macs, Duration::from_secs(args.timeout))?;
+    session
+        .sign(Request::AdmitSuccessor { machine, node })
+        .with_context(|| format!("{name} was not admitted"))?;
+    Ok(())
 }
 
 /// Encrypts the files of `machine` for the key that it has now, if it has any and an operator has admitted that key.
@@ -314,66 +294,22 @@ fn encrypt_again(args: &SetArgs, machine: &str) -> anyhow::Result<()> {
         return Ok(());
     }
     let began = Instant::now();
-    while encrypted::awaits_key(target, &fabric, machine)? {
+    while awaits_key(&fabric, &target.presence(&fabric)?, machine) {
         ensure!(began.elapsed() < KEY_TIMEOUT, "its key has not arrived");
         std::thread::sleep(POLL);
     }
     // The operator has confirmed these files. The parent keeps them from undoing a change that was made meanwhile.
     let parent = target.home()?.copy_at(&args.files.path).map(|id| id.to_string());
-    let mut again = SetArgs { yes: true, parent, no_undo: false, ..args.clone() };
-    // The node may have had no peer when this command began.
-    again.files.target = TargetArgs::new(target.common.clone(), target.node.clone());
-    set::run(&again, None).map(drop)
-}
-
-/// Gives `machine` a membership by the list again, with a new key. Returns whether the list
-/// admits it.
-fn renew_listing(target: &TargetArgs, machine: &str) -> anyhow::Result<bool> {
-    let fabric = target.open()?;
-    let configuration = fabric.configuration(&fabric.settings()?)?;
-    let is_listed =
-        list::machines(&configuration).contains(machine) && !list::is_revoked(&fabric.heads, machine);
-    let Some(secret) = Secret::of(&configuration).filter(|_| is_listed) else { return Ok(false) };
-    if let Some(head) = secret.membership(&fabric.heads, machine)? {
-        sign_members(target, &fabric, head.membership().as_slice())?;
-    }
-    Ok(true)
-}
-
-/// Gives each name to a node, or revokes it.
-fn sign_members(
-    target: &TargetArgs,
-    fabric: &Fabric,
-    changes: &[(&str, Option<NodeId>)],
-) -> anyhow::Result<()> {
-    if changes.is_empty() {
-        return Ok(());
-    }
-    let operator = target.home()?.operator()?;
-    let mut signer = Signer::new(fabric, &operator);
-    for (name, node) in changes {
-        signer.head(Head::member(name), node.map(|node| node.0))?;
-        if let Some(node) = node
-            && let Some(head) = revoked::record(&fabric.heads, *node, false)
-        {
-            signer.sign(head)?;
-        }
-    }
-    target.publish(fabric, signer.publication)?;
-    for (name, node) in changes {
-        match node {
-            Some(node) => eprintln!("admitted {name}  {node}"),
-            None => eprintln!("revoked {name}"),
-        }
-    }
-    Ok(())
+    let again = SetArgs { parent, no_undo: false, ..args.clone() };
+    // The node may have had no peer when this command began, so this is a new session.
+    set_files(&Session::new(target, true), &again).map(drop)
 }
 
 /// Waits until a machine with one of these hardware addresses asks to be admitted.
 fn wait_for(target: &TargetArgs, macs: &[String], timeout: Duration) -> anyhow::Result<NodeId> {
     let began = Instant::now();
     loop {
-        let MemberPresence { mut waiting, .. } = target.node.ask(&Request::Members, None)?;
+        let MemberPresence { mut waiting, .. } = target.node.ask(&node::control::Request::Members, None)?;
         waiting.retain(|machine| macs.contains(&machine.mac));
         match waiting.as_slice() {
             [] => ensure!(

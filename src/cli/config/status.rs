@@ -18,13 +18,13 @@ use node::control::{Request, ask_node};
 use node::fleet::facts::ConfigProgress;
 use operator::foreign::is_assigned;
 use operator::marks::Kind;
+use operator::plan::families;
 use operator::publish::Fabric;
 use operator::waves::object_id;
 use rollout::{Action, Rollout};
 use serde::Serialize;
 
 use super::super::excused::Excused;
-use super::super::families;
 use super::super::output::{print_json, print_line};
 use super::super::target::TargetArgs;
 

@@ -21,6 +21,7 @@ use operator::publish::Fabric;
 
 use super::super::owners;
 use super::super::propose::Draft;
+use super::super::session::Session;
 use super::super::target::TargetArgs;
 use super::parts::{self, Parts};
 use super::progress::Bars;
@@ -114,7 +115,8 @@ pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
     let of_recipe = |field: fn(&Recipe) -> Option<&String>| recipe.as_ref().and_then(field).cloned();
     let name = args.name.or_else(|| of_recipe(|recipe| recipe.name.as_ref()));
     let name = name.context("the image needs a name: use --name, or `name` in a recipe")?;
-    let destination = args.facts.open(&args.target, draft.is_some())?;
+    let session = Session::new(&args.target, false);
+    let destination = args.facts.open(&session, draft.is_some())?;
     let fabric = &destination.fabric;
     let platform = args.arch.unwrap_or(recipe.as_ref().map_or(arch::OWN, |recipe| recipe.arch).into());
     let arch = platform.arch;
@@ -210,8 +212,7 @@ pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
             .for_each(|it| eprintln!("{it}"));
         return proposed::write(draft, &build_store, &built.release, has_version, has_ipv6);
     }
-    let operator = args.target.home()?.operator()?;
-    let id = add(&args.target, &operator, &build_store, &mut built.release, Some(has_ipv6), None, &bars)?;
+    let id = add(&session, &build_store, &mut built.release, Some(has_ipv6), None, &bars)?;
     let report = Report {
         id,
         built: &built,
@@ -223,7 +224,7 @@ pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
         let mut value = report.json()?;
         value["reused_system"] = reused_system.into();
         value["kept_options"] = kept.unwrap_or_default().into();
-        args.target.print_json(&value)?;
+        session.print_json(&value)?;
     }
     report.print(&args.target)?;
     print_what_boots(&args.target, id)
@@ -263,7 +264,7 @@ fn follow(last: &Version, options: &mut Options, is_recipe: bool, place: &BuildS
 fn named_accounts(fabric: &Fabric, selector: &str, arch: Arch) -> anyhow::Result<(String, Accounts)> {
     let found = versions::find_built(fabric, &format!("{selector}/{arch}"));
     let (version, _) = found.or_else(|_| versions::find_built(fabric, selector))?;
-    let root = owners::open(fabric, Some(version.id))?;
+    let root = owners::open(fabric, version.id)?;
     let root = root.with_context(|| {
         format!(
             "--ids-from needs the root of {}, which this store lacks: build on a computer that has it",
@@ -278,7 +279,7 @@ fn last_accounts(fabric: &Fabric, name: &str, arch: Arch) -> anyhow::Result<Opti
     let mut all = versions::list(fabric)?;
     all.retain(|version| version.name == name && version.arch == arch.to_string() && !version.is_foreign());
     for version in &all {
-        let root = owners::open(fabric, Some(version.id));
+        let root = owners::open(fabric, version.id);
         let root = root.with_context(|| {
             format!("cannot read the ids of {} (--new-ids builds without them)", version.label())
         })?;

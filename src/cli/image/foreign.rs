@@ -13,6 +13,7 @@ use operator::publish::Fabric;
 use serde_json::{Value, json};
 
 use super::super::output::{print_json, print_line};
+use super::super::session::Session;
 use super::super::target::TargetArgs;
 use super::listed::Listed;
 use super::progress::Bars;
@@ -90,8 +91,9 @@ pub(super) fn run(args: AddArgs) -> anyhow::Result<()> {
         allow_private_keys,
         target,
     } = args;
-    let operator = target.home()?.operator()?;
-    let fabric = target.open()?;
+    let session = Session::new(&target, false);
+    session.author.key()?;
+    let fabric = session.open()?;
     let arch = arch.unwrap_or(model::arch::OWN);
     let version = match version {
         Some(version) => version,
@@ -120,12 +122,12 @@ pub(super) fn run(args: AddArgs) -> anyhow::Result<()> {
     let bars = Bars::default();
     let Added { mut release, manifest, warnings } = foreign::add(&request, &build_store, &bars)?;
     warnings.iter().for_each(|warning| eprintln!("Warning: {warning}"));
-    let id = add(&target, &operator, &build_store, &mut release, None, None, &bars)?;
+    let id = add(&session, &build_store, &mut release, None, None, &bars)?;
     if fabric.settings()?.private {
         eprintln!("Warning: everybody on the switch can read these files, although the fabric is private.");
     }
     if target.common.json {
-        return target.print_json(&with_manifest(json!({ "id": id, "release": release }), &manifest));
+        return session.print_json(&with_manifest(json!({ "id": id, "release": release }), &manifest));
     }
     let Request { name, version, .. } = &request;
     print_line(&format!("image {name} {version}"))?;

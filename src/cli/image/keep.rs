@@ -1,16 +1,16 @@
 //! `bootfabric image keep`: sets how many versions stay, and removes the others, also after each later build.
 
-use anyhow::ensure;
 use compact::SortedMap;
 use image::versions::{self, Version};
 use model::text::Table;
 use model::units::human_bytes;
-use operator::plan::retire::{self, Retired};
+use operator::plan::retire::Retired;
 use operator::publish::Retention;
-use serde::Serialize;
+use operator::request::Request;
 
-use super::super::output::{confirm, list, print_line, print_table};
-use super::super::target::TargetArgs;
+use crate::cli::output::{print_line, print_table};
+use crate::cli::session::Pending;
+use crate::cli::target::TargetArgs;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -30,43 +30,30 @@ pub(super) struct KeepArgs {
     image: Option<String>,
     /// Skip confirmation
     #[arg(short, long)]
-    yes: bool,
+    pub(super) yes: bool,
     #[command(flatten)]
-    target: TargetArgs,
+    pub(super) target: TargetArgs,
 }
 
-/// What the rules remove. Field names are an interface.
-#[derive(Debug, Default, Serialize)]
-struct Removal {
-    /// The versions, as `NAME@VERSION`.
-    removed: Vec<String>,
-    /// The groups that are gone, and whose finished rollouts end.
-    rollouts: Vec<String>,
-    freed: u64,
-}
-
-impl Removal {
-    /// Names all of it; empty if that is nothing.
-    fn names(&self) -> String {
-        let rollouts = self.rollouts.iter().map(|group| format!("the rollout of the former group {group}"));
-        let all: Vec<String> = rollouts.chain(self.removed.iter().cloned()).collect();
-        list(all.into_iter())
+impl KeepArgs {
+    pub(super) fn request(&self) -> Request {
+        Request::KeepVersions { rule: self.count, image: self.image.clone() }
     }
 }
 
-/// Runs the command.
-pub(super) fn run(args: &KeepArgs) -> anyhow::Result<()> {
-    let target = &args.target;
-    let removal = args.count.map(|count| set(args, count)).transpose()?.unwrap_or_default();
-    let fabric = target.open()?;
+pub(in crate::cli) fn present(pending: &Pending<'_>, retired: &Retired) -> anyhow::Result<()> {
+    let session = pending.session;
+    let freed = pending.commit()?.unwrap_or_default().freed;
+    let fabric = session.open()?;
     let default = Retention::of(&fabric.heads, None);
     let rule = |version: Version| (version.name.clone(), Retention::of(&fabric.heads, Some(&version.name)));
     let rules: SortedMap<String, Retention> = versions::list(&fabric)?.into_iter().map(rule).collect();
-    if target.common.json {
-        let mut result = serde_json::to_value(removal)?;
-        result["default"] = default.count().into();
-        result["images"] = rules.into_iter().map(|(image, rule)| (image, rule.count())).collect();
-        return target.print_json(&result);
+    if session.wants_json() {
+        let images: SortedMap<&String, _> = rules.iter().map(|(image, rule)| (image, rule.count())).collect();
+        return session.print_json(&serde_json::json!({
+            "removed": retired.versions, "rollouts": retired.rollouts, "freed": freed,
+            "default": default.count(), "images": images,
+        }));
     }
     let mut table = Table::titled(&["IMAGE", "KEEPS"]);
     for (image, rule) in &rules {
@@ -74,41 +61,8 @@ pub(super) fn run(args: &KeepArgs) -> anyhow::Result<()> {
     }
     table.row(&[&"(any other)", &default]);
     print_table(&table)?;
-    if !removal.names().is_empty() {
-        print_line(&format!("{} removed, {} freed", removal.names(), human_bytes(removal.freed)))?;
+    if let Some(names) = retired.names() {
+        print_line(&format!("{names} removed, {} freed", human_bytes(freed)))?;
     }
     Ok(())
-}
-
-fn set(args: &KeepArgs, count: Retention) -> anyhow::Result<Removal> {
-    let target = &args.target;
-    let operator = target.home()?.operator()?;
-    let fabric = target.open()?;
-    let Retired { plan, versions, rollouts } =
-        retire::set_rule(&target.view(&fabric)?, &operator, count, args.image.as_deref())?;
-    let mut removal = Removal { removed: versions, rollouts, freed: 0 };
-    if !args.yes && !removal.names().is_empty() {
-        eprintln!("This removes {} from the whole fabric.", removal.names());
-        ensure!(confirm("Remove them?")?, "nothing was changed");
-    }
-    removal.freed = target.carry_out(&fabric, plan)?.freed;
-    Ok(removal)
-}
-
-/// Applies the rules after a new version. That has succeeded, so a failure here is only a warning.
-pub(super) fn after_build(target: &TargetArgs) {
-    let remove = || {
-        let operator = target.home()?.operator()?;
-        let fabric = target.open()?;
-        let Retired { plan, versions, rollouts } = retire::apply(&target.view(&fabric)?, &operator)?;
-        if !plan.publication().heads.is_empty() {
-            target.carry_out_own(&fabric, plan)?;
-        }
-        anyhow::Ok(Removal { removed: versions, rollouts, freed: 0 }.names())
-    };
-    match remove() {
-        Ok(names) if names.is_empty() => {}
-        Ok(names) => eprintln!("Removed by the rule of `image keep`: {names}."),
-        Err(error) => eprintln!("Warning: the new version is signed, but no old one is removed: {error:#}"),
-    }
 }

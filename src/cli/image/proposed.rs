@@ -17,7 +17,7 @@ use operator::publish::Fabric;
 
 use super::super::output::print_line;
 use super::super::propose::Draft;
-use super::super::target::TargetArgs;
+use super::super::session::Session;
 use super::progress::Bars;
 use super::{add, default_version, print_what_boots};
 
@@ -52,16 +52,16 @@ fn read_trust_root(file: &Path) -> anyhow::Result<TrustRoot> {
 
 impl FabricFacts {
     /// Opens the fabric, or a stand-in for it.
-    pub(super) fn open(&self, target: &TargetArgs, is_proposal: bool) -> anyhow::Result<Destination> {
+    pub(super) fn open(&self, session: &Session, is_proposal: bool) -> anyhow::Result<Destination> {
         let Some(file) = &self.trust_root else {
-            let cache = target.home().and_then(|home| home.recipe_cache());
+            let cache = session.target.home().and_then(|home| home.recipe_cache());
             let cache = match cache {
                 Err(_) if is_proposal => anyhow::bail!(
                     "this computer does not have the fabric, so name it with --trust-root root.pub, and add --private if it is private"
                 ),
                 cache => cache?,
             };
-            let fabric = target.open()?;
+            let fabric = session.open()?;
             return Ok(Destination {
                 is_private: fabric.settings()?.private,
                 fabric,
@@ -96,15 +96,16 @@ pub(super) fn write(
 }
 
 /// Reads the blobs of a proposed `release` from `input`, and signs it.
-pub(crate) fn approve(
-    target: &TargetArgs,
+pub(in crate::cli) fn approve(
+    session: &Session,
     mut release: Release,
     has_version: bool,
     has_ipv6: bool,
     input: &mut dyn BufRead,
 ) -> anyhow::Result<()> {
+    let target = &session.target;
     let home = target.home()?;
-    let fabric = target.open()?;
+    let fabric = session.open()?;
     if !has_version {
         release.version = default_version(&fabric, &release.name, release.arch)?;
     }
@@ -121,9 +122,9 @@ pub(crate) fn approve(
         "{name}@{version} for {arch} has {size}, the kernel {kernel_version} and the arguments {cmdline}"
     );
     eprintln!("{}", Printable::line(&facts));
-    let id = add(target, &home.operator()?, &place, &mut release, Some(has_ipv6), None, &bars)?;
+    let id = add(session, &place, &mut release, Some(has_ipv6), None, &bars)?;
     if target.common.json {
-        return target.print_json(&serde_json::json!({ "id": id, "release": release }));
+        return session.print_json(&serde_json::json!({ "id": id, "release": release }));
     }
     print_line(&format!("image {} {}", release.name, release.version))?;
     print_what_boots(target, id)

@@ -5,18 +5,17 @@ use image::versions::{self, Version};
 use model::foreign::once;
 use model::text::Printable;
 use node::fleet::Machine;
-use operator::plan::images::{self, Released};
+use operator::outlook::{Outlook, architectures};
 use operator::publish::Fabric;
+use operator::request::Request;
 use rollout::ALL;
-use rollout::status::RolloutStatus;
 
-use super::super::allow::AllowArgs;
-use super::super::families;
-use super::super::outlook::{Outlook, architectures};
-use super::super::output::print_line;
-use super::super::owners::OwnerArgs;
-use super::super::target::TargetArgs;
 use super::{Listed, left_behind, outlook};
+use crate::cli::allow::AllowArgs;
+use crate::cli::output::print_line;
+use crate::cli::owners::OwnerArgs;
+use crate::cli::session::Pending;
+use crate::cli::target::TargetArgs;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -38,46 +37,24 @@ pub(super) struct ReleaseArgs {
     #[command(flatten)]
     allow: AllowArgs,
     #[command(flatten)]
-    target: TargetArgs,
+    pub(super) target: TargetArgs,
 }
 
-/// Runs the command.
-pub(super) fn run(args: &ReleaseArgs) -> anyhow::Result<()> {
-    let target = &args.target;
-    let operator = target.home()?.operator()?;
-    let fabric = target.open()?;
-    let view = target.view(&fabric)?;
-    let Released { plan, versions: released, withdrawn } =
-        images::release(&view, &operator, &args.name, args.all, &args.allow.harms)?;
-    families::check_versions(view.choices().ok(), plan.after.as_ref())?;
-    args.owners.check(&view, &plan)?;
-    target.carry_out(&fabric, plan)?;
-    for version in released.iter().filter(|version| !version.complete) {
-        eprintln!(
-            "Warning: {} is incomplete in this store. Machines can boot it only if another node has all of it.",
-            version.label()
-        );
-    }
-    withdrawn.iter().for_each(print_withdrawn);
-    report(target, &released)
-}
-
-fn print_withdrawn(known: &RolloutStatus) {
-    eprintln!("The rollout of {} is withdrawn.", known.group);
-    let down = known.machines.iter().filter(|machine| machine.is_down());
-    let down =
-        fold(down.map(|machine| if machine.name.is_empty() { &machine.mac } else { &machine.name }.as_str()));
-    if !down.is_empty() {
-        eprintln!(
-            "It had taken {} out of service. Each returns with the version that it runs then, without a health \
-             check: see `bootfabric rollout status`.",
-            Printable::line(&down)
-        );
+impl ReleaseArgs {
+    pub(super) fn request(&self) -> Request {
+        Request::Release {
+            selector: self.name.clone(),
+            for_all: self.all,
+            accepts_new_ids: self.owners.new_ids,
+            allowed: self.allow.harms.clone(),
+        }
     }
 }
 
-/// Prints what machines boot after the release.
-fn report(target: &TargetArgs, released: &[Version]) -> anyhow::Result<()> {
+/// Publishes the release, and prints what machines boot afterwards.
+pub(in crate::cli) fn present(pending: &Pending<'_>, released: &[Version]) -> anyhow::Result<()> {
+    let target = &pending.session.target;
+    pending.commit()?;
     let fabric = target.open()?;
     let all = versions::list(&fabric)?;
     if !target.common.json {
@@ -99,7 +76,9 @@ fn report(target: &TargetArgs, released: &[Version]) -> anyhow::Result<()> {
         let label = new.label();
         let mut meant = architectures(&fabric, &label);
         meant.retain(|arch| released.iter().any(|version| version.arch == arch.to_string()));
-        Outlook::new(&choices, &new.name, ALL, &meant).print_unless_all_boot(&label);
+        for line in Outlook::new(&choices, &new.name, ALL, &meant).unless_all_boot(&label) {
+            eprintln!("{line}");
+        }
         for old in left_behind(&all, new) {
             let sentences =
                 outlook(&fabric, old).map(|outlook| outlook.sentences("still ")).unwrap_or_default();
@@ -112,7 +91,9 @@ fn report(target: &TargetArgs, released: &[Version]) -> anyhow::Result<()> {
     }
     let cohorts = versions::cohorts(&fabric).unwrap_or_default();
     let changed = all.iter().filter(|version| released.iter().any(|it| it.id == version.id));
-    target.print_json(&changed.map(|version| Listed::new(version, &all, &cohorts)).collect::<Vec<_>>())
+    pending
+        .session
+        .print_json(&changed.map(|version| Listed::new(version, &all, &cohorts)).collect::<Vec<_>>())
 }
 
 /// Names the machines that boot something else once before that.

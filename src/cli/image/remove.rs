@@ -4,9 +4,10 @@ use compact::SortedSet;
 use fabric::trust::Arch;
 use image::versions::{self, Version};
 use model::units::human_bytes;
-use operator::plan::images;
+use operator::request::Request;
 
 use super::super::output::print_line;
+use super::super::session::Pending;
 use super::super::target::TargetArgs;
 use super::outlook;
 
@@ -19,17 +20,20 @@ pub(super) struct RemoveArgs {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    target: TargetArgs,
+    pub(super) target: TargetArgs,
 }
 
-/// Runs the command.
-pub(super) fn run(args: &RemoveArgs) -> anyhow::Result<()> {
-    let operator = args.target.home()?.operator()?;
-    let fabric = args.target.open()?;
-    let (plan, removed) = images::remove(&args.target.view(&fabric)?, &operator, &args.name, args.force)?;
-    let freed = args.target.carry_out(&fabric, plan)?.freed;
+impl RemoveArgs {
+    pub(super) fn request(&self) -> Request {
+        Request::RemoveVersions { selector: self.name.clone(), force: self.force }
+    }
+}
+
+pub(in crate::cli) fn present(pending: &Pending<'_>, removed: &[Version]) -> anyhow::Result<()> {
+    let session = pending.session;
+    let freed = pending.commit()?.unwrap_or_default().freed;
     if let Some(version) = removed.iter().find(|version| version.released && !version.is_booted()) {
-        let versions = versions::list(&args.target.open()?)?;
+        let versions = versions::list(&session.open()?)?;
         let next = match versions
             .iter()
             .find(|it| it.released && it.name == version.name && it.arch == version.arch)
@@ -40,19 +44,19 @@ pub(super) fn run(args: &RemoveArgs) -> anyhow::Result<()> {
         eprintln!("note: {} was the released version. {next}.", version.label());
     }
     if removed.iter().any(Version::is_booted) {
-        let changed = args.target.open()?;
+        let changed = session.open()?;
         let outlooks = removed.iter().filter(|it| it.is_booted()).filter_map(|it| outlook(&changed, it));
         let sentences: SortedSet<String> = outlooks.flat_map(|outlook| outlook.sentences("")).collect();
         sentences.iter().for_each(|sentence| eprintln!("{sentence}"));
     }
-    let label = if model::arch::has_image(&fabric.heads, Arch::Aarch64) {
+    let label = if model::arch::has_image(&pending.fabric().heads, Arch::Aarch64) {
         Version::full_label
     } else {
         Version::label
     };
     let removed: Vec<String> = removed.iter().map(label).collect();
-    if args.target.common.json {
-        return args.target.print_json(&serde_json::json!({ "removed": removed, "freed": freed }));
+    if session.wants_json() {
+        return session.print_json(&serde_json::json!({ "removed": removed, "freed": freed }));
     }
     print_line(&format!("{} removed, {} freed", removed.join(", "), human_bytes(freed)))
 }

@@ -6,6 +6,7 @@ use image::update::{Update, update_with_notes};
 use image::versions;
 
 use super::super::output::print_line;
+use super::super::session::Session;
 use super::super::target::TargetArgs;
 use super::parts::kernel_arguments;
 use super::progress::Bars;
@@ -31,8 +32,9 @@ pub(super) struct SetArgs {
 
 /// Runs the command.
 pub(super) fn run(args: SetArgs) -> anyhow::Result<()> {
-    let operator = args.target.home()?.operator()?;
-    let fabric = args.target.open()?;
+    let session = Session::new(&args.target, false);
+    session.author.key()?;
+    let fabric = session.open()?;
     let (found, release) = versions::find_built(&fabric, &args.name)?;
     let build_store = BuildStore::create(&fabric)?;
     let bars = Bars::default();
@@ -44,9 +46,9 @@ pub(super) fn run(args: SetArgs) -> anyhow::Result<()> {
     };
     warn_of_older_source(&fabric, &args.name, &found, &changes.version)?;
     let (mut release, notes) = update_with_notes(release, changes, &build_store, &bars)?;
-    let id = add(&args.target, &operator, &build_store, &mut release, None, None, &bars)?;
+    let id = add(&session, &build_store, &mut release, None, None, &bars)?;
     if args.target.common.json {
-        return args.target.print_json(&serde_json::json!({ "id": id, "release": release, "notes": notes }));
+        return session.print_json(&serde_json::json!({ "id": id, "release": release, "notes": notes }));
     }
     print_line(&format!("image {} {}", release.name, release.version))?;
     print_line(&format!(

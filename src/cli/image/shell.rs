@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, anyhow, ensure};
 use fabric::id::ObjectId;
-use fabric::trust::{Operator, Release, Statement};
+use fabric::trust::{Release, Statement};
 use image::build::Built;
 use image::build_store::BuildStore;
 use image::inside::Inside;
@@ -19,6 +19,7 @@ use image::versions::{self, Version};
 
 use self::changes::Unsaved;
 use super::super::output::{print_json, print_line};
+use super::super::session::Session;
 use super::super::target::TargetArgs;
 use super::progress::Bars;
 use super::report::Report;
@@ -57,8 +58,9 @@ pub(super) struct ShellArgs {
 
 pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     ensure!(nix::unistd::geteuid().is_root(), "mounting an image needs root: run this with sudo");
-    let operator = args.target.home()?.operator()?;
-    let fabric = args.target.open()?;
+    let session = Session::new(&args.target, false);
+    session.author.key()?;
+    let fabric = session.open()?;
     let (found, release) = versions::find_built(&fabric, &args.name)?;
     ensure!(found.complete, "{} is incomplete in the store", args.name);
     let version = match &args.version {
@@ -124,7 +126,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     };
     let modules = rebuild.modules().to_vec();
     let saving =
-        Saving { args, operator: &operator, build_store: &build_store, last: last.as_ref(), base: &found };
+        Saving { args, session: &session, build_store: &build_store, last: last.as_ref(), base: &found };
     let (id, built) = saving.run(rebuild, &tree.root(), version).map_err(|error| {
         anyhow!(
             "{error:#}\nNo version was made, and your changes are kept. To try again: {}",
@@ -136,7 +138,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     if args.target.common.json {
         let mut value = report.json()?;
         value["changes"] = serde_json::to_value(changes)?;
-        args.target.print_json(&value)?;
+        session.print_json(&value)?;
     } else {
         print_line(&format!("{changes} in {}", args.name))?;
     }
@@ -162,7 +164,7 @@ fn work_in(root: &Path, command: &[String], release: &Release) -> anyhow::Result
 /// Makes a version of a changed root.
 struct Saving<'a> {
     args: &'a ShellArgs,
-    operator: &'a Operator,
+    session: &'a Session,
     build_store: &'a BuildStore,
     /// The version that was changed.
     base: &'a Version,
@@ -177,15 +179,7 @@ impl Saving<'_> {
         let update = Update { version, ..Update::default() };
         let mut built = rebuild.with(root, &update, &bars).context("the changes give no new version")?;
         self.check_colleagues(&built.release)?;
-        let id = add(
-            &self.args.target,
-            self.operator,
-            self.build_store,
-            &mut built.release,
-            has_ipv6,
-            None,
-            &bars,
-        )?;
+        let id = add(self.session, self.build_store, &mut built.release, has_ipv6, None, &bars)?;
         Ok((id, built))
     }
 

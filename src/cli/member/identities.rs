@@ -27,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(8);
 pub(super) type Identities = SortedMap<NodeId, Identity>;
 
 /// Returns what machines said when they were admitted.
-pub(super) fn remembered(home: &Home) -> Identities {
+pub(in crate::cli) fn remembered(home: &Home) -> Identities {
     let text = std::fs::read(home.path().join(FILE)).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
 }
@@ -41,7 +41,7 @@ pub(super) fn remember(home: &Home, identities: &Identities) {
 }
 
 /// Asks the `waiting` machines, whose HTTP services have this port.
-pub(super) fn ask(waiting: &[&WaitingStatus], port: u16) -> Identities {
+pub(in crate::cli) fn ask(waiting: &[&WaitingStatus], port: u16) -> Identities {
     let mut answers = Identities::new();
     let began = Instant::now();
     for some in waiting.chunks(AT_ONCE).take_while(|_| began.elapsed() < PATIENCE) {

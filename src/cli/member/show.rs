@@ -1,22 +1,15 @@
 //! The members and the waiting machines, as `member ls` shows them.
 
 use config::list::{is_listed, machine_name};
-use fabric::heads::KnownHead;
 use model::identity::{Identity, KeySource};
 use model::text::Table;
-use node::control::Request;
-use node::peers::members::MemberPresence;
 use operator::members::{MemberStatus, Members, WaitingStatus, plain_name};
+use operator::plan::members::WITHDRAWN_KEY;
 use operator::publish::Fabric;
-use operator::revoked;
 use serde::Serialize;
 
 use super::super::target::TargetArgs;
 use super::identities::{self, Identities};
-
-/// Why a machine that waits with a key from the list must not be admitted.
-pub(super) const WITHDRAWN_KEY: &str =
-    "its key from the list was withdrawn, and former members know it: reboot it from the network";
 
 /// A waiting machine. Field names are an interface.
 #[derive(Debug, Serialize)]
@@ -45,39 +38,9 @@ pub(super) struct Listing<'a> {
 
 /// Reads the members of a private fabric.
 pub(super) fn read(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<Members> {
-    let settings = fabric.settings()?;
-    anyhow::ensure!(settings.private, "the fabric is not private: it has no members");
-    let MemberPresence { online, waiting, identities: published, .. } =
-        target.ask_node(fabric, &Request::Members)?.unwrap_or_default();
-    let mut identities = identities::remembered(&target.home()?);
-    identities.extend(published);
-    let member = |known: &KnownHead| {
-        let (name, node) = known.head.membership()?;
-        let identity = node.and_then(|node| identities.get(&node)).cloned();
-        let by_name = node.filter(|_| is_listed(name)).map(|_| KeySource::List);
-        Some(MemberStatus {
-            name: name.to_owned(),
-            node,
-            generation: known.head.generation,
-            operator: known.operator_name.clone(),
-            live: node.is_some_and(|node| online.contains(&node)),
-            source: identity.as_ref().map(|identity| identity.source).or(by_name),
-            identity,
-        })
-    };
-    let members = fabric.heads.below("member/").filter_map(member).collect();
-    let mut members = Members { members, waiting, ..Members::default() };
-    if let Ok(configuration) = fabric.configuration(&settings) {
-        members.name_by(&configuration);
-    }
-    for WaitingStatus { node, name, .. } in &members.waiting {
-        let reported = members.reported.get(node).map(|name| plain_name(name, *node));
-        let why = revoked::objection(&fabric.heads, *node, &plain_name(name, *node), reported.as_deref());
-        if let Some(why) = why {
-            members.revoked.insert(*node, why);
-        }
-    }
-    Ok(members)
+    let configuration = fabric.configuration(&fabric.settings()?).ok();
+    let remembered = identities::remembered(&target.home()?);
+    Members::of(fabric, configuration.as_ref(), target.presence(fabric)?, remembered)
 }
 
 /// Combines the members with what the waiting machines have `said`.

@@ -1,12 +1,12 @@
 //! Finds the secrets of a fabric that a log may repeat.
 
-use config::configuration::{compare, compat};
+use config::configuration::compare;
 use image::versions;
 use model::secrets::Redactor;
 use model::settings::configuration_files;
 
-use super::super::config::encrypted;
 use super::super::target::TargetArgs;
+use operator::loaded::opened;
 
 /// Returns a redactor that knows the kernel arguments and the secret files, as far as they can be read.
 /// It has room for a limited number, so those of the machine `subject` come first.
@@ -16,14 +16,15 @@ pub(super) fn redactor(target: &TargetArgs, subject: Option<&str>) -> Redactor {
     for release in versions::list(&fabric).unwrap_or_default().iter().flat_map(|it| &it.release) {
         redactor.add_kernel_line(&release.cmdline);
     }
-    for settings in fabric.settings().ok().into_iter().chain(fabric.last_proposed()) {
+    let key = target.home().and_then(|home| home.operator()).ok();
+    for settings in fabric.settings().ok().into_iter().chain(fabric.last_candidate()) {
         if let Ok(configuration) = fabric.configuration(&settings) {
             for name in [subject, None].into_iter().chain(configuration.names().map(Some)) {
                 redactor.add_kernel_line(configuration.kernel_args(name));
             }
         }
         let files = configuration_files(&fabric.store, &settings).unwrap_or_default();
-        let files = encrypted::opened(target, compat::as_written(&files).into_owned());
+        let files = opened(&files, key.as_ref());
         for content in compare::secrets(&files).iter().filter_map(|name| files.get(name)) {
             redactor.add_file(content);
         }

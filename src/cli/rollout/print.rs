@@ -332,7 +332,7 @@ pub(super) fn plan(group: &str, rollout: &Rollout, names: &[&str], order: bool) 
     if let Some(seconds) = rollout.drain_timeout {
         print_line(&format!("  each machine may drain for {}", human_seconds(seconds.into())))?;
     }
-    print_line(&format!("  {}", super::restart::describe(rollout)))?;
+    print_line(&format!("  {}", operator::plan::restart::describe(rollout)))?;
     if rollout.soak > 0 {
         print_line(&format!("  each wave must stay healthy for {}", human_seconds(rollout.soak.into())))?;
     }

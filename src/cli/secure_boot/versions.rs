@@ -7,13 +7,14 @@ use image::build_store::BuildStore;
 use image::secure_boot::{Enrolment, Keys, read_option_roms};
 use image::versions;
 use model::secure_boot::{SignedImage, signed_images};
-use operator::publish::Signer;
+use operator::request::Request;
 use serde_json::json;
 
 use super::open;
 use crate::cli::image::progress::Bars;
 use crate::cli::image::{add, print_what_boots};
 use crate::cli::output::{confirm, print_line};
+use crate::cli::session::Session;
 use crate::cli::target::TargetArgs;
 
 /// The value of `--option-roms` that allows none.
@@ -73,11 +74,12 @@ struct KekArgs {
 }
 
 pub(super) fn sign(args: &SignArgs) -> anyhow::Result<()> {
-    add_version(args, None)
+    add_version(&Session::new(&args.target, false), &args.name, None)
 }
 
 pub(super) fn enrol(EnrolArgs { option_roms, kek, sign }: &EnrolArgs) -> anyhow::Result<()> {
-    versions::find_built(&open(&sign.target)?, &sign.name)?;
+    let session = Session::new(&sign.target, kek.yes);
+    versions::find_built(&open(&session)?, &sign.name)?;
     let mut roms = Vec::new();
     for path in option_roms.iter().filter(|path| !path.as_os_str().eq_ignore_ascii_case(NO_ROMS)) {
         roms.extend(read_option_roms(path)?);
@@ -91,26 +93,19 @@ pub(super) fn enrol(EnrolArgs { option_roms, kek, sign }: &EnrolArgs) -> anyhow:
          no menu, until its keys are reset by the BMC or a jumper. Only a machine with a TPM notices that in time."
     );
     ensure!(kek.yes || confirm("Create this version?")?, "nothing has changed");
-    add_version(sign, Some(&enrolment))
+    add_version(&session, &sign.name, Some(&enrolment))
 }
 
 /// Adds a version that differs only in its signed loaders.
-fn add_version(SignArgs { name, target }: &SignArgs, enrolment: Option<&Enrolment>) -> anyhow::Result<()> {
-    let fabric = open(target)?;
-    let operator = target.home()?.operator()?;
+fn add_version(session: &Session, name: &str, enrolment: Option<&Enrolment>) -> anyhow::Result<()> {
+    let target = &session.target;
+    let fabric = open(session)?;
+    session.author.key()?;
     let (found, mut release) = versions::find_built(&fabric, name)?;
     release.version = versions::next_version(&fabric, &found.name, &found.version);
-    let id = add(
-        target,
-        &operator,
-        &BuildStore::create(&fabric)?,
-        &mut release,
-        None,
-        enrolment,
-        &Bars::default(),
-    )?;
+    let id = add(session, &BuildStore::create(&fabric)?, &mut release, None, enrolment, &Bars::default())?;
     if target.common.json {
-        return target.print_json(&json!({ "id": id, "release": release }));
+        return session.print_json(&json!({ "id": id, "release": release }));
     }
     let name = &release.name;
     let version = &release.version;
@@ -128,49 +123,25 @@ pub(super) fn revoke(RevokeArgs { label, kek, target }: &RevokeArgs) -> anyhow::
         label.contains('@'),
         "name one version, such as {label}@1: `bootfabric secure-boot status` lists them"
     );
-    let fabric = open(target)?;
-    let home = target.home()?;
-    let operator = home.operator()?;
-    let keys = Keys::of(&home).with_kek(kek.kek.clone());
+    let session = Session::new(target, kek.yes);
+    let fabric = open(&session)?;
+    session.author.key()?;
+    let keys = Keys::of(&target.home()?).with_kek(kek.kek.clone());
     let signed = signed_images(&fabric.heads).into_iter().filter(|image| image.label() == *label);
     let signed: Vec<SignedImage> = signed.collect();
     ensure!(
         !signed.is_empty(),
         "`{label}` was never signed: `bootfabric secure-boot status` lists the versions"
     );
-    if signed.iter().all(|image| image.revoked) {
-        return print_revoked(label, &signed, target);
+    if signed.iter().any(|image| !image.revoked) {
+        let mut updates = Vec::new();
+        for image in &signed {
+            updates.push((image.clone(), keys.revocation(image.sha256)?));
+        }
+        session.sign(Request::RevokeSigned { label: label.clone(), updates })?;
     }
-    let mut signer = Signer::new(&fabric, &operator);
-    if let Some(version) = versions::list(&fabric)?.iter().find(|version| version.label() == *label) {
-        ensure!(
-            !version.is_booted(),
-            "machines may boot {label}, and could not start again: release another version with `image release --all`, \
-             finish the rollout, or change each `image` of the configuration that names it"
-        );
-        versions::remove(&mut signer, label, false)?;
-    }
-    for image in &signed {
-        let update = signer.object(&keys.revocation(image.sha256)?);
-        signer.head(image.revocation_head(), Some(update.0))?;
-    }
-    eprintln!("This removes {label}. A revocation cannot be undone.");
-    if fabric.settings()?.private {
-        eprintln!(
-            "Machines whose node key comes from a TPM get a new one at their next boot, and must be admitted again."
-        );
-    }
-    ensure!(
-        kek.yes || confirm(&format!("Remove {label}, and make all firmware refuse it for ever?"))?,
-        "nothing has changed"
-    );
-    target.publish(&fabric, signer.publication)?;
-    print_revoked(label, &signed, target)
-}
-
-fn print_revoked(label: &str, signed: &[SignedImage], target: &TargetArgs) -> anyhow::Result<()> {
-    if target.common.json {
-        return target
+    if session.wants_json() {
+        return session
             .print_json(&json!({ "revoked": signed.iter().map(|image| image.sha256).collect::<Vec<_>>() }));
     }
     print_line(&format!(

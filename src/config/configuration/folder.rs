@@ -28,7 +28,7 @@ const MAX_FILES: usize = 1024;
 const MAX_ENTRIES: usize = 16 * MAX_FILES;
 
 /// A configuration that was read from a disk.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Folder {
     /// The files as they are signed.
     pub files: ConfigurationFiles,

@@ -136,9 +136,9 @@ impl Answers {
                 answer(to, &outcome(contact)).await
             }
             Request::Boots => answer(to, &outcome(Ok(self.rollouts.boots().await))).await,
-            Request::Publish(publication) => {
+            Request::Publish(change) => {
                 let _no_restart = self.restart.read().await;
-                let done = self.publisher.publish(publication).await;
+                let done = self.publisher.publish(change.into_publication()).await;
                 self.fleet.refresh().await;
                 answer(to, &outcome(done)).await
             }

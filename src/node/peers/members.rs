@@ -9,7 +9,6 @@ use std::sync::Arc;
 use anyhow::Context;
 use async_trait::async_trait;
 use bytes::Bytes;
-use compact::SortedMap;
 use config::list;
 use fabric::id::NodeId;
 use fabric::store::Store;
@@ -18,13 +17,12 @@ use fabric::tls::{TlsServer, pass};
 use fabric::trust::{Head, Operator};
 use model::event::Events;
 use model::families::families_of;
-use model::identity::Identity;
 use model::ports::bulk_port;
+use operator::members::MemberPresence;
 use operator::members::{WaitingStatus, plain_name};
 use operator::publish::{Draft, Fabric, Intent, Signer, now, publish};
 use pxe::files::{BootFiles, FileError, FileRequest, ServedFile};
 use pxe::http::{ByteStream, HttpServer, Wrapper};
-use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -164,21 +162,6 @@ impl BootFiles for MemberFiles {
             _ => Err(FileError::NotFound),
         }
     }
-}
-
-/// The machines that a node of a private fabric sees.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct MemberPresence {
-    /// Members that are online.
-    pub online: Vec<NodeId>,
-    /// Machines that wait to be admitted.
-    pub waiting: Vec<WaitingStatus>,
-    /// What members say about their keys.
-    #[serde(default)]
-    pub identities: SortedMap<NodeId, Identity>,
-    /// The public keys of the members that can decrypt files.
-    #[serde(default)]
-    pub public_keys: Vec<[u8; 32]>,
 }
 
 /// Returns the machines that the swarm sees.

@@ -1,4 +1,4 @@
-//! The plan of `config set`: the settings, the builds of pinned versions, and the memberships by the list.
+//! The heads of `config set`: the settings, the builds of pinned versions, and the memberships by the list.
 
 use std::sync::Arc;
 
@@ -19,43 +19,41 @@ use crate::rollouts::{Choices, supersede_waves};
 use crate::view::View;
 
 /// A configuration to set.
-pub struct Request<'a> {
+pub(super) struct Request<'a> {
     /// Its files as they are signed, without the secret of the list.
-    pub files: ConfigurationFiles,
+    pub(super) files: ConfigurationFiles,
     /// What the files say.
-    pub configuration: Arc<Configuration>,
+    pub(super) configuration: Arc<Configuration>,
     /// Settings with the fabric's own subnet as it is to be.
-    pub subnet: &'a Settings,
+    pub(super) subnet: &'a Settings,
     /// Whether these files have lost a conflict. Setting them again settles it.
-    pub settles: bool,
-    /// A random secret, for the case that the list needs a new one.
-    pub new_secret: Secret,
+    pub(super) settles: bool,
     /// The harms that the operator has allowed.
-    pub allowed: &'a [Harm],
+    pub(super) allowed: &'a [Harm],
 }
 
 /// The plan for a new configuration.
 #[derive(Debug)]
-pub struct Configured {
+pub(super) struct Signed {
     /// The plan.
-    pub plan: Plan,
+    pub(super) plan: Plan,
     /// The id of the new settings.
-    pub id: ObjectId,
+    pub(super) id: ObjectId,
     /// The new settings.
-    pub settings: Settings,
+    pub(super) settings: Settings,
     /// The memberships that it signs or withdraws.
-    pub memberships: Vec<Head>,
+    pub(super) memberships: Vec<Head>,
 }
 
 /// Plans `config set`.
 ///
 /// # Errors
 /// If the change does a harm that is not allowed, or its subject is in conflict.
-pub fn set(view: &View<'_>, operator: &Operator, request: Request<'_>) -> anyhow::Result<Configured> {
-    let Request { mut files, configuration, subnet, settles, new_secret, allowed } = request;
+pub(super) fn set(view: &View<'_>, operator: &Operator, request: Request<'_>) -> anyhow::Result<Signed> {
+    let Request { mut files, configuration, subnet, settles, allowed } = request;
     let mut secret = None;
     if configuration.admits_listed() {
-        secret = Some(lasting_secret(view)?.unwrap_or(new_secret));
+        secret = Some(lasting_secret(view)?.map_or_else(|| view.lookups.new_list_secret(), Ok)?);
     }
     if let Some(secret) = &secret {
         secret.add_to(&mut files);
@@ -73,7 +71,7 @@ pub fn set(view: &View<'_>, operator: &Operator, request: Request<'_>) -> anyhow
     let memberships = follow_list(view, &mut signer, &configuration, secret.as_ref())?;
     supersede_waves(&mut signer)?;
     let plan = Plan::with(view, signer, Some(configuration), allowed)?;
-    Ok(Configured { plan, id, settings, memberships })
+    Ok(Signed { plan, id, settings, memberships })
 }
 
 /// Makes the `proposed` settings active, with all that [`set`] would have signed beside them.
@@ -159,7 +157,7 @@ fn lasting_secret(view: &View<'_>) -> anyhow::Result<Option<Secret>> {
     if let Some(secret) = Secret::of(&active.configuration) {
         return Ok(Some(secret));
     }
-    let log = (view.lookups.log)()?;
+    let log = view.log()?;
     let mut newest_first = [&active.configuration].into_iter().chain(&log);
     Ok(newest_first
         .find(|it| it.admits_listed() || !list::machines(it).is_empty())
@@ -204,7 +202,7 @@ fn list_changes(
 /// Returns the members of `next` that have the same hardware as when the list last admitted them.
 fn with_same_hardware(view: &View<'_>, next: &Configuration) -> anyhow::Result<SortedSet<String>> {
     let mut earlier = SortedMap::new();
-    for configuration in (view.lookups.log)()?.iter().rev().filter(|it| it.admits_listed()) {
+    for configuration in view.log()?.iter().rev().filter(|it| it.admits_listed()) {
         let admitted: SortedSet<String> =
             list::machines(configuration).into_iter().map(list::member_name).collect();
         earlier.extend(
@@ -234,7 +232,7 @@ fn renamed_builds_of_log(view: &View<'_>) -> anyhow::Result<Vec<Build>> {
     if versions.all(|(_, release, version)| builds::plain(&version, release) == version) {
         return Ok(renamed);
     }
-    let log = (view.lookups.log)()?;
+    let log = view.log()?;
     let active = view.choices().ok().map(|choices| &choices.configuration);
     for label in active.into_iter().chain(&log).flat_map(|configuration| pins(configuration)) {
         let (image, Some(version)) = split(label) else { continue };

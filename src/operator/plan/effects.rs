@@ -93,11 +93,10 @@ impl fmt::Display for Effect {
 pub(super) fn compare(view: &View<'_>, after: &Choices<'_>) -> Vec<Effect> {
     let Ok(before) = view.choices() else { return Vec::new() };
     let machines = &view.machines;
-    let old = ColdStart::of(before).prospects(machines, &view.lookups.defects);
-    let mut new =
-        ColdStart::of(after).prospects(&renamed(view, &old, [before, after]), &view.lookups.defects);
+    let old = ColdStart::of(before).prospects(machines, &view.defects());
+    let mut new = ColdStart::of(after).prospects(&renamed(view, &old, [before, after]), &view.defects());
     // A takeover makes the pools count.
-    if !view.uses_pools && after.configuration.link().authority != Authority::Fabric {
+    if !view.uses_pools() && after.configuration.link().authority != Authority::Fabric {
         for prospect in &mut new {
             prospect.obstacles.retain(|obstacle| !matches!(obstacle, Obstacle::PoolTooSmall(_)));
         }

@@ -1,41 +1,70 @@
-//! The plans of `image release` and `image rm`.
+//! The plans that add, release and remove versions.
 
 use anyhow::{Context, bail, ensure};
-use fabric::trust::Operator;
+use derive_more::Display;
+use model::secure_boot::SHIM_HEAD;
 use rollout::HEAD;
 use rollout::operator::withdrawal;
 use rollout::status::RolloutStatus;
 
-use super::{Harm, Plan};
 use crate::machines::{Machine, Stage, names};
-use crate::publish::Signer;
+use crate::plan::{Decided, Harm, Names, Outcome, Plan, Planner, families, owners};
+use crate::publish::{Publication, Signer};
+use crate::request::AddVersion;
 use crate::versions::{self, Version};
 use crate::view::View;
 use crate::{foreign, rollouts};
 
-/// The plan for a release.
-#[derive(Debug)]
-pub struct Released {
-    /// The plan.
-    pub plan: Plan,
-    /// The version, for each architecture.
-    pub versions: Vec<Version>,
-    /// The rollouts that it withdraws.
-    pub withdrawn: Vec<RolloutStatus>,
+/// A note about versions.
+#[derive(Debug, Clone, Display)]
+#[expect(missing_docs, reason = "the text of each note describes it")]
+pub enum Note {
+    #[display(
+        "Warning: {_0} is incomplete in this store. Machines can boot it only if another node has all of it."
+    )]
+    Incomplete(String),
+    #[display("The rollout of {_0} is withdrawn.")]
+    Withdrawn(String),
+    #[display(
+        "It had taken {_0} out of service. Each returns with the version that it runs then, without a health check: \
+         see `bootfabric rollout status`."
+    )]
+    WereDown(Names),
+    #[display("Removed by the rule of `image keep`: {_0}.")]
+    Retired(String),
+}
+
+/// Plans a new version.
+pub(super) fn add(planner: &Planner<'_>, request: AddVersion) -> Decided {
+    let view = planner.view;
+    let AddVersion { mut release, has_ipv6, signed, blobs } = request;
+    let mut signer = planner.signer()?;
+    let id = versions::add_with(&mut signer, &mut release, has_ipv6)?;
+    if let Some((image, certificate)) = signed {
+        signer.head(image.head(), Some(image.sha256))?;
+        signer.head(image.signer_head(), certificate)?;
+    }
+    if let Some(shim) = model::shim::of(&release)
+        && view.fabric.heads.get(SHIM_HEAD).is_none()
+    {
+        signer.head(SHIM_HEAD.to_owned(), Some(shim.blob.0))?;
+    }
+    let plan = Plan::on_purpose(view, Publication { blobs, ..signer.publication });
+    // A first version is released at once.
+    families::check_versions(view, &plan)?;
+    Ok((plan, Outcome::Added { id, release: Box::new(release) }))
 }
 
 /// Plans the release of the version that `selector` names. `for_all` also withdraws the rollouts of its image.
-///
-/// # Errors
-/// If there is no such version, machines cannot boot it, or its subject is in conflict.
-pub fn release(
-    view: &View<'_>,
-    operator: &Operator,
+pub(super) fn release(
+    planner: &mut Planner<'_>,
     selector: &str,
     for_all: bool,
+    accepts_new_ids: bool,
     allowed: &[Harm],
-) -> anyhow::Result<Released> {
-    let mut signer = view.signer(operator);
+) -> Decided {
+    let view = planner.view;
+    let mut signer = planner.signer()?;
     let all = versions::list_with(view.fabric, view.choices().ok())?;
     let versions = versions::release_among(&mut signer, all, selector)?;
     for version in versions.iter().filter(|version| version.is_foreign()) {
@@ -46,7 +75,21 @@ pub fn release(
     }
     let new = versions.first().context("there is no such version")?;
     let withdrawn = if for_all { withdraw_rollouts(view, &mut signer, new)? } else { Vec::new() };
-    Ok(Released { plan: Plan::new(view, signer, allowed)?, versions, withdrawn })
+    let plan = Plan::new(view, signer, allowed)?;
+    families::check_versions(view, &plan)?;
+    if !accepts_new_ids {
+        owners::refuse(planner, &plan)?;
+    }
+
+    let incomplete = versions.iter().filter(|version| !version.complete);
+    let mut notes: Vec<Note> = incomplete.map(|version| Note::Incomplete(version.label())).collect();
+    for known in withdrawn {
+        notes.push(Note::Withdrawn(known.group));
+        let down = known.machines.into_iter().filter(|machine| machine.is_down());
+        let down = down.map(|machine| if machine.name.is_empty() { machine.mac } else { machine.name });
+        notes.extend(Names::from_iter(down).any().map(Note::WereDown));
+    }
+    Ok((plan.ending_with(notes), Outcome::Released(versions)))
 }
 
 /// Signs the withdrawal of each rollout of the image of `new`, and returns those rollouts.
@@ -74,17 +117,10 @@ fn withdraw_rollouts(
     Ok(withdrawn)
 }
 
-/// Plans the removal of the versions that `selector` names, and returns them too.
-///
-/// # Errors
-/// If there is none, or a machine needs one and `force` is not set.
-pub fn remove(
-    view: &View<'_>,
-    operator: &Operator,
-    selector: &str,
-    force: bool,
-) -> anyhow::Result<(Plan, Vec<Version>)> {
-    let mut signer = view.signer(operator);
+/// Plans the removal of the versions that `selector` names. Without `force`, no machine may need one of them.
+pub(super) fn remove(planner: &Planner<'_>, selector: &str, force: bool) -> Decided {
+    let view = planner.view;
+    let mut signer = planner.signer()?;
     let removed = versions::remove_with(&mut signer, view.choices.as_ref(), selector, force)?;
     if !force {
         removed.iter().try_for_each(|version| check_unread(view, version))?;
@@ -94,7 +130,7 @@ pub fn remove(
     if !force && let Some(effect) = plan.effects.iter().find(|effect| effect.harm.is_some()) {
         bail!("nothing was removed, because {effect}. If that is what you want, add --force");
     }
-    Ok((plan, removed))
+    Ok((plan, Outcome::Removed(removed)))
 }
 
 /// Refuses to remove a version whose files a machine is about to request.

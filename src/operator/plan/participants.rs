@@ -12,8 +12,10 @@ use rollout::operator::Participant;
 use rollout::{ALL, Action, Rollout};
 
 use crate::choice::Chooser;
-use crate::machines::{Machine, Stage, check_arch, names};
+use crate::machines::{Machine, Stage, check_arch};
 use crate::marks::Kind;
+use crate::plan::Names;
+use crate::plan::rollouts::Note;
 use crate::view::View;
 
 /// Why a rollout leaves a machine out. The names in JSON are an interface.
@@ -36,7 +38,7 @@ pub enum Absence {
 
 impl Absence {
     /// Completes "because they".
-    fn words(self) -> &'static str {
+    pub(super) fn words(self) -> &'static str {
         match self {
             Self::Foreign => "run a foreign image, or boot one next",
             Self::OtherImage => "have another image",
@@ -50,7 +52,7 @@ impl Absence {
 
 /// The machines of a group, for a rollout of one image.
 #[derive(Debug, Default)]
-pub struct Participants<'a> {
+pub(super) struct Participants<'a> {
     /// Those that follow rollouts of the image, whether they run or not.
     free: Vec<&'a Machine>,
     /// Those that would, but are marked as off.
@@ -67,7 +69,7 @@ impl<'a> Participants<'a> {
     ///
     /// # Errors
     /// If the configuration cannot be read, or has no such group.
-    pub fn of(view: &'a View<'_>, image: &str, group: &str) -> anyhow::Result<Self> {
+    pub(super) fn of(view: &'a View<'_>, image: &str, group: &str) -> anyhow::Result<Self> {
         Self::sort(view, image, group, |machine| machine.mark)
     }
 
@@ -138,7 +140,7 @@ impl<'a> Participants<'a> {
     }
 
     /// Returns the machines that may take turns. No rollout waits for one that is marked as off.
-    pub(super) fn candidates(&self) -> Vec<Participant> {
+    pub(super) fn in_turn(&self) -> Vec<Participant> {
         let candidate = |machine: &Machine, is_online| {
             let exact = machine.release().and_then(|id| self.versions.get(&id));
             let version = exact.or(machine.system.as_ref().map(|system| &system.version));
@@ -161,8 +163,7 @@ impl<'a> Participants<'a> {
     }
 
     /// Returns the names of the machines in `rollout`, in the order of their turns.
-    #[must_use]
-    pub fn names_in(&self, rollout: &Rollout) -> Vec<String> {
+    pub(super) fn names_in(&self, rollout: &Rollout) -> Vec<String> {
         let by_mac: SortedMap<_, _> = self.concerned().filter_map(|it| Some((it.mac?.0, it))).collect();
         rollout.machines.iter().filter_map(|mac| by_mac.get(mac)).map(|machine| machine.label()).collect()
     }
@@ -180,8 +181,7 @@ impl<'a> Participants<'a> {
     }
 
     /// Returns the names of the machines that `rollout` does not list, by reason.
-    #[must_use]
-    pub fn left_out(&self, rollout: &Rollout) -> SortedMap<Absence, SortedSet<String>> {
+    pub(super) fn left_out(&self, rollout: &Rollout) -> SortedMap<Absence, SortedSet<String>> {
         let labels = |machines: Vec<&Machine>| machines.into_iter().map(Machine::label).collect();
         self.absent(Some(rollout))
             .into_iter()
@@ -190,29 +190,21 @@ impl<'a> Participants<'a> {
     }
 
     /// Says which machines take no turn, and what they boot. Without a rollout, which machines none could list.
-    #[must_use]
-    pub fn notes(&self, rollout: Option<&Rollout>) -> Vec<String> {
+    pub(super) fn notes(&self, rollout: Option<&Rollout>) -> Vec<Note> {
         let absent = self.absent(rollout);
         let mut notes = Vec::new();
         for (absence, machines) in &absent {
-            notes.push(format!(
-                "no part of the rollout, because they {}: {}",
-                absence.words(),
-                names(machines.iter().copied())
-            ));
+            notes.push(Note::LeftOut(*absence, Names::of(machines.iter().copied())));
         }
         let Some(rollout @ Rollout { image, from, to, .. }) = rollout else { return notes };
         if absent.contains_key(&Absence::Off) && rollout.can_return() {
-            notes.push(format!(
-                "machines that are off are no canaries, and do not count against --max-down. They boot {image}@{to} \
-                 once the canaries have proven it, and {image}@{from} until then"
-            ));
+            notes.push(Note::OffAreNoCanaries { image: image.clone(), from: from.clone(), to: to.clone() });
         }
         let listed: SortedSet<String> = self.names_in(rollout).into_iter().collect();
-        let awaited =
-            names(self.free.iter().copied().filter(|it| !it.is_online && listed.contains(&it.label())));
+        let is_awaited = |machine: &&Machine| !machine.is_online && listed.contains(&machine.label());
+        let awaited = Names::of(self.free.iter().copied().filter(is_awaited));
         if !awaited.is_empty() && rollout.action != Action::Finished {
-            notes.push(format!("offline, and counted as down until they boot or you skip them: {awaited}"));
+            notes.push(Note::Awaited(awaited));
         }
         notes
     }

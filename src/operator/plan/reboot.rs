@@ -1,27 +1,75 @@
-//! The plan of `reboot`: a rollout that changes no version. Also the check of a reboot by cutting the power.
+//! The plan of `reboot`: a rollout that changes no version.
 
 use anyhow::{Context, ensure};
-use compact::{SortedMap, SortedSet};
-use config::configuration::names::fold;
-use fabric::trust::Operator;
+use compact::SortedMap;
+use config::configuration::names::{fold, sorted};
 use linux::mac::Mac;
 use model::foreign;
 use rollout::operator::{Amount, Participant, Situation};
 use rollout::{REBOOT, Rollout};
 
-use super::rollouts::{is_unfinished, refuse_busy, sign};
-use super::{Change, Effect, Harm, Plan, effects, require_contact};
-use crate::cold_start::{ColdStart, Obstacle};
 use crate::machines::{Machine, Stage, names};
+use crate::plan::rollouts::{NEEDS_NODE, Note, is_unfinished, note_old_nodes, refuse_busy, sign};
+use crate::plan::{Decided, Mandate, Names, Outcome, Plan, Planner, Question, require_contact};
+use crate::request;
 use crate::view::View;
+
+/// The first edition whose nodes take part in a reboot.
+const FIRST_EDITION: u32 = 13;
+
+/// A new reboot.
+#[derive(Debug)]
+pub struct Rebooting {
+    /// Its rollout.
+    pub rollout: Rollout,
+    /// The names of its machines, in the order of their turns.
+    pub machines: Vec<String>,
+    /// Whether nothing is signed.
+    pub is_dry_run: bool,
+    /// Whether the command waits, and finishes the reboot.
+    pub is_followed: bool,
+}
+
+/// Plans `reboot`.
+pub(super) fn reboot(planner: &mut Planner<'_>, request: &request::Reboot) -> Decided {
+    let view = planner.view;
+    let node = view.require_node(NEEDS_NODE)?;
+    // Operators' computers run no image.
+    let seen = view.machines.iter().filter(|machine| !machine.name.is_empty() && machine.system.is_some());
+    let wanted = view.select(&request.range, seen)?;
+    let chosen = Reboot::of(view, &sorted(wanted.iter().map(String::as_str)), node.mac)?;
+    let old = names(node.old_machines(&chosen.machines, FIRST_EDITION));
+    ensure!(
+        old.is_empty(),
+        "the nodes of {old} are too old for this command: run `bootfabric node reboot` on them"
+    );
+    note_old_nodes(planner, &request.turn);
+    let rollout = chosen.rollout(view, request.turn.rollout(), &view.lookups.boots()?, request.max_down)?;
+    planner.note_all(Names::of(chosen.left_out).any().map(Note::MarkedStayUp));
+    let behind = chosen.machines.iter().copied().filter(|machine| machine.is_behind);
+    planner.note_all(Names::of(behind).any().map(Note::BootOtherVersion));
+
+    let plan = if !request.is_dry_run {
+        sign(planner, REBOOT, &rollout, &request.allowed)?.asking([Question::Reboot])
+    } else if planner.key().is_ok() {
+        sign(planner, REBOOT, &rollout, &request.allowed)?.under(Mandate::Nothing)
+    } else {
+        // A dry run needs no key, and then checks less.
+        Plan::nothing()
+    };
+    let machines = chosen.machines.iter().map(|machine| machine.name.clone()).collect();
+    let rebooting =
+        Rebooting { rollout, machines, is_dry_run: request.is_dry_run, is_followed: !request.no_wait };
+    Ok((plan, Outcome::Rebooting(Box::new(rebooting))))
+}
 
 /// The machines of a reboot.
 #[derive(Debug)]
-pub struct Reboot<'a> {
+struct Reboot<'a> {
     /// Those that reboot, in the order of their turns.
-    pub machines: Vec<&'a Machine>,
+    machines: Vec<&'a Machine>,
     /// Those that are marked, and do not run.
-    pub left_out: Vec<&'a Machine>,
+    left_out: Vec<&'a Machine>,
 }
 
 impl<'a> Reboot<'a> {
@@ -29,7 +77,7 @@ impl<'a> Reboot<'a> {
     ///
     /// # Errors
     /// If one of them does not run and has no mark, is part of a rollout, or would come back without a node.
-    pub fn of(view: &'a View<'_>, wanted: &[&str], own: Option<Mac>) -> anyhow::Result<Self> {
+    fn of(view: &'a View<'_>, wanted: &[&str], own: Option<Mac>) -> anyhow::Result<Self> {
         require_contact(view, "")?;
         let runs = |it: &&Machine| it.is_online && it.stage == Stage::Running && it.system.is_some();
         let running: SortedMap<&str, &Machine> =
@@ -81,7 +129,7 @@ impl<'a> Reboot<'a> {
     ///
     /// # Errors
     /// If the boot of a machine is not known.
-    pub fn rollout(
+    fn rollout(
         &self,
         view: &View<'_>,
         requested: Rollout,
@@ -113,51 +161,10 @@ impl<'a> Reboot<'a> {
 ///
 /// # Errors
 /// If the configuration cannot be read.
-pub fn leaving<'a>(view: &View<'_>, machines: &[&'a Machine]) -> anyhow::Result<Vec<&'a Machine>> {
+pub(super) fn leaving<'a>(view: &View<'_>, machines: &[&'a Machine]) -> anyhow::Result<Vec<&'a Machine>> {
     let chooser = view.choices()?.chooser();
     let is_foreign = |image: &str| foreign::is_image(&view.fabric.heads, image);
     let leaves =
         |it: &&Machine| it.order.is_some() || chooser.image_of(Some(&it.name)).is_some_and(is_foreign);
     Ok(machines.iter().copied().filter(leaves).collect())
-}
-
-/// Signs a reboot.
-///
-/// # Errors
-/// If a machine would reboot into nothing, and that is not `allowed`.
-pub fn start(
-    view: &View<'_>,
-    operator: &Operator,
-    rollout: &Rollout,
-    allowed: &[Harm],
-) -> anyhow::Result<Plan> {
-    sign(view, operator, REBOOT, rollout, allowed)
-}
-
-/// Returns what cutting the power of the `wanted` machines would do to those that run.
-///
-/// Only a missing or broken version is a harm. If the nodes do not answer a machine, another server may be meant to.
-///
-/// # Errors
-/// If a machine would reboot into nothing, and that is not `allowed`.
-pub fn power_cycle(view: &View<'_>, wanted: &[String], allowed: &[Harm]) -> anyhow::Result<Vec<Effect>> {
-    let Ok(choices) = view.choices() else { return Ok(Vec::new()) };
-    let wanted: SortedSet<&String> = wanted.iter().collect();
-    let prospects = ColdStart::of(choices).prospects(&view.machines, &view.lookups.defects);
-    let mut stopped = SortedMap::<_, Vec<String>>::new();
-    for (machine, prospect) in view.machines.iter().zip(prospects) {
-        let is_at_stake = machine.is_online && machine.is_in_service() && machine.order.is_none();
-        if is_at_stake && wanted.contains(&machine.name) {
-            for obstacle in prospect.obstacles.into_iter().filter(Obstacle::stops_reboot) {
-                stopped.entry(obstacle).or_default().push(machine.label());
-            }
-        }
-    }
-    let mut found = Vec::new();
-    for (obstacle, machines) in stopped {
-        let harm = obstacle.is_about_version().then_some(Harm::Unbootable);
-        found.push(Effect { change: Change::Reboot(obstacle), machines, harm });
-    }
-    effects::refuse(&found, allowed)?;
-    Ok(found)
 }

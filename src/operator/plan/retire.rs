@@ -6,66 +6,65 @@ use anyhow::ensure;
 use compact::{SortedMap, SortedSet};
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
-use fabric::trust::{Head, Operator};
+use fabric::trust::Head;
 use model::builds;
 
-use super::{Plan, Refused};
 use crate::cold_start::ColdStart;
 use crate::machines::Machine;
 use crate::obsolete::is_orphan;
+use crate::plan::{Decided, Mandate, Outcome, Plan, Planner, Question, Refused, images, list};
 use crate::publish::{Retention, Signer};
 use crate::versions::{self, Version};
 use crate::view::{Sight, View};
 
-/// The plan for a removal by the rules.
-#[derive(Debug)]
+/// What the rules remove.
+#[derive(Debug, Default)]
 pub struct Retired {
-    /// The plan.
-    pub plan: Plan,
-    /// The versions that it removes, as `NAME@VERSION`.
+    /// The versions, as `NAME@VERSION`.
     pub versions: Vec<String>,
-    /// The groups that are gone, and whose finished rollouts it ends.
+    /// The groups that are gone, and whose finished rollouts end.
     pub rollouts: Vec<String>,
 }
 
+impl Retired {
+    /// Names all of it; `None` if that is nothing.
+    #[must_use]
+    pub fn names(&self) -> Option<String> {
+        let rollouts = self.rollouts.iter().map(|group| format!("the rollout of the former group {group}"));
+        let all: Vec<String> = rollouts.chain(self.versions.iter().cloned()).collect();
+        (!all.is_empty()).then(|| list(all.into_iter()))
+    }
+}
+
 /// Plans a new `rule` for `image`, or for all images, with the removal that follows from it.
-///
-/// # Errors
-/// If there is no such image, or the same as for [`apply`].
-pub fn set_rule(
-    view: &View<'_>,
-    operator: &Operator,
-    rule: Retention,
-    image: Option<&str>,
-) -> anyhow::Result<Retired> {
+pub(super) fn keep(planner: &Planner<'_>, rule: Option<Retention>, image: Option<&str>) -> Decided {
+    let view = planner.view;
+    let Some(rule) = rule else { return Ok((Plan::nothing(), Outcome::Retired(Retired::default()))) };
+    let mut signer = planner.signer()?;
     if let Some(image) = image {
         ensure!(!image.contains('@'), "--image takes the name of an image, without a version");
         let exists = builds::below(&view.fabric.heads, &format!("version/{image}/")).next().is_some();
         ensure!(exists, "there is no image `{image}`: `bootfabric image ls` lists them");
     }
-    let mut signer = view.signer(operator);
     rule.sign(&mut signer, image)?;
     if rule == Retention::All {
-        return Ok(Retired {
-            plan: Plan::new(view, signer, &[])?,
-            versions: Vec::new(),
-            rollouts: Vec::new(),
-        });
+        return Ok((Plan::new(view, signer, &[])?, Outcome::Retired(Retired::default())));
     }
     let mut rules = view.fabric.heads.clone();
     signer.publication.merge_into(&mut rules)?;
-    remove(view, signer, &rules)
+    let (plan, retired) = remove(view, signer, &rules)?;
+    Ok((plan.asking(retired.names().map(Question::RemoveVersions)), Outcome::Retired(retired)))
 }
 
 /// Plans the removal of what the signed rules do not keep.
-///
-/// # Errors
-/// If this computer cannot know what is in use.
-pub fn apply(view: &View<'_>, operator: &Operator) -> anyhow::Result<Retired> {
-    remove(view, view.signer(operator), &view.fabric.heads)
+pub(super) fn after_build(planner: &Planner<'_>) -> Decided {
+    let view = planner.view;
+    let (plan, retired) = remove(view, planner.signer()?, &view.fabric.heads)?;
+    let plan = plan.under(Mandate::Rule).unless_empty();
+    Ok((plan.ending_with(retired.names().map(images::Note::Retired)), Outcome::Plain))
 }
 
-fn remove(view: &View<'_>, mut signer: Signer<'_>, rules: &Heads) -> anyhow::Result<Retired> {
+fn remove(view: &View<'_>, mut signer: Signer<'_>, rules: &Heads) -> anyhow::Result<(Plan, Retired)> {
     let fabric = view.fabric;
     let choices = view.choices()?;
     let signed = fabric.heads.below(rollout::HEAD).filter(|known| known.head.target.is_some());
@@ -85,7 +84,7 @@ fn remove(view: &View<'_>, mut signer: Signer<'_>, rules: &Heads) -> anyhow::Res
     let mut orphans = choices.rollouts.clone();
     orphans.retain(|(group, rollout)| is_orphan(&choices.configuration, group, rollout));
     // The active configuration may be a mistake. What an earlier one needs stays until that has left the log.
-    let log = if old.is_empty() && orphans.is_empty() { Vec::new() } else { (view.lookups.log)()? };
+    let log = if old.is_empty() && orphans.is_empty() { Vec::new() } else { view.log()? };
     orphans.retain(|(group, rollout)| log.iter().all(|earlier| is_orphan(earlier, group, rollout)));
     if !old.is_empty() {
         let cold_start = ColdStart::of(choices);
@@ -106,7 +105,7 @@ fn remove(view: &View<'_>, mut signer: Signer<'_>, rules: &Heads) -> anyhow::Res
     let mut versions: Vec<String> = old.iter().map(Version::label).collect();
     versions.dedup();
     let rollouts = orphans.into_iter().map(|(group, _)| group).collect();
-    Ok(Retired { plan: Plan::new(view, signer, &[])?, versions, rollouts })
+    Ok((Plan::new(view, signer, &[])?, Retired { versions, rollouts }))
 }
 
 /// Returns the versions that are not among the newest of their image and architecture. `all` has the newest first.

@@ -1,153 +1,74 @@
-//! The plans of the commands that start a rollout or change one. `rollout::operator` makes the rollouts themselves.
+//! The plans of the commands that change a rollout. `rollout::operator` makes the rollouts themselves.
+
+mod note;
+pub(super) mod start;
+
+use std::cmp::Reverse;
 
 use anyhow::{Context, bail, ensure};
-use compact::SortedSet;
+use compact::{SortedMap, SortedSet};
+use config::configuration::names::typed;
 use config::release::find_release;
-use fabric::trust::Operator;
+use linux::mac::Mac;
 use model::arch;
-use model::secure_boot::signed_image_of;
-use rollout::operator::{Amount, Change, Refusal, Situation, finish_warning, is_open};
+use rollout::operator::{Change, Refusal, Situation, finish_warning};
 use rollout::status::RolloutStatus;
-use rollout::{Action, HEAD, Kind, Rollout};
+use rollout::{Action, HEAD, Kind, Rollout, State};
 
-use super::participants::Participants;
-use super::{Harm, Plan, Refused, require_contact, waves};
+pub use self::note::Note;
+pub use self::start::{Started, releases};
 use crate::choice::release_meant;
 use crate::machines::{Machine, names};
-use crate::publish::Fabric;
+use crate::outlook::{Outlook, architectures};
+use crate::plan::participants::Participants;
+use crate::plan::{Decided, Harm, Names, Outcome, Plan, Planner, Question, Refused, families, waves};
+use crate::request::Turn;
+use crate::rollouts;
 use crate::view::{Sight, View};
-use crate::{rollouts, versions};
 
-/// The remedy if all machines are really off.
-const ALL_OFF: &str = ". If all machines of the group are off, add --all-off";
+/// Why a command that makes a list of turns needs a node.
+pub(super) const NEEDS_NODE: &str =
+    "a rollout needs the list of machines: run this command on a running node of the fabric";
+/// The first edition whose nodes know `--drain-timeout`, and set `BOOTFABRIC_TIMEOUT`.
+const WITH_DRAIN_TIMEOUT: u32 = 16;
 
-/// The options of `rollout start`.
-#[derive(Debug, Clone)]
-pub struct Request<'a> {
-    /// The group.
-    pub group: &'a str,
-    /// The image, the target, the canaries, the times and the commands.
-    pub rollout: Rollout,
-    /// The size of a wave.
-    pub wave: Amount,
-    /// How many machines may be down at once.
-    pub max_down: Amount,
-    /// Whether the operator says that silent machines are off.
-    pub all_off: bool,
-}
-
-/// A new rollout. It needs no key until it is [signed](Self::sign), so a dry run needs none.
+/// A changed rollout.
 #[derive(Debug)]
-pub struct Start<'a> {
-    /// The rollout.
+pub struct Changed {
+    /// Its group.
+    pub group: String,
+    /// The rollout as it is to be.
     pub rollout: Rollout,
-    /// What the operator should know before signing it.
-    pub warnings: Vec<String>,
-    group: &'a str,
-    /// The group whose rollout has decided so far what these machines boot.
-    previous: Option<String>,
+    /// What has changed.
+    pub step: Step,
 }
 
-/// Refuses a version that no rollout can lead to. `label` is a `NAME@VERSION`.
-///
-/// # Errors
-/// If the version does not exist, is foreign, or enrols keys.
-pub fn check_target(fabric: &Fabric, label: &str) -> anyhow::Result<()> {
-    let heads = &fabric.heads;
-    ensure!(
-        !model::foreign::is_image(heads, label),
-        "{label} is a foreign image, and no node reports its health: use `bootfabric image release`, and reboot the machines"
-    );
-    ensure!(label.contains('@'), "specify a version, such as {label}@2: `bootfabric image ls` lists them");
-    let release = fabric.release(find_release(heads, label, None)?)?;
-    ensure!(
-        !release.and_then(|it| signed_image_of(heads, &it)).is_some_and(|signed| signed.enrols),
-        "{label} enrols keys, which takes two boots through the firmware: give it to machines with `image` in the \
-         configuration, and reboot them"
-    );
-    Ok(())
+/// A change of a rollout.
+#[derive(Debug)]
+pub enum Step {
+    /// It is paused.
+    Held,
+    /// It continues.
+    Resumed,
+    /// It continues without these machines.
+    Skipped(Names),
+    /// It goes back.
+    TakenBack {
+        /// Whether that concerns all machines of the group that have the image.
+        is_of_all: bool,
+    },
+    /// It is finished.
+    Finished {
+        /// Whether that concerns all machines of the group that have the image.
+        is_of_all: bool,
+    },
 }
 
-impl<'a> Start<'a> {
-    /// Makes the rollout for the `participants` of the request's group and image.
-    ///
-    /// # Errors
-    /// [`Refusal`], or if it is not known which machines run, or one of them could not boot either version.
-    pub fn new(
-        view: &View<'_>,
-        participants: &Participants<'_>,
-        request: Request<'a>,
-    ) -> anyhow::Result<Self> {
-        let Request { group, rollout: requested, wave, max_down, all_off } = request;
-        if !all_off {
-            require_contact(view, ALL_OFF)?;
-        }
-        let heads = &view.fabric.heads;
-        let image = requested.image.clone();
-        let label = format!("{image}@{}", requested.to);
-        let mut known = versions::list_with(view.fabric, None)?;
-        known.retain(|version| version.name == image);
-        let situation = Situation {
-            group,
-            rollouts: &view.rollouts,
-            participants: &participants.candidates(),
-            versions: &known.iter().map(|it| it.version.clone()).collect::<Vec<_>>(),
-            released: known.iter().find(|it| it.released).map(|it| it.version.as_str()),
-        };
-        let [a, b, c, d, ..] = *find_release(heads, &label, None)?.0.as_bytes();
-        let requested = Rollout {
-            id: u32::from_le_bytes([a, b, c, d]),
-            ordered: participants.ordered.clone(),
-            ..requested
-        };
-        let rollout = situation.start(requested, wave, max_down)?;
-        waves::refuse_reboots(view, &rollout)?;
-        let silent = names(participants.silent());
-        if rollout.action == Action::Finished && !all_off && !silent.is_empty() {
-            bail!(Refused::CutOff(format!(
-                "no machine of {group} can try the version first, and {silent} may be running out of this computer's reach, \
-                 so nothing was changed: check `bootfabric status`{ALL_OFF}"
-            )));
-        }
-        participants.check_arch(heads, &label)?;
-        let old = format!("{image}@{}", rollout.from);
-        if rollout.can_return() && find_release(heads, &old, None).is_ok() {
-            participants.check_arch(heads, &old).context("a machine that fails could not roll back")?;
-        }
-        let previous = situation.previous(&image).map(|known| known.group.clone());
-        Ok(Self { warnings: warnings(&situation, &rollout), rollout, group, previous })
-    }
-
-    /// Signs the rollout.
-    ///
-    /// # Errors
-    /// If it does a harm that is not `allowed`, or its subject is in conflict.
-    pub fn sign(&self, view: &View<'_>, operator: &Operator, allowed: &[Harm]) -> anyhow::Result<Plan> {
-        let mut signer = view.signer(operator);
-        rollouts::start(&mut signer, self.group, &self.rollout, self.previous.as_deref())?;
-        Plan::new(view, signer, allowed)
-    }
-}
-
-fn warnings(situation: &Situation<'_>, rollout: &Rollout) -> Vec<String> {
-    let Rollout { image, to, max_down, machines, .. } = rollout;
-    let group = situation.group;
-    let mut warnings = Vec::new();
-    if situation.previous(image).is_some_and(is_open) {
-        warnings.push(format!("this replaces a rollout of {group} that is not finished"));
-    }
-    if situation.abandoned(image).contains(to) {
-        warnings.push(format!("WARNING: an operator has gone back from {image} {to} before"));
-    }
-    if rollout.action == Action::Finished {
-        warnings.push(format!(
-            "WARNING: no machine of {group} is online to try {image} {to} first, and none will roll back by itself. \
-             If some are running, this computer does not reach them: check its link"
-        ));
-    } else if *max_down as usize >= machines.len() && machines.len() > 1 {
-        warnings.push(format!("WARNING: --max-down {max_down} allows all machines to be down at once"));
-    }
-    warnings
+/// Warns if nodes run that do not know an option of `turn`.
+pub(super) fn note_old_nodes(planner: &mut Planner<'_>, turn: &Turn) {
+    let node = planner.view.node.as_ref().filter(|_| turn.drain_timeout.is_some());
+    let old = node.and_then(|node| node.older_than(WITH_DRAIN_TIMEOUT));
+    planner.note_all(old.map(Note::TooOldForDrainTimeout));
 }
 
 /// Whether no operator has finished a rollout. A reboot also counts as finished once it is done.
@@ -201,42 +122,44 @@ pub fn select<'a>(rollouts: &'a [RolloutStatus], group: Option<&str>) -> anyhow:
     }
 }
 
-/// The plan for a change of a rollout.
-#[derive(Debug)]
-pub struct Changed {
-    /// The plan.
-    pub plan: Plan,
-    /// The rollout as it is to be.
-    pub rollout: Rollout,
-    /// What the operator should know about it.
-    pub notes: Vec<String>,
-}
-
-/// Plans the way back from the rollout `known`. `health` replaces its health check.
-///
-/// # Errors
-/// If it has no way back, the old version is gone, or the change does a harm that is not `allowed`.
-pub fn back(
-    view: &View<'_>,
-    operator: &Operator,
-    known: &RolloutStatus,
+/// Plans `rollout back`. `health` replaces the health check.
+pub(super) fn take_back(
+    planner: &mut Planner<'_>,
+    group: Option<&str>,
     health: Option<&str>,
     allowed: &[Harm],
-) -> anyhow::Result<Changed> {
-    let group = &known.group;
-    let Rollout { image, from, .. } = &known.rollout;
-    let mut notes = Vec::new();
-    match known.rollout.kind {
+) -> Decided {
+    let view = planner.view;
+    view.require_node(NEEDS_NODE)?;
+    let known = select(&view.rollouts, group)?;
+    let mut rollout = match known.rollout.kind {
         Kind::Withdrawn { .. } => bail!(Refusal::Withdrawn),
         Kind::Reboot { .. } => bail!("a reboot has no way back: `bootfabric rollout finish` ends it"),
-        Kind::Config { .. } => return waves::back(view, operator, known, health, allowed),
-        Kind::Back => notes.push(format!(
-            "{group} is going back already, so its machines try again. `bootfabric rollout start {image}@{from}` goes forward"
-        )),
-        Kind::Upgrade => {}
+        Kind::Config { .. } => waves::back(view, known)?,
+        Kind::Back | Kind::Upgrade => way_back(planner, known)?,
+    };
+    if let Some(health) = health {
+        health.clone_into(&mut rollout.health);
+    }
+    let group = known.group.clone();
+    let plan = sign(planner, &group, &rollout, allowed)?;
+    let is_of_all = all_get_target(planner, &group, &rollout, &plan);
+    let verb = if rollout.keeps_version() { "change" } else { "reboot" };
+    let what = format!("{verb} from {} to {}", rollout.title(&rollout.from), rollout.title(&rollout.to));
+    let plan = plan.asking([Question::GoBack { group: group.clone(), what, max_down: rollout.max_down }]);
+    Ok((plan, Outcome::Changed(vec![Changed { group, rollout, step: Step::TakenBack { is_of_all } }])))
+}
+
+/// Returns the way back from the rollout of an image.
+fn way_back(planner: &mut Planner<'_>, known: &RolloutStatus) -> anyhow::Result<Rollout> {
+    let view = planner.view;
+    let group = &known.group;
+    let Rollout { image, from, .. } = &known.rollout;
+    if known.rollout.kind == Kind::Back {
+        planner.note(Note::GoingBackAlready { group: group.clone(), label: format!("{image}@{from}") });
     }
     let participants = Participants::of_way_back(view, image, group)?;
-    let candidates = &participants.candidates();
+    let candidates = &participants.in_turn();
     let situation = Situation {
         group,
         rollouts: &view.rollouts,
@@ -247,9 +170,6 @@ pub fn back(
     let mut rollout = situation.back(known);
     rollout.ordered.extend(&participants.ordered);
     skip_excused(view, &mut rollout);
-    if let Some(health) = health {
-        health.clone_into(&mut rollout.health);
-    }
 
     let heads = &view.fabric.heads;
     let label = format!("{image}@{}", rollout.to);
@@ -263,8 +183,24 @@ pub fn back(
         );
     }
     participants.check_arch(heads, &label)?;
-    notes.extend(participants.notes(Some(&rollout)));
-    Ok(Changed { plan: sign(view, operator, group, &rollout, allowed)?, rollout, notes })
+    planner.note_all(participants.notes(Some(&rollout)));
+    Ok(rollout)
+}
+
+/// Whether all machines of the group that have the image will get the target of `rollout`. If not, notes what they boot.
+fn all_get_target(planner: &mut Planner<'_>, group: &str, rollout: &Rollout, plan: &Plan) -> bool {
+    if rollout.keeps_version() {
+        return true;
+    }
+    let Some(after) = &plan.after else { return false };
+    let label = format!("{}@{}", rollout.image, rollout.to);
+    let architectures = architectures(planner.view.fabric, &label);
+    let outlook = Outlook::new(after, &rollout.image, group, &architectures);
+    if !outlook.all_boot(&label) {
+        planner.note(Note::Outlook(outlook.unless_all_boot(&label)));
+        return false;
+    }
+    !architectures.is_empty()
 }
 
 /// Lets a way back skip the machines that are marked, and offline.
@@ -276,34 +212,125 @@ pub(super) fn skip_excused(view: &View<'_>, rollout: &mut Rollout) {
     );
 }
 
-/// Plans `changes` of the rollout `known`. The notes are the reasons to ask before finishing it.
-///
-/// # Errors
-/// If the rollout cannot be changed so, or the change does a harm that is not `allowed`.
-pub fn change(
-    view: &View<'_>,
-    operator: &Operator,
+/// Plans `rollout hold`.
+pub(super) fn hold(planner: &Planner<'_>, group: Option<&str>) -> Decided {
+    let known = select(&planner.view.rollouts, group)?;
+    let rollout = known.rollout.changed(Change::Hold)?;
+    let plan = sign(planner, &known.group, &rollout, &[])?;
+    Ok((plan, Outcome::Changed(vec![Changed { group: known.group.clone(), rollout, step: Step::Held }])))
+}
+
+/// Plans `rollout resume`.
+pub(super) fn resume(planner: &mut Planner<'_>, group: Option<&str>, allowed: &[Harm]) -> Decided {
+    let known = select(&planner.view.rollouts, group)?;
+    let rollout = known.rollout.changed(Change::Resume)?;
+    let plan = sign(planner, &known.group, &rollout, allowed)?;
+    if known.machines.iter().any(|machine| machine.state == State::Returned && !machine.skipped) {
+        planner.note(Note::ReturnedStayOut);
+    }
+    Ok((plan, Outcome::Changed(vec![Changed { group: known.group.clone(), rollout, step: Step::Resumed }])))
+}
+
+/// Plans `rollout skip`. Each of the `machines` leaves the newest unfinished rollout that has it.
+pub(super) fn skip(planner: &Planner<'_>, group: Option<&str>, machines: &str) -> Decided {
+    let view = planner.view;
+    view.require_node(NEEDS_NODE)?;
+    let mut known = Vec::from_iter(&view.rollouts);
+    known.retain(|known| group.is_none_or(|group| known.group == group));
+    ensure!(!known.is_empty(), Refused::NoRollout);
+    compact::sort_by_key(&mut known, |known| {
+        (known.rollout.action == Action::Finished, Reverse(known.rollout.number))
+    });
+    let directory = view.directory(view.machines.iter());
+    let mut by_group = SortedMap::<&str, (Rollout, Vec<String>)>::new();
+    for word in typed(machines).map_err(anyhow::Error::msg)? {
+        let find = |is_meant: &dyn Fn(&rollout::Mac, &str) -> bool| {
+            known.iter().find_map(|known| {
+                let mut machines = known.rollout.machines.iter().zip(&known.machines);
+                Some((*known, machines.position(|(mac, machine)| is_meant(mac, &machine.name))?))
+            })
+        };
+        let found = find(&|mac, name| name == word || word.parse().is_ok_and(|typed: Mac| typed.0 == *mac));
+        let (status, place) =
+            found.or_else(|| find(&|_, name| Some(name) == directory.find(&word))).with_context(|| {
+                format!("`{word}` is not part of any rollout: `bootfabric rollout log` lists all machines")
+            })?;
+        let (rollout, skipped) =
+            by_group.entry(&status.group).or_insert_with(|| (status.rollout.clone(), Vec::new()));
+        *rollout = rollout.changed(Change::Skip(u32::try_from(place)?))?;
+        skipped.push(word);
+    }
+
+    let mut signer = planner.signer()?;
+    let mut changed = Vec::new();
+    for (group, (rollout, skipped)) in by_group {
+        rollouts::sign(&mut signer, group, &rollout)?;
+        let step = Step::Skipped(skipped.into_iter().collect());
+        changed.push(Changed { group: group.to_owned(), rollout, step });
+    }
+    Ok((Plan::new(view, signer, &[])?, Outcome::Changed(changed)))
+}
+
+/// Plans `rollout finish`.
+pub(super) fn finish(planner: &mut Planner<'_>, group: Option<&str>, allowed: &[Harm]) -> Decided {
+    let view = planner.view;
+    let known = select(&view.rollouts, group)?;
+    let (plan, rollout) = sign_finished(planner, known, allowed)?;
+    let doubt = match rollout.kind {
+        Kind::Reboot { .. } => None,
+        Kind::Config { .. } if view.sight != Sight::Current => Some(
+            "this computer reaches no other node, so it is unknown which machines are healthy".to_owned(),
+        ),
+        _ => finish_warning(&without_excused(view, known)),
+    };
+    let step = Step::Finished { is_of_all: all_get_target(planner, &known.group, &rollout, &plan) };
+    let changed = Changed { group: known.group.clone(), rollout, step };
+    Ok((plan.asking(doubt.map(Question::FinishAnyway)), Outcome::Changed(vec![changed])))
+}
+
+/// Plans the end of the rollout `id`, which is done. Fails if a machine without a mark has not become healthy.
+pub(super) fn complete(planner: &Planner<'_>, id: u32, allowed: &[Harm]) -> Decided {
+    let view = planner.view;
+    let known = view.rollouts.iter().find(|known| known.rollout.id == id);
+    let known = known.context("another command has replaced the rollout: see `bootfabric log`")?;
+    let excused = view.machines.iter().filter(|machine| machine.is_excused());
+    let excused: SortedSet<&str> = excused.map(|machine| machine.name.as_str()).collect();
+    let without_turn = known.machines.iter().filter(|machine| !machine.state.is_done());
+    let without_turn: Names = without_turn.map(|machine| machine.name.as_str()).collect();
+    ensure!(
+        without_turn.len() < known.machines.len() && without_turn.iter().all(|name| excused.contains(name)),
+        "{} has ended without {without_turn}: see `bootfabric log`",
+        subject(&known.rollout)
+    );
+    let plan = match known.rollout.action {
+        Action::Finished => Plan::nothing(),
+        _ => sign_finished(planner, known, allowed)?.0,
+    };
+    let note = if known.rollout.is_reboot() { Note::NotRebooted } else { Note::HadNoTurn };
+    Ok((plan.ending_with(without_turn.any().map(note)), Outcome::Plain))
+}
+
+/// Returns what messages call a rollout that a command follows.
+#[must_use]
+pub fn subject(rollout: &Rollout) -> &'static str {
+    match rollout.kind {
+        Kind::Reboot { .. } => "the reboot",
+        Kind::Config { .. } => "the rollout of the configuration",
+        Kind::Upgrade | Kind::Back | Kind::Withdrawn { .. } => "the rollout",
+    }
+}
+
+fn sign_finished(
+    planner: &Planner<'_>,
     known: &RolloutStatus,
-    changes: &[Change],
     allowed: &[Harm],
-) -> anyhow::Result<Changed> {
-    let mut rollout = known.rollout.clone();
-    for change in changes {
-        rollout = rollout.changed(*change)?;
-    }
-    let mut notes = Vec::new();
-    if changes.contains(&Change::Finish) && !rollout.is_reboot() {
-        notes.extend(finish_warning(&without_excused(view, known)));
-    }
-    if changes.contains(&Change::Finish) && rollout.as_waves().is_some() {
-        if view.sight != Sight::Current {
-            notes = vec![
-                "this computer reaches no other node, so it is unknown which machines are healthy".to_owned(),
-            ];
-        }
-        return Ok(Changed { plan: waves::finish(view, operator, &rollout, allowed)?, rollout, notes });
-    }
-    Ok(Changed { plan: sign(view, operator, &known.group, &rollout, allowed)?, rollout, notes })
+) -> anyhow::Result<(Plan, Rollout)> {
+    let rollout = known.rollout.changed(Change::Finish)?;
+    let plan = match rollout.kind {
+        Kind::Config { .. } => waves::finish(planner, &rollout, allowed)?,
+        _ => sign(planner, &known.group, &rollout, allowed)?,
+    };
+    Ok((plan, rollout))
 }
 
 /// Returns `known` without the marked machines that have not become healthy. Nobody expects that of them.
@@ -319,14 +346,16 @@ pub(crate) fn without_excused(view: &View<'_>, known: &RolloutStatus) -> Rollout
     known
 }
 
+/// Plans `rollout` as the next one of `group`.
 pub(super) fn sign(
-    view: &View<'_>,
-    operator: &Operator,
+    planner: &Planner<'_>,
     group: &str,
     rollout: &Rollout,
     allowed: &[Harm],
 ) -> anyhow::Result<Plan> {
-    let mut signer = view.signer(operator);
+    let mut signer = planner.signer()?;
     rollouts::sign(&mut signer, group, rollout)?;
-    Plan::new(view, signer, allowed)
+    let plan = Plan::new(planner.view, signer, allowed)?;
+    families::check_versions(planner.view, &plan)?;
+    Ok(plan)
 }

@@ -1,34 +1,51 @@
-//! The plans of the commands that sign a few heads as they are typed.
+//! The plans of `conflict keep` and `dhcp`, which sign a few heads as they are typed.
 
-use anyhow::ensure;
-use config::list::{self, Secret};
-use fabric::id::{Hash, NodeId};
-use fabric::trust::{Head, Operator};
-use model::settings::{DHCP_RESUME, DHCP_STOP};
+use anyhow::{Context, bail, ensure};
+use config::configuration::Authority;
+use fabric::id::Hash;
+use fabric::trust::Head;
+use model::settings::{DHCP_RESUME, DHCP_STOP, is_dhcp_stopped};
 
-use super::{Harm, Plan, configure};
-use crate::view::View;
-use crate::{conflicts, revoked};
+use crate::conflicts;
+use crate::plan::{Decided, Harm, Outcome, Plan, Planner, configure, families};
+use crate::view::Addressing;
+
+/// The error if a command cannot watch its effect.
+pub const NO_WITNESS: &str = "no node of this fabric runs on this computer: run `bootfabric up`, with `--dhcp off` unless it is to boot machines, or name its directory with --state";
+/// The error if neither this node nor another one boots machines.
+pub const NO_RESPONDER: &str =
+    "no node that is online answers DHCP: run `bootfabric up` on the machines' switch, without `--dhcp off`";
+
+/// The change that settles a conflict.
+#[derive(Debug)]
+pub struct KeptChange {
+    /// Its id.
+    pub id: String,
+    /// Its heads.
+    pub heads: Vec<Head>,
+}
 
 /// Plans `conflict keep` for the change `id`.
-///
-/// # Errors
-/// If no conflict has that change, or keeping it does a harm that is not `allowed`.
-pub fn keep_change(view: &View<'_>, operator: &Operator, id: &str, allowed: &[Harm]) -> anyhow::Result<Plan> {
-    let chosen = conflicts::heads_of(&view.fabric.heads, id);
+pub(super) fn keep_change(planner: &mut Planner<'_>, id: &str, allowed: &[Harm]) -> Decided {
+    let view = planner.view;
+    let mut signer = planner.signer()?;
+    let id = id.trim().to_ascii_lowercase();
+    let chosen = conflicts::heads_of(&view.fabric.heads, &id);
     ensure!(
         !chosen.is_empty(),
         "no conflict has a change `{}`: `bootfabric conflict ls` lists them",
         id.escape_debug()
     );
-    let mut signer = view.signer(operator);
     for known in &chosen {
         conflicts::settle(&mut signer, known, &view.rollouts)?;
     }
     if chosen.iter().any(|known| known.head.name == Head::CONFIG) {
         configure::repair_list(view, &mut signer)?;
     }
-    Plan::new(view, signer, allowed)
+    let plan = Plan::new(view, signer, allowed)?;
+    let note = families::check(planner, &plan)?;
+    let heads = chosen.iter().map(|known| known.head.clone()).collect();
+    Ok((plan.ending_with(note), Outcome::KeptChange(KeptChange { id, heads })))
 }
 
 /// What an operator tells the DHCP service of all nodes.
@@ -42,59 +59,40 @@ pub enum Dhcp {
     TakeOver,
 }
 
-/// Plans `dhcp stop` or `dhcp resume`.
-///
-/// # Errors
-/// If its subject is in conflict.
-pub fn dhcp(view: &View<'_>, operator: &Operator, request: Dhcp) -> anyhow::Result<Plan> {
+/// Plans `dhcp stop`.
+pub(super) fn stop_dhcp(planner: &Planner<'_>) -> Decided {
+    if let Some(refusal) = &planner.view.node.as_ref().context(NO_WITNESS)?.refusal {
+        bail!("this computer's node cannot reach the others: {refusal}");
+    }
+    sign_dhcp(planner, Dhcp::Stop)
+}
+
+/// Plans `dhcp resume`.
+pub(super) fn resume_dhcp(planner: &Planner<'_>) -> Decided {
+    let view = planner.view;
+    let node = view.node.as_ref().context(NO_WITNESS)?;
+    if is_dhcp_stopped(&view.fabric.heads) {
+        return sign_dhcp(planner, Dhcp::UndoStop);
+    }
+    let place = view.configuration().ok().zip(node.own.address);
+    ensure!(
+        place.and_then(|(configuration, own)| configuration.authority_at(own)) != Some(Authority::Site),
+        "the configuration leaves the addresses to the site's DHCP server. To take over, stop that server, write \
+         `dhcp = \"fabric\"` in place of `dhcp = \"site\"`, and run `bootfabric config set`"
+    );
+    let has_responder =
+        node.addressing != Addressing::Nothing || node.peers.iter().any(|peer| peer.boots_machines);
+    ensure!(has_responder, NO_RESPONDER);
+    sign_dhcp(planner, Dhcp::TakeOver)
+}
+
+fn sign_dhcp(planner: &Planner<'_>, request: Dhcp) -> Decided {
     let (name, target) = match request {
         Dhcp::Stop => (DHCP_STOP, Some(Hash::of(b"stop"))),
         Dhcp::UndoStop => (DHCP_STOP, None),
         Dhcp::TakeOver => (DHCP_RESUME, Some(Hash::of(b"resume"))),
     };
-    let mut signer = view.signer(operator);
+    let mut signer = planner.signer()?;
     signer.head(name.to_owned(), target)?;
-    Plan::new(view, signer, Harm::ALL)
-}
-
-/// Plans `member admit`: gives each name to its node. The list admits a revoked machine again too, with a new key.
-///
-/// # Errors
-/// If a name is invalid, or in conflict.
-pub fn admit(view: &View<'_>, operator: &Operator, chosen: &[(String, NodeId)]) -> anyhow::Result<Plan> {
-    let heads = &view.fabric.heads;
-    let mut signer = view.signer(operator);
-    if let Ok(choices) = view.choices()
-        && let Some(secret) = Secret::of(&choices.configuration)
-    {
-        let is_chosen = |machine: &&str| chosen.iter().any(|(name, _)| name.eq_ignore_ascii_case(machine));
-        for machine in list::machines(&choices.configuration).into_iter().filter(is_chosen) {
-            if let Some(head) = secret.membership(heads, machine)? {
-                signer.sign(head)?;
-            }
-        }
-    }
-    for (name, node) in chosen {
-        if let Some(head) = revoked::record(heads, *node, false) {
-            signer.sign(head)?;
-        }
-        signer.head(Head::member(name), Some(node.0))?;
-    }
-    Plan::new(view, signer, Harm::ALL)
-}
-
-/// Plans `member revoke`: withdraws these member `names`.
-///
-/// # Errors
-/// If a name is in conflict.
-pub fn revoke<'a>(
-    view: &View<'_>,
-    operator: &Operator,
-    names: impl IntoIterator<Item = &'a String>,
-) -> anyhow::Result<Plan> {
-    let mut signer = view.signer(operator);
-    for name in names {
-        signer.head(Head::member(name), None)?;
-    }
-    Plan::new(view, signer, Harm::ALL)
+    Ok((Plan::new(planner.view, signer, Harm::ALL)?, Outcome::Dhcp(request)))
 }

@@ -1,245 +1,19 @@
 //! Tables of changes, and what their plans say. The model test in `tests/sequences` tries them in sequence.
 
-use config::configuration::one_text;
-use config::list::Secret;
-use fabric::store::{Store, StoreOptions};
-use fabric::trust::{Arch, Head, KeyDir, Operator, Release, RootFormat, RootMode, Settings};
-use linux::mac::Mac;
-use rollout::operator::{Amount, Change as RolloutChange};
-use rollout::{ALL, RestartBy, Rollout, State};
-use tempfile::TempDir;
+mod bench;
 
-use super::participants::Participants;
-use super::reboot::Reboot;
-use super::rollouts::{Request, Start};
-use super::simple::Dhcp;
+use config::configuration::layer::Restart;
+use fabric::trust::{Arch, Head, Release};
+use rollout::ALL;
+
+use self::bench::{BY_LIST, Bench, EVERY, LISTED_ONLY, listing};
 use super::*;
-use crate::cold_start::{ObstacleKind, Service, report};
-use crate::machines::{Machine, Stage, System};
+use crate::cold_start::ObstacleKind;
+use crate::machines::{Machine, Stage};
 use crate::marks::Kind;
-use crate::publish::{Fabric, Moment, Retention, publish};
+use crate::request::{BmcPace, Power, Switch};
 use crate::versions;
-use crate::view::{Lookups, Observed};
 
-/// A fabric with os@1 to os@3, of which the first is released. m1 to m4 run it, and the last two are the group `gpu`.
-struct Bench {
-    store: Store,
-    operator: Operator,
-    machines: Vec<Machine>,
-    sight: Sight,
-    _directory: TempDir,
-}
-
-/// Returns a configuration that begins with `top`, and lists the machines with these `numbers`.
-fn listing(top: &str, numbers: &[u8]) -> String {
-    let mut text = format!("{top}\n");
-    for number in numbers {
-        text.push_str(&format!("[node.m{number}]\nmac = '02:00:00:00:00:0{number}'\n"));
-        text.push_str(&format!("uuid = '4c4c4544-0042-4d10-8056-b4c04f4d370{number}'\n"));
-        if *number > 2 && top.contains("group.gpu") {
-            text.push_str("group = 'gpu'\n");
-        }
-    }
-    text
-}
-
-const LISTED_ONLY: &str = "strangers = 'no'\ngroup.gpu = {}";
-const BY_LIST: &str = "admit = 'listed'";
-const EVERY: &[u8] = &[1, 2, 3, 4];
-
-impl Bench {
-    fn new(top: &str) -> Self {
-        let directory = TempDir::new().unwrap();
-        let operator = KeyDir::new(directory.path().join("keys")).init("test").unwrap();
-        let options = StoreOptions { durable: false, ..StoreOptions::default() };
-        let store = Store::open(&directory.path().join("store"), options).unwrap();
-        let mut bench =
-            Self { store, operator, machines: Vec::new(), sight: Sight::Current, _directory: directory };
-        let settings =
-            Settings { private: top.contains(BY_LIST), ..Settings::default_for_bare_switch("test") };
-        bench.sign(|signer| signer.settings(&settings));
-        for version in ["1", "2", "3"] {
-            bench.sign(|signer| versions::add_with(signer, &mut bench.release(version), true).map(drop));
-        }
-        bench.set(&listing(top, EVERY), &[]).unwrap();
-        for number in EVERY {
-            bench.machines.push(Machine {
-                name: format!("m{number}"),
-                mac: Some(Mac([2, 0, 0, 0, 0, *number])),
-                address: Some([10, 77, 0, 100 + number].into()),
-                stage: Stage::Running,
-                is_online: true,
-                ..Machine::default()
-            });
-        }
-        bench.run_everywhere("1");
-        bench
-    }
-
-    fn release(&self, version: &str) -> Release {
-        let blob = self.store.add_bytes(version.as_bytes()).unwrap();
-        Release {
-            name: "os".into(),
-            version: version.into(),
-            generation: 1,
-            arch: Arch::X86_64,
-            kernel: blob,
-            kernel_version: "6.1".into(),
-            first_stage: blob,
-            root: blob,
-            root_format: RootFormat::Squashfs,
-            loaders: Vec::new(),
-            cmdline: String::new(),
-            root_mode: RootMode::Overlay,
-            memory_needed_mib: 1,
-        }
-    }
-
-    fn fabric(&self) -> Fabric {
-        Fabric::of(self.store.clone(), self.operator.trust_root()).unwrap()
-    }
-
-    fn id(&self, version: &str) -> Option<ObjectId> {
-        self.fabric().heads.object(&Head::version("os", version, Arch::X86_64))
-    }
-
-    fn run_everywhere(&mut self, version: &str) {
-        let system = System {
-            image: "os".into(),
-            version: version.into(),
-            release: self.id(version),
-            is_partial: false,
-        };
-        for machine in &mut self.machines {
-            machine.system = Some(system.clone());
-        }
-    }
-
-    fn sign(&self, sign: impl FnOnce(&mut Signer<'_>) -> anyhow::Result<()>) {
-        let fabric = self.fabric();
-        let mut signer = Signer::new(&fabric, &self.operator);
-        sign(&mut signer).unwrap();
-        publish(&self.store, fabric.trust_root, &signer.publication).unwrap();
-    }
-
-    fn view<'a>(&self, fabric: &'a Fabric) -> View<'a> {
-        let mut rollouts = fabric.rollout_statuses(&[]);
-        for status in &mut rollouts {
-            for (listed, mac) in status.machines.iter_mut().zip(&status.rollout.machines) {
-                let system = self
-                    .machines
-                    .iter()
-                    .find(|it| it.mac == Some(Mac(*mac)))
-                    .and_then(|it| it.system.as_ref());
-                if system.is_some_and(|system| system.version == status.rollout.to) {
-                    listed.state = State::Settled;
-                }
-            }
-        }
-        let lookups = Lookups {
-            defects: Box::new(|_, settings| {
-                settings.arguments.contains("init=").then(|| "there is no such init".to_owned())
-            }),
-            log: Box::new(|| fabric.logged_configurations()),
-        };
-        let laptop = Machine { name: "laptop".into(), stage: Stage::Operator, ..Machine::default() };
-        let machines = [laptop].into_iter().chain(self.machines.clone()).collect();
-        let observed = Observed { sight: self.sight, machines, rollouts };
-        View::new(fabric, fabric.choices(), observed, lookups, Moment::now())
-    }
-
-    /// Publishes a plan, and returns its effects in words.
-    fn run(
-        &self,
-        plan: impl FnOnce(&View<'_>, &Operator) -> anyhow::Result<Plan>,
-    ) -> anyhow::Result<Vec<String>> {
-        let fabric = self.fabric();
-        let plan = plan(&self.view(&fabric), &self.operator)?;
-        publish(&self.store, fabric.trust_root, plan.publication())?;
-        Ok(plan.effects.iter().map(ToString::to_string).collect())
-    }
-
-    fn set(&self, text: &str, allowed: &[Harm]) -> anyhow::Result<Vec<String>> {
-        self.run(|view, operator| {
-            let subnet = &view.choices()?.settings;
-            let files = one_text(text);
-            let configuration = Arc::new(Configuration::read(&files, subnet).unwrap());
-            let new_secret = Secret::generate()?;
-            let request =
-                configure::Request { files, configuration, subnet, settles: false, new_secret, allowed };
-            Ok(configure::set(view, operator, request)?.plan)
-        })
-    }
-
-    fn start(&self, group: &str, version: &str, restart: RestartBy) -> anyhow::Result<Vec<String>> {
-        self.run(|view, operator| {
-            let rollout =
-                Rollout { image: "os".into(), to: version.into(), canary: 1, restart, ..Rollout::default() };
-            let request = Request {
-                group,
-                rollout,
-                wave: Amount::Count(1),
-                max_down: Amount::Count(1),
-                all_off: false,
-            };
-            Start::new(view, &Participants::of(view, "os", group)?, request)?.sign(view, operator, &[])
-        })
-    }
-
-    /// Finishes the rollout of `group`, and returns the reasons to ask first.
-    fn finish(&self, group: &str) -> Vec<String> {
-        let mut notes = Vec::new();
-        let finish = |view: &View<'_>, operator: &Operator| {
-            let known = rollouts::select(&view.rollouts, Some(group))?;
-            let changed = rollouts::change(view, operator, known, &[RolloutChange::Finish], &[])?;
-            notes = changed.notes;
-            Ok(changed.plan)
-        };
-        self.run(finish).unwrap();
-        notes
-    }
-
-    fn roll_out(&mut self, group: &str, version: &str) {
-        self.start(group, version, RestartBy::Kexec).unwrap();
-        self.run_everywhere(version);
-        assert_eq!(self.finish(group), [""; 0]);
-    }
-
-    fn remove(&self, version: &str, force: bool) -> anyhow::Result<Vec<String>> {
-        self.run(|view, operator| Ok(images::remove(view, operator, &format!("os@{version}"), force)?.0))
-    }
-
-    fn keep_one(&self) -> Vec<&'static str> {
-        let rule: Retention = "1".parse().unwrap();
-        self.run(|view, operator| Ok(retire::set_rule(view, operator, rule, None)?.plan)).unwrap();
-        ["1", "2", "3"].into_iter().filter(|version| self.id(version).is_some()).collect()
-    }
-
-    fn reboot(&self, names: &[&str]) -> anyhow::Result<Vec<String>> {
-        self.run(|view, operator| {
-            let boots = view.machines.iter().filter_map(|machine| Some((machine.mac?, 1))).collect();
-            let rollout =
-                Reboot::of(view, names, None)?.rollout(view, Rollout::default(), &boots, Amount::Count(1))?;
-            reboot::start(view, operator, &rollout, &[])
-        })
-    }
-
-    /// Returns what `status` reports, each with the number of its machines.
-    fn reported(&self) -> Vec<(ObstacleKind, usize)> {
-        let fabric = self.fabric();
-        let view = self.view(&fabric);
-        let prospects =
-            ColdStart::of(view.choices().unwrap()).prospects(&view.machines, &view.lookups.defects);
-        let findings = report(&view.machines, &prospects, Service::default());
-        findings.iter().map(|finding| (finding.obstacle.kind(), finding.machines.len())).collect()
-    }
-
-    fn key_of(&self, machine: &str) -> Option<fabric::id::Hash> {
-        self.fabric().heads.get(&Head::member(&config::list::member_name(machine)))?.head.target
-    }
-}
-
-/// Returns the harms for which a plan was refused.
 fn harms(result: anyhow::Result<Vec<String>>) -> Vec<Harm> {
     match result.map_err(anyhow::Error::downcast) {
         Ok(_) => Vec::new(),
@@ -302,8 +76,9 @@ fn renaming_is_no_harm_for_machines_with_a_uuid_or_a_membership_by_hand() {
     assert_eq!(bench.set(&by_uuid.replace("node.m", "node.n"), &[]).unwrap(), [""; 0]);
 
     let bench = Bench::new(BY_LIST);
-    let key = |name: &str| (name.to_owned(), fabric::id::NodeId(fabric::id::Hash::of(name.as_bytes())));
-    bench.run(|view, operator| simple::admit(view, operator, &["m1", "m2", "m3", "m4"].map(key))).unwrap();
+    for machine in ["m1", "m2", "m3", "m4"] {
+        bench.admit(machine);
+    }
     bench.set(&listing("", EVERY), &[]).unwrap();
     assert_eq!(bench.set(&listing("", EVERY).replace("node.m", "node.n"), &[]).unwrap(), [""; 0]);
 }
@@ -405,11 +180,9 @@ fn the_right_files_bring_the_keys_back() {
 fn a_revoked_key_does_not_return() {
     let bench = Bench::new(BY_LIST);
     let key = bench.key_of("m1");
-    let names = ["m1".to_owned(), "m1.listed".to_owned()];
-    bench.run(|view, operator| simple::revoke(view, operator, &names)).unwrap();
+    bench.run(Request::RevokeMember { member: "m1".into() }).unwrap();
     bench.set(&listing(BY_LIST, &[2, 3, 4]), &[]).unwrap();
-    let by_hand = [("m1".to_owned(), fabric::id::NodeId(fabric::id::Hash::of(b"key")))];
-    bench.run(|view, operator| simple::admit(view, operator, &by_hand)).unwrap();
+    bench.admit("m1");
     bench.set(&listing(BY_LIST, EVERY), &[]).unwrap();
     assert!(bench.key_of("m1").is_some_and(|new| Some(new) != key));
 }
@@ -449,14 +222,13 @@ fn the_right_files_bring_back_a_build_that_has_lost_its_name() {
     let bench = Bench::new("group.gpu = {}");
     let build = bench.id("2");
     let pinning = listing("group.gpu.image = 'os@2'", EVERY);
-    let fabric = bench.fabric();
-    let (removal, _) = images::remove(&bench.view(&fabric), &bench.operator, "os@2", false).unwrap();
+    let removal = bench.plan(Request::RemoveVersions { selector: "os@2".into(), force: false }).unwrap();
     bench.set(&pinning, &[]).unwrap();
     let mut both_sides = bench.store.signed_heads().unwrap();
     both_sides.extend(removal.publication().heads.iter().map(|head| head.clone().into()));
     bench.store.keep_signed_heads(&both_sides).unwrap();
     let change = bench.fabric().heads.lost().next().unwrap().basis.change.to_string();
-    bench.run(|view, operator| simple::keep_change(view, operator, &change, &[])).unwrap();
+    bench.run(Request::KeepChange { id: change.to_owned(), allowed: Vec::new() }).unwrap();
     assert_eq!(bench.id("2"), None);
 
     for wrong in ["group.gpu = {}", "# Again.\ngroup.gpu = {}"] {
@@ -486,10 +258,8 @@ fn a_way_back_outranks_a_removal_that_its_signer_has_not_seen() {
     bench.roll_out(ALL, "2");
     let old = bench.id("1");
     let fabric = bench.fabric();
-    let view = bench.view(&fabric);
-    let (removal, _) = images::remove(&view, &bench.operator, "os@1", false).unwrap();
-    let view = bench.view(&fabric);
-    let back = rollouts::back(&view, &bench.operator, &view.rollouts[0], None, &[]).unwrap().plan;
+    let removal = bench.plan(Request::RemoveVersions { selector: "os@1".into(), force: false }).unwrap();
+    let back = bench.plan(Request::TakeBack { group: None, health: None, allowed: Vec::new() }).unwrap();
     let mut heads = fabric.heads.clone();
     for head in removal.publication().heads.iter().chain(&back.publication().heads) {
         let _ = heads.merge(head);
@@ -501,18 +271,25 @@ fn a_way_back_outranks_a_removal_that_its_signer_has_not_seen() {
 #[test]
 fn no_machine_reboots_into_nothing() {
     let bench = Bench::new("");
-    let effects = bench.run(|view, operator| simple::dhcp(view, operator, Dhcp::Stop)).unwrap();
+    let effects = bench.run(Request::StopDhcp).unwrap();
     assert!(matches!(&effects[..], [one] if one.contains("m[1-4] would get no answer")), "{effects:?}");
     assert_eq!(harms(bench.reboot(&["m1"])), [Harm::Unbootable]);
-    assert_eq!(harms(bench.start(ALL, "2", RestartBy::Firmware)), [Harm::Unbootable]);
-    assert_eq!(harms(bench.start(ALL, "2", RestartBy::Kexec)), []);
+    assert_eq!(harms(bench.start(ALL, "2", Restart::Firmware)), [Harm::Unbootable]);
+    assert_eq!(harms(bench.start(ALL, "2", Restart::Kexec)), []);
 
     let bench = Bench::new("");
     bench.remove("1", true).unwrap();
     assert_eq!(bench.reported(), [(ObstacleKind::NoVersion, 4)]);
     assert_eq!(harms(bench.reboot(&["m1"])), [Harm::Unbootable]);
-    let fabric = bench.fabric();
-    let cycle = |allowed| reboot::power_cycle(&bench.view(&fabric), &["m2".to_owned()], allowed);
+    let cycle = |allowed: &[Harm]| {
+        bench.run(Request::Power(Power {
+            range: "m2".into(),
+            switch: Switch::Cycle(None),
+            reason: String::new(),
+            allowed: allowed.to_vec(),
+            pace: BmcPace { limit: 1, timeout: 1 },
+        }))
+    };
     assert!(cycle(&[]).is_err() && cycle(&[Harm::Unbootable]).is_ok());
 }
 
@@ -520,11 +297,9 @@ fn no_machine_reboots_into_nothing() {
 fn a_harm_that_was_allowed_for_one_rollout_is_refused_for_the_next() {
     let mut bench = Bench::new("");
     bench.roll_out(ALL, "2");
-    bench
-        .run(|view, operator| Ok(rollouts::back(view, operator, &view.rollouts[0], None, &[])?.plan))
-        .unwrap();
+    bench.run(Request::TakeBack { group: None, health: None, allowed: Vec::new() }).unwrap();
     bench.set(&listing("all.kernel-args = 'init=/missing'", EVERY), &[Harm::Unbootable]).unwrap();
-    assert_eq!(harms(bench.start(ALL, "3", RestartBy::Kexec)), [Harm::Unbootable]);
+    assert_eq!(harms(bench.start(ALL, "3", Restart::Kexec)), [Harm::Unbootable]);
 }
 
 #[test]
@@ -537,22 +312,20 @@ fn a_machine_reboots_into_another_build_with_the_name_of_its_own() {
     let mut again = Release { memory_needed_mib: 2, ..bench.release("3") };
     bench.sign(|signer| versions::add_with(signer, &mut again, true).map(drop));
     bench.set(&listing("group.gpu.kernel-args = 'init=/missing'", EVERY), &[Harm::Unbootable]).unwrap();
-    let error = bench.start(ALL, "3", RestartBy::Kexec).unwrap_err().to_string();
+    let error = bench.start(ALL, "3", Restart::Kexec).unwrap_err().to_string();
     assert!(error.contains("m[3-4] would reboot, and would fail to start"), "{error}");
 }
 
 #[test]
 fn a_marked_machine_fails_no_command() {
     let mut bench = Bench::new("");
-    bench.start(ALL, "2", RestartBy::Kexec).unwrap();
+    bench.start(ALL, "2", Restart::Kexec).unwrap();
     let broken = Machine { is_online: false, mark: Some(Kind::Repair), ..bench.machines[3].clone() };
     bench.run_everywhere("2");
     bench.machines[3] = broken;
     assert_eq!(bench.finish(ALL), [""; 0]);
 
-    bench
-        .run(|view, operator| Ok(rollouts::back(view, operator, &view.rollouts[0], None, &[])?.plan))
-        .unwrap();
+    bench.run(Request::TakeBack { group: None, health: None, allowed: Vec::new() }).unwrap();
     let (_, back) = bench.fabric().rollouts().remove(0);
     assert_eq!((back.machines.len(), back.skipped), (4, [3].into()));
     bench.run_everywhere("1");

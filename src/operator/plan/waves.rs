@@ -1,17 +1,16 @@
 //! The plans of a configuration that goes in waves: its start, its end, and the two ways back.
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use compact::SortedSet;
 use fabric::id::{Hash, ObjectId};
-use fabric::trust::Operator;
 use linux::mac::Mac;
 use rollout::operator::{Amount, Change, Participant, Situation};
 use rollout::status::RolloutStatus;
 use rollout::{Action, CONFIG, Candidate, Rollout, State};
 
-use super::configure::{self, Configured};
-use super::rollouts::{Changed, is_unfinished, refuse_busy, sign, skip_excused};
-use super::{Harm, Plan, require_contact};
+use super::configure::{self, Signed};
+use super::rollouts::{is_unfinished, refuse_busy, skip_excused};
+use super::{Harm, Plan, Planner, families, require_contact};
 use crate::machines::{Machine, Stage};
 use crate::rollouts;
 use crate::view::View;
@@ -23,15 +22,15 @@ pub(super) const END_WAVES: &str = "wait for the waves and run `bootfabric rollo
 
 /// The options of `config set --waves`.
 #[derive(Debug, Clone)]
-pub struct Request<'a> {
+pub(super) struct Request<'a> {
     /// The machines, in the order of their turns.
-    pub machines: &'a [&'a Machine],
+    pub(super) machines: &'a [&'a Machine],
     /// The canaries, the times and the commands.
-    pub rollout: Rollout,
+    pub(super) rollout: Rollout,
     /// The size of a wave.
-    pub wave: Amount,
+    pub(super) wave: Amount,
     /// How many machines may be down at once.
-    pub max_down: Amount,
+    pub(super) max_down: Amount,
 }
 
 /// Returns the running machines that a change `concerns`, and those that earlier waves may have down. A marked machine
@@ -39,7 +38,7 @@ pub struct Request<'a> {
 ///
 /// # Errors
 /// If it is not known which machines run.
-pub fn machines<'a>(
+pub(super) fn machines<'a>(
     view: &'a View<'_>,
     concerns: &dyn Fn(&Machine) -> bool,
     own: Option<Mac>,
@@ -64,18 +63,18 @@ pub fn machines<'a>(
 ///
 /// # Errors
 /// If another rollout has one of the machines, or one of them could not reboot and that is not `allowed`.
-pub fn start(
-    view: &View<'_>,
-    operator: &Operator,
-    configured: &Configured,
+pub(super) fn start(
+    planner: &Planner<'_>,
+    configured: &Signed,
     request: Request<'_>,
     allowed: &[Harm],
-) -> anyhow::Result<Changed> {
+) -> anyhow::Result<(Plan, Rollout)> {
+    let view = planner.view;
     let Request { machines, rollout, wave, max_down } = request;
     refuse_busy(view, machines, CONFIG)?;
-    let proposal =
+    let candidate =
         Candidate { base: settings_id(view.fabric.settings_id()?), settings: settings_id(configured.id) };
-    let candidate = |machine: &&Machine| {
+    let participant = |machine: &&Machine| {
         Some(Participant { mac: machine.mac?.0, version: String::new(), is_online: machine.is_online })
     };
     let requested = Rollout {
@@ -83,45 +82,43 @@ pub fn start(
         to: configured.settings.generation.to_string(),
         ..rollout
     };
-    let candidates: Vec<Participant> = machines.iter().filter_map(candidate).collect();
-    let rollout = situation(view, &candidates).start_waves(requested, proposal, wave, max_down);
-    let mut signer = view.signer(operator);
-    let proposed = [Some(configured.id), configured.settings.configuration];
+    let participants: Vec<Participant> = machines.iter().filter_map(participant).collect();
+    let rollout = situation(view, &participants).start_waves(requested, candidate, wave, max_down);
+    let mut signer = planner.signer()?;
+    let needed = [Some(configured.id), configured.settings.configuration];
     for object in &configured.plan.publication().objects {
-        if proposed.contains(&Some(ObjectId(Hash::of(object)))) {
+        if needed.contains(&Some(ObjectId(Hash::of(object)))) {
             signer.object(object);
         }
     }
     rollouts::sign(&mut signer, CONFIG, &rollout)?;
-    Ok(Changed { plan: Plan::new(view, signer, allowed)?, rollout, notes: Vec::new() })
+    Ok((Plan::new(view, signer, allowed)?, rollout))
 }
 
-fn situation<'a>(view: &'a View<'_>, candidates: &'a [Participant]) -> Situation<'a> {
+fn situation<'a>(view: &'a View<'_>, participants: &'a [Participant]) -> Situation<'a> {
     Situation {
         group: CONFIG,
         rollouts: &view.rollouts,
-        participants: candidates,
+        participants: participants,
         versions: &[],
         released: None,
     }
 }
 
-/// Signs the `finished` waves, and makes their proposal active. After a way back, the active settings stay.
-pub(super) fn finish(
-    view: &View<'_>,
-    operator: &Operator,
-    finished: &Rollout,
-    allowed: &[Harm],
-) -> anyhow::Result<Plan> {
-    let mut signer = view.signer(operator);
+/// Signs the `finished` waves, and makes their candidate active. After a way back, the active settings stay.
+pub(super) fn finish(planner: &Planner<'_>, finished: &Rollout, allowed: &[Harm]) -> anyhow::Result<Plan> {
+    let view = planner.view;
+    let mut signer = planner.signer()?;
     let is_adopted = finished.candidate_generation() == Some(view.choices()?.settings.generation)
         && view.fabric.waves().is_some_and(|signed| signed.action == Action::Finished);
-    if let Some(proposal) = finished.target_candidate().filter(|_| !is_adopted) {
+    if let Some(candidate) = finished.target_candidate().filter(|_| !is_adopted) {
         refuse_ended(view)?;
-        configure::adopt(view, &mut signer, &view.fabric.proposed(proposal)?)?;
+        configure::adopt(view, &mut signer, &view.fabric.candidate(candidate)?)?;
     }
     rollouts::sign(&mut signer, CONFIG, finished)?;
-    Plan::new(view, signer, allowed)
+    let plan = Plan::new(view, signer, allowed)?;
+    families::check_versions(view, &plan)?;
+    Ok(plan)
 }
 
 fn refuse_ended(view: &View<'_>) -> anyhow::Result<()> {
@@ -133,48 +130,33 @@ fn refuse_ended(view: &View<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Plans the way back to the active settings, with the limits and the commands of the waves `known`.
-pub(super) fn back(
-    view: &View<'_>,
-    operator: &Operator,
-    known: &RolloutStatus,
-    health: Option<&str>,
-    allowed: &[Harm],
-) -> anyhow::Result<Changed> {
+/// Returns the way back to the active settings, with the limits and the commands of the waves `known`.
+pub(super) fn back(view: &View<'_>, known: &RolloutStatus) -> anyhow::Result<Rollout> {
     refuse_ended(view)?;
     ensure!(!known.rollout.is_back() || !known.is_over(), "the machines have gone back already");
-    let mut rollout = way_back(view, known);
-    if let Some(health) = health {
-        health.clone_into(&mut rollout.health);
-    }
-    Ok(Changed { plan: sign(view, operator, CONFIG, &rollout, allowed)?, rollout, notes: Vec::new() })
+    Ok(way_back(view, known))
 }
 
 fn way_back(view: &View<'_>, known: &RolloutStatus) -> Rollout {
     let Rollout { from, to, .. } = &known.rollout;
-    let [active, proposed] = if known.rollout.is_back() { [to, from] } else { [from, to] };
-    let mut candidates = Vec::new();
+    let [active, candidate] = if known.rollout.is_back() { [to, from] } else { [from, to] };
+    let mut participants = Vec::new();
     for (mac, machine) in known.rollout.machines.iter().zip(&known.machines) {
         let has_had_no_turn = matches!(machine.state, State::Waiting | State::Staged | State::Unable);
         let has_active = if known.rollout.is_back() { machine.state.is_done() } else { has_had_no_turn };
-        let version = if has_active || machine.state == State::Returned { active } else { proposed };
-        candidates.push(Participant { mac: *mac, version: version.clone(), is_online: machine.online });
+        let version = if has_active || machine.state == State::Returned { active } else { candidate };
+        participants.push(Participant { mac: *mac, version: version.clone(), is_online: machine.online });
     }
-    let mut rollout = situation(view, &candidates).back(known);
+    let mut rollout = situation(view, &participants).back(known);
     skip_excused(view, &mut rollout);
     rollout
 }
 
-/// Plans that all machines return to the active settings at once.
-///
-/// # Errors
-/// If no machine can have a proposal, or the waves are in conflict.
-pub fn withdraw(view: &View<'_>, operator: &Operator) -> anyhow::Result<Changed> {
+/// Returns the rollout with which all machines of the waves `known` return to the active settings at once.
+pub(super) fn withdrawal(view: &View<'_>, known: &RolloutStatus) -> anyhow::Result<Rollout> {
     refuse_ended(view)?;
-    let known = view.rollouts.iter().find(|known| known.group == CONFIG).context("there are no waves")?;
     let back = if known.rollout.is_back() { known.rollout.clone() } else { way_back(view, known) };
-    let rollout = back.changed(Change::Finish)?;
-    Ok(Changed { plan: sign(view, operator, CONFIG, &rollout, &[])?, rollout, notes: Vec::new() })
+    Ok(back.changed(Change::Finish)?)
 }
 
 /// Refuses a `rollout` of an image that would take machines out of unfinished waves.

@@ -154,7 +154,7 @@ impl Judge<'_> {
         require(new.max_down <= most, || {
             format!("its `max-down` allows {most} of these machines down at once")
         })?;
-        require(!self.policy.drains || !new.drain.is_empty(), || {
+        require(self.policy.commands.drain.is_empty() || !new.drain.is_empty(), || {
             "it wants machines drained, and this rollout has no --drain".to_owned()
         })
     }

@@ -11,7 +11,7 @@ use crate::cluster::MachineNode;
 const PAGE: &str = include_str!("../../../docs/guide/ceph.md");
 /// The server calls them for other machines, so it hides the directories of its own daemons.
 const FUNCTIONS: &str =
-    concat!("mount -t tmpfs none /var/lib/ceph\n", include_str!("../../../src/cli/rollout/ceph.sh"));
+    concat!("mount -t tmpfs none /var/lib/ceph\n", include_str!("../../../src/operator/request/ceph.sh"));
 
 /// Makes a monitor for a cluster of two slow OSDs.
 const MONITOR: &str = "

@@ -12,7 +12,7 @@ use super::roots::make_sleeper;
 use crate::cluster::assets::RootKind;
 
 const PAGE: &str = include_str!("../../../docs/guide/kubernetes.md");
-const FUNCTIONS: &str = include_str!("../../../src/cli/rollout/kubernetes.sh");
+const FUNCTIONS: &str = include_str!("../../../src/operator/request/kubernetes.sh");
 const DISK: [(&str, &str); 1] = [("state", "S4EWNX0R")];
 
 const CERTIFICATES: &str = "

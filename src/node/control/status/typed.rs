@@ -35,6 +35,8 @@ impl MachineStatus {
             is_online: self.online,
             system: Some(system).filter(|system| !system.image.is_empty()),
             mark: described.and_then(|it| it.mark.as_ref()).map(|mark| mark.kind),
+            configured: self.configured,
+            is_behind: self.behind,
             order: described.map(|it| it.next_boot.clone()).filter(|image| !image.is_empty()),
         }
     }

@@ -34,7 +34,7 @@ pub fn check(
     }
     match (command, proposal) {
         (Command::Change(group, Change::Finish), Some(proposal)) if group == CONFIG => {
-            let files = terminal.shared.files_of(&before.fabric.proposed(proposal).unwrap());
+            let files = terminal.shared.files_of(&before.fabric.candidate(proposal).unwrap());
             Rule::WavesEndAsSet.require(after.files == files, || format!("<{}> is active", after.files))?;
             reached.insert("waves become active");
             check_like_set(terminal, &Command::Set(files), after)

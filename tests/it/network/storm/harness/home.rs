@@ -211,8 +211,10 @@ impl Home {
                 .heads
                 .push(SignedHead::sign(&key, &Head { name, generation: 2, target: None })?.bytes().to_vec());
         }
+        // No command removes so many names that never existed.
+        let change = serde_json::from_value(serde_json::to_value(publication)?)?;
         let done: Outcome<Value> =
-            ask_node(&self.operator.path("state"), &Request::Publish(publication), Some(DEADLINE))?;
+            ask_node(&self.operator.path("state"), &Request::Publish(change), Some(DEADLINE))?;
         done.map(drop).map_err(anyhow::Error::msg)
     }
 

@@ -1,0 +1,148 @@
+//! Collects what this machine's node has observed, for the [plans](operator::plan) of commands.
+
+use std::time::{Duration, Instant};
+
+use compact::{SortedMap, SortedSet};
+use config::configuration::Configuration;
+use fabric::id::NodeId;
+use model::version::Version;
+use node::control::status::families::Addresses;
+use node::control::status::{MachineStatus, Status};
+use node::control::{Request, ask_node};
+use node::peers::publish::Contact;
+use operator::machines::Machine;
+use operator::publish::{Fabric, Moment};
+use operator::request::Demand;
+use operator::view::{Addressing, LocalNode, Node, Observed, Sight, View};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::cli::session::Session;
+use crate::cli::session::lookups::Computer;
+use crate::cli::target::may_have_machines;
+
+/// How long a listed machine may take to report its image. An operator's computer may be listed, and never does.
+const FIRST_REPORT: Duration = Duration::from_secs(2);
+
+/// The nodes in the JSON of a status.
+#[derive(Deserialize)]
+struct Nodes {
+    #[serde(flatten)]
+    own: Described,
+    peers: Vec<Described>,
+}
+
+#[derive(Deserialize)]
+struct Described {
+    name: String,
+    #[serde(default)]
+    serves_boot: bool,
+    #[serde(flatten)]
+    version: Version,
+    #[serde(flatten)]
+    addresses: Addresses,
+}
+
+impl From<Described> for Node {
+    fn from(Described { name, serves_boot, version, addresses }: Described) -> Self {
+        Self {
+            name,
+            edition: version.edition,
+            address: addresses.number,
+            ipv6: addresses.ipv6,
+            is_ipv6_only: addresses.ipv6_only,
+            boots_machines: serves_boot,
+        }
+    }
+}
+
+impl Session {
+    /// Returns all that is known about `fabric`, with or without a node.
+    pub(super) fn view<'a>(&'a self, fabric: &'a Fabric, demand: Demand) -> anyhow::Result<View<'a>> {
+        let choices = fabric.choices();
+        let mut awaited = SortedSet::new();
+        if demand == Demand::Turns {
+            awaited.extend(choices.iter().flat_map(|choices| Configuration::names(&choices.configuration)));
+        }
+        let observed = match self.observe(fabric, &awaited) {
+            Ok(observed) => observed,
+            Err(_) if demand == Demand::Warnings => unobserved(fabric, Sight::NoNode),
+            Err(error) => return Err(error),
+        };
+        Ok(View::new(fabric, choices, observed, Box::new(Computer::new(self, fabric)), Moment::now()))
+    }
+
+    fn observe(&self, fabric: &Fabric, awaited: &SortedSet<&str>) -> anyhow::Result<Observed> {
+        let target = &self.target;
+        let status = match self.status(fabric, awaited) {
+            // A node whose version this command cannot read says nothing about machines.
+            Err(error) if error.is::<serde_json::Error>() => None,
+            status => status?,
+        };
+        let Some((status, nodes)) = status else {
+            let sight = if may_have_machines(fabric) { Sight::NoNode } else { Sight::NoMachines };
+            return Ok(Observed { rollouts: target.rollouts(fabric)?, ..unobserved(fabric, sight) });
+        };
+        let is_cut_off = self.contact.get() == Some(&Some(Contact::CutOff));
+        Ok(Observed {
+            sight: if is_cut_off { Sight::CutOff } else { Sight::Current },
+            machines: machines(&status, &target.node.machines_unless_old()?),
+            node: Some(local_node(status, nodes)),
+            rollouts: target.rollouts(fabric)?,
+        })
+    }
+
+    /// Asks the node for its status. Gives the `awaited` machines time to say what they run, if they have just connected.
+    fn status(&self, fabric: &Fabric, awaited: &SortedSet<&str>) -> anyhow::Result<Option<(Status, Nodes)>> {
+        if self.target.node_store(&fabric.trust_root)?.is_none() {
+            return Ok(None);
+        }
+        let is_unknown = |machine: &MachineStatus| {
+            machine.online && machine.image.is_empty() && awaited.contains(machine.name.as_str())
+        };
+        let began = Instant::now();
+        loop {
+            let json: Value = ask_node(&self.target.node.state, &Request::Status, None)?;
+            let status = Status::deserialize(&json)?;
+            if !status.machines.iter().any(is_unknown) || began.elapsed() >= FIRST_REPORT {
+                return Ok(Some((status, Nodes::deserialize(&json)?)));
+            }
+            std::thread::sleep(FIRST_REPORT / 10);
+        }
+    }
+}
+
+fn unobserved(fabric: &Fabric, sight: Sight) -> Observed {
+    Observed { sight, node: None, machines: Vec::new(), rollouts: fabric.rollout_statuses(&[]) }
+}
+
+fn machines(status: &Status, fleet: &[node::fleet::Machine]) -> Vec<Machine> {
+    let described: SortedMap<&str, _> = fleet.iter().map(|machine| (machine.label(), machine)).collect();
+    let mut machines = Vec::new();
+    for machine in &status.machines {
+        let label = if machine.name.is_empty() { &machine.mac } else { &machine.name };
+        let entry = described.get(label.as_str()).copied();
+        // A machine has an entry for each NIC, and the model has the one that was used last.
+        let is_former =
+            !machine.online && !machine.stage.is_empty() && entry.is_some_and(|last| last.id != machine.mac);
+        if !is_former {
+            machines.push(machine.typed(entry));
+        }
+    }
+    machines
+}
+
+fn local_node(status: Status, Nodes { own, peers }: Nodes) -> LocalNode {
+    LocalNode {
+        id: NodeId(status.node),
+        mac: status.mac.parse().ok(),
+        own: own.into(),
+        peers: peers.into_iter().map(Node::from).collect(),
+        addressing: match status.dhcp {
+            None => Addressing::Nothing,
+            Some(dhcp) if dhcp.gives_addresses => Addressing::Addresses,
+            Some(dhcp) => Addressing::BootFilesOnly(dhcp.reason),
+        },
+        refusal: status.refused,
+    }
+}

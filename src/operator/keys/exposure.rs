@@ -1,0 +1,91 @@
+//! What the computers of an operator key can do and have read, besides signing.
+
+use compact::SortedSet;
+use config::configuration::{compat, folder};
+use config::list;
+use fabric::id::NodeId;
+use fabric::trust::OperatorId;
+use model::{secure_boot, settings};
+
+use crate::publish::Fabric;
+
+/// Lowest generation of a node's own admission, which is the time in seconds. A count of changes never gets there.
+const SELF_ADMITTED: u64 = 1_000_000_000;
+
+/// What must end or change with a key.
+#[derive(Debug, Default)]
+pub struct Exposure {
+    /// The members that have admitted themselves with the key, as `up` does. This computer is not among them.
+    computers: Vec<(String, NodeId)>,
+    /// The secret files of the configurations in `config log`.
+    pub secrets: SortedSet<String>,
+    has_list: bool,
+    has_bmcs: bool,
+    has_secure_boot: bool,
+}
+
+impl Exposure {
+    /// Reads it before `key` is revoked. `own` is the node of this computer.
+    pub(crate) fn of(fabric: &Fabric, key: OperatorId, own: Option<NodeId>) -> Self {
+        let has_secure_boot = secure_boot::certificate(&fabric.heads).is_some();
+        let mut exposure = Self { has_secure_boot, ..Self::default() };
+        // `member admit` is a decision. A node's own admission is none.
+        for known in fabric.heads.signed_by(key).filter(|known| !known.is_decision()) {
+            if let Some((name, Some(node))) = known.head.membership()
+                && Some(node) != own
+                && !list::is_listed(name)
+                && known.head.generation >= SELF_ADMITTED
+            {
+                exposure.computers.push((name.to_owned(), node));
+            }
+        }
+        // A thief may have signed settings that cannot be read, and that must not stop the revocation.
+        let logged = settings::earlier_settings(&fabric.store, &fabric.trust_root).unwrap_or_default();
+        for earlier in logged.into_iter().map(|(_, known)| known.statement).chain(fabric.last_candidate()) {
+            let files = settings::configuration_files(&fabric.store, &earlier).unwrap_or_default();
+            let files = compat::as_written(&files);
+            exposure.secrets.extend(folder::secret_names(&files));
+        }
+        if let Ok(configuration) = fabric.settings().and_then(|settings| fabric.configuration(&settings)) {
+            exposure.has_list = configuration.admits_listed();
+            exposure.has_bmcs = configuration.names().any(|name| configuration.bmc(name).is_some());
+        }
+        exposure
+    }
+
+    /// Returns the member names of the key's computers.
+    #[must_use]
+    pub fn computers(&self) -> Vec<String> {
+        self.computers.iter().map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns the nodes of the key's computers.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<NodeId> {
+        self.computers.iter().map(|(_, node)| *node).collect()
+    }
+
+    /// Says which secrets to change.
+    #[must_use]
+    pub fn advice(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if self.has_list {
+            lines.push(
+                "first the keys of the list, with which that computer can still join: see \"After a theft\" in \
+                 docs/guide/private-fabric.md"
+                    .to_owned(),
+            );
+        }
+        if !self.secrets.is_empty() {
+            let names = crate::plan::list(self.secrets.iter().cloned());
+            lines.push(format!("these files of the configuration: {names}"));
+        }
+        if self.has_bmcs {
+            lines.push("the passwords of the BMCs, if that computer has stored them".to_owned());
+        }
+        if self.has_secure_boot {
+            lines.push("the keys for Secure Boot, if that computer had them".to_owned());
+        }
+        lines
+    }
+}

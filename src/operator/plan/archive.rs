@@ -1,0 +1,62 @@
+//! Moves the heads that are of no use any more into archives, after a command that has signed a change.
+
+use fabric::heads::Heads;
+use model::{builds, secure_boot};
+
+use crate::obsolete;
+use crate::plan::{Decided, Mandate, Outcome, Plan, Planner};
+use crate::publish::{Fabric, Publication};
+use crate::view::{Sight, View};
+
+/// Minimum number of dead heads for an archive. Each command verifies every head and every archive.
+const ENOUGH: usize = 256;
+/// With this many dead heads, commands say why they cannot archive them. Earlier nodes hold only 4,096 names of a kind.
+const TOO_MANY: usize = 2048;
+/// The first edition whose nodes read archives.
+const FIRST_EDITION: u32 = 13;
+
+/// Whether `fabric` has enough dead heads for an archive. That is cheaper to find out than a view.
+///
+/// # Errors
+/// If the configuration cannot be read.
+pub fn is_due(fabric: &Fabric, now: Option<u64>) -> anyhow::Result<bool> {
+    if fabric.heads.signed().count() < ENOUGH {
+        return Ok(false);
+    }
+    Ok(obsolete::dead(&fabric.heads, &fabric.configuration(&fabric.settings()?)?, now).len() >= ENOUGH)
+}
+
+/// Plans the archives of the dead heads, if all nodes can read them.
+pub(super) fn archive(planner: &Planner<'_>) -> Decided {
+    let view = planner.view;
+    let now = view.moment.seconds;
+    let dead = obsolete::dead(&view.fabric.heads, view.configuration()?, now);
+    if let Some(remedy) = obstacle(view) {
+        anyhow::ensure!(dead.len() < TOO_MANY, remedy);
+        return Ok((Plan::nothing(), Outcome::Plain));
+    }
+    let archives = Heads::archive(planner.key()?, dead, now)?;
+    let publication =
+        Publication { heads: archives.into_iter().map(Vec::from).collect(), ..Publication::default() };
+    Ok((Plan::on_purpose(view, publication).under(Mandate::Rule).unless_empty(), Outcome::Plain))
+}
+
+/// Says what to do if a node may be too old for archives. Such a node would restore withdrawn heads.
+fn obstacle(view: &View<'_>) -> Option<String> {
+    let fabric = view.fabric;
+    // A signed image has an epoch in it, which its first stage could no longer reach.
+    let mut versions = builds::below(&fabric.heads, "version/");
+    if secure_boot::certificate(&fabric.heads).is_some()
+        && let Some((known, ..)) = versions.find(|(known, ..)| known.basis.number == 0)
+        && let Some((image, version, _)) = model::names::version_of(&known.head)
+    {
+        return Some(format!("remove {image}@{version}, which an earlier release has signed"));
+    }
+    match view.sight {
+        Sight::NoMachines => None,
+        Sight::CutOff | Sight::NoNode => Some("sign a change beside a node that has peers".to_owned()),
+        Sight::Current => {
+            view.node.as_ref()?.older_than(FIRST_EDITION).map(|old| format!("upgrade bootfabric on {old}"))
+        }
+    }
+}

@@ -1,0 +1,306 @@
+//! The plans that change the members of a private fabric.
+
+use anyhow::{bail, ensure};
+use compact::{SortedMap, SortedSet};
+use config::list::{self, Secret};
+use derive_more::Display;
+use fabric::id::NodeId;
+use fabric::trust::Head;
+use model::families::number_in;
+use model::identity::{Identity, KeepIdentity, KeySource};
+
+use crate::members::{
+    Members, WaitingStatus, all_waiting, choose, displaced, plain_name, refuse_running,
+    refuse_running_by_list, to_revoke,
+};
+use crate::plan::{Decided, Harm, Names, Outcome, Plan, Planner, Question};
+use crate::revoked;
+use crate::view::View;
+
+/// Why a machine that waits with a key from the list must not be admitted.
+pub const WITHDRAWN_KEY: &str =
+    "its key from the list was withdrawn, and former members know it: reboot it from the network";
+
+/// A note about members.
+#[derive(Debug, Clone, Display)]
+#[expect(missing_docs, reason = "the text of each note describes it")]
+pub enum Note {
+    #[display("{name} is not admitted: {why}. To admit it: bootfabric member admit {node}")]
+    StaysRevoked { name: String, node: NodeId, why: String },
+    #[display("{_0} is not admitted: {WITHDRAWN_KEY}")]
+    HasWithdrawnKey(String),
+    #[display("Warning: {name} is admitted again, although {why}")]
+    AdmittedAgain { name: String, why: String },
+    #[display("Note: a new key cannot read encrypted files. Run `bootfabric config set` again for {_0}")]
+    NeedEncryption(Names),
+    #[display(
+        "Warning: every member could read the keys of all listed machines. If this one is in the wrong hands, see \
+         \"After a theft\" in docs/guide/private-fabric.md."
+    )]
+    KnewKeysOfList,
+    #[display(
+        "warning: the old machine could read the keys of all listed machines. If it is in the wrong hands, see \
+         \"After a theft\" in docs/guide/private-fabric.md"
+    )]
+    PredecessorKnewKeysOfList,
+    #[display(
+        "warning: the old machine is no member as {_0}: if it has another name in `bootfabric member ls`, revoke that"
+    )]
+    PredecessorUnknown(String),
+    #[display("admitted {_0}  {_1}")]
+    Admitted(String, NodeId),
+    #[display("revoked {_0}")]
+    Revoked(String),
+}
+
+/// New members.
+#[derive(Debug)]
+pub struct Admitted {
+    /// Their names and nodes.
+    pub members: Vec<(String, NodeId)>,
+    /// The nodes that lose their names to them.
+    pub displaced: Vec<NodeId>,
+    /// Whether any of them waits to be admitted.
+    pub were_waiting: bool,
+    /// What they, and the other members, say about their keys.
+    pub identities: SortedMap<NodeId, Identity>,
+}
+
+/// Withdrawn memberships.
+#[derive(Debug)]
+pub struct Revoked {
+    /// Their names.
+    pub names: SortedSet<String>,
+    /// Their nodes.
+    pub nodes: Vec<NodeId>,
+}
+
+fn read(view: &View<'_>) -> anyhow::Result<Members> {
+    let remembered = view.lookups.remembered_identities()?;
+    Members::of(view.fabric, view.configuration().ok(), view.lookups.presence()?, remembered)
+}
+
+/// Plans `member admit`. Without a `machine` it admits all that wait.
+pub(super) fn admit(
+    planner: &mut Planner<'_>,
+    machine: Option<&str>,
+    name: Option<&str>,
+    replace: bool,
+) -> Decided {
+    let view = planner.view;
+    planner.key()?;
+    let mut members = read(view)?;
+    let mut chosen = match machine {
+        Some(typed) => vec![choose(typed, name, &members).or_else(|error| {
+            // The operator may have typed an address, or another form of the name.
+            choose(&waiting_name(view, typed, &members), name, &members).map_err(|_| error)
+        })?],
+        None => {
+            ensure!(!members.waiting.is_empty(), "no machine waits to be admitted");
+            skip_revoked(planner, &mut members);
+            all_waiting(&members)?
+        }
+    };
+    if let Some((name, _)) = chosen.iter().find(|(name, _)| list::is_listed(name)) {
+        bail!("the name `{name}` is reserved for the configuration's list: choose another with --name");
+    }
+    chosen.iter().try_for_each(|(name, _)| refuse_running_by_list(name, &members))?;
+    if !replace {
+        chosen.iter().try_for_each(|(name, node)| refuse_running(name, *node, &members))?;
+    }
+    let is_chosen = |waiting: &&WaitingStatus| chosen.iter().any(|(_, node)| *node == waiting.node);
+    let asked: Vec<_> = members.waiting.iter().filter(is_chosen).collect();
+    let were_waiting = !asked.is_empty();
+    let mut identities = view.lookups.identities(&asked)?;
+    chosen.retain(|(name, node)| {
+        let is_withdrawn = identities.get(node).is_some_and(|identity| identity.source == KeySource::List);
+        if is_withdrawn {
+            planner.note(Note::HasWithdrawnKey(name.clone()));
+        } else if let Some(why) = members.revoked.get(node) {
+            planner.note(Note::AdmittedAgain { name: name.clone(), why: why.clone() });
+        }
+        !is_withdrawn
+    });
+    ensure!(!chosen.is_empty(), "nothing was changed");
+
+    let plan = sign_admissions(planner, &chosen)?.ending_with(need_encryption(view, &chosen));
+    let displaced = displaced(&chosen, machine.is_none(), &members);
+    identities.extend(members.members.into_iter().filter_map(|member| member.node.zip(member.identity)));
+    let admitted = Admitted { members: chosen, displaced, were_waiting, identities };
+    Ok((plan, Outcome::Admitted(Box::new(admitted))))
+}
+
+/// Gives each name to its node. The list admits a revoked machine again too, with a new key.
+fn sign_admissions(planner: &Planner<'_>, chosen: &[(String, NodeId)]) -> anyhow::Result<Plan> {
+    let view = planner.view;
+    let heads = &view.fabric.heads;
+    let mut signer = planner.signer()?;
+    if let Ok(choices) = view.choices()
+        && let Some(secret) = Secret::of(&choices.configuration)
+    {
+        let is_chosen = |machine: &&str| chosen.iter().any(|(name, _)| name.eq_ignore_ascii_case(machine));
+        for machine in list::machines(&choices.configuration).into_iter().filter(is_chosen) {
+            if let Some(head) = secret.membership(heads, machine)? {
+                signer.sign(head)?;
+            }
+        }
+    }
+    for (name, node) in chosen {
+        if let Some(head) = revoked::record(heads, *node, false) {
+            signer.sign(head)?;
+        }
+        signer.head(Head::member(name), Some(node.0))?;
+    }
+    Plan::new(view, signer, Harm::ALL)
+}
+
+/// Names those of the `admitted` machines whose files must be encrypted again.
+fn need_encryption(view: &View<'_>, admitted: &[(String, NodeId)]) -> Option<Note> {
+    let readers = view.configuration().ok()?.readers();
+    let readers: SortedSet<String> = readers.into_values().flatten().map(str::to_ascii_lowercase).collect();
+    let names: Names = admitted.iter().map(|(name, _)| name).filter(|name| readers.contains(*name)).collect();
+    names.any().map(Note::NeedEncryption)
+}
+
+/// Returns the name of the waiting machine that `typed` means; else an empty one.
+fn waiting_name(view: &View<'_>, typed: &str, members: &Members) -> String {
+    let mut directory = view.directory(std::iter::empty());
+    for WaitingStatus { name, mac, address, .. } in &members.waiting {
+        directory.add_seen(name, mac, Some(number_in(*address)));
+    }
+    let name = directory.name(typed);
+    let waiting = members.waiting.iter().find(|waiting| waiting.name.eq_ignore_ascii_case(name));
+    waiting.map(|waiting| waiting.name.clone()).unwrap_or_default()
+}
+
+/// Takes the revoked machines out of those that wait, and names them.
+fn skip_revoked(planner: &mut Planner<'_>, members: &mut Members) {
+    members.waiting.retain(|WaitingStatus { name, node, .. }| {
+        let Some(why) = members.revoked.get(node) else { return true };
+        planner.note(Note::StaysRevoked { name: plain_name(name, *node), node: *node, why: why.clone() });
+        false
+    });
+}
+
+/// Plans `member revoke`.
+pub(super) fn revoke(planner: &Planner<'_>, member: &str) -> Decided {
+    let view = planner.view;
+    let mut signer = planner.signer()?;
+    let members = read(view)?;
+    let mut names = to_revoke(member, &members);
+    if names.is_empty() {
+        names = to_revoke(&view.directory(std::iter::empty()).name(member).to_ascii_lowercase(), &members);
+    }
+    ensure!(!names.is_empty(), "no member is called `{member}`: `bootfabric member ls` shows the members");
+    for name in &names {
+        signer.head(Head::member(name), None)?;
+    }
+    let revoked = members.members.iter().filter(|known| names.contains(&known.name));
+    let nodes = revoked.filter_map(|known| known.node).collect();
+    let has_list = view.configuration().is_ok_and(|configuration| configuration.admits_listed());
+    let plan = Plan::new(view, signer, Harm::ALL)?.ending_with(has_list.then_some(Note::KnewKeysOfList));
+    Ok((plan, Outcome::Revoked(Revoked { names, nodes })))
+}
+
+/// Plans `member keep-identity`.
+pub(super) fn keep_identity(planner: &Planner<'_>, when: Option<KeepIdentity>) -> Decided {
+    let active = KeepIdentity::of(&planner.view.fabric.heads);
+    let Some(when) = when.filter(|when| *when != active) else {
+        return Ok((Plan::nothing(), Outcome::KeptIdentity { when: active, is_new: false }));
+    };
+    let mut signer = planner.signer()?;
+    signer.head(KeepIdentity::HEAD.to_owned(), Some(when.target()))?;
+    Ok((Plan::on_purpose(planner.view, signer.publication), Outcome::KeptIdentity { when, is_new: true }))
+}
+
+/// Records the keys of those `nodes` as revoked that are no members any more.
+pub(super) fn record_revoked(planner: &Planner<'_>, nodes: Vec<NodeId>) -> Decided {
+    let heads = &planner.view.fabric.heads;
+    let mut signer = planner.signer()?;
+    for node in SortedSet::from_iter(nodes).into_iter().filter(|node| !heads.admits(*node)) {
+        if let Some(head) = revoked::record(heads, node, true) {
+            signer.sign(head)?;
+        }
+    }
+    Ok((Plan::on_purpose(planner.view, signer.publication).unless_empty(), Outcome::Plain))
+}
+
+/// Revokes the old hardware of `machine`, which may also be a member under one of `other_names`.
+/// Admits the new hardware if that is `running`.
+pub(super) fn move_membership(
+    planner: &mut Planner<'_>,
+    machine: &str,
+    other_names: &[String],
+    running: Option<NodeId>,
+) -> Decided {
+    let view = planner.view;
+    let fabric = view.fabric;
+    let name = machine.to_ascii_lowercase();
+    let by_list = list::member_name(machine);
+    let holder =
+        |name: &str| fabric.heads.get(&Head::member(name)).and_then(|known| known.head.membership()?.1);
+    let mut changes = SortedMap::new();
+    for member in other_names.iter().chain([&name, &by_list]) {
+        if holder(member).is_some_and(|node| Some(node) != running) {
+            changes.insert(member.as_str(), None);
+        }
+    }
+    if let Some(node) = running.filter(|_| holder(&name) != running) {
+        // The new machine was admitted by the list, or before it had this name.
+        if let Some(earlier) = fabric.heads.name_of(node) {
+            changes.insert(earlier, None);
+        }
+        changes.insert(&name, Some(node));
+    }
+    if running.is_some() && holder(&by_list) == running {
+        changes.retain(|member, _| **member != by_list && **member != name);
+    }
+    if !other_names.is_empty() && changes.values().all(Option::is_some) && holder(&name).is_none() {
+        planner.note(Note::PredecessorUnknown(name.clone()));
+    }
+    if view.configuration()?.admits_listed() {
+        planner.note(Note::PredecessorKnewKeysOfList);
+    }
+    let former = changes.keys().copied().filter_map(holder).collect();
+    let plan = assign(planner, &Vec::from_iter(changes))?;
+    Ok((plan, Outcome::Displaced(former)))
+}
+
+/// Gives `machine` a membership by the list again, with a new key.
+pub(super) fn renew_listing(planner: &Planner<'_>, machine: &str) -> Decided {
+    let heads = &planner.view.fabric.heads;
+    let configuration = planner.view.configuration()?;
+    let is_listed = list::machines(configuration).contains(machine) && !list::is_revoked(heads, machine);
+    let Some(secret) = Secret::of(configuration).filter(|_| is_listed) else {
+        return Ok((Plan::nothing(), Outcome::Plain));
+    };
+    let head = secret.membership(heads, machine)?;
+    let plan = assign(planner, head.as_ref().and_then(Head::membership).as_slice())?;
+    Ok((plan, Outcome::AdmittedByList))
+}
+
+/// Admits `node` as the new hardware of `machine`.
+pub(super) fn admit_successor(planner: &Planner<'_>, machine: &str, node: NodeId) -> Decided {
+    let name = machine.to_ascii_lowercase();
+    let plan = assign(planner, &[(&name, Some(node))])?;
+    // Any machine can report the new MAC address, so the operator confirms the id.
+    Ok((plan.asking([Question::AdmitSuccessor { node, name }]), Outcome::Plain))
+}
+
+/// Gives each name to a node, or revokes it.
+fn assign(planner: &Planner<'_>, changes: &[(&str, Option<NodeId>)]) -> anyhow::Result<Plan> {
+    let mut signer = planner.signer()?;
+    let mut notes = Vec::new();
+    for &(name, node) in changes {
+        signer.head(Head::member(name), node.map(|node| node.0))?;
+        let Some(node) = node else {
+            notes.push(Note::Revoked(name.to_owned()));
+            continue;
+        };
+        if let Some(head) = revoked::record(&planner.view.fabric.heads, node, false) {
+            signer.sign(head)?;
+        }
+        notes.push(Note::Admitted(name.to_owned(), node));
+    }
+    Ok(Plan::on_purpose(planner.view, signer.publication).unless_empty().ending_with(notes))
+}

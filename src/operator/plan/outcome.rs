@@ -1,0 +1,56 @@
+//! What a plan has chosen, for the command that describes it and follows it.
+
+use fabric::id::{NodeId, ObjectId};
+use fabric::trust::Release;
+use model::identity::KeepIdentity;
+
+use crate::marks;
+use crate::plan::boots::{Ordered, Switching};
+use crate::plan::keys::RevokedKey;
+use crate::plan::members::{Admitted, Revoked};
+use crate::plan::reboot::Rebooting;
+use crate::plan::retire::Retired;
+use crate::plan::rollouts::{Changed, Started};
+use crate::plan::set_config::Configured;
+use crate::plan::simple::{Dhcp, KeptChange};
+use crate::versions::Version;
+
+/// The particulars of a plan.
+#[derive(Debug)]
+#[expect(missing_docs, reason = "each variant belongs to the request with the like name")]
+pub enum Outcome {
+    Configured(Box<Configured>),
+    Added {
+        id: ObjectId,
+        release: Box<Release>,
+    },
+    Released(Vec<Version>),
+    Removed(Vec<Version>),
+    Retired(Retired),
+    Started(Box<Started>),
+    Rebooting(Box<Rebooting>),
+    Changed(Vec<Changed>),
+    Marked {
+        machines: Vec<String>,
+        kind: Option<marks::Kind>,
+        reason: Option<String>,
+    },
+    Switching(Switching),
+    Ordered(Ordered),
+    Cancelled(Vec<String>),
+    KeptChange(KeptChange),
+    Dhcp(Dhcp),
+    Admitted(Box<Admitted>),
+    Revoked(Revoked),
+    KeptIdentity {
+        when: KeepIdentity,
+        is_new: bool,
+    },
+    /// These nodes lose their memberships.
+    Displaced(Vec<NodeId>),
+    /// The list admits the machine.
+    AdmittedByList,
+    RevokedKey(Box<RevokedKey>),
+    /// The plan's notes say all that there is to say.
+    Plain,
+}

@@ -1,0 +1,386 @@
+//! The rules of `config set` and `config undo`. `configure` signs their heads.
+//!
+//! | module | owns |
+//! |---|---|
+//! | `undo` | which configuration `config undo` returns to |
+//! | `losses` | the changes of others that the files would undo |
+//! | [`encryption`] | the files of the field `encrypted` |
+//! | [`list`] | what the list of a private fabric admits |
+//! | [`network`] | the subnet, the HTTP port, and the site's own DHCP server |
+//! | [`old_nodes`] | the nodes whose program is too old for a part of the files |
+//! | [`waves`] | the machines of `--waves`, and the waves that are pending |
+
+pub mod encryption;
+pub mod list;
+mod losses;
+pub mod network;
+pub mod old_nodes;
+pub(super) mod undo;
+pub mod waves;
+
+use std::path::PathBuf;
+
+use anyhow::{Context, bail, ensure};
+use config::configuration::folder::{Folder, secret_names};
+use config::configuration::{Problem, Problems, compat};
+use derive_more::Display;
+use fabric::heads::Heads;
+use fabric::id::ObjectId;
+use fabric::trust::{ConfigurationFiles, Head, Settings};
+use model::settings::configuration_files;
+
+pub use self::losses::{Loss, Losses, MAX_LISTED, shown_value};
+pub use self::undo::Restored;
+pub use self::waves::InWaves;
+use crate::loaded::{LoadedConfig, opened};
+use crate::plan::{Decided, Harm, Outcome, Plan, Planner, Question, Refused, configure, families, owners};
+use crate::policy::Forbidden;
+use crate::publish::Signature;
+use crate::request::{self, Checks, SetConfig, Source};
+use crate::view::{Reviewed, Sight};
+
+/// A note about the files.
+#[derive(Debug, Clone, Display)]
+#[expect(missing_docs, reason = "the text of each note describes it")]
+pub enum Note {
+    #[display("{}", labelled("note", _0))]
+    Remarks(Vec<Problem>),
+    #[display("{}", labelled("warning", _0))]
+    Faults(Vec<Problem>),
+    /// A terminal shows the differences themselves.
+    #[display("the files differ from the active ones")]
+    Changes(Box<Changes>),
+    #[display(
+        "Warning: a newer bootfabric signed this configuration. The fields that this one does not know are missing \
+         here: upgrade it before you edit the configuration."
+    )]
+    TooNew,
+    #[display(
+        "Warning: without `strangers = \"no\"`, nodes boot every computer that boots from their network."
+    )]
+    OpensToUnknownHosts,
+    #[display("{_0}")]
+    Losses(Box<Losses>),
+    #[display("returning to configuration {_0}  {_1}")]
+    Returning(u64, Signature),
+    #[display(
+        "Warning: a revoked key has signed configuration {_0}. If that key was stolen, read \
+         `bootfabric config diff {_0}` first."
+    )]
+    SignerIsRevoked(u64),
+    #[display("To correct it, export it with `bootfabric config get DIR --at {_0}`.")]
+    ExportToCorrect(u64),
+}
+
+fn labelled(label: &str, problems: &[Problem]) -> String {
+    let lines = Problems(problems.to_vec()).lines();
+    lines.iter().map(|line| format!("{label}: {line}")).collect::<Vec<_>>().join("\n")
+}
+
+/// The active configuration, and its successor.
+#[derive(Debug, Clone)]
+pub struct Changes {
+    /// The active one.
+    pub now: LoadedConfig,
+    /// Its successor.
+    pub next: LoadedConfig,
+    /// Whether files are encrypted again.
+    pub is_encrypted_again: bool,
+}
+
+/// The particulars of `config set` and `config undo`.
+#[derive(Debug)]
+pub struct Configured {
+    /// The operator's file or directory, if the files are from there.
+    pub path: Option<PathBuf>,
+    /// The files.
+    pub config: LoadedConfig,
+    /// The id of the settings that have them in the end.
+    pub id: ObjectId,
+    /// Those settings.
+    pub settings: Settings,
+    /// What they replace; `None` if they are the active ones.
+    pub replaced: Option<Replaced>,
+    /// The waves that bring them, or that take others back.
+    pub waves: Option<InWaves>,
+    /// The configuration that `config undo` returns to.
+    pub restored: Option<Restored>,
+}
+
+/// What new settings replace.
+#[derive(Debug)]
+pub struct Replaced {
+    /// The active configuration; `None` if this program cannot read it.
+    pub config: Option<LoadedConfig>,
+    /// The heads once the new settings are active, if that is known.
+    pub heads_after: Option<Heads>,
+    /// The earlier changes that the files undo.
+    pub undone: Vec<Loss>,
+    /// Whether the operator has asked for waves.
+    pub wants_waves: bool,
+    /// Whether the operator wants every machine checked.
+    pub is_thorough: bool,
+}
+
+/// Where the files to sign come from.
+enum Origin {
+    /// The operator's file or directory, and the settings whose configuration that was last.
+    Disk(PathBuf, Option<ObjectId>),
+    /// Earlier settings, and their id.
+    Log(ObjectId, Box<Settings>),
+    Proposal,
+}
+
+impl Origin {
+    /// Returns what messages call the files.
+    fn name(&self) -> String {
+        match self {
+            Self::Disk(path, _) => path.display().to_string(),
+            Self::Log(_, earlier) => format!("configuration {}", earlier.generation),
+            Self::Proposal => "the proposal".to_owned(),
+        }
+    }
+
+    /// Returns the `active` settings with the subnet and the pool that belong to the files.
+    fn settings(&self, active: &Settings) -> Settings {
+        let mut settings = active.clone();
+        if let Self::Log(_, earlier) = self {
+            settings.take_subnet(earlier);
+        }
+        settings
+    }
+}
+
+/// What the operator has said about a change.
+struct Options {
+    origin: Origin,
+    checks: Checks,
+    parent: Option<String>,
+    no_undo: bool,
+    retry: bool,
+    allowed: Vec<Harm>,
+    waves: Option<request::Waves>,
+}
+
+/// Puts each error in the files that have this `name` on a line of its own.
+#[must_use]
+pub fn listed_as(name: &str, error: anyhow::Error) -> anyhow::Error {
+    match error.downcast::<Problems>() {
+        Ok(problems) => {
+            let lines = problems.lines().into_iter().map(|line| format!("\n  {line}"));
+            anyhow::Error::from(Refused::InvalidConfiguration(lines.collect()))
+                .context(format!("{name} has errors"))
+        }
+        Err(error) => error,
+    }
+}
+
+/// Plans `config set`.
+pub(super) fn set(planner: &mut Planner<'_>, request: SetConfig) -> Decided {
+    let view = planner.view;
+    let SetConfig { source, checks, parent, no_undo, retry, subnet, allowed, waves } = request;
+    waves.as_ref().map_or(Ok(()), waves::check)?;
+    let settings = network::assume_subnet(view.fabric.settings()?, subnet)?;
+    let (origin, folder) = match source {
+        Source::Disk { path, folder, copied } => (Origin::Disk(path, copied), Ok(folder)),
+        Source::Proposal(files) => (Origin::Proposal, with_secrets(planner, files, &settings)),
+    };
+    let reviewed = folder.and_then(|folder| view.lookups.review(folder, &settings, checks));
+    let reviewed = reviewed.map_err(|error| listed_as(&origin.name(), error))?;
+    let options = Options { origin, checks, parent, no_undo, retry, allowed, waves };
+    let (plan, configured) = apply(planner, &options, reviewed)?;
+    Ok((plan, Outcome::Configured(Box::new(configured))))
+}
+
+/// Returns the configuration that `settings` name.
+fn load(planner: &Planner<'_>, settings: &Settings) -> anyhow::Result<LoadedConfig> {
+    let view = planner.view;
+    let files = opened(&configuration_files(&view.fabric.store, settings)?, planner.key().ok());
+    let configuration = view.lookups.read(&files, settings);
+    let configuration = configuration.context("this program is too old for the configuration: update it")?;
+    Ok(LoadedConfig { files, configuration })
+}
+
+/// Completes the `files` of a proposal. A secret that `--secret-command` does not provide stays as it is.
+fn with_secrets(
+    planner: &Planner<'_>,
+    files: ConfigurationFiles,
+    settings: &Settings,
+) -> anyhow::Result<Folder> {
+    let view = planner.view;
+    let active = load(planner, &view.fabric.settings()?)?;
+    let active_secrets = secret_names(&active.files);
+    let policy = planner.author.policy();
+    let secret = |name: &str| {
+        let is_allowed = policy.is_none_or(|policy| policy.has_secret(name));
+        if is_allowed && let Some(content) = view.lookups.secret(name)? {
+            return Ok(content);
+        }
+        let shown = name.escape_debug();
+        let known = active.files.get(name).filter(|_| active_secrets.contains(name));
+        if known.is_none() && !is_allowed {
+            bail!(Forbidden(format!("its `secrets` lack \"{shown}\"")));
+        }
+        known
+            .cloned()
+            .with_context(|| format!("the secret {shown} is new, so `approve` needs --secret-command"))
+    };
+    let folder = Folder::of_proposal(files, &secret)?;
+    // Before the checks and the list of changes, which may repeat what the proposer must not read.
+    if let Some(policy) = policy {
+        policy.check_configuration(&active.configuration, &*view.lookups.read(&folder.files, settings)?)?;
+    }
+    Ok(folder)
+}
+
+/// Warns of the faults of valid files, and plans them.
+fn apply(
+    planner: &mut Planner<'_>,
+    options: &Options,
+    reviewed: Reviewed,
+) -> anyhow::Result<(Plan, Configured)> {
+    let Reviewed { config: next, faults, remarks } = reviewed;
+    let view = planner.view;
+    let active = view.fabric.settings()?;
+    if !remarks.is_empty() {
+        planner.note(Note::Remarks(remarks));
+    }
+    // This program may be unable to read the active configuration. Then no changes are shown.
+    let now = load(planner, &active).ok();
+    if configuration_files(&view.fabric.store, &active).is_ok_and(|signed| compat::is_too_new(&signed)) {
+        planner.note(Note::TooNew);
+    }
+    if !faults.is_empty() {
+        // Nobody reads a warning there, and the proposer lacks the images for `config check`.
+        if planner.author.policy().is_some() {
+            refuse_new_faults(planner, now.as_ref(), &active, faults.clone())?;
+        }
+        planner.note(Note::Faults(faults));
+    }
+    planner.key()?;
+    encryption::refuse_exposure(planner, &next)?;
+    let encryption = encryption::encrypt(planner, &next)?;
+    let moved =
+        network::follow_subnet(planner, &active, &options.origin.settings(&active), &next.configuration)?;
+    let path = if let Origin::Disk(path, _) = &options.origin { Some(path.clone()) } else { None };
+
+    if let Some(now) = &now {
+        let is_same = now.files == next.files
+            && moved == active
+            && !encryption.is_changed
+            && view.configuration().is_ok_and(|own| configure::is_in_force(&view.fabric.heads, own));
+        // Machines take the same settings under a new generation as the request.
+        ensure!(
+            is_same || !options.retry,
+            "--retry needs the active configuration: set these files without it first"
+        );
+        if is_same && !options.retry {
+            let (plan, waves) = waves::take_back(planner, options)?;
+            let id = view.fabric.settings_id()?;
+            let configured = Configured {
+                path,
+                config: next,
+                id,
+                settings: active,
+                replaced: None,
+                waves,
+                restored: None,
+            };
+            return Ok((plan, configured));
+        }
+        if !options.retry && (moved == active || now.files != next.files) {
+            let changes =
+                Changes { now: now.clone(), next: next.clone(), is_encrypted_again: encryption.is_changed };
+            planner.note(Note::Changes(Box::new(changes)));
+        }
+        network::note_site_server(planner, &now.configuration, &next.configuration);
+        if !now.configuration.allows_strangers() && next.configuration.allows_strangers() {
+            planner.note(Note::OpensToUnknownHosts);
+        }
+    }
+
+    let losses = find_losses(planner, options, &next)?;
+    let mut files = old_nodes::signable(planner, &next)?;
+    files.extend(encryption.files);
+    network::note_http_port(planner, &active, &next.configuration);
+    let request = configure::Request {
+        files,
+        configuration: next.configuration.clone(),
+        subnet: &moved,
+        settles: has_lost(planner, &next),
+        allowed: &options.allowed,
+    };
+    let signed = configure::set(view, planner.key()?, request)?;
+    list::describe(planner, &next.configuration, &signed.memberships)?;
+    let epilogue = families::check(planner, &signed.plan)?;
+    owners::warn(planner, &signed.plan);
+
+    let in_waves = waves::start(planner, options, now.as_ref(), &next, &signed)?;
+    waves::note_pending(planner, options, in_waves.is_none())?;
+    if options.no_undo {
+        losses.refuse_others(planner, active.generation)?;
+    }
+    let replaced = Replaced {
+        config: now,
+        heads_after: signed.plan.after.as_ref().map(|after| after.heads.clone().into_owned()),
+        undone: losses.undone().to_vec(),
+        wants_waves: options.waves.is_some(),
+        is_thorough: options.checks.is_thorough,
+    };
+    let configure::Signed { plan, id, settings, .. } = signed;
+    let (plan, waves) = match in_waves {
+        Some((mut own, waves)) => {
+            // The last wave makes the configuration active, with all its effects.
+            own.effects.splice(..0, plan.effects);
+            (own, Some(waves))
+        }
+        None => (plan, None),
+    };
+    let question = if losses.is_empty() { Question::Sign } else { Question::SignUndoing(Box::new(losses)) };
+    let configured =
+        Configured { path, config: next, id, settings, replaced: Some(replaced), waves, restored: None };
+    Ok((plan.asking([question]).ending_with(epilogue), configured))
+}
+
+/// Refuses those of the `faults` that the active configuration does not have. A proposer may be unable to correct the others.
+fn refuse_new_faults(
+    planner: &Planner<'_>,
+    now: Option<&LoadedConfig>,
+    active: &Settings,
+    mut faults: Vec<Problem>,
+) -> anyhow::Result<()> {
+    let checks = Checks { is_thorough: false, allows_private_keys: true };
+    let review = |now: &LoadedConfig| {
+        planner.view.lookups.review(Folder::of_signed(now.files.clone()), active, checks).ok()
+    };
+    if let Some(known) = now.and_then(review) {
+        faults.retain(|new| !known.faults.iter().any(|old| old.field == new.field && old.why == new.why));
+    }
+    if faults.is_empty() {
+        return Ok(());
+    }
+    Err(listed_as(&Origin::Proposal.name(), Problems(faults).into()))
+}
+
+fn find_losses(planner: &Planner<'_>, options: &Options, next: &LoadedConfig) -> anyhow::Result<Losses> {
+    // With --parent the operator has reviewed the active configuration, so undoing its changes needs no warning.
+    if let Some(parent) = &options.parent {
+        ensure!(planner.view.sight != Sight::CutOff, Refused::cut_off("--parent cannot be checked", ""));
+        losses::expect_parent(planner.view, parent)?;
+        return Ok(Losses::default());
+    }
+    let name = options.origin.name();
+    match options.origin {
+        Origin::Disk(_, copied) => Losses::find(planner, name, copied, &next.files),
+        Origin::Proposal => Losses::find(planner, name, None, &next.files),
+        Origin::Log(id, _) => Ok(Losses::find(planner, name, Some(id), &next.files)?.of_others()),
+    }
+}
+
+/// Whether `next` has the files of a configuration that has lost a conflict. Setting them again settles it.
+fn has_lost(planner: &Planner<'_>, next: &LoadedConfig) -> bool {
+    let fabric = planner.view.fabric;
+    let lost = fabric.heads.lost_of(Head::CONFIG).iter();
+    let mut lost = lost.filter_map(|known| fabric.settings_at(known.head.object()?).ok());
+    lost.any(|settings| load(planner, &settings).is_ok_and(|config| config.files == next.files))
+}

@@ -1,0 +1,249 @@
+//! What `config set` says about changes that others have made since the operator's files were copied.
+
+use std::fmt;
+
+use anyhow::bail;
+use compact::SortedSet;
+use config::configuration::undone::{Part, Undone, is_nearest_to_active, undone};
+use fabric::heads::KnownHead;
+use fabric::id::ObjectId;
+use fabric::trust::{ConfigurationFiles, Head, OperatorId, Settings, Verified};
+use model::settings;
+use model::text::Printable;
+use serde::Serialize;
+
+use crate::decisions::Reader;
+use crate::loaded::opened;
+use crate::plan::set_config::Note;
+use crate::plan::{Planner, Refused};
+use crate::publish::{Fabric, Signature};
+use crate::view::View;
+
+/// Most changes that are listed one by one.
+pub const MAX_LISTED: usize = 40;
+
+/// The changes of one configuration that the operator's files undo. Field names are an interface.
+#[derive(Debug, Clone, Serialize)]
+pub struct Loss {
+    generation: u64,
+    id: ObjectId,
+    #[serde(flatten)]
+    signature: Signature,
+    #[serde(skip)]
+    proposer: Option<String>,
+    /// What happens to each, in the form of `config diff`.
+    lines: Vec<String>,
+}
+
+/// Returns the head of settings that the node is still fetching.
+fn pending(fabric: &Fabric) -> Option<&KnownHead> {
+    fabric.heads.get(Head::CONFIG).filter(|known| known.head.object() != fabric.settings_id().ok())
+}
+
+/// Fails if the node is still fetching the latest settings.
+pub(super) fn refuse_pending(fabric: &Fabric) -> anyhow::Result<()> {
+    let Some(KnownHead { operator_name, .. }) = pending(fabric) else { return Ok(()) };
+    bail!(Refused::Outdated(format!(
+        "`{operator_name}` has signed a configuration that is not here yet, so nothing was changed: try again"
+    )))
+}
+
+/// Fails unless the active configuration is that of `parent`, a generation or an id.
+pub(super) fn expect_parent(view: &View<'_>, parent: &str) -> anyhow::Result<()> {
+    let fabric = view.fabric;
+    let history = view.lookups.history()?;
+    let (_, expected) = history
+        .find(parent)
+        .map_err(|why| Refused::Outdated(format!("--parent is not the active configuration: {why:#}")))?;
+    refuse_pending(fabric)?;
+    // The first image of a fabric also makes a generation, with the same configuration.
+    let active = fabric.settings()?;
+    if active.configuration == expected.configuration {
+        return Ok(());
+    }
+    let chain = history.leading_to(fabric.settings_id()?);
+    let same = chain.iter().take_while(|(_, known)| known.statement.configuration == active.configuration);
+    let by = same.last().map(|(_, known)| format!(" by `{}`", known.operator_name)).unwrap_or_default();
+    bail!(Refused::Outdated(format!(
+        "the active configuration is {}{by}, not {parent}, so nothing was changed: `bootfabric config diff {parent}` \
+         shows what your files need",
+        active.generation
+    )))
+}
+
+/// What the operator's files undo.
+#[derive(Debug, Clone, Default)]
+pub struct Losses {
+    /// What messages call the files.
+    name: String,
+    /// The changes that the store still has.
+    undone: Vec<Loss>,
+    /// Whether the files come from a configuration that is older than those, or is not in force.
+    is_unrelated: bool,
+    /// The operator who signed settings that the node is still fetching.
+    pending: Option<String>,
+    /// The other keys whose changes are undone, or may be.
+    others: SortedSet<String>,
+}
+
+impl Losses {
+    /// Returns what `files` undo. `copied` names the settings whose configuration they were last.
+    pub(super) fn find(
+        planner: &Planner<'_>,
+        name: String,
+        copied: Option<ObjectId>,
+        files: &ConfigurationFiles,
+    ) -> anyhow::Result<Self> {
+        let fabric = planner.view.fabric;
+        let key = planner.key()?;
+        let own = key.grant().operator();
+        let chain = planner.view.lookups.history()?.leading_to(fabric.settings_id()?);
+        let read = |(_, known): &(ObjectId, Verified<Settings>)| {
+            let signed = settings::configuration_files(&fabric.store, &known.statement).ok()?;
+            Some(opened(&signed, Some(key)))
+        };
+        let history: Vec<ConfigurationFiles> = chain.iter().map_while(read).collect();
+        let seen = copied.and_then(|seen| chain.iter().take(history.len()).position(|(id, _)| *id == seen));
+        // Files that git has brought up to date differ least from the active configuration, and undo nothing.
+        let is_unrelated = copied.is_some() && seen.is_none() && !is_nearest_to_active(&history, files);
+        let seen = if is_unrelated { history.len().checked_sub(1) } else { seen };
+        let mut losses = Self { name, is_unrelated, ..Self::default() };
+        let log = Reader::new(&fabric.heads, &fabric.store, fabric.trust_root);
+        let proposer = planner.author.proposer();
+        let mut note_key = |id: Option<ObjectId>, key: OperatorId, name: &str| {
+            let is_own = match proposer {
+                // The approver's key signs for many.
+                Some(proposer) => id.and_then(|id| log.proposer_of(id)).as_deref() == Some(proposer),
+                // A revoked key may be the one that this computer had before.
+                None => key == own || fabric.heads.is_revoked(key),
+            };
+            if !is_own {
+                losses.others.insert(author(name, id.and_then(|id| log.proposer_of(id)).as_deref()));
+            }
+        };
+        if is_unrelated {
+            chain.iter().for_each(|(id, known)| note_key(Some(*id), known.operator, &known.operator_name));
+        }
+        if let Some(known) = pending(fabric) {
+            note_key(None, known.operator, &known.operator_name);
+            losses.pending = Some(known.operator_name.clone());
+        }
+        for changes in undone(&history, seen, files).chunk_by(|a, b| a.by == b.by) {
+            let Some((id, known)) = changes.first().and_then(|first| chain.get(first.by)) else { continue };
+            note_key(Some(*id), known.operator, &known.operator_name);
+            losses.undone.push(Loss {
+                generation: known.statement.generation,
+                id: *id,
+                signature: fabric.signature(*id, known),
+                proposer: log.proposer_of(*id),
+                lines: changes.iter().map(line).collect(),
+            });
+        }
+        Ok(losses)
+    }
+
+    /// Returns only the changes of other keys, for an operator who undoes changes on purpose.
+    pub(super) fn of_others(mut self) -> Self {
+        self.undone.retain(|loss| self.others.contains(&loss.signature.operator));
+        Self { is_unrelated: false, ..self }
+    }
+
+    /// Whether the files undo nothing, as far as this computer knows.
+    pub(super) fn is_empty(&self) -> bool {
+        self.undone.is_empty() && !self.is_unrelated && self.pending.is_none()
+    }
+
+    pub(super) fn undone(&self) -> &[Loss] {
+        &self.undone
+    }
+
+    /// Refuses to undo what other keys have changed, for a script. `active` is the active generation.
+    pub(super) fn refuse_others(&self, planner: &mut Planner<'_>, active: u64) -> anyhow::Result<()> {
+        if self.others.is_empty() {
+            return Ok(());
+        }
+        planner.note(Note::Losses(Box::new(self.clone())));
+        let others: Vec<String> = self.others.iter().map(|name| format!("`{name}`")).collect();
+        bail!(Refused::Outdated(format!(
+            "this would undo changes by {}, so nothing was changed: add them to your files, or undo them with \
+             --parent {active}{}",
+            others.join(" and "),
+            if planner.author.proposer().is_some() { " in a new proposal" } else { " instead of --no-undo" }
+        )))
+    }
+}
+
+impl fmt::Display for Losses {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = &self.name;
+        let mut text = Vec::new();
+        for Loss { generation, signature, proposer, lines, .. } in &self.undone {
+            let time = signature.signed_at.as_ref().map(|time| format!(", {time}")).unwrap_or_default();
+            let author = author(&signature.operator, proposer.as_deref());
+            text.push(format!(
+                "warning: {name} undoes what `{author}` changed in configuration {generation}{time}:"
+            ));
+            text.extend(lines.iter().take(MAX_LISTED).map(|line| format!("  {line}")));
+            if lines.len() > MAX_LISTED {
+                text.push(format!("  and {} more", lines.len() - MAX_LISTED));
+            }
+        }
+        if self.is_unrelated {
+            text.push(format!(
+                "warning: {name} is a copy of a configuration that is lost, or older than those in `bootfabric config log`. \
+                 Any difference above may undo a change that was made since."
+            ));
+        }
+        if let Some(Loss { generation, .. }) = self.undone.first() {
+            text.push(format!(
+                "To keep these changes, copy them from `bootfabric config get DIR --at {generation}`."
+            ));
+        }
+        if let Some(operator) = &self.pending {
+            text.push(format!("warning: this undoes a configuration by `{operator}` that is not here yet"));
+        }
+        f.write_str(&text.join("\n"))
+    }
+}
+
+/// Names the author of a change as the log does.
+fn author(operator: &str, proposer: Option<&str>) -> String {
+    proposer.map_or_else(|| operator.to_owned(), |proposer| format!("{operator} for {proposer}"))
+}
+
+fn line(Undone { part, active, copy, .. }: &Undone) -> String {
+    let sign = match (active, copy) {
+        (Some(_), Some(_)) => '~',
+        (Some(_), None) => '-',
+        (None, _) => '+',
+    };
+    let text = match (part, active, copy) {
+        (Part::Field(field), Some(old), Some(new)) => {
+            format!("{field} = {} (was {})", shown_value(new), shown_value(old))
+        }
+        (Part::Field(field), Some(only), None) | (Part::Field(field), None, Some(only)) => {
+            format!("{field} = {}", shown_value(only))
+        }
+        (Part::Line { file, text }, ..) => format!("{file}: {text}"),
+        (Part::Field(name) | Part::File(name), ..) => name.clone(),
+    };
+    format!("{sign} {}", Printable::line(&text))
+}
+
+/// Returns a value of the configuration in one line.
+#[must_use]
+pub fn shown_value(value: &toml::Value) -> String {
+    let text = match value {
+        toml::Value::String(text) => text.clone(),
+        toml::Value::Array(all) => all.iter().map(shown_value).collect::<Vec<_>>().join(" "),
+        toml::Value::Integer(number) => number.to_string(),
+        toml::Value::Float(number) => number.to_string(),
+        toml::Value::Boolean(is) => is.to_string(),
+        toml::Value::Datetime(time) => time.to_string(),
+        toml::Value::Table(_) => "{}".to_owned(),
+    };
+    match text.split_once('\n') {
+        Some((first, rest)) if !rest.is_empty() => format!("{first} …"),
+        _ => text.trim_end().to_owned(),
+    }
+}

@@ -1,0 +1,312 @@
+//! The machines of `config set --waves`, and what other files mean for waves that are pending.
+
+use anyhow::{Context, bail, ensure};
+use compact::SortedSet;
+use config::configuration::Configuration;
+use config::configuration::layer::Restart;
+use derive_more::Display;
+use linux::mac::Mac;
+use model::text::Printable;
+use rollout::{CONFIG, Rollout, State};
+
+use crate::decisions::Reader;
+use crate::loaded::LoadedConfig;
+use crate::machines::Machine;
+use crate::plan::configure::Signed;
+use crate::plan::rollouts::{NEEDS_NODE, note_old_nodes, select, sign};
+use crate::plan::set_config::Options;
+use crate::plan::{Harm, Names, Plan, Planner, Question, Refused, reboot, restart, waves};
+use crate::policy::Forbidden;
+use crate::request;
+use crate::view::LocalNode;
+
+/// The first edition whose nodes take part in waves.
+const FIRST_EDITION: u32 = 15;
+
+/// A note about waves.
+#[derive(Debug, Clone, Display)]
+#[expect(missing_docs, reason = "the text of each note describes it")]
+pub enum Note {
+    #[display("note: the change concerns no running machine, so it needs no waves")]
+    NotNeeded,
+    #[display(
+        "note: a machine fails its turn if it needs new kernel arguments, and a node that is too old boots it. kexec \
+         avoids that"
+    )]
+    OldNodesBoot,
+    #[display(
+        "Warning: the nodes of {_0} are too old for waves. They all change at once, after the last wave."
+    )]
+    TooOld(Names),
+    #[display("Warning: {LEAVING} {_0}. They take no turn, and change at once after the last wave.")]
+    Leaving(Names),
+    #[display("Warning: the waves that these replace had {_0}, and these have none.")]
+    LostCommand(&'static str),
+    #[display(
+        "Warning: only the active configuration decides images, addresses and leases. After the waves, reboot {_0} \
+         with `bootfabric reboot`."
+    )]
+    RebootAfterwards(Names),
+    #[display(
+        "Warning: if the change needs a reboot, these machines boot another version of their image: {_0}"
+    )]
+    BootOtherVersion(Names),
+    #[display("warning: this replaces configuration {generation} of `{signer}`, which goes in waves")]
+    ReplacesPending { generation: String, signer: String },
+    #[display("WARNING: configuration {generation} has failed on {machines}.")]
+    PendingHasFailed { generation: String, machines: Names },
+    #[display("All machines get your files at once. If these still have that change, it goes everywhere.")]
+    AllAtOnce,
+    #[display("any machine that has configuration {from} returns to {to} at once")]
+    ReturnAtOnce { from: String, to: String },
+    #[display(
+        "any machine that has configuration {from} returns to {to} in waves, with the earlier limits and drain"
+    )]
+    ReturnInWaves { from: String, to: String },
+}
+
+/// Why a reboot would take machines to another system. Their names follow.
+const LEAVING: &str = "an order, a foreign image or the local disk decides the next boot of";
+
+/// The waves that a plan signs.
+#[derive(Debug)]
+pub struct InWaves {
+    /// Their rollout.
+    pub rollout: Rollout,
+    /// The machines that take turns, in their order.
+    pub machines: Vec<String>,
+    /// What the command does once they are signed.
+    pub sequel: Sequel,
+}
+
+/// What a command does once it has signed waves.
+#[derive(Debug)]
+pub enum Sequel {
+    /// Nothing: all machines change at once.
+    Done,
+    /// It ends, and the waves continue.
+    Leave,
+    /// It waits until they are done, and finishes them with these harms allowed.
+    Follow(Vec<Harm>),
+}
+
+impl Sequel {
+    fn of(wanted: &request::Waves, options: &Options) -> Self {
+        if wanted.no_wait { Self::Leave } else { Self::Follow(options.allowed.clone()) }
+    }
+}
+
+/// Checks the options before anything is read.
+pub(super) fn check(wanted: &request::Waves) -> anyhow::Result<()> {
+    ensure!(
+        wanted.restart != Some(Restart::Soft),
+        "a soft reboot keeps the kernel arguments: use kexec, firmware or external"
+    );
+    Ok(())
+}
+
+/// Plans the waves from the configuration `now` to `next`. Returns `None` if nobody wants any, or they have no machine.
+pub(super) fn start(
+    planner: &mut Planner<'_>,
+    options: &Options,
+    now: Option<&LoadedConfig>,
+    next: &LoadedConfig,
+    signed: &Signed,
+) -> anyhow::Result<Option<(Plan, InWaves)>> {
+    let Some(wanted) = &options.waves else { return Ok(None) };
+    let now = now.context("this program is too old for the active configuration: update it")?;
+    let node = planner.view.require_node(NEEDS_NODE)?;
+    let concerned = concerned(planner, node, [now, next])?;
+    if concerned.is_empty() {
+        planner.note(Note::NotNeeded);
+        return Ok(None);
+    }
+    let chosen = without_old_nodes(planner, node, concerned)?;
+    let chosen = without_leaving(planner, chosen)?;
+    let machines: Vec<String> = chosen.iter().map(|machine| machine.label()).collect();
+    let mut rollout = wanted.pace.applied_to(wanted.turn.rollout_without_usual_health());
+    planner.note_all(restart::choose(&mut rollout, wanted.restart, &next.configuration, &machines)?);
+    // A soft reboot would keep the kernel arguments.
+    rollout.soft = false;
+    let request =
+        waves::Request { machines: &chosen, rollout, wave: wanted.pace.wave, max_down: wanted.pace.max_down };
+    let (plan, rollout) = waves::start(planner, signed, request, &options.allowed)?;
+    note_old_nodes(planner, &wanted.turn);
+    note_lost_commands(planner, &rollout);
+    note_reboots(planner, &chosen, [&now.configuration, &next.configuration]);
+    Ok(Some((plan, InWaves { rollout, machines, sequel: Sequel::of(wanted, options) })))
+}
+
+/// Returns the running machines for which something changes. That includes those that are ahead of the active settings.
+fn concerned<'a>(
+    planner: &Planner<'a>,
+    node: &LocalNode,
+    [now, next]: [&LoadedConfig; 2],
+) -> anyhow::Result<Vec<&'a Machine>> {
+    let view = planner.view;
+    let policy = planner.author.policy();
+    let changes = now.changes_to(next);
+    let changed: SortedSet<&str> = changes.machines.iter().map(String::as_str).collect();
+    let generation = view.choices()?.settings.generation;
+    let ahead = view.machines.iter().filter(|machine| machine.configured > generation);
+    let mut macs: SortedSet<Mac> = ahead.filter_map(|machine| machine.mac).collect();
+    // The change may give a machine its name.
+    let listed = next.configuration.by_hardware().filter(|(_, name)| changed.contains(name));
+    macs.extend(listed.filter_map(|(key, _)| key.mac().map(Mac)));
+    let concerns = |machine: &Machine| {
+        changed.contains(machine.name.as_str())
+            || changes.others && !now.configuration.lists(&machine.name)
+            || machine.mac.is_some_and(|mac| macs.contains(&mac))
+    };
+    // A policy has proved that nothing changes for other machines, which the comparison above does not always know.
+    let concerns = |machine: &Machine| {
+        concerns(machine)
+            && policy.is_none_or(|policy| policy.covers(&now.configuration, Some(&machine.name)))
+    };
+    let machines = waves::machines(view, &concerns, node.mac)?;
+    let is_marked = |machine: &Machine| machine.is_online && machine.is_excused() && concerns(machine);
+    if policy.is_some() && machines.is_empty() && view.machines.iter().any(is_marked) {
+        let why = "all running machines that it concerns are marked, so none would try it first";
+        bail!(Forbidden(why.to_owned()));
+    }
+    Ok(machines)
+}
+
+/// Leaves out the machines whose nodes cannot take a turn, and warns of them.
+fn without_old_nodes<'a>(
+    planner: &mut Planner<'_>,
+    node: &LocalNode,
+    mut chosen: Vec<&'a Machine>,
+) -> anyhow::Result<Vec<&'a Machine>> {
+    ensure!(
+        node.own.edition >= FIRST_EDITION,
+        "this computer's node is too old for waves: run `bootfabric node upgrade`"
+    );
+    if node.older_than(FIRST_EDITION).is_some() {
+        planner.note(Note::OldNodesBoot);
+    }
+    let old = node.old_machines(&chosen, FIRST_EDITION);
+    let names = Names::of(old.iter().copied());
+    ensure!(
+        old.len() < chosen.len(),
+        "the nodes of {names} are too old for waves, so nothing was changed: roll out an image with this version first"
+    );
+    planner.note_all(names.any().map(Note::TooOld));
+    let old: SortedSet<Option<Mac>> = old.iter().map(|machine| machine.mac).collect();
+    chosen.retain(|machine| !old.contains(&machine.mac));
+    Ok(chosen)
+}
+
+/// Leaves out the machines that a reboot would take to another system, and warns of them.
+fn without_leaving<'a>(
+    planner: &mut Planner<'_>,
+    mut chosen: Vec<&'a Machine>,
+) -> anyhow::Result<Vec<&'a Machine>> {
+    let leaving = reboot::leaving(planner.view, &chosen)?;
+    let names = Names::of(leaving.iter().copied());
+    ensure!(
+        leaving.len() < chosen.len(),
+        "{LEAVING} {names}, so no machine can take a turn, and nothing was changed. Without waves, all machines get the \
+         change at once"
+    );
+    planner.note_all(names.any().map(Note::Leaving));
+    chosen.retain(|machine| !leaving.contains(machine));
+    Ok(chosen)
+}
+
+/// Warns if the waves `next` lack a command that the pending ones have. It may be the check that has stopped those.
+fn note_lost_commands(planner: &mut Planner<'_>, next: &Rollout) {
+    let Some(earlier) = planner.view.fabric.pending_waves().filter(|waves| !waves.is_back()) else { return };
+    for (option, had, has) in
+        [("--health", &earlier.health, &next.health), ("--drain", &earlier.drain, &next.drain)]
+    {
+        if !had.is_empty() && has.is_empty() {
+            planner.note(Note::LostCommand(option));
+        }
+    }
+}
+
+/// Warns of what the reboot of a turn does not bring, and of what it brings besides the change.
+fn note_reboots(planner: &mut Planner<'_>, chosen: &[&Machine], [now, next]: [&Configuration; 2]) {
+    let needs_active = |machine: &&Machine| {
+        let name = machine.name.as_str();
+        now.image_of(Some(name)) != next.image_of(Some(name))
+            || now.addresses_of(name) != next.addresses_of(name)
+            || now.changes_leased_network(next, Some(name))
+    };
+    let later = Names::of(chosen.iter().copied().filter(needs_active));
+    planner.note_all(later.any().map(Note::RebootAfterwards));
+    let behind = Names::of(chosen.iter().copied().filter(|machine| machine.is_behind && machine.is_online));
+    planner.note_all(behind.any().map(Note::BootOtherVersion));
+}
+
+/// Warns that other files end the pending waves. With `--no-undo`, refuses to end those of another key.
+/// `at_once` says that all machines get the other files without waves.
+pub(super) fn note_pending(
+    planner: &mut Planner<'_>,
+    options: &Options,
+    at_once: bool,
+) -> anyhow::Result<()> {
+    let view = planner.view;
+    let fabric = view.fabric;
+    let Some(pending) = fabric.pending_waves().filter(|waves| !waves.is_back()) else { return Ok(()) };
+    let head = fabric.heads.get(&crate::waves::head()).context("the waves have no head")?;
+    let signer = Printable::line(&head.operator_name).to_string();
+    let is_own = match planner.author.proposer() {
+        Some(proposer) => {
+            let latest = Reader::new(&fabric.heads, &fabric.store, fabric.trust_root).latest(&head.head.name);
+            latest.and_then(|decision| decision.proposer).as_deref() == Some(proposer)
+        }
+        None => head.operator == planner.key()?.grant().operator(),
+    };
+    let generation = pending.to;
+    if options.no_undo && !is_own {
+        bail!(Refused::Outdated(format!(
+            "configuration {generation} of `{signer}` goes in waves, so nothing was changed: wait until it is finished or \
+             taken back"
+        )));
+    }
+    planner.note(Note::ReplacesPending { generation: generation.clone(), signer });
+    if at_once {
+        let known =
+            view.rollouts.iter().filter(|known| known.group == CONFIG).flat_map(|known| &known.machines);
+        let failed = known.filter(|machine| machine.state == State::Returned || machine.unhealthy);
+        if let Some(machines) = failed.map(|machine| machine.name.as_str()).collect::<Names>().any() {
+            planner.note(Note::PendingHasFailed { generation, machines });
+        }
+        planner.note(Note::AllAtOnce);
+    }
+    Ok(())
+}
+
+/// Plans the active files again: the machines of pending waves return to them. Without such waves, nothing is signed.
+pub(super) fn take_back(
+    planner: &mut Planner<'_>,
+    options: &Options,
+) -> anyhow::Result<(Plan, Option<InWaves>)> {
+    let view = planner.view;
+    if view.fabric.pending_waves().is_none() {
+        return Ok((Plan::nothing(), None));
+    }
+    note_pending(planner, options, false)?;
+    let known = select(&view.rollouts, Some(CONFIG))?;
+    // A way back that is done has no turn left.
+    let wanted = options.waves.as_ref().filter(|_| !(known.rollout.is_back() && known.is_over()));
+    let (rollout, sequel) = match wanted {
+        Some(wanted) => {
+            let health = wanted.turn.rollout_without_usual_health().health;
+            (Rollout { health, ..waves::back(view, known)? }, Sequel::of(wanted, options))
+        }
+        None => (waves::withdrawal(view, known)?, Sequel::Done),
+    };
+    let plan = sign(planner, CONFIG, &rollout, &options.allowed)?;
+    let from = rollout.from.clone();
+    let to = rollout.to.clone();
+    planner.note(if wanted.is_some() {
+        Note::ReturnInWaves { from, to }
+    } else {
+        Note::ReturnAtOnce { from, to }
+    });
+    let machines = known.machines.iter().map(|machine| machine.name.clone()).collect();
+    Ok((plan.asking([Question::Sign]), Some(InWaves { rollout, machines, sequel })))
+}

@@ -1,0 +1,158 @@
+//! What rollouts, reboots and waves have in common: the order of the turns, their times, and their shell commands.
+
+use rollout::Rollout;
+use rollout::operator::Amount;
+
+/// The only built-in drain whose resume command an operator can replace. Its function `forget` then removes its mark.
+const SLURM: &str = "slurm";
+/// The values of `--drain` that select built-in commands, each with its shell functions: `drain`, `ready` and `resume`.
+const BUILT_IN: [(&str, &str); 3] = [
+    (SLURM, include_str!("slurm.sh")),
+    ("kubernetes", include_str!("kubernetes.sh")),
+    ("ceph", include_str!("ceph.sh")),
+];
+/// How long before the drain's timeout a machine that is still busy gives up its turn, in seconds.
+const MARGIN: u32 = 10;
+/// Shortest wait for a busy machine, in seconds.
+const LEAST: u32 = 5;
+/// What a node checks if a rollout has no health command.
+const USUAL_HEALTH: &str = "[ ! -d /run/systemd/system ] || systemctl is-system-running";
+
+/// The order of the turns. A policy supplies the values that are `None`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Pace {
+    /// How many machines go first; 1 by default.
+    pub canary: Option<u32>,
+    /// The size of a wave.
+    pub wave: Amount,
+    /// How many machines may be down at once.
+    pub max_down: Amount,
+    /// How long each wave must stay healthy, in seconds; 0 by default.
+    pub soak: Option<u32>,
+}
+
+impl Default for Pace {
+    fn default() -> Self {
+        Self { canary: None, wave: Amount::Percent(10), max_down: Amount::Count(1), soak: None }
+    }
+}
+
+impl Pace {
+    /// Returns `rollout` with its canaries and its soak time.
+    pub(crate) fn applied_to(self, rollout: Rollout) -> Rollout {
+        Rollout { canary: self.canary.unwrap_or(1), soak: self.soak.unwrap_or(0), ..rollout }
+    }
+}
+
+/// Each machine's turn.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Turn {
+    /// The time for a machine to become healthy, in seconds.
+    pub patience: u32,
+    /// The time for a machine to drain, in seconds; `None` is the same as `patience`.
+    pub drain_timeout: Option<u32>,
+    /// The shell commands.
+    pub commands: Commands,
+}
+
+impl Default for Turn {
+    fn default() -> Self {
+        Self { patience: 600, drain_timeout: None, commands: Commands::default() }
+    }
+}
+
+impl Turn {
+    /// Returns a rollout that has only what these options give.
+    #[must_use]
+    pub fn rollout(&self) -> Rollout {
+        self.rollout_with(USUAL_HEALTH)
+    }
+
+    /// The same for turns without a reboot, in which a unit that has failed earlier must not count.
+    pub(crate) fn rollout_without_usual_health(&self) -> Rollout {
+        self.rollout_with("true")
+    }
+
+    fn rollout_with(&self, usual_health: &str) -> Rollout {
+        let Commands { drain, health, resume } = self.commands.clone().expanded(self.patience, usual_health);
+        let Self { patience, drain_timeout, .. } = *self;
+        Rollout { patience, drain_timeout, drain, health, resume, ..Rollout::default() }
+    }
+}
+
+/// The shell commands that machines run as root. An empty one is not set.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Commands {
+    /// Takes a machine out of service, or names a built-in drain.
+    pub drain: String,
+    /// Checks a machine's health.
+    pub health: String,
+    /// Returns a machine to service.
+    pub resume: String,
+}
+
+impl Commands {
+    /// Returns each command with the name of its option.
+    #[must_use]
+    pub fn named(&self) -> [(&'static str, &str); 3] {
+        [("drain", &self.drain), ("health", &self.health), ("resume", &self.resume)]
+    }
+
+    /// Replaces the name of a cluster in `drain` by its commands. The operator's health and resume commands still run.
+    fn expanded(self, patience: u32, usual_health: &str) -> Self {
+        let Some((name, script)) = BUILT_IN.iter().find(|(name, _)| *name == self.drain) else { return self };
+        let code = script.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let functions = code.collect::<Vec<_>>().join("\n");
+        // An older node does not set the variable, and ends the drain after the patience.
+        let limit =
+            format!("limit=$((BOOTFABRIC_TIMEOUT ? BOOTFABRIC_TIMEOUT - {MARGIN} : {patience} - {MARGIN}))");
+        let drain = format!("{functions}\n{limit}\ndrain $((limit > {LEAST} ? limit : {LEAST}))");
+        let mut commands = Self { drain, ..self };
+        let has_own_resume = !["", name].contains(&commands.resume.as_str());
+        if !has_own_resume {
+            commands.resume = format!("{functions}\nresume");
+        } else {
+            let then = if *name == SLURM { "forget" } else { "resume" };
+            commands.resume = format!("(\n{}\n) || exit 1\n{functions}\n{then}", commands.resume);
+        }
+        let own = if commands.health.is_empty() { usual_health } else { &commands.health };
+        // A failure's message begins with the command. The parentheses keep the functions from the operator's part.
+        commands.health = format!("# --drain {name} and --health\n({functions}\nready) || exit 1\n{own}");
+        commands
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    fn is_valid_shell(command: &str) -> bool {
+        Command::new("sh").args(["-n", "-c", command]).status().unwrap().success()
+    }
+
+    #[test]
+    fn own_commands_are_added_to_those_of_a_cluster() {
+        let typed = Commands { drain: "ceph".into(), health: "mine".into(), resume: "exit 0 # mine".into() };
+        let Commands { health, resume, .. } = typed.expanded(600, USUAL_HEALTH);
+        assert!(health.ends_with("ready) || exit 1\nmine"), "{health}");
+        assert!(resume.contains("# mine\n)") && resume.ends_with("\nresume"), "{resume}");
+        assert!(is_valid_shell(&resume));
+    }
+
+    #[test]
+    fn the_built_in_commands_contain_nothing_that_systemd_expands() {
+        for (name, _) in BUILT_IN {
+            let typed = Commands { drain: name.into(), health: String::new(), resume: String::new() };
+            let Commands { drain, health, resume } = typed.expanded(600, USUAL_HEALTH);
+            for command in [drain, health, resume] {
+                assert!(is_valid_shell(&command), "{name}");
+                assert!(
+                    !command.contains("${") && !command.contains("$$") && !command.starts_with('$'),
+                    "{command}"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! What a plan reads only if it needs it, because that is slow, asks the node, or runs another program.
+
+use std::sync::Arc;
+
+use compact::SortedMap;
+use config::configuration::folder::Folder;
+use config::configuration::system::Os;
+use config::configuration::{Configuration, Problem};
+use config::list::Secret;
+use config::review::boot::BootSettings;
+use fabric::id::{NodeId, ObjectId};
+use fabric::trust::{ConfigurationFiles, Release, Settings};
+use linux::mac::Mac;
+use model::identity::Identity;
+
+use crate::loaded::{History, LoadedConfig};
+use crate::members::{MemberPresence, WaitingStatus};
+use crate::request::Checks;
+
+/// Valid files of a configuration.
+#[derive(Debug)]
+pub struct Reviewed {
+    /// The files, and what they say.
+    pub config: LoadedConfig,
+    /// The entries that machines could not apply, with the images that the store has.
+    pub faults: Vec<Problem>,
+    /// What is only worth a remark.
+    pub remarks: Vec<Problem>,
+}
+
+/// The roots of an old and a new version.
+pub trait RootPair {
+    /// Returns the distribution of the old one.
+    fn os(&self) -> &Os;
+
+    /// Describes the owners of files below `path` that have other ids in the new one.
+    fn shifts_in(&self, path: &str) -> Vec<String>;
+}
+
+/// The questions that a plan may put to this computer. None of them changes anything.
+pub trait Lookups {
+    /// Says why a release cannot boot with a machine's `settings`; `None` if it can, or if that is not known.
+    fn defect(&self, release: ObjectId, settings: &BootSettings<'_>) -> Option<String>;
+
+    /// Opens the roots of two releases; `None` if the store lacks one.
+    fn roots(&self, old: ObjectId, new: ObjectId) -> anyhow::Result<Option<Box<dyn RootPair>>>;
+
+    /// Says why no soft reboot leads from one release to the other; `None` if it does, as far as the store knows.
+    fn soft_reboot_obstacle(&self, old: &Release, new: &Release) -> Option<String>;
+
+    /// Returns the settings of `config log`.
+    fn history(&self) -> anyhow::Result<History>;
+
+    /// Reads `files` that were signed before.
+    fn read(&self, files: &ConfigurationFiles, settings: &Settings) -> anyhow::Result<Arc<Configuration>>;
+
+    /// Reads and checks files that are to be signed. Errors in them are [`config::configuration::Problems`].
+    fn review(&self, folder: Folder, settings: &Settings, checks: Checks) -> anyhow::Result<Reviewed>;
+
+    /// Returns the secret file `name` from `--secret-command`; `None` without that option.
+    fn secret(&self, name: &str) -> anyhow::Result<Option<Vec<u8>>>;
+
+    /// Returns a random secret for the list of a private fabric.
+    fn new_list_secret(&self) -> anyhow::Result<Secret>;
+
+    /// Explains why the view has no node.
+    fn why_no_node(&self) -> anyhow::Error;
+
+    /// Returns the number of each machine's boot.
+    fn boots(&self) -> anyhow::Result<SortedMap<Mac, u32>>;
+
+    /// Returns what the node sees of members; nothing without a node.
+    fn presence(&self) -> anyhow::Result<MemberPresence>;
+
+    /// Returns what machines said about their keys when they were admitted.
+    fn remembered_identities(&self) -> anyhow::Result<SortedMap<NodeId, Identity>>;
+
+    /// Returns what `waiting` machines say about their keys.
+    fn identities(&self, waiting: &[&WaitingStatus]) -> anyhow::Result<SortedMap<NodeId, Identity>>;
+}

@@ -1,0 +1,78 @@
+//! The running nodes, as far as the rules of commands need to know them.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use compact::SortedMap;
+use fabric::id::NodeId;
+use linux::mac::Mac;
+
+use crate::machines::Machine;
+use crate::plan::Names;
+
+/// A running node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Node {
+    /// Its name.
+    pub name: String,
+    /// The edition of its program.
+    pub edition: u32,
+    /// Its IPv4 address. Without IPv4, the number from which its IPv6 address follows.
+    pub address: Option<Ipv4Addr>,
+    /// Its IPv6 address.
+    pub ipv6: Option<Ipv6Addr>,
+    /// Whether it has no IPv4.
+    pub is_ipv6_only: bool,
+    /// Whether it answers DHCP.
+    pub boots_machines: bool,
+}
+
+/// What a node's DHCP service gives to machines.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Addressing {
+    /// The service is off.
+    Nothing,
+    /// Another server gives the addresses, for this reason.
+    BootFilesOnly(String),
+    /// Addresses and boot files.
+    Addresses,
+}
+
+/// The node on this computer, with its peers.
+#[derive(Debug, Clone)]
+pub struct LocalNode {
+    /// Its id.
+    pub id: NodeId,
+    /// Its MAC address.
+    pub mac: Option<Mac>,
+    /// The node itself.
+    pub own: Node,
+    /// Its peers.
+    pub peers: Vec<Node>,
+    /// What its DHCP service gives.
+    pub addressing: Addressing,
+    /// Why a private fabric refuses it.
+    pub refusal: Option<String>,
+}
+
+impl LocalNode {
+    /// Returns itself and its peers.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Node> {
+        std::iter::once(&self.own).chain(&self.peers)
+    }
+
+    /// Names the nodes whose program is older than an `edition`; `None` if there are none.
+    pub(crate) fn older_than(&self, edition: u32) -> Option<Names> {
+        let old = self.all().filter(|node| node.edition < edition);
+        old.map(|node| node.name.as_str()).collect::<Names>().any()
+    }
+
+    /// Returns those of the `machines` whose nodes are older than an `edition`.
+    pub(crate) fn old_machines<'a>(&self, machines: &[&'a Machine], edition: u32) -> Vec<&'a Machine> {
+        let editions: SortedMap<Ipv4Addr, u32> =
+            self.peers.iter().filter_map(|peer| Some((peer.address?, peer.edition))).collect();
+        let is_old = |machine: &&Machine| {
+            machine.address.and_then(|address| editions.get(&address)).is_some_and(|own| *own < edition)
+        };
+        machines.iter().copied().filter(is_old).collect()
+    }
+}
