@@ -75,6 +75,8 @@ pub struct Machine {
     pub configured: u64,
     /// Whether a reboot would give it another version.
     pub is_behind: bool,
+    /// Whether it has failed to apply a part of its configuration, or has undone one.
+    pub has_config_problem: bool,
 }
 
 impl Machine {

@@ -78,6 +78,13 @@ pub fn undone(history: &[ConfigurationFiles], seen: Option<usize>, copy: &Config
     all
 }
 
+/// Whether `copy` has each change that leads from `base` to `changed`, and there is one. It may have other changes too.
+pub fn repeats(base: &ConfigurationFiles, changed: &ConfigurationFiles, copy: &ConfigurationFiles) -> bool {
+    let whole: SortedSet<&str> = [base, changed, copy].into_iter().flat_map(opaque).collect();
+    let [base, changed, copy] = [base, changed, copy].map(|files| parts(files, &whole));
+    base != changed && differing(&base, &changed).all(|part| copy.get(part) == changed.get(part))
+}
+
 /// Whether `copy` differs less from the active configuration, the first in `history`, than from the oldest one.
 pub fn is_nearest_to_active(history: &[ConfigurationFiles], copy: &ConfigurationFiles) -> bool {
     let whole: SortedSet<&str> = history.iter().chain([copy]).flat_map(opaque).collect();

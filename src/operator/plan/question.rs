@@ -12,6 +12,7 @@ use crate::plan::set_config::Losses;
 pub enum Question {
     Sign,
     SignUndoing(Box<Losses>),
+    ReturnToReverted { first: u64, reverted: u64 },
     StartRollout,
     Reboot,
     GoBack { group: String, what: String, max_down: u32 },
@@ -45,7 +46,7 @@ impl Question {
     pub fn asked(&self) -> Asked {
         match self {
             Self::GoBack { .. } => Asked::AtTerminal,
-            Self::SignUndoing(_) => Asked::AtTerminalDespiteYes,
+            Self::SignUndoing(_) | Self::ReturnToReverted { .. } => Asked::AtTerminalDespiteYes,
             Self::Approve(_) => Asked::OfApprover,
             Self::Sign
             | Self::StartRollout
@@ -66,6 +67,10 @@ impl Question {
     pub fn warning(&self) -> Option<String> {
         match self {
             Self::SignUndoing(losses) => Some(losses.to_string()),
+            Self::ReturnToReverted { first, reverted } => Some(format!(
+                "warning: the last change has returned to the files of configuration {first}. If it was a revert, this \
+                 brings the mistake of configuration {reverted} back."
+            )),
             Self::FinishAnyway(why) => Some(format!("WARNING: {why}")),
             Self::Approve(effect) if !effect.is_empty() => {
                 Some(format!("Effect: {}", Printable::line(effect)))
@@ -80,6 +85,7 @@ impl Question {
         match self {
             Self::Sign => "Sign it?".to_owned(),
             Self::SignUndoing(_) => "Undo these changes, and sign it?".to_owned(),
+            Self::ReturnToReverted { .. } => "Sign it anyway?".to_owned(),
             Self::StartRollout => "Start it?".to_owned(),
             Self::Reboot => "Reboot them?".to_owned(),
             Self::GoBack { .. } => "Go back?".to_owned(),

@@ -131,7 +131,7 @@ pub(super) fn take_back(
 ) -> Decided {
     let view = planner.view;
     view.require_node(NEEDS_NODE)?;
-    let known = select(&view.rollouts, group)?;
+    let known = select_way_back(&view.rollouts, group)?;
     let mut rollout = match known.rollout.kind {
         Kind::Withdrawn { .. } => bail!(Refusal::Withdrawn),
         Kind::Reboot { .. } => bail!("a reboot has no way back: `bootfabric rollout finish` ends it"),
@@ -148,6 +148,32 @@ pub(super) fn take_back(
     let what = format!("{verb} from {} to {}", rollout.title(&rollout.from), rollout.title(&rollout.to));
     let plan = plan.asking([Question::GoBack { group: group.clone(), what, max_down: rollout.max_down }]);
     Ok((plan, Outcome::Changed(vec![Changed { group, rollout, step: Step::TakenBack { is_of_all } }])))
+}
+
+/// Returns the rollout that `rollout back` means. Without a group, that is never one that waves have followed.
+///
+/// Those waves have ended, for example because a colleague was quicker. The rollout before them may be months old.
+fn select_way_back<'a>(
+    rollouts: &'a [RolloutStatus],
+    group: Option<&str>,
+) -> anyhow::Result<&'a RolloutStatus> {
+    let known = select(rollouts, group)?;
+    let later = rollouts.iter().filter(|other| other.rollout.number > known.rollout.number);
+    let waves = later.filter_map(|other| other.rollout.as_waves()).next();
+    let Some(waves) = waves.filter(|_| group.is_none() && !is_unfinished(known)) else { return Ok(known) };
+    let candidate = waves.candidate_version();
+    let state = match waves.target() {
+        None => format!("configuration {candidate} is taken back already"),
+        Some(_) => format!(
+            "the waves of configuration {candidate} have ended, and `bootfabric config undo` takes the active one back"
+        ),
+    };
+    let Rollout { image, from, to, .. } = &known.rollout;
+    bail!(Refused::Outdated(format!(
+        "nothing was changed: {state}. The rollout of {image} from {from} to {to} is older. To take that one back, add \
+         --group {}",
+        known.group
+    )))
 }
 
 /// Returns the way back from the rollout of an image.

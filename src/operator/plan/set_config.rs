@@ -33,7 +33,9 @@ pub use self::losses::{Loss, Losses, MAX_LISTED, shown_value};
 pub use self::undo::Restored;
 pub use self::waves::InWaves;
 use crate::loaded::{LoadedConfig, opened};
-use crate::plan::{Decided, Harm, Outcome, Plan, Planner, Question, Refused, configure, families, owners};
+use crate::plan::{
+    Decided, Harm, Names, Outcome, Plan, Planner, Question, Refused, configure, families, owners,
+};
 use crate::policy::Forbidden;
 use crate::publish::Signature;
 use crate::request::{self, Checks, SetConfig, Source};
@@ -59,6 +61,11 @@ pub enum Note {
         "Warning: without `strangers = \"no\"`, nodes boot every computer that boots from their network."
     )]
     OpensToUnknownHosts,
+    #[display(
+        "note: not all of these files are in effect on {_0}: `bootfabric config status` says why. If the files are \
+         right, --retry makes the machines try again."
+    )]
+    NotApplied(Names),
     #[display("{_0}")]
     Losses(Box<Losses>),
     #[display("returning to configuration {_0}  {_1}")]
@@ -276,6 +283,9 @@ fn apply(
         );
         if is_same && !options.retry {
             let (plan, waves) = waves::take_back(planner, options)?;
+            let failed =
+                view.machines.iter().filter(|machine| machine.is_online && machine.has_config_problem);
+            planner.note_all(Names::of(failed).any().filter(|_| waves.is_none()).map(Note::NotApplied));
             let id = view.fabric.settings_id()?;
             let configured = Configured {
                 path,

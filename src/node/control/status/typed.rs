@@ -36,6 +36,7 @@ impl MachineStatus {
             system: Some(system).filter(|system| !system.image.is_empty()),
             mark: described.and_then(|it| it.mark.as_ref()).map(|mark| mark.kind),
             configured: self.configured,
+            has_config_problem: !self.config_problem.is_empty(),
             is_behind: self.behind,
             order: described.map(|it| it.next_boot.clone()).filter(|image| !image.is_empty()),
         }

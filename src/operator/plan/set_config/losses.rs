@@ -4,7 +4,7 @@ use std::fmt;
 
 use anyhow::bail;
 use compact::SortedSet;
-use config::configuration::undone::{Part, Undone, is_nearest_to_active, undone};
+use config::configuration::undone::{Part, Undone, is_nearest_to_active, repeats, undone};
 use fabric::heads::KnownHead;
 use fabric::id::ObjectId;
 use fabric::trust::{ConfigurationFiles, Head, OperatorId, Settings, Verified};
@@ -18,6 +18,7 @@ use crate::plan::set_config::Note;
 use crate::plan::{Planner, Refused};
 use crate::publish::{Fabric, Signature};
 use crate::view::View;
+use crate::waves;
 
 /// Most changes that are listed one by one.
 pub const MAX_LISTED: usize = 40;
@@ -84,6 +85,49 @@ pub struct Losses {
     pending: Option<String>,
     /// The other keys whose changes are undone, or may be.
     others: SortedSet<String>,
+    /// The waves whose change the files bring again.
+    repeated: Option<TakenBack>,
+}
+
+/// Waves that somebody has taken back before their configuration became active. So `config log` does not have that.
+#[derive(Debug, Clone)]
+struct TakenBack {
+    generation: u64,
+    /// Who has taken them back.
+    author: String,
+    is_own: bool,
+}
+
+impl TakenBack {
+    /// Finds the latest waves if they were taken back, `files` have all their changes, and no later configuration had those.
+    ///
+    /// `history` has the active settings and their predecessors, each with its files.
+    fn find<'a>(
+        planner: &Planner<'_>,
+        history: impl Iterator<Item = (ObjectId, &'a ConfigurationFiles)>,
+        files: &ConfigurationFiles,
+    ) -> Option<Self> {
+        let fabric = planner.view.fabric;
+        let key = planner.key().ok()?;
+        let candidate =
+            fabric.last_candidate().filter(|_| fabric.waves().is_some_and(|waves| waves.is_back()))?;
+        let changed = opened(&settings::configuration_files(&fabric.store, &candidate).ok()?, Some(key));
+        let history: Vec<_> = history.collect();
+        let (later, earlier) =
+            history.split_at(history.iter().position(|(id, _)| Some(*id) == candidate.previous)?);
+        let (_, base) = earlier.first()?;
+        if !repeats(base, &changed, files) || later.iter().any(|(_, since)| repeats(base, &changed, since)) {
+            return None;
+        }
+        let head = fabric.heads.get(&waves::head())?;
+        let decision =
+            Reader::new(&fabric.heads, &fabric.store, fabric.trust_root).latest(&head.head.name)?;
+        let is_own = match planner.author.proposer() {
+            Some(proposer) => decision.proposer.as_deref() == Some(proposer),
+            None => head.operator == key.grant().operator(),
+        };
+        Some(Self { generation: candidate.generation, author: decision.parties(), is_own })
+    }
 }
 
 impl Losses {
@@ -107,7 +151,8 @@ impl Losses {
         // Files that git has brought up to date differ least from the active configuration, and undo nothing.
         let is_unrelated = copied.is_some() && seen.is_none() && !is_nearest_to_active(&history, files);
         let seen = if is_unrelated { history.len().checked_sub(1) } else { seen };
-        let mut losses = Self { name, is_unrelated, ..Self::default() };
+        let repeated = TakenBack::find(planner, chain.iter().map(|(id, _)| *id).zip(&history), files);
+        let mut losses = Self { name, is_unrelated, repeated, ..Self::default() };
         let log = Reader::new(&fabric.heads, &fabric.store, fabric.trust_root);
         let proposer = planner.author.proposer();
         let mut note_key = |id: Option<ObjectId>, key: OperatorId, name: &str| {
@@ -145,12 +190,12 @@ impl Losses {
     /// Returns only the changes of other keys, for an operator who undoes changes on purpose.
     pub(super) fn of_others(mut self) -> Self {
         self.undone.retain(|loss| self.others.contains(&loss.signature.operator));
-        Self { is_unrelated: false, ..self }
+        Self { is_unrelated: false, repeated: None, ..self }
     }
 
     /// Whether the files undo nothing, as far as this computer knows.
     pub(super) fn is_empty(&self) -> bool {
-        self.undone.is_empty() && !self.is_unrelated && self.pending.is_none()
+        self.undone.is_empty() && !self.is_unrelated && self.pending.is_none() && self.repeated.is_none()
     }
 
     pub(super) fn undone(&self) -> &[Loss] {
@@ -159,17 +204,25 @@ impl Losses {
 
     /// Refuses to undo what other keys have changed, for a script. `active` is the active generation.
     pub(super) fn refuse_others(&self, planner: &mut Planner<'_>, active: u64) -> anyhow::Result<()> {
-        if self.others.is_empty() {
-            return Ok(());
-        }
+        let place =
+            if planner.author.proposer().is_some() { "in a new proposal" } else { "instead of --no-undo" };
+        let why = match &self.repeated {
+            Some(TakenBack { generation, author, is_own: false }) => format!(
+                "`{author}` has taken this change back as configuration {generation}, so nothing was changed: correct \
+                 or revert it in your files, or bring it again with --parent {active} {place}"
+            ),
+            _ if self.others.is_empty() => return Ok(()),
+            _ => {
+                let others: Vec<String> = self.others.iter().map(|name| format!("`{name}`")).collect();
+                format!(
+                    "this would undo changes by {}, so nothing was changed: add them to your files, or undo them with \
+                     --parent {active} {place}",
+                    others.join(" and ")
+                )
+            }
+        };
         planner.note(Note::Losses(Box::new(self.clone())));
-        let others: Vec<String> = self.others.iter().map(|name| format!("`{name}`")).collect();
-        bail!(Refused::Outdated(format!(
-            "this would undo changes by {}, so nothing was changed: add them to your files, or undo them with \
-             --parent {active}{}",
-            others.join(" and "),
-            if planner.author.proposer().is_some() { " in a new proposal" } else { " instead of --no-undo" }
-        )))
+        bail!(Refused::Outdated(why))
     }
 }
 
@@ -201,6 +254,11 @@ impl fmt::Display for Losses {
         }
         if let Some(operator) = &self.pending {
             text.push(format!("warning: this undoes a configuration by `{operator}` that is not here yet"));
+        }
+        if let Some(TakenBack { generation, author, .. }) = &self.repeated {
+            text.push(format!(
+                "warning: {name} has the change of configuration {generation}, whose waves `{author}` has taken back"
+            ));
         }
         f.write_str(&text.join("\n"))
     }

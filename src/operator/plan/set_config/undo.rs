@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::decisions::Reader;
 use crate::loaded::opened;
 use crate::plan::set_config::{Note, Options, Origin, apply, listed_as, losses};
-use crate::plan::{Decided, Outcome, Planner, Refused};
+use crate::plan::{Decided, Outcome, Planner, Question, Refused};
 use crate::publish::Fabric;
 use crate::request::UndoConfig;
 
@@ -37,6 +37,7 @@ pub(in crate::plan) fn undo(planner: &mut Planner<'_>, request: &UndoConfig) -> 
         None => previous(planner)?,
     };
     introduce(planner, id)?;
+    let reverted = if request.to.is_none() { reverted(planner, id)? } else { None };
     let generation = earlier.generation;
     let folder = Folder::of_signed(files(planner, &earlier)?);
     let origin = Origin::Log(id, Box::new(earlier));
@@ -54,7 +55,11 @@ pub(in crate::plan) fn undo(planner: &mut Planner<'_>, request: &UndoConfig) -> 
         allowed: request.allowed.clone(),
         waves: None,
     };
-    let (plan, mut configured) = apply(planner, &options, reviewed)?;
+    let (mut plan, mut configured) = apply(planner, &options, reviewed)?;
+    if let Some(first) = reverted {
+        plan.questions.retain(|question| !matches!(question, Question::Sign));
+        plan.questions.push(Question::ReturnToReverted { first, reverted: generation });
+    }
     configured.restored = Some(Restored { generation, id });
     Ok((plan, Outcome::Configured(Box::new(configured))))
 }
@@ -87,6 +92,29 @@ fn previous(planner: &Planner<'_>) -> anyhow::Result<(ObjectId, Settings)> {
         )));
     }
     Ok((id, earlier))
+}
+
+/// Finds out whether the last change was a revert of the settings `id`, which `config undo` would thus bring back.
+/// If so, returns the generation that first had the active files.
+///
+/// Old files that were set by mistake look the same, and there the undo is right. So a person decides.
+fn reverted(planner: &Planner<'_>, id: ObjectId) -> anyhow::Result<Option<u64>> {
+    let fabric = planner.view.fabric;
+    let Ok(active) = files(planner, &fabric.settings()?) else { return Ok(None) };
+    let target = files(planner, &fabric.settings_at(id)?)?;
+    // Every fabric begins without files, and nobody reverts to that.
+    if active.values().all(Vec::is_empty) || active == target {
+        return Ok(None);
+    }
+    let chain = planner.view.lookups.history()?.leading_to(fabric.settings_id()?);
+    for (_, known) in chain.iter().rev() {
+        match files(planner, &known.statement) {
+            Ok(logged) if logged == active => return Ok(Some(known.statement.generation)),
+            Ok(logged) if logged == target => break,
+            _ => {}
+        }
+    }
+    Ok(None)
 }
 
 /// Fails if the last change went in waves, and was taken back. The active configuration is then not the one at fault.

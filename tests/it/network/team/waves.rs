@@ -106,6 +106,12 @@ fn waves_are_taken_back_or_replaced_and_the_last_release_ends_them_too() -> anyh
     ann.done("config status --wait --timeout 60")?;
     wait_for_groups(&team, &[""; 2])?;
     ensure!(refused(ann, "config undo --yes", "outdated")?.contains("taken back already"));
+    // The job that has sent the change runs again.
+    std::fs::write(ann.path("ci.toml"), "name = 'ci'\nchanges = 'config'\ngroups = 'all'\n")?;
+    ensure!(ann.bare("config set cluster.toml --propose again").status.success());
+    ensure!(
+        refused(ann, "approve again --policy ci.toml", "outdated")?.contains("has taken this change back")
+    );
     assert_eq!(generation()?, active);
 
     // As after a `git revert`.
