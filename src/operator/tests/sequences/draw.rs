@@ -82,7 +82,7 @@ pub struct Draw<'a> {
 impl Draw<'_> {
     pub fn episode(&mut self) -> Vec<Step> {
         let who = pick(self.rng, &[0, 1]);
-        match self.rng.u8(..45) {
+        match self.rng.u8(..47) {
             0..=3 => self.mistake(who),
             4..=7 => self.apart(who),
             8 => self.removal_while_booting(who),
@@ -100,9 +100,10 @@ impl Draw<'_> {
             21 => self.reboot_after_harm(who),
             22 => {
                 let place = pick(self.rng, &[None, Some(1), Some(2)]);
-                vec![Step::Undo(who, place, pick(self.rng, &[Harm::ALL, &[]]))]
+                vec![Step::Run(who, Command::Undo(place), pick(self.rng, &[Harm::ALL, &[]]))]
             }
             23..=26 => self.waves(who),
+            27..=28 => self.rival_files(who),
             _ => vec![self.run(who, Self::command)],
         }
     }
@@ -118,7 +119,7 @@ impl Draw<'_> {
             _ => {}
         }
         let corrector = pick(self.rng, &[who, CI]);
-        let corrections = [Step::Run(corrector, right, &[]), Step::Undo(corrector, None, &[])];
+        let corrections = [Step::Run(corrector, right, &[]), Step::Run(corrector, Command::Undo(None), &[])];
         steps.push(pick(self.rng, &corrections));
         steps
     }
@@ -135,7 +136,7 @@ impl Draw<'_> {
         }
         let last = pick(self.rng, &[who, 1 - who]);
         steps.push(match self.rng.u8(..5) {
-            0 => Step::Undo(last, None, &[]),
+            0 => Step::Run(last, Command::Undo(None), &[]),
             1 => Step::Run(last, Command::Back(CONFIG.into()), &[]),
             _ => Step::Run(last, Command::Change(CONFIG.into(), Change::Finish), allowed),
         });
@@ -159,6 +160,17 @@ impl Draw<'_> {
         steps
     }
 
+    /// Two operators set files without seeing each other, and one of them settles the conflict.
+    fn rival_files(&mut self, who: usize) -> Vec<Step> {
+        vec![
+            Step::Link(who, Link::CutOff),
+            Step::Run(who, Command::Set(self.files(who)), Harm::ALL),
+            Step::Run(1 - who, Command::Set(self.files(1 - who)), Harm::ALL),
+            Step::Link(who, Link::Connected),
+            Step::Run(who, Command::Settle { keeps_lost: self.rng.bool() }, Harm::ALL),
+        ]
+    }
+
     /// A machine is marked, and a command concerns it.
     fn beside_mark(&mut self, who: usize) -> Vec<Step> {
         let machine = self.machine();
@@ -168,7 +180,7 @@ impl Draw<'_> {
             steps.push(Step::Fail(machine));
         }
         let files = self.table(who).files.clone();
-        let broken = Files { init: Some((machine, Init::Missing)), ..files.clone() };
+        let broken = Files { init: Some((machine, Init::Missing)), ..files.clone() }.as_written();
         steps.push(match self.rng.u8(..4) {
             0 => Step::Deploy(files),
             1 => Step::Run(who, Command::Set(broken), &[]),
@@ -290,7 +302,7 @@ impl Draw<'_> {
             _ if self.rng.u8(..4) == 0 => files.dhcp = Some(pick(self.rng, &["site", "fabric"])),
             _ => files.refuses_strangers ^= true,
         }
-        files
+        files.as_written()
     }
 
     fn table(&self, who: usize) -> Rc<Table> {

@@ -57,6 +57,14 @@ impl Files {
         Self { refuses_strangers, admits_listed, machines, groups: GROUPS.into(), ..Self::default() }
     }
 
+    /// Drops the fields of sections that do not exist, so that equal texts mean equal facts.
+    pub fn as_written(mut self) -> Self {
+        let exists = |scope: &str| self.machines.contains(scope) || self.groups.contains(scope);
+        self.pin = self.pin.take().filter(|(scope, _)| exists(scope));
+        self.init = self.init.filter(|(scope, _)| exists(scope));
+        self
+    }
+
     pub fn lists(&self, machine: &str) -> bool {
         self.machines.contains(machine)
     }

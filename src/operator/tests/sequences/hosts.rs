@@ -5,10 +5,11 @@ use std::net::Ipv4Addr;
 
 use bootfabric_operator::machines::{Machine, Stage, System};
 use bootfabric_operator::marks::{self, Kind};
-use bootfabric_operator::view::{Observed, Sight};
-use fabric::id::{NodeId, ObjectId};
+use bootfabric_operator::view::{Addressing, LocalNode, Node, Observed, Sight};
+use fabric::id::{Hash, NodeId, ObjectId};
 use model::builds;
 use model::foreign::{LOCAL_DISK, once};
+use model::version::Version;
 use rollout::status::RolloutStatus;
 use rollout::{Action, Rollout, State};
 
@@ -45,7 +46,7 @@ pub struct Host {
     /// What it runs, or ran last.
     pub system: Option<System>,
     /// Its key in a private fabric.
-    key: Option<NodeId>,
+    pub key: Option<NodeId>,
     /// The generation of its mark when it last began to boot.
     booted_at: u64,
     /// The ids of the rollouts in which it has become healthy.
@@ -134,11 +135,15 @@ impl Host {
         }
     }
 
+    fn address(&self) -> Ipv4Addr {
+        let place = MACHINES.iter().position(|name| *name == self.name).unwrap();
+        Ipv4Addr::new(10, 77, 0, 20 + u8::try_from(place).unwrap())
+    }
+
     /// Returns the machine as a node with `table` describes it.
     fn observe(&self, table: &Table, sight: Sight) -> Machine {
         let is_listed = table.files.lists(self.name);
         let is_online = sight == Sight::Current && self.is_online(table);
-        let place = MACHINES.iter().position(|name| *name == self.name).unwrap();
         let stage = match self.power {
             Power::Booting if is_online => Stage::Booting,
             Power::Booting => Stage::Stalled,
@@ -147,13 +152,13 @@ impl Host {
         Machine {
             name: if is_listed { self.name.to_owned() } else { String::new() },
             mac: Some(mac(self.name)),
-            address: Some(Ipv4Addr::new(10, 77, 0, 20 + u8::try_from(place).unwrap())),
-            arch: None,
+            address: Some(self.address()),
             stage,
             is_online,
             system: self.system.clone(),
             mark: self.mark(table, sight).filter(|_| is_listed),
             order: (is_listed && self.has_order(table)).then(|| LOCAL_DISK.to_owned()),
+            ..Machine::default()
         }
     }
 }
@@ -212,5 +217,26 @@ pub fn observe(hosts: &[Host], table: &Table, sight: Sight) -> Observed {
             }
         }
     }
-    Observed { sight, machines: machines(hosts, table, sight), rollouts }
+    let node = (sight != Sight::NoNode).then(|| local_node(hosts, table, sight));
+    Observed { sight, node, machines: machines(hosts, table, sight), rollouts }
+}
+
+/// Returns the node of an operator's computer.
+fn local_node(hosts: &[Host], table: &Table, sight: Sight) -> LocalNode {
+    let node = |name: &str, address| Node {
+        name: name.to_owned(),
+        edition: Version::own().edition,
+        address: Some(address),
+        boots_machines: true,
+        ..Node::default()
+    };
+    let peers = hosts.iter().filter(|host| sight == Sight::Current && host.is_online(table));
+    LocalNode {
+        id: NodeId(Hash::of(b"head")),
+        mac: None,
+        own: node("head", Ipv4Addr::new(10, 77, 0, 2)),
+        peers: peers.map(|host| node(host.name, host.address())).collect(),
+        addressing: Addressing::Addresses,
+        refusal: None,
+    }
 }

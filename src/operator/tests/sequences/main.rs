@@ -1,4 +1,4 @@
-//! The model test: random sequences of the commands that sign, through the real plans, without a process or a clock.
+//! The model test: random sequences of the commands that sign, as real requests, without a process or a clock.
 //!
 //! Two operators and a CI job command five machines. They are cut off, and set empty, truncated or old files.
 //! A failure prints its seed and a shortest sequence. `SEED=N` replays one seed, and `SEQUENCES=N` sets the count.
@@ -9,11 +9,12 @@
 //! | [`steps`], [`files`] | what can happen, and its words |
 //! | [`draw`] | the prepared beginnings, and the random steps |
 //! | [`world`], [`hosts`] | computers and machines, and what a step does to them |
-//! | [`commands`] | the calls of the real plans |
+//! | [`requests`], [`terminal`], [`lookups`] | the way of a command through the product's `plan` and `commit` |
 //! | [`table`] | the signed data of one computer, and the store that all share |
 //! | [`judge`] | what a machine would get after a power failure, by the manual |
 //! | [`rules`] | what must hold after each step |
 //! | [`proposer`] | a second search, over the configurations that a team without a key proposes |
+//! | [`planted`] | the faults that show that each rule can fail |
 //! | [`search`] | seeds, threads and shrinking |
 //! | [`rare`] | fixed sequences that the usual seeds do not reach |
 
@@ -25,22 +26,23 @@
     reason = "a step that fails is a test that fails; modules share helpers"
 )]
 
-mod commands;
 mod draw;
 mod files;
 mod hosts;
 mod judge;
+mod lookups;
+mod planted;
 mod proposer;
 mod rare;
+mod requests;
 mod rules;
 mod search;
 mod steps;
 mod table;
+mod terminal;
 mod world;
 
-use rules::Rule;
 use search::Search;
-use world::Planted;
 
 /// Much faster than musl's allocator.
 #[global_allocator]
@@ -53,7 +55,6 @@ const SITUATIONS: &[&str] = &[
     "config set",
     "config set --waves",
     "config undo",
-    "config undo <of waves>",
     "conflict keep",
     "dhcp resume",
     "dhcp stop",
@@ -89,6 +90,7 @@ const SITUATIONS: &[&str] = &[
     "the right files restore a key",
     "the right files restore a version",
     "up starts without the first version",
+    "waves are undone",
     "waves become active",
 ];
 
@@ -107,7 +109,7 @@ fn check(sequences: u64, steps: usize) {
         Err(failure) => panic!("{failure}"),
     };
     println!("{reached:#?}");
-    let missed: Vec<_> = SITUATIONS.iter().filter(|it| !reached.contains_key(**it)).collect();
+    let missed: Vec<_> = SITUATIONS.iter().filter(|situation| !reached.contains_key(**situation)).collect();
     assert!(missed.is_empty() || !is_full, "no sequence has reached {missed:?}");
 }
 
@@ -121,43 +123,4 @@ fn after_any_commands_the_cluster_still_starts() {
 #[ignore = "soak: long sequences reach rare orders of commands, and the end of `config log`"]
 fn soak_after_long_sequences_the_cluster_still_starts() {
     check(3000, 60);
-}
-
-/// Checks that the search finds the `planted` fault by `rule`, and shrinks it to at most `steps`.
-fn assert_found(planted: Planted, rule: Rule, steps: usize) {
-    let search = Search { seeds: 0..5000, steps: 6, planted: Some(planted) };
-    let failure = search.run().expect_err("the planted fault is not found");
-    println!("{failure}");
-    assert_eq!(failure.violation.rule, rule, "{failure}");
-    assert!(failure.steps.len() <= steps, "{failure}");
-}
-
-#[test]
-fn finds_commands_that_allow_all_harms_in_secret() {
-    assert_found(Planted::AllowsAllHarms, Rule::HarmIsRefused, 2);
-}
-
-#[test]
-fn finds_commands_that_ignore_the_log() {
-    assert_found(Planted::EmptyLog, Rule::RightFilesUndo, 4);
-}
-
-#[test]
-fn finds_a_way_back_that_is_signed_without_a_plan() {
-    assert_found(Planted::BackWithoutPlan, Rule::ChoiceSurvivesMeeting, 5);
-}
-
-#[test]
-fn finds_commands_that_overlook_booting_machines() {
-    assert_found(Planted::OverlooksBooting, Rule::HarmIsRefused, 4);
-}
-
-#[test]
-fn finds_commands_that_overlook_marks() {
-    assert_found(Planted::OverlooksMarks, Rule::MarksFailNothing, 3);
-}
-
-#[test]
-fn finds_a_status_that_overlooks_unlisted_machines() {
-    assert_found(Planted::StatusOmitsUnlisted, Rule::StatusReports, 2);
 }

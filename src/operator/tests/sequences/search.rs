@@ -11,10 +11,11 @@ use std::thread;
 use fastrand::Rng;
 
 use crate::draw::{Beginning, Draw};
-use crate::rules::{Reached, Violation};
+use crate::planted::Planted;
+use crate::rules::{Reached, Rule, Violation};
 use crate::steps::{CI, Command, Step};
 use crate::table::Shared;
-use crate::world::{Planted, World};
+use crate::world::World;
 
 /// How many sequences share a store, which never deletes an object. They fill it with about 20 MB.
 const SEQUENCES_PER_STORE: usize = 1000;
@@ -23,7 +24,8 @@ pub struct Search {
     pub seeds: Range<u64>,
     /// A sequence ends with the episode that reaches this many steps.
     pub steps: usize,
-    pub planted: Option<Planted>,
+    /// A fault, and the rule that must find it. Then no other rule counts.
+    pub planted: Option<(Planted, Rule)>,
 }
 
 /// A sequence that breaks a rule, and that needs each of its steps for that.
@@ -50,7 +52,7 @@ impl Search {
         let end = AtomicU64::new(self.seeds.end);
         let counts = Mutex::new(BTreeMap::new());
         let work = || loop {
-            let mut worlds = Worlds::new(self.planted);
+            let mut worlds = Worlds::new(self.planted.map(|(fault, _)| fault));
             for _ in 0..SEQUENCES_PER_STORE {
                 let seed = next.fetch_add(1, Relaxed);
                 if seed >= end.load(Relaxed) {
@@ -61,6 +63,7 @@ impl Search {
                         let mut counts = counts.lock().unwrap();
                         reached.into_iter().for_each(|situation| *counts.entry(situation).or_default() += 1);
                     }
+                    Err(failure) if self.planted.is_some_and(|(_, rule)| rule != failure.violation.rule) => {}
                     Err(failure) => {
                         end.fetch_min(seed, Relaxed);
                         return Some(worlds.shrink(&failure));

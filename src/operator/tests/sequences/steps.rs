@@ -4,6 +4,7 @@ use std::fmt;
 
 use bootfabric_operator::marks::Kind;
 use bootfabric_operator::plan::Harm;
+use fabric::id::NodeId;
 use rollout::operator::Change;
 
 use crate::files::{Files, IMAGE};
@@ -27,8 +28,6 @@ pub enum Step {
     Run(usize, Command, &'static [Harm]),
     /// The CI job runs the script of `docs/guide/deploy.md` with these files.
     Deploy(Files),
-    /// An operator types `config undo`, alone or with the configuration at this place of `config log`.
-    Undo(usize, Option<usize>, &'static [Harm]),
     /// The link of a computer changes.
     Link(usize, Link),
     /// A machine begins to boot.
@@ -43,10 +42,10 @@ pub enum Step {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Command {
     Set(Files),
-    /// It concerns all running machines.
+    /// The CI job adds `--no-undo`.
     Waves(Files),
-    /// `config undo` while waves are pending.
-    Withdraw,
+    /// `config undo`, alone or with the configuration at this place of `config log`.
+    Undo(Option<usize>),
     /// `rollout finish` of waves by a program that does not know them.
     OldFinish,
     Build {
@@ -71,11 +70,17 @@ pub enum Command {
     Reboot(Vec<&'static str>),
     Mark(&'static str, Option<Kind>),
     Order(&'static str),
+    /// What follows `boot once` by itself.
+    Leave(Vec<String>),
     Cancel(&'static str),
+    /// What follows `boot cancel` by itself.
+    Rejoin(Vec<String>),
     StopDhcp,
     ResumeDhcp,
     Admit(&'static str),
     Revoke(&'static str),
+    /// What follows `member revoke` by itself.
+    RecordRevoked(Vec<NodeId>),
     /// Keeps one side of the first conflict.
     Settle {
         keeps_lost: bool,
@@ -87,7 +92,7 @@ impl Command {
         match self {
             Self::Set(_) => "config set",
             Self::Waves(_) => "config set --waves",
-            Self::Withdraw => "config undo <of waves>",
+            Self::Undo(_) => "config undo",
             Self::OldFinish => "rollout finish --group @config <by an old program>",
             Self::Build { .. } => "image build",
             Self::Retire => "(the rule of image keep)",
@@ -104,6 +109,9 @@ impl Command {
             Self::Mark(..) => "mark",
             Self::Order(_) => "boot once",
             Self::Cancel(_) => "boot cancel",
+            Self::Leave(_) => "(rollouts continue without it)",
+            Self::Rejoin(_) => "(it returns to its rollouts)",
+            Self::RecordRevoked(_) => "(its key counts as revoked)",
             Self::StopDhcp => "dhcp stop",
             Self::ResumeDhcp => "dhcp resume",
             Self::Admit(_) => "member admit",
@@ -149,7 +157,15 @@ impl fmt::Display for Command {
             Self::Cancel(machine) | Self::Admit(machine) | Self::Revoke(machine) => write!(f, " {machine}"),
             Self::Settle { keeps_lost: true } => f.write_str(" <the lost change>"),
             Self::Settle { keeps_lost: false } => f.write_str(" <the change in force>"),
-            Self::Retire | Self::StopDhcp | Self::ResumeDhcp | Self::Withdraw | Self::OldFinish => Ok(()),
+            Self::Undo(Some(place)) => write!(f, " --to <entry {place} of its log>"),
+            Self::Undo(None)
+            | Self::Retire
+            | Self::StopDhcp
+            | Self::ResumeDhcp
+            | Self::OldFinish
+            | Self::Leave(_)
+            | Self::Rejoin(_)
+            | Self::RecordRevoked(_) => Ok(()),
         }
     }
 }

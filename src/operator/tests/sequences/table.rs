@@ -6,17 +6,20 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bootfabric_operator::plan::Plan;
-use bootfabric_operator::publish::{Fabric, Moment, Signer};
+use bootfabric_operator::conflicts::{self, Conflict};
+use bootfabric_operator::publish::{Fabric, Moment, Publication, Signer};
 use bootfabric_operator::rollouts::Choices;
-use config::configuration::{Configuration, one_text};
+use config::configuration::{Configuration, compat, one_text};
 use config::list::{self, Secret};
 use fabric::content::BlobRef;
 use fabric::heads::Heads;
 use fabric::id::{Hash, NodeId, ObjectId};
 use fabric::store::{Store, StoreOptions};
-use fabric::trust::{Head, Operator, OperatorKey, RootKey, Settings, TrustRoot};
+use fabric::trust::{
+    ConfigurationFiles, Head, Operator, OperatorKey, RootKey, Settings, SignedSettings, TrustRoot, Verified,
+};
 use model::builds;
+use model::settings::configuration_files;
 use rollout::Rollout;
 use tempfile::TempDir;
 
@@ -27,6 +30,8 @@ use crate::steps::OPERATORS;
 pub struct Table {
     pub fabric: Fabric,
     pub settings: Settings,
+    /// The settings with their signer.
+    pub signed: Verified<Settings>,
     pub files: Files,
     pub configuration: Arc<Configuration>,
     pub rollouts: Vec<(String, Rollout)>,
@@ -35,6 +40,22 @@ pub struct Table {
 impl Table {
     pub fn heads(&self) -> &Heads {
         &self.fabric.heads
+    }
+
+    pub fn settings_id(&self) -> ObjectId {
+        self.heads().object(Head::CONFIG).unwrap()
+    }
+
+    /// Returns the files that go in waves.
+    pub fn candidate(&self, shared: &Shared) -> Option<Files> {
+        let candidate = self.fabric.pending_waves()?.target_candidate()?;
+        let signed = shared.settings_at(bootfabric_operator::waves::object_id(candidate.settings));
+        Some(shared.files_of(&signed.statement))
+    }
+
+    /// Returns the conflicts that `status` and `conflict ls` show.
+    pub fn conflicts(&self) -> Vec<Conflict> {
+        conflicts::list(self.heads(), &self.fabric.store, self.fabric.trust_root)
     }
 
     pub fn choices(&self) -> Choices<'_> {
@@ -53,7 +74,7 @@ impl Table {
 
     /// Whether stores keep the files of `release`.
     pub fn has(&self, release: ObjectId) -> bool {
-        builds::releases(self.heads()).any(|it| it == release)
+        builds::releases(self.heads()).any(|known| known == release)
     }
 
     pub fn has_conflict(&self) -> bool {
@@ -74,12 +95,14 @@ pub struct Shared {
     /// Every part of every build.
     pub blob: BlobRef,
     trust_root: TrustRoot,
-    settings: Cache<ObjectId, Settings>,
-    files: Cache<Option<ObjectId>, Files>,
-    /// The files that `config set` has replaced, by the id of its settings.
+    settings: Cache<ObjectId, Verified<Settings>>,
+    /// The facts of each text that a command has had.
+    files: Cache<ConfigurationFiles, Files>,
+    /// The files that a change has replaced, by the id of its settings.
     replaced: Cache<ObjectId, Files>,
-    configurations: Cache<Option<ObjectId>, Arc<Configuration>>,
-    unsigned: Cache<Files, Arc<Configuration>>,
+    signed_files: Cache<Option<ObjectId>, Rc<ConfigurationFiles>>,
+    /// The configurations by their files, and by whether the fabric is private.
+    configurations: Cache<(ConfigurationFiles, bool), Arc<Configuration>>,
     secrets: Cache<u64, Secret>,
     slim: Cache<ObjectId, bool>,
     memberships: Cache<(Option<ObjectId>, NodeId, u64), bool>,
@@ -104,10 +127,12 @@ impl Shared {
             operators,
             trust_root: root.public(),
             settings: Cache::default(),
-            files: RefCell::new([(None, Files::default())].into()),
+            files: RefCell::new(
+                [ConfigurationFiles::new(), one_text("")].map(|empty| (empty, Files::default())).into(),
+            ),
             replaced: Cache::default(),
             configurations: Cache::default(),
-            unsigned: Cache::default(),
+            signed_files: Cache::default(),
             secrets: Cache::default(),
             slim: Cache::default(),
             memberships: Cache::default(),
@@ -126,27 +151,14 @@ impl Shared {
         self.table(heads)
     }
 
-    /// Returns `before` with the heads of `plan`.
-    pub fn publish(&self, before: &Rc<Table>, plan: &mut Plan) -> Rc<Table> {
-        if plan.publication().heads.is_empty() {
+    /// Returns `before` with the heads of `publication`.
+    pub fn publish(&self, before: &Rc<Table>, publication: &Publication) -> Rc<Table> {
+        if publication.heads.is_empty() {
             return before.clone();
         }
-        self.publish_beside(before, plan)
-    }
-
-    /// The same as a new table, even if the plan has no heads.
-    pub fn publish_beside(&self, before: &Table, plan: &mut Plan) -> Rc<Table> {
-        self.put(&plan.publication().objects);
-        // The plan has verified the signatures already.
-        let mut heads = match plan.after.take() {
-            Some(after) => {
-                let id = after.heads.object(Head::CONFIG).unwrap();
-                self.settings.borrow_mut().insert(id, after.settings);
-                after.heads.into_owned()
-            }
-            None => before.heads().clone(),
-        };
-        plan.publication().merge_into(&mut heads).expect("a plan can be published");
+        self.put(&publication.objects);
+        let mut heads = before.heads().clone();
+        publication.merge_into(&mut heads).expect("a plan can be published");
         self.table(heads)
     }
 
@@ -172,37 +184,39 @@ impl Shared {
 
     fn table(&self, heads: Heads) -> Rc<Table> {
         let fabric = self.fabric(heads);
-        let settings = self.settings_at(&fabric, fabric.heads.object(Head::CONFIG).unwrap());
-        let read = || Arc::new(fabric.configuration(&settings).unwrap());
-        let configuration = cached(&self.configurations, settings.configuration, read);
-        let files = self.files.borrow()[&settings.configuration].clone();
-        Rc::new(Table { rollouts: fabric.rollouts(), fabric, settings, files, configuration })
+        let signed = self.settings_at(fabric.heads.object(Head::CONFIG).unwrap());
+        let settings = signed.statement.clone();
+        let configuration = self.read(&self.signed_files(&settings), &settings);
+        let files = self.files_of(&settings);
+        Rc::new(Table { rollouts: fabric.rollouts(), fabric, settings, signed, files, configuration })
     }
 
-    fn settings_at(&self, fabric: &Fabric, id: ObjectId) -> Settings {
-        cached(&self.settings, id, || fabric.settings_at(id).unwrap())
+    fn settings_at(&self, id: ObjectId) -> Verified<Settings> {
+        cached(&self.settings, id, || {
+            let signed = SignedSettings::decode(&self.store.object(&id).unwrap()).unwrap();
+            signed.verify_signer(&self.trust_root).unwrap()
+        })
     }
 
-    /// Whether `files` have lost a conflict in `table`.
-    pub fn have_lost(&self, table: &Table, files: &Files) -> bool {
-        let mut lost = table.heads().lost_of(Head::CONFIG).iter().filter_map(|known| known.head.object());
-        lost.any(|id| self.files.borrow()[&self.settings_at(&table.fabric, id).configuration] == *files)
+    fn signed_files(&self, settings: &Settings) -> Rc<ConfigurationFiles> {
+        let read = || Rc::new(configuration_files(&self.store, settings).unwrap());
+        cached(&self.signed_files, settings.configuration, read)
     }
 
-    /// Returns `files` as `config set` reads them.
-    pub fn read(&self, files: &Files, settings: &Settings) -> Arc<Configuration> {
-        let read = || Arc::new(Configuration::read(&one_text(&files.text()), settings).unwrap());
-        cached(&self.unsigned, files.clone(), read)
+    /// Returns what `files` say. All files of the model are valid.
+    pub fn read(&self, files: &ConfigurationFiles, settings: &Settings) -> Arc<Configuration> {
+        let read = || Arc::new(Configuration::read(files, settings).unwrap());
+        cached(&self.configurations, (files.clone(), settings.private), read)
     }
 
-    /// Remembers that `settings` name `files`.
-    pub fn note_files(&self, settings: &Settings, files: &Files) {
-        self.files.borrow_mut().insert(settings.configuration, files.clone());
+    /// Remembers the facts of `files`, which a command is about to sign.
+    pub fn note_files(&self, files: &Files) {
+        self.files.borrow_mut().insert(one_text(&files.text()), files.clone());
     }
 
     /// Returns the files that `settings` name.
-    pub fn files_of(&self, settings: &Settings) -> Files {
-        self.files.borrow()[&settings.configuration].clone()
+    fn files_of(&self, settings: &Settings) -> Files {
+        self.files.borrow()[&*compat::as_written(&self.signed_files(settings))].clone()
     }
 
     /// Remembers that the settings `id` have replaced `files` with others.
@@ -212,7 +226,7 @@ impl Shared {
 
     /// Returns the files that the settings of `table` have replaced, if `config set` has signed those.
     pub fn replaced_in(&self, table: &Table) -> Option<Files> {
-        self.replaced.borrow().get(&table.heads().object(Head::CONFIG)?).cloned()
+        self.replaced.borrow().get(&table.settings_id()).cloned()
     }
 
     /// Remembers whether the build `release` is slim.

@@ -2,36 +2,24 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::sync::Arc;
 
-use bootfabric_operator::machines::Stage;
 use bootfabric_operator::marks::Kind;
-use bootfabric_operator::plan::{Harm, Refused};
+use bootfabric_operator::plan::{Harm, Outcome, Refused};
 use bootfabric_operator::publish::{Moment, Retention};
-use bootfabric_operator::view::{Lookups, Observed, Sight, View};
-use config::configuration::Configuration;
+use bootfabric_operator::view::{Sight, View};
 use model::settings::MAX_EARLIER;
 use rollout::operator::Change;
 use rollout::{ALL, CONFIG};
 
-use crate::commands::{Terminal, defect};
 use crate::files::{Files, MACHINES};
 use crate::hosts::{self, Host, Power, Standing};
+use crate::lookups::Answers;
+use crate::planted::Planted;
 use crate::rules::undo::{self, Memory};
 use crate::rules::{Verdict, policy, present, signing::Signing, waves};
 use crate::steps::{CI, Command, Link, OPERATORS, Step};
 use crate::table::{Shared, Table};
-
-/// A fault that a test puts between the plans and their callers, to see that the rules find it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Planted {
-    AllowsAllHarms,
-    EmptyLog,
-    BackWithoutPlan,
-    OverlooksBooting,
-    OverlooksMarks,
-    StatusOmitsUnlisted,
-}
+use crate::terminal::{Done, Terminal};
 
 /// The computer of an operator.
 #[derive(Clone)]
@@ -107,10 +95,8 @@ impl World {
         let cluster = self.cluster.clone();
         let hosts = self.hosts.clone();
         match step {
-            Step::Run(who, command @ Command::Build { .. }, _) => self.build(*who, command).map(drop)?,
             Step::Run(who, command, allowed) => self.run(*who, command, allowed).map(drop)?,
             Step::Deploy(files) => self.deploy(files)?,
-            Step::Undo(who, place, allowed) => self.undo(*who, *place, allowed)?,
             Step::Link(who, link) => self.change_link(*who, *link)?,
             Step::Boot(machine) => {
                 self.note(|| format!("{machine} begins to boot"));
@@ -177,7 +163,7 @@ impl World {
 
     fn spread(&mut self, table: &Rc<Table>) {
         self.cluster = table.clone();
-        for computer in self.computers.iter_mut().filter(|it| it.link == Link::Connected) {
+        for computer in self.computers.iter_mut().filter(|computer| computer.link == Link::Connected) {
             computer.receive(table);
         }
     }
@@ -194,11 +180,15 @@ impl World {
             }
         }
         let earlier = self.computers[CI].table.clone();
-        if !self.build(CI, &Command::Build { is_slim: false })? {
+        if !self.run(CI, &Command::Build { is_slim: false }, &[])? {
             return Ok(());
         }
-        let (version, _) =
-            self.computers[CI].table.versions().into_iter().find(|it| !earlier.has(it.1)).unwrap();
+        let (version, _) = self.computers[CI]
+            .table
+            .versions()
+            .into_iter()
+            .find(|(_, release)| !earlier.has(*release))
+            .unwrap();
         if !self.run(CI, &Command::Start { version, group: ALL, all_off: false }, &[])? {
             return Ok(());
         }
@@ -209,34 +199,6 @@ impl World {
             self.reached.insert("a deployment beside a marked machine");
         }
         Ok(())
-    }
-
-    /// Finds the files that `config undo` returns to, and sets them.
-    fn undo(&mut self, who: usize, place: Option<usize>, allowed: &[Harm]) -> Verdict {
-        let entry = place.map(|place| format!(" <entry {place} of its log>")).unwrap_or_default();
-        self.note(|| format!("{}$ config undo{entry}, which means:", OPERATORS[who]));
-        if place.is_none() && self.computers[who].table.fabric.pending_waves().is_some() {
-            return self.run(who, &Command::Withdraw, &[]).map(drop);
-        }
-        let Computer { table, log, .. } = &self.computers[who];
-        let files = match place {
-            Some(place) => log.get(place).map(|logged| logged.files.clone()),
-            None => undo::previous(&self.shared, table)?,
-        };
-        if let Some(files) = files
-            && self.run(who, &Command::Set(files), allowed)?
-        {
-            self.reached.insert("config undo");
-        }
-        Ok(())
-    }
-
-    fn build(&mut self, who: usize, command: &Command) -> Verdict<bool> {
-        let is_built = self.run(who, command, &[])?;
-        if is_built && Retention::is_set(self.computers[who].table.heads()) {
-            self.run(who, &Command::Retire, &[])?;
-        }
-        Ok(is_built)
     }
 
     fn memory(&mut self, who: usize) -> &mut Memory {
@@ -254,84 +216,103 @@ impl World {
         }
     }
 
-    fn view<'a>(&self, shared: &'a Shared, computer: &'a Computer, mut observed: Observed) -> View<'a> {
-        for machine in &mut observed.machines {
-            match self.planted {
-                Some(Planted::OverlooksBooting) if machine.stage == Stage::Booting => {
-                    machine.stage = Stage::Running;
-                }
-                Some(Planted::OverlooksMarks) => machine.mark = None,
-                _ => {}
-            }
+    fn view<'a>(&self, shared: &'a Shared, computer: &'a Computer, hosts: &[Host], sight: Sight) -> View<'a> {
+        let table = &computer.table;
+        let mut observed = hosts::observe(hosts, table, sight);
+        if let Some(planted) = self.planted {
+            planted.distort(&mut observed);
         }
-        let log = if self.planted == Some(Planted::EmptyLog) { &[] } else { computer.log.as_slice() };
-        let configuration = |table: &Rc<Table>| Arc::<Configuration>::clone(&table.configuration);
-        let lookups = Lookups {
-            defects: Box::new(|release, settings| defect(shared, release, settings.arguments)),
-            log: Box::new(move || Ok(log.iter().map(configuration).collect())),
-        };
+        let peers = hosts.iter().filter(|host| sight == Sight::Current && host.is_online(table));
+        let online = peers.filter_map(|host| host.key).collect();
+        let answers =
+            Answers { shared, log: &computer.log, online, clock: self.clock, planted: self.planted };
         let moment = Moment { seconds: Some(1_800_000_000 + self.clock), nonce: self.clock };
-        View::new(&computer.table.fabric, Ok(computer.table.choices()), observed, lookups, moment)
+        View::new(&table.fabric, Ok(table.choices()), observed, Box::new(answers), moment)
     }
 
     /// Lets `who` type `command`, and returns whether it succeeded.
     fn run(&mut self, who: usize, command: &Command, allowed: &[Harm]) -> Verdict<bool> {
+        let Some(Done { after, outcome, .. }) = self.sign(who, command, allowed)? else { return Ok(false) };
+        self.has_forced |= matches!(command, Command::Remove(_)) && allowed.contains(&Harm::Unbootable);
+        if self.computers[who].link == Link::Connected {
+            self.spread(&after);
+            if let Command::Mark(machine, Some(Kind::Off)) = command {
+                self.switch_off(machine);
+            }
+        } else {
+            self.computers[who].receive(&after);
+        }
+        // The command line sends these requests by itself.
+        let sequel = match outcome {
+            Outcome::Added { .. } if Retention::is_set(after.heads()) => Command::Retire,
+            Outcome::Ordered(ordered) => Command::Leave(ordered.machines),
+            Outcome::Cancelled(machines) => Command::Rejoin(machines),
+            Outcome::Revoked(revoked) => Command::RecordRevoked(revoked.nodes),
+            _ => return Ok(true),
+        };
+        self.run(who, &sequel, &[])?;
+        Ok(true)
+    }
+
+    /// Sends `command` to the product, and checks its answer. Returns `None` for a refusal.
+    fn sign(&mut self, who: usize, command: &Command, allowed: &[Harm]) -> Verdict<Option<Done>> {
         self.clock += 1;
         self.note(|| format!("{}$ {}", OPERATORS[who], command.words(allowed)));
         let shared = self.shared.clone();
         let computer = self.computers[who].clone();
-        let is_connected = computer.link == Link::Connected;
-        let hosts = if is_connected { self.hosts.clone() } else { computer.last_seen.clone() };
+        let hosts =
+            if computer.link == Link::Connected { self.hosts.clone() } else { computer.last_seen.clone() };
         let before = &computer.table;
         let sight = self.sight(who);
-        let view = self.view(&shared, &computer, hosts::observe(&hosts, before, sight));
-        let operator = &shared.operators[who];
+        let view = self.view(&shared, &computer, &hosts, sight);
         let planted = self.planted;
         let terminal =
-            Terminal { shared: &shared, table: before, view: &view, operator, is_script: who == CI, planted };
+            Terminal { shared: &shared, table: before, log: &computer.log, view: &view, who, planted };
         let signing = Signing { shared: &shared, before, hosts: &hosts, sight, command, allowed };
         self.memory(who).prepare(&shared, &computer, command);
-        let mut plan = match terminal.plan(command, allowed) {
-            Ok(plan) => plan,
+        let done = match terminal.run(command, allowed) {
+            Ok(done) => done,
             Err(error) => {
                 self.note(|| format!("    refused: {error:#}"));
-                signing.check_failure(&error, &mut self.reached)?;
-                // Waves are refused for the harms of their files too. The rules judge those for `config set`.
-                let are_files_refused = matches!(command, Command::Waves(files)
-                    if terminal.plan(&Command::Set(files.clone()), allowed).is_err());
-                if matches!(error.downcast_ref(), Some(Refused::Harm { .. })) && !are_files_refused {
-                    let mut plan = terminal.plan(command, Harm::ALL);
-                    // Another reason may refuse it too.
-                    if let Ok(plan) = &mut plan {
-                        let after = shared.publish(before, plan);
-                        signing.check_refusal(&after, &mut self.reached)?;
-                        self.memory(who).check(&shared, &after, command)?;
-                    }
-                }
-                return Ok(false);
+                self.check_refusal(&terminal, &signing, &error)?;
+                return Ok(None);
             }
         };
-        for effect in &plan.effects {
+        for effect in &done.effects {
             self.note(|| format!("    warning: {effect}"));
         }
-        let is_allowed = policy::of_group_a().check_plan(&view, operator, &plan).is_ok();
-        let after = shared.publish(before, &mut plan);
-        signing.check_success(&after, &plan.effects, &mut self.reached)?;
-        policy::check(&terminal, command, is_allowed, &after, &mut self.reached)?;
-        waves::check(&terminal, command, allowed, &after, &mut self.reached)?;
+        let after = &done.after;
+        signing.check_success(after, &done.effects, &mut self.reached)?;
+        policy::check(&terminal, command, after, &mut self.reached)?;
+        waves::check(&terminal, command, allowed, after, &mut self.reached)?;
+        undo::check_choice(&shared, before, after, command)?;
         self.reached.insert(command.name());
-        let restored = self.memory(who).check(&shared, &after, command)?;
+        let restored = self.memory(who).check(&shared, after, command)?;
         self.reached.extend(restored);
-        self.memory(who).follow(command);
-        self.has_forced |= matches!(command, Command::Remove(_)) && allowed.contains(&Harm::Unbootable);
-        if !is_connected {
-            self.computers[who].receive(&after);
-            return Ok(true);
+        self.memory(who).follow(after, command);
+        Ok(Some(done))
+    }
+
+    /// Checks the refusal `error`. If it names a harm, the command must do one when that is allowed.
+    fn check_refusal(
+        &mut self,
+        terminal: &Terminal<'_>,
+        signing: &Signing<'_>,
+        error: &anyhow::Error,
+    ) -> Verdict {
+        let Signing { command, allowed, .. } = *signing;
+        signing.check_failure(error, &mut self.reached)?;
+        if !matches!(error.downcast_ref(), Some(Refused::Harm { .. })) {
+            return Ok(());
         }
-        self.spread(&after);
-        if let Command::Mark(machine, Some(Kind::Off)) = command {
-            self.switch_off(machine);
+        // Waves are refused for the harms of their files too. The rules judge those for `config set`.
+        if matches!(command, Command::Waves(files) if terminal.run(&Command::Set(files.clone()), allowed).is_err())
+        {
+            return Ok(());
         }
-        Ok(true)
+        // Another reason may refuse it too.
+        let Ok(Done { after, .. }) = terminal.run(command, Harm::ALL) else { return Ok(()) };
+        signing.check_refusal(&after, &mut self.reached)?;
+        self.memory(terminal.who).check(terminal.shared, &after, command).map(drop)
     }
 }

@@ -1,18 +1,21 @@
-//! The rule for a proposer. Every command of a sequence is also judged as a proposal under the policy for group `a`.
+//! The rule for a proposer. Every command of a sequence is also proposed under the policy for group `a`.
 
 use std::collections::BTreeSet;
 
 use bootfabric_operator::marks;
-use bootfabric_operator::policy::{Policy, Right};
+use bootfabric_operator::policy::{Forbidden, Policy, Right};
+use bootfabric_operator::request::Commands;
+use fabric::id::{NodeId, ObjectId};
+use rollout::Action;
 use rollout::operator::Amount;
-use rollout::{Action, Rollout};
 
 use super::{Reached, Rule, Verdict};
-use crate::commands::Terminal;
-use crate::files::{IMAGE, MACHINES, mac};
+use crate::files::{Files, IMAGE, Init, MACHINES, mac};
 use crate::judge;
+use crate::planted::Planted;
 use crate::steps::Command;
-use crate::table::Table;
+use crate::table::{Shared, Table};
+use crate::terminal::Terminal;
 
 /// Returns a policy that allows all that a policy for one group can. Other groups boot its image too.
 pub fn of_group_a() -> Policy {
@@ -33,50 +36,105 @@ pub fn of_group_a() -> Policy {
         canary: 1,
         soak: 0,
         max_down: Amount::Count(1),
-        drains: false,
+        commands: Commands::default(),
     }
 }
 
-/// Checks a `command` that has led to `after`, and of which the policy has said whether it `is_allowed`.
-pub fn check(
-    terminal: &Terminal<'_>,
-    command: &Command,
-    is_allowed: bool,
-    after: &Table,
-    reached: &mut Reached,
-) -> Verdict {
-    let before = terminal.table;
-    for machine in MACHINES.into_iter().filter(|machine| !before.files.covers("a", machine)) {
-        let facts = |table: &Table| {
-            let answer = judge::ask(terminal.shared, table, machine, None);
-            let files = &table.files;
-            let is_pending = |(_, rollout): &&(String, Rollout)| {
-                let place = rollout.number_of(mac(machine).0);
-                rollout.action == Action::Go && place.is_some_and(|place| !rollout.is_skipped(place))
-            };
-            let turns: Vec<u32> =
-                table.rollouts.iter().filter(is_pending).map(|(_, rollout)| rollout.id).collect();
-            let settings =
-                (files.lists(machine), files.covers("a", machine), files.init_of(machine), files.dhcp);
-            let builds: BTreeSet<_> = answer.releases.into_iter().collect();
-            let boots = (builds, judge::own_key(table, machine), files.pin_of(machine).map(str::to_owned));
-            (settings, boots, marks::kind(table.heads(), machine), turns)
-        };
-        let old = facts(before);
-        let new = facts(after);
-        // A finished reboot keeps its list until the next one replaces it.
-        let has_new_turn = new.3.iter().any(|id| !old.3.contains(id));
-        if (&old.0, &old.1, old.2) != (&new.0, &new.1, new.2) || has_new_turn {
-            Rule::PolicyConfines
-                .require(!is_allowed, || format!("{machine} changes from {old:?} to {new:?}"))?;
-            reached.insert("a policy refuses a change of another group");
+/// What files say about one machine.
+#[derive(Debug, PartialEq)]
+struct Settings {
+    is_listed: bool,
+    is_in_a: bool,
+    init: Option<Init>,
+    pin: Option<String>,
+    dhcp: Option<&'static str>,
+}
+
+impl Settings {
+    fn of(files: &Files, machine: &str) -> Self {
+        Self {
+            is_listed: files.lists(machine),
+            is_in_a: files.covers("a", machine),
+            init: files.init_of(machine),
+            pin: files.pin_of(machine).map(str::to_owned),
+            dhcp: files.dhcp,
         }
     }
-    match command {
-        Command::Set(files) if is_allowed && *files != before.files => {
-            reached.insert("a policy allows a configuration")
+}
+
+/// All that decides what becomes of one machine.
+#[derive(Debug, PartialEq)]
+struct Facts {
+    settings: Settings,
+    builds: BTreeSet<ObjectId>,
+    key: Option<NodeId>,
+    mark: Option<marks::Kind>,
+}
+
+impl Facts {
+    fn of(shared: &Shared, table: &Table, machine: &str) -> Self {
+        Self {
+            settings: Settings::of(&table.files, machine),
+            builds: judge::ask(shared, table, machine, None).releases.into_iter().collect(),
+            key: judge::own_key(table, machine),
+            mark: marks::kind(table.heads(), machine),
         }
-        Command::Start { .. } if is_allowed => reached.insert("a policy allows a rollout"),
+    }
+}
+
+/// Returns the ids of the rollouts in which `machine` has a turn.
+fn turns(table: &Table, machine: &str) -> BTreeSet<u32> {
+    let mut ids = BTreeSet::new();
+    for (_, rollout) in &table.rollouts {
+        let place = rollout.number_of(mac(machine).0);
+        if rollout.action == Action::Go && place.is_some_and(|place| !rollout.is_skipped(place)) {
+            ids.insert(rollout.id);
+        }
+    }
+    ids
+}
+
+/// Describes a change of a machine outside of group `a`.
+fn change_of_others(shared: &Shared, before: &Table, after: &Table) -> Option<String> {
+    let candidate = after.candidate(shared).filter(|files| Some(files) != before.candidate(shared).as_ref());
+    for machine in MACHINES.into_iter().filter(|machine| !before.files.covers("a", machine)) {
+        let old = Facts::of(shared, before, machine);
+        let new = Facts::of(shared, after, machine);
+        if old != new {
+            return Some(format!("{machine} changes from {old:?} to {new:?}"));
+        }
+        if let Some(files) = candidate.as_ref().filter(|files| Settings::of(files, machine) != old.settings) {
+            return Some(format!("waves bring <{files}> to {machine}"));
+        }
+        // A finished reboot keeps its list until the next one replaces it.
+        if !turns(after, machine).is_subset(&turns(before, machine)) {
+            return Some(format!("{machine} gets a turn"));
+        }
+    }
+    None
+}
+
+/// Proposes a `command` that has led to `typed` when an operator typed it.
+pub fn check(terminal: &Terminal<'_>, command: &Command, typed: &Table, reached: &mut Reached) -> Verdict {
+    let Terminal { shared, table: before, .. } = *terminal;
+    let mut policy = of_group_a();
+    if terminal.planted == Some(Planted::PolicyCoversOtherGroup) {
+        policy.groups.insert("b".to_owned());
+    }
+    let after = match terminal.propose(command, policy) {
+        Ok(done) => done.after,
+        Err(error) => {
+            if error.is::<Forbidden>() && change_of_others(shared, before, typed).is_some() {
+                reached.insert("a policy refuses a change of another group");
+            }
+            return Ok(());
+        }
+    };
+    let change = change_of_others(shared, before, &after);
+    Rule::PolicyConfines.require(change.is_none(), || change.unwrap_or_default())?;
+    match command {
+        Command::Set(files) if *files != before.files => reached.insert("a policy allows a configuration"),
+        Command::Start { .. } => reached.insert("a policy allows a rollout"),
         _ => false,
     };
     Ok(())

@@ -8,12 +8,13 @@ use fabric::trust::{Arch, Head};
 use model::settings::RELEASE_HEAD;
 
 use super::{Rule, Verdict};
-use crate::commands::defect;
 use crate::files::{IMAGE, mac};
 use crate::hosts::{self, Host, Power, Standing};
 use crate::judge::{self, Fault};
+use crate::lookups::defect;
+use crate::planted::Planted;
 use crate::table::Table;
-use crate::world::{Planted, World};
+use crate::world::World;
 
 /// The step in which uses of a version raise its generation. Other heads raise it by one.
 const LEAP: u64 = 256;
@@ -36,6 +37,9 @@ fn reported(world: &World, is_stopped: bool) -> Vec<&'static str> {
     if world.planted == Some(Planted::StatusOmitsUnlisted) {
         machines.retain(|machine| !machine.name.is_empty());
     }
+    if world.planted == Some(Planted::StatusShowsOnlyConflicts) && is_disputed(table) {
+        machines.clear();
+    }
     let shared = &world.shared;
     let prospects = ColdStart::of(&choices)
         .prospects(&machines, &|release, settings| defect(shared, release, settings.arguments));
@@ -45,8 +49,30 @@ fn reported(world: &World, is_stopped: bool) -> Vec<&'static str> {
     world.hosts.iter().map(|host| host.name).filter(is_reported).collect()
 }
 
+/// Whether two configurations are in conflict.
+fn is_disputed(table: &Table) -> bool {
+    !table.heads().lost_of(Head::CONFIG).is_empty()
+}
+
+/// Checks that `status` reports each change that has lost. Other rules excuse what follows from a conflict.
+fn check_conflicts(world: &World) -> Verdict {
+    let table = &world.cluster;
+    if !table.has_conflict() {
+        return Ok(());
+    }
+    let is_omitted = world.planted == Some(Planted::StatusOmitsConflicts);
+    let reported = if is_omitted { Vec::new() } else { table.conflicts() };
+    for known in table.heads().lost() {
+        let is_reported = reported.iter().any(|conflict| conflict.lost.id == known.basis.change.to_string());
+        Rule::StatusReports
+            .require(is_reported, || format!("nobody reports the conflict of {}", known.head.name))?;
+    }
+    Ok(())
+}
+
 /// Checks that `status` reports the machines that would not start, even if a person has allowed that.
 pub fn check_status(world: &mut World) -> Verdict {
+    check_conflicts(world)?;
     let table = &world.cluster;
     // A machine that was expelled during its boot still waits for its files.
     let reads = |host: &Host| if host.power == Power::Booting { host.release() } else { host.reads(table) };
@@ -63,9 +89,8 @@ pub fn check_status(world: &mut World) -> Verdict {
         })?;
         // An operator has chosen to admit this machine by hand, or not at all.
         let is_by_hand = !table.files.admits_listed || judge::is_revoked(table, name);
-        // `status` reports the conflict. Until it is settled, memberships may be those of the lost configuration.
-        let is_disputed = !table.heads().lost_of(Head::CONFIG).is_empty();
-        if is_by_hand || is_disputed {
+        // Until the conflict is settled, memberships may be those of the lost configuration.
+        if is_by_hand || is_disputed(table) {
             answer.faults.remove(&Fault::NotAdmitted);
         }
         let is_due = !answer.faults.is_empty() && in_service(world).any(|host| host.name == name);
@@ -136,7 +161,10 @@ pub fn check_up(world: &mut World) -> Verdict {
     let store = &table.fabric.store;
     store.remove_head(RELEASE_HEAD).unwrap();
     update_first_release(&table.fabric).unwrap();
-    let first = store.head(RELEASE_HEAD).unwrap();
+    let mut first = store.head(RELEASE_HEAD).unwrap();
+    if world.planted == Some(Planted::UpKeepsFirstVersion) {
+        first = table.heads().object(&Head::version(IMAGE, "1", Arch::X86_64));
+    }
     Rule::NodeStarts
         .require(first.is_some_and(|release| table.has(release)), || "`up` finds no release".into())?;
     let are_well = answers.iter().all(|answer| answer.faults.is_empty());

@@ -6,12 +6,12 @@ use fabric::trust::Head;
 use rollout::{ALL, Action, CONFIG, REBOOT};
 
 use super::{Reached, Rule, Verdict};
-use crate::commands::Asks;
 use crate::files::{GROUPS, mac};
 use crate::hosts::{Host, Power, Standing};
 use crate::judge::{self, Answer, Fault};
 use crate::steps::Command;
 use crate::table::{Shared, Table};
+use crate::terminal::Asks;
 
 /// A command, and what its signer knew.
 pub struct Signing<'a> {

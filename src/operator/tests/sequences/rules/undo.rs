@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use fabric::trust::Settings;
-
 use super::{Reached, Rule, Verdict};
 use crate::files::Files;
 use crate::judge::{self, Answer};
@@ -11,18 +9,18 @@ use crate::steps::Command;
 use crate::table::{Shared, Table};
 use crate::world::Computer;
 
-/// Returns the files that a plain `config undo` chooses. They must be those that the last change has replaced.
-pub fn previous(shared: &Shared, table: &Table) -> Verdict<Option<Files>> {
-    // Different facts have one text if they are about a machine that is not listed.
-    let active = table.files.text();
-    let has_same_files = |settings: &Settings| shared.files_of(settings).text() == active;
-    let found = bootfabric_operator::undo::previous(&table.fabric, &has_same_files).ok();
-    let files = found.map(|(_, settings)| shared.files_of(&settings));
-    let chosen = files.as_ref().map(Files::text);
-    let replaced = shared.replaced_in(table).as_ref().map(Files::text);
-    let is_right = chosen != Some(active) && (replaced.is_none() || chosen == replaced);
-    Rule::RightFilesUndo.require(is_right, || format!("it chooses {chosen:?} in place of {replaced:?}"))?;
-    Ok(files)
+/// Checks that a plain `config undo` has chosen the files that the last change has replaced.
+pub fn check_choice(shared: &Shared, before: &Table, after: &Table, command: &Command) -> Verdict {
+    if after.files != before.files && !matches!(command, Command::Settle { .. }) {
+        shared.note_replaced(after.settings_id(), &before.files);
+    }
+    if *command != Command::Undo(None) || before.fabric.pending_waves().is_some() {
+        return Ok(());
+    }
+    let replaced = shared.replaced_in(before);
+    let is_right = after.files != before.files && replaced.as_ref().is_none_or(|files| *files == after.files);
+    Rule::RightFilesUndo
+        .require(is_right, || format!("it chooses <{}> in place of {replaced:?}", after.files))
 }
 
 /// What machines had with earlier files, since a person last decided anything else about them.
@@ -37,10 +35,10 @@ impl Memory {
     /// Remembers the files that `command` may replace, and forgets those that the log of its `computer` lacks.
     pub fn prepare(&mut self, shared: &Shared, computer: &Computer, command: &Command) {
         let table = &computer.table;
-        if matches!(command, Command::Set(_) | Command::Keep(_) | Command::Retire) {
+        if matches!(command, Command::Set(_) | Command::Undo(_) | Command::Keep(_) | Command::Retire) {
             self.answers.retain(|files, _| computer.log.iter().any(|logged| logged.files == *files));
         }
-        if matches!(command, Command::Set(_)) {
+        if matches!(command, Command::Set(_) | Command::Undo(_)) {
             let ask = |name: &&'static str| (*name, judge::ask(shared, table, name, None));
             self.latest = table.files.machines.iter().map(ask).collect();
             self.answers.insert(table.files.clone(), self.latest.clone());
@@ -50,8 +48,10 @@ impl Memory {
     /// Checks that files which return give each machine its versions and its key again.
     pub fn check(&self, shared: &Shared, after: &Table, command: &Command) -> Verdict<Reached> {
         let mut reached = Reached::new();
-        let Command::Set(files) = command else { return Ok(reached) };
-        for (name, old) in self.answers.get(files).into_iter().flatten() {
+        if !matches!(command, Command::Set(_) | Command::Undo(_)) {
+            return Ok(reached);
+        }
+        for (name, old) in self.answers.get(&after.files).into_iter().flatten() {
             let new = judge::ask(shared, after, name, None);
             let latest = self.latest.get(name).cloned().unwrap_or_default();
             let has_way_back = old.way_back.is_none() || new.way_back == old.way_back;
@@ -72,10 +72,11 @@ impl Memory {
     }
 
     /// Forgets what a successful `command` has changed on purpose.
-    pub fn follow(&mut self, command: &Command) {
+    pub fn follow(&mut self, after: &Table, command: &Command) {
+        let files = &after.files;
         match command {
             // That is the documented way to replace all keys.
-            Command::Set(files) if !files.admits_listed && !files.machines.is_empty() => {
+            Command::Set(_) | Command::Undo(_) if !files.admits_listed && !files.machines.is_empty() => {
                 self.answers.values_mut().flat_map(BTreeMap::values_mut).for_each(|answer| answer.key = None);
             }
             Command::Release { .. }

@@ -6,11 +6,14 @@ use rollout::operator::Change;
 use rollout::{Action, CONFIG};
 
 use super::{Reached, Rule, Verdict};
-use crate::commands::Terminal;
 use crate::files::MACHINES;
 use crate::judge;
 use crate::steps::Command;
 use crate::table::Table;
+use crate::terminal::{Done, Terminal};
+
+/// The prefix of the heads that `bootfabric log` shows. They decide nothing.
+const LOG_ENTRY: &str = "log/c";
 
 /// Checks a `command` that has led to `after`.
 pub fn check(
@@ -21,7 +24,7 @@ pub fn check(
     reached: &mut Reached,
 ) -> Verdict {
     let before = terminal.table;
-    let proposal = before.fabric.pending_waves().and_then(|waves| waves.target_candidate());
+    let proposal = before.candidate(terminal.shared);
     let has_other_settings = after.settings != before.settings;
     if has_other_settings {
         let proposed = before.fabric.waves().and_then(|waves| waves.candidate_generation());
@@ -33,21 +36,21 @@ pub fn check(
         Rule::WavesEndAsSet.require(has_ended, || "the waves outlast their base".into())?;
     }
     match (command, proposal) {
-        (Command::Change(group, Change::Finish), Some(proposal)) if group == CONFIG => {
-            let files = terminal.shared.files_of(&before.fabric.candidate(proposal).unwrap());
+        (Command::Change(group, Change::Finish), Some(files)) if group == CONFIG => {
             Rule::WavesEndAsSet.require(after.files == files, || format!("<{}> is active", after.files))?;
             reached.insert("waves become active");
             check_like_set(terminal, &Command::Set(files), after)
         }
         (Command::Waves(files), _) if !has_other_settings => {
-            let is_harmless = terminal.plan(&Command::Set(files.clone()), allowed).is_ok();
+            let is_harmless = terminal.run(&Command::Set(files.clone()), allowed).is_ok();
             Rule::WavesEndAsSet.require(is_harmless, || "`config set` would refuse these files".into())?;
             check_unchanged(before, after)
         }
         (Command::Back(group) | Command::Change(group, _), _) if group == CONFIG => {
             check_unchanged(before, after)
         }
-        (Command::Withdraw, _) => {
+        (Command::Undo(None), _) if before.fabric.pending_waves().is_some() => {
+            reached.insert("waves are undone");
             Rule::WavesEndAsSet
                 .require(after.fabric.pending_waves().is_none(), || "they are pending".into())?;
             check_unchanged(before, after)
@@ -61,18 +64,18 @@ fn check_unchanged(before: &Table, after: &Table) -> Verdict {
     let own = waves::head();
     let is_new = |known: &&fabric::heads::KnownHead| {
         known.head.name != own
+            && !known.head.name.starts_with(LOG_ENTRY)
             && before.heads().get(&known.head.name).is_none_or(|old| old.head != known.head)
     };
     let changed = after.heads().below("").find(is_new);
     Rule::WavesEndAsSet
-        .require(changed.is_none(), || format!("it signs {:?}", changed.map(|it| &it.head.name)))
+        .require(changed.is_none(), || format!("it signs {:?}", changed.map(|known| &known.head.name)))
 }
 
 /// Checks that each machine would get the same after `set`.
 fn check_like_set(terminal: &Terminal<'_>, set: &Command, after: &Table) -> Verdict {
     let shared = terminal.shared;
-    let Ok(mut plan) = terminal.plan(set, Harm::ALL) else { return Ok(()) };
-    let at_once = shared.publish_beside(terminal.table, &mut plan);
+    let Ok(Done { after: at_once, .. }) = terminal.run(set, Harm::ALL) else { return Ok(()) };
     for name in MACHINES {
         let [one, other] = [after, &at_once].map(|table| judge::ask(shared, table, name, None));
         let is_same = one.faults == other.faults && one.releases == other.releases;

@@ -1,0 +1,161 @@
+//! Faults that a test puts between the product and the model, and the tests that the rules find them.
+//!
+//! Each rule has one. So does each exemption of a rule: a fault that the exemption must not hide.
+
+use bootfabric_operator::conflicts;
+use bootfabric_operator::machines::Stage;
+use bootfabric_operator::plan::{Harm, Outcome};
+use bootfabric_operator::rollouts;
+use bootfabric_operator::view::Observed;
+use rollout::CONFIG;
+use rollout::operator::Change;
+
+use crate::rules::Rule;
+use crate::search::Search;
+use crate::steps::Command;
+use crate::terminal::{Done, Terminal};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Planted {
+    AllowsAllHarms,
+    DropsWarnings,
+    ImaginesDefects,
+    EmptyLog,
+    BackWithoutPlan,
+    FinishesWavesAsOldProgram,
+    SettlesWithoutPlan,
+    OverlooksBooting,
+    OverlooksMarks,
+    OverlooksVersions,
+    StatusOmitsUnlisted,
+    StatusOmitsConflicts,
+    StatusShowsOnlyConflicts,
+    UpKeepsFirstVersion,
+    PolicyCoversOtherGroup,
+}
+
+impl Planted {
+    /// Changes what a node has `observed` before a plan gets it.
+    pub fn distort(self, observed: &mut Observed) {
+        for machine in &mut observed.machines {
+            match self {
+                Self::OverlooksBooting if machine.stage == Stage::Booting => machine.stage = Stage::Running,
+                Self::OverlooksMarks => machine.mark = None,
+                Self::OverlooksVersions => machine.system.iter_mut().for_each(|system| system.release = None),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Carries out `command` with the fault that `terminal` has, if any.
+pub fn run(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyhow::Result<Done> {
+    let allowed = if terminal.planted == Some(Planted::AllowsAllHarms) { Harm::ALL } else { allowed };
+    let done = terminal.run_faithfully(command, allowed)?;
+    match (terminal.planted, command, &done.outcome) {
+        (Some(Planted::DropsWarnings), ..) => Ok(Done { effects: Vec::new(), ..done }),
+        (Some(Planted::BackWithoutPlan), Command::Back(_), Outcome::Changed(changed)) => terminal
+            .sign_without_plan(|signer| rollouts::sign(signer, &changed[0].group, &changed[0].rollout)),
+        (Some(Planted::FinishesWavesAsOldProgram), Command::Change(group, Change::Finish), _)
+            if group == CONFIG =>
+        {
+            terminal.finish_as_old_program()
+        }
+        (Some(Planted::SettlesWithoutPlan), _, Outcome::KeptChange(kept)) => {
+            let bare = terminal.sign_without_plan(|signer| {
+                for known in conflicts::heads_of(terminal.table.heads(), &kept.id) {
+                    conflicts::settle(signer, known, &terminal.view.rollouts)?;
+                }
+                Ok(())
+            })?;
+            Ok(Done { after: bare.after, ..done })
+        }
+        _ => Ok(done),
+    }
+}
+
+/// Checks that the search finds the `planted` fault by `rule`, and shrinks it to at most `steps`.
+fn assert_found(planted: Planted, rule: Rule, steps: usize) {
+    let search = Search { seeds: 0..5000, steps: 6, planted: Some((planted, rule)) };
+    let failure = search.run().expect_err("the planted fault is not found");
+    println!("{failure}");
+    assert!(failure.steps.len() <= steps, "{failure}");
+}
+
+#[test]
+fn finds_commands_that_allow_all_harms_in_secret() {
+    assert_found(Planted::AllowsAllHarms, Rule::HarmIsRefused, 2);
+}
+
+#[test]
+fn finds_commands_that_overlook_booting_machines() {
+    assert_found(Planted::OverlooksBooting, Rule::HarmIsRefused, 4);
+}
+
+#[test]
+fn finds_commands_that_drop_their_warnings() {
+    assert_found(Planted::DropsWarnings, Rule::EffectIsNamed, 2);
+}
+
+#[test]
+fn finds_commands_that_imagine_defects() {
+    assert_found(Planted::ImaginesDefects, Rule::NoHarmNoRefusal, 2);
+}
+
+#[test]
+fn finds_commands_that_overlook_marks() {
+    assert_found(Planted::OverlooksMarks, Rule::MarksFailNothing, 3);
+}
+
+#[test]
+fn finds_a_rule_that_removes_the_versions_that_machines_run() {
+    assert_found(Planted::OverlooksVersions, Rule::UsedVersionsStay, 3);
+}
+
+#[test]
+fn finds_commands_that_ignore_the_log() {
+    assert_found(Planted::EmptyLog, Rule::RightFilesUndo, 4);
+}
+
+#[test]
+fn finds_waves_that_end_without_their_configuration() {
+    assert_found(Planted::FinishesWavesAsOldProgram, Rule::WavesEndAsSet, 3);
+}
+
+/// The exemption for a version that was used and then removed must not hide it.
+#[test]
+fn finds_a_way_back_that_is_signed_without_a_plan() {
+    assert_found(Planted::BackWithoutPlan, Rule::ChoiceSurvivesMeeting, 5);
+}
+
+#[test]
+fn finds_a_settled_conflict_that_leaves_memberships_behind() {
+    assert_found(Planted::SettlesWithoutPlan, Rule::SettlingRepairsList, 5);
+}
+
+#[test]
+fn finds_a_status_that_overlooks_unlisted_machines() {
+    assert_found(Planted::StatusOmitsUnlisted, Rule::StatusReports, 2);
+}
+
+/// Two exemptions rely on the report of a conflict.
+#[test]
+fn finds_a_status_that_overlooks_conflicts() {
+    assert_found(Planted::StatusOmitsConflicts, Rule::StatusReports, 4);
+}
+
+/// The exemption for memberships during a conflict must not hide other faults.
+#[test]
+fn finds_a_status_that_reports_no_machine_during_a_conflict() {
+    assert_found(Planted::StatusShowsOnlyConflicts, Rule::StatusReports, 5);
+}
+
+#[test]
+fn finds_a_node_that_starts_with_a_removed_version() {
+    assert_found(Planted::UpKeepsFirstVersion, Rule::NodeStarts, 3);
+}
+
+#[test]
+fn finds_a_policy_that_covers_another_group() {
+    assert_found(Planted::PolicyCoversOtherGroup, Rule::PolicyConfines, 2);
+}

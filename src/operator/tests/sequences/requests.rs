@@ -1,0 +1,151 @@
+//! Turns a command of the model into the product's [`Request`], as the parser of the command line does.
+
+use anyhow::Context;
+use bootfabric_operator::plan::Harm;
+use bootfabric_operator::request::{
+    AddVersion, Checks, Pace, Reboot, Request, SetConfig, Source, StartRollout, Turn, UndoConfig, Waves,
+};
+use config::configuration::folder::Folder;
+use config::configuration::one_text;
+use fabric::id::{Hash, NodeId};
+use fabric::trust::{Arch, Release, RootFormat, RootMode};
+use linux::mac::Mac;
+use model::foreign::LOCAL_DISK;
+use rollout::operator::{Amount, Change};
+
+use crate::files::{Files, IMAGE};
+use crate::steps::{CI, Command};
+use crate::terminal::Terminal;
+
+/// One machine at a time.
+const PACE: Pace = Pace { canary: None, wave: Amount::Count(1), max_down: Amount::Count(1), soak: None };
+
+/// Returns the request of `command`. Fails if an argument names something that `terminal` does not have.
+pub fn of(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyhow::Result<Request> {
+    let label = |version: &str| format!("{IMAGE}@{version}");
+    let allowed = allowed.to_vec();
+    Ok(match command.clone() {
+        Command::Set(files) => Request::SetConfig(Box::new(set_config(&files, allowed))),
+        Command::Waves(files) => {
+            let waves = Some(Waves { pace: PACE, ..Waves::default() });
+            let no_undo = terminal.who == CI;
+            Request::SetConfig(Box::new(SetConfig { no_undo, waves, ..set_config(&files, allowed) }))
+        }
+        Command::Undo(place) => {
+            let logged = place.map(|place| terminal.log.get(place).context("the log is shorter"));
+            let to = logged.transpose()?.map(|table| table.settings_id().to_string());
+            Request::UndoConfig(UndoConfig { to, checks: Checks::default(), parent: None, allowed })
+        }
+        Command::OldFinish => anyhow::bail!("only an old program does that"),
+        Command::Build { is_slim } => {
+            let release = release(terminal, is_slim);
+            Request::AddVersion(Box::new(AddVersion { release, has_ipv6: false, signed: None, blobs: None }))
+        }
+        Command::Retire => Request::RetireVersions,
+        Command::Keep(count) => {
+            Request::KeepVersions { rule: Some(count.to_string().parse().unwrap()), image: None }
+        }
+        Command::Release { version, for_all } => {
+            Request::Release { selector: label(&version), for_all, accepts_new_ids: false, allowed }
+        }
+        Command::Remove(version) => {
+            Request::RemoveVersions { selector: label(&version), force: allowed.contains(&Harm::Unbootable) }
+        }
+        Command::Start { version, group, all_off } => Request::StartRollout(Box::new(StartRollout {
+            image: label(&version),
+            group: group.to_owned(),
+            pace: PACE,
+            turn: Turn::default(),
+            restart: None,
+            all_off,
+            accepts_new_ids: false,
+            allowed,
+            is_dry_run: false,
+        })),
+        Command::Back(group) => Request::TakeBack { group: Some(group), health: None, allowed },
+        Command::Change(group, Change::Hold) => Request::Hold { group: Some(group) },
+        Command::Change(group, Change::Resume) => Request::Resume { group: Some(group), allowed },
+        Command::Change(group, Change::Finish) => Request::Finish { group: Some(group), allowed },
+        Command::Change(group, Change::Skip(place)) => {
+            let listed =
+                terminal.table.rollout(&group).and_then(|rollout| rollout.machines.get(place as usize));
+            let machines = Mac(*listed.context("the rollout has no such machine")?).to_string();
+            Request::Skip { group: Some(group), machines }
+        }
+        Command::Change(_, change) => panic!("no command makes the change {change:?}"),
+        Command::Reboot(machines) => Request::Reboot(Box::new(Reboot {
+            range: machines.join(","),
+            max_down: PACE.max_down,
+            turn: Turn::default(),
+            allowed,
+            no_wait: true,
+            is_dry_run: false,
+        })),
+        Command::Mark(machine, kind) => Request::Mark { range: machine.into(), kind, reason: None },
+        Command::Order(machine) => {
+            Request::BootOnce { image: LOCAL_DISK.into(), range: machine.into(), cycle: None }
+        }
+        Command::Leave(machines) => Request::LeaveRollouts { machines },
+        Command::Cancel(machine) => Request::CancelBoot { range: machine.into() },
+        Command::Rejoin(machines) => Request::RejoinRollouts { machines },
+        Command::StopDhcp => Request::StopDhcp,
+        Command::ResumeDhcp => Request::ResumeDhcp,
+        Command::Admit(machine) => {
+            let node = NodeId(Hash::of(&terminal.view.moment.nonce.to_le_bytes()));
+            Request::Admit { machine: Some(node.to_string()), name: Some(machine.into()), replace: true }
+        }
+        Command::Revoke(machine) => Request::RevokeMember { member: machine.into() },
+        Command::RecordRevoked(nodes) => Request::RecordRevoked(nodes),
+        Command::Settle { keeps_lost } => {
+            let conflict = terminal.table.conflicts().into_iter().next().context("there is no conflict")?;
+            let kept = if keeps_lost { conflict.lost } else { conflict.in_force };
+            Request::KeepChange { id: kept.id, allowed }
+        }
+    })
+}
+
+/// Returns `request` as a proposal has it.
+pub fn proposed(mut request: Request) -> Request {
+    if let Request::SetConfig(set) = &mut request
+        && let Source::Disk { folder, .. } = &set.source
+    {
+        set.source = Source::Proposal(folder.files.clone());
+    }
+    request
+}
+
+fn set_config(files: &Files, allowed: Vec<Harm>) -> SetConfig {
+    let folder = Folder::of_signed(one_text(&files.text()));
+    SetConfig {
+        source: Source::Disk { path: "cluster.toml".into(), folder, copied: None },
+        checks: Checks::default(),
+        parent: None,
+        no_undo: false,
+        retry: false,
+        subnet: None,
+        allowed,
+        waves: None,
+    }
+}
+
+/// Returns a build with the next number as its version.
+fn release(terminal: &Terminal<'_>, is_slim: bool) -> Release {
+    let blob = terminal.shared.blob;
+    let versions = terminal.table.versions();
+    let numbers = versions.iter().filter_map(|(version, _)| version.parse::<u32>().ok());
+    Release {
+        name: IMAGE.into(),
+        version: (numbers.max().unwrap_or(0) + 1).to_string(),
+        generation: 1,
+        arch: Arch::X86_64,
+        kernel: blob,
+        kernel_version: "6.1".into(),
+        first_stage: blob,
+        root: blob,
+        root_format: RootFormat::Squashfs,
+        loaders: Vec::new(),
+        cmdline: format!("build={} slim={is_slim}", terminal.view.moment.nonce),
+        root_mode: RootMode::Overlay,
+        memory_needed_mib: 1,
+    }
+}
