@@ -252,6 +252,7 @@ mod tests {
                 configuration,
                 own_name: None,
                 uefi: crate::subjects::UefiFiles::default(),
+                arrived: std::time::Instant::now(),
             },
         )
     }

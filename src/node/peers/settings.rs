@@ -143,6 +143,7 @@ impl Applier {
             configuration: Arc::clone(&active.configuration),
             own_name: active.own_name.clone(),
             uefi,
+            arrived: active.arrived,
         }))
     }
 
@@ -269,6 +270,7 @@ pub(crate) fn activate(
         signed,
         configuration: Arc::new(configuration),
         uefi,
+        arrived: std::time::Instant::now(),
     })
 }
 

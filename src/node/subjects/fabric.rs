@@ -152,6 +152,8 @@ pub(crate) struct ActiveSettings {
     /// This machine's name in the configuration.
     pub(crate) own_name: Option<String>,
     pub(crate) uefi: UefiFiles,
+    /// When this node read them.
+    pub(crate) arrived: Instant,
 }
 
 impl ActiveSettings {

@@ -245,7 +245,12 @@ impl StatusReader {
             if self.options.private {
                 self.correct_claims(&mut states, &settings.configuration);
             }
-            super::replaced::correct(&mut states, &settings.configuration, &online);
+            super::replaced::correct(
+                &mut states,
+                &settings.configuration,
+                settings.arrived.elapsed(),
+                &online,
+            );
         }
         states
     }

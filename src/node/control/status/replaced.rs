@@ -17,9 +17,13 @@ use crate::peers::machine_states::KnownState;
 const BOOTING: Duration = Duration::from_secs(120);
 
 /// Removes the offline machines whose names belong to other hardware, and renames those that have a new name.
+///
+/// `configured_for` is the age of the configuration. An older state is no news of a replaced machine: when its own state
+/// is revoked, that of its last boot server takes the place.
 pub(super) fn correct(
     states: &mut SortedMap<Mac, KnownState>,
     configuration: &Configuration,
+    configured_for: Duration,
     online: &SortedSet<Mac>,
 ) {
     let named: SortedMap<Mac, &str> =
@@ -46,7 +50,7 @@ pub(super) fn correct(
             other.and_then(address).is_none_or(|shared| address(mac) != Some(shared))
         } else if by_mac_alone.contains(name) || latest.get(name).is_some_and(|(.., latest)| latest != mac) {
             state.name.clear();
-            !state.is_running() && *age < BOOTING
+            !state.is_running() && *age < BOOTING.min(configured_for)
         } else {
             true
         }
@@ -76,6 +80,7 @@ mod tests {
             (3, "n1", "running", 1, None),
             (4, "n1", "kernel", 900, None),
             (5, "n1", "dhcp", 1, Some("")),
+            (11, "n1", "kernel", 30, None),
             (6, "n1", "running", 900, Some("n1")),
             (7, "u", "running", 900, None),
             (8, "u", "running", 800, Some("u")),
@@ -92,7 +97,7 @@ mod tests {
             let author = NodeId(Hash::of(b"a"));
             (Mac([number; 6]), KnownState { state, age, author })
         }));
-        correct(&mut states, &configuration, &[Mac([6; 6])].into());
+        correct(&mut states, &configuration, Duration::from_secs(20), &[Mac([6; 6])].into());
         for (number, .., expected) in machines {
             assert_eq!(
                 states.get(&Mac([number; 6])).map(|known| known.state.name.as_str()),

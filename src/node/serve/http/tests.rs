@@ -37,6 +37,7 @@ fn configured(text: &str) -> Shared<ActiveSettings> {
         configuration,
         own_name: None,
         uefi: UefiFiles::default(),
+        arrived: std::time::Instant::now(),
     })
 }
 
