@@ -302,6 +302,8 @@ impl Situation<'_> {
         let mut running = self.participants.iter().filter(|it| it.is_online).map(|it| &it.version);
         let common = running.next().filter(|first| running.all(|other| other == *first));
         let common = common.filter(|version| self.versions.contains(version) && !abandoned.contains(version));
+        // Machines that run the new version may still boot another one next, which the rollout then replaces.
+        let common = common.filter(|version| *version != new);
         if let Some(version) = common.or(previous.map(|known| &known.rollout.to)) {
             return Some(version);
         }
