@@ -49,7 +49,7 @@ impl Kind {
         }
     }
 
-    fn target(self) -> Hash {
+    pub(crate) fn target(self) -> Hash {
         Hash::of(self.word().as_bytes())
     }
 
@@ -71,7 +71,7 @@ pub struct Mark {
     pub signed_at: Option<u64>,
 }
 
-fn head_name(machine: &str) -> String {
+pub(crate) fn head_name(machine: &str) -> String {
     format!("{HEAD}{}", machine.to_ascii_lowercase())
 }
 

@@ -6,6 +6,7 @@
 //! | module | plans |
 //! |---|---|
 //! | [`set_config`], `configure` | `config set`, `config undo`: the rules, and the heads |
+//! | [`succession`] | the marks and rollouts of what a configuration renames or replaces |
 //! | `waves` | the rollout of `config set --waves`, and what ends it |
 //! | [`images`], [`retire`] | new versions, `image release`, `image rm`; `image keep` |
 //! | [`rollouts`], [`participants`], [`restart`] | `rollout start`, `back`, `finish`, `hold`, `resume`, `skip` |
@@ -36,6 +37,7 @@ pub mod rollouts;
 pub mod secure_boot;
 pub mod set_config;
 pub mod simple;
+pub mod succession;
 #[cfg(test)]
 mod tests;
 mod waves;

@@ -25,6 +25,7 @@ use rollout::operator::Amount;
 
 use crate::loaded::opened;
 use crate::plan::Plan;
+use crate::plan::succession::Succession;
 use crate::publish::Publication;
 use crate::request::Commands;
 use crate::rollouts::Choices;
@@ -222,7 +223,10 @@ impl Policy {
             }
         };
         let judge = Judge { policy: self, view, operator, publication, before, after };
-        publication.read().try_for_each(|dated| judge.head(&dated))?;
+        // These heads follow from a new configuration, and that is judged.
+        let succession = judge.has_settings().then(|| Succession::to(&after.configuration, view, Some(self)));
+        let follows = |dated: &DatedHead| succession.as_ref().is_some_and(|heads| heads.has(&dated.head));
+        publication.read().filter(|dated| !follows(dated)).try_for_each(|dated| judge.head(&dated))?;
         judge.versions()
     }
 }

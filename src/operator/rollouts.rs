@@ -189,12 +189,32 @@ fn take_over_machines(signer: &mut Signer<'_>, rollout: &Rollout) -> anyhow::Res
 }
 
 /// Finishes the waves, because `signer` makes other settings active. Only nodes that do not know waves need that.
-pub(crate) fn supersede_waves(signer: &mut Signer<'_>) -> anyhow::Result<()> {
-    let Some(waves) = signer.fabric.waves().filter(|waves| waves.action != Action::Finished) else {
+/// They also skip the `retired` hardware.
+pub(crate) fn supersede_waves(
+    signer: &mut Signer<'_>,
+    retired: &SortedSet<rollout::Mac>,
+) -> anyhow::Result<()> {
+    let Some(mut waves) = signer.fabric.waves().filter(|waves| waves.action != Action::Finished) else {
         return Ok(());
     };
+    let places = (0..).zip(&waves.machines).filter(|(_, mac)| retired.contains(*mac));
+    waves.skipped.extend(places.map(|(place, _)| place));
     let revision = waves.revision.wrapping_add(1);
     adjust(signer, CONFIG, &Rollout { action: Action::Finished, revision, ..waves })
+}
+
+/// Signs that the `rollout` of the group `former` is now that of `group`. Its versions keep their builds.
+pub(crate) fn rename(
+    signer: &mut Signer<'_>,
+    former: &str,
+    group: &str,
+    rollout: &Rollout,
+) -> anyhow::Result<()> {
+    let former = format!("{HEAD}{former}");
+    let builds = signer.fabric.heads.get(&former).map(|known| known.basis.builds.clone());
+    let draft = Draft { builds: builds.unwrap_or_default(), ..draft(signer, group, rollout)? };
+    signer.sign_draft(draft)?;
+    signer.head(former, None)
 }
 
 /// Signs a change that only follows from another decision, such as a mark. It loses against any decision about the rollout.

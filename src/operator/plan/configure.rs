@@ -12,7 +12,8 @@ use model::arch;
 use model::builds::{self, Meant};
 use model::names::split;
 
-use super::{Harm, Plan};
+use super::succession::Succession;
+use super::{Harm, Plan, Planner};
 use crate::publish::{Draft, Intent, Signer};
 use crate::revoked;
 use crate::rollouts::{Choices, supersede_waves};
@@ -30,6 +31,8 @@ pub(super) struct Request<'a> {
     pub(super) settles: bool,
     /// The harms that the operator has allowed.
     pub(super) allowed: &'a [Harm],
+    /// What follows from its new names and its new hardware.
+    pub(super) succession: &'a Succession,
 }
 
 /// The plan for a new configuration.
@@ -50,7 +53,7 @@ pub(super) struct Signed {
 /// # Errors
 /// If the change does a harm that is not allowed, or its subject is in conflict.
 pub(super) fn set(view: &View<'_>, operator: &Operator, request: Request<'_>) -> anyhow::Result<Signed> {
-    let Request { mut files, configuration, subnet, settles, allowed } = request;
+    let Request { mut files, configuration, subnet, settles, allowed, succession } = request;
     let mut secret = None;
     if configuration.admits_listed() {
         secret = Some(lasting_secret(view)?.map_or_else(|| view.lookups.new_list_secret(), Ok)?);
@@ -69,17 +72,26 @@ pub(super) fn set(view: &View<'_>, operator: &Operator, request: Request<'_>) ->
         settings.take_subnet(subnet);
     })?;
     let memberships = follow_list(view, &mut signer, &configuration, secret.as_ref())?;
-    supersede_waves(&mut signer)?;
+    succession.sign(&mut signer)?;
+    supersede_waves(&mut signer, &succession.retired)?;
     let plan = Plan::with(view, signer, Some(configuration), allowed)?;
     Ok(Signed { plan, id, settings, memberships })
 }
 
 /// Makes the `proposed` settings active, with all that [`set`] would have signed beside them.
-pub(super) fn adopt(view: &View<'_>, signer: &mut Signer<'_>, proposed: &Settings) -> anyhow::Result<()> {
+pub(super) fn adopt(
+    planner: &Planner<'_>,
+    signer: &mut Signer<'_>,
+    proposed: &Settings,
+) -> anyhow::Result<Succession> {
+    let view = planner.view;
     let configuration = view.fabric.configuration(proposed)?;
     let draft = head_for(view, signer, &configuration)?;
     signer.sign_settings(proposed, draft)?;
-    follow_list(view, signer, &configuration, Secret::of(&configuration).as_ref()).map(drop)
+    follow_list(view, signer, &configuration, Secret::of(&configuration).as_ref())?;
+    let succession = Succession::to(&configuration, view, planner.author.policy());
+    succession.sign(signer)?;
+    Ok(succession)
 }
 
 /// Returns the head for settings with this `configuration`, without its target. It names the builds of pinned versions.

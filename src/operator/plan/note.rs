@@ -8,7 +8,7 @@ use model::text::Printable;
 
 use crate::machines::Machine;
 use crate::plan::set_config::{self, encryption, list, network, old_nodes};
-use crate::plan::{boots, families, images, keys, members, owners, rollouts, secure_boot};
+use crate::plan::{boots, families, images, keys, members, owners, rollouts, secure_boot, succession};
 
 /// A warning or a remark.
 #[derive(Debug, Clone, Display, From)]
@@ -20,6 +20,7 @@ pub enum Note {
     Network(network::Note),
     OldNodes(old_nodes::Note),
     Waves(set_config::waves::Note),
+    Succession(succession::Note),
     Families(families::Note),
     Owners(owners::Note),
     Images(images::Note),

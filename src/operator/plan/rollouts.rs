@@ -272,8 +272,11 @@ pub(super) fn skip(planner: &Planner<'_>, group: Option<&str>, machines: &str) -
     for word in typed(machines).map_err(anyhow::Error::msg)? {
         let find = |is_meant: &dyn Fn(&rollout::Mac, &str) -> bool| {
             known.iter().find_map(|known| {
-                let mut machines = known.rollout.machines.iter().zip(&known.machines);
-                Some((*known, machines.position(|(mac, machine)| is_meant(mac, &machine.name))?))
+                let machines = known.rollout.machines.iter().zip(&known.machines).enumerate();
+                let meant = machines.filter(|(_, (mac, machine))| is_meant(mac, &machine.name));
+                // Replaced hardware has the name of its successor.
+                let (place, _) = meant.min_by_key(|(_, (_, machine))| (machine.skipped, machine.online))?;
+                Some((*known, place))
             })
         };
         let found = find(&|mac, name| name == word || word.parse().is_ok_and(|typed: Mac| typed.0 == *mac));
@@ -321,10 +324,11 @@ pub(super) fn complete(planner: &Planner<'_>, id: u32, allowed: &[Harm]) -> Deci
     let known = known.context("another command has replaced the rollout: see `bootfabric log`")?;
     let excused = view.machines.iter().filter(|machine| machine.is_excused());
     let excused: SortedSet<&str> = excused.map(|machine| machine.name.as_str()).collect();
-    let without_turn = known.machines.iter().filter(|machine| !machine.state.is_done());
+    let present = without_replaced(view, known).machines;
+    let without_turn = present.iter().filter(|machine| !machine.state.is_done());
     let without_turn: Names = without_turn.map(|machine| machine.name.as_str()).collect();
     ensure!(
-        without_turn.len() < known.machines.len() && without_turn.iter().all(|name| excused.contains(name)),
+        without_turn.len() < present.len() && without_turn.iter().all(|name| excused.contains(name)),
         "{} has ended without {without_turn}: see `bootfabric log`",
         subject(&known.rollout)
     );
@@ -359,7 +363,20 @@ fn sign_finished(
     Ok((plan, rollout))
 }
 
-/// Returns `known` without the marked machines that have not become healthy. Nobody expects that of them.
+/// Returns `known` without the skipped hardware that is no machine of the fabric any more.
+fn without_replaced(view: &View<'_>, known: &RolloutStatus) -> RolloutStatus {
+    let mut known = known.clone();
+    if view.sight == Sight::Current {
+        let macs: SortedSet<String> =
+            view.machines.iter().filter_map(|machine| Some(machine.mac?.to_string())).collect();
+        known
+            .machines
+            .retain(|machine| !machine.skipped || machine.state.is_done() || macs.contains(&machine.mac));
+    }
+    known
+}
+
+/// Returns `known` without the marked and the replaced machines that have not become healthy. Nobody expects that of them.
 pub(crate) fn without_excused(view: &View<'_>, known: &RolloutStatus) -> RolloutStatus {
     let excused: SortedSet<String> = view
         .machines
@@ -367,7 +384,7 @@ pub(crate) fn without_excused(view: &View<'_>, known: &RolloutStatus) -> Rollout
         .filter(|it| it.is_excused())
         .filter_map(|it| Some(it.mac?.to_string()))
         .collect();
-    let mut known = known.clone();
+    let mut known = without_replaced(view, known);
     known.machines.retain(|machine| machine.state.is_done() || !excused.contains(&machine.mac));
     known
 }

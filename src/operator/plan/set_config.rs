@@ -33,6 +33,7 @@ pub use self::losses::{Loss, Losses, MAX_LISTED, shown_value};
 pub use self::undo::Restored;
 pub use self::waves::InWaves;
 use crate::loaded::{LoadedConfig, opened};
+use crate::plan::succession::Succession;
 use crate::plan::{
     Decided, Harm, Names, Outcome, Plan, Planner, Question, Refused, configure, families, owners,
 };
@@ -313,14 +314,17 @@ fn apply(
     let mut files = old_nodes::signable(planner, &next)?;
     files.extend(encryption.files);
     network::note_http_port(planner, &active, &next.configuration);
+    let succession = Succession::to(&next.configuration, view, planner.author.policy());
     let request = configure::Request {
         files,
         configuration: next.configuration.clone(),
         subnet: &moved,
         settles: has_lost(planner, &next),
         allowed: &options.allowed,
+        succession: &succession,
     };
     let signed = configure::set(view, planner.key()?, request)?;
+    planner.note_all(succession.notes());
     list::describe(planner, &next.configuration, &signed.memberships)?;
     let epilogue = families::check(planner, &signed.plan)?;
     owners::warn(planner, &signed.plan);

@@ -1,6 +1,7 @@
 //! Tables of changes, and what their plans say. The model test in `tests/sequences` tries them in sequence.
 
 mod bench;
+mod succession;
 mod ways_back;
 
 use config::configuration::layer::Restart;

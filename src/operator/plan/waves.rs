@@ -111,14 +111,15 @@ pub(super) fn finish(planner: &Planner<'_>, finished: &Rollout, allowed: &[Harm]
     let mut signer = planner.signer()?;
     let is_adopted = finished.candidate_generation() == Some(view.choices()?.settings.generation)
         && view.fabric.waves().is_some_and(|signed| signed.action == Action::Finished);
+    let mut notes = Vec::new();
     if let Some(candidate) = finished.target_candidate().filter(|_| !is_adopted) {
         refuse_ended(view)?;
-        configure::adopt(view, &mut signer, &view.fabric.candidate(candidate)?)?;
+        notes = configure::adopt(planner, &mut signer, &view.fabric.candidate(candidate)?)?.notes();
     }
     rollouts::sign(&mut signer, CONFIG, finished)?;
     let plan = Plan::new(view, signer, allowed)?;
     families::check_versions(view, &plan)?;
-    Ok(plan)
+    Ok(plan.ending_with(notes))
 }
 
 fn refuse_ended(view: &View<'_>) -> anyhow::Result<()> {

@@ -7,6 +7,7 @@ mod pipeline;
 mod proposals;
 mod reboot;
 mod remote;
+mod replacement;
 mod scripts;
 mod simulation;
 mod through_ssh;

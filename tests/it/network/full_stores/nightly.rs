@@ -267,7 +267,9 @@ fn the_rule_asks_first_and_removes_the_rollout_of_a_group_that_is_gone() -> anyh
     }
     operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
     let name_group = |name: &str| {
-        let text = format!("[group.{name}]\n[node.n1]\nmac = '02:00:00:00:07:01'\ngroup = '{name}'\n");
+        // With the same machine, a later group would be the first one under a new name, and keep its rollout.
+        let member = if name == "compute" { "group = 'compute'" } else { "" };
+        let text = format!("[group.{name}]\n[node.n1]\nmac = '02:00:00:00:07:01'\n{member}\n");
         fs::write(operator.path("cluster.toml"), text)?;
         operator.done("config set cluster.toml --yes")
     };
