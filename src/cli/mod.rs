@@ -12,7 +12,6 @@ mod backup;
 mod bmc_target;
 mod bmcs;
 mod boot;
-mod boot_warnings;
 mod clock;
 mod commands_0_1_0;
 mod completions;

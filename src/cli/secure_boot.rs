@@ -11,13 +11,13 @@ use image::secure_boot::{Keys, Role, Token};
 use linux::efi::signatures::{self, Entry};
 use model::secure_boot::{self, SIGNED_IMAGE};
 use model::text::Table;
+use operator::cold_start::ColdStart;
 use operator::home::Home;
 use operator::plan::secure_boot::{check_enable, require};
 use operator::publish::Fabric;
 use operator::request::Request;
 use serde_json::json;
 
-use super::boot_warnings;
 use super::invocation::message_option;
 use super::output::{print_json, print_line, print_table};
 use super::session::Session;
@@ -198,8 +198,10 @@ fn status(session: &Session) -> anyhow::Result<()> {
         table.row(&[&image.label(), &image.sha256.short(), &state]);
     }
     print_table(&table)?;
-    for warning in boot_warnings::list(&fabric) {
-        eprintln!("{warning}");
+    if let Ok(choices) = fabric.choices() {
+        for flaw in ColdStart::of(&choices).secure_boot_flaws(&|id| fabric.release(id).ok()?) {
+            eprintln!("{flaw}");
+        }
     }
     if !old.is_empty() {
         eprintln!(

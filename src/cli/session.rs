@@ -25,9 +25,7 @@ use crate::cli::config::{Roots, SecretArgs};
 use crate::cli::output::{confirm, has_terminal};
 use crate::cli::rollout::commands::check_syntax;
 use crate::cli::target::{TargetArgs, warn_of_conflicts};
-use crate::cli::{
-    boot, boot_warnings, config, conflict, dhcp, image, invocation, mark, member, power, rollout,
-};
+use crate::cli::{boot, config, conflict, dhcp, image, invocation, mark, member, power, rollout};
 
 /// How long a node may take to catch up. It gives up sooner.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -198,8 +196,8 @@ impl Session {
         Ok(())
     }
 
-    /// Does what follows each change, which has led from `before` to the present state.
-    fn tidy(&self, before: &boot_warnings::Before<'_>) {
+    /// Does what follows each change.
+    fn tidy(&self) {
         let Ok(changed) = self.open() else { return };
         warn_of_conflicts(&changed);
         if let Err(error) = self.archive(&changed) {
@@ -207,7 +205,6 @@ impl Session {
                 "Warning: the change is made, but the names of old versions are not archived: {error:#}"
             );
         }
-        self.warn_once(before.warnings(&changed));
     }
 
     fn archive(&self, fabric: &Fabric) -> anyhow::Result<()> {
@@ -246,14 +243,11 @@ impl Pending<'_> {
     /// As [`Self::commit`], and lets `report` say how many machines it reached.
     pub(super) fn commit_then(&self, report: impl FnOnce(&Session)) -> anyhow::Result<Option<Published>> {
         let Self { session, view, plan } = self;
-        if let Some(after) = plan.after() {
-            session.warn_once(boot_warnings::preview(view.fabric, &after.chooser()));
-        }
+        session.warn_once(plan.cautions().iter().map(ToString::to_string));
         session.warn_once(plan.effects().iter().map(|effect| format!("{effect}.")));
-        let before = boot_warnings::Before::read(view.fabric);
         let published = commit(*session, view, &session.author, plan)?;
         if published.is_some() {
-            session.tidy(&before);
+            session.tidy();
             report(session);
         }
         session.print_notes(plan.epilogue())?;

@@ -112,6 +112,8 @@ pub struct Configuration {
     kernel_args: String,
     /// `NAME` or `NAME@VERSION`: the image of unlisted machines.
     image: Option<String>,
+    /// The images that `[group]` sections name.
+    group_images: SortedSet<String>,
     /// System settings for all machines.
     system: Option<Arc<SystemLayer>>,
     /// System settings by distribution.
@@ -186,6 +188,7 @@ impl Configuration {
             times: times(settings),
             kernel_args: String::new(),
             image: None,
+            group_images: SortedSet::new(),
             system: None,
             systems: SortedMap::new(),
             groups: SortedMap::new(),
@@ -323,9 +326,14 @@ impl Configuration {
     }
 
     /// Returns the machines whose group or node sections name a loader for this class, each with that loader.
-    pub(crate) fn own_loaders(&self, class: ClientClass) -> impl Iterator<Item = (&str, &Loader)> {
+    pub fn own_loaders(&self, class: ClientClass) -> impl Iterator<Item = (&str, &Loader)> {
         let of_machines = self.reservations.iter().filter(|it| !it.overrides.is_device);
         of_machines.filter_map(move |it| it.name.as_deref().zip(it.overrides.loaders.get(class)))
+    }
+
+    /// Returns the loader of this class for the machines that have none of their own.
+    pub fn common_loader(&self, class: ClientClass) -> Option<&Loader> {
+        self.loaders.get(class)
     }
 
     /// Returns the files that `loaders` names, except for the default ones.
@@ -435,6 +443,11 @@ impl Configuration {
     pub fn image_of(&self, name: Option<&str>) -> Option<&str> {
         let own = name.and_then(|name| self.machines.get(name)?.image.as_ref());
         own.or(self.image.as_ref()).map(String::as_str)
+    }
+
+    /// Returns the images that groups name, whether or not a machine gets them.
+    pub fn group_images(&self) -> impl Iterator<Item = &str> {
+        self.group_images.iter().map(String::as_str)
     }
 
     /// Returns the names of all listed nodes.

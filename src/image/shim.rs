@@ -14,7 +14,7 @@ use linux::tool::SBVERIFY;
 use memchr::memmem;
 use model::secure_boot::{GRUB, SHIM};
 
-pub use self::chain::Chain;
+pub use self::chain::read_chain;
 use crate::loaders::{self, LoaderFile};
 
 /// The packages of Debian and Ubuntu.

@@ -280,8 +280,10 @@ fn a_version_has_ipv6_if_its_build_says_so_or_it_keeps_such_a_first_stage() {
     let bench = Bench::new();
     let lacking = || {
         let fabric = bench.fabric();
-        let choices = fabric.choices().unwrap();
-        let all = operator::ipv6::lacking(&fabric.heads, &choices.configuration, &choices.chooser());
+        let mut choices = fabric.choices().unwrap();
+        let files = config::configuration::one_text("ipv4 = false\nsubnet.'10.77.0.0/22'.ipv6 = 'fd12::/64'");
+        choices.configuration = config::configuration::Configuration::read(&files, &choices.settings).unwrap().into();
+        let all = operator::cold_start::ColdStart::of(&choices).versions_without_ipv6();
         all.into_iter().collect::<Vec<_>>().join(" ")
     };
     let with_new_stage = |version: &str| Release {

@@ -85,6 +85,11 @@ pub enum Request {
     CatchUp,
     /// The boots that machines are in, by their hardware addresses. Each start of a kernel has another number.
     Boots,
+    /// Whether a node serves this file with `up --files`, or may do so.
+    ServesFile {
+        /// The file, as `loaders` names it.
+        file: String,
+    },
     /// Store what an operator signed, apply it, and pass it on.
     Publish(Approved),
     /// The rollouts, and how far their machines are.

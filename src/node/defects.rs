@@ -5,7 +5,7 @@ use config::review::boot::{BootSettings, ImageLine};
 use fabric::heads::Heads;
 use fabric::id::{BlobId, ObjectId};
 use fabric::store::Store;
-use fabric::trust::TrustRoot;
+use fabric::trust::{Release, TrustRoot};
 use machine::system::trial;
 use operator::publish::Fabric;
 use parking_lot::Mutex;
@@ -30,13 +30,18 @@ impl DefectFinder {
         Self { fabric, roots: Mutex::default(), programs: Mutex::default() }
     }
 
+    /// Returns a release; `None` if the store lacks it. Blocks.
+    pub(crate) fn release(&self, id: ObjectId) -> Option<Release> {
+        self.fabric.release(id).ok()?
+    }
+
     /// Says why `release` cannot boot with a machine's `settings`; `None` if it can, or the store lacks it. Blocks.
     pub fn find(&self, release: ObjectId, settings: &BootSettings<'_>) -> Option<String> {
         if !settings.is_risky() {
             return None;
         }
         let read = || {
-            let release = self.fabric.release(release).ok()??;
+            let release = self.release(release)?;
             Some((release.root.blob, ImageLine::new(release.arch, &release.cmdline)))
         };
         let (root, image_line) = remembered(&self.roots, release, read)?;

@@ -6,15 +6,19 @@
 //!
 //! | method | answers |
 //! |---|---|
-//! | [`ColdStart::prospects`] | Would the machine get an address, be admitted, and find the version that was chosen for it? |
+//! | [`ColdStart::prospects`] | Would the machine get an address and a loader, be admitted, and find the version that was chosen for it? |
+//! | [`ColdStart::versions_without_ipv6`], [`ColdStart::secure_boot_flaws`] | Which versions cannot boot on any machine, or on some firmware? |
 //! | [`ColdStart::needs`] | Which versions are in use, and which are a way back? |
 //! | [`ColdStart::usage`] | Which replaced versions stay in use on a node, given what that node observes? |
 //!
-//! It reads what operators have signed. Which computers have a copy of a version is a separate question.
+//! It reads what operators have signed, and the [`Contents`] of that. Which computers have a copy of a version is a separate question.
 
+mod flaws;
+pub mod loaders;
 mod needs;
 mod obstacle;
 mod report;
+pub mod shims;
 mod usage;
 
 use std::net::Ipv4Addr;
@@ -26,11 +30,13 @@ use config::list;
 use config::review::boot::BootSettings;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
-use fabric::trust::{Arch, Head, Settings};
+use fabric::trust::{Arch, Head, Release, Settings};
 use model::settings::is_dhcp_stopped;
 use model::{arch, builds};
+use pxe::dhcp::Subnet;
 use rollout::{HEAD, Rollout};
 
+pub use self::flaws::Flaw;
 pub use self::needs::{Need, Why};
 pub use self::obstacle::{Obstacle, ObstacleKind};
 pub use self::report::{Finding, Service, report};
@@ -39,8 +45,17 @@ use crate::choice::{BootingMachine, Chooser, release_meant};
 use crate::machines::{Machine, Stage};
 use crate::rollouts::{Choices, borrowed};
 
-/// Says why a release cannot boot with a machine's settings; `None` if it can, or if that is not known.
-pub type Defects<'a> = dyn Fn(ObjectId, &BootSettings<'_>) -> Option<String> + 'a;
+/// What a computer knows about the releases and files that operators have named.
+pub trait Contents {
+    /// Returns a release; `None` if the store lacks it.
+    fn release(&self, id: ObjectId) -> Option<Release>;
+
+    /// Says why a release cannot boot with a machine's `settings`; `None` if it can, or if that is not known.
+    fn defect(&self, release: ObjectId, settings: &BootSettings<'_>) -> Option<String>;
+
+    /// Whether a node serves this `file` of `loaders` with `up --files`, or may do so.
+    fn serves_file(&self, file: &str) -> bool;
+}
 
 /// All that operators have signed about booting.
 #[derive(Debug)]
@@ -74,19 +89,19 @@ impl Prospect<'_> {
 /// The versions that machines with one image, one rollout and one architecture would get.
 #[derive(Debug)]
 struct Versions {
-    /// The built releases among them, for each architecture that has any.
-    releases: Vec<Vec<ObjectId>>,
+    /// The built releases among them with their labels, for each architecture that has any.
+    releases: Vec<Vec<(ObjectId, String)>>,
     obstacle: Option<Obstacle>,
 }
 
 impl Versions {
-    /// Says why one of them cannot boot with these `settings`, whichever architecture the machine has.
-    fn defect(&self, settings: &BootSettings<'_>, defects: &Defects<'_>) -> Option<Obstacle> {
-        let mut why = None;
+    /// Returns the obstacle that `check` finds in one of them, whichever architecture the machine has.
+    fn find(&self, check: impl Fn(ObjectId, &str) -> Option<Obstacle>) -> Option<Obstacle> {
+        let mut found = None;
         for releases in &self.releases {
-            why = Some(releases.iter().find_map(|id| defects(*id, settings))?);
+            found = Some(releases.iter().find_map(|(id, label)| check(*id, label))?);
         }
-        why.map(Obstacle::Defect)
+        found
     }
 }
 
@@ -111,7 +126,7 @@ impl<'a> ColdStart<'a> {
 
     /// Returns what each of the `machines` would get, in their order.
     #[must_use]
-    pub fn prospects(&self, machines: &[Machine], defects: &Defects<'_>) -> Vec<Prospect<'a>> {
+    pub fn prospects(&self, machines: &[Machine], contents: &dyn Contents) -> Vec<Prospect<'a>> {
         let mut prospects = self.recognise(machines);
         let crowded = self.crowded_subnets(machines, &prospects);
         let by_list = if self.configuration.admits_listed() {
@@ -120,6 +135,8 @@ impl<'a> ColdStart<'a> {
             SortedSet::new()
         };
         let existing: SortedSet<ObjectId> = builds::releases(self.heads).collect();
+        let missing_loaders = self.missing_loaders(contents);
+        let without_ipv6 = self.versions_without_ipv6();
         let mut known = SortedMap::new();
         for (machine, prospect) in machines.iter().zip(&mut prospects) {
             if machine.stage == Stage::Operator {
@@ -129,15 +146,18 @@ impl<'a> ColdStart<'a> {
             let group = self.chooser.rollout_of(listed_as).map(|(group, _)| group);
             let key = (self.chooser.image_of(listed_as), group, machine.arch.map(|arch| arch.to_string()));
             let versions = known.entry(key).or_insert_with(|| self.versions(listed_as, machine.arch));
+            let settings = BootSettings::of(self.configuration, listed_as, None);
             let obstacles = [
                 is_dhcp_stopped(self.heads).then_some(Obstacle::DhcpStopped),
                 self.address(machine, listed_as, &crowded),
                 self.admission(machine, prospect, &by_list),
                 versions.obstacle.clone(),
-                versions.defect(&BootSettings::of(self.configuration, listed_as, None), defects),
+                versions.find(|id, _| contents.defect(id, &settings).map(Obstacle::Defect)),
+                versions.find(|_, label| without_ipv6.get(label).cloned().map(Obstacle::NoIpv6)),
                 stranded(machine, &existing),
             ];
             prospect.obstacles.extend(obstacles.into_iter().flatten());
+            prospect.obstacles.extend(missing_loaders.obstacles(listed_as, machine.arch));
         }
         prospects
     }
@@ -165,8 +185,10 @@ impl<'a> ColdStart<'a> {
         let mut crowded = SortedSet::new();
         for subnet in self.configuration.subnets().filter(|subnet| subnet.authority != Authority::Site) {
             let needs_address = |(machine, prospect): &(&Machine, &Prospect<'_>)| {
-                let is_expected =
-                    machine.mac.is_some() && machine.stage != Stage::Operator && !machine.is_excused();
+                if machine.stage == Stage::Operator {
+                    return holds_pool_address(machine, subnet);
+                }
+                let is_expected = machine.mac.is_some() && !machine.is_excused();
                 let is_inside =
                     self.likely_address(machine).is_some_and(|address| subnet.network.contains(address));
                 is_expected && !prospect.has_left(machine) && is_inside && self.uses_pool(prospect.listed_as)
@@ -250,7 +272,7 @@ impl<'a> ColdStart<'a> {
         for &arch in &architectures {
             let boots = self.chooser.possible_boots(name, arch);
             let built = boots.iter().filter(|boot| self.chooser.is_built(boot));
-            let built: Vec<ObjectId> = built.filter_map(|boot| boot.release).collect();
+            let built: Vec<_> = built.filter_map(|boot| Some((boot.release?, boot.image.clone()))).collect();
             if !built.is_empty() {
                 releases.push(built);
             }
@@ -279,6 +301,12 @@ impl<'a> ColdStart<'a> {
         let head = format!("{HEAD}{group}");
         arch::ALL.into_iter().filter_map(|arch| release_meant(self.heads, &head, label, arch).ok()).collect()
     }
+}
+
+/// Whether `machine` is online with an address from a pool of `subnet`, as an operator's `up` without an address is.
+pub(crate) fn holds_pool_address(machine: &Machine, subnet: &Subnet) -> bool {
+    let is_in_pool = |address| subnet.ranges.iter().any(|(first, last)| (*first..=*last).contains(&address));
+    machine.is_online && machine.address.is_some_and(is_in_pool)
 }
 
 /// Whether a node has the name `member` in a private fabric.

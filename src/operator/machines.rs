@@ -22,8 +22,8 @@ pub enum Stage {
     /// The configuration lists the machine, and no node has seen it.
     #[default]
     Unseen,
-    /// The configuration lists the machine, and this computer reaches no node that could have seen it.
-    /// The machine may be running.
+    /// The configuration lists the machine, and this computer reaches no node that would remember it.
+    /// The machine may be running, or be expected back.
     Unknown,
     /// The machine's boot advances.
     Booting,
@@ -166,4 +166,14 @@ pub fn complete(
         }
     }
     machines
+}
+
+/// Takes the unseen `machines` for forgotten ones, unless `configuration` lacks their hardware.
+pub(crate) fn assume_forgotten(machines: &mut [Machine], configuration: &Configuration) {
+    let identified = configuration.identified();
+    for machine in machines {
+        if machine.stage == Stage::Unseen && identified.contains(machine.name.as_str()) {
+            machine.stage = Stage::Unknown;
+        }
+    }
 }

@@ -15,10 +15,11 @@
 //! | [`simple`] | `conflict keep`, `dhcp` |
 //! | [`members`] | `member admit`, `member revoke`, and the members of `config replace` |
 //! | [`keys`], [`secure_boot`], [`archive`] | `key`, `secure-boot`, and the archives of old heads |
-//! | `effects`, [`families`], [`owners`] | for all of them: what gets worse, and which of that is refused |
+//! | `effects`, `caution`, [`families`], [`owners`] | for all of them: what gets worse, and which of that is refused |
 
 pub mod archive;
 pub mod boots;
+mod caution;
 mod configure;
 mod effects;
 pub mod families;
@@ -51,8 +52,9 @@ use fabric::trust::Operator;
 use model::builds;
 use model::decision::Decision;
 
+pub use self::caution::Caution;
 pub use self::configure::{is_in_force, matches_list};
-pub use self::effects::{Change, Effect};
+pub use self::effects::{Change, Effect, Unchecked};
 pub use self::note::{Names, Note, list};
 pub use self::outcome::Outcome;
 pub use self::question::{Asked, Question};
@@ -77,6 +79,11 @@ pub struct Planned {
 pub fn plan(view: &View<'_>, author: &Author, request: Request) -> Planned {
     let mut planner = Planner { view, author, notes: Vec::new() };
     let result = planner.plan(request);
+    if let (Err(error), Ok((plan, _))) = (view.choices(), &result)
+        && concerns_booting(&plan.publication)
+    {
+        planner.note(Unchecked(format!("{error:#}")));
+    }
     Planned { notes: planner.notes, result }
 }
 
@@ -265,6 +272,7 @@ pub struct Plan {
     publication: Publication,
     pub(crate) mandate: Mandate,
     pub(crate) effects: Vec<Effect>,
+    cautions: Vec<Caution>,
     pub(crate) questions: Vec<Question>,
     /// What the operator should know once it is published.
     epilogue: Vec<Note>,
@@ -285,10 +293,10 @@ impl Plan {
         &self.epilogue
     }
 
-    /// Returns what will be in force; `None` if the change does not concern booting, or the configuration cannot be read.
+    /// Returns what only some firmware would refuse after it.
     #[must_use]
-    pub fn after(&self) -> Option<&Choices<'static>> {
-        self.after.as_ref()
+    pub fn cautions(&self) -> &[Caution] {
+        &self.cautions
     }
 
     /// Returns the signed heads.
@@ -296,14 +304,27 @@ impl Plan {
         &self.publication
     }
 
-    fn of(publication: Publication, effects: Vec<Effect>, after: Option<Choices<'static>>) -> Self {
-        let mandate = Mandate::Decision;
-        Self { publication, mandate, effects, questions: Vec::new(), epilogue: Vec::new(), after }
+    /// Returns the plan for a `publication`, which leads to `after`.
+    fn of(view: &View<'_>, publication: Publication, after: Option<Choices<'static>>) -> Self {
+        let mut plan = Self { publication, mandate: Mandate::Decision, after, ..Self::nothing() };
+        if let Some(after) = &plan.after {
+            plan.effects = effects::compare(view, after);
+            plan.cautions = caution::compare(view, after, &plan.publication);
+        }
+        plan
     }
 
     /// Returns the plan that signs nothing.
     fn nothing() -> Self {
-        Self::of(Publication::default(), Vec::new(), None).under(Mandate::Nothing)
+        Self {
+            publication: Publication::default(),
+            mandate: Mandate::Nothing,
+            effects: Vec::new(),
+            cautions: Vec::new(),
+            questions: Vec::new(),
+            epilogue: Vec::new(),
+            after: None,
+        }
     }
 
     /// Returns the plan for what `signer` has signed. Fails with [`Refused::Harm`] for a harm that is not `allowed`.
@@ -313,12 +334,20 @@ impl Plan {
 
     /// Returns the plan for a `publication` of a command whose name says what it does. No effect refuses it.
     fn on_purpose(view: &View<'_>, publication: Publication) -> Self {
-        if !publication.read().any(|dated| concerns_booting(Decision::of(&dated.head))) {
-            return Self::of(publication, Vec::new(), None);
+        let mut after = None;
+        if concerns_booting(&publication) {
+            after = Choices::after(view.fabric, view.choices().ok(), &publication, None).ok();
         }
-        let after = Choices::after(view.fabric, view.choices().ok(), &publication, None).ok();
-        let effects = after.as_ref().map(|after| effects::compare(view, after)).unwrap_or_default();
-        Self::of(publication, effects, after)
+        Self::of(view, publication, after)
+    }
+
+    /// Refuses a version that no machine can boot, and each harm that is not `allowed`.
+    fn checked(self, view: &View<'_>, allowed: &[Harm]) -> anyhow::Result<Self> {
+        if let Some(after) = &self.after {
+            effects::refuse_versions(view, after)?;
+        }
+        effects::refuse(&self.effects, allowed)?;
+        Ok(self)
     }
 
     fn under(self, mandate: Mandate) -> Self {
@@ -343,23 +372,33 @@ impl Plan {
     /// As [`Self::new`]. `next` is the new configuration, if there is one.
     fn with(
         view: &View<'_>,
-        mut signer: Signer<'_>,
+        signer: Signer<'_>,
         next: Option<Arc<Configuration>>,
         allowed: &[Harm],
     ) -> anyhow::Result<Self> {
+        Self::forced(view, signer, next)?.checked(view, allowed)
+    }
+
+    /// As [`Self::with`], and refuses nothing.
+    fn forced(
+        view: &View<'_>,
+        mut signer: Signer<'_>,
+        next: Option<Arc<Configuration>>,
+    ) -> anyhow::Result<Self> {
         // A release must stay possible while the configuration is damaged.
         let after = Choices::after(view.fabric, view.choices().ok(), &signer.publication, next).ok();
-        let mut effects = Vec::new();
         if let Some(after) = &after {
-            effects = effects::compare(view, after);
-            effects::refuse(&effects, allowed)?;
             claim_versions(view, after, &mut signer)?;
         }
-        Ok(Self::of(signer.publication, effects, after))
+        Ok(Self::of(view, signer.publication, after))
     }
 }
 
-fn concerns_booting(decision: Decision<'_>) -> bool {
+fn concerns_booting(publication: &Publication) -> bool {
+    publication.read().any(|dated| decides_boots(Decision::of(&dated.head)))
+}
+
+fn decides_boots(decision: Decision<'_>) -> bool {
     match decision {
         Decision::Config
         | Decision::Version { .. }
@@ -367,19 +406,19 @@ fn concerns_booting(decision: Decision<'_>) -> bool {
         | Decision::Foreign(_)
         | Decision::Rollout(_)
         | Decision::Member(_)
+        | Decision::Order(_)
+        | Decision::SecureBoot(_)
         | Decision::DhcpStop
         | Decision::RevokedKey(_)
         | Decision::Unknown(_) => true,
         Decision::Retention(_)
         | Decision::Mark(_)
-        | Decision::Order(_)
         | Decision::RevokedNode(_)
         | Decision::DhcpResume
         | Decision::Key { .. }
         | Decision::Log(_)
         | Decision::Archive(_)
         | Decision::Policy(_)
-        | Decision::SecureBoot(_)
         | Decision::SignedImage(_)
         | Decision::ImageSigner(_)
         | Decision::FirmwareRevocation(_) => false,

@@ -11,12 +11,13 @@ use config::configuration::Configuration;
 use config::configuration::directory::Directory;
 use config::review::boot::BootSettings;
 use fabric::id::ObjectId;
-use fabric::trust::Operator;
+use fabric::trust::{Operator, Release};
 use model::settings::configuration_files;
 use rollout::status::RolloutStatus;
 
 pub use self::lookups::{Lookups, Reviewed, RootPair};
 pub use self::nodes::{Addressing, LocalNode, Node};
+use crate::cold_start::Contents;
 use crate::machines::{self, Machine, Stage};
 use crate::publish::{Fabric, Moment, Signer};
 use crate::rollouts::Choices;
@@ -71,6 +72,20 @@ impl fmt::Debug for View<'_> {
     }
 }
 
+impl Contents for View<'_> {
+    fn release(&self, id: ObjectId) -> Option<Release> {
+        self.fabric.release(id).ok()?
+    }
+
+    fn defect(&self, release: ObjectId, settings: &BootSettings<'_>) -> Option<String> {
+        self.lookups.defect(release, settings)
+    }
+
+    fn serves_file(&self, file: &str) -> bool {
+        self.node.is_some() && self.lookups.serves_file(file)
+    }
+}
+
 impl<'a> View<'a> {
     /// Joins what is signed with what is observed. `choices` are [those of the fabric](Fabric::choices).
     #[must_use]
@@ -88,6 +103,9 @@ impl<'a> View<'a> {
         };
         if let Ok(choices) = &choices {
             machines = machines::complete(machines, &choices.configuration, &fabric.heads, unseen);
+            if node.as_ref().is_some_and(|node| node.has_restarted) {
+                machines::assume_forgotten(&mut machines, &choices.configuration);
+            }
         }
         Self { fabric, sight, node, machines, rollouts, moment, lookups, choices }
     }
@@ -118,9 +136,14 @@ impl<'a> View<'a> {
         Ok(configurations)
     }
 
-    /// Says why a release cannot boot with a machine's settings.
-    pub(crate) fn defects(&self) -> impl Fn(ObjectId, &BootSettings<'_>) -> Option<String> {
-        |release, settings| self.lookups.defect(release, settings)
+    /// Reads the configuration that is going out in waves; `None` if there is none.
+    pub(crate) fn candidate(&self) -> anyhow::Result<Option<Arc<Configuration>>> {
+        let Some(candidate) = self.fabric.pending_waves().and_then(|waves| Some(waves.as_waves()?.candidate))
+        else {
+            return Ok(None);
+        };
+        let settings = self.fabric.candidate(candidate)?;
+        self.lookups.read(&configuration_files(&self.fabric.store, &settings)?, &settings).map(Some)
     }
 
     /// Returns the node on this computer. Without one, the error begins with `why` the request needs it.

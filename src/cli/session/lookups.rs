@@ -1,5 +1,6 @@
 //! Answers the questions that a plan puts to this computer.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -10,14 +11,17 @@ use config::configuration::system::Os;
 use config::list::Secret;
 use config::review::boot::BootSettings;
 use fabric::id::{NodeId, ObjectId};
+use fabric::store::{Store, StoreOptions};
 use fabric::trust::{ConfigurationFiles, Release, Settings};
 use image::accounts::PackedRoot;
+use image::shim::read_chain;
 use linux::mac::Mac;
 use machine::soft_reboot::obstacles::{self, Blobs};
 use model::identity::Identity;
 use node::control::status::Status;
 use node::control::{Request, ask_node};
 use node::defects::DefectFinder;
+use operator::cold_start::shims::Chain;
 use operator::loaded::History;
 use operator::members::{MemberPresence, WaitingStatus};
 use operator::plan::Refused;
@@ -59,6 +63,18 @@ impl RootPair for PackedRoots {
 impl Lookups for Computer<'_> {
     fn defect(&self, release: ObjectId, settings: &BootSettings<'_>) -> Option<String> {
         self.defects.find(release, settings)
+    }
+
+    fn serves_file(&self, file: &str) -> bool {
+        // An earlier node does not know the request, and may have any file.
+        self.session.target.node.ask(&Request::ServesFile { file: file.to_owned() }, None).unwrap_or(true)
+    }
+
+    fn shim(&self, release: &Release, new_blobs: Option<&Path>) -> Option<Chain> {
+        read_chain(&[&self.fabric.store], release).or_else(|| {
+            let built = Store::open_reader(new_blobs?, StoreOptions::default()).ok()?;
+            read_chain(&[&built, &self.fabric.store], release)
+        })
     }
 
     fn roots(&self, old: ObjectId, new: ObjectId) -> anyhow::Result<Option<Box<dyn RootPair>>> {

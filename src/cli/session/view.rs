@@ -30,6 +30,8 @@ struct Nodes {
     #[serde(flatten)]
     own: Described,
     peers: Vec<Described>,
+    #[serde(default)]
+    has_restarted: bool,
 }
 
 #[derive(Deserialize)]
@@ -132,7 +134,7 @@ fn machines(status: &Status, fleet: &[node::fleet::Machine]) -> Vec<Machine> {
     machines
 }
 
-fn local_node(status: Status, Nodes { own, peers }: Nodes) -> LocalNode {
+fn local_node(status: Status, Nodes { own, peers, has_restarted }: Nodes) -> LocalNode {
     LocalNode {
         id: NodeId(status.node),
         mac: status.mac.parse().ok(),
@@ -144,5 +146,6 @@ fn local_node(status: Status, Nodes { own, peers }: Nodes) -> LocalNode {
             Some(dhcp) => Addressing::BootFilesOnly(dhcp.reason),
         },
         refusal: status.refused,
+        has_restarted,
     }
 }

@@ -196,6 +196,7 @@ impl<'a> Checker<'a> {
         let groups: SortedMap<String, Layer> = groups.collect();
         let systems = groups.iter().filter_map(|(name, layer)| Some((name.clone(), layer.system.clone()?)));
         base.groups = systems.collect();
+        base.group_images = groups.values().filter_map(|layer| layer.image.clone()).collect();
         base.group_sections = groups.keys().cloned().collect();
         let mut devices = Nodes::new(self, &groups, &all).read(written.nodes, &mut base);
         devices.extend(devices::read(self, written.devices));

@@ -3,7 +3,7 @@
 //! A shim carries its distribution's certificates in the section `.vendor_cert`, and starts what they have signed. The
 //! section `.sbatlevel` has the oldest generation of each program that it still starts (SBAT.md in shim's source).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
@@ -15,12 +15,10 @@ use linux::tool::{SBVERIFY, ToolError};
 use memchr::memmem;
 use object::read::pe::PeFile64;
 use object::{LittleEndian, Object, ObjectSection, pe};
+use operator::cold_start::shims::{Generations, older};
 
 /// The names of the certificates with which Microsoft signs shims. Firmware has one of them, or both.
 const AUTHORITIES: [&str; 2] = ["Microsoft Corporation UEFI CA 2011", "Microsoft UEFI CA 2023"];
-
-/// The generation of each part of a program, such as `grub` and `grub.debian`.
-pub(super) type Generations = BTreeMap<String, u32>;
 
 fn section<'a>(program: &'a [u8], name: &str) -> Option<&'a [u8]> {
     PeFile64::parse(program).ok()?.section_by_name(name)?.data().ok()
@@ -60,13 +58,6 @@ fn signatures_name(program: &[u8], name: &str) -> bool {
 /// Whether `shim` has revoked the generation of `program`.
 pub(crate) fn has_revoked(shim: &[u8], program: &[u8]) -> bool {
     older(&generations(program), &least_generations(shim)).is_some()
-}
-
-/// Returns the first part in `own` that has a later generation in `other`, as `NAME,GENERATION`.
-pub(super) fn older(own: &Generations, other: &Generations) -> Option<String> {
-    let (name, generation) =
-        own.iter().find(|(name, own)| other.get(*name).is_some_and(|other| other > *own))?;
-    Some(format!("{},{generation}", name.escape_debug()))
 }
 
 pub(super) fn generations(program: &[u8]) -> Generations {

@@ -136,6 +136,9 @@ impl Answers {
                 answer(to, &outcome(contact)).await
             }
             Request::Boots => answer(to, &outcome(Ok(self.rollouts.boots().await))).await,
+            Request::ServesFile { file } => {
+                answer(to, &outcome(Ok(self.status.may_serve(&file).await))).await
+            }
             Request::Publish(change) => {
                 let _no_restart = self.restart.read().await;
                 let done = self.publisher.publish(change.into_publication()).await;

@@ -155,6 +155,11 @@ fn explanation(facts: &Facts, machine: &MachineFacts) -> Explanation {
             format!("It has {address} by DHCP. No node remembers that it asked for a boot file.");
         explanation.causes = causes::of_lease_without_boot(facts.dhcp);
     }
+    // Nodes have offered the machine no boot file, which leaves no room for guesses.
+    let lacks_loader = |obstacle: &BootObstacle| matches!(obstacle, BootObstacle::NoLoader { class, .. } if *class == machine.class);
+    if matches!(finding, Finding::Booting(..)) && machine.boot_obstacles.iter().any(lacks_loader) {
+        explanation.causes.clear();
+    }
     explanation.causes.splice(..0, network_faults::own(machine));
     explanation.causes.splice(..0, causes::recent_change(&finding, machine, &facts.changes));
     // These come first, because no other remedy helps while they last.

@@ -54,6 +54,8 @@ pub struct Facts {
     pub images: Vec<ImageCopies>,
     /// The machines that would not come back after a power failure.
     pub cold_start: Vec<Unbootable>,
+    /// What only some firmware would refuse to boot.
+    pub boot_warnings: Vec<String>,
     /// The latest events of the node that concern the fabric, oldest first.
     pub notices: Vec<Notice>,
 }

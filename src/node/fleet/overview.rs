@@ -72,6 +72,9 @@ pub struct Overview {
     /// The number of all such machines.
     #[serde(default)]
     pub unbootable_count: usize,
+    /// The first warnings about versions that only some firmware would refuse. They need no person.
+    #[serde(default)]
+    pub boot_warnings: Vec<String>,
     /// Whether machines ask for addresses, and get none from the site's DHCP server.
     #[serde(default)]
     pub waiting_for_site: bool,
@@ -147,6 +150,7 @@ impl Overview {
             images: facts.images.clone(),
             cold_start: facts.cold_start.iter().take(cold_start::MAX_LISTED).cloned().collect(),
             unbootable_count: facts.machines.iter().filter(|it| !it.boot_obstacles.is_empty()).count(),
+            boot_warnings: facts.boot_warnings.iter().take(cold_start::MAX_LISTED).cloned().collect(),
             waiting_for_site: facts.dhcp.waits_for_site,
             other_server: facts.dhcp.rival,
             silent_router: facts.dhcp.silent_router,

@@ -67,6 +67,7 @@ pub fn summary(
 pub fn of_fabric(overview: &Overview, machines: &[&Machine], now: Time) -> Vec<String> {
     let mut lines = summary(&overview.sentence, machines, &overview.rollouts, &overview.conflicts, now);
     lines.extend(cold_start::lines(&overview.cold_start));
+    lines.extend(overview.boot_warnings.iter().map(|warning| format!("\nnote: {warning}")));
     lines.extend(addresses::lines(overview));
     lines.extend(overview.silent_router.map(|router| format!("\nnote: {}", silent_router_note(router))));
     // Before the first machine has booted, every image is on the operator's computer alone.

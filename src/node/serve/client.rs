@@ -11,12 +11,13 @@ use linux::mac::Mac;
 use model::arch::ARM64_LOADER;
 use model::foreign::{self, once};
 use operator::choice::Boot;
+use operator::cold_start::loaders::loader_names;
 use operator::waves::object_id;
 use pxe::dhcp::ClientKey;
 use pxe::files::{FileRequest, Service};
 use tokio::time::timeout;
 
-use super::files::{LOADER_TIMEOUT, NodeFiles, field, loader_names};
+use super::files::{LOADER_TIMEOUT, NodeFiles, field};
 use super::hosts::{Host, host_at, number_of};
 use super::route::Route;
 use crate::content::choice::{BootingMachine, Choice};

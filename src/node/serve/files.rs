@@ -21,6 +21,7 @@ use model::families::Families;
 use model::identity::KeepIdentity;
 use model::kernel_line::with_epoch;
 use model::secure_boot::{self, SHIM};
+use operator::cold_start::loaders::loader_names;
 use pxe::files::{FileError, FileRequest, ServedFile, Service};
 use tokio::time::timeout;
 
@@ -324,60 +325,4 @@ impl NodeFiles {
 pub(super) fn field(query: &str, name: &str) -> Option<String> {
     let value = query.split('&').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))?;
     Some(value.replace("%3A", ":"))
-}
-
-/// Lists the loaders that a client may mean by `name`, the most exact first.
-///
-/// Some proxy servers append `.0` to the names of BIOS loaders. Some iPXE builds and EDK2 forks put the hardware
-/// address before the name, and a Raspberry Pi its serial number.
-pub(super) fn loader_names(name: &str) -> impl Iterator<Item = &str> {
-    let mut names = vec![name];
-    if let Some((directory, rest)) = name.split_once('/')
-        && is_machine(directory)
-    {
-        names.push(rest);
-    }
-    let without_suffix: Vec<&str> = names.iter().filter_map(|name| name.strip_suffix(".0")).collect();
-    names.into_iter().chain(without_suffix)
-}
-
-/// Whether a directory is a hardware address, `52:54:00:…` or `01-52-54-00-…`, or a serial number of eight digits.
-fn is_machine(directory: &str) -> bool {
-    let bytes: Vec<_> = directory.split([':', '-']).collect();
-    let all_hex = bytes.iter().all(|byte| !byte.is_empty() && byte.bytes().all(|c| c.is_ascii_hexdigit()));
-    all_hex
-        && match bytes.len() {
-            1 => directory.len() == 8,
-            6 | 7 => bytes.iter().all(|byte| byte.len() == 2),
-            _ => false,
-        }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn names(name: &str) -> Vec<&str> {
-        loader_names(name).collect()
-    }
-
-    #[test]
-    fn d36_bios_loaders_are_found_with_the_suffix_that_proxies_append() {
-        assert_eq!(names("undionly.kpxe.0"), ["undionly.kpxe.0", "undionly.kpxe"]);
-        assert_eq!(names("pxelinux.0"), ["pxelinux.0", "pxelinux"]);
-    }
-
-    #[test]
-    fn t8_a_hardware_address_or_serial_number_before_the_name_is_ignored() {
-        for machine in ["52:54:00:aa:bb:cc", "01-52-54-00-aa-bb-cc", "52-54-00-AA-BB-CC", "1a2b3c4d"] {
-            let name = format!("{machine}/snponly.efi");
-            assert_eq!(names(&name), [&name, "snponly.efi"], "{machine}");
-        }
-        for other in
-            ["boot/snponly.efi", "52:54:00:aa:bb/x", "zz:54:00:aa:bb:cc/x", "1a2b3c4/x", "snponly.efi", ""]
-        {
-            assert_eq!(names(other), [other]);
-        }
-        assert_eq!(names("52:54:00:aa:bb:cc/undionly.kpxe.0").last(), Some(&"undionly.kpxe"));
-    }
 }

@@ -2,14 +2,13 @@
 
 use model::foreign::{self, own_loader};
 use model::secure_boot::{self, SHIM};
+use operator::cold_start::loaders::{SHIM_FILE, is_boot_file};
 use pxe::files::{FileError, FileRequest, ServedFile, Service};
 use tokio::time::timeout;
 
 use super::client::BootClient;
 use super::files::{LOADER_TIMEOUT, NodeFiles};
 use super::hosts::number_of;
-use super::shim::SHIM_FILE;
-use super::signed_image::is_boot_file;
 
 /// The script that a recent iPXE requests from where firmware has loaded it by HTTP.
 const AUTOEXEC: &str = "autoexec.ipxe";

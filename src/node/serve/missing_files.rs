@@ -9,16 +9,12 @@ use std::time::Duration;
 
 use compact::SortedSet;
 use fabric::id::Hash;
-use model::secure_boot::SHIM;
+use operator::cold_start::loaders::{file_to_find, loader_names, requested_name};
 use pxe::dhcp::loader;
 use tokio::time::sleep;
 
-use super::files::loader_names;
-use super::own_files::OwnFiles;
-use super::route::Route;
-use super::shim::SHIM_FILE;
-use super::signed_image::is_boot_file;
 use crate::content::holders::{self, FileHolders};
+use crate::serve::own_files::OwnFiles;
 use crate::subjects::{ActiveSettings, Member, Reader, Releases, Services, Shared, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::tables::{SwarmView, Topic};
@@ -27,13 +23,11 @@ use crate::tables::{SwarmView, Topic};
 const POLL: Duration = Duration::from_secs(1);
 
 pub(crate) struct MissingFiles {
-    pub(crate) own: Option<OwnFiles>,
-    pub(crate) swarm: Arc<dyn SwarmView>,
+    pub(crate) finder: FileFinder,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) releases: Releases,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) services: Reader<Services>,
-    pub(crate) holders: Topic<FileHolders>,
 }
 
 impl Task for MissingFiles {
@@ -58,14 +52,14 @@ impl Task for MissingFiles {
                 let _ = dhcp.handle.set_missing_files(missing.clone()).await;
             }
             before = missing;
-            let polls = self.own.is_some();
-            let Self { settings, releases: Releases { own, held }, members, services, holders, .. } = self;
+            let polls = self.finder.own.is_some();
+            let Self { settings, releases: Releases { own, held }, members, services, finder } = self;
             if names.is_empty() {
                 any_change([settings]).await;
                 continue;
             }
             tokio::select! {
-                () = any_change([settings, own, held, members, services, holders]) => {}
+                () = any_change([settings, own, held, members, services, &mut finder.holders]) => {}
                 () = sleep(POLL), if polls => {}
             }
         }
@@ -78,27 +72,41 @@ impl MissingFiles {
         let mut held = SortedSet::new();
         let mut missing = loader::MissingFiles::new();
         for &written in names {
-            // A client decodes or fills in such a name, so the file that it will request is not known.
-            if written.contains(['%', '$']) {
-                continue;
-            }
-            let name = written.replace('\\', "/").trim_start_matches('/').to_owned();
-            let hash = Hash::of(name.as_bytes());
-            if self.is_own(&name).await {
-                held.insert(hash);
-            } else if !self.is_built_in(&name) {
-                missing.insert(written.to_owned(), self.holder_of(hash).await);
+            if let Some(name) = requested_name(written)
+                && self.finder.is_own(&name).await
+            {
+                held.insert(Hash::of(name.as_bytes()));
+            } else if let Some(name) = file_to_find(written, |name| self.releases.loader(name).is_some()) {
+                missing.insert(written.to_owned(), self.finder.holder_of(&name).await);
             }
         }
-        holders::announce(&self.holders, self.swarm.node(), &held).await;
+        holders::announce(&self.finder.holders, self.finder.swarm.node(), &held).await;
         missing
     }
+}
 
-    /// Returns the lowest address of another node that is online, and has the file whose name has this `hash`.
-    async fn holder_of(&self, hash: Hash) -> Option<Ipv4Addr> {
-        let mut holders = self.holders.read().await.of(hash);
+/// Finds the files of `up --files`, on this node and on others.
+pub(crate) struct FileFinder {
+    pub(crate) own: Option<OwnFiles>,
+    pub(crate) swarm: Arc<dyn SwarmView>,
+    pub(crate) holders: Topic<FileHolders>,
+}
+
+impl FileFinder {
+    /// Whether a node that is online has the file that is `written` like this in `loaders`.
+    ///
+    /// Other nodes announce only the files that the active configuration names.
+    pub(crate) async fn is_served(&self, written: &str) -> bool {
+        let Some(name) = requested_name(written) else { return false };
+        self.is_own(&name).await || self.holder_of(&name).await.is_some()
+    }
+
+    /// Returns the lowest address of another node that is online, and has the file `name`.
+    async fn holder_of(&self, name: &str) -> Option<Ipv4Addr> {
+        let mut holders = self.holders.read().await.of(Hash::of(name.as_bytes()));
         holders.remove(&self.swarm.node());
-        self.swarm.members().iter().filter(|it| holders.contains(&it.node)).map(|it| it.address).min()
+        let members = self.swarm.members();
+        members.iter().filter(|member| holders.contains(&member.node)).map(|member| member.address).min()
     }
 
     async fn is_own(&self, name: &str) -> bool {
@@ -109,13 +117,5 @@ impl MissingFiles {
             }
         }
         false
-    }
-
-    /// Whether the name is a route, or a loader of an image that is here.
-    fn is_built_in(&self, name: &str) -> bool {
-        !matches!(Route::of(name), Route::File(_))
-            || is_boot_file(name)
-            || name == SHIM_FILE && self.releases.loader(SHIM).is_some()
-            || loader_names(name).any(|name| self.releases.loader(name).is_some())
     }
 }

@@ -6,6 +6,7 @@
 //! | foreign | its file | its file | its files |
 
 use model::secure_boot::{GRUB, SECOND_STAGE, SHIM};
+use operator::cold_start::loaders::SHIM_FILE;
 use pxe::files::{FileError, ServedFile};
 
 use super::client::BootClient;
@@ -13,8 +14,6 @@ use super::files::{Dialect, NodeFiles};
 use super::probes::is_probe;
 use super::step::Step;
 
-/// The name under which every client gets the shim of its release.
-pub(super) const SHIM_FILE: &str = "shimx64.efi";
 /// The configuration of GRUB. Each distribution looks for it in another directory.
 pub(super) const CONFIGURATION: &str = "grub.cfg";
 

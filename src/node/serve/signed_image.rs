@@ -7,10 +7,11 @@ use std::net::Ipv4Addr;
 use compact::SortedMap;
 use fabric::id::ObjectId;
 use model::secure_boot::{self, BOOT_FILE, SIGNED_IMAGE};
+use operator::cold_start::loaders::is_boot_file;
 use pxe::files::{FileError, ServedFile, Service};
 
 use super::client::{BootClient, KnownBy};
-use super::files::{NodeFiles, loader_names};
+use super::files::NodeFiles;
 use super::step::Step;
 use crate::subjects::KnownRelease;
 
@@ -18,10 +19,6 @@ use crate::subjects::KnownRelease;
 const UNSIGNED: &str = model::arch::UEFI_LOADER;
 /// Most machines whose image is on its way.
 const MAX_CHOSEN: usize = 4096;
-
-pub(super) fn is_boot_file(name: &str) -> bool {
-    loader_names(name).any(|name| name == BOOT_FILE)
-}
 
 impl NodeFiles {
     /// Returns what UEFI firmware is to start: a signed image, else a shim, else iPXE.

@@ -41,10 +41,12 @@ use crate::peers::hardware::Inventory;
 use crate::peers::hardware::local::Local;
 use crate::peers::members::OwnFacts;
 use crate::peers::settings::activate;
+use crate::serve::own_files::OwnFiles;
 use crate::serve::services::Bounds;
 use crate::subjects::{Faults, Link, Options, Readers, UefiFiles, Writer, Writers};
 use crate::supervisor::Supervisor;
 use crate::tables::Topics;
+use operator::home::peers::KnownPeers;
 
 /// Starts a node. It boots others as soon as its main loop finds the boot blobs.
 pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Result<Node> {
@@ -83,6 +85,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     };
     let read = write.readers();
     let tasks = Supervisor::new(events.clone());
+    let has_restarted = KnownPeers::exist_in(store.path());
     let mut wiring = Wiring {
         options,
         key: startup.key.clone(),
@@ -96,6 +99,8 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         requested: Arc::default(),
         publishing: Arc::default(),
         faults: Arc::new(write.faults.faults),
+        own_files: startup.own_files.clone(),
+        has_restarted,
         read,
         tasks,
     };
@@ -209,6 +214,10 @@ struct Wiring {
     /// Held while an operator's change enters the store, and while the store is cleaned.
     publishing: Arc<tokio::sync::Mutex<()>>,
     faults: Arc<Writer<Faults>>,
+    /// The directory of `up --files`.
+    own_files: Option<OwnFiles>,
+    /// Whether an earlier run of this node has had peers.
+    has_restarted: bool,
     read: Readers,
     tasks: Supervisor,
 }

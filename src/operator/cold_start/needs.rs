@@ -3,8 +3,10 @@
 use compact::SortedSet;
 use config::configuration::Configuration;
 use fabric::id::ObjectId;
+use fabric::trust::Head;
 use model::decision::Decision;
 use model::foreign::{self, once};
+use model::names::split;
 use model::{arch, builds};
 use rollout::{ALL, Action, Kind};
 
@@ -47,6 +49,8 @@ pub enum Why {
     Orderable,
     /// A machine that is given the image boots this version.
     Released,
+    /// A group of the configuration pins the version, whether or not it has machines.
+    Pinned,
     /// `rollout back` returns this group to the version.
     WayBack(String),
     /// The last `rollout back` has left it. An operator may want to examine it, or to try it again.
@@ -59,7 +63,7 @@ impl Why {
     pub fn is_use(&self) -> bool {
         match self {
             Self::Booted(..) | Self::Ordered | Self::RollingOut | Self::Orderable => true,
-            Self::Released | Self::WayBack(_) | Self::Abandoned => false,
+            Self::Released | Self::Pinned | Self::WayBack(_) | Self::Abandoned => false,
         }
     }
 }
@@ -84,6 +88,7 @@ impl ColdStart<'_> {
             }
         }
         needs.extend(self.of_rollouts());
+        needs.extend(self.pinned());
         needs.extend(self.released());
         needs
     }
@@ -94,6 +99,7 @@ impl ColdStart<'_> {
         let other = ColdStart::new(self.heads, self.settings, configuration, self.rollouts.iter().copied());
         let mut needs = other.booted();
         needs.extend(other.of_rollouts());
+        needs.extend(other.pinned());
         needs
     }
 
@@ -107,6 +113,19 @@ impl ColdStart<'_> {
                     let Some(release) = boot.release else { continue };
                     let why = Why::Booted(cohort.clone(), boot.reason.clone());
                     needs.push(Need { release, label: boot.image.clone(), why });
+                }
+            }
+        }
+        needs
+    }
+
+    /// Returns the versions that groups pin. `config set` refuses a pin of a version that does not exist.
+    fn pinned(&self) -> Vec<Need> {
+        let mut needs = Vec::new();
+        for label in self.configuration.group_images().filter(|image| split(image).1.is_some()) {
+            for arch in arch::ALL {
+                if let Ok(release) = release_meant(self.heads, Head::CONFIG, label, arch) {
+                    needs.push(Need { release, label: label.to_owned(), why: Why::Pinned });
                 }
             }
         }

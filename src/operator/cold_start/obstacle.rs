@@ -15,6 +15,13 @@ pub enum Obstacle {
     NoSubnet,
     /// The pool of this subnet has fewer addresses than machines.
     PoolTooSmall(String),
+    /// No node has the loader that the configuration names for a client class, to which the machine may belong.
+    NoLoader {
+        /// The client class.
+        class: String,
+        /// The loader's file.
+        file: String,
+    },
     /// The list is to admit the machine, and has no membership for it.
     NoMembership,
     /// The list is to admit the machine, and has another hardware address for it.
@@ -27,6 +34,8 @@ pub enum Obstacle {
     VersionGone(String),
     /// The machine's version cannot boot with the machine's kernel arguments, for this reason.
     Defect(String),
+    /// The fabric has no IPv4, and the first stage of this version has no IPv6.
+    NoIpv6(String),
     /// The machine loads or reads this version now, which does not exist.
     Stranded(String),
 }
@@ -41,12 +50,14 @@ pub enum ObstacleKind {
     NotListed,
     NoSubnet,
     PoolTooSmall,
+    NoLoader,
     NoMembership,
     OtherCard,
     NotAdmitted,
     NoVersion,
     VersionGone,
     Defect,
+    NoIpv6,
     Stranded,
     /// A kind that a later release reports.
     #[serde(other)]
@@ -63,6 +74,8 @@ impl Obstacle {
             Self::NotListed => ObstacleKind::NotListed,
             Self::NoSubnet => ObstacleKind::NoSubnet,
             Self::PoolTooSmall(_) => ObstacleKind::PoolTooSmall,
+            Self::NoLoader { .. } => ObstacleKind::NoLoader,
+            Self::NoIpv6(_) => ObstacleKind::NoIpv6,
             Self::NoMembership => ObstacleKind::NoMembership,
             Self::OtherCard => ObstacleKind::OtherCard,
             Self::NotAdmitted => ObstacleKind::NotAdmitted,
@@ -84,12 +97,16 @@ impl Obstacle {
             }
             Self::NoSubnet => "would get no address from the nodes, because the configuration lacks the subnet".to_owned(),
             Self::PoolTooSmall(subnet) => format!("might get no address, because the pool of {subnet} is too small"),
+            Self::NoLoader { class, file } => {
+                format!("would get no boot file as a {class} client, because no node has the loader `{file}`")
+            }
             Self::NoMembership => "would not be admitted, because the list's membership is missing".to_owned(),
             Self::OtherCard => "would not be admitted, because the list has another hardware address".to_owned(),
             Self::NotAdmitted => "would wait for `bootfabric member admit`".to_owned(),
             Self::NoVersion(why) => format!("would find no version: {why}"),
             Self::VersionGone(label) => format!("would not find {label}, which a rollout has chosen"),
             Self::Defect(why) => format!("would fail to start: {why}"),
+            Self::NoIpv6(label) => format!("would fail to start, because the first stage of {label} needs IPv4"),
             Self::Stranded(label) => format!("would wait in vain for the files of {label}, which is removed"),
         }
     }
@@ -105,12 +122,25 @@ impl Obstacle {
             }
             Self::NoSubnet => "Add its `[subnet]` section",
             Self::PoolTooSmall(_) => "Enlarge its `pools`",
+            Self::NoLoader { .. } => {
+                "Correct `loaders` in the configuration, or supply the file with `up --files` or `image build --loader`"
+            }
+            Self::NoIpv6(_) => "Make a new version with `bootfabric image build`, and use that",
             Self::NoMembership => "Run `bootfabric config set` again",
             Self::OtherCard => "Correct `mac` in the configuration",
             Self::VersionGone(_) => "`bootfabric image release NAME@VERSION --all` chooses another version",
             Self::Stranded(_) => "Reset each machine",
             Self::NotAdmitted | Self::NoVersion(_) | Self::Defect(_) => return None,
         })
+    }
+
+    /// Whether a machine that has `other` already is no worse off with this one.
+    #[must_use]
+    pub fn is_like(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::NoLoader { class, .. }, Self::NoLoader { class: known, .. }) => class == known,
+            _ => self.kind() == other.kind(),
+        }
     }
 
     /// Whether the machine would wait to be admitted.
@@ -122,12 +152,12 @@ impl Obstacle {
     /// Whether the obstacle stops a reboot even if no node has to answer DHCP, as with kexec.
     #[must_use]
     pub fn is_about_version(&self) -> bool {
-        matches!(self, Self::NoVersion(_) | Self::Defect(_))
+        matches!(self, Self::NoVersion(_) | Self::Defect(_) | Self::NoIpv6(_))
     }
 
     /// Whether the obstacle stops a reboot through the firmware while the other machines keep running.
     #[must_use]
     pub fn stops_reboot(&self) -> bool {
-        self.is_about_version() || matches!(self, Self::DhcpStopped | Self::NotListed)
+        self.is_about_version() || matches!(self, Self::DhcpStopped | Self::NotListed | Self::NoLoader { .. })
     }
 }

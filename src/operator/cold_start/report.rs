@@ -46,6 +46,8 @@ pub fn report<'a>(machines: &'a [Machine], prospects: &[Prospect<'_>], service: 
             Obstacle::NoSubnet | Obstacle::NotAdmitted => false,
             Obstacle::PoolTooSmall(_) => is_expected && !service.is_proxy,
             Obstacle::NotListed
+            | Obstacle::NoLoader { .. }
+            | Obstacle::NoIpv6(_)
             | Obstacle::NoMembership
             | Obstacle::NoVersion(_)
             | Obstacle::VersionGone(_)

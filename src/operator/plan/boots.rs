@@ -137,7 +137,7 @@ pub(super) fn power(planner: &Planner<'_>, request: &Power) -> Decided {
 fn power_cycle(view: &View<'_>, wanted: &[String], allowed: &[Harm]) -> anyhow::Result<Vec<Effect>> {
     let Ok(choices) = view.choices() else { return Ok(Vec::new()) };
     let wanted: SortedSet<&String> = wanted.iter().collect();
-    let prospects = ColdStart::of(choices).prospects(&view.machines, &view.defects());
+    let prospects = ColdStart::of(choices).prospects(&view.machines, view);
     let mut stopped = SortedMap::<_, Vec<String>>::new();
     for (machine, prospect) in view.machines.iter().zip(prospects) {
         let is_at_stake = machine.is_online && machine.is_in_service() && machine.order.is_none();

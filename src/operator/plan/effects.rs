@@ -2,23 +2,35 @@
 
 use std::fmt;
 
+use anyhow::ensure;
 use compact::{SortedMap, SortedSet};
 use config::configuration::Authority;
 use config::configuration::names::fold;
 use config::list;
+use derive_more::Display;
 use fabric::id::ObjectId;
 use model::builds;
 use model::text::Printable;
 use rollout::{ALL, Action, RestartBy, Rollout};
 
 use super::{Harm, Refused};
-use crate::cold_start::{ColdStart, Obstacle, Prospect, Why, is_member};
+use crate::cold_start::{ColdStart, Obstacle, Prospect, Why, holds_pool_address, is_member};
 use crate::machines::{Machine, Stage, System};
+use crate::marks::Kind;
 use crate::rollouts::Choices;
 use crate::view::View;
 
 /// Longest list of names in a message, in bytes.
 const MAX_NAMES: usize = 200;
+
+/// The note of a plan that has no effects only because the active configuration cannot be read, for this reason.
+#[derive(Debug, Clone, Display)]
+#[display(
+    "Warning: it is not checked whether machines can boot after this change, because the active configuration cannot \
+     be read: {}",
+    Printable::line(_0)
+)]
+pub struct Unchecked(pub(super) String);
 
 /// What gets worse for a machine.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,9 +104,9 @@ impl fmt::Display for Effect {
 /// Returns what gets worse between `view` and `after`. Nothing is known to get worse if the view has no configuration.
 pub(super) fn compare(view: &View<'_>, after: &Choices<'_>) -> Vec<Effect> {
     let Ok(before) = view.choices() else { return Vec::new() };
-    let machines = &view.machines;
-    let old = ColdStart::of(before).prospects(machines, &view.defects());
-    let mut new = ColdStart::of(after).prospects(&renamed(view, &old, [before, after]), &view.defects());
+    let machines = &expected(view);
+    let old = ColdStart::of(before).prospects(machines, view);
+    let mut new = ColdStart::of(after).prospects(&carried_over(machines, &old, [before, after]), view);
     // A takeover makes the pools count.
     if !view.uses_pools() && after.configuration.link().authority != Authority::Fabric {
         for prospect in &mut new {
@@ -143,12 +155,21 @@ pub(super) fn compare(view: &View<'_>, after: &Choices<'_>) -> Vec<Effect> {
         changes.push(own);
     }
 
-    let loses_most = loses_most(view, before, &old, &changes);
+    let has_booted = |machine: &Machine| !matches!(machine.stage, Stage::Unseen | Stage::Operator);
+    let loses_most_with_marked = loses_most(machines, has_booted, before, &old, &changes);
+    let loses_most = loses_most(machines, Machine::is_in_service, before, &old, &changes);
     let mut grouped = SortedMap::<(Option<Harm>, Change), Vec<String>>::new();
     for ((machine, prospect), own) in machines.iter().zip(&old).zip(changes) {
         for change in own {
             let harm = harm(&change, machine, prospect, loses_most);
-            if change != Change::Replaced || harm.is_some() {
+            let is_named = match change {
+                Change::Replaced => harm.is_some(),
+                Change::Dropped(_) if machine.is_excused() && prospect.listed_as.is_some() => {
+                    loses_most_with_marked
+                }
+                _ => true,
+            };
+            if is_named {
                 grouped.entry((harm, change)).or_default().push(machine.label());
             }
         }
@@ -156,16 +177,57 @@ pub(super) fn compare(view: &View<'_>, after: &Choices<'_>) -> Vec<Effect> {
     grouped.into_iter().map(|((harm, change), machines)| Effect { change, machines, harm }).collect()
 }
 
-/// Returns the machines of `view`. Those that only a UUID or a client identifier names have the names that `after` gives them.
-fn renamed(view: &View<'_>, old: &[Prospect<'_>], [before, after]: [&Choices<'_>; 2]) -> Vec<Machine> {
-    let new_names = before.configuration.names_in(&after.configuration);
+/// Returns the machines of `view`. If none is in service, the mark `off` means a shutdown, and excuses no machine.
+fn expected(view: &View<'_>) -> Vec<Machine> {
     let mut machines = view.machines.clone();
-    for (machine, prospect) in machines.iter_mut().zip(old).filter(|(_, prospect)| !prospect.is_card_listed) {
-        if let Some(name) = prospect.listed_as.and_then(|name| new_names.get(name)) {
-            machine.name = (*name).to_owned();
+    if !machines.iter().any(Machine::is_in_service) {
+        for machine in &mut machines {
+            machine.mark.take_if(|mark| *mark == Kind::Off);
         }
     }
     machines
+}
+
+/// Returns the `machines` with the names and the addresses that they have `after` the change.
+///
+/// Those that only a UUID or a client identifier names get new names. An operator's computer follows its pool.
+fn carried_over(
+    machines: &[Machine],
+    old: &[Prospect<'_>],
+    [before, after]: [&Choices<'_>; 2],
+) -> Vec<Machine> {
+    let new_names = before.configuration.names_in(&after.configuration);
+    let mut machines = machines.to_vec();
+    for (machine, prospect) in machines.iter_mut().zip(old) {
+        if let Some(name) = prospect.listed_as.and_then(|name| new_names.get(name))
+            && !prospect.is_card_listed
+        {
+            machine.name = (*name).to_owned();
+        }
+        if machine.stage == Stage::Operator
+            && before.configuration.subnets().any(|subnet| holds_pool_address(machine, subnet))
+        {
+            let subnet = machine.address.and_then(|address| after.configuration.subnet_of(address));
+            machine.address =
+                subnet.unwrap_or(after.configuration.link()).ranges.first().map(|(first, _)| *first);
+        }
+    }
+    machines
+}
+
+/// Refuses the versions that no machine could boot `after` the change, unless that is so already. Nothing allows them.
+pub(super) fn refuse_versions(view: &View<'_>, after: &Choices<'_>) -> anyhow::Result<()> {
+    let known =
+        view.choices().map(|before| ColdStart::of(before).versions_without_ipv6()).unwrap_or_default();
+    let mut lacking = ColdStart::of(after).versions_without_ipv6();
+    lacking.retain(|version| !known.contains(version));
+    ensure!(
+        lacking.is_empty(),
+        "with `ipv4 = false`, machines could not boot {}: the first stage is from a bootfabric without IPv6, so nothing \
+         was changed. Make a new version with `bootfabric image build`, and use that",
+        crate::plan::list(lacking.into_iter())
+    );
+    Ok(())
 }
 
 /// Refuses the `effects` whose harm is not `allowed`.
@@ -203,7 +265,7 @@ fn of_cold_start(
     old: &Prospect<'_>,
     new: &Prospect<'_>,
 ) -> Vec<Change> {
-    let is_new = |obstacle: &&Obstacle| old.obstacles.iter().all(|known| known.kind() != obstacle.kind());
+    let is_new = |obstacle: &&Obstacle| !old.obstacles.iter().any(|known| obstacle.is_like(known));
     // When the fabric's own subnet changes, its machines get addresses in the new one.
     let has_moved =
         machine.address.is_some_and(|address| before.configuration.link().network.contains(address));
@@ -222,7 +284,8 @@ fn of_cold_start(
         return obstacles.into_iter().map(change).collect();
     };
     if new.listed_as.is_none() && (obstacles.is_empty() || !after.configuration.lists(name)) {
-        let is_worth_a_word = machine.is_in_service() || !obstacles.is_empty() && !machine.is_excused();
+        let is_worth_a_word =
+            machine.stage != Stage::Unseen || !obstacles.is_empty() && !machine.is_excused();
         return Vec::from_iter(is_worth_a_word.then(|| Change::Dropped(obstacles.into_iter().next())));
     }
     let member = list::member_name(name);
@@ -235,11 +298,17 @@ fn of_cold_start(
     obstacles.into_iter().map(Change::Obstacle).collect()
 }
 
-/// Whether the fabric or one of its groups loses more than half of its machines in service, and more than one.
-fn loses_most(view: &View<'_>, before: &Choices<'_>, old: &[Prospect<'_>], changes: &[Vec<Change>]) -> bool {
+/// Whether the fabric or one of its groups loses more than half of the `machines` that count, and more than one.
+fn loses_most(
+    machines: &[Machine],
+    is_counted: fn(&Machine) -> bool,
+    before: &Choices<'_>,
+    old: &[Prospect<'_>],
+    changes: &[Vec<Change>],
+) -> bool {
     let mut counts = SortedMap::<&str, (usize, usize)>::new();
-    for ((machine, prospect), own) in view.machines.iter().zip(old).zip(changes) {
-        if !machine.is_in_service()
+    for ((machine, prospect), own) in machines.iter().zip(old).zip(changes) {
+        if !is_counted(machine)
             || prospect.has_left(machine)
             || prospect.obstacles.contains(&Obstacle::NotListed)
         {

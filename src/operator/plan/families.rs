@@ -1,4 +1,4 @@
-//! Refuses a change of IPv4 or IPv6 that would cut running nodes off, and a version that cannot boot without IPv4.
+//! Refuses a change of IPv4 or IPv6 that would cut running nodes off.
 
 use std::net::Ipv4Addr;
 
@@ -8,9 +8,8 @@ use config::configuration::Configuration;
 use derive_more::Display;
 use model::families::{FIRST_EDITION, Prefix};
 
-use crate::ipv6::lacking;
-use crate::plan::{Names, Plan, Planner, list};
-use crate::view::{Node, Sight, View};
+use crate::plan::{Names, Plan, Planner};
+use crate::view::{Node, Sight};
 
 /// A note about IPv4 and IPv6.
 #[derive(Debug, Clone, Display)]
@@ -50,7 +49,6 @@ pub(super) fn check(planner: &mut Planner<'_>, plan: &Plan) -> anyhow::Result<Op
     if !keeps_ipv4 && now.is_none_or(|now| differ(now, next)) {
         check_nodes(planner, next)?;
     }
-    check_versions(view, plan)?;
     Ok(now.filter(|now| differ(now, next)).map(|now| note(now, next)))
 }
 
@@ -149,27 +147,6 @@ fn obstacle(node: &Node, next: &Configuration) -> Option<Obstacle> {
     } else {
         Some(Obstacle::LosesPrefix)
     }
-}
-
-/// Refuses the versions without IPv6 that machines would boot without IPv4 after `plan`, unless they do so now.
-pub(super) fn check_versions(view: &View<'_>, plan: &Plan) -> anyhow::Result<()> {
-    let before = view.choices().ok();
-    // A release must stay possible while the configuration is damaged.
-    let Some(after) = plan.after.as_ref().filter(|after| !after.configuration.has_ipv4()) else {
-        return Ok(());
-    };
-    let mut old = lacking(&after.heads, &after.configuration, &after.chooser());
-    if let Some(before) = before.filter(|before| !before.configuration.has_ipv4()) {
-        let known = lacking(&before.heads, &before.configuration, &before.chooser());
-        old.retain(|version| !known.contains(version));
-    }
-    ensure!(
-        old.is_empty(),
-        "with `ipv4 = false`, machines could not boot {}: the first stage is from a bootfabric without IPv6, so nothing \
-         was changed. Make a new version with `bootfabric image build`, and use that",
-        list(old.iter().cloned())
-    );
-    Ok(())
 }
 
 #[cfg(test)]

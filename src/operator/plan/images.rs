@@ -1,14 +1,18 @@
 //! The plans that add, release and remove versions.
 
 use anyhow::{Context, bail, ensure};
+use compact::SortedSet;
 use derive_more::Display;
+use fabric::id::ObjectId;
 use model::secure_boot::SHIM_HEAD;
 use rollout::HEAD;
 use rollout::operator::withdrawal;
 use rollout::status::RolloutStatus;
 
+use crate::choice::Reason;
+use crate::cold_start::{ColdStart, Why};
 use crate::machines::{Machine, Stage, names};
-use crate::plan::{Decided, Harm, Names, Outcome, Plan, Planner, families, owners};
+use crate::plan::{Decided, Harm, Names, Outcome, Plan, Planner, owners};
 use crate::publish::{Publication, Signer};
 use crate::request::AddVersion;
 use crate::versions::{self, Version};
@@ -32,6 +36,10 @@ pub enum Note {
     WereDown(Names),
     #[display("Removed by the rule of `image keep`: {_0}.")]
     Retired(String),
+    #[display(
+        "Warning: a group or the pending waves pin {_0}. Change that `image` before the next `config set`."
+    )]
+    WasPinned(String),
 }
 
 /// Plans a new version.
@@ -49,9 +57,9 @@ pub(super) fn add(planner: &Planner<'_>, request: AddVersion) -> Decided {
     {
         signer.head(SHIM_HEAD.to_owned(), Some(shim.blob.0))?;
     }
-    let plan = Plan::on_purpose(view, Publication { blobs, ..signer.publication });
     // A first version is released at once.
-    families::check_versions(view, &plan)?;
+    let plan =
+        Plan::on_purpose(view, Publication { blobs, ..signer.publication }).checked(view, Harm::ALL)?;
     Ok((plan, Outcome::Added { id, release: Box::new(release) }))
 }
 
@@ -76,7 +84,6 @@ pub(super) fn release(
     let new = versions.first().context("there is no such version")?;
     let withdrawn = if for_all { withdraw_rollouts(view, &mut signer, new)? } else { Vec::new() };
     let plan = Plan::new(view, signer, allowed)?;
-    families::check_versions(view, &plan)?;
     if !accepts_new_ids {
         owners::refuse(planner, &plan)?;
     }
@@ -126,11 +133,27 @@ pub(super) fn remove(planner: &Planner<'_>, selector: &str, force: bool) -> Deci
         removed.iter().try_for_each(|version| check_unread(view, version))?;
     }
     // This command allows harms with --force, so it has its own words for a refusal.
-    let plan = Plan::new(view, signer, Harm::ALL)?;
+    let plan = Plan::forced(view, signer, None)?;
     if !force && let Some(effect) = plan.effects.iter().find(|effect| effect.harm.is_some()) {
         bail!("nothing was removed, because {effect}. If that is what you want, add --force");
     }
-    Ok((plan, Outcome::Removed(removed)))
+    Ok((plan.ending_with(pinned(view, &removed).into_iter().map(Note::WasPinned)), Outcome::Removed(removed)))
+}
+
+/// Returns those of the `versions` that a group or the pending waves need, and that no machine boots now.
+fn pinned(view: &View<'_>, versions: &[Version]) -> SortedSet<String> {
+    let Ok(choices) = view.choices() else { return SortedSet::new() };
+    let cold_start = ColdStart::of(choices);
+    let mut needs = cold_start.needs(view.moment.seconds);
+    if let Ok(Some(candidate)) = view.candidate() {
+        needs.extend(cold_start.needs_with(&candidate));
+    }
+    let booted: SortedSet<ObjectId> = cold_start.booted().iter().map(|need| need.release).collect();
+    needs.retain(|need| matches!(need.why, Why::Pinned | Why::Booted(_, Reason::Pinned)));
+    needs.retain(|need| {
+        !booted.contains(&need.release) && versions.iter().any(|gone| gone.id == need.release)
+    });
+    needs.into_iter().map(|need| need.label).collect()
 }
 
 /// Refuses to remove a version whose files a machine is about to request.

@@ -8,12 +8,15 @@ use model::text::Printable;
 
 use crate::machines::Machine;
 use crate::plan::set_config::{self, encryption, list, network, old_nodes};
-use crate::plan::{boots, families, images, keys, members, owners, rollouts, secure_boot, succession};
+use crate::plan::{
+    Unchecked, boots, families, images, keys, members, owners, rollouts, secure_boot, succession,
+};
 
 /// A warning or a remark.
 #[derive(Debug, Clone, Display, From)]
 #[expect(missing_docs, reason = "each variant is named after the module of its notes")]
 pub enum Note {
+    Effects(Unchecked),
     Config(set_config::Note),
     Encryption(encryption::Note),
     List(list::Note),

@@ -84,7 +84,12 @@ fn remove(view: &View<'_>, mut signer: Signer<'_>, rules: &Heads) -> anyhow::Res
     let mut orphans = choices.rollouts.clone();
     orphans.retain(|(group, rollout)| is_orphan(&choices.configuration, group, rollout));
     // The active configuration may be a mistake. What an earlier one needs stays until that has left the log.
-    let log = if old.is_empty() && orphans.is_empty() { Vec::new() } else { view.log()? };
+    let mut log = Vec::new();
+    if !old.is_empty() || !orphans.is_empty() {
+        log = view.log()?;
+        // Finished waves make their configuration the active one.
+        log.extend(view.candidate()?);
+    }
     orphans.retain(|(group, rollout)| log.iter().all(|earlier| is_orphan(earlier, group, rollout)));
     if !old.is_empty() {
         let cold_start = ColdStart::of(choices);

@@ -21,7 +21,7 @@ use crate::choice::release_meant;
 use crate::machines::{Machine, names};
 use crate::outlook::{Outlook, architectures};
 use crate::plan::participants::Participants;
-use crate::plan::{Decided, Harm, Names, Outcome, Plan, Planner, Question, Refused, families, waves};
+use crate::plan::{Decided, Harm, Names, Outcome, Plan, Planner, Question, Refused, waves};
 use crate::request::Turn;
 use crate::rollouts;
 use crate::view::{Sight, View};
@@ -398,7 +398,5 @@ pub(super) fn sign(
 ) -> anyhow::Result<Plan> {
     let mut signer = planner.signer()?;
     rollouts::sign(&mut signer, group, rollout)?;
-    let plan = Plan::new(planner.view, signer, allowed)?;
-    families::check_versions(planner.view, &plan)?;
-    Ok(plan)
+    Plan::new(planner.view, signer, allowed)
 }

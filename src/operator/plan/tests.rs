@@ -1,6 +1,7 @@
 //! Tables of changes, and what their plans say. The model test in `tests/sequences` tries them in sequence.
 
 mod bench;
+mod cold_start;
 mod succession;
 mod ways_back;
 
@@ -121,7 +122,7 @@ fn only_machines_in_service_make_a_harm() {
     let off = |mark| Machine { mark, is_online: false, ..Machine::default() };
     for (sight, seen, is_refused) in [
         (Sight::Current, Some(off(None)), true),
-        (Sight::Current, Some(off(Some(Kind::Off))), false),
+        (Sight::Current, Some(off(Some(Kind::Off))), true),
         (Sight::Current, Some(off(Some(Kind::Repair))), false),
         (Sight::Current, None, false),
         (Sight::NoMachines, None, false),

@@ -10,7 +10,7 @@ use rollout::{Action, CONFIG, Candidate, Rollout, State};
 
 use super::configure::{self, Signed};
 use super::rollouts::{is_unfinished, refuse_busy, skip_excused};
-use super::{Harm, Plan, Planner, families, require_contact};
+use super::{Harm, Plan, Planner, require_contact};
 use crate::machines::{Machine, Stage};
 use crate::rollouts;
 use crate::view::View;
@@ -117,9 +117,7 @@ pub(super) fn finish(planner: &Planner<'_>, finished: &Rollout, allowed: &[Harm]
         notes = configure::adopt(planner, &mut signer, &view.fabric.candidate(candidate)?)?.notes();
     }
     rollouts::sign(&mut signer, CONFIG, finished)?;
-    let plan = Plan::new(view, signer, allowed)?;
-    families::check_versions(view, &plan)?;
-    Ok(plan.ending_with(notes))
+    Ok(Plan::new(view, signer, allowed)?.ending_with(notes))
 }
 
 fn refuse_ended(view: &View<'_>) -> anyhow::Result<()> {

@@ -1,5 +1,6 @@
 //! What a plan reads only if it needs it, because that is slow, asks the node, or runs another program.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use compact::SortedMap;
@@ -13,6 +14,7 @@ use fabric::trust::{ConfigurationFiles, Release, Settings};
 use linux::mac::Mac;
 use model::identity::Identity;
 
+use crate::cold_start::shims::Chain;
 use crate::loaded::{History, LoadedConfig};
 use crate::members::{MemberPresence, WaitingStatus};
 use crate::request::Checks;
@@ -41,6 +43,12 @@ pub trait RootPair {
 pub trait Lookups {
     /// Says why a release cannot boot with a machine's `settings`; `None` if it can, or if that is not known.
     fn defect(&self, release: ObjectId, settings: &BootSettings<'_>) -> Option<String>;
+
+    /// Whether a node serves this `file` of `loaders` with `up --files`, or may do so. Only a view with a node asks.
+    fn serves_file(&self, file: &str) -> bool;
+
+    /// Reads the shim and the GRUB of `release`; `None` if they are not here. `new_blobs` is the store of a build.
+    fn shim(&self, release: &Release, new_blobs: Option<&Path>) -> Option<Chain>;
 
     /// Opens the roots of two releases; `None` if the store lacks one.
     fn roots(&self, old: ObjectId, new: ObjectId) -> anyhow::Result<Option<Box<dyn RootPair>>>;

@@ -52,6 +52,8 @@ pub struct LocalNode {
     pub addressing: Addressing,
     /// Why a private fabric refuses it.
     pub refusal: Option<String>,
+    /// Whether it has had peers in an earlier run. It may then have forgotten machines, as after a power failure.
+    pub has_restarted: bool,
 }
 
 impl LocalNode {

@@ -1,6 +1,7 @@
 //! An operator's mistakes: a command refuses, warns or can be undone, and the cluster still starts after a power failure.
 
 mod dropped;
+mod loaders;
 mod members;
 mod office;
 mod refusals;

@@ -2,23 +2,43 @@
 
 use compact::SortedSet;
 use config::review::boot::BootSettings;
-use operator::cold_start::{Obstacle, Service, report};
+use fabric::id::ObjectId;
+use fabric::trust::Release;
+use operator::cold_start::{Contents, Obstacle, Service, report};
 use operator::machines::Machine;
 
 use crate::content::choice::{Catalog, Choice};
 use crate::control::status::MachineStatus;
 use crate::defects::DefectFinder;
 use crate::fleet::cold_start::Unbootable;
-use crate::fleet::facts::{DhcpFacts, MachineFacts};
+use crate::fleet::facts::{Facts, MachineFacts};
 
-/// Notes in `machines` what would keep them from booting, and returns that by obstacle. Blocks.
-pub(super) fn ask(
-    catalog: &Catalog,
-    finder: &DefectFinder,
-    dhcp: DhcpFacts,
-    machines: &mut [MachineFacts],
-) -> Vec<Unbootable> {
+/// What this node has found in its store, and on other nodes.
+struct Found<'a> {
+    finder: &'a DefectFinder,
+    served: &'a SortedSet<String>,
+}
+
+impl Contents for Found<'_> {
+    fn release(&self, id: ObjectId) -> Option<Release> {
+        self.finder.release(id)
+    }
+
+    fn defect(&self, release: ObjectId, settings: &BootSettings<'_>) -> Option<String> {
+        self.finder.find(release, settings)
+    }
+
+    fn serves_file(&self, file: &str) -> bool {
+        self.served.contains(file)
+    }
+}
+
+/// Notes in `facts` what would keep machines from booting. `served` has the loaders of `up --files`. Blocks.
+pub(super) fn ask(catalog: &Catalog, finder: &DefectFinder, served: &SortedSet<String>, facts: &mut Facts) {
     look_into_roots(catalog, finder);
+    let found = Found { finder, served };
+    let dhcp = facts.dhcp;
+    let machines = &mut facts.machines;
     let typed: Vec<Machine> = machines.iter().map(typed).collect();
     let service = Service {
         is_missing: dhcp.no_responder,
@@ -26,8 +46,8 @@ pub(super) fn ask(
         is_proxy: !dhcp.gives_addresses,
     };
     let ask = |choice: Choice<'_>| {
-        let mut prospects =
-            choice.cold_start().prospects(&typed, &|release, settings| finder.find(release, settings));
+        let cold_start = choice.cold_start();
+        let mut prospects = cold_start.prospects(&typed, &found);
         // A rollout that has not arrived may remove an obstacle.
         for prospect in prospects.iter_mut().filter(|it| choice.check_complete(it.listed_as).is_err()) {
             prospect.obstacles.clear();
@@ -36,10 +56,10 @@ pub(super) fn ask(
         if !choice.settings.configuration.is_understood() {
             prospects.clear();
         }
-        report(&typed, &prospects, service)
+        (report(&typed, &prospects, service), cold_start.secure_boot_flaws(&|id| finder.release(id)))
     };
     // Fails until the settings have arrived.
-    let findings = catalog.read(ask).unwrap_or_default();
+    let (findings, flaws) = catalog.read(ask).unwrap_or_default();
     for finding in &findings {
         let labels: SortedSet<String> = finding.machines.iter().map(|machine| machine.label()).collect();
         for machine in machines.iter_mut().filter(|it| labels.contains(&it.name) || labels.contains(&it.id)) {
@@ -49,7 +69,8 @@ pub(super) fn ask(
             }
         }
     }
-    findings.iter().map(Unbootable::from).collect()
+    facts.cold_start = findings.iter().map(Unbootable::from).collect();
+    facts.boot_warnings = flaws.iter().map(ToString::to_string).collect();
 }
 
 /// Lets `finder` read the roots now, so that it does not do so while the signed heads are locked.

@@ -71,7 +71,12 @@ impl Observer for FleetReader {
         let orders = pending(&self.status.catalog.swarm).await;
         let symptoms = self.status.symptoms().await;
         let observed = self.status.observed_addresses().await;
-        let collect = move || reader.collect(&states, &identities, &orders, &symptoms, dhcp, &observed);
+        let served = self.status.served_files().await;
+        let collect = move || {
+            let mut facts = reader.collect(&states, &identities, &orders, &symptoms, dhcp, &observed);
+            cold_start::ask(&reader.status.catalog, &reader.defects, &served, &mut facts);
+            facts
+        };
         match compact::spawn_blocking(collect).await {
             Ok(facts) => facts,
             // `LiveFleet` turns a panic into a refusal.
@@ -188,7 +193,6 @@ impl FleetReader {
         let _ = catalog.read(|choice| add_boots(&mut machines, choice, orders));
         machines.iter_mut().for_each(|machine| self.add_missing_release(machine));
         catalog.swarm.heads(|heads| hide_sole_arch(&mut machines, heads));
-        let cold_start = cold_start::ask(catalog, &self.defects, dhcp, &mut machines);
         let notices = notices.into_iter().map(|(number, at, text)| Notice {
             number,
             age: at.elapsed().as_secs(),
@@ -217,8 +221,8 @@ impl FleetReader {
                 .swarm
                 .heads(|heads| conflicts::list(heads, &self.status.store, options.trust_root)),
             images: self.images(),
-            cold_start,
             notices: notices.collect(),
+            ..Facts::default()
         }
     }
 

@@ -33,6 +33,7 @@ use crate::peers::faults::symptoms::{self, Symptoms};
 use crate::peers::machine_states::{KnownState, MachineState, States};
 use crate::peers::{faults, identities};
 use crate::serve::devices;
+use crate::serve::missing_files::FileFinder;
 use crate::subjects::boots::Boots;
 use crate::subjects::{
     ActiveSettings, Fitness, ForeignReleases, KnownRelease, Link, Member, NotAdmitted, Obstacles, Options,
@@ -63,6 +64,9 @@ pub(crate) struct StatusReader {
     pub(crate) states: Topic<States>,
     /// The addresses that devices have from other DHCP servers.
     pub(crate) other_devices: Topic<devices::Devices>,
+    pub(crate) files: FileFinder,
+    /// Whether an earlier run of this node has had peers.
+    pub(crate) has_restarted: bool,
 }
 
 impl StatusReader {
@@ -79,6 +83,7 @@ impl StatusReader {
             }
         }
         json["dhcp_stopped"] = self.is_dhcp_stopped().into();
+        json["has_restarted"] = self.has_restarted.into();
         identities::add_to_status(&mut json, &self.catalog.swarm).await;
         let symptoms = self.symptoms().await;
         for (number, machine) in machines.iter().enumerate() {
@@ -94,6 +99,33 @@ impl StatusReader {
         let differences = self.address_differences(&machines, &self.observed_addresses().await);
         json["address_differences"] = serde_json::to_value(differences).unwrap_or_default();
         json
+    }
+
+    /// Returns those files of the active `loaders` that a node serves with `up --files`.
+    pub(crate) async fn served_files(&self) -> SortedSet<String> {
+        let mut served = SortedSet::new();
+        let Some(settings) = self.catalog.settings.get() else { return served };
+        for file in settings.configuration.loader_files() {
+            if self.files.is_served(file).await {
+                served.insert(file.to_owned());
+            }
+        }
+        served
+    }
+
+    /// Whether a node serves `file` with `up --files`, or may do so once `loaders` names it.
+    pub(crate) async fn may_serve(&self, file: &str) -> bool {
+        if self.files.is_served(file).await {
+            return true;
+        }
+        let settings = self.catalog.settings.get();
+        if settings.is_some_and(|active| active.configuration.loader_files().contains(file)) {
+            return false;
+        }
+        let reports = self.fault_reports.read().await;
+        let has_files =
+            |member: &Member| reports.of(&member.info).is_some_and(|report| report.files.is_some());
+        self.members.get().iter().any(has_files)
     }
 
     /// Returns what the DHCP service knows of the site's server.

@@ -11,6 +11,7 @@ use crate::own::next_boot::BootPlanner;
 use crate::peers::heads::HeadsLock;
 use crate::peers::publish::Publisher;
 use crate::peers::settings::SettingsClient;
+use crate::serve::missing_files::FileFinder;
 use crate::tables::SwarmView;
 use crate::transfer::distant::Distant;
 
@@ -88,6 +89,10 @@ impl Wiring {
         }
     }
 
+    pub(super) fn file_finder(&self) -> FileFinder {
+        FileFinder { own: self.own_files.clone(), swarm: self.view(), holders: self.topics.get() }
+    }
+
     pub(super) fn status(&self) -> StatusReader {
         StatusReader {
             options: Arc::clone(&self.options),
@@ -109,6 +114,8 @@ impl Wiring {
             fault_reports: self.topics.get(),
             states: self.topics.get(),
             other_devices: self.topics.get(),
+            files: self.file_finder(),
+            has_restarted: self.has_restarted,
         }
     }
 }

@@ -18,7 +18,6 @@ use crate::serve::devices::DeviceAddresses;
 use crate::serve::files::NodeFiles;
 use crate::serve::http::{HttpService, Setup};
 use crate::serve::missing_files::MissingFiles;
-use crate::serve::own_files::OwnFiles;
 use crate::serve::scope::Scope;
 use crate::serve::services::Bounds;
 use crate::serve::site::SiteWatch;
@@ -39,7 +38,7 @@ impl Wiring {
         bounds: &Bounds,
         stop: &Stop,
     ) -> anyhow::Result<(BootServices, HttpService)> {
-        self.start_locating(foreign, startup.own_files.clone());
+        self.start_locating(foreign);
         let read = &self.read;
         let events = &self.events;
         let steps = Steps::new(events.clone(), boots);
@@ -145,17 +144,15 @@ impl Wiring {
     }
 
     /// Starts the tasks that follow the boot files which only few nodes have.
-    fn start_locating(&mut self, foreign: Writer<ForeignReleases>, own: Option<OwnFiles>) {
+    fn start_locating(&mut self, foreign: Writer<ForeignReleases>) {
         let read = &self.read;
         self.tasks.spawn(ForeignImages { fetcher: self.fetcher(), foreign });
         self.tasks.spawn(MissingFiles {
-            own,
-            swarm: self.view(),
+            finder: self.file_finder(),
             settings: read.settings.clone(),
             releases: read.releases(),
             members: read.members.clone(),
             services: read.services.clone(),
-            holders: self.topics.get(),
         });
     }
 }

@@ -58,6 +58,8 @@ fn a_node_answers_while_its_subjects_are_updated() {
             requested: Arc::default(),
             publishing: Arc::default(),
             faults: Arc::default(),
+            own_files: None,
+            has_restarted: false,
             read,
             tasks,
         }

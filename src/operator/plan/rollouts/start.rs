@@ -15,8 +15,7 @@ use crate::outlook::{Outlook, architectures};
 use crate::plan::participants::{Absence, Participants};
 use crate::plan::rollouts::{NEEDS_NODE, Note, note_old_nodes};
 use crate::plan::{
-    Decided, Mandate, Outcome, Plan, Planner, Question, Refused, families, owners, require_contact, restart,
-    waves,
+    Decided, Mandate, Outcome, Plan, Planner, Question, Refused, owners, require_contact, restart, waves,
 };
 use crate::publish::Fabric;
 use crate::request::StartRollout;
@@ -75,7 +74,6 @@ pub(in crate::plan) fn start(planner: &mut Planner<'_>, request: &StartRollout) 
         Err(_) if request.is_dry_run => Plan::nothing(),
         Err(error) => return Err(error),
     };
-    families::check_versions(view, &plan)?;
     if !request.accepts_new_ids {
         owners::refuse(planner, &plan)?;
     }

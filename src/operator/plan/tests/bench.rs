@@ -1,5 +1,6 @@
 //! A small fabric that takes real requests.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use compact::SortedMap;
@@ -22,6 +23,7 @@ use rollout::operator::Amount;
 use tempfile::TempDir;
 
 use crate::author::{Approver, Author};
+use crate::cold_start::shims::Chain;
 use crate::cold_start::{ColdStart, ObstacleKind, Service, report};
 use crate::commit::{Approved, Target, commit};
 use crate::loaded::{History, LoadedConfig};
@@ -39,6 +41,8 @@ pub(super) struct Bench {
     pub(super) operator: Operator,
     pub(super) machines: Vec<Machine>,
     pub(super) sight: Sight,
+    /// Whether the node of the operator's computer has restarted.
+    pub(super) has_restarted: bool,
     _directory: TempDir,
 }
 
@@ -65,8 +69,14 @@ impl Bench {
         let operator = KeyDir::new(directory.path().join("keys")).init("test").unwrap();
         let options = StoreOptions { durable: false, ..StoreOptions::default() };
         let store = Store::open(&directory.path().join("store"), options).unwrap();
-        let mut bench =
-            Self { store, operator, machines: Vec::new(), sight: Sight::Current, _directory: directory };
+        let mut bench = Self {
+            store,
+            operator,
+            machines: Vec::new(),
+            sight: Sight::Current,
+            has_restarted: false,
+            _directory: directory,
+        };
         let settings =
             Settings { private: top.contains(BY_LIST), ..Settings::default_for_bare_switch("test") };
         bench.sign(|signer| signer.settings(&settings));
@@ -164,6 +174,7 @@ impl Bench {
             peers: Vec::new(),
             addressing: Addressing::Addresses,
             refusal: None,
+            has_restarted: self.has_restarted,
         })
     }
 
@@ -246,7 +257,7 @@ impl Bench {
     pub(super) fn reported(&self) -> Vec<(ObstacleKind, usize)> {
         let fabric = self.fabric();
         let view = self.view(&fabric);
-        let prospects = ColdStart::of(view.choices().unwrap()).prospects(&view.machines, &view.defects());
+        let prospects = ColdStart::of(view.choices().unwrap()).prospects(&view.machines, &view);
         let findings = report(&view.machines, &prospects, Service::default());
         findings.iter().map(|finding| (finding.obstacle.kind(), finding.machines.len())).collect()
     }
@@ -293,6 +304,14 @@ impl Target for &Bench {
 impl Lookups for &Bench {
     fn defect(&self, _: ObjectId, settings: &BootSettings<'_>) -> Option<String> {
         settings.arguments.contains("init=").then(|| "there is no such init".to_owned())
+    }
+
+    fn serves_file(&self, file: &str) -> bool {
+        file.starts_with("served/")
+    }
+
+    fn shim(&self, _: &Release, _: Option<&Path>) -> Option<Chain> {
+        None
     }
 
     fn roots(&self, _: ObjectId, _: ObjectId) -> anyhow::Result<Option<Box<dyn RootPair>>> {

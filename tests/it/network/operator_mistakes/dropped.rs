@@ -90,3 +90,23 @@ fn machines_that_a_truncated_file_drops_are_reported_before_the_power_fails() ->
     check_content(&site)?;
     operator.wait("explain m3", |explanation| explanation["boots"].is_object()).map(drop)
 }
+
+#[test]
+fn a_truncated_file_is_refused_while_most_machines_are_off_after_a_power_failure() -> anyhow::Result<()> {
+    let Some(mut site) = Site::new("forgotten", &Options::default())? else { return Ok(()) };
+    let operator = operator_of(&site)?;
+    let names = site.add_many("m", 3, 0, Goal::Init)?;
+    write_list(&site, 3)?;
+    operator.done(SET)?;
+    site.operator_arrives()?;
+    site.boot(&names)?;
+    wait_until_running(&operator, 3)?;
+
+    site.home.leave()?;
+    site.power_off(&names)?;
+    site.operator_arrives()?;
+    site.boot(&["m1"])?;
+    wait_until_running(&operator, 1)?;
+    write_list(&site, 1)?;
+    refused_for_losing(&operator, SET, &["m2", "m3"])
+}

@@ -4,10 +4,11 @@ use compact::SortedMap;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::trust::Arch;
-use image::versions::Version;
+use model::builds;
 use model::foreign::once;
-use operator::choice::{Chooser, Cohort, release_meant};
-use operator::publish::now;
+use model::names::{split, version_of};
+
+use crate::choice::{Chooser, Cohort, release_meant};
 
 /// Versions, each with its `NAME@VERSION`.
 pub(super) type Versions = SortedMap<ObjectId, String>;
@@ -21,19 +22,19 @@ pub(super) struct Move {
 
 /// What each machine may boot. `None` stands for those that are not listed.
 #[derive(Default)]
-pub(super) struct Plan(SortedMap<Option<String>, Versions>);
+pub(super) struct Boots(SortedMap<Option<String>, Versions>);
 
-impl Plan {
+impl Boots {
     pub(super) fn of(chooser: &Chooser<'_>) -> Self {
-        let mut plan = SortedMap::new();
+        let mut boots = SortedMap::new();
         for cohort in chooser.cohorts(rollout::ALL, Arch::X86_64) {
             let versions: Versions =
                 cohort.boots.into_iter().filter_map(|boot| Some((boot.release?, boot.image))).collect();
             for machine in cohort.machines.into_iter().map(Some).chain(cohort.unlisted.then_some(None)) {
-                plan.insert(machine, versions.clone());
+                boots.insert(machine, versions.clone());
             }
         }
-        Self(plan)
+        Self(boots)
     }
 
     fn versions(&self, machine: Option<&str>) -> Versions {
@@ -42,11 +43,11 @@ impl Plan {
     }
 
     /// Adds the orders to boot once that are new in `after`.
-    pub(super) fn add_orders(&mut self, before: &Heads, after: &Heads) {
-        let known = once::signed(before, now());
+    pub(super) fn add_orders(&mut self, before: &Heads, after: &Heads, now: Option<u64>) {
+        let known = once::signed(before, now);
         let listed: SortedMap<String, String> =
             self.0.keys().flatten().map(|name| (once::head(name), name.clone())).collect();
-        for (head, order) in once::signed(after, now()) {
+        for (head, order) in once::signed(after, now) {
             if known.get(&head) != Some(&order)
                 && let Ok(release) = release_meant(after, &head, &order.image, Arch::X86_64)
             {
@@ -58,11 +59,16 @@ impl Plan {
         }
     }
 
-    /// Adds a new `version` for the machines of its image, so that its build already warns.
-    pub(super) fn add_version(&mut self, version: &Version) {
-        for versions in self.0.values_mut() {
-            if versions.values().any(|label| model::names::split(label).0 == version.name) {
-                versions.insert(version.id, version.label());
+    /// Adds each version that is new in `after` for the machines of its image, so that its build already warns.
+    pub(super) fn add_versions(&mut self, before: &Heads, after: &Heads) {
+        for (head, release, new) in all_versions(after) {
+            if before.object(head) == after.object(head) {
+                continue;
+            }
+            for versions in self.0.values_mut() {
+                if versions.values().any(|label| split(label).0 == split(&new).0) {
+                    versions.insert(release, new.clone());
+                }
             }
         }
     }
@@ -83,4 +89,13 @@ impl Plan {
         }
         moves
     }
+}
+
+/// Returns the versions for x86-64: the name of the head, the release, and `NAME@VERSION`.
+pub(super) fn all_versions(heads: &Heads) -> impl Iterator<Item = (&str, ObjectId, String)> {
+    builds::below(heads, "version/").filter_map(|(known, release, version)| {
+        let (image, _, arch) = version_of(&known.head)?;
+        (arch == Arch::X86_64.to_string())
+            .then(|| (known.head.name.as_str(), release, format!("{image}@{version}")))
+    })
 }
