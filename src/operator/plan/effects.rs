@@ -9,6 +9,7 @@ use config::configuration::names::fold;
 use config::list;
 use derive_more::Display;
 use fabric::id::ObjectId;
+use linux::mac::Mac;
 use model::builds;
 use model::text::Printable;
 use rollout::{ALL, Action, RestartBy, Rollout};
@@ -104,15 +105,11 @@ impl fmt::Display for Effect {
 /// Returns what gets worse between `view` and `after`. Nothing is known to get worse if the view has no configuration.
 pub(super) fn compare(view: &View<'_>, after: &Choices<'_>) -> Vec<Effect> {
     let Ok(before) = view.choices() else { return Vec::new() };
-    let machines = &expected(view);
-    let old = ColdStart::of(before).prospects(machines, view);
-    let mut new = ColdStart::of(after).prospects(&carried_over(machines, &old, [before, after]), view);
-    // A takeover makes the pools count.
-    if !view.uses_pools() && after.configuration.link().authority != Authority::Fabric {
-        for prospect in &mut new {
-            prospect.obstacles.retain(|obstacle| !matches!(obstacle, Obstacle::PoolTooSmall(_)));
-        }
-    }
+    let machines = &expected(view, before);
+    let old = prospects(view, before, machines);
+    let mut next = carried_over(machines, &old, [before, after]);
+    next.extend(added(&next, after));
+    let new = prospects(view, after, &next);
     let other_uuids = list::with_other_uuids(&before.configuration, &after.configuration);
     let identified = after.configuration.identified();
     let rebooting_before = rebooting(view, before);
@@ -177,10 +174,42 @@ pub(super) fn compare(view: &View<'_>, after: &Choices<'_>) -> Vec<Effect> {
     grouped.into_iter().map(|((harm, change), machines)| Effect { change, machines, harm }).collect()
 }
 
+/// Returns what `machines` would get with `choices`. Beside another DHCP server, only a takeover makes the pools count.
+fn prospects<'a>(view: &View<'_>, choices: &'a Choices<'_>, machines: &[Machine]) -> Vec<Prospect<'a>> {
+    let mut prospects = ColdStart::of(choices).prospects(machines, view);
+    if !view.uses_pools() && choices.configuration.link().authority != Authority::Fabric {
+        for prospect in &mut prospects {
+            prospect.obstacles.retain(|obstacle| !matches!(obstacle, Obstacle::PoolTooSmall(_)));
+        }
+    }
+    prospects
+}
+
+/// Returns the machines that `after` lists by MAC address, and that are not among the `known` ones. They need addresses too.
+fn added(known: &[Machine], after: &Choices<'_>) -> Vec<Machine> {
+    let configuration = &after.configuration;
+    let known_macs: SortedSet<Mac> = known.iter().filter_map(|machine| machine.mac).collect();
+    let listed = || configuration.by_hardware().filter_map(|(key, name)| Some((Mac(key.mac()?), name)));
+    let mut names: SortedSet<&str> =
+        listed().filter(|(mac, _)| known_macs.contains(mac)).map(|(_, name)| name).collect();
+    // The name of a known machine stands for its UUID or its client identifier.
+    let otherwise = configuration.identified_without_mac();
+    names.extend(known.iter().map(|machine| machine.name.as_str()).filter(|name| otherwise.contains(name)));
+    let mut machines = Vec::new();
+    for (mac, name) in listed() {
+        if names.insert(name) {
+            machines.push(Machine { name: name.to_owned(), mac: Some(mac), ..Machine::default() });
+        }
+    }
+    machines
+}
+
 /// Returns the machines of `view`. If none is in service, the mark `off` means a shutdown, and excuses no machine.
-fn expected(view: &View<'_>) -> Vec<Machine> {
+fn expected(view: &View<'_>, before: &Choices<'_>) -> Vec<Machine> {
     let mut machines = view.machines.clone();
-    if !machines.iter().any(Machine::is_in_service) {
+    // Nobody expects an unlisted machine back.
+    let is_present = |machine: &Machine| machine.is_online || before.configuration.lists(&machine.name);
+    if !machines.iter().any(|machine| machine.is_in_service() && is_present(machine)) {
         for machine in &mut machines {
             machine.mark.take_if(|mark| *mark == Kind::Off);
         }
