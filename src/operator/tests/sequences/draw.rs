@@ -8,7 +8,7 @@ use fastrand::Rng;
 use rollout::operator::Change;
 use rollout::{ALL, CONFIG};
 
-use crate::files::{Files, GROUPS, Init, MACHINES};
+use crate::files::{Dhcp, Files, GROUPS, Init, Loader, MACHINES, RENAMED, REPLACED};
 use crate::steps::{ANN, CI, Command, Link, Step};
 use crate::table::Table;
 use crate::world::World;
@@ -32,13 +32,19 @@ pub enum Past {
 pub struct Beginning {
     pub is_private: bool,
     pub refuses_strangers: bool,
+    pub has_site_server: bool,
     pub past: Past,
 }
 
 impl Beginning {
     pub fn draw(rng: &mut Rng) -> Self {
         let past = pick(rng, &[Past::Finished, Past::GroupFinished, Past::Open, Past::Pinned]);
-        Self { is_private: rng.u8(..3) == 0, refuses_strangers: rng.bool(), past }
+        Self {
+            is_private: rng.u8(..3) == 0,
+            refuses_strangers: rng.bool(),
+            has_site_server: rng.u8(..3) == 0,
+            past,
+        }
     }
 
     fn files(self) -> Files {
@@ -82,7 +88,7 @@ pub struct Draw<'a> {
 impl Draw<'_> {
     pub fn episode(&mut self) -> Vec<Step> {
         let who = pick(self.rng, &[0, 1]);
-        match self.rng.u8(..47) {
+        match self.rng.u8(..60) {
             0..=3 => self.mistake(who),
             4..=7 => self.apart(who),
             8 => self.removal_while_booting(who),
@@ -104,6 +110,13 @@ impl Draw<'_> {
             }
             23..=26 => self.waves(who),
             27..=28 => self.rival_files(who),
+            29..=30 => self.outage(who),
+            31..=32 => self.small_pool(who),
+            33 => self.pin_and_retire(who),
+            34 => self.superseded_rollout(who),
+            35 | 40..=41 => self.repeated_job(who),
+            36..=37 if !self.beginning.is_private => self.replacement(who),
+            38..=39 if !self.beginning.is_private => self.rename(who),
             _ => vec![self.run(who, Self::command)],
         }
     }
@@ -140,7 +153,105 @@ impl Draw<'_> {
             1 => Step::Run(last, Command::Back(CONFIG.into()), &[]),
             _ => Step::Run(last, Command::Change(CONFIG.into(), Change::Finish), allowed),
         });
+        if self.rng.u8(..3) == 0 {
+            steps.extend([Step::Wait(5), Step::Run(1 - last, Command::PlainBack, &[])]);
+        }
         steps
+    }
+
+    /// All machines go off, on purpose or not, and somebody sets files before all are back.
+    fn outage(&mut self, who: usize) -> Vec<Step> {
+        let mut steps = if self.rng.bool() {
+            vec![Step::Run(who, Command::Shutdown, &[])]
+        } else {
+            vec![Step::PowerFailure, Step::Boot(self.machine()), Step::Wait(0)]
+        };
+        steps.push(Step::Run(who, Command::Set(self.files(who)), &[]));
+        steps
+    }
+
+    /// The pool gets few addresses, and then the machines or their DHCP server change.
+    fn small_pool(&mut self, who: usize) -> Vec<Step> {
+        let mut files = Files { pool: Some(pick(self.rng, &[4, 5])), ..self.table(who).files.clone() };
+        let mut next = files.clone();
+        if self.rng.bool() {
+            files.machines.remove(self.machine());
+        } else {
+            next.dhcp = self.dhcp();
+        }
+        let allowed = pick(self.rng, &[Harm::ALL, &[]]);
+        vec![
+            Step::Run(who, Command::Set(files.as_written()), allowed),
+            Step::Run(who, Command::Set(next), &[]),
+        ]
+    }
+
+    /// A new version is pinned although no machine boots it yet, and a later build makes it an old one.
+    fn pin_and_retire(&mut self, who: usize) -> Vec<Step> {
+        let table = self.table(who);
+        let mut files = Files { pin: Some(("b", table.next_version(1))), ..table.files.clone() };
+        let command = if self.rng.bool() {
+            Command::Waves(files.as_written())
+        } else {
+            files.machines.retain(|machine| !machine.starts_with('b'));
+            Command::Set(files.as_written())
+        };
+        let run = |command| Step::Run(who, command, &[]);
+        vec![run(BUILD), Step::Run(who, command, Harm::ALL), run(BUILD), run(Command::Keep(1))]
+    }
+
+    /// The rollout of a group stays unfinished while one of all machines overtakes it.
+    fn superseded_rollout(&self, who: usize) -> Vec<Step> {
+        let table = self.table(who);
+        let run = |command| Step::Run(who, command, &[]);
+        let start =
+            |later, group| run(Command::Start { version: table.next_version(later), group, all_off: false });
+        let finish = run(Command::Change(ALL.into(), Change::Finish));
+        vec![
+            run(BUILD),
+            start(1, "a"),
+            run(BUILD),
+            start(2, ALL),
+            Step::Wait(5),
+            finish,
+            run(Command::Keep(1)),
+        ]
+    }
+
+    /// A person undoes the files of the CI job, during their waves or after them, and the job runs again.
+    fn repeated_job(&mut self, who: usize) -> Vec<Step> {
+        let job = Step::Run(CI, Command::Waves(self.files(CI)), &[]);
+        let mut steps = vec![job.clone(), Step::Wait(5)];
+        if self.rng.u8(..3) == 0 {
+            steps.push(Step::Run(CI, Command::Change(CONFIG.into(), Change::Finish), &[]));
+        }
+        steps.extend([Step::Run(who, Command::Undo(None), &[]), job]);
+        steps
+    }
+
+    /// New hardware gets the name of a machine, which has usually failed.
+    fn replacement(&mut self, who: usize) -> Vec<Step> {
+        let mut files = self.table(who).files.clone();
+        let old = self.holder_of(REPLACED);
+        files.swap_hardware();
+        let mut steps = match self.rng.u8(..4) {
+            0 => Vec::new(),
+            1 => vec![Step::Fail(old), Step::Run(who, Command::Mark(old, Some(Kind::Repair)), &[])],
+            2 => vec![Step::Run(who, Command::Reboot(vec![old]), &[]), Step::Fail(old)],
+            _ => vec![Step::Fail(old)],
+        };
+        steps.push(Step::Run(who, Command::Set(files.clone().as_written()), &[]));
+        steps.extend(files.successor_of(old).map(Step::Boot));
+        steps.push(Step::Wait(1));
+        steps
+    }
+
+    /// A marked machine gets another name.
+    fn rename(&mut self, who: usize) -> Vec<Step> {
+        let mut files = self.table(who).files.clone();
+        files.is_renamed ^= true;
+        let mark = Command::Mark(RENAMED, Some(pick(self.rng, &[Kind::Off, Kind::Repair])));
+        vec![Step::Run(who, mark, &[]), Step::Run(who, Command::Set(files.as_written()), &[])]
     }
 
     /// Two operators decide without seeing each other, and meet.
@@ -184,7 +295,7 @@ impl Draw<'_> {
         steps.push(match self.rng.u8(..4) {
             0 => Step::Deploy(files),
             1 => Step::Run(who, Command::Set(broken), &[]),
-            2 => Step::Run(who, Command::Reboot(MACHINES.to_vec()), &[]),
+            2 => Step::Run(who, Command::Reboot(self.machines()), &[]),
             _ => self.run(who, Self::choice),
         });
         steps
@@ -214,6 +325,7 @@ impl Draw<'_> {
                 | Command::Remove(_)
                 | Command::Start { .. }
                 | Command::Back(_)
+                | Command::PlainBack
                 | Command::Change(_, Change::Finish | Change::Resume)
                 | Command::Reboot(_)
                 | Command::Settle { .. }
@@ -232,6 +344,7 @@ impl Draw<'_> {
             return Command::Settle { keeps_lost: self.rng.bool() };
         }
         let machine = self.machine();
+        let all = self.machines();
         let is_private = self.beginning.is_private;
         match self.rng.u8(..32) {
             0..=2 => self.remove(who),
@@ -240,7 +353,7 @@ impl Draw<'_> {
                 let kinds = [Some(Kind::Repair), Some(Kind::Repair), Some(Kind::Off), Some(Kind::Off), None];
                 Command::Mark(machine, pick(self.rng, &kinds))
             }
-            8..=9 => Command::Reboot(pick(self.rng, &[vec![machine], MACHINES.to_vec()])),
+            8..=9 => Command::Reboot(pick(self.rng, &[vec![machine], all])),
             10 => pick(self.rng, &[Command::Order(machine), Command::Cancel(machine)]),
             11 => pick(self.rng, &[Command::StopDhcp, Command::ResumeDhcp]),
             12 if is_private => Command::Admit(machine),
@@ -255,7 +368,7 @@ impl Draw<'_> {
 
     /// Draws a command that can change the version of a machine.
     fn choice(&mut self, who: usize) -> Command {
-        match self.rng.u8(..12) {
+        match self.rng.u8(..13) {
             0..=2 => Command::Set(self.files(who)),
             3 => Command::Waves(self.files(who)),
             4 => Command::Build { is_slim: self.rng.bool() },
@@ -266,6 +379,7 @@ impl Draw<'_> {
                 all_off: self.rng.u8(..4) == 0,
             },
             9..=10 => Command::Back(self.rolled_group(who)),
+            11 => Command::PlainBack,
             _ => self.finish(who),
         }
     }
@@ -283,7 +397,7 @@ impl Draw<'_> {
     fn files(&mut self, who: usize) -> Files {
         let mut files = self.table(who).files.clone();
         let scope = pick(self.rng, &["a", "b", "a1", "b1"]);
-        match self.rng.u8(..16) {
+        match self.rng.u8(..20) {
             0 => files = self.beginning.files(),
             1..=2 => files = pick(self.rng, &self.world.computers[who].log).files.clone(),
             3 => files = Files::default(),
@@ -292,17 +406,34 @@ impl Draw<'_> {
                 let first_lost = self.machine();
                 files.machines.retain(|machine| *machine < first_lost);
             }
-            7 => files.machines = &files.machines ^ &[self.machine()].into(),
+            7 => {
+                let machine = self.machine();
+                let listed = files.successor_of(machine).unwrap_or(machine);
+                files.machines = &files.machines ^ &[listed].into();
+            }
             8..=9 => files.groups = &files.groups ^ &[pick(self.rng, &GROUPS)].into(),
             10..=11 => files.pin = Some((scope, self.version(who))),
             12 => files.pin = files.pin.is_none().then(|| (scope, "99".into())),
             13 => files.init = Some((scope, Init::Missing)),
             14 => files.init = Some((scope, Init::Optional)),
+            15..=16 => {
+                let loaders = [Some(Loader::Mistyped), Some(Loader::Mistyped), Some(Loader::BuiltIn), None];
+                files.loader = pick(self.rng, &loaders).map(|loader| (scope, loader));
+            }
+            17 => files.pool = pick(self.rng, &[Some(3), Some(5), None]),
+            18 if !self.beginning.is_private => files.is_renamed ^= true,
             _ if self.beginning.is_private && self.rng.bool() => files.admits_listed ^= true,
-            _ if self.rng.u8(..4) == 0 => files.dhcp = Some(pick(self.rng, &["site", "fabric"])),
+            _ if self.rng.u8(..4) == 0 => files.dhcp = self.dhcp(),
             _ => files.refuses_strangers ^= true,
         }
+        files.has_uuids = self.beginning.is_private;
         files.as_written()
+    }
+
+    /// Draws the field `dhcp`. No command can know that a site lacks the server which the files name.
+    fn dhcp(&mut self) -> Option<Dhcp> {
+        let site = self.beginning.has_site_server.then_some(Dhcp::Site);
+        pick(self.rng, &[Some(Dhcp::Fabric), site, None])
     }
 
     fn table(&self, who: usize) -> Rc<Table> {
@@ -310,7 +441,17 @@ impl Draw<'_> {
     }
 
     fn machine(&mut self) -> &'static str {
-        pick(self.rng, &MACHINES)
+        let machines = self.machines();
+        pick(self.rng, &machines)
+    }
+
+    fn machines(&self) -> Vec<&'static str> {
+        MACHINES.map(|machine| self.holder_of(machine)).into()
+    }
+
+    /// Returns the hardware that has the name of `machine` now.
+    fn holder_of(&self, machine: &'static str) -> &'static str {
+        self.world.cluster.files.successor_of(machine).unwrap_or(machine)
     }
 
     fn version(&mut self, who: usize) -> String {

@@ -13,8 +13,8 @@ use model::version::Version;
 use rollout::status::RolloutStatus;
 use rollout::{Action, Rollout, State};
 
-use crate::files::{IMAGE, MACHINES, mac};
-use crate::judge::{self, Answer, Fault};
+use crate::files::{Dhcp, IMAGE, hardware, mac};
+use crate::judge::{self, Answer, Fault, Network};
 use crate::table::{Shared, Table};
 
 /// The machine that has only a part of its root, and reads the rest from other nodes.
@@ -47,6 +47,8 @@ pub struct Host {
     pub system: Option<System>,
     /// Its key in a private fabric.
     pub key: Option<NodeId>,
+    /// Whether it has not booted since a power failure erased all that nodes knew.
+    is_forgotten: bool,
     /// The generation of its mark when it last began to boot.
     booted_at: u64,
     /// The ids of the rollouts in which it has become healthy.
@@ -55,7 +57,17 @@ pub struct Host {
 
 impl Host {
     pub fn all() -> Vec<Self> {
-        MACHINES.into_iter().map(|name| Self { name, ..Self::default() }).collect()
+        hardware().map(|name| Self { name, ..Self::default() }).collect()
+    }
+
+    /// Cuts its power, together with that of all nodes. They remember only which marks have ended.
+    pub fn forget(&mut self) {
+        *self = Self { name: self.name, is_forgotten: true, booted_at: self.booted_at, ..Self::default() };
+    }
+
+    /// Whether a node has ever seen it, or could have.
+    pub fn has_past(&self) -> bool {
+        self.system.is_some() || self.is_forgotten
     }
 
     pub fn release(&self) -> Option<ObjectId> {
@@ -80,22 +92,23 @@ impl Host {
         })
     }
 
-    fn mark(&self, table: &Table, sight: Sight) -> Option<Kind> {
+    pub fn mark(&self, table: &Table, sight: Sight) -> Option<Kind> {
         // Only a node knows that a boot has ended a mark.
         let booted_at = if sight == Sight::NoNode { 0 } else { self.booted_at };
-        marks::of(table.heads(), self.name, booted_at).map(|mark| mark.kind)
+        marks::of(table.heads(), table.files.name_of(self.name), booted_at).map(|mark| mark.kind)
     }
 
     fn has_order(&self, table: &Table) -> bool {
-        table.heads().object(&once::head(self.name)).is_some()
+        table.heads().object(&once::head(table.files.name_of(self.name))).is_some()
     }
 
     pub fn standing(&self, table: &Table, sight: Sight) -> Standing {
         let is_online = sight == Sight::Current && self.is_online(table);
+        let is_unknown = sight != Sight::Current || self.is_forgotten;
         // A node finds the mark of a machine by its name in the configuration.
         match self.mark(table, sight).filter(|_| table.files.lists(self.name)) {
             Some(Kind::Repair | Kind::Off) => Standing::Marked,
-            _ if is_online || sight != Sight::Current && table.files.lists(self.name) => Standing::Active,
+            _ if is_online || is_unknown && table.files.lists(self.name) => Standing::Active,
             _ => Standing::Silent,
         }
     }
@@ -126,7 +139,8 @@ impl Host {
             Some(System { image: IMAGE.into(), version, release, is_partial: self.name == PARTIAL });
         self.power = Power::Booting;
         self.key = judge::own_key(table, self.name).or(answer.key);
-        self.booted_at = marks::generation(table.heads(), self.name);
+        self.booted_at = marks::generation(table.heads(), table.files.name_of(self.name));
+        self.is_forgotten = false;
     }
 
     fn end_boot(&mut self, shared: &Shared, table: &Table) {
@@ -136,7 +150,7 @@ impl Host {
     }
 
     fn address(&self) -> Ipv4Addr {
-        let place = MACHINES.iter().position(|name| *name == self.name).unwrap();
+        let place = hardware().position(|name| name == self.name).unwrap();
         Ipv4Addr::new(10, 77, 0, 20 + u8::try_from(place).unwrap())
     }
 
@@ -145,14 +159,15 @@ impl Host {
         let is_listed = table.files.lists(self.name);
         let is_online = sight == Sight::Current && self.is_online(table);
         let stage = match self.power {
+            _ if self.is_forgotten => Stage::Unseen,
             Power::Booting if is_online => Stage::Booting,
             Power::Booting => Stage::Stalled,
             Power::Running | Power::Off => Stage::Running,
         };
         Machine {
-            name: if is_listed { self.name.to_owned() } else { String::new() },
+            name: if is_listed { table.files.name_of(self.name).to_owned() } else { String::new() },
             mac: Some(mac(self.name)),
-            address: Some(self.address()),
+            address: (!self.is_forgotten).then(|| self.address()),
             stage,
             is_online,
             system: self.system.clone(),
@@ -196,18 +211,35 @@ fn follows(table: &Table, group: &str, host: &Host) -> bool {
 
 /// Returns what a computer with `table` knows of the machines.
 pub fn machines(hosts: &[Host], table: &Table, sight: Sight) -> Vec<Machine> {
-    let seen = hosts.iter().filter(|host| sight != Sight::NoNode && host.system.is_some());
+    let is_known = |host: &&Host| {
+        let is_online = sight == Sight::Current && host.is_online(table);
+        let is_replaced = !is_online && table.files.successor_of(host.name).is_some();
+        host.system.is_some() && !is_replaced || host.is_forgotten && table.files.lists(host.name)
+    };
+    let seen = hosts.iter().filter(|_| sight != Sight::NoNode).filter(is_known);
     seen.map(|host| host.observe(table, sight)).collect()
 }
 
+/// Returns what a computer with `table` knows of the network. The site stops its server while the files take over.
+pub fn network(hosts: &[Host], table: &Table, sight: Sight, has_site_server: bool) -> Network {
+    let names = |is_meant: &dyn Fn(&Host) -> bool| {
+        hosts.iter().filter(|host| is_meant(host)).map(|host| host.name).collect()
+    };
+    Network {
+        has_server: has_site_server && sight != Sight::NoNode && table.files.dhcp != Some(Dhcp::Fabric),
+        marked: names(&|host| host.standing(table, sight) == Standing::Marked),
+        online: names(&|host| sight == Sight::Current && host.is_online(table)),
+    }
+}
+
 /// Returns what a computer with `table` knows of the machines and their rollouts.
-pub fn observe(hosts: &[Host], table: &Table, sight: Sight) -> Observed {
+pub fn observe(hosts: &[Host], table: &Table, sight: Sight, network: &Network) -> Observed {
     let mut rollouts = table.fabric.rollout_statuses(&[]);
     if sight != Sight::NoNode {
         for RolloutStatus { group, rollout, machines, .. } in &mut rollouts {
             for (listed, machine) in rollout.machines.iter().zip(machines) {
                 let host = hosts.iter().find(|host| mac(host.name).0 == *listed).unwrap();
-                host.name.clone_into(&mut machine.name);
+                table.files.name_of(host.name).clone_into(&mut machine.name);
                 machine.online = sight == Sight::Current && host.is_online(table);
                 if host.had_turn(rollout) {
                     machine.state = State::Settled;
@@ -217,12 +249,12 @@ pub fn observe(hosts: &[Host], table: &Table, sight: Sight) -> Observed {
             }
         }
     }
-    let node = (sight != Sight::NoNode).then(|| local_node(hosts, table, sight));
+    let node = (sight != Sight::NoNode).then(|| local_node(hosts, table, network));
     Observed { sight, node, machines: machines(hosts, table, sight), rollouts }
 }
 
 /// Returns the node of an operator's computer.
-fn local_node(hosts: &[Host], table: &Table, sight: Sight) -> LocalNode {
+fn local_node(hosts: &[Host], table: &Table, network: &Network) -> LocalNode {
     let node = |name: &str, address| Node {
         name: name.to_owned(),
         edition: Version::own().edition,
@@ -230,13 +262,18 @@ fn local_node(hosts: &[Host], table: &Table, sight: Sight) -> LocalNode {
         boots_machines: true,
         ..Node::default()
     };
-    let peers = hosts.iter().filter(|host| sight == Sight::Current && host.is_online(table));
+    let peers = hosts.iter().filter(|host| network.online.contains(host.name));
     LocalNode {
         id: NodeId(Hash::of(b"head")),
         mac: None,
         own: node("head", Ipv4Addr::new(10, 77, 0, 2)),
-        peers: peers.map(|host| node(host.name, host.address())).collect(),
-        addressing: Addressing::Addresses,
+        peers: peers.map(|host| node(table.files.name_of(host.name), host.address())).collect(),
+        addressing: if network.has_server {
+            Addressing::BootFilesOnly("the site has a server".into())
+        } else {
+            Addressing::Addresses
+        },
         refusal: None,
+        has_restarted: hosts.iter().any(|host| host.is_forgotten),
     }
 }

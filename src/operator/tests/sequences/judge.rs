@@ -12,7 +12,7 @@ use model::builds::{self, Meant};
 use model::settings::DHCP_STOP;
 use rollout::{Action, Kind, Rollout};
 
-use crate::files::{IMAGE, Init};
+use crate::files::{Dhcp, Files, IMAGE, Init, Loader};
 use crate::table::{Shared, Table};
 
 /// Why a machine would not start.
@@ -21,6 +21,9 @@ pub enum Fault {
     DhcpStopped,
     /// Nodes answer no strangers, and it is one.
     Unanswered,
+    /// The pool has fewer addresses than there are machines.
+    NoAddress,
+    NoLoader,
     NotAdmitted,
     /// The version that was chosen for it does not exist.
     NoVersion(String),
@@ -91,6 +94,9 @@ pub fn ask(shared: &Shared, table: &Table, machine: &str, reads: Option<ObjectId
     if files.refuses_strangers && !files.lists(machine) {
         answer.faults.insert(Fault::Unanswered);
     }
+    if files.loader_of(machine) == Some(Loader::Mistyped) {
+        answer.faults.insert(Fault::NoLoader);
+    }
     if table.settings.private {
         if files.admits_listed && files.lists(machine) && !is_revoked(table, machine) {
             answer.key = shared.listed_key(table, machine);
@@ -108,6 +114,29 @@ pub fn ask(shared: &Shared, table: &Table, machine: &str, reads: Option<ObjectId
         answer.faults.insert(Fault::Stranded);
     }
     answer
+}
+
+/// What decides whether the addresses suffice, besides the files.
+pub struct Network {
+    /// Whether the site's DHCP server answers.
+    pub has_server: bool,
+    /// The machines that nobody expects to boot, because of their marks.
+    pub marked: BTreeSet<&'static str>,
+    pub online: BTreeSet<&'static str>,
+}
+
+impl Network {
+    /// Adds to the `answer` for `machine` that it may get no address.
+    pub fn complete(&self, mut answer: Answer, files: &Files, machine: &str) -> Answer {
+        let is_answered = |machine: &str| files.lists(machine) || !files.refuses_strangers;
+        let uses_pool = files.dhcp.map_or(!self.has_server, |who| who == Dhcp::Fabric);
+        let expected = &(&files.machines | &self.online) - &self.marked;
+        let needed = expected.into_iter().filter(|machine| is_answered(machine)).count();
+        if uses_pool && is_answered(machine) && files.pool.is_some_and(|size| size < needed) {
+            answer.faults.insert(Fault::NoAddress);
+        }
+        answer
+    }
 }
 
 /// Returns the key that an operator has admitted for `machine`. The model's machines keep such a key.
@@ -163,7 +192,7 @@ pub fn deciding_rollout<'a>(table: &'a Table, machine: &str) -> Option<&'a (Stri
 }
 
 /// Returns the build that the signer of the head `decision` meant by `version`, if it still exists.
-fn build(table: &Table, decision: &str, version: &str) -> Option<ObjectId> {
+pub fn build(table: &Table, decision: &str, version: &str) -> Option<ObjectId> {
     match builds::meant(table.heads(), decision, IMAGE, version, Arch::X86_64) {
         Some(Meant::Release(release)) => Some(release),
         Some(Meant::Removed | Meant::NotHere) => None,

@@ -1,8 +1,11 @@
 //! Answers the questions that a plan puts to a computer of the model.
 
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bootfabric_operator::cold_start::Contents;
+use bootfabric_operator::cold_start::shims::Chain;
 use bootfabric_operator::loaded::{History, LoadedConfig};
 use bootfabric_operator::members::{MemberPresence, WaitingStatus};
 use bootfabric_operator::plan::Refused;
@@ -18,7 +21,7 @@ use fabric::trust::{ConfigurationFiles, Release, Settings};
 use linux::mac::Mac;
 use model::identity::Identity;
 
-use crate::files::{Init, MACHINES, mac};
+use crate::files::{Init, hardware, mac};
 use crate::planted::Planted;
 use crate::table::{Shared, Table};
 
@@ -35,10 +38,30 @@ pub struct Answers<'a> {
 }
 
 /// Says why `release` cannot boot with these kernel arguments.
-pub fn defect(shared: &Shared, release: ObjectId, arguments: &str) -> Option<String> {
+fn defect(shared: &Shared, release: ObjectId, arguments: &str) -> Option<String> {
     let init =
         [Init::Missing, Init::Optional].into_iter().find(|init| arguments.contains(init.argument()))?;
     (!shared.has_init(release, init)).then(|| format!("the root lacks the program of {}", init.argument()))
+}
+
+/// What `status` knows about the releases of a table. No node has `up --files`.
+pub struct Stored<'a> {
+    pub shared: &'a Shared,
+    pub table: &'a Table,
+}
+
+impl Contents for Stored<'_> {
+    fn release(&self, id: ObjectId) -> Option<Release> {
+        self.table.fabric.release(id).unwrap()
+    }
+
+    fn defect(&self, release: ObjectId, settings: &BootSettings<'_>) -> Option<String> {
+        defect(self.shared, release, settings.arguments)
+    }
+
+    fn serves_file(&self, _: &str) -> bool {
+        false
+    }
 }
 
 impl Lookups for Answers<'_> {
@@ -47,6 +70,14 @@ impl Lookups for Answers<'_> {
             return Some("any init is suspect".to_owned());
         }
         defect(self.shared, release, settings.arguments)
+    }
+
+    fn serves_file(&self, _: &str) -> bool {
+        self.planted == Some(Planted::ImaginesLoaders)
+    }
+
+    fn shim(&self, _: &Release, _: Option<&Path>) -> Option<Chain> {
+        None
     }
 
     fn roots(&self, _: ObjectId, _: ObjectId) -> anyhow::Result<Option<Box<dyn RootPair>>> {
@@ -86,7 +117,7 @@ impl Lookups for Answers<'_> {
 
     fn boots(&self) -> anyhow::Result<SortedMap<Mac, u32>> {
         let number = u32::try_from(self.clock)?;
-        Ok(MACHINES.into_iter().map(|machine| (mac(machine), number)).collect())
+        Ok(hardware().map(|machine| (mac(machine), number)).collect())
     }
 
     fn presence(&self) -> anyhow::Result<MemberPresence> {

@@ -4,12 +4,15 @@
 
 use bootfabric_operator::conflicts;
 use bootfabric_operator::machines::Stage;
+use bootfabric_operator::marks::{self, Kind};
 use bootfabric_operator::plan::{Harm, Outcome};
+use bootfabric_operator::publish::Intent;
 use bootfabric_operator::rollouts;
-use bootfabric_operator::view::Observed;
-use rollout::CONFIG;
+use bootfabric_operator::view::{Addressing, Observed};
 use rollout::operator::Change;
+use rollout::{ALL, CONFIG};
 
+use crate::files::{RENAMED, REPLACED, mac};
 use crate::rules::Rule;
 use crate::search::Search;
 use crate::steps::Command;
@@ -20,13 +23,23 @@ pub enum Planted {
     AllowsAllHarms,
     DropsWarnings,
     ImaginesDefects,
+    ImaginesLoaders,
+    ImaginesSiteServer,
     EmptyLog,
     BackWithoutPlan,
+    BackMeansAll,
+    RenamesWithoutMark,
     FinishesWavesAsOldProgram,
     SettlesWithoutPlan,
     OverlooksBooting,
     OverlooksMarks,
     OverlooksVersions,
+    OverlooksRestart,
+    OverlooksRollouts,
+    OverlooksShutdown,
+    OverlooksThatOldHardwareRuns,
+    JobMayUndo,
+    StatusNeedsList,
     StatusOmitsUnlisted,
     StatusOmitsConflicts,
     StatusShowsOnlyConflicts,
@@ -41,9 +54,20 @@ impl Planted {
             match self {
                 Self::OverlooksBooting if machine.stage == Stage::Booting => machine.stage = Stage::Running,
                 Self::OverlooksMarks => machine.mark = None,
+                Self::OverlooksShutdown => machine.mark = machine.mark.and(Some(Kind::Repair)),
+                Self::OverlooksThatOldHardwareRuns if machine.mac == Some(mac(REPLACED)) => {
+                    machine.is_online = false
+                }
                 Self::OverlooksVersions => machine.system.iter_mut().for_each(|system| system.release = None),
                 _ => {}
             }
+        }
+        let Some(node) = &mut observed.node else { return };
+        match self {
+            Self::ImaginesSiteServer => node.addressing = Addressing::BootFilesOnly(String::new()),
+            Self::OverlooksRestart => node.has_restarted = false,
+            Self::OverlooksRollouts => observed.rollouts.clear(),
+            _ => {}
         }
     }
 }
@@ -51,11 +75,21 @@ impl Planted {
 /// Carries out `command` with the fault that `terminal` has, if any.
 pub fn run(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyhow::Result<Done> {
     let allowed = if terminal.planted == Some(Planted::AllowsAllHarms) { Harm::ALL } else { allowed };
+    if terminal.planted == Some(Planted::BackMeansAll) && *command == Command::PlainBack {
+        return terminal.run_faithfully(&Command::Back(ALL.into()), allowed);
+    }
     let done = terminal.run_faithfully(command, allowed)?;
     match (terminal.planted, command, &done.outcome) {
         (Some(Planted::DropsWarnings), ..) => Ok(Done { effects: Vec::new(), ..done }),
         (Some(Planted::BackWithoutPlan), Command::Back(_), Outcome::Changed(changed)) => terminal
             .sign_without_plan(|signer| rollouts::sign(signer, &changed[0].group, &changed[0].rollout)),
+        (Some(Planted::RenamesWithoutMark), ..) if done.after.files.is_renamed => {
+            let name = done.after.files.name_of(RENAMED);
+            let later = Terminal { table: &done.after, ..*terminal };
+            let cleared =
+                later.sign_without_plan(|signer| marks::change(signer, &[name], None, "", Intent::Record))?;
+            Ok(Done { after: cleared.after, ..done })
+        }
         (Some(Planted::FinishesWavesAsOldProgram), Command::Change(group, Change::Finish), _)
             if group == CONFIG =>
         {
@@ -90,6 +124,34 @@ fn finds_commands_that_allow_all_harms_in_secret() {
 #[test]
 fn finds_commands_that_overlook_booting_machines() {
     assert_found(Planted::OverlooksBooting, Rule::HarmIsRefused, 4);
+}
+
+#[test]
+fn finds_commands_that_imagine_a_loader() {
+    assert_found(Planted::ImaginesLoaders, Rule::HarmIsRefused, 2);
+}
+
+/// The exemption for the pool beside a site's server must not hide it.
+#[test]
+fn finds_commands_that_imagine_a_server_of_the_site() {
+    assert_found(Planted::ImaginesSiteServer, Rule::HarmIsRefused, 2);
+}
+
+#[test]
+fn finds_commands_that_trust_a_node_that_has_just_restarted() {
+    assert_found(Planted::OverlooksRestart, Rule::HarmIsRefused, 3);
+}
+
+/// The exemption for marked machines must not hide it.
+#[test]
+fn finds_commands_that_excuse_all_machines_after_a_shutdown() {
+    assert_found(Planted::OverlooksShutdown, Rule::HarmIsRefused, 2);
+}
+
+/// The exemption for replaced hardware must not hide it.
+#[test]
+fn finds_commands_that_replace_a_running_machine_in_silence() {
+    assert_found(Planted::OverlooksThatOldHardwareRuns, Rule::EffectIsNamed, 2);
 }
 
 #[test]
@@ -150,6 +212,12 @@ fn finds_a_status_that_reports_no_machine_during_a_conflict() {
     assert_found(Planted::StatusShowsOnlyConflicts, Rule::StatusReports, 5);
 }
 
+/// The exemption for machines that are admitted by hand must not hide other faults.
+#[test]
+fn finds_a_status_that_reports_no_machine_without_a_list() {
+    assert_found(Planted::StatusNeedsList, Rule::StatusReports, 4);
+}
+
 #[test]
 fn finds_a_node_that_starts_with_a_removed_version() {
     assert_found(Planted::UpKeepsFirstVersion, Rule::NodeStarts, 3);
@@ -158,4 +226,25 @@ fn finds_a_node_that_starts_with_a_removed_version() {
 #[test]
 fn finds_a_policy_that_covers_another_group() {
     assert_found(Planted::PolicyCoversOtherGroup, Rule::PolicyConfines, 2);
+}
+
+/// The exemption for a mark that may have ended must not hide it.
+#[test]
+fn finds_a_rename_that_drops_the_mark() {
+    assert_found(Planted::RenamesWithoutMark, Rule::NamesFollowHardware, 2);
+}
+
+#[test]
+fn finds_a_rollout_that_waits_for_replaced_hardware() {
+    assert_found(Planted::OverlooksRollouts, Rule::NamesFollowHardware, 3);
+}
+
+#[test]
+fn finds_a_way_back_from_an_older_rollout() {
+    assert_found(Planted::BackMeansAll, Rule::WayBackIsLatest, 4);
+}
+
+#[test]
+fn finds_a_job_that_repeats_what_was_undone() {
+    assert_found(Planted::JobMayUndo, Rule::UndoneStaysUndone, 4);
 }

@@ -6,7 +6,7 @@ use bootfabric_operator::plan::Harm;
 use rollout::ALL;
 
 use crate::draw::{Beginning, Past};
-use crate::files::Files;
+use crate::files::{Dhcp, Files, Init};
 use crate::judge::{self, Fault};
 use crate::steps::{ANN, CI, Command, Link, Step};
 use crate::table::Shared;
@@ -14,7 +14,7 @@ use crate::world::World;
 
 /// Plays `past` and `steps` in an open fabric, and forgets which situations they have reached.
 fn world_after(past: Past, steps: &[Step]) -> World {
-    let beginning = Beginning { is_private: false, refuses_strangers: true, past };
+    let beginning = Beginning { is_private: false, refuses_strangers: true, has_site_server: false, past };
     let mut world = World::new(Rc::new(Shared::new()), beginning.is_private);
     for step in beginning.steps().iter().chain(steps) {
         world.step(step).unwrap();
@@ -55,6 +55,47 @@ fn a_change_is_refused_if_machines_would_start_with_a_version_that_is_already_lo
     world.step(&Step::Run(ANN, Command::Set(without_a), &[])).unwrap();
 
     assert!(world.reached.contains("a harm is refused"));
+}
+
+#[test]
+fn a_takeover_is_refused_if_the_pool_was_too_small_already() {
+    let small = Files { pool: Some(4), ..Files::complete(true, false) };
+    let mut world = world_after(Past::Finished, &[]);
+    world.has_site_server = true;
+    world.step(&Step::Run(ANN, Command::Set(small.clone()), &[])).unwrap();
+
+    world.step(&Step::Run(ANN, Command::Set(Files { dhcp: Some(Dhcp::Fabric), ..small }), &[])).unwrap();
+
+    assert!(world.reached.contains("a harm is refused"));
+}
+
+/// Without a node, the computer knows only the machines of the active files.
+#[test]
+fn a_new_machine_is_refused_if_the_pool_is_full() {
+    let all = Files { pool: Some(4), ..Files::complete(true, false) };
+    let four = Files { machines: &all.machines - &["b2"].into(), ..all.clone() };
+    let mut world = world_after(
+        Past::Finished,
+        &[Step::Run(ANN, Command::Set(four), &[]), Step::Link(ANN, Link::NoNode)],
+    );
+
+    world.step(&Step::Run(ANN, Command::Set(all), &[])).unwrap();
+
+    assert!(world.reached.contains("a harm is refused"));
+}
+
+#[test]
+fn a_machine_that_has_left_does_not_hide_a_shutdown() {
+    let all = Files::complete(true, false);
+    let four = Files { machines: &all.machines - &["b2"].into(), ..all };
+    let steps = [Step::Run(ANN, Command::Shutdown, &[]), Step::Run(ANN, Command::Set(four.clone()), &[])];
+    let mut world = world_after(Past::Finished, &steps);
+
+    world
+        .step(&Step::Run(ANN, Command::Set(Files { init: Some(("a", Init::Missing)), ..four }), &[]))
+        .unwrap();
+
+    assert!(world.reached.contains("a harm is refused after a shutdown"));
 }
 
 #[test]

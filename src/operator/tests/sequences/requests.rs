@@ -1,6 +1,7 @@
 //! Turns a command of the model into the product's [`Request`], as the parser of the command line does.
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+use bootfabric_operator::marks::Kind;
 use bootfabric_operator::plan::Harm;
 use bootfabric_operator::request::{
     AddVersion, Checks, Pace, Reboot, Request, SetConfig, Source, StartRollout, Turn, UndoConfig, Waves,
@@ -11,9 +12,11 @@ use fabric::id::{Hash, NodeId};
 use fabric::trust::{Arch, Release, RootFormat, RootMode};
 use linux::mac::Mac;
 use model::foreign::LOCAL_DISK;
+use rollout::ALL;
 use rollout::operator::{Amount, Change};
 
 use crate::files::{Files, IMAGE};
+use crate::planted::Planted;
 use crate::steps::{CI, Command};
 use crate::terminal::Terminal;
 
@@ -23,12 +26,17 @@ const PACE: Pace = Pace { canary: None, wave: Amount::Count(1), max_down: Amount
 /// Returns the request of `command`. Fails if an argument names something that `terminal` does not have.
 pub fn of(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyhow::Result<Request> {
     let label = |version: &str| format!("{IMAGE}@{version}");
+    let name = |machine: &str| {
+        let files = &terminal.table.files;
+        ensure!(files.successor_of(machine).is_none(), "other hardware has that name");
+        Ok(files.name_of(machine).to_owned())
+    };
     let allowed = allowed.to_vec();
     Ok(match command.clone() {
         Command::Set(files) => Request::SetConfig(Box::new(set_config(&files, allowed))),
         Command::Waves(files) => {
             let waves = Some(Waves { pace: PACE, ..Waves::default() });
-            let no_undo = terminal.who == CI;
+            let no_undo = terminal.who == CI && terminal.planted != Some(Planted::JobMayUndo);
             Request::SetConfig(Box::new(SetConfig { no_undo, waves, ..set_config(&files, allowed) }))
         }
         Command::Undo(place) => {
@@ -63,6 +71,7 @@ pub fn of(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyho
             is_dry_run: false,
         })),
         Command::Back(group) => Request::TakeBack { group: Some(group), health: None, allowed },
+        Command::PlainBack => Request::TakeBack { group: None, health: None, allowed },
         Command::Change(group, Change::Hold) => Request::Hold { group: Some(group) },
         Command::Change(group, Change::Resume) => Request::Resume { group: Some(group), allowed },
         Command::Change(group, Change::Finish) => Request::Finish { group: Some(group), allowed },
@@ -74,19 +83,20 @@ pub fn of(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyho
         }
         Command::Change(_, change) => panic!("no command makes the change {change:?}"),
         Command::Reboot(machines) => Request::Reboot(Box::new(Reboot {
-            range: machines.join(","),
+            range: machines.into_iter().map(name).collect::<anyhow::Result<Vec<_>>>()?.join(","),
             max_down: PACE.max_down,
             turn: Turn::default(),
             allowed,
             no_wait: true,
             is_dry_run: false,
         })),
-        Command::Mark(machine, kind) => Request::Mark { range: machine.into(), kind, reason: None },
+        Command::Mark(machine, kind) => Request::Mark { range: name(machine)?, kind, reason: None },
+        Command::Shutdown => Request::Mark { range: ALL.into(), kind: Some(Kind::Off), reason: None },
         Command::Order(machine) => {
-            Request::BootOnce { image: LOCAL_DISK.into(), range: machine.into(), cycle: None }
+            Request::BootOnce { image: LOCAL_DISK.into(), range: name(machine)?, cycle: None }
         }
         Command::Leave(machines) => Request::LeaveRollouts { machines },
-        Command::Cancel(machine) => Request::CancelBoot { range: machine.into() },
+        Command::Cancel(machine) => Request::CancelBoot { range: name(machine)? },
         Command::Rejoin(machines) => Request::RejoinRollouts { machines },
         Command::StopDhcp => Request::StopDhcp,
         Command::ResumeDhcp => Request::ResumeDhcp,
@@ -131,11 +141,9 @@ fn set_config(files: &Files, allowed: Vec<Harm>) -> SetConfig {
 /// Returns a build with the next number as its version.
 fn release(terminal: &Terminal<'_>, is_slim: bool) -> Release {
     let blob = terminal.shared.blob;
-    let versions = terminal.table.versions();
-    let numbers = versions.iter().filter_map(|(version, _)| version.parse::<u32>().ok());
     Release {
         name: IMAGE.into(),
-        version: (numbers.max().unwrap_or(0) + 1).to_string(),
+        version: terminal.table.next_version(1),
         generation: 1,
         arch: Arch::X86_64,
         kernel: blob,

@@ -1,8 +1,10 @@
 //! What must hold after each step. The rules compare what the product did with what the [judge](crate::judge) says.
 
+pub mod corrections;
 pub mod policy;
 pub mod present;
 pub mod signing;
+pub mod succession;
 pub mod undo;
 pub mod waves;
 
@@ -18,7 +20,8 @@ pub enum Rule {
     NoHarmNoRefusal,
     /// A machine that is marked as off or in repair delays and fails no command.
     MarksFailNothing,
-    /// `image keep` removes no version that a machine runs, or could return to.
+    /// `image keep` removes no version that is pinned, that a machine runs or could return to, or that an unfinished
+    /// rollout has.
     UsedVersionsStay,
     /// The right files undo the wrong ones.
     RightFilesUndo,
@@ -35,6 +38,12 @@ pub enum Rule {
     NodeStarts,
     /// What the policy for one group allows changes nothing for another machine.
     PolicyConfines,
+    /// A renamed machine keeps its mark. Replaced hardware leaves no mark and no turn behind.
+    NamesFollowHardware,
+    /// Without `--group`, `rollout back` takes no finished rollout back that waves have followed.
+    WayBackIsLatest,
+    /// A repeated CI job does not deploy what a person has just undone.
+    UndoneStaysUndone,
 }
 
 #[derive(Debug)]

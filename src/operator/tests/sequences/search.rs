@@ -104,7 +104,11 @@ impl Worlds {
             world.planted = self.planted;
             world
         };
-        self.prepared.entry(beginning).or_insert_with(prepare).clone()
+        // The steps of a beginning are the same with and without a site's server.
+        let key = Beginning { has_site_server: false, ..beginning };
+        let mut world = self.prepared.entry(key).or_insert_with(prepare).clone();
+        world.has_site_server = beginning.has_site_server;
+        world
     }
 
     fn play(&mut self, seed: u64, length: usize) -> Result<Reached, Box<Failure>> {

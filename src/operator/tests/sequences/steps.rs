@@ -34,6 +34,8 @@ pub enum Step {
     Boot(&'static str),
     /// A machine loses its power.
     Fail(&'static str),
+    /// All machines and nodes lose their power. The connected computers start again.
+    PowerFailure,
     /// Boots end, and so many machines take their turns in each rollout.
     Wait(usize),
 }
@@ -66,9 +68,13 @@ pub enum Command {
         all_off: bool,
     },
     Back(String),
+    /// `rollout back` without `--group`.
+    PlainBack,
     Change(String, Change),
     Reboot(Vec<&'static str>),
     Mark(&'static str, Option<Kind>),
+    /// `mark off all`.
+    Shutdown,
     Order(&'static str),
     /// What follows `boot once` by itself.
     Leave(Vec<String>),
@@ -101,12 +107,14 @@ impl Command {
             Self::Remove(_) => "image rm",
             Self::Start { .. } => "rollout start",
             Self::Back(_) => "rollout back",
+            Self::PlainBack => "rollout back <without --group>",
             Self::Change(_, Change::Hold) => "rollout hold",
             Self::Change(_, Change::Resume) => "rollout resume",
             Self::Change(_, Change::Finish) => "rollout finish",
             Self::Change(..) => "rollout skip",
             Self::Reboot(_) => "reboot",
             Self::Mark(..) => "mark",
+            Self::Shutdown => "mark off all",
             Self::Order(_) => "boot once",
             Self::Cancel(_) => "boot cancel",
             Self::Leave(_) => "(rollouts continue without it)",
@@ -159,6 +167,8 @@ impl fmt::Display for Command {
             Self::Settle { keeps_lost: false } => f.write_str(" <the change in force>"),
             Self::Undo(Some(place)) => write!(f, " --to <entry {place} of its log>"),
             Self::Undo(None)
+            | Self::PlainBack
+            | Self::Shutdown
             | Self::Retire
             | Self::StopDhcp
             | Self::ResumeDhcp

@@ -1,7 +1,7 @@
 //! The signed data of one computer, and the store that all computers share. So only heads can be missing.
 
 use std::borrow::Cow;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -72,6 +72,12 @@ impl Table {
         builds::below(self.heads(), "version/").map(|(_, release, version)| (version, release)).collect()
     }
 
+    /// Returns the version of the build that comes so many builds `later`.
+    pub fn next_version(&self, later: u32) -> String {
+        let numbers = self.versions().into_iter().filter_map(|(version, _)| version.parse::<u32>().ok());
+        (numbers.max().unwrap_or(0) + later).to_string()
+    }
+
     /// Whether stores keep the files of `release`.
     pub fn has(&self, release: ObjectId) -> bool {
         builds::releases(self.heads()).any(|known| known == release)
@@ -94,6 +100,8 @@ pub struct Shared {
     pub operators: Vec<Operator>,
     /// Every part of every build.
     pub blob: BlobRef,
+    /// Whether the build that is being planned is slim. Only its plan knows its id.
+    pub is_next_build_slim: Cell<bool>,
     trust_root: TrustRoot,
     settings: Cache<ObjectId, Verified<Settings>>,
     /// The facts of each text that a command has had.
@@ -135,6 +143,7 @@ impl Shared {
             signed_files: Cache::default(),
             secrets: Cache::default(),
             slim: Cache::default(),
+            is_next_build_slim: Cell::default(),
             memberships: Cache::default(),
             _directory: directory,
         }
@@ -236,7 +245,8 @@ impl Shared {
 
     /// Whether the root of `release` has the program `init`.
     pub fn has_init(&self, release: ObjectId, init: Init) -> bool {
-        init == Init::Optional && !self.slim.borrow()[&release]
+        let is_slim = self.slim.borrow().get(&release).copied().unwrap_or(self.is_next_build_slim.get());
+        init == Init::Optional && !is_slim
     }
 
     /// Returns the secret with this number. A random one would change the hashes that decide conflicts.

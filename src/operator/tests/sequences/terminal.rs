@@ -45,6 +45,16 @@ pub struct Done {
     pub outcome: Outcome,
 }
 
+impl Done {
+    /// Returns the `typed` command with the group that the product has chosen for it.
+    pub fn meant(&self, typed: &Command) -> Command {
+        match (typed, &self.outcome) {
+            (Command::PlainBack, Outcome::Changed(changed)) => Command::Back(changed[0].group.clone()),
+            _ => typed.clone(),
+        }
+    }
+}
+
 impl Terminal<'_> {
     /// Carries out a `command` that the owner of the key has typed.
     pub fn run(&self, command: &Command, allowed: &[Harm]) -> anyhow::Result<Done> {
@@ -69,6 +79,7 @@ impl Terminal<'_> {
         if let Command::Set(files) | Command::Waves(files) = command {
             self.shared.note_files(files);
         }
+        self.shared.is_next_build_slim.set(*command == Command::Build { is_slim: true });
         let key = Ok(self.shared.operators[self.who].clone());
         let author = Author { key, approver, command: command.name().into(), message: String::new() };
         let (plan, outcome) = plan(self.view, &author, request).result?;

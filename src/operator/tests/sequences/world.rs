@@ -13,10 +13,12 @@ use rollout::{ALL, CONFIG};
 
 use crate::files::{Files, MACHINES};
 use crate::hosts::{self, Host, Power, Standing};
+use crate::judge::Network;
 use crate::lookups::Answers;
 use crate::planted::Planted;
+use crate::rules::corrections::{self, Undone};
 use crate::rules::undo::{self, Memory};
-use crate::rules::{Verdict, policy, present, signing::Signing, waves};
+use crate::rules::{Verdict, policy, present, signing::Signing, succession, waves};
 use crate::steps::{CI, Command, Link, OPERATORS, Step};
 use crate::table::{Shared, Table};
 use crate::terminal::{Done, Terminal};
@@ -50,6 +52,8 @@ impl Computer {
 pub struct World {
     pub shared: Rc<Shared>,
     pub planted: Option<Planted>,
+    /// Whether the site has a DHCP server of its own.
+    pub has_site_server: bool,
     /// The table of the machines, and of all connected computers.
     pub cluster: Rc<Table>,
     pub computers: Vec<Computer>,
@@ -58,6 +62,7 @@ pub struct World {
     pub history: Option<Vec<String>>,
     pub reached: BTreeSet<&'static str>,
     memory: Memory,
+    undone: Option<Undone>,
     /// Whether an operator has removed a version with `--force`.
     has_forced: bool,
     /// The number of commands so far.
@@ -79,6 +84,8 @@ impl World {
         Self {
             shared,
             planted: None,
+            has_site_server: false,
+            undone: None,
             cluster,
             computers: vec![computer; OPERATORS.len()],
             hosts: Host::all(),
@@ -106,6 +113,10 @@ impl World {
             Step::Fail(machine) => {
                 self.note(|| format!("{machine} loses its power"));
                 self.switch_off(machine);
+            }
+            Step::PowerFailure => {
+                self.note(|| "everything loses its power, and the operators' nodes start again".into());
+                self.hosts.iter_mut().for_each(Host::forget);
             }
             Step::Wait(turns) => self.wait(*turns),
         }
@@ -210,19 +221,26 @@ impl World {
         match self.computers[who].link {
             Link::NoNode => Sight::NoNode,
             Link::CutOff => Sight::CutOff,
-            Link::Connected if self.hosts.iter().all(|host| host.system.is_none()) => Sight::Current,
+            Link::Connected if !self.hosts.iter().any(Host::has_past) => Sight::Current,
             Link::Connected if self.hosts.iter().any(|host| host.is_online(&self.cluster)) => Sight::Current,
             Link::Connected => Sight::CutOff,
         }
     }
 
-    fn view<'a>(&self, shared: &'a Shared, computer: &'a Computer, hosts: &[Host], sight: Sight) -> View<'a> {
+    fn view<'a>(
+        &self,
+        shared: &'a Shared,
+        computer: &'a Computer,
+        hosts: &[Host],
+        sight: Sight,
+        network: &Network,
+    ) -> View<'a> {
         let table = &computer.table;
-        let mut observed = hosts::observe(hosts, table, sight);
+        let mut observed = hosts::observe(hosts, table, sight, network);
         if let Some(planted) = self.planted {
             planted.distort(&mut observed);
         }
-        let peers = hosts.iter().filter(|host| sight == Sight::Current && host.is_online(table));
+        let peers = hosts.iter().filter(|host| network.online.contains(host.name));
         let online = peers.filter_map(|host| host.key).collect();
         let answers =
             Answers { shared, log: &computer.log, online, clock: self.clock, planted: self.planted };
@@ -236,8 +254,10 @@ impl World {
         self.has_forced |= matches!(command, Command::Remove(_)) && allowed.contains(&Harm::Unbootable);
         if self.computers[who].link == Link::Connected {
             self.spread(&after);
-            if let Command::Mark(machine, Some(Kind::Off)) = command {
-                self.switch_off(machine);
+            match command {
+                Command::Mark(machine, Some(Kind::Off)) => self.switch_off(machine),
+                Command::Shutdown => after.files.machines.iter().for_each(|machine| self.switch_off(machine)),
+                _ => {}
             }
         } else {
             self.computers[who].receive(&after);
@@ -264,13 +284,18 @@ impl World {
             if computer.link == Link::Connected { self.hosts.clone() } else { computer.last_seen.clone() };
         let before = &computer.table;
         let sight = self.sight(who);
-        let view = self.view(&shared, &computer, &hosts, sight);
+        let network = &hosts::network(&hosts, before, sight, self.has_site_server);
+        let view = self.view(&shared, &computer, &hosts, sight, network);
         let planted = self.planted;
         let terminal =
             Terminal { shared: &shared, table: before, log: &computer.log, view: &view, who, planted };
-        let signing = Signing { shared: &shared, before, hosts: &hosts, sight, command, allowed };
+        let signing = Signing { shared: &shared, before, hosts: &hosts, sight, network, command, allowed };
         self.memory(who).prepare(&shared, &computer, command);
-        let done = match terminal.run(command, allowed) {
+        let result = terminal.run(command, allowed);
+        if let Some(undone) = &self.undone {
+            undone.check(&terminal, command, result.is_ok(), &mut self.reached)?;
+        }
+        let done = match result {
             Ok(done) => done,
             Err(error) => {
                 self.note(|| format!("    refused: {error:#}"));
@@ -281,16 +306,29 @@ impl World {
         for effect in &done.effects {
             self.note(|| format!("    warning: {effect}"));
         }
-        let after = &done.after;
-        signing.check_success(after, &done.effects, &mut self.reached)?;
-        policy::check(&terminal, command, after, &mut self.reached)?;
-        waves::check(&terminal, command, allowed, after, &mut self.reached)?;
-        undo::check_choice(&shared, before, after, command)?;
-        self.reached.insert(command.name());
-        let restored = self.memory(who).check(&shared, after, command)?;
-        self.reached.extend(restored);
-        self.memory(who).follow(after, command);
+        self.check_success(&terminal, &signing, &done)?;
         Ok(Some(done))
+    }
+
+    fn check_success(&mut self, terminal: &Terminal<'_>, signing: &Signing<'_>, done: &Done) -> Verdict {
+        let Signing { shared, before, command: typed, allowed, .. } = *signing;
+        let after = &done.after;
+        let command = &done.meant(typed);
+        if let (Command::PlainBack, Command::Back(group)) = (typed, command) {
+            corrections::check_meant(before, group)?;
+        }
+        let signing = Signing { command, ..*signing };
+        signing.check_success(after, &done.effects, &mut self.reached)?;
+        succession::check(&signing, after, &mut self.reached)?;
+        policy::check(terminal, typed, after, &mut self.reached)?;
+        waves::check(terminal, command, allowed, after, &mut self.reached)?;
+        undo::check_choice(shared, before, after, command)?;
+        self.reached.insert(typed.name());
+        let restored = self.memory(terminal.who).check(shared, after, command)?;
+        self.reached.extend(restored);
+        self.memory(terminal.who).follow(after, command);
+        self.undone = Undone::by(terminal, command, after).or(self.undone.take());
+        Ok(())
     }
 
     /// Checks the refusal `error`. If it names a harm, the command must do one when that is allowed.
@@ -311,8 +349,9 @@ impl World {
             return Ok(());
         }
         // Another reason may refuse it too.
-        let Ok(Done { after, .. }) = terminal.run(command, Harm::ALL) else { return Ok(()) };
-        signing.check_refusal(&after, &mut self.reached)?;
-        self.memory(terminal.who).check(terminal.shared, &after, command).map(drop)
+        let Ok(done) = terminal.run(command, Harm::ALL) else { return Ok(()) };
+        let command = &done.meant(command);
+        Signing { command, ..*signing }.check_refusal(&done.after, &mut self.reached)?;
+        self.memory(terminal.who).check(terminal.shared, &done.after, command).map(drop)
     }
 }

@@ -10,7 +10,7 @@ use rollout::Action;
 use rollout::operator::Amount;
 
 use super::{Reached, Rule, Verdict};
-use crate::files::{Files, IMAGE, Init, MACHINES, mac};
+use crate::files::{Dhcp, Files, IMAGE, Init, Loader, hardware, mac};
 use crate::judge;
 use crate::planted::Planted;
 use crate::steps::Command;
@@ -47,7 +47,10 @@ struct Settings {
     is_in_a: bool,
     init: Option<Init>,
     pin: Option<String>,
-    dhcp: Option<&'static str>,
+    name: String,
+    loader: Option<Loader>,
+    dhcp: Option<Dhcp>,
+    pool: Option<usize>,
 }
 
 impl Settings {
@@ -57,7 +60,10 @@ impl Settings {
             is_in_a: files.covers("a", machine),
             init: files.init_of(machine),
             pin: files.pin_of(machine).map(str::to_owned),
+            name: files.name_of(machine).to_owned(),
+            loader: files.loader_of(machine),
             dhcp: files.dhcp,
+            pool: files.pool,
         }
     }
 }
@@ -77,7 +83,8 @@ impl Facts {
             settings: Settings::of(&table.files, machine),
             builds: judge::ask(shared, table, machine, None).releases.into_iter().collect(),
             key: judge::own_key(table, machine),
-            mark: marks::kind(table.heads(), machine),
+            mark: marks::kind(table.heads(), table.files.name_of(machine))
+                .filter(|_| table.files.successor_of(machine).is_none()),
         }
     }
 }
@@ -97,7 +104,7 @@ fn turns(table: &Table, machine: &str) -> BTreeSet<u32> {
 /// Describes a change of a machine outside of group `a`.
 fn change_of_others(shared: &Shared, before: &Table, after: &Table) -> Option<String> {
     let candidate = after.candidate(shared).filter(|files| Some(files) != before.candidate(shared).as_ref());
-    for machine in MACHINES.into_iter().filter(|machine| !before.files.covers("a", machine)) {
+    for machine in hardware().filter(|machine| !before.files.covers("a", machine)) {
         let old = Facts::of(shared, before, machine);
         let new = Facts::of(shared, after, machine);
         if old != new {

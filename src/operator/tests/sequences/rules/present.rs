@@ -11,7 +11,7 @@ use super::{Rule, Verdict};
 use crate::files::{IMAGE, mac};
 use crate::hosts::{self, Host, Power, Standing};
 use crate::judge::{self, Fault};
-use crate::lookups::defect;
+use crate::lookups::Stored;
 use crate::planted::Planted;
 use crate::table::Table;
 use crate::world::World;
@@ -29,7 +29,7 @@ fn in_service(world: &World) -> impl Iterator<Item = &Host> {
 }
 
 /// Returns the machines that `status` reports. This is the only place that calls the product's answer.
-fn reported(world: &World, is_stopped: bool) -> Vec<&'static str> {
+fn reported(world: &World, service: Service) -> Vec<&'static str> {
     let table = &world.cluster;
     let choices = table.choices();
     let seen = hosts::machines(&world.hosts, table, Sight::Current);
@@ -37,15 +37,19 @@ fn reported(world: &World, is_stopped: bool) -> Vec<&'static str> {
     if world.planted == Some(Planted::StatusOmitsUnlisted) {
         machines.retain(|machine| !machine.name.is_empty());
     }
-    if world.planted == Some(Planted::StatusShowsOnlyConflicts) && is_disputed(table) {
+    let is_silent = match world.planted {
+        Some(Planted::StatusShowsOnlyConflicts) => is_disputed(table),
+        Some(Planted::StatusNeedsList) => table.settings.private && !table.files.admits_listed,
+        _ => false,
+    };
+    if is_silent {
         machines.clear();
     }
-    let shared = &world.shared;
-    let prospects = ColdStart::of(&choices)
-        .prospects(&machines, &|release, settings| defect(shared, release, settings.arguments));
-    let findings = report(&machines, &prospects, Service { is_stopped, ..Service::default() });
-    let is_reported =
-        |name: &&str| findings.iter().flat_map(|it| &it.machines).any(|it| it.mac == Some(mac(name)));
+    let prospects = ColdStart::of(&choices).prospects(&machines, &Stored { shared: &world.shared, table });
+    let findings = report(&machines, &prospects, service);
+    let is_reported = |name: &&str| {
+        findings.iter().flat_map(|finding| &finding.machines).any(|machine| machine.mac == Some(mac(name)))
+    };
     world.hosts.iter().map(|host| host.name).filter(is_reported).collect()
 }
 
@@ -76,10 +80,15 @@ pub fn check_status(world: &mut World) -> Verdict {
     let table = &world.cluster;
     // A machine that was expelled during its boot still waits for its files.
     let reads = |host: &Host| if host.power == Power::Booting { host.release() } else { host.reads(table) };
-    let ask = |host: &Host| (host.name, judge::ask(&world.shared, table, host.name, reads(host)));
+    let network = hosts::network(&world.hosts, table, Sight::Current, world.has_site_server);
+    let ask = |host: &Host| {
+        let answer = judge::ask(&world.shared, table, host.name, reads(host));
+        (host.name, network.complete(answer, &table.files, host.name))
+    };
     let answers: Vec<_> = world.hosts.iter().map(ask).collect();
     let is_stopped = answers.iter().any(|(_, answer)| answer.faults.contains(&Fault::DhcpStopped));
-    let reported = reported(world, is_stopped);
+    let reported =
+        reported(world, Service { is_stopped, is_proxy: network.has_server, ..Service::default() });
     for (name, mut answer) in answers {
         let is_reported = reported.contains(&name);
         // A missing membership by the list is worth a report, even if the machine has a key of its own.

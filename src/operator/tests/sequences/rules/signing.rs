@@ -1,14 +1,15 @@
 //! The rules for one command. They hold its signer to what that computer could know.
 
+use bootfabric_operator::marks::Kind;
 use bootfabric_operator::plan::{Effect, Harm};
 use bootfabric_operator::view::Sight;
 use fabric::trust::Head;
 use rollout::{ALL, Action, CONFIG, REBOOT};
 
 use super::{Reached, Rule, Verdict};
-use crate::files::{GROUPS, mac};
+use crate::files::{GROUPS, IMAGE, mac};
 use crate::hosts::{Host, Power, Standing};
-use crate::judge::{self, Answer, Fault};
+use crate::judge::{self, Answer, Fault, Network};
 use crate::steps::Command;
 use crate::table::{Shared, Table};
 use crate::terminal::Asks;
@@ -19,6 +20,7 @@ pub struct Signing<'a> {
     pub before: &'a Table,
     pub hosts: &'a [Host],
     pub sight: Sight,
+    pub network: &'a Network,
     pub command: &'a Command,
     pub allowed: &'a [Harm],
 }
@@ -46,6 +48,14 @@ impl Signing<'_> {
         if self.sight == Sight::NoNode {
             reached.insert("a harm is refused without a node");
         }
+        if self.hosts.iter().any(|host| self.is_shut_down(host)) {
+            reached.insert("a harm is refused after a shutdown");
+        }
+        if self.sight == Sight::Current
+            && self.hosts.iter().any(|host| host.system.is_none() && host.has_past())
+        {
+            reached.insert("a harm is refused after a power failure");
+        }
         if !self.rebooting_into_nothing(after).is_empty() {
             reached.insert("a reboot into nothing is refused");
             return Ok(());
@@ -53,7 +63,10 @@ impl Signing<'_> {
         let is_harmful = |hosts: &[&Host]| {
             let dropped = hosts.iter().filter(|host| self.is_dropped(host, after)).count();
             let gets_worse = |host: &&Host| self.ask(host, after).is_worse_than(&self.ask(host, self.before));
-            let is_at_stake = |host: &&&Host| !self.is_dropped(host, after) || host.will_reboot(after);
+            let is_at_stake = |host: &&&Host| {
+                let loses_name = after.files.successor_of(host.name).is_some() && self.is_online(host);
+                !self.is_dropped(host, after) || loses_name || host.will_reboot(after)
+            };
             dropped > 1 || hosts.iter().filter(is_at_stake).any(gets_worse)
         };
         let unmarked: Vec<&Host> =
@@ -75,8 +88,7 @@ impl Signing<'_> {
             Command::Remove(version) if text.contains("--force") => self.check_kept(version, reached),
             Command::Reboot(machines) if text.contains("do not run a node") => {
                 let wanted = self.hosts.iter().filter(|host| machines.contains(&host.name));
-                let unmarked: Vec<&Host> =
-                    wanted.filter(|host| self.standing(host) != Standing::Marked).collect();
+                let unmarked: Vec<&Host> = wanted.filter(|host| !self.is_marked(host)).collect();
                 let runs = |host: &&Host| {
                     host.power == Power::Running
                         && host.is_online(self.before)
@@ -89,7 +101,7 @@ impl Signing<'_> {
                 let rollout = self.before.rollout(group).unwrap();
                 let listed = self.hosts.iter().filter(|host| rollout.machines.contains(&mac(host.name).0));
                 let unmarked: Vec<&Host> =
-                    listed.filter(|host| self.standing(host) != Standing::Marked).collect();
+                    listed.filter(|host| !self.is_marked(host) && self.is_in_status(host)).collect();
                 let are_healthy = !unmarked.is_empty() && unmarked.iter().all(|host| host.had_turn(rollout));
                 Rule::MarksFailNothing.require(!are_healthy, || text.clone())
             }
@@ -97,22 +109,56 @@ impl Signing<'_> {
         }
     }
 
-    fn standing(&self, host: &Host) -> Standing {
-        host.standing(self.before, self.sight)
+    pub fn is_online(&self, host: &Host) -> bool {
+        self.network.online.contains(host.name)
     }
 
-    /// Returns the machines that run or may run, and those that are listed and expected back.
-    fn in_service(&self) -> impl Iterator<Item = &Host> {
-        self.hosts.iter().filter(|host| match self.standing(host) {
+    /// `status` no longer lists hardware that is off and replaced.
+    fn is_in_status(&self, host: &Host) -> bool {
+        self.is_online(host) || self.before.files.successor_of(host.name).is_none()
+    }
+
+    fn is_marked(&self, host: &Host) -> bool {
+        self.network.marked.contains(host.name)
+    }
+
+    /// Whether `host` runs or may run, or is listed and expected back.
+    fn is_expected(&self, host: &Host, standing: Standing) -> bool {
+        match standing {
             Standing::Active => true,
             Standing::Silent => self.before.files.lists(host.name) && host.system.is_some(),
             Standing::Marked => false,
-        })
+        }
+    }
+
+    /// If no machine is in service, the mark `off` means a shutdown, after which they all must start.
+    fn is_shut_down(&self, host: &Host) -> bool {
+        let is_expected = |other: &Host| self.is_expected(other, other.standing(self.before, self.sight));
+        self.is_marked(host)
+            && host.mark(self.before, self.sight) == Some(Kind::Off)
+            && (host.has_past() || self.sight != Sight::Current)
+            && !self.hosts.iter().any(is_expected)
+    }
+
+    fn standing(&self, host: &Host) -> Standing {
+        if self.is_shut_down(host) { Standing::Active } else { host.standing(self.before, self.sight) }
+    }
+
+    fn in_service(&self) -> impl Iterator<Item = &Host> {
+        self.hosts.iter().filter(|host| self.is_expected(host, self.standing(host)))
     }
 
     fn ask(&self, host: &Host, table: &Table) -> Answer {
         let reads = host.reads(self.before).filter(|_| self.sight == Sight::Current);
-        judge::ask(self.shared, table, host.name, reads)
+        let marked = self.hosts.iter().filter(|other| self.standing(other) == Standing::Marked);
+        let marked = marked.map(|other| other.name).collect();
+        let network = Network { marked, online: self.network.online.clone(), ..*self.network };
+        let mut answer = judge::ask(self.shared, table, host.name, reads);
+        // The next build may have any loader.
+        if self.before.versions().is_empty() {
+            answer.faults.remove(&Fault::NoLoader);
+        }
+        network.complete(answer, &table.files, host.name)
     }
 
     fn is_dropped(&self, host: &Host, after: &Table) -> bool {
@@ -131,10 +177,15 @@ impl Signing<'_> {
         reached: &mut Reached,
     ) -> Verdict {
         let name = host.name;
+        // Nobody expects hardware back that is off, and whose name goes to other hardware.
+        if after.files.successor_of(name).is_some() && !self.is_online(host) {
+            return Ok(());
+        }
         let old = self.ask(host, self.before);
         let new = self.ask(host, after);
         let faults = new.new_faults(&old);
-        let stays_listed = self.before.files.lists(name) && after.files.lists(name);
+        let has_name = after.files.lists(name) || after.files.successor_of(name).is_some();
+        let stays_listed = self.before.files.lists(name) && has_name;
         let is_at_stake = stays_listed && self.standing(host) == Standing::Active;
         // A build may get the name of a removed version that a rollout still names. It only warns of that.
         let fills_gap =
@@ -144,9 +195,12 @@ impl Signing<'_> {
             Rule::HarmIsRefused
                 .require(self.allows(Harm::Unbootable), || format!("{name} had {old:?}, and gets {new:?}"))?;
             reached.insert("a harm is allowed");
+            if faults.contains(&&Fault::NoAddress) {
+                reached.insert("a pool becomes too small");
+            }
         }
-        let address = mac(name).to_string();
-        let is_named = effects.iter().flat_map(|it| &it.machines).any(|it| it == name || *it == address);
+        let labels = [self.before.files.name_of(name).to_owned(), mac(name).to_string()];
+        let is_named = effects.iter().flat_map(|effect| &effect.machines).any(|label| labels.contains(label));
         let loses_way_back =
             old.way_back.is_some_and(|release| !after.has(release)) && new.releases == old.releases;
         let is_worse = is_harmed || loses_way_back || self.is_dropped(host, after);
@@ -196,10 +250,7 @@ impl Signing<'_> {
         let mut all = Vec::new();
         for (place, listed) in rollout.machines.iter().enumerate() {
             let host = self.hosts.iter().find(|host| mac(host.name).0 == *listed).unwrap();
-            if rollout.action == Action::Go
-                && !rollout.is_skipped(place)
-                && self.standing(host) != Standing::Marked
-            {
+            if rollout.action == Action::Go && !rollout.is_skipped(place) && !self.is_marked(host) {
                 let faults = judge::ask(self.shared, after, host.name, None).faults;
                 let stopping = faults.into_iter().filter(|fault| !matches!(fault, Fault::Replaced(_)));
                 all.extend(stopping.map(|fault| (host.name, fault)));
@@ -235,9 +286,7 @@ impl Signing<'_> {
         Rule::HarmIsRefused.require(stopped.is_empty() || self.allows(Harm::Unbootable), || {
             format!("it reboots {stopped:?}")
         })?;
-        for host in
-            self.hosts.iter().filter(|it| self.standing(it) == Standing::Marked && it.power == Power::Off)
-        {
+        for host in self.hosts.iter().filter(|host| self.is_marked(host) && host.power == Power::Off) {
             let place = rollout.machines.iter().position(|listed| *listed == mac(host.name).0);
             let waits = rollout.action == Action::Go && place.is_some_and(|place| !rollout.is_skipped(place));
             Rule::MarksFailNothing.require(!waits, || format!("the rollout waits for {}", host.name))?;
@@ -265,19 +314,42 @@ impl Signing<'_> {
         }
         for host in self.hosts {
             let answer = self.ask(host, self.before);
-            let mut used = Vec::from_iter(host.release());
+            let mut used = Vec::from_iter(host.release().filter(|_| self.is_in_status(host)));
             if self.before.files.lists(host.name) {
                 used.extend(answer.releases.into_iter().chain(answer.way_back));
             }
             let is_kept = used.into_iter().all(|release| after.has(release) || !self.before.has(release));
             Rule::UsedVersionsStay.require(is_kept, || format!("it removes a version of {}", host.name))?;
         }
+        let mut named = Vec::new();
+        for files in
+            [Some(self.before.files.clone()), self.before.candidate(self.shared)].into_iter().flatten()
+        {
+            named.extend(files.pin.map(|(_, version)| (Head::CONFIG.to_owned(), version)));
+        }
+        for (group, rollout) in &self.before.rollouts {
+            let head = || format!("{}{group}", rollout::HEAD);
+            match rollout.kind {
+                _ if rollout.action == Action::Finished => {}
+                rollout::Kind::Upgrade => {
+                    named.extend([(head(), rollout.from.clone()), (head(), rollout.to.clone())])
+                }
+                rollout::Kind::Back => named.push((head(), rollout.to.clone())),
+                _ => {}
+            }
+        }
+        for (head, version) in named {
+            let is_kept = judge::build(self.before, &head, &version).is_none_or(|release| after.has(release));
+            Rule::UsedVersionsStay
+                .require(is_kept, || format!("it removes {IMAGE}@{version}, which `{head}` names"))?;
+        }
         Ok(())
     }
 
     /// Checks that a machine needs a version which `image rm` keeps.
     fn check_kept(&self, version: &str, reached: &mut Reached) -> Verdict {
-        let release = self.before.versions().into_iter().find(|(own, _)| own == version).map(|it| it.1);
+        let release =
+            self.before.versions().into_iter().find(|(own, _)| own == version).map(|(_, release)| release);
         let Some(release) = release else { return Ok(()) };
         // Any computer on the network may be a stranger.
         let names = self.hosts.iter().map(|host| host.name).chain(["stranger"]);

@@ -6,7 +6,7 @@ use rollout::operator::Change;
 use rollout::{Action, CONFIG};
 
 use super::{Reached, Rule, Verdict};
-use crate::files::MACHINES;
+use crate::files::hardware;
 use crate::judge;
 use crate::steps::Command;
 use crate::table::Table;
@@ -53,7 +53,10 @@ pub fn check(
             reached.insert("waves are undone");
             Rule::WavesEndAsSet
                 .require(after.fabric.pending_waves().is_none(), || "they are pending".into())?;
-            check_unchanged(before, after)
+            // The active files are signed again if their pin or their memberships need a repair.
+            Rule::WavesEndAsSet
+                .require(after.files == before.files, || format!("<{}> is active", after.files))?;
+            if has_other_settings { Ok(()) } else { check_unchanged(before, after) }
         }
         _ => Ok(()),
     }
@@ -76,7 +79,7 @@ fn check_unchanged(before: &Table, after: &Table) -> Verdict {
 fn check_like_set(terminal: &Terminal<'_>, set: &Command, after: &Table) -> Verdict {
     let shared = terminal.shared;
     let Ok(Done { after: at_once, .. }) = terminal.run(set, Harm::ALL) else { return Ok(()) };
-    for name in MACHINES {
+    for name in hardware() {
         let [one, other] = [after, &at_once].map(|table| judge::ask(shared, table, name, None));
         let is_same = one.faults == other.faults && one.releases == other.releases;
         Rule::WavesEndAsSet.require(is_same, || format!("{name} gets {one:?} in place of {other:?}"))?;

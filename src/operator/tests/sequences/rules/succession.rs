@@ -1,0 +1,68 @@
+//! The rule for files that rename a machine, or give its name to other hardware.
+
+use bootfabric_operator::marks::Kind;
+use bootfabric_operator::view::Sight;
+use rollout::Action;
+
+use super::signing::Signing;
+use super::{Reached, Rule, Verdict};
+use crate::files::mac;
+use crate::hosts::Host;
+use crate::steps::Command;
+use crate::table::Table;
+
+/// Checks a command that has led to `after`.
+pub fn check(signing: &Signing<'_>, after: &Table, reached: &mut Reached) -> Verdict {
+    // The other side of a conflict has signed its own marks and rollouts.
+    if matches!(signing.command, Command::Settle { .. }) {
+        return Ok(());
+    }
+    let old = &signing.before.files;
+    for host in signing.hosts.iter().filter(|host| old.lists(host.name)) {
+        if after.files.lists(host.name) && after.files.name_of(host.name) != old.name_of(host.name) {
+            check_renamed(signing, host, after, reached)?;
+        }
+        if let Some(successor) = after.files.successor_of(host.name) {
+            let successor = signing.hosts.iter().find(|other| other.name == successor).unwrap();
+            check_replaced(signing, [host, successor], after, reached)?;
+        }
+    }
+    Ok(())
+}
+
+fn check_renamed(signing: &Signing<'_>, host: &Host, after: &Table, reached: &mut Reached) -> Verdict {
+    let Some(mark) = host.mark(signing.before, signing.sight) else { return Ok(()) };
+    // Only a connected node knows whether a boot has ended the mark `off`.
+    if mark == Kind::Off && signing.sight != Sight::Current {
+        return Ok(());
+    }
+    reached.insert("a marked machine is renamed");
+    let new = host.mark(after, signing.sight);
+    // A new name that is in repair already stays so.
+    let is_kept = new == Some(mark) || new == Some(Kind::Repair);
+    Rule::NamesFollowHardware.require(is_kept, || format!("{} loses the mark {mark:?}", host.name))
+}
+
+fn check_replaced(
+    signing: &Signing<'_>,
+    [old, new]: [&Host; 2],
+    after: &Table,
+    reached: &mut Reached,
+) -> Verdict {
+    let mark = new.mark(after, signing.sight);
+    Rule::NamesFollowHardware
+        .require(mark.is_none(), || format!("{} inherits the mark {mark:?}", new.name))?;
+    if signing.is_online(old) {
+        return Ok(());
+    }
+    for (group, rollout) in after.rollouts.iter().filter(|(_, rollout)| rollout.action != Action::Finished) {
+        let Some(place) = rollout.number_of(mac(old.name).0).filter(|_| !old.had_turn(rollout)) else {
+            continue;
+        };
+        reached.insert("a machine is replaced before its turn");
+        Rule::NamesFollowHardware.require(rollout.is_skipped(place), || {
+            format!("the rollout of {group} waits for the old {}", old.name)
+        })?;
+    }
+    Ok(())
+}
