@@ -1,24 +1,35 @@
 //! `bootfabric approve`: reads a proposal, and carries its request out on the present state of the fabric.
 
+mod check;
+mod input;
 mod parse;
 mod policy_file;
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, IsTerminal};
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use model::calendar::utc;
+use model::text::Printable;
 use operator::author::{Approver, Author};
 use operator::decisions;
+use operator::home::Home;
+use operator::home::proposers::{MAX_WHY, Refusal};
+use operator::policy::Right;
 use operator::proposal::{self, Attachment, Proposal};
 use operator::publish::now;
 
-use super::config::SecretArgs;
+use self::input::{BUILD_TIMEOUT, Input, TIMEOUT};
 use super::failure::Kind;
+use super::secret_command::SecretArgs;
 use super::session::Session;
 use super::target::TargetArgs;
 use super::{image, invocation, output};
+
+/// Bytes to read at once: the capacity of a pipe.
+const BUFFER: usize = 64 << 10;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -28,6 +39,7 @@ runs no recipe and no program from the proposal. The log names you both.
 
 With --policy it asks nobody, and refuses all that the policy does not name. Use
 that as a forced command in authorized_keys. See docs/guide/proposals.md.
+`bootfabric log --refused` lists the proposals that were refused.
 
 Examples:
   ci$ bootfabric reboot n07 --propose reboot.proposal
@@ -39,6 +51,9 @@ pub(crate) struct Args {
     /// Approve what this policy allows, without asking
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
+    /// Only check the policy, and show what it allows
+    #[arg(long, requires = "policy", conflicts_with = "file")]
+    check: bool,
     #[command(flatten)]
     secrets: SecretArgs,
     /// Skip confirmation
@@ -50,11 +65,22 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let by_policy = args.policy.as_deref().map(policy_file::read).transpose()?;
-    let key = args.target.home()?.operator()?;
-    let mut input = args.open()?;
-    let proposal = Proposal::read(&mut input)?;
-    proposal.check_age(now().unwrap_or(0))?;
-    parse::check_form(&proposal)?;
+    if let Some((path, Approver::Policy { proposer, policy })) =
+        args.policy.as_deref().zip(by_policy.as_ref())
+        && args.check
+    {
+        return check::run(path, proposer, policy, &args.target);
+    }
+    let home = args.target.home()?;
+    let key = home.operator()?;
+    let mut input = args.open(by_policy.as_ref())?;
+    let proposal = match (read(&mut input), &by_policy) {
+        (Err(error), Some(Approver::Policy { proposer, .. })) => {
+            log_refusal(&home, proposer, "", "", &error);
+            return Err(error);
+        }
+        (proposal, _) => proposal?,
+    };
     let approver = by_policy.unwrap_or_else(|| {
         introduce(&proposal);
         Approver::Person { proposer: proposal.proposer.clone() }
@@ -71,11 +97,40 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let mut target = args.target.clone();
     target.common.json |= proposal.options.iter().any(|(name, _)| name == "json");
     let session = Session::of_proposal(&target, author, args.yes).with_secrets(args.secrets.clone());
-    carry_out(&session, proposal, input).inspect_err(|error| {
-        if session.wants_json() {
-            output::print_failure(Kind::of(error), &format!("{error:#}"));
-        }
-    })
+    let Err(error) = carry_out(&session, proposal, input) else { return Ok(()) };
+    let wants_json = session.wants_json();
+    let has_published = session.has_published();
+    let author = session.end();
+    if !has_published {
+        log_refusal(&home, author.proposer().unwrap_or_default(), &author.command, &author.message, &error);
+    }
+    if wants_json {
+        output::print_failure(Kind::of(&error), &Printable::lines(&format!("{error:#}")).to_string());
+    }
+    Err(error)
+}
+
+/// Reads all of a proposal but its attachment.
+fn read(input: &mut dyn BufRead) -> anyhow::Result<Proposal> {
+    let proposal = Proposal::read(input)?;
+    proposal.check_age(now().unwrap_or(0))?;
+    parse::check_form(&proposal)?;
+    Ok(proposal)
+}
+
+/// Records on this computer that the `command` of `proposer` has failed with `error`.
+fn log_refusal(home: &Home, proposer: &str, command: &str, message: &str, error: &anyhow::Error) {
+    let refusal = Refusal {
+        refused_at: now().map(utc),
+        proposer: proposer.to_owned(),
+        command: command.to_owned(),
+        message: message.to_owned(),
+        kind: Kind::of(error).name(),
+        why: Printable::line(&format!("{error:#}")).within(MAX_WHY),
+    };
+    if let Err(error) = home.log_refusal(&refusal) {
+        eprintln!("Warning: the refusal is not logged: {error:#}");
+    }
 }
 
 fn carry_out(session: &Session, mut proposal: Proposal, mut input: Box<dyn BufRead>) -> anyhow::Result<()> {
@@ -92,8 +147,6 @@ fn carry_out(session: &Session, mut proposal: Proposal, mut input: Box<dyn BufRe
         None => None,
     };
     proposal::read_end(&mut input)?;
-    // A question needs the standard input.
-    drop(input);
     let request = parse::request(&proposal, files)?;
     // Before a shell checks the syntax of the request's commands.
     policy.map_or(Ok(()), |policy| policy.check_request(&request, &proposal.command))?;
@@ -124,19 +177,27 @@ fn quoted(word: &str) -> String {
 }
 
 impl Args {
-    fn open(&self) -> anyhow::Result<Box<dyn BufRead>> {
-        let Some(path) = self.file.as_ref().filter(|path| path.as_os_str() != "-") else {
-            ensure!(
-                !std::io::stdin().is_terminal(),
-                "name the file of the proposal, or send it to standard input"
-            );
-            if !self.yes && self.policy.is_none() {
-                let why = "cannot ask for confirmation while the proposal is on standard input: name its file, or add --yes";
-                return Err(Kind::NeedsConfirmation.error(why));
-            }
-            return Ok(Box::new(std::io::stdin().lock()));
+    fn open(&self, approver: Option<&Approver>) -> anyhow::Result<Box<dyn BufRead>> {
+        let file = match self.file.as_ref().filter(|path| path.as_os_str() != "-") {
+            Some(path) => File::open(path).with_context(|| format!("cannot read {}", path.display()))?,
+            None => self.standard_input()?,
         };
-        let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
-        Ok(Box::new(BufReader::new(file)))
+        let cannot_build = matches!(approver, Some(Approver::Policy { policy, .. }) if !policy.rights.contains(&Right::Build));
+        let first = if cannot_build { TIMEOUT } else { BUILD_TIMEOUT };
+        Ok(Box::new(BufReader::with_capacity(BUFFER, Input::new(file, first, TIMEOUT))))
+    }
+
+    fn standard_input(&self) -> anyhow::Result<File> {
+        let input = std::io::stdin();
+        let or_check = if self.policy.is_some() { "; --check checks only the policy" } else { "" };
+        ensure!(
+            !input.is_terminal(),
+            "name the file of the proposal, or send it to standard input{or_check}"
+        );
+        if !self.yes && self.policy.is_none() {
+            let why = "cannot ask for confirmation while the proposal is on standard input: name its file, or add --yes";
+            return Err(Kind::NeedsConfirmation.error(why));
+        }
+        Ok(input.as_fd().try_clone_to_owned()?.into())
     }
 }

@@ -11,7 +11,6 @@ mod load;
 mod print;
 mod replace;
 mod restarts;
-mod secrets;
 mod set;
 mod skeleton;
 mod status;
@@ -36,6 +35,7 @@ use operator::loaded::{History, LoadedConfig};
 use operator::plan::set_config::{Loss, Restored, encryption};
 use operator::publish::Fabric;
 use operator::request::{Request, Source};
+use operator::secrecy::Access;
 use operator::view::Reviewed;
 
 use super::allow::AllowArgs;
@@ -43,14 +43,13 @@ use super::failure::Kind;
 use super::invocation::message_option;
 use super::output::{print_json, print_line};
 use super::propose::{self, Draft};
+use super::secret_command::{PreviewSecretArgs, SecretArgs};
 use super::session::Session;
 use super::target::TargetArgs;
 use basis::{Basis, BasisArgs};
 pub(super) use images::Roots;
-pub(super) use load::review;
 use load::{CheckArgs, listed};
-use secrets::PreviewSecretArgs;
-pub(super) use secrets::SecretArgs;
+pub(super) use load::{review, signed};
 pub(super) use set::{present, print_changes};
 
 #[derive(Debug, clap::Args)]
@@ -304,8 +303,8 @@ fn check(CheckOnlyArgs { files: args, secrets, basis }: &CheckOnlyArgs) -> anyho
         if let Some(fabric) = &fabric {
             let key = args.target.home().and_then(|home| home.operator()).ok();
             let history = || History::of(fabric);
-            if let Some(warning) = encryption::check_exposure(fabric, &history, key.as_ref(), None, &config)?
-            {
+            let access = Access { key: key.as_ref(), policy: None };
+            if let Some(warning) = encryption::check_exposure(fabric, &history, access, &config)? {
                 eprintln!("{warning}");
             }
         }

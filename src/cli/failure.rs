@@ -60,6 +60,11 @@ impl Kind {
         Failure { kind: self, message: message.into() }.into()
     }
 
+    /// Returns its name in JSON.
+    pub(super) fn name(self) -> String {
+        serde_json::json!(self).as_str().unwrap_or_default().to_owned()
+    }
+
     pub(super) fn of(error: &anyhow::Error) -> Self {
         if let Some(Failure { kind, .. }) = error.downcast_ref() {
             return *kind;

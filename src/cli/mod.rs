@@ -48,6 +48,7 @@ mod propose;
 mod report;
 mod restore;
 mod rollout;
+mod secret_command;
 mod secure_boot;
 mod seed;
 mod session;
@@ -66,6 +67,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use model::text::Printable;
 
 /// Exit status of a command that failed.
 const FAILED: u8 = 1;
@@ -210,9 +212,11 @@ pub fn main() -> ExitCode {
     match done.map_err(no_node::blame_service) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("bootfabric: {error:#}");
+            // An error may quote a proposal, or what another machine has sent.
+            let message = Printable::lines(&format!("{error:#}")).to_string();
+            eprintln!("bootfabric: {message}");
             if invocation::current().wants_json {
-                output::print_failure(failure::Kind::of(&error), &format!("{error:#}"));
+                output::print_failure(failure::Kind::of(&error), &message);
             }
             if error.is::<::node::control::NoNode>() && lab::is_running() {
                 eprintln!(

@@ -24,11 +24,6 @@ pub(super) fn with_seen(configuration: Option<&Configuration>, seen: &[MachineSt
     directory
 }
 
-/// Returns the listed machines; none if this program cannot read the configuration.
-pub(super) fn configured(fabric: &Fabric) -> Directory {
-    with_seen(configuration(fabric).as_ref(), &[])
-}
-
 /// Returns the machines of a node's `fleet`. Reads the configuration only if the `typed` words may need it.
 pub(super) fn of_fleet(node: &NodeArgs, fleet: &[Machine], typed: &[&str]) -> Directory {
     let mut directory = Directory::default();

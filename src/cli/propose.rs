@@ -12,13 +12,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command};
-use operator::proposal::{Attachment, Proposal, START, plain_name};
+use operator::proposal::{Attachment, GUARD, Proposal, START, plain_name};
 use operator::publish::now;
 use tempfile::NamedTempFile;
 
-use super::config::SecretArgs;
 use super::failure::Kind;
 use super::invocation;
+use super::secret_command::SecretArgs;
 use super::target::TargetArgs;
 
 /// The name of the option.
@@ -180,8 +180,8 @@ impl Output {
 /// Whether nothing but an earlier proposal is lost if the file at `path` is replaced.
 fn is_replaceable(path: &Path) -> bool {
     let mut start = Vec::new();
-    match File::open(path).and_then(|file| file.take(START.len() as u64).read_to_end(&mut start)) {
-        Ok(_) => START.as_bytes().starts_with(&start),
+    match File::open(path).and_then(|file| file.take(GUARD.len() as u64).read_to_end(&mut start)) {
+        Ok(_) => GUARD.as_bytes().starts_with(&start) || start.starts_with(START.as_bytes()),
         Err(_) => !path.exists(),
     }
 }

@@ -8,10 +8,12 @@ mod reach;
 mod view;
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::fs::File;
 use std::time::Duration;
 
 use anyhow::ensure;
 use compact::SortedSet;
+use model::text::Printable;
 use node::peers::publish::Contact;
 use operator::author::{Approver, Author};
 use operator::commit::commit;
@@ -21,9 +23,10 @@ use operator::request::Request;
 use operator::view::View;
 
 use self::reach::Delivery;
-use crate::cli::config::{Roots, SecretArgs};
+use crate::cli::config::Roots;
 use crate::cli::output::{confirm, has_terminal};
 use crate::cli::rollout::commands::check_syntax;
+use crate::cli::secret_command::SecretArgs;
 use crate::cli::target::{TargetArgs, warn_of_conflicts};
 use crate::cli::{boot, config, conflict, dhcp, image, invocation, mark, member, power, rollout};
 
@@ -47,6 +50,8 @@ pub(super) struct Session {
     delivery: RefCell<Option<Delivery>>,
     /// The warnings that the command has printed.
     warned: RefCell<SortedSet<String>>,
+    /// Held from a plan to its commit under a policy. Two proposals at once could each stay within the limits, and exceed them together.
+    turn: RefCell<Option<File>>,
 }
 
 impl Session {
@@ -69,6 +74,7 @@ impl Session {
             contact: OnceCell::new(),
             delivery: RefCell::default(),
             warned: RefCell::default(),
+            turn: RefCell::default(),
         }
     }
 
@@ -82,8 +88,23 @@ impl Session {
         Self { secrets, ..self }
     }
 
+    /// Ends the command, and returns its author. The proposer's next command may then begin.
+    pub(super) fn end(self) -> Author {
+        self.author
+    }
+
     pub(super) fn wants_json(&self) -> bool {
         self.target.common.json
+    }
+
+    /// Whether the command describes a change in words. A proposer's `--json` hides nothing from the person who approves.
+    pub(super) fn describes_changes(&self) -> bool {
+        !self.wants_json() || matches!(self.author.approver, Approver::Person { .. })
+    }
+
+    /// Whether the command has published anything.
+    pub(super) fn has_published(&self) -> bool {
+        self.delivery.borrow().is_some()
     }
 
     /// Reads the fabric as it is now. The first time, the node fetches what its peers know.
@@ -143,21 +164,29 @@ impl Session {
         request: Request,
         then: impl FnOnce(Pending<'_>, Outcome) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        let fabric = self.open()?;
-        let view = self.view(&fabric, request.demand())?;
-        let Planned { notes, result } = plan::plan(&view, &self.author, request);
-        self.print_notes(&notes)?;
-        let (plan, outcome) = result?;
-        then(Pending { session: self, view: &view, plan }, outcome)
+        if let Approver::Policy { proposer, .. } = &self.author.approver
+            && self.turn.borrow().is_none()
+        {
+            self.turn.replace(Some(self.target.home()?.lock_proposer(proposer)?));
+        }
+        let result = self.open().and_then(|fabric| {
+            let view = self.view(&fabric, request.demand())?;
+            let Planned { notes, result } = plan::plan(&view, &self.author, request);
+            self.print_notes(&notes)?;
+            let (plan, outcome) = result?;
+            then(Pending { session: self, view: &view, plan }, outcome)
+        });
+        self.turn.take();
+        result
     }
 
     fn print_notes(&self, notes: &[Note]) -> anyhow::Result<()> {
         for note in notes {
             match note {
                 Note::Config(set_config::Note::Changes(_) | set_config::Note::Returning(..))
-                    if self.wants_json() => {}
+                    if !self.describes_changes() => {}
                 Note::Config(set_config::Note::Changes(changes)) => config::print_changes(self, changes)?,
-                note => eprintln!("{note}"),
+                note => eprintln!("{}", Printable::lines(&note.to_string())),
             }
         }
         Ok(())
@@ -167,7 +196,7 @@ impl Session {
     fn warn_once(&self, warnings: impl IntoIterator<Item = String>) {
         for warning in warnings {
             if self.warned.borrow_mut().insert(warning.clone()) {
-                eprintln!("Warning: {warning}");
+                eprintln!("Warning: {}", Printable::line(&warning));
             }
         }
     }
@@ -175,7 +204,7 @@ impl Session {
     /// Puts `question` to the person at the terminal, unless the command has an answer already.
     fn answer(&self, question: &Question) -> anyhow::Result<()> {
         if let Some(warning) = question.warning() {
-            eprintln!("{warning}");
+            eprintln!("{}", Printable::lines(&warning));
         }
         let asks = match question.asked() {
             Asked::UnlessYes => !self.yes,
@@ -187,9 +216,9 @@ impl Session {
             return Ok(());
         }
         if let Some(context) = question.context() {
-            eprintln!("{context}");
+            eprintln!("{}", Printable::lines(&context));
         }
-        ensure!(confirm(&question.text())?, "nothing was changed");
+        ensure!(confirm(&Printable::lines(&question.text()).to_string())?, "nothing was changed");
         if question.asked() == Asked::OfApprover {
             self.is_approved.set(true);
         }
@@ -211,9 +240,7 @@ impl Session {
         if !archive::is_due(fabric, now())? {
             return Ok(());
         }
-        self.plan(Request::Archive, |pending, _| {
-            commit(self, pending.view, &self.author, &pending.plan).map(drop)
-        })
+        self.plan(Request::Archive, |pending, _| pending.publish().map(drop))
     }
 }
 
@@ -242,15 +269,21 @@ impl Pending<'_> {
 
     /// As [`Self::commit`], and lets `report` say how many machines it reached.
     pub(super) fn commit_then(&self, report: impl FnOnce(&Session)) -> anyhow::Result<Option<Published>> {
-        let Self { session, view, plan } = self;
+        let Self { session, plan, .. } = self;
         session.warn_once(plan.cautions().iter().map(ToString::to_string));
         session.warn_once(plan.effects().iter().map(|effect| format!("{effect}.")));
-        let published = commit(*session, view, &session.author, plan)?;
+        let published = self.publish()?;
         if published.is_some() {
             session.tidy();
             report(session);
         }
         session.print_notes(plan.epilogue())?;
         Ok(published)
+    }
+
+    fn publish(&self) -> anyhow::Result<Option<Published>> {
+        let published = commit(self.session, self.view, &self.session.author, &self.plan);
+        self.session.turn.take();
+        published
     }
 }

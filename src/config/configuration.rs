@@ -16,7 +16,7 @@
 //! | [`time`] | the group that `ntp` names |
 //! | `admission` | whether members admit the listed machines |
 //! | `encrypted` | secrets for some machines only |
-//! | [`compare`] | what changes from one configuration to the next |
+//! | [`compare`], `changes` | what changes from one configuration to the next, and for which machines |
 //! | [`confined`] | whether a change stays within some machines |
 //! | [`undone`] | the changes that an older copy would undo |
 //! | [`compat`] | what is signed, so that nodes of earlier releases can read it |
@@ -29,6 +29,7 @@
 
 pub(crate) mod admission;
 pub mod bmc;
+mod changes;
 mod check;
 pub mod compare;
 pub mod compat;
@@ -69,12 +70,13 @@ use std::time::Duration;
 
 use compact::{SortedMap, SortedSet};
 use fabric::trust::{ConfigurationFiles, Settings};
-pub use pxe::dhcp::Authority;
-use pxe::dhcp::class::ClientClass;
+pub use pxe::dhcp::class::{Architecture, ClientClass};
 use pxe::dhcp::config::{ClientMatch, LeaseTimes, MachineId, Reservation};
-use pxe::dhcp::loader::{Loader, LoaderTable};
+pub use pxe::dhcp::loader::Loader;
+use pxe::dhcp::loader::LoaderTable;
 use pxe::dhcp::packet::OptionCode;
-use pxe::dhcp::{ClientKey, Config, Network, Subnet};
+pub use pxe::dhcp::{Authority, Subnet};
+use pxe::dhcp::{ClientKey, Config, Network};
 
 pub use file::OneOrMany;
 use file::Written;
@@ -338,8 +340,14 @@ impl Configuration {
 
     /// Returns the files that `loaders` names, except for the default ones.
     pub fn loader_files(&self) -> SortedSet<&str> {
+        self.loader_files_of(&|_| true)
+    }
+
+    /// Returns those of them that it names for all machines, or for a machine that `is_meant`.
+    pub fn loader_files_of(&self, is_meant: &dyn Fn(Option<&str>) -> bool) -> SortedSet<&str> {
         let usual = LoaderTable::default();
-        let tables = self.reservations.iter().map(|it| &it.overrides.loaders).chain([&self.loaders]);
+        let meant = self.reservations.iter().filter(|reservation| is_meant(reservation.name.as_deref()));
+        let tables = meant.map(|reservation| &reservation.overrides.loaders).chain([&self.loaders]);
         tables.flat_map(LoaderTable::files).filter(|file| usual.files().all(|it| it != *file)).collect()
     }
 

@@ -234,14 +234,7 @@ impl Configuration {
     fn kinds(&self) -> Vec<Kind<'_>> {
         let mut has_more: SortedMap<*const SystemLayer, bool> = SortedMap::new();
         let mut has_more = |layer: &&Arc<SystemLayer>| {
-            *has_more.entry(Arc::as_ptr(layer)).or_insert_with(|| {
-                let vars_and_network = SystemLayer {
-                    vars: layer.vars.clone(),
-                    network: layer.network.clone(),
-                    ..SystemLayer::default()
-                };
-                ***layer != vars_and_network
-            })
+            *has_more.entry(Arc::as_ptr(layer)).or_insert_with(|| layer.has_more_than_vars_and_network())
         };
         let mut kinds = Vec::new();
         let mut indexes = SortedMap::new();
@@ -350,6 +343,15 @@ fn present<K, T>(entries: &Entries<K, T>) -> impl Iterator<Item = (&K, &T)> {
         Entry::Is(entry) => Some((name, entry)),
         Entry::Removed => None,
     })
+}
+
+/// Refuses `files` that list too many machines, before anything expands their names.
+///
+/// # Errors
+/// Also if a text cannot be read.
+pub fn check_size_of(files: &ConfigurationFiles) -> Result<(), Problems> {
+    let checked = Texts::of(files).and_then(|texts| check_size(&texts, &Written::read(&texts).0));
+    checked.map_err(|problem| Problems(vec![problem]))
 }
 
 /// Counts the machines without expanding their names.

@@ -7,13 +7,13 @@ use anyhow::{Context, bail, ensure};
 use fabric::trust::Arch;
 use linux::file_head;
 use memchr::memmem;
-use model::arch::{ARM64_LOADER, UEFI_LOADER};
+use model::arch::{ARM64_LOADER, BIOS_LOADER, UEFI_LOADER};
 
 use crate::cross;
 
 /// The default loaders of x86-64, for BIOS and for UEFI, and where Debian and Enterprise Linux have them.
 const DEFAULTS: [(&str, [&str; 2]); 2] = [
-    ("undionly.kpxe", ["/usr/lib/ipxe/undionly.kpxe", "/usr/share/ipxe/undionly.kpxe"]),
+    (BIOS_LOADER, ["/usr/lib/ipxe/undionly.kpxe", "/usr/share/ipxe/undionly.kpxe"]),
     (UEFI_LOADER, ["/usr/lib/ipxe/snponly.efi", "/usr/share/ipxe/ipxe-snponly-x86_64.efi"]),
 ];
 

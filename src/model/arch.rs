@@ -13,6 +13,10 @@ pub const OWN: Arch = if cfg!(target_arch = "aarch64") { Arch::Aarch64 } else { 
 pub const ARM64_LOADER: &str = "ipxe-arm64.efi";
 /// The loader that UEFI firmware requests on x86-64.
 pub const UEFI_LOADER: &str = "snponly.efi";
+/// The name of the loader for a BIOS.
+pub const BIOS_LOADER: &str = "undionly.kpxe";
+/// The loaders that DHCP names unless the configuration has `loaders`.
+pub const USUAL_LOADERS: [&str; 3] = [BIOS_LOADER, UEFI_LOADER, ARM64_LOADER];
 
 /// Parses the name of an architecture, as Linux or Debian writes it.
 ///

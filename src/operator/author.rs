@@ -3,6 +3,7 @@
 use fabric::trust::Operator;
 
 use crate::policy::Policy;
+use crate::secrecy::Access;
 
 /// Who answers for a change.
 #[derive(Debug, Clone)]
@@ -43,6 +44,12 @@ impl Author {
     /// If this computer has none.
     pub fn key(&self) -> anyhow::Result<&Operator> {
         self.key.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))
+    }
+
+    /// Returns which secrets the command may open.
+    #[must_use]
+    pub fn access(&self) -> Access<'_> {
+        Access { key: self.key.as_ref().ok(), policy: self.policy() }
     }
 
     /// Returns the name of the proposer, if there is one.

@@ -25,7 +25,7 @@ use std::net::Ipv4Addr;
 
 use compact::{SortedMap, SortedSet};
 use config::configuration::Authority;
-use config::configuration::Configuration;
+use config::configuration::{Configuration, Subnet};
 use config::list;
 use config::review::boot::BootSettings;
 use fabric::heads::Heads;
@@ -33,7 +33,6 @@ use fabric::id::ObjectId;
 use fabric::trust::{Arch, Head, Release, Settings};
 use model::settings::is_dhcp_stopped;
 use model::{arch, builds};
-use pxe::dhcp::Subnet;
 use rollout::{HEAD, Rollout};
 
 pub use self::flaws::Flaw;

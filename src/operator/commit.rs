@@ -7,10 +7,10 @@ use fabric::heads::Heads;
 use serde::{Deserialize, Serialize};
 
 use crate::author::{Approver, Author};
-use crate::decisions;
 use crate::plan::{Mandate, Plan, Question, Refused};
 use crate::publish::{Fabric, Publication, Published};
 use crate::view::View;
+use crate::{decisions, judge};
 
 /// Signed heads that have passed [`commit`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,7 +91,7 @@ fn approve(target: &dyn Target, view: &View<'_>, author: &Author, plan: &Plan) -
         Approver::Person { .. } => {
             target.ask(&Question::Approve(decisions::describe(plan.publication(), view.fabric)))
         }
-        Approver::Policy { policy, .. } => policy.check_plan(view, author.key()?, plan),
+        Approver::Policy { policy, .. } => judge::check_plan(policy, view, author.key()?, plan),
     }
 }
 

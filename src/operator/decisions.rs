@@ -2,6 +2,7 @@
 //!
 //! The table has only the latest head of each name. So each command also signs an entry of a log: a head
 //! `log/cSLOT/KEY` whose note has the command, its effect and the operator's message. The slots are reused.
+//! Each policy has slots of its own, so that its proposer pushes out no other entries.
 
 mod words;
 
@@ -9,7 +10,7 @@ use std::cmp::Reverse;
 
 use compact::SortedMap;
 use fabric::heads::{Heads, KnownHead};
-use fabric::id::ObjectId;
+use fabric::id::{Hash, ObjectId};
 use fabric::store::Store;
 use fabric::trust::{Basis, ChangeId, DatedHead, Head, Signed, TrustRoot};
 use model::calendar::utc;
@@ -23,7 +24,7 @@ use crate::publish::{Fabric, Moment, Publication};
 
 /// Prefix of the entries.
 const ENTRY: &str = "log/c";
-/// Slots for the entries of one key.
+/// Slots for the entries of one key, or of one policy with that key.
 const SLOTS: usize = 64;
 /// An entry takes one of this many oldest slots, so that two computers with one key seldom take the same.
 const CHOICES: usize = 14;
@@ -109,7 +110,9 @@ pub(crate) fn record(
         Printable::line(&describe(publication, fabric)).within(MAX_WHAT.saturating_sub(proposer.len()));
 
     let key = operator.grant().operator().fingerprint();
-    let mut slots: Vec<String> = (0..SLOTS).map(|slot| format!("{ENTRY}{slot}/{key}")).collect();
+    let by_policy = author.proposer().filter(|_| author.policy().is_some());
+    let party = by_policy.map(|name| format!("-{}", Hash::of(name.as_bytes()).short())).unwrap_or_default();
+    let mut slots: Vec<String> = (0..SLOTS).map(|slot| format!("{ENTRY}{slot}{party}/{key}")).collect();
     compact::sort_by_key(&mut slots, |name| fabric.heads.get(name).map(|known| known.basis.number));
     let name = slots.swap_remove(change.to_string().bytes().map(usize::from).sum::<usize>() % CHOICES);
 

@@ -11,6 +11,7 @@
 //! | `store/warnings/` | the warnings of each image's last build; in no backup |
 //! | `copies.json` | which configuration each of the operator's copies was |
 //! | `bmc/` | passwords and pinned keys of BMCs; in no backup and no copy |
+//! | `proposers/` | the refused proposals of each proposer; in no backup and no copy |
 //! | `recipe-cache/` | the installed systems of recipes; in no backup and no copy |
 //!
 //! Booted machines have no such directory. `restore` recreates it from a `backup`, or by a `download` from them.
@@ -20,6 +21,7 @@ pub mod backup;
 mod copies;
 pub mod gaps;
 pub mod peers;
+pub mod proposers;
 pub mod restore;
 pub mod secret_files;
 
@@ -53,6 +55,9 @@ const OF_USER: &str = ".local/share/bootfabric";
 
 /// Name of the directory with the passwords of BMCs.
 const BMC: &str = "bmc";
+
+/// Name of the directory with the files of each proposer.
+const PROPOSERS: &str = "proposers";
 
 /// Name of the directory with the installed systems of recipes.
 const RECIPE_CACHE: &str = "recipe-cache";
@@ -278,7 +283,7 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     for entry in std::fs::read_dir(from).with_context(|| format!("cannot read {}", from.display()))? {
         let entry = entry?;
         // Files in `tmp` come and go while a node is running.
-        if ["tmp", BMC, RECIPE_CACHE, peers::FILE, SITE_SERVER, SHELLS]
+        if ["tmp", BMC, PROPOSERS, RECIPE_CACHE, peers::FILE, SITE_SERVER, SHELLS]
             .iter()
             .any(|name| entry.file_name() == *name)
         {

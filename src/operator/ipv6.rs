@@ -7,7 +7,8 @@ use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use model::builds;
 
-use crate::versions::IPV6_NOTE;
+/// The note in the head of a version whose first stage can boot without IPv4.
+pub const IPV6_NOTE: &str = "ipv6";
 
 /// Returns the releases whose first stage has IPv6.
 pub fn capable(heads: &Heads) -> impl Iterator<Item = ObjectId> {

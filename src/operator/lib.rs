@@ -13,11 +13,13 @@
 //! | [`foreign`] | the rules for giving machines a foreign image |
 //! | [`home`] | an operator's directory: keys, store, backups |
 //! | [`ipv6`] | which versions can boot without IPv4 |
+//! | [`judge`] | whether a policy allows a plan; no I/O |
 //! | [`keys`] | the operator keys of a fabric |
 //! | [`loaded`] | a configuration with its files, and the configurations of `config log` |
 //! | [`machines`] | a machine, as far as the rules of commands need to know it |
 //! | [`marks`] | machines that are off on purpose, or in repair |
 //! | [`members`] | the rules for admitting machines to a private fabric |
+//! | [`names`] | lists of names for a message |
 //! | [`orders`] | the rules for orders to boot once |
 //! | [`outlook`] | which versions the machines of an image boot, in words |
 //! | [`plan`] | what a command would sign, and what that does to machines |
@@ -28,6 +30,7 @@
 //! | [`request`] | all that an operator can sign, as values |
 //! | [`revoked`] | the keys of machines that operators have revoked |
 //! | [`rollouts`] | reading and signing the rollouts of a fabric; their rules are the crate `rollout` |
+//! | [`secrecy`] | which secrets are opened, and for whom; no I/O |
 //! | [`store_plan`] | what a store fetches, keeps and deletes; no I/O |
 //! | [`versions`] | the versions of images: listing, adding, releasing, removing |
 //! | [`view`] | all that a command knows when it signs |
@@ -42,11 +45,13 @@ pub mod decisions;
 pub mod foreign;
 pub mod home;
 pub mod ipv6;
+pub mod judge;
 pub mod keys;
 pub mod loaded;
 pub mod machines;
 pub mod marks;
 pub mod members;
+pub mod names;
 pub mod obsolete;
 pub mod orders;
 pub mod outlook;
@@ -57,6 +62,7 @@ pub mod publish;
 pub mod request;
 pub mod revoked;
 pub mod rollouts;
+pub mod secrecy;
 pub mod store_plan;
 mod subject;
 pub mod versions;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use anyhow::bail;
+use config::configuration::Configuration;
 use config::configuration::compare::{Difference, compare};
-use config::configuration::{Configuration, compat};
 use fabric::id::ObjectId;
-use fabric::trust::{ConfigurationFiles, Encrypted, Operator, Settings, Verified};
+use fabric::trust::{ConfigurationFiles, Settings, Verified};
 use model::settings;
 
 use crate::publish::Fabric;
@@ -26,19 +26,6 @@ impl LoadedConfig {
     pub fn changes_to(&self, next: &Self) -> Difference {
         compare((&self.files, &self.configuration), (&next.files, &next.configuration))
     }
-}
-
-/// Returns the files that the operator wrote for the `signed` ones, with those decrypted that `key` can read.
-#[must_use]
-pub fn opened(signed: &ConfigurationFiles, key: Option<&Operator>) -> ConfigurationFiles {
-    let mut files = compat::as_written(signed).into_owned();
-    let Some(key) = key else { return files };
-    for content in files.values_mut() {
-        if let Some(plain) = Encrypted::decode(content).and_then(|closed| closed.open_as_operator(key)) {
-            *content = plain;
-        }
-    }
-    files
 }
 
 /// The settings of `config log`, the newest first.

@@ -197,7 +197,7 @@ pub fn skip_in_rollouts(
 /// Whether a mark frees a rollout from waiting for a machine.
 ///
 /// A machine that is switched off in the middle of its turn may hang in the new version. That must stop the rollout.
-fn is_excused(status: &RolloutStatus, machine: &RolloutMachine, kind: Option<Kind>) -> bool {
+pub(crate) fn is_excused(status: &RolloutStatus, machine: &RolloutMachine, kind: Option<Kind>) -> bool {
     match kind {
         Some(Kind::Repair) => status.is_pending(machine) || status.is_stuck(machine),
         Some(Kind::Off) => {

@@ -55,12 +55,14 @@ use model::decision::Decision;
 pub use self::caution::Caution;
 pub use self::configure::{is_in_force, matches_list};
 pub use self::effects::{Change, Effect, Unchecked};
-pub use self::note::{Names, Note, list};
+pub use self::note::Note;
 pub use self::outcome::Outcome;
 pub use self::question::{Asked, Question};
 use crate::author::Author;
 use crate::cold_start::ColdStart;
+pub use crate::names::{Names, list};
 use crate::publish::{Publication, Signer};
+pub use crate::request::Harm;
 use crate::request::Request;
 use crate::rollouts::Choices;
 use crate::view::{Sight, View};
@@ -178,29 +180,6 @@ impl<'a> Planner<'a> {
 
     fn signer(&self) -> anyhow::Result<Signer<'a>> {
         Ok(self.view.signer(self.key()?))
-    }
-}
-
-/// What cannot be right, unless a person says so.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Harm {
-    /// A machine in service could not boot again, although it stays listed. Or it would reboot into nothing.
-    Unbootable,
-    /// The fabric or a group loses most of its machines at once.
-    LosingMachines,
-}
-
-impl Harm {
-    /// All harms: for a command whose name says what it does, such as `dhcp stop`.
-    pub const ALL: &'static [Self] = &[Self::Unbootable, Self::LosingMachines];
-
-    /// Returns its name in the option `--allow`.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Unbootable => "unbootable",
-            Self::LosingMachines => "losing-machines",
-        }
     }
 }
 

@@ -2,10 +2,11 @@
 //!
 //! | part | content |
 //! |---|---|
-//! | line 1 | `bootfabric proposal 1` |
-//! | line 2 | a [`Proposal`] as JSON |
-//! | line 3 | the BLAKE3 hash of line 2, which reveals damage |
-//! | the rest | its [`Attachment`], whose hashes are in line 2 |
+//! | line 1 | [`GUARD`], which ends a shell. It may be missing |
+//! | line 2 | `bootfabric proposal 1` |
+//! | line 3 | a [`Proposal`] as JSON |
+//! | line 4 | the BLAKE3 hash of line 3, which reveals damage |
+//! | the rest | its [`Attachment`], whose hashes are in line 3 |
 //!
 //! A proposal has a command, and no plan. The approver runs that command on the present state.
 
@@ -18,7 +19,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::decisions::MAX_PROPOSER;
 
-/// The first line, without the number of the format.
+/// The first line. Without a forced command, sshd gives a proposal to root's shell, which must read no further.
+///
+/// After a mere `exit`, the csh of BSD goes on with the rest of a pipe.
+pub const GUARD: &str =
+    "echo This is a proposal, and no script. Send it to bootfabric approve.; exec /bin/sh -c 'exit 64'\n";
+/// The next line, without the number of the format.
 pub const START: &str = "bootfabric proposal ";
 const FORMAT: &str = "1";
 /// Longest line in bytes: room for the names of ten thousand machines.
@@ -125,7 +131,7 @@ impl Proposal {
                 "the command is too long for a proposal: use ranges, like n[001-500]",
             ));
         }
-        write!(output, "{START}{FORMAT}\n{json}\n{}\n", Hash::of(json.as_bytes()))
+        write!(output, "{GUARD}{START}{FORMAT}\n{json}\n{}\n", Hash::of(json.as_bytes()))
     }
 
     /// Reads all but its attachment.
@@ -133,9 +139,14 @@ impl Proposal {
     /// # Errors
     /// If `input` is no valid proposal.
     pub fn read(input: &mut dyn BufRead) -> Result<Self, Invalid> {
-        let first = line(input)?;
+        let mut first = line(input)?;
+        if first.is_empty() {
+            return Err(Invalid::Empty);
+        }
+        if first.trim_ascii_end() == GUARD.trim_ascii_end().as_bytes() {
+            first = line(input)?;
+        }
         match first.trim_ascii_end().strip_prefix(START.as_bytes()) {
-            _ if first.is_empty() => return Err(Invalid::Empty),
             None => return Err(Invalid::OtherFile),
             Some(format) if format != FORMAT.as_bytes() => return Err(Invalid::Later),
             Some(_) => {}
@@ -258,6 +269,7 @@ mod tests {
             assert!(read_all(&changed).is_err(), "changed at {at}");
         }
         assert!(read_all(&bytes.repeat(2)).is_err());
+        assert_eq!(read_all(&bytes[GUARD.len()..]).unwrap(), proposal, "as 0.5.0 writes it");
         assert!(proposal.check_age(100 + 7 * DAY).is_ok() && proposal.check_age(101 + 7 * DAY).is_err());
     }
 }

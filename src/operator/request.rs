@@ -3,6 +3,7 @@
 //! The command line and a [proposal](crate::proposal) both parse into a [`Request`], and [`plan`](crate::plan::plan)
 //! decides what becomes of it. A request has no option of the computer that signs it: no fabric, store or node.
 
+mod harm;
 mod turn;
 
 use std::path::PathBuf;
@@ -17,10 +18,10 @@ use model::identity::KeepIdentity;
 use model::secure_boot::SignedImage;
 use rollout::operator::Amount;
 
+pub use self::harm::Harm;
 pub use self::turn::{Commands, Pace, Turn};
 use crate::keys::Key;
 use crate::marks;
-use crate::plan::Harm;
 use crate::publish::Retention;
 
 /// A change of a fabric. A `range` is a list of machines and groups, such as `n[01-32],@gpu`.

@@ -17,11 +17,9 @@ use serde::Serialize;
 
 use crate::choice::{Cohort, Reason};
 use crate::cold_start::{ColdStart, Need, Why};
+pub use crate::ipv6::IPV6_NOTE;
 use crate::publish::{Draft, Fabric, Refusal, Signer};
 use crate::rollouts::Choices;
-
-/// The note in the head of a version whose first stage can boot without IPv4.
-pub const IPV6_NOTE: &str = "ipv6";
 
 /// A version of an image for one architecture.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -13,14 +13,15 @@ use model::identity::KeepIdentity;
 use model::kernel_line::sealed;
 use model::secure_boot::{self, SIGNED_IMAGE};
 use model::settings;
-use operator::loaded::{LoadedConfig, opened};
+use operator::loaded::LoadedConfig;
 use operator::plan::set_config::{Note, listed_as};
 use operator::publish::Fabric;
 use operator::request::Checks;
+use operator::secrecy::opened;
 use operator::view::Reviewed;
 
 use super::images::{Releases, Roots};
-use super::secrets::SecretArgs;
+use crate::cli::secret_command::SecretArgs;
 use crate::cli::target::TargetArgs;
 
 /// The environment variable that a lab sets on its hosts.
@@ -63,7 +64,7 @@ pub(super) fn signed_files(
 }
 
 /// Returns the configuration that `settings` name.
-pub(super) fn signed(
+pub(in crate::cli) fn signed(
     target: &TargetArgs,
     fabric: &Fabric,
     settings: &Settings,

@@ -39,8 +39,7 @@ pub(super) fn find(
 ) -> Vec<Restart> {
     let running = &old.config.configuration;
     let changes = old.config.changes_to(new);
-    let listed = changes.machines.iter().map(|name| Some(name.as_str()));
-    let machines: Vec<_> = listed.chain(changes.others.then_some(None)).collect();
+    let machines: Vec<_> = changes.systems().collect();
     let releases = Releases::new(fabric, old.settings, running, Arch::X86_64);
     let images = Stored { fabric, releases, roots, known: RefCell::default() };
     let found = restarts::find([running, &new.configuration], &machines, &images, is_thorough);

@@ -68,7 +68,7 @@ pub(super) fn commit(pending: &Pending<'_>, configured: Configured) -> anyhow::R
     let session = pending.session;
     let effects = effects(pending, &configured)?;
     let Configured { path, config, id, settings, replaced, waves, restored } = configured;
-    if let Some(replaced) = replaced.as_ref().filter(|_| !session.wants_json()) {
+    if let Some(replaced) = replaced.as_ref().filter(|_| session.describes_changes()) {
         for line in effects.iter().flat_map(|effects| effects.lines(replaced.wants_waves)) {
             eprintln!("{line}");
         }

@@ -6,7 +6,7 @@ use model::secrets::Redactor;
 use model::settings::configuration_files;
 
 use super::super::target::TargetArgs;
-use operator::loaded::opened;
+use operator::secrecy::opened;
 
 /// Returns a redactor that knows the kernel arguments and the secret files, as far as they can be read.
 /// It has room for a limited number, so those of the machine `subject` come first.

@@ -1,16 +1,14 @@
 //! Compares two configurations: changed fields and files, and the machines affected.
 
-use std::sync::Arc;
-
 use compact::{SortedMap, SortedSet};
 use fabric::trust::ConfigurationFiles;
 use serde::{Deserialize, Serialize};
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 
 use super::file::field;
-use super::layer::SystemLayer;
 use super::text::{Texts, is_text};
-use super::{Configuration, Machine};
+use crate::configuration::Configuration;
+use crate::configuration::changes::{self, Cause};
 
 /// The difference between two configurations.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
@@ -27,6 +25,17 @@ pub struct Difference {
     pub machines: Vec<String>,
     /// The affected machines that need a reboot.
     pub reboot: Vec<String>,
+    /// The affected machines that only get other answers from DHCP. `None` stands for unlisted machines.
+    #[serde(skip)]
+    pub only_dhcp: SortedSet<Option<String>>,
+}
+
+impl Difference {
+    /// Returns the affected machines whose running system changes. `None` stands for unlisted machines.
+    pub fn systems(&self) -> impl Iterator<Item = Option<&str>> {
+        let all = self.machines.iter().map(|name| Some(name.as_str())).chain(self.others.then_some(None));
+        all.filter(|machine| !self.only_dhcp.contains(&machine.map(str::to_owned)))
+    }
 }
 
 /// A field that changed.
@@ -80,122 +89,21 @@ pub fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
         })
         .collect();
 
-    // A changed file also affects the templates that may include it.
-    let mut touched: SortedSet<&String> = files.iter().map(|file| &file.name).collect();
-    loop {
-        let includes = |(name, text): &(&String, &Vec<u8>)| {
-            let text = String::from_utf8_lossy(text);
-            !touched.contains(name) && touched.iter().any(|touched| text.contains(touched.as_str()))
-        };
-        let more: Vec<&String> = new.files.iter().filter(includes).map(|(name, _)| name).collect();
-        if more.is_empty() {
-            break;
-        }
-        touched.extend(more);
-    }
-    let layers = Layers { touched, others_change: others_change(old, new) };
-    let families = |it: &Configuration| {
-        let prefixes = it.subnets().filter_map(|subnet| Some((subnet.network, subnet.ipv6?)));
-        (it.has_ipv4, prefixes.collect::<Vec<_>>())
-    };
-    let for_all = old.systems != new.systems
-        || families(old) != families(new)
-        || old.ports != new.ports
-        || old.time_serving_machines() != new.time_serving_machines()
-        || new.systems.values().any(|layer| layers.names_changed(layer))
-        || layers.differ(old.system.as_ref(), new.system.as_ref());
-    let groups: SortedSet<&String> = old.groups.keys().chain(new.groups.keys()).collect();
-    let groups =
-        groups.into_iter().filter(|name| layers.differ(old.groups.get(*name), new.groups.get(*name)));
-    let groups: SortedSet<&String> = groups.collect();
-    let names: SortedSet<&String> = old.machines.keys().chain(new.machines.keys()).collect();
-    let boots_differ = |name: Option<&str>| {
-        old.kernel_args(name) != new.kernel_args(name)
-            || old.image_of(name) != new.image_of(name)
-            || old.changes_leased_network(new, name)
-    };
-    let cards: [SortedSet<_>; 2] = [old, new].map(|it| it.by_hardware().collect());
-    let has_other_card: SortedSet<&str> =
-        cards[0].symmetric_difference(&cards[1]).map(|(_, name)| *name).collect();
-    let mut machines = Vec::new();
-    let mut reboot = Vec::new();
-    for name in names {
-        let before = old.machines.get(name);
-        let after = new.machines.get(name);
-        let is_same = |before: &Machine, after: &Machine| {
-            let same_systems = before.systems.len() == after.systems.len()
-                && !before
-                    .systems
-                    .iter()
-                    .zip(&after.systems)
-                    .any(|(old, new)| layers.differ(Some(old), Some(new)));
-            before.groups == after.groups
-                && before.addresses == after.addresses
-                && same_systems
-                && !after.groups.iter().any(|group| groups.contains(group))
-        };
-        let moves = before.zip(after).is_some_and(|(before, after)| {
-            !after.addresses.is_empty() && before.addresses != after.addresses
-        });
-        let needs_reboot = moves || after.is_some() && boots_differ(Some(name));
-        let resolves = |configuration: &Configuration| configuration.resolver(Some(name));
-        let stays = before.zip(after).is_some_and(|(before, after)| is_same(before, after));
-        let stays = stays && !has_other_card.contains(name.as_str());
-        if for_all || needs_reboot || !stays || resolves(old) != resolves(new) {
-            machines.push(name.clone());
-        }
-        if needs_reboot {
-            reboot.push(name.clone());
-        }
-    }
-    let others = for_all || boots_differ(None) || old.resolver(None) != new.resolver(None);
+    let names: SortedSet<&str> = old.names().chain(new.names()).collect();
+    let all = [None].into_iter().chain(names.into_iter().map(Some));
     let hosts = old.hosts("", None) != new.hosts("", None);
-    Difference { fields, files, others, hosts, machines, reboot }
-}
-
-struct Layers<'a> {
-    /// Files that changed, and those that include them.
-    touched: SortedSet<&'a String>,
-    /// Whether template variables about other machines changed.
-    others_change: bool,
-}
-
-/// Whether template variables about other machines differ: names, groups, addresses, images, domains or `vars`.
-fn others_change(old: &Configuration, new: &Configuration) -> bool {
-    fn vars<'a>(layers: impl Iterator<Item = &'a Arc<SystemLayer>>) -> impl Iterator<Item = &'a toml::Table> {
-        layers.map(|layer| &layer.vars)
+    let mut difference = Difference { fields, files, hosts, ..Difference::default() };
+    for (machine, cause) in changes::find([old, new], all, false) {
+        let name = machine.map(str::to_owned);
+        difference.others |= name.is_none();
+        difference.machines.extend(name.clone());
+        if cause.needs_reboot() {
+            difference.reboot.extend(name);
+        } else if cause == Cause::Dhcp {
+            difference.only_dhcp.insert(name);
+        }
     }
-    let shared =
-        |all: &Configuration| all.system.iter().chain(all.groups.values()).cloned().collect::<Vec<_>>();
-    let is_same = |((name, old), (other, new)): ((&String, &Machine), (&String, &Machine))| {
-        name == other
-            && old.groups == new.groups
-            && old.addresses == new.addresses
-            && vars(old.systems.iter()).eq(vars(new.systems.iter()))
-    };
-    let boot_settings = |all: &Configuration| {
-        let of_machine =
-            |name: &String| (all.image_of(Some(name)).map(str::to_owned), all.resolver(Some(name)).0);
-        all.machines.keys().map(of_machine).collect::<Vec<_>>()
-    };
-    boot_settings(old) != boot_settings(new)
-        || !vars(shared(old).iter()).eq(vars(shared(new).iter()))
-        || old.machines.len() != new.machines.len()
-        || !old.machines.iter().zip(&new.machines).all(is_same)
-}
-
-impl Layers<'_> {
-    /// Whether two layers differ, or refer to a changed file.
-    fn differ(&self, old: Option<&Arc<SystemLayer>>, new: Option<&Arc<SystemLayer>>) -> bool {
-        old != new || new.is_some_and(|layer| self.names_changed(layer))
-    }
-
-    /// Whether a layer names a file that changed.
-    fn names_changed(&self, layer: &SystemLayer) -> bool {
-        // A template may also list other machines.
-        let lists = self.others_change && layer.templates().next().is_some();
-        lists || layer.named_files().any(|name| self.touched.contains(name))
-    }
+    difference
 }
 
 /// Returns the names of the files marked as secret.

@@ -218,7 +218,8 @@ pub fn single_text(files: &ConfigurationFiles) -> anyhow::Result<String> {
     }
 }
 
-fn merged(files: &ConfigurationFiles) -> anyhow::Result<Table> {
+/// Returns all texts as one table.
+pub(super) fn merged(files: &ConfigurationFiles) -> anyhow::Result<Table> {
     let texts = Texts::of(files).map_err(|problem| anyhow::anyhow!("{problem}"))?;
     Ok(Table::deserialize(toml::de::Deserializer::from(Spanned::new(0..0, texts.parse().0)))?)
 }

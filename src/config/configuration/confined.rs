@@ -1,50 +1,21 @@
-//! Proves that a change of the configuration stays within some machines, for a proposer who is not trusted.
+//! Proves that a change of the configuration stays within some groups, for a proposer who is not trusted.
 //!
-//! [`compare`](super::compare) tells an operator what may change. These functions name something that does change, or
-//! of which they cannot prove that it stays. Both sides have their secrets unencrypted.
+//! Each function names something that does change outside of them, or of which it cannot prove that it stays.
+//! [`of_others`] is about today's machines. [`of_sections`] and [`of_files`] also protect those that are added later.
 
 use std::sync::Arc;
 
 use compact::{SortedMap, SortedSet};
+use fabric::trust::ConfigurationFiles;
 use pxe::dhcp::config::Reservation;
+use toml::{Table, Value};
 
-use super::Configuration;
-use super::layer::{Entry, SystemLayer};
-use super::system::Os;
-use super::template::{Renderer, Subject};
-
-/// Templates are compared for these distributions, and for those that have a section.
-const DISTRIBUTIONS: [&str; 4] = ["debian-13", "ubuntu-24.04", "rocky-9", "sles-15"];
-/// Stands for a changed file. No template can include it, because it is not UTF-8.
-const UNREADABLE: [u8; 1] = [0xff];
-
-impl SystemLayer {
-    /// Returns the files of the configuration that it names as templates.
-    pub(super) fn templates(&self) -> impl Iterator<Item = &String> {
-        self.files.values().filter_map(|entry| match entry {
-            Entry::Is(file) => Some(file.template.as_ref()?.get_ref()),
-            Entry::Removed => None,
-        })
-    }
-
-    /// Returns all files of the configuration that it names.
-    pub(super) fn named_files(&self) -> impl Iterator<Item = &String> {
-        let files = self.files.values().filter_map(|entry| match entry {
-            Entry::Is(file) => Some([&file.template, &file.source, &file.secret, &file.encrypted]),
-            Entry::Removed => None,
-        });
-        let packages = self.packages.values().filter_map(|entry| match entry {
-            Entry::Is(package) => Some([&package.run, &package.unpack]),
-            Entry::Removed => None,
-        });
-        files
-            .flatten()
-            .chain(packages.flatten())
-            .chain([&self.user_data])
-            .flatten()
-            .map(toml::Spanned::get_ref)
-    }
-}
+use crate::configuration::changes::{self, changed_files, reservations};
+use crate::configuration::file::field;
+use crate::configuration::layer::SystemLayer;
+use crate::configuration::system::Os;
+use crate::configuration::template::Reach;
+use crate::configuration::{Configuration, compat, names};
 
 /// Names a change of what all machines share: which ones exist, their groups, addresses and BMCs, and the networks.
 pub fn of_inventory(old: &Configuration, new: &Configuration) -> Option<String> {
@@ -92,14 +63,6 @@ fn devices(configuration: &Configuration) -> impl Iterator<Item = &Reservation> 
     configuration.reservations.iter().filter(|it| it.overrides.is_device)
 }
 
-fn reservations(configuration: &Configuration) -> SortedMap<&str, Vec<&Reservation>> {
-    let mut by_name = SortedMap::<_, Vec<_>>::new();
-    for reservation in &configuration.reservations {
-        by_name.entry(reservation.name.as_deref().unwrap_or_default()).or_default().push(reservation);
-    }
-    by_name
-}
-
 /// Returns the secrets that are new or gone, or have another content, another kind or other readers.
 pub fn of_secrets(old: &Configuration, new: &Configuration) -> SortedSet<String> {
     let secrets = &*old.secrets | &*new.secrets;
@@ -112,132 +75,155 @@ pub fn of_secrets(old: &Configuration, new: &Configuration) -> SortedSet<String>
     &changed & &secrets
 }
 
-/// Returns the machines and the distributions that get each of these `files`, by whatever field.
+/// Returns the machines that get each of these `files`, and the sections that name it, by whatever field.
 fn users(configuration: &Configuration, files: &SortedSet<String>) -> SortedMap<String, SortedSet<String>> {
     let mut users = SortedMap::<_, SortedSet<_>>::new();
     let mut note = |layer: &SystemLayer, user: &str| {
-        for name in layer.named_files().filter(|name| files.contains(*name)) {
+        for name in layer.copied_files().chain(layer.templates()).filter(|name| files.contains(*name)) {
             users.entry(name.clone()).or_default().insert(user.to_owned());
         }
     };
     for machine in configuration.names().map(Some).chain([None]) {
         note(&configuration.system_layer(machine, &Os::default()), machine.unwrap_or_default());
     }
-    for (name, layer) in &configuration.systems {
-        note(layer, &format!("[os.{name}]"));
+    for (section, layer) in sections(configuration) {
+        note(layer, &format!("[{}]", section.path()));
     }
     users
 }
 
-/// Returns the files besides the TOML texts that differ in their content, or in who may read them.
-fn changed_files(old: &Configuration, new: &Configuration) -> SortedSet<String> {
-    let names = old.files.keys().chain(new.files.keys());
-    let mut changed: SortedSet<String> =
-        names.filter(|name| old.files.get(*name) != new.files.get(*name)).cloned().collect();
-    changed.extend(old.secrets.symmetric_difference(&new.secrets).cloned());
-    changed.extend(old.encrypted_files().symmetric_difference(&new.encrypted_files()).cloned());
-    changed
-}
-
-/// Names a change for one of the `others`, of which `None` stands for unlisted machines. The inventory must be the same.
+/// Names a change for one of the `others`, of which `None` stands for unlisted machines.
 pub fn of_others(old: &Configuration, new: &Configuration, others: &[Option<&str>]) -> Option<String> {
-    if others.is_empty() {
-        return None;
+    let causes = changes::find([old, new], others.iter().copied(), true);
+    others.iter().find_map(|machine| Some(causes.get(machine)?.describe(*machine)))
+}
+
+/// A section of the text: its kind, such as `group`, and its name. `[all]` and the fields at the top have no name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Section<'a> {
+    kind: &'a str,
+    name: Option<&'a str>,
+}
+
+impl Section<'_> {
+    fn path(self) -> String {
+        let kind = field("", self.kind);
+        self.name.map_or_else(|| kind.clone(), |name| field(&kind, name))
     }
-    if old.systems != new.systems || old.loaders != new.loaders || old.times != new.times {
-        return Some("settings for all machines".to_owned());
+
+    /// Whether it is that of one of the `groups`, or only of machines that are in them.
+    fn belongs_to(self, groups: &SortedSet<String>, configuration: &Configuration) -> bool {
+        let is_member =
+            |name: &String| configuration.groups_of(Some(name)).iter().any(|own| groups.contains(own));
+        match (self.kind, self.name) {
+            ("group", Some(name)) => groups.contains(name),
+            ("node", Some(list)) => names::expand(list).is_ok_and(|names| names.iter().all(is_member)),
+            _ => false,
+        }
     }
-    let [before, after] = [old, new].map(reservations);
+}
+
+/// Returns the sections that have system settings.
+fn sections(configuration: &Configuration) -> Vec<(Section<'_>, &SystemLayer)> {
+    let named = |kind, name| Section { kind, name: Some(String::as_str(name)) };
+    let mut all = Vec::new();
+    all.extend(configuration.system.as_deref().map(|layer| (Section { kind: "all", name: None }, layer)));
+    all.extend(configuration.systems.iter().map(|(name, layer)| (named("os", name), layer)));
+    all.extend(configuration.groups.iter().map(|(name, layer)| (named("group", name), Arc::as_ref(layer))));
+    all.extend(configuration.sections.iter().map(|(name, layer)| (named("node", name), Arc::as_ref(layer))));
+    all
+}
+
+/// Splits a `text` into its sections.
+fn split(text: &Table) -> SortedMap<Section<'_>, &Value> {
+    let mut all = Vec::new();
+    for (kind, value) in text {
+        match value {
+            Value::Table(named) if ["os", "group", "node"].contains(&kind.as_str()) => {
+                all.extend(named.iter().map(|(name, value)| (Section { kind, name: Some(name) }, value)));
+            }
+            Value::Table(fields) if fields.is_empty() => {}
+            _ => all.push((Section { kind, name: None }, value)),
+        }
+    }
+    all.into_iter().collect()
+}
+
+/// Names a changed section that is not one of the `groups` or of their machines; `None` stands for all groups.
+/// `active` is the configuration of the `old` files. No section may change the inventory.
+///
+/// # Errors
+/// If the files are not TOML.
+pub fn of_sections(
+    [old, new]: [&ConfigurationFiles; 2],
+    active: &Configuration,
+    groups: Option<&SortedSet<String>>,
+) -> anyhow::Result<Option<String>> {
+    let texts = [compat::merged(old)?, compat::merged(new)?];
+    let [before, after] = texts.each_ref().map(split);
+    for section in before.keys().chain(after.keys()) {
+        let values = [before.get(section), after.get(section)];
+        if values[0] == values[1] {
+            continue;
+        }
+        let is_allowed = match groups {
+            Some(groups) => section.belongs_to(groups, active),
+            None => ["all", "os", "group", "node"].contains(&section.kind),
+        };
+        if !is_allowed {
+            return Ok(Some(format!("the section [{}]", section.path())));
+        }
+        // `of_inventory` sees the other fields of the inventory, because only sections with machines have them.
+        let [old_bmc, new_bmc] = values.map(|value| value.and_then(|value| value.get("bmc")));
+        if old_bmc != new_bmc && section.kind != "node" {
+            return Ok(Some(format!("the BMCs of [{}]", section.path())));
+        }
+    }
+    Ok(None)
+}
+
+/// Names a changed file that the sections of the `groups` do not use, or that another section can use.
+pub fn of_files(old: &Configuration, new: &Configuration, groups: &SortedSet<String>) -> Option<String> {
     let changed = changed_files(old, new);
-    let reaches_changed = reaching(old, &changed);
-    for machine in others.iter().copied() {
-        let name = label(machine);
-        if old.kernel_args(machine) != new.kernel_args(machine) {
-            return Some(format!("the kernel arguments of {name}"));
+    let mut unused = changed.clone();
+    for side in [old, new] {
+        let own = sections(side).into_iter().filter(|(section, _)| section.belongs_to(groups, old));
+        let own = Files::of(side, own.map(|(_, layer)| layer));
+        unused.retain(|name| !own.has(name));
+    }
+    for (section, layer) in sections(old).into_iter().filter(|(section, _)| !section.belongs_to(groups, old))
+    {
+        let files = Files::of(old, [layer]);
+        if let Some(name) = changed.iter().find(|name| files.has(name)) {
+            return Some(format!("the file {name}, which [{}] can use", section.path()));
         }
-        if old.image_of(machine) != new.image_of(machine) {
-            return Some(format!("the image of {name}"));
-        }
-        let is_same = machine.is_none_or(|name| before.get(name) == after.get(name))
-            && settings(old, machine).eq(settings(new, machine));
-        if !is_same {
-            return Some(format!("the settings of {name}"));
-        }
-        let mut named = settings(old, machine).chain(old.systems.values()).flat_map(SystemLayer::named_files);
-        if let Some(file) = named.find(|file| reaches_changed.contains(*file)) {
-            return Some(format!("the file {file} of {name}"));
+        // There is no machine for which `of_others` could have rendered its templates.
+        let is_outside = |name: &&str| old.groups_of(Some(name)).iter().all(|own| !groups.contains(own));
+        let is_untried = |group| section.kind == "group" && !old.members(group).iter().any(is_outside);
+        if files.reach.reads_other_machines
+            && section.name.is_some_and(is_untried)
+            && !old.has_same_data_as(new)
+        {
+            return Some(format!("what a template of [{}] can read about other machines", section.path()));
         }
     }
-    of_templates(old, new, &changed, others)
+    unused.first().map(|name| format!("the file {name}, which no section of these groups uses"))
 }
 
-fn label(machine: Option<&str>) -> &str {
-    machine.unwrap_or("unlisted machines")
+/// The files that some sections use.
+struct Files<'a> {
+    copied: SortedSet<&'a str>,
+    reach: Reach,
 }
 
-/// Returns the layers of a machine that set anything.
-fn settings<'a>(
-    configuration: &'a Configuration,
-    machine: Option<&'a str>,
-) -> impl Iterator<Item = &'a SystemLayer> {
-    let empty = SystemLayer::default();
-    configuration.layers_of(machine).map(Arc::as_ref).filter(move |layer| **layer != empty)
-}
+impl<'a> Files<'a> {
+    fn of(configuration: &Configuration, layers: impl IntoIterator<Item = &'a SystemLayer>) -> Self {
+        let layers: Vec<&SystemLayer> = layers.into_iter().collect();
+        let copied = layers.iter().flat_map(|layer| layer.copied_files()).map(String::as_str).collect();
+        Self { copied, reach: Reach::of(configuration, layers.iter().flat_map(|layer| layer.templates())) }
+    }
 
-/// Returns the `changed` files, and the templates that name one of them in quotes, also by way of others.
-fn reaching(configuration: &Configuration, changed: &SortedSet<String>) -> SortedSet<String> {
-    let is_template = |text: &&str| text.contains("{%");
-    let texts = configuration
-        .files
-        .iter()
-        .filter_map(|(name, content)| Some((name, str::from_utf8(content).ok().filter(is_template)?)));
-    let texts: Vec<_> = texts.collect();
-    let mut found = changed.clone();
-    let mut waiting = Vec::from_iter(changed);
-    while let Some(included) = waiting.pop() {
-        let quoted = [format!("\"{included}\""), format!("'{included}'")];
-        for (name, text) in &texts {
-            if quoted.iter().any(|it| text.contains(it)) && found.insert((*name).clone()) {
-                waiting.push(name);
-            }
-        }
+    fn has(&self, name: &str) -> bool {
+        self.copied.contains(name) || self.reach.has(name)
     }
-    found
-}
-
-/// Renders the unchanged templates of the `others`. They may read the `vars` of any machine, or compute a file's name.
-fn of_templates(
-    old: &Configuration,
-    new: &Configuration,
-    changed: &SortedSet<String>,
-    others: &[Option<&str>],
-) -> Option<String> {
-    // A proposer's own file could render as before here, and differently on a machine.
-    let mut guarded = new.clone();
-    for (name, content) in Arc::make_mut(&mut guarded.files) {
-        if changed.contains(name) {
-            *content = UNREADABLE.to_vec();
-        }
-    }
-    let mut before = Renderer::for_checks(old);
-    let mut after = Renderer::for_checks(&guarded);
-    if before.reads_same_as(&after) {
-        return None;
-    }
-    let distributions = DISTRIBUTIONS.into_iter().chain(old.systems.keys().map(String::as_str));
-    let leased = old.link.ranges.first().map(|(first, _)| *first);
-    for os in distributions.map(Os::named) {
-        for machine in others.iter().copied() {
-            let address = machine.and_then(|name| old.addresses_of(name).first().copied()).or(leased);
-            let subject = Subject::of(old, machine, machine.unwrap_or("unlisted"), address);
-            for template in old.system_layer(machine, &os).templates() {
-                if before.render(template, subject.clone(), &os)
-                    != after.render(template, subject.clone(), &os)
-                {
-                    return Some(format!("the output of the template {template} for {}", label(machine)));
-                }
-            }
-        }
-    }
-    None
 }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use compact::{SortedMap, SortedSet};
-use fabric::trust::{ConfigurationFiles, MAX_CONFIGURATION, encode_configuration};
+use fabric::trust::{ConfigurationFiles, Encrypted, MAX_CONFIGURATION, encode_configuration};
 use linux::mac::Mac;
 
 use super::text::is_text;
@@ -104,6 +104,10 @@ impl Folder {
         if let Some(name) = files.keys().find(|name| compat::is_generated(name)) {
             bail!("the proposal has the file {name}, which only signing may add");
         }
+        // Every member has the encrypted files of all others.
+        if let Some((name, _)) = files.iter().find(|(_, content)| Encrypted::is_marked(content)) {
+            bail!("the proposal has {name}, which is a copy of an encrypted file: remove it");
+        }
         for name in secret_names(&files) {
             let shown = name.escape_debug();
             ensure!(
@@ -144,9 +148,18 @@ impl Folder {
 
 /// Returns the values of the fields `secret` and `encrypted` in the texts among `files`.
 pub fn secret_names(files: &ConfigurationFiles) -> SortedSet<String> {
+    values_of(files, |kind| matches!(kind, Kind::Secret { .. }))
+}
+
+/// Returns the values of the field `encrypted` in the texts among `files`.
+pub fn encrypted_names(files: &ConfigurationFiles) -> SortedSet<String> {
+    values_of(files, |kind| *kind == Kind::Secret { is_encrypted: true })
+}
+
+fn values_of(files: &ConfigurationFiles, is_meant: fn(&Kind) -> bool) -> SortedSet<String> {
     let texts = files.iter().filter(|(name, _)| is_text(name));
     let all = texts.flat_map(|(_, text)| fields::of(&String::from_utf8_lossy(text)));
-    all.filter(|field| field.kind == Kind::Secret).map(|field| field.value).collect()
+    all.filter(|field| is_meant(&field.kind)).map(|field| field.value).collect()
 }
 
 /// Collects files under their names relative to `top`.
@@ -234,7 +247,8 @@ impl Reader {
     ) -> anyhow::Result<()> {
         let mut names = SortedSet::new();
         for (from, fields, _) in parsed {
-            for Field { value, .. } in fields.iter().filter(|field| field.kind == Kind::Secret) {
+            for Field { value, .. } in fields.iter().filter(|field| matches!(field.kind, Kind::Secret { .. }))
+            {
                 if let Some(found) = self.find(from, value)? {
                     bail!(
                         "{from}: the secret {value} is to come from a command or from the approver, but {} exists and may be a placeholder: remove it",
@@ -288,7 +302,7 @@ impl Reader {
             for Field { kind, value, .. } in fields {
                 if *kind == Kind::Interface {
                     interfaces.insert(value.clone());
-                } else if matches!(kind, Kind::Template | Kind::Content | Kind::Check | Kind::Secret)
+                } else if matches!(kind, Kind::Template | Kind::Content | Kind::Check | Kind::Secret { .. })
                     && let Some(found) = self.find(name, value)?
                 {
                     if *kind == Kind::Template {

@@ -225,6 +225,34 @@ layered!(SystemLayer: timezone ntp users groups files units mounts swap sysctl m
     scratch agent health_checks health_timeout restart user_data vars admin_group unit_names time_sources);
 layered!(Agent: cpus job_upload_limit open_ports);
 
+impl SystemLayer {
+    /// Whether it sets anything but `vars` and `network`, in which many machines differ.
+    pub(crate) fn has_more_than_vars_and_network(&self) -> bool {
+        *self != Self { vars: self.vars.clone(), network: self.network.clone(), ..Self::default() }
+    }
+
+    /// Returns the files of the configuration that it names as templates.
+    pub(super) fn templates(&self) -> impl Iterator<Item = &String> {
+        self.files.values().filter_map(|entry| match entry {
+            Entry::Is(file) => Some(file.template.as_ref()?.get_ref()),
+            Entry::Removed => None,
+        })
+    }
+
+    /// Returns the other files of the configuration that it names. Machines get those as they are.
+    pub(super) fn copied_files(&self) -> impl Iterator<Item = &String> {
+        let files = self.files.values().filter_map(|entry| match entry {
+            Entry::Is(file) => Some([&file.source, &file.secret, &file.encrypted]),
+            Entry::Removed => None,
+        });
+        let packages = self.packages.values().filter_map(|entry| match entry {
+            Entry::Is(package) => Some([&package.run, &package.unpack]),
+            Entry::Removed => None,
+        });
+        files.flatten().chain(packages.flatten()).chain([&self.user_data]).flatten().map(Spanned::get_ref)
+    }
+}
+
 /// How a rollout reboots a machine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "toml::Value")]

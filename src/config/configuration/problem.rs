@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Range;
 
 use compact::SortedMap;
+use model::text::Printable;
 use serde::{Deserialize, Serialize};
 
 use super::text::Texts;
@@ -63,11 +64,9 @@ fn shortened(text: String) -> String {
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { file, line, field, why } = self;
-        if field.is_empty() {
-            write!(f, "{file}:{line}: {why}")
-        } else {
-            write!(f, "{file}:{line}: {field}: {why}")
-        }
+        let field = if field.is_empty() { String::new() } else { format!("{field}: ") };
+        // The files may be a stranger's.
+        Printable::line(&format!("{file}:{line}: {field}{why}")).fmt(f)
     }
 }
 

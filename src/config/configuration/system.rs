@@ -432,7 +432,7 @@ impl Configuration {
     }
 
     /// Returns the search domains that DHCP sends to a machine with this address, or else its domain.
-    fn search_domains(&self, machine: Option<&str>, address: Option<Ipv4Addr>) -> Vec<String> {
+    pub(super) fn search_domains(&self, machine: Option<&str>, address: Option<Ipv4Addr>) -> Vec<String> {
         let subnet = address.and_then(|address| self.subnet_of(address)).unwrap_or(&self.link);
         let own = self.own_option(machine, OptionCode::DomainSearch);
         match own.or_else(|| subnet.options.get(&OptionCode::DomainSearch.into())) {

@@ -5,6 +5,8 @@
 //! | [`worker`] | the child process in which templates run, and its limits |
 //! | [`engine`] | compiling and rendering; the errors |
 //! | [`trial`] | trying one template for many machines |
+//! | [`outputs`] | hashing its output for many machines |
+//! | [`reach`] | the files that templates can read |
 //! | [`cluster`] | the data that the worker gets |
 //! | [`variables`] | what a template sees |
 //! | [`source`] | the first line `#jinja2:`, and expressions that the engine lacks |
@@ -21,7 +23,9 @@ mod filters;
 mod formats;
 mod later;
 mod methods;
+mod outputs;
 mod patterns;
+mod reach;
 mod source;
 mod trial;
 mod variables;
@@ -37,6 +41,8 @@ use super::{Configuration, Problem};
 pub(crate) use cluster::Subject;
 use cluster::{Cluster, Distribution};
 pub use later::LaterTemplate;
+pub(super) use outputs::Output;
+pub(super) use reach::Reach;
 pub(super) use trial::Trial;
 use worker::{Request, Worker};
 
@@ -104,6 +110,20 @@ impl<'a> Renderer<'a> {
         is_thorough: bool,
     ) -> Result<Trial, Problem> {
         self.ask(name, &Request::Try { name: name.to_owned(), subjects, os: os.into(), is_thorough })
+    }
+
+    /// Hashes the output of the template `name` for each of the `subjects`. Unless `is_thorough`, a costly one has gaps.
+    ///
+    /// # Errors
+    /// If the template exceeds a limit.
+    pub(super) fn outputs(
+        &mut self,
+        name: &str,
+        subjects: Vec<Subject>,
+        os: &Os,
+        is_thorough: bool,
+    ) -> Result<Vec<Option<Output>>, Problem> {
+        self.ask(name, &Request::Outputs { name: name.to_owned(), subjects, os: os.into(), is_thorough })
     }
 
     fn ask<T: serde::de::DeserializeOwned>(&mut self, name: &str, request: &Request) -> Result<T, Problem> {

@@ -60,7 +60,7 @@ impl Configuration {
     }
 
     /// Returns the networks of all families in which machines have their addresses.
-    fn networks(&self) -> Vec<IpNet> {
+    pub(super) fn networks(&self) -> Vec<IpNet> {
         let numbers = self.subnets().flat_map(|it| Ipv4Net::new(it.network.address(), it.network.prefix()));
         numbers.flat_map(|it| self.families_at(it.addr()).on_link(it)).map(|it| it.trunc()).collect()
     }

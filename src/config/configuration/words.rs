@@ -458,7 +458,7 @@ impl<'de> Deserialize<'de> for FileMode {
 }
 
 /// Returns the one of the `known` names that differs from `name` by one typing error, or only in case.
-pub(crate) fn misspelt<'a>(name: &str, mut known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub fn misspelt<'a>(name: &str, mut known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     known.find(|known| {
         known.len().abs_diff(name.len()) <= 1
             && (known.eq_ignore_ascii_case(name) || strsim::osa_distance(known, name) <= 1)

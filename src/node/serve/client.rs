@@ -42,6 +42,8 @@ pub(super) struct BootClient {
     pub(super) is_foreign: bool,
     /// The release of that boot, if this node knows it.
     pub(super) release: Option<Shared<KnownRelease>>,
+    /// The release that it would boot on arm64, if its request does not show the architecture.
+    pub(super) release_on_arm64: Option<Shared<KnownRelease>>,
     /// Its kernel arguments in the settings that go in waves, if this is the reboot of its turn.
     pub(super) candidate_args: Option<String>,
     /// The order for one boot that names the release.
@@ -112,9 +114,17 @@ impl NodeFiles {
             Some(mac) => self.rollouts.with_step_of(mac).await,
             None => self.catalog.rollouts.get(),
         };
+        let booting = BootingMachine { name, mac, from_firmware };
+        let on_arm64 = |choice: Choice<'_>| {
+            let choice = Choice { rollouts: &rollouts, ..choice };
+            choice.chooser().with_orders(&orders).next_boot(booting, Arch::Aarch64).ok()?.release
+        };
+        let has_arm64 = self.catalog.settings.get().is_some_and(|it| it.uefi.has_arm64);
+        let may_be_arm64 = has_arm64 && !is_ipxe && !is_arm64;
+        let release_on_arm64 =
+            may_be_arm64.then(|| self.releases.get(self.catalog.read(on_arm64).ok()??)).flatten();
         let chosen = self.catalog.read(|choice| {
             let choice = Choice { rollouts: &rollouts, ..choice };
-            let booting = BootingMachine { name, mac, from_firmware };
             let likely = choice.chooser().with_orders(&orders).next_boot(booting, arch);
             let is_foreign = likely.as_ref().is_ok_and(|boot| foreign::is_image(choice.heads, &boot.image));
             (choice.check_complete(name).and(likely), is_foreign)
@@ -138,6 +148,7 @@ impl NodeFiles {
             boot,
             is_foreign,
             release,
+            release_on_arm64,
             order,
             fabric_has_orders: !orders.is_empty(),
         })
@@ -165,11 +176,13 @@ impl NodeFiles {
         Machine { known_by, mac, name }
     }
 
-    /// Returns the release `id`. It is fetched if it may have a shim, because firmware asks no other node.
+    /// Returns the release `id`. It is fetched if it may have a shim or a signed image, because firmware asks no other node.
     async fn release_for_firmware(&self, id: ObjectId) -> Option<Shared<KnownRelease>> {
         let held = self.releases.get(id);
         // A new node answers DHCP before it holds the images that it does not run.
-        if held.is_none() && self.catalog.settings.get().is_some_and(|it| it.uefi.has_shim) {
+        if held.is_none()
+            && self.catalog.settings.get().is_some_and(|it| it.uefi.has_shim || it.uefi.are_signed)
+        {
             return timeout(LOADER_TIMEOUT, self.fetcher.release(id)).await.ok()?.ok();
         }
         held

@@ -1,6 +1,5 @@
-//! The files that boot a machine: its script, the boot blobs of its release, and loaders.
+//! The files that boot a machine: its script, and the boot blobs of its release.
 //!
-//! Firmware changes the names of loaders in several ways, which [`loader_names`] undoes.
 //! Files from the store go through [`BootBlob`], which verifies them and waits for missing chunks.
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -16,14 +15,12 @@ use fabric::swarm::MemberInfo;
 use fabric::trust::{Arch, Release};
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
-use model::arch::{self, ARM64_LOADER};
+use model::arch;
 use model::families::Families;
 use model::identity::KeepIdentity;
 use model::kernel_line::with_epoch;
 use model::secure_boot::{self, SHIM};
-use operator::cold_start::loaders::loader_names;
 use pxe::files::{FileError, FileRequest, ServedFile, Service};
-use tokio::time::timeout;
 
 use super::boot_blob::BootBlob;
 use super::client::{BootClient, KnownBy};
@@ -263,56 +260,6 @@ impl NodeFiles {
             }
             _ => Err(FileError::NotFound),
         }
-    }
-
-    pub(crate) async fn loader(&self, name: &str) -> Result<ServedFile, FileError> {
-        self.loader_for(name, None).await
-    }
-
-    /// Returns the operator's own file `name`, else the loader of the release that `client` boots, else that of any.
-    pub(super) async fn loader_for(
-        &self,
-        name: &str,
-        client: Option<&BootClient>,
-    ) -> Result<ServedFile, FileError> {
-        for name in loader_names(name) {
-            if let Some(own) = &self.own
-                && let Some(file) = own.open(name).await?
-            {
-                return Ok(file);
-            }
-            if let Some(file) = client.and_then(|client| self.own_loader(client, name)) {
-                return Ok(file);
-            }
-            if let Some(blob) = self.releases.loader(name) {
-                return self.boot_blob(&blob);
-            }
-            if let Ok(Some(blob)) = timeout(LOADER_TIMEOUT, self.fetch_loader(name)).await {
-                return self.boot_blob(&blob);
-            }
-        }
-        Err(FileError::NotFound)
-    }
-
-    /// Fetches the loader `name` of the other architecture.
-    ///
-    /// A new node answers DHCP before it holds the images that it does not run, and firmware does not try again.
-    async fn fetch_loader(&self, name: &str) -> Option<BlobRef> {
-        let arch = match name {
-            ARM64_LOADER => Arch::Aarch64,
-            "snponly.efi" | "undionly.kpxe" => Arch::X86_64,
-            _ => return None,
-        };
-        let in_use = self.catalog.images_in_use().ok()?;
-        // With the loader of an unused image, a machine can at least show that it has none.
-        let id = self
-            .catalog
-            .swarm
-            .heads(|heads| arch::releases(heads, arch).max_by_key(|id| in_use.contains(id)))?;
-        let known = self.fetcher.release(id).await.ok()?;
-        let blob = *secure_boot::loader(&known.release, name)?;
-        self.fetcher.at_once(&blob).await.ok()?;
-        Some(blob)
     }
 
     pub(super) fn boot_blob(&self, reference: &BlobRef) -> Result<ServedFile, FileError> {

@@ -1,6 +1,6 @@
 //! The file `boot.efi`, which UEFI firmware loads in a fabric with Secure Boot: the signed image of its release.
 //!
-//! A machine that gets the wrong image changes to the right one by kexec. So a guess is better than no answer.
+//! A machine that gets the wrong image changes to the right one by kexec. So the image of unlisted machines is better than no answer.
 
 use std::net::Ipv4Addr;
 
@@ -32,8 +32,13 @@ impl NodeFiles {
         if starts_with_shim && suits_grub {
             return self.loader_of(client, secure_boot::SHIM).await;
         }
-        let known = client.release.clone().filter(|known| self.can_send_image(known));
-        let known = known.or_else(|| self.releases.own.get());
+        let own = client.release.as_ref().filter(|_| !client.is_foreign);
+        if let Some(image) = own.and_then(|known| secure_boot::loader(&known.release, SIGNED_IMAGE)) {
+            self.fetch_missing(image).await;
+        }
+        let common =
+            self.common_releases().await.into_iter().filter(|known| known.release.arch == client.arch);
+        let known = client.release.clone().into_iter().chain(common).find(|known| self.can_send_image(known));
         if !client.is_foreign
             && let Some(known) = &known
             && let Some(image) = secure_boot::loader(&known.release, SIGNED_IMAGE)

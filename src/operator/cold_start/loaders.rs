@@ -1,13 +1,12 @@
 //! Which boot files nodes have, and which machines would be offered one that is missing.
 
 use compact::{SortedMap, SortedSet};
+use config::configuration::{Architecture, ClientClass, Loader};
 use fabric::id::ObjectId;
 use fabric::trust::Arch;
 use model::arch;
 use model::foreign::FORWARDED;
 use model::secure_boot::{self, BOOT_FILE, SHIM};
-use pxe::dhcp::class::{Architecture, ClientClass};
-use pxe::dhcp::loader::Loader;
 
 use crate::cold_start::{ColdStart, Contents, Obstacle};
 

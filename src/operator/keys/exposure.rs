@@ -77,7 +77,7 @@ impl Exposure {
             );
         }
         if !self.secrets.is_empty() {
-            let names = crate::plan::list(self.secrets.iter().cloned());
+            let names = crate::names::list(self.secrets.iter().cloned());
             lines.push(format!("these files of the configuration: {names}"));
         }
         if self.has_bmcs {

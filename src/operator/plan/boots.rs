@@ -1,17 +1,21 @@
 //! The plans that concern single machines: marks, their power, and one-time boots.
 
+use std::slice;
+
 use anyhow::{Context, bail};
 use compact::{SortedMap, SortedSet};
 use derive_more::Display;
 use model::foreign::{FIRST_EDITION, once};
 use model::text::Printable;
 use rollout::operator::Change as RolloutChange;
+use rollout::status::{RolloutMachine, RolloutStatus};
 
 use crate::cold_start::{ColdStart, Obstacle};
 use crate::machines::{Machine, Stage, check_arch};
 use crate::marks::{self, Kind, Skipped};
 use crate::orders::{self, Rejoined};
 use crate::plan::{Change, Decided, Effect, Harm, Mandate, Names, Outcome, Plan, Planner, Question, effects};
+use crate::policy::may_skip;
 use crate::publish::{Fabric, Intent};
 use crate::request::{BmcPace, Cycle, NetworkBoot, Power, Switch};
 use crate::view::View;
@@ -27,6 +31,11 @@ const NEEDS_NODE: &str = "this command needs a node on this computer: start `boo
 pub enum Note {
     #[display("note: the rollout of {group} continues without {machines}")]
     Skipped { group: String, machines: Names },
+    #[display(
+        "note: the rollout of {group} still waits for {machines}, which has failed or is in its turn. Only an operator \
+         can let it continue, with `bootfabric rollout skip`"
+    )]
+    Awaited { group: String, machines: Names },
     #[display("note: back in the rollout of {group}, with the last turns: {machines}")]
     Rejoined { group: String, machines: Names },
     #[display("note: not back in the rollout of {group}, because they are offline or marked: {machines}")]
@@ -101,10 +110,30 @@ fn sign_marks(
     let names = borrowed(machines);
     let mut signer = planner.signer()?;
     marks::change(&mut signer, &names, kind, reason, intent)?;
+    let mut notes = Vec::new();
     // Without a node no machine has a name, so no rollout changes: those in the store may be outdated.
-    let skipped = marks::skip_in_rollouts(&mut signer, &view.rollouts, &names, kind, RolloutChange::Skip)?;
-    let plan = Plan::on_purpose(view, signer.publication).unless_empty();
-    Ok(plan.ending_with(skipped.into_iter().map(Note::from)))
+    for known in &view.rollouts {
+        let awaited =
+            if planner.author.policy().is_some() { awaited(known, &names, kind) } else { Vec::new() };
+        let mut others = names.clone();
+        others.retain(|name| !awaited.iter().any(|other| other.eq_ignore_ascii_case(name)));
+        let skipped =
+            marks::skip_in_rollouts(&mut signer, slice::from_ref(known), &others, kind, RolloutChange::Skip)?;
+        notes.extend(skipped.into_iter().map(Note::from));
+        let machines = Names::from_iter(awaited).any();
+        notes.extend(machines.map(|machines| Note::Awaited { group: known.group.clone(), machines }));
+    }
+    Ok(Plan::on_purpose(view, signer.publication).unless_empty().ending_with(notes))
+}
+
+/// Returns those of the `marked` machines that the rollout `known` would skip for an operator, and not for a proposer.
+fn awaited<'a>(known: &'a RolloutStatus, marked: &[&str], kind: Option<Kind>) -> Vec<&'a str> {
+    let is_awaited = |machine: &&RolloutMachine| {
+        marks::is_excused(known, machine, kind)
+            && !may_skip(known, machine)
+            && marked.iter().any(|name| name.eq_ignore_ascii_case(&machine.name))
+    };
+    known.machines.iter().filter(is_awaited).map(|machine| machine.name.as_str()).collect()
 }
 
 /// Plans `power on`, `power off` or `power cycle`.

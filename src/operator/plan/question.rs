@@ -3,7 +3,7 @@
 use fabric::id::NodeId;
 use model::text::Printable;
 
-use crate::plan::note::Names;
+use crate::names::Names;
 use crate::plan::set_config::Losses;
 
 /// A question that must be answered with yes.

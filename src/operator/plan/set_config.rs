@@ -32,7 +32,7 @@ use model::settings::configuration_files;
 pub use self::losses::{Loss, Losses, MAX_LISTED, shown_value};
 pub use self::undo::Restored;
 pub use self::waves::InWaves;
-use crate::loaded::{LoadedConfig, opened};
+use crate::loaded::LoadedConfig;
 use crate::plan::succession::Succession;
 use crate::plan::{
     Decided, Harm, Names, Outcome, Plan, Planner, Question, Refused, configure, families, owners,
@@ -203,7 +203,7 @@ pub(super) fn set(planner: &mut Planner<'_>, request: SetConfig) -> Decided {
 /// Returns the configuration that `settings` name.
 fn load(planner: &Planner<'_>, settings: &Settings) -> anyhow::Result<LoadedConfig> {
     let view = planner.view;
-    let files = opened(&configuration_files(&view.fabric.store, settings)?, planner.key().ok());
+    let files = planner.author.access().open(&configuration_files(&view.fabric.store, settings)?);
     let configuration = view.lookups.read(&files, settings);
     let configuration = configuration.context("this program is too old for the configuration: update it")?;
     Ok(LoadedConfig { files, configuration })
@@ -218,9 +218,8 @@ fn with_secrets(
     let view = planner.view;
     let active = load(planner, &view.fabric.settings()?)?;
     let active_secrets = secret_names(&active.files);
-    let policy = planner.author.policy();
     let secret = |name: &str| {
-        let is_allowed = policy.is_none_or(|policy| policy.has_secret(name));
+        let is_allowed = planner.author.access().allows(name);
         if is_allowed && let Some(content) = view.lookups.secret(name)? {
             return Ok(content);
         }
@@ -233,10 +232,12 @@ fn with_secrets(
             .cloned()
             .with_context(|| format!("the secret {shown} is new, so `approve` needs --secret-command"))
     };
+    config::review::check_size_of(&files)?;
     let folder = Folder::of_proposal(files, &secret)?;
-    // Before the checks and the list of changes, which may repeat what the proposer must not read.
-    if let Some(policy) = policy {
-        policy.check_configuration(&active.configuration, &*view.lookups.read(&folder.files, settings)?)?;
+    // The review would render the proposer's templates for all machines, and report faults that are beside the point.
+    if let Some(policy) = planner.author.policy() {
+        let configuration = view.lookups.read(&folder.files, settings)?;
+        policy.check_configuration(&active, &LoadedConfig { files: folder.files.clone(), configuration })?;
     }
     Ok(folder)
 }

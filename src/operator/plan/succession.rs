@@ -13,7 +13,7 @@ use fabric::trust::Head;
 use model::foreign::once;
 use model::names::split;
 use rollout::operator::Change;
-use rollout::status::RolloutStatus;
+use rollout::status::{RolloutMachine, RolloutStatus};
 use rollout::{ALL, Action, CONFIG, HEAD, Rollout};
 
 use self::lineage::Lineage;
@@ -21,7 +21,7 @@ use crate::choice::Chooser;
 use crate::machines::{Machine, Stage};
 use crate::marks::{self, Kind};
 use crate::plan::Names;
-use crate::policy::{Policy, Right};
+use crate::policy::{Policy, Right, may_skip};
 use crate::publish::{Draft, Intent, Signer};
 use crate::rollouts::{self, Choices, borrowed};
 use crate::view::{Sight, View};
@@ -111,7 +111,9 @@ impl Succession {
         succession.follow_marks(view, &lineage, may_mark);
         succession.cancel_boots(view, &lineage);
         for known in &view.rollouts {
-            succession.follow_rollout(view, &lineage, known, may_mark);
+            let may_skip =
+                |machine: &RolloutMachine| may_mark && (policy.is_none() || may_skip(known, machine));
+            succession.follow_rollout(view, &lineage, known, &may_skip);
         }
         succession.note_lost_versions(before, next, &lineage);
         if policy.is_none() {
@@ -187,7 +189,7 @@ impl Succession {
         view: &View<'_>,
         lineage: &Lineage<'_>,
         known: &RolloutStatus,
-        may_mark: bool,
+        may_skip: &dyn Fn(&RolloutMachine) -> bool,
     ) {
         let RolloutStatus { group, .. } = known;
         // A new configuration ends unfinished waves, with a head of their own.
@@ -200,7 +202,7 @@ impl Succession {
                 continue;
             };
             let is_awaited = known.is_pending(machine) || known.is_stuck(machine);
-            if is_awaited && !may_mark && rollout.action != Action::Finished {
+            if is_awaited && !may_skip(machine) && rollout.action != Action::Finished {
                 self.note(Fate::TurnStays(group.clone()), name);
             } else if let Ok(next) = rollout.changed(Change::Skip(place)) {
                 rollout = next;

@@ -1,8 +1,7 @@
 //! Judges a request before anything is read for it, and gives it the policy's own options.
 
-use crate::plan::Harm;
 use crate::policy::{Forbidden, Policy, Right, require};
-use crate::request::{Commands, Pace, Power, Reboot, Request, SetConfig, StartRollout, Waves};
+use crate::request::{Commands, Harm, Pace, Power, Reboot, Request, SetConfig, StartRollout, Waves};
 
 /// Refuses an `option` that overrides a check, if it `is_given`.
 fn refuse_option(option: &str, is_given: bool) -> anyhow::Result<()> {

@@ -92,6 +92,11 @@ pub struct Commands {
 }
 
 impl Commands {
+    /// Returns the values of `drain` that stand for built-in commands.
+    pub(crate) fn built_in<'a>() -> impl Iterator<Item = &'a str> {
+        BUILT_IN.into_iter().map(|(name, _)| name)
+    }
+
     /// Returns each command with the name of its option.
     #[must_use]
     pub fn named(&self) -> [(&'static str, &str); 3] {

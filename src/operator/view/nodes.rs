@@ -7,7 +7,7 @@ use fabric::id::NodeId;
 use linux::mac::Mac;
 
 use crate::machines::Machine;
-use crate::plan::Names;
+use crate::names::Names;
 
 /// A running node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -2,6 +2,7 @@
 
 mod conflicts;
 mod cut_off;
+mod isolation;
 mod keys;
 mod pipeline;
 mod proposals;
@@ -9,6 +10,7 @@ mod reboot;
 mod remote;
 mod replacement;
 mod scripts;
+mod secrecy;
 mod simulation;
 mod through_ssh;
 mod undo;

@@ -79,7 +79,8 @@ fn imports(layer: &str) -> Imports {
         let mut used = BTreeSet::new();
         let mut left = vec![(file.with_extension(""), 1), (file, 1)];
         while let Some((path, depth)) = left.pop() {
-            left.extend(entries(&path).map(|below| (below, depth + 1)));
+            let inside = entries(&path).filter(|below| !below.ends_with("tests"));
+            left.extend(inside.map(|below| (below, depth + 1)));
             if path.extension().is_some_and(|ending| ending == "rs")
                 && !path.to_str().unwrap().ends_with("tests.rs")
             {

@@ -12,7 +12,9 @@ pub(super) enum Kind {
     Content,
     /// A health check, which may be a script without `#!`.
     Check,
-    Secret,
+    Secret {
+        is_encrypted: bool,
+    },
     /// A file that exists under this name.
     Found(String),
     /// The hardware address of a machine.
@@ -49,7 +51,8 @@ fn collect<'a>(table: &'a DeTable<'_>, path: &mut Vec<&'a str>, fields: &mut Vec
         };
         let kind = match in_layer {
             ["files", _, "template"] => Some(Kind::Template),
-            ["files", _, "secret" | "encrypted"] => Some(Kind::Secret),
+            ["files", _, "secret"] => Some(Kind::Secret { is_encrypted: false }),
+            ["files", _, "encrypted"] => Some(Kind::Secret { is_encrypted: true }),
             ["files", path, "source"] if model::health_checks::must_be_executable(path) => Some(Kind::Check),
             ["files", _, "source"] | ["packages", _, "run" | "unpack"] | ["user-data"] => Some(Kind::Content),
             ["mac"] => Some(Kind::Mac),

@@ -126,6 +126,14 @@ pub(super) struct Cluster {
     pub(super) stranger: Host,
 }
 
+impl Configuration {
+    /// Whether templates read the same about all machines and groups in `other`. The files may differ.
+    pub(crate) fn has_same_data_as(&self, other: &Self) -> bool {
+        let data = |side| Cluster { files: BTreeMap::new(), ..Cluster::of(side) };
+        data(self) == data(other)
+    }
+}
+
 impl Cluster {
     pub(super) fn of(configuration: &Configuration) -> Self {
         let files = configuration.files.iter().map(|(name, content)| {

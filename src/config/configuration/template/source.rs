@@ -23,7 +23,7 @@ use super::methods;
 /// Begins a first line with options.
 const HEADER: &str = "#jinja2:";
 /// Words in an expression that are not values.
-const KEYWORDS: [&str; 7] = ["and", "or", "not", "in", "is", "if", "else"];
+pub(super) const KEYWORDS: [&str; 7] = ["and", "or", "not", "in", "is", "if", "else"];
 
 /// How white space around blocks is treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,9 +64,14 @@ pub(super) fn whitespace(text: &str) -> (Whitespace, Option<&str>) {
     (whitespace, unknown)
 }
 
+/// Returns a template without its line of options.
+pub(super) fn body(text: &str) -> &str {
+    if has_header(text) { text.split_once('\n').map_or("", |(_, rest)| rest) } else { text }
+}
+
 /// Returns a template without its line of options, and with the expressions rewritten.
 pub(super) fn prepare(text: &str, whitespace: Whitespace) -> String {
-    let text = if has_header(text) { text.split_once('\n').map_or("", |(_, rest)| rest) } else { text };
+    let text = body(text);
     // The engine reports a syntax error better in the original.
     let Some(tokens) = Tokens::of(text, whitespace) else { return text.to_owned() };
     let mut edits = Vec::new();

@@ -17,9 +17,9 @@ use super::variables::{Input, View};
 use crate::configuration::Problem;
 
 /// Steps after which only new shapes are rendered: a tenth of a second, or a short template for all machines.
-const BUDGET: u64 = 3_000_000;
+pub(super) const BUDGET: u64 = 3_000_000;
 /// What a failure costs. The engine does not report its steps.
-const FAILURE: u64 = BUDGET / 100;
+pub(super) const FAILURE: u64 = BUDGET / 100;
 
 /// The result of trying a template.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -30,12 +30,29 @@ pub(crate) struct Trial {
     pub(crate) skipped: usize,
 }
 
-/// The renderings that read the same inputs.
-#[derive(Default)]
-struct Known {
-    /// The index of the failure, if any, by the fingerprints of the inputs.
-    results: SortedMap<Vec<Value>, Option<usize>>,
-    shapes: SortedSet<Vec<u64>>,
+/// The results of one template, by the inputs that it has read and by their fingerprints.
+pub(super) struct ByInputs<T>(SortedMap<SortedSet<Input>, SortedMap<Vec<Value>, T>>);
+
+impl<T: Copy> ByInputs<T> {
+    pub(super) fn new() -> Self {
+        Self(SortedMap::new())
+    }
+
+    /// Returns the result of a machine that had the same inputs as that of `view`.
+    pub(super) fn get(&self, view: &View) -> Option<T> {
+        self.0.iter().find_map(|(inputs, results)| results.get(&fingerprints(view, inputs))).copied()
+    }
+
+    /// Remembers the `result` of a rendering with `view`.
+    pub(super) fn insert(&mut self, view: &View, result: T) {
+        let inputs = view.inputs();
+        let values = fingerprints(view, &inputs);
+        self.0.entry(inputs).or_default().insert(values, result);
+    }
+}
+
+fn fingerprints(view: &View, inputs: &SortedSet<Input>) -> Vec<Value> {
+    inputs.iter().map(|input| view.fingerprint(input)).collect()
 }
 
 /// Tries the template `name` for all `subjects`. Calls `before` ahead of each rendering.
@@ -51,19 +68,18 @@ pub(super) fn run(
     before: impl Fn(),
 ) -> Result<Trial, Problem> {
     let mut trial = Trial::default();
-    let mut known: SortedMap<SortedSet<Input>, Known> = SortedMap::new();
+    // Each result is the index of a failure, if there is one.
+    let mut results = ByInputs::new();
+    let mut tried: SortedMap<SortedSet<Input>, SortedSet<Vec<u64>>> = SortedMap::new();
     let mut spent = 0;
     let mut shapes = Shapes::default();
     for (index, subject) in subjects.into_iter().enumerate() {
         let view = engine.view(subject, os);
-        let values = |inputs: &SortedSet<Input>| {
-            inputs.iter().map(|input| view.fingerprint(input)).collect::<Vec<_>>()
-        };
-        let failure = match known.iter().find_map(|(inputs, known)| known.results.get(&values(inputs))) {
-            Some(failure) => *failure,
+        let failure = match results.get(&view) {
+            Some(failure) => failure,
             None if !is_thorough
                 && spent > BUDGET
-                && known.iter().any(|(inputs, known)| known.shapes.contains(&shapes.of(&view, inputs))) =>
+                && tried.iter().any(|(inputs, known)| known.contains(&shapes.of(&view, inputs))) =>
             {
                 trial.skipped += 1;
                 None
@@ -77,11 +93,9 @@ pub(super) fn run(
                 };
                 spent += steps;
                 let inputs = view.inputs();
-                let values = values(&inputs);
-                let shapes = shapes.of(&view, &inputs);
-                let known = known.entry(inputs).or_default();
-                known.results.insert(values, failure);
-                known.shapes.insert(shapes);
+                let shape = shapes.of(&view, &inputs);
+                tried.entry(inputs).or_default().insert(shape);
+                results.insert(&view, failure);
                 failure
             }
         };

@@ -69,6 +69,8 @@ pub(super) enum Input {
     Domain,
     Groups,
     Image,
+    /// The distribution.
+    Os,
     /// One entry of `vars`.
     Var(String),
     /// The names in `vars`.
@@ -128,6 +130,7 @@ impl View {
             Input::Domain => subject.domain.as_deref().map(Value::from),
             Input::Groups => Some(Value::from(host.groups.clone())),
             Input::Image => host.image.as_deref().map(Value::from),
+            Input::Os => self.own.as_ref().map(|own| Value::from(own.os.id.as_str())),
             Input::Var(name) => layers
                 .filter_map(|vars| vars.get(name).cloned())
                 .reduce(|below, above| merged(&below, &above)),
@@ -145,6 +148,12 @@ impl View {
             None => self.peek(&input),
         };
         Some(value).filter(|value| !value.is_undefined())
+    }
+
+    /// Returns the distribution, and records that.
+    fn os(&self) -> Option<&Distribution> {
+        self.read(Input::Os)?;
+        Some(&self.own.as_ref()?.os)
     }
 
     fn var_names(&self) -> impl Iterator<Item = Value> {
@@ -193,24 +202,25 @@ pub(super) struct Context(pub(super) Arc<View>);
 impl Object for Context {
     fn get_value(self: &Arc<Self>, name: &Value) -> Option<Value> {
         let view = &self.0;
-        let os = &view.own.as_ref()?.os;
         let hosts = |present| Value::from_object(Hosts { world: Arc::clone(&view.world), present });
         match name.as_str()? {
             "node" => Some(Value::from_object(Node(Arc::clone(view)))),
             "nodes" => Some(hosts(|view| Value::from_object(Node(view)))),
             "hostvars" => Some(hosts(|view| Value::from_object(HostVars(view)))),
             "groups" => Some(view.world.groups.clone()),
-            "os" => Some(Value::from(BTreeMap::from([
-                ("id", Value::from(os.id.as_str())),
-                ("version", Value::from(os.version.as_str())),
-                ("like", Value::from(os.like.clone())),
-            ]))),
+            "os" => view.os().map(|os| {
+                Value::from(BTreeMap::from([
+                    ("id", Value::from(os.id.as_str())),
+                    ("version", Value::from(os.version.as_str())),
+                    ("like", Value::from(os.like.clone())),
+                ]))
+            }),
             name if FUNCTIONS.contains(&name) => None,
             name => view.host_variable(name).or_else(|| match name {
                 "ansible_managed" => Some("Managed by bootfabric".into()),
-                "ansible_os_family" => os.family.as_deref().map(Value::from),
+                "ansible_os_family" => view.os()?.family.as_deref().map(Value::from),
                 "ansible_distribution_major_version" => {
-                    os.version.split('.').next().filter(|major| !major.is_empty()).map(Value::from)
+                    view.os()?.version.split('.').next().filter(|major| !major.is_empty()).map(Value::from)
                 }
                 _ => None,
             }),

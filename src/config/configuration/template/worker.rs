@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cluster::{Cluster, Distribution, Subject};
 use super::engine::Engine;
-use super::{Limits, trial};
+use super::{Limits, outputs, trial};
 
 /// The name under which the program is a worker.
 const NAME: &str = "bootfabric-templates";
@@ -52,6 +52,8 @@ pub(super) enum Request {
     Render { name: String, subject: Subject, os: Distribution },
     /// Answered with a [`Trial`](super::Trial).
     Try { name: String, subjects: Vec<Subject>, os: Distribution, is_thorough: bool },
+    /// Answered with an optional [`Output`](super::Output) for each subject.
+    Outputs { name: String, subjects: Vec<Subject>, os: Distribution, is_thorough: bool },
 }
 
 /// A running worker. Dropping it ends the child.
@@ -163,6 +165,9 @@ fn serve(mut input: impl Read, mut output: impl Write, is_child: bool) -> io::Re
             }
             Request::Try { name, subjects, os, is_thorough } => {
                 send(&mut output, &trial::run(&mut engine, &name, subjects, &os, is_thorough, renew_time))?;
+            }
+            Request::Outputs { name, subjects, os, is_thorough } => {
+                send(&mut output, &outputs::run(&mut engine, &name, subjects, &os, is_thorough, renew_time))?;
             }
         }
     }

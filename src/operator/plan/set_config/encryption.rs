@@ -12,15 +12,15 @@ use config::list;
 use derive_more::Display;
 use fabric::id::NodeId;
 use fabric::swarm::NodePublicKey;
-use fabric::trust::{ConfigurationFiles, Encrypted, Head, Operator, Settings};
+use fabric::trust::{ConfigurationFiles, Encrypted, Head, Settings};
 use model::identity::KeySource;
 use model::settings;
 
-use crate::loaded::{History, LoadedConfig, opened};
+use crate::loaded::{History, LoadedConfig};
 use crate::members::MemberPresence;
 use crate::plan::{self, Names, Planner};
-use crate::policy::Policy;
 use crate::publish::Fabric;
+use crate::secrecy::{Access, encrypted_for};
 
 /// A public Ed25519 key.
 type Key = [u8; 32];
@@ -62,7 +62,7 @@ pub enum Lack {
     LastingKey,
 }
 
-/// The encrypted files of a configuration that is about to be signed.
+/// The files that are signed in another form than the plan sees: the encrypted ones, and withheld secrets.
 #[derive(Default)]
 pub(super) struct Encryption {
     pub(super) files: ConfigurationFiles,
@@ -75,10 +75,14 @@ pub(super) fn encrypt(planner: &mut Planner<'_>, next: &LoadedConfig) -> anyhow:
     let fabric = planner.view.fabric;
     let operator = planner.key()?;
     let active = settings::configuration_files(&fabric.store, &fabric.settings()?).unwrap_or_default();
+    let withheld = planner.author.access().withheld(&active);
     let active: SortedMap<&String, Encrypted> =
         active.iter().filter_map(|(name, content)| Some((name, Encrypted::decode(content)?))).collect();
     let readers = next.configuration.readers();
     let mut encryption = Encryption::default();
+    for (name, secret) in withheld.iter().filter(|(name, _)| next.files.contains_key(*name)) {
+        secret.keep_in(&mut encryption.files, name);
+    }
     if readers.is_empty() {
         return Ok(encryption);
     }
@@ -93,7 +97,10 @@ pub(super) fn encrypt(planner: &mut Planner<'_>, next: &LoadedConfig) -> anyhow:
         let own = machines.iter().filter_map(|machine| keys.of(machine));
         let wanted: BTreeSet<Key> = own.chain(operators.iter().copied()).collect();
         let before = active.get(name);
-        let encrypted = renewed(given, before, &wanted, operator)?;
+        let encrypted = match withheld.get(name) {
+            Some(secret) => secret.encrypted_for(&wanted, operator)?,
+            None => encrypted_for(given, before, &wanted, operator)?,
+        };
         if encrypted.readers() != wanted {
             planner.note(Note::Unreadable(name.clone()));
         }
@@ -121,7 +128,7 @@ pub fn awaits_key(fabric: &Fabric, presence: &MemberPresence, machine: &str) -> 
 pub(super) fn refuse_exposure(planner: &mut Planner<'_>, next: &LoadedConfig) -> anyhow::Result<()> {
     let view = planner.view;
     let history = || view.lookups.history();
-    let note = check_exposure(view.fabric, &history, planner.key().ok(), planner.author.policy(), next)?;
+    let note = check_exposure(view.fabric, &history, planner.author.access(), next)?;
     planner.note_all(note);
     Ok(())
 }
@@ -135,8 +142,7 @@ pub(super) fn refuse_exposure(planner: &mut Planner<'_>, next: &LoadedConfig) ->
 pub fn check_exposure(
     fabric: &Fabric,
     history: &dyn Fn() -> anyhow::Result<History>,
-    key: Option<&Operator>,
-    policy: Option<&Policy>,
+    access: Access<'_>,
     next: &LoadedConfig,
 ) -> anyhow::Result<Option<Note>> {
     let readers = next.configuration.readers();
@@ -144,7 +150,7 @@ pub fn check_exposure(
         refuse_leftovers(fabric, history, &next.files)?;
     }
     let settings = fabric.settings()?;
-    let active = secrets_of(fabric, &settings, key);
+    let active = secrets_of(fabric, &settings, access);
     let note = active
         .as_ref()
         .err()
@@ -153,12 +159,10 @@ pub fn check_exposure(
     let active = active.unwrap_or_default();
     // The latest waves count, unless their configuration has become active.
     let in_waves = fabric.last_candidate().filter(|waves| waves.previous == fabric.settings_id().ok());
-    let proposed = in_waves.and_then(|waves| secrets_of(fabric, &waves, key).ok()).unwrap_or_default();
+    let proposed = in_waves.and_then(|waves| secrets_of(fabric, &waves, access).ok()).unwrap_or_default();
     let (own, shared): (Vec<_>, Vec<_>) =
         next.files.iter().partition(|(name, _)| readers.contains_key(*name));
-    // The answer would let a proposer test guesses.
-    let is_known = |(name, _): &(&String, _)| policy.is_none_or(|policy| policy.has_secret(name));
-    let secrets = active.iter().chain(&proposed).chain(own).filter(is_known);
+    let secrets = active.iter().chain(&proposed).chain(own).filter(|(name, _)| access.allows(name));
     let secrets: SortedMap<_, _> = secrets.map(|(name, content)| (content, name)).collect();
     for (name, content) in shared.into_iter().filter(|(_, it)| !it.is_empty() && !Encrypted::is_marked(it)) {
         if let Some(secret) = secrets.get(content) {
@@ -171,15 +175,16 @@ pub fn check_exposure(
     Ok(note)
 }
 
-/// Returns the encrypted files of `settings`, with those decrypted that `key` can read.
+/// Returns the encrypted files of `settings`, as far as `access` opens them.
 fn secrets_of(
     fabric: &Fabric,
     settings: &Settings,
-    key: Option<&Operator>,
+    access: Access<'_>,
 ) -> anyhow::Result<ConfigurationFiles> {
-    let mut files = settings::configuration_files(&fabric.store, settings)?;
-    files.retain(|_, content| Encrypted::is_marked(content));
-    Ok(opened(&files, key))
+    let signed = settings::configuration_files(&fabric.store, settings)?;
+    let mut files = access.open(&signed);
+    files.retain(|name, _| signed.get(name).is_some_and(|content| Encrypted::is_marked(content)));
+    Ok(files)
 }
 
 /// Refuses `files` that no field names, if a recent configuration had encrypted files: they may be those secrets.
@@ -207,28 +212,6 @@ fn refuse_leftovers(
         plan::list(left.into_iter())
     );
     Ok(())
-}
-
-/// Returns the `given` file encrypted for the `wanted` keys. If it is as it was `before`, its bytes stay the same.
-/// A file that `operator` cannot decrypt keeps its readers.
-fn renewed(
-    given: &[u8],
-    before: Option<&Encrypted>,
-    wanted: &BTreeSet<Key>,
-    operator: &Operator,
-) -> anyhow::Result<Encrypted> {
-    let mut content = given.to_vec();
-    if let Some(closed) = Encrypted::decode(given) {
-        let Some(opened) = closed.open_as_operator(operator) else { return Ok(closed) };
-        content = opened;
-    }
-    if let Some(before) = before
-        && before.readers() == *wanted
-        && before.open_as_operator(operator).as_ref() == Some(&content)
-    {
-        return Ok(before.clone());
-    }
-    Ok(Encrypted::new(&content, wanted)?)
 }
 
 /// The public keys of members. A membership names only the hash of a key, so each key is found by its hash.

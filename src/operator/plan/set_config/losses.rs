@@ -13,7 +13,6 @@ use model::text::Printable;
 use serde::Serialize;
 
 use crate::decisions::Reader;
-use crate::loaded::opened;
 use crate::plan::set_config::Note;
 use crate::plan::{Planner, Refused};
 use crate::publish::{Fabric, Signature};
@@ -111,7 +110,8 @@ impl TakenBack {
         let key = planner.key().ok()?;
         let candidate =
             fabric.last_candidate().filter(|_| fabric.waves().is_some_and(|waves| waves.is_back()))?;
-        let changed = opened(&settings::configuration_files(&fabric.store, &candidate).ok()?, Some(key));
+        let changed =
+            planner.author.access().open(&settings::configuration_files(&fabric.store, &candidate).ok()?);
         let history: Vec<_> = history.collect();
         let (later, earlier) =
             history.split_at(history.iter().position(|(id, _)| Some(*id) == candidate.previous)?);
@@ -144,7 +144,7 @@ impl Losses {
         let chain = planner.view.lookups.history()?.leading_to(fabric.settings_id()?);
         let read = |(_, known): &(ObjectId, Verified<Settings>)| {
             let signed = settings::configuration_files(&fabric.store, &known.statement).ok()?;
-            Some(opened(&signed, Some(key)))
+            Some(planner.author.access().open(&signed))
         };
         let history: Vec<ConfigurationFiles> = chain.iter().map_while(read).collect();
         let seen = copied.and_then(|seen| chain.iter().take(history.len()).position(|(id, _)| *id == seen));
@@ -301,7 +301,7 @@ pub fn shown_value(value: &toml::Value) -> String {
         toml::Value::Table(_) => "{}".to_owned(),
     };
     match text.split_once('\n') {
-        Some((first, rest)) if !rest.is_empty() => format!("{first} …"),
-        _ => text.trim_end().to_owned(),
+        Some((first, rest)) if !rest.is_empty() => format!("{} …", Printable::line(first)),
+        _ => Printable::line(text.trim_end()).to_string(),
     }
 }

@@ -10,7 +10,6 @@ use model::text::Printable;
 use serde::Serialize;
 
 use crate::decisions::Reader;
-use crate::loaded::opened;
 use crate::plan::set_config::{Note, Options, Origin, apply, listed_as, losses};
 use crate::plan::{Decided, Outcome, Planner, Question, Refused};
 use crate::publish::Fabric;
@@ -193,5 +192,5 @@ fn files(planner: &Planner<'_>, settings: &Settings) -> anyhow::Result<Configura
     if signed.is_empty() {
         return Ok(one_text(""));
     }
-    Ok(opened(&signed, planner.key().ok()))
+    Ok(planner.author.access().open(&signed))
 }

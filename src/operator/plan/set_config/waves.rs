@@ -146,19 +146,19 @@ fn concerned<'a>(
     let view = planner.view;
     let policy = planner.author.policy();
     let changes = now.changes_to(next);
-    let changed: SortedSet<&str> = changes.machines.iter().map(String::as_str).collect();
+    let changed: SortedSet<Option<&str>> = changes.systems().collect();
     let generation = view.choices()?.settings.generation;
     let ahead = view.machines.iter().filter(|machine| machine.configured > generation);
     let mut macs: SortedSet<Mac> = ahead.filter_map(|machine| machine.mac).collect();
     // The change may give a machine its name.
-    let listed = next.configuration.by_hardware().filter(|(_, name)| changed.contains(name));
+    let listed = next.configuration.by_hardware().filter(|(_, name)| changed.contains(&Some(*name)));
     macs.extend(listed.filter_map(|(key, _)| key.mac().map(Mac)));
     let concerns = |machine: &Machine| {
-        changed.contains(machine.name.as_str())
-            || changes.others && !now.configuration.lists(&machine.name)
+        changed.contains(&Some(machine.name.as_str()))
+            || changed.contains(&None) && !now.configuration.lists(&machine.name)
             || machine.mac.is_some_and(|mac| macs.contains(&mac))
     };
-    // A policy has proved that nothing changes for other machines, which the comparison above does not always know.
+    // A policy has proved that nothing changes for other machines, also where a template is too costly for this comparison.
     let concerns = |machine: &Machine| {
         concerns(machine)
             && policy.is_none_or(|policy| policy.covers(&now.configuration, Some(&machine.name)))

@@ -14,6 +14,7 @@
 //! | [`judge`] | what a machine would get after a power failure, by the manual |
 //! | [`rules`] | what must hold after each step |
 //! | [`proposer`] | a second search, over the configurations that a team without a key proposes |
+//! | [`turns`] | a third one, over the proposals that take machines down |
 //! | [`planted`] | the faults that show that each rule can fail |
 //! | [`search`] | seeds, threads and shrinking |
 //! | [`rare`] | fixed sequences that the usual seeds do not reach |
@@ -40,6 +41,7 @@ mod search;
 mod steps;
 mod table;
 mod terminal;
+mod turns;
 mod world;
 
 use search::Search;
@@ -88,6 +90,7 @@ const SITUATIONS: &[&str] = &[
     "a marked machine is renamed",
     "a policy allows a configuration",
     "a policy allows a rollout",
+    "a policy allows switching",
     "a policy refuses a change of another group",
     "a pool becomes too small",
     "a reboot into nothing is refused",

@@ -4,7 +4,8 @@ use anyhow::{Context, ensure};
 use bootfabric_operator::marks::Kind;
 use bootfabric_operator::plan::Harm;
 use bootfabric_operator::request::{
-    AddVersion, Checks, Pace, Reboot, Request, SetConfig, Source, StartRollout, Turn, UndoConfig, Waves,
+    AddVersion, BmcPace, Checks, Pace, Power, Reboot, Request, SetConfig, Source, StartRollout, Switch, Turn,
+    UndoConfig, Waves,
 };
 use config::configuration::folder::Folder;
 use config::configuration::one_text;
@@ -91,6 +92,16 @@ pub fn of(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyho
             is_dry_run: false,
         })),
         Command::Mark(machine, kind) => Request::Mark { range: name(machine)?, kind, reason: None },
+        Command::PowerOff(machine) => Request::Power(Power {
+            range: name(machine)?,
+            switch: Switch::Off,
+            reason: String::new(),
+            allowed,
+            pace: BmcPace { limit: 1, timeout: 1 },
+        }),
+        Command::RecordOff(machine) => {
+            Request::RecordPower { machines: vec![name(machine)?], kind: Kind::Off, reason: String::new() }
+        }
         Command::Shutdown => Request::Mark { range: ALL.into(), kind: Some(Kind::Off), reason: None },
         Command::Order(machine) => {
             Request::BootOnce { image: LOCAL_DISK.into(), range: name(machine)?, cycle: None }

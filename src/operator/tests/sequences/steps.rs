@@ -73,6 +73,10 @@ pub enum Command {
     Change(String, Change),
     Reboot(Vec<&'static str>),
     Mark(&'static str, Option<Kind>),
+    /// `power off`.
+    PowerOff(&'static str),
+    /// What follows `power off` by itself.
+    RecordOff(&'static str),
     /// `mark off all`.
     Shutdown,
     Order(&'static str),
@@ -114,6 +118,8 @@ impl Command {
             Self::Change(..) => "rollout skip",
             Self::Reboot(_) => "reboot",
             Self::Mark(..) => "mark",
+            Self::PowerOff(_) => "power off",
+            Self::RecordOff(_) => "(it is marked as off)",
             Self::Shutdown => "mark off all",
             Self::Order(_) => "boot once",
             Self::Cancel(_) => "boot cancel",
@@ -165,6 +171,7 @@ impl fmt::Display for Command {
             Self::Cancel(machine) | Self::Admit(machine) | Self::Revoke(machine) => write!(f, " {machine}"),
             Self::Settle { keeps_lost: true } => f.write_str(" <the lost change>"),
             Self::Settle { keeps_lost: false } => f.write_str(" <the change in force>"),
+            Self::PowerOff(machine) | Self::RecordOff(machine) => write!(f, " {machine}"),
             Self::Undo(Some(place)) => write!(f, " --to <entry {place} of its log>"),
             Self::Undo(None)
             | Self::PlainBack

@@ -1,15 +1,16 @@
 //! `docs/guide/proposals.md`: proposals in files, and an approver without a node.
 
 use std::fs;
-use std::process::{Command, Output};
+use std::io::Write;
+use std::process::{Command, Output, Stdio};
 
 use anyhow::ensure;
 use operator::proposal::Proposal;
 use tempfile::TempDir;
 
 use super::{alone, refused};
-use crate::network::released::NEW;
 use crate::network::released::operator::{Operator, PARTS, each};
+use crate::network::released::{NEW, last_release};
 
 const CLUSTER: &str = "\
 all.files.'/etc/shared'.secret = 'shared'
@@ -80,6 +81,9 @@ fn a_person_approves_what_a_computer_without_a_fabric_has_proposed() -> anyhow::
     for shown in ["they are bob@", "rm -r /", "+ Welcome", "2 machines change", "add --yes"] {
         ensure!(unanswered.contains(shown) && !unanswered.contains('\x1b'), "{shown}: {unanswered}");
     }
+    propose(&ann, "config set proposed --json")?;
+    let unanswered = String::from_utf8(ann.bare("approve proposal").stderr)?;
+    ensure!(unanswered.contains("rm -r /"), "the proposer's --json hides the change: {unanswered}");
     is_refused(&ann, "", "needs-confirmation", "--yes")?;
     ann.done("approve proposal --yes")?;
     ann.done("config get now")?;
@@ -158,6 +162,10 @@ fn a_policy_refuses_all_that_it_does_not_name() -> anyhow::Result<()> {
         (CLUSTER.replace("gpu team", "nobody"), "the template motd"),
         (own("bmc = {address = '192.0.2.1', user = 'admin'}"), "the BMC of g1"),
         (own("files.'/etc/stolen'.encrypted = 'db'"), "who gets db"),
+        (format!("{CLUSTER}group.spare.files.'/etc/sudoers.d/a'.text = ''"), "[group.spare]"),
+        (format!("{CLUSTER}group.spare.files.'/etc/a.service'.source = 'shared'"), "who gets shared"),
+        (format!("{CLUSTER}group.db.options.routers = '10.77.0.99'"), "of d1"),
+        (format!("{CLUSTER}group.gpu.bmc.user = 'admin'"), "the BMC"),
         (own("files.'/etc/new'.secret = 'root-password'"), "lack \"root-password\""),
     ] {
         propose_text(&ann, &text)?;
@@ -172,6 +180,14 @@ fn a_policy_refuses_all_that_it_does_not_name() -> anyhow::Result<()> {
         propose(&ann, &command)?;
         forbidden(words)?;
     }
+    fs::write(ann.path("proposed/notes"), "for nobody")?;
+    propose_text(&ann, CLUSTER)?;
+    forbidden("the file notes, which no section")?;
+    fs::remove_file(ann.path("proposed/notes"))?;
+    let ranges: Vec<String> = (0..8).map(|number| format!("node.'r{number}n[1-65536]' = {{}}")).collect();
+    propose_text(&ann, &ranges.join("\n"))?;
+    is_refused(&ann, "--policy policy.toml", "invalid-configuration", "limited to 100000 names")?;
+
     propose(&ann, &format!("{} --private", build_words("node")))?;
     ann.done("approve proposal --policy policy.toml")?;
     // The other group boots that image too.
@@ -180,4 +196,105 @@ fn a_policy_refuses_all_that_it_does_not_name() -> anyhow::Result<()> {
 
     fs::write(ann.path("policy.toml"), POLICY.replace("groups", "group"))?;
     is_refused(&ann, "--policy policy.toml", "failed", "policy.toml:3: unknown field `group`")
+}
+
+#[test]
+fn a_shell_that_reads_a_proposal_runs_none_of_it() -> anyhow::Result<()> {
+    let (_directory, ann) = approver()?;
+    fs::write(ann.path("proposed/motd"), "#!/bin/sh\ntouch ran\n")?;
+    propose(&ann, "config set proposed --message 'Call `touch ran` $(touch ran)'")?;
+    for shell in ["sh", "bash", "busybox sh"] {
+        let mut words = shell.split(' ');
+        let mut command = Command::new(words.next().unwrap());
+        command.args(words).stdin(fs::File::open(ann.path("proposal"))?).current_dir(&ann.directory);
+        let output = command.output()?;
+        ensure!(output.status.code() == Some(64) && output.stderr.is_empty(), "{shell}: {output:?}");
+        ensure!(
+            String::from_utf8(output.stdout)?.contains("bootfabric approve") && !ann.path("ran").exists()
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn a_proposal_of_the_last_release_is_approved() -> anyhow::Result<()> {
+    let (_directory, ann) = approver()?;
+    ensure!(ann.using(last_release()?).bare("mark repair g1 --propose proposal").status.success());
+    ann.done("approve proposal --yes")?;
+    propose(&ann, "mark clear g1")
+}
+
+#[test]
+fn refusals_are_logged_and_no_proposer_pushes_out_the_entries_of_another() -> anyhow::Result<()> {
+    let (_directory, ann) = approver()?;
+    for name in ["first", "second"] {
+        fs::write(ann.path(name), format!("name = '{name}'\nchanges = 'mark'\ngroups = 'gpu'\n"))?;
+    }
+    propose(&ann, "mark repair d1 -m 'Not mine'")?;
+    is_refused(&ann, "--policy first", "forbidden", "do not have d1")?;
+    fs::write(ann.path("proposal"), "")?;
+    is_refused(&ann, "--policy second", "invalid-proposal", "is empty")?;
+    let refusals = ann.json("log --refused")?;
+    for (proposer, command, kind) in
+        [("first", "mark repair", "forbidden"), ("second", "", "invalid-proposal")]
+    {
+        let is_it = |entry: &serde_json::Value| {
+            entry["proposer"] == proposer && entry["command"] == command && entry["kind"] == kind
+        };
+        ensure!(each(&refusals).any(is_it), "{refusals}");
+    }
+    let listed = String::from_utf8(ann.bare("log --refused").stdout)?;
+    ensure!(listed.contains("mark repair \"Not mine\"") && listed.contains("do not have d1"), "{listed}");
+
+    propose(&ann, "mark repair g1 -m Earliest")?;
+    ann.done("approve proposal --policy first")?;
+    propose(&ann, "mark repair g1")?;
+    for _ in 0..70 {
+        ensure!(ann.bare("approve proposal --policy second").status.success());
+    }
+    let log = ann.json("log")?;
+    ensure!(each(&log).any(|entry| entry["proposer"] == "first" && entry["message"] == "Earliest"), "{log}");
+    ensure!(each(&log).any(|entry| entry["command"] == "config set"), "{log}");
+    assert_eq!(ann.json("log --refused")?, refusals);
+    Ok(())
+}
+
+#[test]
+fn a_policy_is_checked_without_a_proposal() -> anyhow::Result<()> {
+    let (_directory, ann) = approver()?;
+    let check = |text: &str| {
+        fs::write(ann.path("policy.toml"), text).unwrap();
+        let output = ann.bare("approve --policy policy.toml --check");
+        (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
+    let (status, said) = check(&format!("{POLICY}drain = 'slurm'\nsecrets = ['d*', 'gpu/*']"));
+    ensure!(status == Some(0) && said.contains("machines  g1") && said.contains("secrets   db"), "{said}");
+    ensure!(said.contains("no secret `gpu/*` yet"), "{said}");
+    for (text, words) in [
+        (POLICY.replace("'gpu'", "'gpus'"), "no group `gpus`: did you mean `gpu`?"),
+        (POLICY.replace("'build', ", "").replace("'node'", "'nodr'"), "did you mean `node`?"),
+        (format!("{POLICY}drain = 'slrum'"), "did you mean `slurm`?"),
+        (format!("{POLICY}secrets = '*/token'"), "only at its end"),
+    ] {
+        let (status, said) = check(&text);
+        ensure!(status == Some(1) && said.contains(words), "{said}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "soak: waits a minute for the timeout"]
+fn soak_a_sender_that_stalls_is_cut_off() -> anyhow::Result<()> {
+    let (_directory, ann) = approver()?;
+    propose(&ann, "config set proposed")?;
+    let whole = fs::read(ann.path("proposal"))?;
+    let mut approve = Command::new(NEW);
+    approve.args(["approve", "--policy", "policy.toml", "--fabric", "home"]).current_dir(&ann.directory);
+    let mut child = approve.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let mut input = child.stdin.take().unwrap();
+    input.write_all(&whole[..whole.len() - 1])?;
+    let said = String::from_utf8(child.wait_with_output()?.stderr)?;
+    ensure!(said.contains("has stalled"), "{said}");
+    assert_eq!(ann.json("log --refused")?[0]["command"], "config set");
+    Ok(())
 }

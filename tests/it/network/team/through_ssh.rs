@@ -246,6 +246,14 @@ fn the_person_on_call_of_the_guide_marks_and_reboots() -> anyhow::Result<()> {
     person.refused(&propose("power off n1"), "lack \"power\"")?;
     person.refused(&propose("rollout start gpu@1"), "lack \"rollout\"")?;
     person.done(&mark.replace("n07", "n1"))?;
+    // The same key, without its forced command.
+    let keys = site.operator.path("authorized_keys");
+    let forced = fs::read_to_string(&keys)?;
+    fs::copy(site.operator.path("runner/key.pub"), &keys)?;
+    person.refused(&mark.replace("n07", "n1"), "cannot ask for confirmation")?;
+    let in_shell = person.job(&propose("mark clear n1 --message '`touch ran`'"));
+    ensure!(in_shell.status.code() == Some(64) && !site.operator.path("ran").exists(), "{in_shell:?}");
+    fs::write(&keys, forced)?;
     site.explains("n1", |it| it["mark"]["reason"] == "ECC errors")?;
     person.done(&propose("mark clear n1"))?;
 

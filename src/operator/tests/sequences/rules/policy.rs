@@ -1,8 +1,9 @@
-//! The rule for a proposer. Every command of a sequence is also proposed under the policy for group `a`.
+//! The rule for a proposer. Every command of a sequence is also proposed under each policy for group `a`.
 
 use std::collections::BTreeSet;
 
-use bootfabric_operator::marks;
+use bootfabric_operator::marks::{self, Kind};
+use bootfabric_operator::plan::Outcome;
 use bootfabric_operator::policy::{Forbidden, Policy, Right};
 use bootfabric_operator::request::Commands;
 use fabric::id::{NodeId, ObjectId};
@@ -15,7 +16,7 @@ use crate::judge;
 use crate::planted::Planted;
 use crate::steps::Command;
 use crate::table::{Shared, Table};
-use crate::terminal::Terminal;
+use crate::terminal::{Done, Terminal};
 
 /// Returns a policy that allows all that a policy for one group can. Other groups boot its image too.
 pub fn of_group_a() -> Policy {
@@ -38,6 +39,23 @@ pub fn of_group_a() -> Policy {
         max_down: Amount::Count(1),
         commands: Commands::default(),
     }
+}
+
+/// Returns that policy, and the three of the manual: for a CI job, a person on call, and Slurm.
+pub fn all() -> [Policy; 4] {
+    let widest = of_group_a();
+    let with = |rights: &[Right], max_down| Policy {
+        rights: rights.iter().copied().collect(),
+        max_down,
+        ..of_group_a()
+    };
+    [
+        widest,
+        with(&[Right::Config, Right::Build, Right::Rollout], Amount::Percent(10)),
+        // The manual allows four, which is more than the group has.
+        with(&[Right::Mark, Right::Reboot], Amount::Count(2)),
+        with(&[Right::Power], Amount::Count(1)),
+    ]
 }
 
 /// What files say about one machine.
@@ -74,7 +92,7 @@ struct Facts {
     settings: Settings,
     builds: BTreeSet<ObjectId>,
     key: Option<NodeId>,
-    mark: Option<marks::Kind>,
+    mark: Option<Kind>,
 }
 
 impl Facts {
@@ -121,27 +139,69 @@ fn change_of_others(shared: &Shared, before: &Table, after: &Table) -> Option<St
     None
 }
 
-/// Proposes a `command` that has led to `typed` when an operator typed it.
-pub fn check(terminal: &Terminal<'_>, command: &Command, typed: &Table, reached: &mut Reached) -> Verdict {
-    let Terminal { shared, table: before, .. } = *terminal;
-    let mut policy = of_group_a();
-    if terminal.planted == Some(Planted::PolicyCoversOtherGroup) {
-        policy.groups.insert("b".to_owned());
+/// Names a machine outside of group `a` that is switched, or that loses a turn for which it waits.
+fn disturbed(terminal: &Terminal<'_>, done: &Done) -> Option<String> {
+    let before = terminal.table;
+    for machine in hardware().filter(|machine| !before.files.covers("a", machine)) {
+        let name = before.files.name_of(machine).to_owned();
+        let is_listed_so = before.files.lists(machine);
+        if matches!(&done.outcome, Outcome::Switching(switching) if is_listed_so && switching.machines.contains(&name))
+        {
+            return Some(format!("{machine} is switched"));
+        }
+        for known in &terminal.view.rollouts {
+            let place = known.rollout.number_of(mac(machine).0);
+            let waits = place.is_some_and(|place| known.is_pending(&known.machines[place]));
+            let id = known.rollout.id;
+            if waits && turns(before, machine).contains(&id) && !turns(&done.after, machine).contains(&id) {
+                return Some(format!("{machine} loses its turn"));
+            }
+        }
     }
-    let after = match terminal.propose(command, policy) {
-        Ok(done) => done.after,
+    None
+}
+
+/// Proposes a `command` that has led to `typed` when an operator typed it. A mark is also proposed as `power off`.
+pub fn check(terminal: &Terminal<'_>, command: &Command, typed: &Table, reached: &mut Reached) -> Verdict {
+    let mut commands = vec![command.clone()];
+    if let Command::Mark(machine, Some(_)) = command {
+        commands.extend([Command::PowerOff(machine), Command::RecordOff(machine)]);
+    }
+    for mut policy in all() {
+        if terminal.planted == Some(Planted::PolicyCoversOtherGroup) {
+            policy.groups.insert("b".to_owned());
+        }
+        for command in &commands {
+            check_under(terminal, policy.clone(), command, typed, reached)?;
+        }
+    }
+    Ok(())
+}
+
+fn check_under(
+    terminal: &Terminal<'_>,
+    policy: Policy,
+    command: &Command,
+    typed: &Table,
+    reached: &mut Reached,
+) -> Verdict {
+    let Terminal { shared, table: before, .. } = *terminal;
+    let is_widest = policy == of_group_a();
+    let done = match terminal.propose(command, policy) {
+        Ok(done) => done,
         Err(error) => {
-            if error.is::<Forbidden>() && change_of_others(shared, before, typed).is_some() {
+            if is_widest && error.is::<Forbidden>() && change_of_others(shared, before, typed).is_some() {
                 reached.insert("a policy refuses a change of another group");
             }
             return Ok(());
         }
     };
-    let change = change_of_others(shared, before, &after);
+    let change = change_of_others(shared, before, &done.after).or_else(|| disturbed(terminal, &done));
     Rule::PolicyConfines.require(change.is_none(), || change.unwrap_or_default())?;
     match command {
         Command::Set(files) if *files != before.files => reached.insert("a policy allows a configuration"),
         Command::Start { .. } => reached.insert("a policy allows a rollout"),
+        Command::PowerOff(_) => reached.insert("a policy allows switching"),
         _ => false,
     };
     Ok(())

@@ -11,7 +11,7 @@ use config::configuration::folder::Folder;
 
 /// Where the files of the fields `secret` and `encrypted` come from.
 #[derive(Debug, Clone, Default, clap::Args)]
-pub(in crate::cli) struct SecretArgs {
+pub(super) struct SecretArgs {
     /// Shell command that prints the secret file {name}
     #[arg(long, value_name = "COMMAND")]
     secret_command: Option<String>,
@@ -52,7 +52,7 @@ impl SecretArgs {
     }
 
     /// Returns the secret `name` from the command; `None` without one.
-    pub(in crate::cli) fn fetch(&self, name: &str) -> anyhow::Result<Option<Vec<u8>>> {
+    pub(super) fn fetch(&self, name: &str) -> anyhow::Result<Option<Vec<u8>>> {
         self.secret_command.as_ref().map(|command| self.ask(command, name)).transpose()
     }
 

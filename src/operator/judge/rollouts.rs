@@ -1,12 +1,15 @@
 //! Judges the head of a rollout, of a reboot, or of a configuration's waves.
 
+use compact::SortedSet;
+use config::configuration::names::fold;
 use model::decision::Decision;
 use rollout::operator::finish_warning;
 use rollout::status::RolloutStatus;
 use rollout::{ALL, Action, Kind, Rollout};
 
-use super::{Judge, Right, require};
+use crate::judge::Judge;
 use crate::plan::rollouts::{is_unfinished, without_excused};
+use crate::policy::{Right, may_skip, require};
 use crate::waves::object_id;
 
 impl Judge<'_> {
@@ -42,9 +45,9 @@ impl Judge<'_> {
         }
         if new.is_back() {
             // The new rollout has the limits of the one that it takes back, which may be a person's.
-            return self.limits(&new, known.map_or(0, |known| known.machines.len()));
+            return self.limits(group, &new, known.map_or(0, |known| known.machines.len()));
         }
-        self.care(&new)?;
+        self.care(group, &new)?;
         new.target_candidate().map_or(Ok(()), |proposal| self.settings(object_id(proposal.settings).0))
     }
 
@@ -107,13 +110,15 @@ impl Judge<'_> {
     /// version. Those heads are judged themselves.
     fn skips(&self, known: &RolloutStatus, new: &Rollout) -> anyhow::Result<()> {
         for place in new.skipped.symmetric_difference(&known.rollout.skipped) {
-            let name = known.machines.get(*place as usize).map_or("", |machine| &machine.name);
+            let machine = known.machines.get(*place as usize);
+            let name = machine.map_or("", |machine| &machine.name);
             let is_marked = self.has_head(|decision| decision == Decision::Mark(&name.to_ascii_lowercase()));
             let mac = new.machines.get(*place as usize);
             let is_moved = new.keeps_version() && mac.is_some_and(|mac| self.moves(*mac));
-            require(is_marked || is_moved, || {
-                format!("only a person can let a rollout continue without {name}")
-            })?;
+            require(
+                (is_marked || is_moved) && machine.is_some_and(|machine| may_skip(known, machine)),
+                || format!("only a person can let a rollout continue without {name}"),
+            )?;
         }
         let Rollout { skipped, ordered, revision, .. } = new.clone();
         require(*new == Rollout { skipped, ordered, revision, ..known.rollout.clone() }, || {
@@ -131,12 +136,12 @@ impl Judge<'_> {
         require(warning.is_none(), || warning.unwrap_or_default())
     }
 
-    fn care(&self, new: &Rollout) -> anyhow::Result<()> {
+    fn care(&self, group: &str, new: &Rollout) -> anyhow::Result<()> {
         let policy = self.policy;
         require(new.action != Action::Finished, || {
             "no machine is online to try the version first".to_owned()
         })?;
-        self.limits(new, 0)?;
+        self.limits(group, new, 0)?;
         // A reboot has neither option.
         if new.is_reboot() {
             return Ok(());
@@ -149,13 +154,53 @@ impl Judge<'_> {
     }
 
     /// Checks how machines go down. A percentage counts at least `earlier` machines.
-    fn limits(&self, new: &Rollout, earlier: usize) -> anyhow::Result<()> {
+    fn limits(&self, group: &str, new: &Rollout, earlier: usize) -> anyhow::Result<()> {
         let most = self.policy.max_down.of(new.machines.len().max(earlier), 0);
         require(new.max_down <= most, || {
             format!("its `max-down` allows {most} of these machines down at once")
         })?;
+        self.beside_others(group, new)?;
         require(self.policy.commands.drain.is_empty() || !new.drain.is_empty(), || {
             "it wants machines drained, and this rollout has no --drain".to_owned()
+        })
+    }
+
+    /// Checks that `max-down` also holds for the `new` rollout of `group` together with all others.
+    fn beside_others(&self, group: &str, new: &Rollout) -> anyhow::Result<()> {
+        let mut counted: SortedSet<&rollout::Mac> = new.machines.iter().collect();
+        let mut machines = new.machines.len();
+        let mut down = machines.min(new.max_down as usize);
+        let mut busy = Vec::new();
+        for known in &self.view.rollouts {
+            let mut names = Vec::new();
+            let mut is_down = Vec::new();
+            for (mac, machine) in known.rollout.machines.iter().zip(&known.machines) {
+                let is_covered = self.policy.covers(&self.before.configuration, Some(&machine.name));
+                if is_covered && known.may_take_down(machine) && counted.insert(mac) {
+                    names.push(machine.name.as_str());
+                    is_down.extend(machine.is_down().then_some(machine.name.as_str()));
+                }
+            }
+            if known.group == group {
+                // The new rollout takes its place, and the next proposal would not count these.
+                require(is_down.is_empty(), || {
+                    format!(
+                        "{} is still down from the last rollout of {group}",
+                        fold(is_down.iter().copied())
+                    )
+                })?;
+            } else if !names.is_empty() {
+                machines += known.machines.len();
+                down += names.len().min(known.rollout.max_down as usize).max(is_down.len());
+                busy.extend(names);
+            }
+        }
+        let most = self.policy.max_down.of(machines, 0);
+        require(busy.is_empty() || down <= most as usize, || {
+            format!(
+                "its `max-down` allows {most} machines down at once, and another rollout still has {}",
+                fold(busy)
+            )
         })
     }
 }

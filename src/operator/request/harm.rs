@@ -1,0 +1,24 @@
+//! The harms that `--allow` names.
+
+/// What cannot be right, unless a person says so.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Harm {
+    /// A machine in service could not boot again, although it stays listed. Or it would reboot into nothing.
+    Unbootable,
+    /// The fabric or a group loses most of its machines at once.
+    LosingMachines,
+}
+
+impl Harm {
+    /// All harms: for a command whose name says what it does, such as `dhcp stop`.
+    pub const ALL: &'static [Self] = &[Self::Unbootable, Self::LosingMachines];
+
+    /// Returns its name in the option `--allow`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Unbootable => "unbootable",
+            Self::LosingMachines => "losing-machines",
+        }
+    }
+}
