@@ -64,6 +64,11 @@ impl<'a> Packet<'a> {
         is_valid.then_some(self.body)
     }
 
+    /// Returns the port of the sender, if it has a UDP datagram.
+    pub(crate) fn source_port(&self) -> Option<u16> {
+        self.body.first_chunk().filter(|_| self.protocol == UDP).copied().map(u16::from_be_bytes)
+    }
+
     /// Returns the content of its UDP datagram, if that is for `port`.
     ///
     /// The checksum is not checked: between virtual cards it is not computed.

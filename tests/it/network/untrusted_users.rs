@@ -3,6 +3,7 @@
 //! `vm/user.rs` repeats the user's attempts on a booted Debian.
 
 use std::fs;
+use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 use crate::network::released::NEW;
 use crate::network::released::operator::{ORIGIN, Operator, each};
 use crate::support::built_root::{Machine, Site};
-use crate::support::dhcp_lab::PATIENCE;
+use crate::support::dhcp_lab::{Farm, PATIENCE, PXE_CLIENT, RETRY, packet};
 use crate::support::parts::run;
 
 const N1: &str = "node.n1.mac = '52:54:00:00:00:11'\n";
@@ -50,6 +51,21 @@ fn serve(host: &Host, uid: u32, port: u16, text: &str) -> anyhow::Result<Process
     wait_until("the user's server", PATIENCE, || listens().then_some(()))
         .with_context(|| server.describe())?;
     Ok(server)
+}
+
+#[test]
+fn a_dhcp_request_of_a_user_is_ignored() -> anyhow::Result<()> {
+    let Some(site) = site("user-dhcp", N1)? else { return Ok(()) };
+    let farm = Farm::new(&site.link.host("firmware", "10.77.0.99/21")?)?;
+    let user = site.link.host("user", "10.77.0.98/21")?.run_in(|| UdpSocket::bind("0.0.0.0:0"))??;
+    let answered = wait_until("an offer", PATIENCE, || {
+        user.send_to(&packet(1, 1, Ipv4Addr::UNSPECIFIED, &PXE_CLIENT), (ORIGIN, 67)).ok()?;
+        farm.send(2, 1, Ipv4Addr::UNSPECIFIED, &PXE_CLIENT).ok()?;
+        let clients: Vec<u32> = farm.within(RETRY).map(|reply| reply.xid).collect();
+        clients.contains(&2).then_some(clients)
+    })?;
+    ensure!(!answered.contains(&1));
+    Ok(())
 }
 
 /// Sets `/etc/motd` beside the `other` settings, and waits until the machine has it.

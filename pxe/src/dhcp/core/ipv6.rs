@@ -17,6 +17,7 @@ use super::super::class::Client;
 use super::super::client::ClientKey;
 use super::super::config::{Mode, ServedSubnet, Subnet};
 use super::super::lease::Holder;
+use super::super::packet::FIRST_USER_PORT;
 use super::super::packet::{MessageType as V4, OptionCode};
 use super::super::reply::boot_url;
 use super::super::time::Time;
@@ -83,7 +84,8 @@ impl Core {
         let Some(packet) = Packet::parse(bytes) else { return };
         if let Some(message) = packet.datagram(SERVER_PORT) {
             // The messages of relays also arrive at port 547, which can route the answer.
-            if !is_relayed(message) && !packet.source.is_unspecified() {
+            let is_from_user = packet.source_port().is_some_and(|port| port >= FIRST_USER_PORT);
+            if !is_relayed(message) && !packet.source.is_unspecified() && !is_from_user {
                 self.handle_message(message, Sender::Client(Target { mac: source, address: packet.source }));
             }
         } else if let Some(router) = Router::parse(&packet, prefix) {

@@ -16,6 +16,7 @@ use super::super::event::BootEvent;
 use super::super::interface::Interface;
 use super::super::lease::LeaseRecord;
 use super::super::observation::Observation;
+use super::super::packet::FIRST_USER_PORT;
 use super::super::packet::MAX_PACKET;
 use super::super::packet_socket::{Frames, PacketSocket, udp_payload};
 use super::super::time::Time;
@@ -134,6 +135,12 @@ impl Task {
             let Ok((length, arrival)) = received.inspect_err(log_error) else { return };
             // An empty datagram is a probe of the firewall.
             if length == 0 {
+                continue;
+            }
+            // Firmware asks the boot service from that service's own port.
+            let port = arrival.source.port();
+            if port >= FIRST_USER_PORT && !(boot && port == arrival.port) {
+                tracing::debug!(from = %arrival.source, "ignoring a DHCP request that any user could have sent");
                 continue;
             }
             budget -= self.read_replies(budget);
