@@ -66,6 +66,9 @@ pub struct Holding {
     /// Whether the lease is a site's, but has the routes and name servers that the nodes gave before.
     #[serde(default)]
     pub has_fabric_network: bool,
+    /// Whether the server had offered another address, and has granted this one only once.
+    #[serde(default)]
+    pub is_claimed: bool,
 }
 
 impl Holding {
@@ -87,6 +90,8 @@ impl Holding {
 struct Offer {
     server: Ipv4Addr,
     address: Ipv4Addr,
+    /// Whether the client asks for its present address in place of the offered one.
+    is_claim: bool,
     requests: u32,
 }
 
@@ -178,6 +183,9 @@ impl Client {
         if !self.may_move {
             self.may_move = true;
             self.act_on_refusal();
+            if self.holding.is_claimed {
+                self.ask_now();
+            }
         }
     }
 
@@ -277,7 +285,9 @@ impl Client {
             }
         }
         self.offer = self.offer.filter(|offer| offer.requests < MAX_REQUESTS);
-        let lease = self.valid_lease(now).filter(|_| !self.is_in_doubt);
+        // dnsmasq would refuse the renewal if it has reserved another address. It is better to move now than amid work.
+        let is_unsettled = self.holding.is_claimed && self.may_move;
+        let lease = self.valid_lease(now).filter(|_| !self.is_in_doubt && !is_unsettled);
         let (message, next) = match lease.zip(self.wanted) {
             Some((lease, _)) if now < lease.renew_at => {
                 self.send_at = lease.renew_at;
@@ -428,7 +438,12 @@ impl Client {
                 return;
             }
         }
-        self.offer = Some(Offer { server: offered.server, address, requests: 0 });
+        self.offer = Some(Offer {
+            server: offered.server,
+            address,
+            is_claim: address != offered.address,
+            requests: 0,
+        });
         self.send_at = now;
     }
 
@@ -436,7 +451,8 @@ impl Client {
     pub fn accept(&mut self, mut lease: Lease) {
         let Holding { lease: earlier, has_fabric_network, .. } = std::mem::take(&mut self.holding);
         let of_fabric = earlier.map(|it| it.terms).filter(|it| it.is_from_node || has_fabric_network);
-        let mut holding = Holding::default();
+        let mut holding =
+            Holding { is_claimed: self.offer.is_some_and(|it| it.is_claim), ..Holding::default() };
         match of_fabric {
             // A mistake in the configuration must not cut running machines off from its correction.
             Some(earlier) if lease.terms.is_from_node => {

@@ -273,6 +273,19 @@ fn a_server_that_offers_another_address_is_asked_for_the_present_one_first() {
 }
 
 #[test]
+fn an_address_that_the_server_did_not_offer_is_confirmed_at_once() {
+    let mut bench = Bench::leased_by(SITE);
+    bench.until(Sent::Discover);
+    bench.answer(MessageType::Offer, SITE, OTHER);
+    bench.next();
+    assert!(bench.answer(MessageType::Ack, SITE, OWN));
+    let granted = bench.now;
+    assert_eq!((bench.next(), bench.now), (Sent::Confirm, granted));
+    assert!(bench.answer(MessageType::Ack, SITE, OWN));
+    assert_eq!(bench.next(), Sent::Renew);
+}
+
+#[test]
 fn a_stranger_ends_a_valid_lease_only_on_a_link_where_its_server_stays_silent() {
     let mut bench = Bench::leased_by(SITE);
     while bench.next() != Sent::Discover {
