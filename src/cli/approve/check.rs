@@ -39,6 +39,8 @@ fn summary(proposer: &str, policy: &Policy, review: &Review) -> Table {
         ("images", &images.join(", ")),
         ("secrets", &review.secrets.join(", ")),
         ("drain", &policy.commands.drain),
+        ("health", &policy.commands.health),
+        ("resume", &policy.commands.resume),
     ] {
         table.row(&[&title, &if value.is_empty() { "none" } else { value }]);
     }

@@ -109,7 +109,7 @@ impl Lookups for Computer<'_> {
     }
 
     fn new_list_secret(&self) -> anyhow::Result<Secret> {
-        Ok(Secret::generate()?)
+        Secret::generate()
     }
 
     fn why_no_node(&self) -> anyhow::Error {

@@ -491,7 +491,7 @@ fn a_comparison_names_the_machines_that_change() {
     let moved = moved.replace("what = \"10.77.0.21", "what = \"10.77.0.31");
     new.insert("cluster.toml".into(), moved.into_bytes());
     let difference = compare::compare((&old, &read(&old)), (&new, &read(&new)));
-    assert_eq!(difference.machines.len(), 40, "a template can name the addresses of others");
+    assert_eq!(difference.machines.len(), 38, "no template names them, so only their clients change too");
     let mut new = old.clone();
     new.insert("cluster.toml".into(), text.replace("lab.example", "other.example").into_bytes());
     let difference = compare::compare((&old, &read(&old)), (&new, &read(&new)));

@@ -27,6 +27,9 @@ impl Judge<'_> {
         }
         self.scope(group, &new)?;
         self.pauses(group, &new)?;
+        if known.is_none_or(|known| known.rollout.id != new.id) {
+            self.takes_over(group, &new)?;
+        }
         if let Some(known) = known {
             require(new.is_back() || new.resumed <= known.rollout.resumed, || {
                 format!("only a person can resume the stopped rollout of {group}")
@@ -95,6 +98,25 @@ impl Judge<'_> {
             }),
             None => Ok(()),
         }
+    }
+
+    /// Checks that no other rollout continues because `new` takes the machine over that has stopped it.
+    fn takes_over(&self, group: &str, new: &Rollout) -> anyhow::Result<()> {
+        for known in self.view.rollouts.iter().filter(|known| known.group != group) {
+            let all = known.rollout.machines.iter().zip(&known.machines);
+            let pending = all.filter(|(_, machine)| known.is_pending(machine));
+            let (taken, left): (Vec<_>, Vec<_>) =
+                pending.partition(|(mac, _)| new.number_of(**mac).is_some());
+            if let Some((_, machine)) = taken.iter().find(|(_, machine)| !may_skip(known, machine)) {
+                require(left.is_empty(), || {
+                    format!(
+                        "only a person can let the rollout of {} continue without {}",
+                        known.group, machine.name
+                    )
+                })?;
+            }
+        }
+        Ok(())
     }
 
     /// Whether the plan has a rollout of an image with the machine `mac`.

@@ -187,7 +187,7 @@ mod tests {
             let configuration = Configuration::read(&one_text(next), &settings).unwrap();
             match (obstacle(&node, &configuration), refusal) {
                 (Some(obstacle), Some(words)) => {
-                    assert!(obstacle.remedy().contains(words), "{next}: {words}")
+                    assert!(obstacle.remedy().contains(words), "{next}: {words}");
                 }
                 (found, _) => assert!(found.is_none() && refusal.is_none(), "{next}: {found:?}"),
             }

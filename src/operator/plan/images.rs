@@ -7,7 +7,7 @@ use fabric::id::ObjectId;
 use model::secure_boot::SHIM_HEAD;
 use rollout::HEAD;
 use rollout::operator::withdrawal;
-use rollout::status::RolloutStatus;
+use rollout::status::{RolloutMachine, RolloutStatus};
 
 use crate::choice::Reason;
 use crate::cold_start::{ColdStart, Why};
@@ -92,7 +92,7 @@ pub(super) fn release(
     let mut notes: Vec<Note> = incomplete.map(|version| Note::Incomplete(version.label())).collect();
     for known in withdrawn {
         notes.push(Note::Withdrawn(known.group));
-        let down = known.machines.into_iter().filter(|machine| machine.is_down());
+        let down = known.machines.into_iter().filter(RolloutMachine::is_down);
         let down = down.map(|machine| if machine.name.is_empty() { machine.mac } else { machine.name });
         notes.extend(Names::from_iter(down).any().map(Note::WereDown));
     }

@@ -2,6 +2,7 @@
 
 use anyhow::{bail, ensure};
 use compact::{SortedMap, SortedSet};
+use config::configuration::Configuration;
 use config::list::{self, Secret};
 use derive_more::Display;
 use fabric::id::NodeId;
@@ -197,7 +198,7 @@ pub(super) fn revoke(planner: &Planner<'_>, member: &str) -> Decided {
     }
     let revoked = members.members.iter().filter(|known| names.contains(&known.name));
     let nodes = revoked.filter_map(|known| known.node).collect();
-    let has_list = view.configuration().is_ok_and(|configuration| configuration.admits_listed());
+    let has_list = view.configuration().is_ok_and(Configuration::admits_listed);
     let plan = Plan::new(view, signer, Harm::ALL)?.ending_with(has_list.then_some(Note::KnewKeysOfList));
     Ok((plan, Outcome::Revoked(Revoked { names, nodes })))
 }

@@ -96,13 +96,7 @@ pub(super) fn start(
 }
 
 fn situation<'a>(view: &'a View<'_>, participants: &'a [Participant]) -> Situation<'a> {
-    Situation {
-        group: CONFIG,
-        rollouts: &view.rollouts,
-        participants: participants,
-        versions: &[],
-        released: None,
-    }
+    Situation { group: CONFIG, rollouts: &view.rollouts, participants, versions: &[], released: None }
 }
 
 /// Signs the `finished` waves, and makes their candidate active. After a way back, the active settings stay.

@@ -181,7 +181,7 @@ impl Draw<'_> {
         }
         let allowed = pick(self.rng, &[Harm::ALL, &[]]);
         vec![
-            Step::Run(who, Command::Set(files.as_written()), allowed),
+            Step::Run(who, Command::Set(files.into_written()), allowed),
             Step::Run(who, Command::Set(next), &[]),
         ]
     }
@@ -191,10 +191,10 @@ impl Draw<'_> {
         let table = self.table(who);
         let mut files = Files { pin: Some(("b", table.next_version(1))), ..table.files.clone() };
         let command = if self.rng.bool() {
-            Command::Waves(files.as_written())
+            Command::Waves(files.into_written())
         } else {
             files.machines.retain(|machine| !machine.starts_with('b'));
-            Command::Set(files.as_written())
+            Command::Set(files.into_written())
         };
         let run = |command| Step::Run(who, command, &[]);
         vec![run(BUILD), Step::Run(who, command, Harm::ALL), run(BUILD), run(Command::Keep(1))]
@@ -240,7 +240,7 @@ impl Draw<'_> {
             2 => vec![Step::Run(who, Command::Reboot(vec![old]), &[]), Step::Fail(old)],
             _ => vec![Step::Fail(old)],
         };
-        steps.push(Step::Run(who, Command::Set(files.clone().as_written()), &[]));
+        steps.push(Step::Run(who, Command::Set(files.clone().into_written()), &[]));
         steps.extend(files.successor_of(old).map(Step::Boot));
         steps.push(Step::Wait(1));
         steps
@@ -251,7 +251,7 @@ impl Draw<'_> {
         let mut files = self.table(who).files.clone();
         files.is_renamed ^= true;
         let mark = Command::Mark(RENAMED, Some(pick(self.rng, &[Kind::Off, Kind::Repair])));
-        vec![Step::Run(who, mark, &[]), Step::Run(who, Command::Set(files.as_written()), &[])]
+        vec![Step::Run(who, mark, &[]), Step::Run(who, Command::Set(files.into_written()), &[])]
     }
 
     /// Two operators decide without seeing each other, and meet.
@@ -291,7 +291,7 @@ impl Draw<'_> {
             steps.push(Step::Fail(machine));
         }
         let files = self.table(who).files.clone();
-        let broken = Files { init: Some((machine, Init::Missing)), ..files.clone() }.as_written();
+        let broken = Files { init: Some((machine, Init::Missing)), ..files.clone() }.into_written();
         steps.push(match self.rng.u8(..4) {
             0 => Step::Deploy(files),
             1 => Step::Run(who, Command::Set(broken), &[]),
@@ -427,7 +427,7 @@ impl Draw<'_> {
             _ => files.refuses_strangers ^= true,
         }
         files.has_uuids = self.beginning.is_private;
-        files.as_written()
+        files.into_written()
     }
 
     /// Draws the field `dhcp`. No command can know that a site lacks the server which the files name.

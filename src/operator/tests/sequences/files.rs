@@ -119,7 +119,7 @@ impl Files {
     }
 
     /// Drops the fields of sections that do not exist, so that equal texts mean equal facts.
-    pub fn as_written(mut self) -> Self {
+    pub fn into_written(mut self) -> Self {
         let exists = |scope: &str| self.machines.contains(scope) || self.groups.contains(scope);
         self.pin = self.pin.take().filter(|(scope, _)| exists(scope));
         self.init = self.init.filter(|(scope, _)| exists(scope));

@@ -56,7 +56,7 @@ impl Planted {
                 Self::OverlooksMarks => machine.mark = None,
                 Self::OverlooksShutdown => machine.mark = machine.mark.and(Some(Kind::Repair)),
                 Self::OverlooksThatOldHardwareRuns if machine.mac == Some(mac(REPLACED)) => {
-                    machine.is_online = false
+                    machine.is_online = false;
                 }
                 Self::OverlooksVersions => machine.system.iter_mut().for_each(|system| system.release = None),
                 _ => {}

@@ -332,7 +332,7 @@ impl Signing<'_> {
             match rollout.kind {
                 _ if rollout.action == Action::Finished => {}
                 rollout::Kind::Upgrade => {
-                    named.extend([(head(), rollout.from.clone()), (head(), rollout.to.clone())])
+                    named.extend([(head(), rollout.from.clone()), (head(), rollout.to.clone())]);
                 }
                 rollout::Kind::Back => named.push((head(), rollout.to.clone())),
                 _ => {}
