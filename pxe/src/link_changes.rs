@@ -2,6 +2,7 @@
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::Duration;
 
 use nix::libc;
 use nix::sys::socket::{
@@ -64,6 +65,18 @@ const fn if_type(kind: u16, jump_true: u8, jump_false: u8) -> SockFilter {
 pub(crate) const fn op(code: u32, jump_true: u8, jump_false: u8, k: u32) -> SockFilter {
     #[expect(clippy::cast_possible_truncation, reason = "operation codes of classic BPF are 16 bits wide")]
     SockFilter::new(code as u16, jump_true, jump_false, k)
+}
+
+/// Returns how long to wait after a notification before listing all `interfaces` again.
+///
+/// A machine with hundreds of containers has notifications all the time, and its list is long.
+#[must_use]
+pub fn rest_for(interfaces: usize) -> Duration {
+    const FEW: usize = 32;
+    const FOR_EACH: Duration = Duration::from_millis(25);
+    const LONGEST: Duration = Duration::from_secs(15);
+    let many = u32::try_from(interfaces.saturating_sub(FEW)).unwrap_or(u32::MAX);
+    FOR_EACH.saturating_mul(many).min(LONGEST)
 }
 
 /// What has changed.

@@ -9,14 +9,16 @@ use std::future::{pending, poll_fn};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 use socket2::SockRef;
 use tokio::net::UdpSocket;
+use tokio::time::{Instant, sleep_until};
 
 use crate::bind;
-use crate::link_changes::LinkChanges;
+use crate::link_changes::{LinkChanges, rest_for};
 
 /// Most further sockets for one port. A server has up to eight cards, but may have hundreds of interfaces of containers.
 const MAX_SOCKETS: usize = 16;
@@ -44,6 +46,9 @@ pub(crate) struct CardSockets {
     interface: String,
     port: u16,
     changes: Option<LinkChanges>,
+    /// The time from a change to the next update, and when that is due.
+    rest: Duration,
+    update_at: Option<Instant>,
     /// `None` where the port cannot be bound.
     sockets: BTreeMap<Place, Option<UdpSocket>>,
 }
@@ -59,7 +64,7 @@ impl CardSockets {
             interface: String::from_utf8_lossy(&device).into_owned(),
             port: main.local_addr()?.port(),
             changes: Some(LinkChanges::open()?),
-            sockets: BTreeMap::new(),
+            ..Self::default()
         };
         sockets.update();
         Ok(sockets)
@@ -76,9 +81,16 @@ impl CardSockets {
             let Some(changes) = &self.changes else { return pending().await };
             tokio::select! {
                 () = poll_fn(|context| self.poll_readable(context)) => return,
-                _ = changes.next() => changes.skip(),
+                _ = changes.next(), if self.update_at.is_none() => {}
+                () = sleep_until(self.update_at.unwrap_or_else(Instant::now)), if self.update_at.is_some() => {}
             }
-            self.update();
+            if self.update_at.is_none() && !self.rest.is_zero() {
+                self.update_at = Some(Instant::now() + self.rest);
+            } else {
+                self.update_at = None;
+                changes.skip();
+                self.update();
+            }
         }
     }
 
@@ -89,7 +101,10 @@ impl CardSockets {
 
     fn update(&mut self) {
         let Ok(entries) = getifaddrs() else { return };
-        let wanted = places(&entries.collect::<Vec<_>>(), &self.interface, self.cards);
+        let entries: Vec<_> = entries.collect();
+        let is_interface = |it: &&InterfaceAddress| it.address.is_some_and(|it| it.as_link_addr().is_some());
+        self.rest = rest_for(entries.iter().filter(is_interface).count());
+        let wanted = places(&entries, &self.interface, self.cards);
         self.sockets.retain(|place, _| wanted.contains(place));
         for place in wanted {
             let port = self.port;

@@ -111,11 +111,13 @@ impl Base {
         self.routes.iter().cloned().chain(default).filter(|_| self.families.has_ipv4())
     }
 
-    /// Gives the interface `name` the machine's address in the fabric, and the routes that no configured one replaces.
+    /// Gives the interface `name` the machine's address in the fabric, and the routes that no entry replaces.
     fn assign_fabric_address(&self, links: &mut Links, name: &str) {
         let configured = links.values().flat_map(|link| &link.routes);
         let replacing = configured.filter(|route| route.table.is_none() && route.metric.is_none());
-        let replaced: Vec<_> = replacing.map(|route| route.to).collect();
+        // The route of a lease would come before the kernel's route to the subnet of another interface.
+        let subnets = links.iter().filter(|(other, _)| *other != name).flat_map(|(_, link)| &link.addresses);
+        let replaced: Vec<_> = replacing.map(|route| route.to).chain(subnets.map(IpNet::trunc)).collect();
         let Some(link) = links.get_mut(name) else { return };
         link.addresses.retain(|own| own.addr() != self.address.addr());
         link.addresses.extend(self.addresses());

@@ -122,6 +122,7 @@ pub fn interface(step: &Step) -> Option<&String> {
         | Step::Down(name)
         | Step::AddAddress(name, _)
         | Step::AddSubnetRoute(name, _)
+        | Step::SetHardwareAddress(name, _)
         | Step::AddRoute(name, _) => Some(name),
     }
 }
@@ -132,6 +133,7 @@ pub fn setting(step: &Step) -> String {
         Step::Rename { to, .. } => format!("the name {to}"),
         Step::Create(name, _) => format!("the interface {name}"),
         Step::Join { port, master } => format!("the port {port} of {master}"),
+        Step::SetHardwareAddress(name, _) => format!("the hardware address of {name}"),
         Step::SetMode(name, _) => format!("the mode of {name}"),
         Step::SetMtu(name, mtu) => format!("the MTU {mtu} of {name}"),
         Step::Tune(name, _) => format!("the rings and offloads of {name}"),

@@ -236,6 +236,8 @@ pub enum Step {
     AddRoute(String, Route),
     /// Adds a routing rule.
     AddRule(Rule),
+    /// Sets the hardware address of a bond.
+    SetHardwareAddress(String, Mac),
 }
 
 /// Whether two interfaces have addresses in one subnet. The kernel then answers ARP for both on either.

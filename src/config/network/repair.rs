@@ -10,6 +10,8 @@ use super::cards::{misnamed, rename_steps};
 use super::links::{ETHERNET_MTU, Kind, Link, Links, MAIN_TABLE, Route, Step, Tuning, order, steps};
 use super::observed::{Observed, Seen};
 
+const GONE: &str = "the card is gone: load its driver again, or take it back from a container";
+
 /// What differs.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Repair {
@@ -31,7 +33,7 @@ pub fn repair(base: &Base, links: &Links, observed: &Observed, returned: &Sorted
         let Some(link) = links.get(name) else { continue };
         let Some(seen) = comparison.found.get(name) else {
             if link.kind == Kind::Port {
-                repair.problems.push((name.clone(), "the card is gone: load its driver again".to_owned()));
+                repair.problems.push((name.clone(), GONE.to_owned()));
             } else if link.kind.parent().is_none_or(|parent| possible.contains_key(parent)) {
                 possible.insert(name.clone(), link.clone());
             }
@@ -62,6 +64,7 @@ pub fn repair(base: &Base, links: &Links, observed: &Observed, returned: &Sorted
             let addresses = comparison.without_subnet_route(link, seen).into_iter();
             repair.steps.extend(addresses.map(|address| Step::AddSubnetRoute(name.clone(), address)));
         }
+        repair.steps.extend(comparison.lost_address(name, link, seen));
         if returned.contains(name) {
             has.mode = None;
             has.tuning = Tuning::default();
@@ -96,6 +99,15 @@ impl Comparison<'_> {
         has.routes.retain(|route| seen.has_route(route) || self.has_yielded(route));
         has.rules = &link.rules & &self.observed.rules;
         has
+    }
+
+    /// Returns the step that gives a bond its hardware address before its ports return. Linux forgets it with the last port.
+    fn lost_address(&self, name: &String, link: &Link, bond: &Seen) -> Option<Step> {
+        let Kind::Bond { mac: Some(mac), .. } = link.kind else { return None };
+        let is_empty = self.observed.interfaces.iter().all(|port| port.master != Some(bond.index));
+        let mut ports = self.links.iter().filter(|(_, port)| port.master.as_ref() == Some(name));
+        let gets_port = ports.any(|(port, _)| self.found.contains_key(port));
+        (is_empty && gets_port).then(|| Step::SetHardwareAddress(name.clone(), mac))
     }
 
     /// Returns the steps that take from a port the addresses that another program has moved to its bridge.

@@ -481,6 +481,11 @@ mod tests {
         assert_eq!(addresses(&next, "eth0"), ["172.20.8.9/16"]);
         assert_eq!(next["eth0"].routes, [route("0.0.0.0/0", "172.20.0.1"), routes[0].clone()].into());
         assert_eq!(base().replacing(&leased, &next, "eth0", &[].into()), links);
+        let (with_card, _) = read("storage = {ports = 'pci:0000:3b:00.1', address = '10.2.0.9/16'}");
+        assert_eq!(
+            leased.replacing(&base(), &with_card, "eth0", &[].into())["eth0"].routes,
+            next["eth0"].routes
+        );
         let configured = &next["eth0"].routes;
         assert_eq!(&base().replacing(&leased, &next, "eth0", configured)["eth0"].routes, configured);
     }

@@ -60,7 +60,15 @@ fn files(links: &Links) -> SortedMap<String, String> {
     let keep = "[Network]\nManageForeignRoutes=no\nManageForeignRoutingPolicyRules=no\n";
     write(&format!("systemd/networkd.conf.d/{PREFIX}.conf"), keep.to_owned());
     let devices = own.iter().map(|name| format!("interface-name:{name}")).collect::<Vec<_>>().join(",");
-    let text = format!("[device-bootfabric]\nmatch-device={devices}\nmanaged=0\n");
+    let mut text = format!("[device-bootfabric]\nmatch-device={devices}\nmanaged=0\n");
+    // NetworkManager reads `managed` only when it first sees a card, which then may have udev's name.
+    let renamed = links
+        .iter()
+        .filter(|(name, link)| !link.dhcp && link.card.is_some() && link.entry.as_ref() == Some(name));
+    let renamed: Vec<String> = renamed.map(|(name, _)| format!("interface-name:{name}")).collect();
+    if !renamed.is_empty() {
+        text.push_str(&format!("\n[keyfile]\nunmanaged-devices+={}\n", renamed.join(",")));
+    }
     write(&format!("NetworkManager/conf.d/{PREFIX}.conf"), text);
     // udev must not rename a card that is in use.
     for (name, _) in links.iter().filter(|(_, link)| link.kind == Kind::Port) {

@@ -17,7 +17,7 @@ use netlink_packet_core::{
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::link::{
     BondLacpRate, BondMode as KernelMode, BondXmitHashPolicy, InfoBond, InfoData, InfoIpoib, InfoKind,
-    InfoVlan, IpoibMode, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+    InfoVlan, IpoibMode, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, Prop,
 };
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
@@ -68,6 +68,11 @@ impl NetlinkError {
     /// Whether the object to create already exists.
     pub(super) fn already_exists(&self) -> bool {
         matches!(self, Self::Refused { source, .. } if source.kind() == io::ErrorKind::AlreadyExists)
+    }
+
+    /// Whether interfaces have changed while the kernel listed them.
+    pub fn is_interrupted(&self) -> bool {
+        matches!(self, Self::Socket(error) if error.kind() == io::ErrorKind::Interrupted)
     }
 
     /// Whether the process lacks `CAP_NET_ADMIN`.
@@ -218,9 +223,20 @@ pub(super) fn set_mtu(link: LinkIndex, mtu: u32) -> Result<(), NetlinkError> {
 /// Gives an interface another name. Before Linux 6.2 it must be down for that, and it stays down.
 pub(super) fn rename(link: LinkIndex, name: &str) -> Result<(), NetlinkError> {
     let attempt = || change("rename the interface", link, LinkAttribute::IfName(name.to_owned()));
-    match attempt() {
+    let done = match attempt() {
         Err(NetlinkError::Refused { source, .. }) if source.kind() == io::ErrorKind::ResourceBusy => {
             set_up(link, false)?;
+            attempt()
+        }
+        done => done,
+    };
+    match done {
+        // udev may have given the card that name as an alternative one.
+        Err(error) if error.already_exists() && LinkIndex::of(name).is_ok_and(|owner| owner == link) => {
+            let mut message = LinkMessage::default();
+            message.header.index = link.0;
+            message.attributes.push(LinkAttribute::PropList(vec![Prop::AltIfName(name.to_owned())]));
+            request("remove the alternative name", RouteNetlinkMessage::DelLinkProp(message), 0)?;
             attempt()
         }
         done => done,

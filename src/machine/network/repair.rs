@@ -25,6 +25,8 @@ pub struct Repaired {
     pub cards: Vec<Port>,
     /// Whether a step has failed or was left out. No notification tells when that is over.
     pub is_pending: bool,
+    /// How many interfaces the machine has, also those of other programs.
+    pub interfaces: usize,
 }
 
 impl State {
@@ -52,7 +54,11 @@ impl State {
         let Repair { steps, problems } = repair(&self.base, &links, &observed, &returned);
         let mut problems: Vec<_> =
             problems.into_iter().map(|(name, why)| (self.field(Some(&name)), why)).collect();
-        let mut repaired = Repaired { cards: ports::among(&observed), ..Repaired::default() };
+        let mut repaired = Repaired {
+            cards: ports::among(&observed),
+            interfaces: observed.interfaces.len(),
+            ..Repaired::default()
+        };
         for step in steps {
             let run = || self.run_and_check(&step).map_err(|error| format!("{error:#}"));
             let Err(why) = attempts.attempt(&step, now, run) else {

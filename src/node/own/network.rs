@@ -131,6 +131,7 @@ impl Task for Network {
                 self.repair().await;
             }
             is_only_check = false;
+            let rest = self.repairs.rest();
             tokio::select! {
                 Some((request, answer)) = self.requests.recv() => {
                     let outcome = self.serve(request, &changes).await.unwrap_or_else(|error| Outcome::failed(&error));
@@ -141,7 +142,7 @@ impl Task for Network {
                 () = self.lease.changed() => self.follow_lease().await,
                 () = self.phase.changed() => {}
                 () = self.repairs.due(&changes), if checks_serving => {}
-                Some(()) = OptionFuture::from(additions.as_ref().map(|additions| self.serving.due(additions))) => {
+                Some(()) = OptionFuture::from(additions.as_ref().map(|additions| self.serving.due(additions, rest))) => {
                     is_only_check = true;
                 }
             }

@@ -72,6 +72,29 @@ fn load_driver(site: &Site, machine: &Machine, prefix: &str) -> anyhow::Result<(
 }
 
 #[test]
+fn a_machine_whose_containers_come_and_go_stays_healthy_and_is_repaired() -> anyhow::Result<()> {
+    let Some((site, machine)) =
+        boot("churn", &format!("{NODE}network.main = {{ports = 'boot', mtu = 1400}}"))?
+    else {
+        return Ok(());
+    };
+    site.config_status("done", "")?;
+    shell(&machine, "seq 200 | sed 's/.*/link add a& up type veth peer b&/' | ip -batch -");
+    let churn = "for n in $(seq 5000); do ip link add x up type veth peer y; ip link set y up; ip link delete x; done";
+    let churn = machine.host.spawn("containers", machine.host.command("sh").args(["-c", churn]))?;
+    shell(&machine, "ip link set eth0 mtu 1300");
+    wait_until("the MTU", 2 * PATIENCE, || {
+        shell(&machine, "ip link show eth0").contains("mtu 1400").then_some(())
+    })?;
+    churn.kill()?;
+    let events = machine.host.events().all();
+    let has_failed =
+        events.iter().any(|event| event.is("configured") && event.value["problems"] != serde_json::json!([]));
+    ensure!(!has_failed, "{events:?}");
+    Ok(())
+}
+
+#[test]
 fn the_rails_of_the_guide_come_late_and_return_with_their_driver() -> anyhow::Result<()> {
     let Some((site, machine)) = boot("rails", &configuration())? else { return Ok(()) };
     site.config_status("failed", "no card pci:0000:18:00.0")?;

@@ -74,6 +74,13 @@ pub(super) fn check(bench: &Debian, machines: [&MachineNode; 2]) -> anyhow::Resu
     let there = format!("10.80.{}.{}", other[2] & 3, other[3]);
     bench.ssh(machines[0], &format!("timeout 30 bash -c 'exec 3<>/dev/tcp/{there}/22'"))?;
     bench.log("both machines have the bond, and reach each other over the VLAN");
+    // A bond without ports forgets its hardware address, as when their driver is loaded again.
+    let before = bench.ssh(machines[0], "cat /sys/class/net/bond0/address")?;
+    let release = "for port in $(cat /sys/class/net/bond0/bonding/slaves); do echo link set $port nomaster; done | ip -batch -";
+    let returned = "until [ $(wc -w </sys/class/net/bond0/bonding/slaves) = 2 ]; do sleep 1; done";
+    let after =
+        bench.ssh(machines[0], &format!("{release}; {returned}; cat /sys/class/net/bond0/address"))?;
+    ensure!(after == before, "the bond had {before}, and has {after}");
     wrong_vlan(bench, machines[0])?;
 
     bench.origin.process.kill()?;

@@ -126,6 +126,16 @@ fn add_strangers(observed: &mut Observed) {
     }
 }
 
+#[test]
+fn a_bond_gets_its_hardware_address_before_its_first_port_returns() {
+    let (links, mut observed) = applied("bond0 = {ports = ['eth1', 'boot'], bond = 'active-backup'}");
+    seen(&mut observed, "eth1").master = None;
+    let restores = Step::SetHardwareAddress("bond0".into(), base().mac);
+    assert!(!compare(&links, &observed).steps.contains(&restores));
+    seen(&mut observed, "eth0").master = None;
+    assert_eq!(compare(&links, &observed).steps.first(), Some(&restores));
+}
+
 proptest! {
     #[test]
     fn exactly_the_undone_settings_are_restored(text in any_network(), seed in any::<u64>()) {
@@ -138,7 +148,9 @@ proptest! {
             bits & 1 == 1
         });
         let texts = |steps: &[Step]| SortedSet::from_iter(steps.iter().map(|step| format!("{step:?}")));
-        let Repair { steps, problems } = compare(&links, &observed);
+        let Repair { mut steps, problems } = compare(&links, &observed);
+        // No observation shows whether a bond has lost its hardware address.
+        steps.retain(|step| !matches!(step, Step::SetHardwareAddress(..)));
         prop_assert_eq!((texts(&steps), steps.len(), problems), (texts(&undone), undone.len(), vec![]));
     }
 }

@@ -105,6 +105,17 @@ proptest! {
 }
 
 #[test]
+fn a_card_gets_its_name_although_it_has_that_as_an_alternative_one() {
+    if !netlab::ready_or_skip().unwrap() {
+        return;
+    }
+    let mut state = configure(&["address = '10.8N.0.0/22'".to_owned()]);
+    shell("ip link set rail1 down; ip link set rail1 name ens1; ip link property add dev ens1 altname rail1");
+    assert_eq!(state.repair(&mut Attempts::default(), Duration::ZERO, false).unwrap().problems, [""; 0]);
+    assert!(shell("ip -o -4 address").contains("rail1    inet 10.81.0.9/22"));
+}
+
+#[test]
 fn a_card_whose_name_is_taken_keeps_its_new_one() {
     if !netlab::ready_or_skip().unwrap() {
         return;

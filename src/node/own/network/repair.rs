@@ -6,7 +6,8 @@ use config::network::attempts::{Attempts, setting};
 use config::network::links::{Links, Step};
 use linux::command::execute;
 use machine::network::State;
-use pxe::link_changes::LinkChanges;
+use machine::network::netlink::NetlinkError;
+use pxe::link_changes::{LinkChanges, rest_for};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Network, RELOAD_TIMEOUT, notify_managers};
@@ -24,11 +25,13 @@ pub(crate) struct Repairs {
     started: Instant,
     /// When the next comparison is due; `None` at rest.
     due: Option<Instant>,
+    /// The least time from a notification to the next comparison.
+    rest: Duration,
 }
 
 impl Default for Repairs {
     fn default() -> Self {
-        Self { attempts: Attempts::default(), started: Instant::now(), due: None }
+        Self { attempts: Attempts::default(), started: Instant::now(), due: None, rest: Duration::ZERO }
     }
 }
 
@@ -40,11 +43,16 @@ impl Repairs {
                 biased;
                 () = sleep_until(self.due.unwrap_or(self.started)), if self.due.is_some() => return,
                 () = changes.any() => {
-                    let soon = Instant::now() + SETTLE;
+                    let soon = Instant::now() + SETTLE.max(self.rest);
                     self.due = Some(self.due.map_or(soon, |due| due.min(soon)));
                 }
             }
         }
+    }
+
+    /// Returns the least time from a notification to anything that lists all interfaces.
+    pub(super) fn rest(&self) -> Duration {
+        self.rest
     }
 
     /// Allows the steps again that another program kept undoing.
@@ -82,7 +90,14 @@ impl Network {
         let work = move || (state.repair(&mut attempts, now, is_withdrawn), state, attempts);
         let (repaired, state, attempts) = spawn_change(work).await?;
         self.repairs.attempts = attempts;
+        if repaired.as_ref().is_err_and(NetlinkError::is_interrupted) {
+            // That says nothing about this machine's own interfaces.
+            self.repairs.rest = self.repairs.rest.max(RETRY);
+            self.repairs.due = Some(Instant::now() + self.repairs.rest);
+            return Ok(());
+        }
         let repaired = repaired?;
+        self.repairs.rest = rest_for(repaired.interfaces);
         if recorded.as_ref() != Some(&state) {
             // The kernel forgets the router when the link goes down, so the record must exist before that.
             state.write(&self.options.state)?;

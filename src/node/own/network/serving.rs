@@ -33,7 +33,7 @@ use crate::subjects::{
 };
 use crate::supervisor::spawn_change;
 
-/// The wait after a new route or rule, which come in bursts. It also bounds the checks on a machine with many containers.
+/// The wait after a new route or rule, which come in bursts.
 const SETTLE: Duration = Duration::from_secs(1);
 /// Pause between two checks while the node has a fault.
 const RETRY: Duration = Duration::from_secs(2);
@@ -100,8 +100,8 @@ impl Serving {
         }
     }
 
-    /// Waits until a check is due. Cancel safe.
-    pub(super) async fn due(&mut self, additions: &Additions) {
+    /// Waits until a check is due, for at least `rest` after a notification. Cancel safe.
+    pub(super) async fn due(&mut self, additions: &Additions, rest: Duration) {
         loop {
             tokio::select! {
                 biased;
@@ -111,7 +111,7 @@ impl Serving {
                 // The ports may have changed.
                 () = any_change([&mut self.settings, &mut self.services]) => {}
             }
-            self.due.get_or_insert_with(|| Instant::now() + SETTLE);
+            self.due.get_or_insert_with(|| Instant::now() + SETTLE.max(rest));
         }
     }
 }
