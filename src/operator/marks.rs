@@ -253,6 +253,7 @@ mod tests {
             held_by_member: false,
             blocked: false,
             in_conflict: false,
+            health_timeout: 0,
         };
         for (state, if_off) in [(State::Staged, true), (State::Starting, false), (State::Returned, false)] {
             let machine = RolloutMachine { state, ..RolloutMachine::default() };

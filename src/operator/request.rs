@@ -19,6 +19,7 @@ use model::secure_boot::SignedImage;
 use rollout::operator::Amount;
 
 pub use self::harm::Harm;
+pub(crate) use self::turn::with_own_health;
 pub use self::turn::{Commands, Pace, Turn};
 use crate::keys::Key;
 use crate::marks;

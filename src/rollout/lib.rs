@@ -14,12 +14,14 @@
 //! | `progress` | what a node knows about all machines, and which version it gives to one that boots |
 //! | `turn` | when a machine may go down |
 //! | `baseline` | which mounts, scratch entries and units must work on the new version: [`Baseline`] |
+//! | [`booted`] | the usual health check |
 //! | [`upgrade`] | the upgrade of one machine |
 //! | [`status`] | what `rollout status` reports |
 //!
 //! Nothing here has sockets, processes or a clock. The node drives these rules, and so does the simulation in the tests.
 
 mod baseline;
+pub mod booted;
 pub mod operator;
 mod plan;
 mod progress;

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::progress::Standing;
 use crate::step::LAST_ROUND;
-use crate::upgrade::{DRAIN_FAILS, LAST_COPY, RESUME_FAILS};
+use crate::upgrade::{DRAIN_FAILS, KEEPS_RESTARTING, LAST_COPY, RESUME_FAILS};
 use crate::{Action, Mac, Progress, Rollout, State};
 
 /// Maximum number of waiting machines whose reason the status shows; each takes time to compute.
@@ -30,6 +30,9 @@ pub struct RolloutStatus {
     /// Whether the rollout waits, because two operators have changed it without knowing of each other.
     #[serde(default)]
     pub in_conflict: bool,
+    /// The longest `health-timeout` of the configuration, in seconds; 0 if it sets none.
+    #[serde(default)]
+    pub health_timeout: u32,
 }
 
 /// A machine in a rollout.
@@ -196,12 +199,15 @@ impl RolloutStatus {
             State::Returned => true,
             State::Failed if machine.cannot_resume() => true,
             State::Checking if self.rollout.is_reboot() && !machine.why.is_empty() => true,
+            State::Draining if machine.why == KEEPS_RESTARTING => true,
             // With an external reboot, the workload manager may wait for the jobs.
             State::Draining | State::Restarting if machine.online => {
                 machine.seconds > u64::from(self.rollout.drain_seconds()) + patience + MAX_BOOT_SECONDS
             }
             // The machine may drain first, and then prove that it is healthy.
-            _ if machine.is_down() => machine.seconds > 2 * patience + MAX_BOOT_SECONDS,
+            _ if machine.is_down() => {
+                machine.seconds > 2 * patience + u64::from(self.health_timeout) + MAX_BOOT_SECONDS
+            }
             State::Staged if machine.queued => false,
             State::Waiting | State::Staged if !machine.why.is_empty() && machine.seconds > patience => true,
             _ => machine.unhealthy || !machine.online,
@@ -306,6 +312,19 @@ mod tests {
         assert_eq!(verdict(Draining, 5), Verdict::Running);
         assert_eq!(verdict(Healthy, 5), Verdict::Running);
         assert_eq!(verdict(Healthy, 3600), Verdict::NeedsAttention);
+    }
+
+    #[test]
+    fn a_machine_is_stuck_after_its_checks_could_have_ended_or_if_its_node_keeps_restarting() {
+        let mut status = RolloutStatus { rollout: example(1), ..RolloutStatus::default() };
+        let checking =
+            RolloutMachine { state: Checking, online: true, seconds: 3600, ..RolloutMachine::default() };
+        assert!(status.is_stuck(&checking));
+        status.health_timeout = 3600;
+        assert!(!status.is_stuck(&checking));
+        let draining = RolloutMachine { state: Draining, seconds: 1, ..checking };
+        assert!(!status.is_stuck(&draining));
+        assert!(status.is_stuck(&RolloutMachine { why: KEEPS_RESTARTING.into(), ..draining }));
     }
 
     #[test]

@@ -44,6 +44,9 @@ pub(crate) const DRAIN_FAILS: &str = "drain: ";
 pub(crate) const RESUME_FAILS: &str = "resume: ";
 /// Start of the reason of a machine that waits because of a [`LastCopy`].
 pub(crate) const LAST_COPY: &str = "it has the last copy of ";
+/// The reason of a machine whose node has begun one drain more than [`MOST_DRAINS`] times.
+pub(crate) const KEEPS_RESTARTING: &str = "its node restarts again and again: see `journalctl -u bootfabric`";
+const MOST_DRAINS: u32 = 4;
 /// Why a machine is not healthy before the node has examined its system.
 const NOT_APPLIED: &str = "its configuration is not applied yet";
 /// Maximum length of a reason, in characters.
@@ -64,6 +67,9 @@ pub struct Memory {
     pub baseline: Option<Baseline>,
     /// Whether the machine has booted since it was drained.
     has_rebooted: bool,
+    /// How many processes have continued the present drain. Each of them begins its time again.
+    #[serde(default)]
+    restarts: u32,
     /// Set while the machine returns to service.
     exit: Option<Exit>,
     #[serde(default)]
@@ -80,6 +86,7 @@ impl Memory {
             busy: String::new(),
             baseline,
             has_rebooted: true,
+            restarts: 0,
             exit: None,
             config: Configuration::default(),
         }
@@ -168,7 +175,8 @@ type Flow<T = ()> = ControlFlow<Next, T>;
 impl Upgrade {
     /// Continues from `memory`.
     #[must_use]
-    pub fn new(memory: Memory, now: Duration) -> Self {
+    pub fn new(mut memory: Memory, now: Duration) -> Self {
+        memory.restarts += u32::from(memory.step.state == State::Draining);
         Self {
             memory,
             now,
@@ -415,6 +423,9 @@ impl Upgrade {
             // After a crash, only other nodes know that the machine has to be resumed.
             self.announce()?;
         }
+        if self.memory.restarts >= MOST_DRAINS {
+            KEEPS_RESTARTING.clone_into(&mut self.memory.why);
+        }
         let outcome = self.run(Task::Drain)?;
         self.memory.busy = match &outcome {
             Err(Failure::BusyBecause(why)) => why.chars().take(MAX_REASON).collect(),
@@ -578,15 +589,16 @@ impl Upgrade {
     }
 
     fn resume(&mut self, mut exit: Exit, seen: &Observation<'_>) -> Flow {
-        let Err(failure) = self.run(Task::Resume(exit.by.clone()))? else {
-            self.memory.exit = None;
-            self.is_drained = false;
-            self.loaded = None;
-            self.soft = None;
-            return self.report(exit.step, &exit.why);
+        let current = seen.progress.as_ref().map(|progress| progress.rollout);
+        let failure = match (self.run(Task::Resume(exit.by.clone()))?, current) {
+            // It may have work again, which a rollback would end.
+            (Err(Failure::InService(why)), Some(rollout)) if exit.step.state == State::Healthy => {
+                return self.end_turn(self.alarm(rollout), &why);
+            }
+            (Ok(()) | Err(Failure::InService(_)), _) => return self.end_turn(exit.step, &exit.why),
+            (Err(failure), _) => failure,
         };
         let why = format!("{RESUME_FAILS}{failure}");
-        let current = seen.progress.as_ref().map(|progress| progress.rollout);
         if let Some(rollout) = current.filter(|_| exit.step.state == State::Healthy) {
             // The new version may be the cause, so this counts like a failed health check.
             self.memory.exit = None;
@@ -606,6 +618,15 @@ impl Upgrade {
             self.memory.exit = Some(exit);
         }
         Continue(())
+    }
+
+    /// Reports `step` for a machine that is in service again.
+    fn end_turn(&mut self, step: Step, why: &str) -> Flow {
+        self.memory.exit = None;
+        self.is_drained = false;
+        self.loaded = None;
+        self.soft = None;
+        self.report(step, why)
     }
 
     /// Waits until another node has confirmed the current step, however long that takes.
@@ -657,6 +678,7 @@ impl Upgrade {
 
     fn report(&mut self, step: Step, why: &str) -> Flow {
         self.memory.step = step;
+        self.memory.restarts = 0;
         self.memory.why = why.chars().take(MAX_REASON).collect();
         if !step.state.is_down() && step.state != State::Healthy {
             self.memory.baseline = None;

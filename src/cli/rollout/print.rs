@@ -426,6 +426,7 @@ mod tests {
             held_by_member: false,
             blocked: false,
             in_conflict: false,
+            health_timeout: 0,
         };
         let text = status(std::slice::from_ref(&known));
         assert!(text.starts_with("compute  debian 6 → 7  ░"), "{text}");
@@ -471,6 +472,7 @@ mod tests {
             held_by_member: false,
             blocked: false,
             in_conflict: false,
+            health_timeout: 0,
         };
         for (earlier, seconds) in [(false, 5), (true, 600), (false, 601), (true, 601)] {
             let machine =

@@ -320,6 +320,11 @@ impl Configuration {
         Some(std::time::Duration::from_secs(seconds.into()))
     }
 
+    /// Returns the longest `health-timeout` of any section, in seconds; 0 if there is none.
+    pub fn longest_health_timeout(&self) -> u32 {
+        self.layers().filter_map(|layer| layer.health_timeout).map(|it| it.0).max().unwrap_or(0)
+    }
+
     /// Returns how rollouts reboot a machine, if that is set.
     pub fn restart(&self, machine: Option<&str>) -> Option<layer::Restart> {
         self.layers_of(machine).filter_map(|layer| layer.restart).last()

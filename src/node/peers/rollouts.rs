@@ -22,7 +22,8 @@ use super::machine_states::{KnownState, States};
 use super::publish::Reach;
 use crate::content::fetch::Fetcher;
 use crate::subjects::{
-    KnownRollout, Member, Options, Reader, Revision, Rollouts, Writer, any_change, online,
+    ActiveSettings, KnownRollout, Member, Options, Reader, Revision, Rollouts, Shared, Writer, any_change,
+    online,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::tables::{Contents, Topic};
@@ -205,6 +206,7 @@ pub(crate) struct RolloutRequests {
     pub(crate) swarm: SwarmHandle,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) rollouts: Reader<Rollouts>,
+    pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) holds: Topic<Holds>,
     pub(crate) states: Topic<States>,
 }
@@ -245,13 +247,15 @@ impl RolloutRequests {
         let _ = timeout(READ_TIMEOUT, has_caught_up).await;
         let states = self.states.read().await;
         let online = online(&self.members.get(), self.options.mac);
-        describe(current(&self.rollouts, &self.swarm), &states, &self.swarm.members(), &online)
+        let rollouts = current(&self.rollouts, &self.swarm);
+        describe(rollouts, self.settings.get().as_deref(), &states, &self.swarm.members(), &online)
     }
 }
 
 /// Describes all rollouts, with the machines' `states`.
 pub(crate) fn describe(
     mut rollouts: Rollouts,
+    settings: Option<&ActiveSettings>,
     states: &SortedMap<Mac, KnownState>,
     nodes: &[MemberInfo],
     online: &SortedSet<Mac>,
@@ -270,10 +274,16 @@ pub(crate) fn describe(
             downloaded: state.downloaded,
         })
     };
+    let health_timeout = settings.map_or(0, |settings| settings.configuration.longest_health_timeout());
     rollouts.with_knowledge(online, |knowledge| {
         let status = |(group, known): (&String, &KnownRollout)| {
             let status = RolloutStatus::new(group.clone(), &known.progress(knowledge), details);
-            RolloutStatus { held_by_member: known.is_held, in_conflict: known.in_conflict, ..status }
+            RolloutStatus {
+                held_by_member: known.is_held,
+                in_conflict: known.in_conflict,
+                health_timeout,
+                ..status
+            }
         };
         rollouts.by_group.iter().map(status).collect()
     })
@@ -309,7 +319,7 @@ mod tests {
         let author = NodeId(Hash::of(b"own"));
         let states = [(mac, KnownState { state, age: Duration::ZERO, author })].into();
 
-        let described = describe(rollouts, &states, &[], &[mac].into());
+        let described = describe(rollouts, None, &states, &[], &[mac].into());
         let machine = &described[0].machines[0];
         assert_eq!(machine.state, State::Failed);
         assert_eq!(machine.why, "not healthy");

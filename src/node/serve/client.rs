@@ -71,7 +71,7 @@ pub(super) enum KnownBy {
 }
 
 impl NodeFiles {
-    fn candidate_args(
+    async fn candidate_args(
         &self,
         rollouts: &Rollouts,
         mac: Mac,
@@ -81,7 +81,10 @@ impl NodeFiles {
         let step = rollouts.step_of(mac)?;
         let step = if from_firmware { step.after_firmware() } else { step };
         let candidate = rollouts.waves()?.candidate_at_boot(step)?;
-        let settings = self.candidates.read(|all| all.get(&object_id(candidate.settings))?.clone().ok())?;
+        let id = object_id(candidate.settings);
+        // The machine's step can arrive before the settings of its waves. With the old arguments its turn would fail.
+        let _ = timeout(LOADER_TIMEOUT, self.candidates.until(|all| all.contains_key(&id))).await;
+        let settings = self.candidates.read(|all| all.get(&id)?.clone().ok())?;
         // The candidate may give the machine another name.
         let name = settings.configuration.name_of(Some(ClientKey::ethernet(mac.0)), None).or(name);
         Some(settings.configuration.boot_args(name))
@@ -137,8 +140,12 @@ impl NodeFiles {
             None => None,
         };
         let order = orders.get(&once::head(&once::machine(name, mac))).map(|order| order.id);
+        let candidate_args = match mac {
+            Some(mac) => self.candidate_args(&rollouts, mac, name, from_firmware).await,
+            None => None,
+        };
         Some(BootClient {
-            candidate_args: mac.and_then(|mac| self.candidate_args(&rollouts, mac, name, from_firmware)),
+            candidate_args,
             service,
             address,
             source: request.client.ip(),

@@ -22,7 +22,7 @@ use crate::machines::{Machine, names};
 use crate::outlook::{Outlook, architectures};
 use crate::plan::participants::Participants;
 use crate::plan::{Decided, Harm, Names, Outcome, Plan, Planner, Question, Refused, waves};
-use crate::request::Turn;
+use crate::request::{Turn, with_own_health};
 use crate::rollouts;
 use crate::view::{Sight, View};
 
@@ -139,7 +139,7 @@ pub(super) fn take_back(
         Kind::Back | Kind::Upgrade => way_back(planner, known)?,
     };
     if let Some(health) = health {
-        health.clone_into(&mut rollout.health);
+        rollout.health = with_own_health(&rollout.health, health);
     }
     let group = known.group.clone();
     let plan = sign(planner, &group, &rollout, allowed)?;

@@ -69,12 +69,25 @@ is_etcd_ready() {
     [ -z "$unready" ] || { echo "members of etcd are not ready: $unready"; return 1; }
 }
 
+# Prints words such as `dra/gpu.nvidia.com=8` for the devices in the node's resource slices. There are none if the cluster lacks
+# that kind, or the account may not list it.
+count_slices() {
+    listed=$(kubectl --request-timeout=20s get resourceslices --field-selector "spec.nodeName=$node" \
+        -o jsonpath="{range .items[*]}{.spec.driver} {.spec.devices[*].name};{end}" 2>&1) ||
+        case $listed in *Forbidden* | *'have a resource type'*) return 0 ;; *) return 1 ;; esac
+    # kubectl may have added warnings.
+    printf '%s\n' "$listed" | tr ';' '\n' | grep -E '^[a-z0-9.-]+ ' |
+        while read -r driver names; do for _ in $names; do echo "$driver"; done; done | sort | uniq -c |
+        while read -r count driver; do printf 'dra/%s=%s ' "$driver" "$count"; done
+}
+
 # Sets `offers` to words such as `nvidia.com/gpu=8 taint:KEY`, and `offered` to those of the annotation.
 find_offers() {
     said=$(kubectl --request-timeout=20s get node "$node" -o jsonpath="{.status.allocatable}|\
 {range .spec.taints[?(@.effect!='PreferNoSchedule')]}taint:{.key} {end}|{.metadata.annotations.$before}") || return 1
     devices=$(printf '%s\n' "$said" | cut -d '|' -f 1 | tr -d '{}"' | tr ',:' '\n=' | grep '/.*=[1-9]' | sed 's/k$/000/' | tr '\n' ' ')
-    offers=$devices$(printf '%s\n' "$said" | cut -d '|' -f 2)
+    slices=$(count_slices) || return 1
+    offers=$devices$slices$(printf '%s\n' "$said" | cut -d '|' -f 2)
     offered=$(printf '%s\n' "$said" | cut -d '|' -f 3)
 }
 

@@ -11,6 +11,9 @@ node=$BOOTFABRIC_NODE
 ours='bootfabric rollout'
 # Exists if the machine has not rebooted since its last drain or resume.
 same_boot=/run/bootfabric-slurm-$node
+# Has `turn` in it from the moment that a rollout has returned the node to service, until the next drain.
+returned=/run/bootfabric-slurm-returned-$node
+turn="$BOOTFABRIC_ROLLOUT $BOOTFABRIC_FROM $BOOTFABRIC_TO"
 export SLURM_TIME_FORMAT=%s
 
 # Sets `state`, `reason`, `started`, `mark`, and `comment` without the mark. Unlike sinfo, scontrol also shows nodes
@@ -70,7 +73,8 @@ is_ours() {
     [ -n "$mark" ] || return 1
     case $state in *INVALID_REG*) return 0 ;; esac
     case $reason in
-        gres/* | 'Low '* | 'Bad core count'* | *'Spec differ'* | 'Could not unpack gres'* | RestrictedCores*) return 0 ;;
+        'Low socket*core*thread count'* | 'Low CPUs'* | 'Low RealMemory'* | 'Low TmpDisk'*) return 0 ;;
+        gres/* | 'Bad core count'* | *'Spec differ'* | 'Could not unpack gres'* | RestrictedCores*) return 0 ;;
         'Reported active features'* | 'Failed to set topology'* | 'Failed to parse dynamic_conf'*) return 0 ;;
     esac
     return 1
@@ -102,6 +106,7 @@ keep_down() {
 drain() {
     end=$(($(date +%s) + $1))
     touch "$same_boot"
+    rm -f "$returned"
     look || case $shown in *'Unable to contact'* | *'timed out'*) exit 75 ;; *) exit 1 ;; esac
     if [ "$state" = NONE ]; then
         echo "Slurm has no node $node: leave this machine out of the group, or skip it"
@@ -126,7 +131,7 @@ drain() {
     done
     why='jobs still run on the node'
     [ -n "$state" ] || why=$shown
-    (resume)
+    (release)
     printf '%s\n' "$why"
     exit 75
 }
@@ -136,10 +141,17 @@ refuse() {
     exit 1
 }
 
+stays_in_service() {
+    ! is_out_of_service || refuse "Slurm has taken the node out of service again: $reason"
+}
+
 # Checks that Slurm would give the node work, but for the rollout's own drain.
 ready() {
     look || { [ -e "$same_boot" ]; return; }
-    [ -n "$mark" ] || return 0
+    if [ -z "$mark" ]; then
+        [ "$(cat "$returned" 2>/dev/null)" != "$turn" ] || stays_in_service
+        return
+    fi
     # Until slurmd registers, Slurm shows what it knew before the reboot.
     if [ -z "$started" ] || [ "$mark" = "bootfabric-drained:$started" ]; then
         [ -e "$same_boot" ] || refuse 'slurmd has not registered since the reboot'
@@ -152,20 +164,46 @@ ready() {
     is_ours || ! is_out_of_service || refuse "Slurm keeps the node out of service: $reason"
 }
 
-forget() {
+end_turn() {
     look && unmark && touch "$same_boot"
 }
 
 # Slurm sets a node DOWN that has rebooted, possibly just now. It also reports an error for a node that has not
 # registered, and resumes it anyway. So only the node's state tells whether a command has worked.
-resume() {
+release() {
     for how in undrain resume none; do
         look || return 1
-        is_ours || { forget; return; }
+        is_ours || { end_turn; return; }
         # After a rollback this lasts until slurmd has registered again.
-        case $state in *INVALID_REG*) refuse "Slurm refuses the node: $reason" ;; DOWN* | *DRAIN*) ;; *) forget; return ;; esac
+        case $state in *INVALID_REG*) refuse "Slurm refuses the node: $reason" ;; DOWN* | *DRAIN*) ;; *) end_turn; return ;; esac
         # `resume` also ends the state DOWN, but it cancels a requested reboot.
         [ $how = none ] || scontrol update nodename="$node" state=$how
     done
     return 1
+}
+
+# Lets Slurm's health check judge a node that has just returned to service. NHC replaces no reason of somebody else, so it
+# could not do that earlier. As for Slurm, its exit status means nothing.
+confirm() {
+    printf '%s\n' "$turn" >"$returned"
+    config=$(scontrol show config) || return 1
+    program=$(printf '%s\n' "$config" | sed -n 's|^HealthCheckProgram *= */|/|p')
+    interval=$(printf '%s\n' "$config" | sed -n 's/^HealthCheckInterval *= *\([0-9]*\).*/\1/p')
+    if [ -x "$program" ] && [ "$interval" != 0 ]; then
+        SLURMD_NODENAME=$node timeout -k 2 45 "$program" </dev/null >/dev/null 2>&1
+    fi
+    look || return 1
+    # Jobs may have started meanwhile, so the machine must not reboot.
+    (stays_in_service) || exit 76
+}
+
+resume() {
+    look || return 1
+    if is_ours; then release && confirm; else end_turn; fi
+}
+
+# Follows the operator's own resume command.
+forget() {
+    end_turn || return 1
+    [ -z "$mark" ] || is_out_of_service || confirm
 }

@@ -1,7 +1,7 @@
 //! What rollouts, reboots and waves have in common: the order of the turns, their times, and their shell commands.
 
-use rollout::Rollout;
 use rollout::operator::Amount;
+use rollout::{Rollout, booted};
 
 /// The only built-in drain whose resume command an operator can replace. Its function `forget` then removes its mark.
 const SLURM: &str = "slurm";
@@ -15,8 +15,23 @@ const BUILT_IN: [(&str, &str); 3] = [
 const MARGIN: u32 = 10;
 /// Shortest wait for a busy machine, in seconds.
 const LEAST: u32 = 5;
-/// What a node checks if a rollout has no health command.
-const USUAL_HEALTH: &str = "[ ! -d /run/systemd/system ] || systemctl is-system-running";
+/// In the health command of a built-in drain: its beginning, and what stands before the operator's part.
+const HEALTH_START: &str = "# --drain ";
+const OWN_HEALTH: &str = "\nready) || exit 1\n";
+
+/// Returns what a node checks if a rollout has no health command.
+fn usual_health() -> String {
+    format!("[ ! -d /run/systemd/system ] || {}", booted::command())
+}
+
+/// Returns the `signed` health command with another part of the operator. The check of a built-in drain stays.
+pub(crate) fn with_own_health(signed: &str, own: &str) -> String {
+    match signed.split_once(OWN_HEALTH).filter(|_| signed.starts_with(HEALTH_START)) {
+        Some((of_drain, _)) if own.is_empty() => format!("{of_drain}{OWN_HEALTH}{}", usual_health()),
+        Some((of_drain, _)) => format!("{of_drain}{OWN_HEALTH}{own}"),
+        None => own.to_owned(),
+    }
+}
 
 /// The order of the turns. A policy supplies the values that are `None`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +80,7 @@ impl Turn {
     /// Returns a rollout that has only what these options give.
     #[must_use]
     pub fn rollout(&self) -> Rollout {
-        self.rollout_with(USUAL_HEALTH)
+        self.rollout_with(&usual_health())
     }
 
     /// The same for turns without a reboot, in which a unit that has failed earlier must not count.
@@ -122,7 +137,7 @@ impl Commands {
         }
         let own = if commands.health.is_empty() { usual_health } else { &commands.health };
         // A failure's message begins with the command. The parentheses keep the functions from the operator's part.
-        commands.health = format!("# --drain {name} and --health\n({functions}\nready) || exit 1\n{own}");
+        commands.health = format!("{HEALTH_START}{name} and --health\n({functions}{OWN_HEALTH}{own}");
         commands
     }
 }
@@ -140,8 +155,10 @@ mod tests {
     #[test]
     fn own_commands_are_added_to_those_of_a_cluster() {
         let typed = Commands { drain: "ceph".into(), health: "mine".into(), resume: "exit 0 # mine".into() };
-        let Commands { health, resume, .. } = typed.expanded(600, USUAL_HEALTH);
+        let Commands { health, resume, .. } = typed.expanded(600, &usual_health());
         assert!(health.ends_with("ready) || exit 1\nmine"), "{health}");
+        assert_eq!(with_own_health(&health, "other"), format!("{}other", health.trim_end_matches("mine")));
+        assert_eq!(with_own_health("mine", "other"), "other");
         assert!(resume.contains("# mine\n)") && resume.ends_with("\nresume"), "{resume}");
         assert!(is_valid_shell(&resume));
     }
@@ -150,7 +167,7 @@ mod tests {
     fn the_built_in_commands_contain_nothing_that_systemd_expands() {
         for (name, _) in BUILT_IN {
             let typed = Commands { drain: name.into(), health: String::new(), resume: String::new() };
-            let Commands { drain, health, resume } = typed.expanded(600, USUAL_HEALTH);
+            let Commands { drain, health, resume } = typed.expanded(600, &usual_health());
             for command in [drain, health, resume] {
                 assert!(is_valid_shell(&command), "{name}");
                 assert!(

@@ -112,6 +112,9 @@ pub enum Failure {
     /// The machine cannot run the version that it was to download.
     #[error("{0}")]
     Unable(String),
+    /// The resume command has returned the machine to service, and has then found it unhealthy.
+    #[error("{0}")]
+    InService(String),
     /// Any other reason.
     #[error("{0}")]
     Error(String),

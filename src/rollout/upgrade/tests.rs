@@ -15,12 +15,20 @@ struct Machine {
     upgrade: Upgrade,
     runs: &'static str,
     now: Duration,
+    /// Whether its drain never ends.
+    is_busy: bool,
 }
 
 impl Machine {
     fn new(soak: u32) -> Self {
         let upgrade = Upgrade::new(Memory::default(), Duration::ZERO);
-        Self { rollout: Rollout { soak, ..example(1) }, upgrade, runs: "6", now: Duration::ZERO }
+        Self {
+            rollout: Rollout { soak, ..example(1) },
+            upgrade,
+            runs: "6",
+            now: Duration::ZERO,
+            is_busy: false,
+        }
     }
 
     /// Lets the machine work until it waits or reboots, and returns its state.
@@ -40,7 +48,8 @@ impl Machine {
             applied: None,
         };
         let mut next = self.upgrade.poll(self.now, &seen, None);
-        while matches!(&next, Next::Run(task) if !matches!(task, Task::Reboot(_))) {
+        let ends = |task: &Task| !(matches!(task, Task::Reboot(_)) || self.is_busy && *task == Task::Drain);
+        while matches!(&next, Next::Run(task) if ends(task)) {
             next = self.upgrade.poll(self.now, &seen, Some(Ok(())));
         }
         self.upgrade.memory().step.state
@@ -113,4 +122,18 @@ fn without_a_baseline_only_the_checks_decide() {
     machine.upgrade = Upgrade::new(Memory::after_boot(step, String::new(), None), Duration::ZERO);
     machine.runs = "7";
     assert_eq!(machine.sees(Some(&[part("mount /data", true)])), State::Healthy);
+}
+
+#[test]
+fn a_node_that_keeps_restarting_in_its_drain_says_so_until_the_drain_ends() {
+    let mut machine = Machine { is_busy: true, ..Machine::new(0) };
+    machine.rollout.drain = "sleep 1000".into();
+    for restarts in 0..6 {
+        assert_eq!(machine.sees(Some(&[])), State::Draining);
+        assert_eq!(machine.upgrade.memory().why == KEEPS_RESTARTING, restarts >= MOST_DRAINS);
+        machine.upgrade = Upgrade::new(machine.upgrade.memory().clone(), machine.now);
+    }
+    machine.is_busy = false;
+    assert!(machine.sees(Some(&[])).is_trial());
+    assert_eq!(machine.upgrade.memory().why, "");
 }

@@ -19,7 +19,7 @@ case "$*" in
     *restart*slurmd*) echo >>/run/restarts ;;
     is-active*) [ $state = active ] ;;
     is-system-running) echo degraded; exit 1 ;;
-    list-units*) [ ! -e /run/failed ] || echo 'logrotate.service loaded failed failed Rotate log files' ;;
+    list-units*) echo "user@$$.service loaded failed failed User Manager"; [ ! -e /run/failed ] || echo 'logrotate.service loaded failed failed Rotate log files' ;;
     show*) shift 3; for unit; do echo ActiveState=$state; echo; done ;;
 esac
 "#;

@@ -28,6 +28,8 @@ SlurmdSpoolDir=DIRECTORY/%n
 SlurmctldPidFile=DIRECTORY/slurmctld.pid
 SlurmdPidFile=DIRECTORY/%n.pid
 GresTypes=gpu
+HealthCheckProgram=DIRECTORY/check
+HealthCheckInterval=3600
 NodeName=m01 NodeAddr=10.77.0.1 Gres=gpu:1
 NodeName=m02 NodeAddr=10.77.0.2
 NodeName=lonely NodeAddr=10.77.0.2 Port=7001
@@ -38,6 +40,13 @@ NodeName=cloud NodeAddr=10.77.0.2 Port=7005 State=CLOUD
 PartitionName=all Nodes=m01,m02,renamed,future,cloud Default=YES
 PartitionName=hidden Nodes=m01,secret Hidden=YES
 ";
+
+/// Fails while the file `check.NODE` exists. As NHC does, it replaces no reason of somebody else.
+const CHECK: &str = r#"#!/bin/sh
+[ -e "$0.$SLURMD_NODENAME" ] || exit 0
+scontrol show node "$SLURMD_NODENAME" | grep -q 'State=.*DRAIN' ||
+    scontrol update nodename="$SLURMD_NODENAME" state=drain reason='NHC: no scratch'
+"#;
 
 /// The GPU of `m01`.
 const GPU: &str = "NodeName=m01 Name=gpu File=/dev/null\n";
@@ -123,6 +132,7 @@ impl Slurm {
         let cgroups = if is_recent { "CgroupPlugin=disabled\n" } else { "IgnoreSystemd=yes\n" };
         std::fs::write(directory.join("cgroup.conf"), cgroups)?;
         std::fs::write(directory.join("gres.conf"), GPU)?;
+        fabric::whole_file::replace(&directory.join("slurm/check"), CHECK.as_bytes(), 0o755)?;
         let head = cluster.origin.host.clone();
         let controller = start(&head, "head", &directory, &["slurmctld", "-D"])?;
         let mut slurm = Self { config, directory, head, controller, nodes: Vec::new() };
@@ -262,6 +272,20 @@ fn a_version_without_gpus_stops_at_the_first_machine_that_slurm_refuses() -> any
 }
 
 #[test]
+fn a_version_that_fails_the_health_check_of_slurm_stops_at_the_first_machine() -> anyhow::Result<()> {
+    let Some((mut cluster, mut slurm)) = Slurm::start("slurm-nhc", false)? else { return Ok(()) };
+    cluster.start_rollout(1, &["--drain", "slurm", "--patience", "10"])?;
+    reaches(&cluster, "restarting")?;
+    slurm.reboot()?;
+    std::fs::write(slurm.directory.join("slurm/check.m01"), "")?;
+    cluster.restart("m01")?;
+    let why = reaches(&cluster, "failed")?;
+    ensure!(why.contains("out of service again: NHC") && !why.contains("not healthy after"), "{why}");
+    assert_eq!([slurm.state("m01")?, slurm.state("m02")?], ["drained NHC: no scratch", "idle none"]);
+    Ok(())
+}
+
+#[test]
 fn a_node_of_slurm_restarts_when_its_job_has_ended_and_a_broken_one_stays_out() -> anyhow::Result<()> {
     let Some((mut cluster, mut slurm)) = Slurm::start("slurm", false)? else { return Ok(()) };
     slurm.start_job()?;
@@ -327,9 +351,9 @@ fn the_commands_for_slurm_keep_what_an_administrator_has_decided() -> anyhow::Re
 
     // An administrator takes over during the rollout.
     ends(&slurm, "m01", drain, 0);
-    slurm.run("scontrol update nodename=m01 state=drain reason=mine")?;
+    slurm.run("scontrol update nodename=m01 state=drain reason='Low fan speed'")?;
     ends(&slurm, "m01", resume, 0);
-    slurm.becomes("m01", "drained mine")?;
+    slurm.becomes("m01", "drained Low fan speed")?;
     slurm.run("scontrol update nodename=m01 state=resume")?;
 
     // A suspended job is a job.

@@ -23,7 +23,7 @@ use crate::support::parts::run;
 
 /// It contains the addresses that the guides use.
 pub(crate) const SUBNET: &str = "10.77.0.0/21";
-const APPLETS: &str = "cat cut date grep head ls mv rm sed sh tail timeout touch tr wc";
+const APPLETS: &str = "cat cut date grep head ls mv rm sed sh sort tail timeout touch tr uniq wc";
 /// Says that every unit runs, unless there is a file `UNIT.off`. A reboot leaves a file, for which a test can wait.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 case "$*" in

@@ -213,6 +213,7 @@ impl FleetReader {
             machines,
             rollouts: rollouts::describe(
                 rollouts::current(&catalog.rollouts, &catalog.swarm),
+                catalog.settings.get().as_deref(),
                 states,
                 &nodes,
                 &online(&members.get(), options.mac),

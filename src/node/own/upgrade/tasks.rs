@@ -19,7 +19,7 @@ use operator::store_plan::{RootFacts, Verdict, plan};
 use operator::waves::object_id;
 use parking_lot::Mutex;
 use rollout::upgrade::{Failure, Memory, Outcome, Reboot, Task};
-use rollout::{Proof, Rollout, Step, Summary, Waves};
+use rollout::{Proof, Rollout, Step, Summary, Waves, booted};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -44,6 +44,8 @@ const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(30);
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 /// Exit status of a drain command that means "busy, retry later".
 const BUSY: i32 = 75;
+/// The exit status of a resume command that has returned the machine to service, and has then found it unhealthy.
+const UNHEALTHY: i32 = 76;
 /// The unit of all commands. Each command therefore ends one that an earlier process of the node has left running.
 const UNIT: &str = "bootfabric-rollout";
 /// How much of a health command a reason repeats, in characters.
@@ -285,16 +287,17 @@ impl Tasks {
         if LazyFiles::of(&self.options.state).is_arriving() {
             return Err(Failure::Error("its root is still being downloaded".to_owned()));
         }
-        let usual = match rollout.proof() {
-            Proof::Booted if has_systemd() => "systemctl is-system-running",
-            Proof::Booted | Proof::Applied => "",
+        let first = match rollout.proof() {
+            Proof::Booted if rollout.health.is_empty() && has_systemd() => {
+                (booted::NAME, shell(&booted::command()))
+            }
+            Proof::Booted | Proof::Applied => (rollout.health.as_str(), shell(&rollout.health)),
         };
-        let command = if rollout.health.is_empty() { usual } else { &rollout.health };
         let own = health::programs(health::DIRECTORY.as_ref()).map_err(Failure::Error)?;
         let own = own.iter().map(|path| (path.as_str(), health::words(path)));
         let limit = health::timeout(self.settings.get().as_deref());
         let _running = cancel.run_until_cancelled(health::RUNNING.lock()).await;
-        for (name, words) in [(command, shell(command))].into_iter().chain(own).collect::<Vec<_>>() {
+        for (name, words) in [first].into_iter().chain(own).collect::<Vec<_>>() {
             let done = self.execute(words, group, &rollout.summary(), limit, cancel).await;
             done.map_err(|failed| Failure::Error(format!("`{}`: {failed}", shortened(name))))?;
         }
@@ -314,7 +317,10 @@ impl Tasks {
             self.runner().stop(UNIT).await;
         }
         let done = self.execute(shell(&by.resume), group, by, RESUME_TIMEOUT, cancel).await;
-        done.map_err(|failed| Failure::Error(failed.why))
+        done.map_err(|failed| match failed.code {
+            Some(UNHEALTHY) => Failure::InService(failed.why),
+            _ => Failure::Error(failed.why),
+        })
     }
 
     /// Runs an operator's command of the rollout `of`. An empty one succeeds.

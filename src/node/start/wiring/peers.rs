@@ -182,6 +182,7 @@ impl Wiring {
             swarm: swarm.clone(),
             members: read.members.clone(),
             rollouts: read.rollouts.clone(),
+            settings: read.settings.clone(),
             holds: self.topics.get(),
             states: self.topics.get(),
         };

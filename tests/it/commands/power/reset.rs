@@ -28,6 +28,7 @@ fn blocked(machines: Vec<RolloutMachine>) -> RolloutStatus {
         held_by_member: false,
         blocked: true,
         in_conflict: false,
+        health_timeout: 0,
     }
 }
 

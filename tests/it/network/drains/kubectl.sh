@@ -4,6 +4,7 @@
 # The cluster is a directory:
 #   node/cordoned, node/annotated   exist while the node has that
 #   devices, taints, before         the node's allocatable resources, its taints, and the annotation with both
+#   slices                          `DRIVER DEVICE...;` for each resource slice
 #   ready, boot-id                  the node's status
 #   pods/NAME                       `plain`, `empty-dir`, `daemon-set`, `budget`, `two-budgets`, `orphan` or `no-controller`
 #   etcd                            the status of the last of three members
@@ -106,6 +107,7 @@ drain() {
 
 case $* in
     'get node '*) find_node "$3"; show_node "$5" ;;
+    'get resourceslices --field-selector spec.nodeName=w1 '*) cat slices 2>/dev/null || fail 'Error from server (Forbidden)' ;;
     'patch node '*) find_node "$3"; patch_node "$5" ;;
     '-n kube-system get pods -l component=etcd '*) printf 'etcd-w1=True, etcd-b=True, etcd-c=%s, ' "$(cat etcd)" ;;
     'get nodes -l node-role.kubernetes.io/etcd=true '*) cat servers || fail 'Error from server (Forbidden): nodes is forbidden' ;;

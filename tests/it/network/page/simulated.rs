@@ -135,6 +135,7 @@ fn fabric(count: usize) -> Facts {
             held_by_member: false,
             blocked: false,
             in_conflict: false,
+            health_timeout: 0,
         });
     }
     let id = "52:54:00:ff:ff:ff".into();
