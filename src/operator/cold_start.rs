@@ -157,6 +157,10 @@ impl<'a> ColdStart<'a> {
             ];
             prospect.obstacles.extend(obstacles.into_iter().flatten());
             prospect.obstacles.extend(missing_loaders.obstacles(listed_as, machine.arch));
+            // A later configuration may have corrected them.
+            if machine.has_undone_entries && machine.configured == self.settings.generation {
+                prospect.obstacles.push(Obstacle::UndoneEntries);
+            }
         }
         prospects
     }

@@ -77,6 +77,8 @@ pub struct Machine {
     pub is_behind: bool,
     /// Whether it has failed to apply a part of its configuration, or has undone one.
     pub has_config_problem: bool,
+    /// Whether it has undone entries other than `network`, which have cut it off.
+    pub has_undone_entries: bool,
 }
 
 impl Machine {

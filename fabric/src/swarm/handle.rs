@@ -90,6 +90,11 @@ pub(super) enum Command {
         signed: Vec<Bytes>,
         reply: oneshot::Sender<Vec<(Arc<Link>, u64)>>,
     },
+    /// Pings one peer; no ping if there is no connection to it.
+    Ping {
+        node: NodeId,
+        reply: oneshot::Sender<Vec<(Arc<Link>, u64)>>,
+    },
     PutRecords {
         records: Vec<Draft>,
         reply: oneshot::Sender<Result<(), RecordError>>,
@@ -308,6 +313,11 @@ impl SwarmHandle {
     /// arrival. A peer that does not answer delays the result by four seconds.
     pub async fn confirm_heads(&self, signed: &[Bytes]) -> usize {
         count_answers(self.ask(|reply| Command::ConfirmHeads { signed: signed.to_vec(), reply }).await).await
+    }
+
+    /// Whether `node` is a peer, and answers now. If it does not, the result takes four seconds.
+    pub async fn answers(&self, node: NodeId) -> bool {
+        count_answers(self.ask(|reply| Command::Ping { node, reply }).await).await > 0
     }
 
     /// Whether a peer answers now. A node notices only after some seconds that its link is down.

@@ -6,6 +6,8 @@
 const MARK: &str = "retrying: ";
 /// Is part of the problem of each change that was undone, also of the network.
 const UNDONE: &str = " was undone: ";
+/// Stands before it, unless the change is that of the network.
+const CUT_OFF: &str = " cut it off, so the change";
 
 /// Marks the reason of a failure that the machine may overcome by itself.
 pub fn retrying(why: impl std::fmt::Display) -> String {
@@ -30,7 +32,12 @@ pub fn undone_entries(generation: u64, entries: &[String]) -> String {
         [first, _, _, ..] => format!("{first} and {} more", entries.len() - 1),
         _ => entries.concat(),
     };
-    format!("configuration {generation} cut it off, so the change{UNDONE}correct {named}")
+    format!("configuration {generation}{CUT_OFF}{UNDONE}correct {named}")
+}
+
+/// Whether a machine's problem is one of [`undone_entries`].
+pub fn has_undone_entries(problem: &str) -> bool {
+    problem.contains(CUT_OFF)
 }
 
 /// Whether a machine's problem is a change that it has undone.

@@ -26,10 +26,12 @@ use config::configuration::system::System;
 use serde::{Deserialize, Serialize};
 
 use super::Applied;
+pub use super::plan::firewall::{firewall_of, is_firewall};
 use super::plan::{FSTAB, MODULES, PARAMETERS, RESOLVED, SSHD, TIMESYNCD, is_of_init};
 use super::units::DIRECTORIES;
 use super::units::install::{DEPENDENCIES, Name};
 use action::{Action, parameter_file};
+pub use parameters::is_of_network;
 use persistent::Persistent;
 pub use queue::retry_pause;
 pub use restarts::restarts;

@@ -216,7 +216,7 @@ const CONFIGURATION: Text = (
 );
 const UNDONE: Text = (
     "It lost the other nodes after a change of the configuration, and returned to the entries before.",
-    "Correct these entries and run `bootfabric config set`. If they are right, run it with `--retry`.",
+    "Correct these entries and run `bootfabric config set`, or run `bootfabric config undo --to` with the configuration before. If they are right, run `config set --retry`.",
 );
 const ROOT_MISSING: [Text; 2] = [
     (
@@ -433,6 +433,20 @@ pub(super) fn recent_change(
     (delay <= SOON_AFTER).then(|| Cause {
         cause: format!("Configuration {generation} may have cut it off: it was lost within {delay} s of that change."),
         remedy: "Wait two minutes: a machine undoes such a change by itself. Then run `bootfabric config undo`, or correct it."
+            .to_owned(),
+    })
+}
+
+/// Returns the cause for a configured machine that was lost just after its system had started.
+pub(super) fn recent_boot(finding: &Finding<'_>, machine: &MachineFacts) -> Option<Cause> {
+    let ran_for = machine.uptime?.checked_sub(machine.offline_for?)?.saturating_sub(machine.booting_for);
+    let is_suspect = matches!(finding, Finding::Down) && machine.configured > 0 && ran_for <= SOON_AFTER;
+    is_suspect.then(|| Cause {
+        cause: format!(
+            "Configuration {} may have cut it off: it was lost just after its system had started.",
+            machine.configured
+        ),
+        remedy: "Wait two minutes: a machine undoes such entries by itself. `bootfabric config status` then names them."
             .to_owned(),
     })
 }

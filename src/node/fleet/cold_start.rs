@@ -42,10 +42,14 @@ pub(super) fn note(obstacle: &Obstacle) -> String {
 }
 
 /// Adds the machines that would not boot to a sentence, unless that says already that no node boots any.
+/// Those with undone entries do boot.
 pub(super) fn with_unbootable(sentence: String, all: &[Unbootable]) -> String {
-    let mut own = all
-        .iter()
-        .filter(|it| !matches!(it.obstacle, ObstacleKind::NoBootServer | ObstacleKind::DhcpStopped));
+    let mut own = all.iter().filter(|it| {
+        !matches!(
+            it.obstacle,
+            ObstacleKind::NoBootServer | ObstacleKind::DhcpStopped | ObstacleKind::UndoneEntries
+        )
+    });
     let start = sentence.trim_end_matches('.');
     match (own.next(), own.next()) {
         (None, _) => sentence,

@@ -161,12 +161,14 @@ fn explanation(facts: &Facts, machine: &MachineFacts) -> Explanation {
         explanation.causes.clear();
     }
     explanation.causes.splice(..0, network_faults::own(machine));
-    explanation.causes.splice(..0, causes::recent_change(&finding, machine, &facts.changes));
+    let change = causes::recent_change(&finding, machine, &facts.changes);
+    explanation.causes.splice(..0, change.or_else(|| causes::recent_boot(&finding, machine)));
     // These come first, because no other remedy helps while they last.
     let is_known = |obstacle: &&BootObstacle| match obstacle {
         // The causes of the finding cover these already.
         BootObstacle::NoBootServer | BootObstacle::DhcpStopped => !machine.online,
         BootObstacle::NoVersion(_) => matches!(finding, Finding::OtherArch),
+        BootObstacle::UndoneEntries => matches!(finding, Finding::Misconfigured),
         _ => false,
     };
     explanation.causes.splice(..0, machine.boot_obstacles.iter().filter(|it| !is_known(it)).map(cause_of));

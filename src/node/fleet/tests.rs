@@ -302,6 +302,7 @@ fn rollout(steps: &[Step]) -> RolloutStatus {
         held_by_member: false,
         blocked: false,
         in_conflict: false,
+        health_timeout: 0,
     }
 }
 
@@ -627,6 +628,11 @@ fn a_machine_that_is_lost_just_after_a_change_is_explained_by_that_change() {
     ] {
         let cause = first_cause(MachineFacts { online: false, offline_for, ..running(1) }).cause;
         assert!(cause.starts_with(begins), "{offline_for:?}: {cause}");
+    }
+    for (uptime, is_suspect) in [(2010, true), (9000, false)] {
+        let lost = MachineFacts { online: false, offline_for: Some(2000), configured: 3, ..running(1) };
+        let cause = first_cause(MachineFacts { uptime: Some(uptime), ..lost }).cause;
+        assert_eq!(cause.contains("just after its system had started"), is_suspect, "{cause}");
     }
     let problem = config::configuration::progress::undone_entries(3, &["units.a".into()]);
     let remedy = first_cause(MachineFacts { config: ConfigProgress::Failed(problem), ..running(1) }).remedy;

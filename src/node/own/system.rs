@@ -350,6 +350,9 @@ impl OwnSystem {
             Ok((system, applied)) => {
                 let _ = nix::unistd::sethostname(&system.name);
                 workers.runner.change(&system, &applied);
+                if workers.trials.has_undone_boot() {
+                    workers.runner.follow_undone_boot(&system, &applied);
+                }
                 workers.journal.send_to(system.syslog.clone());
                 let Applied { changed, problems, failed, questions, .. } = applied;
                 written.inquiry.ask(questions);

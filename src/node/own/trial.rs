@@ -33,7 +33,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::record::{Record, Storage};
 use self::rules::{Change, Edit, Observation, Reason, Scope, Trial, Undone, Verdict};
-use self::witnesses::{Witnesses, any_answers};
+use self::witnesses::{Heard, Witnesses};
 use super::network::{Outcome, Request, Standing};
 use crate::subjects::{ActiveSettings, Client, Link, Phase, Reader, Shared};
 
@@ -129,12 +129,25 @@ impl Trials {
         }
     }
 
-    /// Takes `system` as that of a machine whose init is about to start. There is nothing to return to.
+    /// Takes `system` as that of a machine whose init is about to start. It can return to the entries of the image.
     pub(super) fn before_init(&mut self, settings: &Settings, system: &System) {
         self.record.system = Trial::new(Scope::System);
         let source = self.record.add_source(settings);
         self.record.system.want(&entries::of(system), source, settings.generation);
+        let entries::OfBoot { suspects, others } = entries::OfBoot::of(system);
+        let witnesses = self.inputs.witnesses.reachable();
+        self.record.system.begin_boot(
+            [&suspects, &others],
+            settings.generation,
+            witnesses,
+            self.started.elapsed(),
+        );
         self.storage.save(&mut self.record);
+    }
+
+    /// Whether entries of the boot have been undone.
+    pub(super) fn has_undone_boot(&self) -> bool {
+        self.record.system.has_undone_boot()
     }
 
     /// Puts what is new in `system` on trial. Returns the entries that must not be applied.
@@ -251,7 +264,14 @@ impl Trials {
         let patience = if phase.get() == Phase::FirstStage { Duration::ZERO } else { MTU_PATIENCE };
         let probe = async move {
             let had_link = has_link(&link.get().name);
-            let has_answer = any_answers(&nodes).await;
+            let answer = witnesses.ask_all(&nodes).await;
+            let has_answer = answer == Heard::Answer;
+            let is_alone = match &answer {
+                Heard::Silence(silent) if scope == Scope::System => {
+                    !witnesses.is_any_on_link(&link.get().name, silent).await
+                }
+                _ => false,
+            };
             let loses_large_packets = match smaller_mtu {
                 Some(mtu) if has_answer => witnesses.lose_large_packets(mtu, patience).await,
                 _ => false,
@@ -259,6 +279,7 @@ impl Trials {
             let has_link = had_link && has_link(&link.get().name);
             Observation {
                 has_answer,
+                is_alone,
                 is_blocked: witnesses.is_blocked(),
                 loses_large_packets,
                 has_link,

@@ -38,6 +38,8 @@ pub enum Obstacle {
     NoIpv6(String),
     /// The machine loads or reads this version now, which does not exist.
     Stranded(String),
+    /// The machine has undone entries of the configuration that cut it off, and a boot applies them again.
+    UndoneEntries,
 }
 
 /// An [`Obstacle`] without its details. The names in JSON are an interface.
@@ -59,6 +61,7 @@ pub enum ObstacleKind {
     Defect,
     NoIpv6,
     Stranded,
+    UndoneEntries,
     /// A kind that a later release reports.
     #[serde(other)]
     Other,
@@ -83,6 +86,7 @@ impl Obstacle {
             Self::VersionGone(_) => ObstacleKind::VersionGone,
             Self::Defect(_) => ObstacleKind::Defect,
             Self::Stranded(_) => ObstacleKind::Stranded,
+            Self::UndoneEntries => ObstacleKind::UndoneEntries,
         }
     }
 
@@ -108,6 +112,7 @@ impl Obstacle {
             Self::Defect(why) => format!("would fail to start: {why}"),
             Self::NoIpv6(label) => format!("would fail to start, because the first stage of {label} needs IPv4"),
             Self::Stranded(label) => format!("would wait in vain for the files of {label}, which is removed"),
+            Self::UndoneEntries => "would be cut off for a minute or more, because a boot applies undone entries again".to_owned(),
         }
     }
 
@@ -130,6 +135,7 @@ impl Obstacle {
             Self::OtherCard => "Correct `mac` in the configuration",
             Self::VersionGone(_) => "`bootfabric image release NAME@VERSION --all` chooses another version",
             Self::Stranded(_) => "Reset each machine",
+            Self::UndoneEntries => "Correct the entries that `bootfabric config status` names",
             Self::NotAdmitted | Self::NoVersion(_) | Self::Defect(_) => return None,
         })
     }
@@ -153,6 +159,12 @@ impl Obstacle {
     #[must_use]
     pub fn is_about_version(&self) -> bool {
         matches!(self, Self::NoVersion(_) | Self::Defect(_) | Self::NoIpv6(_))
+    }
+
+    /// Whether a command that reboots a machine must name the obstacle. Only a reboot through the firmware `needs_dhcp`.
+    #[must_use]
+    pub fn concerns_reboot(&self, needs_dhcp: bool) -> bool {
+        *self == Self::UndoneEntries || if needs_dhcp { self.stops_reboot() } else { self.is_about_version() }
     }
 
     /// Whether the obstacle stops a reboot through the firmware while the other machines keep running.

@@ -51,7 +51,8 @@ pub fn report<'a>(machines: &'a [Machine], prospects: &[Prospect<'_>], service: 
             | Obstacle::NoMembership
             | Obstacle::NoVersion(_)
             | Obstacle::VersionGone(_)
-            | Obstacle::Defect(_) => is_expected,
+            | Obstacle::Defect(_)
+            | Obstacle::UndoneEntries => is_expected,
             // One that is offline may have been replaced.
             Obstacle::OtherCard => machine.is_online,
             Obstacle::Stranded(_) => true,

@@ -10,7 +10,7 @@ use model::text::Printable;
 use rollout::operator::Change as RolloutChange;
 use rollout::status::{RolloutMachine, RolloutStatus};
 
-use crate::cold_start::{ColdStart, Obstacle};
+use crate::cold_start::ColdStart;
 use crate::machines::{Machine, Stage, check_arch};
 use crate::marks::{self, Kind, Skipped};
 use crate::orders::{self, Rejoined};
@@ -171,7 +171,7 @@ fn power_cycle(view: &View<'_>, wanted: &[String], allowed: &[Harm]) -> anyhow::
     for (machine, prospect) in view.machines.iter().zip(prospects) {
         let is_at_stake = machine.is_online && machine.is_in_service() && machine.order.is_none();
         if is_at_stake && wanted.contains(&machine.name) {
-            for obstacle in prospect.obstacles.into_iter().filter(Obstacle::stops_reboot) {
+            for obstacle in prospect.obstacles.into_iter().filter(|obstacle| obstacle.concerns_reboot(true)) {
                 stopped.entry(obstacle).or_default().push(machine.label());
             }
         }

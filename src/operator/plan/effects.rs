@@ -364,6 +364,8 @@ fn harm(change: &Change, machine: &Machine, prospect: &Prospect<'_>, loses_most:
         // Otherwise its boot has failed already.
         Change::Obstacle(Obstacle::Stranded(_)) => machine.reads_from_others().then_some(Harm::Unbootable),
         _ if prospect.has_left(machine) => None,
+        // It undoes them again by itself.
+        Change::Reboot(Obstacle::UndoneEntries) => None,
         Change::Dropped(_) | Change::Replaced | Change::Disconnected => {
             loses_most.then_some(Harm::LosingMachines)
         }
@@ -417,8 +419,7 @@ fn stopped_reboot(
         return None;
     }
     let needs_dhcp = rollout.restart != RestartBy::Kexec && !rollout.soft;
-    let stops = if needs_dhcp { Obstacle::stops_reboot } else { Obstacle::is_about_version };
-    prospect.obstacles.iter().find(|obstacle| stops(obstacle)).cloned()
+    prospect.obstacles.iter().find(|obstacle| obstacle.concerns_reboot(needs_dhcp)).cloned()
 }
 
 /// Returns the releases that exist `before`, and not `after`.

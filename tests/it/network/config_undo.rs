@@ -1,6 +1,7 @@
 //! A machine undoes a change that cuts it off. The firewall and the kernel parameters are real.
 
-use std::net::TcpStream;
+use std::fs;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +54,16 @@ fn configuration(entries: &[&str]) -> String {
 
 /// Boots one machine for each of these entries.
 fn boot(name: &'static str, entries: &[&str]) -> anyhow::Result<Option<(Site, Vec<Machine>)>> {
-    let Some(site) = Site::new(name, "")? else { return Ok(None) };
+    boot_as(name, entries, false)
+}
+
+fn boot_as(
+    name: &'static str,
+    entries: &[&str],
+    configures_first: bool,
+) -> anyhow::Result<Option<(Site, Vec<Machine>)>> {
+    let Some(mut site) = Site::new(name, "")? else { return Ok(None) };
+    site.configures_first = configures_first;
     site.install("nft")?;
     site.put("bin/systemctl", SYSTEMCTL)?;
     site.put("usr/lib/systemd/system/nftables.service", "[Service]\nExecStart=nft -f /etc/nftables.conf\n")?;
@@ -65,7 +75,9 @@ fn boot(name: &'static str, entries: &[&str]) -> anyhow::Result<Option<(Site, Ve
     for number in 1..=u8::try_from(entries.len())? {
         machines.push(site.boot(&format!("m{number}"), 10 + number)?);
     }
-    site.run("config status --wait --timeout 60")?;
+    if !configures_first {
+        site.run("config status --wait --timeout 60")?;
+    }
     Ok(Some((site, machines)))
 }
 
@@ -119,6 +131,81 @@ fn a_firewall_that_cuts_all_machines_off_is_undone_and_its_correction_arrives() 
     report(&site, &[""; 3])
 }
 
+/// Waits until the machine has no trial of its system.
+fn is_at_rest(machine: &Machine) -> anyhow::Result<()> {
+    let is_over = || {
+        let record: Value =
+            serde_json::from_slice(&fs::read(machine.root.join("run/bootfabric/trials.json")).ok()?).ok()?;
+        record["system"]["open"].is_null().then_some(())
+    };
+    wait_until("the end of the trial", 3 * PATIENCE, is_over).with_context(|| machine.describe())
+}
+
+fn has_undone_nothing(machine: &Machine) -> bool {
+    !machine.host.events().all().iter().any(|event| event.is("config-undone"))
+}
+
+#[test]
+fn a_boot_undoes_the_entries_that_cut_it_off_unless_the_machine_is_alone() -> anyhow::Result<()> {
+    let motd = "files.'/etc/motd'.text = 'hello'\n";
+    let rules = |rules: &str| firewall(rules).replace("restart = 'nftables', ", "") + motd;
+    let rejecting = rules("reject").replace("hook input", "hook output");
+    let entries = [NO_PORTS, &rules(ONLY_SSH), &rules(HARMLESS), &rejecting];
+    let Some((site, mut machines)) = boot_as("boot-trial", &entries, true)? else { return Ok(()) };
+    // Its init starts the firewall, and its service takes over.
+    output(&machines[1], "nft -f /etc/nftables.conf");
+    output(&machines[3], "nft -f /etc/nftables.conf");
+    machines[1].restart_node()?;
+    machines[2].host.port().forward(false)?;
+    let [no_ports, only_ssh, alone, rejecting] = &machines[..] else { unreachable!() };
+
+    ensure!(undone(only_ssh)?.value["entries"] == json!([FIREWALL_ENTRY]));
+    shows(only_ssh, "echo \"<$(nft list ruleset; cat /etc/motd)>\"", "<hello>")?;
+    undone(rejecting)?;
+    undone(no_ports)?;
+    shows(no_ports, "echo \"<$(cat /proc/sys/net/ipv4/ip_local_reserved_ports)>\"", "<>")?;
+    is_at_rest(alone)?;
+    ensure!(has_undone_nothing(alone));
+    alone.host.port().forward(true)?;
+    report(&site, &["was undone", "was undone", "", "was undone"])?;
+
+    let is_named = |it: &Value| it["obstacle"] == "undone-entries" && it["names"] == "m[1-2,4]";
+    site.operator.wait("status", |status| each(&status["cold_start"]).any(is_named))?;
+    site.configure(&configuration(&[&NO_PORTS.replace("1024-65535", "9999"), &rules(HARMLESS), "", ""]))?;
+    shows(only_ssh, "nft list ruleset", HARMLESS)?;
+    report(&site, &[""; 4])
+}
+
+#[test]
+fn a_user_who_holds_all_local_ports_undoes_nothing() -> anyhow::Result<()> {
+    let Some((site, machines)) = boot("held-ports", &[""])? else { return Ok(()) };
+    let machine = &machines[0];
+    output(machine, "echo 20000 20003 >/proc/sys/net/ipv4/ip_local_port_range");
+    let hold = || {
+        (20_000..=20_003).map(|port| TcpListener::bind(("0.0.0.0", port)).ok()).collect::<Option<Vec<_>>>()
+    };
+    let _held = wait_until("the ports", 2 * PATIENCE, || machine.host.run_in(hold).ok()?)?;
+    ensure!(machine.host.run_in(|| TcpStream::connect((ORIGIN, 80)))?.is_err());
+    site.configure(&configuration(&["files.'/etc/motd'.text = 'hello'"]))?;
+    shows(machine, "cat /etc/motd", "hello")?;
+    is_at_rest(machine)?;
+    ensure!(has_undone_nothing(machine));
+    Ok(())
+}
+
+#[test]
+fn a_route_is_undone_that_locks_out_an_operator_whom_machines_cannot_dial() -> anyhow::Result<()> {
+    let Some((site, machines)) = boot("locked-out", &[""; 2])? else { return Ok(()) };
+    let chain = "chain in { type filter hook input priority 0; tcp flags syn / syn,ack drop; }";
+    run(site.computer.command("nft").arg(format!("table ip office {{ {chain}; }}")));
+    let route = format!("network.main = {{ports = 'boot', routes.'{ORIGIN}/32' = '10.77.0.254'}}");
+    site.configure(&configuration(&[route.as_str(); 2]))?;
+    for machine in &machines {
+        ensure!(undone(machine)?.value["entries"] == json!(["network"]));
+    }
+    report(&site, &["network: no other node answered"; 2])
+}
+
 /// The cases share one wait.
 #[test]
 fn each_kind_of_change_is_undone_only_if_it_is_at_fault_and_until_it_changes() -> anyhow::Result<()> {
@@ -170,6 +257,8 @@ fn each_kind_of_change_is_undone_only_if_it_is_at_fault_and_until_it_changes() -
     report(&site, &problems)?;
     site.operator.wait("explain m2", |it| it["causes"][0].to_string().contains("--retry"))?;
     ensure!(!no_ports.root.join("run/reboot-required").exists());
+    let warned = site.operator.done("reboot m2 --dry-run")?;
+    ensure!(warned.contains("a boot applies undone entries again"), "{warned}");
 
     // An unrelated change applies, and brings no undone entry back.
     let restarts = || [stateful, only_ssh].map(|machine| output(machine, "wc -l </run/restarts"));

@@ -6,7 +6,7 @@ use anyhow::ensure;
 use serde_json::Value;
 
 use super::guide::{Guide, eventually, root_with};
-use crate::cluster::MachineNode;
+use crate::cluster::{BOOT_DEADLINE, MachineNode};
 use crate::network::released::operator::each;
 
 const MACHINES: &str = "node.n1.mac = '52:54:00:00:00:11'
@@ -39,6 +39,12 @@ fn set(guide: &Guide, entries: &str) -> anyhow::Result<()> {
     guide.set()
 }
 
+fn power_on(guide: &Guide, time: &str) -> anyhow::Result<Vec<MachineNode>> {
+    (1..=3)
+        .map(|number| guide.power_on(&guide.spec(&format!("n{number}-{time}"), 10 + number)?, &[]))
+        .collect()
+}
+
 /// Waits until all machines say that they have undone the `entry`.
 fn wait_until_undone(guide: &Guide, entry: &str) -> anyhow::Result<()> {
     eventually(&format!("all machines to undo {entry}"), || {
@@ -52,16 +58,13 @@ fn wait_until_undone(guide: &Guide, entry: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "soak: three machines with a Debian, which wait twice until they undo a change, and reboot in waves"]
+#[ignore = "soak: three machines with a Debian, which undo two changes and a boot, and reboot in waves"]
 fn machines_with_systemd_survive_harmful_changes_and_take_a_good_one_in_waves() -> anyhow::Result<()> {
     let Some(guide) = Guide::new("undone", "", None, |_| root_with("debian-nftables", "nftables"))? else {
         return Ok(());
     };
     set(&guide, "")?;
-    let mut machines = Vec::new();
-    for number in 1..=3 {
-        machines.push(guide.power_on(&guide.spec(&format!("n{number}"), 10 + number)?, &[])?);
-    }
+    let mut machines = power_on(&guide, "first")?;
     machines.iter().try_for_each(|machine| guide.wait_for_boot(machine))?;
     guide.lab.origin.operate(&["config", "status", "--wait"])?;
 
@@ -84,6 +87,14 @@ fn machines_with_systemd_survive_harmful_changes_and_take_a_good_one_in_waves() 
         for machine in &machines {
             eventually("the earlier setting", || guide.expect(machine, script, as_before))?;
             guide.lab.sound(machine)?;
+        }
+        if entries == ONLY_SSH {
+            machines.iter().try_for_each(|machine| machine.machine.kill())?;
+            machines = power_on(&guide, "again")?;
+            for machine in &machines {
+                machine.events().wait_for_name("config-undone", BOOT_DEADLINE)?;
+            }
+            wait_until_undone(&guide, name)?;
         }
         guide.lab.origin.operate(&["config", "undo", "--yes"])?;
         guide.lab.origin.operate(&["config", "status", "--wait"])?;

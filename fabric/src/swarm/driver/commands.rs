@@ -73,6 +73,9 @@ impl Driver {
                 }
                 let _ = reply.send(peers.filter_map(|node| self.ping(*node)).collect());
             }
+            Command::Ping { node, reply } => {
+                let _ = reply.send(Vec::from_iter(self.ping(node)));
+            }
             Command::HeadsChanged(reply) => {
                 self.on_heads(now);
                 let _ = reply.send(());

@@ -73,6 +73,12 @@ impl EarlierValues {
     }
 }
 
+/// Whether the parameter `name` is one of the network.
+#[must_use]
+pub fn is_of_network(name: &str) -> bool {
+    parameter_file(name).starts_with("/proc/sys/net")
+}
+
 /// Returns `file`, or the other one of its [pair](PAIRS) if that is in effect.
 fn in_effect(file: PathBuf) -> PathBuf {
     let is_set = |file: &PathBuf| std::fs::read_to_string(file).is_ok_and(|value| value.trim() != "0");

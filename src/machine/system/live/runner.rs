@@ -17,11 +17,11 @@ use tokio::task::{AbortHandle, JoinSet};
 use super::super::plan::is_of_init;
 use super::super::units::install::Name;
 use super::super::{Applied, mounted_at};
-use super::parameters::EarlierValues;
+use super::parameters::{EarlierValues, is_of_network};
 use super::persistent::Persistent;
 use super::queue::{Id, Queue};
 use super::systemd::{self, Health};
-use super::{Action, Change, Units, at_boot, is_still_needed};
+use super::{Action, Change, Units, at_boot, firewall_of, is_still_needed};
 
 /// Files in the state directory: the [`Record`], the [`Persistent`] settings, and the changes that have no actions yet.
 const RECORD: &str = "configuring";
@@ -48,6 +48,9 @@ struct Record {
     is_booting: bool,
     #[serde(default)]
     parameters: EarlierValues,
+    /// What the kernel had for the configured parameters of the network before init. Only an undo of the boot uses that.
+    #[serde(default)]
+    before_init: EarlierValues,
 }
 
 /// The result of a task.
@@ -69,6 +72,7 @@ pub struct Runner {
     lasting: Persistent,
     configured: Persistent,
     parameters: EarlierValues,
+    before_init: EarlierValues,
     automounts: SortedSet<String>,
     background: SortedSet<String>,
     /// The mount points that require a unit. Each attempt runs that unit again, which may format a disk.
@@ -87,7 +91,11 @@ impl Runner {
     /// Records `system` as that of a machine whose init is about to start. Init does the work; the actions repeat what
     /// fails there.
     pub fn before_init(state: &Path, system: &System) {
+        let mut before_init = EarlierValues::default();
+        system.sysctl.keys().filter(|name| is_of_network(name)).for_each(|name| before_init.add(name, true));
+        before_init.read();
         let record = Record {
+            before_init,
             units: Units::of(system),
             actions: at_boot(system),
             is_booting: true,
@@ -107,6 +115,7 @@ impl Runner {
             wait_for_init(has_systemd).await;
         }
         let parameters = record.as_ref().map(|record| record.parameters.clone()).unwrap_or_default();
+        let before_init = record.as_ref().map(|record| record.before_init.clone()).unwrap_or_default();
         let (units, actions) = record.map(|record| (record.units, record.actions)).unzip();
         let mut queue = Queue::default();
         actions.into_iter().flatten().for_each(|action| queue.add(action, Instant::now()));
@@ -117,6 +126,7 @@ impl Runner {
             configured: lasting.clone(),
             lasting,
             parameters,
+            before_init,
             state,
             has_systemd,
             queue,
@@ -179,6 +189,18 @@ impl Runner {
         self.save();
         let _ = std::fs::remove_file(self.notes());
         self.check_in(CHECK_STARTING);
+    }
+
+    /// Completes a [change](Self::change) on a machine that has undone entries of its boot.
+    ///
+    /// Parameters of the network get the kernel's values back, and a firewall loads its files even without a `restart`.
+    pub fn follow_undone_boot(&mut self, system: &System, applied: &Applied) {
+        self.before_init.restore(&system.sysctl);
+        let units: SortedSet<&str> = applied.changed.keys().filter_map(|path| firewall_of(path)).collect();
+        for unit in units.into_iter().filter(|unit| self.has_systemd && systemd::has_unit(unit)) {
+            self.queue.add(Action::TryRestart(unit.to_owned()), Instant::now());
+        }
+        self.save();
     }
 
     /// Retries at once what has failed: a new configuration may have removed the cause.
@@ -384,7 +406,13 @@ impl Runner {
         });
         self.lasting.add(&self.configured, &unmounts.collect());
         let units = self.units.clone().unwrap_or_default();
-        let record = Record { units, actions, is_booting: false, parameters: self.parameters.clone() };
+        let record = Record {
+            units,
+            actions,
+            is_booting: false,
+            parameters: self.parameters.clone(),
+            before_init: self.before_init.clone(),
+        };
         save(&self.state.join(RECORD), &record);
         save(&self.state.join(LASTING), &self.lasting);
     }

@@ -24,6 +24,17 @@ const UFW: &str = "ufw.service";
 const NFTABLES: &str = "nftables.service";
 /// Where distributions keep the rules of nftables.
 const NFT_RULES: [&str; 2] = ["/etc/nftables.conf", "/etc/sysconfig/nftables.conf"];
+/// The beginnings of the paths at which administrators keep rules, each with the unit that loads them.
+const RULES: [(&str, &str); 8] = [
+    ("/etc/nftables", NFTABLES),
+    ("/etc/sysconfig/nftables.conf", NFTABLES),
+    ("/etc/firewalld/", FIREWALLD),
+    ("/etc/ufw/", UFW),
+    (UFW_DEFAULTS, UFW),
+    ("/etc/iptables/", "netfilter-persistent.service"),
+    ("/etc/sysconfig/iptables", "iptables.service"),
+    ("/etc/sysconfig/ip6tables", "ip6tables.service"),
+];
 /// The targets that distributions start their firewalls with.
 const TARGETS: [&str; 3] = ["sysinit", "basic", "multi-user"];
 
@@ -38,6 +49,18 @@ const DISCOVERY: &str =
 
 /// The ports to open, by protocol.
 type Ports = [(&'static str, Vec<u16>); 2];
+
+/// Returns the unit of the firewall that has rules at `path`.
+#[must_use]
+pub fn firewall_of(path: &str) -> Option<&'static str> {
+    RULES.iter().find(|(start, _)| path.starts_with(start)).map(|(_, unit)| *unit)
+}
+
+/// Whether `unit` loads a firewall.
+#[must_use]
+pub fn is_firewall(unit: &str) -> bool {
+    RULES.iter().any(|(_, known)| *known == unit)
+}
 
 impl Planner<'_> {
     /// Plans the rules for each firewall of the image. They come after `files`, which may replace the rules of ufw.

@@ -1,5 +1,6 @@
 //! Reads what a node says about a machine into the type that the rules of commands use.
 
+use config::configuration::progress::has_undone_entries;
 use operator::machines::{Machine, Stage, System};
 
 use super::MachineStatus;
@@ -37,6 +38,7 @@ impl MachineStatus {
             mark: described.and_then(|it| it.mark.as_ref()).map(|mark| mark.kind),
             configured: self.configured,
             has_config_problem: !self.config_problem.is_empty(),
+            has_undone_entries: has_undone_entries(&self.config_problem),
             is_behind: self.behind,
             order: described.map(|it| it.next_boot.clone()).filter(|image| !image.is_empty()),
         }

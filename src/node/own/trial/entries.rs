@@ -1,22 +1,73 @@
 //! The entries of a machine's system that are on trial. Does no I/O.
 //!
 //! Users, groups, swap, scratch and the like are not: they cut no machine off, and an undo must neither bring back a revoked
-//! SSH key nor touch a disk.
+//! SSH key nor touch a disk. For the same reason, secrets and the files that decide who may log in are not.
 
-use compact::SortedMap;
+use compact::{SortedMap, SortedSet};
 use config::configuration::file::field;
 use config::configuration::system::{Content, File, Install, Package, System};
 use fabric::id::Hash;
+use machine::system::live::{firewall_of, is_firewall, is_of_network};
 
 use super::rules::Entries;
 
 const OPEN_PORTS: &str = "agent.open-ports";
+/// The beginnings of the paths that decide who may log in, or become root.
+const ACCESS: [&str; 9] = [
+    "/etc/sudo",
+    "/etc/doas.",
+    "/etc/ssh/",
+    "/etc/pam.",
+    "/etc/security/",
+    "/etc/polkit-1/",
+    "/etc/sssd/",
+    "/etc/nologin",
+    "/etc/hosts.equiv",
+];
+/// The same for names in any directory.
+const ACCESS_NAMES: [&str; 4] = [".ssh", ".k5login", "authorized_keys", "authorized_principals"];
+
+/// Whether an undo may change the `file` at `path`.
+fn is_on_trial(path: &str, file: Option<&File>) -> bool {
+    let is_secret = file.is_some_and(|file| matches!(file.content, Content::Secret(_)));
+    let decides_access = ACCESS.iter().any(|start| path.starts_with(start))
+        || path.split('/').any(|name| ACCESS_NAMES.contains(&name));
+    !is_secret && !decides_access
+}
+
+/// The entries that a boot can take back. The others leave traces that only another boot removes.
+pub(super) struct OfBoot {
+    /// Those of firewalls and of the network, which are undone first.
+    pub(super) suspects: SortedSet<String>,
+    pub(super) others: SortedSet<String>,
+}
+
+impl OfBoot {
+    pub(super) fn of(system: &System) -> Self {
+        let mut entries = Self { suspects: SortedSet::new(), others: SortedSet::new() };
+        let mut add = |name: String, is_suspect: bool| {
+            if is_suspect { entries.suspects.insert(name) } else { entries.others.insert(name) }
+        };
+        for (path, file) in &system.files {
+            let restart = file.as_ref().and_then(|file| file.restart.as_deref());
+            add(field("files", path), firewall_of(path).is_some() || restart.is_some_and(is_firewall));
+        }
+        // An undo must not start what the configuration has turned off, such as sshd or a second firewall.
+        for (name, _) in system.units.iter().filter(|(_, unit)| !unit.is_off()) {
+            add(field("units", name), is_firewall(name));
+        }
+        for name in system.sysctl.keys().filter(|name| is_of_network(name)) {
+            add(field("sysctl", name), true);
+        }
+        entries
+    }
+}
 
 /// Returns the entries of `system`, by their names in the configuration.
 pub(super) fn of(system: &System) -> Entries {
     let mut entries = Entries::new();
     let mut add = |table: &str, key: &str, value: Hash| entries.insert(field(table, key), value);
-    for (path, file) in &system.files {
+    for (path, file) in system.files.iter().filter(|(path, file)| is_on_trial(path, file.as_ref())) {
         add("files", path, file.as_ref().map_or_else(|| hash("", &[]), hash_of_file));
     }
     for (name, unit) in &system.units {
@@ -67,7 +118,9 @@ fn hash(description: &str, content: &[u8]) -> Hash {
 /// Gives the entries for which `is_meant` returns true the values that they have in `earlier`, or removes them.
 pub(super) fn restore(system: &mut System, earlier: &System, is_meant: &dyn Fn(&str) -> bool) {
     let undone = system.files.clone();
-    restore_table("files", &mut system.files, &earlier.files, is_meant);
+    let mut earlier_files = earlier.files.clone();
+    earlier_files.retain(|path, file| is_on_trial(path, file.as_ref()));
+    restore_table("files", &mut system.files, &earlier_files, is_meant);
     // A file without content stays as it is. It must not keep the undone one.
     system.files.retain(|path, file| file.is_some() || !is_meant(&field("files", path)));
     for (path, file) in &mut system.files {
@@ -76,6 +129,8 @@ pub(super) fn restore(system: &mut System, earlier: &System, is_meant: &dyn Fn(&
             file.restart = Some(unit.clone());
         }
     }
+    // A secret may have taken the place of a file on trial, and the record of an earlier release names any file.
+    system.files.extend(undone.into_iter().filter(|(path, file)| !is_on_trial(path, file.as_ref())));
     restore_table("units", &mut system.units, &earlier.units, is_meant);
     restore_table("mounts", &mut system.mounts, &earlier.mounts, is_meant);
     restore_table("sysctl", &mut system.sysctl, &earlier.sysctl, is_meant);
@@ -134,6 +189,25 @@ mod tests {
                 assert_eq!(of(&restored), expected, "{name}");
             }
         }
+    }
+
+    #[test]
+    fn an_undo_gives_no_access_back() {
+        let mut earlier = system(
+            "files.'/etc/sudoers.d/eve'.text = 'eve'\nfiles.'/root/.ssh/id'.text = 'key'\n\
+             files.'/etc/token'.text = ''\nfiles.'/etc/key'.text = ''",
+        );
+        let mut now = system("files.'/etc/key'.text = ''");
+        let hide = |system: &mut System, path: &str, text: &str| {
+            system.files.get_mut(path).unwrap().as_mut().unwrap().content = Content::Secret(text.into());
+        };
+        hide(&mut earlier, "/etc/token", "revoked");
+        hide(&mut earlier, "/etc/key", "leaked");
+        hide(&mut now, "/etc/key", "new");
+        assert_eq!(of(&earlier), of(&now));
+        let wanted = now.files.clone();
+        restore(&mut now, &earlier, &|_| true);
+        assert_eq!(now.files, wanted);
     }
 
     #[test]

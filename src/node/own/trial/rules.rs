@@ -3,6 +3,9 @@
 //! A [`Trial`] watches one change. If the machine loses its peers, the trial withholds the entries of that change. If the
 //! peers then return, the change was at fault, and stays undone. If they do not, it is applied again.
 //!
+//! A boot is a change too, from the image's own entries. There, the peers may simply have left, so only one that is on the link
+//! and does not answer counts as lost.
+//!
 //! Times count from the start of the process and are not saved. So a successor begins each wait again.
 
 #[cfg(test)]
@@ -99,6 +102,8 @@ pub(crate) enum Scope {
 pub(crate) struct Observation {
     /// Whether another node has accepted a connection.
     pub(crate) has_answer: bool,
+    /// Whether no witness is there to answer: each is gone from the link, or has no node.
+    pub(crate) is_alone: bool,
     /// Whether neighbours report that they cannot connect to this node.
     pub(crate) is_blocked: bool,
     /// Whether packets of a larger MTU were lost.
@@ -127,7 +132,7 @@ pub(crate) enum Verdict {
 enum Attempt {
     #[default]
     First,
-    /// The peers returned so late that a switch may have been the cause.
+    /// A switch may have been the cause.
     Second,
     /// The peers did not return, so there is nobody to ask.
     Unwatched,
@@ -141,6 +146,12 @@ struct Open {
     older: Option<Change>,
     witnesses: Vec<SocketAddr>,
     attempt: Attempt,
+    /// Whether the change is that of the boot.
+    #[serde(default)]
+    is_boot: bool,
+    /// Whether the machine was alone when it undid the change, as after the failure of a switch.
+    #[serde(default)]
+    was_alone: bool,
     /// Whether neighbours could not connect before the change either.
     was_blocked: bool,
     /// Whether a peer has answered since the last step.
@@ -199,6 +210,12 @@ pub(crate) struct Trial {
     /// The changes that stay undone. No entry is in two of them.
     refused: Vec<Undone>,
     next_attempt: Attempt,
+    /// The witnesses of the first attempt. The swarm may not have found them again when the second one begins.
+    #[serde(default)]
+    next_witnesses: Vec<SocketAddr>,
+    /// Whether entries of the boot have been undone.
+    #[serde(default)]
+    has_undone_boot: bool,
     /// When a change was undone last. Neighbours report its firewall a little longer.
     #[serde(skip)]
     undone_at: Option<Duration>,
@@ -212,6 +229,8 @@ impl Trial {
             open: None,
             refused: Vec::new(),
             next_attempt: Attempt::First,
+            next_witnesses: Vec::new(),
+            has_undone_boot: false,
             undone_at: None,
         }
     }
@@ -257,15 +276,42 @@ impl Trial {
         Change { generation, edits }
     }
 
+    /// Begins to watch the entries that a machine boots with. It would undo the `suspects` first, and then the `others`.
+    pub(crate) fn begin_boot(
+        &mut self,
+        [suspects, others]: [&SortedSet<String>; 2],
+        generation: u64,
+        witnesses: Vec<SocketAddr>,
+        now: Duration,
+    ) {
+        let [suspects, others] = [suspects, others].map(|names| {
+            let applied = self.applied.iter().flatten().filter(|(name, _)| names.contains(*name));
+            let edits =
+                applied.map(|(name, it)| (name.clone(), Edit { before: None, after: Some(it.value) }));
+            Change { generation, edits: edits.collect() }
+        });
+        let mut changes = [suspects, others].into_iter().filter(|change| !change.edits.is_empty());
+        let Some(first) = changes.next() else { return };
+        self.begin(first, witnesses, false, now);
+        if let Some(open) = &mut self.open {
+            open.older = changes.next();
+            open.is_boot = true;
+        }
+    }
+
     /// Begins to watch a change that is about to be applied. Without `witnesses` the machine has no peers to lose.
     pub(crate) fn begin(
         &mut self,
         change: Change,
-        witnesses: Vec<SocketAddr>,
+        mut witnesses: Vec<SocketAddr>,
         is_blocked: bool,
         now: Duration,
     ) {
         let attempt = std::mem::take(&mut self.next_attempt);
+        let first_witnesses = std::mem::take(&mut self.next_witnesses);
+        if witnesses.is_empty() {
+            witnesses = first_witnesses;
+        }
         if change.edits.is_empty() {
             return;
         }
@@ -276,12 +322,21 @@ impl Trial {
             older: None,
             witnesses,
             attempt,
+            is_boot: false,
+            was_alone: false,
             was_blocked: is_blocked && !is_stale,
             has_passed: false,
             undone: None,
             clock: Clock::at(now),
         };
-        if let Some(earlier) = self.open.take() {
+        // Other settings have reached the machine, so its boot has not cut it off.
+        let is_over = |earlier: &Open| {
+            earlier.is_boot
+                && earlier.clock.lost.is_none()
+                && earlier.change.generation != open.change.generation
+        };
+        if let Some(earlier) = self.open.take().filter(|earlier| !is_over(earlier)) {
+            open.is_boot = earlier.is_boot;
             open.was_blocked = earlier.was_blocked;
             // The earlier change may have made the machine forget its peers already.
             if open.witnesses.is_empty() {
@@ -339,6 +394,11 @@ impl Trial {
         self.open.as_ref().is_some_and(|open| open.undone.is_none())
     }
 
+    /// Whether entries of the boot have been undone at any time.
+    pub(crate) fn has_undone_boot(&self) -> bool {
+        self.has_undone_boot
+    }
+
     /// Whether a peer has answered since the last step of the change that is watched.
     pub(crate) fn has_passed(&self) -> bool {
         self.open.as_ref().is_some_and(|open| open.has_passed)
@@ -378,10 +438,14 @@ impl Trial {
             return Some(Verdict::Undo(undone));
         }
         open.was_blocked &= seen.is_blocked;
-        let is_blocked = seen.is_blocked && !open.was_blocked && self.scope == Scope::System;
-        if seen.has_answer && !is_blocked {
+        // At a boot, the firewall may be the image's own.
+        let is_blocked = seen.is_blocked && !open.was_blocked && self.scope == Scope::System && !open.is_boot;
+        if seen.has_answer && !is_blocked || seen.is_alone && open.is_boot {
             open.has_passed = !seen.is_busy;
-            open.clock.lost = None;
+            // One lost probe on the link must not end the trial.
+            if open.clock.lost.take().is_some() && !seen.has_answer {
+                open.clock.waits_since = now;
+            }
             open.clock.next_probe = now + CALM_PAUSE;
             if self.scope == Scope::System && now < open.clock.waits_since + WATCH {
                 return None;
@@ -394,6 +458,8 @@ impl Trial {
         if !port.is_over(now.saturating_sub(*since), seen.has_link) {
             return None;
         }
+        // A wrong network also hides all nodes on the link.
+        open.was_alone = seen.is_alone && self.scope == Scope::System;
         self.undo(if seen.has_answer { Reason::Blocked } else { Reason::Silence }, now)
     }
 
@@ -402,6 +468,7 @@ impl Trial {
         open.undone = Some(reason);
         open.clock = Clock::at(now);
         self.undone_at = Some(now);
+        self.has_undone_boot |= open.is_boot;
         Some(Verdict::Undo(Undone { change: open.change.clone(), reason }))
     }
 
@@ -427,14 +494,17 @@ impl Trial {
     }
 
     fn peers_returned(&mut self, now: Duration) -> Option<Verdict> {
-        let Open { change, undone, attempt, clock, .. } = self.open.take()?;
+        let Open { change, witnesses, undone, attempt, is_boot, was_alone, clock, .. } = self.open.take()?;
         let reason = undone?;
         let prompt = match self.scope {
             Scope::Network => SLOWEST_LINK + SLOWEST_PORT,
             Scope::System => PROMPT,
         };
-        if reason == Reason::Silence && attempt == Attempt::First && now > clock.began + prompt {
+        // After a power failure the peers boot at different times, and undo the same entries.
+        let may_be_switch = !is_boot && (was_alone || now > clock.began + prompt);
+        if reason == Reason::Silence && attempt == Attempt::First && may_be_switch {
             self.next_attempt = Attempt::Second;
+            self.next_witnesses = witnesses;
             return Some(Verdict::Redo);
         }
         self.refused.push(Undone { change, reason });

@@ -1,14 +1,20 @@
 //! Chooses the nodes that show whether a change has cut this machine off, and asks them.
 
-use std::net::SocketAddr;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fabric::swarm::MemberInfo;
+use fabric::swarm::{MemberInfo, SwarmHandle};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use linux::mac::Mac;
-use tokio::net::TcpStream;
+use model::families::number_in;
+use nix::errno::Errno;
+use pxe::dhcp::arp;
+use pxe::dhcp::interface::Interface;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::peers::machine_states::States;
@@ -28,6 +34,8 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_ASKED: usize = 16;
 /// Most operators' computers among them.
 const MAX_OPERATORS: usize = 4;
+/// Ports that only root can take.
+const PRIVILEGED: RangeInclusive<u16> = 665..=1023;
 
 /// What this node knows about its peers.
 #[derive(Clone)]
@@ -37,6 +45,7 @@ pub(crate) struct Witnesses {
     pub(crate) obstacles: Reader<Obstacles>,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     pub(crate) states: Topic<States>,
+    pub(crate) swarm: SwarmHandle,
 }
 
 impl Witnesses {
@@ -44,9 +53,18 @@ impl Witnesses {
     ///
     /// They are spread over the fabric, so that few share a mistake, and no node is the first witness of all.
     pub(super) fn known(&self) -> Vec<SocketAddr> {
+        self.choose(true)
+    }
+
+    /// The same without the operators' computers that may never have accepted a connection.
+    pub(super) fn reachable(&self) -> Vec<SocketAddr> {
+        self.choose(false)
+    }
+
+    fn choose(&self, with_any_operator: bool) -> Vec<SocketAddr> {
         let members = self.members.get();
         let serving = members.iter().map(|member| &member.info).filter(|it| it.http_port > 0);
-        let (operators, mut machines): (Vec<_>, Vec<_>) =
+        let (mut operators, mut machines): (Vec<_>, Vec<_>) =
             serving.partition(|it| it.keeping.is_some_and(|keeping| keeping.is_operator));
         // An operator's computer may be behind NAT, or have a firewall of its own.
         let is_reachable =
@@ -54,6 +72,7 @@ impl Witnesses {
         if machines.is_empty() && !operators.iter().any(is_reachable) {
             return Vec::new();
         }
+        operators.retain(|it| with_any_operator || is_reachable(it));
         let own = self.options.address.addr().to_bits();
         compact::sort_by_key(&mut machines, |it| it.address.to_bits().wrapping_sub(own));
         let step = machines.len().div_ceil(MAX_ASKED - MAX_OPERATORS).max(1);
@@ -81,12 +100,83 @@ impl Witnesses {
         compact::sort(&mut known);
         let asked = known.into_iter().take(MAX_ASKED);
         let asked = asked.map(|(is_configured, address)| async move {
-            answers(address).await.then_some((is_configured, address))
+            connect(address).await.is_ok().then_some((is_configured, address))
         });
-        let answered: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+        let mut answered: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+        if answered.iter().all(|(is_configured, _)| *is_configured) {
+            answered.extend(self.connected_operators().await.into_iter().map(|address| (false, address)));
+        }
         let has_others = answered.iter().any(|(is_configured, _)| !is_configured);
         let counts = answered.into_iter().filter(|(is_configured, _)| !(has_others && *is_configured));
         counts.map(|(_, address)| address).collect()
+    }
+
+    /// Returns the swarm addresses of the operators' nodes that answer over a connection, whichever side has dialled.
+    async fn connected_operators(&self) -> Vec<SocketAddr> {
+        let members = self.members.get();
+        let all = members.iter().map(|member| &member.info);
+        let operators = all.filter(|it| it.keeping.is_some_and(|keeping| keeping.is_operator));
+        let asked = operators.map(|it| async {
+            let answers = self.swarm.answers(it.node).await;
+            it.swarm_address().filter(|_| answers)
+        });
+        join_all(asked).await.into_iter().flatten().take(MAX_OPERATORS).collect()
+    }
+
+    /// Asks one witness. One that is known by its swarm address may be out of reach for a new connection.
+    async fn ask(&self, address: SocketAddr) -> io::Result<()> {
+        let members = self.members.get();
+        match members.iter().find(|member| member.info.swarm_address() == Some(address)) {
+            Some(member) if self.swarm.answers(member.info.node).await => Ok(()),
+            Some(_) => Err(io::ErrorKind::TimedOut.into()),
+            None => connect(address).await,
+        }
+    }
+
+    /// Asks the `nodes` until one answers. If the first one does, no other is asked.
+    pub(super) async fn ask_all(&self, nodes: &[SocketAddr]) -> Heard {
+        let mut asked = FuturesUnordered::new();
+        for (index, node) in nodes.iter().enumerate() {
+            asked.push(async move {
+                if index > 0 {
+                    sleep(HEAD_START).await;
+                }
+                (*node, self.ask(*node).await)
+            });
+        }
+        let mut silent = Vec::new();
+        let mut refusing = Vec::new();
+        while let Some((node, result)) = asked.next().await {
+            match result {
+                Ok(()) => return Heard::Answer,
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => refusing.push(node),
+                Err(_) => silent.push(node),
+            }
+        }
+        if let Some(node) = refusing.first()
+            && self.refuses_itself(node.port()).await
+        {
+            silent.extend(refusing);
+        }
+        Heard::Silence(silent)
+    }
+
+    /// Whether this machine's own firewall refuses connections to `port`. No host has the first address of the subnet.
+    async fn refuses_itself(&self, port: u16) -> bool {
+        let nobody = self.options.families.main(self.options.address.network());
+        connect((nobody, port).into())
+            .await
+            .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    }
+
+    /// Whether one of the `nodes` answers ARP or neighbour discovery on `interface`. The probe passes no firewall of this machine.
+    pub(super) async fn is_any_on_link(&self, interface: &str, nodes: &[SocketAddr]) -> bool {
+        let Ok(interface) = Interface::find(interface) else { return false };
+        let numbers = nodes.iter().map(|node| number_in(node.ip()));
+        let near = numbers.filter(|number| self.options.address.contains(number));
+        let asked =
+            near.map(|number| arp::probe_in(self.options.families, &interface, number, arp::PROBE_TIME));
+        join_all(asked).await.into_iter().any(|answer| answer.unwrap_or(false))
     }
 
     /// Whether neighbours report that they cannot connect to this node's swarm. A stateful firewall lets the node's own
@@ -129,25 +219,74 @@ impl Witnesses {
     }
 }
 
-async fn answers(address: SocketAddr) -> bool {
-    matches!(timeout(ANSWER_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
+/// What some nodes have said.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Heard {
+    /// One has answered.
+    Answer,
+    /// None has. These have not refused the connection either.
+    Silence(Vec<SocketAddr>),
 }
 
-/// Whether one of the `nodes` accepts a connection. If the first one does, no other is asked.
-pub(super) async fn any_answers(nodes: &[SocketAddr]) -> bool {
-    let mut asked = FuturesUnordered::new();
-    for (index, node) in nodes.iter().enumerate() {
-        asked.push(async move {
-            if index > 0 {
-                sleep(HEAD_START).await;
+/// Connects to `address`. An error says something about the network, and not about this machine's users.
+async fn connect(address: SocketAddr) -> io::Result<()> {
+    let mut port = None;
+    loop {
+        let Err(error) = timeout(ANSWER_TIMEOUT, connect_from(port, address)).await? else { return Ok(()) };
+        match error.raw_os_error().map(Errno::from_raw) {
+            // Users can hold all local ports, but none of the privileged ones.
+            Some(Errno::EADDRNOTAVAIL) if port.is_none() && has_local_ports() => {
+                port = Some(*PRIVILEGED.end());
             }
-            answers(*node).await
-        });
-    }
-    while let Some(answers) = asked.next().await {
-        if answers {
-            return true;
+            Some(Errno::EADDRINUSE) if port.is_some_and(|port| port > *PRIVILEGED.start()) => {
+                port = port.map(|port| port - 1);
+            }
+            Some(Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM | Errno::ENOBUFS) => {
+                tracing::warn!(%error, "cannot test the change yet");
+                sleep(ANSWER_TIMEOUT).await;
+            }
+            _ => return Err(error),
         }
     }
-    false
+}
+
+async fn connect_from(port: Option<u16>, address: SocketAddr) -> io::Result<TcpStream> {
+    let Some(port) = port else { return TcpStream::connect(address).await };
+    let (socket, any) = match address {
+        SocketAddr::V4(_) => (TcpSocket::new_v4()?, IpAddr::from(Ipv4Addr::UNSPECIFIED)),
+        SocketAddr::V6(_) => (TcpSocket::new_v6()?, IpAddr::from(Ipv6Addr::UNSPECIFIED)),
+    };
+    socket.bind((any, port).into())?;
+    socket.connect(address).await
+}
+
+/// Whether the kernel's parameters leave any port for a connection. If not, a change is at fault, and no user.
+fn has_local_ports() -> bool {
+    let read = |name: &str| std::fs::read_to_string(format!("/proc/sys/net/ipv4/{name}")).unwrap_or_default();
+    leaves_port(&read("ip_local_port_range"), &read("ip_local_reserved_ports"))
+}
+
+/// Whether a port in `range` is not `reserved`. Both are as in the kernel's networking/ip-sysctl.rst.
+fn leaves_port(range: &str, reserved: &str) -> bool {
+    let ports = |text: &str| {
+        let mut ends = text.split(['-', '\t', ' ']).filter_map(|end| end.trim().parse::<u16>().ok());
+        let first = ends.next()?;
+        Some(first..=ends.next().unwrap_or(first))
+    };
+    let reserved: Vec<_> = reserved.split(',').filter_map(ports).collect();
+    ports(range).is_none_or(|mut all| all.any(|port| !reserved.iter().any(|taken| taken.contains(&port))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_parameters_that_reserve_the_whole_range_leave_no_port() {
+        for (reserved, is_left) in
+            [("\n", true), ("40000\n", true), ("1024-40000,40002\n", true), ("40000,40001-65535\n", false)]
+        {
+            assert_eq!(leaves_port("40000\t40002\n", reserved), is_left, "{reserved}");
+        }
+    }
 }

@@ -146,6 +146,7 @@ impl Wiring {
             obstacles: self.read.obstacles.clone(),
             settings: self.read.settings.clone(),
             states: self.topics.get(),
+            swarm: self.swarm.clone(),
         };
         self.tasks.spawn(Network {
             options: Arc::clone(&self.options),

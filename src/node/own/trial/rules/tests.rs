@@ -52,6 +52,19 @@ impl Machine {
         machine
     }
 
+    /// Boots with these entries. Those that begin with `f` are a firewall's.
+    fn boot(text: &str, world: World) -> Self {
+        let mut machine = Self::new(Scope::System, world);
+        machine.trial = Trial::new(Scope::System);
+        machine.wanted = text.to_owned();
+        machine.trial.want(&entries(text), Hash::of(text.as_bytes()), machine.generation);
+        let (suspects, others) = entries(text).keys().cloned().partition(|name| name.starts_with('f'));
+        let witnesses = vec![([10, 0, 0, 1], 80).into()];
+        machine.trial.begin_boot([&suspects, &others], machine.generation, witnesses, Duration::ZERO);
+        machine.restart();
+        machine
+    }
+
     fn clock(&self) -> Duration {
         self.now - self.started
     }
@@ -85,6 +98,7 @@ impl Machine {
         let has_failed = self.world.outage.contains(&second);
         Observation {
             has_answer: !(has_failed || self.uses("drop") || self.uses("late") && second >= 30),
+            is_alone: has_failed,
             is_blocked: self.world.is_always_blocked || self.uses("closed") && second >= 20,
             loses_large_packets: self.uses("jumbo"),
             has_link: !(has_failed && self.world.loses_link),
@@ -142,6 +156,7 @@ fn only_a_change_that_is_at_fault_stays_undone() {
         ("a=drop", World { is_alone: true, ..calm() }, "", "a=drop"),
         // The switch fails briefly, for longer, and for good.
         ("a=2", outage(0..40, false), "Confirmed 60", "a=2"),
+        ("a=2", outage(0..50, false), "Silence 45, Redo 50, Confirmed 110", "a=2"),
         ("a=2", outage(0..70, false), "Silence 45, Redo 70, Confirmed 130", "a=2"),
         ("a=2", outage(0..300, true), "Silence 45, Redo 300, Confirmed 360", "a=2"),
         ("a=2", outage(0..5000, false), "Silence 45, Redo 90", "a=2"),
@@ -153,6 +168,30 @@ fn only_a_change_that_is_at_fault_stays_undone() {
         assert_eq!(machine.verdicts(), verdicts, "{change}");
         assert!(machine.has(result), "{change}: {verdicts}");
     }
+}
+
+#[test]
+fn a_boot_undoes_as_little_as_brings_the_peers_back() {
+    let calm = World::default;
+    for (wanted, world, verdicts, result) in [
+        ("a=1 f=1", calm(), "Confirmed 60", "a=1 f=1"),
+        ("a=1 f=drop", calm(), "Silence 45, Refused 45", "a=1"),
+        ("a=drop", calm(), "Silence 45, Refused 45", ""),
+        ("a=drop f=1", calm(), "Silence 45, Silence 90, Refused 90", ""),
+        ("f=closed", calm(), "Confirmed 60", "f=closed"),
+        // The only peer has left.
+        ("a=1 f=1", outage(0..5000, false), "Confirmed 60", "a=1 f=1"),
+    ] {
+        let mut machine = Machine::boot(wanted, world);
+        assert_eq!(machine.verdicts(), verdicts, "{wanted}");
+        assert!(machine.has(result), "{wanted}: {verdicts}");
+        assert_eq!(machine.trial.has_undone_boot(), wanted != result);
+    }
+    // A later change does not put the entries of the boot at stake.
+    let mut machine = Machine::boot("a=1", outage(10..5000, false));
+    machine.run_until(5);
+    machine.set("a=1 b=1");
+    assert_eq!(machine.verdicts(), "Silence 55, Redo 100");
 }
 
 #[test]

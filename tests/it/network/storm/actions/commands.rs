@@ -118,25 +118,40 @@ pub(super) fn undo(world: &mut World) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// Sets a `sysctl` that cuts a machine off, and removes it when the machine has undone it.
+/// Sets a `sysctl` that cuts a machine off, and removes it when the machine has undone it. It may reboot in between.
 pub(super) fn harmful_change(world: &mut World) -> anyhow::Result<bool> {
     if !world.site.home.is_here() || !world.cut_off.is_empty() {
         return Ok(false);
     }
     let Some(name) = victim(world, Machine::is_healthy) else { return Ok(false) };
     world.note(format!("the operator gives {name} a harmful sysctl, and takes it back"));
+    let rack = world.site.machines[&name].rack;
+    let has_neighbour = world.workers_that(|it| it.rack == rack && it.is_healthy()).len() > 1;
     for is_harmful in [true, false] {
         world.site.home.listed.entry(name.clone()).or_default().is_harmful = is_harmful;
         world.site.home.configure()?;
-        let machine = &world.site.machines[&name];
-        eventually(&format!("{name} reports an undone change: {is_harmful}"), || {
-            let status = machine.status()?;
-            let problem = status.machine(machine.mac).context("no state")?["config_problem"].to_string();
-            ensure!(problem.contains("was undone") == is_harmful, "its problem is {problem}");
-            Ok(())
-        })?;
+        wait_for_undo(world, &name, is_harmful)?;
+        if is_harmful && has_neighbour {
+            world.site.machine(&name).configures_first = true;
+            cycle(world, std::slice::from_ref(&name))?;
+            eventually(&format!("{name} runs again"), || {
+                ensure!(world.site.machines[&name].is_running(), "it does not");
+                Ok(())
+            })?;
+            wait_for_undo(world, &name, true)?;
+        }
     }
     Ok(true)
+}
+
+fn wait_for_undo(world: &World, name: &str, is_undone: bool) -> anyhow::Result<()> {
+    let machine = &world.site.machines[name];
+    eventually(&format!("{name} reports an undone change: {is_undone}"), || {
+        let status = machine.status()?;
+        let problem = status.machine(machine.mac).context("no state")?["config_problem"].to_string();
+        ensure!(problem.contains("was undone") == is_undone, "its problem is {problem}");
+        Ok(())
+    })
 }
 
 /// Orders the plain bare machine to boot the foreign image once, or cancels that order.

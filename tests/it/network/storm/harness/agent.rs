@@ -74,9 +74,18 @@ impl Agent {
 
     /// Tells it that the root's init starts.
     pub(super) fn enter(&self) -> anyhow::Result<()> {
+        self.command(b"enter /\n")
+    }
+
+    /// Lets it configure the root before that.
+    pub(super) fn configure(&self) -> anyhow::Result<()> {
+        self.command(b"configure /\n")
+    }
+
+    fn command(&self, line: &[u8]) -> anyhow::Result<()> {
         // Opening a pipe only for writing would block if the agent has ended.
         let mut commands = File::options().read(true).write(true).open(self.directory.join("commands"))?;
-        Ok(commands.write_all(b"enter /\n")?)
+        Ok(commands.write_all(line)?)
     }
 
     pub(super) fn state(&self) -> PathBuf {

@@ -38,6 +38,8 @@ pub(crate) enum Goal {
 pub(super) struct FirstStage {
     pub(super) fabric: String,
     pub(super) program: PathBuf,
+    /// Whether the system is configured before its init starts, which puts the boot on trial.
+    pub(super) configures_first: bool,
     pub(super) trust_root: TrustRoot,
     pub(super) private: bool,
 }
@@ -166,6 +168,10 @@ impl Boot {
         ensure!(named == version.to_string(), "the kernel of {version} has got the release {named}");
         self.wait_for(&events, |event| event.is("blob-complete") && event.text("role") == Some("root"))?;
         self.note("the root is complete");
+        if self.stage.configures_first {
+            agent.configure()?;
+            self.wait_for(&events, |event| event.is("configured"))?;
+        }
         agent.enter()?;
         self.wait_for(&events, |event| event.is("entered"))?;
         Ok(())

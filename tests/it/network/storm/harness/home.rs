@@ -101,6 +101,7 @@ impl Home {
         let stage = FirstStage {
             fabric: name.into(),
             program: program.into(),
+            configures_first: false,
             trust_root: KeyDir::new(operator.path("home/keys")).trust_root()?,
             private: more.contains("--private"),
         };

@@ -34,6 +34,8 @@ pub(crate) struct Machine {
     pub(crate) twin: Option<String>,
     /// The program of its next boot only, in place of the fabric's.
     pub(crate) next_program: Option<PathBuf>,
+    /// Whether its next boot is on trial.
+    pub(crate) configures_first: bool,
     /// The file of the node key that it has at each boot, as from a TPM.
     pub(super) key: Option<PathBuf>,
     /// The web server that has taken its port 80.
@@ -80,6 +82,7 @@ impl Machine {
             free_mib: PLENTY_MIB,
             twin: None,
             next_program: None,
+            configures_first: false,
             key: None,
             web_server: None,
             boot: None,
@@ -96,6 +99,7 @@ impl Machine {
         self.boots += 1;
         let mut stage = home.stage.clone();
         stage.program = self.next_program.take().unwrap_or(stage.program);
+        stage.configures_first = std::mem::take(&mut self.configures_first);
         let boot = Boot {
             mac: self.mac,
             goal: self.goal,
