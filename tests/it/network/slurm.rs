@@ -281,8 +281,8 @@ fn a_version_that_fails_the_health_check_of_slurm_stops_at_the_first_machine() -
     cluster.restart("m01")?;
     let why = reaches(&cluster, "failed")?;
     ensure!(why.contains("out of service again: NHC") && !why.contains("not healthy after"), "{why}");
-    assert_eq!([slurm.state("m01")?, slurm.state("m02")?], ["drained NHC: no scratch", "idle none"]);
-    Ok(())
+    assert_eq!(slurm.state("m02")?, "idle none");
+    slurm.becomes("m01", "drained NHC: no scratch")
 }
 
 #[test]

@@ -165,7 +165,7 @@ fn a_policy_refuses_all_that_it_does_not_name() -> anyhow::Result<()> {
         (format!("{CLUSTER}group.spare.files.'/etc/sudoers.d/a'.text = ''"), "[group.spare]"),
         (format!("{CLUSTER}group.spare.files.'/etc/a.service'.source = 'shared'"), "who gets shared"),
         (format!("{CLUSTER}group.db.options.routers = '10.77.0.99'"), "gives out 10.77.0.99"),
-        (format!("{CLUSTER}group.gpu.bmc.user = 'admin'"), "the BMC"),
+        (CLUSTER.replace("image = 'node',", "image = 'node', bmc.user = 'admin',"), "the BMC"),
         (own("files.'/etc/new'.secret = 'root-password'"), "lack \"root-password\""),
     ] {
         propose_text(&ann, &text)?;
