@@ -189,7 +189,9 @@ impl Judge<'_> {
 
     /// Checks that `max-down` also holds for the `new` rollout of `group` together with all others.
     fn beside_others(&self, group: &str, new: &Rollout) -> anyhow::Result<()> {
-        let mut counted: SortedSet<&rollout::Mac> = new.machines.iter().collect();
+        // A rollout waits for no machine that it skips.
+        let awaited = new.machines.iter().enumerate().filter(|(number, _)| !new.is_skipped(*number));
+        let mut counted: SortedSet<&rollout::Mac> = awaited.map(|(_, mac)| mac).collect();
         let mut machines = new.machines.len();
         let mut down = machines.min(new.max_down as usize);
         let mut busy = Vec::new();
