@@ -7,6 +7,7 @@ use super::victim;
 use crate::network::storm::checks::versions::check_said;
 use crate::network::storm::harness::{COMMON, Machine, eventually};
 use crate::network::storm::world::{FOREIGN, PLAIN, RARE, SPARE, TRIAL, World};
+use crate::support::dhcp_lab::PATIENCE;
 
 const IMAGES: [&str; 5] = [COMMON, RARE[0], RARE[1], SPARE, FOREIGN];
 
@@ -138,7 +139,9 @@ pub(super) fn harmful_change(world: &mut World) -> anyhow::Result<bool> {
                 ensure!(world.site.machines[&name].is_running(), "it does not");
                 Ok(())
             })?;
-            wait_for_undo(world, &name, true)?;
+            // Its state may still be that of the last boot.
+            let events = world.site.machines[&name].host()?.events().from_now();
+            events.wait_for_name("config-undone", 3 * PATIENCE).context("its boot is not undone")?;
         }
     }
     Ok(true)
