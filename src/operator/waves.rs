@@ -1,4 +1,4 @@
-//! Reads the rollout of a configuration. Its plans are in [`plan::waves`](crate::plan::waves).
+//! Reads the rollout of a configuration. Its plans are in `plan::waves`.
 
 use anyhow::Context;
 use fabric::id::{Hash, ObjectId};

@@ -56,10 +56,14 @@ impl Judge<'_> {
 
     /// Returns the name of a machine in a rollout; its hardware address if it has none.
     fn name_of(&self, mac: rollout::Mac) -> String {
-        let mut cards = self.before.configuration.by_hardware();
-        let listed = cards.find(|(key, _)| key.mac() == Some(mac)).map(|(_, name)| name.to_owned());
+        let cards = || self.before.configuration.by_hardware();
+        let listed = cards().find(|(key, _)| key.mac() == Some(mac)).map(|(_, name)| name.to_owned());
         let seen = || self.view.machines.iter().find(|it| it.mac.is_some_and(|own| own.0 == mac));
-        listed.or_else(|| Some(seen()?.label())).unwrap_or_else(|| linux::mac::Mac(mac).to_string())
+        // The configuration may have given its last name to other hardware.
+        let is_own = |label: &String| cards().all(|(_, name)| name != label);
+        listed
+            .or_else(|| Some(seen()?.label()).filter(is_own))
+            .unwrap_or_else(|| linux::mac::Mac(mac).to_string())
     }
 
     /// Checks that the policy has the kind, the group, the image and the machines of `rollout`.
@@ -141,6 +145,8 @@ impl Judge<'_> {
                 (is_marked || is_moved) && machine.is_some_and(|machine| may_skip(known, machine)),
                 || format!("only a person can let a rollout continue without {name}"),
             )?;
+            let by_hardware = mac.map(|mac| self.name_of(*mac));
+            self.policy.check_machines(&self.before.configuration, by_hardware.as_deref())?;
         }
         let Rollout { skipped, ordered, revision, .. } = new.clone();
         require(*new == Rollout { skipped, ordered, revision, ..known.rollout.clone() }, || {

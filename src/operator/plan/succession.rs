@@ -1,7 +1,7 @@
 //! What follows a machine or a group that a new configuration renames, and what ends with replaced hardware.
 //!
 //! Marks and one-time boots belong to a machine's name, a rollout to a group's name, and a turn to a MAC address.
-//! So the plan that makes a configuration active also signs the heads of its [`Succession`].
+//! So the plan that makes a configuration active also signs the heads of its `Succession`.
 
 mod lineage;
 

@@ -130,6 +130,14 @@ fn after_any_commands_the_cluster_still_starts() {
     check(if cfg!(debug_assertions) { 1000 } else { 10_000 }, 6);
 }
 
+/// This seed gives the last name of an unlisted machine to one of the policy's, and then marks that name.
+#[test]
+fn a_proposers_mark_skips_no_other_hardware_with_the_same_name() {
+    if let Err(failure) = (Search { seeds: 785..786, steps: 60, planted: None }).run() {
+        panic!("{failure}");
+    }
+}
+
 #[test]
 #[ignore = "soak: long sequences reach rare orders of commands, and the end of `config log`"]
 fn soak_after_long_sequences_the_cluster_still_starts() {
