@@ -145,6 +145,23 @@ mod tests {
     }
 
     #[test]
+    fn network_manager_adds_a_renamed_card_to_those_that_it_never_takes() {
+        let rail =
+            Link { card: Some("02:00:00:00:00:01".into()), entry: Some("rail1".into()), ..Link::port() };
+        let run = tempfile::tempdir().unwrap();
+        write(run.path(), &Links::from([("eth0".into(), Link::port()), ("rail1".into(), rail)])).unwrap();
+        let own = run.path().join("NetworkManager/conf.d");
+        fs::write(own.join("00-site.conf"), "[keyfile]\nunmanaged-devices=interface-name:cali*\n").unwrap();
+        let main = run.path().join("NetworkManager.conf");
+        fs::write(&main, "").unwrap();
+        let mut manager = std::process::Command::new("NetworkManager");
+        manager.arg("--print-config").arg("--config").arg(main).arg("--config-dir").arg(own);
+        let output = manager.output().unwrap();
+        let read = String::from_utf8_lossy(&output.stdout);
+        assert!(read.contains("unmanaged-devices=interface-name:cali*,interface-name:rail1\n"), "{output:?}");
+    }
+
+    #[test]
     fn old_files_are_removed() {
         let run = tempfile::tempdir().unwrap();
         let mut links = Links::from([("eth0".to_owned(), Link::port()), ("eth1".to_owned(), Link::port())]);
