@@ -3,7 +3,8 @@
 //! A reserved address belongs to one card, so a MAC address is taken only if that card must be the one that boots.
 //! Otherwise the UUID is taken, which the firmware sends on every card.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use linux::mac::Mac;
 
 use crate::failure::Failure;
@@ -27,7 +28,7 @@ pub enum Link {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hardware {
     /// The machine's network ports, each with its link.
-    pub cards: SortedMap<Mac, Link>,
+    pub cards: BTreeMap<Mac, Link>,
     /// The machine's UUID in lowercase, as the BMC spells it.
     pub uuid: String,
 }

@@ -7,6 +7,7 @@
 //! | `systems/ADDRESS:PORT,SYSTEM` | a fingerprint, and the Redfish path of the machine at the BMC with that key |
 //! | `resets/ROLLOUT-MAC` | empty: this rollout has had its one reset of this machine |
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -14,7 +15,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, anyhow, ensure};
-use compact::SortedMap;
 use config::configuration::bmc::{Bmc, is_fingerprint};
 use operator::home::Home;
 use serde::{Deserialize, Serialize};
@@ -75,7 +75,7 @@ pub enum Source {
 
 /// The sources by `all`, `@GROUP` or the name of a machine.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Passwords(pub SortedMap<String, Source>);
+pub struct Passwords(pub BTreeMap<String, Source>);
 
 impl Passwords {
     /// Returns the entry for a machine: its own, else that of its last group that has one, else that for all.

@@ -1,12 +1,12 @@
 //! What the commands for BMCs share: their options, the machines that they name, and the folded results.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use bmc::failure::Failure;
 use bmc::fleet::{self, Fleet};
 use bmc::vault::Vault;
-use compact::SortedMap;
 use config::configuration::Configuration;
 use config::configuration::names::fold;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -111,7 +111,7 @@ pub(super) fn note_pins(fleet: &Fleet) {
 pub(super) fn lines<'a>(
     results: impl Iterator<Item = (&'a String, Result<String, &'a Failure>)>,
 ) -> Vec<String> {
-    let mut alike = SortedMap::<Result<String, String>, Vec<&str>>::new();
+    let mut alike = BTreeMap::<Result<String, String>, Vec<&str>>::new();
     for (name, result) in results {
         alike.entry(result.map_err(|failure| format!("FAILED: {failure}"))).or_default().push(name);
     }

@@ -2,6 +2,7 @@
 
 mod password_list;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
@@ -11,7 +12,6 @@ use bmc::failure::Failure;
 use bmc::fleet::present_key;
 use bmc::vault::{ALL, Password, Source, Vault};
 use clap::Subcommand;
-use compact::SortedSet;
 use config::configuration::bmc::Protocol;
 use config::configuration::directory::Directory;
 use config::configuration::names::{fold, typed};
@@ -120,7 +120,7 @@ fn password(args: &PasswordArgs) -> anyhow::Result<()> {
     }
     let stored = vault.passwords()?;
     let range = args.range.as_deref().unwrap_or_default();
-    let mut keys = SortedSet::new();
+    let mut keys = BTreeSet::new();
     for entry in typed(range).map_err(anyhow::Error::msg)? {
         // A machine or a group may have left the configuration since.
         let is_stored = args.remove && stored.0.contains_key(&entry);
@@ -213,7 +213,7 @@ fn note_spaces(list: &str) {
 }
 
 /// Says which entries have changed.
-fn report(args: &PasswordArgs, vault: &Vault, keys: &SortedSet<String>) -> anyhow::Result<()> {
+fn report(args: &PasswordArgs, vault: &Vault, keys: &BTreeSet<String>) -> anyhow::Result<()> {
     let file = vault.passwords_path();
     if args.target.common.json {
         return print_json(&json!({ "entries": keys, "removed": args.remove, "file": file }));

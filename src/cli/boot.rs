@@ -1,10 +1,10 @@
 //! `bootfabric boot`: lets machines boot a foreign image, or their local disk, once.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context;
 use clap::Subcommand;
-use compact::SortedMap;
 use config::configuration::names::fold;
 use operator::plan::boots::Ordered;
 use operator::request::{Cycle, NetworkBoot, Request, Switch};
@@ -171,7 +171,7 @@ fn list(target: &TargetArgs) -> anyhow::Result<()> {
     if machines.is_empty() {
         eprintln!("The next boot of every machine follows the configuration.");
     }
-    let mut by_image = SortedMap::<&str, Vec<&str>>::new();
+    let mut by_image = BTreeMap::<&str, Vec<&str>>::new();
     for machine in &machines {
         by_image.entry(&machine.next_boot).or_default().push(machine.label());
     }

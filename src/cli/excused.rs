@@ -1,6 +1,7 @@
 //! The machines that are marked as off or in repair. A command does not wait for them, and does not fail because of them.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use config::configuration::names::fold;
 use model::text::Printable;
 use node::fleet::Machine;
@@ -11,7 +12,7 @@ use super::target::TargetArgs;
 
 /// The marks `off` and `repair`, by the names of their machines in lower case.
 #[derive(Debug, Default)]
-pub(super) struct Excused(SortedMap<String, Kind>);
+pub(super) struct Excused(BTreeMap<String, Kind>);
 
 impl<'a> FromIterator<(&'a str, Kind)> for Excused {
     fn from_iter<I: IntoIterator<Item = (&'a str, Kind)>>(marks: I) -> Self {

@@ -3,8 +3,9 @@
 mod csv;
 mod fold;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use anyhow::{Context, ensure};
-use compact::{SortedMap, SortedSet};
 use config::configuration::{Configuration, names};
 use node::control::Request;
 use node::control::status::MachineStatus;
@@ -73,7 +74,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         let is_lost = status.peers.is_empty() && may_have_machines(&fabric);
         eprintln!("{}", if is_lost { LOST_PEERS } else { "No machine has booted yet." });
     }
-    let mut problems = SortedMap::<&str, Vec<&str>>::new();
+    let mut problems = BTreeMap::<&str, Vec<&str>>::new();
     for Machine { name, report } in machines.iter().filter(|it| it.report.state != State::Reported) {
         problems.entry(&report.problem).or_default().push(name);
     }
@@ -93,7 +94,7 @@ fn choose(
     configuration: &Configuration,
     seen: &[MachineStatus],
 ) -> anyhow::Result<Vec<(String, String)>> {
-    let mut by_name: SortedMap<&str, Vec<&MachineStatus>> =
+    let mut by_name: BTreeMap<&str, Vec<&MachineStatus>> =
         configuration.names().map(|name| (name, Vec::new())).collect();
     let range = range.filter(|range| !matches!(*range, "all" | "@all"));
     // An operator's own computer runs no image of the fabric, and is shown only if it is named.
@@ -105,7 +106,7 @@ fn choose(
     if let Some(range) = range {
         // The configuration does not list the machines that are called `node-MAC`.
         let wanted = configuration.select_among(range, &naming::with_seen(Some(configuration), seen));
-        let wanted: SortedSet<String> = wanted.map_err(anyhow::Error::msg)?.into_iter().collect();
+        let wanted: BTreeSet<String> = wanted.map_err(anyhow::Error::msg)?.into_iter().collect();
         by_name.retain(|name, _| wanted.contains(*name));
     }
     let mut chosen = Vec::new();

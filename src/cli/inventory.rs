@@ -1,11 +1,11 @@
 //! `bootfabric inventory`: lists all machines for tools such as Ansible.
 
+use std::collections::BTreeMap;
 use std::io::{ErrorKind, IsTerminal};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 use anyhow::Context;
-use compact::SortedMap;
 use config::configuration::Configuration;
 use config::configuration::names::sorted;
 use config::configuration::words::ANSIBLE_GROUPS;
@@ -61,7 +61,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let configuration = fabric.configuration(&fabric.settings()?);
     let configuration = configuration.context("this program is too old for the configuration: update it")?;
-    let mut machines: SortedMap<String, Option<Ipv4Addr>> = configuration
+    let mut machines: BTreeMap<String, Option<Ipv4Addr>> = configuration
         .names()
         .map(|name| (name.to_owned(), configuration.addresses_of(name).first().copied()))
         .collect();
@@ -84,7 +84,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     }
     let main = |number| configuration.main_address(number);
     let machines: Vec<_> = machines.into_iter().map(|(name, number)| (name, number.map(main))).collect();
-    let mut groups: SortedMap<&str, Vec<&str>> = SortedMap::new();
+    let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for group in configuration.group_names() {
         groups.insert(group, configuration.members(group));
     }
@@ -147,10 +147,10 @@ fn host_entries(configuration: &Configuration, name: &str, number: Ipv4Addr) -> 
 
 /// Returns the groups under names that Ansible takes. Warns of those that it does not.
 fn for_ansible<'a>(
-    groups: SortedMap<&str, Vec<&'a str>>,
+    groups: BTreeMap<&str, Vec<&'a str>>,
     underscores: bool,
-) -> SortedMap<String, Vec<&'a str>> {
-    let mut renamed: SortedMap<String, Vec<&str>> = SortedMap::new();
+) -> BTreeMap<String, Vec<&'a str>> {
+    let mut renamed: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (group, members) in groups {
         let mut name = group.to_owned();
         if underscores {
@@ -169,7 +169,7 @@ fn for_ansible<'a>(
 }
 
 /// Returns the JSON of an Ansible dynamic inventory.
-fn ansible(machines: &Machines<'_>, groups: &SortedMap<String, Vec<&str>>) -> Value {
+fn ansible(machines: &Machines<'_>, groups: &BTreeMap<String, Vec<&str>>) -> Value {
     let hosts = machines.iter().filter_map(|(name, address)| {
         Some(((*name).to_owned(), json!({ "ansible_host": (*address)?.to_string() })))
     });
@@ -182,7 +182,7 @@ fn ansible(machines: &Machines<'_>, groups: &SortedMap<String, Vec<&str>>) -> Va
 }
 
 /// Returns the lines of an Ansible inventory in INI format.
-fn lines(machines: &Machines<'_>, groups: &SortedMap<String, Vec<&str>>) -> Vec<String> {
+fn lines(machines: &Machines<'_>, groups: &BTreeMap<String, Vec<&str>>) -> Vec<String> {
     let mut lines: Vec<String> = machines
         .iter()
         .map(|(name, address)| match address {
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn both_forms_name_machines_addresses_and_groups() {
         let machines = [("n1", Some([10, 77, 0, 5].into())), ("n2", None)];
-        let groups = SortedMap::from([("compute".to_owned(), vec!["n1", "n2"])]);
+        let groups = BTreeMap::from([("compute".to_owned(), vec!["n1", "n2"])]);
         assert_eq!(
             lines(&machines, &groups).join("\n"),
             "n1 ansible_host=10.77.0.5\nn2\n\n[compute]\nn1\nn2"

@@ -1,12 +1,12 @@
 //! Takes secrets from a command, so that the configuration's directory and its repository hold none.
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, ensure};
-use compact::SortedMap;
 use config::configuration::folder::Folder;
 
 /// Where the files of the fields `secret` and `encrypted` come from.
@@ -20,7 +20,7 @@ pub(super) struct SecretArgs {
     are_assumed: bool,
     /// What the command has printed. It may ask a person, so it runs once for each name.
     #[arg(skip)]
-    printed: Arc<Mutex<SortedMap<String, Vec<u8>>>>,
+    printed: Arc<Mutex<BTreeMap<String, Vec<u8>>>>,
 }
 
 /// Where the secret files come from, for commands that sign nothing.

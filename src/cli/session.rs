@@ -8,11 +8,11 @@ mod reach;
 mod view;
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::time::Duration;
 
 use anyhow::ensure;
-use compact::SortedSet;
 use model::text::Printable;
 use node::peers::publish::Contact;
 use operator::author::{Approver, Author};
@@ -49,7 +49,7 @@ pub(super) struct Session {
     /// What became of the command's last change.
     delivery: RefCell<Option<Delivery>>,
     /// The warnings that the command has printed.
-    warned: RefCell<SortedSet<String>>,
+    warned: RefCell<BTreeSet<String>>,
     /// Held from a plan to its commit under a policy. Two proposals at once could each stay within the limits, and exceed them together.
     turn: RefCell<Option<File>>,
 }

@@ -5,10 +5,10 @@
 
 mod members;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use compact::{SortedMap, SortedSet};
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Head, Release, Settings, SignedRelease, SignedSettings};
 use model::settings::RELEASE_HEAD;
@@ -72,7 +72,7 @@ fn sign(signer: &mut Signer<'_>) -> anyhow::Result<Settings> {
     let settings = SignedSettings::decode(&signed)?.verify(&fabric.trust_root)?;
     let booted = fabric.store.head(RELEASE_HEAD)?;
 
-    let mut releases = SortedMap::new();
+    let mut releases = BTreeMap::new();
     for (head, id) in fabric.store.heads()? {
         if (head == RELEASE_HEAD || OLD_IMAGES.iter().any(|prefix| head.starts_with(prefix)))
             && let Some(release) = fabric.release(id)?
@@ -81,8 +81,8 @@ fn sign(signer: &mut Signer<'_>) -> anyhow::Result<Settings> {
         }
     }
     // First the release that machines boot, then the others from newest to oldest.
-    let mut versions = SortedSet::new();
-    let mut images = SortedSet::new();
+    let mut versions = BTreeSet::new();
+    let mut images = BTreeSet::new();
     let mut image = None;
     for ((is_booted, generation, mut id), release) in releases.into_iter().rev() {
         let mut release = Release { version: release.version.replace(['/', '@'], "-"), ..release };

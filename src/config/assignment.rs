@@ -1,6 +1,7 @@
 //! Checks that machines can boot a foreign image, before an operator assigns it.
 
-use compact::SortedSet;
+use std::collections::BTreeSet;
+
 use fabric::heads::Heads;
 use fabric::store::Store;
 use fabric::trust::Release;
@@ -18,7 +19,7 @@ const SECURE_BOOT: &str = "the fabric has Secure Boot, and foreign images are no
 /// A foreign image that is about to be assigned.
 pub struct Assignment<'a> {
     /// In a fabric with Secure Boot: the machines that get another loader than the signed image.
-    unsigned: Option<SortedSet<&'a str>>,
+    unsigned: Option<BTreeSet<&'a str>>,
     /// Its arguments and files, if the store has them.
     content: Option<(String, Manifest)>,
 }

@@ -63,12 +63,11 @@ pub mod time;
 pub mod undone;
 pub mod words;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use compact::{SortedMap, SortedSet};
 use fabric::trust::{ConfigurationFiles, Settings};
 pub use pxe::dhcp::class::{Architecture, ClientClass};
 use pxe::dhcp::config::{ClientMatch, LeaseTimes, MachineId, Reservation};
@@ -115,29 +114,29 @@ pub struct Configuration {
     /// `NAME` or `NAME@VERSION`: the image of unlisted machines.
     image: Option<String>,
     /// The images that `[group]` sections name.
-    group_images: SortedSet<String>,
+    group_images: BTreeSet<String>,
     /// System settings for all machines.
     system: Option<Arc<SystemLayer>>,
     /// System settings by distribution.
-    pub(crate) systems: SortedMap<String, SystemLayer>,
+    pub(crate) systems: BTreeMap<String, SystemLayer>,
     /// System settings by group.
-    groups: SortedMap<String, Arc<SystemLayer>>,
+    groups: BTreeMap<String, Arc<SystemLayer>>,
     /// The names of all `[group]` sections.
-    pub(crate) group_sections: SortedSet<String>,
+    pub(crate) group_sections: BTreeSet<String>,
     /// System settings by the name of their `[node]` section.
     sections: Vec<(String, Arc<SystemLayer>)>,
     /// The machines by name.
-    pub(crate) machines: SortedMap<String, Machine>,
+    pub(crate) machines: BTreeMap<String, Machine>,
     /// Machine names by client identifier.
-    names: SortedMap<ClientMatch, String>,
+    names: BTreeMap<ClientMatch, String>,
     /// The addresses of the devices, by name.
-    devices: SortedMap<String, Ipv4Addr>,
+    devices: BTreeMap<String, Ipv4Addr>,
     /// The section `[hosts]`.
     outside: hosts::Hosts,
     /// All files, for templates and contents.
     pub(crate) files: Arc<ConfigurationFiles>,
     /// The names of the secret files.
-    secrets: Arc<SortedSet<String>>,
+    secrets: Arc<BTreeSet<String>>,
 }
 
 /// A machine of the configuration.
@@ -190,15 +189,15 @@ impl Configuration {
             times: times(settings),
             kernel_args: String::new(),
             image: None,
-            group_images: SortedSet::new(),
+            group_images: BTreeSet::new(),
             system: None,
-            systems: SortedMap::new(),
-            groups: SortedMap::new(),
-            group_sections: SortedSet::new(),
+            systems: BTreeMap::new(),
+            groups: BTreeMap::new(),
+            group_sections: BTreeSet::new(),
             sections: Vec::new(),
-            machines: SortedMap::new(),
-            names: SortedMap::new(),
-            devices: SortedMap::new(),
+            machines: BTreeMap::new(),
+            names: BTreeMap::new(),
+            devices: BTreeMap::new(),
             outside: hosts::Hosts::new(),
             files: Arc::default(),
             secrets: Arc::default(),
@@ -253,7 +252,7 @@ impl Configuration {
     }
 
     /// Returns the fixed addresses of the machines and devices.
-    fn fixed_addresses(&self) -> SortedSet<Ipv4Addr> {
+    fn fixed_addresses(&self) -> BTreeSet<Ipv4Addr> {
         let of_machines = self.machines.values().flat_map(|machine| &machine.addresses);
         of_machines.chain(self.devices.values()).copied().collect()
     }
@@ -279,7 +278,7 @@ impl Configuration {
         self.system.iter().chain(own)
     }
 
-    fn named_secrets(&self) -> SortedSet<String> {
+    fn named_secrets(&self) -> BTreeSet<String> {
         let files = self.layers().flat_map(|layer| layer.files.values());
         let secrets = files.filter_map(|entry| match entry {
             layer::Entry::Is(file) => {
@@ -339,12 +338,12 @@ impl Configuration {
     }
 
     /// Returns the files that `loaders` names, except for the default ones.
-    pub fn loader_files(&self) -> SortedSet<&str> {
+    pub fn loader_files(&self) -> BTreeSet<&str> {
         self.loader_files_of(&|_| true)
     }
 
     /// Returns those of them that it names for all machines, or for a machine that `is_meant`.
-    pub fn loader_files_of(&self, is_meant: &dyn Fn(Option<&str>) -> bool) -> SortedSet<&str> {
+    pub fn loader_files_of(&self, is_meant: &dyn Fn(Option<&str>) -> bool) -> BTreeSet<&str> {
         let usual = LoaderTable::default();
         let meant = self.reservations.iter().filter(|reservation| is_meant(reservation.name.as_deref()));
         let tables = meant.map(|reservation| &reservation.overrides.loaders).chain([&self.loaders]);

@@ -11,8 +11,9 @@
 //! A revoked key never returns. The key of a machine that only a configuration has dropped [does](Secret::restored), so
 //! that the right files undo the wrong ones.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use anyhow::anyhow;
-use compact::{SortedMap, SortedSet};
 use fabric::heads::{Heads, KnownHead};
 use fabric::id::NodeId;
 use fabric::swarm::{MAX_NAME, NodeKey};
@@ -47,22 +48,22 @@ pub fn is_revoked(heads: &Heads, machine: &str) -> bool {
 }
 
 /// Returns the machines that the list can admit: those with a MAC address, a UUID, and room for the suffix.
-pub fn machines(configuration: &Configuration) -> SortedSet<&str> {
-    let with_mac: SortedSet<&str> = configuration.by_hardware().map(|(_, name)| name).collect();
+pub fn machines(configuration: &Configuration) -> BTreeSet<&str> {
+    let with_mac: BTreeSet<&str> = configuration.by_hardware().map(|(_, name)| name).collect();
     let with_uuid = configuration.by_uuid().map(|(_, name)| name);
     with_uuid.filter(|name| with_mac.contains(name) && name.len() + LISTED.len() <= MAX_NAME).collect()
 }
 
 /// Returns the machines whose UUID is only zeros and a MAC address, as on some Supermicro boards.
-pub fn guessable(configuration: &Configuration) -> SortedSet<&str> {
+pub fn guessable(configuration: &Configuration) -> BTreeSet<&str> {
     configuration.by_uuid().filter(|(uuid, _)| uuid.0.starts_with(&[0; 10])).map(|(_, name)| name).collect()
 }
 
 /// Returns the hardware addresses and UUIDs of each machine, by its member name.
-pub fn hardware(configuration: &Configuration) -> SortedMap<String, SortedSet<Vec<u8>>> {
+pub fn hardware(configuration: &Configuration) -> BTreeMap<String, BTreeSet<Vec<u8>>> {
     let macs = configuration.by_hardware().filter_map(|(key, name)| Some((name, key.mac()?.to_vec())));
     let uuids = configuration.by_uuid().map(|(uuid, name)| (name, uuid.0.to_vec()));
-    let mut all = SortedMap::<_, SortedSet<_>>::new();
+    let mut all = BTreeMap::<_, BTreeSet<_>>::new();
     for (name, identifier) in macs.chain(uuids) {
         all.entry(member_name(name)).or_default().insert(identifier);
     }
@@ -70,12 +71,12 @@ pub fn hardware(configuration: &Configuration) -> SortedMap<String, SortedSet<Ve
 }
 
 /// Returns the machines that both configurations admit by their lists, and for which `next` has none of the earlier UUIDs.
-pub fn with_other_uuids<'a>(now: &Configuration, next: &'a Configuration) -> SortedSet<&'a str> {
+pub fn with_other_uuids<'a>(now: &Configuration, next: &'a Configuration) -> BTreeSet<&'a str> {
     if !now.admits_listed() || !next.admits_listed() {
-        return SortedSet::new();
+        return BTreeSet::new();
     }
     let admitted = machines(now);
-    let earlier: SortedSet<_> = now.by_uuid().map(|(uuid, name)| (name, uuid.0)).collect();
+    let earlier: BTreeSet<_> = now.by_uuid().map(|(uuid, name)| (name, uuid.0)).collect();
     let mut changed = machines(next);
     changed.retain(|name| admitted.contains(name));
     for (uuid, name) in next.by_uuid() {
@@ -154,7 +155,7 @@ pub fn changes(
     secret: Option<&Secret>,
 ) -> anyhow::Result<Vec<Head>> {
     let mut changes = Vec::new();
-    let mut wanted = SortedSet::new();
+    let mut wanted = BTreeSet::new();
     if let Some(secret) = secret {
         for machine in machines(configuration) {
             if !is_revoked(heads, machine) && wanted.insert(member_name(machine)) {

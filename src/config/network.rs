@@ -20,9 +20,9 @@ pub mod repair;
 pub mod resolve;
 pub mod serving;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use compact::{SortedMap, SortedSet};
 use ipnet::{IpNet, Ipv4Net};
 use linux::mac::Mac;
 use model::families::Families;
@@ -52,7 +52,7 @@ pub struct Base {
     pub gateway: Option<Ipv4Addr>,
     /// The other routes of the lease.
     #[serde(default)]
-    pub routes: SortedSet<Route>,
+    pub routes: BTreeSet<Route>,
     /// The MTU of a site's lease.
     #[serde(default)]
     pub mtu: Option<u32>,
@@ -71,7 +71,7 @@ impl Base {
 
     /// Returns the network without any configuration.
     pub fn links(&self) -> Links {
-        let mut links = SortedMap::from([(self.port.clone(), Link::port())]);
+        let mut links = BTreeMap::from([(self.port.clone(), Link::port())]);
         let name = self.boot_network(&mut links, self.port.clone());
         self.assign_fabric_address(&mut links, &name);
         links
@@ -92,7 +92,7 @@ impl Base {
     }
 
     /// Returns the interface with the machine's address, and all that are stacked on the same cards.
-    pub fn stack(&self, links: &Links) -> SortedSet<String> {
+    pub fn stack(&self, links: &Links) -> BTreeSet<String> {
         let own = links.iter().filter(|(_, link)| self.is_on(link));
         stacked_with(links, own.map(|(name, _)| name.clone()).collect())
     }
@@ -131,7 +131,7 @@ impl Base {
         earlier: &Self,
         links: &Links,
         name: &str,
-        configured: &SortedSet<Route>,
+        configured: &BTreeSet<Route>,
     ) -> Links {
         let mut links = links.clone();
         if let Some(link) = links.get_mut(name) {
@@ -146,7 +146,7 @@ impl Base {
 }
 
 /// Returns the interfaces in `stack`, and all that are stacked on the same cards.
-fn stacked_with(links: &Links, mut stack: SortedSet<String>) -> SortedSet<String> {
+fn stacked_with(links: &Links, mut stack: BTreeSet<String>) -> BTreeSet<String> {
     loop {
         let before = stack.len();
         for (name, link) in links {

@@ -1,7 +1,8 @@
 //! Finds the release that the name of an image stands for. Which one a machine boots is decided in `operator::choice`.
 
+use std::collections::BTreeSet;
+
 use anyhow::anyhow;
-use compact::SortedSet;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::trust::Arch;
@@ -66,7 +67,7 @@ pub fn released(heads: &Heads) -> impl Iterator<Item = ObjectId> {
 /// Lists existing images, with their versions or without. A long list ends with the number of the others.
 fn known(heads: &Heads, versions: bool) -> Vec<String> {
     let live = heads.below("version/").filter(|known| known.head.target.is_some());
-    let names: SortedSet<String> = live
+    let names: BTreeSet<String> = live
         .filter_map(|known| version_of(&known.head))
         .map(|(name, version, _)| if versions { format!("{name}@{version}") } else { name.to_owned() })
         .collect();

@@ -36,10 +36,10 @@ mod subnets;
 mod sysctl;
 mod units;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use compact::{SortedMap, SortedSet};
 use fabric::trust::{Arch, ConfigurationFiles, Settings};
 use model::kernel_line;
 use toml::Spanned;
@@ -140,8 +140,8 @@ impl<'a> Kind<'a> {
     }
 
     /// Sorts the machines by their kernel arguments, which may differ within a kind.
-    fn by_kernel_args(&self, configuration: &'a Configuration) -> SortedMap<&'a str, Self> {
-        let mut sorted = SortedMap::new();
+    fn by_kernel_args(&self, configuration: &'a Configuration) -> BTreeMap<&'a str, Self> {
+        let mut sorted = BTreeMap::new();
         for machine in &self.machines {
             let kind = sorted.entry(configuration.kernel_args(*machine));
             kind.or_insert(Self { machines: Vec::new() }).machines.push(*machine);
@@ -232,12 +232,12 @@ impl Configuration {
 
     /// Sorts all machines that may boot into kinds.
     fn kinds(&self) -> Vec<Kind<'_>> {
-        let mut has_more: SortedMap<*const SystemLayer, bool> = SortedMap::new();
+        let mut has_more: BTreeMap<*const SystemLayer, bool> = BTreeMap::new();
         let mut has_more = |layer: &&Arc<SystemLayer>| {
             *has_more.entry(Arc::as_ptr(layer)).or_insert_with(|| layer.has_more_than_vars_and_network())
         };
         let mut kinds = Vec::new();
-        let mut indexes = SortedMap::new();
+        let mut indexes = BTreeMap::new();
         let time_serving_machines = self.time_serving_machines();
         for machine in self.names_in_order().into_iter().map(Some).chain(self.strangers.then_some(None)) {
             let layers: Vec<_> = self.layers_of(machine).filter(&mut has_more).map(Arc::as_ptr).collect();
@@ -262,7 +262,7 @@ impl Configuration {
         const FILES: (&str, &str) =
             ("files", "`text`, `template`, `source`, `secret`, `encrypted` or `link`");
         const PACKAGES: (&str, &str) = ("packages", "`run`, `unpack` or `container`");
-        let mut has_content = SortedMap::<_, bool>::new();
+        let mut has_content = BTreeMap::<_, bool>::new();
         for layer in self.layers() {
             for (path, file) in &layer.files {
                 let Entry::Is(file) = file else { continue };
@@ -297,7 +297,7 @@ impl Configuration {
                 named.push((field("packages", name), vec![&package.run, &package.unpack]));
             }
         }
-        let mut problems = SortedMap::new();
+        let mut problems = BTreeMap::new();
         for (field, names) in named {
             for name in
                 names.into_iter().flatten().filter(|name| crate::configuration::text::is_text(name.get_ref()))
@@ -371,7 +371,7 @@ fn check_size(texts: &Texts<'_>, written: &Written) -> Result<(), Problem> {
 fn drop_consequences(problems: &mut Vec<Problem>, causes: &[Problem]) {
     // A syntax error has no field and can hide anything.
     let hides_all = causes.iter().any(|cause| cause.field.is_empty());
-    let invalid: SortedSet<&str> = causes.iter().flat_map(|cause| cause.field.split('.').skip(1)).collect();
+    let invalid: BTreeSet<&str> = causes.iter().flat_map(|cause| cause.field.split('.').skip(1)).collect();
     problems.retain(|problem| {
         let inputs: &[&str] = match problem.field.split_once('.') {
             Some(("network", _)) => &["network", "address", "group"],

@@ -28,13 +28,13 @@ pub(crate) mod shell;
 mod site;
 mod wait;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use compact::SortedMap;
 use netlab::{Host, Lab, Machine, Port, Process, Switch};
 use parking_lot::Mutex;
 
@@ -52,12 +52,12 @@ pub struct Daemon {
     program: PathBuf,
     /// The operator's directory with the images.
     home: PathBuf,
-    switches: SortedMap<String, Switch>,
+    switches: BTreeMap<String, Switch>,
     /// The uplink of each switch.
-    uplinks: SortedMap<String, Port>,
-    nodes: Mutex<SortedMap<String, Node>>,
+    uplinks: BTreeMap<String, Port>,
+    nodes: Mutex<BTreeMap<String, Node>>,
     /// Link faults by node or switch. They persist across power cycles.
-    cables: Mutex<SortedMap<String, Cable>>,
+    cables: Mutex<BTreeMap<String, Cable>>,
     commands: AtomicU64,
     /// Held while the power of nodes changes.
     powering: Mutex<()>,
@@ -100,7 +100,7 @@ impl Daemon {
     /// If the lab cannot be made.
     pub fn new(topology: Topology, program: &Path, home: &Path, keep: Option<&Path>) -> anyhow::Result<Self> {
         let lab = Lab::keeping(topology.name(), keep)?;
-        let mut switches = SortedMap::new();
+        let mut switches = BTreeMap::new();
         for (name, text) in &topology.switch {
             let switch = lab.switch(name.get_ref())?;
             if text.ipv4 == Some(false) {
@@ -108,7 +108,7 @@ impl Daemon {
             }
             switches.insert(name.get_ref().clone(), switch);
         }
-        let mut uplinks = SortedMap::new();
+        let mut uplinks = BTreeMap::new();
         for (name, text) in &topology.switch {
             let above = text.uplink.as_ref().and_then(|above| switches.get(above.get_ref()));
             if let (Some(above), Some(switch)) = (above, switches.get(name.get_ref())) {

@@ -1,6 +1,7 @@
 //! Namespaces for a rootless lab. They contain all its processes, interfaces and mounts, which disappear when the lab's
 //! first process exits or is killed. A separate process removes the lab's files after all others have exited.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -9,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
-use compact::SortedSet;
 use model::paths::assets_directory;
 use netlab::{Accel, Missing};
 use serde::{Deserialize, Serialize};
@@ -127,7 +127,7 @@ impl Prerequisites {
 
 /// Returns a line with the command that installs what is `missing`; nothing if no package helps.
 pub fn install_command<'a>(missing: impl Iterator<Item = &'a Missing>) -> String {
-    let packages: SortedSet<&str> = missing.filter_map(|missing| missing.package.as_deref()).collect();
+    let packages: BTreeSet<&str> = missing.filter_map(|missing| missing.package.as_deref()).collect();
     if packages.is_empty() {
         return String::new();
     }

@@ -13,12 +13,12 @@ pub mod secure_boot;
 pub mod site;
 mod sources;
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
-use compact::SortedMap;
 use config::configuration::bmc::Protocol;
 use config::configuration::{OneOrMany, Problem, Problems, saved};
 use ipnet::Ipv4Net;
@@ -58,19 +58,19 @@ pub struct Topology {
     /// The kinds of addresses, if the lab writes the configuration.
     pub(crate) network: Option<Spanned<Network>>,
     /// Images to build, by name.
-    pub image: SortedMap<String, ImageSource>,
+    pub image: BTreeMap<String, ImageSource>,
     /// Default settings for machines.
     pub(crate) defaults: Defaults,
     /// Switches by name.
-    pub(crate) switch: SortedMap<Spanned<String>, SwitchSection>,
+    pub(crate) switch: BTreeMap<Spanned<String>, SwitchSection>,
     /// The router between the switches that have a subnet.
     pub(crate) router: Option<RouterSection>,
     /// Somebody else's network, in which the fabric is a guest.
     pub(crate) site: Option<SiteSection>,
     /// Hosts by name.
-    pub host: SortedMap<Spanned<String>, HostSection>,
+    pub host: BTreeMap<Spanned<String>, HostSection>,
     /// Machines by name.
-    pub(crate) machine: SortedMap<Spanned<String>, MachineSection>,
+    pub(crate) machine: BTreeMap<Spanned<String>, MachineSection>,
     /// Command that succeeds on a healthy machine.
     pub(crate) health: String,
     /// Timeout for a machine to become healthy.
@@ -341,7 +341,7 @@ impl Topology {
 
     /// Returns the names of all switches, hosts and machines, each with its kind. [`TOP`] has no uplink to impair.
     #[must_use]
-    pub fn kinds(&self) -> SortedMap<String, String> {
+    pub fn kinds(&self) -> BTreeMap<String, String> {
         let switches = self.switch.iter().map(|(name, switch)| {
             (name.get_ref().clone(), if switch.uplink.is_some() { "switch" } else { TOP })
         });

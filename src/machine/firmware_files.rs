@@ -1,6 +1,6 @@
 //! Names the package of a firmware file, and finds the files that the kernel has missed.
 
-use compact::SortedSet;
+use std::collections::BTreeSet;
 
 /// The package of Ubuntu and Enterprise Linux, which has the files of all common cards.
 pub const COMPLETE_PACKAGE: &str = "linux-firmware";
@@ -31,7 +31,7 @@ pub fn debian_package(file: &str) -> Option<&'static str> {
 
 /// Says what to install for `files`.
 pub fn packages(files: &[String]) -> String {
-    let debian: SortedSet<&str> = files.iter().filter_map(|file| debian_package(file)).collect();
+    let debian: BTreeSet<&str> = files.iter().filter_map(|file| debian_package(file)).collect();
     if debian.is_empty() {
         return format!("the file from {COMPLETE_PACKAGE} or from the card's vendor");
     }
@@ -40,7 +40,7 @@ pub fn packages(files: &[String]) -> String {
 
 /// Returns the files that the kernel's `log` reports as missing for one of the `devices`, such as `0000:3b:00.0`.
 pub fn missed(log: &[String], devices: &[String]) -> Vec<String> {
-    let mut files = SortedSet::new();
+    let mut files = BTreeSet::new();
     for line in log {
         let Some((source, rest)) = MESSAGES.iter().find_map(|message| line.split_once(message)) else {
             continue;

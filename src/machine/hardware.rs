@@ -20,11 +20,11 @@ mod pci;
 mod ports;
 mod smbios;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-use compact::SortedSet;
 use model::text::Printable;
 
 pub use describe::{Detail, Line, MODULE};
@@ -291,8 +291,8 @@ fn tpm(classes: &Path) -> &'static str {
 
 /// Counts the processors in `directory`. Kernels for ARM do not name the model; then the firmware's name is used.
 fn processors(directory: &Path, firmware_name: &str) -> Processors {
-    let mut sockets = SortedSet::new();
-    let mut cores = SortedSet::new();
+    let mut sockets = BTreeSet::new();
+    let mut cores = BTreeSet::new();
     let mut threads = 0;
     for processor in entries(directory) {
         let siblings = text(&processor, "topology/thread_siblings_list");

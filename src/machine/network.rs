@@ -26,12 +26,12 @@ pub mod repair;
 pub mod serving;
 pub(crate) mod step;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use compact::{SortedMap, SortedSet};
 use config::configuration::layer::Interface;
 use config::network::attempts::Attempts;
 use config::network::cards;
@@ -139,7 +139,7 @@ impl State {
     ///
     /// # Errors
     /// If the kernel's network cannot be read.
-    pub fn plan(&self, wanted: &SortedMap<String, Interface>) -> Result<(Links, Vec<Mistake>), NetlinkError> {
+    pub fn plan(&self, wanted: &BTreeMap<String, Interface>) -> Result<(Links, Vec<Mistake>), NetlinkError> {
         let observed = observe()?;
         let ports = ports::among(&observed);
         let (mut next, mut mistakes) = resolve(wanted, &self.base, |card| ports::find(&ports, card));
@@ -210,7 +210,7 @@ impl State {
     ///
     /// # Errors
     /// The step that failed. The earlier ones are reverted.
-    pub fn rebase(&mut self, base: Base, configured: &SortedSet<Route>) -> Result<(), NetlinkError> {
+    pub fn rebase(&mut self, base: Base, configured: &BTreeSet<Route>) -> Result<(), NetlinkError> {
         let name = self.interface().to_owned();
         let next = base.replacing(&self.base, &self.links, &name, configured);
         // Adding is repeatable, and removing what is gone succeeds.

@@ -28,12 +28,12 @@ mod present;
 pub mod trial;
 mod units;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use compact::{SortedMap, SortedSet};
 use config::configuration::progress::retrying;
 use config::configuration::system::System;
 use fabric::codec;
@@ -79,11 +79,11 @@ pub struct Root {
     /// The directory that contains `run`.
     run: RootDir,
     /// The mount points, if the system is running.
-    mounted: SortedSet<String>,
+    mounted: BTreeSet<String>,
 }
 
 /// Returns all mount points of this machine.
-pub(crate) fn mounted() -> io::Result<SortedSet<String>> {
+pub(crate) fn mounted() -> io::Result<BTreeSet<String>> {
     // Mount points are not necessarily UTF-8.
     let table = std::fs::read("/proc/self/mounts")?;
     let table = String::from_utf8_lossy(&table);
@@ -93,7 +93,7 @@ pub(crate) fn mounted() -> io::Result<SortedSet<String>> {
 
 /// Returns all mount points of this machine, and those of `points` that are links to one. Never accesses a mounted
 /// filesystem: its server may be offline.
-pub(crate) fn mounted_at(points: &SortedSet<String>) -> io::Result<SortedSet<String>> {
+pub(crate) fn mounted_at(points: &BTreeSet<String>) -> io::Result<BTreeSet<String>> {
     let mut mounted = mounted()?;
     let leads_there = |point: &&String| {
         let target = std::fs::read_link(point).ok();
@@ -107,7 +107,7 @@ pub(crate) fn mounted_at(points: &SortedSet<String>) -> io::Result<SortedSet<Str
 }
 
 /// Whether `path` is on a filesystem other than the root. Accessing it may block.
-fn is_covered(path: &str, mounted: &SortedSet<String>) -> bool {
+fn is_covered(path: &str, mounted: &BTreeSet<String>) -> bool {
     mounted.iter().any(|point| point != "/" && is_below(path, point))
 }
 
@@ -115,13 +115,13 @@ fn is_covered(path: &str, mounted: &SortedSet<String>) -> bool {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Applied {
     /// The paths that changed, and whether each exists now.
-    pub changed: SortedMap<String, bool>,
+    pub changed: BTreeMap<String, bool>,
     /// Files, not links, that the configuration had created and has now removed.
-    pub removed: SortedSet<String>,
+    pub removed: BTreeSet<String>,
     /// What could not be done, with the remedy.
     pub problems: Vec<String>,
     /// The paths that could not be written. A later attempt may succeed.
-    pub failed: SortedSet<String>,
+    pub failed: BTreeSet<String>,
     /// What the running system must confirm.
     pub questions: Questions,
 }
@@ -132,17 +132,17 @@ pub struct Options {
     /// The file for the `notes`. The changes that it already lists are part of the result.
     pub notes: Option<PathBuf>,
     /// The only paths to write, so that a retry overwrites no manual change elsewhere. `None` for all.
-    pub only: Option<SortedSet<String>>,
+    pub only: Option<BTreeSet<String>>,
 }
 
 /// The originals of everything that the configuration has replaced in a system.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Backup {
-    nodes: SortedMap<String, Original>,
+    nodes: BTreeMap<String, Original>,
     /// Parent directories that were created for configured files.
-    directories: SortedSet<String>,
+    directories: BTreeSet<String>,
     /// Changed lines by file.
-    lines: SortedMap<String, Changed>,
+    lines: BTreeMap<String, Changed>,
 }
 
 /// The original state of a path.
@@ -159,7 +159,7 @@ impl Root {
     /// Opens the root at `path` of a system whose `/run` is that of this process. What is written gets the
     /// labels of the system's SELinux policy.
     pub fn open(path: &Path) -> io::Result<Self> {
-        let mounted = if path == Path::new("/") { mounted()? } else { SortedSet::new() };
+        let mounted = if path == Path::new("/") { mounted()? } else { BTreeSet::new() };
         Ok(Self {
             root: RootDir::open_labelling(path)?,
             run: RootDir::open_labelling(Path::new("/"))?,
@@ -169,7 +169,7 @@ impl Root {
 
     /// Opens a root with a `/run` of its own.
     pub fn with_own_run(path: &Path) -> io::Result<Self> {
-        Ok(Self { root: RootDir::open(path)?, run: RootDir::open(path)?, mounted: SortedSet::new() })
+        Ok(Self { root: RootDir::open(path)?, run: RootDir::open(path)?, mounted: BTreeSet::new() })
     }
 
     /// Returns the root directory that `path` is resolved in.
@@ -364,8 +364,8 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
 /// If the file cannot be changed.
 pub fn name_others(
     root: &Root,
-    now: &SortedMap<IpAddr, Vec<String>>,
-    wrong: &SortedSet<IpAddr>,
+    now: &BTreeMap<IpAddr, Vec<String>>,
+    wrong: &BTreeSet<IpAddr>,
 ) -> io::Result<()> {
     let _lock = root.lock()?;
     let is_written_whole = root.backup()?.nodes.contains_key(HOSTS);
@@ -401,7 +401,7 @@ impl Applied {
 struct Writer<'a> {
     applied: Applied,
     notes: Option<Notes>,
-    only: Option<&'a SortedSet<String>>,
+    only: Option<&'a BTreeSet<String>>,
 }
 
 impl Writer<'_> {

@@ -1,6 +1,7 @@
 //! Finds the settings with which a version cannot boot, as far as a store has its root.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use config::review::boot::{BootSettings, ImageLine};
 use fabric::heads::Heads;
 use fabric::id::{BlobId, ObjectId};
@@ -18,8 +19,8 @@ const MAX_KNOWN: usize = 256;
 pub struct DefectFinder {
     fabric: Fabric,
     /// The root and the kernel arguments of each release.
-    roots: Mutex<SortedMap<ObjectId, (BlobId, ImageLine)>>,
-    programs: Mutex<SortedMap<(BlobId, String), bool>>,
+    roots: Mutex<BTreeMap<ObjectId, (BlobId, ImageLine)>>,
+    programs: Mutex<BTreeMap<(BlobId, String), bool>>,
 }
 
 impl DefectFinder {
@@ -59,7 +60,7 @@ impl DefectFinder {
 
 /// Returns the value of `key` in `known`, or else what `find` finds.
 fn remembered<K: Ord, V: Copy>(
-    known: &Mutex<SortedMap<K, V>>,
+    known: &Mutex<BTreeMap<K, V>>,
     key: K,
     find: impl FnOnce() -> Option<V>,
 ) -> Option<V> {

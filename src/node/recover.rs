@@ -4,13 +4,13 @@
 
 pub(crate) mod visitor;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
-use compact::{SortedMap, SortedSet};
 use fabric::content::{BlobIndex, BlobRef, IndexObject};
 use fabric::exchange::Priority;
 use fabric::heads::Heads;
@@ -116,7 +116,7 @@ impl Download<'_> {
     async fn find_holders(&self) {
         let members = self.visitor.swarm.members();
         let holders = members.iter().filter_map(|member| Some((member.release?, member.swarm_address()?)));
-        let holders: SortedMap<_, _> = holders.collect();
+        let holders: BTreeMap<_, _> = holders.collect();
         for address in holders.into_values() {
             self.visitor.swarm.dial(address).await;
         }
@@ -166,20 +166,20 @@ impl Download<'_> {
     }
 
     async fn images(&self, heads: &Heads) -> anyhow::Result<()> {
-        let ids: SortedSet<ObjectId> = model::builds::releases(heads).collect();
+        let ids: BTreeSet<ObjectId> = model::builds::releases(heads).collect();
         // All at once, because it takes seconds to find that no machine has an object.
         let objects = try_join_all(ids.iter().map(|id| self.object(*id))).await?;
-        let mut releases: SortedMap<ObjectId, Release> = SortedMap::new();
+        let mut releases: BTreeMap<ObjectId, Release> = BTreeMap::new();
         for (id, signed) in ids.into_iter().zip(objects) {
             if let Some(signed) = signed {
                 releases.insert(id, SignedRelease::decode(&signed)?.verify(&self.trust_root)?);
             }
         }
-        let indexes: SortedSet<ObjectId> =
+        let indexes: BTreeSet<ObjectId> =
             releases.values().flat_map(Release::blobs).map(|blob| blob.index).collect();
         try_join_all(indexes.into_iter().map(|id| self.object(id))).await?;
         // One after the other, so that a version reuses the chunks of the previous one.
-        let mut tried = SortedSet::new();
+        let mut tried = BTreeSet::new();
         for (id, release) in &releases {
             let holders = self.holders(&Root::of(*id, release)).await;
             for (role, blob) in release.roles() {

@@ -14,13 +14,13 @@ mod options;
 mod role;
 mod services;
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use ::fabric::exchange::ShareReport;
 use ::fabric::id::{BlobId, NodeId};
 use ::fabric::store::Blob;
-use compact::SortedSet;
 use config::network::serving::NewAddress;
 use operator::marks::Generations;
 use pxe::dhcp::host::Holding;
@@ -79,7 +79,7 @@ subjects! {
         /// Why a private fabric refuses this node.
         refused: Option<NotAdmitted>,
         /// Some members that have refused this node since one accepted it.
-        refused_by: SortedSet<NodeId>,
+        refused_by: BTreeSet<NodeId>,
         /// Changes when signed heads arrive. The swarm holds them.
         heads: Revision,
         /// Changes when another node has written a state for this machine.

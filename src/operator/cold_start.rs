@@ -21,9 +21,9 @@ mod report;
 pub mod shims;
 mod usage;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use compact::{SortedMap, SortedSet};
 use config::configuration::Authority;
 use config::configuration::{Configuration, Subnet};
 use config::list;
@@ -131,12 +131,12 @@ impl<'a> ColdStart<'a> {
         let by_list = if self.configuration.admits_listed() {
             list::machines(self.configuration)
         } else {
-            SortedSet::new()
+            BTreeSet::new()
         };
-        let existing: SortedSet<ObjectId> = builds::releases(self.heads).collect();
+        let existing: BTreeSet<ObjectId> = builds::releases(self.heads).collect();
         let missing_loaders = self.missing_loaders(contents);
         let without_ipv6 = self.versions_without_ipv6();
-        let mut known = SortedMap::new();
+        let mut known = BTreeMap::new();
         for (machine, prospect) in machines.iter().zip(&mut prospects) {
             if machine.stage == Stage::Operator {
                 continue;
@@ -168,11 +168,11 @@ impl<'a> ColdStart<'a> {
     /// Finds each machine in the configuration. The prospects have no obstacles yet.
     fn recognise(&self, machines: &[Machine]) -> Vec<Prospect<'a>> {
         let configuration = self.configuration;
-        let by_mac: SortedMap<_, _> =
+        let by_mac: BTreeMap<_, _> =
             configuration.by_hardware().filter_map(|(key, name)| Some((key.mac()?, name))).collect();
         // Nodes do not report the UUID or the client identifier of a machine, so its name stands for them.
         let otherwise = configuration.identified_without_mac();
-        let listed: SortedSet<&str> = configuration.names().collect();
+        let listed: BTreeSet<&str> = configuration.names().collect();
         let mut prospects = Vec::new();
         for machine in machines {
             let by_card = machine.mac.and_then(|mac| by_mac.get(&mac.0));
@@ -184,8 +184,8 @@ impl<'a> ColdStart<'a> {
     }
 
     /// Returns the addresses of the subnets whose pools have fewer addresses than machines that need one.
-    fn crowded_subnets(&self, machines: &[Machine], prospects: &[Prospect<'_>]) -> SortedSet<Ipv4Addr> {
-        let mut crowded = SortedSet::new();
+    fn crowded_subnets(&self, machines: &[Machine], prospects: &[Prospect<'_>]) -> BTreeSet<Ipv4Addr> {
+        let mut crowded = BTreeSet::new();
         for subnet in self.configuration.subnets().filter(|subnet| subnet.authority != Authority::Site) {
             let needs_address = |(machine, prospect): &(&Machine, &Prospect<'_>)| {
                 if machine.stage == Stage::Operator {
@@ -227,7 +227,7 @@ impl<'a> ColdStart<'a> {
         &self,
         machine: &Machine,
         listed_as: Option<&str>,
-        crowded: &SortedSet<Ipv4Addr>,
+        crowded: &BTreeSet<Ipv4Addr>,
     ) -> Option<Obstacle> {
         if listed_as.is_none() && !self.configuration.allows_strangers() {
             return Some(Obstacle::NotListed);
@@ -245,7 +245,7 @@ impl<'a> ColdStart<'a> {
         &self,
         machine: &Machine,
         prospect: &Prospect<'_>,
-        by_list: &SortedSet<&str>,
+        by_list: &BTreeSet<&str>,
     ) -> Option<Obstacle> {
         if !self.settings.private {
             return None;
@@ -318,7 +318,7 @@ pub(crate) fn is_member(heads: &Heads, member: &str) -> bool {
 }
 
 /// Finds a machine that waits for the files of a version that does not exist.
-fn stranded(machine: &Machine, existing: &SortedSet<ObjectId>) -> Option<Obstacle> {
+fn stranded(machine: &Machine, existing: &BTreeSet<ObjectId>) -> Option<Obstacle> {
     let system = machine.system.as_ref()?;
     let waits = machine.reads_from_others() || machine.stage == Stage::Stalled;
     let is_gone =

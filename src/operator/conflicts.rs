@@ -3,8 +3,9 @@
 //! The table of heads finds them ([`Heads::lost`]). To settle one, an operator signs one side again, with a history that
 //! has both.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, bail, ensure};
-use compact::SortedMap;
 use fabric::heads::{Heads, KnownHead};
 use fabric::store::Store;
 use fabric::trust::{Head, TrustRoot};
@@ -63,7 +64,7 @@ impl Conflict {
 /// Returns the conflicts in `heads`: one for each pair of commands.
 #[must_use]
 pub fn list(heads: &Heads, store: &Store, trust_root: TrustRoot) -> Vec<Conflict> {
-    let mut pairs = SortedMap::<_, (Vec<&KnownHead>, Vec<&KnownHead>)>::new();
+    let mut pairs = BTreeMap::<_, (Vec<&KnownHead>, Vec<&KnownHead>)>::new();
     for lost in heads.lost() {
         let Some(winner) = heads.get(&lost.head.name) else { continue };
         let (winners, losers) = pairs.entry((winner.basis.change, lost.basis.change)).or_default();
@@ -89,8 +90,7 @@ pub fn list(heads: &Heads, store: &Store, trust_root: TrustRoot) -> Vec<Conflict
 pub fn heads_of<'a>(heads: &'a Heads, id: &str) -> Vec<&'a KnownHead> {
     let winners = heads.lost().filter_map(|lost| heads.get(&lost.head.name));
     let chosen = winners.chain(heads.lost()).filter(|known| known.basis.change.to_string() == id);
-    let by_name: SortedMap<&str, &KnownHead> =
-        chosen.map(|known| (known.head.name.as_str(), known)).collect();
+    let by_name: BTreeMap<&str, &KnownHead> = chosen.map(|known| (known.head.name.as_str(), known)).collect();
     by_name.into_values().collect()
 }
 

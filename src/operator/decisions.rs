@@ -7,8 +7,8 @@
 mod words;
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
-use compact::SortedMap;
 use fabric::heads::{Heads, KnownHead};
 use fabric::id::{Hash, ObjectId};
 use fabric::store::Store;
@@ -131,7 +131,7 @@ pub(crate) fn record(
 /// Describes the heads of a table.
 pub struct Reader<'a> {
     words: Words<'a>,
-    entries: SortedMap<ChangeId, &'a KnownHead>,
+    entries: BTreeMap<ChangeId, &'a KnownHead>,
 }
 
 impl<'a> Reader<'a> {
@@ -192,7 +192,7 @@ impl<'a> Reader<'a> {
     #[must_use]
     pub fn all(&self) -> Vec<Decision> {
         let heads = self.words.heads;
-        let mut others = SortedMap::<ChangeId, Vec<&KnownHead>>::new();
+        let mut others = BTreeMap::<ChangeId, Vec<&KnownHead>>::new();
         for known in heads.below("").chain(heads.lost()) {
             let is_shown = known.is_decision() || known.head.name.starts_with(marks::HEAD);
             if is_shown

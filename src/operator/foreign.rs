@@ -1,6 +1,7 @@
 //! The rules for giving machines a foreign image.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use config::configuration::Configuration;
 use config::configuration::names::fold;
 use model::foreign;
@@ -15,7 +16,7 @@ pub fn check_machines<'a>(
     machines: impl Iterator<Item = &'a str>,
 ) -> anyhow::Result<()> {
     let Some(assignment) = fabric.foreign_image(image, configuration) else { return Ok(()) };
-    let mut refused = SortedMap::<String, Vec<&str>>::new();
+    let mut refused = BTreeMap::<String, Vec<&str>>::new();
     for name in machines {
         if let Some(why) = assignment.obstacle(Some(name)) {
             refused.entry(why).or_default().push(name);

@@ -1,9 +1,9 @@
 //! Core: a machine, as far as the rules of commands need to know it.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use anyhow::ensure;
-use compact::SortedSet;
 use config::configuration::Configuration;
 use config::configuration::names::fold;
 use config::release::find_release;
@@ -161,7 +161,7 @@ pub fn complete(
     let configured = by_hardware.chain(configuration.names().map(|name| (name, None))).map(|(name, mac)| {
         Machine { name: name.to_owned(), mac, mark: marks::kind(heads, name), ..Machine::default() }
     });
-    let mut names: SortedSet<String> = machines.iter().map(|machine| machine.name.clone()).collect();
+    let mut names: BTreeSet<String> = machines.iter().map(|machine| machine.name.clone()).collect();
     for machine in listed.into_iter().chain(configured) {
         if names.insert(machine.name.clone()) {
             machines.push(Machine { stage: unseen, ..machine });

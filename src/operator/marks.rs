@@ -3,8 +3,9 @@
 //! A mark is the head `mark/NAME`. Its target is the hash of its kind, and its reason is the head's note.
 //! So it needs no object, and commands for different machines never conflict.
 
+use std::collections::BTreeMap;
+
 use anyhow::ensure;
-use compact::SortedMap;
 use config::configuration::names::fold;
 use fabric::heads::Heads;
 use fabric::id::Hash;
@@ -25,7 +26,7 @@ pub const MAX_REASON: usize = 160;
 pub const ENDS_FILE: &str = "marks.json";
 
 /// The generations of marks, by the names of their machines in lower case.
-pub type Generations = SortedMap<String, u64>;
+pub type Generations = BTreeMap<String, u64>;
 
 /// What a mark says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -1,7 +1,8 @@
 //! The members of a private fabric, and the rules for admitting and revoking machines. No I/O.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use anyhow::{bail, ensure};
-use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::list::{self, machine_name};
 use fabric::heads::KnownHead;
@@ -22,9 +23,9 @@ pub struct Members {
     /// The machines that wait to be admitted, under their names in the configuration.
     pub waiting: Vec<WaitingStatus>,
     /// The names that some of them report instead.
-    pub reported: SortedMap<NodeId, String>,
+    pub reported: BTreeMap<NodeId, String>,
     /// Why some of them count as revoked.
-    pub revoked: SortedMap<NodeId, String>,
+    pub revoked: BTreeMap<NodeId, String>,
 }
 
 /// The machines that a node of a private fabric sees.
@@ -36,7 +37,7 @@ pub struct MemberPresence {
     pub waiting: Vec<WaitingStatus>,
     /// What members say about their keys.
     #[serde(default)]
-    pub identities: SortedMap<NodeId, Identity>,
+    pub identities: BTreeMap<NodeId, Identity>,
     /// The public keys of the members that can decrypt files.
     #[serde(default)]
     pub public_keys: Vec<[u8; 32]>,
@@ -95,7 +96,7 @@ impl Members {
         fabric: &Fabric,
         configuration: Option<&Configuration>,
         presence: MemberPresence,
-        mut identities: SortedMap<NodeId, Identity>,
+        mut identities: BTreeMap<NodeId, Identity>,
     ) -> anyhow::Result<Self> {
         ensure!(fabric.settings()?.private, "the fabric is not private: it has no members");
         let MemberPresence { online, waiting, identities: published, .. } = presence;
@@ -185,7 +186,7 @@ pub fn choose(machine: &str, name: Option<&str>, members: &Members) -> anyhow::R
 
 /// Returns all waiting machines, if their names differ.
 pub fn all_waiting(members: &Members) -> anyhow::Result<Vec<(String, NodeId)>> {
-    let mut chosen = SortedMap::new();
+    let mut chosen = BTreeMap::new();
     for waiting in &members.waiting {
         let name = plain_name(&waiting.name, waiting.node);
         if let Some(other) = chosen.insert(name.clone(), waiting.node) {
@@ -233,14 +234,14 @@ pub fn displaced(chosen: &[(String, NodeId)], all: bool, members: &Members) -> V
 
 /// Returns the names to withdraw for the machine `wanted`: all that its key has, and that of the list.
 /// The withdrawal of its own name keeps the next configuration from admitting it again.
-pub fn to_revoke(wanted: &str, members: &Members) -> SortedSet<String> {
+pub fn to_revoke(wanted: &str, members: &Members) -> BTreeSet<String> {
     let valid = || members.members.iter().filter(|member| member.node.is_some());
     let is_meant = |member: &&MemberStatus| {
         [&member.name, machine_name(&member.name)].contains(&wanted)
             || member.node.is_some_and(|node| node.to_string() == wanted)
     };
-    let keys: SortedSet<_> = valid().filter(is_meant).map(|member| member.node).collect();
-    let machines: SortedSet<&str> = valid()
+    let keys: BTreeSet<_> = valid().filter(is_meant).map(|member| member.node).collect();
+    let machines: BTreeSet<&str> = valid()
         .filter(|member| keys.contains(&member.node))
         .map(|member| machine_name(&member.name))
         .collect();

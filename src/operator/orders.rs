@@ -2,8 +2,9 @@
 //!
 //! [`model::foreign::once`] describes how an order is stored, and when it ends.
 
+use std::collections::BTreeSet;
+
 use anyhow::ensure;
-use compact::SortedSet;
 use config::configuration::Configuration;
 use config::configuration::names::fold;
 use config::release::find_release;
@@ -50,7 +51,7 @@ pub fn check_firmware(fabric: &Fabric, image: &str, release: &Release, is_bios: 
 
 /// Refuses machines that the configuration lists without anything by which a node could recognise them.
 pub fn check_identified(configuration: &Configuration, machines: &[&str]) -> anyhow::Result<()> {
-    let listed: SortedSet<&str> = configuration.names().collect();
+    let listed: BTreeSet<&str> = configuration.names().collect();
     let identified = configuration.identified();
     let unknown = machines.iter().copied().filter(|name| listed.contains(name) && !identified.contains(name));
     let unknown = fold(unknown);

@@ -43,9 +43,9 @@ pub mod succession;
 mod tests;
 mod waves;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use compact::SortedSet;
 use config::configuration::Configuration;
 use fabric::id::ObjectId;
 use fabric::trust::Operator;
@@ -190,7 +190,7 @@ pub enum Refused {
     #[error("{text}")]
     Harm {
         /// The harms.
-        harms: SortedSet<Harm>,
+        harms: BTreeSet<Harm>,
         /// What would happen, and the option that allows it.
         text: String,
     },
@@ -412,7 +412,7 @@ fn claim_versions(view: &View<'_>, after: &Choices<'_>, signer: &mut Signer<'_>)
     let before = view.choices().map(|before| ColdStart::of(before).needs(now)).unwrap_or_default();
     let mut needs = ColdStart::of(after).needs(now);
     needs.retain(|need| need.why.is_use() && !before.iter().any(|known| known.is_same_choice(need)));
-    let claimed: SortedSet<ObjectId> = needs.iter().map(|need| need.release).collect();
+    let claimed: BTreeSet<ObjectId> = needs.iter().map(|need| need.release).collect();
     let heads = &view.fabric.heads;
     for (known, release, _) in builds::below(heads, "version/") {
         // Both builds of a name in conflict stay anyway.

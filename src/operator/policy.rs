@@ -6,9 +6,9 @@
 mod requests;
 mod review;
 
+use std::collections::BTreeSet;
 use std::fmt;
 
-use compact::SortedSet;
 use config::configuration::names::fold;
 use config::configuration::{Configuration, confined};
 use model::names::split;
@@ -69,13 +69,13 @@ impl fmt::Display for Right {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
     /// The kinds of change.
-    pub rights: SortedSet<Right>,
+    pub rights: BTreeSet<Right>,
     /// The groups whose machines it may change. `all` includes unlisted machines.
-    pub groups: SortedSet<String>,
+    pub groups: BTreeSet<String>,
     /// The images that it may build, and give to those machines.
-    pub images: SortedSet<String>,
+    pub images: BTreeSet<String>,
     /// The secrets that it may give to them. A name that ends with `*` stands for all that begin so.
-    pub secrets: SortedSet<String>,
+    pub secrets: BTreeSet<String>,
     /// Fewest canaries of a rollout.
     pub canary: u32,
     /// Shortest soak time, in seconds.

@@ -3,9 +3,8 @@
 //! A proposer reads the output of its command. So under a policy, each secret that the policy does not name is replaced
 //! by the same stand-in before any rule, check or message gets the files. The real one is `Withheld` until it is signed again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use compact::{SortedMap, SortedSet};
 use config::configuration::compat;
 use config::configuration::folder::{encrypted_names, secret_names};
 use fabric::trust::{ConfigurationFiles, Encrypted, Operator};
@@ -49,12 +48,12 @@ impl Access<'_> {
     }
 
     /// Returns the secrets among the `signed` files that [`Self::open`] replaces.
-    pub(crate) fn withheld(self, signed: &ConfigurationFiles) -> SortedMap<String, Withheld> {
+    pub(crate) fn withheld(self, signed: &ConfigurationFiles) -> BTreeMap<String, Withheld> {
         let names = self.withheld_names(&compat::as_written(signed)).into_iter();
         names.filter_map(|name| signed.get(&name).map(|content| (name, Withheld(content.clone())))).collect()
     }
 
-    fn withheld_names(self, written: &ConfigurationFiles) -> SortedSet<String> {
+    fn withheld_names(self, written: &ConfigurationFiles) -> BTreeSet<String> {
         let mut names = self.policy.map(|_| secret_names(written)).unwrap_or_default();
         names.retain(|name| !self.allows(name));
         names

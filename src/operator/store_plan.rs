@@ -7,7 +7,8 @@ mod facts;
 #[cfg(test)]
 mod tests;
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use fabric::id::{BlobId, ObjectId};
 
 pub use self::facts::{Amount, Build, Duty, Own, ReleaseFacts, Role, Room, RootFacts, Standing, StoreFacts};
@@ -89,9 +90,9 @@ pub enum DeleteReason {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The verdict for each release of the facts.
-    pub releases: SortedMap<ObjectId, Verdict>,
+    pub releases: BTreeMap<ObjectId, Verdict>,
     /// The verdict for each root of the facts.
-    pub roots: SortedMap<BlobId, Verdict>,
+    pub roots: BTreeMap<BlobId, Verdict>,
     /// Whether the store has releases or other garbage to delete.
     pub collects: bool,
 }

@@ -1,13 +1,14 @@
 //! Names what heads are about, for people.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use config::configuration::names::fold;
 use fabric::trust::Head;
 use model::decision::Decision;
 
 /// Names what `heads` are about. The result follows the words "two changes of".
 pub(crate) fn subject(heads: &[&Head]) -> String {
-    let mut by_kind = SortedMap::<&str, Vec<String>>::new();
+    let mut by_kind = BTreeMap::<&str, Vec<String>>::new();
     for head in heads {
         let (kind, name) = match Decision::of(head) {
             Decision::Version { image, version, .. } => ("the version ", format!("{image}@{version}")),

@@ -4,9 +4,9 @@
 //! the machines of this image boot [by default](crate::choice). Changes are signed here; [`publish`](crate::publish) carries them out.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
-use compact::{SortedMap, SortedSet};
 use fabric::content::BlobRef;
 use fabric::id::{Hash, ObjectId};
 use fabric::trust::{Arch, Head, Release, SignedRelease};
@@ -121,12 +121,12 @@ pub(crate) fn list_with(fabric: &Fabric, choices: Option<&Choices<'_>>) -> anyho
 /// Returns the generations of the `versions`. A node fetches only the releases that are in use, so heads have them too.
 ///
 /// If the head of a missing release lacks it, the version follows those of its image that were signed before it.
-fn generations(fabric: &Fabric, versions: &[Version]) -> SortedMap<ObjectId, u64> {
-    let mut generations: SortedMap<ObjectId, u64> =
+fn generations(fabric: &Fabric, versions: &[Version]) -> BTreeMap<ObjectId, u64> {
+    let mut generations: BTreeMap<ObjectId, u64> =
         versions.iter().filter_map(|it| Some((it.id, it.release.as_ref()?.generation))).collect();
     let mut heads: Vec<_> = builds::below(&fabric.heads, "version/").collect();
     compact::sort_by_key(&mut heads, |(known, ..)| known.signed_at);
-    let mut newest = SortedMap::<&str, u64>::new();
+    let mut newest = BTreeMap::<&str, u64>::new();
     for (known, id, _) in heads {
         let Some((image, ..)) = version_of(&known.head) else { continue };
         let newest = newest.entry(image).or_default();
@@ -139,8 +139,8 @@ fn generations(fabric: &Fabric, versions: &[Version]) -> SortedMap<ObjectId, u64
 }
 
 /// Counts the machines that boot each release.
-fn booted(choices: &Choices<'_>) -> SortedMap<ObjectId, BootedBy> {
-    let mut booted: SortedMap<ObjectId, BootedBy> = SortedMap::new();
+fn booted(choices: &Choices<'_>) -> BTreeMap<ObjectId, BootedBy> {
+    let mut booted: BTreeMap<ObjectId, BootedBy> = BTreeMap::new();
     for need in ColdStart::of(choices).booted() {
         if let Why::Booted(cohort, _) = need.why {
             let booted_by = booted.entry(need.release).or_default();
@@ -181,7 +181,7 @@ fn select(all: Vec<Version>, selector: &str) -> anyhow::Result<(Vec<Version>, Ve
     let (meant, others): (Vec<_>, Vec<_>) = all.into_iter().partition(is_meant);
     if meant.is_empty() {
         let label = |it: &Version| if arch.is_some() { it.full_label() } else { it.label() };
-        let known: SortedSet<String> = others.iter().map(label).collect();
+        let known: BTreeSet<String> = others.iter().map(label).collect();
         let known = known.into_iter().collect::<Vec<_>>().join(", ");
         bail!(
             "there is no image `{selector}` ({})",

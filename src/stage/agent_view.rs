@@ -2,9 +2,9 @@
 //!
 //! Pure: takes events, answers questions.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use compact::SortedMap;
 use fabric::id::BlobId;
 use fabric::trust::RootMode;
 use model::event::Event;
@@ -146,7 +146,7 @@ pub(crate) struct AgentView {
     /// Whether a node of this fabric has answered the agent.
     pub(crate) has_met_node: bool,
     failure: Option<Failure>,
-    downloads: SortedMap<String, Download>,
+    downloads: BTreeMap<String, Download>,
 }
 
 impl AgentView {

@@ -1,8 +1,7 @@
 //! Spreads filesystems in memory over the NUMA nodes, so that a job finds the same free memory on each.
 
+use std::collections::BTreeSet;
 use std::fs;
-
-use compact::SortedSet;
 
 /// Returns what to append to the options of a tmpfs (tmpfs(5)); empty on a machine with one node.
 pub(crate) fn tmpfs_option() -> String {
@@ -22,8 +21,8 @@ fn option(with_memory: &str, with_processors: &str) -> String {
 }
 
 /// Parses a list such as `0-2,4`.
-fn numbers(list: &str) -> SortedSet<u16> {
-    let mut all = SortedSet::new();
+fn numbers(list: &str) -> BTreeSet<u16> {
+    let mut all = BTreeSet::new();
     for part in list.trim().split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         if let (Ok(first), Ok(last)) = (first.parse::<u16>(), last.parse()) {

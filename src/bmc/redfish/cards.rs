@@ -2,7 +2,8 @@
 //!
 //! `EthernetInterfaces` can be empty, or list only zeros or the link to the BMC. Then the addresses may be among the chassis' `NetworkAdapters`.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use linux::mac::Mac;
 use serde_json::Value;
 
@@ -24,8 +25,8 @@ const PARTS: [&str; 3] = ["NetworkDeviceFunctions", "Ports", "NetworkPorts"];
 
 impl<H: Https> Redfish<H> {
     /// Returns the network ports of `system`, each with its link.
-    pub(super) fn cards(&mut self, system: &Value) -> Result<SortedMap<Mac, Link>, Failure> {
-        let mut cards = SortedMap::new();
+    pub(super) fn cards(&mut self, system: &Value) -> Result<BTreeMap<Mac, Link>, Failure> {
+        let mut cards = BTreeMap::new();
         add(&mut cards, &self.members(&system["EthernetInterfaces"])?);
         // The adapters of a shared chassis belong to several machines.
         let chassis =
@@ -54,7 +55,7 @@ impl<H: Https> Redfish<H> {
     }
 }
 
-fn add(cards: &mut SortedMap<Mac, Link>, resources: &[Value]) {
+fn add(cards: &mut BTreeMap<Mac, Link>, resources: &[Value]) {
     // A host interface is the USB link between the machine and its BMC.
     for resource in resources.iter().filter(|resource| link(&resource["Links"]["HostInterface"]).is_none()) {
         let mut addresses =

@@ -1,15 +1,16 @@
 //! Parses the file of `bmc password --list`. No error repeats a word of it, because any word may be a password.
 
+use std::collections::BTreeMap;
+
 use bmc::vault::Password;
-use compact::SortedMap;
 use config::configuration::directory::Directory;
 
 /// Returns the password of each machine in `text`, or the number of a wrong line with the reason.
 pub(super) fn parse(
     text: &str,
     directory: &Directory,
-) -> Result<SortedMap<String, Password>, (usize, &'static str)> {
-    let mut passwords = SortedMap::new();
+) -> Result<BTreeMap<String, Password>, (usize, &'static str)> {
+    let mut passwords = BTreeMap::new();
     for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim_start)) {
         if line.is_empty() || line.starts_with('#') {
             continue;

@@ -3,10 +3,10 @@
 mod by_bmc;
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use compact::SortedSet;
 use config::configuration::names::expand;
 use node::control::status::{MachineStatus, Status};
 use node::control::{Request, ask_node};
@@ -53,7 +53,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         names: expand(&args.names).map_err(anyhow::Error::msg)?,
         seen: known.configuration.by_hardware().map(|(key, _)| key.to_string()).collect(),
     };
-    let named: SortedSet<&str> = known.configuration.by_hardware().map(|(_, name)| name).collect();
+    let named: BTreeSet<&str> = known.configuration.by_hardware().map(|(_, name)| name).collect();
     waiting.names.retain(|name| !named.contains(name.as_str()));
     waiting.names.reverse();
     ensure!(!waiting.names.is_empty(), "all these machines have a hardware address already");
@@ -76,7 +76,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
 /// The names that are left, with the next one at the end, and the machines that have a name already.
 struct Waiting {
     names: Vec<String>,
-    seen: SortedSet<String>,
+    seen: BTreeSet<String>,
 }
 
 impl Waiting {

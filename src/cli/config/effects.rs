@@ -1,6 +1,7 @@
 //! Names the machines whose next version, hardware, address or secrets a new configuration changes, and its restarts.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use config::configuration::Configuration;
 use config::configuration::names::fold;
 use fabric::heads::Heads;
@@ -59,7 +60,7 @@ impl Effects {
     ) -> Self {
         let sides = [old, new];
         let configurations = sides.map(|side| &*side.config.configuration);
-        let names: SortedSet<&str> = configurations.into_iter().flat_map(Configuration::names).collect();
+        let names: BTreeSet<&str> = configurations.into_iter().flat_map(Configuration::names).collect();
         let listed = || names.iter().copied().map(Some);
 
         let rollouts = fabric.rollouts();
@@ -74,7 +75,7 @@ impl Effects {
                     .collect::<Vec<_>>()
             });
             boots.map(|all| {
-                all.into_iter().map(|boot| boot.image).collect::<SortedSet<_>>().into_iter().collect()
+                all.into_iter().map(|boot| boot.image).collect::<BTreeSet<_>>().into_iter().collect()
             })
         });
 
@@ -139,7 +140,7 @@ fn compare<'a>(
     machines: impl Iterator<Item = Option<&'a str>>,
     values: impl Fn(Option<&str>) -> [Vec<String>; 2],
 ) -> Vec<Effect> {
-    let mut by_values = SortedMap::<_, Vec<Option<&str>>>::new();
+    let mut by_values = BTreeMap::<_, Vec<Option<&str>>>::new();
     for machine in machines {
         let [old, new] = values(machine);
         if old != new {
@@ -156,8 +157,8 @@ fn compare<'a>(
 }
 
 /// Returns the hardware addresses of each machine.
-fn cards(configuration: &Configuration) -> SortedMap<&str, Vec<String>> {
-    let mut cards = SortedMap::<_, Vec<String>>::new();
+fn cards(configuration: &Configuration) -> BTreeMap<&str, Vec<String>> {
+    let mut cards = BTreeMap::<_, Vec<String>>::new();
     for (mac, name) in configuration.by_hardware() {
         cards.entry(name).or_default().push(mac.to_string());
     }

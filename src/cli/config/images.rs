@@ -1,8 +1,8 @@
 //! Finds the releases that machines have, and opens their roots for the checks of a configuration.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 
-use compact::SortedMap;
 use config::configuration::Configuration;
 use config::release::find_release;
 use config::review::image::SharedImage;
@@ -20,7 +20,7 @@ pub(super) struct Releases<'a> {
     settings: &'a Settings,
     arch: Arch,
     /// `NAME@VERSION` for each image of which most machines get their version from a rollout.
-    rolled_out: SortedMap<String, String>,
+    rolled_out: BTreeMap<String, String>,
 }
 
 /// A release, with the name of its image or version.
@@ -48,7 +48,7 @@ impl<'a> Releases<'a> {
         let mut cohorts = chooser.cohorts(rollout::ALL, arch);
         // The largest share of an image comes last, and decides.
         compact::sort_by_key(&mut cohorts, |cohort| (cohort.machines.len(), cohort.unlisted));
-        let mut rolled_out = SortedMap::new();
+        let mut rolled_out = BTreeMap::new();
         for mut cohort in cohorts {
             let Some(boot) = cohort.boots.pop() else { continue };
             match boot.reason {
@@ -77,7 +77,7 @@ impl<'a> Releases<'a> {
 
 /// The roots that a command has opened.
 #[derive(Default)]
-pub(in crate::cli) struct Roots(RefCell<SortedMap<ObjectId, SharedImage>>);
+pub(in crate::cli) struct Roots(RefCell<BTreeMap<ObjectId, SharedImage>>);
 
 impl Roots {
     /// Opens the root of a release, if the store has all of it.

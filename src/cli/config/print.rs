@@ -1,9 +1,8 @@
 //! What the commands of `bootfabric config` print.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
 
-use compact::SortedMap;
 use config::configuration::compare::{Difference, FieldChange, FileChange, printable};
 use config::configuration::explain::Explained;
 use config::configuration::folder::secret_names;
@@ -149,7 +148,7 @@ pub(super) fn files(target: &TargetArgs, generation: u64, files: &ConfigurationF
     let text = |name: &String, content: &[u8]| {
         printable.contains(name).then(|| String::from_utf8_lossy(content).into_owned())
     };
-    let texts: SortedMap<&str, Option<String>> =
+    let texts: BTreeMap<&str, Option<String>> =
         files.iter().map(|(name, content)| (name.as_str(), text(name, content))).collect();
     if target.common.json {
         return print_json(&serde_json::json!({ "generation": generation, "files": texts }));

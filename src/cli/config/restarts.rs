@@ -1,8 +1,8 @@
 //! Names the units that a new configuration restarts, and the groups that lose them on all machines at once.
 
 use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
-use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::configuration::system::{Os, System};
 use config::review::image::SharedImage;
@@ -51,7 +51,7 @@ pub(super) fn find(
             found.estimated
         );
     }
-    let restart = |(unit, machines): (String, SortedSet<Option<&str>>)| Restart {
+    let restart = |(unit, machines): (String, BTreeSet<Option<&str>>)| Restart {
         unit,
         unlisted: machines.contains(&None),
         groups: whole_groups([running, &new.configuration], &machines),
@@ -61,11 +61,11 @@ pub(super) fn find(
 }
 
 /// Returns the groups of several machines that consist only of these `machines`, before or after the change.
-fn whole_groups(configurations: [&Configuration; 2], machines: &SortedSet<Option<&str>>) -> Vec<String> {
+fn whole_groups(configurations: [&Configuration; 2], machines: &BTreeSet<Option<&str>>) -> Vec<String> {
     let is_whole = |group: &[Option<&str>]| {
         (group.len() > 1 || group == [None]) && group.iter().all(|machine| machines.contains(machine))
     };
-    let mut groups = SortedSet::new();
+    let mut groups = BTreeSet::new();
     for configuration in configurations {
         let unlisted = configuration.allows_strangers().then_some(None);
         let all: Vec<_> = configuration.names().map(Some).chain(unlisted).collect();
@@ -116,7 +116,7 @@ struct Stored<'a> {
     fabric: &'a Fabric,
     releases: Releases<'a>,
     roots: &'a Roots,
-    known: RefCell<SortedMap<Option<String>, Content>>,
+    known: RefCell<BTreeMap<Option<String>, Content>>,
 }
 
 /// What this computer has of an image.
@@ -158,7 +158,7 @@ impl Images for Stored<'_> {
         image: Option<&str>,
         past: &System,
         system: &System,
-    ) -> anyhow::Result<SortedSet<String>> {
+    ) -> anyhow::Result<BTreeSet<String>> {
         if let Content::Root(root, _) = self.content(image) {
             return root.borrow().restarts(past, system);
         }

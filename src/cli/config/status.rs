@@ -1,11 +1,11 @@
 //! `bootfabric config status`: shows how far each machine has applied the active configuration.
 
 use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::configuration::names::fold;
 use config::configuration::progress::{is_retrying, retried_step};
@@ -109,9 +109,9 @@ struct Summary {
 
 impl Summary {
     /// `names` are the machines that the configuration lists.
-    fn new(mut seen: Vec<MachineStatus>, names: &SortedSet<String>, generation: u64) -> Self {
+    fn new(mut seen: Vec<MachineStatus>, names: &BTreeSet<String>, generation: u64) -> Self {
         // The configuration may list several cards of a machine, or identify it in another way.
-        let mut known: SortedSet<String> =
+        let mut known: BTreeSet<String> =
             seen.iter().filter(|machine| machine.seconds.is_some()).map(|it| it.name.clone()).collect();
         seen.retain(|machine| machine.seconds.is_some() || known.insert(machine.name.clone()));
         let unseen = names.difference(&known);
@@ -216,7 +216,7 @@ impl Summary {
 
     /// Returns a line for each note, with its machines.
     fn lines(&self) -> Vec<String> {
-        let mut alike = SortedMap::<_, (Vec<&str>, Vec<&str>)>::new();
+        let mut alike = BTreeMap::<_, (Vec<&str>, Vec<&str>)>::new();
         for (machine, state) in self.machines.iter().filter(|(_, state)| *state != State::Done) {
             let (names, macs) = alike.entry((*state, self.notes(machine, *state))).or_default();
             if machine.name.is_empty() { macs.push(&machine.mac) } else { names.push(&machine.name) }
@@ -289,7 +289,7 @@ impl Summary {
 
 /// Since when each step has been retried, by the machine's hardware address and the step.
 #[derive(Default)]
-struct Retries(SortedMap<(String, String), Instant>);
+struct Retries(BTreeMap<(String, String), Instant>);
 
 impl Retries {
     /// Notes the machines that retry `now`. Returns whether one has done so for less than `patience`.
@@ -403,7 +403,7 @@ mod tests {
                 config_problem: (*problem).to_owned(),
                 ..MachineStatus::default()
             };
-            Summary::new(problems.iter().enumerate().map(machine).collect(), &SortedSet::new(), 7)
+            Summary::new(problems.iter().enumerate().map(machine).collect(), &BTreeSet::new(), 7)
         };
         let mount = "mount /a: retrying: no server";
         let card = "2 problems, the first: network.ib: retrying: no card";
@@ -440,7 +440,7 @@ mod tests {
             MachineStatus { configured: 6, ..running("behind") },
             MachineStatus { config_problem: "mount /a: retrying: no server".into(), ..running("retries") },
         ];
-        let mut summary = Summary::new(seen, &SortedSet::new(), 7);
+        let mut summary = Summary::new(seen, &BTreeSet::new(), 7);
         let repairs = ["done", "behind", "retries"].map(|name| (name, Kind::Repair));
         summary.excused = repairs.into_iter().chain([("off", Kind::Off)]).collect();
         assert_eq!(summary.headline(), "1 of 1 machines have configuration 7");

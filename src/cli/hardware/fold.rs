@@ -1,8 +1,8 @@
 //! Shows equal machines once, and the others of the same model by their differences. Does no I/O.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
-use compact::SortedMap;
 use config::configuration::names::fold;
 use machine::hardware::{Detail, Hardware, Line, MODULE};
 use model::text::Table;
@@ -37,7 +37,7 @@ pub(super) fn lines(machines: &[Machine]) -> Vec<String> {
         }
         several => table(several),
     };
-    let mut models = SortedMap::<_, SortedMap<Vec<Line>, Vec<&str>>>::new();
+    let mut models = BTreeMap::<_, BTreeMap<Vec<Line>, Vec<&str>>>::new();
     for &(name, hardware) in &reported {
         let kinds = models.entry((&hardware.vendor, &hardware.model)).or_default();
         kinds.entry(hardware.lines(Detail::Shared)).or_default().push(name);

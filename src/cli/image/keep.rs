@@ -1,6 +1,7 @@
 //! `bootfabric image keep`: sets how many versions stay, and removes the others, also after each later build.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use image::versions::{self, Version};
 use model::text::Table;
 use model::units::human_bytes;
@@ -47,9 +48,9 @@ pub(in crate::cli) fn present(pending: &Pending<'_>, retired: &Retired) -> anyho
     let fabric = session.open()?;
     let default = Retention::of(&fabric.heads, None);
     let rule = |version: Version| (version.name.clone(), Retention::of(&fabric.heads, Some(&version.name)));
-    let rules: SortedMap<String, Retention> = versions::list(&fabric)?.into_iter().map(rule).collect();
+    let rules: BTreeMap<String, Retention> = versions::list(&fabric)?.into_iter().map(rule).collect();
     if session.wants_json() {
-        let images: SortedMap<&String, _> = rules.iter().map(|(image, rule)| (image, rule.count())).collect();
+        let images: BTreeMap<&String, _> = rules.iter().map(|(image, rule)| (image, rule.count())).collect();
         return session.print_json(&serde_json::json!({
             "removed": retired.versions, "rollouts": retired.rollouts, "freed": freed,
             "default": default.count(), "images": images,

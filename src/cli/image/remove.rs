@@ -1,6 +1,7 @@
 //! `bootfabric image rm`: removes versions that no machine needs.
 
-use compact::SortedSet;
+use std::collections::BTreeSet;
+
 use fabric::trust::Arch;
 use image::versions::{self, Version};
 use model::units::human_bytes;
@@ -46,7 +47,7 @@ pub(in crate::cli) fn present(pending: &Pending<'_>, removed: &[Version]) -> any
     if removed.iter().any(Version::is_booted) {
         let changed = session.open()?;
         let outlooks = removed.iter().filter(|it| it.is_booted()).filter_map(|it| outlook(&changed, it));
-        let sentences: SortedSet<String> = outlooks.flat_map(|outlook| outlook.sentences("")).collect();
+        let sentences: BTreeSet<String> = outlooks.flat_map(|outlook| outlook.sentences("")).collect();
         sentences.iter().for_each(|sentence| eprintln!("{sentence}"));
     }
     let label = if model::arch::has_image(&pending.fabric().heads, Arch::Aarch64) {

@@ -1,8 +1,8 @@
 //! Reports a version that `image build` or `image shell` has made. Repeats no warning that the last version had.
 
+use std::collections::BTreeMap;
 use std::fs;
 
-use compact::SortedMap;
 use config::configuration::Configuration;
 use fabric::id::{Hash, ObjectId};
 use fabric::trust::Release;
@@ -186,8 +186,8 @@ pub(super) fn others(count: usize) -> String {
 }
 
 /// Groups firmware files by their package in Debian. Those of no known package have an empty name.
-fn by_package(files: &[String]) -> SortedMap<&'static str, Vec<&String>> {
-    let mut packages = SortedMap::<_, Vec<_>>::new();
+fn by_package(files: &[String]) -> BTreeMap<&'static str, Vec<&String>> {
+    let mut packages = BTreeMap::<_, Vec<_>>::new();
     for file in files {
         packages.entry(firmware_files::debian_package(file).unwrap_or_default()).or_default().push(file);
     }

@@ -1,5 +1,6 @@
 //! Commands that act on a running lab. Scripts use the same syntax, one step per line.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Seek, Write};
 use std::path::Path;
@@ -7,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use clap::ValueEnum;
-use compact::SortedMap;
 use lab::daemon::request::{Executed, LinkChange, Measure, Power, Request, Service, State};
 use lab::topology::site::SERVER as SITE_SERVER;
 use lab::topology::{TOP, matches};
@@ -228,7 +228,7 @@ impl Step {
     }
 
     /// Checks the step's names against the lab's switches and nodes, and returns any error.
-    fn mistake(&self, known: &SortedMap<String, String>) -> Option<String> {
+    fn mistake(&self, known: &BTreeMap<String, String>) -> Option<String> {
         if matches!(self, Self::Site(_)) && !known.contains_key(SITE_SERVER) {
             return Some("the lab has no [site]".to_owned());
         }
@@ -342,7 +342,7 @@ pub(super) struct ScriptStep {
 }
 
 /// Reads a script and reports all its errors. `known` maps the lab's switches and nodes to their kinds.
-pub(super) fn read_script(path: &Path, known: &SortedMap<String, String>) -> anyhow::Result<Vec<ScriptStep>> {
+pub(super) fn read_script(path: &Path, known: &BTreeMap<String, String>) -> anyhow::Result<Vec<ScriptStep>> {
     let text = config::configuration::saved::read(path)?;
     let (steps, mistakes) = parse_script(&text, Some(known));
     if mistakes.is_empty() {
@@ -353,7 +353,7 @@ pub(super) fn read_script(path: &Path, known: &SortedMap<String, String>) -> any
     bail!("{}", mistakes.join("\n"))
 }
 
-fn parse_script(text: &str, known: Option<&SortedMap<String, String>>) -> (Vec<ScriptStep>, Vec<String>) {
+fn parse_script(text: &str, known: Option<&BTreeMap<String, String>>) -> (Vec<ScriptStep>, Vec<String>) {
     let mut steps = Vec::new();
     let mut mistakes = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {

@@ -3,10 +3,10 @@
 //! Nodes forget a machine three days after it went offline, and all of them after a power cut. So `member admit` also
 //! keeps what each machine said in the fabric's directory. That file only serves to explain a new key.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use compact::SortedMap;
 use fabric::id::NodeId;
 use machine::identity::client::identity_of;
 use model::identity::Identity;
@@ -24,7 +24,7 @@ const AT_ONCE: usize = 64;
 const PATIENCE: Duration = Duration::from_secs(8);
 
 /// Identities by node.
-pub(super) type Identities = SortedMap<NodeId, Identity>;
+pub(super) type Identities = BTreeMap<NodeId, Identity>;
 
 /// Returns what machines said when they were admitted.
 pub(in crate::cli) fn remembered(home: &Home) -> Identities {

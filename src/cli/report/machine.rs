@@ -1,9 +1,9 @@
 //! The sections of a report about one machine, and about the computer that writes it.
 
+use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 
 use anyhow::Context;
-use compact::SortedMap;
 use config::configuration::names::fold;
 use linux::mac::Mac;
 use linux::pstore::Crash;
@@ -161,7 +161,7 @@ fn add_trace(document: &mut Document, name: &str, trace: &Trace) {
     if trace.steps.is_empty() && trace.packets.is_empty() {
         document.lacks(&what, "no node remembers any: boot it again, and then write another report");
     }
-    let mut by_reason = SortedMap::<&str, Vec<&str>>::new();
+    let mut by_reason = BTreeMap::<&str, Vec<&str>>::new();
     for (node, why) in &trace.silent {
         by_reason.entry(why).or_default().push(node);
     }

@@ -353,7 +353,7 @@ pub(super) fn plan(group: &str, rollout: &Rollout, names: &[&str], order: bool) 
 
 /// Prints what a rollout changes for a machine of each architecture.
 pub(super) fn differences(
-    all: &compact::SortedMap<String, image::differences::Differences>,
+    all: &std::collections::BTreeMap<String, image::differences::Differences>,
 ) -> anyhow::Result<()> {
     /// Most names of one kind, such as packages.
     const MAX_NAMED: usize = 5;

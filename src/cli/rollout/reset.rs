@@ -1,11 +1,11 @@
 //! `rollout status --follow --reset-hung`: resets each machine that hangs, once.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use bmc::last_resort::{hung, is_on_trial};
 use bmc::power::{Action, Boot, State, apply};
-use compact::SortedMap;
 use config::configuration::bmc::Protocol;
 use config::configuration::names::fold;
 use linux::interface::by_hardware_address;
@@ -31,7 +31,7 @@ fn is_own(machine: &RolloutMachine) -> bool {
 pub(super) struct Resets<'a> {
     args: &'a GroupArgs,
     /// The machines that were found hung, by rollout and hardware address, each with the time of its reset.
-    handled: SortedMap<(u32, String), Option<Instant>>,
+    handled: BTreeMap<(u32, String), Option<Instant>>,
 }
 
 impl<'a> Resets<'a> {
@@ -56,7 +56,7 @@ impl<'a> Resets<'a> {
                 lacking.escape_debug()
             );
         }
-        Ok(Self { args, handled: SortedMap::new() })
+        Ok(Self { args, handled: BTreeMap::new() })
     }
 
     /// Resets the first machine that hangs, and returns whether the command must keep following.

@@ -1,6 +1,7 @@
 //! Prints what the commands that sign a rollout do. `operator::plan::rollouts` decides.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use image::differences::Differences;
 use node::control::Request;
 use operator::plan::rollouts::{Changed, Started, Step, releases, select};
@@ -16,7 +17,7 @@ pub(in crate::cli) fn present_start(pending: &Pending<'_>, started: &Started) ->
     let Started { group, rollout, machines, left_out, is_dry_run, is_followed } = started;
     // The comparison may run an image's `rpm`, and an approver runs nothing of a proposer's.
     let differences = match session.author.proposer() {
-        Some(_) => SortedMap::new(),
+        Some(_) => BTreeMap::new(),
         None => differences(pending.fabric(), rollout),
     };
     if !session.wants_json() {
@@ -44,7 +45,7 @@ pub(in crate::cli) fn present_start(pending: &Pending<'_>, started: &Started) ->
 }
 
 /// Compares the two versions of a rollout, for each architecture that has both.
-fn differences(fabric: &Fabric, rollout: &Rollout) -> SortedMap<String, Differences> {
+fn differences(fabric: &Fabric, rollout: &Rollout) -> BTreeMap<String, Differences> {
     let pairs =
         model::arch::ALL.into_iter().filter_map(|arch| Some((arch, releases(fabric, rollout, arch)?)));
     pairs.map(|(arch, [old, new])| (arch.to_string(), Differences::of(&fabric.store, &old, &new))).collect()

@@ -1,10 +1,10 @@
 //! Answers the questions that a plan puts to this computer.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
-use compact::SortedMap;
 use config::configuration::Configuration;
 use config::configuration::folder::Folder;
 use config::configuration::system::Os;
@@ -123,8 +123,8 @@ impl Lookups for Computer<'_> {
         })
     }
 
-    fn boots(&self) -> anyhow::Result<SortedMap<Mac, u32>> {
-        let known: SortedMap<String, u32> = self.session.target.node.ask(&Request::Boots, None).context(
+    fn boots(&self) -> anyhow::Result<BTreeMap<Mac, u32>> {
+        let known: BTreeMap<String, u32> = self.session.target.node.ask(&Request::Boots, None).context(
         "cannot ask the node for the boots of the machines; if it is older than this command, run `bootfabric node upgrade`",
     )?;
         Ok(known.into_iter().filter_map(|(mac, boot)| Some((mac.parse().ok()?, boot))).collect())
@@ -134,11 +134,11 @@ impl Lookups for Computer<'_> {
         self.session.target.presence(self.fabric)
     }
 
-    fn remembered_identities(&self) -> anyhow::Result<SortedMap<NodeId, Identity>> {
+    fn remembered_identities(&self) -> anyhow::Result<BTreeMap<NodeId, Identity>> {
         Ok(member::identities::remembered(&self.session.target.home()?))
     }
 
-    fn identities(&self, waiting: &[&WaitingStatus]) -> anyhow::Result<SortedMap<NodeId, Identity>> {
+    fn identities(&self, waiting: &[&WaitingStatus]) -> anyhow::Result<BTreeMap<NodeId, Identity>> {
         Ok(member::identities::ask(waiting, self.fabric.settings_with_port()?.http_port))
     }
 }

@@ -1,8 +1,8 @@
 //! Collects what this machine's node has observed, for the [plans](operator::plan) of commands.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use fabric::id::NodeId;
 use model::version::Version;
@@ -62,7 +62,7 @@ impl Session {
     /// Returns all that is known about `fabric`, with or without a node.
     pub(super) fn view<'a>(&'a self, fabric: &'a Fabric, demand: Demand) -> anyhow::Result<View<'a>> {
         let choices = fabric.choices();
-        let mut awaited = SortedSet::new();
+        let mut awaited = BTreeSet::new();
         if demand == Demand::Turns {
             awaited.extend(choices.iter().flat_map(|choices| Configuration::names(&choices.configuration)));
         }
@@ -74,7 +74,7 @@ impl Session {
         Ok(View::new(fabric, choices, observed, Box::new(Computer::new(self, fabric)), Moment::now()))
     }
 
-    fn observe(&self, fabric: &Fabric, awaited: &SortedSet<&str>) -> anyhow::Result<Observed> {
+    fn observe(&self, fabric: &Fabric, awaited: &BTreeSet<&str>) -> anyhow::Result<Observed> {
         let target = &self.target;
         let status = match self.status(fabric, awaited) {
             // A node whose version this command cannot read says nothing about machines.
@@ -95,7 +95,7 @@ impl Session {
     }
 
     /// Asks the node for its status. Gives the `awaited` machines time to say what they run, if they have just connected.
-    fn status(&self, fabric: &Fabric, awaited: &SortedSet<&str>) -> anyhow::Result<Option<(Status, Nodes)>> {
+    fn status(&self, fabric: &Fabric, awaited: &BTreeSet<&str>) -> anyhow::Result<Option<(Status, Nodes)>> {
         if self.target.node_store(&fabric.trust_root)?.is_none() {
             return Ok(None);
         }
@@ -119,7 +119,7 @@ fn unobserved(fabric: &Fabric, sight: Sight) -> Observed {
 }
 
 fn machines(status: &Status, fleet: &[node::fleet::Machine]) -> Vec<Machine> {
-    let described: SortedMap<&str, _> = fleet.iter().map(|machine| (machine.label(), machine)).collect();
+    let described: BTreeMap<&str, _> = fleet.iter().map(|machine| (machine.label(), machine)).collect();
     let mut machines = Vec::new();
     for machine in &status.machines {
         let label = if machine.name.is_empty() { &machine.mac } else { &machine.name };

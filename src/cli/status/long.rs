@@ -1,6 +1,7 @@
 //! The long form of `bootfabric status`, and the end of the summary.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use config::configuration::names::fold;
 use fabric::exchange::Route;
 use model::identity::WAITING;
@@ -44,7 +45,7 @@ fn without_release(status: &Status) -> &'static str {
 /// Names the nodes that run another version of the program than this one.
 fn other_versions(versions: &Versions) -> Vec<String> {
     let own = versions.own.version.to_string();
-    let mut others = SortedMap::<String, Vec<&str>>::new();
+    let mut others = BTreeMap::<String, Vec<&str>>::new();
     for NodeVersion { name, version } in &versions.peers {
         others.entry(version.to_string()).or_default().push(name);
     }
@@ -178,8 +179,8 @@ pub(super) fn lines(
 }
 
 /// Returns what only the summary knows about each machine, by its id: when it booted, and its mark.
-fn notes(fleet: &Changes) -> SortedMap<&str, String> {
-    let mut notes = SortedMap::new();
+fn notes(fleet: &Changes) -> BTreeMap<&str, String> {
+    let mut notes = BTreeMap::new();
     for machine in &fleet.machines {
         let mut parts = Vec::new();
         if let Some(booted) = machine.booted {

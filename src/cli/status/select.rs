@@ -1,7 +1,8 @@
 //! Selects the machines that `bootfabric status` shows, and summarizes them.
 
+use std::collections::BTreeSet;
+
 use anyhow::ensure;
-use compact::SortedSet;
 use config::configuration::names::{expand, fold};
 use linux::mac::Mac;
 use node::fleet::feed::Changes;
@@ -22,7 +23,7 @@ const ATTENTION: &str = "attention";
 pub(super) struct Selection {
     /// Names, ranges like n[01-04], @GROUP, hardware or IP addresses
     #[arg(value_name = "NAMES", value_parser = names)]
-    names: Vec<SortedSet<String>>,
+    names: Vec<BTreeSet<String>>,
     /// Only the machines of this group
     #[arg(short, long, value_name = "GROUP", value_delimiter = ',')]
     group: Vec<String>,
@@ -31,35 +32,35 @@ pub(super) struct Selection {
     rack: Vec<String>,
     /// Only machines in these states, separated by commas
     #[arg(long, value_name = "STATE", value_delimiter = ',', value_parser = states)]
-    only: Vec<SortedSet<State>>,
+    only: Vec<BTreeSet<State>>,
 }
 
-fn names(list: &str) -> Result<SortedSet<String>, String> {
+fn names(list: &str) -> Result<BTreeSet<String>, String> {
     let normal = |name: String| name.parse::<Mac>().map_or(name, |mac| mac.to_string());
     Ok(expand(list)?.into_iter().filter(|name| !name.is_empty()).map(normal).collect())
 }
 
-fn states(word: &str) -> Result<SortedSet<State>, String> {
+fn states(word: &str) -> Result<BTreeSet<State>, String> {
     let is_meant = |state: &State| state.name() == word || word == ATTENTION && state.needs_person();
-    let states: SortedSet<_> = State::ALL.into_iter().filter(is_meant).collect();
+    let states: BTreeSet<_> = State::ALL.into_iter().filter(is_meant).collect();
     if states.is_empty() {
         return Err(format!("expected {ATTENTION}, {}", State::ALL.map(State::name).join(", ")));
     }
     Ok(states)
 }
 
-fn is_named(names: &SortedSet<String>, machine: &Machine) -> bool {
+fn is_named(names: &BTreeSet<String>, machine: &Machine) -> bool {
     names.contains(&machine.name) || names.contains(&machine.id)
 }
 
 /// An operator's computer that needs a person counts as misconfigured too.
-fn is_in_state(states: &SortedSet<State>, machine: &Machine) -> bool {
+fn is_in_state(states: &BTreeSet<State>, machine: &Machine) -> bool {
     let is_sick_operator = machine.state == State::Operator && machine.needs_person();
     states.contains(&machine.state) || is_sick_operator && states.contains(&State::Misconfigured)
 }
 
 /// Whether `names` has one of the machine's groups, with or without `@`.
-fn is_in_named_group(names: &SortedSet<String>, machine: &Machine) -> bool {
+fn is_in_named_group(names: &BTreeSet<String>, machine: &Machine) -> bool {
     let mut groups = machine.groups.iter().map(String::as_str).chain([ALL]);
     groups.any(|group| names.contains(group) || names.contains(&format!("@{group}")))
 }
@@ -88,7 +89,7 @@ impl Selection {
     /// Fails for a group or a rack without machines, and if no name is known. Warns if only some are.
     pub(super) fn resolve(&self, node: &NodeArgs, fleet: &Changes) -> anyhow::Result<Self> {
         let groups = fleet.machines.iter().flat_map(|it| &it.groups).map(String::as_str).chain([ALL]);
-        let groups: SortedSet<&str> = groups.collect();
+        let groups: BTreeSet<&str> = groups.collect();
         let racks = fleet.machines.iter().map(|it| it.rack.as_str()).filter(|rack| !rack.is_empty());
         for (kind, wanted, known) in
             [("group", &self.group, groups.clone()), ("rack", &self.rack, racks.collect())]
@@ -101,8 +102,7 @@ impl Selection {
                 );
             }
         }
-        let known: SortedSet<&str> =
-            fleet.machines.iter().flat_map(|it| [it.name.as_str(), &it.id]).collect();
+        let known: BTreeSet<&str> = fleet.machines.iter().flat_map(|it| [it.name.as_str(), &it.id]).collect();
         let is_known = |word: &str| known.contains(word) || groups.contains(word.trim_start_matches('@'));
         let typed: Vec<&str> =
             self.names.iter().flatten().map(String::as_str).filter(|it| !is_known(it)).collect();
@@ -111,7 +111,7 @@ impl Selection {
         }
         let directory = naming::of_fleet(node, &fleet.machines, &typed);
         let name = |word: &String| if is_known(word) { word } else { directory.name(word) }.to_owned();
-        let names: Vec<SortedSet<String>> =
+        let names: Vec<BTreeSet<String>> =
             self.names.iter().map(|list| list.iter().map(name).collect()).collect();
         let (found, unknown): (Vec<&str>, Vec<&str>) =
             names.iter().flatten().map(String::as_str).partition(|name| is_known(name));

@@ -1,8 +1,8 @@
 //! `bootfabric store ls`.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use compact::SortedMap;
 use fabric::id::ObjectId;
 use fabric::store::{BlobInfo, Item, Pin, Root, Store};
 use model::text::Table;
@@ -47,7 +47,7 @@ pub(super) fn run(common: &FabricArgs) -> anyhow::Result<()> {
 }
 
 fn list(store: &Store) -> anyhow::Result<Listing> {
-    let kept: Option<SortedMap<Item, Vec<Root>>> = match store.garbage() {
+    let kept: Option<BTreeMap<Item, Vec<Root>>> = match store.garbage() {
         Ok(report) => Some(report.kept.into_iter().map(|kept| (kept.item, kept.why)).collect()),
         Err(error) => {
             eprintln!("Cannot find out what keeps the blobs: {:#}", anyhow::Error::from(error));

@@ -2,10 +2,10 @@
 //!
 //! A configuration has no BMC passwords, because all nodes can read it.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
 
-use compact::SortedMap;
 use pxe::dhcp::config::{ClientMatch, Overrides};
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
@@ -273,13 +273,13 @@ fn host(text: &str) -> Result<String, String> {
 }
 
 /// The names of the machines that share a BMC, by `bmc.system`.
-type Systems = SortedMap<Option<String>, String>;
+type Systems = BTreeMap<Option<String>, String>;
 
 /// Gives machines their BMCs, and finds two that would share one.
 #[derive(Default)]
 pub(super) struct Bmcs {
     /// The machines at each address and port, by their systems. The default ports of both protocols lead to one BMC.
-    owners: SortedMap<(String, Option<u16>), Systems>,
+    owners: BTreeMap<(String, Option<u16>), Systems>,
     /// The BMCs that have a `mac`.
     pub(super) devices: Vec<Device>,
 }

@@ -6,9 +6,9 @@
 
 mod templates;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use compact::{SortedMap, SortedSet};
 use pxe::dhcp::config::Reservation;
 
 use crate::configuration::Configuration;
@@ -67,10 +67,10 @@ pub(super) fn find<'a>(
     [old, new]: [&Configuration; 2],
     machines: impl IntoIterator<Item = Name<'a>>,
     is_thorough: bool,
-) -> SortedMap<Name<'a>, Cause> {
+) -> BTreeMap<Name<'a>, Cause> {
     let mut pair = Pair::new(old, new);
-    let mut causes = SortedMap::new();
-    let mut users = SortedMap::<String, Vec<Name<'a>>>::new();
+    let mut causes = BTreeMap::new();
+    let mut users = BTreeMap::<String, Vec<Name<'a>>>::new();
     let mut with_other_answers = Vec::new();
     for machine in machines {
         let has_same_answers = pair.has_same_answers(machine);
@@ -107,9 +107,9 @@ pub(super) fn find<'a>(
 }
 
 /// Returns the files besides the TOML texts that differ in their content, or in who may read them.
-pub(super) fn changed_files(old: &Configuration, new: &Configuration) -> SortedSet<String> {
+pub(super) fn changed_files(old: &Configuration, new: &Configuration) -> BTreeSet<String> {
     let names = old.files.keys().chain(new.files.keys());
-    let mut changed: SortedSet<String> =
+    let mut changed: BTreeSet<String> =
         names.filter(|name| old.files.get(*name) != new.files.get(*name)).cloned().collect();
     changed.extend(old.secrets.symmetric_difference(&new.secrets).cloned());
     changed.extend(old.encrypted_files().symmetric_difference(&new.encrypted_files()).cloned());
@@ -117,8 +117,8 @@ pub(super) fn changed_files(old: &Configuration, new: &Configuration) -> SortedS
 }
 
 /// Returns the DHCP reservations of each machine and device.
-pub(super) fn reservations(configuration: &Configuration) -> SortedMap<&str, Vec<&Reservation>> {
-    let mut by_name = SortedMap::<_, Vec<_>>::new();
+pub(super) fn reservations(configuration: &Configuration) -> BTreeMap<&str, Vec<&Reservation>> {
+    let mut by_name = BTreeMap::<_, Vec<_>>::new();
     for reservation in &configuration.reservations {
         by_name.entry(reservation.name.as_deref().unwrap_or_default()).or_default().push(reservation);
     }
@@ -129,7 +129,7 @@ pub(super) fn reservations(configuration: &Configuration) -> SortedMap<&str, Vec
 enum System {
     Changes(Cause),
     /// It stays the same if these templates have the same output.
-    DependsOn(SortedSet<String>),
+    DependsOn(BTreeSet<String>),
 }
 
 /// The layers of a machine that have more than `vars` and a network. Machines with the same ones are compared once.
@@ -139,13 +139,13 @@ type Layers = Vec<*const SystemLayer>;
 struct Pair<'a> {
     old: &'a Configuration,
     new: &'a Configuration,
-    changed_files: SortedSet<String>,
-    reservations: [SortedMap<&'a str, Vec<&'a Reservation>>; 2],
+    changed_files: BTreeSet<String>,
+    reservations: [BTreeMap<&'a str, Vec<&'a Reservation>>; 2],
     /// Whether all machines have the same address families and ports.
     has_same_basis: bool,
     /// The time servers, if they get other networks as their clients.
-    time_servers: SortedSet<&'a str>,
-    systems: SortedMap<[Layers; 2], System>,
+    time_servers: BTreeSet<&'a str>,
+    systems: BTreeMap<[Layers; 2], System>,
 }
 
 impl<'a> Pair<'a> {
@@ -162,7 +162,7 @@ impl<'a> Pair<'a> {
             changed_files: changed_files(old, new),
             reservations: [old, new].map(reservations),
             has_same_basis: basis(old) == basis(new),
-            systems: SortedMap::new(),
+            systems: BTreeMap::new(),
         }
     }
 
@@ -204,7 +204,7 @@ impl<'a> Pair<'a> {
         }
         let [old_clients, new_clients] = self
             .reservations_of(machine)
-            .map(|own| own.iter().map(|reservation| &reservation.client).collect::<SortedSet<_>>());
+            .map(|own| own.iter().map(|reservation| &reservation.client).collect::<BTreeSet<_>>());
         let [old_groups, new_groups] = [before, after].map(|known| known.map(|known| &known.groups));
         if !has_same_addresses || old_clients != new_clients || old_groups != new_groups {
             return Some(Cause::Listing);
@@ -235,11 +235,11 @@ impl<'a> Pair<'a> {
 fn compare_systems(
     sides: [&Configuration; 2],
     machine: Name<'_>,
-    changed_files: &SortedSet<String>,
+    changed_files: &BTreeSet<String>,
 ) -> System {
-    let sections: SortedSet<&String> = sides.iter().flat_map(|side| side.systems.keys()).collect();
+    let sections: BTreeSet<&String> = sides.iter().flat_map(|side| side.systems.keys()).collect();
     let of_sections = sections.into_iter().map(|name| (Os::named(name), Cause::Distribution));
-    let mut templates = SortedSet::new();
+    let mut templates = BTreeSet::new();
     for (os, cause) in [(Os::default(), Cause::Settings)].into_iter().chain(of_sections) {
         let [before, after] = sides.map(|side| {
             let mut layer = side.system_layer(machine, &os);

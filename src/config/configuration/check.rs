@@ -1,11 +1,10 @@
 //! Validates and interprets a configuration. Reports all errors at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use compact::{SortedMap, SortedSet};
 use fabric::trust::ConfigurationFiles;
 use model::line_end::appendable;
 use pxe::dhcp::config::{LeaseTimes, Overrides, Settings};
@@ -114,7 +113,7 @@ impl<'a> Checker<'a> {
         let mut malformed = std::mem::take(&mut self.problems);
         // The parser goes on after a syntax error, so the value may be refused once more, with its field.
         let with_field = malformed.iter().filter(|problem| !problem.field.is_empty());
-        let with_field: SortedSet<Problem> =
+        let with_field: BTreeSet<Problem> =
             with_field.map(|it| Problem { field: String::new(), ..it.clone() }).collect();
         malformed.retain(|problem| !with_field.contains(problem));
         let checked = self.configuration(written, base);
@@ -122,7 +121,7 @@ impl<'a> Checker<'a> {
         let paths = malformed.iter().flat_map(|Problem { field, .. }| {
             field.match_indices('.').filter_map(|(at, _)| field.get(..at)).chain([field.as_str()])
         });
-        let incomplete: SortedSet<&str> = paths.collect();
+        let incomplete: BTreeSet<&str> = paths.collect();
         self.problems.retain(|problem| !incomplete.contains(problem.field.as_str()));
         malformed.append(&mut self.problems);
         self.problems = malformed;
@@ -193,7 +192,7 @@ impl<'a> Checker<'a> {
             let layer = self.layer(&place, written);
             (name.into_inner(), layer)
         });
-        let groups: SortedMap<String, Layer> = groups.collect();
+        let groups: BTreeMap<String, Layer> = groups.collect();
         let systems = groups.iter().filter_map(|(name, layer)| Some((name.clone(), layer.system.clone()?)));
         base.groups = systems.collect();
         base.group_images = groups.values().filter_map(|layer| layer.image.clone()).collect();

@@ -1,6 +1,7 @@
 //! Compares two configurations: changed fields and files, and the machines affected.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use fabric::trust::ConfigurationFiles;
 use serde::{Deserialize, Serialize};
 use toml::de::{DeTable, DeValue, ValueDeserializer};
@@ -27,7 +28,7 @@ pub struct Difference {
     pub reboot: Vec<String>,
     /// The affected machines that only get other answers from DHCP. `None` stands for unlisted machines.
     #[serde(skip)]
-    pub only_dhcp: SortedSet<Option<String>>,
+    pub only_dhcp: BTreeSet<Option<String>>,
 }
 
 impl Difference {
@@ -78,7 +79,7 @@ pub fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
     }
     fields.extend(before.into_iter().map(|(field, old)| FieldChange { field, old: Some(old), new: None }));
     compact::sort_by(&mut fields, |a, b| a.field.cmp(&b.field));
-    let names: SortedSet<&String> = old_files.keys().chain(new_files.keys()).collect();
+    let names: BTreeSet<&String> = old_files.keys().chain(new_files.keys()).collect();
     let changed =
         names.into_iter().filter(|name| !is_text(name) && old_files.get(*name) != new_files.get(*name));
     let files: Vec<FileChange> = changed
@@ -89,7 +90,7 @@ pub fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
         })
         .collect();
 
-    let names: SortedSet<&str> = old.names().chain(new.names()).collect();
+    let names: BTreeSet<&str> = old.names().chain(new.names()).collect();
     let all = [None].into_iter().chain(names.into_iter().map(Some));
     let hosts = old.hosts("", None) != new.hosts("", None);
     let mut difference = Difference { fields, files, hosts, ..Difference::default() };
@@ -107,12 +108,12 @@ pub fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
 }
 
 /// Returns the names of the files marked as secret.
-pub fn secrets(files: &ConfigurationFiles) -> SortedSet<String> {
+pub fn secrets(files: &ConfigurationFiles) -> BTreeSet<String> {
     named_by(files, &[".secret", ".encrypted"])
 }
 
 /// Returns the names of the files that all members are meant to get: a field names them, or a template mentions them.
-pub fn shared(files: &ConfigurationFiles) -> SortedSet<String> {
+pub fn shared(files: &ConfigurationFiles) -> BTreeSet<String> {
     let mut shared = named_by(files, &[".template", ".source", ".secret", ".run", ".unpack", ".user-data"]);
     let mut templates = Vec::from_iter(named_by(files, &[".template"]));
     while let Some(name) = templates.pop() {
@@ -127,21 +128,21 @@ pub fn shared(files: &ConfigurationFiles) -> SortedSet<String> {
 }
 
 /// Returns the names of the files that are safe to print. A file that no field names may be a former secret.
-pub fn printable(files: &ConfigurationFiles) -> SortedSet<String> {
+pub fn printable(files: &ConfigurationFiles) -> BTreeSet<String> {
     let mut public = named_by(files, &[".template", ".source", ".run", ".user-data"]);
     public.extend(files.keys().filter(|name| super::text::is_text(name)).cloned());
     &public - &secrets(files)
 }
 
 /// Returns the values of all fields with one of these endings.
-fn named_by(files: &ConfigurationFiles, endings: &[&str]) -> SortedSet<String> {
+fn named_by(files: &ConfigurationFiles, endings: &[&str]) -> BTreeSet<String> {
     let named = fields(files).into_iter().filter(|(field, _)| endings.iter().any(|end| field.ends_with(end)));
     named.filter_map(|(_, value)| value.as_str().map(str::to_owned)).collect()
 }
 
 /// Returns all fields of the text with their full paths.
-pub(super) fn fields(files: &ConfigurationFiles) -> SortedMap<String, toml::Value> {
-    let mut all = SortedMap::new();
+pub(super) fn fields(files: &ConfigurationFiles) -> BTreeMap<String, toml::Value> {
+    let mut all = BTreeMap::new();
     // An unparsable configuration cannot have been published.
     if let Ok(texts) = Texts::of(files) {
         collect(&texts.parse().0, "", &mut all);
@@ -149,7 +150,7 @@ pub(super) fn fields(files: &ConfigurationFiles) -> SortedMap<String, toml::Valu
     all
 }
 
-fn collect(table: &DeTable<'_>, path: &str, all: &mut SortedMap<String, toml::Value>) {
+fn collect(table: &DeTable<'_>, path: &str, all: &mut BTreeMap<String, toml::Value>) {
     for (name, value) in table {
         let path = field(path, name.get_ref());
         match value.get_ref() {

@@ -25,9 +25,9 @@ mod uuids;
 mod write;
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use anyhow::Context;
-use compact::SortedSet;
 use fabric::id::Hash;
 use fabric::trust::{ConfigurationFiles, decode_configuration, encode_configuration};
 use model::version::EDITION;
@@ -195,7 +195,7 @@ fn remove_unidentified(whole: &mut Table) -> Vec<Vec<String>> {
         return Vec::new();
     };
     let ranges = nodes.keys().filter(|pattern| !is_host_name(pattern));
-    let in_ranges: SortedSet<String> =
+    let in_ranges: BTreeSet<String> =
         ranges.flat_map(|list| names::expand(list).unwrap_or_default()).collect();
     let mut removed = Vec::new();
     nodes.retain(|name, section| {

@@ -3,9 +3,9 @@
 //! Each function names something that does change outside of them, or of which it cannot prove that it stays.
 //! [`of_others`] is about today's machines. [`of_sections`] and [`of_files`] also protect those that are added later.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use compact::{SortedMap, SortedSet};
 use fabric::trust::ConfigurationFiles;
 use pxe::dhcp::config::Reservation;
 use toml::{Table, Value};
@@ -34,7 +34,7 @@ pub fn of_inventory(old: &Configuration, new: &Configuration) -> Option<String> 
     }
     let [before, after] = [old, new].map(reservations);
     for ((name, old), new) in old.machines.iter().zip(new.machines.values()) {
-        let cards = |all: &SortedMap<&str, Vec<&Reservation>>| {
+        let cards = |all: &BTreeMap<&str, Vec<&Reservation>>| {
             let own = all.get(name.as_str()).into_iter().flatten();
             own.map(|it| (it.client.clone(), it.address)).collect::<Vec<_>>()
         };
@@ -64,7 +64,7 @@ fn devices(configuration: &Configuration) -> impl Iterator<Item = &Reservation> 
 }
 
 /// Returns the secrets that are new or gone, or have another content, another kind or other readers.
-pub fn of_secrets(old: &Configuration, new: &Configuration) -> SortedSet<String> {
+pub fn of_secrets(old: &Configuration, new: &Configuration) -> BTreeSet<String> {
     let secrets = &*old.secrets | &*new.secrets;
     if secrets.is_empty() {
         return secrets;
@@ -76,8 +76,8 @@ pub fn of_secrets(old: &Configuration, new: &Configuration) -> SortedSet<String>
 }
 
 /// Returns the machines that get each of these `files`, and the sections that name it, by whatever field.
-fn users(configuration: &Configuration, files: &SortedSet<String>) -> SortedMap<String, SortedSet<String>> {
-    let mut users = SortedMap::<_, SortedSet<_>>::new();
+fn users(configuration: &Configuration, files: &BTreeSet<String>) -> BTreeMap<String, BTreeSet<String>> {
+    let mut users = BTreeMap::<_, BTreeSet<_>>::new();
     let mut note = |layer: &SystemLayer, user: &str| {
         for name in layer.copied_files().chain(layer.templates()).filter(|name| files.contains(*name)) {
             users.entry(name.clone()).or_default().insert(user.to_owned());
@@ -112,7 +112,7 @@ impl Section<'_> {
     }
 
     /// Whether it is that of one of the `groups`, or only of machines that are in them.
-    fn belongs_to(self, groups: &SortedSet<String>, configuration: &Configuration) -> bool {
+    fn belongs_to(self, groups: &BTreeSet<String>, configuration: &Configuration) -> bool {
         let is_member =
             |name: &String| configuration.groups_of(Some(name)).iter().any(|own| groups.contains(own));
         match (self.kind, self.name) {
@@ -135,7 +135,7 @@ fn sections(configuration: &Configuration) -> Vec<(Section<'_>, &SystemLayer)> {
 }
 
 /// Splits a `text` into its sections.
-fn split(text: &Table) -> SortedMap<Section<'_>, &Value> {
+fn split(text: &Table) -> BTreeMap<Section<'_>, &Value> {
     let mut all = Vec::new();
     for (kind, value) in text {
         match value {
@@ -157,7 +157,7 @@ fn split(text: &Table) -> SortedMap<Section<'_>, &Value> {
 pub fn of_sections(
     [old, new]: [&ConfigurationFiles; 2],
     active: &Configuration,
-    groups: Option<&SortedSet<String>>,
+    groups: Option<&BTreeSet<String>>,
 ) -> anyhow::Result<Option<String>> {
     let texts = [compat::merged(old)?, compat::merged(new)?];
     let [before, after] = texts.each_ref().map(split);
@@ -183,7 +183,7 @@ pub fn of_sections(
 }
 
 /// Names a changed file that the sections of the `groups` do not use, or that another section can use.
-pub fn of_files(old: &Configuration, new: &Configuration, groups: &SortedSet<String>) -> Option<String> {
+pub fn of_files(old: &Configuration, new: &Configuration, groups: &BTreeSet<String>) -> Option<String> {
     let changed = changed_files(old, new);
     let mut unused = changed.clone();
     for side in [old, new] {
@@ -212,7 +212,7 @@ pub fn of_files(old: &Configuration, new: &Configuration, groups: &SortedSet<Str
 
 /// The files that some sections use.
 struct Files<'a> {
-    copied: SortedSet<&'a str>,
+    copied: BTreeSet<&'a str>,
     reach: Reach,
 }
 

@@ -2,10 +2,10 @@
 //!
 //! Each gets a fixed address by DHCP, and a name in `/etc/hosts`. Nothing else knows of them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::ops::Range;
 
-use compact::{SortedMap, SortedSet};
 use model::names::HOST_NAME_RULE;
 use pxe::dhcp::ClientKey;
 use pxe::dhcp::config::{ClientMatch, Overrides, Reservation};
@@ -24,7 +24,7 @@ pub(super) struct WrittenDevice {
     mac: Option<Spanned<String>>,
     client_id: Option<Spanned<String>>,
     address: Option<Spanned<String>>,
-    loaders: SortedMap<Spanned<String>, Spanned<String>>,
+    loaders: BTreeMap<Spanned<String>, Spanned<String>>,
     options: Options,
 }
 
@@ -92,13 +92,13 @@ pub(super) fn add(checker: &mut Checker<'_>, devices: Vec<Device>, base: &mut Co
     if devices.is_empty() {
         return;
     }
-    let mut names: SortedMap<String, &str> = SortedMap::new();
-    let mut addresses = SortedMap::new();
+    let mut names: BTreeMap<String, &str> = BTreeMap::new();
+    let mut addresses = BTreeMap::new();
     for (name, machine) in &base.machines {
         names.insert(name.to_ascii_lowercase(), "a machine");
         addresses.extend(machine.addresses.iter().map(|address| (*address, name.clone())));
     }
-    let listed: SortedSet<&String> = devices.iter().map(|device| &device.name.value).collect();
+    let listed: BTreeSet<&String> = devices.iter().map(|device| &device.name.value).collect();
     for (name, machine) in &base.machines {
         let is_static = !listed.contains(&format!("{name}-bmc"));
         if let Some(address) =

@@ -2,10 +2,9 @@
 //!
 //! A machine goes by its name in any letter case, with or without its domain, and by its hardware and IP addresses.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use compact::SortedSet;
 use linux::mac::Mac;
 use model::families::Prefix;
 use pxe::dhcp::Network;
@@ -18,7 +17,7 @@ const MAX_TYPOS: usize = 2;
 /// The words by which machines go.
 #[derive(Debug, Default)]
 pub struct Directory {
-    names: SortedSet<String>,
+    names: BTreeSet<String>,
     /// Machines by other words, in lower case. `None` if the word means several.
     aliases: HashMap<String, Option<String>>,
     /// In lower case, each behind a dot.

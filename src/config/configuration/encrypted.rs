@@ -3,7 +3,8 @@
 //! The signed configuration has the file under its usual name, as [`Encrypted`]. `config set` encrypts the file, and a node
 //! decrypts the file just before writing its system.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use fabric::swarm::NodeKey;
 use fabric::trust::Encrypted;
 
@@ -23,12 +24,12 @@ fn names(entries: &Entries<FilePath, File>) -> impl Iterator<Item = String> {
 
 impl Configuration {
     /// Returns the names of the files that are to be encrypted.
-    pub(crate) fn encrypted_files(&self) -> SortedSet<String> {
+    pub(crate) fn encrypted_files(&self) -> BTreeSet<String> {
         self.layers().flat_map(|layer| names(&layer.files)).collect()
     }
 
     /// Returns the secret and the encrypted files that a machine gets: their names by their paths on the machine.
-    pub fn secrets_of(&self, machine: Option<&str>) -> SortedMap<FilePath, String> {
+    pub fn secrets_of(&self, machine: Option<&str>) -> BTreeMap<FilePath, String> {
         let mut files = Entries::new();
         self.layers_of(machine).for_each(|layer| files.override_with(&layer.files));
         let secret = |(path, entry): (FilePath, Entry<File>)| match entry {
@@ -39,9 +40,9 @@ impl Configuration {
     }
 
     /// Returns the names of the files that are to be encrypted, each with the listed machines that get it.
-    pub fn readers(&self) -> SortedMap<String, SortedSet<&str>> {
-        let mut readers: SortedMap<_, _> =
-            self.encrypted_files().into_iter().map(|name| (name, SortedSet::new())).collect();
+    pub fn readers(&self) -> BTreeMap<String, BTreeSet<&str>> {
+        let mut readers: BTreeMap<_, _> =
+            self.encrypted_files().into_iter().map(|name| (name, BTreeSet::new())).collect();
         if readers.is_empty() {
             return readers;
         }

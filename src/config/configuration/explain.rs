@@ -1,8 +1,8 @@
 //! The values of one machine as they are written, and where each is defined: `config show NODE --why`.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
-use compact::SortedMap;
 use fabric::trust::ConfigurationFiles;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
@@ -163,7 +163,7 @@ fn section<'a, 'i>(whole: &'a DeTable<'i>, kind: &str, name: &str) -> Option<&'a
 
 /// Values by field, with their locations.
 #[derive(Default)]
-struct Values(SortedMap<String, (toml::Value, Vec<Location>)>);
+struct Values(BTreeMap<String, (toml::Value, Vec<Location>)>);
 
 impl Values {
     /// Overrides the values with those of `layer`.

@@ -3,10 +3,10 @@
 //! `Written::read` finds every malformed or unknown field in one go; `check` decides what the others
 //! mean.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
-use compact::SortedMap;
 use pxe::dhcp::Authority;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, Deserializer, Error, SeqAccess, Visitor};
@@ -262,7 +262,7 @@ pub(super) fn fields_of<'de, T: Deserialize<'de>>() -> &'static [&'static str] {
     fields
 }
 
-pub(super) type Options = SortedMap<Spanned<String>, Spanned<toml::Value>>;
+pub(super) type Options = BTreeMap<Spanned<String>, Spanned<toml::Value>>;
 
 /// The settings that `[all]`, a group and a node can each have.
 #[derive(Debug, Default)]
@@ -278,7 +278,7 @@ pub(crate) struct BootLayer {
     pub(super) rack: Option<Spanned<String>>,
     pub(crate) image: Option<Spanned<String>>,
     pub(crate) kernel_args: Option<Spanned<String>>,
-    pub(super) loaders: SortedMap<Spanned<String>, Spanned<String>>,
+    pub(super) loaders: BTreeMap<Spanned<String>, Spanned<String>>,
     pub(super) options: Options,
     pub(super) boot_lease: Option<Spanned<u32>>,
     pub(super) lease: Option<Spanned<u32>>,

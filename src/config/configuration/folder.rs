@@ -5,14 +5,13 @@
 
 mod fields;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use compact::{SortedMap, SortedSet};
 use fabric::trust::{ConfigurationFiles, Encrypted, MAX_CONFIGURATION, encode_configuration};
 use linux::mac::Mac;
 
@@ -33,7 +32,7 @@ pub struct Folder {
     /// The files as they are signed.
     pub files: ConfigurationFiles,
     /// The name on the disk for each of them.
-    given: SortedMap<String, String>,
+    given: BTreeMap<String, String>,
 }
 
 /// A function that returns the content of a secret by its name, for secrets that are not on the disk.
@@ -147,16 +146,16 @@ impl Folder {
 }
 
 /// Returns the values of the fields `secret` and `encrypted` in the texts among `files`.
-pub fn secret_names(files: &ConfigurationFiles) -> SortedSet<String> {
+pub fn secret_names(files: &ConfigurationFiles) -> BTreeSet<String> {
     values_of(files, |kind| matches!(kind, Kind::Secret { .. }))
 }
 
 /// Returns the values of the field `encrypted` in the texts among `files`.
-pub fn encrypted_names(files: &ConfigurationFiles) -> SortedSet<String> {
+pub fn encrypted_names(files: &ConfigurationFiles) -> BTreeSet<String> {
     values_of(files, |kind| *kind == Kind::Secret { is_encrypted: true })
 }
 
-fn values_of(files: &ConfigurationFiles, is_meant: fn(&Kind) -> bool) -> SortedSet<String> {
+fn values_of(files: &ConfigurationFiles, is_meant: fn(&Kind) -> bool) -> BTreeSet<String> {
     let texts = files.iter().filter(|(name, _)| is_text(name));
     let all = texts.flat_map(|(_, text)| fields::of(&String::from_utf8_lossy(text)));
     all.filter(|field| is_meant(&field.kind)).map(|field| field.value).collect()
@@ -245,7 +244,7 @@ impl Reader {
         parsed: &[(&String, Vec<Field>, String)],
         source: SecretSource<'_>,
     ) -> anyhow::Result<()> {
-        let mut names = SortedSet::new();
+        let mut names = BTreeSet::new();
         for (from, fields, _) in parsed {
             for Field { value, .. } in fields.iter().filter(|field| matches!(field.kind, Kind::Secret { .. }))
             {
@@ -274,7 +273,7 @@ impl Reader {
 
     /// Cleans templates, and adds those that they include.
     fn add_templates(&mut self, mut waiting: Vec<String>) -> anyhow::Result<()> {
-        let mut done = SortedSet::new();
+        let mut done = BTreeSet::new();
         while let Some(name) = waiting.pop() {
             if done.insert(name.clone()) {
                 let text = self.clean(&name).map_err(|problem| Problems(vec![problem]))?;
@@ -297,7 +296,7 @@ impl Reader {
             self.add_secrets(&parsed, source)?;
         }
         let mut templates = Vec::new();
-        let mut interfaces = SortedSet::new();
+        let mut interfaces = BTreeSet::new();
         for (name, fields, _) in &mut parsed {
             for Field { kind, value, .. } in fields {
                 if *kind == Kind::Interface {
@@ -373,12 +372,12 @@ fn is_windows_script(content: &[u8]) -> bool {
 fn signed_names<'a>(
     names: impl Iterator<Item = &'a String> + Clone,
     texts: &[String],
-) -> SortedMap<String, String> {
+) -> BTreeMap<String, String> {
     let plain_part = |part: &str| {
         let part = part.replace(|c: char| !c.is_ascii_alphanumeric() && !"._@+-".contains(c), "_");
         if part.starts_with('.') { format!("_{part}") } else { part }
     };
-    let mut taken: SortedSet<String> = names.clone().cloned().collect();
+    let mut taken: BTreeSet<String> = names.clone().cloned().collect();
     let signed = |name: &String| {
         let mut plain = name.split('/').map(plain_part).collect::<Vec<_>>().join("/");
         match (texts.contains(name), is_text(&plain)) {

@@ -1,8 +1,8 @@
 //! The lines of `/etc/hosts`: the machines, their further interfaces, the devices, and the section `[hosts]`.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use compact::SortedMap;
 use ipnet::Ipv4Net;
 use model::names::HOST_NAME_RULE;
 use toml::Spanned;
@@ -15,9 +15,9 @@ use super::layer::Entry;
 use super::words::{self, InterfaceAddress};
 
 /// The names of each address, the full name first.
-pub type Hosts = SortedMap<IpAddr, Vec<String>>;
+pub type Hosts = BTreeMap<IpAddr, Vec<String>>;
 /// The section `[hosts]` as it is written.
-pub(super) type WrittenHosts = SortedMap<Spanned<String>, Spanned<OneOrMany<String>>>;
+pub(super) type WrittenHosts = BTreeMap<Spanned<String>, Spanned<OneOrMany<String>>>;
 
 /// Checks the section `[hosts]` of a `configuration` that has its machines.
 pub(super) fn check(
@@ -36,7 +36,7 @@ pub(super) fn check(
         let number = configuration.number_of(address).filter(|_| !configuration.has_ipv4());
         std::iter::once(address).chain(number.map(IpAddr::V4))
     };
-    let mut taken = SortedMap::new();
+    let mut taken = BTreeMap::new();
     for (address, names) in &known {
         for address in with_number(*address) {
             taken.extend(names.iter().map(|name| (key(name, address), address)));

@@ -1,14 +1,14 @@
 //! The interfaces of the configuration, and the addresses that machines derive for them.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use compact::SortedMap;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use super::layer::Interface;
 
 /// The interfaces of the configuration by name.
-pub(crate) type Interfaces = SortedMap<String, Interface>;
+pub(crate) type Interfaces = BTreeMap<String, Interface>;
 
 /// Whether an entry is complete. Partial entries only apply to machines where another layer completes them.
 pub(crate) fn is_complete(interface: &Interface) -> bool {

@@ -9,11 +9,11 @@ mod health_checks;
 mod mounts;
 pub mod scratch;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 use std::ops::Range;
 
-use compact::SortedMap;
 use serde::Deserialize;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Deserializer, Error, MapAccess, Unexpected, Visitor};
@@ -46,7 +46,7 @@ impl<T: Clone> Layered for Option<T> {
     }
 }
 
-impl<K: Ord + Clone, T: Layered + Clone> Layered for SortedMap<K, T> {
+impl<K: Ord + Clone, T: Layered + Clone> Layered for BTreeMap<K, T> {
     fn override_with(&mut self, above: &Self) {
         for (key, above) in above {
             match self.get_mut(key) {
@@ -106,7 +106,7 @@ pub enum Entry<T> {
 }
 
 /// Entries by name.
-pub(crate) type Entries<K, T> = SortedMap<K, Entry<T>>;
+pub(crate) type Entries<K, T> = BTreeMap<K, Entry<T>>;
 
 impl<T: Layered + Clone> Layered for Entry<T> {
     fn override_with(&mut self, above: &Self) {
@@ -216,7 +216,7 @@ pub struct SystemLayer {
     /// The group whose members may become root: `sudo` or `wheel`.
     pub(crate) admin_group: Option<UserName>,
     /// Other names of units, such as `sshd` for `ssh`.
-    pub(crate) unit_names: SortedMap<UnitName, UnitName>,
+    pub(crate) unit_names: BTreeMap<UnitName, UnitName>,
     /// The file from which chrony reads time servers.
     pub(crate) time_sources: Option<FilePath>,
 }
@@ -473,7 +473,7 @@ pub struct Interface {
     pub(crate) table: Option<u32>,
     pub(crate) rings: Rings,
     /// Offloads by the kernel's names.
-    pub(crate) offloads: SortedMap<Offload, bool>,
+    pub(crate) offloads: BTreeMap<Offload, bool>,
 }
 
 layered!(Interface: ports bond lacp_rate hash_policy primary bridge on vlan pkey mode mtu address routes table

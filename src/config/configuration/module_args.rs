@@ -2,7 +2,8 @@
 //!
 //! The first stage loads the drivers for network cards and disks before it has the configuration.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use linux::module_index::rules::{STAGE, parameters};
 use model::line_end::check_end;
 
@@ -24,9 +25,9 @@ impl Configuration {
     ///
     /// Leaves out a module whose parameters depend on the distribution, cannot be written in a boot script, or do not fit
     /// within the limit that they share with `kernel-args`.
-    pub fn module_args(&self, name: Option<&str>) -> SortedMap<String, String> {
+    pub fn module_args(&self, name: Option<&str>) -> BTreeMap<String, String> {
         let mut room = SHORT_KERNEL_ARGS.saturating_sub(self.kernel_args(name).len());
-        let mut all = SortedMap::new();
+        let mut all = BTreeMap::new();
         for (module, entry) in self.system_layer(name, &Os::default()).modules {
             let Entry::Is(options) = entry else { continue };
             let is_per_os = self.systems.values().any(|layer| layer.modules.contains_key(&module));

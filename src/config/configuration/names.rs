@@ -1,8 +1,7 @@
 //! Lists of host names as Slurm and ClusterShell print them, `login1,n[01-32]`, and their natural order.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-
-use compact::{SortedMap, SortedSet};
 
 use super::options;
 
@@ -151,8 +150,8 @@ pub fn fold<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
 /// Is not generic, so that the program has it only once.
 fn fold_any(names: &mut dyn Iterator<Item = &str>) -> String {
     // The last number of each name, by the texts around it. Shorter numbers come first.
-    let mut families = SortedMap::<_, SortedSet<(usize, &str)>>::new();
-    let mut entries = SortedSet::new();
+    let mut families = BTreeMap::<_, BTreeSet<(usize, &str)>>::new();
+    let mut entries = BTreeSet::new();
     for name in names {
         match around_number(name) {
             Some((before, number, after)) => {

@@ -1,10 +1,10 @@
 //! Validates the nodes of a configuration: their identifiers, addresses and merged layers.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::sync::Arc;
 
-use compact::{SortedMap, SortedSet};
 use model::names::HOST_NAME_RULE;
 use pxe::dhcp::config::{ClientMatch, Reservation};
 use toml::Spanned;
@@ -20,11 +20,11 @@ use super::{Configuration, Machine, names, options};
 /// Reads the nodes.
 pub(super) struct Nodes<'a, 'b> {
     checker: &'a mut Checker<'b>,
-    groups: &'a SortedMap<String, Layer>,
+    groups: &'a BTreeMap<String, Layer>,
     all: &'a Layer,
     /// The identifiers of earlier nodes.
-    seen: SortedSet<ClientMatch>,
-    addresses: SortedSet<Ipv4Addr>,
+    seen: BTreeSet<ClientMatch>,
+    addresses: BTreeSet<Ipv4Addr>,
     bmcs: Bmcs,
 }
 
@@ -45,15 +45,15 @@ struct Section {
 impl<'a, 'b> Nodes<'a, 'b> {
     pub(super) fn new(
         checker: &'a mut Checker<'b>,
-        groups: &'a SortedMap<String, Layer>,
+        groups: &'a BTreeMap<String, Layer>,
         all: &'a Layer,
     ) -> Self {
         Self {
             checker,
             groups,
             all,
-            seen: SortedSet::new(),
-            addresses: SortedSet::new(),
+            seen: BTreeSet::new(),
+            addresses: BTreeSet::new(),
             bmcs: Bmcs::default(),
         }
     }
@@ -62,8 +62,8 @@ impl<'a, 'b> Nodes<'a, 'b> {
     pub(super) fn read(mut self, written: Named<Node>, base: &mut Configuration) -> Vec<Device> {
         let mut ranges: Vec<Section> = Vec::new();
         // The range section that includes a machine, and the machine's index in it.
-        let mut in_range: SortedMap<String, (usize, usize)> = SortedMap::new();
-        let mut single: SortedMap<String, Section> = SortedMap::new();
+        let mut in_range: BTreeMap<String, (usize, usize)> = BTreeMap::new();
+        let mut single: BTreeMap<String, Section> = BTreeMap::new();
         for (pattern, mut node) in written {
             let at = pattern.span();
             let place = field("node", pattern.get_ref());
@@ -101,7 +101,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
             }
             ranges.push(section);
         }
-        let names: SortedSet<String> = in_range.keys().chain(single.keys()).cloned().collect();
+        let names: BTreeSet<String> = in_range.keys().chain(single.keys()).cloned().collect();
         for name in names {
             let range = in_range.get(&name).and_then(|(range, n)| Some((ranges.get(*range)?, *n)));
             self.add(&name, range, single.remove(&name), base);
@@ -201,7 +201,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
                 overrides: own.dhcp.clone(),
             });
         }
-        let mut distinct = SortedSet::new();
+        let mut distinct = BTreeSet::new();
         addresses.retain(|address| distinct.insert(*address));
         let machine = Machine { kernel_args, image: whole.image, groups, addresses, systems, bmc };
         base.machines.insert(name.to_owned(), machine);
@@ -262,7 +262,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
             );
             self.checker.problem(at.clone(), place.clone(), why);
         }
-        for address in SortedSet::from_iter(addresses.iter().copied()) {
+        for address in BTreeSet::from_iter(addresses.iter().copied()) {
             self.check_address(&at, &place, address, base);
         }
         addresses

@@ -1,9 +1,9 @@
 //! Errors in files that people write, and how a long list of them is shown.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
-use compact::SortedMap;
 use model::text::Printable;
 use serde::{Deserialize, Serialize};
 
@@ -77,11 +77,11 @@ pub struct Problems(pub Vec<Problem>);
 impl Problems {
     /// Returns a line for each error. Of many alike, the first few stand for all.
     pub fn lines(&self) -> Vec<String> {
-        let mut kinds: SortedMap<_, Vec<(usize, &Problem)>> = SortedMap::new();
+        let mut kinds: BTreeMap<_, Vec<(usize, &Problem)>> = BTreeMap::new();
         for (index, problem) in self.0.iter().enumerate() {
             kinds.entry(problem.kind()).or_default().push((index, problem));
         }
-        let mut lines = SortedMap::new();
+        let mut lines = BTreeMap::new();
         for alike in kinds.values() {
             let (shown, folded) =
                 alike.split_at(if alike.len() > 2 * MAX_ALIKE { MAX_ALIKE } else { alike.len() });

@@ -1,6 +1,7 @@
 //! The machines that an operator names in a command: names, host lists and groups.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use pxe::dhcp::config::ClientMatch;
 
 use super::directory::Directory;
@@ -23,7 +24,7 @@ impl Configuration {
     /// The same.
     pub fn select_among(&self, list: &str, directory: &Directory) -> Result<Vec<String>, String> {
         let entries = names::typed(list)?;
-        let mut selected = SortedSet::new();
+        let mut selected = BTreeSet::new();
         let mut unknown = Vec::new();
         for entry in &entries {
             let machine = directory.find(entry);
@@ -57,12 +58,12 @@ impl Configuration {
     }
 
     /// Returns the machines that have a hardware address, a client identifier or a UUID.
-    pub fn identified(&self) -> SortedSet<&str> {
+    pub fn identified(&self) -> BTreeSet<&str> {
         self.names.values().map(String::as_str).collect()
     }
 
     /// Returns the name that `other` has for each machine with a client identifier or a UUID.
-    pub fn names_in<'a>(&self, other: &'a Self) -> SortedMap<&str, &'a str> {
+    pub fn names_in<'a>(&self, other: &'a Self) -> BTreeMap<&str, &'a str> {
         let identified = self.names.iter().filter(|(client, _)| !matches!(client, ClientMatch::Hardware(_)));
         identified
             .filter_map(|(client, name)| Some((name.as_str(), other.names.get(client)?.as_str())))
@@ -70,7 +71,7 @@ impl Configuration {
     }
 
     /// Returns the machines that a client identifier or a UUID identifies, whatever their hardware address is.
-    pub fn identified_without_mac(&self) -> SortedSet<&str> {
+    pub fn identified_without_mac(&self) -> BTreeSet<&str> {
         let others = self.names.iter().filter(|(client, _)| !matches!(client, ClientMatch::Hardware(_)));
         others.map(|(_, name)| name.as_str()).collect()
     }

@@ -1,9 +1,9 @@
 //! The resolved system of one machine: all layers merged and all templates rendered.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, LazyLock};
 
-use compact::{SortedMap, SortedSet};
 use model::families::Families;
 use pxe::dhcp::host::search_list;
 use pxe::dhcp::packet::OptionCode;
@@ -48,25 +48,25 @@ pub struct System {
     /// The group whose members may become root.
     pub admin_group: Option<String>,
     /// Users by name.
-    pub users: SortedMap<String, layer::User>,
+    pub users: BTreeMap<String, layer::User>,
     /// Groups by name.
-    pub groups: SortedMap<String, layer::Group>,
+    pub groups: BTreeMap<String, layer::Group>,
     /// Files by path. `None` for one whose content cannot be rendered: it stays as it is.
-    pub files: SortedMap<String, Option<File>>,
+    pub files: BTreeMap<String, Option<File>>,
     /// Units by name.
-    pub units: SortedMap<String, Unit>,
+    pub units: BTreeMap<String, Unit>,
     /// Mounts by mount point.
-    pub mounts: SortedMap<String, layer::Mount>,
+    pub mounts: BTreeMap<String, layer::Mount>,
     /// Swap devices with their options.
-    pub swap: SortedMap<String, String>,
+    pub swap: BTreeMap<String, String>,
     /// Filesystems and swap on local disks, by name.
-    pub scratch: SortedMap<String, layer::scratch::Volume>,
+    pub scratch: BTreeMap<String, layer::scratch::Volume>,
     /// Kernel parameters with their values.
-    pub sysctl: SortedMap<String, String>,
+    pub sysctl: BTreeMap<String, String>,
     /// Kernel modules with their parameters.
-    pub modules: SortedMap<String, String>,
+    pub modules: BTreeMap<String, String>,
     /// Packages to install after each boot, in name order.
-    pub packages: SortedMap<String, Package>,
+    pub packages: BTreeMap<String, Package>,
     /// The log server: `HOST:PORT`.
     pub syslog: Option<String>,
     /// User data for cloud-init.
@@ -233,10 +233,10 @@ pub struct SystemQuery<'a> {
 }
 
 /// The built-in settings by distribution.
-static BUILT_IN: LazyLock<SortedMap<String, SystemLayer>> = LazyLock::new(|| {
+static BUILT_IN: LazyLock<BTreeMap<String, SystemLayer>> = LazyLock::new(|| {
     #[derive(Default, Deserialize)]
     struct Text {
-        os: SortedMap<String, SystemLayer>,
+        os: BTreeMap<String, SystemLayer>,
     }
     // A test checks that the text parses.
     toml::from_str::<Text>(DISTRIBUTIONS).unwrap_or_default().os
@@ -253,7 +253,7 @@ impl Configuration {
         let ntp = layer.time_servers();
         let time_group = self.time_group(query.machine, &layer);
         let mut problems = Vec::new();
-        let mut files = SortedMap::new();
+        let mut files = BTreeMap::new();
         // An entry may have its content in another machine's layer. It must not empty a file of the image.
         for (path, file) in present(layer.files).filter(|(_, file)| file.contents().next().is_some()) {
             let file = self.file(file, &layer.unit_names, &templates);
@@ -372,7 +372,7 @@ impl Configuration {
     fn file(
         &self,
         file: layer::File,
-        unit_names: &SortedMap<UnitName, UnitName>,
+        unit_names: &BTreeMap<UnitName, UnitName>,
         templates: &Templates,
     ) -> Result<File, Problem> {
         let content = if let Some(name) = file.template {
@@ -409,7 +409,7 @@ impl Configuration {
     }
 
     /// Returns the names of all groups that have machines.
-    pub fn group_names(&self) -> SortedSet<&str> {
+    pub fn group_names(&self) -> BTreeSet<&str> {
         self.machines.values().flat_map(|machine| &machine.groups).map(String::as_str).collect()
     }
 
@@ -485,7 +485,7 @@ fn present<K: Ord, T>(entries: Entries<K, T>) -> impl Iterator<Item = (K, T)> {
 }
 
 /// Returns the name that a unit has in this distribution.
-fn renamed(unit: &UnitName, names: &SortedMap<UnitName, UnitName>) -> String {
+fn renamed(unit: &UnitName, names: &BTreeMap<UnitName, UnitName>) -> String {
     names.get(unit).unwrap_or(unit).0.clone()
 }
 

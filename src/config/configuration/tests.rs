@@ -505,7 +505,7 @@ fn the_schema_has_all_fields() {
         serde_json::from_str(include_str!("../../cli/config/schema.json")).unwrap();
     let check = |name: &str, fields: &[&[&str]]| {
         let known = schema["definitions"][name]["properties"].as_object().unwrap();
-        let known: compact::SortedSet<&str> = known.keys().map(String::as_str).collect();
+        let known: std::collections::BTreeSet<&str> = known.keys().map(String::as_str).collect();
         assert_eq!(known, fields.iter().flat_map(|fields| fields.iter().copied()).collect(), "{name}");
     };
     let boot = file::fields_of::<file::BootLayer>();

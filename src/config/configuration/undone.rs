@@ -3,7 +3,8 @@
 //! Files do not say which configuration they were copied from. So their *base* is taken to be the earlier configuration
 //! from which they differ least. They undo what has changed since then, unless they have that change too.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use fabric::id::Hash;
 use fabric::trust::ConfigurationFiles;
 
@@ -39,7 +40,7 @@ pub struct Undone {
     pub copy: Option<toml::Value>,
 }
 
-type Parts = SortedMap<Part, toml::Value>;
+type Parts = BTreeMap<Part, toml::Value>;
 
 /// Returns the changes in `history` that `copy` undoes. The active configuration is the first, and the oldest the last.
 ///
@@ -47,7 +48,7 @@ type Parts = SortedMap<Part, toml::Value>;
 /// since, for example through git.
 pub fn undone(history: &[ConfigurationFiles], seen: Option<usize>, copy: &ConfigurationFiles) -> Vec<Undone> {
     let history = seen.and_then(|seen| history.get(..=seen)).unwrap_or(history);
-    let whole: SortedSet<&str> = history.iter().chain([copy]).flat_map(opaque).collect();
+    let whole: BTreeSet<&str> = history.iter().chain([copy]).flat_map(opaque).collect();
     let copy = parts(copy, &whole);
     let history = history.iter().map(|files| parts(files, &whole));
     let history: Vec<Parts> = history.collect();
@@ -80,14 +81,14 @@ pub fn undone(history: &[ConfigurationFiles], seen: Option<usize>, copy: &Config
 
 /// Whether `copy` has each change that leads from `base` to `changed`, and there is one. It may have other changes too.
 pub fn repeats(base: &ConfigurationFiles, changed: &ConfigurationFiles, copy: &ConfigurationFiles) -> bool {
-    let whole: SortedSet<&str> = [base, changed, copy].into_iter().flat_map(opaque).collect();
+    let whole: BTreeSet<&str> = [base, changed, copy].into_iter().flat_map(opaque).collect();
     let [base, changed, copy] = [base, changed, copy].map(|files| parts(files, &whole));
     base != changed && differing(&base, &changed).all(|part| copy.get(part) == changed.get(part))
 }
 
 /// Whether `copy` differs less from the active configuration, the first in `history`, than from the oldest one.
 pub fn is_nearest_to_active(history: &[ConfigurationFiles], copy: &ConfigurationFiles) -> bool {
-    let whole: SortedSet<&str> = history.iter().chain([copy]).flat_map(opaque).collect();
+    let whole: BTreeSet<&str> = history.iter().chain([copy]).flat_map(opaque).collect();
     let copy = parts(copy, &whole);
     let distance =
         |files: Option<&ConfigurationFiles>| files.map(|it| differing(&parts(it, &whole), &copy).count());
@@ -104,7 +105,7 @@ fn opaque(files: &ConfigurationFiles) -> Vec<&str> {
 }
 
 /// Splits `files` into their parts. Those named in `whole` are one part each.
-fn parts(files: &ConfigurationFiles, whole: &SortedSet<&str>) -> Parts {
+fn parts(files: &ConfigurationFiles, whole: &BTreeSet<&str>) -> Parts {
     // An empty `[all]` or `[node]` sets nothing.
     let fields = fields(files).into_iter().filter(|(path, value)| !value.is_table() || path.contains('.'));
     let mut parts: Parts = fields.map(|(path, value)| (Part::Field(path), value)).collect();

@@ -8,9 +8,9 @@ mod nested;
 mod pattern;
 pub(super) mod tree;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use compact::{SortedMap, SortedSet};
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
 
@@ -39,12 +39,12 @@ struct Variable {
     values: Vec<String>,
 }
 
-type Variables = SortedMap<String, Variable>;
+type Variables = BTreeMap<String, Variable>;
 
 #[derive(Debug, Default)]
 struct Group {
     line: usize,
-    parents: SortedSet<String>,
+    parents: BTreeSet<String>,
     /// `ansible_group_priority`, if it is set.
     priority: Option<i64>,
     variables: Variables,
@@ -53,15 +53,15 @@ struct Group {
 #[derive(Debug, Default)]
 struct Host {
     line: usize,
-    groups: SortedSet<String>,
+    groups: BTreeSet<String>,
     variables: Variables,
 }
 
 /// An inventory in either notation.
 #[derive(Debug, Default)]
 pub(super) struct Inventory {
-    groups: SortedMap<String, Group>,
-    hosts: SortedMap<String, Host>,
+    groups: BTreeMap<String, Group>,
+    hosts: BTreeMap<String, Host>,
     /// How many names the patterns have had so far.
     names: usize,
 }
@@ -152,8 +152,8 @@ impl Inventory {
     }
 
     /// Returns the length of the longest chain of groups above each group.
-    fn depths(&self) -> Result<SortedMap<&str, usize>, Unreadable> {
-        let mut depths: SortedMap<&str, usize> =
+    fn depths(&self) -> Result<BTreeMap<&str, usize>, Unreadable> {
+        let mut depths: BTreeMap<&str, usize> =
             self.groups.keys().map(|name| (name.as_str(), usize::from(name != "all"))).collect();
         loop {
             let mut has_changed = false;
@@ -178,9 +178,9 @@ impl Inventory {
     fn groups_of<'a>(
         &'a self,
         host: &'a Host,
-        depths: &SortedMap<&str, usize>,
+        depths: &BTreeMap<&str, usize>,
     ) -> Vec<(&'a String, &'a Group)> {
-        let mut found = SortedMap::new();
+        let mut found = BTreeMap::new();
         let mut pending: Vec<&str> = host.groups.iter().map(String::as_str).chain(["all"]).collect();
         while let Some(name) = pending.pop() {
             if let Some((name, group)) = self.groups.get_key_value(name)
@@ -220,7 +220,7 @@ impl Inventory {
             }
             let groups = self.groups_of(host, &depths);
             let layers = groups.iter().map(|(_, group)| &group.variables).chain([&host.variables]);
-            let variables: SortedMap<&String, &Variable> = layers.flatten().collect();
+            let variables: BTreeMap<&String, &Variable> = layers.flatten().collect();
             let mut listed = convert(name, host.line, &variables, subnet, bmc_user, draft);
             let names = groups.iter().map(|(name, _)| name.as_str());
             listed.groups = names.filter(|name| !BUILT_IN.contains(name)).map(str::to_owned).collect();
@@ -234,7 +234,7 @@ impl Inventory {
 fn convert(
     name: &str,
     line: usize,
-    variables: &SortedMap<&String, &Variable>,
+    variables: &BTreeMap<&String, &Variable>,
     subnet: Ipv4Net,
     bmc_user: Option<&str>,
     draft: &mut Draft,
@@ -251,7 +251,7 @@ fn convert(
         Column::Bmc => value.parse::<Ipv4Addr>().is_err(),
         _ => false,
     });
-    let mut fields = SortedMap::<Column, &Variable>::new();
+    let mut fields = BTreeMap::<Column, &Variable>::new();
     for (key, variable, value) in filled {
         if variable.column == Column::Address && value.contains(char::is_alphabetic) {
             draft.remarks.note(

@@ -5,9 +5,9 @@
 
 mod syntax;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use compact::{SortedMap, SortedSet};
 use ipnet::Ipv4Net;
 
 use super::draft::{Draft, Entry, Listed, Remarks, Unreadable, one_or_many};
@@ -49,7 +49,7 @@ pub(super) fn read(
 ) -> Result<Vec<Listed>, Unreadable> {
     let mut statements = syntax::parse(text, files, &mut draft.remarks)?;
     replay_journal(&mut statements);
-    let mut fields = SortedMap::new();
+    let mut fields = BTreeMap::new();
     take_subnet_fields(&mut statements, subnet, &mut fields);
     draft.subnet.extend(SUBNET_FIELDS.iter().filter_map(|(_, field)| fields.remove(field)?));
     let mut reader = Reader { subnet, remarks: &mut draft.remarks, hosts: Vec::new() };
@@ -59,7 +59,7 @@ pub(super) fn read(
 
 /// Removes the hosts of a dhcpd.leases that a later entry deletes or replaces (dhcpd.leases(5)).
 fn replay_journal(statements: &mut Vec<Statement>) {
-    let mut replaced = SortedSet::new();
+    let mut replaced = BTreeSet::new();
     let mut kept = Vec::new();
     for statement in std::mem::take(statements).into_iter().rev() {
         if let Some([name]) = statement.after(&["host"]) {
@@ -100,7 +100,7 @@ fn network(statement: &Statement) -> Option<Ipv4Net> {
 fn take_subnet_fields(
     statements: &mut Vec<Statement>,
     subnet: Ipv4Net,
-    fields: &mut SortedMap<&str, Option<Entry>>,
+    fields: &mut BTreeMap<&str, Option<Entry>>,
 ) -> bool {
     let mut is_declared = false;
     for statement in statements.iter_mut() {
@@ -118,7 +118,7 @@ fn take_subnet_fields(
 }
 
 /// Moves the options that no inner block has set to `fields`. One that needs DNS stays, and its field is `None`.
-fn take_options(statements: &mut Vec<Statement>, fields: &mut SortedMap<&str, Option<Entry>>) {
+fn take_options(statements: &mut Vec<Statement>, fields: &mut BTreeMap<&str, Option<Entry>>) {
     for (option, field) in SUBNET_FIELDS {
         let mut all = statements.iter().enumerate().rev();
         let last = all.find_map(|(at, it)| Some((at, it.line, it.after(&["option", option])?)));

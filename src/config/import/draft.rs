@@ -2,11 +2,11 @@
 //!
 //! The checks of `config check` judge the text. A field that they refuse becomes a comment, and is reported.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::Ipv4Addr;
 
 use anyhow::bail;
-use compact::{SortedMap, SortedSet};
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
 use serde::Serialize;
@@ -115,7 +115,7 @@ impl Machine {
 
 /// Returns `all` without those that repeat an earlier one.
 fn distinct<T: Ord + Clone>(all: impl IntoIterator<Item = T>) -> Vec<T> {
-    let mut seen = SortedSet::new();
+    let mut seen = BTreeSet::new();
     all.into_iter().filter(|one| seen.insert(one.clone())).collect()
 }
 
@@ -145,7 +145,7 @@ impl fmt::Display for Remark {
 
 /// Remarks by whether they are errors, their field and their reason, each with its first line and its owners.
 #[derive(Debug, Default)]
-pub(super) struct Remarks(SortedMap<(bool, String, String), (usize, SortedSet<String>)>);
+pub(super) struct Remarks(BTreeMap<(bool, String, String), (usize, BTreeSet<String>)>);
 
 impl Remarks {
     /// Notes that a `field` of the machine or group `owner` was not carried over.
@@ -159,7 +159,7 @@ impl Remarks {
 
     fn add(&mut self, is_error: bool, line: usize, field: &str, owner: &str, why: &str) {
         let known = self.0.entry((is_error, field.to_owned(), why.to_owned()));
-        let (first, owners) = known.or_insert((line, SortedSet::new()));
+        let (first, owners) = known.or_insert((line, BTreeSet::new()));
         *first = line.min(*first);
         owners.extend(Some(owner.to_owned()).filter(|owner| !owner.is_empty()));
     }
@@ -203,7 +203,7 @@ pub struct Draft {
     /// What was carried over, and the operator should check.
     pub(super) notes: Vec<String>,
     pub(super) lines: Lines,
-    groups: SortedMap<String, Vec<Entry>>,
+    groups: BTreeMap<String, Vec<Entry>>,
     group_names: Mended,
     rack_names: Mended,
     machines: Vec<Machine>,
@@ -272,7 +272,7 @@ impl Draft {
 
     /// Leaves out all machines that share a name or an address: the file does not say which of them is right.
     fn remove_duplicates(&mut self) {
-        let mut users = SortedMap::<(&str, String), Vec<usize>>::new();
+        let mut users = BTreeMap::<(&str, String), Vec<usize>>::new();
         for (index, Machine { name, macs, address, .. }) in self.machines.iter().enumerate() {
             let keys = [
                 Some(("name", name.to_lowercase())),
@@ -281,7 +281,7 @@ impl Draft {
             let cards = macs.iter().map(|mac| ("mac", mac.to_string()));
             keys.into_iter().flatten().chain(cards).for_each(|key| users.entry(key).or_default().push(index));
         }
-        let mut removed = SortedSet::new();
+        let mut removed = BTreeSet::new();
         for ((field, value), indexes) in users.into_iter().filter(|(_, indexes)| indexes.len() > 1) {
             let machines = || indexes.iter().filter_map(|index| self.machines.get(*index));
             let lines = machines().take(MAX_LINES).map(|machine| self.lines.label(machine.line));
@@ -305,7 +305,7 @@ impl Draft {
                 |key: &str| machine.entries.iter().find(|it| it.key == key).map(|it| it.value.to_lowercase());
             value("bmc.address").map(|address| (address, value("bmc.port")))
         };
-        let mut counts = SortedMap::<_, usize>::new();
+        let mut counts = BTreeMap::<_, usize>::new();
         self.machines.iter().filter_map(bmc).for_each(|key| *counts.entry(key).or_default() += 1);
         for machine in &mut self.machines {
             let Some((address, _)) = bmc(machine).filter(|key| counts.get(key) > Some(&1)) else { continue };
@@ -359,7 +359,7 @@ impl Draft {
             sections.push(Section { header: field("group", &owner), owner, entries });
         }
         sections.extend(self.unidentified());
-        let by_name: SortedMap<&str, &Machine> =
+        let by_name: BTreeMap<&str, &Machine> =
             self.machines.iter().map(|it| (it.name.as_str(), it)).collect();
         for machine in sorted(by_name.keys().copied()).into_iter().filter_map(|name| by_name.get(name)) {
             let Machine { line, name, macs, address, prefix, entries } = *machine;
@@ -425,7 +425,7 @@ impl Draft {
     fn refuse(
         &mut self,
         sections: &mut [Section],
-        owners: &SortedMap<String, usize>,
+        owners: &BTreeMap<String, usize>,
         place: Option<Place>,
         problem: &Problem,
         round: usize,
@@ -485,9 +485,9 @@ struct Place {
 }
 
 /// Returns the text, and the places of its lines.
-fn write(sections: &[Section]) -> (String, SortedMap<usize, Place>) {
+fn write(sections: &[Section]) -> (String, BTreeMap<usize, Place>) {
     let mut lines = Vec::new();
-    let mut places = SortedMap::new();
+    let mut places = BTreeMap::new();
     for (section, Section { header, entries, .. }) in sections.iter().enumerate() {
         // Only a range is in quotes.
         if header.starts_with("node.\"") {

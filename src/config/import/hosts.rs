@@ -2,9 +2,9 @@
 //!
 //! Such a file has one host for each card, so several may be one machine, and a BMC is a host like any other.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use compact::{SortedMap, SortedSet};
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
 
@@ -87,7 +87,7 @@ fn identifiers(host: &Listed) -> Vec<String> {
 
 /// Removes the hosts outside of `subnet` whose name or card has an address inside it too.
 fn remove_other_networks(hosts: &mut Vec<Listed>, subnet: Ipv4Net, remarks: &mut Remarks) {
-    let inside: SortedSet<String> =
+    let inside: BTreeSet<String> =
         hosts.iter().filter(|host| is_inside(&host.address, subnet)).flat_map(identifiers).collect();
     hosts.retain(|host| {
         let is_outside = host.address.parse::<Ipv4Addr>().is_ok_and(|address| !subnet.contains(&address));
@@ -113,7 +113,7 @@ fn without_card(name: &str) -> &str {
 /// Gives hosts like `n1-eth0` and `n1-eth1` the name `n1`, if they have the same address.
 fn name_cards_alike(hosts: &mut [Listed], remarks: &mut Remarks) {
     let key = |host: &Listed| (host.address.clone(), without_card(&host.name).to_owned());
-    let mut names = SortedMap::<_, SortedSet<String>>::new();
+    let mut names = BTreeMap::<_, BTreeSet<String>>::new();
     for host in hosts.iter().filter(|host| !host.address.is_empty()) {
         names.entry(key(host)).or_default().insert(short(&host.name).to_owned());
     }
@@ -135,7 +135,7 @@ fn join(hosts: Vec<Listed>) -> Vec<Listed> {
     let agree = |a: &str, b: &str| a.is_empty() || b.is_empty() || a == b;
     let has_id = |host: &Listed| host.has("client-id");
     let mut machines: Vec<Listed> = Vec::new();
-    let mut known = SortedMap::<String, usize>::new();
+    let mut known = BTreeMap::<String, usize>::new();
     for host in hosts {
         let keys = identifiers(&host);
         let fits = |other: &Listed| {
@@ -179,10 +179,10 @@ fn add_bmcs(machines: &mut Vec<Listed>, subnet: Ipv4Net, user: Option<&str>, rem
         .iter()
         .enumerate()
         .filter(|(_, it)| machine_of_bmc(&it.name).is_none() && !it.has("bmc.address"));
-    let mut owners: SortedMap<String, usize> =
+    let mut owners: BTreeMap<String, usize> =
         owners.map(|(at, it)| (short(&it.name).to_owned(), at)).collect();
-    let mut entries = SortedMap::new();
-    let mut bmcs = SortedSet::new();
+    let mut entries = BTreeMap::new();
+    let mut bmcs = BTreeSet::new();
     for (at, host) in machines.iter().enumerate() {
         let is_plain = !host.address.is_empty() && host.macs.len() < 2 && !host.has("client-id");
         let Some(name) = machine_of_bmc(&host.name).filter(|_| is_plain) else { continue };

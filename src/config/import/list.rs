@@ -2,7 +2,8 @@
 
 mod columns;
 
-use compact::SortedSet;
+use std::collections::BTreeSet;
+
 use csv_core::{ReadFieldResult, ReaderBuilder};
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
@@ -160,7 +161,7 @@ pub(super) fn read(
             draft.remarks.note(row.line, "row", "", &why);
         }
     }
-    let mut seen = SortedSet::from([&header.cells]);
+    let mut seen = BTreeSet::from([&header.cells]);
     for row in rows {
         if row.is_comment(header) {
             draft.remarks.note(row.line, "row", "", "rows that begin with `#` are comments");
@@ -230,7 +231,7 @@ fn add(draft: &mut Draft, row: &Row, columns: &Columns, subnet: Ipv4Net, bmc_use
     let words = kernel_words(get(Column::KernelArgs));
     entries.extend(kernel_args(&words, line, name, &mut draft.remarks));
     entries.extend(bmc(line, filled, subnet, bmc_user, &mut draft.remarks));
-    let mut seen = SortedSet::new();
+    let mut seen = BTreeSet::new();
     let groups = columns.cells(row, Column::Group).flat_map(|cell| cell.split([',', ';', '|', ' ', '\n']));
     let groups = groups.filter(|group| !group.is_empty() && seen.insert(*group));
     draft.add(Listed {

@@ -1,6 +1,7 @@
 //! Turns the names of groups and racks into valid ones. Names that differ stay different.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use fabric::swarm::is_rack;
 
 use crate::configuration::words::ANSIBLE_GROUPS;
@@ -8,8 +9,8 @@ use crate::configuration::words::ANSIBLE_GROUPS;
 /// The valid name for each given one.
 #[derive(Debug, Default)]
 pub(super) struct Mended {
-    names: SortedMap<String, String>,
-    taken: SortedSet<String>,
+    names: BTreeMap<String, String>,
+    taken: BTreeSet<String>,
 }
 
 impl Mended {

@@ -6,7 +6,8 @@
 mod device;
 mod network;
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use ipnet::Ipv4Net;
 
 use super::draft::{Draft, Entry, Listed, Remarks, Unreadable, number, one_or_many};
@@ -32,12 +33,12 @@ struct Field {
 #[derive(Debug, Clone, Default)]
 struct Layer {
     line: usize,
-    fields: SortedMap<Vec<String>, Field>,
+    fields: BTreeMap<Vec<String>, Field>,
 }
 
 impl Layer {
     fn of(name: &str, node: &Node) -> Result<Self, Unreadable> {
-        let mut layer = Self { line: node.line, fields: SortedMap::new() };
+        let mut layer = Self { line: node.line, fields: BTreeMap::new() };
         for (key, node) in entries(name, node)? {
             // Up to 4.2 some sections were prefixes.
             let path = match (key.as_str(), key.split_once(' ')) {
@@ -79,7 +80,7 @@ impl Layer {
     }
 
     /// Returns the keys directly below `path`.
-    fn keys(&self, path: &[&str]) -> SortedSet<String> {
+    fn keys(&self, path: &[&str]) -> BTreeSet<String> {
         let path = owned(path);
         self.fields.keys().filter_map(|known| known.strip_prefix(path.as_slice())?.first().cloned()).collect()
     }
@@ -206,8 +207,8 @@ fn without_negated(mut list: Vec<String>) -> Vec<String> {
 /// Appends the profiles `names` to `all`, each after those that it includes, and each once.
 fn expand(
     names: Vec<String>,
-    profiles: &SortedMap<String, Layer>,
-    seen: &mut SortedSet<String>,
+    profiles: &BTreeMap<String, Layer>,
+    seen: &mut BTreeSet<String>,
     all: &mut Vec<String>,
 ) {
     for name in names {
@@ -232,7 +233,7 @@ impl Machine {
     fn new(
         name: String,
         mut own: Layer,
-        known: &SortedMap<String, Layer>,
+        known: &BTreeMap<String, Layer>,
         is_old: bool,
         remarks: &mut Remarks,
     ) -> Self {
@@ -241,7 +242,7 @@ impl Machine {
             listed.push("default".into());
         }
         let mut profiles = Vec::new();
-        expand(listed, known, &mut SortedSet::new(), &mut profiles);
+        expand(listed, known, &mut BTreeSet::new(), &mut profiles);
         let (profiles, missing): (Vec<_>, Vec<_>) =
             without_negated(profiles).into_iter().partition(|name| known.contains_key(name));
         for profile in missing {
@@ -267,7 +268,7 @@ impl Machine {
     }
 
     /// Returns the kernel arguments that follow those of its groups, or the first group whose arguments it lacks.
-    fn own_words(&self, of_groups: &SortedMap<String, Vec<String>>) -> Result<&[String], &String> {
+    fn own_words(&self, of_groups: &BTreeMap<String, Vec<String>>) -> Result<&[String], &String> {
         self.profiles.iter().try_fold(self.words.as_slice(), |rest, profile| {
             of_groups
                 .get(profile)
@@ -280,10 +281,10 @@ impl Machine {
 /// Returns the kernel arguments of the groups. bootfabric only appends arguments, so a group has none if one of its
 /// machines replaces or removes them. Its machines then list them themselves.
 fn words_of_groups(
-    profiles: &SortedMap<String, Layer>,
+    profiles: &BTreeMap<String, Layer>,
     machines: &[Machine],
-) -> SortedMap<String, Vec<String>> {
-    let mut words: SortedMap<String, Vec<String>> =
+) -> BTreeMap<String, Vec<String>> {
+    let mut words: BTreeMap<String, Vec<String>> =
         profiles.iter().map(|(name, layer)| (name.clone(), without_negated(layer.words()))).collect();
     while let Some(profile) = machines.iter().find_map(|machine| machine.own_words(&words).err()) {
         words.remove(profile);
@@ -294,15 +295,15 @@ fn words_of_groups(
 /// The sections of a file.
 #[derive(Default)]
 struct Sections {
-    profiles: SortedMap<String, Layer>,
-    nodes: SortedMap<String, Layer>,
+    profiles: BTreeMap<String, Layer>,
+    nodes: BTreeMap<String, Layer>,
     /// Whether the file says that it is of 4.5 or earlier.
     is_old: bool,
 }
 
 impl Sections {
     fn read(document: &Node, remarks: &mut Remarks) -> Result<Self, Unreadable> {
-        let layers = |key: &str, node: &Node| -> Result<SortedMap<String, Layer>, Unreadable> {
+        let layers = |key: &str, node: &Node| -> Result<BTreeMap<String, Layer>, Unreadable> {
             let all = entries(key, node)?.into_iter();
             all.map(|(name, node)| Layer::of(name, node).map(|layer| (name.clone(), layer))).collect()
         };
@@ -359,7 +360,7 @@ pub(super) fn read(text: &str, subnet: Ipv4Net, bmc_user: Option<&str>) -> Resul
         nodes.into_iter().map(|(name, own)| Machine::new(name, own, &profiles, is_old, &mut draft.remarks));
     let machines: Vec<Machine> = machines.collect();
     let words = words_of_groups(&profiles, &machines);
-    let used: SortedSet<&String> = machines.iter().flat_map(|machine| &machine.profiles).collect();
+    let used: BTreeSet<&String> = machines.iter().flat_map(|machine| &machine.profiles).collect();
     for (name, layer) in profiles {
         let line = layer.line;
         let of_machines = layer

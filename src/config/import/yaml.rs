@@ -1,6 +1,7 @@
 //! A YAML document as a tree of texts with their lines. Nothing is read as a number: `00:11:22:33:44:55` stays as it is.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 
 use super::draft::Unreadable;
@@ -22,7 +23,7 @@ pub(super) enum Value {
     /// Empty for `null`.
     Text(String),
     List(Vec<Node>),
-    Map(SortedMap<String, Node>),
+    Map(BTreeMap<String, Node>),
 }
 
 impl Node {
@@ -43,7 +44,7 @@ impl Node {
 
 /// Parses a file with one document.
 pub(super) fn parse(text: &str) -> Result<Node, Unreadable> {
-    let mut reader = Reader { parser: Parser::new_from_str(text), anchors: SortedMap::new(), copied: 0 };
+    let mut reader = Reader { parser: Parser::new_from_str(text), anchors: BTreeMap::new(), copied: 0 };
     let mut document: Option<Node> = None;
     loop {
         match reader.next()? {
@@ -62,7 +63,7 @@ pub(super) fn parse(text: &str) -> Result<Node, Unreadable> {
 
 struct Reader<'a> {
     parser: Parser<'a, StrInput<'a>>,
-    anchors: SortedMap<usize, Node>,
+    anchors: BTreeMap<usize, Node>,
     copied: usize,
 }
 
@@ -116,8 +117,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn map(&mut self, depth: usize) -> Result<SortedMap<String, Node>, Unreadable> {
-        let mut all = SortedMap::new();
+    fn map(&mut self, depth: usize) -> Result<BTreeMap<String, Node>, Unreadable> {
+        let mut all = BTreeMap::new();
         let mut merged = Vec::new();
         loop {
             let (event, line) = self.next()?;

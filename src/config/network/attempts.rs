@@ -1,8 +1,7 @@
 //! Decides when to stop restoring a setting that does not stay. Does no I/O.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-
-use compact::{SortedMap, SortedSet};
 
 use super::links::{Kind, Links, Step};
 use super::observed::Observed;
@@ -21,7 +20,7 @@ pub struct Attempts {
     pause: Duration,
     rows: Vec<Row>,
     /// The last index of each card.
-    indexes: SortedMap<String, u32>,
+    indexes: BTreeMap<String, u32>,
 }
 
 /// The repetitions of one step.
@@ -43,12 +42,12 @@ impl Default for Attempts {
 impl Attempts {
     /// Returns no attempts. A setting that is `lasting` so long ends a row, and a `pause` follows a full one.
     pub fn with_times(lasting: Duration, pause: Duration) -> Self {
-        Self { lasting, pause, rows: Vec::new(), indexes: SortedMap::new() }
+        Self { lasting, pause, rows: Vec::new(), indexes: BTreeMap::new() }
     }
 
     /// Returns the cards of `links` that are new since the last call. A new card is a new start for all steps.
-    pub fn returned(&mut self, links: &Links, observed: &Observed) -> SortedSet<String> {
-        let mut returned = SortedSet::new();
+    pub fn returned(&mut self, links: &Links, observed: &Observed) -> BTreeSet<String> {
+        let mut returned = BTreeSet::new();
         for (name, seen) in observed.locate(links) {
             let is_card = links.get(name).is_some_and(|link| link.kind == Kind::Port);
             match self.indexes.insert(name.clone(), seen.index) {

@@ -1,6 +1,6 @@
 //! The names of cards, and the cards of entries that do not resolve. Does no I/O.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::links::{Kind, Links, Step};
 use super::observed::Observed;
@@ -9,7 +9,7 @@ use super::stacked_with;
 use crate::configuration::interfaces::Interfaces;
 
 /// The new name of each interface that gets one, by its present name.
-pub type Renames = SortedMap<String, String>;
+pub type Renames = BTreeMap<String, String>;
 
 /// Returns `links` with new names.
 pub fn renamed(links: &Links, renames: &Renames) -> Links {
@@ -114,7 +114,7 @@ pub fn keep_unresolved(old: &Links, next: &mut Links, mistakes: &[Mistake]) {
         let own = old.iter().filter(|(_, link)| link.entry.as_ref() == Some(entry));
         let kept = stacked_with(old, own.map(|(name, _)| name.clone()).collect());
         let replaced = stacked_with(next, kept.clone());
-        let entries: SortedSet<&String> =
+        let entries: BTreeSet<&String> =
             kept.iter().filter_map(|name| old.get(name)?.entry.as_ref()).collect();
         let mut claims = replaced.iter().filter_map(|name| next.get(name)?.entry.as_ref());
         // The configuration has given one of these cards to another entry.

@@ -1,8 +1,8 @@
 //! The desired state of a machine's interfaces, and the steps from one state to another. Does no I/O.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use compact::{SortedMap, SortedSet};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use linux::mac::Mac;
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ const IPV6_METRIC: u32 = 1024;
 const MAX_DEPTH: usize = 8;
 
 /// Interfaces by name.
-pub type Links = SortedMap<String, Link>;
+pub type Links = BTreeMap<String, Link>;
 
 /// An interface.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,11 +31,11 @@ pub struct Link {
     /// Its MTU in bytes.
     pub mtu: u32,
     /// Its static addresses.
-    pub addresses: SortedSet<IpNet>,
+    pub addresses: BTreeSet<IpNet>,
     /// The routes over it.
-    pub routes: SortedSet<Route>,
+    pub routes: BTreeSet<Route>,
     /// The routing rules for its addresses.
-    pub rules: SortedSet<Rule>,
+    pub rules: BTreeSet<Rule>,
     /// The properties to set on its card.
     pub tuning: Tuning,
     /// The values of the properties in `tuning` before they were changed.
@@ -148,7 +148,7 @@ pub struct Tuning {
     /// The size of the transmit ring.
     pub tx: Option<u32>,
     /// Offloads by the kernel's names.
-    pub offloads: SortedMap<String, bool>,
+    pub offloads: BTreeMap<String, bool>,
 }
 
 impl Tuning {
@@ -174,9 +174,9 @@ impl Link {
             kind,
             master: None,
             mtu: ETHERNET_MTU,
-            addresses: SortedSet::new(),
-            routes: SortedSet::new(),
-            rules: SortedSet::new(),
+            addresses: BTreeSet::new(),
+            routes: BTreeSet::new(),
+            rules: BTreeSet::new(),
             tuning: Tuning::default(),
             original: Tuning::default(),
             mode: None,
@@ -281,7 +281,7 @@ fn depth(links: &Links, name: &str, left: usize) -> Option<usize> {
 pub fn steps(old: &Links, new: &Links) -> Vec<Step> {
     let (Some(old_order), Some(new_order)) = (order(old), order(new)) else { return Vec::new() };
     // A VLAN is deleted with its parent.
-    let mut kept: SortedSet<&String> = SortedSet::new();
+    let mut kept: BTreeSet<&String> = BTreeSet::new();
     for name in &old_order {
         let same = new.get(*name).zip(old.get(*name)).is_some_and(|(new, old)| new.kind == old.kind);
         let stays = match old.get(*name).map(|link| &link.kind) {

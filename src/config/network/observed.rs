@@ -1,6 +1,7 @@
 //! The network as the kernel has it. Does no I/O.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use ipnet::IpNet;
 
 use super::links::{Kind, Links, Route, Rule};
@@ -11,7 +12,7 @@ pub struct Observed {
     /// The interfaces.
     pub interfaces: Vec<Seen>,
     /// The routing rules for single source addresses.
-    pub rules: SortedSet<Rule>,
+    pub rules: BTreeSet<Rule>,
 }
 
 /// An interface as the kernel has it.
@@ -34,7 +35,7 @@ pub struct Seen {
     /// The index of its bond or bridge.
     pub master: Option<u32>,
     /// Its addresses.
-    pub addresses: SortedSet<IpNet>,
+    pub addresses: BTreeSet<IpNet>,
     /// The routes over it, in all tables.
     pub routes: Vec<Route>,
 }
@@ -64,8 +65,8 @@ impl Observed {
     }
 
     /// Finds those of the `links` that exist. A card may have another name.
-    pub fn locate<'a>(&self, links: &'a Links) -> SortedMap<&'a String, &Seen> {
-        let mut found = SortedMap::new();
+    pub fn locate<'a>(&self, links: &'a Links) -> BTreeMap<&'a String, &Seen> {
+        let mut found = BTreeMap::new();
         for (name, link) in links {
             let named = self.named(name);
             let same: Vec<&Seen> = self.interfaces.iter().filter(|seen| seen.card == link.card).collect();

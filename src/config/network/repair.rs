@@ -2,7 +2,8 @@
 //!
 //! It only adds: the interfaces, addresses, routes and rules of other programs stay.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use ipnet::{IpNet, Ipv4Net};
 
 use super::Base;
@@ -22,7 +23,7 @@ pub struct Repair {
 }
 
 /// Compares `links` with the kernel. The cards that have `returned` also get the settings that [`Observed`] lacks.
-pub fn repair(base: &Base, links: &Links, observed: &Observed, returned: &SortedSet<String>) -> Repair {
+pub fn repair(base: &Base, links: &Links, observed: &Observed, returned: &BTreeSet<String>) -> Repair {
     let (renames, _) = misnamed(links, observed);
     let comparison = Comparison { base, links, observed, found: observed.locate(links) };
     let mut repair = Repair { steps: rename_steps(&renames), problems: Vec::new() };
@@ -80,7 +81,7 @@ struct Comparison<'a> {
     base: &'a Base,
     links: &'a Links,
     observed: &'a Observed,
-    found: SortedMap<&'a String, &'a Seen>,
+    found: BTreeMap<&'a String, &'a Seen>,
 }
 
 impl Comparison<'_> {
@@ -144,7 +145,7 @@ impl Comparison<'_> {
     fn without_subnet_route(&self, link: &Link, seen: &Seen) -> Vec<Ipv4Net> {
         let configured = self.links.values().flat_map(|link| &link.routes);
         let in_main = configured.chain(&seen.routes).filter(|route| route.place().1 == MAIN_TABLE);
-        let mut routed: SortedSet<IpNet> = in_main.map(|route| route.to).collect();
+        let mut routed: BTreeSet<IpNet> = in_main.map(|route| route.to).collect();
         let mut lacking = Vec::new();
         for address in link.addresses.intersection(&seen.addresses).filter(|_| !link.dhcp) {
             let IpNet::V4(own) = *address else { continue };

@@ -3,10 +3,10 @@
 //! Machines apply all other entries, and the next image may have what is missing. So these faults fail
 //! `config check`, but `config set` only warns of them.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use compact::SortedMap;
 use fabric::trust::ConfigurationFiles;
 
 use super::image::{self, Opened, Script};
@@ -42,7 +42,7 @@ pub fn faults(
     subnets::check(configuration, &places, &mut findings);
     findings.notes.extend(families::notes(configuration, &places));
     findings.problems.extend(kernel_args::that_end_the_line(&texts));
-    let mut by_image: SortedMap<Option<&str>, Vec<Kind<'_>>> = SortedMap::new();
+    let mut by_image: BTreeMap<Option<&str>, Vec<Kind<'_>>> = BTreeMap::new();
     for kind in configuration.kinds() {
         by_image.entry(configuration.image_of(kind.first())).or_default().push(kind);
     }
@@ -195,7 +195,7 @@ fn windows_files<'a>(
 /// Finds entries that conflict once the layers of a machine are merged, whatever its image is.
 fn of_kind(configuration: &Configuration, layer: &SystemLayer, has_image: bool) -> Vec<(String, Remark)> {
     let files = present(&layer.files).filter(|(_, file)| file.contents().next().is_some());
-    let files: SortedMap<&str, &File> = files.map(|(path, file)| (&**path, file)).collect();
+    let files: BTreeMap<&str, &File> = files.map(|(path, file)| (&**path, file)).collect();
     let mut faults = Vec::new();
     for path in files.keys() {
         let mut above = path.match_indices('/').filter_map(|(at, _)| path.get(..at));

@@ -1,6 +1,7 @@
 //! Finds machines that cannot boot the foreign image that the configuration gives them.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use fabric::trust::ConfigurationFiles;
 
 use super::Kind;
@@ -15,8 +16,8 @@ pub fn foreign_images<'a>(
     files: &ConfigurationFiles,
     open: &dyn Fn(&str) -> Option<Assignment<'a>>,
 ) -> Vec<Problem> {
-    let mut images = SortedMap::new();
-    let mut refused = SortedMap::<_, Vec<_>>::new();
+    let mut images = BTreeMap::new();
+    let mut refused = BTreeMap::<_, Vec<_>>::new();
     for machine in configuration.names().map(Some).chain(configuration.strangers.then_some(None)) {
         if let Some(image) = configuration.image_of(machine)
             && let Some(assignment) = images.entry(image).or_insert_with(|| open(image))

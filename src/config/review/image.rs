@@ -1,12 +1,12 @@
 //! Checks the systems of machines against their image.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::io::{Seek, Write};
 use std::process::Command;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use compact::SortedSet;
 use fabric::trust::Arch;
 use model::kernel_line::init_of;
 
@@ -84,7 +84,7 @@ pub trait Image {
     ///
     /// # Errors
     /// If the image cannot be read.
-    fn restarts(&self, past: &System, system: &System) -> anyhow::Result<SortedSet<String>>;
+    fn restarts(&self, past: &System, system: &System) -> anyhow::Result<BTreeSet<String>>;
 
     /// Tries a system.
     ///

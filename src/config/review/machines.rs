@@ -1,6 +1,6 @@
 //! Checks what each machine gets once its layers are merged: its templates and its IDs.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::places::Places;
 use super::{Findings, Kind, for_machines, host_name};
@@ -14,7 +14,7 @@ use crate::configuration::{Configuration, Problem};
 const COMMON: [&str; 3] = ["debian-12", "ubuntu-24.04", "rocky-9"];
 
 /// The machines that have each problem. `None` stands for unlisted machines.
-type Failures<'a> = SortedMap<Problem, SortedSet<Option<&'a str>>>;
+type Failures<'a> = BTreeMap<Problem, BTreeSet<Option<&'a str>>>;
 
 /// Tries the systems of machines.
 pub(super) struct Trials<'a> {
@@ -23,9 +23,9 @@ pub(super) struct Trials<'a> {
     renderer: Renderer<'a>,
     is_thorough: bool,
     /// Templates that are not tried again: they do not compile, or exceed a limit.
-    broken: SortedMap<String, Problem>,
+    broken: BTreeMap<String, Problem>,
     /// How many machines each costly template was not rendered for.
-    skipped: SortedMap<String, usize>,
+    skipped: BTreeMap<String, usize>,
 }
 
 impl<'a> Trials<'a> {
@@ -36,14 +36,14 @@ impl<'a> Trials<'a> {
             places,
             renderer,
             is_thorough,
-            broken: SortedMap::new(),
-            skipped: SortedMap::new(),
+            broken: BTreeMap::new(),
+            skipped: BTreeMap::new(),
         }
     }
 
     /// Tries all machines, whose distributions are unknown.
     pub(super) fn on_any_system(mut self, kinds: &[Kind<'a>]) -> Findings {
-        let named: SortedSet<&str> = self.configuration.layers().flat_map(templates).collect();
+        let named: BTreeSet<&str> = self.configuration.layers().flat_map(templates).collect();
         for name in named.into_iter().filter(|name| self.configuration.files.contains_key(*name)) {
             if let Err(problem) = self.renderer.compile(name) {
                 self.broken.insert(name.to_owned(), problem);
@@ -54,7 +54,7 @@ impl<'a> Trials<'a> {
         let mut failures = self.failures(kinds, &usual);
         for os in others {
             if !failures.is_empty() {
-                let failing: SortedSet<_> = self.failures(kinds, &os).into_values().flatten().collect();
+                let failing: BTreeSet<_> = self.failures(kinds, &os).into_values().flatten().collect();
                 failures.values_mut().for_each(|machines| machines.retain(|one| failing.contains(one)));
                 failures.retain(|_, machines| !machines.is_empty());
             }
@@ -88,14 +88,14 @@ impl<'a> Trials<'a> {
     fn failures(&mut self, kinds: &[Kind<'a>], os: &Os) -> Failures<'a> {
         let configuration = self.configuration;
         let mut failures = Failures::new();
-        let mut users: SortedMap<String, Vec<Option<&str>>> = SortedMap::new();
+        let mut users: BTreeMap<String, Vec<Option<&str>>> = BTreeMap::new();
         for kind in kinds {
             let layer = configuration.system_layer(kind.first(), os);
             for (path, why) in clashes(&layer) {
                 let problem = self.places.problem(&path, &kind.layers(configuration), why);
                 failures.entry(problem).or_default().extend(&kind.machines);
             }
-            for name in templates(&layer).collect::<SortedSet<_>>() {
+            for name in templates(&layer).collect::<BTreeSet<_>>() {
                 users.entry(name.to_owned()).or_default().extend(&kind.machines);
             }
         }
@@ -137,7 +137,7 @@ fn templates(layer: &SystemLayer) -> impl Iterator<Item = &str> {
 fn clashes(layer: &SystemLayer) -> Vec<(String, String)> {
     let users = super::present(&layer.users).filter_map(|(name, user)| Some(("users", name, user.uid?)));
     let groups = super::present(&layer.groups).filter_map(|(name, group)| Some(("groups", name, group.gid?)));
-    let mut known = SortedMap::new();
+    let mut known = BTreeMap::new();
     let clashes = users.chain(groups).filter_map(|(kind, name, id)| {
         let other = known.insert((kind, id), name)?;
         Some((field(kind, name), format!("{} also has the ID {id}: choose another", other.0)))

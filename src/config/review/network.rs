@@ -1,9 +1,9 @@
 //! Checks the network interfaces of each machine, and that no two share an address, a subnet or a route by mistake.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use compact::{SortedMap, SortedSet};
 use ipnet::{IpNet, Ipv4Net};
 use linux::mac::Mac;
 use model::families::Families;
@@ -21,14 +21,14 @@ use crate::network::resolve::{Mistake, not_a_card, resolve};
 
 /// Returns the interfaces of a machine, without merging the rest of its layers.
 fn merged(configuration: &Configuration, machine: Option<&str>) -> Interfaces {
-    let mut entries = SortedMap::new();
+    let mut entries = BTreeMap::new();
     configuration.layers_of(machine).for_each(|layer| entries.override_with(&layer.network));
     super::present(&entries).map(|(name, interface)| (name.0.clone(), interface.clone())).collect()
 }
 
 /// Sorts the machines of a `kind` by their interfaces.
 pub(super) fn distinct<'a>(configuration: &Configuration, kind: &Kind<'a>) -> Vec<(Kind<'a>, Interfaces)> {
-    let mut networks = SortedMap::new();
+    let mut networks = BTreeMap::new();
     for machine in &kind.machines {
         let layers = configuration.layers_of(*machine).filter(|layer| !layer.network.is_empty());
         let new = || (Kind { machines: Vec::new() }, merged(configuration, *machine));
@@ -46,21 +46,21 @@ impl Configuration {
         let problem = |name: &str, why: String| places.problem(&field("network", name), &[], why);
         // Machines with the same layers have the same interfaces. Whether these work depends only on the size of the
         // host part of their address.
-        let mut known: SortedMap<Vec<_>, (Interfaces, SortedSet<u32>)> = SortedMap::new();
-        let mut mistakes = SortedMap::new();
-        let mut parts = SortedSet::new();
-        let mut whole = SortedSet::new();
+        let mut known: BTreeMap<Vec<_>, (Interfaces, BTreeSet<u32>)> = BTreeMap::new();
+        let mut mistakes = BTreeMap::new();
+        let mut parts = BTreeSet::new();
+        let mut whole = BTreeSet::new();
         let fabric = self.machines.iter().flat_map(|(name, machine)| {
             let addresses = machine.addresses.iter().flat_map(|number| self.addresses_at(*number));
             addresses.map(move |address| (address, name.as_str()))
         });
-        let mut owners: SortedMap<IpAddr, &str> = fabric.collect();
+        let mut owners: BTreeMap<IpAddr, &str> = fabric.collect();
         for machine in self.names().map(Some).chain(self.strangers.then_some(None)) {
             let layers = self.layers_of(machine).filter(|layer| !layer.network.is_empty());
-            let new = || (merged(self, machine), SortedSet::new());
+            let new = || (merged(self, machine), BTreeSet::new());
             let (wanted, tried) = known.entry(layers.map(Arc::as_ptr).collect()).or_insert_with(new);
             let machine_name = machine.unwrap_or("other machines");
-            let mut entries: SortedMap<IpAddr, &String> = SortedMap::new();
+            let mut entries: BTreeMap<IpAddr, &String> = BTreeMap::new();
             for (name, interface) in &*wanted {
                 if tried.is_empty() {
                     if is_complete(interface) { &mut whole } else { &mut parts }.insert(name.clone());

@@ -1,9 +1,9 @@
 //! Finds the line of a field that a machine has from any of its layers.
 
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
-use compact::SortedMap;
 use pxe::dhcp::Network;
 
 use crate::configuration::Problem;
@@ -11,13 +11,13 @@ use crate::configuration::file::field;
 use crate::configuration::text::Texts;
 
 /// Where each layer defines a field: by the layer's name, which is empty for `[all]`.
-type Definitions = SortedMap<String, Range<usize>>;
+type Definitions = BTreeMap<String, Range<usize>>;
 
 /// The places of the fields in a configuration. They are indexed when the first one is needed.
 pub(super) struct Places<'a> {
     pub(super) texts: &'a Texts<'a>,
     /// By the path within a layer, such as `timezone` or `users.ann`.
-    fields: OnceCell<SortedMap<String, Definitions>>,
+    fields: OnceCell<BTreeMap<String, Definitions>>,
 }
 
 impl<'a> Places<'a> {
@@ -81,13 +81,13 @@ impl<'a> Places<'a> {
         at.cloned().unwrap_or_default()
     }
 
-    fn index(&self) -> SortedMap<String, Definitions> {
+    fn index(&self) -> BTreeMap<String, Definitions> {
         let (whole, _) = self.texts.parse();
         let table = |name: &str| whole.get(name).and_then(|value| value.get_ref().as_table());
         let named = ["os", "group", "node"].into_iter().filter_map(table).flatten();
         let named =
             named.filter_map(|(name, layer)| Some((name.get_ref().as_ref(), layer.get_ref().as_table()?)));
-        let mut fields: SortedMap<String, Definitions> = SortedMap::new();
+        let mut fields: BTreeMap<String, Definitions> = BTreeMap::new();
         for (name, _) in table("group").into_iter().flatten() {
             fields.entry(field("group", name.get_ref())).or_default().insert(String::new(), name.span());
         }

@@ -4,10 +4,9 @@
 //! and the same templates change for them.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-use compact::{SortedMap, SortedSet};
 
 use super::image::system_of;
 use super::machines::subject;
@@ -33,14 +32,14 @@ pub trait Images {
         image: Option<&str>,
         past: &System,
         system: &System,
-    ) -> anyhow::Result<SortedSet<String>>;
+    ) -> anyhow::Result<BTreeSet<String>>;
 }
 
 /// The restarts of a change.
 #[derive(Debug, Default)]
 pub struct Restarts<'a> {
     /// The machines by unit. `None` stands for unlisted machines.
-    pub machines: SortedMap<String, SortedSet<Option<&'a str>>>,
+    pub machines: BTreeMap<String, BTreeSet<Option<&'a str>>>,
     /// The number of machines that were taken to be like another of their kind, or were left out.
     pub estimated: usize,
 }
@@ -62,8 +61,8 @@ pub fn find<'a>(
     let [old, new] = configurations;
     let mut templates = Templates::new(configurations);
     let mut restarts = Restarts::default();
-    let mut by_inputs = SortedMap::new();
-    let mut by_kinds = SortedMap::<Kinds, SortedSet<String>>::new();
+    let mut by_inputs = BTreeMap::new();
+    let mut by_kinds = BTreeMap::<Kinds, BTreeSet<String>>::new();
     for (kinds, machine) in in_order(configurations, machines) {
         let image = old.image_of(machine);
         let Some(os) = images.os(image) else { continue };
@@ -101,7 +100,7 @@ fn in_order<'a>(
     machines: &[Option<&'a str>],
 ) -> Vec<(Kinds, Option<&'a str>)> {
     let positions = configurations.map(|it| (it, kind_positions(it)));
-    let mut by_kinds = SortedMap::<Kinds, Vec<_>>::new();
+    let mut by_kinds = BTreeMap::<Kinds, Vec<_>>::new();
     for &machine in machines {
         let kinds = positions.each_ref().map(|(it, all)| all.get(&name_in(it, machine)).copied());
         if kinds[0].is_some() {
@@ -118,7 +117,7 @@ fn in_order<'a>(
     ranked.into_iter().map(|(_, entry)| entry).collect()
 }
 
-fn kind_positions(configuration: &Configuration) -> SortedMap<Option<&str>, usize> {
+fn kind_positions(configuration: &Configuration) -> BTreeMap<Option<&str>, usize> {
     let kinds = configuration.kinds().into_iter().enumerate();
     kinds.flat_map(|(position, kind)| kind.machines.into_iter().map(move |it| (it, position))).collect()
 }
@@ -148,7 +147,7 @@ impl<'a> Templates<'a> {
                 renderer.render(name, subject(configuration, machine), os).ok()
             };
         let mut changed = Vec::new();
-        for path in before.keys().chain(after.keys()).collect::<SortedSet<_>>() {
+        for path in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
             let earlier = before.get(path).map(|name| render(old, names[0], name));
             if earlier != after.get(path).map(|name| render(new, names[1], name)) {
                 changed.push(path.clone());
@@ -159,7 +158,7 @@ impl<'a> Templates<'a> {
 }
 
 /// Returns the names of a machine's templates by path, if they have `restart` or may be units.
-fn that_restart(configuration: &Configuration, machine: Option<&str>, os: &Os) -> SortedMap<String, String> {
+fn that_restart(configuration: &Configuration, machine: Option<&str>, os: &Os) -> BTreeMap<String, String> {
     let layer = configuration.system_layer(machine, os);
     let files =
         present(&layer.files).filter(|(path, file)| file.restart.is_some() || path.contains("/systemd/"));

@@ -1,15 +1,14 @@
 //! Checks the texts of units and drop-ins (systemd.syntax(7)). systemd skips a line that it cannot read, and says so only
 //! in the journal.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
-
-use compact::SortedMap;
 
 use super::Remark;
 
 /// The sections that take each key.
-static KEYS: LazyLock<SortedMap<&str, Vec<&str>>> = LazyLock::new(|| {
-    let mut keys = SortedMap::new();
+static KEYS: LazyLock<BTreeMap<&str, Vec<&str>>> = LazyLock::new(|| {
+    let mut keys = BTreeMap::new();
     let mut sections = Vec::new();
     for line in include_str!("unit_keys.txt").lines().filter(|line| !line.starts_with('#')) {
         match line.strip_prefix('[') {

@@ -4,11 +4,10 @@
 //! This file stands in for iPXE and for the agent's download task. Times are microseconds since power-on.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use compact::SortedMap;
 use fabric::exchange::sim::Scenario;
 use fabric::id::{Hash, NodeId};
 use fabric::swarm::sim::LinkChange;
@@ -94,7 +93,7 @@ struct Crowd<'a> {
     clients: Vec<Client>,
     /// The ids by which scripts rank the machines.
     ids: Vec<NodeId>,
-    servers: SortedMap<usize, Server>,
+    servers: BTreeMap<usize, Server>,
     /// Machines without a kernel.
     waiting: usize,
     /// Machines without a first stage.
@@ -116,7 +115,7 @@ pub(super) fn run(scenario: &Scenario, machine: Machine) -> Boots {
         members: Members::new(scenario),
         clients: (0..=count).map(|_| Client::default()).collect(),
         ids: (0..=count).map(id).collect(),
-        servers: SortedMap::new(),
+        servers: BTreeMap::new(),
         waiting: count,
         loading: count,
         draws: 0,
@@ -296,7 +295,7 @@ impl Crowd<'_> {
 
 #[cfg(test)]
 mod tests {
-    use compact::SortedSet;
+    use std::collections::BTreeSet;
 
     use super::super::members::DIALLED_DEGREE;
     use super::*;
@@ -331,7 +330,7 @@ mod tests {
         let boots = of();
         let again = of();
         let (links, swarm) = boots.swarm.unwrap();
-        let mut up = SortedSet::new();
+        let mut up = BTreeSet::new();
         for &LinkChange { ends: [one, other], is_up, .. } in &links {
             for pair in [(one, other), (other, one)] {
                 let _ = if is_up { up.insert(pair) } else { up.remove(&pair) };

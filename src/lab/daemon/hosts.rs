@@ -1,9 +1,9 @@
 //! Powers on the hosts of a topology, with their interfaces, fabric directories and programs.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use compact::SortedMap;
 use netlab::{Host, Process};
 use operator::home::Home;
 
@@ -107,12 +107,12 @@ impl Daemon {
     }
 
     /// Returns the environment variables that commands on a host need to find its node.
-    pub(super) fn environment(&self, name: &str) -> anyhow::Result<SortedMap<String, String>> {
+    pub(super) fn environment(&self, name: &str) -> anyhow::Result<BTreeMap<String, String>> {
         let is_node = self.host(name).is_some_and(|host| host.node);
         // Always set the directory, so that commands never use this computer's real fabric.
         let home = if is_node { self.home_of(name)? } else { self.home.clone() };
         let text = |path: PathBuf| path.to_string_lossy().into_owned();
-        let mut all = SortedMap::from([
+        let mut all = BTreeMap::from([
             ("BOOTFABRIC_DIR".to_owned(), text(home)),
             ("BOOTFABRIC_STATE".to_owned(), text(self.state_of(name))),
             ("BOOTFABRIC_IN_LAB".to_owned(), "1".to_owned()),

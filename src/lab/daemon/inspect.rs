@@ -1,9 +1,9 @@
 //! Inspects a lab: node states, each machine's phases, and metrics.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::ensure;
-use compact::SortedMap;
 use model::families::number_in;
 use netlab::Process;
 
@@ -27,7 +27,7 @@ impl Daemon {
                 let inside = machines
                     .iter()
                     .filter(|machine| machine.name == name || self.is_below(machine.text, name));
-                let inside: SortedMap<&str, String> = inside
+                let inside: BTreeMap<&str, String> = inside
                     .map(|machine| {
                         (machine.name.as_str(), self.watched(&machine.name, 0).address().to_owned())
                     })

@@ -1,10 +1,10 @@
 //! The daemon's requests and responses: one JSON document per line, over a Unix socket.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use compact::SortedMap;
 use model::limits::Rate;
 use netlab::Impairment;
 use serde::{Deserialize, Serialize};
@@ -180,7 +180,7 @@ pub struct NodeStatus {
     /// Its interface in that namespace.
     pub interface: String,
     /// Environment variables for commands on a host.
-    pub environment: SortedMap<String, String>,
+    pub environment: BTreeMap<String, String>,
     /// The output of its console or its programs.
     pub log: Option<PathBuf>,
 }

@@ -1,11 +1,11 @@
 //! Runs the lab's site. Two threads last as long as the lab: one is the other computers, one watches the leases.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, bail, ensure};
-use compact::SortedMap;
 use netlab::wait_until;
 
 use super::{Daemon, On};
@@ -104,7 +104,7 @@ impl Daemon {
         let mut machines = self.topology.machines();
         machines.retain(|machine| self.topology.is_in_site(machine.text.switch.get_ref()));
         // By the machine, and the first event after its power-on.
-        let mut watches = SortedMap::<(&str, u64), LeaseWatch>::new();
+        let mut watches = BTreeMap::<(&str, u64), LeaseWatch>::new();
         loop {
             let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
             let leases = std::fs::read_to_string(LEASE_FILE).unwrap_or_default();

@@ -1,8 +1,8 @@
 //! Finds the mistakes in a topology file.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
-use compact::SortedMap;
 use linux::mac::Mac;
 use netlab::Cidr;
 use toml::Spanned;
@@ -77,7 +77,7 @@ impl Topology {
             });
             names.map(move |one| (one, "machine", name))
         });
-        let mut known: SortedMap<String, &str> = SortedMap::new();
+        let mut known: BTreeMap<String, &str> = BTreeMap::new();
         for (name, kind, at) in switches.chain(hosts).chain(machines) {
             let field = format!("{kind}.{}", at.get_ref());
             if !is_name(&name) {
@@ -96,7 +96,7 @@ impl Topology {
 
     /// Checks that no two machines have the same hardware address or UUID.
     fn check_identities(&self, mistakes: &mut Mistakes) {
-        let mut owners: SortedMap<String, (String, Option<&Spanned<String>>)> = SortedMap::new();
+        let mut owners: BTreeMap<String, (String, Option<&Spanned<String>>)> = BTreeMap::new();
         for MachineInstance { name, mac, text } in self.machines() {
             let uuid = text.uuid.as_ref().map(|uuid| ("uuid", uuid.get_ref().to_lowercase(), Some(uuid)));
             for (field, identity, written) in

@@ -1,10 +1,10 @@
 //! The configuration of the lab's fabric: that of the cluster or a new one, with the lab's own kernel arguments and its
 //! health check.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
-use compact::SortedSet;
 use config::configuration::bmc::Protocol;
 use config::configuration::folder;
 use fabric::trust::ConfigurationFiles;
@@ -38,7 +38,7 @@ impl Topology {
         );
         let mut own = add_kernel_args(&mut files, self.has_arm64());
         if self.config.is_none() {
-            let groups: SortedSet<&String> =
+            let groups: BTreeSet<&String> =
                 self.machine.values().filter_map(|it| it.group.as_ref()).collect();
             for group in groups {
                 // Writing to a string cannot fail.
@@ -93,7 +93,7 @@ pub fn keep_own_entries(files: &mut ConfigurationFiles, active: &ConfigurationFi
         texts.flat_map(|(_, text)| sections(&parse(text), "node")).collect();
     let macs = nodes.iter().filter_map(|(_, node)| node.get("mac"));
     let macs = macs.flat_map(|mac| mac.as_array().map_or(std::slice::from_ref(mac), Vec::as_slice));
-    let macs: SortedSet<String> = macs.filter_map(|mac| Some(mac.as_str()?.to_lowercase())).collect();
+    let macs: BTreeSet<String> = macs.filter_map(|mac| Some(mac.as_str()?.to_lowercase())).collect();
     let names = |list: &str| config::configuration::names::expand(list).unwrap_or_default();
     let is_set = |name: &str, field: &str| {
         nodes.iter().any(|(list, node)| node.get(field).is_some() && names(list).iter().any(|it| it == name))

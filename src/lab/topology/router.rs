@@ -4,10 +4,10 @@
 //! Each such switch gets an uplink to a switch of its own, to which only the router is connected. So the rate, the faults
 //! and the metrics of uplinks apply to the cable between rack and router.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
-use compact::SortedMap;
 use config::configuration::{Configuration, OneOrMany};
 use ipnet::Ipv4Net;
 use serde::Deserialize;
@@ -77,7 +77,7 @@ impl Topology {
         let machines = self.machine.iter().filter_map(|(name, machine)| {
             Some(("machine", name, machine.switch.get_ref(), machine.address.as_ref()?.span()))
         });
-        let mut taken = SortedMap::new();
+        let mut taken = BTreeMap::new();
         for (kind, name, switch, at) in hosts.chain(machines) {
             let name = name.get_ref();
             let (Some(subnet), Some(address)) = (self.subnet_at(switch), self.address_of(name)) else {

@@ -24,12 +24,12 @@ pub(crate) mod needs;
 mod survey;
 mod volume;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
-use compact::{SortedMap, SortedSet};
 use config::configuration::layer::scratch::Volume;
 use model::node_options::NodeConfig;
 use model::paths::{CONFIG, STATE, replace_file};
@@ -58,9 +58,9 @@ const QUIET: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(250);
 
 /// The entries of `scratch` by name.
-type Entries = SortedMap<String, Volume>;
+type Entries = BTreeMap<String, Volume>;
 /// The entries that this boot has set up, by name.
-type Record = SortedMap<String, Active>;
+type Record = BTreeMap<String, Active>;
 
 /// An entry that is set up.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -74,7 +74,7 @@ struct Active {
     codes: Vec<String>,
     /// The directories that are bound to it.
     #[serde(default)]
-    bound: SortedSet<String>,
+    bound: BTreeSet<String>,
 }
 
 impl Active {
@@ -231,7 +231,7 @@ impl Attempt<'_> {
                     outcome.done.push(format!("{name}: {done}"));
                     record.insert(
                         name,
-                        Active { volume: entry.clone(), device, notes, codes, bound: SortedSet::new() },
+                        Active { volume: entry.clone(), device, notes, codes, bound: BTreeSet::new() },
                     );
                     self.save(&record)?;
                 }
@@ -351,7 +351,7 @@ impl Attempt<'_> {
         &self,
         record: &Record,
         (quiet, timeout): (Duration, Duration),
-    ) -> anyhow::Result<(Entries, Vec<Disk>, SortedMap<String, Decision>)> {
+    ) -> anyhow::Result<(Entries, Vec<Disk>, BTreeMap<String, Decision>)> {
         let began = Instant::now();
         let mut disks = (self.disks)();
         let mut changed = began;

@@ -3,12 +3,12 @@
 //!
 //! Uses hard links on the same filesystem, which cost no space, and which do not change while the store is in use.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use compact::SortedSet;
 use fabric::content::BlobIndex;
 use fabric::id::{BlobId, ObjectId};
 use fabric::store::{Store, StoreOptions};
@@ -29,7 +29,7 @@ const SIGNED_HEADS: &str = "signed-heads";
 pub(super) fn snapshot(from: &Path, to: &Path, release: &str, blobs: &[String]) -> anyhow::Result<()> {
     let indexes: Vec<String> = blobs.iter().filter_map(|blob| index_blob(from, blob)).collect();
     // Two loaders can be one blob. A copy onto its link would empty it in the store.
-    let all: SortedSet<&String> = blobs.iter().chain(&indexes).collect();
+    let all: BTreeSet<&String> = blobs.iter().chain(&indexes).collect();
     for name in BY_BLOB {
         make(&to.join(name))?;
         for blob in &all {

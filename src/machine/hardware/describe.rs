@@ -1,6 +1,7 @@
 //! Describes hardware in lines for people. Does no I/O.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use model::units::{self, human_bytes};
 
 use super::{Card, Disk, Hardware, Memory, Module, Port, Processors};
@@ -33,7 +34,7 @@ fn around(before: &str, text: &str, after: &str) -> String {
 
 /// Returns each different text with its count: `2 x …`.
 fn counted(texts: impl Iterator<Item = String>) -> Vec<String> {
-    let mut counts = SortedMap::<String, usize>::new();
+    let mut counts = BTreeMap::<String, usize>::new();
     texts.for_each(|text| *counts.entry(text).or_default() += 1);
     counts.iter().map(|(text, count)| format!("{count} x {text}")).collect()
 }

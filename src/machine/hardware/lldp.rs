@@ -7,12 +7,12 @@
 pub mod fuzz;
 mod senders;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-use compact::SortedMap;
 use linux::mac::Mac;
 use nix::errno::Errno;
 use nix::libc;
@@ -61,7 +61,7 @@ struct Announcement {
 impl Announcement {
     /// Parses a frame without its Ethernet header; `None` if it lacks a mandatory field.
     fn parse(mut frame: &[u8]) -> Option<Self> {
-        let mut fields = SortedMap::new();
+        let mut fields = BTreeMap::new();
         // 7 bits of type, 9 bits of length.
         while let Some(([first, second], rest)) = frame.split_first_chunk::<2>()
             && first >> 1 != END
@@ -154,14 +154,14 @@ impl Socket {
 pub struct Listener {
     boot: String,
     /// By the index of the interface.
-    sockets: SortedMap<usize, Socket>,
+    sockets: BTreeMap<usize, Socket>,
 }
 
 impl Listener {
     /// Returns a listener for a node on the interface `boot`. It starts with the first call of [`Self::ports`].
     #[must_use]
     pub fn new(boot: &str) -> Self {
-        Self { boot: boot.to_owned(), sockets: SortedMap::new() }
+        Self { boot: boot.to_owned(), sockets: BTreeMap::new() }
     }
 
     /// Returns the Ethernet ports with their switches, and starts to listen on new ones. Blocks briefly.

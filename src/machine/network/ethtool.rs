@@ -1,7 +1,8 @@
 //! Ring sizes and offloads of network cards, over generic netlink (Documentation/networking/ethtool-netlink.rst of the
 //! kernel).
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use config::network::links::{Tuning, kernel_names};
 use netlink_packet_core::{DefaultNla, NLM_F_ACK};
 
@@ -94,7 +95,7 @@ pub(super) fn current(link: LinkIndex, tuning: &Tuning) -> Result<Tuning, Netlin
         let names: Vec<_> = names.filter_map(|name| String::from_utf8(name).ok()).collect();
         let is_on = |wanted: &String| names.iter().any(|name| name.trim_end_matches('\0') == wanted);
         now.offloads =
-            tuning.offloads.keys().map(|name| (name.clone(), is_on(name))).collect::<SortedMap<_, _>>();
+            tuning.offloads.keys().map(|name| (name.clone(), is_on(name))).collect::<BTreeMap<_, _>>();
     }
     Ok(now)
 }
@@ -127,7 +128,7 @@ mod tests {
                 }
             }
             let unknown =
-                Tuning { offloads: SortedMap::from([("no-such".into(), true)]), ..Tuning::default() };
+                Tuning { offloads: BTreeMap::from([("no-such".into(), true)]), ..Tuning::default() };
             tune(link, &wanted("tx", true))?;
             let fixed = tune(link, &wanted("lro", true));
             let refused =

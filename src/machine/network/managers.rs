@@ -2,12 +2,12 @@
 //!
 //! Writes to `/run` only, so that the root does not change.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use compact::SortedMap;
 use config::configuration::modes::InfinibandMode;
 use config::network::links::{Kind, Link, Links};
 
@@ -32,9 +32,9 @@ const WAIT_IF_MANAGED: &str = "-/bin/sh -c 'cd /run/systemd/netif/links; \
     ! grep -qsx REQUIRED_FOR_ONLINE=yes * || exec /lib/systemd/systemd-networkd-wait-online --timeout=30'";
 
 /// Returns each file below `/run` with its content.
-fn files(links: &Links) -> SortedMap<String, String> {
+fn files(links: &Links) -> BTreeMap<String, String> {
     let own: Vec<&str> = links.iter().filter(|(_, link)| !link.dhcp).map(|(name, _)| name.as_str()).collect();
-    let mut files = SortedMap::new();
+    let mut files = BTreeMap::new();
     let mut write = |path: &str, text: String| {
         files.insert(path.to_owned(), NOTE.to_owned() + &text);
     };

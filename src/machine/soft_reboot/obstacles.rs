@@ -1,9 +1,9 @@
 //! Finds what a soft reboot could not bring into effect, because the running kernel keeps it.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use compact::SortedMap;
 use fabric::content::BlobRef;
 use fabric::store::Store;
 use fabric::trust::Release;
@@ -117,8 +117,8 @@ pub(super) fn check_roots(old: &Excerpt, new: &Excerpt) -> anyhow::Result<()> {
 }
 
 /// Returns the hashes of the modules, the firmware and the microcode in a first stage.
-fn drivers(first_stage: &Path) -> anyhow::Result<SortedMap<PathBuf, blake3::Hash>> {
-    let mut hashes = SortedMap::new();
+fn drivers(first_stage: &Path) -> anyhow::Result<BTreeMap<PathBuf, blake3::Hash>> {
+    let mut hashes = BTreeMap::new();
     // Even an empty one counts, because no microcode is loaded later.
     hashes.insert(microcode::DIRECTORY.into(), blake3::hash(&microcode::read(first_stage)?));
     each_entry(first_stage, |name, _, content| {

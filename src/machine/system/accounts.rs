@@ -1,6 +1,7 @@
 //! Users and groups: lines of `/etc/passwd`, `/etc/group`, `/etc/shadow` and `/etc/gshadow` (passwd(5), group(5)).
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use config::configuration::layer::User;
 use config::configuration::system::System;
 
@@ -54,18 +55,18 @@ pub(super) struct Texts<'a> {
     /// The current contents of `/etc/passwd`, `/etc/group` and `/etc/shadow`.
     pub(super) now: [&'a str; 3],
     /// The users of a directory service, which may not have reported them yet.
-    pub(super) directory_users: SortedSet<String>,
+    pub(super) directory_users: BTreeSet<String>,
 }
 
 /// The lines of the files that change, by user or group.
 #[derive(Debug, Default)]
 pub(super) struct Lines {
-    pub(super) passwd: SortedMap<String, String>,
-    pub(super) group: SortedMap<String, String>,
-    pub(super) shadow: SortedMap<String, String>,
-    pub(super) gshadow: SortedMap<String, String>,
+    pub(super) passwd: BTreeMap<String, String>,
+    pub(super) group: BTreeMap<String, String>,
+    pub(super) shadow: BTreeMap<String, String>,
+    pub(super) gshadow: BTreeMap<String, String>,
     /// Members of our groups whom somebody else has added.
-    pub(super) others: SortedMap<String, Vec<String>>,
+    pub(super) others: BTreeMap<String, Vec<String>>,
     /// Users, each with a group of theirs that no text has.
     pub(super) unknown_groups: Vec<(String, String)>,
 }
@@ -99,7 +100,7 @@ pub(super) fn id_of_name(name: &str) -> u32 {
 }
 
 /// Allocates UIDs and GIDs.
-struct Ids(SortedSet<u32>);
+struct Ids(BTreeSet<u32>);
 
 impl Ids {
     /// Allocates `wanted`, else the ID in `before`, else an ID derived from the name, so that a user has the same UID

@@ -7,10 +7,10 @@ mod accounts;
 mod services;
 mod stores;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use compact::{SortedMap, SortedSet};
 use config::configuration::progress::retrying;
 use linux::kexec::has_systemd;
 use tokio::task::JoinSet;
@@ -54,9 +54,9 @@ pub(super) struct Lookup {
     /// The record of the services' earlier answers, as the plan has read it.
     pub(super) known: String,
     /// The accounts that the services must have, each with the field and the reason to report otherwise.
-    pub(super) required: SortedMap<String, (String, String)>,
+    pub(super) required: BTreeMap<String, (String, String)>,
     /// Local accounts that give way if a service has their name.
-    pub(super) optional: SortedSet<String>,
+    pub(super) optional: BTreeSet<String>,
 }
 
 /// What the system has said.
@@ -190,8 +190,8 @@ impl Inquiry {
 
     /// Returns the accounts that a directory service must have and has not reported, each with whether that is a
     /// problem yet. A rollout compares these names with those of an earlier release.
-    pub fn broken(&self) -> SortedMap<String, bool> {
-        let mut broken = SortedMap::new();
+    pub fn broken(&self) -> BTreeMap<String, bool> {
+        let mut broken = BTreeMap::new();
         for entry in &self.open {
             match entry {
                 (_, Some(answer)) => {

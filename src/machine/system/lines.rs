@@ -3,9 +3,9 @@
 //! Each line has a key: the name of the user, the address, the mount point. [`redo`] saves the original line, and
 //! [`undo`] restores it. If somebody has changed the line since, the [`Format`] of the file decides.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use compact::SortedMap;
 use serde::{Deserialize, Serialize};
 
 /// The characters that stand for the bytes 0x80 to 0xFF, in the private use area. No character stands for an ASCII
@@ -59,7 +59,7 @@ pub(super) fn leave(found: &str, _: &Line) -> Option<String> {
 /// The lines of one file that were changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Changed {
-    lines: SortedMap<String, Line>,
+    lines: BTreeMap<String, Line>,
     /// Whether the original file lacked a final newline.
     is_open: bool,
     /// Whether there was no such file before.
@@ -126,7 +126,7 @@ pub(super) fn undo(text: &str, changed: &Changed, format: Format) -> String {
     }
     let ours = |line: &str| changed.lines.get_key_value((format.key)(line)?);
     // Whether each key still has the line that was written. A key may occur again in lines that are not ours.
-    let mut left: SortedMap<&str, bool> = SortedMap::new();
+    let mut left: BTreeMap<&str, bool> = BTreeMap::new();
     for line in text.split_terminator('\n') {
         if let Some((key, ours)) = ours(line) {
             *left.entry(key).or_default() |= ours.is(line);
@@ -155,7 +155,7 @@ pub(super) fn undo(text: &str, changed: &Changed, format: Format) -> String {
 }
 
 /// Replaces or adds the `wanted` lines by key. Returns the new text and the changes.
-pub(super) fn redo(text: &str, mut wanted: SortedMap<String, String>, format: Format) -> (String, Changed) {
+pub(super) fn redo(text: &str, mut wanted: BTreeMap<String, String>, format: Format) -> (String, Changed) {
     let mut changed = Changed { is_open: !text.is_empty() && !text.ends_with('\n'), ..Changed::default() };
     let mut after = String::new();
     let mut push = |line: &str| {
@@ -187,7 +187,7 @@ mod tests {
 
     const FORMAT: Format = Format { key: |line| line.split_once(':').map(|(key, _)| key), without: leave };
 
-    fn wanted(lines: &[(&str, &str)]) -> SortedMap<String, String> {
+    fn wanted(lines: &[(&str, &str)]) -> BTreeMap<String, String> {
         lines.iter().map(|(key, value)| ((*key).to_owned(), format!("{key}:{value}"))).collect()
     }
 
@@ -235,7 +235,7 @@ mod tests {
             text in "([ab]?:?[0-9]?\n?){0,8}",
             wanted in proptest::collection::btree_map("[abc]", "[0-9]", 0..3),
         ) {
-            let wanted: SortedMap<_, _> =
+            let wanted: BTreeMap<_, _> =
                 wanted.into_iter().map(|(key, value)| (key.clone(), format!("{key}:{value}"))).collect();
             let (after, changed) = redo(&text, wanted.clone(), FORMAT);
             prop_assert_eq!(undo(&after, &changed, FORMAT), text);

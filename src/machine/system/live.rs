@@ -18,9 +18,9 @@ mod restarts;
 mod runner;
 pub(super) mod systemd;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use compact::{SortedMap, SortedSet};
 use config::configuration::layer::Unit;
 use config::configuration::system::System;
 use serde::{Deserialize, Serialize};
@@ -55,11 +55,11 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Units {
     /// The units that are enabled, or have a text.
-    on: SortedSet<String>,
+    on: BTreeSet<String>,
     /// Those that are disabled or masked.
-    off: SortedSet<String>,
+    off: BTreeSet<String>,
     /// The unit that restarts when a file changes, by the file's path.
-    restarts: SortedMap<String, String>,
+    restarts: BTreeMap<String, String>,
 }
 
 impl Units {
@@ -95,9 +95,9 @@ struct Change<'a> {
 
 impl Change<'_> {
     /// Returns the actions that the change needs. `has_unit` checks whether a unit has a file now.
-    fn actions(&self, has_unit: impl Fn(&str) -> bool) -> SortedSet<Action> {
+    fn actions(&self, has_unit: impl Fn(&str) -> bool) -> BTreeSet<Action> {
         let Self { past, lasting, system, applied, has_systemd } = *self;
-        let mut actions = SortedSet::new();
+        let mut actions = BTreeSet::new();
         if self.has_changed(MODULES) {
             actions.extend(modules(system));
         }
@@ -212,7 +212,7 @@ fn parameters(system: &System) -> impl Iterator<Item = Action> {
         false => (parameter_file(name), Action::Parameter(name.clone(), value.clone())),
     };
     // Of two spellings of one name the later counts, as it does at boot.
-    system.sysctl.iter().map(action).collect::<SortedMap<_, _>>().into_values()
+    system.sysctl.iter().map(action).collect::<BTreeMap<_, _>>().into_values()
 }
 
 /// Returns the actions for the mounts and swap devices that differ from those in `known`.
@@ -337,7 +337,7 @@ mod tests {
             };
             assert!(!change.actions(|_| false).contains(&Action::Unmount("/tmp".into())), "{text}");
             let now = Persistent::of(&system);
-            lasting.add(&now, &SortedSet::new());
+            lasting.add(&now, &BTreeSet::new());
             assert_eq!(lasting.not_in(&now).count(), usize::from(!text.is_empty()), "it needs a reboot");
         }
     }

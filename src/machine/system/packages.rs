@@ -3,11 +3,11 @@
 //! Each runs once per boot, and again if it changes. With systemd it is a unit, so its output is in the journal and
 //! all its processes are killed on timeout.
 
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 use std::time::Duration;
 
-use compact::SortedMap;
 use config::configuration::system::{Install, Package};
 use linux::command::{Job, Runner};
 use tokio_util::sync::CancellationToken;
@@ -27,7 +27,7 @@ fi"#;
 /// Returns all failures, including earlier ones: see [`forget_failures`]. `is_wanted` checks whether a
 /// package is still configured, and `report` receives the first failure or the package being installed.
 pub async fn install(
-    packages: SortedMap<String, Package>,
+    packages: BTreeMap<String, Package>,
     state: &Path,
     has_systemd: bool,
     is_wanted: impl Fn(&str) -> bool,
@@ -167,7 +167,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("log");
         let say = |word: &str| format!("echo {word} >>{}", log.display());
-        let mut packages = SortedMap::from([
+        let mut packages = BTreeMap::from([
             ("20-b".to_owned(), program(&say("b"), 9)),
             ("10-a".to_owned(), program(&say("a"), 9)),
             ("30-bad".to_owned(), program("echo no >&2; exit 3", 9)),

@@ -13,7 +13,8 @@ mod time;
 mod time_group;
 mod users;
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use config::configuration::file::field;
 use config::configuration::system::{Content, File, System};
 use config::review::image::Fault;
@@ -61,7 +62,7 @@ pub(crate) struct Plan {
     /// Files that are edited line by line.
     pub(super) texts: Vec<Text>,
     /// Everything else by path.
-    pub(super) nodes: SortedMap<String, Wanted>,
+    pub(super) nodes: BTreeMap<String, Wanted>,
     /// What cannot be done, with the remedy.
     pub(super) problems: Vec<String>,
     /// What may not take effect, for `config check`.
@@ -152,8 +153,8 @@ pub(super) fn plan(system: &System, root: &Root, backup: &Backup) -> Plan {
         unreadable: Vec::new(),
         passwd: String::new(),
         group: String::new(),
-        of_directory: SortedSet::new(),
-        lookups: SortedMap::new(),
+        of_directory: BTreeSet::new(),
+        lookups: BTreeMap::new(),
     };
     planner.accounts();
     planner.names();
@@ -186,9 +187,9 @@ pub(super) struct Planner<'a> {
     passwd: String,
     group: String,
     /// The configured users who belong to a directory service.
-    of_directory: SortedSet<String>,
+    of_directory: BTreeSet<String>,
     /// The names to look up there.
-    lookups: SortedMap<Database, Lookup>,
+    lookups: BTreeMap<Database, Lookup>,
 }
 
 impl Planner<'_> {
@@ -259,7 +260,7 @@ impl Planner<'_> {
         &mut self,
         path: &'static str,
         text: Option<Source>,
-        lines: SortedMap<String, String>,
+        lines: BTreeMap<String, String>,
         format: Format,
     ) -> String {
         if self.unreadable.contains(&path) {
@@ -288,7 +289,7 @@ impl Planner<'_> {
         let format = Format { key, without: leave };
         let text = self.text(HOSTS, format);
         let before = text.as_ref().map_or("", |text| &text.before);
-        let mut lines: SortedMap<String, String> = SortedMap::new();
+        let mut lines: BTreeMap<String, String> = BTreeMap::new();
         for (address, names) in [("127.0.0.1", "localhost"), ("::1", "localhost ip6-localhost ip6-loopback")]
         {
             if !before.lines().any(|line| key(line) == Some(address)) {

@@ -3,9 +3,8 @@
 //! These lines come last and end with a marker. A line of the configuration that contradicts one becomes a comment. The
 //! node changes both whenever an address changes, and [`apply_with`](super::apply_with) preserves them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-
-use compact::{SortedMap, SortedSet};
 
 /// Path of the file.
 pub(super) const HOSTS: &str = "/etc/hosts";
@@ -36,18 +35,18 @@ pub(super) fn without(text: &str) -> String {
 /// Makes the changes of `found` in `text`: disables the same lines, and appends the marked lines, except those whose
 /// address or name `text` already has.
 pub(super) fn keep(text: String, found: &str) -> String {
-    let disabled: SortedSet<&str> = found.lines().filter_map(|line| line.strip_prefix(DISABLED)).collect();
+    let disabled: BTreeSet<&str> = found.lines().filter_map(|line| line.strip_prefix(DISABLED)).collect();
     let text = if disabled.is_empty() { text } else { disable(&text, |line| disabled.contains(line)) };
     append(text, marked(found))
 }
 
 /// Updates the marked lines from `now`, which maps addresses to names, and disables the lines of the `wrong` addresses.
 /// An offline machine keeps its line until another machine gets its address, or its fixed address counts again.
-pub(super) fn renew(text: &str, now: &SortedMap<IpAddr, Vec<String>>, wrong: &SortedSet<IpAddr>) -> String {
+pub(super) fn renew(text: &str, now: &BTreeMap<IpAddr, Vec<String>>, wrong: &BTreeSet<IpAddr>) -> String {
     let is_wrong = |line: &str| address_of(line).is_some_and(|address| wrong.contains(&address));
     let plain = without(text);
     // A machine takes the other names of its fixed address along.
-    let mut disabled = SortedMap::new();
+    let mut disabled = BTreeMap::new();
     for line in plain.lines().filter(|line| is_wrong(line)) {
         disabled.extend(words(line).map(|name| (name, line)));
     }
@@ -72,8 +71,8 @@ fn disable(text: &str, is_wrong: impl Fn(&str) -> bool) -> String {
 
 /// Appends the `lines` whose address and names `text` lacks. Among them, a name may have one line for each family.
 fn append(mut text: String, lines: impl Iterator<Item = String>) -> String {
-    let taken: SortedSet<String> = text.lines().flat_map(words).map(str::to_owned).collect();
-    let mut added: SortedSet<(String, bool)> = SortedSet::new();
+    let taken: BTreeSet<String> = text.lines().flat_map(words).map(str::to_owned).collect();
+    let mut added: BTreeSet<(String, bool)> = BTreeSet::new();
     for line in lines {
         let is_ipv6 = address_of(&line).is_some_and(|address| address.is_ipv6());
         let key = |word: &str| (word.to_owned(), is_ipv6);
@@ -94,7 +93,7 @@ fn append(mut text: String, lines: impl Iterator<Item = String>) -> String {
 mod tests {
     use super::*;
 
-    fn machines(list: &[(u8, &str)]) -> SortedMap<IpAddr, Vec<String>> {
+    fn machines(list: &[(u8, &str)]) -> BTreeMap<IpAddr, Vec<String>> {
         list.iter().map(|(last, name)| ([10, 77, 0, *last].into(), vec![(*name).to_owned()])).collect()
     }
 
@@ -107,12 +106,12 @@ mod tests {
         assert_eq!(lines, ["", "", "10.77.0.2 n2", "10.77.0.5 n1 login"]);
         assert_eq!(without(&moved), configured);
         assert_eq!(keep(configured.into(), &moved), moved);
-        assert_eq!(renew(&moved, &machines(&[]), &SortedSet::new()), configured);
+        assert_eq!(renew(&moved, &machines(&[]), &BTreeSet::new()), configured);
     }
 
     #[test]
     fn a_machine_has_one_line_with_its_newest_address() {
-        let renew = |text: &str, now: &SortedMap<_, _>| renew(text, now, &SortedSet::new());
+        let renew = |text: &str, now: &BTreeMap<_, _>| renew(text, now, &BTreeSet::new());
         let first = renew("127.0.0.1 localhost n9", &machines(&[(5, "n1"), (6, "n2"), (7, "n9")]));
         assert_eq!(
             first,
@@ -131,8 +130,8 @@ mod tests {
     #[test]
     fn a_machine_has_one_line_for_each_family_that_it_has_now() {
         let parsed =
-            |all: &[&str]| -> SortedSet<IpAddr> { all.iter().map(|it| it.parse().unwrap()).collect() };
-        let n1 = |all: &[&str]| -> SortedMap<IpAddr, Vec<String>> {
+            |all: &[&str]| -> BTreeSet<IpAddr> { all.iter().map(|it| it.parse().unwrap()).collect() };
+        let n1 = |all: &[&str]| -> BTreeMap<IpAddr, Vec<String>> {
             parsed(all).into_iter().map(|address| (address, vec!["n1".to_owned()])).collect()
         };
         let lines = |text: &str| -> Vec<String> {

@@ -45,8 +45,8 @@ fn debian() -> tempfile::TempDir {
 }
 
 /// Returns everything in a root except the saved state of [`apply`].
-fn tree(root: &Path) -> SortedMap<String, Node> {
-    fn walk(root: &RootDir, path: &str, all: &mut SortedMap<String, Node>) {
+fn tree(root: &Path) -> BTreeMap<String, Node> {
+    fn walk(root: &RootDir, path: &str, all: &mut BTreeMap<String, Node>) {
         for name in root.names(path).unwrap() {
             let path = format!("{}/{}", path.trim_end_matches('/'), name.to_str().unwrap());
             let node = root.node(&path).unwrap();
@@ -59,14 +59,14 @@ fn tree(root: &Path) -> SortedMap<String, Node> {
             all.insert(path, node);
         }
     }
-    let mut all = SortedMap::new();
+    let mut all = BTreeMap::new();
     walk(&RootDir::open(root).unwrap(), "/", &mut all);
     all
 }
 
 /// Returns the differences between two roots.
-fn difference(a: &SortedMap<String, Node>, b: &SortedMap<String, Node>) -> Vec<String> {
-    let paths: SortedSet<&String> = a.keys().chain(b.keys()).collect();
+fn difference(a: &BTreeMap<String, Node>, b: &BTreeMap<String, Node>) -> Vec<String> {
+    let paths: BTreeSet<&String> = a.keys().chain(b.keys()).collect();
     let paths = paths.into_iter().filter(|path| a.get(*path) != b.get(*path));
     paths.map(|path| format!("{path}: {:?} / {:?}", a.get(path), b.get(path))).collect()
 }
@@ -198,8 +198,8 @@ fn firewalls_get_rules_for_ipv6_only_with_a_prefix() {
 fn machines_without_an_address_keep_their_names() {
     let root = debian();
     let name = |last: u8, name: &str| {
-        let now = SortedMap::from([([10, 77, 1, last].into(), vec![name.to_owned()])]);
-        name_others(&Root::with_own_run(root.path()).unwrap(), &now, &SortedSet::new()).unwrap();
+        let now = BTreeMap::from([([10, 77, 1, last].into(), vec![name.to_owned()])]);
+        name_others(&Root::with_own_run(root.path()).unwrap(), &now, &BTreeSet::new()).unwrap();
         fs::read_to_string(root.path().join("etc/hosts")).unwrap()
     };
     apply_to(&root, &system(EVERYTHING));
@@ -521,7 +521,7 @@ fn an_id_that_the_image_uses_leaves_accounts_as_they_were() {
     let root = debian();
     apply_to(&root, &system("all = {users.ann.uid = 1001, groups.hpc.gid = 2000}"));
     let applied = apply_to(&root, &system("all = {users.ann.uid = 1000, groups.hpc.gid = 27}"));
-    assert_eq!((applied.problems.len(), applied.changed), (2, SortedMap::new()));
+    assert_eq!((applied.problems.len(), applied.changed), (2, BTreeMap::new()));
 }
 
 #[test]
@@ -585,7 +585,7 @@ proptest! {
         let changed = debian();
         let fresh = debian();
         apply_to(&changed, &first);
-        prop_assert_eq!(apply_to(&changed, &first).changed, SortedMap::new());
+        prop_assert_eq!(apply_to(&changed, &first).changed, BTreeMap::new());
         apply_to(&changed, &second);
         apply_to(&fresh, &second);
         prop_assert_eq!(difference(&tree(changed.path()), &tree(fresh.path())), Vec::<String>::new());

@@ -16,10 +16,10 @@ mod mounts;
 mod programs;
 
 use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;
 
-use compact::{SortedMap, SortedSet};
 use config::configuration::system::{Os, System};
 use config::review::image::{Image, Module, SharedImage, Verdict};
 use fabric::trust::Arch;
@@ -132,7 +132,7 @@ impl Image for Unpacked {
         places_of(name).iter().any(|path| self.excerpt.has(path))
     }
 
-    fn restarts(&self, past: &System, system: &System) -> anyhow::Result<SortedSet<String>> {
+    fn restarts(&self, past: &System, system: &System) -> anyhow::Result<BTreeSet<String>> {
         let root = Root::with_own_run(self.directory.path())?;
         Ok(live::restarts(past, system, &root, self.has_program("systemd")))
     }
@@ -185,7 +185,7 @@ struct Trial<'a> {
     system: &'a System,
     image: &'a Unpacked,
     root: &'a Root,
-    planned: SortedMap<String, Node>,
+    planned: BTreeMap<String, Node>,
 }
 
 impl Trial<'_> {

@@ -5,9 +5,9 @@
 
 pub(super) mod install;
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 
-use compact::SortedMap;
 use config::configuration::layer::{Unit, UnitState};
 use config::review::NO_INSTALL;
 use linux::root_dir::Node;
@@ -231,7 +231,7 @@ fn find(plan: &Planner<'_>, name: &str) -> Option<Found> {
 
 /// Returns the paths of a unit's drop-ins, in the order in which they apply.
 pub(super) fn drop_ins(plan: &Planner<'_>, name: &str) -> Vec<String> {
-    let mut by_name = SortedMap::new();
+    let mut by_name = BTreeMap::new();
     for unit in [Some(name.to_owned()), Name::of(name).template()].into_iter().flatten() {
         for path in
             DIRECTORIES.iter().flat_map(|directory| plan.matching(&format!("{directory}/{unit}.d/*.conf")))

@@ -2,8 +2,9 @@
 //!
 //! [`Choice`] has no I/O. [`Catalog`] reads its inputs.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, ensure};
-use compact::SortedSet;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::swarm::SwarmHandle;
@@ -47,7 +48,7 @@ impl Catalog {
     }
 
     /// Returns the releases that some machine boots.
-    pub(crate) fn images_in_use(&self) -> anyhow::Result<SortedSet<ObjectId>> {
+    pub(crate) fn images_in_use(&self) -> anyhow::Result<BTreeSet<ObjectId>> {
         self.read(|choice| choice.images_in_use(operator::publish::now()))
     }
 
@@ -196,7 +197,7 @@ impl<'a> Choice<'a> {
     }
 
     /// Returns the releases that machines of the fabric boot, and the foreign ones that they may be told to boot.
-    pub(crate) fn images_in_use(self, now: Option<u64>) -> SortedSet<ObjectId> {
+    pub(crate) fn images_in_use(self, now: Option<u64>) -> BTreeSet<ObjectId> {
         self.cold_start().in_use(now)
     }
 

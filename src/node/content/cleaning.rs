@@ -1,6 +1,7 @@
 //! Gathers the facts about the releases in a node's store, and deletes those that the [`plan`] gives up.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use fabric::heads::Heads;
 use fabric::id::{BlobId, ObjectId};
 use fabric::store::Store;
@@ -32,7 +33,7 @@ pub(super) struct Cleaning {
     /// The release that this node runs.
     pub(super) own: Shared<KnownRelease>,
     /// The releases that machines boot, or still download.
-    pub(super) wanted: SortedSet<ObjectId>,
+    pub(super) wanted: BTreeSet<ObjectId>,
     /// Those of them that have arrived, and this node's own.
     pub(super) known: ReleaseMap,
 }
@@ -82,9 +83,9 @@ impl Cleaning {
 
     /// Describes the releases that the store keeps, and the known ones.
     fn releases(&self, role: Role) -> anyhow::Result<Vec<ReleaseFacts>> {
-        let mut ids: SortedSet<ObjectId> = self.known.keys().copied().collect();
+        let mut ids: BTreeSet<ObjectId> = self.known.keys().copied().collect();
         ids.extend(publish::protected_releases(&self.store)?);
-        let signed: SortedSet<ObjectId> = self.swarm.heads(|heads| builds::releases(heads).collect());
+        let signed: BTreeSet<ObjectId> = self.swarm.heads(|heads| builds::releases(heads).collect());
         let mut releases = Vec::new();
         for id in ids {
             let is_signed = signed.contains(&id);
@@ -134,7 +135,7 @@ impl Cleaning {
     fn missing_bytes(&self) -> u64 {
         let releases = || self.known.values().map(|known| &known.release);
         let roots = releases().filter(|it| is_same_image(it, &self.own.release)).map(|it| &it.root);
-        let mut missing = SortedMap::new();
+        let mut missing = BTreeMap::new();
         for part in releases().flat_map(Release::boot_blobs).chain(roots) {
             let held = self.store.blob(&part.blob).map_or(0, |blob| blob.held_bytes());
             missing.insert(part.blob, part.size.saturating_sub(held));

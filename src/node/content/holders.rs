@@ -2,9 +2,9 @@
 //!
 //! The exchange cannot do that, because it knows only its peers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use compact::SortedSet;
 use fabric::id::{BlobId, Hash, NodeId};
 use fabric::swarm::{MAX_AGE, MemberInfo, NewRecord, Record, SwarmHandle};
 
@@ -93,15 +93,15 @@ impl Contents for FileHolders {
 
 impl FileHolders {
     /// Returns the nodes that say that they have the file whose name has this `hash`.
-    pub(crate) fn of(&self, hash: Hash) -> SortedSet<NodeId> {
+    pub(crate) fn of(&self, hash: Hash) -> BTreeSet<NodeId> {
         let records = self.0.iter().filter(|it| it.key == hash.as_bytes() && it.value == HELD);
         records.map(|it| it.author).collect()
     }
 }
 
 /// Announces `held` as all that this `node` has in a `topic`. Writes only what has changed.
-pub(crate) async fn announce(topic: &RawTopic, node: NodeId, held: &SortedSet<Hash>) {
-    let held: SortedSet<Vec<u8>> = held.iter().map(|hash| hash.as_bytes().to_vec()).collect();
+pub(crate) async fn announce(topic: &RawTopic, node: NodeId, held: &BTreeSet<Hash>) {
+    let held: BTreeSet<Vec<u8>> = held.iter().map(|hash| hash.as_bytes().to_vec()).collect();
     let mut own = topic.records().await;
     own.retain(|it| it.author == node && it.value == HELD);
     // The swarm renews only the records that this process has written. Those of an earlier process are written again

@@ -6,10 +6,10 @@
 //! [`Images`] reads `heads`, `settings`, `rollouts`, `release`, `downloaded`, `reports` and `connected`. It alone writes `in_use`,
 //! `held` and its part of `faults`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use compact::SortedSet;
 use fabric::id::ObjectId;
 use fabric::trust::Release;
 use model::event::Event;
@@ -42,7 +42,7 @@ pub(crate) struct Images {
     pub(crate) catalog: Catalog,
     pub(crate) downloaded: Reader<Downloaded>,
     /// Asks from which releases machines still download.
-    pub(crate) still_downloaded: Client<(), SortedSet<ObjectId>>,
+    pub(crate) still_downloaded: Client<(), BTreeSet<ObjectId>>,
     /// Held while a command publishes through this node.
     pub(crate) publishing: Arc<Mutex<()>>,
     pub(crate) in_use: Writer<ReleaseMap>,
@@ -145,7 +145,7 @@ impl Images {
 
     /// Cleans the store if it `may_drop` releases, then fetches the `wanted` ones.
     /// Returns the errors: one image that fails does not hold up the others.
-    async fn hold(&self, wanted: &SortedSet<ObjectId>, may_drop: bool) -> Vec<anyhow::Error> {
+    async fn hold(&self, wanted: &BTreeSet<ObjectId>, may_drop: bool) -> Vec<anyhow::Error> {
         let mut releases = ReleaseMap::new();
         let mut errors = Vec::new();
         for &id in wanted {
@@ -218,7 +218,7 @@ impl Images {
     }
 
     /// Deletes the releases that the plan gives up. `known` are those of `wanted` that have arrived.
-    async fn clean(&self, wanted: &SortedSet<ObjectId>, known: &ReleaseMap) -> anyhow::Result<()> {
+    async fn clean(&self, wanted: &BTreeSet<ObjectId>, known: &ReleaseMap) -> anyhow::Result<()> {
         let Some(own) = self.fetcher.releases.own.get() else { return Ok(()) };
         // A new version is in the store before its head is in force.
         let _turn = self.publishing.lock().await;

@@ -1,8 +1,8 @@
 //! The records that say which [orders](model::foreign::once) to boot once still count.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use compact::SortedSet;
 use fabric::id::Hash;
 use fabric::swarm::{RecordError, SwarmHandle};
 use model::foreign::once::{self, Orders};
@@ -59,6 +59,6 @@ fn key(order: Hash) -> Vec<u8> {
     order.as_bytes().to_vec()
 }
 
-async fn keys(swarm: &SwarmHandle, topic: u8) -> SortedSet<Vec<u8>> {
+async fn keys(swarm: &SwarmHandle, topic: u8) -> BTreeSet<Vec<u8>> {
     swarm.records(topic).await.into_iter().map(|record| record.key).collect()
 }

@@ -5,10 +5,10 @@
 //!
 //! [`Repair`] reads `share` and the node's events. It alone writes its part of `faults`. It hashes on the blocking pool.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use compact::SortedMap;
 use fabric::exchange::ShareReport;
 use fabric::id::BlobId;
 use fabric::store::{Blob, StoreError};
@@ -64,7 +64,7 @@ impl Repair {
     /// Repairs each blob that has dropped chunks, and keeps the fault up to date.
     async fn repair_all(&self) -> anyhow::Result<()> {
         let mut damage = self.fetcher.store.subscribe_damage();
-        let mut damaged: SortedMap<BlobId, Arc<Blob>> = SortedMap::new();
+        let mut damaged: BTreeMap<BlobId, Arc<Blob>> = BTreeMap::new();
         let mut repairs = FuturesUnordered::new();
         let mut checks = FuturesUnordered::new();
         let mut replaced = Replaced::default();

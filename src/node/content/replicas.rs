@@ -8,10 +8,10 @@ pub(crate) mod rules;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use compact::SortedSet;
 use fabric::id::BlobId;
 use fabric::swarm::MemberInfo;
 use operator::store_plan::{Amount, RootFacts, StoreFacts, Verdict, plan};
@@ -41,7 +41,7 @@ pub(crate) struct Keeper {
     pub(crate) staged: Reader<Option<BlobId>>,
     pub(crate) replicas: Writer<Revision>,
     /// The roots whose download this task has begun and not finished. Garbage collection spares them.
-    pub(crate) unfinished: SortedSet<BlobId>,
+    pub(crate) unfinished: BTreeSet<BlobId>,
 }
 
 impl Task for Keeper {

@@ -4,11 +4,11 @@
 //! `downloaded`, `phase`, `share`, `staged`, `replicas`, `step`, `fitness`, the topic of holders, and the swarm's members.
 //! It alone writes `offer` and `reports`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use compact::{SortedMap, SortedSet};
 use fabric::exchange::ShareReport;
 use fabric::id::{BlobId, Hash};
 use fabric::swarm::{MemberInfo, OwnRoot};
@@ -55,7 +55,7 @@ pub(crate) struct CopyReporter {
 }
 
 /// The roots of which this node has a spare copy, each with the time since which it has had too few holders.
-type Scarce = SortedMap<BlobId, Instant>;
+type Scarce = BTreeMap<BlobId, Instant>;
 
 impl Task for CopyReporter {
     const NAME: &'static str = "copies";
@@ -68,7 +68,7 @@ impl Task for CopyReporter {
         let mut exchanged_at = Instant::now();
         let mut spare_mib = self.spare_mib();
         let mut has_changed = true;
-        let mut held_before = SortedSet::new();
+        let mut held_before = BTreeSet::new();
         let mut withdrawn_at = None;
         loop {
             let own = self.release.get();
@@ -142,9 +142,9 @@ impl CopyReporter {
     }
 
     /// Returns the roots for which this node writes a record.
-    fn reported(&self, scarce: &mut Scarce) -> SortedSet<Hash> {
+    fn reported(&self, scarce: &mut Scarce) -> BTreeSet<Hash> {
         let own = self.release.get().map(|own| own.release.root.blob);
-        let mut held = SortedSet::new();
+        let mut held = BTreeSet::new();
         let earlier = std::mem::take(scarce);
         for root in self.in_use.read(roots_of) {
             let blob = root.blob.blob;

@@ -2,10 +2,10 @@
 //!
 //! [`HistoryRecorder`] reads the node's events and `members`. It alone writes `history`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use compact::SortedSet;
 use linux::mac::Mac;
 use model::event::text::Report;
 use model::event::{self, Event, Record};
@@ -46,7 +46,7 @@ impl Task for HistoryRecorder {
 }
 
 async fn note_departures(members: &mut Reader<Arc<[Member]>>, history: &Writer<History>) {
-    let mut before = SortedSet::<Mac>::new();
+    let mut before = BTreeSet::<Mac>::new();
     loop {
         let now = online(&members.get(), None);
         history.modify(|History { left, .. }| {

@@ -264,17 +264,18 @@ fn dhcp_families(state: ServiceState) -> Vec<Family<'static>> {
 
 #[cfg(test)]
 mod tests {
-    use compact::SortedMap;
+    use std::collections::BTreeMap;
+
     use pxe::dhcp::event::Counters;
 
     use super::*;
     use crate::subjects::{Options, Origin};
 
     /// Reads the format as a scraper does: every sample belongs to a family that was announced before, and none twice.
-    fn parse(text: &str) -> SortedMap<String, u64> {
-        let mut kinds = SortedMap::new();
-        let mut helped = compact::SortedSet::new();
-        let mut samples = SortedMap::new();
+    fn parse(text: &str) -> BTreeMap<String, u64> {
+        let mut kinds = BTreeMap::new();
+        let mut helped = std::collections::BTreeSet::new();
+        let mut samples = BTreeMap::new();
         for line in text.lines() {
             if let Some(help) = line.strip_prefix("# HELP ") {
                 let (name, words) = help.split_once(' ').unwrap();

@@ -6,9 +6,9 @@ mod replaced;
 mod typed;
 pub mod versions;
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use compact::SortedSet;
 use fabric::exchange::{BadChunk, Route, ShareReport};
 use fabric::id::{Hash, NodeId, ObjectId};
 use model::node_options::DhcpMode;
@@ -313,9 +313,9 @@ impl From<&LeaseRecord> for LeaseStatus {
 }
 
 /// Returns the leases to show. Omits a declined address if a known client or node has it.
-fn leases(records: &[LeaseRecord], nodes: &SortedSet<Ipv4Addr>) -> Vec<LeaseStatus> {
+fn leases(records: &[LeaseRecord], nodes: &BTreeSet<Ipv4Addr>) -> Vec<LeaseStatus> {
     let is_client = |lease: &&LeaseRecord| matches!(lease.holder, Holder::Client(_));
-    let ours: SortedSet<_> = records.iter().filter(is_client).map(|lease| lease.address).collect();
+    let ours: BTreeSet<_> = records.iter().filter(is_client).map(|lease| lease.address).collect();
     let is_shown = |lease: &&LeaseRecord| {
         lease.state != LeaseState::Declined
             || !ours.contains(&lease.address) && !nodes.contains(&lease.address)
@@ -343,7 +343,7 @@ mod tests {
         let client = Holder::Client(ClientKey::ethernet([2; 6]));
         let taken = |last: u8| record(Holder::Foreign([10, 77, 0, last].into()), LeaseState::Declined, last);
         let records = [record(client, LeaseState::Bound, 20), taken(20), taken(1), taken(99)];
-        let nodes = SortedSet::from([[10, 77, 0, 1].into()]);
+        let nodes = BTreeSet::from([[10, 77, 0, 1].into()]);
         let shown = leases(&records, &nodes);
         let shown: Vec<_> =
             shown.iter().map(|lease| (lease.address.octets()[3], lease.state.as_str())).collect();

@@ -2,10 +2,9 @@
 //!
 //! A difference is derived from what is known now, so it ends by itself.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::Ipv4Addr;
 
-use compact::SortedMap;
 use config::configuration::Configuration;
 use model::text::Table;
 use pxe::dhcp::ClientKey;
@@ -94,11 +93,11 @@ pub struct Difference {
 #[derive(Debug, Default)]
 pub(crate) struct Observed {
     /// The fabric's leases.
-    pub(crate) leases: SortedMap<ClientKey, Ipv4Addr>,
+    pub(crate) leases: BTreeMap<ClientKey, Ipv4Addr>,
     /// The devices that have one of them, by name.
-    pub(crate) leased_devices: SortedMap<String, (ClientKey, Ipv4Addr)>,
+    pub(crate) leased_devices: BTreeMap<String, (ClientKey, Ipv4Addr)>,
     /// The addresses that devices have requested from other servers, by name.
-    pub(crate) other_devices: SortedMap<String, (ClientKey, Ipv4Addr)>,
+    pub(crate) other_devices: BTreeMap<String, (ClientKey, Ipv4Addr)>,
     /// Whether another server assigns the addresses.
     pub(crate) is_proxy: bool,
 }
@@ -281,7 +280,7 @@ pub fn lines(overview: &Overview) -> Vec<String> {
     if differences.is_empty() {
         return Vec::new();
     }
-    let mut by_cause = SortedMap::new();
+    let mut by_cause = BTreeMap::new();
     for Difference { name, detail, reason, cause, .. } in differences {
         let key = (*reason, &cause.cause, &cause.remedy);
         by_cause.entry(key).or_insert_with(Table::indented).row(&[name, detail]);
@@ -358,7 +357,7 @@ mod tests {
     fn the_server_that_assigns_addresses_now_decides_about_a_device() {
         let pdu = |last| {
             let seen = (ClientKey::ethernet([2, 0, 0, 0, 0, 9]), Ipv4Addr::new(10, 77, 0, last));
-            SortedMap::from([("pdu".to_owned(), seen)])
+            BTreeMap::from([("pdu".to_owned(), seen)])
         };
         let observed = Observed { leased_devices: pdu(9), other_devices: pdu(50), ..Observed::default() };
         assert_eq!(find(&[], &observed), []);

@@ -1,6 +1,7 @@
 //! The machines that would not come back after a power failure, as all views show them.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use operator::cold_start::{Finding, Obstacle, ObstacleKind};
 use operator::machines::Machine;
 use serde::{Deserialize, Serialize};
@@ -65,7 +66,7 @@ pub(super) fn lines(all: &[Unbootable]) -> Vec<String> {
 
 /// Returns that section for some `machines`.
 pub fn lines_of(machines: &[&super::Machine]) -> Vec<String> {
-    let mut by_note = SortedMap::<&str, Vec<&super::Machine>>::new();
+    let mut by_note = BTreeMap::<&str, Vec<&super::Machine>>::new();
     for machine in machines.iter().filter(|machine| !machine.cold_start.is_empty()) {
         by_note.entry(&machine.cold_start).or_default().push(machine);
     }

@@ -1,9 +1,8 @@
 //! Where machines got their roots, summed up to a size that a person can read.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 
-use compact::{SortedMap, SortedSet};
 use config::configuration::names::{fold, sorted};
 use model::units::counted;
 use serde::{Deserialize, Serialize};
@@ -40,7 +39,7 @@ impl Downloads {
             .chain(online)
             .filter_map(|machine| Some((machine.address?, machine)))
             .collect();
-        let mut sent = SortedMap::<Ipv4Addr, u64>::new();
+        let mut sent = BTreeMap::<Ipv4Addr, u64>::new();
         for (address, percent) in receivers.iter().flat_map(|machine| &machine.sources) {
             *sent.entry(*address).or_default() += u64::from(*percent);
         }
@@ -63,7 +62,7 @@ impl Downloads {
 
         let senders = sent.keys().filter_map(|address| at.get(address).copied());
         let parts = Parts::new(&senders.chain(receivers.iter().copied()).collect::<Vec<_>>());
-        let mut flows = SortedMap::<(usize, usize), u64>::new();
+        let mut flows = BTreeMap::<(usize, usize), u64>::new();
         for receiver in receivers {
             let to = parts.of(Some(receiver));
             for (address, percent) in &receiver.sources {
@@ -94,7 +93,7 @@ impl<'a> Parts<'a> {
     fn new(machines: &[&'a MachineFacts]) -> Self {
         let distinct = |is_operator: bool, key: fn(&'a MachineFacts) -> &'a str| {
             let keys = machines.iter().filter(|it| it.is_operator() == is_operator).map(|it| key(it));
-            sorted(keys.filter(|key| !key.is_empty()).collect::<SortedSet<_>>().into_iter())
+            sorted(keys.filter(|key| !key.is_empty()).collect::<BTreeSet<_>>().into_iter())
         };
         let labels = distinct(false, MachineFacts::label);
         let racks = distinct(false, |it| it.rack.as_str());

@@ -1,8 +1,8 @@
 //! What one node knows about the fabric at one moment: the only input of the model.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use compact::SortedMap;
 use fabric::id::ObjectId;
 use fabric::trust::Arch;
 use model::families::Families;
@@ -39,7 +39,7 @@ pub struct Facts {
     /// Why machines may get no answer to DHCP.
     pub dhcp: DhcpFacts,
     /// The addresses that clients have by DHCP, by hardware address.
-    pub leases: SortedMap<String, Ipv4Addr>,
+    pub leases: BTreeMap<String, Ipv4Addr>,
     /// The machines and devices that do not have their fixed address.
     pub addresses: Vec<Difference>,
     /// Whether the node is alone, but has had peers.

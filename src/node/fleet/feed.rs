@@ -1,10 +1,9 @@
 //! Remembers when each part of the model last changed, so that a reader gets only what is new to it.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
 use std::str::FromStr;
 
-use compact::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::facts::Facts;
@@ -197,7 +196,7 @@ impl Feed {
     fn new_events(&self, changed: &[usize], facts: &Facts) -> Vec<FeedEvent> {
         let is_first = self.cursor.revision == 0;
         let is_watched = !is_first && facts.now.abs_diff(self.facts.now) <= WATCHED;
-        let mut groups = SortedMap::<(Time, State, &str), (Time, Vec<&Machine>)>::new();
+        let mut groups = BTreeMap::<(Time, State, &str), (Time, Vec<&Machine>)>::new();
         for (_, machine) in changed.iter().filter_map(|place| self.machines.get(*place)) {
             let at = if is_watched { Some(facts.now) } else { machine.since };
             let Some((at, text)) = at.zip(event_text(machine)) else { continue };

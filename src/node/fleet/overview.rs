@@ -1,6 +1,7 @@
 //! The fabric at a glance: one sentence, the counts, and what needs a person. Its size is bounded.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use model::units::counted;
 use operator::conflicts::Conflict;
 use serde::{Deserialize, Serialize};
@@ -41,12 +42,12 @@ pub struct Overview {
     /// How many machines are up, and what needs a person.
     pub sentence: String,
     /// How many machines are in each state.
-    pub counts: SortedMap<State, usize>,
+    pub counts: BTreeMap<State, usize>,
     /// How many machines that are up have a configuration error, whatever their state.
     pub config_errors: usize,
     /// How many machines and operators' computers have each kind of fault. Those in repair do not count.
     #[serde(default)]
-    pub faults: SortedMap<String, usize>,
+    pub faults: BTreeMap<String, usize>,
     /// The first problems, the worst first.
     pub problems: Vec<Problem>,
     /// The first changes that operators made without knowing of each other.
@@ -182,8 +183,8 @@ fn with_conflicts(sentence: String, conflicts: &[Conflict]) -> String {
     }
 }
 
-fn count_faults(machines: &[&Machine]) -> SortedMap<String, usize> {
-    let mut counts = SortedMap::new();
+fn count_faults(machines: &[&Machine]) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
     for kind in machines.iter().filter(|it| it.state != State::Repair).flat_map(|it| &it.faults) {
         *counts.entry(kind.clone()).or_default() += 1;
     }
@@ -202,8 +203,8 @@ fn with_lost_images(sentence: String, images: &[ImageCopies]) -> String {
 }
 
 /// Groups the machines that need a person by their reason, the worst first.
-fn by_reason<'a>(machines: &[&'a Machine]) -> SortedMap<(State, &'a str), Vec<&'a Machine>> {
-    let mut groups = SortedMap::<_, Vec<_>>::new();
+fn by_reason<'a>(machines: &[&'a Machine]) -> BTreeMap<(State, &'a str), Vec<&'a Machine>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
     for machine in machines.iter().copied().filter(|machine| machine.needs_person()) {
         groups.entry((machine.state, machine.note.as_str())).or_default().push(machine);
     }

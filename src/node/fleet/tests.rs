@@ -1,4 +1,5 @@
-use compact::SortedSet;
+use std::collections::BTreeSet;
+
 use proptest::prelude::*;
 use rollout::status::{RolloutMachine, RolloutStatus};
 use rollout::{Action, Rollout, State as Step};
@@ -540,7 +541,7 @@ fn the_guide_names_every_state_and_every_field() {
     let mut feed = Feed::new(7);
     feed.update(facts.clone());
     let mut left = vec![serde_json::json!([feed.changes(None), explain(&facts, "n01").unwrap()])];
-    let mut names = SortedSet::new();
+    let mut names = BTreeSet::new();
     while let Some(value) = left.pop() {
         names.extend(value.as_object().into_iter().flat_map(|fields| fields.keys().cloned()));
         left.extend(value.as_object().into_iter().flat_map(|fields| fields.values().cloned()));
@@ -552,7 +553,7 @@ fn the_guide_names_every_state_and_every_field() {
     let fields = sections.find(|section| section.starts_with("/fleet.json")).unwrap();
     let documented = [states, fields].concat();
     names.retain(|name| !documented.contains(&format!("`{name}`")));
-    assert_eq!(names, SortedSet::new());
+    assert_eq!(names, BTreeSet::new());
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The model as lines for a terminal.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use model::text::Table;
 use model::units::human_seconds;
 use operator::conflicts::Conflict;
@@ -92,7 +93,7 @@ fn system(Machine { image, arch, .. }: &Machine) -> String {
 }
 
 fn ranges(machines: &[&Machine]) -> Vec<String> {
-    let mut groups = SortedMap::<_, Vec<&Machine>>::new();
+    let mut groups = BTreeMap::<_, Vec<&Machine>>::new();
     for machine in machines.iter().copied() {
         let Machine { state, behind, note, .. } = machine;
         // The next section has the notes of machines that need a person.

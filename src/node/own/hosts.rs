@@ -11,6 +11,7 @@
 
 pub(crate) mod ssh_client;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -18,7 +19,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::list::machine_name;
 use fabric::id::NodeId;
@@ -50,7 +50,7 @@ const KEYS_INTERVAL: Duration = Duration::from_secs(10);
 const KEYS: &str = "/etc/ssh";
 
 /// Current IPv4 addresses, or without IPv4 numbers, by machine name.
-type Addresses = SortedMap<String, Ipv4Addr>;
+type Addresses = BTreeMap<String, Ipv4Addr>;
 
 /// The name that a node may use, and the address that it says it has.
 struct Claim {
@@ -139,7 +139,7 @@ impl Hosts {
 
     /// Writes both files on the blocking pool, because applying a configuration holds the same lock.
     async fn write_files(&self, configuration: &Configuration, machines: &Addresses) -> anyhow::Result<()> {
-        let mut names = SortedMap::new();
+        let mut names = BTreeMap::new();
         for (name, number) in machines {
             for address in configuration.addresses_at(*number) {
                 names.insert(address, configuration.host_names(name, *number));
@@ -213,8 +213,8 @@ async fn keys_differ(known: &[NewRecord]) {
 }
 
 /// Returns the configured machines that are not identified by a MAC address.
-fn without_mac(configuration: &Configuration) -> SortedSet<&str> {
-    let mut names: SortedSet<&str> = configuration.names().collect();
+fn without_mac(configuration: &Configuration) -> BTreeSet<&str> {
+    let mut names: BTreeSet<&str> = configuration.names().collect();
     for (_, name) in configuration.by_hardware() {
         names.remove(name);
     }
@@ -225,7 +225,7 @@ fn without_mac(configuration: &Configuration) -> SortedSet<&str> {
 fn name_in_open_fabric(
     member: &MemberInfo,
     configuration: &Configuration,
-    without_mac: &SortedSet<&str>,
+    without_mac: &BTreeSet<&str>,
 ) -> Option<String> {
     let mac = member.mac?;
     let configured = configuration.name_of(Some(ClientKey::ethernet(mac)), None);
@@ -245,7 +245,7 @@ fn accept(
 ) -> Addresses {
     let (fixed, mut claims): (Vec<_>, Vec<_>) =
         claims.into_iter().partition(|(name, address)| configuration.addresses_of(name).contains(address));
-    let (settled, mut taken): (SortedSet<String>, SortedSet<Ipv4Addr>) = fixed.into_iter().unzip();
+    let (settled, mut taken): (BTreeSet<String>, BTreeSet<Ipv4Addr>) = fixed.into_iter().unzip();
     taken.extend(own.map(|own| own.addr()));
     compact::sort_by_key(&mut claims, |(name, address)| before.get(name) != Some(address));
     let mut accepted = Addresses::new();
@@ -262,11 +262,11 @@ fn accept(
 
 /// Returns the fixed addresses whose lines mislead: their machine is among the `machines` that run elsewhere, or one of
 /// those has the address. The line of this machine's `own` address is always right.
-fn wrong_addresses(configuration: &Configuration, machines: &Addresses, own: Ipv4Addr) -> SortedSet<IpAddr> {
-    let in_use: SortedSet<&Ipv4Addr> = machines.values().collect();
+fn wrong_addresses(configuration: &Configuration, machines: &Addresses, own: Ipv4Addr) -> BTreeSet<IpAddr> {
+    let in_use: BTreeSet<&Ipv4Addr> = machines.values().collect();
     let listed =
         configuration.names().filter_map(|name| Some((name, *configuration.addresses_of(name).first()?)));
-    let mut wrong = SortedSet::new();
+    let mut wrong = BTreeSet::new();
     for (name, address) in listed.chain(configuration.devices()) {
         if address != own && (machines.contains_key(name) || in_use.contains(&address)) {
             wrong.extend(configuration.addresses_at(address));
@@ -301,7 +301,7 @@ fn list<'a>(
     others: &Addresses,
     name_of: impl Fn(NodeId) -> Option<&'a str>,
 ) -> String {
-    let mut lines = SortedMap::new();
+    let mut lines = BTreeMap::new();
     for record in records {
         let (Some(name), Some(key)) = (name_of(record.author).map(machine_name), public_key(record)) else {
             continue;
@@ -378,7 +378,7 @@ mod tests {
             id if id == Hash::of(b"n2") => Some("n2.listed"),
             _ => None,
         };
-        let others = SortedMap::from([("n2".to_owned(), Ipv4Addr::new(10, 77, 1, 5))]);
+        let others = BTreeMap::from([("n2".to_owned(), Ipv4Addr::new(10, 77, 1, 5))]);
         let text = list(&records, &configuration, &others, name_of);
         assert_eq!(
             text,

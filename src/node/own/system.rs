@@ -12,12 +12,12 @@ mod files;
 pub(crate) mod footprint;
 mod modules;
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use compact::SortedSet;
 use config::configuration::layer::Interface;
 use config::configuration::system::System;
 use config::configuration::words::InterfaceAddress;
@@ -97,7 +97,7 @@ struct Written {
     changed: usize,
     problems: Vec<String>,
     /// The paths that could not be written; `None` for all.
-    failed: Option<SortedSet<String>>,
+    failed: Option<BTreeSet<String>>,
     attempts: u32,
     retry: Option<Instant>,
     inquiry: Inquiry,

@@ -16,10 +16,10 @@ mod record;
 mod rules;
 pub(crate) mod witnesses;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use compact::SortedSet;
 use config::configuration::progress::undone_entries;
 use config::configuration::system::System;
 use fabric::id::Hash;
@@ -66,7 +66,7 @@ pub(super) struct Trials {
 
 /// Entries that keep the values of earlier settings.
 pub(super) struct Withheld {
-    names: SortedSet<String>,
+    names: BTreeSet<String>,
     /// Those settings; `None` if the entries did not exist.
     pub(super) settings: anyhow::Result<Option<Shared<ActiveSettings>>>,
 }
@@ -160,7 +160,7 @@ impl Trials {
         self.storage.save(&mut self.record);
 
         let entries = self.record.system.withheld();
-        let sources: SortedSet<Option<Hash>> = entries.values().map(|it| it.map(|it| it.source)).collect();
+        let sources: BTreeSet<Option<Hash>> = entries.values().map(|it| it.map(|it| it.source)).collect();
         let mut withheld = Vec::new();
         for source in sources {
             let of_source = entries.iter().filter(|(_, version)| version.map(|it| it.source) == source);

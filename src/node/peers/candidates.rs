@@ -2,10 +2,10 @@
 //!
 //! [`CandidateFetcher`] reads `settings`, `rollouts` and `wanted`. It alone writes `candidates`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use compact::SortedSet;
 use config::configuration::Configuration;
 use fabric::id::ObjectId;
 use fabric::trust::SignedSettings;
@@ -74,8 +74,8 @@ impl Task for CandidateFetcher {
 
 impl CandidateFetcher {
     /// Returns the settings of the latest waves, and those that this machine wants, unless they are void.
-    fn needed(&self) -> SortedSet<ObjectId> {
-        let Some(active) = self.settings.get() else { return SortedSet::new() };
+    fn needed(&self) -> BTreeSet<ObjectId> {
+        let Some(active) = self.settings.get() else { return BTreeSet::new() };
         let latest = self.rollouts.read(|rollouts| rollouts.waves().and_then(Rollout::target_candidate));
         let all = latest.into_iter().chain(self.wanted.get().candidate());
         all.filter(|candidate| active.is_base_of(*candidate)).map(|it| object_id(it.settings)).collect()
@@ -101,7 +101,7 @@ impl CandidateFetcher {
     }
 
     /// Deletes all but the newest candidates, and those that are `needed`. An operator's computer leaves that to `store gc`.
-    fn free_oldest(&self, needed: &SortedSet<ObjectId>) -> anyhow::Result<()> {
+    fn free_oldest(&self, needed: &BTreeSet<ObjectId>) -> anyhow::Result<()> {
         let store = &self.fetcher.store;
         let mut heads = store.heads()?;
         heads.retain(|(name, _)| name.starts_with(STORE_HEAD_PREFIX));

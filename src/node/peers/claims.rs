@@ -4,9 +4,9 @@
 //! which machine that is admitted. [`Claims`] reads `settings`, and lets the swarm correct each false description before
 //! any other task sees it. It writes no subject.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use compact::SortedSet;
 use config::configuration::Configuration;
 use config::list::{machine_name, member_name};
 use fabric::heads::Heads;
@@ -33,7 +33,7 @@ impl Task for Claims {
     const STOPS: Stops = Stops::Last;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let warned = Arc::new(Mutex::new(SortedSet::new()));
+        let warned = Arc::new(Mutex::new(BTreeSet::new()));
         loop {
             if let Some(settings) = self.settings.get() {
                 let configuration = Arc::clone(&settings.configuration);

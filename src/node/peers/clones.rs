@@ -5,10 +5,10 @@
 //! A member with the same hardware address may be this machine before its last reboot, so it counts only if it goes on
 //! writing the machine's state.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use compact::SortedMap;
 use fabric::id::NodeId;
 use fabric::swarm::{Record, Twin};
 use linux::mac::Mac;
@@ -57,7 +57,7 @@ impl Clones {
         let Mac(mac) = self.mac?;
         let members = self.members.get();
         let same = members.iter().filter(|member| member.info.mac == Some(mac));
-        let addresses: SortedMap<_, _> = same.map(|member| (member.info.node, member.info.address)).collect();
+        let addresses: BTreeMap<_, _> = same.map(|member| (member.info.node, member.info.address)).collect();
         let mut states = if addresses.is_empty() { Vec::new() } else { self.states.records().await };
         states.retain(|record| record.key == mac && addresses.contains_key(&record.author));
         addresses.get(&nodes.update(states)?).copied()
@@ -66,7 +66,7 @@ impl Clones {
 
 /// The live members with this node's hardware address: the latest state that each wrote, and how many were seen.
 #[derive(Debug, Default)]
-struct SameMacNodes(SortedMap<NodeId, (Vec<u8>, usize)>);
+struct SameMacNodes(BTreeMap<NodeId, (Vec<u8>, usize)>);
 
 impl SameMacNodes {
     /// Takes the states of this machine that such members have written. Returns one that has proved to run.

@@ -5,10 +5,10 @@
 //!
 //! [`ConflictRelay`] reads `heads` and the topic of lost heads, and writes no subject. Aborting it loses nothing.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use compact::{SortedMap, SortedSet};
 use fabric::heads::KnownHead;
 use fabric::id::{Hash, ObjectId};
 use fabric::swarm::{MAX_VALUE, NewRecord, Record};
@@ -36,7 +36,7 @@ const LONGEST_SPREAD: Duration = Duration::from_secs(20);
 const CHECK: Duration = Duration::from_secs(60);
 
 /// The signed heads that have lost a conflict on some node.
-pub(crate) struct LostHeads(SortedSet<Bytes>);
+pub(crate) struct LostHeads(BTreeSet<Bytes>);
 
 impl Contents for LostHeads {
     const TOPIC: u8 = LOST_HEADS;
@@ -60,7 +60,7 @@ impl Task for ConflictRelay {
     async fn run(&mut self) -> anyhow::Result<()> {
         let mut has_kept = true;
         let mut read_at = None;
-        let mut merged = SortedSet::new();
+        let mut merged = BTreeSet::new();
         loop {
             // Reading a topic takes time in a large table, and heads change often.
             let revision = Some(self.lost.revision());
@@ -93,7 +93,7 @@ impl Task for ConflictRelay {
 }
 
 impl ConflictRelay {
-    async fn received(&self) -> SortedSet<Bytes> {
+    async fn received(&self) -> BTreeSet<Bytes> {
         self.lost.read().await.0
     }
 
@@ -119,7 +119,7 @@ impl ConflictRelay {
         let store = &self.fetcher.store;
         let objects = |prefix: &'static str| {
             let heads = lost.iter().filter(move |known| known.head.name.starts_with(prefix));
-            heads.filter_map(|known| known.head.object()).collect::<SortedSet<ObjectId>>()
+            heads.filter_map(|known| known.head.object()).collect::<BTreeSet<ObjectId>>()
         };
         let rollouts = objects(rollout::HEAD);
         for (name, id) in store.heads()? {
@@ -166,14 +166,14 @@ fn split(signed: &[u8]) -> Vec<NewRecord> {
 }
 
 /// Returns the signed heads of which one node has written all parts.
-fn join(records: &[Record]) -> SortedSet<Bytes> {
-    let mut heads = SortedMap::<_, SortedMap<u8, &[u8]>>::new();
+fn join(records: &[Record]) -> BTreeSet<Bytes> {
+    let mut heads = BTreeMap::<_, BTreeMap<u8, &[u8]>>::new();
     for record in records {
         if let Some((number, hash)) = record.key.split_last() {
             heads.entry((hash, record.author)).or_default().insert(*number, &record.value);
         }
     }
-    let mut whole = SortedSet::new();
+    let mut whole = BTreeSet::new();
     for ((hash, _), parts) in heads {
         let signed = parts.into_values().collect::<Vec<_>>().concat();
         if Hash::of(&signed).as_bytes() == hash {

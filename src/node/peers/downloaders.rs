@@ -3,10 +3,10 @@
 //! [`Downloaders`] reads `members`, `foreign_clients` and the states of machines, and writes no subject. It works only when it
 //! is asked, because it reads the states of all machines.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use compact::SortedSet;
 use fabric::id::ObjectId;
 use fabric::swarm::SwarmHandle;
 use fabric::trust::Head;
@@ -27,7 +27,7 @@ pub(crate) struct Downloaders {
     pub(crate) booted: Option<ObjectId>,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) foreign_clients: Reader<ForeignClients>,
-    pub(crate) requests: Requests<(), SortedSet<ObjectId>>,
+    pub(crate) requests: Requests<(), BTreeSet<ObjectId>>,
     pub(crate) states: Topic<States>,
 }
 
@@ -40,7 +40,7 @@ impl Task for Downloaders {
         while let Some(((), answer)) = self.requests.recv().await {
             let online = online(&self.members.get(), self.mac);
             // A machine that has not used DHCP has no state.
-            let mut releases: SortedSet<ObjectId> = self
+            let mut releases: BTreeSet<ObjectId> = self
                 .foreign_clients
                 .read(|clients| clients.started_within(INSTALLATION, Instant::now()).collect());
             for (mac, known) in self.states.read().await {

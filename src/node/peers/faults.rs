@@ -6,7 +6,8 @@ pub(super) mod fuzz;
 pub(crate) mod symptoms;
 pub(crate) mod writer;
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use fabric::codec::{self, CodecError};
 use fabric::id::NodeId;
 use fabric::swarm::{MAX_VALUE, MemberInfo, Record};
@@ -71,7 +72,7 @@ impl Report {
 
 /// The reports by author and hardware address. Clones share a key, so the author alone does not name the machine.
 #[derive(Debug, Default)]
-pub(crate) struct Reports(SortedMap<NodeId, SortedMap<Option<Mac>, Report>>);
+pub(crate) struct Reports(BTreeMap<NodeId, BTreeMap<Option<Mac>, Report>>);
 
 impl Contents for Reports {
     const TOPIC: u8 = FAULTS;

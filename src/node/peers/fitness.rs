@@ -7,10 +7,10 @@ mod rules;
 #[cfg(test)]
 pub(super) mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use compact::SortedSet;
 use fabric::id::NodeId;
 use fabric::swarm::{Refusal, Twin};
 use model::event::{Event, Events};
@@ -38,7 +38,7 @@ pub(crate) struct FitnessCheck {
     pub(crate) events: Events,
     pub(crate) heads: Reader<Revision>,
     pub(crate) refused: Reader<Option<NotAdmitted>>,
-    pub(crate) refused_by: Reader<SortedSet<NodeId>>,
+    pub(crate) refused_by: Reader<BTreeSet<NodeId>>,
     pub(crate) connected: Reader<usize>,
     pub(crate) obstacles: Reader<Obstacles>,
     pub(crate) faults: Reader<Faults>,
@@ -106,7 +106,7 @@ impl FitnessCheck {
     fn membership(&self) -> Membership {
         Membership {
             is_admitted: self.swarm.is_admitted(),
-            refusals: self.refused_by.read(SortedSet::len),
+            refusals: self.refused_by.read(BTreeSet::len),
             has_peers: self.connected.get() > 0,
         }
     }

@@ -5,9 +5,9 @@
 //!
 //! [`IdentityWriter`] writes that record and the public key once. [`Applicants`] reads `settings`, the heads and the swarm's members.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use compact::SortedMap;
 use config::list::Gate;
 use fabric::codec;
 use fabric::id::NodeId;
@@ -72,7 +72,7 @@ impl Task for IdentityWriter {
 }
 
 /// Returns the identities of the nodes that have run in the last three days, and that no new key has replaced.
-pub(crate) async fn all(swarm: &SwarmHandle) -> SortedMap<NodeId, Identity> {
+pub(crate) async fn all(swarm: &SwarmHandle) -> BTreeMap<NodeId, Identity> {
     let records = swarm.records(IDENTITIES).await.into_iter();
     let read = |value: &[u8]| codec::decode_prefix(IDENTITY, value).ok().map(Identity::sanitized);
     records.filter_map(|record| Some((record.author, read(&record.value)?))).collect()
@@ -88,7 +88,7 @@ pub(crate) async fn add_to_status(status: &mut Value, swarm: &SwarmHandle) {
     let identities = all(swarm).await;
     let nodes = swarm.members();
     let by_mac = nodes.iter().filter_map(|it| Some((Mac(it.mac?).to_string(), identities.get(&it.node)?)));
-    let by_mac: SortedMap<String, &Identity> = by_mac.collect();
+    let by_mac: BTreeMap<String, &Identity> = by_mac.collect();
     let machines = status.get_mut("machines").and_then(Value::as_array_mut).into_iter().flatten();
     for machine in machines.filter_map(Value::as_object_mut) {
         let identity = machine.get("mac").and_then(Value::as_str).and_then(|mac| by_mac.get(mac));

@@ -10,10 +10,10 @@ mod run;
 mod wire;
 pub(crate) mod writer;
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use compact::SortedMap;
 use fabric::id::{NodeId, ObjectId};
 use fabric::swarm::{NewRecord, Record, Succession, SwarmHandle};
 use fabric::trust::Arch;
@@ -256,8 +256,8 @@ impl MachineState {
 }
 
 /// Returns the newest state of each machine. Unreadable ones come from another version or an attacker, and are ignored.
-pub(crate) fn newest(records: &[Record]) -> SortedMap<Mac, KnownState> {
-    let mut newest = SortedMap::<Mac, KnownState>::new();
+pub(crate) fn newest(records: &[Record]) -> BTreeMap<Mac, KnownState> {
+    let mut newest = BTreeMap::<Mac, KnownState>::new();
     for record in records.iter().filter(|record| record.topic == STATES) {
         let (Ok(mac), Ok(state)) = (record.key.as_slice().try_into().map(Mac), wire::decode(&record.value))
         else {
@@ -276,7 +276,7 @@ pub(crate) fn newest(records: &[Record]) -> SortedMap<Mac, KnownState> {
 }
 
 /// The newest state of each machine that the swarm knows.
-pub(crate) type States = SortedMap<Mac, KnownState>;
+pub(crate) type States = BTreeMap<Mac, KnownState>;
 
 impl Contents for States {
     const TOPIC: u8 = STATES;

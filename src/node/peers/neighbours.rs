@@ -4,7 +4,8 @@
 //! [topics](Topics) which records have arrived. The swarm stalls while this task waits, so it waits only for the
 //! DHCP service, which never waits for it.
 
-use compact::SortedSet;
+use std::collections::BTreeSet;
+
 use fabric::id::NodeId;
 use fabric::peering::{Peering, PeeringEvent};
 use fabric::swarm::{AdmissionEvent, MemberInfo, Record, SwarmEvent, SwarmHandle};
@@ -40,7 +41,7 @@ impl Task for Neighbours {
     const STOPS: Stops = Stops::Last;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let mut connected = SortedSet::new();
+        let mut connected = BTreeSet::new();
         while let Some(event) = self.peering.next().await {
             if let Some(event) = report(&event, |peer| self.address_of(peer)) {
                 self.events.emit(event);
@@ -50,7 +51,7 @@ impl Task for Neighbours {
                 SwarmEvent::PeerUp(peer, member, _, _) => {
                     self.steps.send(Step::Joined(member.address));
                     self.write.refused.set(None);
-                    self.write.refused_by.set(SortedSet::new());
+                    self.write.refused_by.set(BTreeSet::new());
                     connected.insert(peer);
                 }
                 SwarmEvent::PeerDown(peer) => {

@@ -12,12 +12,11 @@ pub(crate) mod tester;
 mod tests;
 mod witnesses;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use compact::SortedMap;
 use fabric::id::NodeId;
 use fabric::swarm::MemberInfo;
 use futures::future::OptionFuture;
@@ -54,7 +53,7 @@ impl Tested {
 }
 
 /// The members that a node cannot reach, and since when this node knows that.
-type Suspects = SortedMap<NodeId, (Suspicion, Instant)>;
+type Suspects = BTreeMap<NodeId, (Suspicion, Instant)>;
 
 pub(crate) struct Reach {
     pub(crate) options: Arc<Options>,
@@ -72,7 +71,7 @@ impl Task for Reach {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let mut tested = SortedMap::<NodeId, Tested>::new();
+        let mut tested = BTreeMap::<NodeId, Tested>::new();
         let mut suspects = Suspects::new();
         let mut settings = None;
         loop {
@@ -131,7 +130,7 @@ impl Task for Reach {
 }
 
 /// Returns what this node reports: obstacles, and the suspects that have passed its test.
-fn verdicts(tested: &SortedMap<NodeId, Tested>, suspects: &Suspects) -> Vec<Verdict> {
+fn verdicts(tested: &BTreeMap<NodeId, Tested>, suspects: &Suspects) -> Vec<Verdict> {
     let mut verdicts = Vec::new();
     for (target, Tested { tests, is_second, is_near, .. }) in tested {
         if tests.obstacle.is_some() || tests.has_passed && suspects.contains_key(target) {
@@ -162,7 +161,7 @@ impl Reach {
         targets: &mut Vec<&'a MemberInfo>,
         members: &'a [Member],
         suspects: &Suspects,
-        tested: &SortedMap<NodeId, Tested>,
+        tested: &BTreeMap<NodeId, Tested>,
         settings: Option<&ActiveSettings>,
     ) {
         if suspects.is_empty() {

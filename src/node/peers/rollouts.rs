@@ -3,11 +3,11 @@
 //! [`RolloutTracker`] reads `heads`, the topics of states and holds, and the swarm's members. It alone writes
 //! `rollouts`. [`RolloutRequests`] answers operators, and writes the holds.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use compact::{SortedMap, SortedSet};
 use fabric::heads::Heads;
 use fabric::id::{NodeId, ObjectId};
 use fabric::swarm::{MemberInfo, Record, SwarmHandle};
@@ -41,7 +41,7 @@ const RETRY: Duration = Duration::from_secs(2);
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The ids of the rollouts that members have paused.
-pub(crate) struct Holds(SortedSet<Vec<u8>>);
+pub(crate) struct Holds(BTreeSet<Vec<u8>>);
 
 impl Contents for Holds {
     const TOPIC: u8 = topic::HOLDS;
@@ -97,7 +97,7 @@ impl RolloutTracker {
     /// Fetches the latest signed rollouts. Those that arrive are `known` even if another one is missing.
     async fn learn_rollouts(&self, known: &mut Rollouts) -> anyhow::Result<()> {
         let store = &self.fetcher.store;
-        let mut latest = SortedMap::new();
+        let mut latest = BTreeMap::new();
         let mut missing = None;
         let (signed, settings) =
             self.fetcher.swarm.heads(|heads| (signed_rollouts(heads), heads.object(Head::CONFIG)));
@@ -153,7 +153,7 @@ impl RolloutTracker {
 }
 
 /// Returns the object of each group's latest signed rollout.
-fn signed_rollouts(heads: &Heads) -> SortedMap<String, ObjectId> {
+fn signed_rollouts(heads: &Heads) -> BTreeMap<String, ObjectId> {
     let named = heads.below(HEAD);
     named
         .filter_map(|known| Some((known.head.name.strip_prefix(HEAD)?.to_owned(), known.head.object()?)))
@@ -174,7 +174,7 @@ pub(crate) fn current(rollouts: &Reader<Rollouts>, swarm: &SwarmHandle) -> Rollo
 }
 
 /// Whether the tracker has read each of the `signed` rollouts.
-fn has_read(known: &Rollouts, signed: &SortedMap<String, ObjectId>) -> bool {
+fn has_read(known: &Rollouts, signed: &BTreeMap<String, ObjectId>) -> bool {
     signed.iter().all(|(group, object)| {
         known.ignored.contains(object) || known.by_group.get(group).is_some_and(|it| it.object == *object)
     })
@@ -182,12 +182,8 @@ fn has_read(known: &Rollouts, signed: &SortedMap<String, ObjectId>) -> bool {
 
 /// Returns the steps of all machines. A step is confirmed if the machine's own node has signed it, and stays so when
 /// that node goes offline. `before` is the previous result.
-pub(super) fn reports(
-    states: &SortedMap<Mac, KnownState>,
-    nodes: &[MemberInfo],
-    before: &Reports,
-) -> Reports {
-    let macs: SortedMap<NodeId, Mac> =
+pub(super) fn reports(states: &BTreeMap<Mac, KnownState>, nodes: &[MemberInfo], before: &Reports) -> Reports {
+    let macs: BTreeMap<NodeId, Mac> =
         nodes.iter().filter_map(|node| Some((node.node, Mac(node.mac?)))).collect();
     let report = |(mac, known): (&Mac, &KnownState)| {
         let step = known.state.step;
@@ -233,7 +229,7 @@ impl RolloutRequests {
     }
 
     /// Returns the boots that running machines are in, by their hardware addresses.
-    pub(crate) async fn boots(&self) -> SortedMap<String, u32> {
+    pub(crate) async fn boots(&self) -> BTreeMap<String, u32> {
         let states = self.states.read().await;
         states.iter().filter_map(|(mac, known)| Some((mac.to_string(), known.state.run.boot()?))).collect()
     }
@@ -256,9 +252,9 @@ impl RolloutRequests {
 pub(crate) fn describe(
     mut rollouts: Rollouts,
     settings: Option<&ActiveSettings>,
-    states: &SortedMap<Mac, KnownState>,
+    states: &BTreeMap<Mac, KnownState>,
     nodes: &[MemberInfo],
-    online: &SortedSet<Mac>,
+    online: &BTreeSet<Mac>,
 ) -> Vec<RolloutStatus> {
     if rollouts.by_group.is_empty() {
         return Vec::new();

@@ -6,13 +6,13 @@
 //! [tried once](SwarmHandle::try_address) in each round, and never delay a first peer.
 //! It knows nodes by their numbers, and turns those into addresses when it dials.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use compact::SortedSet;
 use fabric::swarm::SwarmHandle;
 use model::families::Families;
 use operator::home::peers::{KnownPeers, address_of, spread};
@@ -144,7 +144,7 @@ impl PeerSearch {
         loop {
             let settings = self.settings.known().await;
             let subnet_of = |at: &SocketAddrV4| Some(settings.configuration.subnet_of(*at.ip())?.network);
-            let live: SortedSet<_> = self.live().iter().chain([&self.own]).filter_map(subnet_of).collect();
+            let live: BTreeSet<_> = self.live().iter().chain([&self.own]).filter_map(subnet_of).collect();
             let lost =
                 known.addresses().iter().filter(|at| subnet_of(at).is_some_and(|it| !live.contains(&it)));
             let lost: Vec<_> = lost.copied().collect();
@@ -200,7 +200,7 @@ impl PeerSearch {
         }
     }
 
-    fn live(&self) -> SortedSet<SocketAddrV4> {
+    fn live(&self) -> BTreeSet<SocketAddrV4> {
         self.members.get().iter().filter_map(|member| address_of(&member.info)).collect()
     }
 

@@ -5,9 +5,9 @@
 //!
 //! [`DeviceAddresses`] reads DHCP steps, `services` and `settings`. It writes no subject.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use compact::SortedMap;
 use fabric::codec;
 use fabric::swarm::Record;
 use pxe::dhcp::ClientKey;
@@ -23,7 +23,7 @@ use crate::topic::{self, DEVICE_ADDRESSES};
 const RECORD: &str = "address of a device";
 
 /// The hardware address and the IP address of each device, by its name.
-pub(crate) type Devices = SortedMap<String, (ClientKey, Ipv4Addr)>;
+pub(crate) type Devices = BTreeMap<String, (ClientKey, Ipv4Addr)>;
 
 pub(crate) struct DeviceAddresses {
     pub(crate) devices: Topic<Devices>,

@@ -3,11 +3,11 @@
 //! [`MissingFiles`] reads `settings`, `release`, `held`, `members`, `services` and the topic of files. It writes no
 //! subject: it tells other nodes which of these files this one has, and its DHCP service where the rest are.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use compact::SortedSet;
 use fabric::id::Hash;
 use operator::cold_start::loaders::{file_to_find, loader_names, requested_name};
 use pxe::dhcp::loader;
@@ -68,8 +68,8 @@ impl Task for MissingFiles {
 
 impl MissingFiles {
     /// Announces those of the files that are in this node's directory, and returns those that it cannot serve.
-    async fn locate(&self, names: &SortedSet<&str>) -> loader::MissingFiles {
-        let mut held = SortedSet::new();
+    async fn locate(&self, names: &BTreeSet<&str>) -> loader::MissingFiles {
+        let mut held = BTreeSet::new();
         let mut missing = loader::MissingFiles::new();
         for &written in names {
             if let Some(name) = requested_name(written)

@@ -12,10 +12,10 @@ mod reports;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use compact::SortedMap;
 use model::event::{self, Event, REPORT};
 use model::identity;
 use pxe::dhcp::lease::Holder;
@@ -86,7 +86,7 @@ pub(super) fn record_lease(Boots(boots): &mut Boots, client: ClientKey, address:
 }
 
 /// Records that the node at `address` has joined the swarm.
-fn record_join(boots: &mut SortedMap<String, Boot>, address: Ipv4Addr, now: Instant) -> Option<Event> {
+fn record_join(boots: &mut BTreeMap<String, Boot>, address: Ipv4Addr, now: Instant) -> Option<Event> {
     let mut is_new = false;
     let joined = update_boot(boots, address, now, |boot| {
         boot.has_kernel = true;
@@ -123,7 +123,7 @@ fn reach(progress: &mut BootProgress, stage: BootStage, failure: Option<Failure>
 ///
 /// `change` returns the bytes and the milliseconds of the transfer, or zeros if the step was none.
 fn update_boot(
-    boots: &mut SortedMap<String, Boot>,
+    boots: &mut BTreeMap<String, Boot>,
     address: Ipv4Addr,
     now: Instant,
     change: impl FnOnce(&mut Boot) -> (u64, u64),

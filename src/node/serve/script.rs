@@ -338,7 +338,7 @@ mod tests {
     fn run(text: &str, loads: usize) -> Run {
         let lines: Vec<_> = text.lines().collect();
         let label = |name: &str| lines.iter().position(|line| *line == format!(":{name}")).expect(name);
-        let mut set = compact::SortedMap::new();
+        let mut set = std::collections::BTreeMap::new();
         let mut run = Run { tried: Vec::new(), pauses: Vec::new(), chained: Vec::new() };
         let mut at = 0;
         while run.tried.len() < loads {
@@ -419,7 +419,11 @@ mod tests {
             assert_eq!(ran.tried.iter().filter(|url| url.ends_with("wait=0")).count(), 5);
             ran.tried.iter().position(|url| url.ends_with("wait=2")).unwrap()
         };
-        assert_eq!((0..50).map(at).collect::<compact::SortedSet<_>>(), [3, 4, 5].into(), "they spread");
+        assert_eq!(
+            (0..50).map(at).collect::<std::collections::BTreeSet<_>>(),
+            [3, 4, 5].into(),
+            "they spread"
+        );
         assert_eq!(ran.pauses[0].0, 6, "no pause between the first two rounds");
     }
 
@@ -443,7 +447,8 @@ mod tests {
         // After the round in which the client waits, and after the last.
         let asked = [(4, again(1)), (4, again(2)), (10, again(1)), (10, again(2))];
         assert_eq!(ran.chained[..4], asked, "a newer release and newer peers are found");
-        let pauses: compact::SortedSet<_> = (0..100).map(|draw| pause_after(4, draw).unwrap()).collect();
+        let pauses: std::collections::BTreeSet<_> =
+            (0..100).map(|draw| pause_after(4, draw).unwrap()).collect();
         assert_eq!(pauses.into_iter().collect::<Vec<_>>(), (8..=16).collect::<Vec<_>>());
     }
 

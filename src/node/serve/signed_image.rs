@@ -2,9 +2,9 @@
 //!
 //! A machine that gets the wrong image changes to the right one by kexec. So the image of unlisted machines is better than no answer.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use compact::SortedMap;
 use fabric::id::ObjectId;
 use model::secure_boot::{self, BOOT_FILE, SIGNED_IMAGE};
 use operator::cold_start::loaders::is_boot_file;
@@ -59,7 +59,7 @@ impl NodeFiles {
 
 /// Remembers which image each machine is loading, because the name `boot.efi` does not say.
 #[derive(Default)]
-pub(super) struct SignedBoots(SortedMap<Ipv4Addr, ObjectId>);
+pub(super) struct SignedBoots(BTreeMap<Ipv4Addr, ObjectId>);
 
 impl SignedBoots {
     /// Gives a transfer of `boot.efi` the name of the file that was sent. Other steps stay as they are.

@@ -3,12 +3,12 @@
 //! A node's sockets are bound to its addresses, so the node restarts when they change. It first adds and tests the new
 //! addresses. If one cannot be used, the node keeps its old addresses and reports the error.
 
+use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use compact::SortedSet;
 use config::configuration::Configuration;
 use config::network::Base;
 use ipnet::{IpNet, Ipv4Net};
@@ -159,7 +159,7 @@ impl Change {
         let configured = self.configuration.gateway_of(number.addr(), Some(&config.name));
         let gateway = if config.families.has_ipv4() { state.base.gateway } else { configured };
         let base = Base { families: self.families, gateway, ..state.base.clone() };
-        state.rebase(base, &SortedSet::new())?;
+        state.rebase(base, &BTreeSet::new())?;
         state.write(&config.state)
     }
 }

@@ -1,9 +1,9 @@
 //! The machines that boot from this node, and how far each has come.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use compact::SortedMap;
 use fabric::id::ObjectId;
 use fabric::trust::Arch;
 use serde::{Deserialize, Serialize};
@@ -178,7 +178,7 @@ impl std::fmt::Display for OtherFile {
 
 /// The machines, by their DHCP client key as text. Not all of them have an Ethernet address.
 #[derive(Debug, Default)]
-pub(crate) struct Boots(pub(crate) SortedMap<String, Boot>);
+pub(crate) struct Boots(pub(crate) BTreeMap<String, Boot>);
 
 impl Boots {
     /// Whether the firmware of this machine has begun a boot, and has no kernel yet.

@@ -1,10 +1,9 @@
 //! What a node knows of its fabric: other nodes, settings, releases and rollouts.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
-use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use fabric::content::{BlobIndex, BlobRef};
 use fabric::heads::Heads;
@@ -32,7 +31,7 @@ pub(crate) struct Member {
 }
 
 /// Returns the machines whose nodes are online: the `members`, and this one.
-pub(crate) fn online(members: &[Member], own: Option<Mac>) -> SortedSet<Mac> {
+pub(crate) fn online(members: &[Member], own: Option<Mac>) -> BTreeSet<Mac> {
     members.iter().filter_map(|member| member.info.mac).map(Mac).chain(own).collect()
 }
 
@@ -106,13 +105,13 @@ impl Blockage {
 }
 
 /// The nodes that cannot be reached.
-pub(crate) type Obstacles = SortedMap<NodeId, Blockage>;
+pub(crate) type Obstacles = BTreeMap<NodeId, Blockage>;
 
 /// What this node has seen happen.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct History {
     /// When the nodes of machines left.
-    pub(crate) left: SortedMap<Mac, Instant>,
+    pub(crate) left: BTreeMap<Mac, Instant>,
     /// When the latest configurations arrived, oldest first, each with its generation.
     pub(crate) changes: VecDeque<(u64, Instant)>,
     /// The latest events that concern the fabric, oldest first: number, time and text.
@@ -169,7 +168,7 @@ impl ActiveSettings {
 }
 
 /// The settings of candidates by their ids, or why this program cannot read them.
-pub(crate) type Candidates = SortedMap<ObjectId, Result<Shared<ActiveSettings>, String>>;
+pub(crate) type Candidates = BTreeMap<ObjectId, Result<Shared<ActiveSettings>, String>>;
 
 /// What the signed heads say about the boot files of UEFI firmware.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -208,10 +207,10 @@ pub(crate) struct ForeignImage {
 }
 
 /// Foreign images by the id of their release.
-pub(crate) type ForeignReleases = SortedMap<ObjectId, Shared<ForeignImage>>;
+pub(crate) type ForeignReleases = BTreeMap<ObjectId, Shared<ForeignImage>>;
 
 /// Releases by id.
-pub(crate) type ReleaseMap = SortedMap<ObjectId, Shared<KnownRelease>>;
+pub(crate) type ReleaseMap = BTreeMap<ObjectId, Shared<KnownRelease>>;
 
 /// Reads the releases into which this node can boot machines: their boot blobs are here, or on the way.
 #[derive(Clone)]
@@ -260,9 +259,9 @@ impl KnownRollout {
 /// The rollouts and the steps of all machines. They are one subject, because a machine decides by both.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Rollouts {
-    pub(crate) by_group: SortedMap<String, KnownRollout>,
+    pub(crate) by_group: BTreeMap<String, KnownRollout>,
     /// Objects of rollouts that this program does not understand.
-    pub(crate) ignored: SortedSet<ObjectId>,
+    pub(crate) ignored: BTreeSet<ObjectId>,
     pub(crate) steps: Arc<Reports>,
     /// The signed settings [beside](Rollout::beside) which the rollouts were read.
     pub(crate) settings: Option<ObjectId>,
@@ -282,7 +281,7 @@ impl Rollouts {
     /// Calls `read` with what this node knows about all machines.
     pub(crate) fn with_knowledge<T>(
         &self,
-        online: &SortedSet<Mac>,
+        online: &BTreeSet<Mac>,
         read: impl FnOnce(Knowledge<'_>) -> T,
     ) -> T {
         let rollouts: Vec<&Rollout> = self.by_group.values().map(|known| &*known.rollout).collect();

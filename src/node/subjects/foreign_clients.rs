@@ -1,9 +1,9 @@
 //! The foreign images that machines have started from this node.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use compact::SortedMap;
 use fabric::id::ObjectId;
 
 /// Most clients that are remembered. The earliest start is forgotten first.
@@ -11,7 +11,7 @@ const MAX_CLIENTS: usize = 4096;
 
 /// The last start of each client. An order for one boot is over by then, and no longer names the release.
 #[derive(Default)]
-pub(crate) struct ForeignClients(SortedMap<IpAddr, Start>);
+pub(crate) struct ForeignClients(BTreeMap<IpAddr, Start>);
 
 struct Start {
     release: ObjectId,

@@ -3,11 +3,11 @@
 //! All nodes share one table, so a record reaches them at once. A record with a lifetime expires by tokio's clock. One
 //! without stays, and no record gives way to a successor.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use compact::SortedMap;
 use fabric::heads::Heads;
 use fabric::id::NodeId;
 use fabric::swarm::{MemberInfo, NewRecord, Record, RecordError, Succession, Waiting};
@@ -28,10 +28,10 @@ pub(crate) struct MemorySwarm(Arc<Mutex<State>>);
 
 struct State {
     /// By topic, author and key, each with the time at which it was written.
-    records: SortedMap<(u8, NodeId, Vec<u8>), (NewRecord, Instant)>,
+    records: BTreeMap<(u8, NodeId, Vec<u8>), (NewRecord, Instant)>,
     /// How many records nodes have written.
     writes: usize,
-    live: SortedMap<NodeId, Live>,
+    live: BTreeMap<NodeId, Live>,
     nodes: Writer<Arc<[MemberInfo]>>,
     operator: Operator,
     heads: Heads,
@@ -61,9 +61,9 @@ impl MemorySwarm {
     pub(crate) fn new() -> Self {
         let operator = RootKey::generate().unwrap().as_operator().unwrap();
         Self(Arc::new(Mutex::new(State {
-            records: SortedMap::new(),
+            records: BTreeMap::new(),
             writes: 0,
-            live: SortedMap::new(),
+            live: BTreeMap::new(),
             nodes: Writer::default(),
             heads: Heads::new(operator.trust_root()),
             operator,

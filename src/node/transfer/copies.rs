@@ -6,7 +6,8 @@
 #[cfg(test)]
 pub(crate) mod tests;
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use fabric::content::BlobRef;
 use fabric::id::{BlobId, Hash, NodeId, ObjectId};
 use fabric::swarm::{MemberInfo, OwnRoot, Record};
@@ -18,7 +19,7 @@ pub(crate) const HELD: [u8; 1] = [1];
 
 /// What nodes have written about each root: true if they have it, false if they had it. Some of them may be offline.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Reports(SortedMap<(BlobId, NodeId), bool>);
+pub(crate) struct Reports(BTreeMap<(BlobId, NodeId), bool>);
 
 impl Reports {
     pub(crate) fn new(records: &[Record]) -> Self {

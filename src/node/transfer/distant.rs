@@ -4,11 +4,10 @@
 //! [have the content](super::copies), and hands the chunks to the exchange, which passes them on. That needs no place among
 //! a holder's peers, which in a large fabric may all be taken.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use compact::SortedMap;
 use fabric::exchange::{ExchangeHandle, Fetch, FetchError, Priority};
 use fabric::id::NodeId;
 use fabric::store::Blob;
@@ -40,7 +39,7 @@ pub(crate) struct Distant {
 }
 
 /// The bytes that each holder has sent directly.
-pub(crate) type Received = SortedMap<NodeId, u64>;
+pub(crate) type Received = BTreeMap<NodeId, u64>;
 
 impl Distant {
     /// Waits until `fetch` is complete. `sources` returns the nodes that have its blob, best first.

@@ -1,6 +1,7 @@
 //! Sorts all machines by what they boot, for the commands that talk about many of them.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use config::configuration::names::fold;
 use fabric::trust::Arch;
 use model::names::split;
@@ -45,7 +46,7 @@ impl Chooser<'_> {
     pub fn cohorts(&self, group: &str, arch: Arch) -> Vec<Cohort> {
         let mut cohorts = Vec::<Cohort>::new();
         // Machines with the same image and the same rollout boot the same.
-        let mut places = SortedMap::new();
+        let mut places = BTreeMap::new();
         for machine in self.configuration.names().map(Some).chain([None]) {
             if !self.is_in(machine, group) {
                 continue;

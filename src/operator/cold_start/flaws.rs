@@ -1,6 +1,7 @@
 //! Finds the versions that machines would boot, and that the network or some firmware cannot start.
 
-use compact::SortedSet;
+use std::collections::BTreeSet;
+
 use derive_more::Display;
 use fabric::id::ObjectId;
 use fabric::trust::Release;
@@ -43,12 +44,12 @@ impl ColdStart<'_> {
     ///
     /// They count even if the fabric has no machine yet. Foreign images have no first stage.
     #[must_use]
-    pub fn versions_without_ipv6(&self) -> SortedSet<String> {
-        let mut lacking = SortedSet::new();
+    pub fn versions_without_ipv6(&self) -> BTreeSet<String> {
+        let mut lacking = BTreeSet::new();
         if self.configuration.has_ipv4() {
             return lacking;
         }
-        let capable: SortedSet<ObjectId> = capable(self.heads).collect();
+        let capable: BTreeSet<ObjectId> = capable(self.heads).collect();
         let unlisted = self.configuration.allows_strangers().then_some(None);
         for machine in self.configuration.names().map(Some).chain(unlisted) {
             for boot in arch::ALL.into_iter().flat_map(|arch| self.chooser.possible_boots(machine, arch)) {
@@ -62,9 +63,9 @@ impl ColdStart<'_> {
 
     /// Returns the flaws of the versions that machines boot. `read` returns a release, if this computer has it.
     #[must_use]
-    pub fn secure_boot_flaws(&self, read: &dyn Fn(ObjectId) -> Option<Release>) -> SortedSet<Flaw> {
+    pub fn secure_boot_flaws(&self, read: &dyn Fn(ObjectId) -> Option<Release>) -> BTreeSet<Flaw> {
         if certificate(self.heads).is_none() {
-            return SortedSet::new();
+            return BTreeSet::new();
         }
         self.booted().into_iter().filter_map(|need| self.flaw(need.label, &read(need.release)?)).collect()
     }

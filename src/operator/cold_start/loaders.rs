@@ -1,6 +1,7 @@
 //! Which boot files nodes have, and which machines would be offered one that is missing.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use config::configuration::{Architecture, ClientClass, Loader};
 use fabric::id::ObjectId;
 use fabric::trust::Arch;
@@ -88,13 +89,13 @@ struct ClassLoaders<'a> {
     arch: Arch,
     class: ClientClass,
     common: Option<&'a Loader>,
-    by_machine: SortedMap<&'a str, &'a Loader>,
+    by_machine: BTreeMap<&'a str, &'a Loader>,
 }
 
 /// The files of `loaders` that no node has, and the machines that get them.
 #[derive(Default)]
 pub(super) struct MissingLoaders<'a> {
-    files: SortedSet<&'a str>,
+    files: BTreeSet<&'a str>,
     classes: Vec<ClassLoaders<'a>>,
 }
 
@@ -129,8 +130,8 @@ impl<'a> ColdStart<'a> {
 
 impl MissingLoaders<'_> {
     /// Returns the obstacles of a machine that is `listed_as` this. Without an architecture, it may have any.
-    pub(super) fn obstacles(&self, listed_as: Option<&str>, arch: Option<Arch>) -> SortedSet<Obstacle> {
-        let mut obstacles = SortedSet::new();
+    pub(super) fn obstacles(&self, listed_as: Option<&str>, arch: Option<Arch>) -> BTreeSet<Obstacle> {
+        let mut obstacles = BTreeSet::new();
         for loaders in self.classes.iter().filter(|loaders| arch.is_none_or(|own| own == loaders.arch)) {
             let own = listed_as.and_then(|name| loaders.by_machine.get(name).copied());
             if let Some(file) = own.or(loaders.common).and_then(Loader::file)

@@ -1,6 +1,7 @@
 //! Which versions are in use, and why.
 
-use compact::SortedSet;
+use std::collections::BTreeSet;
+
 use config::configuration::Configuration;
 use fabric::id::ObjectId;
 use fabric::trust::Head;
@@ -71,7 +72,7 @@ impl Why {
 impl ColdStart<'_> {
     /// Returns the releases that are in use. `now` is in seconds since 1970.
     #[must_use]
-    pub fn in_use(&self, now: Option<u64>) -> SortedSet<ObjectId> {
+    pub fn in_use(&self, now: Option<u64>) -> BTreeSet<ObjectId> {
         self.needs(now).into_iter().filter(|need| need.why.is_use()).map(|need| need.release).collect()
     }
 
@@ -134,7 +135,7 @@ impl ColdStart<'_> {
 
     fn of_rollouts(&self) -> Vec<Need> {
         let machines = self.configuration.names().map(Some).chain([None]);
-        let deciding: SortedSet<&str> =
+        let deciding: BTreeSet<&str> =
             machines.filter_map(|name| self.chooser.rollout_of(name)).map(|(group, _)| group).collect();
         let mut needs = Vec::new();
         for (group, rollout) in &self.rollouts {

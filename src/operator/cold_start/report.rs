@@ -1,6 +1,6 @@
 //! Chooses the obstacles that need a person now.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
 
 use super::{Obstacle, Prospect};
 use crate::machines::{Machine, Stage};
@@ -33,7 +33,7 @@ pub fn report<'a>(machines: &'a [Machine], prospects: &[Prospect<'_>], service: 
         Service { is_missing: true, .. } => Some(Obstacle::NoBootServer),
         Service { .. } => None,
     };
-    let mut found = SortedMap::<Obstacle, Vec<&Machine>>::new();
+    let mut found = BTreeMap::<Obstacle, Vec<&Machine>>::new();
     found.extend(of_fabric.clone().map(|obstacle| (obstacle, Vec::new())));
     for (machine, prospect) in machines.iter().zip(prospects) {
         let is_expected = !prospect.has_left(machine);

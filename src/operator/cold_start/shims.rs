@@ -7,7 +7,6 @@ mod moves;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use compact::SortedMap;
 use derive_more::Display;
 use fabric::id::ObjectId;
 use fabric::trust::Release;
@@ -69,7 +68,7 @@ pub enum Risk {
 }
 
 /// The releases that start through a shim, with their names. The loaders are `None` if this store lacks them.
-type Shims = SortedMap<ObjectId, (String, Option<Chain>)>;
+type Shims = BTreeMap<ObjectId, (String, Option<Chain>)>;
 
 impl ColdStart<'_> {
     /// Returns the risks of the change from `before` to this state, each with its machines.
@@ -96,7 +95,7 @@ impl ColdStart<'_> {
         if moves.is_empty() {
             return Vec::new();
         }
-        let mut all: SortedMap<ObjectId, String> =
+        let mut all: BTreeMap<ObjectId, String> =
             all_versions(self.heads).map(|(_, id, label)| (id, label)).collect();
         all.extend(moves.keys().flat_map(|change| change.old.clone().into_iter().chain(change.new.clone())));
         let starts_with_shim =

@@ -5,7 +5,8 @@
 #[cfg(test)]
 mod tests;
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use fabric::id::ObjectId;
 use model::builds;
 
@@ -18,22 +19,22 @@ use crate::store_plan::Build;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Usage {
     /// The releases with a [need](ColdStart::needs) that is a use.
-    pub chosen: SortedSet<ObjectId>,
+    pub chosen: BTreeSet<ObjectId>,
     /// The other releases that a head names.
-    pub replaced: SortedSet<ObjectId>,
+    pub replaced: BTreeSet<ObjectId>,
 }
 
 /// What a node sees of the releases around it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Observed {
     /// The releases that were in use on the node until now.
-    pub used_before: SortedSet<ObjectId>,
+    pub used_before: BTreeSet<ObjectId>,
     /// The releases from which machines still download; `None` if the node could not find that out.
-    pub downloaded: Option<SortedSet<ObjectId>>,
+    pub downloaded: Option<BTreeSet<ObjectId>>,
     /// The replaced releases whose whole root this machine keeps for others.
-    pub replicas: SortedMap<ObjectId, Build>,
+    pub replicas: BTreeMap<ObjectId, Build>,
     /// How far each chosen release has spread. Only a node with `replicas` needs to look.
-    pub arrivals: SortedMap<ObjectId, Arrival>,
+    pub arrivals: BTreeMap<ObjectId, Arrival>,
     /// The release that this machine's boot script names.
     pub booting: Option<ObjectId>,
     /// Whether the node lacks room for a release in use.
@@ -64,7 +65,7 @@ impl ColdStart<'_> {
 impl Usage {
     /// Returns the releases that are in use on a node which has `observed` this.
     #[must_use]
-    pub fn on_node(&self, observed: &Observed) -> SortedSet<ObjectId> {
+    pub fn on_node(&self, observed: &Observed) -> BTreeSet<ObjectId> {
         let lingering =
             self.replaced.iter().filter(|id| observed.is_downloaded(**id) || observed.awaits_successor(**id));
         self.chosen.iter().chain(lingering).copied().collect()

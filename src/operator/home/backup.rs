@@ -18,6 +18,7 @@ mod layout;
 mod read;
 mod replace;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
@@ -25,7 +26,6 @@ use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use bytes::{Buf, Bytes};
-use compact::{SortedMap, SortedSet};
 use fabric::codec;
 use fabric::content::BlobRef;
 use fabric::id::{Hash, ObjectId};
@@ -59,7 +59,7 @@ struct Manifest {
     trust_root: TrustRoot,
     /// Seconds since 1970.
     created: Option<u64>,
-    keys: SortedMap<String, Hash>,
+    keys: BTreeMap<String, Hash>,
     signed_heads: Hash,
     objects: Vec<ObjectId>,
     blobs: Vec<BlobRef>,
@@ -77,7 +77,7 @@ struct Contents {
     manifest: Manifest,
     keys: KeyFiles,
     signed: Vec<Bytes>,
-    objects: SortedMap<ObjectId, Bytes>,
+    objects: BTreeMap<ObjectId, Bytes>,
 }
 
 /// A fabric at one moment. Its blobs stay readable when a node removes them.
@@ -104,7 +104,7 @@ impl Snapshot {
 
         let listed = store.blobs().into_iter();
         let listed = listed.filter(|info| info.complete && objects.contains_key(&info.reference.index));
-        let held: SortedSet<_> = listed.map(|info| info.reference.blob).collect();
+        let held: BTreeSet<_> = listed.map(|info| info.reference.blob).collect();
         let mut blobs: Vec<Arc<Blob>> = held.iter().filter_map(|id| store.blob(id)).collect();
         blobs.retain(|blob| blob.index().index_blob().is_none_or(|index| held.contains(&index)));
         compact::sort_by_key(&mut blobs, |blob| blob.index().index_blob().is_some());

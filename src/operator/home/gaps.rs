@@ -1,8 +1,9 @@
 //! Core: finds what the heads of a fabric name, and a store or a backup lacks.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use anyhow::ensure;
 use bytes::Bytes;
-use compact::{SortedMap, SortedSet};
 use fabric::heads::Heads;
 use fabric::id::{BlobId, ObjectId};
 use fabric::store::{Item, Pin, Store};
@@ -31,9 +32,9 @@ pub(super) struct Inventory<'a> {
     pub(super) heads: &'a [(String, ObjectId)],
     pub(super) pins: &'a [Pin],
     /// The undamaged objects.
-    pub(super) objects: &'a SortedMap<ObjectId, Bytes>,
+    pub(super) objects: &'a BTreeMap<ObjectId, Bytes>,
     /// The complete blobs.
-    pub(super) blobs: SortedSet<BlobId>,
+    pub(super) blobs: BTreeSet<BlobId>,
 }
 
 impl Inventory<'_> {
@@ -93,7 +94,7 @@ impl Inventory<'_> {
 
     /// Returns the gaps among the signed heads themselves. `heads` are the valid ones.
     fn of_signatures(&self, heads: &Heads) -> Vec<Gap> {
-        let valid: SortedSet<&Bytes> = heads.signed().collect();
+        let valid: BTreeSet<&Bytes> = heads.signed().collect();
         // A head that lost against another one, or against a revocation, is not damaged.
         let is_damaged = |bytes: &&Bytes| {
             !valid.contains(bytes)
@@ -114,7 +115,7 @@ impl Inventory<'_> {
 }
 
 /// Reads the undamaged objects of `store`.
-pub(super) fn objects_of(store: &Store) -> anyhow::Result<SortedMap<ObjectId, Bytes>> {
+pub(super) fn objects_of(store: &Store) -> anyhow::Result<BTreeMap<ObjectId, Bytes>> {
     Ok(store.objects()?.into_iter().filter_map(|id| Some((id, store.object(&id)?))).collect())
 }
 

@@ -5,12 +5,12 @@
 //!
 //! A restore leaves an empty list, because its fabric may have machines that this computer has not met.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::SocketAddrV4;
 use std::path::Path;
 
 use anyhow::Context;
-use compact::{SortedMap, SortedSet};
 use fabric::id::Hash;
 use fabric::swarm::MemberInfo;
 use fabric::whole_file;
@@ -91,8 +91,8 @@ pub fn address_of(member: &MemberInfo) -> Option<SocketAddrV4> {
 /// It takes one of each /24 network in turn, by hash, so the choice seldom changes with the members.
 #[must_use]
 pub fn spread(addresses: impl IntoIterator<Item = SocketAddrV4>) -> Vec<SocketAddrV4> {
-    let by_hash: SortedSet<_> = addresses.into_iter().map(|at| (Hash::of(&at.ip().octets()), at)).collect();
-    let mut count_by_network = SortedMap::<u32, usize>::new();
+    let by_hash: BTreeSet<_> = addresses.into_iter().map(|at| (Hash::of(&at.ip().octets()), at)).collect();
+    let mut count_by_network = BTreeMap::<u32, usize>::new();
     let mut turns = Vec::new();
     for (_, address) in by_hash {
         let count = count_by_network.entry(address.ip().to_bits() >> 8).or_default();
@@ -115,7 +115,7 @@ mod tests {
     fn a_large_fabric_is_sampled_from_all_racks_and_seldom_changes_the_list() {
         let mut live: Vec<_> = (0..20).flat_map(|number| rack(number, 250)).chain(rack(20, 1)).collect();
         let known = KnownPeers::default().updated(live.clone()).unwrap();
-        let racks: SortedSet<u8> = known.peers.iter().map(|at| at.ip().octets()[2]).collect();
+        let racks: BTreeSet<u8> = known.peers.iter().map(|at| at.ip().octets()[2]).collect();
         assert_eq!((known.peers.len(), racks.len()), (MAX_PEERS, 21));
         live.reverse();
         assert_eq!(known.updated(live.clone()), None);

@@ -3,12 +3,12 @@
 //! Keys and store are put together in the subdirectory `.bootfabric-restoring`, and moved into place at the end.
 //! Existing keys and a store with any content are never replaced.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use compact::SortedMap;
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{KeyDir, TrustRoot};
 use fabric::whole_file;
@@ -28,7 +28,7 @@ pub(super) const OPERATOR_KEY: &str = "operator.key";
 pub(super) const ROOT_KEY: &str = "root.key";
 
 /// The files of a directory of keys, by name.
-pub(crate) type KeyFiles = SortedMap<String, Vec<u8>>;
+pub(crate) type KeyFiles = BTreeMap<String, Vec<u8>>;
 
 /// Reads the files in the directory of keys `path`, through symbolic links.
 pub fn read_key_files(path: &Path) -> anyhow::Result<KeyFiles> {

@@ -1,5 +1,6 @@
 //! The settings file of the service `bootfabric-up`. Root's commands follow it, so that they mean the service's fabric.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::iter::Peekable;
@@ -7,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::str::Chars;
 
 use anyhow::Context;
-use compact::SortedMap;
 use model::paths;
 
 /// The file, unless the program's own unit names another.
@@ -17,7 +17,7 @@ const UNIT: &str = "lib/systemd/system/bootfabric-up.service";
 
 /// The variables of the settings file.
 #[derive(Debug, Default)]
-struct Settings(SortedMap<String, String>);
+struct Settings(BTreeMap<String, String>);
 
 /// Returns the fabric's directory of the service, if its settings name one.
 pub(super) fn directory() -> anyhow::Result<Option<PathBuf>> {
@@ -64,7 +64,7 @@ impl Settings {
     /// Parses the format of `EnvironmentFile=` (systemd.exec(5)).
     fn parse(text: &str) -> Self {
         let mut rest = text.chars().peekable();
-        let mut variables = SortedMap::new();
+        let mut variables = BTreeMap::new();
         while rest.peek().is_some() {
             let name: String = std::iter::from_fn(|| rest.next_if(|c| !"=\n".contains(*c))).collect();
             if name.trim_start().starts_with(['#', ';']) {

@@ -1,6 +1,7 @@
 //! Judges the head of a rollout, of a reboot, or of a configuration's waves.
 
-use compact::SortedSet;
+use std::collections::BTreeSet;
+
 use config::configuration::names::fold;
 use model::decision::Decision;
 use rollout::operator::finish_warning;
@@ -197,7 +198,7 @@ impl Judge<'_> {
     fn beside_others(&self, group: &str, new: &Rollout) -> anyhow::Result<()> {
         // A rollout waits for no machine that it skips.
         let awaited = new.machines.iter().enumerate().filter(|(number, _)| !new.is_skipped(*number));
-        let mut counted: SortedSet<&rollout::Mac> = awaited.map(|(_, mac)| mac).collect();
+        let mut counted: BTreeSet<&rollout::Mac> = awaited.map(|(_, mac)| mac).collect();
         let mut machines = new.machines.len();
         let mut down = machines.min(new.max_down as usize);
         let mut busy = Vec::new();

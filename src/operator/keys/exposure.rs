@@ -1,6 +1,7 @@
 //! What the computers of an operator key can do and have read, besides signing.
 
-use compact::SortedSet;
+use std::collections::BTreeSet;
+
 use config::configuration::{compat, folder};
 use config::list;
 use fabric::id::NodeId;
@@ -18,7 +19,7 @@ pub struct Exposure {
     /// The members that have admitted themselves with the key, as `up` does. This computer is not among them.
     computers: Vec<(String, NodeId)>,
     /// The secret files of the configurations in `config log`.
-    pub secrets: SortedSet<String>,
+    pub secrets: BTreeSet<String>,
     has_list: bool,
     has_bmcs: bool,
     has_secure_boot: bool,

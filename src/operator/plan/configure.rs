@@ -1,8 +1,8 @@
 //! The heads of `config set`: the settings, the builds of pinned versions, and the memberships by the list.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::list::{self, Secret};
 use fabric::heads::Heads;
@@ -212,10 +212,10 @@ fn list_changes(
 }
 
 /// Returns the members of `next` that have the same hardware as when the list last admitted them.
-fn with_same_hardware(view: &View<'_>, next: &Configuration) -> anyhow::Result<SortedSet<String>> {
-    let mut earlier = SortedMap::new();
+fn with_same_hardware(view: &View<'_>, next: &Configuration) -> anyhow::Result<BTreeSet<String>> {
+    let mut earlier = BTreeMap::new();
     for configuration in view.log()?.iter().rev().filter(|it| it.admits_listed()) {
-        let admitted: SortedSet<String> =
+        let admitted: BTreeSet<String> =
             list::machines(configuration).into_iter().map(list::member_name).collect();
         earlier.extend(
             list::hardware(configuration).into_iter().filter(|(member, _)| admitted.contains(member)),
@@ -227,7 +227,7 @@ fn with_same_hardware(view: &View<'_>, next: &Configuration) -> anyhow::Result<S
 }
 
 /// Returns the versions that `configuration` pins, as `NAME@VERSION`.
-fn pins(configuration: &Configuration) -> SortedSet<&str> {
+fn pins(configuration: &Configuration) -> BTreeSet<&str> {
     let images =
         configuration.names().map(Some).chain([None]).filter_map(|name| configuration.image_of(name));
     images.filter(|image| split(image).1.is_some()).collect()

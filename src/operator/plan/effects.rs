@@ -1,9 +1,9 @@
 //! Compares the cold start before and after a change, and refuses what cannot be right.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use anyhow::ensure;
-use compact::{SortedMap, SortedSet};
 use config::configuration::Authority;
 use config::configuration::names::fold;
 use config::list;
@@ -155,7 +155,7 @@ pub(super) fn compare(view: &View<'_>, after: &Choices<'_>) -> Vec<Effect> {
     let has_booted = |machine: &Machine| !matches!(machine.stage, Stage::Unseen | Stage::Operator);
     let loses_most_with_marked = loses_most(machines, has_booted, before, &old, &changes);
     let loses_most = loses_most(machines, Machine::is_in_service, before, &old, &changes);
-    let mut grouped = SortedMap::<(Option<Harm>, Change), Vec<String>>::new();
+    let mut grouped = BTreeMap::<(Option<Harm>, Change), Vec<String>>::new();
     for ((machine, prospect), own) in machines.iter().zip(&old).zip(changes) {
         for change in own {
             let harm = harm(&change, machine, prospect, loses_most);
@@ -188,9 +188,9 @@ fn prospects<'a>(view: &View<'_>, choices: &'a Choices<'_>, machines: &[Machine]
 /// Returns the machines that `after` lists by MAC address, and that are not among the `known` ones. They need addresses too.
 fn added(known: &[Machine], after: &Choices<'_>) -> Vec<Machine> {
     let configuration = &after.configuration;
-    let known_macs: SortedSet<Mac> = known.iter().filter_map(|machine| machine.mac).collect();
+    let known_macs: BTreeSet<Mac> = known.iter().filter_map(|machine| machine.mac).collect();
     let listed = || configuration.by_hardware().filter_map(|(key, name)| Some((Mac(key.mac()?), name)));
-    let mut names: SortedSet<&str> =
+    let mut names: BTreeSet<&str> =
         listed().filter(|(mac, _)| known_macs.contains(mac)).map(|(_, name)| name).collect();
     // The name of a known machine stands for its UUID or its client identifier.
     let otherwise = configuration.identified_without_mac();
@@ -261,7 +261,7 @@ pub(super) fn refuse_versions(view: &View<'_>, after: &Choices<'_>) -> anyhow::R
 
 /// Refuses the `effects` whose harm is not `allowed`.
 pub(super) fn refuse(effects: &[Effect], allowed: &[Harm]) -> Result<(), Refused> {
-    let mut harms = SortedSet::new();
+    let mut harms = BTreeSet::new();
     let mut lines = String::new();
     for effect in effects {
         if let Some(harm) = effect.harm.filter(|harm| !allowed.contains(harm)) {
@@ -335,7 +335,7 @@ fn loses_most(
     old: &[Prospect<'_>],
     changes: &[Vec<Change>],
 ) -> bool {
-    let mut counts = SortedMap::<&str, (usize, usize)>::new();
+    let mut counts = BTreeMap::<&str, (usize, usize)>::new();
     for ((machine, prospect), own) in machines.iter().zip(old).zip(changes) {
         if !is_counted(machine)
             || prospect.has_left(machine)
@@ -382,14 +382,14 @@ struct Turn<'a> {
 }
 
 /// Returns the machines that still have a turn.
-fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> SortedMap<rollout::Mac, Turn<'a>> {
-    let mut rebooting = SortedMap::new();
+fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> BTreeMap<rollout::Mac, Turn<'a>> {
+    let mut rebooting = BTreeMap::new();
     let mut going = Vec::from_iter(choices.rollouts.iter().filter(|(_, it)| it.action == Action::Go));
     // A machine that two rollouts list follows the newer one.
     compact::sort_by_key(&mut going, |(_, rollout)| rollout.number);
     for (group, rollout) in going {
         let targets = ColdStart::of(choices).rolled_out(group, &format!("{}@{}", rollout.image, rollout.to));
-        let mut done = SortedSet::new();
+        let mut done = BTreeSet::new();
         for status in view.rollouts.iter().filter(|it| it.group == *group && it.rollout.id == rollout.id) {
             let machines = status.rollout.machines.iter().zip(&status.machines);
             done.extend(machines.filter(|(_, it)| it.state.is_done() || it.skipped).map(|(mac, _)| *mac));
@@ -407,7 +407,7 @@ fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> SortedMap<rollout
 fn stopped_reboot(
     machine: &Machine,
     prospect: &Prospect<'_>,
-    rebooting: &SortedMap<rollout::Mac, Turn<'_>>,
+    rebooting: &BTreeMap<rollout::Mac, Turn<'_>>,
 ) -> Option<Obstacle> {
     let Turn { rollout, targets } = rebooting.get(&machine.mac?.0).filter(|_| machine.is_online)?;
     // Two builds can have one name.
@@ -423,8 +423,8 @@ fn stopped_reboot(
 }
 
 /// Returns the releases that exist `before`, and not `after`.
-fn removed(before: &Choices<'_>, after: &Choices<'_>) -> SortedSet<ObjectId> {
-    let remaining: SortedSet<ObjectId> = builds::releases(&after.heads).collect();
+fn removed(before: &Choices<'_>, after: &Choices<'_>) -> BTreeSet<ObjectId> {
+    let remaining: BTreeSet<ObjectId> = builds::releases(&after.heads).collect();
     builds::releases(&before.heads).filter(|id| !remaining.contains(id)).collect()
 }
 
@@ -432,9 +432,9 @@ fn removed(before: &Choices<'_>, after: &Choices<'_>) -> SortedSet<ObjectId> {
 fn ways_back(
     view: &View<'_>,
     before: &Choices<'_>,
-    removed: &SortedSet<ObjectId>,
-) -> SortedMap<String, String> {
-    let mut groups = SortedMap::new();
+    removed: &BTreeSet<ObjectId>,
+) -> BTreeMap<String, String> {
+    let mut groups = BTreeMap::new();
     if removed.is_empty() {
         return groups;
     }

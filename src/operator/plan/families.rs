@@ -1,9 +1,9 @@
 //! Refuses a change of IPv4 or IPv6 that would cut running nodes off.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use anyhow::ensure;
-use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use derive_more::Display;
 use model::families::{FIRST_EDITION, Prefix};
@@ -58,7 +58,7 @@ pub fn differ(one: &Configuration, other: &Configuration) -> bool {
     one.has_ipv4() != other.has_ipv4() || prefixes(one) != prefixes(other)
 }
 
-fn prefixes(configuration: &Configuration) -> SortedSet<(Ipv4Addr, Prefix)> {
+fn prefixes(configuration: &Configuration) -> BTreeSet<(Ipv4Addr, Prefix)> {
     configuration.subnets().filter_map(|subnet| Some((subnet.network.address(), subnet.ipv6?))).collect()
 }
 
@@ -80,8 +80,8 @@ fn check_nodes(planner: &mut Planner<'_>, next: &Configuration) -> anyhow::Resul
         return Ok(());
     };
     let marked = view.machines.iter().filter(|machine| machine.is_excused());
-    let marked: SortedSet<String> = marked.map(|machine| machine.name.to_ascii_lowercase()).collect();
-    let mut cut_off = SortedMap::<Obstacle, Vec<&str>>::new();
+    let marked: BTreeSet<String> = marked.map(|machine| machine.name.to_ascii_lowercase()).collect();
+    let mut cut_off = BTreeMap::<Obstacle, Vec<&str>>::new();
     for node in local.all() {
         if let Some(obstacle) = obstacle(node, next) {
             cut_off.entry(obstacle).or_default().push(&node.name);

@@ -1,7 +1,8 @@
 //! The plans that add, release and remove versions.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, bail, ensure};
-use compact::SortedSet;
 use derive_more::Display;
 use fabric::id::ObjectId;
 use model::secure_boot::SHIM_HEAD;
@@ -141,14 +142,14 @@ pub(super) fn remove(planner: &Planner<'_>, selector: &str, force: bool) -> Deci
 }
 
 /// Returns those of the `versions` that a group or the pending waves need, and that no machine boots now.
-fn pinned(view: &View<'_>, versions: &[Version]) -> SortedSet<String> {
-    let Ok(choices) = view.choices() else { return SortedSet::new() };
+fn pinned(view: &View<'_>, versions: &[Version]) -> BTreeSet<String> {
+    let Ok(choices) = view.choices() else { return BTreeSet::new() };
     let cold_start = ColdStart::of(choices);
     let mut needs = cold_start.needs(view.moment.seconds);
     if let Ok(Some(candidate)) = view.candidate() {
         needs.extend(cold_start.needs_with(&candidate));
     }
-    let booted: SortedSet<ObjectId> = cold_start.booted().iter().map(|need| need.release).collect();
+    let booted: BTreeSet<ObjectId> = cold_start.booted().iter().map(|need| need.release).collect();
     needs.retain(|need| matches!(need.why, Why::Pinned | Why::Booted(_, Reason::Pinned)));
     needs.retain(|need| {
         !booted.contains(&need.release) && versions.iter().any(|gone| gone.id == need.release)

@@ -1,7 +1,8 @@
 //! The plans of `key add`, `key replace` and `key revoke`, which the root key signs.
 
+use std::collections::BTreeMap;
+
 use anyhow::{bail, ensure};
-use compact::SortedMap;
 use derive_more::Display;
 use fabric::heads::{Heads, KnownHead};
 use fabric::trust::{Head, OperatorId, RootKey};
@@ -60,7 +61,7 @@ pub struct RevokedKey {
     /// What must end or change with it.
     pub exposure: Exposure,
     /// The machines that wait for one of its one-time boots, by their images.
-    pub orders: SortedMap<String, Vec<String>>,
+    pub orders: BTreeMap<String, Vec<String>>,
 }
 
 fn known_keys(planner: &Planner<'_>) -> Vec<Key> {
@@ -125,7 +126,7 @@ pub(super) fn revoke(planner: &mut Planner<'_>, root: &RootKey, wanted: &str) ->
     };
     let kept: Vec<&KnownHead> = fabric.heads.signed_by(key.key).filter(stays).collect();
     let names = kept.iter().map(|known| known.head.name.clone()).collect();
-    let mut revoked = RevokedKey { key, kept: names, exposure, orders: SortedMap::new() };
+    let mut revoked = RevokedKey { key, kept: names, exposure, orders: BTreeMap::new() };
     let key = &revoked.key;
     if key.revoked {
         return Ok((Plan::nothing(), Outcome::RevokedKey(Box::new(revoked))));
@@ -168,7 +169,7 @@ fn lost_builds(planner: &mut Planner<'_>, root: &RootKey, key: OperatorId) -> an
 }
 
 /// Returns the machines that wait for a one-time boot that `key` has signed, by their images.
-fn orders(planner: &mut Planner<'_>, key: OperatorId) -> SortedMap<String, Vec<String>> {
+fn orders(planner: &mut Planner<'_>, key: OperatorId) -> BTreeMap<String, Vec<String>> {
     let view = planner.view;
     let heads = &view.fabric.heads;
     let mut signed = once::signed(heads, view.moment.seconds);
@@ -176,7 +177,7 @@ fn orders(planner: &mut Planner<'_>, key: OperatorId) -> SortedMap<String, Vec<S
     if !signed.is_empty() && view.node.is_none() {
         planner.note(Note::OrdersEnd);
     }
-    let mut by_image = SortedMap::<String, Vec<String>>::new();
+    let mut by_image = BTreeMap::<String, Vec<String>>::new();
     for machine in view.machines.iter().filter(|machine| machine.order.is_some()) {
         let names = [machine.name.clone(), once::machine(None, machine.mac)];
         if let Some((order, name)) =

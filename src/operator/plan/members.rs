@@ -1,7 +1,8 @@
 //! The plans that change the members of a private fabric.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use anyhow::{bail, ensure};
-use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::list::{self, Secret};
 use derive_more::Display;
@@ -64,14 +65,14 @@ pub struct Admitted {
     /// Whether any of them waits to be admitted.
     pub were_waiting: bool,
     /// What they, and the other members, say about their keys.
-    pub identities: SortedMap<NodeId, Identity>,
+    pub identities: BTreeMap<NodeId, Identity>,
 }
 
 /// Withdrawn memberships.
 #[derive(Debug)]
 pub struct Revoked {
     /// Their names.
-    pub names: SortedSet<String>,
+    pub names: BTreeSet<String>,
     /// Their nodes.
     pub nodes: Vec<NodeId>,
 }
@@ -158,7 +159,7 @@ fn sign_admissions(planner: &Planner<'_>, chosen: &[(String, NodeId)]) -> anyhow
 /// Names those of the `admitted` machines whose files must be encrypted again.
 fn need_encryption(view: &View<'_>, admitted: &[(String, NodeId)]) -> Option<Note> {
     let readers = view.configuration().ok()?.readers();
-    let readers: SortedSet<String> = readers.into_values().flatten().map(str::to_ascii_lowercase).collect();
+    let readers: BTreeSet<String> = readers.into_values().flatten().map(str::to_ascii_lowercase).collect();
     let names: Names = admitted.iter().map(|(name, _)| name).filter(|name| readers.contains(*name)).collect();
     names.any().map(Note::NeedEncryption)
 }
@@ -218,7 +219,7 @@ pub(super) fn keep_identity(planner: &Planner<'_>, when: Option<KeepIdentity>) -
 pub(super) fn record_revoked(planner: &Planner<'_>, nodes: Vec<NodeId>) -> Decided {
     let heads = &planner.view.fabric.heads;
     let mut signer = planner.signer()?;
-    for node in SortedSet::from_iter(nodes).into_iter().filter(|node| !heads.admits(*node)) {
+    for node in BTreeSet::from_iter(nodes).into_iter().filter(|node| !heads.admits(*node)) {
         if let Some(head) = revoked::record(heads, node, true) {
             signer.sign(head)?;
         }
@@ -240,7 +241,7 @@ pub(super) fn move_membership(
     let by_list = list::member_name(machine);
     let holder =
         |name: &str| fabric.heads.get(&Head::member(name)).and_then(|known| known.head.membership()?.1);
-    let mut changes = SortedMap::new();
+    let mut changes = BTreeMap::new();
     for member in other_names.iter().chain([&name, &by_list]) {
         if holder(member).is_some_and(|node| Some(node) != running) {
             changes.insert(member.as_str(), None);

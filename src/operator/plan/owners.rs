@@ -1,7 +1,8 @@
 //! Refuses a version that would give the data on machines' disks to another user.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use anyhow::Context;
-use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use derive_more::Display;
 use model::arch;
@@ -40,7 +41,7 @@ pub enum Note {
 }
 
 /// The machines that go from one version to another. `None` stands for those that are not listed.
-type Moves<'a> = SortedMap<(Boot, Boot), Vec<Option<&'a str>>>;
+type Moves<'a> = BTreeMap<(Boot, Boot), Vec<Option<&'a str>>>;
 
 /// Refuses a `plan` whose versions give kept data other owners.
 pub(super) fn refuse(planner: &mut Planner<'_>, plan: &Plan) -> anyhow::Result<()> {
@@ -78,7 +79,7 @@ fn shifts(planner: &mut Planner<'_>, plan: &Plan) -> anyhow::Result<Vec<Shift>> 
             planner.note(Note::NoRoot { old: old.image, new: new.image });
             continue;
         };
-        let mut by_path = SortedMap::<String, SortedSet<&str>>::new();
+        let mut by_path = BTreeMap::<String, BTreeSet<&str>>::new();
         for machine in machines {
             for path in configuration.kept_paths(machine, roots.os()) {
                 by_path.entry(path).or_default().insert(machine.unwrap_or("unlisted machines"));

@@ -1,9 +1,8 @@
 //! Sorts the machines of a group into those that a rollout concerns, and those that it leaves out.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
-use compact::{SortedMap, SortedSet};
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use model::builds;
@@ -59,9 +58,9 @@ pub(super) struct Participants<'a> {
     marked_off: Vec<&'a Machine>,
     /// Those that would, but have an order to boot once.
     pub(super) ordered: BTreeSet<rollout::Mac>,
-    left_out: SortedMap<Absence, Vec<&'a Machine>>,
+    left_out: BTreeMap<Absence, Vec<&'a Machine>>,
     /// The versions of the image by their releases. Two builds may call themselves the same.
-    versions: SortedMap<ObjectId, String>,
+    versions: BTreeMap<ObjectId, String>,
 }
 
 impl<'a> Participants<'a> {
@@ -86,7 +85,7 @@ impl<'a> Participants<'a> {
     ) -> anyhow::Result<Self> {
         let choices = view.choices()?;
         let configuration = &choices.configuration;
-        let members: SortedSet<&str> = configuration.members(group).into_iter().collect();
+        let members: BTreeSet<&str> = configuration.members(group).into_iter().collect();
         let groups: Vec<&str> = configuration.group_names().into_iter().chain([ALL]).collect();
         ensure!(
             group == ALL || !members.is_empty(),
@@ -164,15 +163,15 @@ impl<'a> Participants<'a> {
 
     /// Returns the names of the machines in `rollout`, in the order of their turns.
     pub(super) fn names_in(&self, rollout: &Rollout) -> Vec<String> {
-        let by_mac: SortedMap<_, _> = self.concerned().filter_map(|it| Some((it.mac?.0, it))).collect();
+        let by_mac: BTreeMap<_, _> = self.concerned().filter_map(|it| Some((it.mac?.0, it))).collect();
         rollout.machines.iter().filter_map(|mac| by_mac.get(mac)).map(|machine| machine.label()).collect()
     }
 
-    fn absent(&self, rollout: Option<&Rollout>) -> SortedMap<Absence, Vec<&'a Machine>> {
+    fn absent(&self, rollout: Option<&Rollout>) -> BTreeMap<Absence, Vec<&'a Machine>> {
         let mut absent = self.left_out.clone();
         if let Some(rollout) = rollout {
             // A machine that has booted from another card has two entries.
-            let listed: SortedSet<String> = self.names_in(rollout).into_iter().collect();
+            let listed: BTreeSet<String> = self.names_in(rollout).into_iter().collect();
             for machine in self.concerned().filter(|machine| !listed.contains(&machine.label())) {
                 absent.entry(Absence::Off).or_default().push(machine);
             }
@@ -181,7 +180,7 @@ impl<'a> Participants<'a> {
     }
 
     /// Returns the names of the machines that `rollout` does not list, by reason.
-    pub(super) fn left_out(&self, rollout: &Rollout) -> SortedMap<Absence, SortedSet<String>> {
+    pub(super) fn left_out(&self, rollout: &Rollout) -> BTreeMap<Absence, BTreeSet<String>> {
         let labels = |machines: Vec<&Machine>| machines.into_iter().map(Machine::label).collect();
         self.absent(Some(rollout))
             .into_iter()
@@ -200,7 +199,7 @@ impl<'a> Participants<'a> {
         if absent.contains_key(&Absence::Off) && rollout.can_return() {
             notes.push(Note::OffAreNoCanaries { image: image.clone(), from: from.clone(), to: to.clone() });
         }
-        let listed: SortedSet<String> = self.names_in(rollout).into_iter().collect();
+        let listed: BTreeSet<String> = self.names_in(rollout).into_iter().collect();
         let is_awaited = |machine: &&Machine| !machine.is_online && listed.contains(&machine.label());
         let awaited = Names::of(self.free.iter().copied().filter(is_awaited));
         if !awaited.is_empty() && rollout.action != Action::Finished {

@@ -1,7 +1,8 @@
 //! The plan of `reboot`: a rollout that changes no version.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, ensure};
-use compact::SortedMap;
 use config::configuration::names::{fold, sorted};
 use linux::mac::Mac;
 use model::foreign;
@@ -80,9 +81,9 @@ impl<'a> Reboot<'a> {
     fn of(view: &'a View<'_>, wanted: &[&str], own: Option<Mac>) -> anyhow::Result<Self> {
         require_contact(view, "")?;
         let runs = |it: &&Machine| it.is_online && it.stage == Stage::Running && it.system.is_some();
-        let running: SortedMap<&str, &Machine> =
+        let running: BTreeMap<&str, &Machine> =
             view.machines.iter().filter(runs).map(|it| (it.name.as_str(), it)).collect();
-        let marked: SortedMap<&str, &Machine> =
+        let marked: BTreeMap<&str, &Machine> =
             view.machines.iter().filter(|it| it.is_excused()).map(|it| (it.name.as_str(), it)).collect();
         let mut reboot = Self { machines: Vec::new(), left_out: Vec::new() };
         let mut absent = Vec::new();
@@ -133,7 +134,7 @@ impl<'a> Reboot<'a> {
         &self,
         view: &View<'_>,
         requested: Rollout,
-        boots: &SortedMap<Mac, u32>,
+        boots: &BTreeMap<Mac, u32>,
         max_down: Amount,
     ) -> anyhow::Result<Rollout> {
         let mut numbers = Vec::new();

@@ -1,7 +1,8 @@
 //! Chooses how the machines of a rollout reboot: by `--restart`, or else by their field `restart`.
 
+use std::collections::BTreeMap;
+
 use anyhow::bail;
-use compact::SortedMap;
 use config::configuration::Configuration;
 use config::configuration::layer::Restart;
 use config::configuration::names::fold;
@@ -16,7 +17,7 @@ pub(super) fn choose(
     configuration: &Configuration,
     names: &[String],
 ) -> anyhow::Result<Vec<Note>> {
-    let mut asked: SortedMap<Option<Restart>, Vec<&str>> = SortedMap::new();
+    let mut asked: BTreeMap<Option<Restart>, Vec<&str>> = BTreeMap::new();
     for name in names {
         asked.entry(configuration.restart(Some(name))).or_default().push(name);
     }

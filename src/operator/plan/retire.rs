@@ -1,9 +1,9 @@
 //! The plan of `image keep`: which old versions and rollouts the rules remove.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
-use compact::{SortedMap, SortedSet};
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::trust::Head;
@@ -98,7 +98,7 @@ fn remove(view: &View<'_>, mut signer: Signer<'_>, rules: &Heads) -> anyhow::Res
         let mut needed = running(view)?;
         needed.extend(needs.iter().map(|need| need.release));
         // A version stays for all architectures, or goes for all.
-        let labels: SortedSet<String> =
+        let labels: BTreeSet<String> =
             all.iter().filter(|it| needed.contains(&it.id)).map(Version::label).collect();
         old.retain(|version| !labels.contains(&version.label()));
     }
@@ -122,9 +122,9 @@ fn beyond_rules(all: &[Version], rules: &Heads) -> Vec<Version> {
     all.iter().filter(|version| old.contains(&version.id)).cloned().collect()
 }
 
-fn beyond_count(newest_first: &[Version], rules: &Heads) -> SortedSet<ObjectId> {
-    let mut seen = SortedMap::<(&str, &str), usize>::new();
-    let mut old = SortedSet::new();
+fn beyond_count(newest_first: &[Version], rules: &Heads) -> BTreeSet<ObjectId> {
+    let mut seen = BTreeMap::<(&str, &str), usize>::new();
+    let mut old = BTreeSet::new();
     for version in newest_first {
         let place = seen.entry((&version.name, &version.arch)).or_default();
         *place += 1;
@@ -136,7 +136,7 @@ fn beyond_count(newest_first: &[Version], rules: &Heads) -> SortedSet<ObjectId> 
 }
 
 /// Returns the releases that machines run or boot, or ran until they stopped answering.
-fn running(view: &View<'_>) -> Result<SortedSet<ObjectId>, Refused> {
+fn running(view: &View<'_>) -> Result<BTreeSet<ObjectId>, Refused> {
     const UNKNOWN: &str = "only a node with peers knows which versions machines run";
     match view.sight {
         Sight::CutOff => Err(Refused::CutOff(format!("{UNKNOWN}: check this computer's link"))),

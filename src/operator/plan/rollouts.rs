@@ -4,9 +4,9 @@ mod note;
 pub(super) mod start;
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
-use compact::{SortedMap, SortedSet};
 use config::configuration::names::typed;
 use config::release::find_release;
 use linux::mac::Mac;
@@ -83,7 +83,7 @@ pub(super) fn refuse_busy(view: &View<'_>, machines: &[&Machine], own: &str) -> 
     let chooser = view.choices()?.chooser();
     for known in view.rollouts.iter().filter(|known| known.group != own && is_unfinished(known)) {
         let group = &known.group;
-        let listed: SortedSet<&rollout::Mac> = known.rollout.machines.iter().collect();
+        let listed: BTreeSet<&rollout::Mac> = known.rollout.machines.iter().collect();
         // A machine that was off at the start is not listed, and has its version from the rollout too.
         let shared = names(machines.iter().copied().filter(|machine| {
             machine.mac.is_some_and(|mac| listed.contains(&mac.0))
@@ -232,7 +232,7 @@ fn all_get_target(planner: &mut Planner<'_>, group: &str, rollout: &Rollout, pla
 /// Lets a way back skip the machines that are marked, and offline.
 pub(super) fn skip_excused(view: &View<'_>, rollout: &mut Rollout) {
     let excused = view.machines.iter().filter(|machine| machine.is_excused() && !machine.is_online);
-    let excused: SortedSet<rollout::Mac> = excused.filter_map(|machine| Some(machine.mac?.0)).collect();
+    let excused: BTreeSet<rollout::Mac> = excused.filter_map(|machine| Some(machine.mac?.0)).collect();
     rollout.skipped.extend(
         (0..).zip(&rollout.machines).filter(|(_, mac)| excused.contains(*mac)).map(|(number, _)| number),
     );
@@ -268,7 +268,7 @@ pub(super) fn skip(planner: &Planner<'_>, group: Option<&str>, machines: &str) -
         (known.rollout.action == Action::Finished, Reverse(known.rollout.number))
     });
     let directory = view.directory(view.machines.iter());
-    let mut by_group = SortedMap::<&str, (Rollout, Vec<String>)>::new();
+    let mut by_group = BTreeMap::<&str, (Rollout, Vec<String>)>::new();
     for word in typed(machines).map_err(anyhow::Error::msg)? {
         let find = |is_meant: &dyn Fn(&rollout::Mac, &str) -> bool| {
             known.iter().find_map(|known| {
@@ -323,7 +323,7 @@ pub(super) fn complete(planner: &Planner<'_>, id: u32, allowed: &[Harm]) -> Deci
     let known = view.rollouts.iter().find(|known| known.rollout.id == id);
     let known = known.context("another command has replaced the rollout: see `bootfabric log`")?;
     let excused = view.machines.iter().filter(|machine| machine.is_excused());
-    let excused: SortedSet<&str> = excused.map(|machine| machine.name.as_str()).collect();
+    let excused: BTreeSet<&str> = excused.map(|machine| machine.name.as_str()).collect();
     let present = without_replaced(view, known).machines;
     let without_turn = present.iter().filter(|machine| !machine.state.is_done());
     let without_turn: Names = without_turn.map(|machine| machine.name.as_str()).collect();
@@ -367,7 +367,7 @@ fn sign_finished(
 fn without_replaced(view: &View<'_>, known: &RolloutStatus) -> RolloutStatus {
     let mut known = known.clone();
     if view.sight == Sight::Current {
-        let macs: SortedSet<String> =
+        let macs: BTreeSet<String> =
             view.machines.iter().filter_map(|machine| Some(machine.mac?.to_string())).collect();
         known
             .machines
@@ -378,7 +378,7 @@ fn without_replaced(view: &View<'_>, known: &RolloutStatus) -> RolloutStatus {
 
 /// Returns `known` without the marked and the replaced machines that have not become healthy. Nobody expects that of them.
 pub(crate) fn without_excused(view: &View<'_>, known: &RolloutStatus) -> RolloutStatus {
-    let excused: SortedSet<String> = view
+    let excused: BTreeSet<String> = view
         .machines
         .iter()
         .filter(|it| it.is_excused())

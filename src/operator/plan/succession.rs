@@ -5,7 +5,8 @@
 
 mod lineage;
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use config::configuration::Configuration;
 use derive_more::Display;
 use fabric::id::Hash;
@@ -89,13 +90,13 @@ struct NextRollout {
 #[derive(Debug, Default)]
 pub(crate) struct Succession {
     /// By the names of the machines in lower case.
-    marks: SortedMap<String, NextMark>,
+    marks: BTreeMap<String, NextMark>,
     /// The heads of the one-time boots that end.
-    cancelled: SortedSet<String>,
-    rollouts: SortedMap<String, NextRollout>,
+    cancelled: BTreeSet<String>,
+    rollouts: BTreeMap<String, NextRollout>,
     /// The MAC addresses that waves need not wait for, if the configuration ends them.
-    pub(super) retired: SortedSet<rollout::Mac>,
-    fates: SortedMap<Fate, SortedSet<String>>,
+    pub(super) retired: BTreeSet<rollout::Mac>,
+    fates: BTreeMap<Fate, BTreeSet<String>>,
 }
 
 impl Succession {
@@ -222,8 +223,7 @@ impl Succession {
 
     /// Warns of the machines that lose their version with a group that is split, merged or dropped.
     fn note_lost_versions(&mut self, before: &Choices<'_>, next: &Configuration, lineage: &Lineage<'_>) {
-        let moved: SortedSet<String> =
-            self.rollouts.values().filter_map(|next| next.former.clone()).collect();
+        let moved: BTreeSet<String> = self.rollouts.values().filter_map(|next| next.former.clone()).collect();
         let remaining = next.group_names();
         let old = before.chooser();
         let new = Chooser::new(&before.heads, &before.settings, next, borrowed(&before.rollouts));

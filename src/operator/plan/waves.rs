@@ -1,7 +1,8 @@
 //! The plans of a configuration that goes in waves: its start, its end, and the two ways back.
 
+use std::collections::BTreeSet;
+
 use anyhow::ensure;
-use compact::SortedSet;
 use fabric::id::{Hash, ObjectId};
 use linux::mac::Mac;
 use rollout::operator::{Amount, Change, Participant, Situation};
@@ -44,7 +45,7 @@ pub(super) fn machines<'a>(
     own: Option<Mac>,
 ) -> anyhow::Result<Vec<&'a Machine>> {
     require_contact(view, "")?;
-    let mut down = SortedSet::new();
+    let mut down = BTreeSet::new();
     for known in view.rollouts.iter().filter(|known| known.rollout.as_waves().is_some()) {
         let listed = known.rollout.machines.iter().zip(&known.machines);
         down.extend(listed.filter(|(_, machine)| known.may_take_down(machine)).map(|(mac, _)| Mac(*mac)));
@@ -156,7 +157,7 @@ pub(super) fn withdrawal(view: &View<'_>, known: &RolloutStatus) -> anyhow::Resu
 pub(super) fn refuse_reboots(view: &View<'_>, rollout: &Rollout) -> anyhow::Result<()> {
     let is_open = |known: &&RolloutStatus| known.rollout.as_waves().is_some() && is_unfinished(known);
     let Some(waves) = view.rollouts.iter().find(is_open).map(|known| &known.rollout) else { return Ok(()) };
-    let listed: SortedSet<&rollout::Mac> = waves.machines.iter().collect();
+    let listed: BTreeSet<&rollout::Mac> = waves.machines.iter().collect();
     ensure!(
         !rollout.machines.iter().any(|mac| listed.contains(mac)),
         "configuration {} goes in waves on these machines, so nothing was changed: {END_WAVES}",

@@ -1,7 +1,8 @@
 //! Makes what a store keeps follow the signed heads.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
-use compact::SortedSet;
 use fabric::heads::Heads;
 use fabric::id::{BlobId, ObjectId};
 use fabric::store::Store;
@@ -39,7 +40,7 @@ pub fn follow_heads(
 /// If the store cannot be written.
 pub fn save(store: &Store, heads: &Heads, in_use: &[ObjectId]) -> anyhow::Result<()> {
     let kept = protected_releases(store)?;
-    let named: SortedSet<ObjectId> = builds::releases(heads).chain(in_use.iter().copied()).collect();
+    let named: BTreeSet<ObjectId> = builds::releases(heads).chain(in_use.iter().copied()).collect();
     for id in named {
         if !kept.contains(&id) && store.object(&id).is_some() {
             protect_release(store, id)?;
@@ -77,10 +78,10 @@ pub(super) fn tidy(
 /// Deletes those of the `releases` that the [`plan`] for a command gives up.
 pub(super) fn clean(
     fabric: &Fabric,
-    releases: SortedSet<ObjectId>,
+    releases: BTreeSet<ObjectId>,
     in_use: &[ObjectId],
 ) -> anyhow::Result<Published> {
-    let signed: SortedSet<ObjectId> = builds::releases(&fabric.heads).collect();
+    let signed: BTreeSet<ObjectId> = builds::releases(&fabric.heads).collect();
     let mut facts = StoreFacts::new(Role::Command, None);
     for id in releases {
         let standing = if signed.contains(&id) { Standing::Signed } else { Standing::Unsigned };
@@ -154,7 +155,7 @@ fn remove_blobs(store: &Store, releases: &[Release]) -> anyhow::Result<Published
     if releases.is_empty() {
         return Ok(done);
     }
-    let garbage: SortedSet<BlobId> = store.garbage()?.freed_blobs().collect();
+    let garbage: BTreeSet<BlobId> = store.garbage()?.freed_blobs().collect();
     for part in releases.iter().flat_map(Release::blobs).filter(|part| garbage.contains(&part.blob)) {
         if store.forget(&part.blob)? {
             done.removed.push(part.blob);
@@ -164,7 +165,7 @@ fn remove_blobs(store: &Store, releases: &[Release]) -> anyhow::Result<Published
     Ok(done)
 }
 
-fn current_rollouts(heads: &Heads) -> SortedSet<ObjectId> {
+fn current_rollouts(heads: &Heads) -> BTreeSet<ObjectId> {
     heads.below(rollout::HEAD).filter_map(|known| known.head.object()).collect()
 }
 

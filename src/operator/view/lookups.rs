@@ -1,9 +1,9 @@
 //! What a plan reads only if it needs it, because that is slow, asks the node, or runs another program.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use compact::SortedMap;
 use config::configuration::folder::Folder;
 use config::configuration::system::Os;
 use config::configuration::{Configuration, Problem};
@@ -75,14 +75,14 @@ pub trait Lookups {
     fn why_no_node(&self) -> anyhow::Error;
 
     /// Returns the number of each machine's boot.
-    fn boots(&self) -> anyhow::Result<SortedMap<Mac, u32>>;
+    fn boots(&self) -> anyhow::Result<BTreeMap<Mac, u32>>;
 
     /// Returns what the node sees of members; nothing without a node.
     fn presence(&self) -> anyhow::Result<MemberPresence>;
 
     /// Returns what machines said about their keys when they were admitted.
-    fn remembered_identities(&self) -> anyhow::Result<SortedMap<NodeId, Identity>>;
+    fn remembered_identities(&self) -> anyhow::Result<BTreeMap<NodeId, Identity>>;
 
     /// Returns what `waiting` machines say about their keys.
-    fn identities(&self, waiting: &[&WaitingStatus]) -> anyhow::Result<SortedMap<NodeId, Identity>>;
+    fn identities(&self, waiting: &[&WaitingStatus]) -> anyhow::Result<BTreeMap<NodeId, Identity>>;
 }

@@ -1,8 +1,8 @@
 //! The running nodes, as far as the rules of commands need to know them.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use compact::SortedMap;
 use fabric::id::NodeId;
 use linux::mac::Mac;
 
@@ -70,7 +70,7 @@ impl LocalNode {
 
     /// Returns those of the `machines` whose nodes are older than an `edition`.
     pub(crate) fn old_machines<'a>(&self, machines: &[&'a Machine], edition: u32) -> Vec<&'a Machine> {
-        let editions: SortedMap<Ipv4Addr, u32> =
+        let editions: BTreeMap<Ipv4Addr, u32> =
             self.peers.iter().filter_map(|peer| Some((peer.address?, peer.edition))).collect();
         let is_old = |machine: &&Machine| {
             machine.address.and_then(|address| editions.get(&address)).is_some_and(|own| *own < edition)

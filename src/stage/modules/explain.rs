@@ -1,6 +1,7 @@
 //! Explains why network cards have no interface. Does no input or output.
 
-use compact::SortedSet;
+use std::collections::BTreeSet;
+
 use linux::module_index::ModuleIndex;
 
 use super::policy::Policy;
@@ -21,7 +22,7 @@ pub(super) struct Drivers<'a> {
     pub(super) left_out: &'a ModuleIndex,
     pub(super) policy: &'a Policy,
     /// The modaliases of all devices.
-    pub(super) devices: &'a SortedSet<String>,
+    pub(super) devices: &'a BTreeSet<String>,
     /// The errors from loading drivers.
     pub(super) failures: Vec<String>,
 }
@@ -50,7 +51,7 @@ impl Drivers<'_> {
 
     fn remedy(&self, orphans: &[Orphan]) -> String {
         let missing = self.devices.iter().flat_map(|device| self.left_out.matching(device));
-        let missing: SortedSet<String> = missing.map(|name| name.to_string()).collect();
+        let missing: BTreeSet<String> = missing.map(|name| name.to_string()).collect();
         let mut remedies = Vec::new();
         if !missing.is_empty() {
             let names = Vec::from_iter(missing).join(",");

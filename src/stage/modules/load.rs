@@ -1,12 +1,12 @@
 //! Loads modules into the kernel.
 
+use std::collections::BTreeSet;
 use std::ffi::CString;
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use compact::SortedSet;
 use linux::module_index::rules::{self, Rules};
 use linux::module_index::{self, Module, ModuleIndex, ModuleName};
 use nix::errno::Errno;
@@ -33,9 +33,9 @@ pub(crate) struct Modules {
     index: ModuleIndex,
     policy: Policy,
     /// The loaded modules.
-    loaded: SortedSet<ModuleName>,
+    loaded: BTreeSet<ModuleName>,
     /// The modaliases whose modules are loaded.
-    seen: SortedSet<String>,
+    seen: BTreeSet<String>,
     /// The errors from loading device drivers. Most of them do not matter for the boot.
     failures: Vec<anyhow::Error>,
 }
@@ -51,8 +51,8 @@ impl Modules {
             directory: Path::new(ROOT).join(release),
             index: ModuleIndex::of_kernel(Path::new(ROOT), release)?,
             policy: Policy::new(Rules::parse(&module_index::read(rules::OF_IMAGE.as_ref())?), line),
-            loaded: SortedSet::new(),
-            seen: SortedSet::new(),
+            loaded: BTreeSet::new(),
+            seen: BTreeSet::new(),
             failures: Vec::new(),
         })
     }

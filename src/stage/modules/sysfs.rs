@@ -1,16 +1,15 @@
 //! Finds devices in `/sys`: their modaliases, and network cards without an interface.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use compact::SortedSet;
-
 /// Returns the modaliases of all devices.
-pub(super) fn modaliases() -> SortedSet<String> {
+pub(super) fn modaliases() -> BTreeSet<String> {
     modaliases_below(Path::new("/sys"))
 }
 
 /// Reads them from `uevent`, as udev does: the devices of some buses, such as `auxiliary`, have no file `modalias`.
-fn modaliases_below(sys: &Path) -> SortedSet<String> {
+fn modaliases_below(sys: &Path) -> BTreeSet<String> {
     let on_buses = entries(&sys.join("bus")).into_iter().flat_map(|bus| entries(&bus.join("devices")));
     let in_classes = entries(&sys.join("class")).into_iter().flat_map(|class| entries(&class));
     let modalias = |device: PathBuf| {

@@ -1,5 +1,6 @@
 //! `config name --bmc` and `--power-on`: names machines with the help of their BMCs.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -7,7 +8,6 @@ use bmc::failure::Failure;
 use bmc::fleet::Fleet;
 use bmc::identify::{Hardware, Identifier};
 use bmc::power::{Action, Boot, State, apply};
-use compact::SortedSet;
 use config::configuration::Configuration;
 use config::configuration::names::fold;
 use lab::units::Time;
@@ -119,7 +119,7 @@ fn power_on_each(
         configuration.allows_strangers(),
         "nodes ignore unknown machines: set strangers = \"yes\" meanwhile"
     );
-    let seen: SortedSet<String> = configuration.by_hardware().map(|(key, _)| key.to_string()).collect();
+    let seen: BTreeSet<String> = configuration.by_hardware().map(|(key, _)| key.to_string()).collect();
     let mut watch = Watch {
         target,
         identified: configuration.identified(),
@@ -168,7 +168,7 @@ fn power_on_each(
 /// Watches for the firmware of unknown machines.
 struct Watch<'a> {
     target: &'a TargetArgs,
-    identified: SortedSet<&'a str>,
+    identified: BTreeSet<&'a str>,
     waiting: Waiting,
 }
 

@@ -1,6 +1,6 @@
 //! Compares the output of a template in two configurations.
 
-use compact::SortedSet;
+use std::collections::BTreeSet;
 
 use crate::configuration::Configuration;
 use crate::configuration::changes::Name;
@@ -13,7 +13,7 @@ const DISTRIBUTIONS: [&str; 4] = ["debian-13", "ubuntu-24.04", "rocky-9", "sles-
 pub(super) struct Comparer<'a> {
     sides: [&'a Configuration; 2],
     renderers: [Renderer<'a>; 2],
-    changed_files: &'a SortedSet<String>,
+    changed_files: &'a BTreeSet<String>,
     /// Whether templates read the same about all machines. That is found out when it is first needed.
     has_same_data: Option<bool>,
     is_thorough: bool,
@@ -22,7 +22,7 @@ pub(super) struct Comparer<'a> {
 impl<'a> Comparer<'a> {
     pub(super) fn new(
         sides: [&'a Configuration; 2],
-        changed_files: &'a SortedSet<String>,
+        changed_files: &'a BTreeSet<String>,
         is_thorough: bool,
     ) -> Self {
         Self {

@@ -5,9 +5,9 @@
 //! | several cards with one address | the first of these cards |
 //! | `routers` or `dns` with the address of a machine or a device | the DHCP option, which has the same effect |
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use compact::SortedSet;
 use fabric::trust::ConfigurationFiles;
 use toml::{Table, Value};
 
@@ -92,7 +92,7 @@ fn remove_further_cards(node: &mut Table) -> Vec<(&'static str, String)> {
 }
 
 /// Writes `routers` and `dns` as options if they have a `fixed` address. Returns those fields.
-fn write_servers_as_options(subnet: &mut Table, fixed: &SortedSet<Ipv4Addr>) -> Vec<&'static str> {
+fn write_servers_as_options(subnet: &mut Table, fixed: &BTreeSet<Ipv4Addr>) -> Vec<&'static str> {
     let is_fixed = |text: &String| options::address(text).is_ok_and(|address| fixed.contains(&address));
     let mut rewritten = Vec::new();
     for (field, option) in SERVERS {

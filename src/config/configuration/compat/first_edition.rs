@@ -3,9 +3,9 @@
 //! The lists of fields describe a released program, so they never change, and a new field needs no entry here. A new
 //! value or key of an old field needs a rule: write it the old way if there is one, or refuse it in [`is_known`].
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use compact::SortedMap;
 use toml::{Table, Value};
 
 use super::super::layer::Layered;
@@ -152,7 +152,7 @@ fn split_host_lists(nodes: &mut Table, left_out: &mut Vec<Vec<String>>) -> bool 
             section
         };
         // The numbers and positions of the names, by the text around their numbers.
-        let mut ranges = SortedMap::<_, (Vec<&str>, Vec<usize>)>::new();
+        let mut ranges = BTreeMap::<_, (Vec<&str>, Vec<usize>)>::new();
         for (at, name) in names.iter().enumerate() {
             match names::around_number(name) {
                 Some((before, number, after)) => {

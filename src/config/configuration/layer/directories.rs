@@ -1,8 +1,8 @@
 //! The field `directories` of a scratch entry: which directories may live on a disk.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use compact::SortedMap;
 use serde::Deserialize;
 
 use super::super::Configuration;
@@ -139,7 +139,7 @@ impl Configuration {
     /// Returns field and explanation for each list of a machine that replaces an inherited one, and lacks some of that.
     pub(crate) fn dropped_directories(&self, machine: Option<&str>) -> Vec<(String, String)> {
         let merged = self.system_layer(machine, &Os::default());
-        let mut found = SortedMap::new();
+        let mut found = BTreeMap::new();
         for (name, entry) in self.layers_of(machine).flat_map(|layer| present(&layer.scratch)) {
             let Some(Entry::Is(last)) = merged.scratch.get(name) else { continue };
             if let Some(path) = entry.directories().find(|path| last.directories().all(|own| own != *path)) {

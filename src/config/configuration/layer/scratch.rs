@@ -1,10 +1,10 @@
 //! The entries of `scratch`: filesystems and swap on a machine's own disks.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU8;
 use std::path::Path;
 
-use compact::SortedMap;
 use model::disk_name::DiskName;
 use serde::{Deserialize, Serialize};
 
@@ -245,8 +245,8 @@ pub struct Volume {
     /// The mount point; `None` for swap.
     pub mount: Option<String>,
     /// The directories of the system that live on it.
-    #[serde(default, skip_serializing_if = "SortedMap::is_empty")]
-    pub directories: SortedMap<String, ConfiguredFiles>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub directories: BTreeMap<String, ConfiguredFiles>,
     /// Options of `mount` or `swapon`.
     pub options: Option<String>,
     /// Permissions of the filesystem's top directory.
@@ -260,7 +260,7 @@ pub struct Volume {
 }
 
 /// The paths that the configuration writes in a directory. `false` marks one whose content is not known now.
-pub type ConfiguredFiles = SortedMap<String, bool>;
+pub type ConfiguredFiles = BTreeMap<String, bool>;
 
 impl Volume {
     /// Whether it is mounted only for its `directories`.
@@ -284,7 +284,7 @@ pub fn are_nested(one: &str, other: &str) -> bool {
 
 impl SystemLayer {
     /// Returns the entries of `scratch` in a machine's merged layers.
-    pub(crate) fn volumes(&self) -> SortedMap<String, Volume> {
+    pub(crate) fn volumes(&self) -> BTreeMap<String, Volume> {
         let volume = |(name, entry): (&ScratchName, &Scratch)| {
             let usual_mode = if entry.mount.is_none() && entry.directories().next().is_some() {
                 HIDDEN_MODE
@@ -398,7 +398,7 @@ impl Scratch {
     }
 }
 
-pub(super) fn present<K, T>(entries: &SortedMap<K, Entry<T>>) -> impl Iterator<Item = (&K, &T)> {
+pub(super) fn present<K, T>(entries: &BTreeMap<K, Entry<T>>) -> impl Iterator<Item = (&K, &T)> {
     entries.iter().filter_map(|(name, entry)| match entry {
         Entry::Is(entry) => Some((name, entry)),
         Entry::Removed => None,
@@ -426,7 +426,7 @@ mod tests {
             "options": null, "mode": 0o1777, "keep": false, "erase": ["0123456789ab"], "fault": null,
         }});
         assert_eq!(json, expected);
-        assert_eq!(serde_json::from_value::<SortedMap<String, Volume>>(json).unwrap(), volumes);
+        assert_eq!(serde_json::from_value::<BTreeMap<String, Volume>>(json).unwrap(), volumes);
     }
 
     #[test]

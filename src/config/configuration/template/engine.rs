@@ -1,9 +1,9 @@
 //! Compiles and renders templates, and words their errors.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::BufMut;
-use compact::SortedMap;
 use minijinja::value::ValueKind;
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
 
@@ -37,12 +37,12 @@ pub(super) struct Engine {
     world: Arc<World>,
     limits: Limits,
     /// One for each treatment of white space that a template asks for.
-    environments: SortedMap<Whitespace, Environment<'static>>,
+    environments: BTreeMap<Whitespace, Environment<'static>>,
 }
 
 impl Engine {
     pub(super) fn new(cluster: Cluster, limits: Limits) -> Self {
-        Self { world: Arc::new(World::new(cluster)), limits, environments: SortedMap::new() }
+        Self { world: Arc::new(World::new(cluster)), limits, environments: BTreeMap::new() }
     }
 
     /// Returns the variables of a machine that runs the distribution `os`.

@@ -1,9 +1,9 @@
 //! Finds the templates that nodes of the first edition cannot render. Those have the engine's own filters and tests, and
 //! the variables `node`, `nodes`, `groups` and `os`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use compact::{SortedMap, SortedSet};
 use minijinja::machinery::{Token, tokenize};
 use minijinja::{Environment, ErrorKind};
 
@@ -26,12 +26,12 @@ pub struct LaterTemplate {
 impl Configuration {
     /// Returns the templates that nodes of the first edition cannot render.
     pub fn later_templates(&self) -> Vec<LaterTemplate> {
-        let vars: SortedSet<&str> =
+        let vars: BTreeSet<&str> =
             self.layers().flat_map(|layer| layer.vars.keys()).map(String::as_str).collect();
-        let named: SortedSet<&str> = self.layers().flat_map(templates).map(|(_, name)| name).collect();
+        let named: BTreeSet<&str> = self.layers().flat_map(templates).map(|(_, name)| name).collect();
         let later = |name: &str| {
             let mut waiting = vec![name.to_owned()];
-            let mut seen = SortedSet::new();
+            let mut seen = BTreeSet::new();
             while let Some(file) = waiting.pop() {
                 let text = self.files.get(&file).and_then(|text| std::str::from_utf8(text).ok());
                 if let Some(needs) =
@@ -47,7 +47,7 @@ impl Configuration {
 
     /// Whether a machine gets a file from the template `name`, with any distribution.
     pub fn uses_template(&self, machine: &str, name: &str) -> bool {
-        let mut files: SortedMap<&str, bool> = SortedMap::new();
+        let mut files: BTreeMap<&str, bool> = BTreeMap::new();
         let of_systems = self.systems.values().flat_map(templates).filter(|(_, known)| *known == name);
         files.extend(of_systems.map(|(path, _)| (path, true)));
         for (path, entry) in self.layers_of(Some(machine)).map(Arc::as_ref).flat_map(|layer| &layer.files) {
@@ -72,7 +72,7 @@ fn templates(layer: &SystemLayer) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Returns the first thing in a template that the first edition lacks. Adds the files that it reads to `included`.
-fn needs(text: &str, vars: &SortedSet<&str>, included: &mut Vec<String>) -> Option<String> {
+fn needs(text: &str, vars: &BTreeSet<&str>, included: &mut Vec<String>) -> Option<String> {
     use Token::{
         Assign, BlockStart, BracketClose, BracketOpen, Comma, Dot, Ident, Mod, ParenOpen, Pipe, Str,
     };
@@ -88,8 +88,8 @@ fn needs(text: &str, vars: &SortedSet<&str>, included: &mut Vec<String>) -> Opti
         [Comma, Ident(name), Ident("in"), ..] => Some(*name),
         _ => None,
     });
-    let own: SortedSet<&str> = own.chain(["node", "nodes", "groups", "os"]).collect();
-    let modules: SortedSet<&str> = rests()
+    let own: BTreeSet<&str> = own.chain(["node", "nodes", "groups", "os"]).collect();
+    let modules: BTreeSet<&str> = rests()
         .filter_map(|rest| if let [Ident("as"), Ident(name), ..] = rest { Some(*name) } else { None })
         .collect();
     let first = Environment::new();

@@ -1,8 +1,8 @@
 //! Python's methods of strings, lists and dictionaries, beyond those of `minijinja_contrib::pycompat`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use compact::SortedMap;
 use minijinja::value::{Enumerator, Object, ObjectRepr, Tuple, ValueKind, from_args};
 use minijinja::{Error, ErrorKind, State, Value};
 use parking_lot::Mutex;
@@ -95,7 +95,7 @@ pub(super) fn mutable(value: &Value) -> Result<Value, Error> {
 #[derive(Debug)]
 enum Mutable {
     List(Mutex<Vec<Value>>),
-    Dictionary(Mutex<SortedMap<Value, Value>>),
+    Dictionary(Mutex<BTreeMap<Value, Value>>),
 }
 
 impl Object for Mutable {
@@ -165,7 +165,7 @@ fn change_list(list: &Mutex<Vec<Value>>, method: &str, args: &[Value]) -> Result
 }
 
 fn change_dictionary(
-    entries: &Mutex<SortedMap<Value, Value>>,
+    entries: &Mutex<BTreeMap<Value, Value>>,
     method: &str,
     args: &[Value],
 ) -> Result<Value, Error> {

@@ -2,7 +2,8 @@
 //!
 //! A computed name counts as each name that it could become. So the answer may have too many files, and never too few.
 
-use compact::SortedSet;
+use std::collections::BTreeSet;
+
 use minijinja::machinery::{Token, tokenize};
 
 use crate::configuration::Configuration;
@@ -38,7 +39,7 @@ impl Pattern {
 /// What some templates can read, with all that they include.
 #[derive(Debug, Default)]
 pub(crate) struct Reach {
-    patterns: SortedSet<Pattern>,
+    patterns: BTreeSet<Pattern>,
     /// Whether they can read the `vars` and the image of other machines.
     pub(crate) reads_other_machines: bool,
     /// Whether they can read which machines are in which group.
@@ -53,7 +54,7 @@ impl Reach {
     ) -> Self {
         let mut reach = Self::default();
         let mut waiting: Vec<Pattern> = templates.into_iter().cloned().map(Pattern::Exact).collect();
-        let mut read = SortedSet::new();
+        let mut read = BTreeSet::new();
         while let Some(pattern) = waiting.pop() {
             if !reach.patterns.insert(pattern.clone()) {
                 continue;

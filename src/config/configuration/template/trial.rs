@@ -4,9 +4,9 @@
 //! rendered. A template that lists all machines and also reads the machine's own name is still too costly in a large
 //! cluster: once it has used its budget, it is rendered only for machines whose values have a new shape.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use compact::{SortedMap, SortedSet};
 use minijinja::Value;
 use minijinja::value::ValueKind;
 use serde::{Deserialize, Serialize};
@@ -31,11 +31,11 @@ pub(crate) struct Trial {
 }
 
 /// The results of one template, by the inputs that it has read and by their fingerprints.
-pub(super) struct ByInputs<T>(SortedMap<SortedSet<Input>, SortedMap<Vec<Value>, T>>);
+pub(super) struct ByInputs<T>(BTreeMap<BTreeSet<Input>, BTreeMap<Vec<Value>, T>>);
 
 impl<T: Copy> ByInputs<T> {
     pub(super) fn new() -> Self {
-        Self(SortedMap::new())
+        Self(BTreeMap::new())
     }
 
     /// Returns the result of a machine that had the same inputs as that of `view`.
@@ -51,7 +51,7 @@ impl<T: Copy> ByInputs<T> {
     }
 }
 
-fn fingerprints(view: &View, inputs: &SortedSet<Input>) -> Vec<Value> {
+fn fingerprints(view: &View, inputs: &BTreeSet<Input>) -> Vec<Value> {
     inputs.iter().map(|input| view.fingerprint(input)).collect()
 }
 
@@ -70,7 +70,7 @@ pub(super) fn run(
     let mut trial = Trial::default();
     // Each result is the index of a failure, if there is one.
     let mut results = ByInputs::new();
-    let mut tried: SortedMap<SortedSet<Input>, SortedSet<Vec<u64>>> = SortedMap::new();
+    let mut tried: BTreeMap<BTreeSet<Input>, BTreeSet<Vec<u64>>> = BTreeMap::new();
     let mut spent = 0;
     let mut shapes = Shapes::default();
     for (index, subject) in subjects.into_iter().enumerate() {
@@ -119,10 +119,10 @@ impl Trial {
 
 /// The shapes of inputs by their fingerprints. A shape is a hash of the keys, lengths, types and truth values in a value.
 #[derive(Default)]
-struct Shapes(SortedMap<(Input, Value), u64>);
+struct Shapes(BTreeMap<(Input, Value), u64>);
 
 impl Shapes {
-    fn of(&mut self, view: &View, inputs: &SortedSet<Input>) -> Vec<u64> {
+    fn of(&mut self, view: &View, inputs: &BTreeSet<Input>) -> Vec<u64> {
         let shape = |input: &Input| {
             *self.0.entry((input.clone(), view.fingerprint(input))).or_insert_with(|| {
                 let value = view.peek(input);

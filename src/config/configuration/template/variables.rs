@@ -2,10 +2,9 @@
 //!
 //! Values are computed when a template reads them. A [`View`] records what was read about its machine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use compact::SortedSet;
 use minijinja::Value;
 use minijinja::value::{Enumerator, Object, ObjectRepr};
 use parking_lot::Mutex;
@@ -35,7 +34,7 @@ impl World {
         let mut members: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
         let mut ungrouped = Vec::new();
         for (host, name) in cluster.hosts.iter().zip(&names) {
-            for group in SortedSet::from_iter(&host.groups) {
+            for group in BTreeSet::from_iter(&host.groups) {
                 members.entry(group).or_default().push(name.clone());
             }
             ungrouped.extend(host.groups.is_empty().then(|| name.clone()));
@@ -103,7 +102,7 @@ impl View {
     }
 
     /// Returns what a template has read about this machine.
-    pub(super) fn inputs(&self) -> SortedSet<Input> {
+    pub(super) fn inputs(&self) -> BTreeSet<Input> {
         self.own.as_ref().map(|own| own.inputs.lock().keys().cloned().collect()).unwrap_or_default()
     }
 
@@ -135,7 +134,7 @@ impl View {
                 .filter_map(|vars| vars.get(name).cloned())
                 .reduce(|below, above| merged(&below, &above)),
             Input::VarNames => {
-                let names: SortedSet<&str> = layers.flat_map(BTreeMap::keys).map(String::as_str).collect();
+                let names: BTreeSet<&str> = layers.flat_map(BTreeMap::keys).map(String::as_str).collect();
                 Some(names.into_iter().collect())
             }
         };
@@ -172,7 +171,7 @@ impl View {
             }
             "ansible_default_ipv4" => Some(BTreeMap::from([("address", self.read(Input::Address)?)]).into()),
             "group_names" => {
-                let names: SortedSet<Value> = self.read(Input::Groups)?.try_iter().ok()?.collect();
+                let names: BTreeSet<Value> = self.read(Input::Groups)?.try_iter().ok()?.collect();
                 Some(if names.is_empty() { vec!["ungrouped"].into() } else { names.into_iter().collect() })
             }
             _ => None,
@@ -277,7 +276,7 @@ impl Object for HostVars {
     fn enumerate(self: &Arc<Self>) -> Enumerator {
         let usual = ["ansible_host", "group_names", "inventory_hostname"].map(Value::from);
         let usual = usual.into_iter().filter(|name| self.get_value(name).is_some());
-        Enumerator::Values(self.0.var_names().chain(usual).collect::<SortedSet<_>>().into_iter().collect())
+        Enumerator::Values(self.0.var_names().chain(usual).collect::<BTreeSet<_>>().into_iter().collect())
     }
 }
 

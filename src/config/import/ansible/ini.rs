@@ -1,6 +1,6 @@
 //! Reads an inventory in Ansible's INI notation. An error never repeats a line, which may have a password.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::draft::{Draft, Unreadable};
 use super::{BUILT_IN, Inventory, Written};
@@ -46,9 +46,9 @@ fn assignment(line: usize, text: &str) -> Result<Written, Unreadable> {
 
 pub(in super::super) fn read(text: &str, draft: &mut Draft) -> Result<Inventory, Unreadable> {
     let mut inventory = Inventory::default();
-    let mut declared = SortedSet::from(BUILT_IN);
+    let mut declared = BTreeSet::from(BUILT_IN);
     // The groups that need a section, each with the first line that names it.
-    let mut named = SortedMap::new();
+    let mut named = BTreeMap::new();
     let mut group = "ungrouped";
     let mut kind = "hosts";
     for (line, content) in lines(text) {

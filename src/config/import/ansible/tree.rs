@@ -1,6 +1,7 @@
 //! Reads an inventory in Ansible's YAML notation, which `ansible-inventory --list --yaml` prints too.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use ipnet::Ipv4Net;
 
 use super::super::draft::{Draft, Remarks, Unreadable};
@@ -36,9 +37,9 @@ pub(in super::super) fn read(
 fn entries(name: &str, Node { line, value }: Node) -> Result<Vec<(String, Node)>, Unreadable> {
     let all = match value {
         Value::Map(all) => all,
-        Value::Text(text) if text.is_empty() => SortedMap::new(),
+        Value::Text(text) if text.is_empty() => BTreeMap::new(),
         Value::Text(text) if !text.contains(char::is_whitespace) && matches!(name, "hosts" | "children") => {
-            SortedMap::from([(text, Node { line, value: Value::Text(String::new()) })])
+            BTreeMap::from([(text, Node { line, value: Value::Text(String::new()) })])
         }
         _ => {
             let why = format!(

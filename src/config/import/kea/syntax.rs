@@ -2,7 +2,7 @@
 //!
 //! The result is the tree of a YAML document, in which numbers and truth values are texts too.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
 
 use super::super::draft::Unreadable;
 use super::super::files::{Files, MAX_DEPTH};
@@ -181,8 +181,8 @@ impl Parser {
         Ok(all)
     }
 
-    fn map(&mut self, depth: usize) -> Result<SortedMap<String, Node>, Unreadable> {
-        let mut all = SortedMap::new();
+    fn map(&mut self, depth: usize) -> Result<BTreeMap<String, Node>, Unreadable> {
+        let mut all = BTreeMap::new();
         while self.has_element('}', all.is_empty())? {
             let (line, token) = self.next()?;
             let key = match token {

@@ -1,9 +1,9 @@
 //! Decides what each column of a list means: by `--column`, else by its title, else by its cells.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use clap::ValueEnum;
-use compact::{SortedMap, SortedSet};
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
 
@@ -256,7 +256,7 @@ impl Source<'_> {
 }
 
 /// The indexes of the columns that fill each field.
-pub(super) struct Columns(SortedMap<Column, Vec<usize>>);
+pub(super) struct Columns(BTreeMap<Column, Vec<usize>>);
 
 impl Columns {
     /// Assigns the columns below `header`, and reports those that have values and are not read.
@@ -274,7 +274,7 @@ impl Columns {
             Source { index, title, cells }
         });
         let all: Vec<Source<'_>> = all.collect();
-        let mut found = SortedMap::<Column, Vec<&Source<'_>>>::new();
+        let mut found = BTreeMap::<Column, Vec<&Source<'_>>>::new();
         for choice in choices {
             let named: Vec<_> = all.iter().filter(|it| choice.names(it.index, it.title)).collect();
             if named.is_empty() && !choice.title.is_empty() {
@@ -283,7 +283,7 @@ impl Columns {
             }
             found.entry(choice.column).or_default().extend(named);
         }
-        let mut taken: SortedSet<usize> = found.values().flatten().map(|it| it.index).collect();
+        let mut taken: BTreeSet<usize> = found.values().flatten().map(|it| it.index).collect();
         for &column in Column::value_variants() {
             let best = found
                 .entry(column)

@@ -2,9 +2,9 @@
 //!
 //! The device in the fabric's subnet gives the machine its `mac` and `address`. The others become entries of `network`.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use compact::SortedSet;
 use ipnet::Ipv4Net;
 use model::names::is_host_name;
 
@@ -234,7 +234,7 @@ pub(super) fn convert(
     }
     // Warewulf's resolv.conf has the tags of all devices.
     let of_all = |of: fn(&Device) -> &Vec<String>| {
-        let mut seen = SortedSet::new();
+        let mut seen = BTreeSet::new();
         [boot].into_iter().chain(&all).flat_map(of).filter(|it| seen.insert(*it)).cloned().collect::<Vec<_>>()
     };
     let mut domains = of_all(|device| &device.domains);

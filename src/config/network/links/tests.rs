@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 
 /// Simulates the kernel, including the requests that it refuses. `up` has the interfaces that are up.
-fn run(world: &mut Links, up: &mut SortedSet<String>, step: &Step) {
+fn run(world: &mut Links, up: &mut BTreeSet<String>, step: &Step) {
     let exists = |world: &Links, name: &String| assert!(world.contains_key(name), "{name}: {step:?}");
     let bonds: Vec<String> = world
         .iter()

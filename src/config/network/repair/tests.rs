@@ -50,7 +50,7 @@ fn seen<'a>(observed: &'a mut Observed, name: &str) -> &'a mut Seen {
 }
 
 fn compare(links: &Links, observed: &Observed) -> Repair {
-    repair(&base(), links, observed, &SortedSet::new())
+    repair(&base(), links, observed, &BTreeSet::new())
 }
 
 /// Some rails, perhaps a bond over the boot card, and perhaps a VLAN in a bridge.
@@ -147,7 +147,7 @@ proptest! {
             bits = bits.rotate_left(1);
             bits & 1 == 1
         });
-        let texts = |steps: &[Step]| SortedSet::from_iter(steps.iter().map(|step| format!("{step:?}")));
+        let texts = |steps: &[Step]| BTreeSet::from_iter(steps.iter().map(|step| format!("{step:?}")));
         let Repair { mut steps, problems } = compare(&links, &observed);
         // No observation shows whether a bond has lost its hardware address.
         steps.retain(|step| !matches!(step, Step::SetHardwareAddress(..)));

@@ -6,7 +6,8 @@
 //! - it is unchanged scratch of this fabric with no files to keep: unfinished, or made in an earlier boot and not kept;
 //! - the entry lists the code of its present content in `erase`.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use config::configuration::layer::scratch::{Disks, Kind, Rule, Volume};
 use model::disk_name::DiskName;
 
@@ -18,7 +19,7 @@ use super::survey::{Disk, Medium, Obstacle, paths};
 pub(super) struct Facts<'a> {
     pub(super) fabric: &'a str,
     pub(super) boot: &'a str,
-    pub(super) entries: &'a SortedMap<String, Volume>,
+    pub(super) entries: &'a BTreeMap<String, Volume>,
     pub(super) disks: &'a [Disk],
 }
 
@@ -123,7 +124,7 @@ fn is_permitted(entry: &Volume, disk: &Disk) -> bool {
 
 /// Returns the field that allows erasing `disks`.
 fn permission(disks: &[Placed<'_>]) -> String {
-    let codes: SortedSet<&String> = disks.iter().filter_map(|(_, disk)| code(disk)).collect();
+    let codes: BTreeSet<&String> = disks.iter().filter_map(|(_, disk)| code(disk)).collect();
     match Vec::from_iter(codes).as_slice() {
         [only] => format!("erase = {only:?}"),
         several => format!("erase = {several:?}"),
@@ -136,14 +137,14 @@ fn listed(disks: &[Placed<'_>]) -> String {
 
 impl<'a> Facts<'a> {
     /// Decides about the entries for which `is_open` returns true. The others are set up already.
-    pub(super) fn decide(&self, is_open: impl Fn(&str) -> bool) -> SortedMap<String, Decision> {
+    pub(super) fn decide(&self, is_open: impl Fn(&str) -> bool) -> BTreeMap<String, Decision> {
         let mut open: Vec<_> = self.entries.iter().filter(|(name, _)| is_open(name)).collect();
         compact::sort_by_key(&mut open, |(_, entry)| match entry.disks {
             Some(Disks::Rule(rule)) => Some((entry.count.is_none(), rule)),
             _ => None,
         });
-        let mut decisions = SortedMap::new();
-        let mut taken = SortedSet::new();
+        let mut decisions = BTreeMap::new();
+        let mut taken = BTreeSet::new();
         for (name, entry) in open {
             let decision = match self.selected(name, entry, &taken) {
                 Ok(disks) => self.decide_one(name, entry, &disks),
@@ -162,7 +163,7 @@ impl<'a> Facts<'a> {
         &self,
         name: &str,
         entry: &Volume,
-        taken: &SortedSet<usize>,
+        taken: &BTreeSet<usize>,
     ) -> Result<Vec<Placed<'a>>, Decision> {
         let all = || self.disks.iter().enumerate();
         let Some(Disks::Named(names)) = &entry.disks else {
@@ -266,7 +267,7 @@ impl<'a> Facts<'a> {
                 None => format!("{path} {what}{partial}: repair it, or set {erase}"),
             });
         }
-        let places: SortedSet<usize> = labels().map(|label| label.index).collect();
+        let places: BTreeSet<usize> = labels().map(|label| label.index).collect();
         if labels().any(|label| label.set != first.set) || places.len() < own.len() {
             return Decision::refusal(format!(
                 "{paths} hold different filesystems of this name: remove a disk, or see `bootfabric disks` for erase codes"

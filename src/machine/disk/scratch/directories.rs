@@ -8,13 +8,13 @@
 //! Until then a directory is *covered*: bound to itself, read-only. The disk is mounted over the cover, so there is no
 //! moment in which a service can write to memory. Nothing here deletes a file that the configuration has not written.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use compact::SortedSet;
 use config::configuration::layer::scratch::{ConfiguredFiles, Volume};
 use linux::root_dir::{Node, RootDir};
 use model::paths::replace_file;
@@ -40,7 +40,7 @@ struct Record {
     /// The owner of the directory in the image that it was copied from.
     uid: u32,
     /// The paths that the configuration has written in it.
-    configured: SortedSet<String>,
+    configured: BTreeSet<String>,
 }
 
 /// A directory of the configuration.

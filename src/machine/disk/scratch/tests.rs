@@ -286,7 +286,7 @@ fn a_damaged_list_of_entries_is_not_taken_for_an_empty_one() {
         device: PathBuf::new(),
         notes: Vec::new(),
         codes: Vec::new(),
-        bound: SortedSet::new(),
+        bound: BTreeSet::new(),
     };
     let record = Record::from([("a".to_owned(), active)]);
     fs::write(state.join(RECORD), serde_json::to_vec(&record).unwrap()).unwrap();

@@ -1,8 +1,8 @@
 //! Asks the system for users and groups (getent(1)). The node is linked statically, and cannot load the modules that know them.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use compact::SortedMap;
 use config::configuration::file::field;
 use linux::command::{is_installed, output_despite};
 use model::paths::{STATE, replace_file};
@@ -20,11 +20,11 @@ pub(super) fn part(database: Database, name: &str) -> String {
 }
 
 /// Returns the first line of each account.
-fn by_name(text: &str) -> SortedMap<String, String> {
+fn by_name(text: &str) -> BTreeMap<String, String> {
     text.lines().rev().filter_map(|line| Some((key(line)?.to_owned(), line.to_owned()))).collect()
 }
 
-fn read(path: &str) -> SortedMap<String, String> {
+fn read(path: &str) -> BTreeMap<String, String> {
     by_name(&String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()))
 }
 
@@ -81,7 +81,7 @@ fn difference(database: Database, written: &str, found: Option<&String>) -> Opti
 /// Looks names up in the directory services, and records their accounts for the next plan.
 pub(super) async fn look_up(database: Database, lookup: &Lookup) -> Answer {
     let mut answer = Answer::default();
-    let mut found = SortedMap::new();
+    let mut found = BTreeMap::new();
     let mut failure = None;
     let local = read(&format!("/etc/{}", database.name()));
     for service in &lookup.services {
@@ -124,7 +124,7 @@ fn to_record(database: Database, line: &str, names: &[String]) -> Option<(String
 }
 
 /// Adds lines to the `known` ones, and returns whether any is new. Others stay, so an outage changes no file's owner.
-fn record(database: Database, known: &str, found: SortedMap<String, String>) -> anyhow::Result<bool> {
+fn record(database: Database, known: &str, found: BTreeMap<String, String>) -> anyhow::Result<bool> {
     let before = by_name(known);
     let mut lines = before.clone();
     lines.extend(found);

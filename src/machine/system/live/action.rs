@@ -1,10 +1,10 @@
 //! The things that a running system has to do after a change, and how each is done.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use compact::SortedSet;
 use linux::command::execute;
 use serde::{Deserialize, Serialize};
 
@@ -182,7 +182,7 @@ fn check_huge_pages(file: &Path, wanted: &str) -> Result<(), String> {
 }
 
 fn is_mounted(point: &str) -> bool {
-    mounted_at(&SortedSet::from([point.to_owned()])).is_ok_and(|mounted| mounted.contains(point))
+    mounted_at(&BTreeSet::from([point.to_owned()])).is_ok_and(|mounted| mounted.contains(point))
 }
 
 /// Follows the links in a mount point, as systemd does before it names the unit.

@@ -2,9 +2,9 @@
 //!
 //! Init sets the parameters of the boot before the node can look, so their values in the image stay unknown.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use compact::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::super::plan::matches;
@@ -19,12 +19,12 @@ const PAIRS: [[&str; 2]; 3] = [
 
 /// The earlier values, by the name of their entry. A successor process reads them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct EarlierValues(SortedMap<String, Earlier>);
+pub(super) struct EarlierValues(BTreeMap<String, Earlier>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Earlier {
     /// The content of files in `/proc/sys`; empty until they are read.
-    values: SortedMap<PathBuf, String>,
+    values: BTreeMap<PathBuf, String>,
     /// Whether the configuration had set the parameter before, so that these values are not the image's.
     was_set: bool,
 }
@@ -32,14 +32,14 @@ struct Earlier {
 impl EarlierValues {
     /// Notes an entry that may be set next, unless it is known.
     pub(super) fn add(&mut self, name: &str, was_set: bool) {
-        self.0.entry(name.to_owned()).or_insert_with(|| Earlier { values: SortedMap::new(), was_set });
+        self.0.entry(name.to_owned()).or_insert_with(|| Earlier { values: BTreeMap::new(), was_set });
     }
 
     /// Reads the values that are not known yet. Some parameters exist only once their module is loaded.
     /// Returns whether it has found one.
     pub(super) fn read(&mut self) -> bool {
         // A pattern and another entry may share a file, which one of them has changed already.
-        let known: SortedMap<PathBuf, String> = self.0.values().flat_map(|it| it.values.clone()).collect();
+        let known: BTreeMap<PathBuf, String> = self.0.values().flat_map(|it| it.values.clone()).collect();
         let mut has_found = false;
         for (name, earlier) in self.0.iter_mut().filter(|(_, it)| it.values.is_empty()) {
             for file in expand(&parameter_file(name)).into_iter().map(in_effect) {
@@ -54,7 +54,7 @@ impl EarlierValues {
     }
 
     /// Restores the values of the entries that are not `configured`. Returns the names of those that have left no trace.
-    pub(super) fn restore(&mut self, configured: &SortedMap<String, String>) -> Vec<String> {
+    pub(super) fn restore(&mut self, configured: &BTreeMap<String, String>) -> Vec<String> {
         let removed: Vec<String> =
             self.0.keys().filter(|name| !configured.contains_key(*name)).cloned().collect();
         let mut restored = Vec::new();
@@ -127,7 +127,7 @@ mod tests {
             let overlapping = "net.ipv4.conf.lo.tag";
             earlier.add(overlapping, true);
             assert!(earlier.read());
-            assert_eq!(earlier.restore(&SortedMap::new()), names[..2]);
+            assert_eq!(earlier.restore(&BTreeMap::new()), names[..2]);
             assert_eq!(values(), before);
         };
         host.run_in(check).unwrap();

@@ -1,8 +1,8 @@
 //! Tracks the settings that stay in effect until the next boot, even if the configuration drops them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use compact::{SortedMap, SortedSet};
 use config::configuration::layer::Mount;
 use config::configuration::system::System;
 use serde::{Deserialize, Serialize};
@@ -72,7 +72,7 @@ impl Key {
     }
 
     /// Whether the setting is active. `packages` is the state directory of [`packages`](super::super::packages).
-    pub(super) fn is_there(&self, packages: &Path, mounted: &SortedSet<String>) -> bool {
+    pub(super) fn is_there(&self, packages: &Path, mounted: &BTreeSet<String>) -> bool {
         let name = &self.name;
         match self.kind {
             Kind::Module => Path::new("/sys/module").join(name.replace('-', "_")).exists(),
@@ -88,7 +88,7 @@ impl Key {
 
 /// The settings, each with the value to compare. A successor process reads both.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Persistent(SortedMap<Key, String>);
+pub(super) struct Persistent(BTreeMap<Key, String>);
 
 impl Persistent {
     pub(super) fn of(system: &System) -> Self {
@@ -104,7 +104,7 @@ impl Persistent {
     }
 
     /// Adds the settings that are configured `now`. The mount points in `mounted` still have their previous filesystems.
-    pub(super) fn add(&mut self, now: &Self, mounted: &SortedSet<&str>) {
+    pub(super) fn add(&mut self, now: &Self, mounted: &BTreeSet<&str>) {
         self.0.retain(|key, value| {
             let is_foreign = value == FOREIGN && now.0.contains_key(key);
             let stays = |point| {
@@ -145,7 +145,7 @@ impl Persistent {
     }
 
     /// Returns the mount points of these settings.
-    pub(super) fn mount_points(&self) -> SortedSet<String> {
+    pub(super) fn mount_points(&self) -> BTreeSet<String> {
         self.0.keys().filter_map(|key| key.name_of(Kind::Mount)).map(str::to_owned).collect()
     }
 
@@ -183,7 +183,7 @@ mod tests {
             "mount /data",
             "mount /dev/shm"
         ]));
-        persistent.add(&second, &SortedSet::new());
+        persistent.add(&second, &BTreeSet::new());
         assert!(persistent.not_in(&second).cloned().map(String::from).eq(["module loop", "mount /dev/shm"]));
         assert_eq!(persistent.not_in(&first).count(), 0);
     }
@@ -208,7 +208,7 @@ mod tests {
     #[test]
     fn only_settings_present_on_the_machine_can_persist() {
         let packages = tempfile::tempdir().unwrap();
-        let mounted = SortedSet::from(["/data".to_owned()]);
+        let mounted = BTreeSet::from(["/data".to_owned()]);
         std::fs::write(packages.path().join("tool.done"), "").unwrap();
         let is_there = |key: &str| Key::from(key.to_owned()).is_there(packages.path(), &mounted);
         assert!(["sysctl vm.swappiness", "package tool", "mount /data"].into_iter().all(is_there));

@@ -1,6 +1,7 @@
 //! Predicts the units that a change restarts, for `config set`. The rules are those of a running machine.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use config::configuration::system::System;
 use linux::root_dir::Node;
 
@@ -11,7 +12,7 @@ use super::persistent::Persistent;
 use super::{Change, Units};
 
 /// Returns the units that a machine restarts when `past` becomes `system`, if they run. `root` is its image.
-pub fn restarts(past: &System, system: &System, root: &Root, has_systemd: bool) -> SortedSet<String> {
+pub fn restarts(past: &System, system: &System, root: &Root, has_systemd: bool) -> BTreeSet<String> {
     let before = Files::of(past, root);
     let after = Files::of(system, root);
     let mut applied = Applied::default();
@@ -38,7 +39,7 @@ pub fn restarts(past: &System, system: &System, root: &Root, has_systemd: bool) 
 /// The files of an image with those of a system.
 struct Files<'a> {
     root: &'a Root,
-    planned: SortedMap<String, Node>,
+    planned: BTreeMap<String, Node>,
 }
 
 impl<'a> Files<'a> {

@@ -3,10 +3,10 @@
 //! Tasks: one for each running action, and one that asks systemd about units. They end with the [`Runner`]. Actions that
 //! have not succeeded are saved in the node's state directory, where a successor process finds them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use compact::{SortedMap, SortedSet};
 use config::configuration::progress::{is_retrying, retrying};
 use config::configuration::system::System;
 use model::paths::replace_file;
@@ -56,7 +56,7 @@ struct Record {
 /// The result of a task.
 enum Ended {
     Action(Id, Result<(), String>),
-    Check(u64, Result<SortedMap<String, Health>, String>),
+    Check(u64, Result<BTreeMap<String, Health>, String>),
 }
 
 /// Brings a running system to the state that its files describe.
@@ -65,7 +65,7 @@ pub struct Runner {
     has_systemd: bool,
     queue: Queue,
     tasks: JoinSet<Ended>,
-    running: SortedMap<Id, AbortHandle>,
+    running: BTreeMap<Id, AbortHandle>,
     /// The configured units; `None` until the first change, if no earlier process has recorded them.
     units: Option<Units>,
     /// The persistent settings that are in effect, and those that are configured.
@@ -73,14 +73,14 @@ pub struct Runner {
     configured: Persistent,
     parameters: EarlierValues,
     before_init: EarlierValues,
-    automounts: SortedSet<String>,
-    background: SortedSet<String>,
+    automounts: BTreeSet<String>,
+    background: BTreeSet<String>,
     /// The mount points that require a unit. Each attempt runs that unit again, which may format a disk.
-    prepared: SortedSet<String>,
+    prepared: BTreeSet<String>,
     /// The mount points for which nothing waits.
-    optional: SortedSet<String>,
+    optional: BTreeSet<String>,
     /// The units that are not fine.
-    health: SortedMap<String, Health>,
+    health: BTreeMap<String, Health>,
     /// When to check units next; `None` during a check.
     next_check: Option<Instant>,
     /// Counts scheduled checks. The result of an earlier one is outdated.
@@ -132,11 +132,11 @@ impl Runner {
             queue,
             units,
             tasks: JoinSet::new(),
-            running: SortedMap::new(),
-            automounts: SortedSet::new(),
-            background: SortedSet::new(),
-            prepared: SortedSet::new(),
-            optional: SortedSet::new(),
+            running: BTreeMap::new(),
+            automounts: BTreeSet::new(),
+            background: BTreeSet::new(),
+            prepared: BTreeSet::new(),
+            optional: BTreeSet::new(),
             next_check: Some(Instant::now()),
             round: 0,
         }
@@ -175,7 +175,7 @@ impl Runner {
             }
             is_needed
         });
-        let watched: SortedSet<&String> = units.watched().collect();
+        let watched: BTreeSet<&String> = units.watched().collect();
         for dropped in past.iter().flat_map(|past| past.watched()).filter(|unit| !watched.contains(unit)) {
             self.health.remove(dropped);
         }
@@ -196,7 +196,7 @@ impl Runner {
     /// Parameters of the network get the kernel's values back, and a firewall loads its files even without a `restart`.
     pub fn follow_undone_boot(&mut self, system: &System, applied: &Applied) {
         self.before_init.restore(&system.sysctl);
-        let units: SortedSet<&str> = applied.changed.keys().filter_map(|path| firewall_of(path)).collect();
+        let units: BTreeSet<&str> = applied.changed.keys().filter_map(|path| firewall_of(path)).collect();
         for unit in units.into_iter().filter(|unit| self.has_systemd && systemd::has_unit(unit)) {
             self.queue.add(Action::TryRestart(unit.to_owned()), Instant::now());
         }
@@ -223,7 +223,7 @@ impl Runner {
             self.running.insert(id, self.tasks.spawn(async move { Ended::Action(id, work.await) }));
         }
         let watched = self.units.iter().flat_map(Units::watched).chain(self.health.keys());
-        let watched: SortedSet<String> = watched.filter(|_| self.has_systemd).cloned().collect();
+        let watched: BTreeSet<String> = watched.filter(|_| self.has_systemd).cloned().collect();
         if self.next_check.take_if(|due| *due <= now).is_some() && !watched.is_empty() {
             let round = self.round;
             self.tasks
@@ -262,7 +262,7 @@ impl Runner {
         self.save();
     }
 
-    fn check_ended(&mut self, found: Result<SortedMap<String, Health>, String>) {
+    fn check_ended(&mut self, found: Result<BTreeMap<String, Health>, String>) {
         let found = match found {
             Ok(found) => found,
             Err(error) => {
@@ -331,8 +331,8 @@ impl Runner {
 
     /// Returns the mounts, swap devices, scratch entries and units that do not work, each with whether it has failed.
     /// The others are still starting. A rollout compares these names with those of an earlier release.
-    pub fn broken(&self) -> SortedMap<String, bool> {
-        let mut broken = SortedMap::new();
+    pub fn broken(&self) -> BTreeMap<String, bool> {
+        let mut broken = BTreeMap::new();
         for (unit, health) in &self.health {
             broken.insert(format!("unit {unit}"), *health != Health::Starting);
         }

@@ -1,9 +1,9 @@
 //! Asks a running systemd about its units, and starts and stops them (systemctl(1)).
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use compact::SortedMap;
 use linux::command::{execute, output};
 
 use super::super::units::DIRECTORIES;
@@ -137,7 +137,7 @@ pub(super) async fn stop_if_disabled(unit: &str) -> Result<(), String> {
 }
 
 /// Returns the health of each unit.
-pub(super) async fn check(units: Vec<String>) -> Result<SortedMap<String, Health>, String> {
+pub(super) async fn check(units: Vec<String>) -> Result<BTreeMap<String, Health>, String> {
     let words = ["systemctl", "show", PROPERTIES, "--"].into_iter().chain(units.iter().map(String::as_str));
     let shown = output(&words.collect::<Vec<_>>(), TIMEOUT).await.map_err(|failed| failed.why)?;
     let with_health = |(unit, properties): (String, &str)| {
@@ -150,7 +150,7 @@ pub(super) async fn check(units: Vec<String>) -> Result<SortedMap<String, Health
 
 /// Derives a unit's health from the output of `systemctl show`.
 fn health(properties: &str, is_enabled: impl FnOnce() -> bool) -> Health {
-    let properties: SortedMap<&str, &str> =
+    let properties: BTreeMap<&str, &str> =
         properties.lines().filter_map(|line| line.split_once('=')).collect();
     let value = |name: &str| properties.get(name).copied().unwrap_or_default();
     let is_untried =

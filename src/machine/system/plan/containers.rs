@@ -3,9 +3,9 @@
 mod enroot;
 mod runtimes;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use compact::SortedSet;
 use linux::root_dir::Node;
 use model::paths::LOWER;
 
@@ -65,9 +65,9 @@ impl Planner<'_> {
     }
 
     /// Returns the directories on the root in which a runtime may store layers.
-    fn wanted_stores(&self, points: &[String]) -> SortedSet<String> {
+    fn wanted_stores(&self, points: &[String]) -> BTreeSet<String> {
         let is_booting = self.root.mounted.is_empty();
-        let mut stores = SortedSet::new();
+        let mut stores = BTreeSet::new();
         for runtime in &RUNTIMES {
             let is_installed = runtime.is_installed(self);
             if !is_installed && self.system.packages.is_empty() {

@@ -1,8 +1,8 @@
 //! Plans the directories that live on a disk: what the configuration writes there, and which services need them.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
-use compact::SortedSet;
 use config::configuration::layer::scratch::{ConfiguredFiles, are_nested};
 use linux::root_dir::Node;
 
@@ -93,7 +93,7 @@ impl Planner<'_> {
         if directories.is_empty() {
             return;
         }
-        let mut names: SortedSet<String> = self.system.units.keys().cloned().collect();
+        let mut names: BTreeSet<String> = self.system.units.keys().cloned().collect();
         names.extend(DIRECTORIES.iter().flat_map(|units| self.names_in(units)));
         for name in names.iter().filter(|name| name.ends_with(".service")) {
             let Some(text) = self.service_text(name) else { continue };

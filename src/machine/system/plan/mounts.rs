@@ -1,6 +1,7 @@
 //! The part of the plan that concerns mounts and swap (fstab(5), systemd.mount(5)).
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use config::configuration::layer::Mount;
 use linux::root_dir::{Node, Owner};
 
@@ -113,7 +114,7 @@ impl Planner<'_> {
         if mounts.is_empty() && swap.is_empty() && text.is_none() {
             return;
         }
-        let mut lines = SortedMap::new();
+        let mut lines = BTreeMap::new();
         for (point, mount) in mounts {
             lines.extend(mount_line(point, mount).map(|line| (field(point), line)));
         }

@@ -2,7 +2,8 @@
 //!
 //! A directory answers only when the system runs. So the plan lists the names to look up, and the next plan has the answers.
 
-use compact::SortedSet;
+use std::collections::BTreeSet;
+
 use config::configuration::file::field;
 use config::configuration::layer::User;
 
@@ -91,10 +92,10 @@ impl Planner<'_> {
     }
 
     /// Returns the configured users who belong to a directory. `of_image` has the lines of the image's users.
-    pub(super) fn directory_users(&mut self, of_image: &str) -> SortedSet<String> {
+    pub(super) fn directory_users(&mut self, of_image: &str) -> BTreeSet<String> {
         let uses_directory = self.uses_directory();
         let reported = self.accounts_of_directory(Database::Users);
-        let mut users = SortedSet::new();
+        let mut users = BTreeSet::new();
         for (name, user) in &self.system.users {
             if user.uid.is_some() || find(of_image, name).is_some() {
                 continue;

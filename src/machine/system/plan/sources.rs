@@ -1,8 +1,8 @@
 //! Reads the configuration files of other programs as those will find them: the image's, and the entries of `files`.
 
+use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
-use compact::SortedSet;
 use config::configuration::system::Content;
 use linux::root_dir::Node;
 
@@ -46,7 +46,7 @@ impl Planner<'_> {
     }
 
     /// Lists the names in a directory that exist now, have existed, or are in `files`.
-    pub(in crate::system) fn names_in(&self, directory: &str) -> SortedSet<String> {
+    pub(in crate::system) fn names_in(&self, directory: &str) -> BTreeSet<String> {
         let found = self.root.at(directory).names(directory).unwrap_or_default();
         let planned = self.system.files.keys().chain(self.backup.nodes.keys());
         let planned =

@@ -3,7 +3,8 @@
 //! Keys go outside of home directories if possible, where users cannot change them and no mount hides them. The places
 //! in which the server looks for keys otherwise stay as they are.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use config::configuration::file::field;
 use linux::root_dir::{Node, Owner};
 
@@ -36,7 +37,7 @@ struct Server {
     reads_ours: bool,
     files: usize,
     /// The words of all other directives outside of `Match` blocks, by keyword.
-    others: SortedMap<String, Vec<String>>,
+    others: BTreeMap<String, Vec<String>>,
 }
 
 /// A value of `AuthorizedKeysFile`, and the file that sets it.

@@ -1,6 +1,7 @@
 //! The part of the plan that concerns users: their accounts, home directories, and who may use sudo.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use config::configuration::file::field;
 use linux::root_dir::{Node, Owner};
 
@@ -124,7 +125,7 @@ impl Planner<'_> {
 
     /// Changes the `lines` of `/etc/shadow`, and returns its new text. Only configured passwords are recorded, so that
     /// [`own_passwords`] can tell them from those that users have set.
-    fn shadow(&mut self, text: Source, lines: SortedMap<String, String>) -> String {
+    fn shadow(&mut self, text: Source, lines: BTreeMap<String, String>) -> String {
         let mut recorded = lines.clone();
         for (name, line) in &mut recorded {
             if self.system.users.get(name).is_some_and(|user| user.password_hash.is_none()) {

@@ -1,9 +1,9 @@
 //! Finds kernel modules in an image, as modprobe(8) would.
 
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 
-use compact::SortedMap;
 use config::configuration::file::field;
 use config::review::image::{Module, Verdict};
 use fabric::trust::Arch;
@@ -38,7 +38,7 @@ pub(super) struct Modules {
     /// The aliases and the built-in modules that the root lists for the kernel.
     index: ModuleIndex,
     /// The versions of the kernels for which the root has the file of each module.
-    files: SortedMap<ModuleName, Vec<String>>,
+    files: BTreeMap<ModuleName, Vec<String>>,
     /// Whether the root has modules or an index for the kernel.
     has_own: bool,
 }
@@ -46,7 +46,7 @@ pub(super) struct Modules {
 impl Modules {
     /// Reads the modules of the root, whose `excerpt` is in `directory`.
     pub(super) fn read(excerpt: &mut Excerpt, directory: &Path, kernel: Kernel) -> anyhow::Result<Self> {
-        let mut files: SortedMap<ModuleName, Vec<String>> = SortedMap::new();
+        let mut files: BTreeMap<ModuleName, Vec<String>> = BTreeMap::new();
         let all = MODULES.iter().flat_map(|top| excerpt.files_below(top)).map(Path::to_path_buf);
         // Enterprise Linux links the modules of a compatible kernel into `weak-updates`.
         let own = MODULES.iter().flat_map(|top| excerpt.files_below(&format!("{top}/{}", kernel.version)));

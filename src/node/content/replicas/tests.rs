@@ -1,8 +1,9 @@
 //! Runs the tasks `keeper` and `copies` of several machines, in paused time.
 
+use std::collections::BTreeMap;
+
 use anyhow::ensure;
 use async_trait::async_trait;
-use compact::SortedMap;
 use fabric::content::BlobRef;
 use fabric::trust::{Arch, Release, RootFormat, RootMode};
 use parking_lot::Mutex;
@@ -40,7 +41,7 @@ fn release(name: &str) -> Shared<KnownRelease> {
 }
 
 /// The numbers of the machines that have all of the root `rare`, which none of them runs.
-type Holders = SortedSet<u8>;
+type Holders = BTreeSet<u8>;
 
 /// A store that knows only that root.
 struct MemoryStore {
@@ -114,7 +115,7 @@ impl Site {
             failures: Mutex::new(0),
         });
         let rare = release("rare");
-        let in_use = fixed(SortedMap::from([(rare.id, rare)]));
+        let in_use = fixed(BTreeMap::from([(rare.id, rare)]));
         let own = fixed(Some(release("own")));
         let replicas = Writer::default();
         let reporter = CopyReporter {
@@ -143,7 +144,7 @@ impl Site {
             nodes: node.nodes.clone(),
             staged: fixed(None),
             replicas,
-            unfinished: SortedSet::new(),
+            unfinished: BTreeSet::new(),
         });
         node.announce(reporter.offer.reader(), |offer: &Offer, info| {
             info.release = offer.release;

@@ -1,6 +1,7 @@
 //! Asks the [cold start](operator::cold_start) about the machines that this node knows.
 
-use compact::SortedSet;
+use std::collections::BTreeSet;
+
 use config::review::boot::BootSettings;
 use fabric::id::ObjectId;
 use fabric::trust::Release;
@@ -16,7 +17,7 @@ use crate::fleet::facts::{Facts, MachineFacts};
 /// What this node has found in its store, and on other nodes.
 struct Found<'a> {
     finder: &'a DefectFinder,
-    served: &'a SortedSet<String>,
+    served: &'a BTreeSet<String>,
 }
 
 impl Contents for Found<'_> {
@@ -34,7 +35,7 @@ impl Contents for Found<'_> {
 }
 
 /// Notes in `facts` what would keep machines from booting. `served` has the loaders of `up --files`. Blocks.
-pub(super) fn ask(catalog: &Catalog, finder: &DefectFinder, served: &SortedSet<String>, facts: &mut Facts) {
+pub(super) fn ask(catalog: &Catalog, finder: &DefectFinder, served: &BTreeSet<String>, facts: &mut Facts) {
     look_into_roots(catalog, finder);
     let found = Found { finder, served };
     let dhcp = facts.dhcp;
@@ -61,7 +62,7 @@ pub(super) fn ask(catalog: &Catalog, finder: &DefectFinder, served: &SortedSet<S
     // Fails until the settings have arrived.
     let (findings, flaws) = catalog.read(ask).unwrap_or_default();
     for finding in &findings {
-        let labels: SortedSet<String> = finding.machines.iter().map(|machine| machine.label()).collect();
+        let labels: BTreeSet<String> = finding.machines.iter().map(|machine| machine.label()).collect();
         for machine in machines.iter_mut().filter(|it| labels.contains(&it.name) || labels.contains(&it.id)) {
             machine.boot_obstacles.push(finding.obstacle.clone());
             if finding.obstacle == Obstacle::NotListed {
@@ -79,7 +80,7 @@ fn look_into_roots(catalog: &Catalog, finder: &DefectFinder) {
     let configuration = &settings.configuration;
     let machines = configuration.names().map(Some).chain([None]);
     let all = machines.map(|name| BootSettings::of(configuration, name, None));
-    let risky: SortedSet<BootSettings<'_>> = all.filter(BootSettings::is_risky).collect();
+    let risky: BTreeSet<BootSettings<'_>> = all.filter(BootSettings::is_risky).collect();
     if risky.is_empty() {
         return;
     }

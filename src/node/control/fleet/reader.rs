@@ -1,12 +1,11 @@
 //! Collects the [`Facts`] from the subjects and the swarm.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use async_trait::async_trait;
-use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::release::OtherArch;
 use fabric::heads::Heads;
@@ -145,8 +144,8 @@ impl FleetReader {
 
     fn collect(
         &self,
-        states: &SortedMap<Mac, KnownState>,
-        identities: &SortedMap<NodeId, Identity>,
+        states: &BTreeMap<Mac, KnownState>,
+        identities: &BTreeMap<NodeId, Identity>,
         orders: &Orders,
         symptoms: &Symptoms,
         dhcp: DhcpFacts,
@@ -248,10 +247,10 @@ impl FleetReader {
     }
 
     /// Returns the releases that machines only cache, and too few `nodes` hold.
-    fn scarce(&self, states: &SortedMap<Mac, KnownState>, nodes: &[MemberInfo]) -> SortedSet<ObjectId> {
+    fn scarce(&self, states: &BTreeMap<Mac, KnownState>, nodes: &[MemberInfo]) -> BTreeSet<ObjectId> {
         let holders = &self.status.holders;
         let cached = states.values().filter(|known| known.state.lazy.is_cached);
-        let mut scarce: SortedSet<ObjectId> = cached.filter_map(|known| known.state.release).collect();
+        let mut scarce: BTreeSet<ObjectId> = cached.filter_map(|known| known.state.release).collect();
         let roots = holders.roots();
         scarce.retain(|id| {
             let count = match roots.iter().find(|root| root.releases.contains(id)) {
@@ -270,7 +269,7 @@ impl FleetReader {
     }
 
     /// Returns the releases in use whose root no node has.
-    fn lost(&self) -> SortedSet<ObjectId> {
+    fn lost(&self) -> BTreeSet<ObjectId> {
         let holders = &self.status.holders;
         let mut roots = holders.roots();
         roots.retain(|root| holders.copies(root, Count::of).risk() == Some(Risk::NoCopy));
@@ -278,9 +277,9 @@ impl FleetReader {
     }
 
     /// Returns the nodes that have the only copy of a root in use.
-    fn last_holders(&self) -> SortedSet<NodeId> {
+    fn last_holders(&self) -> BTreeSet<NodeId> {
         let holders = &self.status.holders;
-        let mut last = SortedSet::new();
+        let mut last = BTreeSet::new();
         for root in holders.roots() {
             let nodes: Vec<_> =
                 holders.copies(&root, |it| it.holders().take(2).map(|node| node.node).collect());
@@ -296,7 +295,7 @@ impl FleetReader {
         let holders = &self.status.holders;
         let in_use = holders.in_use.get();
         let has_two_arches =
-            in_use.values().map(|it| it.release.arch.to_string()).collect::<SortedSet<_>>().len() > 1;
+            in_use.values().map(|it| it.release.arch.to_string()).collect::<BTreeSet<_>>().len() > 1;
         let mut images = Vec::new();
         for known in in_use.values() {
             let mut image = format!("{} {}", known.release.name, known.release.version);
@@ -328,7 +327,7 @@ fn hide_sole_arch(machines: &mut [MachineFacts], heads: &Heads) {
 /// Lists a machine with several network cards once: keeps the cards that are online, else the one seen last.
 fn keep_one_card(machines: &mut Vec<MachineFacts>) {
     compact::sort_by_key(machines, |machine| (!machine.online, machine.age.unwrap_or(u64::MAX)));
-    let mut names = SortedSet::new();
+    let mut names = BTreeSet::new();
     machines.retain(|machine| {
         let is_first = names.insert(machine.name.clone());
         is_first || machine.online || machine.name.is_empty()
@@ -338,8 +337,8 @@ fn keep_one_card(machines: &mut Vec<MachineFacts>) {
 
 /// Adds what the configuration says, and the machines that it lists without a hardware address.
 fn add_configuration(machines: &mut Vec<MachineFacts>, configuration: &Configuration) {
-    let listed: SortedSet<&str> = configuration.names().collect();
-    let seen: SortedSet<&str> = machines.iter().map(|machine| machine.name.as_str()).collect();
+    let listed: BTreeSet<&str> = configuration.names().collect();
+    let seen: BTreeSet<&str> = machines.iter().map(|machine| machine.name.as_str()).collect();
     let unseen =
         |name: &&str| MachineFacts { id: (*name).into(), name: (*name).into(), ..MachineFacts::default() };
     let unseen: Vec<_> = listed.difference(&seen).map(unseen).collect();
@@ -369,7 +368,7 @@ fn add_configuration(machines: &mut Vec<MachineFacts>, configuration: &Configura
 fn add_marks(
     machines: &mut [MachineFacts],
     heads: &Heads,
-    states: &SortedMap<Mac, KnownState>,
+    states: &BTreeMap<Mac, KnownState>,
     ended: &Generations,
 ) {
     let now = operator::publish::now();

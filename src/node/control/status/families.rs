@@ -2,9 +2,9 @@
 //!
 //! Other crates build [`Status`](super::Status) by literal, so it cannot get new fields: these exist in its JSON only.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use compact::SortedMap;
 use model::families::Families;
 use serde::Deserialize;
 use serde_json::Value;
@@ -27,13 +27,13 @@ pub struct Addresses {
 
 /// Maps each number in a status to the address that `status` prints for it.
 #[derive(Debug, Default)]
-pub struct MainAddresses(SortedMap<Ipv4Addr, Ipv6Addr>);
+pub struct MainAddresses(BTreeMap<Ipv4Addr, Ipv6Addr>);
 
 impl MainAddresses {
     /// Reads the JSON of a `status`.
     pub fn new(status: &Value) -> Self {
         let listed = LISTS.into_iter().filter_map(|list| status.get(list)?.as_array()).flatten();
-        let mut all = SortedMap::new();
+        let mut all = BTreeMap::new();
         for host in listed.chain([status]) {
             if let Ok(Addresses { number: Some(number), ipv6: Some(ipv6), ipv6_only: true }) =
                 Addresses::deserialize(host)

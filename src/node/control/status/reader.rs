@@ -1,10 +1,10 @@
 //! Collects the [`Status`] from the subjects, the store and the services.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Instant;
 
-use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::list::machine_name;
 use fabric::exchange::{ExchangeHandle, ShareReport};
@@ -102,8 +102,8 @@ impl StatusReader {
     }
 
     /// Returns those files of the active `loaders` that a node serves with `up --files`.
-    pub(crate) async fn served_files(&self) -> SortedSet<String> {
-        let mut served = SortedSet::new();
+    pub(crate) async fn served_files(&self) -> BTreeSet<String> {
+        let mut served = BTreeSet::new();
         let Some(settings) = self.catalog.settings.get() else { return served };
         for file in settings.configuration.loader_files() {
             if self.files.is_served(file).await {
@@ -198,7 +198,7 @@ impl StatusReader {
             None => Default::default(),
         };
         let site = self.site_state().await;
-        let connected: SortedSet<NodeId> =
+        let connected: BTreeSet<NodeId> =
             self.catalog.swarm.peers().iter().map(|peer| peer.member.node).collect();
         let peers = members.iter().map(|Member { info }| PeerStatus {
             node: info.node,
@@ -257,7 +257,7 @@ impl StatusReader {
     ///
     /// A running node may be too old for the configuration, or may not have followed it yet, so what it announces counts.
     fn families(&self) -> impl Fn(Ipv4Addr) -> Families + use<> {
-        let mut running = SortedMap::new();
+        let mut running = BTreeMap::new();
         for Member { info } in self.members.get().iter() {
             running.insert(info.address, families_of(info));
         }
@@ -270,7 +270,7 @@ impl StatusReader {
     }
 
     /// Returns the newest state of each machine.
-    pub(crate) async fn states(&self) -> SortedMap<Mac, KnownState> {
+    pub(crate) async fn states(&self) -> BTreeMap<Mac, KnownState> {
         let mut states = self.states.read().await;
         if let Some(settings) = self.catalog.settings.get() {
             let online = online(&self.members.get(), self.options.mac);
@@ -288,7 +288,7 @@ impl StatusReader {
     }
 
     /// Keeps members from moving an online machine to another address, and from taking another machine's name.
-    fn correct_claims(&self, states: &mut SortedMap<Mac, KnownState>, configuration: &Configuration) {
+    fn correct_claims(&self, states: &mut BTreeMap<Mac, KnownState>, configuration: &Configuration) {
         let members = self.members.get();
         self.catalog.swarm.heads(|heads| {
             for Member { info } in members.iter() {
@@ -318,7 +318,7 @@ impl StatusReader {
     }
 
     /// Returns the machines that have these `states`, and those that only the configuration names.
-    pub(crate) fn listed(&self, states: &SortedMap<Mac, KnownState>) -> Vec<MachineFacts> {
+    pub(crate) fn listed(&self, states: &BTreeMap<Mac, KnownState>) -> Vec<MachineFacts> {
         let settings = self.catalog.settings.get();
         let online = online(&self.members.get(), self.options.mac);
         let behind = self.catalog.read(|choice| {
@@ -331,11 +331,11 @@ impl StatusReader {
             };
             states.iter().filter(|(mac, known)| is_behind(**mac, &known.state)).map(|(mac, _)| *mac).collect()
         });
-        let behind: SortedSet<Mac> = behind.unwrap_or_default();
+        let behind: BTreeSet<Mac> = behind.unwrap_or_default();
         let named = settings.iter().flat_map(|settings| settings.configuration.by_hardware());
-        let named: SortedMap<Mac, &str> =
+        let named: BTreeMap<Mac, &str> =
             named.filter_map(|(key, name)| Some((Mac(key.mac()?), name))).collect();
-        let macs: SortedSet<Mac> = states.keys().chain(named.keys()).copied().collect();
+        let macs: BTreeSet<Mac> = states.keys().chain(named.keys()).copied().collect();
         let families_at = self.families();
         let mut machines = Vec::new();
         for mac in macs {

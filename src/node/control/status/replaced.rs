@@ -3,9 +3,9 @@
 //! The last state of a machine stays for days, with the name that it had. While the machine is offline it cannot
 //! correct that name, so the configuration decides.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use config::list;
 use linux::mac::Mac;
@@ -21,17 +21,17 @@ const BOOTING: Duration = Duration::from_secs(120);
 /// `configured_for` is the age of the configuration. An older state is no news of a replaced machine: when its own state
 /// is revoked, that of its last boot server takes the place.
 pub(super) fn correct(
-    states: &mut SortedMap<Mac, KnownState>,
+    states: &mut BTreeMap<Mac, KnownState>,
     configuration: &Configuration,
     configured_for: Duration,
-    online: &SortedSet<Mac>,
+    online: &BTreeSet<Mac>,
 ) {
-    let named: SortedMap<Mac, &str> =
+    let named: BTreeMap<Mac, &str> =
         configuration.by_hardware().filter_map(|(key, name)| Some((Mac(key.mac()?), name))).collect();
-    let listed: SortedSet<&str> = configuration.names().collect();
-    let by_mac_alone = &named.values().copied().collect::<SortedSet<&str>>() - &list::machines(configuration);
+    let listed: BTreeSet<&str> = configuration.names().collect();
+    let by_mac_alone = &named.values().copied().collect::<BTreeSet<&str>>() - &list::machines(configuration);
     // A machine that is listed with its UUID may boot over any port. Its latest state stands for it.
-    let mut latest = SortedMap::<&str, (bool, Duration, Mac)>::new();
+    let mut latest = BTreeMap::<&str, (bool, Duration, Mac)>::new();
     for (mac, known) in &*states {
         if let Some(name) = named.get(mac).or_else(|| listed.get(known.state.name.as_str())) {
             let rank = (!online.contains(mac), known.age, *mac);
@@ -89,7 +89,7 @@ mod tests {
             (14, "bond", "running", 800, Some("bond")),
             (9, "stranger", "running", 900, Some("stranger")),
         ];
-        let mut states = SortedMap::from(machines.map(|(number, name, stage, seconds, _)| {
+        let mut states = BTreeMap::from(machines.map(|(number, name, stage, seconds, _)| {
             let mut state = MachineState::default();
             state.name = name.into();
             state.stage = BootStage::named(stage).unwrap();

@@ -2,7 +2,8 @@
 //!
 //! Other crates build [`Status`] by literal, so it cannot get new fields: these exist in its JSON only.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use fabric::id::NodeId;
 use model::version::Version;
 use serde::Deserialize;
@@ -40,7 +41,7 @@ impl Versions {
 
 /// Returns the status as the node sends it: with `version`, `commit` and `edition` of itself and of each peer.
 pub(super) fn with_versions(status: &Status, members: &[Member]) -> Value {
-    let announced: SortedMap<NodeId, Version> = members
+    let announced: BTreeMap<NodeId, Version> = members
         .iter()
         .map(|member| (member.info.node, Version::from_announced(&member.info.version)))
         .collect();

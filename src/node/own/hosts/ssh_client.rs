@@ -8,13 +8,13 @@
 //!
 //! [`SshClient`] reads `settings`, `heads`, the topic of host keys, and the swarm's members. It writes no subject.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use compact::{SortedMap, SortedSet};
 use config::configuration::{Authority, Configuration};
 use fabric::id::NodeId;
 use fabric::swarm::{MemberInfo, Record, SwarmHandle};
@@ -96,7 +96,7 @@ impl Drop for EmptyAtEnd {
 }
 
 /// The host keys of each node.
-type Keys<'a> = SortedMap<NodeId, Vec<&'a str>>;
+type Keys<'a> = BTreeMap<NodeId, Vec<&'a str>>;
 
 /// A machine as `ssh` should know it.
 #[derive(Debug, PartialEq, Eq)]
@@ -134,7 +134,7 @@ impl Task for SshClient {
             let HostKeys(records) = self.host_keys.read().await;
             let keys = keys_by_node(&records);
             let live = self.nodes.get();
-            let online: SortedSet<NodeId> = live.iter().map(|member| member.node).collect();
+            let online: BTreeSet<NodeId> = live.iter().map(|member| member.node).collect();
             seen.retain(|member| !online.contains(&member.node) && keys.contains_key(&member.node));
             if let Some(settings) = self.settings.get() {
                 let configuration = &settings.configuration;
@@ -172,8 +172,8 @@ fn keys_by_node(records: &[Record]) -> Keys<'_> {
 
 /// Adds the claims of `offline` nodes whose name and address no live node claims.
 fn with_offline(mut live: Vec<Claim>, mut offline: Vec<Claim>) -> Vec<Claim> {
-    let names: SortedSet<&str> = live.iter().map(|claim| claim.name.as_str()).collect();
-    let addresses: SortedSet<Ipv4Addr> = live.iter().map(|claim| claim.address).collect();
+    let names: BTreeSet<&str> = live.iter().map(|claim| claim.name.as_str()).collect();
+    let addresses: BTreeSet<Ipv4Addr> = live.iter().map(|claim| claim.address).collect();
     offline.retain(|claim| !names.contains(claim.name.as_str()) && !addresses.contains(&claim.address));
     live.append(&mut offline);
     live
@@ -188,10 +188,10 @@ fn machines<'a>(
     configuration: &Configuration,
     own: Ipv4Net,
     before: &Addresses,
-) -> SortedMap<&'a str, Machine<'a>> {
+) -> BTreeMap<&'a str, Machine<'a>> {
     let pairs = claims.iter().map(|claim| (claim.name.clone(), claim.address)).collect();
     let leased = accept(pairs, configuration, Some(own), before);
-    let mut machines = SortedMap::new();
+    let mut machines = BTreeMap::new();
     for Claim { name, address, node } in claims {
         if configuration.addresses_of(name).contains(address) || leased.get(name) == Some(address) {
             let new = Machine { number: *address, keys: Vec::new() };
@@ -205,11 +205,7 @@ fn machines<'a>(
 }
 
 /// Returns the contents of the files. `known_hosts` is the path of the one with the keys.
-fn texts(
-    machines: &SortedMap<&str, Machine<'_>>,
-    configuration: &Configuration,
-    known_hosts: &Path,
-) -> Texts {
+fn texts(machines: &BTreeMap<&str, Machine<'_>>, configuration: &Configuration, known_hosts: &Path) -> Texts {
     let may_be_leased = configuration.may_be_leased();
     let mut texts = Texts { config: NOTE.to_owned(), known_hosts: String::new() };
     for (name, Machine { number, keys }) in machines {

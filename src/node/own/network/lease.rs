@@ -1,6 +1,7 @@
 //! Gives the interface the address, the netmask, the routes and the MTU of the machine's lease.
 
-use compact::SortedSet;
+use std::collections::BTreeSet;
+
 use config::network::Base;
 use config::network::links::{Links, Route};
 use config::network::serving::NewAddress;
@@ -90,9 +91,9 @@ impl Network {
     }
 
     /// Returns the routes that the configuration gives this machine.
-    fn configured_routes(&self, state: &State, base: &Base) -> anyhow::Result<SortedSet<Route>> {
-        let Some(settings) = self.settings.get() else { return Ok(SortedSet::new()) };
-        let base = Base { gateway: None, routes: SortedSet::new(), ..base.clone() };
+    fn configured_routes(&self, state: &State, base: &Base) -> anyhow::Result<BTreeSet<Route>> {
+        let Some(settings) = self.settings.get() else { return Ok(BTreeSet::new()) };
+        let base = Base { gateway: None, routes: BTreeSet::new(), ..base.clone() };
         let links = resolved(&settings, &State { base, ..state.clone() })?;
         Ok(links.into_values().flat_map(|link| link.routes).collect())
     }
@@ -118,7 +119,7 @@ fn leased(base: &Base, terms: &Terms, takes_router: bool) -> anyhow::Result<Base
     let address = Ipv4Net::new(terms.address, terms.prefix)?;
     let kept =
         base.gateway.filter(|router| address.addr() == base.address.addr() || address.contains(router));
-    let mut routes = SortedSet::new();
+    let mut routes = BTreeSet::new();
     for route in terms.routes.iter().filter(|route| route.prefix > 0) {
         let to = Ipv4Net::new(route.network, route.prefix)?;
         // The kernel has a route to the machine's own network, which must stay.

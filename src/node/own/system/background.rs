@@ -3,9 +3,9 @@
 //! Each is a task with two channels of its own. The task that applies the configuration says what is wanted, through
 //! [`Packages`] and [`Journal`]; [`PackageInstaller`] and [`JournalForwarder`] alone write how that goes.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use compact::SortedMap;
 use config::configuration::system::Package;
 use linux::kexec::has_systemd;
 use machine::system::packages;
@@ -24,7 +24,7 @@ const INSTALLING: &str = ": it is being installed";
 struct Wanted {
     /// Counts the sets.
     round: u64,
-    packages: SortedMap<String, Package>,
+    packages: BTreeMap<String, Package>,
 }
 
 /// How far the installation of one set of packages is.
@@ -62,7 +62,7 @@ impl Packages {
     }
 
     /// Installs these packages, unless they are those of the previous call.
-    pub(super) fn install(&mut self, packages: &SortedMap<String, Package>) {
+    pub(super) fn install(&mut self, packages: &BTreeMap<String, Package>) {
         let before = self.wanted.get();
         if self.retries || before.packages != *packages {
             self.retries = false;

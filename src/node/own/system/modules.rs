@@ -3,9 +3,9 @@
 //! A module takes parameters only when it is loaded. So this notes what a loaded module got, before the configuration
 //! changes `modprobe.d`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use compact::SortedMap;
 use config::configuration::system::System;
 use linux::module_index::ModuleName;
 use linux::module_index::rules::{self, Rules, parameters};
@@ -23,7 +23,7 @@ const CONFIGURED: &str = "/etc/modprobe.d/bootfabric.conf";
 
 /// The configured modules that are loaded, by name.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Loaded(SortedMap<String, Module>);
+pub(super) struct Loaded(BTreeMap<String, Module>);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Module {
@@ -67,7 +67,7 @@ impl Loaded {
 
     /// Records the `configured` modules that are loaded. `is_early` is true in the first stage. The record outlasts a
     /// soft reboot, as the modules do.
-    pub(super) fn note(state: &Path, configured: &SortedMap<String, String>, is_early: bool) {
+    pub(super) fn note(state: &Path, configured: &BTreeMap<String, String>, is_early: bool) {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let line = read("/proc/cmdline");
         let refused = read(rules::REFUSED);
@@ -99,7 +99,7 @@ impl Loaded {
 
     /// Compares with the `configured` parameters. `is_on_line` tells whether the next boot has those of a module on its
     /// kernel line.
-    fn judge(&self, configured: &SortedMap<String, String>, is_on_line: impl Fn(&str) -> bool) -> Verdict {
+    fn judge(&self, configured: &BTreeMap<String, String>, is_on_line: impl Fn(&str) -> bool) -> Verdict {
         let mut verdict = Verdict::default();
         for (name, wanted) in configured.iter().filter(|(_, wanted)| !wanted.trim().is_empty()) {
             let Some(module) = self.0.get(name) else { continue };
@@ -132,7 +132,7 @@ impl Loaded {
 }
 
 /// Returns the last value of each parameter.
-fn values(text: &str) -> SortedMap<String, String> {
+fn values(text: &str) -> BTreeMap<String, String> {
     let pairs = parameters(text).map(|word| word.split_once('=').unwrap_or((word, "")));
     pairs.map(|(key, value)| (key.replace('-', "_"), value.replace('"', ""))).collect()
 }

@@ -3,7 +3,8 @@
 //! Users, groups, swap, scratch and the like are not: they cut no machine off, and an undo must neither bring back a revoked
 //! SSH key nor touch a disk. For the same reason, secrets and the files that decide who may log in are not.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use config::configuration::file::field;
 use config::configuration::system::{Content, File, Install, Package, System};
 use fabric::id::Hash;
@@ -38,13 +39,13 @@ fn is_on_trial(path: &str, file: Option<&File>) -> bool {
 /// The entries that a boot can take back. The others leave traces that only another boot removes.
 pub(super) struct OfBoot {
     /// Those of firewalls and of the network, which are undone first.
-    pub(super) suspects: SortedSet<String>,
-    pub(super) others: SortedSet<String>,
+    pub(super) suspects: BTreeSet<String>,
+    pub(super) others: BTreeSet<String>,
 }
 
 impl OfBoot {
     pub(super) fn of(system: &System) -> Self {
-        let mut entries = Self { suspects: SortedSet::new(), others: SortedSet::new() };
+        let mut entries = Self { suspects: BTreeSet::new(), others: BTreeSet::new() };
         let mut add = |name: String, is_suspect: bool| {
             if is_suspect { entries.suspects.insert(name) } else { entries.others.insert(name) }
         };
@@ -143,8 +144,8 @@ pub(super) fn restore(system: &mut System, earlier: &System, is_meant: &dyn Fn(&
 
 fn restore_table<T: Clone>(
     table: &str,
-    now: &mut SortedMap<String, T>,
-    earlier: &SortedMap<String, T>,
+    now: &mut BTreeMap<String, T>,
+    earlier: &BTreeMap<String, T>,
     is_meant: &dyn Fn(&str) -> bool,
 ) {
     now.retain(|key, _| !is_meant(&field(table, key)));

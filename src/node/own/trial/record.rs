@@ -1,9 +1,9 @@
 //! Saves the trials for a successor process, and keeps the configurations that they can return to.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::Context;
-use compact::{SortedMap, SortedSet};
 use config::configuration::Configuration;
 use fabric::id::{Hash, ObjectId};
 use fabric::store::Store;
@@ -28,7 +28,7 @@ pub(super) struct Record {
     /// The settings that were wanted last.
     pub(super) wanted: Option<Settings>,
     /// The settings that entries come from.
-    sources: SortedMap<Hash, Settings>,
+    sources: BTreeMap<Hash, Settings>,
 }
 
 impl Record {
@@ -37,7 +37,7 @@ impl Record {
             network: Trial::new(Scope::Network),
             system: Trial::new(Scope::System),
             wanted: None,
-            sources: SortedMap::new(),
+            sources: BTreeMap::new(),
         }
     }
 
@@ -62,7 +62,7 @@ pub(super) struct Storage {
     store: Store,
     saved: Record,
     /// The configurations that have a head; `None` until the store was read.
-    protected: Option<SortedSet<ObjectId>>,
+    protected: Option<BTreeSet<ObjectId>>,
 }
 
 impl Storage {
@@ -92,7 +92,7 @@ impl Storage {
     /// Gives a head to the configurations of the entries that stand in for undone ones, and to no other.
     fn protect_configurations(&mut self, record: &Record) -> anyhow::Result<()> {
         let versions = record.system.withheld().into_values().flatten();
-        let needed: SortedSet<ObjectId> =
+        let needed: BTreeSet<ObjectId> =
             versions.filter_map(|version| record.sources.get(&version.source)?.configuration).collect();
         if self.protected.as_ref() == Some(&needed) {
             return Ok(());

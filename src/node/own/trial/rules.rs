@@ -11,10 +11,10 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use compact::{SortedMap, SortedSet};
 use fabric::id::Hash;
 use linux::interface::{SLOWEST_LINK, SLOWEST_PORT};
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,7 @@ const CALM_PAUSE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The hashes of a machine's entries, by name.
-pub(crate) type Entries = SortedMap<String, Hash>;
+pub(crate) type Entries = BTreeMap<String, Hash>;
 
 /// The value of an entry, and the settings that have it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ pub(crate) struct Edit {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Change {
     pub(crate) generation: u64,
-    pub(crate) edits: SortedMap<String, Edit>,
+    pub(crate) edits: BTreeMap<String, Edit>,
 }
 
 impl Change {
@@ -205,7 +205,7 @@ impl PortTime {
 pub(crate) struct Trial {
     scope: Scope,
     /// The entries in effect; `None` if they are not known.
-    applied: Option<SortedMap<String, Version>>,
+    applied: Option<BTreeMap<String, Version>>,
     open: Option<Open>,
     /// The changes that stay undone. No entry is in two of them.
     refused: Vec<Undone>,
@@ -254,7 +254,7 @@ impl Trial {
     /// Takes the entries `wanted` by the settings `source` as applied, except for undone ones. Returns what that changes.
     pub(crate) fn want(&mut self, wanted: &Entries, source: Hash, generation: u64) -> Change {
         self.review(wanted);
-        let mut next: SortedMap<String, Version> =
+        let mut next: BTreeMap<String, Version> =
             wanted.iter().map(|(name, value)| (name.clone(), Version { value: *value, source })).collect();
         let withheld = self.withheld();
         for (name, before) in &withheld {
@@ -263,7 +263,7 @@ impl Trial {
                 None => next.remove(name),
             };
         }
-        let mut edits = SortedMap::new();
+        let mut edits = BTreeMap::new();
         if let Some(applied) = &self.applied {
             for name in applied.keys().chain(next.keys()).filter(|name| !withheld.contains_key(*name)) {
                 let edit = Edit { before: applied.get(name).copied(), after: wanted.get(name).copied() };
@@ -279,7 +279,7 @@ impl Trial {
     /// Begins to watch the entries that a machine boots with. It would undo the `suspects` first, and then the `others`.
     pub(crate) fn begin_boot(
         &mut self,
-        [suspects, others]: [&SortedSet<String>; 2],
+        [suspects, others]: [&BTreeSet<String>; 2],
         generation: u64,
         witnesses: Vec<SocketAddr>,
         now: Duration,
@@ -371,13 +371,13 @@ impl Trial {
     }
 
     /// Returns the entries that keep an earlier version. `None` means that there was no such entry.
-    pub(crate) fn withheld(&self) -> SortedMap<String, Option<Version>> {
+    pub(crate) fn withheld(&self) -> BTreeMap<String, Option<Version>> {
         let edits = self.undone().flat_map(|(change, _)| &change.edits);
         edits.map(|(name, edit)| (name.clone(), edit.before)).collect()
     }
 
     /// Returns the settings that the entries in effect come from, and those that an undo would need.
-    pub(crate) fn sources(&self) -> SortedSet<Hash> {
+    pub(crate) fn sources(&self) -> BTreeSet<Hash> {
         let open = self.open.iter().flat_map(|open| open.older.iter().chain([&open.change]));
         let earlier = open.flat_map(|change| change.edits.values()).filter_map(|edit| edit.before);
         let applied = self.applied.iter().flat_map(|applied| applied.values()).copied();

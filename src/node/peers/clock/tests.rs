@@ -1,8 +1,8 @@
 //! Runs the comparison of clocks, in paused time.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use compact::SortedSet;
 use fabric::swarm::MemberInfo;
 use parking_lot::Mutex;
 
@@ -55,7 +55,7 @@ async fn a_clock_that_is_set_wrong_is_named_soon_and_a_right_one_causes_few_requ
     assert!(stays(&faults, HOUR, is_right).await);
     let asked = fabric.asked.lock().clone();
     assert!(asked.len() <= 33, "{} requests in the first hour", asked.len());
-    assert_eq!(asked.into_iter().collect::<SortedSet<_>>().len(), 3, "it asks the same nodes each time");
+    assert_eq!(asked.into_iter().collect::<BTreeSet<_>>().len(), 3, "it asks the same nodes each time");
 
     fabric.lead.store(3 * HOUR, Ordering::Relaxed);
     let ahead = Fault::Clock { seconds: 3 * 3600 };

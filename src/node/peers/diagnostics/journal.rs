@@ -2,12 +2,11 @@
 //!
 //! [`Recorder`] reads the node's events, and writes no subject.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
-use compact::SortedSet;
 use linux::mac::Mac;
 use model::event::{self, Event, Record, millis};
 use model::families::number_in;
@@ -80,7 +79,7 @@ impl Journal {
         let history = self.0.lock();
         let of = |client| history.clients.get(&client).into_iter().flatten();
         let mut steps: Vec<&Step> = of(Client::Mac(mac)).collect();
-        let addresses: SortedSet<_> = steps.iter().filter_map(|step| step.address).chain(address).collect();
+        let addresses: BTreeSet<_> = steps.iter().filter_map(|step| step.address).chain(address).collect();
         steps.extend(addresses.into_iter().flat_map(|address| of(Client::Number(address))));
         compact::sort_by_key(&mut steps, |step| step.at);
         let entry = |Step { at, count, text, .. }: &Step| Entry {

@@ -1,6 +1,7 @@
 //! Core: combines what all nodes report into the faults of each machine.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use fabric::swarm::MemberInfo;
 use linux::mac::Mac;
 
@@ -8,7 +9,7 @@ use super::{Report, Reports};
 use crate::subjects::{Blockage, Fault, FaultKind, FilesSummary, Obstacles, Symptom};
 
 /// The faults of each machine that has any: the worst first, and each kind once.
-pub(crate) type Symptoms = SortedMap<Mac, Vec<Symptom>>;
+pub(crate) type Symptoms = BTreeMap<Mac, Vec<Symptom>>;
 
 /// Returns the faults that the live `nodes` report.
 pub(crate) fn by_machine(nodes: &[MemberInfo], reports: &Reports, obstacles: &Obstacles) -> Symptoms {
@@ -18,7 +19,7 @@ pub(crate) fn by_machine(nodes: &[MemberInfo], reports: &Reports, obstacles: &Ob
             all.entry(mac).or_default().push(symptom);
         }
     };
-    let online: SortedSet<Mac> = nodes.iter().filter_map(|node| node.mac.map(Mac)).collect();
+    let online: BTreeSet<Mac> = nodes.iter().filter_map(|node| node.mac.map(Mac)).collect();
     let files = Files::of(nodes, reports);
     for node in nodes {
         let mac = node.mac.map(Mac);
@@ -61,7 +62,7 @@ fn same_key(report: &Report) -> Option<&Fault> {
 /// The `up --files` of all nodes.
 #[derive(Default)]
 struct Files {
-    digests: SortedSet<u64>,
+    digests: BTreeSet<u64>,
     /// Whether a node without such files boots machines.
     has_plain_server: bool,
 }

@@ -4,10 +4,10 @@
 //! this machine, `boots` and `rollouts` for the others, `contradicted` and `faults`. It writes no subject. The
 //! swarm renews this machine's record.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use compact::SortedMap;
 use fabric::id::Hash;
 use fabric::swarm::{MAX_AGE, NewRecord, Succession, SwarmHandle};
 use linux::mac::Mac;
@@ -290,7 +290,7 @@ struct Change {
 
 /// The progress that was written last for each machine, and when that boot began.
 #[derive(Default)]
-pub(crate) struct Reported(SortedMap<String, (Instant, BootProgress)>);
+pub(crate) struct Reported(BTreeMap<String, (Instant, BootProgress)>);
 
 impl Reported {
     /// Returns the machines whose progress has changed since the last call.

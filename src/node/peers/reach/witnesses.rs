@@ -3,11 +3,10 @@
 //! A tester that filters its own traffic finds every neighbour blocked. So its report alone takes no node out of
 //! service: other nodes see the report, and test the suspect too.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use compact::SortedMap;
 use fabric::codec::{self, CodecError};
 use fabric::id::NodeId;
 use fabric::swarm::Record;
@@ -38,7 +37,7 @@ pub(crate) struct Verdict {
 }
 
 /// The verdicts of each live node.
-pub(super) type Reports = SortedMap<NodeId, Vec<Verdict>>;
+pub(super) type Reports = BTreeMap<NodeId, Vec<Verdict>>;
 
 impl Contents for Reports {
     const TOPIC: u8 = OBSTACLES;
@@ -114,14 +113,14 @@ impl Suspicion {
 }
 
 /// Returns the suspects.
-pub(super) fn suspicions(reports: &Reports) -> SortedMap<NodeId, Suspicion> {
-    let mut by_target = SortedMap::<NodeId, SortedMap<NodeId, &Verdict>>::new();
+pub(super) fn suspicions(reports: &Reports) -> BTreeMap<NodeId, Suspicion> {
+    let mut by_target = BTreeMap::<NodeId, BTreeMap<NodeId, &Verdict>>::new();
     for (author, verdicts) in reports {
         for verdict in verdicts.iter().filter(|it| it.target != *author) {
             by_target.entry(verdict.target).or_default().insert(*author, verdict);
         }
     }
-    let mut all = SortedMap::new();
+    let mut all = BTreeMap::new();
     for (target, verdicts) in by_target {
         let found = verdicts.values().filter(|it| !it.only_confirms).filter_map(|it| it.obstacle.as_ref());
         let Some(obstacle) = found.max_by_key(|it| it.stops_boots()) else { continue };

@@ -1,8 +1,8 @@
 //! What DHCP messages say about a boot: which machine it is, and when a new boot begins.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use compact::SortedMap;
 use pxe::dhcp::class::ClientClass;
 use pxe::dhcp::{BootEvent, Stage};
 
@@ -30,7 +30,7 @@ const PLAIN: Class = Class::Seen(ClientClass::Plain);
 
 /// Records a DHCP message of a client of this `class`.
 pub(super) fn record_dhcp(
-    boots: &mut SortedMap<String, Boot>,
+    boots: &mut BTreeMap<String, Boot>,
     message: &BootEvent,
     class: Class,
     now: Instant,
@@ -77,7 +77,7 @@ fn dhcp_step(stage: Stage, has_address: bool) -> Option<LastStep> {
 
 /// Returns the boot to which a DHCP message of the client `mac` belongs, if any. It may be a new one.
 fn boot_of<'a>(
-    boots: &'a mut SortedMap<String, Boot>,
+    boots: &'a mut BTreeMap<String, Boot>,
     mac: &str,
     class: Class,
     is_discover: bool,

@@ -1,9 +1,9 @@
 //! What the reports of a first stage say about a boot.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
-use compact::SortedMap;
 use model::event::Event;
 use model::identity::WAITING;
 use model::identity::admission::Request;
@@ -19,7 +19,7 @@ const LONGEST_ERROR: usize = 400;
 /// Adds the report of the machine at `address` about its first stage: `PHASE/ERROR`, shortened because any client can
 /// send it.
 pub(super) fn record_report(
-    boots: &mut SortedMap<String, Boot>,
+    boots: &mut BTreeMap<String, Boot>,
     address: Ipv4Addr,
     now: Instant,
     report: &str,

@@ -74,7 +74,7 @@ mod tests {
         let configuration =
             Configuration::known_only(&fabric::trust::Settings::default_for_bare_switch("a")).unwrap();
         let peers = |members, client| boot_peers(None, members, (client, ""), &configuration).0;
-        let mut firsts = compact::SortedSet::new();
+        let mut firsts = std::collections::BTreeSet::new();
         for client in (0..100).map(|n| IpAddr::from([10, 77, 1, n])) {
             assert_eq!(peers(&members, client), peers(&turned, client));
             firsts.insert(number_in(peers(&members, client)[0].ip()).octets()[3]);

@@ -1,9 +1,9 @@
 //! Starts the tasks that download this machine's release, configure its system and upgrade it.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use compact::SortedSet;
 use fabric::id::BlobId;
 use pxe::dhcp::host::{Holding, Identity};
 use tokio::sync::mpsc;
@@ -100,7 +100,7 @@ impl Wiring {
             nodes: self.swarm.watch_members().into(),
             staged: read.staged.clone(),
             replicas: write.replicas,
-            unfinished: SortedSet::new(),
+            unfinished: BTreeSet::new(),
         });
         self.tasks.spawn(CopyReporter {
             options: Arc::clone(options),

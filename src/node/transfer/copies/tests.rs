@@ -1,8 +1,8 @@
 //! Tests of finding copies, and the nodes and roots for the tests of other modules.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use compact::SortedSet;
 use fabric::swarm::Keeping;
 use fabric::swarm::sim::Network;
 
@@ -81,7 +81,7 @@ fn holders_in_the_same_rack_come_first_and_nodes_share_the_load() {
         |number| MemberInfo { rack: format!("r{}", number % 2), ..running(number, &common, OwnRoot::Whole) };
     let nodes: Vec<_> = (0..40).map(in_rack).collect();
     let copies = Copies { root: &common, nodes: &nodes, reports: &Reports::default() };
-    let mut firsts = SortedSet::new();
+    let mut firsts = BTreeSet::new();
     for me in 100..200 {
         let sources = copies.sources(id(me), "r1");
         assert_eq!(sources.len(), MAX_SOURCES);
@@ -136,7 +136,7 @@ fn finds_rare_images(machines: usize, tries: usize, fresh: usize) {
         let reports = Reports::new(&network.topic(machine, topic::HOLDERS));
         let copies = Copies { root: &roots[image], nodes: &nodes, reports: &reports };
         let sources = copies.sources(network.id(machine).unwrap(), "");
-        let found: SortedSet<_> = sources.iter().map(|node| node.node).collect();
+        let found: BTreeSet<_> = sources.iter().map(|node| node.node).collect();
         let truth = holders_of(image).map(|holder| network.id(holder).unwrap());
         assert_eq!(found, truth.into(), "try {attempt}, machine {machine}");
         let peers = network.peers(machine);

@@ -1,6 +1,7 @@
 //! Finds the machines to which a change gives other versions. Only x86-64 has shims, so only that counts.
 
-use compact::SortedMap;
+use std::collections::BTreeMap;
+
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::trust::Arch;
@@ -11,7 +12,7 @@ use model::names::{split, version_of};
 use crate::choice::{Chooser, Cohort, release_meant};
 
 /// Versions, each with its `NAME@VERSION`.
-pub(super) type Versions = SortedMap<ObjectId, String>;
+pub(super) type Versions = BTreeMap<ObjectId, String>;
 
 /// The versions that a machine may boot before a change, and after it.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -22,11 +23,11 @@ pub(super) struct Move {
 
 /// What each machine may boot. `None` stands for those that are not listed.
 #[derive(Default)]
-pub(super) struct Boots(SortedMap<Option<String>, Versions>);
+pub(super) struct Boots(BTreeMap<Option<String>, Versions>);
 
 impl Boots {
     pub(super) fn of(chooser: &Chooser<'_>) -> Self {
-        let mut boots = SortedMap::new();
+        let mut boots = BTreeMap::new();
         for cohort in chooser.cohorts(rollout::ALL, Arch::X86_64) {
             let versions: Versions =
                 cohort.boots.into_iter().filter_map(|boot| Some((boot.release?, boot.image))).collect();
@@ -45,7 +46,7 @@ impl Boots {
     /// Adds the orders to boot once that are new in `after`.
     pub(super) fn add_orders(&mut self, before: &Heads, after: &Heads, now: Option<u64>) {
         let known = once::signed(before, now);
-        let listed: SortedMap<String, String> =
+        let listed: BTreeMap<String, String> =
             self.0.keys().flatten().map(|name| (once::head(name), name.clone())).collect();
         for (head, order) in once::signed(after, now) {
             if known.get(&head) != Some(&order)
@@ -74,8 +75,8 @@ impl Boots {
     }
 
     /// Groups the machines whose versions differ in `after`.
-    pub(super) fn moves_to(&self, after: &Self) -> SortedMap<Move, Cohort> {
-        let mut moves = SortedMap::<Move, Cohort>::new();
+    pub(super) fn moves_to(&self, after: &Self) -> BTreeMap<Move, Cohort> {
+        let mut moves = BTreeMap::<Move, Cohort>::new();
         let removed = self.0.keys().filter(|machine| !after.0.contains_key(machine));
         for machine in after.0.keys().chain(removed) {
             let old = self.versions(machine.as_deref());

@@ -25,12 +25,12 @@ fn lingers(observed: &Observed) -> bool {
 
 #[test]
 fn a_replaced_release_stays_while_a_machine_may_download_it() {
-    let old = || SortedSet::from([id(REPLACED), id(REMOVED)]);
+    let old = || BTreeSet::from([id(REPLACED), id(REMOVED)]);
     for (used_before, downloaded, expected) in [
-        (SortedSet::new(), Some(old()), true),
-        (old(), Some(SortedSet::new()), false),
+        (BTreeSet::new(), Some(old()), true),
+        (old(), Some(BTreeSet::new()), false),
         (old(), None, true),
-        (SortedSet::new(), None, false),
+        (BTreeSet::new(), None, false),
     ] {
         let observed = Observed { used_before, downloaded, ..Observed::default() };
         assert_eq!(lingers(&observed), expected, "{observed:?}");
@@ -51,7 +51,7 @@ fn a_replica_stays_until_a_machine_has_its_successor() {
         (keeper(Arrival::Arrived), false),
         (keeper(Arrival::Awaited(build("other"))), false),
         (keeper(Arrival::Awaited(Build { arch: Arch::Aarch64, ..build("os") })), false),
-        (Observed { replicas: SortedMap::new(), ..waiting() }, false),
+        (Observed { replicas: BTreeMap::new(), ..waiting() }, false),
         (Observed { lacks_room: true, ..waiting() }, false),
         (Observed { booting: Some(id(CHOSEN)), ..waiting() }, false),
     ] {

@@ -1,13 +1,12 @@
 //! Reads a backup file: to restore it, or to check one that was just written.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
-use compact::SortedMap;
 use fabric::codec;
 use fabric::content::{BlobIndex, BlobRef, IndexObject};
 use fabric::id::{BlobId, Hash};
@@ -162,7 +161,7 @@ impl<'a> Members<'a> {
         }
         let signed: Vec<Vec<u8>> =
             codec::decode(SIGNED_HEADS, &self.small(SIGNED_HEADS, manifest.signed_heads)?)?;
-        let mut objects = SortedMap::new();
+        let mut objects = BTreeMap::new();
         for id in &manifest.objects {
             objects.insert(*id, self.small(&format!("objects/{id}"), id.0)?.into());
         }

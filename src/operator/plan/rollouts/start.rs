@@ -1,7 +1,8 @@
 //! The plan of `rollout start`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use anyhow::{Context, anyhow, bail, ensure};
-use compact::{SortedMap, SortedSet};
 use config::release::find_release;
 use fabric::trust::{Arch, Release};
 use model::arch;
@@ -35,7 +36,7 @@ pub struct Started {
     /// The names of its machines, in the order of their turns.
     pub machines: Vec<String>,
     /// The names of the group's other machines, by reason.
-    pub left_out: SortedMap<Absence, SortedSet<String>>,
+    pub left_out: BTreeMap<Absence, BTreeSet<String>>,
     /// Whether nothing is signed.
     pub is_dry_run: bool,
     /// Whether the command waits, and finishes the rollout. A proposer has no node from which it could follow it.

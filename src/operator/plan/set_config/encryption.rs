@@ -2,11 +2,10 @@
 //!
 //! Each encryption takes fresh random bytes. Nothing else in a plan is random.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use anyhow::{bail, ensure};
-use compact::{SortedMap, SortedSet};
 use config::configuration::compare;
 use config::list;
 use derive_more::Display;
@@ -76,7 +75,7 @@ pub(super) fn encrypt(planner: &mut Planner<'_>, next: &LoadedConfig) -> anyhow:
     let operator = planner.key()?;
     let active = settings::configuration_files(&fabric.store, &fabric.settings()?).unwrap_or_default();
     let withheld = planner.author.access().withheld(&active);
-    let active: SortedMap<&String, Encrypted> =
+    let active: BTreeMap<&String, Encrypted> =
         active.iter().filter_map(|(name, content)| Some((name, Encrypted::decode(content)?))).collect();
     let readers = next.configuration.readers();
     let mut encryption = Encryption::default();
@@ -89,9 +88,9 @@ pub(super) fn encrypt(planner: &mut Planner<'_>, next: &LoadedConfig) -> anyhow:
     let presence = planner.view.lookups.presence()?;
     let keys = Keys::new(fabric, &presence, active.values());
     let operators = fabric.heads.keys().into_iter().filter(|key| !key.revoked).map(|key| key.id);
-    let operators: SortedSet<Key> =
+    let operators: BTreeSet<Key> =
         operators.chain([operator.grant().operator()]).map(|id| *id.as_bytes()).collect();
-    let mut new_readers = SortedSet::new();
+    let mut new_readers = BTreeSet::new();
     for (name, given) in &next.files {
         let Some(machines) = readers.get(name) else { continue };
         let own = machines.iter().filter_map(|machine| keys.of(machine));
@@ -163,7 +162,7 @@ pub fn check_exposure(
     let (own, shared): (Vec<_>, Vec<_>) =
         next.files.iter().partition(|(name, _)| readers.contains_key(*name));
     let secrets = active.iter().chain(&proposed).chain(own).filter(|(name, _)| access.allows(name));
-    let secrets: SortedMap<_, _> = secrets.map(|(name, content)| (content, name)).collect();
+    let secrets: BTreeMap<_, _> = secrets.map(|(name, content)| (content, name)).collect();
     for (name, content) in shared.into_iter().filter(|(_, it)| !it.is_empty() && !Encrypted::is_marked(it)) {
         if let Some(secret) = secrets.get(content) {
             bail!(
@@ -217,7 +216,7 @@ fn refuse_leftovers(
 /// The public keys of members. A membership names only the hash of a key, so each key is found by its hash.
 struct Keys<'a> {
     fabric: &'a Fabric,
-    by_node: SortedMap<NodeId, Key>,
+    by_node: BTreeMap<NodeId, Key>,
 }
 
 impl<'a> Keys<'a> {
@@ -227,7 +226,7 @@ impl<'a> Keys<'a> {
         presence: &MemberPresence,
         active: impl Iterator<Item = &'b Encrypted>,
     ) -> Self {
-        let all: SortedSet<Key> =
+        let all: BTreeSet<Key> =
             active.flat_map(Encrypted::readers).chain(presence.public_keys.clone()).collect();
         let with_node = |key: Key| Some((NodePublicKey::from_bytes(key).node_id()?, key));
         Self { fabric, by_node: all.into_iter().filter_map(with_node).collect() }
@@ -243,8 +242,8 @@ impl<'a> Keys<'a> {
     }
 
     /// Names those of the `machines` that will not get their files, or will lose them.
-    fn lacks(&self, machines: &SortedSet<&str>, presence: &MemberPresence) -> Vec<Note> {
-        let mut by_lack = SortedMap::<Lack, Vec<&str>>::new();
+    fn lacks(&self, machines: &BTreeSet<&str>, presence: &MemberPresence) -> Vec<Note> {
+        let mut by_lack = BTreeMap::<Lack, Vec<&str>>::new();
         for &machine in machines {
             let is_in_memory = |node| {
                 presence.identities.get(&node).is_some_and(|identity| identity.source == KeySource::Memory)

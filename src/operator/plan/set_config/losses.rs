@@ -1,9 +1,9 @@
 //! What `config set` says about changes that others have made since the operator's files were copied.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use anyhow::bail;
-use compact::SortedSet;
 use config::configuration::undone::{Part, Undone, is_nearest_to_active, repeats, undone};
 use fabric::heads::KnownHead;
 use fabric::id::ObjectId;
@@ -83,7 +83,7 @@ pub struct Losses {
     /// The operator who signed settings that the node is still fetching.
     pending: Option<String>,
     /// The other keys whose changes are undone, or may be.
-    others: SortedSet<String>,
+    others: BTreeSet<String>,
     /// The waves whose change the files bring again.
     repeated: Option<TakenBack>,
 }

@@ -1,6 +1,7 @@
 //! Names the nodes whose program is too old for a part of a configuration.
 
-use compact::SortedSet;
+use std::collections::BTreeSet;
+
 use config::configuration::compat::{self, LeftOut, Signable};
 use config::configuration::{Configuration, LaterTemplate};
 use derive_more::Display;
@@ -73,10 +74,10 @@ pub(super) fn signable(planner: &mut Planner<'_>, next: &LoadedConfig) -> anyhow
 /// Says which of the `running` nodes ignore which fields.
 fn ignored_fields(left_out: &[LeftOut], configuration: &Configuration, running: &[&Node]) -> Option<Note> {
     let mut fields = Vec::new();
-    let mut nodes = SortedSet::new();
+    let mut nodes = BTreeSet::new();
     for field in left_out {
         let old = running.iter().filter(|node| node.edition < field.edition);
-        let old: SortedSet<&str> = old.map(|node| node.name.as_str()).collect();
+        let old: BTreeSet<&str> = old.map(|node| node.name.as_str()).collect();
         let concerned: Vec<&str> = match field.machines(configuration) {
             Some(machines) => machines.iter().filter_map(|name| old.get(name.as_str()).copied()).collect(),
             None => old.iter().copied().collect(),

@@ -1,7 +1,8 @@
 //! The machines of `config set --waves`, and what other files mean for waves that are pending.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, bail, ensure};
-use compact::SortedSet;
 use config::configuration::Configuration;
 use config::configuration::layer::Restart;
 use derive_more::Display;
@@ -146,10 +147,10 @@ fn concerned<'a>(
     let view = planner.view;
     let policy = planner.author.policy();
     let changes = now.changes_to(next);
-    let changed: SortedSet<Option<&str>> = changes.systems().collect();
+    let changed: BTreeSet<Option<&str>> = changes.systems().collect();
     let generation = view.choices()?.settings.generation;
     let ahead = view.machines.iter().filter(|machine| machine.configured > generation);
-    let mut macs: SortedSet<Mac> = ahead.filter_map(|machine| machine.mac).collect();
+    let mut macs: BTreeSet<Mac> = ahead.filter_map(|machine| machine.mac).collect();
     // The change may give a machine its name.
     let listed = next.configuration.by_hardware().filter(|(_, name)| changed.contains(&Some(*name)));
     macs.extend(listed.filter_map(|(key, _)| key.mac().map(Mac)));
@@ -192,7 +193,7 @@ fn without_old_nodes<'a>(
         "the nodes of {names} are too old for waves, so nothing was changed: roll out an image with this version first"
     );
     planner.note_all(names.any().map(Note::TooOld));
-    let old: SortedSet<Option<Mac>> = old.iter().map(|machine| machine.mac).collect();
+    let old: BTreeSet<Option<Mac>> = old.iter().map(|machine| machine.mac).collect();
     chosen.retain(|machine| !old.contains(&machine.mac));
     Ok(chosen)
 }

@@ -1,6 +1,7 @@
 //! Core: which machines and groups of two configurations are the same, whatever their names are.
 
-use compact::{SortedMap, SortedSet};
+use std::collections::{BTreeMap, BTreeSet};
+
 use config::configuration::Configuration;
 
 use crate::machines::Machine;
@@ -9,13 +10,13 @@ use crate::machines::Machine;
 #[derive(Debug, Default)]
 pub(super) struct Lineage<'a> {
     /// The new names of machines, by their former ones. No two machines have the same.
-    pub(super) machines: SortedMap<&'a str, &'a str>,
+    pub(super) machines: BTreeMap<&'a str, &'a str>,
     /// The names that get other hardware.
-    pub(super) replaced: SortedSet<&'a str>,
+    pub(super) replaced: BTreeSet<&'a str>,
     /// The MAC addresses that are offline and no longer listed, each with the name that stays without it.
-    pub(super) retired: SortedMap<rollout::Mac, &'a str>,
+    pub(super) retired: BTreeMap<rollout::Mac, &'a str>,
     /// The new names of groups, by their former ones. No two groups have the same.
-    pub(super) groups: SortedMap<&'a str, &'a str>,
+    pub(super) groups: BTreeMap<&'a str, &'a str>,
 }
 
 impl<'a> Lineage<'a> {
@@ -33,7 +34,7 @@ impl<'a> Lineage<'a> {
 
         // Marks ignore the case of a name. A machine that keeps one of its identifiers stays itself.
         let is_kept = |(former, name): &&(&str, &str)| former.eq_ignore_ascii_case(name);
-        let kept: SortedSet<&str> =
+        let kept: BTreeSet<&str> =
             same.iter().filter(is_kept).flat_map(|(former, name)| [*former, *name]).collect();
         let mut lineage = Self::default();
         let mut taken = kept.clone();
@@ -47,8 +48,8 @@ impl<'a> Lineage<'a> {
         lineage.replaced.retain(|name| identified.contains(name) && !kept.contains(name));
 
         let online = seen.iter().filter(|machine| machine.is_online);
-        let online: SortedSet<rollout::Mac> = online.filter_map(|machine| Some(machine.mac?.0)).collect();
-        let with_mac: SortedSet<&str> = new_macs.values().copied().collect();
+        let online: BTreeSet<rollout::Mac> = online.filter_map(|machine| Some(machine.mac?.0)).collect();
+        let with_mac: BTreeSet<&str> = new_macs.values().copied().collect();
         lineage.retired = old_macs;
         lineage.retired.retain(|mac, name| {
             let has_other = with_mac.contains(lineage.machines.get(name).unwrap_or(name))
@@ -64,20 +65,20 @@ impl<'a> Lineage<'a> {
         &self,
         before: &'a Configuration,
         next: &'a Configuration,
-    ) -> SortedMap<&'a str, &'a str> {
+    ) -> BTreeMap<&'a str, &'a str> {
         let old_groups = before.group_names();
         let new_groups = next.group_names();
         let new_name = |former: &'a str| self.machines.get(former).copied().unwrap_or(former);
-        let staying: SortedSet<&str> = before.names().map(new_name).filter(|name| next.lists(name)).collect();
-        let mut added = SortedMap::<SortedSet<&str>, Vec<&str>>::new();
+        let staying: BTreeSet<&str> = before.names().map(new_name).filter(|name| next.lists(name)).collect();
+        let mut added = BTreeMap::<BTreeSet<&str>, Vec<&str>>::new();
         for group in new_groups.difference(&old_groups) {
             let members = next.members(group).into_iter().filter(|name| staying.contains(name));
             added.entry(members.collect()).or_default().push(*group);
         }
-        let mut renamed = SortedMap::new();
+        let mut renamed = BTreeMap::new();
         for former in old_groups.difference(&new_groups) {
             let members = before.members(former).into_iter().map(new_name);
-            let members: SortedSet<&str> = members.filter(|name| staying.contains(name)).collect();
+            let members: BTreeSet<&str> = members.filter(|name| staying.contains(name)).collect();
             if !members.is_empty()
                 && let Some(group) = added.get_mut(&members).and_then(Vec::pop)
             {
@@ -88,6 +89,6 @@ impl<'a> Lineage<'a> {
     }
 }
 
-fn by_mac(configuration: &Configuration) -> SortedMap<rollout::Mac, &str> {
+fn by_mac(configuration: &Configuration) -> BTreeMap<rollout::Mac, &str> {
     configuration.by_hardware().filter_map(|(key, name)| Some((key.mac()?, name))).collect()
 }

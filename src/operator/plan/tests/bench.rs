@@ -1,9 +1,9 @@
 //! A small fabric that takes real requests.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use compact::SortedMap;
 use config::configuration::folder::Folder;
 use config::configuration::layer::Restart;
 use config::configuration::{Configuration, one_text};
@@ -347,7 +347,7 @@ impl Lookups for &Bench {
         Refused::NoNode("no node runs".into()).into()
     }
 
-    fn boots(&self) -> anyhow::Result<SortedMap<Mac, u32>> {
+    fn boots(&self) -> anyhow::Result<BTreeMap<Mac, u32>> {
         Ok(self.machines.iter().filter_map(|machine| Some((machine.mac?, 1))).collect())
     }
 
@@ -355,11 +355,11 @@ impl Lookups for &Bench {
         Ok(MemberPresence::default())
     }
 
-    fn remembered_identities(&self) -> anyhow::Result<SortedMap<NodeId, Identity>> {
-        Ok(SortedMap::new())
+    fn remembered_identities(&self) -> anyhow::Result<BTreeMap<NodeId, Identity>> {
+        Ok(BTreeMap::new())
     }
 
-    fn identities(&self, _: &[&WaitingStatus]) -> anyhow::Result<SortedMap<NodeId, Identity>> {
-        Ok(SortedMap::new())
+    fn identities(&self, _: &[&WaitingStatus]) -> anyhow::Result<BTreeMap<NodeId, Identity>> {
+        Ok(BTreeMap::new())
     }
 }

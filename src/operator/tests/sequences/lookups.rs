@@ -1,5 +1,6 @@
 //! Answers the questions that a plan puts to a computer of the model.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -11,7 +12,6 @@ use bootfabric_operator::members::{MemberPresence, WaitingStatus};
 use bootfabric_operator::plan::Refused;
 use bootfabric_operator::request::Checks;
 use bootfabric_operator::view::{Lookups, Reviewed, RootPair};
-use compact::SortedMap;
 use config::configuration::Configuration;
 use config::configuration::folder::Folder;
 use config::list::Secret;
@@ -115,7 +115,7 @@ impl Lookups for Answers<'_> {
         Refused::NoNode("no node runs".into()).into()
     }
 
-    fn boots(&self) -> anyhow::Result<SortedMap<Mac, u32>> {
+    fn boots(&self) -> anyhow::Result<BTreeMap<Mac, u32>> {
         let number = u32::try_from(self.clock)?;
         Ok(hardware().map(|machine| (mac(machine), number)).collect())
     }
@@ -124,11 +124,11 @@ impl Lookups for Answers<'_> {
         Ok(MemberPresence { online: self.online.clone(), ..MemberPresence::default() })
     }
 
-    fn remembered_identities(&self) -> anyhow::Result<SortedMap<NodeId, Identity>> {
-        Ok(SortedMap::new())
+    fn remembered_identities(&self) -> anyhow::Result<BTreeMap<NodeId, Identity>> {
+        Ok(BTreeMap::new())
     }
 
-    fn identities(&self, _: &[&WaitingStatus]) -> anyhow::Result<SortedMap<NodeId, Identity>> {
-        Ok(SortedMap::new())
+    fn identities(&self, _: &[&WaitingStatus]) -> anyhow::Result<BTreeMap<NodeId, Identity>> {
+        Ok(BTreeMap::new())
     }
 }

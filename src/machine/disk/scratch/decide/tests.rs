@@ -73,7 +73,7 @@ fn erasing(text: &str, code: &str) -> String {
 }
 
 /// Decides for disks that are called `d0`, `serial:0` and `pci:0000:00:00.0`, and so on.
-fn decide_all(entries: &SortedMap<String, Volume>, disks: &[Disk]) -> SortedMap<String, Decision> {
+fn decide_all(entries: &BTreeMap<String, Volume>, disks: &[Disk]) -> BTreeMap<String, Decision> {
     let named = |(number, disk): (usize, &Disk)| Disk {
         path: format!("d{number}").into(),
         serials: vec![number.to_string()],
@@ -313,7 +313,7 @@ proptest! {
     ) {
         let (disks, is_precious): (Vec<_>, Vec<_>) = disks.into_iter().unzip();
         let entries = entries.into_iter().map(|(name, entry)| (name.to_owned(), entry)).collect();
-        let mut used = SortedSet::new();
+        let mut used = BTreeSet::new();
         for Decision { step, .. } in decide_all(&entries, &disks).into_values() {
             if let Step::Make(erased) = &step {
                 prop_assert!(!erased.is_empty() && !erased.iter().any(|index| is_precious[*index]), "{step:?}");

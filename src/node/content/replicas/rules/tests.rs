@@ -1,4 +1,5 @@
-use compact::SortedSet;
+use std::collections::BTreeSet;
+
 use fabric::swarm::OwnRoot;
 
 use super::*;
@@ -70,7 +71,7 @@ fn a_root_stays_where_nodes_of_earlier_releases_expect_it() {
     let mut nodes: Vec<_> = (1..=30).map(|number| node(number, 64)).collect();
     nodes.push(old(31, 0));
     let copies = Copies { root: &gpu, nodes: &nodes, reports: &Reports::default() };
-    let mut expected: SortedSet<u8> =
+    let mut expected: BTreeSet<u8> =
         compat::copies::expected_keepers(copies).iter().map(|node| node.address.octets()[3]).collect();
     assert_eq!(expected.len(), 2);
     expected.extend([1, 2]);
