@@ -21,6 +21,7 @@
 //! | `mdns` | the thread that finds nodes by multicast |
 //! | `session` | the task of one peer's channel |
 //! | `objects`, `bulk` | requests for objects and for parts of blobs |
+//! | `patch` | core: an object as its differences from another one |
 //! | `driver` | the task that owns the swarm and the cores. `driver/compat` has the gossip of earlier releases |
 //! | `handle`, `bulk_source` | the interface |
 //! | [`sim`] | the cores of many nodes in virtual time |
@@ -65,6 +66,7 @@ mod membership;
 mod objects;
 mod outbox;
 mod pace;
+mod patch;
 mod places;
 mod protocol;
 mod records;

@@ -211,7 +211,7 @@ impl Download<'_> {
         }
         let peers = self.visitor.peers.clone();
         let deadline = Instant::now() + OBJECT_TIMEOUT;
-        match objects::download(&self.visitor.swarm, id, peers, deadline).await {
+        match objects::download(&self.visitor.swarm, id, None, peers, deadline).await {
             Ok(object) => {
                 self.store.put_object(&object)?;
                 Ok(Some(object))

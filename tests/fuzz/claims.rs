@@ -19,7 +19,7 @@ static FABRIC: LazyLock<(TrustRoot, Heads, Configuration)> = LazyLock::new(|| {
     let grant = RootKey::from_bytes(&[1; 32]).grant(key.public(), "ann").unwrap();
     let operator = Operator::new(key, grant).unwrap();
     let secret = Secret::generate().unwrap();
-    let mut files = compat::signable(&one_text(LIST)).unwrap().files;
+    let mut files = compat::signable(&one_text(LIST), 1).unwrap().files;
     secret.add_to(&mut files);
     let configuration = Configuration::read(&files, &Settings::default_for_bare_switch("fuzz")).unwrap();
     let mut heads = Heads::new(operator.trust_root());

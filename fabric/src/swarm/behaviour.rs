@@ -72,7 +72,12 @@ pub(crate) fn build(
         limits: limits::Behaviour::new(),
         identify: identify::Behaviour::new(identity),
         gossip,
-        streams: streams::Behaviour::new([names.channel.clone(), names.object.clone(), names.bulk.clone()]),
+        streams: streams::Behaviour::new([
+            names.channel.clone(),
+            names.object.clone(),
+            names.patch.clone(),
+            names.bulk.clone(),
+        ]),
     };
     let config = swarm::Config::with_tokio_executor()
         .with_idle_connection_timeout(IDLE)

@@ -20,10 +20,11 @@ use super::bans::Bans;
 use super::bulk::BulkReader;
 use super::member::{MemberError, MemberInfo};
 use super::objects::{self, ObjectError, ObjectSource, RequestError};
+use super::patch::Base;
 use super::records::{Draft, NewRecord, Record, RecordError, Succession};
 use super::session::Link;
 use super::shared_heads::SharedHeads;
-use super::streams::Opened;
+use super::streams::{OpenError, Opened};
 use super::twins::Twin;
 use super::watch::ANSWER_WITHIN;
 use crate::exchange::{Ban, Message, Messenger};
@@ -57,6 +58,7 @@ pub enum SendError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Object,
+    Patch,
     Bulk,
 }
 
@@ -211,6 +213,24 @@ impl SwarmHandle {
     /// # Errors
     /// [`ObjectError`] if no peer sends it. New peers may have it.
     pub async fn object(&self, id: ObjectId, from: Option<NodeId>) -> Result<Bytes, ObjectError> {
+        self.fetch_object(id, from, None).await
+    }
+
+    /// Like [`Self::object`], but peers send only what differs from the `similar` object. Older peers send all.
+    ///
+    /// # Errors
+    /// [`ObjectError`] if no peer sends it. New peers may have it.
+    pub async fn object_like(&self, id: ObjectId, similar: Bytes) -> Result<Bytes, ObjectError> {
+        let base = tokio::task::spawn_blocking(move || Base::new(similar)).await.ok();
+        self.fetch_object(id, None, base.as_ref()).await
+    }
+
+    async fn fetch_object(
+        &self,
+        id: ObjectId,
+        from: Option<NodeId>,
+        base: Option<&Base>,
+    ) -> Result<Bytes, ObjectError> {
         let source = self.shared.objects.clone();
         let own = tokio::task::spawn_blocking(move || source.object(&id)).await;
         if let Ok(Some(object)) = own {
@@ -229,7 +249,7 @@ impl SwarmHandle {
             let mut again = VecDeque::new();
             while let Some(node) = order.pop_front() {
                 asked.insert(node);
-                match self.object_from(node, &id).await? {
+                match self.object_from(node, &id, base).await? {
                     Ok(object) => return Ok(object),
                     Err(error) => {
                         tracing::debug!(?node, %id, %error, "a peer did not send an object");
@@ -428,15 +448,20 @@ impl SwarmHandle {
         &self,
         to: NodeId,
         id: &ObjectId,
+        mut base: Option<&Base>,
     ) -> Result<Result<Bytes, RequestError>, ObjectError> {
         let broken = || RequestError::Io(std::io::ErrorKind::NotConnected.into());
-        let Some(opened) = self.open(to, Purpose::Object).await else {
-            return if self.commands.is_closed() { Err(ObjectError::Closed) } else { Ok(Err(broken())) };
-        };
-        match tokio::time::timeout(objects::OPEN, opened).await {
-            Ok(Ok(Ok(stream))) => Ok(objects::fetch(stream, id).await),
-            Ok(_) => Ok(Err(broken())),
-            Err(_) => Ok(Err(RequestError::Slow)),
+        loop {
+            let purpose = if base.is_some() { Purpose::Patch } else { Purpose::Object };
+            let Some(opened) = self.open(to, purpose).await else {
+                return if self.commands.is_closed() { Err(ObjectError::Closed) } else { Ok(Err(broken())) };
+            };
+            match tokio::time::timeout(objects::OPEN, opened).await {
+                Ok(Ok(Ok(stream))) => return Ok(objects::fetch(stream, id, base).await),
+                Ok(Ok(Err(OpenError::Unsupported))) if base.is_some() => base = None,
+                Ok(_) => return Ok(Err(broken())),
+                Err(_) => return Ok(Err(RequestError::Slow)),
+            }
         }
     }
 

@@ -467,7 +467,7 @@ async fn incomplete_requests_do_not_block_others() {
         silent.push(request);
     }
     let request = attacker.request_object().await;
-    let answer = objects::fetch(request, &ObjectId(Hash::of(b"x"))).await;
+    let answer = objects::fetch(request, &ObjectId(Hash::of(b"x")), None).await;
     assert!(matches!(answer, Err(objects::RequestError::NotHeld)), "{answer:?}");
     victim.end_well().await;
 }

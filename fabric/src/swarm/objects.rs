@@ -3,6 +3,9 @@
 //! Each request has a stream of its own. The client sends the 32 bytes of the hash. The server answers with one byte of
 //! status and, if it has the object, its length (32 bit, big endian) and its bytes. The client verifies the hash. Every
 //! step has a deadline. If a peer is slow or lies, another one is asked; a busy peer is asked again after a pause.
+//!
+//! A client that has a similar object asks for a [`patch`], with a protocol of its own. It sends the length and the bytes
+//! of its fingerprints after the hash, and the answer has the patch in place of the object.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,6 +18,7 @@ use futures::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::fair::Permits;
+use super::patch::{self, Base, FINGERPRINT, MAX_CHUNKS, MAX_PATCH};
 use crate::id::{Hash, NodeId, ObjectId};
 use crate::store::{MAX_OBJECT, Store};
 
@@ -42,6 +46,13 @@ const PIECE: usize = 64 * 1024;
 const HELD: u8 = 0;
 const NOT_HELD: u8 = 1;
 const BUSY: u8 = 2;
+
+/// The form in which a client asks for an object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    Whole,
+    Patch,
+}
 
 /// Provides a node's own objects. Called on a thread that may block.
 pub trait ObjectSource: Send + Sync + 'static {
@@ -118,16 +129,24 @@ pub(crate) fn ask_order(
     peers.into()
 }
 
-/// Requests an object over a new stream.
+/// Requests an object over a new stream; with a `base`, as a patch of that.
 pub(crate) async fn fetch(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     id: &ObjectId,
+    base: Option<&Base>,
 ) -> Result<Bytes, RequestError> {
-    timeout(WHOLE, ask(stream, id)).await.unwrap_or(Err(RequestError::Slow))
+    timeout(WHOLE, ask(stream, id, base)).await.unwrap_or(Err(RequestError::Slow))
 }
 
-async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, id: &ObjectId) -> Result<Bytes, RequestError> {
+async fn ask(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    id: &ObjectId,
+    base: Option<&Base>,
+) -> Result<Bytes, RequestError> {
     stream.write_all(id.0.as_bytes()).await?;
+    if let Some(base) = base {
+        write_with_length(&mut stream, &base.fingerprints).await?;
+    }
     stream.flush().await?;
     let mut status = [0];
     read_exact(&mut stream, &mut status).await?;
@@ -137,19 +156,37 @@ async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, id: &ObjectId) -> 
         // Later versions may have other reasons.
         _ => return Err(RequestError::NotHeld),
     }
+    let object = match base {
+        Some(base) => {
+            base.apply(&read_with_length(&mut stream, MAX_PATCH).await?).ok_or(RequestError::Protocol)?
+        }
+        None => read_with_length(&mut stream, MAX_OBJECT).await?,
+    };
+    if Hash::of(&object) == id.0 { Ok(object.into()) } else { Err(RequestError::WrongHash) }
+}
+
+async fn write_with_length(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    stream.write_all(&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes()).await?;
+    stream.write_all(bytes).await
+}
+
+async fn read_with_length(
+    stream: &mut (impl AsyncRead + Unpin),
+    most: usize,
+) -> Result<Vec<u8>, RequestError> {
     let mut length = [0; 4];
-    read_exact(&mut stream, &mut length).await?;
+    read_exact(stream, &mut length).await?;
     let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
-    if length > MAX_OBJECT {
+    if length > most {
         return Err(RequestError::Protocol);
     }
-    let mut object = Vec::new();
-    while object.len() < length {
-        let start = object.len();
-        object.resize(length.min(start + PIECE), 0);
-        read_exact(&mut stream, object.get_mut(start..).unwrap_or_default()).await?;
+    let mut bytes = Vec::new();
+    while bytes.len() < length {
+        let start = bytes.len();
+        bytes.resize(length.min(start + PIECE), 0);
+        read_exact(stream, bytes.get_mut(start..).unwrap_or_default()).await?;
     }
-    if Hash::of(&object) == id.0 { Ok(object.into()) } else { Err(RequestError::WrongHash) }
+    Ok(bytes)
 }
 
 async fn read_exact(stream: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) -> Result<(), RequestError> {
@@ -159,6 +196,7 @@ async fn read_exact(stream: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) ->
 /// Answers one request from `address`, as soon as one of the `permits` is free.
 pub(crate) async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    form: Form,
     address: IpAddr,
     source: Arc<dyn ObjectSource>,
     permits: &Permits,
@@ -166,19 +204,27 @@ pub(crate) async fn serve(
     let mut id = [0; 32];
     read_exact(&mut stream, &mut id).await?;
     let id = ObjectId(Hash::from_bytes(id));
+    let fingerprints = match form {
+        Form::Whole => None,
+        Form::Patch => Some(read_with_length(&mut stream, MAX_CHUNKS * FINGERPRINT).await?),
+    };
     let permit = timeout(TURN, permits.wait(address)).await;
     let send = async {
         if permit.is_err() {
             stream.write_all(&[BUSY]).await?;
             return stream.close().await;
         }
-        let object = tokio::task::spawn_blocking(move || source.object(&id)).await.ok().flatten();
-        match object.filter(|object| object.len() <= MAX_OBJECT) {
-            Some(object) => {
-                let length = u32::try_from(object.len()).unwrap_or(u32::MAX);
+        let prepare = move || {
+            let object = source.object(&id).filter(|object| object.len() <= MAX_OBJECT)?;
+            match fingerprints {
+                Some(fingerprints) => patch::make(&object, &fingerprints).map(Bytes::from),
+                None => Some(object),
+            }
+        };
+        match tokio::task::spawn_blocking(prepare).await.ok().flatten() {
+            Some(answer) => {
                 stream.write_all(&[HELD]).await?;
-                stream.write_all(&length.to_be_bytes()).await?;
-                stream.write_all(&object).await?;
+                write_with_length(&mut stream, &answer).await?;
             }
             None => stream.write_all(&[NOT_HELD]).await?,
         }
@@ -209,8 +255,8 @@ mod tests {
     async fn exchange(held: One, busy: bool, ask_for: ObjectId) -> Result<Bytes, RequestError> {
         let (asker, holder) = tokio::io::duplex(1000);
         let permits = Permits::new(usize::from(!busy));
-        let serve = serve(holder.compat(), address(0), Arc::new(held), &permits);
-        tokio::join!(fetch(asker.compat(), &ask_for), serve).0
+        let serve = serve(holder.compat(), Form::Whole, address(0), Arc::new(held), &permits);
+        tokio::join!(fetch(asker.compat(), &ask_for, None), serve).0
     }
 
     #[tokio::test]
@@ -232,7 +278,7 @@ mod tests {
             tokio::io::AsyncWriteExt::write_all(&mut holder, &[200, 1, 2, 3]).await.unwrap();
         };
         let id = ObjectId(Hash::of(b"any"));
-        let (result, ()) = tokio::join!(fetch(asker.compat(), &id), answer);
+        let (result, ()) = tokio::join!(fetch(asker.compat(), &id, None), answer);
         assert!(matches!(&result, Err(error @ RequestError::NotHeld) if !error.is_offence()), "{result:?}");
 
         let object = Bytes::from_static(b"object");
@@ -241,7 +287,7 @@ mod tests {
         let request = [id.0.as_bytes().as_slice(), b"options of a later version"].concat();
         tokio::io::AsyncWriteExt::write_all(&mut asker, &request).await.unwrap();
         let permits = Permits::new(1);
-        serve(holder.compat(), address(0), Arc::new(One(id, object)), &permits).await.unwrap();
+        serve(holder.compat(), Form::Whole, address(0), Arc::new(One(id, object)), &permits).await.unwrap();
         let mut answer = Vec::new();
         tokio::io::AsyncReadExt::read_to_end(&mut asker, &mut answer).await.unwrap();
         assert_eq!(answer, b"\0\0\0\0\x06object");
@@ -268,8 +314,8 @@ mod tests {
         let permits = Permits::new(MAX_SERVING);
         let slow: Vec<Permit> = std::iter::from_fn(|| permits.take(address(1))).collect();
         let (asker, holder) = tokio::io::duplex(1000);
-        let serve = serve(holder.compat(), address(2), held, &permits);
-        assert_eq!(tokio::join!(fetch(asker.compat(), &id), serve).0.unwrap(), object);
+        let serve = serve(holder.compat(), Form::Whole, address(2), held, &permits);
+        assert_eq!(tokio::join!(fetch(asker.compat(), &id, None), serve).0.unwrap(), object);
         assert!(!slow.is_empty());
     }
 }

@@ -112,6 +112,8 @@ pub(crate) struct Names {
     pub(crate) channel: StreamProtocol,
     /// Requests for small objects.
     pub(crate) object: StreamProtocol,
+    /// Requests for an object as a patch of another one. Earlier releases lack it.
+    pub(crate) patch: StreamProtocol,
     /// Byte ranges of blobs, for peers whose HTTP service cannot be reached.
     pub(crate) bulk: StreamProtocol,
     /// The admission handshake of a private fabric.
@@ -132,6 +134,7 @@ impl Names {
         Ok(Self {
             channel: stream("channel")?,
             object: stream("object")?,
+            patch: stream("patch")?,
             bulk: stream("bulk")?,
             admission: stream("admission")?,
             gossip: format!("/{PROGRAM}/{tag}/gossip"),

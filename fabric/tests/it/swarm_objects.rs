@@ -20,6 +20,7 @@ async fn an_object_comes_from_the_one_peer_that_has_it() {
     assert_eq!(nodes[3].handle.object(small, Some(nodes[1].id())).await.unwrap(), b"release".as_slice());
     assert_eq!(nodes[3].handle.object(small, None).await.unwrap(), b"release".as_slice());
     assert_eq!(nodes[3].handle.object(large, None).await.unwrap().len(), MAX_OBJECT);
+    assert_eq!(nodes[3].handle.object_like(large, vec![7; 99_999].into()).await.unwrap().len(), MAX_OBJECT);
     let own = nodes[3].objects.put(b"own");
     assert_eq!(nodes[3].handle.object(own, None).await.unwrap(), b"own".as_slice());
     let missing = ObjectId(Hash::of(b"missing"));

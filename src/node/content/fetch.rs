@@ -18,6 +18,7 @@ use fabric::swarm::SwarmHandle;
 use fabric::trust::{SignedRelease, TrustRoot};
 use linux::memory;
 use model::event::{Event, Events, Source};
+use model::settings::CONFIGURATION_HEAD;
 use tokio::sync::broadcast;
 use tokio::time::{sleep, timeout};
 
@@ -110,12 +111,25 @@ pub(crate) struct Fetcher {
 impl Fetcher {
     /// Returns an object from the store, or fetches it from peers and stores it.
     pub(crate) async fn object(&self, id: ObjectId) -> anyhow::Result<bytes::Bytes> {
+        match self.store.object(&id) {
+            Some(bytes) => Ok(bytes),
+            None => self.download(id, None).await,
+        }
+    }
+
+    /// Does the same for the files of a configuration. Peers send only what differs from the active one.
+    pub(crate) async fn configuration(&self, id: ObjectId) -> anyhow::Result<bytes::Bytes> {
         if let Some(bytes) = self.store.object(&id) {
             return Ok(bytes);
         }
+        let active = self.store.head(CONFIGURATION_HEAD).ok().flatten();
+        self.download(id, active.and_then(|active| self.store.object(&active))).await
+    }
+
+    async fn download(&self, id: ObjectId, similar: Option<bytes::Bytes>) -> anyhow::Result<bytes::Bytes> {
         self.join().await?;
         let deadline = tokio::time::Instant::now() + OBJECT_TIMEOUT;
-        let bytes = objects::download(&self.swarm, id, self.connected.receiver(), deadline).await;
+        let bytes = objects::download(&self.swarm, id, similar, self.connected.receiver(), deadline).await;
         let bytes = bytes.with_context(|| format!("cannot get object {id}"))?;
         self.store.put_object(&bytes)?;
         Ok(bytes)

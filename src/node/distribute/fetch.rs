@@ -110,7 +110,7 @@ fn open_store(work: &Path, plan: &Plan) -> anyhow::Result<Store> {
 async fn index(plan: &Plan, node: &FileNode) -> anyhow::Result<BlobIndex> {
     let deadline = tokio::time::Instant::now() + plan.timeout;
     let reference = plan.ticket.blob;
-    match objects::download(&node.swarm, reference.index, node.peers(), deadline).await {
+    match objects::download(&node.swarm, reference.index, None, node.peers(), deadline).await {
         Ok(object) => {
             let wrong = "the index in the swarm is not that of the ticket's blob: the ticket is wrong";
             let index_blob = match reference.index_from(&object).context(wrong)? {

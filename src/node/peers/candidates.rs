@@ -89,7 +89,7 @@ impl CandidateFetcher {
         let name = format!("{STORE_HEAD_PREFIX}{:08}.{id}", signed.generation);
         store.set_head(&name, &id)?;
         if let Some(files) = signed.configuration {
-            self.fetcher.object(files).await?;
+            self.fetcher.configuration(files).await?;
             store.set_head(&format!("{name}{FILES}"), &files)?;
         }
         let options = Arc::clone(&self.options);

@@ -150,7 +150,7 @@ impl ConflictRelay {
         let fetcher = &self.fetcher;
         let settings = SignedSettings::decode(&fetcher.object(id).await?)?.verify(&fetcher.trust_root)?;
         if let Some(configuration) = settings.configuration {
-            fetcher.object(configuration).await?;
+            fetcher.configuration(configuration).await?;
         }
         remember_settings(&fetcher.store, id, &settings).map(drop)
     }

@@ -178,7 +178,7 @@ impl Applier {
             let settings =
                 SignedSettings::decode(&self.fetcher.object(id).await?)?.verify(&self.options.trust_root)?;
             if let Some(configuration) = settings.configuration {
-                self.fetcher.object(configuration).await?;
+                self.fetcher.configuration(configuration).await?;
             }
             self.free(&settings::remember_settings(&self.fetcher.store, id, &settings)?);
             if lost == Some(id) {
@@ -215,7 +215,7 @@ impl Applier {
         let settings =
             SignedSettings::decode(&self.fetcher.object(id).await?)?.verify(&self.options.trust_root)?;
         let text = match settings.configuration {
-            Some(object) => Some(self.fetcher.object(object).await?),
+            Some(object) => Some(self.fetcher.configuration(object).await?),
             None => None,
         };
         let files = match &text {

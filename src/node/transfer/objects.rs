@@ -15,7 +15,7 @@ const NOT_FOUND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before the same peers are asked again: another download may have finished.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Downloads the object `id`; `peers` is the number of connected peers.
+/// Downloads the object `id`; `peers` is the number of connected peers. Only what differs from `similar` is sent.
 ///
 /// # Errors
 /// [`ObjectError::NotFound`] if no peer had it for five seconds in which no peer came or went, or at `deadline`;
@@ -23,6 +23,7 @@ const RETRY: Duration = Duration::from_millis(500);
 pub(crate) async fn download(
     swarm: &SwarmHandle,
     id: ObjectId,
+    similar: Option<Bytes>,
     mut peers: watch::Receiver<usize>,
     deadline: Instant,
 ) -> Result<Bytes, ObjectError> {
@@ -31,7 +32,11 @@ pub(crate) async fn download(
         if timeout_at(deadline, peers.wait_for(|count| *count > 0)).await.is_err() {
             return Err(ObjectError::NoPeers(id));
         }
-        let error = match swarm.object(id, None).await {
+        let fetched = match &similar {
+            Some(similar) => swarm.object_like(id, similar.clone()).await,
+            None => swarm.object(id, None).await,
+        };
+        let error = match fetched {
             Err(error @ (ObjectError::NoPeers(_) | ObjectError::NotFound { .. })) => error,
             other => return other,
         };

@@ -16,6 +16,7 @@ use crate::swarm::bulk;
 use crate::swarm::frame::Hello;
 use crate::swarm::key::node_id;
 use crate::swarm::objects;
+use crate::swarm::objects::Form;
 use crate::swarm::protocol::{Identity, ProtocolRange};
 use crate::swarm::session::{GREETING, Link, Origin, Session, SessionId};
 use crate::swarm::streams::{Inbound, Stream};
@@ -149,7 +150,9 @@ impl Driver {
         } else if self.is_peer(connection) {
             let address = known.remote.ip();
             if protocol == self.names.object {
-                self.serve_object(address, stream);
+                self.serve_object(address, stream, Form::Whole);
+            } else if protocol == self.names.patch {
+                self.serve_object(address, stream, Form::Patch);
             } else if protocol == self.names.bulk {
                 self.serve_bulk(address, stream);
             }
@@ -162,13 +165,13 @@ impl Driver {
         node.and_then(|node| self.links.peers.get(&node)).is_some_and(|peer| peer.connection == connection)
     }
 
-    fn serve_object(&mut self, address: IpAddr, stream: Stream) {
+    fn serve_object(&mut self, address: IpAddr, stream: Stream, form: Form) {
         let Some(request) = self.serving.requests.take(address) else { return };
         let source = self.shared.objects.clone();
         let permits = self.serving.objects.clone();
         self.serving.tasks.spawn(async move {
             let _request = request;
-            if let Err(error) = objects::serve(stream, address, source, &permits).await {
+            if let Err(error) = objects::serve(stream, form, address, source, &permits).await {
                 tracing::debug!(%error, "a request for an object was not served");
             }
         });
