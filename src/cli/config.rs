@@ -25,14 +25,14 @@ use config::configuration::compare::secrets;
 use config::configuration::directory::Directory;
 use config::configuration::explain::explain;
 use config::configuration::system::{Os, SystemQuery};
-use config::configuration::{Configuration, Problems, compat, folder};
+use config::configuration::{Configuration, Problems, folder};
 use fabric::id::ObjectId;
 use fabric::trust::{ConfigurationFiles, Encrypted, Settings};
 use machine::system::{Root, plan};
 use model::settings;
 use model::units::counted;
 use operator::loaded::{History, LoadedConfig};
-use operator::plan::set_config::{Loss, Restored, encryption};
+use operator::plan::set_config::{Loss, Restored, encryption, old_nodes};
 use operator::publish::Fabric;
 use operator::request::{Request, Source};
 use operator::secrecy::Access;
@@ -298,9 +298,9 @@ fn check(CheckOnlyArgs { files: args, secrets, basis }: &CheckOnlyArgs) -> anyho
             eprintln!("note: {line}");
         }
         ensure!(faults.is_empty(), Problems(faults));
-        // The text for older nodes counts towards the size limit.
-        compat::signable(&config.files)?;
         if let Some(fabric) = &fabric {
+            let edition_of = |release: &_| image::edition::of_release(&fabric.store, release);
+            old_nodes::check_size(&config.files, fabric, &edition_of)?;
             let key = args.target.home().and_then(|home| home.operator()).ok();
             let history = || History::of(fabric);
             let access = Access { key: key.as_ref(), policy: None };

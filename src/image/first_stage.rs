@@ -9,6 +9,7 @@
 //! | `sbin/modprobe`, `usr/sbin/modprobe` | links to the program: the kernel runs one of them to load a module |
 //! | `etc/bootfabric/trust-root` | the trust root in hexadecimal |
 //! | `etc/bootfabric/private` | exists if the fabric is private, so that machines serve its members only |
+//! | `etc/bootfabric/edition` | the [edition](crate::edition) of the configuration that the program reads |
 //! | `etc/bootfabric/sealable` | marks a program that can start from a signed image |
 //! | `etc/bootfabric/soft-reboot` | marks a program that can start from a soft reboot |
 //! | `etc/bootfabric/modules` | names of modules that are always loaded |
@@ -59,6 +60,8 @@ const ALWAYS_LOADED: &str = "etc/bootfabric/modules";
 pub(crate) const SEALABLE: &str = "etc/bootfabric/sealable";
 /// Most bytes that are read of a small file.
 const MAX_FACTS: u64 = 1 << 20;
+/// Most bytes that are read of the program: several times one without optimisation.
+const MAX_PROGRAM: u64 = 512 << 20;
 
 /// What to put into a first stage.
 pub(crate) struct Request<'a> {
@@ -176,6 +179,15 @@ pub fn parts(path: &Path) -> anyhow::Result<Vec<Part>> {
 
 /// Reads the small file `name` of the first stage `path`, if it has one.
 pub(crate) fn read_file(path: &Path, name: &str) -> anyhow::Result<Option<Vec<u8>>> {
+    read_start(path, name, MAX_FACTS)
+}
+
+/// Reads the program of the first stage `path`; nothing if it has none.
+pub(crate) fn read_whole_program(path: &Path) -> anyhow::Result<Vec<u8>> {
+    Ok(read_start(path, "init", MAX_PROGRAM)?.unwrap_or_default())
+}
+
+fn read_start(path: &Path, name: &str, most: u64) -> anyhow::Result<Option<Vec<u8>>> {
     let mut file = File::open(path)?;
     machine::microcode::skip(&mut file)?;
     let mut archive = Unpacked::rest_of(file)?;
@@ -186,7 +198,7 @@ pub(crate) fn read_file(path: &Path, name: &str) -> anyhow::Result<Option<Vec<u8
         }
         if entry.entry().name() == name {
             let mut text = Vec::new();
-            entry.by_ref().take(MAX_FACTS).read_to_end(&mut text)?;
+            entry.by_ref().take(most).read_to_end(&mut text)?;
             return Ok(Some(text));
         }
         archive = entry.finish()?;

@@ -17,7 +17,7 @@ use crate::uki::{Uki, part};
 /// The endings of loaders that a BIOS starts.
 const FOR_BIOS: [&str; 4] = [".kpxe", ".kkpxe", ".pxe", ".0"];
 /// A path that every release of this program contains.
-const OWN_MARK: &[u8] = b"/run/bootfabric";
+pub(crate) const OWN_MARK: &[u8] = b"/run/bootfabric";
 /// How an initramfs begins: cpio, gzip, bzip2, LZMA, xz, LZO, LZ4, zstd (Linux, `lib/decompress.c`).
 pub(crate) const INITRAMFS: [&[u8]; 8] =
     [b"07070", b"\x1f\x8b", b"BZ", b"\x5d\0", b"\xfd7", b"\x89L", b"\x02\x21", b"\x28\xb5"];
@@ -79,10 +79,19 @@ pub fn doubts<'a>(
 ) -> anyhow::Result<Vec<String>> {
     let mut doubts = Vec::new();
     let is_this = std::env::current_exe().is_ok_and(|own| own == program);
-    if !is_this && !contains(&part(program)?, OWN_MARK) {
+    if !is_this {
+        let file = part(program)?;
         let path = program.display();
-        doubts
-            .push(format!("`{path}` is not bootfabric, so machines cannot boot this image: check --program"));
+        if !contains(&file, OWN_MARK) {
+            doubts.push(format!(
+                "`{path}` is not bootfabric, so machines cannot boot this image: check --program"
+            ));
+        } else if crate::edition::of_program(&file) < model::version::EDITION {
+            doubts.push(format!(
+                "`{path}` is an older bootfabric, which may refuse the active configuration: run `bootfabric config set` \
+                 again before machines boot this version"
+            ));
+        }
     }
     for (name, path) in loaders.filter(|(name, _)| name.ends_with(".efi")) {
         if !is_uefi_program(&part(path)?) {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use config::configuration::folder::Folder;
-use config::configuration::{Problem, Problems, compat, one_text, saved};
+use config::configuration::{Problem, Problems, one_text, saved};
 use config::import::files::Disk;
 use config::import::{format, list};
 use fabric::trust::{MAX_CONFIGURATION, Settings, encode_configuration};
@@ -101,9 +101,8 @@ fn check(text: &str, fabric: &Fabric, settings: &Settings) -> anyhow::Result<Vec
     const NAME: &str = "cluster.toml";
     let too_large = || {
         anyhow::anyhow!(
-            "the result is too large: it has {} KiB, and the limit of a configuration is {} KiB, which may include a \
-             copy for older nodes. Import fewer machines, or leave out a field like `--column bmc=` and set it for a \
-             range of machines",
+            "the result is too large: it has {} KiB, and the limit of a configuration is {} KiB. Import fewer \
+             machines, or leave out a field like `--column bmc=` and set it for a range of machines",
             text.len() >> 10,
             MAX_CONFIGURATION >> 10
         )
@@ -116,7 +115,6 @@ fn check(text: &str, fabric: &Fabric, settings: &Settings) -> anyhow::Result<Vec
         .and_then(|folder| review(folder, Some(fabric), settings, Checks::default(), &Roots::default()))
     {
         Ok(checked) => {
-            compat::signable(&checked.config.files).map_err(|_| too_large())?;
             let mut faults = checked.faults;
             // The first line has no field. It gets the faults that an image has with any configuration.
             faults.retain(|fault| fault.line > 1);

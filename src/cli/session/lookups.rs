@@ -65,6 +65,10 @@ impl Lookups for Computer<'_> {
         self.defects.find(release, settings)
     }
 
+    fn edition(&self, release: &Release) -> Option<u32> {
+        image::edition::of_release(&self.fabric.store, release)
+    }
+
     fn serves_file(&self, file: &str) -> bool {
         // An earlier node does not know the request, and may have any file.
         self.session.target.node.ask(&Request::ServesFile { file: file.to_owned() }, None).unwrap_or(true)

@@ -455,7 +455,7 @@ node.login.bmc.address = '10.78.0.9'
 
     #[test]
     fn older_nodes_get_a_valid_text_and_lack_nothing_that_they_use() {
-        let signed = compat::signable(&one_text(TEXT)).unwrap();
+        let signed = compat::signable(&one_text(TEXT), 1).unwrap();
         assert_eq!(signed.left_out.iter().map(compat::LeftOut::field).collect::<Vec<_>>(), ["node.login"]);
         let older = String::from_utf8_lossy(&signed.files["cluster.toml"]).into_owned();
         assert!(!older.contains("bmc"), "{older}");

@@ -1,11 +1,12 @@
 //! Signs a configuration so that nodes of earlier releases apply all of it that they know.
 //!
 //! A node refuses a whole configuration for one field that it does not know, because it cannot tell a typing error from
-//! a new field. So if the operator's texts use a later [edition](EDITION) of the language, the signed files are:
+//! a new field. So if the operator's texts use a later [edition](EDITION) of the language than the oldest program of the
+//! fabric reads, the signed files are:
 //!
 //! | file | read by | content |
 //! |---|---|---|
-//! | `cluster.toml` | edition 1 | generated: all texts in one, without what `first_edition` lacks |
+//! | `cluster.toml` | the oldest edition | generated: all texts in one, without what that edition lacks |
 //! | `bootfabric.edition-N` | edition N and later | the hash of `cluster.toml`, then the texts for edition N |
 //! | `bootfabric.edition-0` | edition 3 and later | the secret for `admit = "listed"`, which `config set` adds |
 //! | all but `*.toml` | all | as written |
@@ -14,7 +15,7 @@
 //! An edition below it gets one generated text, unless that of the edition before says the same.
 //!
 //! A program reads the highest edition that it knows. The hash reveals that a program of the first edition has exported,
-//! edited and signed `cluster.toml` again; then that text counts. A configuration within the first edition is signed as
+//! edited and signed `cluster.toml` again; then that text counts. A configuration within the oldest edition is signed as
 //! it is.
 
 mod address_plans;
@@ -25,12 +26,11 @@ mod uuids;
 mod write;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::Context;
 use fabric::id::Hash;
-use fabric::trust::{ConfigurationFiles, decode_configuration, encode_configuration};
-use model::version::EDITION;
+use fabric::trust::{ConfigurationFiles, MAX_CONFIGURATION, decode_configuration, encode_configuration};
+use model::version::{EDITION, FIRST_EDITION};
 use serde::Deserialize;
 use toml::{Spanned, Table};
 
@@ -101,79 +101,111 @@ pub(super) fn is_generated(name: &str) -> bool {
     name.starts_with(LATER)
 }
 
-/// Returns the files to sign for the valid configuration `written`.
+/// The texts for earlier editions do not fit into a configuration, and old nodes accept no larger one.
+#[derive(Debug, thiserror::Error)]
+#[error("with the copies for older nodes, the configuration exceeds the {} MiB that they accept", MAX_CONFIGURATION >> 20)]
+pub struct NoRoomForCopies;
+
+/// Returns the files to sign for the valid configuration `written`, for programs from the edition `oldest` on.
 ///
 /// # Errors
-/// If the files exceed the limits of a configuration.
-pub fn signable(written: &ConfigurationFiles) -> anyhow::Result<Signable> {
+/// [`NoRoomForCopies`].
+pub fn signable(written: &ConfigurationFiles, oldest: u32) -> anyhow::Result<Signable> {
     let written = as_written(written).into_owned();
-    let whole = merged(&written)?;
-    let mut with_plans = whole.clone();
-    let too_long = long_arguments::remove(&mut with_plans);
-    let mut without_plans = with_plans.clone();
-    let plans = address_plans::rewrite(&mut without_plans, &written);
-    let mut identified = without_plans.clone();
-    let unidentified = remove_unidentified(&mut identified);
-    let (first, lacks) = match first_edition::reduce(identified.clone()) {
-        Some(reduced) => reduced,
-        None if unidentified.is_empty() && plans.is_empty() && too_long.is_empty() => {
-            return Ok(Signable { files: written, left_out: Vec::new() });
+    if oldest >= EDITION {
+        return Ok(Signable { files: written, left_out: Vec::new() });
+    }
+    let reducer = Reducer::new(&written)?;
+    let mut size: usize = written.values().map(Vec::len).sum();
+    let mut copies: Vec<(u32, Vec<u8>)> = Vec::new();
+    // The first edition that has each path.
+    let mut first_with = BTreeMap::new();
+    let mut own_edition = oldest.max(FIRST_EDITION);
+    while own_edition < EDITION
+        && let Some((table, lacks)) = reducer.reduce(own_edition)
+    {
+        let text = format!("{NOTICE}{}", write::document(&table)).into_bytes();
+        if copies.last().is_none_or(|(_, previous)| *previous != text) {
+            size += text.len();
+            anyhow::ensure!(size <= MAX_CONFIGURATION, NoRoomForCopies);
+            copies.push((own_edition, text));
         }
-        None => (identified.clone(), Vec::new()),
+        own_edition += 1;
+        first_with.extend(lacks.into_iter().map(|path| (path, own_edition)));
+    }
+    let mut copies = copies.into_iter();
+    let Some((_, generated)) = copies.next() else {
+        return Ok(Signable { files: written, left_out: Vec::new() });
     };
-    let document = |table: &Table| format!("{NOTICE}{}", write::document(table)).into_bytes();
-    let generated = document(&first);
     let (texts, mut files): (ConfigurationFiles, ConfigurationFiles) =
         written.into_iter().partition(|(name, _)| is_text(name));
-    let mut later = Vec::new();
-    let mut own_edition = SECOND;
-    let mut previous = generated.clone();
-    let mut left_out: Vec<LeftOut> =
-        lacks.into_iter().map(|path| LeftOut { path, edition: SECOND }).collect();
-    for edition in SECOND..EDITION {
-        let accepted = match edition {
-            SECOND => &identified,
-            WITH_LONG_ARGUMENTS.. => &whole,
-            WITH_ADDRESS_PLANS.. => &with_plans,
-            _ => &without_plans,
-        };
-        let (mut table, mut lacks) = editions::reduce(accepted.clone(), edition);
-        if edition == SECOND {
-            uuids::remove(&mut table, &mut lacks);
-            lacks.extend_from_slice(&unidentified);
-        }
-        if edition < WITH_ADDRESS_PLANS {
-            lacks.extend_from_slice(&plans);
-        }
-        if edition < WITH_LONG_ARGUMENTS {
-            lacks.extend_from_slice(&too_long);
-        }
-        if lacks.is_empty() {
-            break;
-        }
-        let text = document(&table);
-        if text != previous {
-            later.push((edition, [(GENERATED.to_owned(), text.clone())].into()));
-            previous = text;
-        }
-        own_edition = edition + 1;
-        left_out.retain(|field| !lacks.contains(&field.path));
-        left_out.extend(lacks.into_iter().map(|path| LeftOut { path, edition: own_edition }));
-    }
-    later.push((own_edition, texts));
-    for (edition, texts) in later {
+    let later = copies.map(|(edition, text)| (edition, [(GENERATED.to_owned(), text)].into()));
+    for (edition, texts) in later.chain([(own_edition, texts)]) {
         let content = [&Hash::of(&generated).as_bytes()[..], &encode_configuration(&texts)?].concat();
         files.insert(format!("{LATER}{edition}"), content);
     }
     files.insert(GENERATED.to_owned(), generated);
+    encode_configuration(&files).map_err(|_| NoRoomForCopies)?;
     // No node uses these fields.
-    left_out.retain(|field| !is_for_commands(&field.path));
-    left_out.retain(|field| !address_plans::is_option(&field.path));
-    compact::sort_by(&mut left_out, |a, b| a.path.cmp(&b.path));
-    encode_configuration(&files).context(
-        "with a second text for older nodes, the configuration is too large: put large files into the image",
-    )?;
+    first_with.retain(|path, _| !is_for_commands(path) && !address_plans::is_option(path));
+    let left_out = first_with.into_iter().map(|(path, edition)| LeftOut { path, edition }).collect();
     Ok(Signable { files, left_out })
+}
+
+/// Whether the `signed` files lack a copy for older nodes that the `wanted` files of the same configuration have.
+pub fn lacks_copies(signed: &ConfigurationFiles, wanted: &ConfigurationFiles) -> bool {
+    let count = |files: &ConfigurationFiles| {
+        files.keys().filter_map(|name| edition_of(name)).filter(|edition| *edition >= SECOND).count()
+    };
+    count(signed) < count(wanted)
+}
+
+/// A configuration as one table, and the paths of the operator's texts that the table lacks.
+type Reduced = (Table, Vec<Vec<String>>);
+
+/// Removes from a configuration what earlier editions refuse.
+struct Reducer {
+    whole: Table,
+    /// Without [`long_arguments`].
+    short: Reduced,
+    /// Also without [`address_plans`].
+    without_plans: Reduced,
+}
+
+impl Reducer {
+    fn new(written: &ConfigurationFiles) -> anyhow::Result<Self> {
+        let whole = merged(written)?;
+        let mut short = whole.clone();
+        let too_long = long_arguments::remove(&mut short);
+        let mut without_plans = short.clone();
+        let mut plans = address_plans::rewrite(&mut without_plans, written);
+        plans.extend_from_slice(&too_long);
+        Ok(Self { whole, short: (short, too_long), without_plans: (without_plans, plans) })
+    }
+
+    /// Returns the configuration in an `edition`; `None` if that reads the texts as they are written.
+    fn reduce(&self, edition: u32) -> Option<Reduced> {
+        let (mut table, mut lacks) = match edition {
+            WITH_LONG_ARGUMENTS.. => (self.whole.clone(), Vec::new()),
+            WITH_ADDRESS_PLANS.. => self.short.clone(),
+            _ => self.without_plans.clone(),
+        };
+        if edition <= SECOND {
+            lacks.extend(remove_unidentified(&mut table));
+        }
+        if edition == FIRST_EDITION {
+            return match first_edition::reduce(table.clone()) {
+                Some((table, unknown)) => Some((table, [lacks, unknown].concat())),
+                None => (!lacks.is_empty()).then_some((table, lacks)),
+            };
+        }
+        let (mut table, unknown) = editions::reduce(table, edition);
+        lacks.extend(unknown);
+        if edition == SECOND {
+            uuids::remove(&mut table, &mut lacks);
+        }
+        (!lacks.is_empty()).then_some((table, lacks))
+    }
 }
 
 /// Whether only the operator's commands read the field at `path`.

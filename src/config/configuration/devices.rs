@@ -242,7 +242,7 @@ device.leaf1 = {mac = '02:00:00:00:02:01', address = '10.77.0.12', options.114 =
 
     #[test]
     fn earlier_nodes_get_a_text_without_devices() {
-        let signed = compat::signable(&one_text(TEXT)).unwrap();
+        let signed = compat::signable(&one_text(TEXT), 1).unwrap();
         let left_out: Vec<_> = signed.left_out.iter().map(|it| (it.field(), it.edition)).collect();
         assert_eq!(left_out, [("device".to_owned(), 10), ("node.n1.bmc.mac".to_owned(), 10)]);
     }

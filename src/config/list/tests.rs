@@ -51,7 +51,7 @@ impl Bench {
         let next = Configuration::read(&one_text(text), &settings).unwrap();
         let secret = Secret::of(&self.configuration).unwrap_or_else(|| Secret::generate().unwrap());
         let secret = next.admits_listed().then_some(secret);
-        let mut files = compat::signable(&one_text(text)).unwrap().files;
+        let mut files = compat::signable(&one_text(text), 1).unwrap().files;
         secret.iter().for_each(|secret| secret.add_to(&mut files));
         assert_eq!(*compat::as_written(&files), one_text(text), "the secret is no file of the operator");
         self.configuration = Configuration::read(&files, &settings).unwrap();
@@ -180,7 +180,7 @@ fn an_answer_is_of_use_only_to_its_claimant_and_only_with_a_signed_membership() 
 
 #[test]
 fn earlier_editions_get_a_machine_with_one_address_without_its_uuid() {
-    let signable = compat::signable(&one_text(&listed())).unwrap();
+    let signable = compat::signable(&one_text(&listed()), 1).unwrap();
     let left_out: Vec<_> = signable.left_out.iter().map(|field| (field.field(), field.edition)).collect();
     assert_eq!(left_out, [("admit".to_owned(), 3), ("node.N1.uuid".to_owned(), 3)]);
     let generated = String::from_utf8_lossy(&signable.files["cluster.toml"]).into_owned();
@@ -188,7 +188,7 @@ fn earlier_editions_get_a_machine_with_one_address_without_its_uuid() {
     // They accept an address for each identifier, or none.
     for address in ["", "address = ['10.77.0.9', '10.77.0.8']"] {
         let text = format!("[node.n1]\nmac = '52:54:00:00:00:01'\nuuid = '{UUID}'\n{address}");
-        assert_eq!(compat::signable(&one_text(&text)).unwrap().files, one_text(&text));
+        assert_eq!(compat::signable(&one_text(&text), 1).unwrap().files, one_text(&text));
     }
 }
 

@@ -14,7 +14,7 @@ use model::paths::LOADER;
 use super::{ALWAYS_LOADED, FACTS, FIRMWARE, MODULES, Part, SEALABLE};
 use crate::closure::closure;
 use crate::cpio::Archive;
-use crate::cross;
+use crate::{cross, edition};
 
 /// Directories that the first stage mounts on or writes to.
 const DIRECTORIES: [&str; 7] = ["bin", "dev", "etc", "proc", "run", "sys", "sysroot"];
@@ -69,7 +69,9 @@ impl Base {
         for mark in marks.into_iter().chain(private.then_some(PRIVATE)) {
             archive.file(mark, 0o644, Vec::new())?;
         }
-        let program = vec![Part::of(PROGRAM, &mut archive, |archive| add_program(archive, init, arch))?];
+        let init_file = read_program(init, arch)?;
+        archive.file(edition::FILE, 0o644, format!("{}\n", edition::of_program(&init_file)).into_bytes())?;
+        let program = vec![Part::of(PROGRAM, &mut archive, |archive| add_program(archive, init_file))?];
         let mut tools = Vec::new();
         for tool in programs.tools {
             tools.push(Part::of(&tool.display().to_string(), &mut archive, |archive| {
@@ -130,8 +132,8 @@ pub(crate) fn read_program(path: &Path, arch: Arch) -> anyhow::Result<Vec<u8>> {
     Ok(elf.loaded_part(&file))
 }
 
-fn add_program(archive: &mut Archive, path: &Path, arch: Arch) -> anyhow::Result<()> {
-    archive.file("init", 0o755, read_program(path, arch)?)?;
+fn add_program(archive: &mut Archive, program: Vec<u8>) -> anyhow::Result<()> {
+    archive.file("init", 0o755, program)?;
     archive.symlink("sbin/modprobe", "../init")?;
     // The kernels of Enterprise Linux and Fedora have this `CONFIG_MODPROBE_PATH`.
     archive.symlink("usr/sbin/modprobe", "../../init")

@@ -7,7 +7,7 @@
 //! | [`encryption`] | the files of the field `encrypted` |
 //! | [`list`] | what the list of a private fabric admits |
 //! | [`network`] | the subnet, the HTTP port, and the site's own DHCP server |
-//! | [`old_nodes`] | the nodes whose program is too old for a part of the files |
+//! | [`old_nodes`] | the copies for older programs, and the nodes that are too old for a part of the files |
 //! | [`waves`] | the machines of `--waves`, and the waves that are pending |
 
 pub mod encryption;
@@ -21,6 +21,7 @@ pub mod waves;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
+use config::configuration::compat::Signable;
 use config::configuration::folder::{Folder, secret_names};
 use config::configuration::{Problem, Problems, compat};
 use derive_more::Display;
@@ -256,7 +257,8 @@ fn apply(
     }
     // This program may be unable to read the active configuration. Then no changes are shown.
     let now = load(planner, &active).ok();
-    if configuration_files(&view.fabric.store, &active).is_ok_and(|signed| compat::is_too_new(&signed)) {
+    let signed_now = configuration_files(&view.fabric.store, &active).unwrap_or_default();
+    if compat::is_too_new(&signed_now) {
         planner.note(Note::TooNew);
     }
     if !faults.is_empty() {
@@ -273,8 +275,11 @@ fn apply(
         network::follow_subnet(planner, &active, &options.origin.settings(&active), &next.configuration)?;
     let path = if let Origin::Disk(path, _) = &options.origin { Some(path.clone()) } else { None };
 
+    let Signable { mut files, left_out } = old_nodes::signable(view, &next.files)?;
+
     if let Some(now) = &now {
         let is_same = now.files == next.files
+            && (view.node.is_none() || !compat::lacks_copies(&signed_now, &files))
             && moved == active
             && !encryption.is_changed
             && view.configuration().is_ok_and(|own| configure::is_in_force(&view.fabric.heads, own));
@@ -312,7 +317,7 @@ fn apply(
     }
 
     let losses = find_losses(planner, options, &next)?;
-    let mut files = old_nodes::signable(planner, &next)?;
+    old_nodes::warn(planner, &next.configuration, &left_out);
     files.extend(encryption.files);
     network::note_http_port(planner, &active, &next.configuration);
     let succession = Succession::to(&next.configuration, view, planner.author.policy());

@@ -125,7 +125,7 @@ mod tests {
     /// Returns what nodes up to the eleventh edition get of `text`, and what they lack.
     fn reduced(text: &str) -> (Table, Vec<String>) {
         let read = Configuration::read(&one_text(text), &settings()).unwrap();
-        let Signable { mut files, left_out } = signable(&one_text(text)).unwrap();
+        let Signable { mut files, left_out } = signable(&one_text(text), 1).unwrap();
         assert_eq!(*as_written(&files), one_text(text));
         assert!(left_out.iter().all(|it| it.edition == 12 && it.machines(&read).is_none()), "{left_out:?}");
         files.remove("bootfabric.edition-12").unwrap();

@@ -75,7 +75,7 @@ mod tests {
                 "n".repeat(of_node)
             );
             let read = Configuration::read(&one_text(&text), &settings()).unwrap();
-            let Signable { files, left_out } = signable(&one_text(&text)).unwrap();
+            let Signable { files, left_out } = signable(&one_text(&text), 1).unwrap();
             assert_eq!(*as_written(&files), one_text(&text));
             let old = one_text(&String::from_utf8_lossy(&files[GENERATED]));
             let old = Configuration::read(&old, &settings()).unwrap();

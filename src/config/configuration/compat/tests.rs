@@ -6,7 +6,7 @@ use crate::configuration::one_text;
 
 /// Returns what a node of the first edition gets of `text`, and the fields that it lacks.
 fn reduced(text: &str) -> (Table, Vec<String>) {
-    let Signable { files, left_out } = signable(&one_text(text)).unwrap();
+    let Signable { files, left_out } = signable(&one_text(text), 1).unwrap();
     assert_eq!(*as_written(&files), one_text(text));
     let generated = std::str::from_utf8(&files[GENERATED]).unwrap();
     (generated.parse().unwrap(), left_out.iter().map(LeftOut::field).collect())
@@ -21,7 +21,7 @@ fn a_configuration_of_the_first_edition_is_signed_as_it_is() {
          node.'n[1-2,4]' = {address = '10.77.0.2 - 10.77.0.4', loaders.bios = 'none'}\n\
          node.n1.mac = '52-54-0-0-0-1'\n",
     );
-    let signed = signable(&files).unwrap();
+    let signed = signable(&files, 1).unwrap();
     assert_eq!((signed.files, signed.left_out), (files, Vec::new()));
 }
 
@@ -65,30 +65,30 @@ fn all_texts_and_other_files_come_back() {
     let mut written = one_text("all.later = 1 # why\n");
     written.insert("more/nodes.toml".into(), b"all.timezone = 'UTC'\n".into());
     written.insert("motd".into(), b"\xffhello".into());
-    let signed = signable(&written).unwrap().files;
+    let signed = signable(&written, 1).unwrap().files;
     assert_eq!(signed.keys().collect::<Vec<_>>(), ["bootfabric.edition-17", "cluster.toml", "motd"]);
     assert_eq!(*as_written(&signed), written);
     // An older program exports all files, and a newer one signs them again.
-    assert_eq!(signable(&signed).unwrap().files, signed);
+    assert_eq!(signable(&signed, 1).unwrap().files, signed);
 }
 
 #[test]
 fn each_edition_gets_all_that_it_knows() {
     let second = "all.users.ann.group = 'hpc'\nall.swap.'LABEL=swap' = true\nall.mounts.'/dev/shm'.what = 'tmpfs'\n\
                   group.g.network.ib.on = 'ib0'\ngroup.g.network.ib.pkey = 2\nnode.'a,n[1-2]'.timezone = 'UTC'\n";
-    let signed = signable(&one_text(second)).unwrap();
+    let signed = signable(&one_text(second), 1).unwrap();
     assert_eq!(signed.files.keys().collect::<Vec<_>>(), ["bootfabric.edition-2", "cluster.toml"]);
     assert!(signed.left_out.iter().all(|field| field.edition == 2));
 
     let third = format!(
         "{second}admit = 'listed'\ngroup.g.scratch.a.disks = 'nvme'\nnode.b.bmc.address = '10.1.0.1'\n"
     );
-    let names = signable(&one_text(&third)).unwrap().files.into_keys().collect::<Vec<_>>();
+    let names = signable(&one_text(&third), 1).unwrap().files.into_keys().collect::<Vec<_>>();
     assert_eq!(names, ["bootfabric.edition-2", "bootfabric.edition-3", "cluster.toml"]);
 
     let fourth = format!("{third}all.agent.cpus = '0'\n");
     let written = one_text(&format!("{fourth}group.g.network.ib.later = 1\n"));
-    let Signable { mut files, left_out } = signable(&written).unwrap();
+    let Signable { mut files, left_out } = signable(&written, 1).unwrap();
     assert_eq!(*as_written(&files), written);
     let of = |edition| left_out.iter().filter(move |field| field.edition == edition).map(LeftOut::field);
     assert_eq!(of(3).collect::<Vec<_>>(), ["admit", "group.g.scratch", "node.b"]);
@@ -107,7 +107,7 @@ fn each_edition_gets_all_that_it_knows() {
 fn earlier_editions_get_no_port_no_directories_and_no_time_group() {
     let text = "http-port = 7780\nall.ntp = '10.0.0.1'\ngroup.g.ntp = ['@g', '10.0.0.1']\n\
                 all.scratch.a = {disks = 'nvme', directories = '/srv'}\ndevice.d = {mac = 'm', options.a = 1}\n";
-    let left_out = signable(&one_text(text)).unwrap().left_out;
+    let left_out = signable(&one_text(text), 1).unwrap().left_out;
     let of = |edition| left_out.iter().filter(move |field| field.edition == edition).map(LeftOut::field);
     assert_eq!(of(11).collect::<Vec<_>>(), ["all.scratch.a.directories", "group.g.ntp", "http-port"]);
     assert_eq!(of(10).collect::<Vec<_>>(), ["device"]);
@@ -115,7 +115,7 @@ fn earlier_editions_get_no_port_no_directories_and_no_time_group() {
 
 #[test]
 fn an_edit_with_an_older_program_counts() {
-    let mut signed = signable(&one_text("all.later = 1\n")).unwrap().files;
+    let mut signed = signable(&one_text("all.later = 1\n"), 1).unwrap().files;
     signed.extend(one_text("all.timezone = 'UTC'\n"));
     assert_eq!(*as_written(&signed), one_text("all.timezone = 'UTC'\n"));
 }
@@ -123,7 +123,7 @@ fn an_edit_with_an_older_program_counts() {
 #[test]
 fn the_texts_of_a_later_edition_are_skipped() {
     let written = one_text("all.later = 1\n");
-    let mut signed = signable(&written).unwrap().files;
+    let mut signed = signable(&written, 1).unwrap().files;
     assert!(!is_too_new(&signed));
     signed.insert(format!("{LATER}{}", EDITION + 1), b"another form".into());
     assert!(is_too_new(&signed));
@@ -160,7 +160,7 @@ proptest! {
 #[test]
 fn the_fifth_edition_gets_all_but_the_further_host_names() {
     let text = "hosts.'10.0.0.1' = 'head'\nall.agent.open-ports = true\nall.network.a = {ports = 'boot', name-suffix = '-a'}";
-    let Signable { files, left_out } = signable(&one_text(text)).unwrap();
+    let Signable { files, left_out } = signable(&one_text(text), 1).unwrap();
     let editions: Vec<_> = left_out.iter().filter(|it| it.edition == 6).map(LeftOut::field).collect();
     assert_eq!(editions, ["all.network.a.name-suffix", "hosts"]);
     let fifth = String::from_utf8_lossy(&files[&format!("{LATER}5")]).into_owned();
@@ -171,7 +171,7 @@ fn the_fifth_edition_gets_all_but_the_further_host_names() {
 #[test]
 fn no_earlier_edition_gets_an_entry_with_an_encrypted_file() {
     let text = "hosts.'10.0.0.1' = 'head'\nall.files.'/etc/k' = {encrypted = 'k', mode = '0400'}";
-    let Signable { files, left_out } = signable(&one_text(text)).unwrap();
+    let Signable { files, left_out } = signable(&one_text(text), 1).unwrap();
     let editions: Vec<_> = left_out.iter().map(|it| (it.field(), it.edition)).collect();
     assert_eq!(editions, [("all.files.\"/etc/k\"".to_owned(), 7), ("hosts".to_owned(), 6)]);
     let has_entry = |name: &&String| String::from_utf8_lossy(&files[*name]).contains("/etc/k");
@@ -181,7 +181,7 @@ fn no_earlier_edition_gets_an_entry_with_an_encrypted_file() {
 #[test]
 fn the_eighth_edition_gets_all_but_the_health_checks() {
     let text = "all.health-checks = 60\nall.files.'/etc/k' = {encrypted = 'k', mode = '0400'}";
-    let Signable { files, left_out } = signable(&one_text(text)).unwrap();
+    let Signable { files, left_out } = signable(&one_text(text), 1).unwrap();
     let editions: Vec<_> = left_out.iter().map(|it| (it.field(), it.edition)).collect();
     assert_eq!(editions, [("all.files.\"/etc/k\"".to_owned(), 7), ("all.health-checks".to_owned(), 9)]);
     let seventh = String::from_utf8_lossy(&files[&format!("{LATER}7")]).into_owned();
@@ -200,7 +200,7 @@ fn the_twelfth_and_thirteenth_editions_get_address_plans_and_no_ipv6() {
     let written = one_text(&format!(
         "{plans}ipv4 = false\nsubnet.'10.9.0.0/24'.ipv6 = 'fd09::/64'\nsubnet.'10.9.0.0/24'.dns6 = 'fd09::53'\n"
     ));
-    let Signable { mut files, left_out } = signable(&written).unwrap();
+    let Signable { mut files, left_out } = signable(&written, 1).unwrap();
     let editions: Vec<_> = left_out.iter().map(|it| format!("{} {}", it.edition, it.field())).collect();
     let expected = [
         "14 ipv4",
@@ -218,4 +218,35 @@ fn the_twelfth_and_thirteenth_editions_get_address_plans_and_no_ipv6() {
     assert_eq!(merged(&as_written(&files)).unwrap(), plans.parse().unwrap());
     let oldest = String::from_utf8_lossy(&files[GENERATED]).into_owned();
     assert!(["ipv", "dns6", ":02\""].iter().all(|word| !oldest.contains(word)), "{oldest}");
+}
+
+#[test]
+fn only_editions_from_the_oldest_on_get_a_copy() {
+    let written = one_text("all.swap.'/dev/sda' = ''\nhttp-port = 8080\nall.health-timeout = 5\n");
+    let signed = |oldest| signable(&written, oldest).unwrap();
+    assert_eq!(signed(EDITION).files, written);
+    assert_eq!(signed(16).files, written);
+    assert_eq!(signed(14).files.keys().collect::<Vec<_>>(), ["bootfabric.edition-16", GENERATED]);
+    assert_eq!(signed(14).left_out.iter().map(LeftOut::field).collect::<Vec<_>>(), ["all.health-timeout"]);
+    assert!(lacks_copies(&signed(14).files, &signed(8).files));
+    assert!(!lacks_copies(&signed(8).files, &signed(14).files));
+
+    // Each edition reads the same, whichever older ones have a copy too.
+    let read = |oldest, edition| {
+        let mut files = signed(oldest).files;
+        files.retain(|name, _| edition_of(name).is_none_or(|own| own <= edition));
+        merged(&as_written(&files)).unwrap()
+    };
+    for edition in FIRST_EDITION..=EDITION {
+        for oldest in FIRST_EDITION..=edition {
+            assert_eq!(read(oldest, edition), read(FIRST_EDITION, edition), "{oldest}, {edition}");
+        }
+    }
+}
+
+#[test]
+fn copies_that_do_not_fit_are_refused_only_where_they_are_needed() {
+    let written = one_text(&format!("all.health-timeout = 5\nall.vars.x = '{}'", "x".repeat(3 << 20)));
+    assert_eq!(signable(&written, EDITION).unwrap().files, written);
+    assert!(signable(&written, 14).unwrap_err().is::<NoRoomForCopies>());
 }

@@ -306,6 +306,10 @@ impl Lookups for &Bench {
         settings.arguments.contains("init=").then(|| "there is no such init".to_owned())
     }
 
+    fn edition(&self, _: &Release) -> Option<u32> {
+        None
+    }
+
     fn serves_file(&self, file: &str) -> bool {
         file.starts_with("served/")
     }

@@ -72,6 +72,10 @@ impl Lookups for Answers<'_> {
         defect(self.shared, release, settings.arguments)
     }
 
+    fn edition(&self, _: &Release) -> Option<u32> {
+        None
+    }
+
     fn serves_file(&self, _: &str) -> bool {
         self.planted == Some(Planted::ImaginesLoaders)
     }
