@@ -3,9 +3,11 @@
 //! | module | owns |
 //! |---|---|
 //! | `text` | several TOML files as one, with file and line of every value |
+//! | `excerpt` | the statements of those files that differ, or that have a word |
 //! | [`mod@file`], [`layer`] | the sections and fields as they are written; how layers override each other |
 //! | [`words`], `options`, [`names`] | the values: names, addresses, DHCP options, `n[01-32]` |
 //! | `check`, `nodes`, `problem`, `hints` | validation, which reports all errors at once |
+//! | `reservations` | the DHCP reservations, with indexes |
 //! | [`bmc`] | the BMC of each machine |
 //! | `devices`, `taken` | the hosts that are no machines, and the addresses that DHCP must not give |
 //! | `select`, [`directory`] | the machines that a command names: `n[01-32],@gpu` |
@@ -37,6 +39,7 @@ pub mod confined;
 mod devices;
 pub mod directory;
 mod encrypted;
+mod excerpt;
 pub mod explain;
 mod families;
 pub mod file;
@@ -53,6 +56,7 @@ mod nodes;
 mod options;
 mod problem;
 pub mod progress;
+mod reservations;
 pub mod saved;
 mod select;
 pub mod system;
@@ -70,7 +74,7 @@ use std::time::Duration;
 
 use fabric::trust::{ConfigurationFiles, Settings};
 pub use pxe::dhcp::class::{Architecture, ClientClass};
-use pxe::dhcp::config::{ClientMatch, LeaseTimes, MachineId, Reservation};
+use pxe::dhcp::config::{ClientMatch, LeaseTimes, MachineId};
 pub use pxe::dhcp::loader::Loader;
 use pxe::dhcp::loader::LoaderTable;
 use pxe::dhcp::packet::OptionCode;
@@ -101,12 +105,14 @@ pub struct Configuration {
     pub(crate) link: Subnet,
     /// Subnets behind relays.
     relayed: Vec<Subnet>,
+    /// The index of each of them by its first address. They do not overlap.
+    relayed_from: BTreeMap<Ipv4Addr, usize>,
     has_ipv4: bool,
     ports: Ports,
     /// Whether the field `http-port` is set.
     names_http_port: bool,
     names_own_pool: bool,
-    reservations: Vec<Reservation>,
+    reservations: reservations::Reservations,
     loaders: LoaderTable,
     times: LeaseTimes,
     /// Kernel arguments of unlisted machines.
@@ -127,6 +133,8 @@ pub struct Configuration {
     sections: Vec<(String, Arc<SystemLayer>)>,
     /// The machines by name.
     pub(crate) machines: BTreeMap<String, Machine>,
+    /// The names of the machines of each group that has some.
+    members: BTreeMap<String, Vec<String>>,
     /// Machine names by client identifier.
     names: BTreeMap<ClientMatch, String>,
     /// The addresses of the devices, by name.
@@ -159,6 +167,11 @@ fn own_subnet(settings: &Settings) -> Result<Subnet, pxe::dhcp::config::ConfigEr
     Ok(Subnet { ranges: vec![(settings.pool_first, settings.pool_last)], ..Subnet::whole(network) })
 }
 
+fn without_texts(files: &ConfigurationFiles) -> ConfigurationFiles {
+    let others = files.iter().filter(|(name, _)| !text::is_text(name));
+    others.map(|(name, content)| (name.clone(), content.clone())).collect()
+}
+
 fn times(settings: &Settings) -> LeaseTimes {
     LeaseTimes {
         boot: Duration::from_secs(settings.boot_lease_s.into()),
@@ -180,11 +193,12 @@ impl Configuration {
             list_secret: None,
             link: own_subnet(settings)?,
             relayed: Vec::new(),
+            relayed_from: BTreeMap::new(),
             has_ipv4: true,
             ports: Ports::of(settings),
             names_http_port: false,
             names_own_pool: false,
-            reservations: Vec::new(),
+            reservations: reservations::Reservations::default(),
             loaders: LoaderTable::default(),
             times: times(settings),
             kernel_args: String::new(),
@@ -196,6 +210,7 @@ impl Configuration {
             group_sections: BTreeSet::new(),
             sections: Vec::new(),
             machines: BTreeMap::new(),
+            members: BTreeMap::new(),
             names: BTreeMap::new(),
             devices: BTreeMap::new(),
             outside: hosts::Hosts::new(),
@@ -228,6 +243,13 @@ impl Configuration {
         }
     }
 
+    /// Returns what [`Self::read`] gives for `files` that have the same texts and names, without parsing them again.
+    #[must_use]
+    pub fn with_contents(&self, files: &ConfigurationFiles) -> Self {
+        let others = Arc::new(without_texts(&compat::as_written(files)));
+        Self { files: others, list_secret: admission::secret(files), ..self.clone() }
+    }
+
     /// Returns the valid part of what is `written` in the `texts` among `files`, and the problems of the rest.
     pub(crate) fn valid_part(
         files: &ConfigurationFiles,
@@ -237,10 +259,8 @@ impl Configuration {
     ) -> anyhow::Result<(Self, Vec<Problem>)> {
         let (checked, problems) =
             check::Checker::new(files, texts).check(written, mistakes, Self::none(settings)?);
-        let others = files.iter().filter(|(name, _)| !text::is_text(name));
-        let others = others.map(|(name, content)| (name.clone(), content.clone())).collect();
         let secrets = checked.named_secrets();
-        Ok((Self { files: Arc::new(others), secrets: Arc::new(secrets), ..checked }, problems))
+        Ok((Self { files: Arc::new(without_texts(files)), secrets: Arc::new(secrets), ..checked }, problems))
     }
 
     /// Returns the valid part of `files` for a caller that lacks the fabric's settings. Its subnets may be wrong.
@@ -318,7 +338,7 @@ impl Configuration {
     pub fn dhcp(&self, server: Ipv4Addr, own: ClientKey) -> Config {
         let mut config = Config::new(server, own, self.link.clone());
         config.subnets.extend(self.relayed.iter().cloned());
-        config.reservations.clone_from(&self.reservations);
+        config.reservations = self.reservations.iter().cloned().collect();
         config.taken = self.taken_addresses();
         config.loaders = self.loaders.clone();
         config.times = self.times;
@@ -360,8 +380,7 @@ impl Configuration {
 
     /// Returns the address that the interface with this hardware address always gets.
     pub fn reserved(&self, client: ClientKey) -> Option<Ipv4Addr> {
-        let own = ClientMatch::Hardware(client);
-        self.reservations.iter().find(|known| known.client == own)?.address
+        self.reservations.of_client(&ClientMatch::Hardware(client))?.address
     }
 
     /// Returns the fabric's own subnet.
@@ -395,9 +414,7 @@ impl Configuration {
 
     /// Returns a DHCP option that the machine `name` or one of its groups sets.
     fn own_option(&self, name: Option<&str>, code: OptionCode) -> Option<&Vec<u8>> {
-        let mut of_node =
-            self.reservations.iter().filter(|known| name.is_some() && known.name.as_deref() == name);
-        of_node.find_map(|known| known.overrides.options.get(&code.into()))
+        self.reservations.named(name?).find_map(|known| known.overrides.options.get(&code.into()))
     }
 
     /// Returns the machines and devices, each with the DHCP options that it or one of its groups sets.
@@ -407,7 +424,9 @@ impl Configuration {
 
     /// Returns the configured subnet that contains `address`.
     pub fn subnet_of(&self, address: Ipv4Addr) -> Option<&Subnet> {
-        self.subnets().find(|subnet| subnet.network.contains(address))
+        let before = self.relayed_from.range(..=address).next_back();
+        let relayed = before.and_then(|(_, index)| self.relayed.get(*index));
+        std::iter::once(&self.link).chain(relayed).find(|subnet| subnet.network.contains(address))
     }
 
     /// Returns who assigns `address`; `None` if it is in no subnet.
@@ -469,9 +488,7 @@ impl Configuration {
 
     /// Returns the machines of a group in natural order.
     pub fn members(&self, group: &str) -> Vec<&str> {
-        let members =
-            self.machines.iter().filter(|(_, machine)| machine.groups.iter().any(|own| own == group));
-        names::sorted(members.map(|(name, _)| name.as_str()))
+        names::sorted(self.members.get(group).into_iter().flatten().map(String::as_str))
     }
 
     /// Returns the number of listed nodes.

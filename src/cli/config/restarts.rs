@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::configuration::Configuration;
 use config::configuration::system::{Os, System};
+use config::configuration::{Configuration, compare};
 use config::review::image::SharedImage;
 use config::review::restarts::{self, Images};
 use fabric::trust::Arch;
@@ -38,7 +38,7 @@ pub(super) fn find(
     is_thorough: bool,
 ) -> Vec<Restart> {
     let running = &old.config.configuration;
-    let changes = old.config.changes_to(new);
+    let changes = compare::of_machines(running, &new.configuration);
     let machines: Vec<_> = changes.systems().collect();
     let releases = Releases::new(fabric, old.settings, running, Arch::X86_64);
     let images = Stored { fabric, releases, roots, known: RefCell::default() };

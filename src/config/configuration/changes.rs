@@ -12,8 +12,9 @@ use std::sync::Arc;
 use pxe::dhcp::config::Reservation;
 
 use crate::configuration::Configuration;
-use crate::configuration::layer::SystemLayer;
+use crate::configuration::layer::{Entries, Interface, SystemLayer};
 use crate::configuration::system::Os;
+use crate::configuration::words::InterfaceName;
 
 /// A listed machine by its name. `None` stands for the unlisted ones.
 pub(super) type Name<'a> = Option<&'a str>;
@@ -116,15 +117,6 @@ pub(super) fn changed_files(old: &Configuration, new: &Configuration) -> BTreeSe
     changed
 }
 
-/// Returns the DHCP reservations of each machine and device.
-pub(super) fn reservations(configuration: &Configuration) -> BTreeMap<&str, Vec<&Reservation>> {
-    let mut by_name = BTreeMap::<_, Vec<_>>::new();
-    for reservation in &configuration.reservations {
-        by_name.entry(reservation.name.as_deref().unwrap_or_default()).or_default().push(reservation);
-    }
-    by_name
-}
-
 /// The comparison of the merged settings of a machine, without its network and its `vars`.
 enum System {
     Changes(Cause),
@@ -140,7 +132,6 @@ struct Pair<'a> {
     old: &'a Configuration,
     new: &'a Configuration,
     changed_files: BTreeSet<String>,
-    reservations: [BTreeMap<&'a str, Vec<&'a Reservation>>; 2],
     /// Whether all machines have the same address families and ports.
     has_same_basis: bool,
     /// The time servers, if they get other networks as their clients.
@@ -160,15 +151,13 @@ impl<'a> Pair<'a> {
             new,
             time_servers: time_servers.into_iter().flatten().collect(),
             changed_files: changed_files(old, new),
-            reservations: [old, new].map(reservations),
             has_same_basis: basis(old) == basis(new),
             systems: BTreeMap::new(),
         }
     }
 
-    fn reservations_of(&self, machine: Name<'_>) -> [&[&'a Reservation]; 2] {
-        let name = machine.unwrap_or_default();
-        self.reservations.each_ref().map(|all| all.get(name).map_or(&[][..], Vec::as_slice))
+    fn reservations_of(&self, machine: Name<'_>) -> [Vec<&'a Reservation>; 2] {
+        [self.old, self.new].map(|side| side.reservations.named(machine.unwrap_or_default()).collect())
     }
 
     /// Whether DHCP answers `machine` the same. Without a fixed address it is taken to be in the fabric's own subnet.
@@ -214,7 +203,8 @@ impl<'a> Pair<'a> {
         };
         let is_same = self.has_same_basis
             && !self.time_servers.contains(name)
-            && old.network(machine) == new.network(machine)
+            && (network_layers(old, machine).eq(network_layers(new, machine))
+                || old.network(machine) == new.network(machine))
             && (has_same_answers || resolver(old) == resolver(new));
         (!is_same).then_some(Cause::Settings)
     }
@@ -229,6 +219,14 @@ impl<'a> Pair<'a> {
         });
         self.systems.entry(layers).or_insert_with(|| compare_systems(sides, machine, &self.changed_files))
     }
+}
+
+/// Returns the entries of `network` in the layers of `machine`. Comparing these is faster than merging them.
+fn network_layers<'a>(
+    side: &'a Configuration,
+    machine: Name<'a>,
+) -> impl Iterator<Item = &'a Entries<InterfaceName, Interface>> {
+    side.layers_of(machine).map(|layer| &layer.network)
 }
 
 /// Compares the merged settings of `machine` for each distribution that has a section, and for any other.

@@ -391,6 +391,7 @@ impl<'a> Checker<'a> {
             } else {
                 let bare = Subnet { ranges: Vec::new(), ipv6, ..Subnet::whole(network) };
                 let read = self.subnet(&place, name.span(), subnet, bare);
+                base.relayed_from.entry(network.address()).or_insert(base.relayed.len());
                 base.relayed.push(read);
             }
         }

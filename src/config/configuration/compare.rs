@@ -8,8 +8,8 @@ use toml::de::{DeTable, DeValue, ValueDeserializer};
 
 use super::file::field;
 use super::text::{Texts, is_text};
-use crate::configuration::Configuration;
 use crate::configuration::changes::{self, Cause};
+use crate::configuration::{Configuration, excerpt};
 
 /// The difference between two configurations.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
@@ -68,8 +68,9 @@ pub(crate) type Whole<'a> = (&'a ConfigurationFiles, &'a Configuration);
 pub fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
     let (old_files, old) = old;
     let (new_files, new) = new;
-    let mut before = fields(old_files);
-    let after = fields(new_files);
+    let mut sides = differing_fields(&[old_files, new_files]).into_iter();
+    let mut before = sides.next().unwrap_or_default();
+    let after = sides.next().unwrap_or_default();
     let mut fields: Vec<FieldChange> = Vec::new();
     for (field, value) in after {
         let old = before.remove(&field);
@@ -90,10 +91,15 @@ pub fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
         })
         .collect();
 
+    let hosts = old.hosts("", None) != new.hosts("", None);
+    Difference { fields, files, hosts, ..of_machines(old, new) }
+}
+
+/// Finds only the machines that change, and leaves the fields, the files and `/etc/hosts` out of the result.
+pub fn of_machines(old: &Configuration, new: &Configuration) -> Difference {
     let names: BTreeSet<&str> = old.names().chain(new.names()).collect();
     let all = [None].into_iter().chain(names.into_iter().map(Some));
-    let hosts = old.hosts("", None) != new.hosts("", None);
-    let mut difference = Difference { fields, files, hosts, ..Difference::default() };
+    let mut difference = Difference::default();
     for (machine, cause) in changes::find([old, new], all, false) {
         let name = machine.map(str::to_owned);
         difference.others |= name.is_none();
@@ -134,10 +140,22 @@ pub fn printable(files: &ConfigurationFiles) -> BTreeSet<String> {
     &public - &secrets(files)
 }
 
-/// Returns the values of all fields with one of these endings.
-fn named_by(files: &ConfigurationFiles, endings: &[&str]) -> BTreeSet<String> {
-    let named = fields(files).into_iter().filter(|(field, _)| endings.iter().any(|end| field.ends_with(end)));
-    named.filter_map(|(_, value)| value.as_str().map(str::to_owned)).collect()
+/// Returns the texts of all fields with one of these endings.
+pub(crate) fn named_by(files: &ConfigurationFiles, endings: &[&str]) -> BTreeSet<String> {
+    let words: Vec<&str> = endings.iter().map(|ending| ending.trim_start_matches('.')).collect();
+    let mut named = fields(&excerpt::mentioning(files, &words));
+    named.retain(|field, _| endings.iter().any(|end| field.ends_with(end)));
+    named.values().filter_map(|value| value.as_str().map(str::to_owned)).collect()
+}
+
+/// Returns the fields of each of the valid `versions`. Most of those that are the same in all are left out.
+pub(super) fn differing_fields(versions: &[&ConfigurationFiles]) -> Vec<BTreeMap<String, toml::Value>> {
+    let found: Vec<_> = excerpt::differing(versions).iter().map(fields).collect();
+    // Only the whole text tells whether a section is empty.
+    if found.iter().flat_map(BTreeMap::values).any(toml::Value::is_table) {
+        return versions.iter().map(|files| fields(files)).collect();
+    }
+    found
 }
 
 /// Returns all fields of the text with their full paths.

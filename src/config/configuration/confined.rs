@@ -10,7 +10,7 @@ use fabric::trust::ConfigurationFiles;
 use pxe::dhcp::config::Reservation;
 use toml::{Table, Value};
 
-use crate::configuration::changes::{self, changed_files, reservations};
+use crate::configuration::changes::{self, changed_files};
 use crate::configuration::file::field;
 use crate::configuration::layer::SystemLayer;
 use crate::configuration::system::Os;
@@ -32,16 +32,14 @@ pub fn of_inventory(old: &Configuration, new: &Configuration) -> Option<String> 
     if let Some((what, _)) = differs.into_iter().find(|(_, differs)| *differs) {
         return Some(what.to_owned());
     }
-    let [before, after] = [old, new].map(reservations);
+    let sides = [old, new];
     for ((name, old), new) in old.machines.iter().zip(new.machines.values()) {
-        let cards = |all: &BTreeMap<&str, Vec<&Reservation>>| {
-            let own = all.get(name.as_str()).into_iter().flatten();
-            own.map(|it| (it.client.clone(), it.address)).collect::<Vec<_>>()
-        };
+        let [before, after] =
+            sides.map(|side| side.reservations.named(name).map(|own| (&own.client, own.address)));
         if old.groups != new.groups {
             return Some(format!("the groups of {name}"));
         }
-        if old.addresses != new.addresses || cards(&before) != cards(&after) {
+        if old.addresses != new.addresses || !before.eq(after) {
             return Some(format!("the address of {name}"));
         }
         if old.bmc != new.bmc {

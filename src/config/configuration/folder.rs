@@ -156,8 +156,8 @@ pub fn encrypted_names(files: &ConfigurationFiles) -> BTreeSet<String> {
 }
 
 fn values_of(files: &ConfigurationFiles, is_meant: fn(&Kind) -> bool) -> BTreeSet<String> {
-    let texts = files.iter().filter(|(name, _)| is_text(name));
-    let all = texts.flat_map(|(_, text)| fields::of(&String::from_utf8_lossy(text)));
+    let texts = crate::configuration::excerpt::mentioning(files, &["secret", "encrypted"]);
+    let all = texts.values().flat_map(|text| fields::of(&String::from_utf8_lossy(text)));
     all.filter(|field| is_meant(&field.kind)).map(|field| field.value).collect()
 }
 

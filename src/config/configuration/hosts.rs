@@ -1,7 +1,8 @@
 //! The lines of `/etc/hosts`: the machines, their further interfaces, the devices, and the section `[hosts]`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use ipnet::Ipv4Net;
 use model::names::HOST_NAME_RULE;
@@ -10,7 +11,7 @@ use toml::Spanned;
 use super::Configuration;
 use super::check::Checker;
 use super::file::{OneOrMany, field};
-use super::interfaces::{is_complete, own};
+use super::interfaces::{Interfaces, is_complete, own};
 use super::layer::Entry;
 use super::words::{self, InterfaceAddress};
 
@@ -36,10 +37,13 @@ pub(super) fn check(
         let number = configuration.number_of(address).filter(|_| !configuration.has_ipv4());
         std::iter::once(address).chain(number.map(IpAddr::V4))
     };
+    let written_names = written.values().flat_map(|names| &names.get_ref().0);
+    let written_names: BTreeSet<String> =
+        written_names.flat_map(|names| names.split_whitespace()).map(str::to_ascii_lowercase).collect();
     let mut taken = BTreeMap::new();
     for (address, names) in &known {
-        for address in with_number(*address) {
-            taken.extend(names.iter().map(|name| (key(name, address), address)));
+        for name in names.iter().filter(|name| written_names.contains(&name.to_ascii_lowercase())) {
+            taken.extend(with_number(*address).map(|address| (key(name, address), address)));
         }
     }
     let mut hosts = Hosts::new();
@@ -141,16 +145,45 @@ impl Configuration {
         full.into_iter().chain([name.to_owned()]).collect()
     }
 
+    /// Returns the addresses that [`Self::hosts`] has for an unlisted machine, without making their names.
+    pub(super) fn host_addresses(&self) -> Vec<IpAddr> {
+        let of_machines = self.machines.values().filter_map(|machine| machine.addresses.first());
+        let mut all: Vec<IpAddr> = of_machines.flat_map(|number| self.addresses_at(*number)).collect();
+        all.extend(self.devices.values().map(|number| self.main_address(*number)));
+        all.extend(self.outside.keys());
+        self.visit_interfaces(&mut |interface| all.push(interface.address));
+        all
+    }
+
     /// Returns the addresses and names of all interfaces that have a `name-suffix`.
     fn of_interfaces(&self) -> Vec<(IpAddr, Vec<String>)> {
         let mut all = Vec::new();
+        self.visit_interfaces(&mut |NamedInterface { machine, suffix, subnet, address }| {
+            all.push((address, self.host_names(&format!("{machine}{suffix}"), subnet)));
+        });
+        all
+    }
+
+    /// Calls `visit` for each address of each interface that has a `name-suffix`.
+    fn visit_interfaces(&self, visit: &mut dyn FnMut(NamedInterface<'_>)) {
         let mut entries = self.layers().flat_map(|layer| layer.network.values());
         if !entries.any(|entry| matches!(entry, Entry::Is(interface) if interface.name_suffix.is_some())) {
-            return all;
+            return;
         }
+        // Most machines have the same layers as the one before them.
+        let mut merged = (Vec::new(), Interfaces::new());
         for (name, machine) in &self.machines {
+            let layers = self.layers_of(Some(name)).filter(|layer| !layer.network.is_empty());
+            let layers: Vec<_> = layers.map(Arc::as_ptr).collect();
+            if layers.is_empty() {
+                continue;
+            }
+            if layers != merged.0 {
+                merged = (layers, self.network(Some(name)));
+            }
             let fixed = machine.addresses.first().and_then(|it| Ipv4Net::new(*it, self.prefix_of(*it)).ok());
-            for interface in self.network(Some(name)).into_values().filter(is_complete) {
+            let subnet = fixed.map_or(self.link.network.address(), |fixed| fixed.addr());
+            for interface in merged.1.values().filter(|interface| is_complete(interface)) {
                 let Some(suffix) = &interface.name_suffix else { continue };
                 let own_address = |address: &InterfaceAddress| match (address, fixed) {
                     (InterfaceAddress::Fixed(written), Some(fixed)) => own(*written, fixed).ok(),
@@ -160,14 +193,26 @@ impl Configuration {
                     }
                     (InterfaceAddress::Dhcp, _) => None,
                 };
-                let addresses = interface.address.iter().flat_map(|all| &all.0).filter_map(own_address);
-                let subnet = fixed.map_or(self.link.network.address(), |fixed| fixed.addr());
-                let names = self.host_names(&format!("{name}{}", suffix.0), subnet);
-                all.extend(addresses.map(|address| (address.addr(), names.clone())));
+                for address in interface.address.iter().flat_map(|all| &all.0).filter_map(own_address) {
+                    visit(NamedInterface {
+                        machine: name,
+                        suffix: &suffix.0,
+                        subnet,
+                        address: address.addr(),
+                    });
+                }
             }
         }
-        all
     }
+}
+
+/// One address of an interface that has a `name-suffix`.
+struct NamedInterface<'a> {
+    machine: &'a str,
+    suffix: &'a str,
+    /// An address in the subnet whose domain the machine has.
+    subnet: Ipv4Addr,
+    address: IpAddr,
 }
 
 #[cfg(test)]

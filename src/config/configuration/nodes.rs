@@ -203,6 +203,9 @@ impl<'a, 'b> Nodes<'a, 'b> {
         }
         let mut distinct = BTreeSet::new();
         addresses.retain(|address| distinct.insert(*address));
+        for group in BTreeSet::from_iter(&groups) {
+            base.members.entry(group.clone()).or_default().push(name.to_owned());
+        }
         let machine = Machine { kernel_args, image: whole.image, groups, addresses, systems, bmc };
         base.machines.insert(name.to_owned(), machine);
     }

@@ -410,7 +410,7 @@ impl Configuration {
 
     /// Returns the names of all groups that have machines.
     pub fn group_names(&self) -> BTreeSet<&str> {
-        self.machines.values().flat_map(|machine| &machine.groups).map(String::as_str).collect()
+        self.members.keys().map(String::as_str).collect()
     }
 
     /// Returns the groups of a machine, lowest precedence first.

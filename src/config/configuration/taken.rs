@@ -26,7 +26,7 @@ impl Configuration {
 
     /// Returns the numbers of the hosts that it names, as far as they lie in its subnets.
     pub(super) fn taken_addresses(&self) -> BTreeSet<Ipv4Addr> {
-        let mut taken: Vec<IpAddr> = self.hosts("", None).into_keys().collect();
+        let mut taken = self.host_addresses();
         for machine in self.machines.values() {
             taken.extend(machine.addresses.iter().copied().map(IpAddr::from));
             taken.extend(machine.bmc.as_ref().and_then(|bmc| bmc.address.parse::<IpAddr>().ok()));

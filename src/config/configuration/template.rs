@@ -31,7 +31,7 @@ mod trial;
 mod variables;
 pub(super) mod worker;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -138,12 +138,13 @@ impl<'a> Renderer<'a> {
     }
 }
 
-/// Renders templates for one machine.
+/// Renders templates for one machine. Its worker gets the other machines only when a template reads them.
 pub(super) struct Templates {
     configuration: Arc<Configuration>,
     subject: Subject,
     os: Distribution,
     worker: RefCell<Option<Worker>>,
+    reads_others: Cell<bool>,
 }
 
 impl Templates {
@@ -154,16 +155,79 @@ impl Templates {
             subject,
             os: query.os.into(),
             worker: RefCell::default(),
+            reads_others: Cell::new(false),
         }
     }
 
     /// Renders the file `name`.
     pub(super) fn render(&self, name: &str) -> Result<Vec<u8>, Problem> {
-        let Self { configuration, subject, os, worker } = self;
-        let mut renderer = Renderer { configuration, limits: Limits::OF_NODES, worker: worker.take() };
-        let request = Request::Render { name: name.to_owned(), subject: subject.clone(), os: os.clone() };
-        let output = renderer.ask(name, &request);
-        worker.replace(renderer.worker);
-        output
+        if !self.reads_others.get() {
+            if let Some(output) = self.render_alone(name)? {
+                return Ok(output);
+            }
+            self.reads_others.set(true);
+            self.worker.take();
+        }
+        let request =
+            Request::Render { name: name.to_owned(), subject: self.subject.clone(), os: self.os.clone() };
+        self.ask(name, &request)
+    }
+
+    /// Does the same without the other machines; `None` if the template reads them.
+    fn render_alone(&self, name: &str) -> Result<Option<Vec<u8>>, Problem> {
+        if self.worker.borrow().is_none() {
+            let own = self.subject.machine.as_deref().filter(|machine| self.configuration.lists(machine));
+            let cluster = Cluster::with_machines(&self.configuration, own.into_iter().collect());
+            let worker =
+                Worker::start(&cluster, Limits::OF_NODES).map_err(|why| Problem::of_file(name, 1, why))?;
+            self.worker.replace(Some(worker));
+        }
+        self.ask(
+            name,
+            &Request::RenderAlone {
+                name: name.to_owned(),
+                subject: self.subject.clone(),
+                os: self.os.clone(),
+            },
+        )
+    }
+
+    fn ask<T: serde::de::DeserializeOwned>(&self, name: &str, request: &Request) -> Result<T, Problem> {
+        let mut renderer = Renderer {
+            configuration: &self.configuration,
+            limits: Limits::OF_NODES,
+            worker: self.worker.take(),
+        };
+        let answer = renderer.ask(name, request);
+        self.worker.replace(renderer.worker);
+        answer
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use fabric::trust::Settings;
+
+    use super::*;
+    use crate::configuration::one_text;
+
+    #[test]
+    fn a_machine_gets_the_data_of_others_only_for_a_template_that_reads_it() {
+        for (template, output, reads_others) in [
+            ("{{ node.name }} {{ x }} {{ group_names[0] }}", "n2 1 g", false),
+            ("{% if x == 2 %}{{ nodes | length }}{% endif %}", "", false),
+            ("{{ nodes | length }}", "3", true),
+            ("{{ hostvars.n3.x }}", "1", true),
+            ("{% macro m() %}{{ groups.g | join }}{% endmacro %}{{ m() }}", "n1n2n3", true),
+        ] {
+            let mut files = one_text("group.g.vars.x = 1\nnode.'n[1-3]'.group = 'g'");
+            files.insert("t".into(), template.into());
+            let configuration =
+                Configuration::read(&files, &Settings::default_for_bare_switch("test")).unwrap();
+            let query = SystemQuery { machine: Some("n2"), name: "n2", address: None, os: &Os::default() };
+            let templates = Templates::new(&Arc::new(configuration), query);
+            assert_eq!(templates.render("t").unwrap(), output.as_bytes(), "{template}");
+            assert_eq!(templates.reads_others.get(), reads_others, "{template}");
+        }
     }
 }

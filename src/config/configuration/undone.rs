@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fabric::id::Hash;
 use fabric::trust::ConfigurationFiles;
 
-use super::compare::{fields, printable};
+use super::compare::{differing_fields, printable};
 use super::text::is_text;
 
 /// A part of a configuration that changes by itself.
@@ -48,10 +48,8 @@ type Parts = BTreeMap<Part, toml::Value>;
 /// since, for example through git.
 pub fn undone(history: &[ConfigurationFiles], seen: Option<usize>, copy: &ConfigurationFiles) -> Vec<Undone> {
     let history = seen.and_then(|seen| history.get(..=seen)).unwrap_or(history);
-    let whole: BTreeSet<&str> = history.iter().chain([copy]).flat_map(opaque).collect();
-    let copy = parts(copy, &whole);
-    let history = history.iter().map(|files| parts(files, &whole));
-    let history: Vec<Parts> = history.collect();
+    let mut history = parts_of(&history.iter().chain([copy]).collect::<Vec<_>>());
+    let copy = history.pop().unwrap_or_default();
     let distances = history.iter().enumerate().map(|(age, parts)| (age, differing(parts, &copy).count()));
     // Two values for one field are a conflict only if the copy is known to be older than the active one.
     let base = match seen {
@@ -81,17 +79,15 @@ pub fn undone(history: &[ConfigurationFiles], seen: Option<usize>, copy: &Config
 
 /// Whether `copy` has each change that leads from `base` to `changed`, and there is one. It may have other changes too.
 pub fn repeats(base: &ConfigurationFiles, changed: &ConfigurationFiles, copy: &ConfigurationFiles) -> bool {
-    let whole: BTreeSet<&str> = [base, changed, copy].into_iter().flat_map(opaque).collect();
-    let [base, changed, copy] = [base, changed, copy].map(|files| parts(files, &whole));
-    base != changed && differing(&base, &changed).all(|part| copy.get(part) == changed.get(part))
+    let [base, changed, copy] = &parts_of(&[base, changed, copy])[..] else { return false };
+    base != changed && differing(base, changed).all(|part| copy.get(part) == changed.get(part))
 }
 
 /// Whether `copy` differs less from the active configuration, the first in `history`, than from the oldest one.
 pub fn is_nearest_to_active(history: &[ConfigurationFiles], copy: &ConfigurationFiles) -> bool {
-    let whole: BTreeSet<&str> = history.iter().chain([copy]).flat_map(opaque).collect();
-    let copy = parts(copy, &whole);
-    let distance =
-        |files: Option<&ConfigurationFiles>| files.map(|it| differing(&parts(it, &whole), &copy).count());
+    let mut history = parts_of(&history.iter().chain([copy]).collect::<Vec<_>>());
+    let copy = history.pop().unwrap_or_default();
+    let distance = |parts: Option<&Parts>| parts.map(|parts| differing(parts, &copy).count());
     distance(history.first()) < distance(history.last())
 }
 
@@ -104,10 +100,17 @@ fn opaque(files: &ConfigurationFiles) -> Vec<&str> {
     files.iter().filter(|(name, content)| !is_shown(name, content)).map(|(name, _)| name.as_str()).collect()
 }
 
-/// Splits `files` into their parts. Those named in `whole` are one part each.
-fn parts(files: &ConfigurationFiles, whole: &BTreeSet<&str>) -> Parts {
+/// Splits each of the `versions` into its parts. Fields that are the same in all may be left out.
+fn parts_of(versions: &[&ConfigurationFiles]) -> Vec<Parts> {
+    let whole: BTreeSet<&str> = versions.iter().copied().flat_map(opaque).collect();
+    let with_fields = versions.iter().zip(differing_fields(versions));
+    with_fields.map(|(files, fields)| parts(files, fields, &whole)).collect()
+}
+
+/// Returns these `fields` and the other `files` as parts. Files named in `whole` are one part each.
+fn parts(files: &ConfigurationFiles, fields: BTreeMap<String, toml::Value>, whole: &BTreeSet<&str>) -> Parts {
     // An empty `[all]` or `[node]` sets nothing.
-    let fields = fields(files).into_iter().filter(|(path, value)| !value.is_table() || path.contains('.'));
+    let fields = fields.into_iter().filter(|(path, value)| !value.is_table() || path.contains('.'));
     let mut parts: Parts = fields.map(|(path, value)| (Part::Field(path), value)).collect();
     for (name, content) in files.iter().filter(|(name, _)| !is_text(name)) {
         if whole.contains(name.as_str()) {

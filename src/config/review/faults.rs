@@ -41,7 +41,7 @@ pub fn faults(
     let mut findings = of_layers(configuration, &places, files);
     subnets::check(configuration, &places, &mut findings);
     findings.notes.extend(families::notes(configuration, &places));
-    findings.problems.extend(kernel_args::that_end_the_line(&texts));
+    findings.problems.extend(kernel_args::that_end_the_line(files, &texts));
     let mut by_image: BTreeMap<Option<&str>, Vec<Kind<'_>>> = BTreeMap::new();
     for kind in configuration.kinds() {
         by_image.entry(configuration.image_of(kind.first())).or_default().push(kind);

@@ -1,11 +1,13 @@
 //! Checks `kernel-args`: those that would hide the fabric's own, and those that a signed image gets too late.
 
+use fabric::trust::ConfigurationFiles;
 use model::identity::KeepIdentity;
 use model::kernel_line::Parsed;
 use model::line_end::check_end;
 
 use super::Remark;
 use crate::configuration::Problem;
+use crate::configuration::compare::named_by;
 use crate::configuration::file::{Written, field};
 use crate::configuration::text::Texts;
 
@@ -25,7 +27,11 @@ pub struct Signed {
 }
 
 /// Finds the layers whose arguments would hide those that follow them on the line.
-pub(super) fn that_end_the_line(texts: &Texts<'_>) -> Vec<Problem> {
+pub(super) fn that_end_the_line(files: &ConfigurationFiles, texts: &Texts<'_>) -> Vec<Problem> {
+    // That saves reading a large configuration again.
+    if named_by(files, &[".kernel-args"]).iter().all(|written| check_end(written).is_ok()) {
+        return Vec::new();
+    }
     let (Written { all, groups, nodes, .. }, _) = Written::read(texts);
     let groups = groups.iter().map(|(name, layer)| (field("group", name.get_ref()), layer));
     let nodes = nodes.iter().map(|(name, node)| (field("node", name.get_ref()), &node.layer));

@@ -69,7 +69,7 @@ pub fn find<'a>(
         let units = if is_thorough || began.elapsed() < BUDGET {
             let names = configurations.map(|it| name_in(it, machine));
             let inputs =
-                (kinds, old.resolver(machine) == new.resolver(machine), templates.changed(names, &os));
+                (kinds, old.resolver(machine) == new.resolver(machine), templates.changed(kinds, names, &os));
             if !by_inputs.contains_key(&inputs) {
                 let past = system_of(old, &Kind { machines: vec![names[0]] }, &os);
                 let system = system_of(new, &Kind { machines: vec![names[1]] }, &os);
@@ -126,19 +126,21 @@ fn kind_positions(configuration: &Configuration) -> BTreeMap<Option<&str>, usize
 struct Templates<'a> {
     sides: [(&'a Configuration, Renderer<'a>); 2],
     read_same_data: bool,
+    /// The results of [`that_restart`] in both. Machines of the same kinds have the same.
+    by_kinds: BTreeMap<Kinds, [BTreeMap<String, String>; 2]>,
 }
 
 impl<'a> Templates<'a> {
     fn new(configurations: [&'a Arc<Configuration>; 2]) -> Self {
         let sides = configurations.map(|it| (&**it, Renderer::for_checks(it)));
-        Self { read_same_data: sides[0].1.reads_same_as(&sides[1].1), sides }
+        Self { read_same_data: sides[0].1.reads_same_as(&sides[1].1), sides, by_kinds: BTreeMap::new() }
     }
 
     /// Returns the paths of the templates that can restart a unit, and that change for a machine with these two `names`.
-    fn changed(&mut self, names: [Option<&str>; 2], os: &Os) -> Vec<String> {
+    fn changed(&mut self, kinds: Kinds, names: [Option<&str>; 2], os: &Os) -> Vec<String> {
         let [old, new] = &mut self.sides;
-        let before = that_restart(old.0, names[0], os);
-        let after = that_restart(new.0, names[1], os);
+        let find = || [that_restart(old.0, names[0], os), that_restart(new.0, names[1], os)];
+        let [before, after] = &*self.by_kinds.entry(kinds).or_insert_with(find);
         if self.read_same_data && before == after {
             return Vec::new();
         }

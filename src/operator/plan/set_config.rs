@@ -19,6 +19,7 @@ pub(super) mod undo;
 pub mod waves;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 use config::configuration::compat::Signable;
@@ -205,7 +206,12 @@ pub(super) fn set(planner: &mut Planner<'_>, request: SetConfig) -> Decided {
 fn load(planner: &Planner<'_>, settings: &Settings) -> anyhow::Result<LoadedConfig> {
     let view = planner.view;
     let files = planner.author.access().open(&configuration_files(&view.fabric.store, settings)?);
-    let configuration = view.lookups.read(&files, settings);
+    let configuration = match view.choices() {
+        Ok(active) if active.settings == *settings => {
+            Ok(Arc::new(active.configuration.with_contents(&files)))
+        }
+        _ => view.lookups.read(&files, settings),
+    };
     let configuration = configuration.context("this program is too old for the configuration: update it")?;
     Ok(LoadedConfig { files, configuration })
 }
@@ -279,7 +285,7 @@ fn apply(
 
     if let Some(now) = &now {
         let is_same = now.files == next.files
-            && (view.node.is_none() || !compat::lacks_copies(&signed_now, &files))
+            && !(old_nodes::sees_nodes(view) && compat::lacks_copies(&signed_now, &files))
             && moved == active
             && !encryption.is_changed
             && view.configuration().is_ok_and(|own| configure::is_in_force(&view.fabric.heads, own));

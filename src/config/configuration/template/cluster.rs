@@ -136,6 +136,11 @@ impl Configuration {
 
 impl Cluster {
     pub(super) fn of(configuration: &Configuration) -> Self {
+        Self::with_machines(configuration, configuration.names_in_order())
+    }
+
+    /// Leaves out all but these `machines`. That is enough for templates that read nothing about others.
+    pub(super) fn with_machines(configuration: &Configuration, machines: Vec<&str>) -> Self {
         let files = configuration.files.iter().map(|(name, content)| {
             let text = if configuration.secrets.contains(name) {
                 Err(format!("`{name}` is a secret: a template would show it to everybody"))
@@ -162,7 +167,7 @@ impl Cluster {
                 layers: layers.collect(),
             }
         };
-        let hosts = configuration.names_in_order().into_iter().map(|name| host(Some(name))).collect();
+        let hosts = machines.into_iter().map(|name| host(Some(name))).collect();
         let stranger = host(None);
         let groups = configuration.group_sections.iter().cloned().collect();
         Self { files: files.collect(), vars, hosts, groups, stranger }

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use minijinja::Value;
 use minijinja::value::{Enumerator, Object, ObjectRepr};
@@ -92,18 +93,34 @@ struct Own {
     os: Distribution,
     /// What a template has read.
     inputs: Mutex<BTreeMap<Input, Value>>,
+    /// Whether it has looked at other machines.
+    reads_others: AtomicBool,
 }
 
 impl View {
     pub(super) fn of_subject(world: &Arc<World>, subject: Subject, os: &Distribution) -> Arc<Self> {
         let host = subject.machine.as_ref().and_then(|name| world.hosts.get(name)).copied();
-        let own = Own { subject, os: os.clone(), inputs: Mutex::default() };
+        let own =
+            Own { subject, os: os.clone(), inputs: Mutex::default(), reads_others: AtomicBool::new(false) };
         Arc::new(Self { world: Arc::clone(world), host, own: Some(own) })
     }
 
     /// Returns what a template has read about this machine.
     pub(super) fn inputs(&self) -> BTreeSet<Input> {
         self.own.as_ref().map(|own| own.inputs.lock().keys().cloned().collect()).unwrap_or_default()
+    }
+
+    /// Whether a template has read `nodes`, `hostvars` or `groups`.
+    pub(super) fn reads_others(&self) -> bool {
+        self.own.as_ref().is_some_and(|own| own.reads_others.load(Ordering::Relaxed))
+    }
+
+    /// Returns all machines, and records that.
+    fn others(&self) -> &Arc<World> {
+        if let Some(own) = &self.own {
+            own.reads_others.store(true, Ordering::Relaxed);
+        }
+        &self.world
     }
 
     fn host(&self) -> &Host {
@@ -201,12 +218,12 @@ pub(super) struct Context(pub(super) Arc<View>);
 impl Object for Context {
     fn get_value(self: &Arc<Self>, name: &Value) -> Option<Value> {
         let view = &self.0;
-        let hosts = |present| Value::from_object(Hosts { world: Arc::clone(&view.world), present });
+        let hosts = |present| Value::from_object(Hosts { world: Arc::clone(view.others()), present });
         match name.as_str()? {
             "node" => Some(Value::from_object(Node(Arc::clone(view)))),
             "nodes" => Some(hosts(|view| Value::from_object(Node(view)))),
             "hostvars" => Some(hosts(|view| Value::from_object(HostVars(view)))),
-            "groups" => Some(view.world.groups.clone()),
+            "groups" => Some(view.others().groups.clone()),
             "os" => view.os().map(|os| {
                 Value::from(BTreeMap::from([
                     ("id", Value::from(os.id.as_str())),

@@ -50,6 +50,8 @@ pub(super) enum Request {
     Compile(String),
     /// Answered with the output.
     Render { name: String, subject: Subject, os: Distribution },
+    /// The same for a cluster without the other machines. Answered with `None` if the template reads those.
+    RenderAlone { name: String, subject: Subject, os: Distribution },
     /// Answered with a [`Trial`](super::Trial).
     Try { name: String, subjects: Vec<Subject>, os: Distribution, is_thorough: bool },
     /// Answered with an optional [`Output`](super::Output) for each subject.
@@ -162,6 +164,12 @@ fn serve(mut input: impl Read, mut output: impl Write, is_child: bool) -> io::Re
                 let view = engine.view(subject, &os);
                 let rendered = engine.render(&name, &view).map_err(|failure| failure.problem);
                 send(&mut output, &rendered.map(|rendered| rendered.output))?;
+            }
+            Request::RenderAlone { name, subject, os } => {
+                let view = engine.view(subject, &os);
+                let rendered = engine.render(&name, &view).map_err(|failure| failure.problem);
+                let answer = rendered.map(|rendered| Some(rendered.output));
+                send(&mut output, &if view.reads_others() { Ok(None) } else { answer })?;
             }
             Request::Try { name, subjects, os, is_thorough } => {
                 send(&mut output, &trial::run(&mut engine, &name, subjects, &os, is_thorough, renew_time))?;
