@@ -6,10 +6,12 @@
 
 #[cfg(test)]
 pub(crate) mod memory;
+mod news;
 mod table;
 mod topics;
 mod view;
 
+pub(crate) use self::news::News;
 pub(crate) use self::table::RecordTable;
 pub(crate) use self::topics::{Contents, RawTopic, Topic, Topics};
 pub(crate) use self::view::SwarmView;

@@ -56,6 +56,14 @@ impl Catalog {
     pub(crate) async fn changed(&mut self) {
         any_change([&mut self.heads, &mut self.settings, &mut self.rollouts]).await;
     }
+
+    /// Like [`Self::changed`], but ignores the steps of machines. `seen` are the rollouts that the caller has used.
+    pub(crate) async fn plans_changed(&mut self, seen: &Rollouts) {
+        tokio::select! {
+            () = any_change([&mut self.heads, &mut self.settings]) => {}
+            () = self.rollouts.until(|rollouts| !rollouts.has_same_plans(seen)) => {}
+        }
+    }
 }
 
 /// All that decides which release a machine boots.

@@ -57,6 +57,7 @@ impl Task for Images {
 
     async fn run(&mut self) -> anyhow::Result<()> {
         loop {
+            let rollouts = self.catalog.rollouts.get();
             let mut is_current = true;
             let mut has_lingering = false;
             if let Ok((usage, is_complete)) = self.usage() {
@@ -83,7 +84,7 @@ impl Task for Images {
             let Self { catalog, downloaded, fetcher: Fetcher { releases, holders, connected, .. }, .. } =
                 self;
             tokio::select! {
-                () = catalog.changed() => {}
+                () = catalog.plans_changed(&rollouts) => {}
                 () = any_change([downloaded, &mut releases.own, &mut holders.reports, connected]) => {}
                 () = sleep(RETRY), if !is_current => {}
                 () = sleep(LINGER_CHECK), if has_lingering => {}

@@ -22,7 +22,7 @@ use model::arch;
 use model::event::{Event, Events};
 use rollout::upgrade::{LastCopy, Memory, Next, Observation, Outcome, Task, Upgrade};
 use rollout::{Action, CONFIG, Candidate, Kind, Report, Rollout, State, Step};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use self::last_copy::Machine;
@@ -42,6 +42,10 @@ use crate::transfer::copies::Copies;
 
 /// The file in the state directory that keeps the [`Memory`].
 const MEMORY: &str = "upgrade.json";
+/// Pause before the steps of other machines cause the next decision, per machine and in all. A decision counts all machines.
+/// The end of a task and a signed change do not wait, so a machine still sees an alarm before it reboots.
+const PAUSE_PER_STEP: Duration = Duration::from_micros(100);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// A task that runs.
 struct Running<'a> {
@@ -115,7 +119,7 @@ impl Upgrader {
         // A peer that has just booted knows no states yet. So wait for a peer that can send the settings.
         self.catalog.settings.until(Option::is_some).await;
         machine_states::caught_up(&self.catalog.swarm).await;
-        let known = self.states.read().await.remove(&mac);
+        let known = self.states.of(mac).await;
         let state = known.map(|known| known.state).unwrap_or_default();
         let why = state.rollout_failure().unwrap_or_default().to_owned();
         // No neighbour has seen it load the kernel from its disk.
@@ -143,6 +147,7 @@ impl Upgrader {
     /// Takes this machine through its rollouts. Never returns.
     async fn drive(&self, mac: Mac, memory: Memory, file: &Path) {
         let mut catalog = self.catalog.clone();
+        let mut steps = self.catalog.rollouts.clone();
         let mut release = self.release.clone();
         let mut members = self.members.clone();
         let mut reports = self.tasks.fetcher.holders.reports.clone();
@@ -212,7 +217,8 @@ impl Upgrader {
                     ended = Some(outcome);
                 }
                 Some(()) = OptionFuture::from(deadline.map(sleep_until)) => {}
-                () = catalog.changed() => {}
+                () = catalog.plans_changed(&rollouts) => {}
+                () = other_steps(&mut steps, &rollouts) => {}
                 () = any_change([&mut release, &mut members, &mut reports, &mut step, &mut configured, &mut downloaded]) => {}
             }
         }
@@ -288,6 +294,13 @@ impl Upgrader {
             self.events.emit(Event::RolloutStep { group, state: state_name(step.state), why });
         }
     }
+}
+
+/// Waits until the `rollouts` have changed, after a pause that grows with the number of steps in those `seen`.
+async fn other_steps(rollouts: &mut Reader<Rollouts>, seen: &Rollouts) {
+    sleep(PAUSE_PER_STEP.saturating_mul(seen.steps.len().try_into().unwrap_or(u32::MAX)).min(MAX_PAUSE))
+        .await;
+    rollouts.changed().await;
 }
 
 /// Whether a machine must keep the root that it has downloaded for a rollout. `action` is that of its rollout.

@@ -61,7 +61,7 @@ impl Collector {
     /// Returns what the node of a machine knows about it; without `mac`, what this node does.
     pub(crate) async fn diagnostics(&self, mac: Option<Mac>) -> anyhow::Result<Diagnostics> {
         let Some(mac) = mac else { return self.own.diagnostics().await };
-        let author = self.states.read().await.get(&mac).map(|known| known.author);
+        let author = self.states.of(mac).await.map(|known| known.author);
         let members = self.swarm.members();
         // Just after a reboot, the machine's previous node may still be listed.
         let member =
@@ -75,7 +75,7 @@ impl Collector {
 
     /// Returns what the nodes have seen of a machine's boots.
     pub(crate) async fn trace(&self, mac: Mac) -> Trace {
-        let known = self.states.read().await.remove(&mac);
+        let known = self.states.of(mac).await;
         let author = known.as_ref().map(|known| known.author);
         let address = known.and_then(|known| known.state.address);
         let mut members = self.swarm.members().to_vec();

@@ -10,7 +10,7 @@ use fabric::swarm::MemberInfo;
 use linux::mac::Mac;
 use rollout::Action;
 
-use super::machine_states::{States, newest};
+use super::machine_states::States;
 use super::rollouts::reports;
 use crate::serve::files::CurrentRollouts;
 use crate::subjects::{KnownRollout, Reader, Rollouts};
@@ -33,10 +33,9 @@ impl CurrentRollouts for LastSteps {
         if !self.rollouts.read(|rollouts| rollouts.by_group.values().any(takes_part)) {
             return self.rollouts.get();
         }
-        let mut records = self.states.records().await;
-        records.retain(|record| record.key == mac.0);
+        let state = self.states.read_some(|key| key == mac.0).await;
         let mut rollouts = self.rollouts.get();
-        let last = reports(&newest(&records), &self.nodes.get(), &rollouts.steps);
+        let last = reports(&state, &self.nodes.get(), &rollouts.steps);
         Arc::make_mut(&mut rollouts.steps).extend(last);
         rollouts
     }

@@ -26,7 +26,7 @@ use self::run::Run;
 use crate::subjects::boots::{BootProgress, BootStage, LastStep, OtherFile};
 use crate::subjects::failure::{Failure, FailureKind};
 use crate::subjects::{ConfigProgress, Fetched, KnownRelease, Lazy, Rollouts};
-use crate::tables::Contents;
+use crate::tables::{Contents, Topic};
 use crate::topic::STATES;
 
 /// After a pause of this length, a machine's next step begins a new series of attempts.
@@ -97,6 +97,25 @@ pub(crate) struct KnownState {
     pub(crate) age: Duration,
     /// Who signed it.
     pub(crate) author: NodeId,
+}
+
+impl KnownState {
+    pub(crate) fn rank(&self) -> Rank {
+        Rank { change: self.state.change, author: self.author }
+    }
+}
+
+/// Orders the states of one machine.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Rank {
+    change: u64,
+    pub(crate) author: NodeId,
+}
+
+impl Rank {
+    pub(crate) fn is_after(self, other: Self) -> bool {
+        compare_counters(self.change, other.change).then(self.author.cmp(&other.author)).is_gt()
+    }
 }
 
 impl MachineState {
@@ -255,20 +274,18 @@ impl MachineState {
     }
 }
 
-/// Returns the newest state of each machine. Unreadable ones come from another version or an attacker, and are ignored.
+/// Returns the state in a record, with its machine. An unreadable one comes from another version or an attacker.
+pub(crate) fn decode(record: &Record) -> Option<(Mac, KnownState)> {
+    let mac = Mac(record.key.as_slice().try_into().ok()?);
+    let state = wire::decode(&record.value).ok()?;
+    Some((mac, KnownState { state, age: record.age, author: record.author }))
+}
+
+/// Returns the newest readable state of each machine.
 pub(crate) fn newest(records: &[Record]) -> BTreeMap<Mac, KnownState> {
     let mut newest = BTreeMap::<Mac, KnownState>::new();
-    for record in records.iter().filter(|record| record.topic == STATES) {
-        let (Ok(mac), Ok(state)) = (record.key.as_slice().try_into().map(Mac), wire::decode(&record.value))
-        else {
-            continue;
-        };
-        let known = KnownState { state, age: record.age, author: record.author };
-        let replaces = newest.get(&mac).is_none_or(|old| {
-            let order = compare_counters(known.state.change, old.state.change);
-            order.then(known.author.cmp(&old.author)).is_gt()
-        });
-        if replaces {
+    for (mac, known) in records.iter().filter(|record| record.topic == STATES).filter_map(decode) {
+        if newest.get(&mac).is_none_or(|old| known.rank().is_after(old.rank())) {
             newest.insert(mac, known);
         }
     }
@@ -283,6 +300,13 @@ impl Contents for States {
 
     fn decode(records: Vec<Record>) -> Self {
         newest(&records)
+    }
+}
+
+impl Topic<States> {
+    /// Returns the newest state of one machine.
+    pub(crate) async fn of(&self, mac: Mac) -> Option<KnownState> {
+        self.read_some(|key| key == mac.0).await.remove(&mac)
     }
 }
 
@@ -328,7 +352,13 @@ pub(crate) fn example_boot(name: &str, mac: Mac, booted_at: u64) -> (NewRecord, 
 /// Returns the record with which a node says that the machine `mac` has reached `step`.
 #[cfg(test)]
 pub(crate) fn example_step(mac: Mac, step: Step) -> (NewRecord, Succession) {
-    MachineState { step, ..MachineState::default() }.record(mac, None).unwrap()
+    example_change(mac, 0, step)
+}
+
+/// The same for the state with the serial number `change`.
+#[cfg(test)]
+pub(crate) fn example_change(mac: Mac, change: u64, step: Step) -> (NewRecord, Succession) {
+    MachineState { change, step, ..MachineState::default() }.record(mac, None).unwrap()
 }
 
 #[cfg(test)]

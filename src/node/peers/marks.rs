@@ -22,10 +22,10 @@ use operator::marks::{self, Generations};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::rules::{End, Memory};
-use super::machine_states::States;
+use super::machine_states::{self, KnownState, States};
 use crate::subjects::{Reader, Revision, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
-use crate::tables::{Contents, RecordTable, SwarmView, Topic};
+use crate::tables::{Contents, News, RecordTable, SwarmView, Topic};
 use crate::topic::{self, ENDED_MARKS};
 
 /// Shortest time between two looks at the states: thousands may change at once.
@@ -53,8 +53,11 @@ impl Task for MarkTracker {
 
     async fn run(&mut self) -> anyhow::Result<()> {
         let mut turn = None;
+        let news = self.states.news();
         loop {
             let marks = self.swarm.heads(marks::ended_by_boot);
+            // The review reads these states too.
+            news.take();
             let expiring = self.review(&marks).await;
             if expiring.is_empty() {
                 turn = None;
@@ -65,16 +68,27 @@ impl Task for MarkTracker {
                     self.publish(expiring).await?;
                 }
             }
-            let is_open = !self.memory.value.open(&marks).is_empty();
+            let open = self.memory.value.open(&marks);
             let polls = self.memory.value.has_doubts() && self.connected.get() > 0;
             tokio::select! {
                 () = self.heads.changed() => {}
-                () = any_change([&mut self.states, &mut self.ends, &mut self.connected]), if is_open => {}
+                () = any_change([&mut self.ends, &mut self.connected]), if !open.is_empty() => {}
+                () = boot_of(&open, &mut self.states, &news), if !open.is_empty() => {}
                 () = sleep_until(turn.unwrap_or_else(|| Instant::now() + REVIEW)), if !marks.is_empty() => {}
                 () = std::future::ready(()), if polls => {}
             }
             sleep(PACE).await;
         }
+    }
+}
+
+/// Waits until the `news` may have a state that ends one of the `open` marks.
+async fn boot_of(open: &Generations, states: &mut Topic<States>, news: &News) {
+    let ends_mark =
+        |(_, KnownState { state, .. })| open.get(&state.name.to_ascii_lowercase()) == Some(&state.booted_at);
+    while news.take().is_some_and(|records| !records.iter().filter_map(machine_states::decode).any(ends_mark))
+    {
+        any_change([states]).await;
     }
 }
 

@@ -3,21 +3,26 @@
 //! [`RolloutTracker`] reads `heads`, the topics of states and holds, and the swarm's members. It alone writes
 //! `rollouts`. [`RolloutRequests`] answers operators, and writes the holds.
 
+mod steps;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use fabric::heads::Heads;
-use fabric::id::{NodeId, ObjectId};
+use fabric::id::ObjectId;
 use fabric::swarm::{MemberInfo, Record, SwarmHandle};
 use fabric::trust::Head;
+use futures::future::OptionFuture;
 use linux::mac::Mac;
 use operator::waves::settings_id;
 use rollout::status::{Details, RolloutStatus};
-use rollout::{CONFIG, HEAD, Report, Reports, Rollout};
-use tokio::time::{sleep, timeout};
+use rollout::{CONFIG, HEAD, Rollout};
+use tokio::time::{sleep, sleep_until, timeout};
 
+pub(super) use self::steps::reports;
+use self::steps::{Change, StepReader};
 use super::machine_states::{KnownState, States};
 use super::publish::Reach;
 use crate::content::fetch::Fetcher;
@@ -33,7 +38,7 @@ use crate::topic;
 const HOLD_CHECK: Duration = Duration::from_secs(10);
 /// Prefix of the store's own heads that keep the objects of rollouts.
 const STORE_HEAD_PREFIX: &str = "rollout.";
-/// Minimum interval between scans of all machine states: thousands may change at once.
+/// Minimum interval between two reads of the machines' states: thousands may change at once.
 pub(crate) const PACE: Duration = Duration::from_millis(100);
 /// Pause after a rollout could not be fetched.
 const RETRY: Duration = Duration::from_secs(2);
@@ -68,24 +73,37 @@ impl Task for RolloutTracker {
     const STOPS: Stops = Stops::Last;
 
     async fn run(&mut self) -> anyhow::Result<()> {
+        let mut reader = None;
+        let mut last_heads = self.heads.get();
         loop {
+            // A revocation among the new heads removes states, so a new reader starts with all of them.
+            let heads = self.heads.get();
+            if heads != last_heads {
+                last_heads = heads;
+                reader = None;
+            }
             let mut known = self.rollouts.get();
             let learned = self.learn_rollouts(&mut known).await;
-            if !known.by_group.is_empty() {
+            let mut change = None;
+            if known.by_group.is_empty() {
+                reader = None;
+            } else {
                 self.learn_holds(&mut known).await;
-                let states = self.states.read().await;
-                known.steps = Arc::new(reports(&states, &self.nodes.get(), &known.steps));
+                let reader = reader.get_or_insert_with(|| StepReader::new(self.states.clone()));
+                change = Some(reader.read(self.nodes.get(), &known.steps).await);
             }
             let is_held = known.by_group.values().any(|known| known.is_held);
-            self.rollouts.set(known);
+            self.publish(known, change);
             if let Err(error) = learned {
                 tracing::warn!("a rollout is not known yet: {error:#}");
                 sleep(RETRY).await;
                 continue;
             }
+            let review = reader.as_ref().and_then(StepReader::deadline);
             let Self { nodes, heads, states, holds, .. } = self;
             tokio::select! {
                 () = sleep(HOLD_CHECK), if is_held => {}
+                Some(()) = OptionFuture::from(review.map(sleep_until)) => {}
                 () = any_change([nodes, heads, states, holds]) => {}
             }
             sleep(PACE).await;
@@ -94,6 +112,18 @@ impl Task for RolloutTracker {
 }
 
 impl RolloutTracker {
+    /// Writes the `known` rollouts together with a `change` of their steps.
+    fn publish(&self, mut known: Rollouts, change: Option<Change>) {
+        self.rollouts.modify(|rollouts| {
+            let has_other_plans = !rollouts.has_same_plans(&known);
+            // With only one reference, the steps change in place.
+            known.steps = std::mem::take(&mut rollouts.steps);
+            let has_other_steps = change.is_some_and(|change| change.apply(&mut known.steps));
+            *rollouts = known;
+            has_other_plans || has_other_steps
+        });
+    }
+
     /// Fetches the latest signed rollouts. Those that arrive are `known` even if another one is missing.
     async fn learn_rollouts(&self, known: &mut Rollouts) -> anyhow::Result<()> {
         let store = &self.fetcher.store;
@@ -178,22 +208,6 @@ fn has_read(known: &Rollouts, signed: &BTreeMap<String, ObjectId>) -> bool {
     signed.iter().all(|(group, object)| {
         known.ignored.contains(object) || known.by_group.get(group).is_some_and(|it| it.object == *object)
     })
-}
-
-/// Returns the steps of all machines. A step is confirmed if the machine's own node has signed it, and stays so when
-/// that node goes offline. `before` is the previous result.
-pub(super) fn reports(states: &BTreeMap<Mac, KnownState>, nodes: &[MemberInfo], before: &Reports) -> Reports {
-    let macs: BTreeMap<NodeId, Mac> =
-        nodes.iter().filter_map(|node| Some((node.node, Mac(node.mac?)))).collect();
-    let report = |(mac, known): (&Mac, &KnownState)| {
-        let step = known.state.step;
-        if macs.get(&known.author) == Some(mac) {
-            (mac.0, Report { step, is_confirmed: true })
-        } else {
-            (mac.0, Report::from_neighbour(step, before.get(&mac.0).copied()))
-        }
-    };
-    states.iter().map(report).collect()
 }
 
 /// Carries out an operator's requests about rollouts.
@@ -287,8 +301,8 @@ pub(crate) fn describe(
 
 #[cfg(test)]
 mod tests {
-    use fabric::id::Hash;
-    use rollout::{State, Step};
+    use fabric::id::{Hash, NodeId};
+    use rollout::{Report, Reports, State, Step};
 
     use super::*;
     use crate::peers::machine_states::MachineState;

@@ -273,6 +273,12 @@ impl Rollouts {
         self.by_group.get(CONFIG).map(|known| &*known.rollout)
     }
 
+    /// Whether at most the steps differ from those of `other`.
+    pub(crate) fn has_same_plans(&self, other: &Self) -> bool {
+        let Self { by_group, ignored, steps: _, settings } = self;
+        *by_group == other.by_group && *ignored == other.ignored && *settings == other.settings
+    }
+
     /// Returns the step that other nodes know of a machine.
     pub(crate) fn step_of(&self, mac: Mac) -> Option<Step> {
         self.steps.get(&mac.0).map(|report| report.step).filter(|step| *step != Step::default())

@@ -31,6 +31,8 @@ struct State {
     records: BTreeMap<(u8, NodeId, Vec<u8>), (NewRecord, Instant)>,
     /// How many records nodes have written.
     writes: usize,
+    /// How many records nodes have read from the table.
+    reads: usize,
     live: BTreeMap<NodeId, Live>,
     nodes: Writer<Arc<[MemberInfo]>>,
     operator: Operator,
@@ -63,6 +65,7 @@ impl MemorySwarm {
         Self(Arc::new(Mutex::new(State {
             records: BTreeMap::new(),
             writes: 0,
+            reads: 0,
             live: BTreeMap::new(),
             nodes: Writer::default(),
             heads: Heads::new(operator.trust_root()),
@@ -120,6 +123,11 @@ impl MemorySwarm {
     /// Returns how many records nodes have written so far.
     pub(crate) fn writes(&self) -> usize {
         self.0.lock().writes
+    }
+
+    /// Returns how many records nodes have read from the table so far.
+    pub(crate) fn reads(&self) -> usize {
+        self.0.lock().reads
     }
 }
 
@@ -190,13 +198,21 @@ fn record(new: &NewRecord, author: NodeId, age: Duration) -> Record {
 
 #[async_trait]
 impl RecordTable for Handle {
+    fn author(&self) -> NodeId {
+        self.node
+    }
+
+    fn remove_revoked(&self, _: &mut Vec<Record>) {}
+
     async fn records(&self, topic: u8) -> Vec<Record> {
+        let mut state = self.swarm.0.lock();
         let mut records = Vec::new();
-        for ((_, author, _), (new, written)) in &self.swarm.0.lock().records {
+        for ((_, author, _), (new, written)) in &state.records {
             if new.topic == topic && new.lifetime.is_none_or(|lifetime| written.elapsed() < lifetime) {
                 records.push(record(new, *author, written.elapsed()));
             }
         }
+        state.reads += records.len();
         records
     }
 

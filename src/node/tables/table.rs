@@ -1,6 +1,7 @@
 //! The table of records, without their types.
 
 use async_trait::async_trait;
+use fabric::id::NodeId;
 use fabric::swarm::{NewRecord, Record, RecordError, Succession, SwarmHandle};
 use linux::mac::Mac;
 use operator::revoked;
@@ -12,6 +13,10 @@ use crate::topic::{DONE_ORDERS, ENDED_MARKS};
 /// Records outlast their author by days, so it leaves out those of revoked members.
 #[async_trait]
 pub(crate) trait RecordTable: Send + Sync {
+    /// Returns the author of the records that this node writes.
+    fn author(&self) -> NodeId;
+    /// Leaves out what [`Self::records`] leaves out.
+    fn remove_revoked(&self, records: &mut Vec<Record>);
     async fn records(&self, topic: u8) -> Vec<Record>;
     async fn put_records(&self, records: Vec<NewRecord>) -> Result<(), RecordError>;
     async fn put_replaceable(&self, records: Vec<(NewRecord, Succession)>) -> Result<(), RecordError>;
@@ -34,17 +39,26 @@ impl dyn RecordTable {
 
 #[async_trait]
 impl RecordTable for SwarmHandle {
+    fn author(&self) -> NodeId {
+        self.node()
+    }
+
+    fn remove_revoked(&self, records: &mut Vec<Record>) {
+        // Without these, an installer would run twice, and a mark would return.
+        let is_kept = |record: &Record| {
+            record.author == self.node() || [DONE_ORDERS, ENDED_MARKS].contains(&record.topic)
+        };
+        self.heads(|heads| {
+            let is_revoked = |author| !heads.admits(author) && revoked::is_revoked(heads, author);
+            if revoked::is_any(heads) {
+                records.retain(|record| is_kept(record) || !is_revoked(record.author));
+            }
+        });
+    }
+
     async fn records(&self, topic: u8) -> Vec<Record> {
         let mut records = Self::records(self, topic).await;
-        // Without these, an installer would run twice, and a mark would return.
-        if ![DONE_ORDERS, ENDED_MARKS].contains(&topic) {
-            self.heads(|heads| {
-                let is_revoked = |author| !heads.admits(author) && revoked::is_revoked(heads, author);
-                if revoked::is_any(heads) {
-                    records.retain(|record| record.author == self.node() || !is_revoked(record.author));
-                }
-            });
-        }
+        self.remove_revoked(&mut records);
         records
     }
 

@@ -3,12 +3,14 @@
 use std::marker::PhantomData;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use fabric::swarm::{NewRecord, Record, RecordError, Succession};
 use futures::future::BoxFuture;
 use linux::mac::Mac;
 
 use super::RecordTable;
+use super::news::{News, Subscribers};
 use crate::subjects::{Input, Reader, Revision, Writer};
 use crate::topic;
 
@@ -27,12 +29,18 @@ pub(crate) struct Topics {
     table: Arc<dyn RecordTable>,
     /// By the number of the topic.
     revisions: Arc<[Writer<Revision>]>,
+    /// Likewise.
+    subscribers: Arc<[Subscribers]>,
 }
 
 impl Topics {
     pub(crate) fn new(table: Arc<dyn RecordTable>) -> Self {
         let highest = topic::eviction_order().into_iter().max().unwrap_or(0);
-        Self { table, revisions: (0..=highest).map(|_| Writer::default()).collect() }
+        Self {
+            table,
+            revisions: (0..=highest).map(|_| Writer::default()).collect(),
+            subscribers: (0..=highest).map(|_| Subscribers::default()).collect(),
+        }
     }
 
     pub(crate) fn get<T: Contents>(&self) -> Topic<T> {
@@ -45,6 +53,11 @@ impl Topics {
 
     /// Notifies the readers of the topics of these `records`, which have arrived from other nodes.
     pub(crate) fn note_arrival(&self, records: &[Record]) {
+        for record in records {
+            if let Some(subscribers) = self.subscribers.get(usize::from(record.topic)) {
+                subscribers.deliver(record);
+            }
+        }
         for (number, revision) in self.revisions.iter().enumerate() {
             if records.iter().any(|record| usize::from(record.topic) == number) {
                 revision.advance();
@@ -66,6 +79,13 @@ impl<T: Contents> Topic<T> {
     /// Returns what all nodes have written, this one included.
     pub(crate) async fn read(&self) -> T {
         T::decode(self.raw.records().await)
+    }
+
+    /// Like [`Self::read`], but decodes only the records whose key `is_wanted`.
+    pub(crate) async fn read_some(&self, is_wanted: impl Fn(&[u8]) -> bool) -> T {
+        let mut records = self.raw.records().await;
+        records.retain(|record| is_wanted(&record.key));
+        T::decode(records)
     }
 }
 
@@ -111,6 +131,31 @@ impl RawTopic {
         self.topics.table.records(self.number).await
     }
 
+    /// Starts to collect the new records.
+    pub(crate) fn news(&self) -> News {
+        self.subscribers().add(Arc::clone(&self.topics.table))
+    }
+
+    fn subscribers(&self) -> &Subscribers {
+        &self.topics.subscribers[usize::from(self.number)]
+    }
+
+    /// Returns a record of this node as readers get it.
+    fn as_read(&self, new: &NewRecord) -> Record {
+        debug_assert_eq!(new.topic, self.number);
+        let NewRecord { topic, key, value, .. } = new.clone();
+        Record { topic, key, value, author: self.topics.table.author(), age: Duration::ZERO }
+    }
+
+    /// Adds the `written` records to the news. After an error, the table may have only some of them.
+    fn note_write(&self, written: &[Record], result: Result<(), RecordError>) -> Result<(), RecordError> {
+        match result {
+            Ok(()) => written.iter().for_each(|record| self.subscribers().deliver(record)),
+            Err(_) => self.subscribers().reset(),
+        }
+        result
+    }
+
     /// Returns a value that differs after each change.
     pub(crate) fn revision(&self) -> Revision {
         self.revision.get()
@@ -123,8 +168,8 @@ impl RawTopic {
 
     /// Replicates records in this node's name.
     pub(crate) async fn write(&self, records: Vec<NewRecord>) -> Result<(), RecordError> {
-        debug_assert!(records.iter().all(|record| record.topic == self.number));
-        self.topics.table.put_records(records).await
+        let written: Vec<_> = records.iter().map(|record| self.as_read(record)).collect();
+        self.note_write(&written, self.topics.table.put_records(records).await)
     }
 
     /// Replicates records that give way to their successors when this node is dead.
@@ -132,8 +177,8 @@ impl RawTopic {
         &self,
         records: Vec<(NewRecord, Succession)>,
     ) -> Result<(), RecordError> {
-        debug_assert!(records.iter().all(|(record, _)| record.topic == self.number));
-        self.topics.table.put_replaceable(records).await
+        let written: Vec<_> = records.iter().map(|(record, _)| self.as_read(record)).collect();
+        self.note_write(&written, self.topics.table.put_replaceable(records).await)
     }
 
     /// Sends this node's record with this `key` to all peers, and returns how many have confirmed its arrival.
@@ -147,8 +192,8 @@ impl RawTopic {
         mac: Option<Mac>,
         records: Vec<NewRecord>,
     ) -> Result<(), RecordError> {
-        debug_assert!(records.iter().all(|record| record.topic == self.number));
-        self.topics.table.put_about_node(mac, records).await
+        let written: Vec<_> = records.iter().map(|record| self.as_read(record)).collect();
+        self.note_write(&written, self.topics.table.put_about_node(mac, records).await)
     }
 }
 

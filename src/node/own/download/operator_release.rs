@@ -15,7 +15,7 @@ use crate::content::choice::Choice;
 use crate::content::fetch::Role;
 use crate::subjects::{Downloaded, KnownRelease, ReleaseMap, Shared, any_change};
 
-/// How long changes are batched: each step of a rollout is one.
+/// How long changes are batched.
 const COLLECT: Duration = Duration::from_millis(200);
 
 impl Download {
@@ -58,6 +58,7 @@ impl Download {
         // This node reports each root that it has completed.
         let mut reports = self.fetcher.holders.reports.clone();
         loop {
+            let rollouts = catalog.rollouts.get();
             let releases = held.get();
             let mut whole = releases.clone();
             whole.retain(|_, known| self.fetcher.complete(&known.release.root).is_some());
@@ -66,7 +67,7 @@ impl Download {
             }
             sleep(COLLECT).await;
             tokio::select! {
-                () = catalog.changed() => {}
+                () = catalog.plans_changed(&rollouts) => {}
                 () = any_change([&mut held, &mut reports]) => {}
             }
         }

@@ -245,7 +245,7 @@ impl Tasks {
         let Some(mac) = self.options.mac else { return Ok(()) };
         let is_ours = |known: &KnownState| known.author == self.options.node && known.state.step == step;
         let signed = async {
-            while !self.states.read().await.get(&mac).is_some_and(is_ours) {
+            while !self.states.of(mac).await.as_ref().is_some_and(is_ours) {
                 sleep(PACE).await;
             }
         };

@@ -4,7 +4,7 @@
 //! this machine, `boots` and `rollouts` for the others, `contradicted` and `faults`. It writes no subject. The
 //! swarm renews this machine's record.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -112,7 +112,9 @@ impl Task for StateWriter {
 
 impl StateWriter {
     async fn write(&self, changed: Vec<Change>, own: Option<&(Mac, MachineState)>) {
-        let known = self.states.read().await;
+        let macs = changed.iter().map(|change| change.mac).chain(own.map(|(mac, _)| *mac));
+        let macs: BTreeSet<[u8; 6]> = macs.map(|mac| mac.0).collect();
+        let known = self.states.read_some(|key| macs.contains(key)).await;
         let rollouts = self.rollouts.get();
         let mut records = Vec::new();
         for Change { mac, progress, is_new_boot } in changed {

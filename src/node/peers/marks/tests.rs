@@ -107,3 +107,19 @@ async fn no_mark_returns_if_the_fabric_has_lost_its_records_in_the_absence_of_a_
     assert!(becomes(&inactive_for_machine, 10, are(&["ended", "stays"])).await);
     assert!(stays(&inactive, 3600, are(&["ended", "stays"])).await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_boots_of_unmarked_machines_make_no_node_read_all_states() {
+    let swarm = marked();
+    let (server, inactive) = start(&swarm, 1, None);
+    assert!(stays(&inactive, 60, Generations::is_empty).await);
+    let states = server.topics.get::<States>();
+    for number in 10..100 {
+        states.write_replaceable(vec![example_boot("other", Mac([number; 6]), 1)]).await.unwrap();
+        states.notify();
+        assert!(stays(&inactive, 2, Generations::is_empty).await);
+    }
+    assert_eq!(swarm.reads(), 0);
+    boot(&server).await;
+    assert!(becomes(&inactive, 2, are(&["ended"])).await);
+}
