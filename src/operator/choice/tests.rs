@@ -51,6 +51,18 @@ impl Example {
     }
 }
 
+#[test]
+fn machines_that_boot_the_same_are_looked_up_once() {
+    let booted = |count: usize| {
+        let mut example = Example::new();
+        let text = format!("{MACHINES}[node.'c[1-{count}]']\n[node.'w[1-{count}]']\ngroup = 'web'\n");
+        example.configuration = Configuration::read(&one_text(&text), &example.settings).unwrap();
+        crate::publish::booted(&example.chooser(&[]), &example.configuration).collect::<Vec<_>>()
+    };
+    assert!(booted(2).contains(&ObjectId(Hash::of(b"web@1"))));
+    assert_eq!(booted(2), booted(200));
+}
+
 /// Returns a rollout from os@1 with the machine `plain`.
 fn rollout(number: u32, to: &str, action: Action) -> Rollout {
     Rollout {

@@ -3,6 +3,8 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use config::configuration::Configuration;
 use config::release::released;
 use fabric::id::ObjectId;
@@ -13,13 +15,18 @@ use model::{arch, builds};
 use super::{Fabric, is_complete, protect_release};
 use crate::choice::Chooser;
 
-/// Returns the releases that machines boot, those of unlisted machines first. A release may come many times.
+/// Returns the releases that machines boot, those of unlisted machines first. A release may come more than once.
 pub fn booted<'a>(
     chooser: &'a Chooser<'_>,
     configuration: &'a Configuration,
 ) -> impl Iterator<Item = ObjectId> + 'a {
     let unlisted = configuration.allows_strangers().then_some(None);
     let machines = unlisted.into_iter().chain(configuration.names().map(Some));
+    // Machines with the same image and the same rollout boot the same.
+    let mut seen = BTreeSet::new();
+    let machines = machines.filter(move |machine| {
+        seen.insert((chooser.image_of(*machine), chooser.rollout_of(*machine).map(|(group, _)| group)))
+    });
     let boots = machines.flat_map(move |machine| {
         let others = arch::ALL.into_iter().filter(|arch| *arch != arch::OWN);
         [arch::OWN].into_iter().chain(others).flat_map(move |arch| chooser.possible_boots(machine, arch))
