@@ -8,6 +8,7 @@
 //! | `dhcpd`, `dnsmasq`, `kea` | reading the host lists of DHCP servers, and `/etc/ethers` |
 //! | `hosts` | which hosts of those lists are one machine, or its BMC |
 //! | `files` | the files that another one includes, and the numbers of their lines |
+//! | `subnets` | where addresses may lie |
 //! | `values`, `mended` | the values and names that all have |
 //! | `draft` | the configuration that they make, its check and its text |
 //!
@@ -25,6 +26,7 @@ mod hosts;
 mod kea;
 pub mod list;
 mod mended;
+pub mod subnets;
 mod values;
 mod warewulf;
 mod yaml;

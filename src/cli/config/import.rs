@@ -4,11 +4,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use config::configuration::folder::Folder;
-use config::configuration::{Problem, Problems, one_text, saved};
+use config::configuration::{Configuration, Problem, Problems, Subnet, one_text, saved};
 use config::import::files::Disk;
+use config::import::subnets::Subnets;
 use config::import::{format, list};
 use fabric::trust::{MAX_CONFIGURATION, Settings, encode_configuration};
 use ipnet::Ipv4Net;
+use model::settings::configuration_files;
 use model::text::Printable;
 use operator::publish::Fabric;
 use operator::request::Checks;
@@ -62,18 +64,24 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let settings = fabric.settings()?;
-    let subnet = Ipv4Net::new(settings.subnet.network, settings.subnet.prefix)?;
+    let routed = routed_subnets(&fabric, &settings);
+    let networks =
+        routed.iter().map(|subnet| Ipv4Net::new(subnet.network.address(), subnet.network.prefix()));
+    let subnets = Subnets {
+        own: Ipv4Net::new(settings.subnet.network, settings.subnet.prefix)?,
+        routed: &networks.collect::<Result<Vec<_>, _>>()?,
+    };
     let file = args.file.display().to_string();
     let text = read(&args.file)?;
     let draft = format::read(&format::Input {
         path: &args.file,
         text: &text,
         disk: &OwnDisk,
-        subnet,
+        subnets,
         columns: &args.column,
         bmc_user: args.bmc_user.as_deref(),
     })?;
-    let imported = draft.finish(subnet, |text| check(text, &fabric, &settings))?;
+    let imported = draft.finish(subnets, |text| check(text, &routed, &fabric, &settings))?;
     if args.target.common.json {
         print_json(&imported)?;
     } else {
@@ -96,8 +104,31 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns what `config check` finds in `text`.
-fn check(text: &str, fabric: &Fabric, settings: &Settings) -> anyhow::Result<Vec<Problem>> {
+/// Returns the subnets behind relays that the active configuration has; none if this computer cannot read it.
+fn routed_subnets(fabric: &Fabric, settings: &Settings) -> Vec<Subnet> {
+    let files = configuration_files(&fabric.store, settings);
+    let Ok(active) = files.and_then(|files| Configuration::read(&files, settings)) else { return Vec::new() };
+    active.subnets().filter(|subnet| subnet.network != active.link().network).cloned().collect()
+}
+
+/// Returns a `[subnet]` section with all that the addresses of machines depend on.
+fn section(Subnet { network, ranges, routers, .. }: &Subnet) -> String {
+    let pools: Vec<String> = ranges.iter().map(|(first, last)| format!("{first}-{last}")).collect();
+    let routers: Vec<String> = routers.iter().map(ToString::to_string).collect();
+    format!(
+        "[subnet.\"{}/{}\"]\npools = {pools:?}\nrouters = {routers:?}\n",
+        network.address(),
+        network.prefix()
+    )
+}
+
+/// Returns what `config check` finds in `text`, beside the sections of the `routed` subnets.
+fn check(
+    text: &str,
+    routed: &[Subnet],
+    fabric: &Fabric,
+    settings: &Settings,
+) -> anyhow::Result<Vec<Problem>> {
     const NAME: &str = "cluster.toml";
     let too_large = || {
         anyhow::anyhow!(
@@ -109,9 +140,12 @@ fn check(text: &str, fabric: &Fabric, settings: &Settings) -> anyhow::Result<Vec
     };
     encode_configuration(&one_text(text)).map_err(|_| too_large())?;
     let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
-    let path = directory.path().join(NAME);
-    std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
-    let mut problems = match Folder::read(&path)
+    let sections: String = routed.iter().map(section).collect();
+    for (name, content) in [(NAME, text), ("subnets.toml", &sections)] {
+        let path = directory.path().join(name);
+        std::fs::write(&path, content).with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    let mut problems = match Folder::read(directory.path())
         .and_then(|folder| review(folder, Some(fabric), settings, Checks::default(), &Roots::default()))
     {
         Ok(checked) => {

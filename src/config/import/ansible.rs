@@ -279,6 +279,6 @@ fn convert(
     }
     listed.macs = fields.get(&Column::Mac).map(|it| it.values.clone()).unwrap_or_default();
     listed.entries.extend(value(Column::Rack).map(|rack| draft.rack(line, rack)));
-    listed.entries.extend(list::bmc(line, value, subnet, bmc_user, &mut draft.remarks));
+    listed.entries.extend(list::bmc(line, value, bmc_user, &mut draft.remarks));
     listed
 }

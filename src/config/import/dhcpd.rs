@@ -13,9 +13,8 @@ use ipnet::Ipv4Net;
 use super::draft::{Draft, Entry, Listed, Remarks, Unreadable, one_or_many};
 use super::files::Files;
 use super::hosts::{add_client_id, colon_bytes, is_inside};
-use super::values::{
-    BOOT_FILES, CONDITIONS, LEASES, NO_SETTING, OPTIONS, POOLS, REFUSED, keyword, other_subnet,
-};
+use super::subnets::Subnets;
+use super::values::{BOOT_FILES, CONDITIONS, LEASES, NO_SETTING, OPTIONS, POOLS, REFUSED, keyword};
 use syntax::{Statement, Word};
 
 /// The options that become fields of the subnet.
@@ -43,16 +42,16 @@ pub(super) fn is_configuration(text: &str) -> bool {
 /// Returns the hosts of a dhcpd.conf, and adds its other settings to `draft`.
 pub(super) fn read(
     text: &str,
-    subnet: Ipv4Net,
+    subnets: Subnets<'_>,
     files: &mut Files<'_>,
     draft: &mut Draft,
 ) -> Result<Vec<Listed>, Unreadable> {
     let mut statements = syntax::parse(text, files, &mut draft.remarks)?;
     replay_journal(&mut statements);
     let mut fields = BTreeMap::new();
-    take_subnet_fields(&mut statements, subnet, &mut fields);
+    take_subnet_fields(&mut statements, subnets.own, &mut fields);
     draft.subnet.extend(SUBNET_FIELDS.iter().filter_map(|(_, field)| fields.remove(field)?));
-    let mut reader = Reader { subnet, remarks: &mut draft.remarks, hosts: Vec::new() };
+    let mut reader = Reader { subnets, remarks: &mut draft.remarks, hosts: Vec::new() };
     reader.scope(&statements, &Scope::default());
     Ok(reader.hosts)
 }
@@ -151,7 +150,7 @@ fn refuses(statement: &Statement) -> Option<bool> {
 }
 
 struct Reader<'a> {
-    subnet: Ipv4Net,
+    subnets: Subnets<'a>,
     remarks: &'a mut Remarks,
     hosts: Vec<Listed>,
 }
@@ -174,8 +173,7 @@ impl Reader<'_> {
                 scope.groups.push(name.text.clone());
             } else if let Some(network) = network(statement) {
                 scope.owner = network.to_string();
-                if network != self.subnet {
-                    let why = other_subnet(self.subnet);
+                if let Some(why) = self.subnets.remedy_for(network) {
                     self.remarks.note(statement.line, &format!("subnet {network}"), "", &why);
                 }
             } else if statement.after(&["host"]).is_some() {
@@ -235,7 +233,7 @@ impl Reader<'_> {
                 "a card has one address, so the others are left out",
             );
         }
-        let chosen = numbers.iter().find(|it| is_inside(it, self.subnet)).or(numbers.first());
+        let chosen = numbers.iter().find(|it| is_inside(it, self.subnets.own)).or(numbers.first());
         chosen.copied().unwrap_or_default().to_owned()
     }
 

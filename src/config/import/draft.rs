@@ -7,12 +7,12 @@ use std::fmt;
 use std::net::Ipv4Addr;
 
 use anyhow::bail;
-use ipnet::Ipv4Net;
 use linux::mac::Mac;
 use serde::Serialize;
 
 use super::files::Lines;
 use super::mended::Mended;
+use super::subnets::Subnets;
 use super::values::{read_address, read_mac, read_name};
 use crate::configuration::Problem;
 use crate::configuration::file::field;
@@ -46,7 +46,7 @@ impl Entry {
     }
 
     /// Returns its value, if that is an IPv4 address and no comment.
-    pub(super) fn address(&self) -> Option<Ipv4Addr> {
+    fn address(&self) -> Option<Ipv4Addr> {
         self.value.trim_matches('"').parse().ok().filter(|_| !self.is_comment)
     }
 
@@ -319,6 +319,23 @@ impl Draft {
         }
     }
 
+    /// Turns the MAC address of a BMC into a comment unless the fabric can give that BMC its address.
+    fn remove_unserved_bmcs(&mut self, subnets: Subnets<'_>) {
+        let why = format!(
+            "it needs a `bmc.address` in a subnet of the fabric, such as {}. It is written as a comment",
+            subnets.own
+        );
+        for Machine { name, entries, .. } in &mut self.machines {
+            let address = entries.iter().find(|entry| entry.key == "bmc.address").and_then(Entry::address);
+            if address.and_then(|address| subnets.of(address)).is_none() {
+                for entry in entries.iter_mut().filter(|entry| entry.key == "bmc.mac") {
+                    entry.is_comment = true;
+                    self.remarks.note(entry.line, "bmc.mac", name, &why);
+                }
+            }
+        }
+    }
+
     /// Returns the section that lists the machines without a hardware address. Only a range may lack it.
     fn unidentified(&mut self) -> Option<Section> {
         let without: Vec<&Machine> =
@@ -348,7 +365,8 @@ impl Draft {
     }
 
     /// Returns the sections in the order of the text.
-    fn sections(&mut self, subnet: Ipv4Net) -> Vec<Section> {
+    fn sections(&mut self, subnets: Subnets<'_>) -> Vec<Section> {
+        let subnet = subnets.own;
         let mut sections = Vec::new();
         if !self.subnet.is_empty() {
             let owner = subnet.to_string();
@@ -363,15 +381,17 @@ impl Draft {
             self.machines.iter().map(|it| (it.name.as_str(), it)).collect();
         for machine in sorted(by_name.keys().copied()).into_iter().filter_map(|name| by_name.get(name)) {
             let Machine { line, name, macs, address, prefix, entries } = *machine;
-            if prefix.is_some_and(|prefix| prefix != subnet.prefix_len()) {
-                let why = format!("the machines get that of the fabric's subnet, {subnet}");
+            let known = address.and_then(|address| subnets.of(address));
+            let home = known.unwrap_or(subnet);
+            if prefix.is_some_and(|prefix| prefix != home.prefix_len()) {
+                let why = format!("the machines get that of the fabric's subnet, {home}");
                 self.remarks.note(*line, "prefix length", name, &why);
             }
             let macs: Vec<String> = macs.iter().map(Mac::to_string).collect();
             let mac = (!macs.is_empty()).then(|| Entry::new("mac", one_or_many(&macs), *line));
             let address = address.map(|address| {
                 let entry = Entry::text("address", &address.to_string(), *line);
-                if subnet.contains(&address) {
+                if known.is_some() {
                     return entry;
                 }
                 let why = format!(
@@ -391,12 +411,13 @@ impl Draft {
     /// Returns a text in which `check` finds no problem.
     pub fn finish(
         mut self,
-        subnet: Ipv4Net,
+        subnets: Subnets<'_>,
         check: impl Fn(&str) -> anyhow::Result<Vec<Problem>>,
     ) -> anyhow::Result<Imported> {
         self.remove_duplicates();
+        self.remove_unserved_bmcs(subnets);
         self.remove_shared_bmcs();
-        let mut sections = self.sections(subnet);
+        let mut sections = self.sections(subnets);
         if sections.iter().flat_map(|section| &section.entries).any(|entry| entry.key.starts_with("vars.")) {
             self.notes
                 .push("tags are written as `vars`, which have an effect only in your own templates".into());

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::{anyhow, bail, ensure};
-use ipnet::Ipv4Net;
 
 use super::draft::{Draft, Unreadable};
 use super::files::{Disk, Files};
+use super::subnets::Subnets;
 use super::yaml::{self, Value};
 use super::{ansible, dhcpd, dnsmasq, hosts, kea, list, warewulf};
 
@@ -22,8 +22,8 @@ pub struct Input<'a> {
     pub text: &'a str,
     /// Where included files come from.
     pub disk: &'a dyn Disk,
-    /// The fabric's subnet.
-    pub subnet: Ipv4Net,
+    /// The fabric's subnets.
+    pub subnets: Subnets<'a>,
     /// The values of `--column`.
     pub columns: &'a [list::Choice],
     /// The user for the BMCs that have none in the file.
@@ -162,7 +162,8 @@ pub fn read(input: &Input<'_>) -> anyhow::Result<Draft> {
 }
 
 fn read_as(format: Format, input: &Input<'_>, files: &mut Files<'_>) -> Result<Draft, Unreadable> {
-    let Input { text, subnet, columns, bmc_user, .. } = *input;
+    let Input { text, subnets, columns, bmc_user, .. } = *input;
+    let subnet = subnets.own;
     let mut draft = Draft::default();
     draft.notes.push(format!(
         "it is read as {}, and its hosts as machines: remove the other computers, and make switches and the like a [device]",
@@ -171,8 +172,8 @@ fn read_as(format: Format, input: &Input<'_>, files: &mut Files<'_>) -> Result<D
     let hosts = match format {
         Format::List => return list::read(text, columns, subnet, bmc_user),
         Format::Warewulf => return warewulf::read(text, subnet, bmc_user),
-        Format::Dhcpd => dhcpd::read(text, subnet, files, &mut draft)?,
-        Format::Kea => kea::read(text, subnet, files, &mut draft)?,
+        Format::Dhcpd => dhcpd::read(text, subnets, files, &mut draft)?,
+        Format::Kea => kea::read(text, subnets, files, &mut draft)?,
         Format::Dnsmasq => dnsmasq::read(dnsmasq::Kind::Options, text, files, &mut draft),
         Format::Hostsfile => dnsmasq::read(dnsmasq::Kind::Hosts, text, files, &mut draft),
         Format::Ethers => dnsmasq::read(dnsmasq::Kind::Ethers, text, files, &mut draft),

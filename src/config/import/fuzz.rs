@@ -9,9 +9,11 @@ use super::draft::Draft;
 use super::files::Disk;
 use super::format::{self, Input};
 use super::list;
+use super::subnets::Subnets;
 use crate::configuration::saved;
 
 const SUBNET: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 77, 0, 0), 16);
+const SUBNETS: Subnets<'_> = Subnets { own: SUBNET, routed: &[] };
 
 /// A disk on which each file with a name of one byte has this text, and each path that ends in `.d` is a directory.
 struct Mirror<'a>(&'a str);
@@ -32,7 +34,7 @@ pub fn any(bytes: &[u8]) -> Option<()> {
     let text = &text(bytes)?;
     let path = Path::new("input.conf");
     let input =
-        Input { path, text, disk: &Mirror(text), subnet: SUBNET, columns: &[], bmc_user: Some("admin") };
+        Input { path, text, disk: &Mirror(text), subnets: SUBNETS, columns: &[], bmc_user: Some("admin") };
     finish(format::read(&input).ok()?)
 }
 
@@ -49,7 +51,7 @@ fn text(bytes: &[u8]) -> Option<String> {
 }
 
 fn finish(draft: Draft) -> Option<()> {
-    let imported = draft.finish(SUBNET, |_| Ok(Vec::new())).ok()?;
+    let imported = draft.finish(SUBNETS, |_| Ok(Vec::new())).ok()?;
     let error = toml::from_str::<toml::Table>(&imported.configuration).err();
     assert_eq!(error.map(|error| error.to_string()), None, "{}", imported.configuration);
     (imported.machines > 0).then_some(())

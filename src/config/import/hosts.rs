@@ -53,7 +53,7 @@ pub(super) fn add(mut hosts: Vec<Listed>, subnet: Ipv4Net, bmc_user: Option<&str
     remove_other_networks(&mut hosts, subnet, remarks);
     name_cards_alike(&mut hosts, remarks);
     let mut machines = join(hosts);
-    add_bmcs(&mut machines, subnet, bmc_user, remarks);
+    add_bmcs(&mut machines, bmc_user, remarks);
     for mut machine in machines {
         let remarks = &mut draft.remarks;
         if machine.name.is_empty() {
@@ -174,7 +174,7 @@ fn machine_of_bmc(name: &str) -> Option<&str> {
 }
 
 /// Turns the hosts that are named as the BMC of another one into its `bmc`.
-fn add_bmcs(machines: &mut Vec<Listed>, subnet: Ipv4Net, user: Option<&str>, remarks: &mut Remarks) {
+fn add_bmcs(machines: &mut Vec<Listed>, user: Option<&str>, remarks: &mut Remarks) {
     let owners = machines
         .iter()
         .enumerate()
@@ -193,7 +193,7 @@ fn add_bmcs(machines: &mut Vec<Listed>, subnet: Ipv4Net, user: Option<&str>, rem
             Column::BmcMac => host.macs.first().map(String::as_str),
             _ => None,
         };
-        entries.insert(owner, list::bmc(host.line, value, subnet, user, remarks));
+        entries.insert(owner, list::bmc(host.line, value, user, remarks));
         if !host.groups.is_empty() || !host.entries.is_empty() {
             remarks.note(
                 host.line,

@@ -11,9 +11,8 @@ use ipnet::Ipv4Net;
 use super::draft::{Draft, Entry, Listed, Remarks, Unreadable, one_or_many};
 use super::files::Files;
 use super::hosts::{add_client_id, colon_bytes};
-use super::values::{
-    BOOT_FILES, CONDITIONS, LEASES, NO_SETTING, OPTIONS, POOLS, REFUSED, keyword, other_subnet,
-};
+use super::subnets::Subnets;
+use super::values::{BOOT_FILES, CONDITIONS, LEASES, NO_SETTING, OPTIONS, POOLS, REFUSED, keyword};
 use super::yaml::{Node, Value};
 
 /// The options that become fields of the subnet: name, code and field.
@@ -51,7 +50,7 @@ pub(super) fn is_configuration(text: &str) -> bool {
 /// Returns the hosts of a configuration, and adds its other settings to `draft`.
 pub(super) fn read(
     text: &str,
-    subnet: Ipv4Net,
+    subnets: Subnets<'_>,
     files: &mut Files<'_>,
     draft: &mut Draft,
 ) -> Result<Vec<Listed>, Unreadable> {
@@ -62,7 +61,7 @@ pub(super) fn read(
     let server =
         server.ok_or((1, "there is no \"Dhcp4\" at the top: name Kea's kea-dhcp4.conf".to_owned()))?;
     let mut reader =
-        Reader { subnet, remarks: &mut draft.remarks, hosts: Vec::new(), fields: BTreeMap::new() };
+        Reader { subnets, remarks: &mut draft.remarks, hosts: Vec::new(), fields: BTreeMap::new() };
     reader.scope(server, "");
     let Reader { hosts, mut fields, .. } = reader;
     draft.subnet.extend(SUBNET_FIELDS.iter().filter_map(|(_, _, field)| fields.remove(field).flatten()));
@@ -112,7 +111,7 @@ fn identifier(written: &str) -> Option<Vec<u8>> {
 }
 
 struct Reader<'a> {
-    subnet: Ipv4Net,
+    subnets: Subnets<'a>,
     remarks: &'a mut Remarks,
     hosts: Vec<Listed>,
     /// The fields of the fabric's subnet that are known so far. One without a value takes none from an outer scope.
@@ -124,9 +123,9 @@ impl Reader<'_> {
     fn scope(&mut self, scope: &Node, owner: &str) -> bool {
         let mut has_subnet = false;
         if let Ok(network) = text_of(scope, "subnet").parse::<Ipv4Net>() {
-            has_subnet = network.trunc() == self.subnet;
-            if !has_subnet {
-                self.remarks.note(scope.line, &format!("subnet {network}"), "", &other_subnet(self.subnet));
+            has_subnet = network.trunc() == self.subnets.own;
+            if let Some(why) = self.subnets.remedy_for(network.trunc()) {
+                self.remarks.note(scope.line, &format!("subnet {network}"), "", &why);
             }
         }
         for (key, node) in entries(scope) {

@@ -181,14 +181,14 @@ pub(super) fn read(
                 format!("line {} lacks cells, so its password may be in another column: add them", row.line);
             draft.remarks.error(row.line, "row", "", &format!("{why}. It is left out"));
         } else {
-            add(&mut draft, row, &columns, subnet, bmc_user);
+            add(&mut draft, row, &columns, bmc_user);
         }
     }
     Ok(draft)
 }
 
 /// Adds the machine of one row.
-fn add(draft: &mut Draft, row: &Row, columns: &Columns, subnet: Ipv4Net, bmc_user: Option<&str>) {
+fn add(draft: &mut Draft, row: &Row, columns: &Columns, bmc_user: Option<&str>) {
     let line = row.line;
     let get = |column| columns.get(row, column);
     let name = get(Column::Name);
@@ -230,7 +230,7 @@ fn add(draft: &mut Draft, row: &Row, columns: &Columns, subnet: Ipv4Net, bmc_use
     entries.extend(filled(Column::Image).map(|image| Entry::text("image", image, line)));
     let words = kernel_words(get(Column::KernelArgs));
     entries.extend(kernel_args(&words, line, name, &mut draft.remarks));
-    entries.extend(bmc(line, filled, subnet, bmc_user, &mut draft.remarks));
+    entries.extend(bmc(line, filled, bmc_user, &mut draft.remarks));
     let mut seen = BTreeSet::new();
     let groups = columns.cells(row, Column::Group).flat_map(|cell| cell.split([',', ';', '|', ' ', '\n']));
     let groups = groups.filter(|group| !group.is_empty() && seen.insert(*group));
@@ -248,22 +248,19 @@ fn add(draft: &mut Draft, row: &Row, columns: &Columns, subnet: Ipv4Net, bmc_use
 pub(super) fn bmc<'a>(
     line: usize,
     filled: impl Fn(Column) -> Option<&'a str>,
-    subnet: Ipv4Net,
     default_user: Option<&str>,
     remarks: &mut Remarks,
 ) -> Vec<Entry> {
     let name = filled(Column::Name).unwrap_or_default();
     let port = filled(Column::BmcPort);
-    let mac = |address: Option<&Entry>, remarks: &mut Remarks| {
-        bmc_mac(filled(Column::BmcMac)?, address, subnet, line, name, remarks)
-    };
+    let mac = |remarks: &mut Remarks| bmc_mac(filled(Column::BmcMac)?, line, name, remarks);
     let Some(address) = filled(Column::Bmc) else {
         for column in [Column::BmcUser, Column::BmcPort, Column::BmcProtocol] {
             if filled(column).is_some() {
                 remarks.note(line, &column.name(), name, "the machine has no address of a BMC");
             }
         }
-        return Vec::from_iter(mac(None, remarks));
+        return Vec::from_iter(mac(remarks));
     };
     let user = filled(Column::BmcUser).or(default_user);
     // People write `admin:password` and `admin/password`.
@@ -273,7 +270,7 @@ pub(super) fn bmc<'a>(
     }
     let protocol = filled(Column::BmcProtocol).or((port == Some("623")).then_some("ipmi"));
     let address = bmc_address(address, user.is_some(), line, name, remarks);
-    let mac = mac(address.as_ref(), remarks);
+    let mac = mac(remarks);
     let entries = [
         address,
         mac,

@@ -27,14 +27,6 @@ pub(super) const CONDITIONS: &str =
     "bootfabric has no conditions: it chooses the loader for each firmware, and has groups for the rest";
 pub(super) const NO_SETTING: &str = "bootfabric has no such setting";
 
-/// Says what to do about a subnet of a DHCP server that is not the fabric's `own`.
-pub(super) fn other_subnet(own: Ipv4Net) -> String {
-    format!(
-        "the fabric's subnet is {own}: create the fabric with `init --subnet`, or add a [subnet] section for a network \
-         behind a relay"
-    )
-}
-
 /// Returns the name of a setting for a remark. What looks like none may be a secret, and is not repeated.
 pub(super) fn keyword(word: &str) -> String {
     let is_name = word.starts_with(char::is_alphabetic)
@@ -154,23 +146,8 @@ pub(super) fn bmc_address(
     Some(if has_user { entry } else { entry.commented() })
 }
 
-/// Returns the entry for the hardware address of a BMC. It is a comment unless the fabric can give that BMC its `address`.
-pub(super) fn bmc_mac(
-    mac: &str,
-    address: Option<&Entry>,
-    subnet: Ipv4Net,
-    line: usize,
-    owner: &str,
-    remarks: &mut Remarks,
-) -> Option<Entry> {
+/// Returns the entry for the hardware address of a BMC.
+pub(super) fn bmc_mac(mac: &str, line: usize, owner: &str, remarks: &mut Remarks) -> Option<Entry> {
     let mac = read_mac(mac).map_err(|why| remarks.error(line, "bmc.mac", owner, &why)).ok()??;
-    let entry = Entry::text("bmc.mac", &mac.to_string(), line);
-    if address.and_then(Entry::address).is_some_and(|address| subnet.contains(&address)) {
-        return Some(entry);
-    }
-    let why = format!(
-        "it needs a `bmc.address` in a subnet of the fabric, such as {subnet}. It is written as a comment"
-    );
-    remarks.note(line, "bmc.mac", owner, &why);
-    Some(entry.commented())
+    Some(Entry::text("bmc.mac", &mac.to_string(), line))
 }

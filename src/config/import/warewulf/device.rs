@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use ipnet::ipv4_mask_to_prefix;
+use ipnet::{Ipv4Net, ipv4_mask_to_prefix};
 use linux::mac::Mac;
 
 use super::{DEVICES, Layer, words};
@@ -48,6 +48,11 @@ pub(super) struct Device {
 }
 
 impl Device {
+    /// Whether it has an IPv4 address that `subnet` lacks.
+    pub(super) fn is_outside(&self, subnet: Ipv4Net) -> bool {
+        self.address.parse::<Ipv4Addr>().is_ok_and(|address| !subnet.contains(&address))
+    }
+
     /// Takes the fields that can be carried over from `layer`.
     pub(super) fn take(layer: &mut Layer, network: &str) -> Self {
         let tags = layer.keys(&[DEVICES, network, "tags"]);

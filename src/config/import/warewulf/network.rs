@@ -133,7 +133,8 @@ impl Devices<'_> {
         let mut fields = Vec::new();
         if is_boot && device.vlan().is_some() && !device.address.is_empty() {
             // The fabric address moves to the interface that lists it.
-            addresses.push(format!("{}/{}", device.address, self.subnet.prefix_len()));
+            let routed = device.prefix.filter(|_| device.is_outside(self.subnet));
+            addresses.push(format!("{}/{}", device.address, routed.unwrap_or(self.subnet.prefix_len())));
         } else if !is_boot && !device.address.is_empty() {
             match device.prefix.or(prefix).filter(|_| !device.has_bad_netmask) {
                 Some(prefix) => addresses.push(format!("{}/{prefix}", device.address)),
@@ -214,7 +215,7 @@ pub(super) fn convert(
     listed.macs.extend(card.card());
     listed.address = boot.address.clone();
     report(&all, card, &listed.name, remarks);
-    if boot.prefix.is_some_and(|prefix| prefix != subnet.prefix_len()) {
+    if !boot.is_outside(subnet) && boot.prefix.is_some_and(|prefix| prefix != subnet.prefix_len()) {
         let why = format!("the machines get that of the fabric's subnet, {subnet}");
         remarks.note(boot.line, &format!("{DEVICES}.{}.netmask", boot.network), &listed.name, &why);
     }

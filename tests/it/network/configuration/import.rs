@@ -126,6 +126,31 @@ fn bad_rows_are_named_and_the_others_are_imported() {
 }
 
 #[test]
+fn addresses_in_the_subnets_of_the_active_configuration_are_imported() {
+    let operator = Operator::new();
+    let subnets = "[subnet.'10.77.0.0/22']\nrouters = '10.77.0.1'\n[subnet.'10.90.1.0/24']\nrouters = '10.90.1.1'\n\
+                   pools = '10.90.1.200-10.90.1.250'\n";
+    operator.write("site/subnets.toml", subnets);
+    operator.done(&["config", "set", "--yes", "site"]);
+    let list =
+        "name,mac,address,bmc,bmc-mac,bmc user\nn1,525400000001,10.90.1.11/24,10.90.1.111,525400000101,a\n";
+    let dhcpd = "subnet 10.90.1.0 netmask 255.255.255.0 {\n\
+                 host n1 { hardware ethernet 52:54:00:00:00:01; fixed-address 10.90.1.11; }\n}\n";
+    for (name, content, last) in [("a.csv", list, "\nbmc.mac = "), ("dhcpd.conf", dhcpd, "\nmac = ")] {
+        operator.write(name, content);
+        let output = operator.run(&["config", "import", name]);
+        let messages = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.success() && !messages.contains("not carried over"), "{messages}");
+        let text = String::from_utf8(output.stdout).unwrap();
+        has(&text, &["\naddress = \"10.90.1.11\"", last]);
+        operator.write("site/nodes.toml", text);
+        operator.done(&["config", "check", "site"]);
+    }
+    operator.write("b.csv", "name,mac,address\nn1,525400000001,10.90.2.11\n");
+    has(&operator.refused(&["config", "import", "b.csv"]), &["address of n1: it is outside"]);
+}
+
+#[test]
 fn warewulf_profiles_become_groups_and_the_rest_is_listed() {
     let operator = Operator::new();
     let Imported { text, messages, is_success } = import(&operator, "nodes.conf", WAREWULF);
