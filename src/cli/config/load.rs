@@ -155,6 +155,7 @@ impl Checked {
         findings.notes.extend(self.notes.iter().cloned());
         self.folder.name_as_given(&mut findings.problems);
         self.folder.name_as_given(&mut findings.notes);
+        findings.notes.extend(self.folder.notes());
         findings
     }
 

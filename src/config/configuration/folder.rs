@@ -33,6 +33,8 @@ pub struct Folder {
     pub files: ConfigurationFiles,
     /// The name on the disk for each of them.
     given: BTreeMap<String, String>,
+    /// The files on the disk that are named almost like TOML files, and that no field names.
+    misnamed: Vec<String>,
 }
 
 /// A function that returns the content of a secret by its name, for secrets that are not on the disk.
@@ -59,7 +61,13 @@ impl Folder {
     pub fn read_with(path: &Path, secrets: Option<SecretSource<'_>>) -> anyhow::Result<Self> {
         let found = fs::metadata(path).with_context(|| format!("cannot read {}", path.display()))?;
         let top = if found.is_dir() { path } else { path.parent().unwrap_or(path) };
-        let mut reader = Reader { top: top.to_owned(), files: BTreeMap::new(), entries: 0, size: 0 };
+        let mut reader = Reader {
+            top: top.to_owned(),
+            files: BTreeMap::new(),
+            named: BTreeSet::new(),
+            entries: 0,
+            size: 0,
+        };
         let texts: Vec<String> = if found.is_dir() {
             reader.add_directory("", 0)?;
             // An earlier release exports the texts that were generated for it.
@@ -127,12 +135,20 @@ impl Folder {
     /// Returns a folder with `files` that were signed before, and are on no disk.
     pub fn of_signed(files: ConfigurationFiles) -> Self {
         let given = files.keys().map(|name| (name.clone(), name.clone())).collect();
-        Self { files, given }
+        Self { files, given, misnamed: Vec::new() }
     }
 
     /// Returns the names that its TOML files have on the disk.
     pub fn texts(&self) -> impl Iterator<Item = &str> {
         self.given.iter().filter(|(signed, _)| is_text(signed)).map(|(_, given)| given.as_str())
+    }
+
+    /// Returns a note for each file that seems to be meant as a part of the configuration, and is not read as one.
+    pub fn notes(&self) -> impl Iterator<Item = Problem> {
+        self.misnamed.iter().map(|name| {
+            let why = "this file is not read, because its name does not end in `.toml`: rename or remove it";
+            Problem::of_file(name, 1, why.to_owned())
+        })
     }
 
     /// Gives the files in `problems` the names that they have on the disk.
@@ -165,6 +181,8 @@ fn values_of(files: &ConfigurationFiles, is_meant: fn(&Kind) -> bool) -> BTreeSe
 struct Reader {
     top: PathBuf,
     files: BTreeMap<String, Vec<u8>>,
+    /// The files that a field or a template names.
+    named: BTreeSet<String>,
     /// Directory entries seen so far.
     entries: usize,
     /// Bytes read so far.
@@ -232,6 +250,7 @@ impl Reader {
                 self.add(name.clone(), &path)?;
             }
             if self.files.contains_key(&name) {
+                self.named.insert(name.clone());
                 return Ok(Some(name));
             }
         }
@@ -259,6 +278,7 @@ impl Reader {
         }
         for name in names {
             let content = source(&name)?;
+            self.named.insert(name.clone());
             self.insert(name, content)?;
         }
         Ok(())
@@ -319,6 +339,8 @@ impl Reader {
             }
         }
         self.add_templates(templates)?;
+        let unused = self.files.keys().filter(|name| !texts.contains(name) && !self.named.contains(*name));
+        let misnamed = unused.filter(|name| resembles_text(name)).cloned().collect();
         let signed = signed_names(self.files.keys(), texts);
         for (name, fields, text) in parsed {
             let usual = |text: &str| text.parse::<Mac>().ok().map(|mac| mac.to_string());
@@ -341,8 +363,15 @@ impl Reader {
         Ok(Folder {
             files: files.collect(),
             given: signed.into_iter().map(|(given, signed)| (signed, given)).collect(),
+            misnamed,
         })
     }
+}
+
+/// Whether a name is that of a TOML file in another case, or with the `.txt` that editors add.
+fn resembles_text(name: &str) -> bool {
+    let name = name.trim_end().to_ascii_lowercase();
+    is_text(name.strip_suffix(".txt").unwrap_or(&name))
 }
 
 /// Returns a relative path without `.` and `..`, or `None` if it leaves the top.

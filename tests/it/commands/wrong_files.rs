@@ -116,3 +116,19 @@ fn the_secure_boot_keys_of_another_fabric_are_neither_exported_nor_switched_on()
     take("key");
     has(&ours.refused(&words("secure-boot init")), &["db key"]);
 }
+
+#[test]
+fn a_file_that_is_named_almost_like_a_toml_file_gets_a_note() {
+    let operator = Operator::new();
+    operator.write("site/cluster.toml", "all.files.'/etc/app.toml'.source = 'app.TOML'\n");
+    for name in ["nodes.TOML", "racks/r1.toml.txt", "app.TOML", "notes.txt", "old.toml.bak"] {
+        operator.write(&format!("site/{name}"), "node.n1.mac = '52:54:00:00:00:01'\n");
+    }
+    for command in ["config check site", "config set --yes site"] {
+        let output = operator.run(&words(command));
+        parts::done(&output);
+        let said = String::from_utf8(output.stderr).unwrap();
+        has(&said, &["nodes.TOML:1: this file is not read", "racks/r1.toml.txt:1: this file is not read"]);
+        assert_eq!(said.matches("is not read").count(), 2, "{said}");
+    }
+}
