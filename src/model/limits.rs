@@ -66,6 +66,10 @@ impl FromStr for Rate {
         let bare = text.strip_suffix("/s").unwrap_or(text);
         let digits = bare.bytes().take_while(u8::is_ascii_digit).count();
         let (number, unit) = bare.split_at(digits);
+        ensure!(
+            !unit.starts_with(['.', ',']),
+            "`{text:.40}` is not a rate, because it has a fraction: use a smaller unit, like 2500mbit for 2.5gbit"
+        );
         // `Mbit` and `mbit` are the same; `Mb` is ambiguous and refused.
         let (_, factor) = UNITS
             .into_iter()
@@ -153,6 +157,7 @@ mod tests {
         {
             assert!(text.parse::<Rate>().unwrap_err().to_string().contains("is not a rate"), "{text}");
         }
+        assert!("2.5gbit".parse::<Rate>().unwrap_err().to_string().contains("fraction"));
         for text in ["0MB", "999kbit", "124kB"] {
             assert!(text.parse::<Rate>().unwrap_err().to_string().contains("at least 1mbit"), "{text}");
         }

@@ -32,6 +32,9 @@ impl FromStr for Limit {
         }
         let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);
+        if unit.starts_with(['.', ',']) {
+            return Err("a size cannot have a fraction: use a smaller unit, like 1500GB for 1.5TB".into());
+        }
         let unit = unit.trim_start().to_ascii_lowercase();
         let unit = UNITS.iter().find(|(name, _)| *name == unit).map(|(_, bytes)| bytes);
         let bytes =
@@ -62,6 +65,13 @@ mod tests {
         }
         for bad in ["", "GB", "-1", "1.5GB", "1 parsec", "99999999999TB", "None", "1é"] {
             assert!(bad.parse::<Limit>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn the_error_for_a_fraction_names_it() {
+        for text in ["1.5TB", "1,5 TB", ".5TB"] {
+            assert!(text.parse::<Limit>().unwrap_err().contains("fraction"), "{text}");
         }
     }
 }

@@ -21,6 +21,8 @@ use super::options;
 pub const MAX_KERNEL_ARGS: usize = 1300;
 /// Kernel arguments up to this length work with every image, and with nodes of every release.
 pub const SHORT_KERNEL_ARGS: usize = 512;
+/// Maximum length of the name of a group or a package.
+const MAX_NAME: usize = 64;
 /// Names of groups that Ansible keeps for itself.
 pub const ANSIBLE_GROUPS: [&str; 2] = ["ungrouped", "_meta"];
 /// Kernel arguments that the boot script sets.
@@ -41,7 +43,7 @@ const OWN_ARGS: [&str; 11] = [
 /// Checks the name of a group of machines, which other tools use as well.
 pub(super) fn group_name(text: &str) -> Result<(), String> {
     let why = "a name for a group: use letters, digits, `_` and `-`";
-    need(is_plain(text, 64, b"_-"), text, why)?;
+    plain_name(text, why)?;
     need(text != "all", text, "allowed as a group: it is reserved for all machines")
 }
 
@@ -169,6 +171,15 @@ macro_rules! word {
 /// Returns the error "`text` is not `why`" unless `is_valid`.
 fn need(is_valid: bool, text: &str, why: &str) -> Result<(), String> {
     if is_valid { Ok(()) } else { Err(format!("`{}` is not {why}", text.escape_default())) }
+}
+
+/// Checks a name of letters, digits, `_` and `-`. Returns the error "`text` is not `why`" for other characters.
+fn plain_name(text: &str, why: &str) -> Result<(), String> {
+    need(is_plain(text, usize::MAX, b"_-"), text, why)?;
+    if text.len() > MAX_NAME {
+        return Err(format!("`{text}` has {} characters: the limit for a name is {MAX_NAME}", text.len()));
+    }
+    Ok(())
 }
 
 /// Whether `text` has 1 to `most` characters, all ASCII letters, digits, or in `others`.
@@ -299,7 +310,7 @@ word!(
 word!(
     /// The name of something to install.
     PackageName,
-    |text| need(is_plain(text, 64, b"_-"), text, "a name: use letters, digits, `_` and `-`")
+    |text| plain_name(text, "a name: use letters, digits, `_` and `-`")
 );
 word!(
     /// A log server that speaks RFC 5424 over TCP (RFC 6587): `tcp:HOST:PORT`.
@@ -463,4 +474,17 @@ pub fn misspelt<'a>(name: &str, mut known: impl Iterator<Item = &'a str>) -> Opt
         known.len().abs_diff(name.len()) <= 1
             && (known.eq_ignore_ascii_case(name) || strsim::osa_distance(known, name) <= 1)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_for_a_long_name_has_its_length() {
+        assert_eq!(group_name(&"g".repeat(64)), Ok(()));
+        let why = group_name(&"g".repeat(65)).unwrap_err();
+        assert!(why.ends_with("has 65 characters: the limit for a name is 64"), "{why}");
+        assert!(group_name("a b").unwrap_err().contains("use letters"));
+    }
 }
