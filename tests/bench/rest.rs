@@ -15,56 +15,32 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a benchmark stops at any error")]
 
+mod booted;
 #[allow(dead_code, reason = "what only other benchmarks take")]
 mod measure;
 #[allow(dead_code, reason = "what only other benchmarks take")]
 mod table;
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use bootfabric::event::{Event, Record};
 use bootfabric::image::versions;
 use bootfabric::node::config::NodeConfig;
 use bootfabric::publish::{Fabric, Signer, publish};
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Arch, KeyDir, Release, RootFormat, RootMode};
-use netlab::{Cidr, Host, Lab, wait_until};
+use netlab::{Cidr, Host, Lab};
 
+use crate::booted::{DEADLINE, Machine, program, setting};
 use crate::measure::write_noise;
 use crate::table::median;
 
-/// Longest time for one step of all machines.
-const DEADLINE: Duration = Duration::from_secs(180);
 /// Size of the root. All machines store it on this computer.
 const ROOT: u64 = 16 << 20;
 /// The addresses for clients, which the nodes probe all the time.
 const POOL: &str = "10.77.1.0-10.77.3.250";
-/// Runs the program `$1` in the root `$0`, with its events in the file `$2` and the remaining arguments.
-/// It runs from RAM, as on a booted machine: how much of a file on a disk is resident depends on the page cache.
-const START: &str = r#"cd "$0" && : >>"$2"
-mount -t proc proc proc && mount -t sysfs -o ro sysfs sys && mount --bind /dev/null dev/null
-mount -t tmpfs tmpfs ram && cp "$1" ram/bootfabric && mount --bind "$2" events
-shift 2 && exec chroot . /ram/bootfabric "$@""#;
-/// The files of each machine's root. Its `systemctl` reports that all is well.
-const IMAGE: [(&str, &str); 12] = [
-    ("etc/os-release", "ID=debian\n"),
-    ("etc/passwd", "root:x:0:0::/root:/bin/sh\n"),
-    ("etc/shadow", "root:*:19000:0:99999:7:::\n"),
-    ("etc/group", "root:x:0:\nsudo:x:27:\n"),
-    ("usr/lib/systemd/systemd", ""),
-    ("run/systemd/system/.keep", ""),
-    ("bin/systemctl", "#!/bin/sh\n"),
-    ("proc/.keep", ""),
-    ("sys/.keep", ""),
-    ("dev/null", ""),
-    ("ram/.keep", ""),
-    ("events", ""),
-];
 const CONFIGURATION: &str = "all.users.ann.uid = 1001\nall.files.'/etc/motd'.text = 'at rest'\n";
 
 fn main() {
@@ -80,7 +56,7 @@ fn main() {
     let release = start_origin(&hosts[0], &home);
     let mut machines: Vec<Machine> = (1..nodes)
         .zip(&hosts[1..])
-        .map(|(number, host)| Machine::start(host, number, lab.directory(), &home, &release))
+        .map(|(number, host)| start(host, number, lab.directory(), &home, &release))
         .collect();
     for machine in &mut machines {
         machine.boot(hands_over);
@@ -116,16 +92,6 @@ fn main() {
     for mut machine in machines {
         let _ = machine.agent.wait();
     }
-}
-
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is no number")))
-}
-
-fn program() -> PathBuf {
-    let program =
-        std::env::var_os("BOOTFABRIC_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_bootfabric").into());
-    fs::canonicalize(program).unwrap()
 }
 
 /// Returns the address of a node; the origin has number 0.
@@ -204,63 +170,19 @@ struct Sample {
     threads: f64,
 }
 
-struct Machine {
-    host: Host,
-    root: PathBuf,
-    agent: Child,
+/// Starts the agent of the machine with this `number`.
+fn start(host: &Host, number: u64, directory: &Path, home: &Path, release: &str) -> Machine {
+    let trust_root = KeyDir::new(home.join("keys")).trust_root().unwrap();
+    let config = NodeConfig {
+        address: Some(address(number).to_string().parse().unwrap()),
+        first_peers: vec!["10.77.0.1".parse().unwrap()],
+        release: Some(release.parse().unwrap()),
+        ..NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root)
+    };
+    Machine::start(host, &program(), directory, config)
 }
 
 impl Machine {
-    /// Makes the root of a machine, and starts the agent of its first stage there.
-    fn start(host: &Host, number: u64, directory: &Path, home: &Path, release: &str) -> Self {
-        let root = directory.join(format!("{}.root", host.name()));
-        for (path, text) in IMAGE {
-            fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
-            fs::write(root.join(path), text).unwrap();
-        }
-        fs::set_permissions(root.join("bin/systemctl"), fs::Permissions::from_mode(0o755)).unwrap();
-        fs::copy("/bin/busybox", root.join("bin/busybox")).unwrap();
-        symlink("busybox", root.join("bin/sh")).unwrap();
-        let trust_root = KeyDir::new(home.join("keys")).trust_root().unwrap();
-        let config = NodeConfig {
-            address: Some(address(number).to_string().parse().unwrap()),
-            first_peers: vec!["10.77.0.1".parse().unwrap()],
-            release: Some(release.parse().unwrap()),
-            http_port: Some(80),
-            swarm_port: Some(7744),
-            events: Some("/events".into()),
-            ..NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root)
-        };
-        config.write(&root.join("node.json")).unwrap();
-        Self { agent: agent(host, &root, ["--first-stage", "/node.json"]), host: host.clone(), root }
-    }
-
-    /// Does what PID 1 and systemd do: waits for the root, enters it, and starts the service.
-    fn boot(&mut self, hands_over: bool) {
-        let lines = BufReader::new(self.agent.stdout.take().unwrap()).lines().map_while(Result::ok);
-        let mut events = lines.filter_map(|line| Some(serde_json::from_str::<Record>(&line).ok()?.event));
-        let has_root =
-            events.any(|event| matches!(event, Event::BlobComplete { role, .. } if role == "root"));
-        assert!(has_root, "{}", self.log());
-        if hands_over {
-            fs::write(self.root.join("run/systemd/system/bootfabric.service"), "").unwrap();
-        }
-        writeln!(self.agent.stdin.take().unwrap(), "enter /").unwrap();
-        assert!(events.any(|event| matches!(event, Event::Entered { .. })), "{}", self.log());
-        if hands_over {
-            let service = agent(&self.host, &self.root, ["--take-over", "/run/bootfabric"]);
-            let mut first = std::mem::replace(&mut self.agent, service);
-            assert!(first.wait().unwrap().success(), "{}", self.log());
-        }
-        let is_configured = || self.root.join("etc/motd").exists().then_some(());
-        wait_until("the configuration", DEADLINE, is_configured)
-            .unwrap_or_else(|error| panic!("{error}: {}", self.log()));
-    }
-
-    fn log(&self) -> String {
-        fs::read_to_string(self.root.join("log")).unwrap_or_default()
-    }
-
     /// Reads the counters from the kernel, which wakes no thread of the node.
     fn sample(&self) -> Sample {
         let process = PathBuf::from(format!("/proc/{}", self.agent.id()));
@@ -292,19 +214,4 @@ impl Machine {
             threads: field(&status, "Threads:"),
         }
     }
-}
-
-/// Starts an agent that sees only `root`, so that it cannot configure this computer.
-fn agent(host: &Host, root: &Path, arguments: [&str; 2]) -> Child {
-    let log = fs::File::options().create(true).append(true).open(root.join("log")).unwrap();
-    let mut unshare = host.command("unshare");
-    unshare.args(["--mount", "--uts", "sh", "-ec", START]).arg(root).arg(program()).arg(host.events_path());
-    unshare
-        .arg("agent")
-        .args(arguments)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(log)
-        .spawn()
-        .unwrap()
 }

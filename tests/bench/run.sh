@@ -7,7 +7,7 @@
 # `cold-start` also writes the chart of the README. The top of each benchmark lists the variables that change it. With one
 # of them, or after a failure, the output is only in target/bench.
 set -euo pipefail
-with_tables=(login cold-start simulation swarm stragglers pair rest dhcp files import whole-way secure-boot ipv6)
+with_tables=(login cold-start simulation swarm stragglers pair rest dhcp files import site whole-way secure-boot ipv6)
 BOOTFABRIC_PROGRAM=$(realpath -e "$1")
 export BOOTFABRIC_PROGRAM
 shift
@@ -47,6 +47,11 @@ measure() {
     case $1 in
         login | rest | dhcp | import | ipv6 | whole-way | secure-boot) bench "${1/-/_}" ;;
         cold-start) PLOT=$results/cold-start.svg bench cold_start ;;
+        site)
+            local released
+            released=$(tests/released/build.sh) || return
+            BOOTFABRIC_RELEASED=$released bench site
+            ;;
         swarm) bench swarm crowd gigabit single kill ;;
         stragglers) bench swarm late straggler loss ;;
         pair) bench swarm pair ;;
