@@ -70,6 +70,7 @@ fsck.vfat                              dosfstools        checking FAT
 losetup                                mount             files as disks
 gpg                                    gpg               signing the repository of a vendor
 gpg-agent                              gpg-agent         the same
+valgrind                               valgrind          counting the work of commands
 cpio                                   cpio              reading initramfs archives
 zstd                                   zstd              compressed roots
 umoci                                  umoci             container images to import

@@ -90,6 +90,59 @@ fn configurations_and_rollouts_pass_between_the_last_release_and_this_program() 
     Ok(())
 }
 
+/// Returns the text of 1,000 machines that are not running, with fields of the latest edition.
+fn thousand_machines() -> String {
+    let mut text =
+        "[subnet.'10.78.0.0/16']\ndhcp = 'fabric'\npools = '10.78.9.1-10.78.9.9'\nrouters = '10.78.0.1'\n\
+                    [group.far]\nhealth-timeout = 900\n"
+            .to_owned();
+    for number in 0..1000 {
+        let rack = number / 250 + 1;
+        let slot = number % 250 + 1;
+        text += &format!(
+            "[node.n{number}]\nmac = '52:54:01:00:{rack:02x}:{slot:02x}'\naddress = '10.78.{rack}.{slot}'\ngroup = 'far'\n\
+             rack = 'r{rack}'\nbmc.address = '10.79.{rack}.{slot}'\nvars.serial = 'S{number:020}'\n"
+        );
+    }
+    text
+}
+
+#[test]
+fn the_last_release_takes_a_thousand_machines_from_this_program() -> anyhow::Result<()> {
+    let new = Path::new(NEW);
+    let Some(mixed) = Mixed::start(new, &last_release()?, false)? else { return Ok(()) };
+    mixed.configure(new, "first", &thousand_machines())?;
+    mixed.configure(new, "second", &thousand_machines())?;
+    let hosts = fs::read_to_string(mixed.operator.path("old.etc/hosts"))?;
+    ensure!(hosts.contains("10.78.4.250\tn999"), "{hosts}");
+    Ok(())
+}
+
+#[test]
+fn among_new_nodes_a_machine_receives_only_what_has_changed() -> anyhow::Result<()> {
+    let new = Path::new(NEW);
+    let Some(mixed) = Mixed::start(new, new, false)? else { return Ok(()) };
+    let machine = &mixed.machines[0];
+    let received = || {
+        let table = fs::read_to_string(format!("/proc/{}/net/dev", machine.process.pid()))?;
+        let name = format!("{}:", machine.host.interface());
+        let row = table.lines().find_map(|line| line.trim_start().strip_prefix(&name));
+        anyhow::Ok(
+            row.and_then(|row| row.split_whitespace().next())
+                .context("no such interface")?
+                .parse::<usize>()?,
+        )
+    };
+    // Comments count towards the size of the files, and cost no time.
+    let text = thousand_machines() + &(0..100_000).map(|line| format!("# {line}\n")).collect::<String>();
+    mixed.configure(new, "first", &text)?;
+    let before = received()?;
+    mixed.configure(new, "second", &text)?;
+    let bytes = received()? - before;
+    ensure!(bytes < text.len() / 5, "the machine has received {bytes} bytes for one line of {}", text.len());
+    Ok(())
+}
+
 #[test]
 fn an_upgraded_node_shows_all_versions_and_the_last_release_applies_what_it_knows() -> anyhow::Result<()> {
     upgrade_and_use_later_fields(&last_release()?)
