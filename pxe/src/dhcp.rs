@@ -5,7 +5,7 @@
 //! | What kind of client sent this packet? | [`class`], [`client`] |
 //! | Does this node answer it? | [`rank`], `core/standing.rs`, `core/responders.rs`, `core/standby.rs` |
 //! | With an address, or with a boot file only? | `core/authority.rs`, `core/site.rs` |
-//! | With which address? | `core/decide.rs`, `core/choose.rs`, [`pool`], [`table`] |
+//! | With which address? | `core/decide.rs`, `core/choose.rs`, `core/room.rs`, [`pool`], [`table`] |
 //! | With which options and boot file? | `reply.rs`, [`loader`] |
 //! | How does a machine get and keep its own address? | [`host`] |
 //! | And over IPv6? | [`v6`], `core/ipv6.rs`, `core/routers.rs` |

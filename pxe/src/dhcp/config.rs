@@ -219,6 +219,11 @@ impl Settings {
         self.reservations.of(client)
     }
 
+    /// Returns the names of the listed machines that get their address from a pool.
+    pub(super) fn pool_machines(&self) -> &BTreeSet<String> {
+        &self.reservations.pool_machines
+    }
+
     /// Whether an address is reserved for any client.
     pub(super) fn is_reserved(&self, address: Ipv4Addr) -> bool {
         self.reservations.is_reserved(address)

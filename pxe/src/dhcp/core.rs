@@ -10,6 +10,7 @@ mod authority;
 mod bootp;
 mod carry_out;
 mod choose;
+mod chosen;
 mod configure;
 mod confirmed;
 mod decide;
@@ -25,6 +26,7 @@ mod recent;
 mod relays;
 mod replicate;
 mod responders;
+mod room;
 mod routers;
 mod site;
 mod solicit;
@@ -48,6 +50,7 @@ use super::table::Table;
 use super::time::Time;
 
 use authority::Unanswered;
+use chosen::Discovers;
 use configure::Identified;
 use confirmed::Confirmed;
 use fabrics::Fabrics;
@@ -68,6 +71,7 @@ use takeover::Takeovers;
 
 pub use authority::SiteState;
 pub use configure::LeasedClient;
+pub use replicate::AddressConflict;
 pub use responders::Node;
 pub use site::LISTEN_TIME;
 pub use standing::Standing;
@@ -143,6 +147,7 @@ pub struct Core {
     identified: Identified,
     booting: Booting,
     site: Site,
+    discovers: Discovers,
     unanswered: Option<Unanswered>,
     fabrics: Fabrics,
     observer: Observer,
@@ -177,6 +182,8 @@ struct Request {
     arrival: Arrival,
     /// Whether its client has missed an answer of a node. A switch with DHCP snooping may have dropped that answer.
     is_repeated: bool,
+    /// How often it has waited for the answer to an ARP probe of an earlier holder.
+    waits: u32,
     /// The DHCPv6 message that `packet` was translated from.
     ipv6: Option<Box<Exchange>>,
 }
@@ -229,6 +236,7 @@ impl Core {
             identified: Identified::default(),
             booting: Booting::default(),
             site,
+            discovers: Discovers::default(),
             unanswered: None,
             fabrics: Fabrics::default(),
             observer: Observer::default(),
@@ -284,7 +292,7 @@ impl Core {
             self.frame_arrived(now);
         }
         let is_repeated = packet.message_type == MessageType::Discover && self.has_missed_offer(client.key);
-        let mut request = Request { packet, client, arrival, is_repeated, ipv6: None };
+        let mut request = Request { packet, client, arrival, is_repeated, waits: 0, ipv6: None };
         self.identify(&mut request.client);
         if self.is_left_to_others(&request) {
             self.counters.ignored_unknown += 1;
@@ -301,7 +309,10 @@ impl Core {
         self.note_starter(&request);
         self.note_waiting(&request);
         match request.packet.message_type {
-            MessageType::Discover => self.counters.discovers += 1,
+            MessageType::Discover => {
+                self.counters.discovers += 1;
+                self.discovers.add(&request);
+            }
             MessageType::Request => {
                 self.counters.requests += 1;
                 self.note_chosen_server(&request);
@@ -400,18 +411,6 @@ impl Core {
         }
         if self.answered_just_now(&request) != Some(Server::Node) {
             self.stand_by(until + self.standby_delay(self.rank(&request)), request);
-        }
-    }
-
-    /// Notes the server that a client chose: its REQUEST names it to the whole link.
-    fn note_chosen_server(&mut self, request: &Request) {
-        if let Some(server) = request.packet.address_option(OptionCode::ServerIdentifier)
-            && request.packet.giaddr.is_unspecified()
-            && !request.arrival.unicast
-            && !self.takes_offer_through_router(request, server)
-        {
-            self.note_server(server, Some(request.key()));
-            self.ask_for_boot_file(request, server);
         }
     }
 

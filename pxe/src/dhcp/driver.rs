@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::client::ClientKey;
 use super::config::{Config, ConfigError, Mode};
-use super::core::{Core, LeasedClient, Node, SiteState, Standing};
+use super::core::{AddressConflict, Core, LeasedClient, Node, SiteState, Standing};
 use super::event::{BootEvent, ServiceState};
 use super::find_server::ServerOffer;
 use super::interface::{Interface, InterfaceError};
@@ -335,6 +335,22 @@ impl DhcpHandle {
     /// [`Stopped`].
     pub async fn client_at(&self, address: Ipv4Addr) -> Result<Option<LeasedClient>, Stopped> {
         self.ask(move |core, now| core.client_at(now, address)).await
+    }
+
+    /// Whether a client got its lease as firmware or as a boot loader: see [`Core::has_boot_lease`].
+    ///
+    /// # Errors
+    /// [`Stopped`].
+    pub async fn has_boot_lease(&self, client: ClientKey) -> Result<bool, Stopped> {
+        self.ask(move |core, now| core.has_boot_lease(now, client)).await
+    }
+
+    /// Returns the addresses that have several holders.
+    ///
+    /// # Errors
+    /// [`Stopped`].
+    pub async fn conflicts(&self) -> Result<Vec<AddressConflict>, Stopped> {
+        self.ask(|core, now| core.conflicts(now)).await
     }
 
     /// Returns the names of those `clients` that are devices.

@@ -13,6 +13,9 @@ use super::lease::Holder;
 /// The reason of [`Stage::OtherServer`] if the configuration leaves the addresses to that server.
 pub const EXPECTED_SERVER: &str = "the site's DHCP server gives the addresses on this link";
 
+/// The reason of [`Stage::Unanswered`] if the pool has no address for the client.
+pub const FULL_POOL: &str = "every address of the pool is held";
+
 /// The kind of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]

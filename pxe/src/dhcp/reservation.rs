@@ -2,7 +2,7 @@
 //!
 //! Owns the table from a client's identity to its [`Reservation`]. Knows no packets and no leases.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::config_error::ConfigError;
@@ -59,6 +59,8 @@ pub(super) struct Reservations {
     by_client: BTreeMap<ClientMatch, Reservation>,
     /// The reserved addresses, each with the name of its clients.
     addresses: BTreeMap<Ipv4Addr, Option<String>>,
+    /// The names of the machines that have no reserved address.
+    pub(super) pool_machines: BTreeSet<String>,
 }
 
 impl Reservations {
@@ -71,6 +73,10 @@ impl Reservations {
                 address: reservation.address.unwrap_or(Ipv4Addr::UNSPECIFIED),
                 why,
             })?;
+        }
+        all.pool_machines = reservations.iter().filter_map(|reservation| reservation.name.clone()).collect();
+        for name in all.addresses.values().flatten() {
+            all.pool_machines.remove(name);
         }
         Ok(all)
     }

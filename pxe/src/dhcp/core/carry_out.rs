@@ -3,7 +3,8 @@
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use super::super::event::{BootEvent, Stage};
+use super::super::config::ServedSubnet;
+use super::super::event::{BootEvent, FULL_POOL, Stage};
 use super::super::lease::{Holder, Lease, LeaseState, Version, compare_counters};
 use super::super::packet::{CLIENT_PORT, MessageType, OptionCode, Packet, SERVER_PORT};
 use super::super::reply::{self, Answer};
@@ -23,7 +24,7 @@ const MAX_TAKEN_SHARE: u32 = 4;
 impl Core {
     pub(super) fn carry_out(&mut self, request: &Request, plan: &Plan, as_standby: bool) {
         let cleared = match plan {
-            Plan::Offer(choice) => self.clear_offer(request, choice.address, as_standby),
+            Plan::Offer(choice) => self.clear_offer(request, choice, as_standby),
             _ => Some(as_standby),
         };
         let Some(as_standby) = cleared else { return };
@@ -50,7 +51,7 @@ impl Core {
             }
             Plan::PoolFull => {
                 self.counters.pool_full += 1;
-                self.leave_unanswered(request, "every address of the pool is held");
+                self.leave_unanswered(request, FULL_POOL);
                 self.report_full_pool(request);
             }
             Plan::Offer(choice) => {
@@ -60,10 +61,7 @@ impl Core {
                 }
                 self.offer(request, choice.address);
             }
-            Plan::Ack(address) => {
-                self.end_block_by(request.key(), address);
-                self.ack(request, address);
-            }
+            Plan::Ack(address) => self.ack(request, address),
             // The node's claim protects the address. A record for each renewal would reach all nodes.
             Plan::NodeAck(address) => {
                 self.counters.acks += 1;
@@ -88,8 +86,9 @@ impl Core {
         }
         self.reported_full = Some(self.now);
         let size = self.settings.subnet_for(&request.packet).map_or(0, |served| served.pool.size());
+        let kept = if self.settings.pool_machines().is_empty() { "" } else { " or kept for listed machines" };
         let reason = format!(
-            "all {size} addresses of the pool are held: widen the pool (`bootfabric config set`), or, if there are fewer machines \
+            "all {size} addresses of the pool are held{kept}: widen the pool (`bootfabric config set`), or, if there are fewer machines \
              than that, look for one that invents hardware addresses (`bootfabric status` lists the leases)"
         );
         self.emit(BootEvent { reason: Some(reason), ..event(request, Stage::PoolFull) });
@@ -248,17 +247,22 @@ impl Core {
     /// Marks an address as used by a host that is not a DHCP client.
     pub(super) fn block(&mut self, address: Ipv4Addr) {
         let Some(served) = self.settings.subnet_of(address) else { return };
-        let network = served.subnet.network;
-        let most = served.pool.size().div_ceil(MAX_TAKEN_SHARE);
-        let blocked = self.table.foreign().filter(|lease| network.contains(lease.address));
-        let (count, first) = blocked.fold((0_u32, None::<&Lease>), |(count, first), lease| {
-            let earlier = first.filter(|first| first.expires <= lease.expires).unwrap_or(lease);
-            (count + 1, Some(earlier))
-        });
-        if let Some(first) = first.copied().filter(|_| count >= most) {
+        if self.has_most_blocks(served)
+            && let Some(first) = self.blocks(served).min_by_key(|block| block.expires).copied()
+        {
             self.table.remove(&first.holder);
         }
         self.write(Holder::Foreign(address), address, LeaseState::Declined, TAKEN_HOLD);
+    }
+
+    /// Whether as many addresses of a subnet are blocked as may be. Unknown hosts may then use further ones.
+    pub(super) fn has_most_blocks(&self, served: &ServedSubnet) -> bool {
+        let count = u32::try_from(self.blocks(served).count()).unwrap_or(u32::MAX);
+        count >= served.pool.size().div_ceil(MAX_TAKEN_SHARE)
+    }
+
+    fn blocks(&self, served: &ServedSubnet) -> impl Iterator<Item = &Lease> {
+        self.table.foreign().filter(|block| served.subnet.network.contains(block.address))
     }
 
     /// Ends a lease. All nodes remember the end until the lease would have expired, so that no late record revives it.

@@ -8,10 +8,13 @@ use super::super::identity::ClientIdentity;
 use super::super::lease::{Holder, Lease, LeaseState};
 use super::super::packet::OptionCode;
 use super::super::table::Occupancy;
+use super::room::Room;
 use super::{Core, Request};
 
 /// Most addresses searched for one whose lease this node cannot confirm. The search takes 0.2 ms.
 const CLAIM_SEARCH: usize = 1024;
+/// Most times that one DISCOVER waits for an ARP answer: two seconds in all. Its client repeats it after that.
+const MAX_WAITS: u32 = 20;
 
 /// An address for a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,20 +22,37 @@ pub(super) struct Choice {
     pub(super) address: Ipv4Addr,
     /// The offer of another client that is withdrawn for it.
     pub(super) reclaims: Option<Lease>,
+    /// Whether another host may use the address. It is offered only after ARP probes have had no answer.
+    pub(super) may_be_in_use: bool,
+}
+
+impl Choice {
+    fn of(address: Ipv4Addr) -> Self {
+        Self { address, reclaims: None, may_be_in_use: false }
+    }
 }
 
 impl Core {
-    /// Chooses the address to offer; `None` if every address is held.
+    /// Chooses the address to offer; `None` if every address is held, or kept for listed machines.
     pub(super) fn choose(&self, request: &Request, served: &ServedSubnet) -> Option<Choice> {
         let search = Search::new(self, request, served);
-        let address = search
-            .reserved_or_in_use()
-            .or_else(|| search.last_or_just_offered())
-            .or_else(|| search.requested())
-            .or_else(|| search.first_free())
-            .or_else(|| search.longest_expired())
-            .or_else(|| search.leased_only_by_others());
-        address.map(|address| Choice { address, reclaims: None }).or_else(|| search.oldest_offer())
+        if let Some(address) = search.reserved_or_in_use() {
+            return Some(Choice::of(address));
+        }
+        let room = self.room_for(request, served);
+        let available = match room {
+            Room::Spare => search.available(),
+            Room::Exact => None,
+            Room::Short => return None,
+        };
+        available.or_else(|| search.leased_only_by_others(room)).or_else(|| search.oldest_offer())
+    }
+
+    /// Counts the addresses of a pool that nobody but this client holds, up to `most`.
+    pub(super) fn count_available(&self, request: &Request, served: &ServedSubnet, most: usize) -> usize {
+        let search = Search::new(self, request, served);
+        let addresses = served.pool.probe(&search.key, self.ranking(served));
+        addresses.filter(|&address| search.is_not_held(address) && search.may_get(address)).take(most).count()
     }
 
     /// Whether this node itself wrote a live lease of this address for another holder.
@@ -109,6 +129,26 @@ impl<'a> Search<'a> {
         own.find(|&address| self.may_keep(address) && self.is_unconfirmed(address))
     }
 
+    /// Chooses an address that nobody else holds.
+    fn available(&self) -> Option<Choice> {
+        if let Some(address) = self.last_or_just_offered() {
+            return Some(Choice::of(address));
+        }
+        let is_swept = self.core.sweeps(self.served);
+        match self.requested().or_else(|| self.first_free()) {
+            Some(address) if is_swept && self.core.has_most_blocks(self.served) => self.after_probes(address),
+            Some(address) => Some(Choice::of(address)),
+            // iPXE and nodes go on using an address whose lease has ended.
+            None if is_swept => self.after_probes(self.longest_expired()?),
+            None => self.longest_expired().map(Choice::of),
+        }
+    }
+
+    /// Chooses an address that may be in use, unless the request has waited for too many others.
+    fn after_probes(&self, address: Ipv4Addr) -> Option<Choice> {
+        (self.request.waits < MAX_WAITS).then_some(Choice { may_be_in_use: true, ..Choice::of(address) })
+    }
+
     /// Returns the client's last address, or the one that another node has just offered to it.
     fn last_or_just_offered(&self) -> Option<Ipv4Addr> {
         let mut known = self.last().into_iter().chain(self.core.seen.address_of(self.core.now, &self.key));
@@ -135,14 +175,17 @@ impl<'a> Search<'a> {
         self.core.table.oldest_stale(self.core.now, is_usable).map(|lease| lease.address)
     }
 
-    /// Returns an address that is leased only according to the records of other nodes.
-    fn leased_only_by_others(&self) -> Option<Ipv4Addr> {
+    /// Chooses an address that is leased only according to the records of other nodes.
+    fn leased_only_by_others(&self, room: Room) -> Option<Choice> {
         // Only on this link can ARP show that the address is in use after all.
         if !self.core.settings.is_link(self.served) {
             return None;
         }
         let sequence = self.served.pool.probe(&self.key, self.core.ranking(self.served));
-        sequence.take(CLAIM_SEARCH).find(|&address| self.is_unconfirmed(address) && self.may_get(address))
+        let mut candidates =
+            sequence.take(CLAIM_SEARCH).filter(|&address| room == Room::Spare || !self.is_not_held(address));
+        let address = candidates.find(|&address| self.is_unconfirmed(address) && self.may_take(address))?;
+        self.after_probes(address)
     }
 
     /// Takes the address of the oldest offer that another client has not answered.
@@ -152,8 +195,8 @@ impl<'a> Search<'a> {
             let mut live = table.rivals(address, self.holder).filter(|lease| lease.is_live(*now));
             live.all(|lease| lease.state == LeaseState::Offered)
         };
-        let offer = table.oldest_offer(*now, |address| self.may_get(address) && is_only_offered(address))?;
-        Some(Choice { address: offer.address, reclaims: Some(offer) })
+        let offer = table.oldest_offer(*now, |address| self.may_take(address) && is_only_offered(address))?;
+        Some(Choice { reclaims: Some(offer), ..Choice::of(offer.address) })
     }
 
     fn last(&self) -> Option<Ipv4Addr> {
@@ -172,6 +215,15 @@ impl<'a> Search<'a> {
     /// [`Self::may_keep`] allows those, because the client may be such a host.
     fn may_get(&self, address: Ipv4Addr) -> bool {
         self.may_keep(address) && !self.core.settings.config.taken.contains(&address)
+    }
+
+    /// Whether the client may get an address that another one holds. Nodes and listed machines keep theirs while they reboot.
+    fn may_take(&self, address: Ipv4Addr) -> bool {
+        let core = self.core;
+        let is_kept = |lease: &Lease| lease.is_live(core.now) && core.listed_name(lease).is_some();
+        self.may_get(address)
+            && !core.is_address_of_a_node(address)
+            && !core.table.rivals(address, self.holder).any(is_kept)
     }
 
     fn is_used_by_another(&self, address: Ipv4Addr) -> bool {

@@ -119,6 +119,19 @@ impl Core {
         Some(LeasedClient { key, name })
     }
 
+    /// Whether a client got its lease as firmware or as a boot loader, from whichever node.
+    ///
+    /// Records do not name the class of a client, but such a lease is short. An operating system renews its own long
+    /// before so little of it is left.
+    #[must_use]
+    pub fn has_boot_lease(&self, now: Time, key: ClientKey) -> bool {
+        let own = self.reservation_of(key).and_then(|reservation| reservation.overrides.times);
+        let latest = now + own.unwrap_or(self.settings.config.times).boot;
+        let recorded = self.table.get(&Holder::Client(key)).and_then(|lease| lease.expires);
+        // The record may arrive after the ACK.
+        self.confirmed.acked_until(&key).into_iter().chain(recorded).any(|end| end <= latest)
+    }
+
     /// Finds the reservation of a client, also by the identifier that it has sent earlier.
     pub(super) fn reservation_of(&self, key: ClientKey) -> Option<&Reservation> {
         let client = match self.identified.by_key.get(&key) {

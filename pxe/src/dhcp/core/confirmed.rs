@@ -99,6 +99,11 @@ impl Confirmed {
         self.clients.get(key).map(|used| used.address)
     }
 
+    /// Returns the end of the lease in the latest ACK to a client.
+    pub(super) fn acked_until(&self, key: &ClientKey) -> Option<Time> {
+        self.clients.get(key).filter(|used| used.server.is_some()).map(|used| used.until)
+    }
+
     /// Returns the clients that use an address.
     pub(super) fn at(&self, address: Ipv4Addr) -> impl Iterator<Item = ClientKey> {
         let all = (address, ClientKey::LOWEST)..;

@@ -13,6 +13,9 @@ use super::super::reply;
 use super::choose::Choice;
 use super::{Core, Request};
 
+/// Why a client is refused an address that nobody holds.
+const KEPT_FOR_LISTED: &str = "the remaining addresses are kept for listed machines";
+
 /// The answer to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Plan {
@@ -140,6 +143,8 @@ impl Core {
     fn decide_selecting(&self, request: &Request, address: Ipv4Addr) -> Plan {
         if !self.is_on_its_network(request, address) {
             Plan::Nak("the address belongs to another network")
+        } else if !self.leaves_room(request, address) {
+            Plan::Nak(KEPT_FOR_LISTED)
         } else if self.may_have(request, address) && !self.is_requested_by_another(request, address) {
             Plan::Ack(address)
         } else {
@@ -156,6 +161,7 @@ impl Core {
         let known = self.table.get(&request.holder()).filter(|lease| lease.state != LeaseState::Released);
         match known {
             Some(lease) if lease.address != address => Plan::Nak("this client has another address"),
+            Some(_) if !self.leaves_room(request, address) => Plan::Nak(KEPT_FOR_LISTED),
             Some(_) if self.may_have(request, address) => Plan::Ack(address),
             _ if self.is_held_by_another(request, address) => Plan::Nak("another client has the address"),
             _ => Plan::Silent,

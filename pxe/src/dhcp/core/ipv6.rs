@@ -179,7 +179,7 @@ impl Core {
             _ => !message.elapsed.is_zero(),
         };
         let ipv6 = Some(Box::new(Exchange { message, sender }));
-        Some(Request { packet, client, arrival: Arrival::broadcast(), is_repeated, ipv6 })
+        Some(Request { packet, client, arrival: Arrival::broadcast(), is_repeated, waits: 0, ipv6 })
     }
 
     fn subnet_of_client(&self, message: &request::Request) -> Option<&ServedSubnet> {

@@ -1,6 +1,7 @@
 //! Synchronises this node with the others: lease records in both directions, replies seen on the link,
 //! and this node's own address.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -20,6 +21,16 @@ use super::{Core, MAX_BATCH};
 const MAX_OUTBIDS: u32 = 3;
 /// Most such nodes remembered. This node outbids no further one until some have left.
 const MAX_RIVALS: usize = 64;
+
+/// An address that several clients or nodes hold.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AddressConflict {
+    /// The address.
+    pub address: Ipv4Addr,
+    /// Its holders.
+    pub clients: Vec<ClientKey>,
+}
 
 impl Core {
     /// Merges lease records of other nodes, in any order and any number of times.
@@ -47,6 +58,7 @@ impl Core {
             self.note_responder(&lease);
         }
         let Merge::Applied { new_claim } = self.table.merge(lease, self.now) else { return };
+        self.remove_mistaken_block(lease.address);
         if new_claim {
             self.report_conflict(lease.address);
         }
@@ -103,7 +115,9 @@ impl Core {
 
     /// Stores a lease that this node wrote, and marks it for replication.
     pub(super) fn store(&mut self, lease: Lease) {
-        match self.table.merge(lease, self.now) {
+        let merged = self.table.merge(lease, self.now);
+        self.remove_mistaken_block(lease.address);
+        match merged {
             Merge::Applied { new_claim: true } => self.report_conflict(lease.address),
             Merge::Applied { new_claim: false } | Merge::Known => {}
             Merge::Refused => {
@@ -134,6 +148,28 @@ impl Core {
             batch.extend(self.table.get(&holder).and_then(|lease| lease.record(self.now)));
         }
         batch
+    }
+
+    /// Returns the addresses that have several holders now, in ascending order.
+    #[must_use]
+    pub fn conflicts(&self, now: Time) -> Vec<AddressConflict> {
+        let mut holders = BTreeMap::<Ipv4Addr, Vec<ClientKey>>::new();
+        for lease in self.table.iter() {
+            let is_held = match lease.state {
+                LeaseState::Bound => lease.is_live(now),
+                // The claim of a node that has left may be days old.
+                LeaseState::Member => lease.expires.is_none(),
+                _ => false,
+            };
+            if let Holder::Client(key) = lease.holder
+                && is_held
+                && self.table.rivals(lease.address, lease.holder).next().is_some()
+            {
+                holders.entry(lease.address).or_default().push(key);
+            }
+        }
+        holders.retain(|_, clients| clients.len() > 1);
+        holders.into_iter().map(|(address, clients)| AddressConflict { address, clients }).collect()
     }
 
     /// Reports all live claims to an address except the strongest. Their holders are refused at their next REQUEST.

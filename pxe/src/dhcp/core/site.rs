@@ -3,7 +3,7 @@
 //! A node sends a DISCOVER of its own ([`probe`]). No node of a fabric answers it with an address,
 //! only the site's server does. The node holds the clients' requests while it probes at its start;
 //! [`probing`](super::probing) says when it probes later. A server that ignores unknown clients is detected by the clients
-//! that choose it. A node that has yielded stays a proxy: if the site's server fails for an hour, its clients must not be
+//! that [choose](super::chosen) it. A node that has yielded stays a proxy: if the site's server fails for an hour, its clients must not be
 //! moved to another network. Only two things end that: a server that answered no probe proves to be a node, or a
 //! [check](Core::check_site_server) finds the server silent.
 //!
@@ -35,6 +35,8 @@ const CONVINCING_CLIENTS: usize = 3;
 /// Shortest time from first seeing such a server to yielding to it. Within this time, a node that has just joined this
 /// fabric is recognised as one.
 const CONVINCING_TIME: Duration = Duration::from_secs(30);
+/// Time after which the count of such a server's clients starts again.
+const COUNT_LASTS: Duration = Duration::from_secs(600);
 /// How long a check waits for a sign of the site's server. The last probe leaves it ten seconds to answer.
 const CHECK_TIME: Duration = Duration::from_secs(30);
 /// Time until another server is reported again.
@@ -351,6 +353,9 @@ impl Core {
             return false;
         }
         let Some(other) = self.site.others.get_mut(&server) else { return false };
+        if other.first.take_if(|first| self.now.since(*first) > COUNT_LASTS).is_some() {
+            other.clients.clear();
+        }
         let first = *other.first.get_or_insert(self.now);
         if other.clients.len() < CONVINCING_CLIENTS {
             other.clients.extend(client);

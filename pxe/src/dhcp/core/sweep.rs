@@ -4,7 +4,7 @@
 //! One that joins others gets their findings, so a boot causes no sweep. Slow rounds follow, often enough to renew a block
 //! before it expires. In a large pool each round covers the blocked addresses and a part of the others.
 //!
-//! An offered address is also probed if its last holder may still use it, or if the latest round may have missed it.
+//! An offered address is also probed if the latest round may have missed it.
 //! If an answer comes after the offer, the client is refused and starts again. Some firmware gives up then, so
 //! its offer waits for the answer.
 
@@ -14,11 +14,12 @@ use std::time::Duration;
 
 use super::super::class::ClientClass;
 use super::super::client::ClientKey;
-use super::super::config::Mode;
+use super::super::config::{Mode, ServedSubnet};
 use super::super::event::{BootEvent, Stage};
-use super::super::lease::{Holder, LeaseState};
+use super::super::lease::{Holder, Lease, LeaseState, compare_counters};
 use super::super::table::Occupancy;
 use super::super::time::Time;
+use super::choose::Choice;
 use super::{Core, Output, Request, Standing, TAKEN_HOLD};
 
 /// A fast round probes 2 addresses every 50 ms: 40 a second. Storm control may shut a port down at 100 broadcasts a second.
@@ -157,6 +158,11 @@ impl Core {
         self.sweep.next = Some(self.now + if is_fast { FIRST_STEP } else { STEP * steps });
     }
 
+    /// Whether this node probes the pool of a subnet.
+    pub(super) fn sweeps(&self, served: &ServedSubnet) -> bool {
+        self.sweep.next.is_some() && self.settings.is_link(served)
+    }
+
     /// Whether a client or node has the address. Addresses of unknown hosts are probed again.
     fn has_known_user(&self, address: Ipv4Addr) -> bool {
         self.table
@@ -186,16 +192,21 @@ impl Core {
     pub(super) fn clear_offer(
         &mut self,
         request: &Request,
-        address: Ipv4Addr,
-        as_standby: bool,
+        choice: &Choice,
+        mut as_standby: bool,
     ) -> Option<bool> {
         let now = self.now;
+        let address = choice.address;
+        if choice.may_be_in_use {
+            as_standby = self.free_pool_address(request, address, as_standby)?;
+        }
         self.sweep.delayed.retain(|_, offer| now.since(offer.since) < Duration::from_secs(1));
         let earlier = self.sweep.delayed.remove(&request.key());
         let (waits, as_standby) = earlier.map_or((0, as_standby), |offer| (offer.waits, offer.as_standby));
         let is_firmware_on_link =
             request.client.class != ClientClass::Plain && request.packet.giaddr.is_unspecified();
         let may_wait = is_firmware_on_link
+            && !choice.may_be_in_use
             && waits < MAX_WAITS
             && earlier.is_none_or(|offer| offer.address != address)
             && self.is_in_doubt(address, &request.holder())
@@ -290,13 +301,22 @@ impl Core {
             && self.owner(self.now, address, None) == Some(Holder::Foreign(address))
     }
 
-    /// Ends [such a block](Self::is_blocked_by), because the client gets a lease.
-    pub(super) fn end_block_by(&mut self, key: ClientKey, address: Ipv4Addr) {
-        if self.is_blocked_by(key, address)
-            && let Some(block) = self.table.get(&Holder::Foreign(address)).copied()
-        {
-            self.sweep.strangers.remove(&address);
-            self.end(block);
+    /// Removes the block of an address that a client or node holds.
+    ///
+    /// A node takes a host for unknown if it sees the host's ARP packet before the record of its lease, as a node does
+    /// that has just started. That block would cost the holder its address at its next DISCOVER.
+    pub(super) fn remove_mistaken_block(&mut self, address: Ipv4Addr) {
+        let Some(block) = self.table.get(&Holder::Foreign(address)) else { return };
+        // After a DECLINE the server ends its lease and blocks the address. Those records may arrive in any order.
+        let was_declined = |lease: &Lease| {
+            lease.version.author == block.version.author
+                && compare_counters(lease.version.counter, block.version.counter).is_lt()
+        };
+        let is_held = |lease: &Lease| {
+            matches!(lease.state, LeaseState::Bound | LeaseState::Member) && lease.is_live(self.now)
+        };
+        if self.table.at(address).any(|lease| is_held(lease) && !was_declined(lease)) {
+            self.table.remove(&Holder::Foreign(address));
         }
     }
 }

@@ -1,8 +1,10 @@
-//! Gives a reserved address to its client although another one had it, as when a machine is replaced or boots from its
-//! other card.
+//! Gives a client an address that another host had, once that host has stayed silent at ARP probes.
 //!
-//! The lease of the earlier holder may last for hours. So the node asks by ARP, and ends that lease if nobody answers.
-//! Behind a relay it cannot ask. There it ends the lease only of a node that has left, or of the same machine.
+//! That frees a reserved address, as when a machine is replaced or boots from its other card: the lease of the earlier
+//! holder may last for hours. Behind a relay the node cannot ask. There it ends the lease only of a node that has left, or
+//! of the same machine.
+//!
+//! It also frees an address of a full pool that [may be in use](super::choose::Choice::may_be_in_use).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -18,6 +20,8 @@ use super::{Core, Request};
 
 /// Probes that must stay unanswered, and the time for each answer. Together they take less than any client's first retry.
 const PROBES: u32 = 3;
+/// The same for an address of the pool. Its holder may be a phone, which answers late.
+const POOL_PROBES: u32 = 6;
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a check is kept after its last probe. The limit on probes thus limits the number of checks.
 const LIFETIME: Duration = Duration::from_secs(1);
@@ -25,7 +29,7 @@ const LIFETIME: Duration = Duration::from_secs(1);
 /// (RFC 5227 §2.1).
 const SETTLE: Duration = Duration::from_secs(10);
 
-/// The ARP probes that find out whether a host uses a reserved address.
+/// The ARP probes that find out whether a host uses an address.
 #[derive(Debug, Clone, Copy)]
 struct Check {
     client: ClientKey,
@@ -35,7 +39,7 @@ struct Check {
     as_standby: bool,
 }
 
-/// What this node has lately learnt about reserved addresses.
+/// What this node has lately learnt about the addresses that it takes over.
 #[derive(Debug, Default)]
 pub(super) struct Takeovers {
     /// The checks of the last second.
@@ -89,7 +93,6 @@ impl Core {
         let Some(address) = self.reserved_for(request) else { return Some(as_standby) };
         let now = self.now;
         let client = request.key();
-        self.takeovers.checks.retain(|_, check| now.since(check.last_probe) < LIFETIME);
         let holders = self.other_holders(address, client);
         // Firmware tries one card after the other, but an operating system may ask on all at once.
         let is_second =
@@ -103,6 +106,31 @@ impl Core {
             }
             return Some(as_standby);
         }
+        self.evict_if_silent(request, address, PROBES, as_standby)
+    }
+
+    /// Frees an address of the pool that may be in use. Returns the same as [`Self::free_reserved_address`].
+    pub(super) fn free_pool_address(
+        &mut self,
+        request: &Request,
+        address: Ipv4Addr,
+        as_standby: bool,
+    ) -> Option<bool> {
+        self.evict_if_silent(request, address, POOL_PROBES, as_standby)
+    }
+
+    /// Ends the other leases of an address once this many `probes` have had no answer. Until then the request waits.
+    /// After an answer the address [is defended](Takeovers::is_defended), and the client gets another one.
+    fn evict_if_silent(
+        &mut self,
+        request: &Request,
+        address: Ipv4Addr,
+        probes: u32,
+        as_standby: bool,
+    ) -> Option<bool> {
+        let now = self.now;
+        let client = request.key();
+        self.takeovers.checks.retain(|_, check| now.since(check.last_probe) < LIFETIME);
         let known = self.takeovers.checks.get(&address).copied();
         let new = Check { client, probes: 0, last_probe: now, is_answered: false, as_standby };
         let mut check = known.unwrap_or(new);
@@ -110,9 +138,9 @@ impl Core {
             return Some(check.as_standby);
         }
         let is_due = check.probes == 0 || now.since(check.last_probe) >= PAUSE;
-        if is_due && check.probes >= PROBES {
+        if is_due && check.probes >= probes {
             self.takeovers.checks.remove(&address);
-            self.evict(&holders, address);
+            self.evict(&self.other_holders(address, client), address);
             return Some(check.as_standby);
         }
         if is_due && self.send_arp_probe(address) {
@@ -120,17 +148,19 @@ impl Core {
             check.last_probe = now;
             self.takeovers.checks.insert(address, check);
         }
-        self.stand_by(now + PAUSE, request.clone());
+        self.stand_by(now + PAUSE, Request { waits: request.waits.saturating_add(1), ..request.clone() });
         None
     }
 
-    /// Notes that `by` uses an address. If that ends a check, it reports why the client does not get the address.
+    /// Notes that `by` uses an address. If that is reserved, it reports why its client does not get it.
     pub(super) fn note_defence(&mut self, address: Ipv4Addr, by: Option<ClientKey>) {
         let Some(check) = self.takeovers.checks.get_mut(&address) else { return };
         let Some(by) = by.filter(|by| *by != check.client && !check.is_answered) else { return };
         check.is_answered = true;
-        let reason = format!("{by} uses it, although it is reserved for {}", check.client);
-        self.emit_about(address, Stage::Foreign, reason);
+        if self.settings.is_reserved(address) {
+            let reason = format!("{by} uses it, although it is reserved for {}", check.client);
+            self.emit_about(address, Stage::Foreign, reason);
+        }
     }
 
     /// Returns the reserved address that a DISCOVER could be offered.

@@ -20,3 +20,4 @@ mod simulation;
 mod site;
 mod standing;
 mod takeover;
+mod visitors;

@@ -63,11 +63,10 @@ fn a_change_of_the_authority_takes_effect_at_once_in_both_directions() {
 #[test]
 fn a_server_that_still_runs_after_a_takeover_is_named_for_five_minutes() {
     let mut bench = Bench::new(with(1, Authority::Site));
-    let chooses_site = || fixtures::uefi_pxe(REQUEST, MAC).address(OptionCode::ServerIdentifier, SITE);
-    bench.broadcast(chooses_site());
+    bench.choose_other(MAC, SITE);
     bench.core.configure(bench.now, with(1, Authority::Fabric)).unwrap();
     assert_eq!(bench.core.site_state(bench.now).rival, None);
-    bench.broadcast(chooses_site());
+    bench.choose_other(MAC, SITE);
     assert_eq!(bench.core.site_state(bench.now).rival, Some(SITE));
     bench.wait(300 * SECOND);
     assert_eq!(bench.core.site_state(bench.now).rival, None);

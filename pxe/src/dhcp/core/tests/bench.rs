@@ -12,7 +12,7 @@ use super::super::{Arrival, Core, Output};
 use crate::dhcp::client::ClientKey;
 use crate::dhcp::config::{Config, Network, Subnet};
 use crate::dhcp::event::{BootEvent, Stage};
-use crate::dhcp::fixtures::Build;
+use crate::dhcp::fixtures::{self, Build, DISCOVER, REQUEST};
 use crate::dhcp::lease::LeaseRecord;
 use crate::dhcp::packet::{OptionCode, Packet};
 use crate::dhcp::rank::MemberId;
@@ -149,10 +149,27 @@ impl Bench {
         drain(&mut self.core)
     }
 
+    /// Broadcasts a packet, and lets up to a second pass until the core answers. No host answers ARP.
+    pub(super) fn ask(&mut self, build: Build) -> Done {
+        let mut done = self.broadcast(build);
+        let end = self.now + Duration::from_secs(1);
+        while let Some(at) = done.deadline.filter(|at| done.is_silent() && *at <= end) {
+            done = self.wait(at.since(self.now));
+        }
+        done
+    }
+
+    /// Lets a client take the offer of `server`, whose replies this core does not see.
+    pub(super) fn choose_other(&mut self, mac: [u8; 6], server: Ipv4Addr) -> Done {
+        self.broadcast(fixtures::plain(DISCOVER, mac));
+        let request = fixtures::plain(REQUEST, mac).address(OptionCode::ServerIdentifier, server);
+        self.broadcast(request.address(OptionCode::RequestedIpAddress, Ipv4Addr::new(10, 0, 0, 9)))
+    }
+
     /// Runs a whole exchange and returns the leased address. `client` builds the packet for each message type.
     pub(super) fn lease(&mut self, client: impl Fn(u8) -> Build) -> Ipv4Addr {
-        let offer = self.broadcast(client(crate::dhcp::fixtures::DISCOVER)).reply().yiaddr;
-        let ack = self.broadcast(select(client(crate::dhcp::fixtures::REQUEST), offer));
+        let offer = self.broadcast(client(DISCOVER)).reply().yiaddr;
+        let ack = self.broadcast(select(client(REQUEST), offer));
         assert_eq!(ack.reply().message_type, crate::dhcp::packet::MessageType::Ack);
         assert_eq!(ack.reply().yiaddr, offer);
         offer

@@ -9,7 +9,7 @@ use super::site::{SITE, auto, offer_to, see};
 use crate::dhcp::config::{Config, Mode};
 use crate::dhcp::event::Stage;
 use crate::dhcp::fixtures::{self, DISCOVER, REQUEST};
-use crate::dhcp::packet::{OptionCode, Packet};
+use crate::dhcp::packet::Packet;
 use crate::dhcp::probe::{self, FabricId};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -31,9 +31,7 @@ fn started() -> Bench {
 }
 
 fn choose(bench: &mut Bench, client: u8, server: Ipv4Addr) -> Done {
-    let request = fixtures::plain(REQUEST, [2, 0, 0, 0, 4, client]);
-    let request = request.address(OptionCode::ServerIdentifier, server);
-    bench.broadcast(request.address(OptionCode::RequestedIpAddress, GIVEN))
+    bench.choose_other([2, 0, 0, 0, 4, client], server)
 }
 
 /// Five clients choose `server` within a minute.

@@ -143,6 +143,11 @@ fn forged(holder: [u8; 6], address: Ipv4Addr, state: LeaseState, counter: u64) -
     LeaseRecord { holder, address, state, counter, since: 0, author: member(9), remaining_ms: u32::MAX }
 }
 
+fn lease_after_probes(bench: &mut Bench, mac: [u8; 6]) -> Ipv4Addr {
+    bench.ask(fixtures::plain(DISCOVER, mac));
+    bench.lease(|kind| fixtures::plain(kind, mac))
+}
+
 /// The strongest claims of a stranger to each address of the pool.
 fn claims(state: LeaseState) -> Vec<LeaseRecord> {
     (100..200).map(|n| forged([6, 6, 6, 6, 6, n], Ipv4Addr::new(10, 0, 0, n), state, 1)).collect()
@@ -174,10 +179,8 @@ fn a_stranger_that_claims_every_address_does_not_keep_clients_from_getting_one()
         for _ in 0..10 {
             bench.merge(&claims(state));
         }
-        let mut given: Vec<_> = (0..99)
-            .map(|n| bench.lease(|kind| fixtures::plain(kind, [2, 0, 0, 0, 5, n])))
-            .chain([first])
-            .collect();
+        let mut given: Vec<_> =
+            (0..99).map(|n| lease_after_probes(&mut bench, [2, 0, 0, 0, 5, n])).chain([first]).collect();
         given.sort_unstable();
         given.dedup();
         assert_eq!(given.len(), 100, "{state:?}: each client has an address of its own");
@@ -189,15 +192,15 @@ fn a_stranger_that_claims_every_address_does_not_keep_clients_from_getting_one()
 }
 
 #[test]
-fn an_address_that_a_stranger_claims_is_not_given_if_its_holder_answers() {
+fn an_address_that_a_stranger_claims_is_not_offered_if_its_holder_answers() {
     let mut bench = Bench::full();
     bench.merge(&claims(LeaseState::Bound));
-    let offered = bench.broadcast(fixtures::plain(DISCOVER, MAC)).reply().yiaddr;
-    let holder = ClientKey::ethernet([6, 6, 6, 6, 6, offered.octets()[3]]);
-    bench.core.address_taken(bench.now, offered, Some(holder));
-    let refused = bench.broadcast(super::bench::select(fixtures::plain(REQUEST, MAC), offered));
-    assert_eq!(refused.reply().message_type, MessageType::Nak);
-    assert_ne!(bench.lease(|kind| fixtures::plain(kind, MAC)), offered);
+    let waiting = bench.broadcast(fixtures::plain(DISCOVER, MAC));
+    assert!(waiting.is_silent());
+    let probed = waiting.asked[0];
+    let holder = ClientKey::ethernet([6, 6, 6, 6, 6, probed.octets()[3]]);
+    bench.core.address_taken(bench.now, probed, Some(holder));
+    assert_ne!(lease_after_probes(&mut bench, MAC), probed);
 }
 
 #[test]
@@ -219,23 +222,16 @@ fn claims_that_follow_each_offer_do_not_keep_a_client_out() {
 #[test]
 fn no_claim_overrides_a_reservation() {
     let address = Ipv4Addr::new(10, 0, 0, 33);
-    let lease_after_probes = |bench: &mut Bench| {
-        bench.broadcast(fixtures::plain(DISCOVER, MAC));
-        for _ in 0..3 {
-            bench.wait(Duration::from_millis(100));
-        }
-        bench.lease(|kind| fixtures::plain(kind, MAC))
-    };
     for state in [LeaseState::Member, LeaseState::Bound] {
         let mut config = config(1);
         config.reservations.push(Reservation::of_address(ClientKey::ethernet(MAC), address));
         let mut bench = Bench::new(config);
         bench.core.set_members(bench.now, [member(9)]);
         bench.merge(&[forged([6; 6], address, state, 1000)]);
-        assert_eq!(lease_after_probes(&mut bench), address, "{state:?}");
+        assert_eq!(lease_after_probes(&mut bench, MAC), address, "{state:?}");
         bench
             .merge(&[forged([6; 6], address, state, 2000), forged(MAC, address, LeaseState::Released, 3000)]);
-        assert_eq!(lease_after_probes(&mut bench), address, "{state:?}");
+        assert_eq!(lease_after_probes(&mut bench, MAC), address, "{state:?}");
     }
 }
 

@@ -118,9 +118,7 @@ fn a_node_probes_and_yields_to_a_server_that_appears_later() {
     bench.wait(10 * SECOND);
     bench.lease(|kind| fixtures::plain(kind, MAC));
     // A client takes its offer, and all hosts of the link receive the REQUEST.
-    let other = [2, 0, 0, 0, 4, 4];
-    let request = fixtures::plain(REQUEST, other).address(OptionCode::ServerIdentifier, SITE);
-    let done = bench.broadcast(request.address(OptionCode::RequestedIpAddress, Ipv4Addr::new(10, 0, 0, 9)));
+    let done = bench.choose_other([2, 0, 0, 0, 4, 4], SITE);
     assert_eq!(done.stages(), [Stage::OtherServer]);
     let probe = done.reply().clone();
     assert_eq!(bench.core.acting(), Mode::Full, "a REQUEST alone proves nothing");
@@ -167,9 +165,7 @@ fn a_node_yields_to_a_server_that_answers_no_probe_if_several_clients_choose_it(
     bench.wait(10 * SECOND);
     for n in 0..4 {
         assert_eq!(bench.core.acting(), Mode::Full);
-        let request =
-            fixtures::plain(REQUEST, [2, 0, 0, 0, 4, n]).address(OptionCode::ServerIdentifier, SITE);
-        bench.broadcast(request.address(OptionCode::RequestedIpAddress, Ipv4Addr::new(10, 0, 0, 9)));
+        bench.choose_other([2, 0, 0, 0, 4, n], SITE);
         bench.wait(11 * SECOND);
     }
     assert_eq!(bench.core.acting(), Mode::Proxy);
