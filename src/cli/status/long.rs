@@ -170,6 +170,11 @@ pub(super) fn lines(
     lines.extend(section("leases", &status.leases, |table, it| {
         table.row(&[&main.of(it.address), &it.client, &it.state]);
     }));
+    if let Some(dhcp) = status.dhcp.as_ref().filter(|dhcp| !dhcp.conflicts.is_empty()) {
+        lines.extend(section("addresses with two holders", &dhcp.conflicts, |table, conflict| {
+            table.row(&[&main.of(conflict.address), &conflict.clients.join(", ")]);
+        }));
+    }
     lines.extend(section("boots", &status.boots, |table, boot| {
         let address = boot.address.map_or_else(String::new, |number| main.of(number).to_string());
         let sent = format!("{} in {} s, {} s ago", human_bytes(boot.bytes), boot.seconds, boot.idle_seconds);

@@ -2,7 +2,7 @@
 //!
 //! Selects the events worth reporting, and formats a line for each. The caller prints it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use crate::event::Event;
@@ -14,6 +14,8 @@ const PROGRESS_STEP: u64 = 25;
 /// Maximum number of subjects whose latest line is remembered to suppress duplicates. Exceeding it is rare, and only
 /// causes repeated lines.
 const MAX_SUBJECTS: usize = 1024;
+/// How many clients are named that get no DHCP answer for one reason. Further requests are only counted.
+const NAMED_CLIENTS: usize = 3;
 /// The words in the event `node-started` of a node that is the DHCP server of its network.
 pub const GIVES_ADDRESSES: &str = "gives addresses and boot files";
 
@@ -24,6 +26,15 @@ pub struct Report {
     latest: BTreeMap<(String, String), String>,
     /// The nodes that cannot serve, and whether they would have asked to power the machines on.
     unable: BTreeMap<String, bool>,
+    /// The DHCP requests without an answer, by node and reason.
+    unanswered: BTreeMap<(String, String), Unanswered>,
+}
+
+/// The DHCP requests that one node has left unanswered for one reason.
+#[derive(Default)]
+struct Unanswered {
+    requests: u64,
+    named: BTreeSet<String>,
 }
 
 impl Report {
@@ -67,8 +78,31 @@ impl Report {
                 *would_ask = true;
                 None
             }
+            (Event::Dhcp { mac, stage, reason: Some(reason), .. }, _) if stage == "unanswered" => {
+                self.describe_unanswered(from, mac, reason)
+            }
             _ => describe(event),
         }
+    }
+
+    /// Names the first clients that get no answer for a `reason`, and reports the 100th request, the 1,000th and so on.
+    fn describe_unanswered(&mut self, from: &str, mac: &str, reason: &str) -> Option<(String, String)> {
+        if self.unanswered.len() >= MAX_SUBJECTS {
+            self.unanswered.clear();
+        }
+        let Unanswered { requests, named } =
+            self.unanswered.entry((from.to_owned(), reason.to_owned())).or_default();
+        *requests += 1;
+        if *requests >= 100 && *requests == 10_u64.pow(requests.ilog10()) {
+            return Some((
+                "unanswered".to_owned(),
+                format!("WARNING: DHCP: no answer to {requests} requests: {reason}"),
+            ));
+        }
+        if named.len() < NAMED_CLIENTS {
+            named.insert(mac.to_owned());
+        }
+        named.contains(mac).then(|| (mac.to_owned(), format!("{mac}  WARNING: DHCP: no answer: {reason}")))
     }
 }
 
@@ -184,9 +218,6 @@ fn describe(event: &Event) -> Option<(String, String)> {
         // Without an address, the event is about another host, such as one that claims all addresses.
         Event::Dhcp { stage, address: None, reason: Some(reason), .. } if stage == "foreign" => {
             about(stage, format!("WARNING: {reason}"))
-        }
-        Event::Dhcp { mac, stage, reason: Some(reason), .. } if stage == "unanswered" => {
-            machine(mac, format!("WARNING: DHCP: no answer: {reason}"))
         }
         Event::BootStage { mac, stage, bytes, since_millis, .. } => {
             let line = match stage.as_str() {
@@ -313,6 +344,26 @@ mod tests {
         let mut report = Report::default();
         assert_eq!(report.line("a", &probe), None);
         assert_eq!(report.line("a", &stage("02:01", "loader")).unwrap(), "02:01  loaded loader (5.0 MB)");
+    }
+
+    #[test]
+    fn requests_without_an_answer_are_counted() {
+        let mut report = Report::default();
+        let mut refuse = |client: u32, reason: &str| {
+            let event = Event::Dhcp {
+                mac: client.to_string(),
+                class: "plain".to_owned(),
+                stage: "unanswered".to_owned(),
+                address: None,
+                reason: Some(reason.to_owned()),
+            };
+            report.line("a", &event)
+        };
+        let lines: Vec<_> = (0..2000).filter_map(|client| refuse(client, "full")).collect();
+        assert_eq!(lines.len(), NAMED_CLIENTS + 2, "{lines:?}");
+        assert_eq!(lines[0], "0  WARNING: DHCP: no answer: full");
+        assert_eq!(lines[NAMED_CLIENTS + 1], "WARNING: DHCP: no answer to 1000 requests: full");
+        assert_eq!(refuse(7, "no subnet").unwrap(), "7  WARNING: DHCP: no answer: no subnet");
     }
 
     #[test]

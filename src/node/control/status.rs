@@ -12,7 +12,7 @@ use std::net::Ipv4Addr;
 use fabric::exchange::{BadChunk, Route, ShareReport};
 use fabric::id::{Hash, NodeId, ObjectId};
 use model::node_options::DhcpMode;
-use pxe::dhcp::core::SiteState;
+use pxe::dhcp::core::{AddressConflict, SiteState};
 use pxe::dhcp::event::ServiceState;
 use pxe::dhcp::lease::{Holder, LeaseState};
 use pxe::dhcp::{Authority, LeaseRecord, Mode};
@@ -260,10 +260,37 @@ pub struct DhcpStatus {
     pub pool_held: u32,
     /// Requests without an answer because every address was held, since the start.
     pub pool_full: u64,
+    /// The addresses that have several holders.
+    #[serde(default)]
+    pub conflicts: Vec<ConflictStatus>,
+}
+
+/// An address that several clients or nodes hold.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ConflictStatus {
+    /// The address.
+    pub address: Ipv4Addr,
+    /// The MAC addresses of its holders.
+    pub clients: Vec<String>,
+}
+
+impl From<&AddressConflict> for ConflictStatus {
+    fn from(conflict: &AddressConflict) -> Self {
+        Self {
+            address: conflict.address,
+            clients: conflict.clients.iter().map(ToString::to_string).collect(),
+        }
+    }
 }
 
 impl DhcpStatus {
-    fn new(state: &ServiceState, site: SiteState, options: &Options, is_stopped: bool) -> Self {
+    fn new(
+        state: &ServiceState,
+        site: SiteState,
+        conflicts: &[AddressConflict],
+        options: &Options,
+        is_stopped: bool,
+    ) -> Self {
         let address = options.address;
         let reason = match (state.acting, state.yielded_to) {
             _ if is_stopped => "an operator has stopped DHCP on all nodes".to_owned(),
@@ -287,6 +314,7 @@ impl DhcpStatus {
             pool_size: state.pool_size,
             pool_held: state.pool_held,
             pool_full: state.counters.pool_full,
+            conflicts: conflicts.iter().map(ConflictStatus::from).collect(),
         }
     }
 }

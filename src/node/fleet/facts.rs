@@ -77,6 +77,8 @@ pub struct DhcpFacts {
     pub waits_for_site: bool,
     /// Another server gives addresses, although the configuration leaves them to the nodes.
     pub rival: Option<std::net::Ipv4Addr>,
+    /// How many addresses have several holders.
+    pub address_conflicts: usize,
     /// The router that machines get, if no host answers for it. Only an operator's node checks that.
     pub silent_router: Option<Ipv4Addr>,
     /// This node assigns addresses.

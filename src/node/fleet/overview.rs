@@ -128,6 +128,14 @@ impl Overview {
         if let Some(server) = facts.dhcp.rival {
             sentence = format!("{sentence} The DHCP server {server} gives addresses too: stop it.");
         }
+        match facts.dhcp.address_conflicts {
+            0 => {}
+            1 => sentence.push_str(" One address has two holders: `status --long` names them."),
+            count => {
+                sentence =
+                    format!("{sentence} {count} addresses have two holders: `status --long` names them.")
+            }
+        }
         Self {
             fabric: facts.fabric.clone(),
             node: facts.node.clone(),

@@ -19,6 +19,14 @@ pub(super) enum Host {
     Unknown,
 }
 
+impl Host {
+    /// Whether the machine got its lease as firmware or as a boot loader.
+    pub(super) async fn has_boot_lease(&self, services: &Reader<Services>) -> bool {
+        let (Self::Leased(client), Some(dhcp)) = (self, services.get().dhcp) else { return false };
+        dhcp.handle.has_boot_lease(client.key).await.unwrap_or_default()
+    }
+}
+
 /// Returns the IPv4 address under which leases, boots and the configuration know the machine at `address`.
 pub(super) fn number_of(
     settings: &Reader<Option<Shared<ActiveSettings>>>,

@@ -22,7 +22,7 @@ use pxe::dhcp::lease::Holder;
 use pxe::dhcp::observation::Observation;
 use pxe::dhcp::{BootEvent, ClientKey, Stage};
 
-pub(super) use self::addresses::{learn_address, unknown_client};
+pub(super) use self::addresses::{is_report, learn_address, unknown_client};
 use self::dhcp::{Class, record_dhcp};
 use self::files::{reach_foreign, record_file};
 use self::reports::record_report;

@@ -93,10 +93,11 @@ impl Queue {
         self.boots.reader().read(|boots| progress::unknown_client(boots, step))
     }
 
-    /// Records which machine has `address`.
-    fn identify(&self, address: Ipv4Addr, host: &Host) {
+    /// Records which machine has `address`. A request for a file alone makes no machine: anybody can send one.
+    fn identify(&self, address: Ipv4Addr, host: &Host, has_boot_lease: bool) {
+        let is_booting = has_boot_lease || self.waiting.front().is_some_and(progress::is_report);
         self.boots.modify(|boots| match host {
-            Host::Leased(client) => {
+            Host::Leased(client) if is_booting || boots.0.contains_key(&client.key.to_string()) => {
                 progress::record_lease(boots, client.key, address, Instant::now());
                 true
             }
@@ -104,7 +105,7 @@ impl Queue {
                 progress::learn_address(boots, address, *mac);
                 false
             }
-            Host::Unknown => false,
+            Host::Leased(_) | Host::Unknown => false,
         });
     }
 
@@ -145,7 +146,8 @@ impl Task for BootSteps {
             let unknown = queue.lock().unknown_client();
             if let Some(address) = unknown {
                 let host = host_at(&self.services, address).await;
-                queue.lock().identify(address, &host);
+                let has_boot_lease = host.has_boot_lease(&self.services).await;
+                queue.lock().identify(address, &host, has_boot_lease);
             }
             queue.lock().record_oldest(events);
             // Under a flood the queue is never empty, and other tasks must still run.

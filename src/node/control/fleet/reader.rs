@@ -129,6 +129,7 @@ impl FleetReader {
         DhcpFacts {
             waits_for_site: site.has_waiting_clients,
             rival: site.rival,
+            address_conflicts: self.status.address_conflicts().await.len(),
             silent_router: self.status.silent_router.get(),
             no_responder: !self.status.serves_boot()
                 && !self.status.members.get().iter().any(|it| it.info.boots),

@@ -13,7 +13,7 @@ use fabric::store::Store;
 use fabric::swarm::{MemberInfo, OwnRoot};
 use linux::mac::Mac;
 use model::families::{Families, families_of};
-use pxe::dhcp::core::SiteState;
+use pxe::dhcp::core::{AddressConflict, SiteState};
 use pxe::dhcp::lease::Holder;
 use pxe::dhcp::{LeaseState, Mode};
 
@@ -136,6 +136,14 @@ impl StatusReader {
         }
     }
 
+    /// Returns the addresses that have several holders.
+    pub(crate) async fn address_conflicts(&self) -> Vec<AddressConflict> {
+        match self.services.get().dhcp {
+            Some(dhcp) => dhcp.handle.conflicts().await.unwrap_or_default(),
+            None => Vec::new(),
+        }
+    }
+
     /// Returns what DHCP shows of the addresses of clients.
     pub(crate) async fn observed_addresses(&self) -> Observed {
         let other_devices = self.other_devices.read().await;
@@ -198,6 +206,7 @@ impl StatusReader {
             None => Default::default(),
         };
         let site = self.site_state().await;
+        let conflicts = self.address_conflicts().await;
         let connected: BTreeSet<NodeId> =
             self.catalog.swarm.peers().iter().map(|peer| peer.member.node).collect();
         let peers = members.iter().map(|Member { info }| PeerStatus {
@@ -241,7 +250,8 @@ impl StatusReader {
             bans: bans.collect(),
             blobs: self.blobs(release.as_deref()),
             leases: leases(&records, &nodes),
-            dhcp: dhcp.map(|state| DhcpStatus::new(&state, site, options, self.is_dhcp_stopped())),
+            dhcp: dhcp
+                .map(|state| DhcpStatus::new(&state, site, &conflicts, options, self.is_dhcp_stopped())),
             boots: self.boots.read(|boots| boots.status(Instant::now())),
             machines: machines.iter().map(MachineStatus::from).collect(),
             images,

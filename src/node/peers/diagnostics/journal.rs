@@ -13,6 +13,7 @@ use model::families::number_in;
 use model::identity::ROUTE;
 use model::text::Printable;
 use parking_lot::Mutex;
+use pxe::dhcp::event::FULL_POOL;
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast::Receiver;
 
@@ -136,6 +137,8 @@ fn within(text: &str) -> String {
 /// Whether an event is about this node, and rare enough to keep.
 fn is_own(event: &Event) -> bool {
     match event {
+        // Each visitor at a full pool causes one. The steps of its client have it.
+        Event::Dhcp { reason, .. } if reason.as_deref() == Some(FULL_POOL) => false,
         Event::Dhcp { reason, .. } => reason.is_some(),
         Event::FileServed { .. }
         | Event::BootStage { .. }

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use linux::mac::Mac;
+use model::event::REPORT;
 
 use super::files::stage_of;
 use crate::serve::step::Step;
@@ -29,4 +30,10 @@ pub(crate) fn unknown_client(Boots(boots): &Boots, step: &Step) -> Option<Ipv4Ad
     let address = transfer.number?;
     let known = boots.values().any(|boot| boot.address == Some(address));
     if !known && stage_of(&transfer.name).is_some() { Some(address) } else { None }
+}
+
+/// Whether `step` is the report of a first stage. That may have started without firmware, by kexec or from a disk.
+pub(crate) fn is_report(step: &Step) -> bool {
+    let Step::File(transfer) = step else { return false };
+    transfer.name.strip_prefix(REPORT).is_some_and(|report| report.contains('/'))
 }

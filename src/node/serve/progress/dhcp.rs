@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use pxe::dhcp::class::ClientClass;
+use pxe::dhcp::event::FULL_POOL;
 use pxe::dhcp::{BootEvent, Stage};
 
 use super::{NEW_BOOT, reach};
@@ -35,7 +36,8 @@ pub(super) fn record_dhcp(
     class: Class,
     now: Instant,
 ) {
-    let stage = message.stage;
+    // The service reports a full pool only once a minute, but each request that it leaves unanswered.
+    let stage = if message.reason.as_deref() == Some(FULL_POOL) { Stage::PoolFull } else { message.stage };
     let Some(boot) = boot_of(boots, &message.client.to_string(), class, stage == Stage::Discover, now) else {
         return;
     };

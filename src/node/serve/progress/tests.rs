@@ -177,6 +177,21 @@ fn a_machine_with_an_address_from_another_server_is_found_among_the_neighbours()
 }
 
 #[test]
+fn each_request_at_a_full_pool_leaves_the_pool_as_the_last_step() {
+    let mut boots = Boots::default();
+    let Step::Dhcp(unanswered) = dhcp(MAC, "bios-ipxe", Stage::Unanswered, 0) else { panic!("no DHCP step") };
+    let refused = || {
+        Step::Dhcp(BootEvent { reason: Some(pxe::dhcp::event::FULL_POOL.to_owned()), ..unanswered.clone() })
+    };
+    for step in [refused(), dhcp(MAC, "bios-ipxe", Stage::PoolFull, 0), refused()] {
+        record(&mut boots, &step, Instant::now());
+        let progress = &boots.0[MAC].progress;
+        assert_eq!(progress.last, Some(LastStep::PoolFull));
+        assert_eq!(progress.failure, None);
+    }
+}
+
+#[test]
 fn machines_are_bounded() {
     let mut boots = Boots::default();
     let now = Instant::now();
