@@ -109,6 +109,8 @@ fn after_a_split_one_of_two_clients_with_the_same_address_is_refused() -> anyhow
     wait_until("every node finds every duplicate", Duration::from_secs(120), || {
         nodes.iter().all(|node| found(node).is_superset(&twice)).then_some(())
     })?;
+    let shown = || -> Option<usize> { Some(status(&nodes[0]).ok()?["dhcp"]["conflicts"].as_array()?.len()) };
+    wait_until("status shows every duplicate", PATIENCE, || shown().filter(|count| *count == twice.len()))?;
     // All clients renew twice; a refused one starts again. A node refuses its own client only after it has seen the rival
     // use the address. These clients do not answer ARP, so the node first sees that when the rival renews.
     let mut refused = BTreeSet::new();
@@ -131,6 +133,7 @@ fn after_a_split_one_of_two_clients_with_the_same_address_is_refused() -> anyhow
         leases.append(&mut farm.lease(&BTreeSet::from([n]))?);
     }
     assert_eq!(distinct(leases.values()).len(), leases.len(), "{leases:?}");
+    wait_until("status shows no duplicate", PATIENCE, || shown().filter(|count| *count == 0))?;
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! The states of machines: the node that boots a machine writes them, all nodes show them.
 
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::time::Instant;
@@ -86,11 +87,21 @@ fn all_nodes_show_a_machine_that_one_of_them_boots_and_why_another_one_fails() -
     assert_eq!((&silent["online"], &silent["failure"]), (&false.into(), &"".into()));
     assert_eq!(silent["address"], boots.address.to_string());
 
-    // Each machine contacts the node that gave it its address.
+    // A scanner with an ordinary lease requests files of all nodes.
+    let (leased, _) = farm.lease(&BTreeSet::from([3]))?[&3];
+    let scanner = at(&link, "scanner", leased)?;
+    for node in &nodes {
+        for path in ["api/v1.0", "boot.ipxe", "report/index.html"] {
+            get(&scanner, node.address, path)?;
+        }
+    }
+
+    // One machine contacts the node that gave it its address, and the other one another node.
     let release = status(&nodes[0])?["release"]["id"].as_str().context("no release")?.to_owned();
     let loading = at(&link, "loading", boots)?;
     let failing = at(&link, "failing", fails)?;
-    get(&loading, boots.server, &format!("boot/{release}/kernel"))?;
+    let other = nodes.iter().find(|node| node.address != boots.server).context("no other node")?;
+    get(&loading, other.address, &format!("boot/{release}/kernel"))?;
     get(&failing, fails.server, "report/root/no%20peer%20answers")?;
     let loads = all_show(&nodes, "a machine that loads its kernel", of(1, "stage", "kernel"))?;
     assert_eq!(
@@ -99,5 +110,7 @@ fn all_nodes_show_a_machine_that_one_of_them_boots_and_why_another_one_fails() -
     );
     let failed = all_show(&nodes, "a machine that fails", of(2, "failure", "root: no peer answers"))?;
     assert_eq!(failed["stage"], "first-stage");
+    let shown = machines(&nodes[0])?;
+    assert!(shown.iter().all(|machine| machine["mac"] != "02:bf:00:00:00:03"), "{shown:#?}");
     Ok(())
 }

@@ -94,7 +94,7 @@ fn configurations_and_rollouts_pass_between_the_last_release_and_this_program() 
 fn thousand_machines() -> String {
     let mut text =
         "[subnet.'10.78.0.0/16']\ndhcp = 'fabric'\npools = '10.78.9.1-10.78.9.9'\nrouters = '10.78.0.1'\n\
-                    [group.far]\nhealth-timeout = 900\n"
+                    [group.far]\nhealth-timeout = 900\nbmc.user = 'admin'\n"
             .to_owned();
     for number in 0..1000 {
         let rack = number / 250 + 1;

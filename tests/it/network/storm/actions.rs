@@ -7,6 +7,7 @@ mod removals;
 mod rollouts;
 mod sicknesses;
 mod team;
+mod visitors;
 mod waves;
 
 pub(super) use sicknesses::{end_jobs, keep_memory_scarce};
@@ -59,6 +60,7 @@ pub(super) const ACTIONS: &[Action] = &[
     row("card-down", 2, network::card_down),
     row("user-request", 2, network::user_request),
     row("site-outage", 2, network::site_outage),
+    row("visitors", 1, visitors::fill_pool),
     row("store-full", 2, |world| sicknesses::lack_room(world, Sickness::FullStore)),
     row("no-memory", 2, |world| sicknesses::lack_room(world, Sickness::NoMemory)),
     row("scarce-memory", 2, sicknesses::scarce_memory),
