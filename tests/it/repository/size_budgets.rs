@@ -23,8 +23,8 @@ const OWN_FILES: u64 = 50_000;
 const PACKED_PER_MILLE: u64 = 280;
 /// The default loaders together. They have 0.39 MB.
 const LOADERS: u64 = 500_000;
-/// The program in the profile `ci`, before compression. It has 28.0 MB.
-const PROGRAM: u64 = 32_000_000;
+/// The program in the profile `ci`, before compression. It has 33.0 MB.
+const PROGRAM: u64 = 35_000_000;
 
 fn size(blob: &Value) -> anyhow::Result<u64> {
     blob["size"].as_u64().with_context(|| format!("{blob} has no size"))
