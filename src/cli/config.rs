@@ -299,7 +299,7 @@ fn check(CheckOnlyArgs { files: args, secrets, basis }: &CheckOnlyArgs) -> anyho
         }
         ensure!(faults.is_empty(), Problems(faults));
         if let Some(fabric) = &fabric {
-            let edition_of = |release: &_| image::edition::of_release(&fabric.store, release);
+            let edition_of = |release: &_| image::versions::edition(&fabric.store, release);
             old_nodes::check_size(&config.files, fabric, &edition_of)?;
             let key = args.target.home().and_then(|home| home.operator()).ok();
             let history = || History::of(fabric);

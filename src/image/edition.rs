@@ -1,17 +1,13 @@
-//! Finds out which [edition](model::version::EDITION) of the configuration the program of a version reads.
+//! Finds out which [edition](model::version::EDITION) of the configuration a program reads.
 
 use std::hint::black_box;
-use std::path::Path;
 
-use fabric::store::Store;
-use fabric::trust::Release;
 use model::version::{EDITION, FIRST_EDITION};
 
-use crate::first_stage::{read_file, read_whole_program};
-use crate::inputs::OWN_MARK;
 use crate::ipv6;
-use crate::stored::Stored;
 
+/// A path that every release of this program contains.
+pub(crate) const OWN_MARK: &[u8] = b"/run/bootfabric";
 /// The file of a first stage that has the result of [`of_program`]. It saves unpacking the program.
 pub(crate) const FILE: &str = "etc/bootfabric/edition";
 
@@ -28,19 +24,6 @@ pub(crate) fn of_program(program: &[u8]) -> u32 {
     // `black_box` keeps the texts in this program.
     let found = black_box(&MARKS).iter().find(|(_, mark)| memchr::memmem::find(program, mark).is_some());
     found.map_or(FIRST_EDITION, |(edition, _)| *edition)
-}
-
-/// Returns the edition that the program of `release` reads at least; `None` if `store` has no readable first stage of it.
-#[must_use]
-pub fn of_release(store: &Store, release: &Release) -> Option<u32> {
-    of_first_stage(&Stored::find(store, release.first_stage)?.path).ok()
-}
-
-fn of_first_stage(path: &Path) -> anyhow::Result<u32> {
-    match read_file(path, FILE)? {
-        Some(text) => Ok(std::str::from_utf8(&text)?.trim().parse()?),
-        None => Ok(of_program(&read_whole_program(path)?)),
-    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@
 //! | `sbin/modprobe`, `usr/sbin/modprobe` | links to the program: the kernel runs one of them to load a module |
 //! | `etc/bootfabric/trust-root` | the trust root in hexadecimal |
 //! | `etc/bootfabric/private` | exists if the fabric is private, so that machines serve its members only |
-//! | `etc/bootfabric/edition` | the [edition](crate::edition) of the configuration that the program reads |
+//! | `etc/bootfabric/edition` | the edition of the configuration that the program reads |
 //! | `etc/bootfabric/sealable` | marks a program that can start from a signed image |
 //! | `etc/bootfabric/soft-reboot` | marks a program that can start from a soft reboot |
 //! | `etc/bootfabric/modules` | names of modules that are always loaded |
@@ -46,7 +46,7 @@ use crate::modules::{self, Absent, Packed};
 use crate::progress::{Progress, Step};
 use crate::reuse::Versions;
 use crate::root::Root;
-use crate::{Effort, microcode};
+use crate::{Effort, edition, microcode};
 
 /// The set of modules for disks.
 const STORAGE: &str = "storage";
@@ -182,9 +182,12 @@ pub(crate) fn read_file(path: &Path, name: &str) -> anyhow::Result<Option<Vec<u8
     read_start(path, name, MAX_FACTS)
 }
 
-/// Reads the program of the first stage `path`; nothing if it has none.
-pub(crate) fn read_whole_program(path: &Path) -> anyhow::Result<Vec<u8>> {
-    Ok(read_start(path, "init", MAX_PROGRAM)?.unwrap_or_default())
+/// Returns the edition of the configuration that the program of the first stage `path` reads at least.
+pub(crate) fn read_edition(path: &Path) -> anyhow::Result<u32> {
+    match read_file(path, edition::FILE)? {
+        Some(text) => Ok(std::str::from_utf8(&text)?.trim().parse()?),
+        None => Ok(edition::of_program(&read_start(path, "init", MAX_PROGRAM)?.unwrap_or_default())),
+    }
 }
 
 fn read_start(path: &Path, name: &str, most: u64) -> anyhow::Result<Option<Vec<u8>>> {

@@ -11,13 +11,12 @@ use model::secrets::{self, Kind};
 use object::read::pe::PeFile64;
 use object::{FileKind, Object};
 
+use crate::edition::{self, OWN_MARK};
 use crate::kernel;
 use crate::uki::{Uki, part};
 
 /// The endings of loaders that a BIOS starts.
 const FOR_BIOS: [&str; 4] = [".kpxe", ".kkpxe", ".pxe", ".0"];
-/// A path that every release of this program contains.
-pub(crate) const OWN_MARK: &[u8] = b"/run/bootfabric";
 /// How an initramfs begins: cpio, gzip, bzip2, LZMA, xz, LZO, LZ4, zstd (Linux, `lib/decompress.c`).
 pub(crate) const INITRAMFS: [&[u8]; 8] =
     [b"07070", b"\x1f\x8b", b"BZ", b"\x5d\0", b"\xfd7", b"\x89L", b"\x02\x21", b"\x28\xb5"];
@@ -86,7 +85,7 @@ pub fn doubts<'a>(
             doubts.push(format!(
                 "`{path}` is not bootfabric, so machines cannot boot this image: check --program"
             ));
-        } else if crate::edition::of_program(&file) < model::version::EDITION {
+        } else if edition::of_program(&file) < model::version::EDITION {
             doubts.push(format!(
                 "`{path}` is an older bootfabric, which may refuse the active configuration: run `bootfabric config set` \
                  again before machines boot this version"

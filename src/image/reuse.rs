@@ -10,9 +10,9 @@ use fabric::trust::{Arch, Release};
 use linux::squashfs::pack::Earlier;
 use operator::publish::Fabric;
 
+use crate::Effort;
 use crate::progress::{Progress, Step};
 use crate::stored::Stored;
-use crate::{Effort, versions};
 
 /// How many times larger than the new content an earlier root may be. Reading a larger one costs more than it can save.
 const MAX_EXCESS: u64 = 4;
@@ -46,7 +46,7 @@ impl Versions {
     /// Lists the versions of `fabric` by image, the newest first.
     pub(crate) fn of(fabric: &Fabric) -> anyhow::Result<Self> {
         let mut all = Vec::new();
-        for version in versions::list(fabric)? {
+        for version in operator::versions::list(fabric)? {
             let Some(release) = version.release.as_ref().filter(|_| !version.is_foreign()) else { continue };
             all.push(Version {
                 name: version.name.clone(),

@@ -66,7 +66,7 @@ impl Lookups for Computer<'_> {
     }
 
     fn edition(&self, release: &Release) -> Option<u32> {
-        image::edition::of_release(&self.fabric.store, release)
+        image::versions::edition(&self.fabric.store, release)
     }
 
     fn serves_file(&self, file: &str) -> bool {
