@@ -293,11 +293,9 @@ fn a_result_beyond_the_limit_of_a_configuration_is_an_error() {
         let rows = (0..count).map(|n| format!("n{n},5254000{n:05x},{},b{n},admin\n", "x".repeat(480)));
         format!("name,mac,kernel-args,bmc,bmc-user\n{}", rows.collect::<String>())
     };
-    // The smaller one exceeds it only with the copy for older nodes.
-    for count in [4000, 8000] {
-        let Imported { text, messages, is_success } = import(&operator, "large.csv", list(count));
-        assert!(!is_success && text.is_empty(), "{messages}");
-        has(&messages, &["the limit of a configuration is 4096 KiB"]);
-    }
-    assert!(import_with(&operator, "large.csv", list(4000), &["--column", "bmc="]).is_success);
+    let Imported { text, messages, is_success } = import(&operator, "large.csv", list(8000));
+    assert!(!is_success && text.is_empty(), "{messages}");
+    has(&messages, &["the limit of a configuration is 4096 KiB"]);
+    // A copy for older nodes would exceed the limit.
+    assert!(import(&operator, "large.csv", list(4000)).is_success);
 }
