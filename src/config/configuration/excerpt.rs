@@ -86,7 +86,7 @@ fn split(text: &str) -> Vec<Statement<'_>> {
                 match kind {
                     TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket => depth += 1,
                     TokenKind::RightSquareBracket | TokenKind::RightCurlyBracket => {
-                        depth = depth.saturating_sub(1)
+                        depth = depth.saturating_sub(1);
                     }
                     _ => {}
                 }

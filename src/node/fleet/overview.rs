@@ -133,7 +133,7 @@ impl Overview {
             1 => sentence.push_str(" One address has two holders: `status --long` names them."),
             count => {
                 sentence =
-                    format!("{sentence} {count} addresses have two holders: `status --long` names them.")
+                    format!("{sentence} {count} addresses have two holders: `status --long` names them.");
             }
         }
         Self {
