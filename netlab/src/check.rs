@@ -16,12 +16,11 @@ const CAP_NET_ADMIN: u64 = 12;
 const CAP_SYS_ADMIN: u64 = 21;
 
 /// Required programs in `PATH`: name, purpose, Debian package.
-const PROGRAMS: [(&str, &str, &str); 5] = [
+const PROGRAMS: [(&str, &str, &str); 4] = [
     ("ip", "namespaces, bridges and cables", "iproute2"),
     ("tc", "shaped links", "iproute2"),
     ("tcpdump", "packet captures", "tcpdump"),
     ("nft", "services that are blocked", "nftables"),
-    (QEMU, "machines", "qemu-system-x86"),
 ];
 
 /// Required files: alternative paths, purpose, Debian package.
@@ -47,10 +46,18 @@ pub fn check() -> std::result::Result<(), Vec<Missing>> {
         missing.push(Missing { what, needed_for: "network namespaces".into(), package: None });
     }
     missing.extend(self::missing(&PROGRAMS));
+    missing.extend(missing_for_machines());
+    if missing.is_empty() { Ok(()) } else { Err(missing) }
+}
+
+/// Returns the part of what [`check`] misses that only virtual machines need.
+#[must_use]
+pub fn missing_for_machines() -> Vec<Missing> {
+    let mut missing = missing(&[(QEMU, "machines", "qemu-system-x86")]);
     missing.extend(
         FILES.iter().filter_map(|(files, needed_for, package)| missing_file(files, needed_for, package)),
     );
-    if missing.is_empty() { Ok(()) } else { Err(missing) }
+    missing
 }
 
 /// Returns which of these programs are not in `PATH`. Each entry is a name, a purpose and a Debian package.

@@ -36,12 +36,12 @@ impl Host {
     pub(crate) fn create(
         shared: &Arc<Shared>,
         name: &str,
+        mac: Mac,
         address: Option<Cidr>,
         switch: &Switch,
     ) -> Result<Host> {
         let name = name.to_owned();
         let stem = shared.claim_name(&name)?;
-        let mac = shared.next_mac();
         let namespace = shared.create_namespace(&stem)?;
         let port = switch.plug(&name, &namespace, INTERFACE, Some(mac))?;
         let events_path = shared.directory().join(format!("{stem}.events"));
@@ -123,6 +123,14 @@ impl Host {
     /// When it has that interface already, or is gone.
     pub fn connect(&self, switch: &Switch, interface: &str) -> Result<Port> {
         switch.plug(self.name(), self.namespace(), interface, None)
+    }
+
+    /// Like [`Host::connect`], with this MAC address.
+    ///
+    /// # Errors
+    /// As [`Host::connect`].
+    pub fn connect_with_mac(&self, switch: &Switch, interface: &str, mac: Mac) -> Result<Port> {
+        switch.plug(self.name(), self.namespace(), interface, Some(mac))
     }
 
     /// Prepares a command that will run on this host, by itself or with [`Host::spawn`].

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::events::Timeline;
 use crate::shared::{Shared, check_name};
 use crate::sweep::sweep_stale;
-use crate::{Cidr, Error, Hardware, Host, Machine, MachineSpec, Result, Switch};
+use crate::{Cidr, Error, Hardware, Host, Mac, Machine, MachineSpec, Result, Switch};
 
 /// Switches, hosts and machines. Dropping it removes them all.
 pub struct Lab {
@@ -53,7 +53,15 @@ impl Lab {
     /// # Errors
     /// When the name is taken or the kernel refuses.
     pub fn host(&self, name: &str, switch: &Switch) -> Result<Host> {
-        Host::create(&self.shared, name, None, switch).inspect_err(|error| self.free_name(name, error))
+        self.host_with_mac(name, self.shared.next_mac(), switch)
+    }
+
+    /// Like [`Lab::host`], with this MAC address.
+    ///
+    /// # Errors
+    /// As [`Lab::host`].
+    pub fn host_with_mac(&self, name: &str, mac: Mac, switch: &Switch) -> Result<Host> {
+        Host::create(&self.shared, name, mac, None, switch).inspect_err(|error| self.free_name(name, error))
     }
 
     /// Adds a host with an IP address.
@@ -61,7 +69,7 @@ impl Lab {
     /// # Errors
     /// As [`Lab::host`].
     pub fn host_at(&self, name: &str, address: Cidr, switch: &Switch) -> Result<Host> {
-        Host::create(&self.shared, name, Some(address), switch)
+        Host::create(&self.shared, name, self.shared.next_mac(), Some(address), switch)
             .inspect_err(|error| self.free_name(name, error))
     }
 

@@ -52,7 +52,7 @@ mod wait;
 
 pub use addr::{BadAddress, Mac};
 pub use capture::{Capture, CaptureOptions, CaptureStats};
-pub use check::{check, missing, missing_file, ready_or_skip};
+pub use check::{check, missing, missing_file, missing_for_machines, ready_or_skip};
 pub use console::Console;
 pub use error::{Error, Result};
 pub use events::{Event, EventLog, Source, Subscription, Timeline};

@@ -164,6 +164,18 @@ impl Namespace {
         })
     }
 
+    /// Sends a signal to every process inside.
+    ///
+    /// # Errors
+    /// When the processes cannot be listed.
+    pub fn signal_all(&self, signal: Signal) -> Result<()> {
+        for pid in self.pids()? {
+            // Fails only when the process has ended meanwhile.
+            let _ = kill(pid, signal);
+        }
+        Ok(())
+    }
+
     fn pids(&self) -> Result<Vec<Pid>> {
         let own = Pid::this();
         let listed = match tool::run("ip", &["netns", "pids", &self.name]) {

@@ -216,16 +216,17 @@ impl Port {
     /// # Errors
     /// When the node is gone, or the kernel refuses the rules.
     pub fn silence(&self, ports: &[u16]) -> Result<()> {
-        let mut rules = "add table netdev silence; delete table netdev silence".to_owned();
+        let device = &self.0.far_interface;
+        let table = format!("netdev silence_{device}");
+        let mut rules = format!("add table {table}; delete table {table}");
         if !ports.is_empty() {
             let ports = ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
-            let device = &self.0.far_interface;
             rules += &format!(
-                "; add table netdev silence; \
-                 add chain netdev silence out {{ type filter hook egress device \"{device}\" priority 0; }}; \
-                 add chain netdev silence in {{ type filter hook ingress device \"{device}\" priority 0; }}; \
-                 add rule netdev silence out meta l4proto {{ tcp, udp }} th sport {{ {ports} }} drop; \
-                 add rule netdev silence in meta l4proto {{ tcp, udp }} th dport {{ {ports} }} drop"
+                "; add table {table}; \
+                 add chain {table} out {{ type filter hook egress device \"{device}\" priority 0; }}; \
+                 add chain {table} in {{ type filter hook ingress device \"{device}\" priority 0; }}; \
+                 add rule {table} out meta l4proto {{ tcp, udp }} th sport {{ {ports} }} drop; \
+                 add rule {table} in meta l4proto {{ tcp, udp }} th dport {{ {ports} }} drop"
             );
         }
         tool::finish(self.0.far.command("nft").arg(rules))?;
@@ -309,7 +310,9 @@ impl Port {
         Ok(())
     }
 
-    pub(crate) fn belongs_to(&self, switch: &crate::Switch) -> bool {
+    /// Checks whether it is a port of `switch`.
+    #[must_use]
+    pub fn belongs_to(&self, switch: &crate::Switch) -> bool {
         self.0.switch.is_same(switch)
     }
 

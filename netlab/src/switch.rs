@@ -70,12 +70,21 @@ impl Switch {
         add_bridge(self.namespace(), OTHER_BRIDGE)?;
         *is_split = true;
         for port in away {
-            self.namespace().ip(&["link", "set", &port.bridged(), "master", OTHER_BRIDGE])?;
+            self.isolate(port)?;
         }
         drop(is_split);
         self.note(
             json!({"event": "split", "ports": away.iter().map(|port| port.interface()).collect::<Vec<_>>()}),
         );
+        Ok(())
+    }
+
+    /// Moves a port to the half that [`Switch::split`] has separated.
+    ///
+    /// # Errors
+    /// When the switch is not split, or the port is gone.
+    pub fn isolate(&self, port: &Port) -> Result<()> {
+        self.namespace().ip(&["link", "set", &port.bridged(), "master", OTHER_BRIDGE])?;
         Ok(())
     }
 

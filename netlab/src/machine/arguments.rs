@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 use super::{Accel, Card, DiskBus, Firmware, Hardware, MachineSpec, UefiBoot, cable};
 use crate::Mac;
 
-/// QEMU's name for the network device, for its monitor.
-pub(super) const NETDEV: &str = "n0";
+/// Returns QEMU's name for the cable of the card `number`.
+pub(super) fn netdev(number: u8) -> String {
+    format!("n{number}")
+}
 
 /// TCG's cache of translated code. Only the part in use takes memory. QEMU translates everything again when it is full.
 const TCG_CACHE_MIB: u32 = 256;
@@ -86,15 +88,15 @@ pub(super) fn arguments(
     serial_ports(&mut args, hardware, files);
     args.add("-chardev", &format!("socket,id=qmp,server=on,wait=off,path={}", escaped(&files.monitor)));
     args.add("-mon", "chardev=qmp,mode=control");
-    network(&mut args, files, 0, NETDEV);
+    network(&mut args, files, 0, &netdev(0));
     // Firmware ignores devices without an index if others have one. A kernel that QEMU loads comes first anyway.
     let disks = spec.disks.len() + hardware.disks.len();
     let ordered = (disks > 0 || hardware.is_arm64) && !matches!(spec.firmware, Firmware::Kernel(_));
     let place = |number: usize| if ordered { format!(",bootindex={number}") } else { String::new() };
     let rom = rom(&spec.firmware, hardware.card);
-    args.add("-device", &format!("{}{rom}{}", card(hardware.card, files, NETDEV, mac), place(disks)));
+    args.add("-device", &format!("{}{rom}{}", card(hardware.card, files, &netdev(0), mac), place(disks)));
     for number in 1..spec.cards {
-        let id = format!("n{number}");
+        let id = netdev(number);
         let place = 0x10 + number;
         let Mac([a, b, c, d, e, f]) = mac;
         let mac = Mac([a, b, c, d ^ number, e, f]);

@@ -39,12 +39,14 @@ use crate::events::{EventLog, Health};
 use crate::netns::Namespace;
 use crate::shared::{Owned, Shared, Stage};
 use crate::switch::add_bridge;
-use crate::{Console, Error, Mac, Port, Process, Result, Switch};
+use crate::{Console, Error, Mac, Port, Process, Result, Switch, wait_until};
 
 /// Connects tap and cable inside the machine's namespace.
 const BRIDGE: &str = "br0";
 /// The far end of the cable.
 const UPLINK: &str = "uplink";
+/// How long QEMU may take to open its monitor.
+const MONITOR_WAIT: Duration = Duration::from_secs(30);
 
 /// A machine of the lab. Clones are handles to the same machine.
 #[derive(Clone)]
@@ -53,6 +55,7 @@ pub struct Machine(Arc<Inner>);
 struct Inner {
     name: String,
     mac: Mac,
+    cards: u8,
     shared: Arc<Shared>,
     namespace: Namespace,
     port: Port,
@@ -158,6 +161,7 @@ impl Machine {
         let inner = Inner {
             name,
             mac,
+            cards: spec.cards,
             shared: Arc::clone(shared),
             namespace,
             port,
@@ -329,9 +333,21 @@ impl Machine {
     /// # Errors
     /// When the monitor does not answer.
     pub fn set_carrier(&self, up: bool) -> Result<()> {
-        self.monitor("set_link", &json!({"name": arguments::NETDEV, "up": up}))?;
+        self.monitor("set_link", &json!({"name": arguments::netdev(0), "up": up}))?;
         self.0.shared.timeline().note(self.name(), json!({"event": "carrier", "up": up}));
         Ok(())
+    }
+
+    /// Like [`Machine::set_carrier`], for all its network cards. Waits for the monitor of a machine that has just started.
+    ///
+    /// # Errors
+    /// When the monitor does not answer.
+    pub fn set_all_carriers(&self, up: bool) -> Result<()> {
+        wait_until("the monitor", MONITOR_WAIT, || self.monitor("query-status", &json!({})).ok())?;
+        for number in 1..self.0.cards {
+            self.monitor("set_link", &json!({"name": arguments::netdev(number), "up": up}))?;
+        }
+        self.set_carrier(up)
     }
 
     /// Takes the link of the first card away for `delay`, each time that the console prints `text`.
