@@ -12,6 +12,7 @@ use pxe::dhcp::config::ProxyStyle;
 use serde::{Deserialize, Serialize};
 
 use crate::families::Families;
+use crate::kernel_line::KernelLine;
 use crate::kernel_line::root::{RootOptions, Seed};
 use crate::limits::Limits;
 use crate::paths::replace_file;
@@ -132,6 +133,9 @@ pub struct NodeConfig {
     /// Whether the machine is about to install its disk: the node only checks that the root can be downloaded.
     #[serde(default)]
     pub awaits_disk: bool,
+    /// Whether the machine is a light one of a lab, which has no kernel, init or hardware of its own.
+    #[serde(default)]
+    pub light: bool,
 }
 
 impl NodeConfig {
@@ -165,6 +169,27 @@ impl NodeConfig {
             configures: true,
             volatile: true,
             awaits_disk: false,
+            light: false,
+        }
+    }
+
+    /// Returns this configuration with what the kernel command line says.
+    #[must_use]
+    pub fn with_line(self, line: &KernelLine) -> Self {
+        Self {
+            address: line.address,
+            families: line.families(),
+            first_peers: line.peers.clone(),
+            first_peers6: line.peers6.clone(),
+            release: line.release,
+            epoch: line.epoch,
+            rack: line.rack.clone(),
+            http_port: Some(line.http_port),
+            swarm_port: Some(line.swarm_port),
+            limits: line.limits,
+            root: line.root,
+            events: line.events.clone(),
+            ..self
         }
     }
 

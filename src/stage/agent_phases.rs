@@ -49,23 +49,12 @@ fn config(boot: &Boot) -> Result<NodeConfig, PhaseError> {
         return Err(PhaseError::message("the kernel line names no address"));
     }
     let nic = boot.nic()?;
+    let booted = NodeConfig::booted(boot.name(), &nic.name, nic.mac.to_string(), trust_root::read()?);
     Ok(NodeConfig {
-        address: line.address,
-        families: line.families(),
-        first_peers: line.peers.clone(),
-        first_peers6: line.peers6.clone(),
-        release: line.release,
-        epoch: line.epoch,
-        rack: line.rack.clone(),
-        http_port: Some(line.http_port),
-        swarm_port: Some(line.swarm_port),
-        limits: line.limits,
-        root: line.root,
         volatile: !stored,
         awaits_disk: boot.awaits_disk(),
-        events: line.events.clone(),
         private: is_private(),
-        ..NodeConfig::booted(boot.name(), &nic.name, nic.mac.to_string(), trust_root::read()?)
+        ..booted.with_line(line)
     })
 }
 

@@ -40,6 +40,19 @@ pub struct Folder {
 /// A function that returns the content of a secret by its name, for secrets that are not on the disk.
 pub type SecretSource<'a> = &'a dyn Fn(&str) -> anyhow::Result<Vec<u8>>;
 
+/// Where the files of the fields `secret` and `encrypted` come from.
+#[derive(Clone, Copy)]
+enum Secrets<'a> {
+    OnDisk,
+    From(SecretSource<'a>),
+    StandIns,
+}
+
+/// Returns a text in place of the secret `name`. It is long enough for a key of munge.
+fn stand_in(name: &str) -> Vec<u8> {
+    format!("This text stands in for the secret {name}.\n").into_bytes()
+}
+
 /// Returns the files of [`Folder::read`].
 pub fn read(path: &Path) -> anyhow::Result<ConfigurationFiles> {
     Ok(Folder::read(path)?.files)
@@ -59,6 +72,18 @@ impl Folder {
     /// # Errors
     /// The same, and if such a file is also on the disk.
     pub fn read_with(path: &Path, secrets: Option<SecretSource<'_>>) -> anyhow::Result<Self> {
+        Self::read_from(path, secrets.map_or(Secrets::OnDisk, Secrets::From))
+    }
+
+    /// As [`Self::read`], with a stand-in for each file of the fields `secret` and `encrypted`, on the disk or not.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn read_with_stand_ins(path: &Path) -> anyhow::Result<Self> {
+        Self::read_from(path, Secrets::StandIns)
+    }
+
+    fn read_from(path: &Path, secrets: Secrets<'_>) -> anyhow::Result<Self> {
         let found = fs::metadata(path).with_context(|| format!("cannot read {}", path.display()))?;
         let top = if found.is_dir() { path } else { path.parent().unwrap_or(path) };
         let mut reader = Reader {
@@ -284,6 +309,20 @@ impl Reader {
         Ok(())
     }
 
+    /// Replaces the secrets that the `parsed` texts name, and adds those that are missing.
+    fn add_stand_ins(&mut self, parsed: &[(&String, Vec<Field>, String)]) -> anyhow::Result<()> {
+        for (from, fields, _) in parsed {
+            for field in fields.iter().filter(|field| matches!(field.kind, Kind::Secret { .. })) {
+                let missing = normalized(&field.value).filter(|_| !field.value.starts_with('/'));
+                if let Some(name) = self.find(from, &field.value)?.or(missing) {
+                    self.named.insert(name.clone());
+                    self.files.insert(name.clone(), stand_in(&name));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Cleans a file if it is text, and returns that.
     fn clean(&mut self, name: &str) -> Result<String, Problem> {
         let text = saved::decode(name, self.files.get(name).map_or(&[], Vec::as_slice))?;
@@ -306,14 +345,16 @@ impl Reader {
     }
 
     /// Adds the files that `texts` name, and rewrites their fields.
-    fn finish(mut self, texts: &[String], secrets: Option<SecretSource<'_>>) -> anyhow::Result<Folder> {
+    fn finish(mut self, texts: &[String], secrets: Secrets<'_>) -> anyhow::Result<Folder> {
         let mut parsed = Vec::new();
         for name in texts {
             let text = self.clean(name).map_err(|problem| Problems(vec![problem]))?;
             parsed.push((name, fields::of(&text), text));
         }
-        if let Some(source) = secrets {
-            self.add_secrets(&parsed, source)?;
+        match secrets {
+            Secrets::OnDisk => {}
+            Secrets::From(source) => self.add_secrets(&parsed, source)?,
+            Secrets::StandIns => self.add_stand_ins(&parsed)?,
         }
         let mut templates = Vec::new();
         let mut interfaces = BTreeSet::new();

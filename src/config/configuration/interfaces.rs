@@ -8,7 +8,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use super::layer::Interface;
 
 /// The interfaces of the configuration by name.
-pub(crate) type Interfaces = BTreeMap<String, Interface>;
+pub type Interfaces = BTreeMap<String, Interface>;
 
 /// Whether an entry is complete. Partial entries only apply to machines where another layer completes them.
 pub(crate) fn is_complete(interface: &Interface) -> bool {

@@ -10,7 +10,7 @@ use pxe::dhcp::packet::OptionCode;
 use serde::Deserialize;
 
 use super::hosts::Hosts;
-use super::interfaces::Interfaces;
+pub use super::interfaces::Interfaces;
 use super::layer::{self, Entries, Entry, Layered, SystemLayer, Unit};
 use super::template::Templates;
 use super::time::TimeGroup;
@@ -79,6 +79,27 @@ pub struct System {
     pub opens_ports: bool,
     /// The program that `init=` names on the kernel line.
     pub init: Option<String>,
+    /// Whether the machine starts no init at all.
+    pub lacks_init: bool,
+}
+
+impl System {
+    /// Leaves only names, accounts and files, for a light machine of a lab.
+    pub fn make_light(&mut self) {
+        self.lacks_init = true;
+        self.units.clear();
+        self.ntp.clear();
+        self.time_group = None;
+        self.timezone = None;
+        self.user_data = None;
+        self.syslog = None;
+        self.mounts.clear();
+        self.swap.clear();
+        self.scratch.clear();
+        self.modules.clear();
+        self.packages.clear();
+        self.sysctl.clear();
+    }
 }
 
 /// A package to install after boot.
@@ -292,6 +313,7 @@ impl Configuration {
             ports: self.ports,
             http_ports: Vec::new(),
             init: None,
+            lacks_init: false,
             opens_ports: layer.agent.opens_ports(),
         };
         (system, problems)

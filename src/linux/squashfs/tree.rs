@@ -100,6 +100,19 @@ impl Part {
 }
 
 impl Tree {
+    /// Gives all files to root, drops their attributes and makes devices empty files, so that root of a user namespace can
+    /// unpack the tree.
+    pub fn drop_privileges(&mut self) {
+        for entry in self.directories.iter_mut().chain(&mut self.entries) {
+            entry.owner = 0;
+            entry.group = 0;
+            entry.attributes = Attributes::default();
+            if matches!(entry.node, Node::Block(_) | Node::Character(_)) {
+                entry.node = Node::File { size: 0, pieces: 0 };
+            }
+        }
+    }
+
     /// Reads a squashfs from `tables`, the bytes of [`Superblock::tables`].
     ///
     /// # Errors

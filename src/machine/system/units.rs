@@ -47,7 +47,7 @@ pub(super) fn has_systemd(plan: &Planner<'_>) -> bool {
 ///
 /// Only such an image may get files in [`crate::RUN_UNITS`]: that directory tells all programs that systemd runs.
 pub(super) fn starts_with_systemd(plan: &Planner<'_>) -> bool {
-    if !has_systemd(plan) {
+    if plan.system.lacks_init || !has_systemd(plan) {
         return false;
     }
     let is_named = plan.system.init.as_deref().is_some_and(|init| leads_to_systemd(plan, init));

@@ -301,6 +301,7 @@ fn describe(event: &Event) -> Option<(String, String)> {
             let verdict = if *matches { "matches the release" } else { "DOES NOT MATCH THE RELEASE" };
             about("hash", format!("hash of the root, {}…, {verdict}", computed.get(..10)?))
         }
+        Event::HandedOver { init } if init.is_empty() => about("init", "has booted".to_owned()),
         Event::HandedOver { init } => about("init", format!("starts {init}")),
         Event::TookOver { fetched } => {
             about("service", format!("runs as a service; {fetched} bytes were downloaded again"))

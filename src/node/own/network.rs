@@ -167,7 +167,7 @@ impl Network {
     async fn set(&mut self, settings: &ActiveSettings, changes: &LinkChanges) -> anyhow::Result<Outcome> {
         let directory = &self.options.state.clone();
         let generation = settings.signed.generation;
-        let wanted = settings.configuration.network(settings.own_name.as_deref());
+        let wanted = self.options.interfaces(settings);
         if wanted.is_empty() && State::read(directory).is_none() {
             return Ok(Outcome::default());
         }

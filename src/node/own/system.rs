@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::configuration::layer::Interface;
-use config::configuration::system::System;
+use config::configuration::system::{Interfaces, System};
 use config::configuration::words::InterfaceAddress;
 use fabric::id::Hash;
 use fabric::swarm::NodeKey;
@@ -210,7 +210,7 @@ impl OwnSystem {
         self.configured.update(|configured| configured.applied = None);
         let servers = self.lease.read(leased_servers);
         let mut cards = self.cards.get();
-        let footprint = self.footprint.apply(settings);
+        let footprint = self.footprint.apply(settings).filter(|_| !self.options.is_light());
         let is_replaced = || self.settings.until(|now| now.as_ref() != Some(settings));
         let mut network = tokio::select! {
             problems = workers.trials.try_network(settings) => problems,
@@ -357,7 +357,8 @@ impl OwnSystem {
                 let Applied { changed, problems, failed, questions, .. } = applied;
                 written.inquiry.ask(questions);
                 written.changed += changed.len();
-                written.problems = problems.into_iter().chain(lacks_dhcp(settings)).collect();
+                written.problems =
+                    problems.into_iter().chain(lacks_dhcp(&self.options.interfaces(settings))).collect();
                 written.system = Some(system);
                 let is_complete = failed.is_empty();
                 written.failed = Some(failed);
@@ -446,7 +447,7 @@ fn boots_with(own: &ActiveSettings, active: &ActiveSettings) -> String {
 }
 
 /// Returns a problem if an interface needs DHCP but no network manager provides it.
-fn lacks_dhcp(settings: &ActiveSettings) -> Option<String> {
+fn lacks_dhcp(network: &Interfaces) -> Option<String> {
     let is_enabled = |unit: &str| {
         let wants =
             |top: &&str| Path::new(top).join("systemd/system/multi-user.target.wants").join(unit).exists();
@@ -460,7 +461,6 @@ fn lacks_dhcp(settings: &ActiveSettings) -> Option<String> {
             && !is_enabled(NETWORKD)
             && !(is_card && is_enabled(NETWORK_MANAGER))
     };
-    let network = settings.configuration.network(settings.own_name.as_deref());
     let (name, _) = network.iter().find(|(_, interface)| lacks(interface))?;
     Some(format!("network.{name}: no DHCP client manages it: set `units.systemd-networkd = \"enabled\"`"))
 }

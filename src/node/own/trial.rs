@@ -89,7 +89,7 @@ impl Trials {
     /// If this is cancelled, the next call continues the trial.
     pub(super) async fn try_network(&mut self, settings: &Shared<ActiveSettings>) -> Vec<String> {
         self.note_wanted(&settings.signed);
-        let interfaces = settings.configuration.network(settings.own_name.as_deref());
+        let interfaces = self.inputs.witnesses.options.interfaces(settings);
         // If an upgrade changes this text, undone interfaces get one more trial.
         let value = Hash::of(format!("{interfaces:?}").as_bytes());
         let edits = [(NETWORK.to_owned(), Edit { before: None, after: Some(value) })].into();

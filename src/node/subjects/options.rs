@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 
 use anyhow::Context;
 use config::configuration::Configuration;
+use config::configuration::system::Interfaces;
 use fabric::id::{Hash, NodeId, ObjectId};
 use fabric::trust::{Release, RootMode, TrustRoot};
 use ipnet::{IpNet, Ipv4Net};
@@ -20,7 +21,7 @@ use pxe::dhcp::host::Identity;
 
 #[cfg(test)]
 use super::Origin;
-use super::Role;
+use super::{ActiveSettings, Role};
 
 /// File in the state directory with the configuration, for a successor whose predecessor is gone.
 const CONFIG_FILE: &str = "node.json";
@@ -136,6 +137,19 @@ impl Options {
     /// See [`NodeConfig::added_addresses`].
     pub(crate) fn added_addresses(&self) -> Vec<IpNet> {
         self.config.added_addresses()
+    }
+
+    /// See [`NodeConfig::light`].
+    pub(crate) fn is_light(&self) -> bool {
+        self.config.light
+    }
+
+    /// Returns the interfaces that `settings` give to this machine. A light one has only the NIC that it boots from.
+    pub(crate) fn interfaces(&self, settings: &ActiveSettings) -> Interfaces {
+        if self.is_light() {
+            return Interfaces::new();
+        }
+        settings.configuration.network(settings.own_name.as_deref())
     }
 
     /// Whether the node runs with `up --files`.

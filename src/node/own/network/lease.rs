@@ -12,7 +12,7 @@ use pxe::dhcp::host::Terms;
 use pxe::dhcp::interface::Interface;
 
 use super::Network;
-use crate::subjects::ActiveSettings;
+use crate::subjects::{ActiveSettings, Options};
 use crate::supervisor::spawn_change;
 
 /// The kernel argument that names the default router.
@@ -46,7 +46,7 @@ impl Network {
         state.base.mtu = mtu;
         let mut next = state.links.clone();
         state.base.set_mtu(&mut next);
-        if state.mtu_in(&next) != state.mtu_in(&resolved(&settings, &state)?) {
+        if state.mtu_in(&next) != state.mtu_in(&resolved(&self.options, &settings, &state)?) {
             next.clone_from(&state.links);
         }
         let directory = self.options.state.clone();
@@ -94,7 +94,7 @@ impl Network {
     fn configured_routes(&self, state: &State, base: &Base) -> anyhow::Result<BTreeSet<Route>> {
         let Some(settings) = self.settings.get() else { return Ok(BTreeSet::new()) };
         let base = Base { gateway: None, routes: BTreeSet::new(), ..base.clone() };
-        let links = resolved(&settings, &State { base, ..state.clone() })?;
+        let links = resolved(&self.options, &settings, &State { base, ..state.clone() })?;
         Ok(links.into_values().flat_map(|link| link.routes).collect())
     }
 
@@ -109,8 +109,8 @@ impl Network {
 }
 
 /// Returns the interfaces that the `settings` give to a machine in this `state`.
-fn resolved(settings: &ActiveSettings, state: &State) -> anyhow::Result<Links> {
-    let (links, _) = state.plan(&settings.configuration.network(settings.own_name.as_deref()))?;
+fn resolved(options: &Options, settings: &ActiveSettings, state: &State) -> anyhow::Result<Links> {
+    let (links, _) = state.plan(&options.interfaces(settings))?;
     Ok(links)
 }
 

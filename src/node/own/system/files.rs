@@ -50,6 +50,9 @@ impl OwnSystem {
                 os: &os,
             };
             let (mut system, problems) = settings.configuration.system(query);
+            if node.is_light() {
+                system.make_light();
+            }
             let mut problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
             problems.extend(system.decrypt(&key));
             problems.extend(unknown_os);
