@@ -2,12 +2,14 @@
 
 mod client;
 mod deploy;
+mod exec;
 mod page;
 mod prepare;
 mod screen;
 mod site;
 mod step;
 mod trial;
+mod validate;
 
 use std::path::PathBuf;
 
@@ -35,7 +37,7 @@ enum Command {
     Deploy(deploy::DeployArgs),
     /// Stop and remove a lab
     Destroy,
-    /// List nodes and their state
+    /// List nodes, their state and their faults
     #[command(visible_alias = "ls")]
     Inspect {
         /// Print JSON
@@ -90,6 +92,9 @@ Example:
     },
     #[command(hide = true)]
     Keep(deploy::KeepArgs),
+    /// Process 1 of a light machine
+    #[command(hide = true)]
+    Machine { setup: PathBuf },
     /// Write the frames of an interface to standard output
     #[command(hide = true)]
     Record { interface: String },
@@ -133,9 +138,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         Command::Ssh { node, arguments } => deploy::ssh(&find()?, &node, &arguments),
         Command::Capture { node, options } => deploy::capture(&find()?, &node, &options),
         Command::Run(run) => deploy::run(&run, args.lab.as_deref()),
-        Command::Validate { file, script } => deploy::validate(&file, script.as_deref()),
+        Command::Validate { file, script } => validate::run(&file, script.as_deref()),
         Command::Graph { file, mermaid } => deploy::draw(&file, mermaid),
         Command::Keep(args) => deploy::keep(&args),
+        Command::Machine { setup } => lab::light::init::run(&setup),
         Command::Record { interface } => deploy::record(&interface),
         Command::Sim(sim) => super::sim::run(&sim),
         Command::Check { inside: true, .. } => {
@@ -173,6 +179,9 @@ fn check(json: bool) -> anyhow::Result<()> {
             "{purpose} this computer lacks:{lines}{}",
             sandbox::install_command(missing.iter())
         ))?;
+    }
+    if verdict.is_err() && Prerequisites::without_emulator()?.require().is_ok() {
+        print_line("a lab with only light machines works here")?;
     }
     verdict
 }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, ensure};
 use config::configuration::folder::Folder;
+use lab::topology::twin::IN_TWIN;
 
 /// Where the files of the fields `secret` and `encrypted` come from.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -43,6 +44,7 @@ impl SecretArgs {
     /// Reads the operator's files at `path`, with their secrets.
     pub(super) fn read(&self, path: &Path) -> anyhow::Result<Folder> {
         match &self.secret_command {
+            _ if std::env::var_os(IN_TWIN).is_some() => Folder::read_with_stand_ins(path),
             Some(command) => Folder::read_with(path, Some(&|name| self.ask(command, name))),
             None if self.are_assumed => {
                 Folder::read_with(path, Some(&|name| Ok(format!("<{name}>\n").into_bytes())))

@@ -7,6 +7,7 @@ use anyhow::{Context, ensure};
 use fabric::exchange::sim::{Fault, Loss, Sample, Scenario};
 use lab::cold_start::{ColdStart, Machine};
 use lab::sim::Figures;
+use lab::units::Mebibytes;
 use model::limits::Rate;
 
 use super::output::{print_json, print_line};
@@ -54,8 +55,8 @@ pub(crate) struct Args {
     /// Nodes that download
     #[arg(long, default_value_t = 1000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     nodes: u32,
-    /// Size of the blob in MiB
-    #[arg(long, default_value_t = 64, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=65_536))]
+    /// Size of the blob, in MiB or like 1G
+    #[arg(long, default_value_t = 64, value_name = "MIB", value_parser = size)]
     size: u64,
     /// Rate of each link
     #[arg(
@@ -260,10 +261,17 @@ fn details(args: &Args) -> String {
 }
 
 fn percentage(text: &str) -> Result<f64, String> {
-    text.parse()
+    text.trim_end_matches('%')
+        .parse()
         .ok()
         .filter(|value| (0.0..=100.0).contains(value))
         .ok_or_else(|| "a number from 0 to 100 is expected".into())
+}
+
+/// Parses a size in MiB, or with a unit as in a topology file.
+fn size(text: &str) -> Result<u64, String> {
+    let size = text.parse().ok().or_else(|| Some(text.parse::<Mebibytes>().ok()?.0.into()));
+    size.filter(|size| (1..=65_536).contains(size)).ok_or_else(|| "a size from 1M to 64G is expected".into())
 }
 
 /// Converts per cent to parts per million.

@@ -1,16 +1,18 @@
 //! Follows a machine by its events, until it is healthy or has failed.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use netlab::{Event, Machine, Timeline};
+use netlab::Event;
 use serde::{Deserialize, Serialize};
 
-/// Polling interval for a machine that emits no events.
-const POLL: Duration = Duration::from_millis(500);
-/// Name of the event with the result of the health check.
-const HEALTH: &str = "health";
-/// Number of console lines to include in a failure.
-const CONSOLE_LINES: usize = 12;
+use crate::machine::Machine;
+
+/// How long an emulator that has ended may take to report its status.
+const END: Duration = Duration::from_millis(500);
+/// Name of the event with the result of the health check after a boot, and of the phase of its failures.
+pub(crate) const HEALTH: &str = "health";
+/// Name of the lab's event with the result of a later check.
+pub(crate) const HEALTH_AGAIN: &str = "health-again";
 /// What a kernel prints when it panics.
 const PANIC: &str = "Kernel panic";
 
@@ -28,7 +30,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    fn new(phase: impl Into<String>, why: impl Into<String>) -> Self {
+    pub(crate) fn new(phase: impl Into<String>, why: impl Into<String>) -> Self {
         Self { phase: phase.into(), why: why.into(), ..Self::default() }
     }
 }
@@ -47,6 +49,11 @@ pub(crate) struct BootWatch {
     /// Bytes of a download in progress.
     bytes: Option<u64>,
     outcome: Option<Result<(), Failure>>,
+    /// The result of the latest health check after that.
+    later: Option<Result<(), Failure>>,
+    is_hung: bool,
+    /// Why its node cannot serve.
+    obstacle: Option<String>,
 }
 
 impl BootWatch {
@@ -59,7 +66,8 @@ impl BootWatch {
     /// Returns its current phase.
     #[must_use]
     pub(crate) fn phase(&self) -> &str {
-        match self.outcome {
+        match self.later.as_ref().or(self.outcome.as_ref()) {
+            _ if self.is_hung => "hung",
             Some(Ok(())) => "healthy",
             Some(Err(_)) => "failed",
             None => &self.phase,
@@ -75,21 +83,42 @@ impl BootWatch {
     /// Returns why it failed, or what it is retrying.
     #[must_use]
     pub(crate) fn problem(&self) -> Option<&Failure> {
-        match &self.outcome {
+        match self.later.as_ref().or(self.outcome.as_ref()) {
             Some(outcome) => outcome.as_ref().err(),
             None => self.failing.as_ref().map(|(_, failure)| failure),
+        }
+    }
+
+    /// Whether the lab has stopped its processors.
+    pub(crate) fn is_hung(&self) -> bool {
+        self.is_hung
+    }
+
+    /// Whether its system has started and checked itself.
+    pub(crate) fn has_booted(&self) -> bool {
+        self.outcome.is_some()
+    }
+
+    /// Checks that it has a node which, by its own word, can serve.
+    pub(crate) fn check_node(&self) -> Result<(), String> {
+        match &self.obstacle {
+            _ if self.address.is_empty() => Err("its node has not started".to_owned()),
+            Some(cause) => Err(cause.clone()),
+            None => Ok(()),
         }
     }
 
     /// Handles an event from this machine.
     pub(crate) fn handle_event(&mut self, event: &Event) {
         let text = |name: &str| event.text(name).unwrap_or_default().to_owned();
+        let health = || if text("ok") == "yes" { Ok(()) } else { Err(Failure::new(HEALTH, text("why"))) };
         match event.name().unwrap_or_default() {
             "power-on" => *self = Self::new(self.in_rollout),
-            "kill" => {
-                self.phase = "off".to_owned();
-                self.outcome = None;
-            }
+            "kill" | "delete" => *self = Self { phase: "off".to_owned(), ..Self::new(self.in_rollout) },
+            "pause" => self.is_hung = true,
+            "resume" => self.is_hung = false,
+            "cannot-serve" => self.obstacle = Some(text("cause")),
+            "can-serve" => self.obstacle = None,
             "rollout-step" if self.in_rollout => match event.text("state").unwrap_or_default() {
                 "healthy" => self.outcome = Some(Ok(())),
                 "returned" | "unable" => self.outcome = Some(Err(Failure::new("rollout", text("why")))),
@@ -97,11 +126,14 @@ impl BootWatch {
             },
             // The rollout has a check of its own.
             HEALTH if self.in_rollout => {}
-            HEALTH if event.text("ok") == Some("yes") => self.outcome = Some(Ok(())),
-            HEALTH => self.outcome = Some(Err(Failure::new(HEALTH, text("why")))),
+            HEALTH => self.outcome = Some(health()),
+            HEALTH_AGAIN if self.outcome.is_some() => self.later = Some(health()),
             "phase-started" => {
+                if self.outcome.is_some() {
+                    // It has rebooted.
+                    *self = Self::new(self.in_rollout);
+                }
                 self.phase = text("phase");
-                self.outcome = None;
             }
             "phase-failed" => {
                 let known = self.failing.take().filter(|(_, known)| known.phase == text("phase"));
@@ -129,84 +161,53 @@ impl BootWatch {
         let stuck = self.failing.as_ref().filter(|(since, _)| now.saturating_sub(*since) >= retry_timeout);
         self.outcome.clone().or_else(|| stuck.map(|(_, failure)| Err(failure.clone())))
     }
-}
 
-/// Waits up to `patience` for a machine to become healthy. Gives up early if it retries a failed step for `retry_timeout`.
-/// Ignores events before index `from`.
-///
-/// # Errors
-/// The reason why the machine is not healthy.
-pub(crate) fn watch(
-    timeline: &Timeline,
-    machine: &Machine,
-    from: u64,
-    in_rollout: bool,
-    patience: Duration,
-    retry_timeout: Duration,
-) -> Result<(), Failure> {
-    let began = Instant::now();
-    let mut boot = BootWatch::new(in_rollout);
-    let mut events = timeline.subscribe_from(from);
-    let mut see = |within: Duration, boot: &mut BootWatch| {
-        let event = events.next_within(within);
-        if let Some(event) = event.as_ref().filter(|event| event.node == machine.name()) {
-            boot.handle_event(event);
-        }
-        event.is_some()
-    };
-    let failure = loop {
-        // Use the latest event: the machine may have rebooted in the meantime.
-        while see(Duration::ZERO, &mut boot) {}
-        match boot.outcome(timeline.elapsed(), retry_timeout) {
-            Some(Ok(())) => return Ok(()),
-            Some(Err(failure)) => break failure,
-            None => {}
-        }
-        if let Some(line) = machine.failure() {
-            break Failure::new("kernel", line);
-        }
+    /// Returns how the boot of `machine` has ended, once it has. A step that it retries for `retry_timeout` is a failure.
+    pub(crate) fn verdict(
+        &self,
+        machine: &Machine,
+        now: Duration,
+        retry_timeout: Duration,
+    ) -> Option<Result<(), Failure>> {
         if !machine.is_running() {
-            let log = std::fs::read_to_string(machine.log_path()).unwrap_or_default();
-            break match log.lines().rfind(|line| !line.trim().is_empty()) {
-                Some(line) if machine.wait_for_end(POLL).is_ok_and(|status| !status.success()) => {
-                    Failure::new("the lab itself", line)
-                }
-                _ => Failure::new(boot.phase(), "the machine switched itself off or rebooted"),
-            };
+            return Some(Err(self.why_ended(machine)));
         }
-        if began.elapsed() >= patience {
-            let why = format!("it is not healthy after {} s", patience.as_secs());
-            let remedy = "give it more time with --patience, or look at its console".to_owned();
-            let tail = console_tail(machine);
-            let panic = tail.lines().find(|line| line.contains(PANIC));
-            break match (panic, boot.problem()) {
-                (Some(line), _) => Failure::new("kernel", line.trim()),
-                (None, Some(failure)) => failure.clone(),
-                (None, None) => Failure { remedy, ..Failure::new(boot.phase(), why) },
-            };
+        let panic = match machine {
+            Machine::Emulated(machine) => machine.failure(),
+            Machine::Light(_) => None,
+        };
+        self.outcome(now, retry_timeout).or(panic.map(|line| Err(Failure::new("kernel", line))))
+    }
+
+    fn why_ended(&self, machine: &Machine) -> Failure {
+        let error = match machine {
+            Machine::Emulated(machine) if machine.wait_for_end(END).is_ok_and(|status| !status.success()) => {
+                let log = std::fs::read_to_string(machine.log_path()).unwrap_or_default();
+                let last = log.lines().rfind(|line| !line.trim().is_empty());
+                Some(last.unwrap_or("the emulator was killed").to_owned())
+            }
+            Machine::Emulated(_) => None,
+            Machine::Light(machine) => machine.progress().error,
+        };
+        match error {
+            Some(error) => Failure::new("the lab itself", error),
+            None => Failure::new("off", "the machine has switched itself off"),
         }
-        see(POLL, &mut boot);
-    };
-    Err(Failure { console: console_end(machine), ..failure })
-}
-
-/// Returns the last lines of a machine's serial console, or its screen if it has none.
-pub(crate) fn console_tail(machine: &Machine) -> String {
-    if machine.has_serial_console() {
-        return machine.console().tail();
     }
-    machine.screen().map_or_else(|error| error.to_string(), |screen| screen.visible.trim_end().to_owned())
-}
 
-/// Returns the last lines of the console, without the progress of the first stage.
-fn console_end(machine: &Machine) -> String {
-    if !machine.has_serial_console() {
-        return console_tail(machine);
+    /// Explains why `machine` is not healthy after the time `waited`.
+    pub(crate) fn timeout(&self, machine: &Machine, waited: Duration) -> Failure {
+        let tail = machine.console_tail();
+        let panic = tail.lines().find(|line| line.contains(PANIC));
+        match (panic, self.problem()) {
+            (Some(line), _) => Failure::new("kernel", line.trim()),
+            (None, Some(failure)) => failure.clone(),
+            (None, None) => Failure {
+                remedy: "give it more time, or look at its console".to_owned(),
+                ..Failure::new(self.phase(), format!("it is not healthy after {} s", waited.as_secs()))
+            },
+        }
     }
-    let text = machine.console().text();
-    let is_relevant = |line: &&str| !line.trim().is_empty() && !line.starts_with("[    ]");
-    let lines: Vec<&str> = text.lines().filter(is_relevant).collect();
-    lines.get(lines.len().saturating_sub(CONSOLE_LINES)..).unwrap_or_default().join("\n")
 }
 
 #[cfg(test)]

@@ -6,9 +6,12 @@
 //! | `addresses` | IPv4 and IPv6 addresses, by the fabric's configuration |
 //! | `bmcs` | the emulated BMCs of machines |
 //! | `cables` | rates, faults, splits |
+//! | `corrupt` | damaged images on hosts |
+//! | `history` | what each node has done, from the events |
 //! | `hosts` | the interfaces, directories and programs of hosts |
 //! | `inspect` | node states and metrics |
-//! | `machines` | the firmware, cards and disks of machines |
+//! | `light` | light machines, and their reboots |
+//! | `machines` | the firmware, cards and disks of emulated machines |
 //! | `server` | answering requests on the socket |
 //! | `shell` | commands in machines, over a serial port |
 //! | `site` | the other computers of the site, and the watch over its leases |
@@ -19,8 +22,11 @@
 mod addresses;
 mod bmcs;
 mod cables;
+mod corrupt;
+mod history;
 mod hosts;
 mod inspect;
+mod light;
 mod machines;
 pub mod request;
 mod server;
@@ -28,20 +34,21 @@ pub(crate) mod shell;
 mod site;
 mod wait;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use netlab::{Host, Lab, Machine, Port, Process, Switch};
-use parking_lot::Mutex;
+use netlab::{Host, Lab, Port, Process, Switch};
+use parking_lot::{Mutex, ReentrantMutex};
 
-use crate::damage;
+use crate::machine::Machine;
 use crate::site::Report;
 use crate::topology::{Admit, HostSection, Topology, matches};
-use cables::{Cable, block, shape};
+use cables::{Cable, shape};
+use history::History;
 use request::Power;
 
 /// A lab.
@@ -58,9 +65,14 @@ pub struct Daemon {
     nodes: Mutex<BTreeMap<String, Node>>,
     /// Link faults by node or switch. They persist across power cycles.
     cables: Mutex<BTreeMap<String, Cable>>,
+    /// The nodes and switches that each split switch has cut off.
+    splits: Mutex<BTreeMap<String, Vec<String>>>,
+    /// The blobs that `fault corrupt` has damaged, by host.
+    damaged: Mutex<BTreeMap<String, BTreeSet<PathBuf>>>,
+    history: Mutex<History>,
     commands: AtomicU64,
-    /// Held while the power of nodes changes.
-    powering: Mutex<()>,
+    /// Held while the power or the cables of nodes change.
+    powering: ReentrantMutex<()>,
     /// The network of the BMCs, if there are any.
     management: OnceLock<bmcs::Management>,
     /// What the site has seen, if there is one.
@@ -75,19 +87,36 @@ struct Node {
     since: u64,
     /// The variables of its UEFI, which survive a power cycle.
     variables: Option<PathBuf>,
+    /// The bytes that a light machine has received before its last reboot.
+    received_earlier: u64,
 }
 
 #[derive(Clone)]
 enum On {
-    Host(Host, Vec<Process>),
+    Host(RunningHost),
     Machine(Machine),
 }
 
+#[derive(Clone)]
+struct RunningHost {
+    host: Host,
+    /// One for each of its switches.
+    ports: Vec<Port>,
+    processes: Vec<Process>,
+}
+
 impl On {
-    fn port(&self) -> &Port {
+    fn ports(&self) -> Vec<Port> {
         match self {
-            Self::Host(host, _) => host.port(),
-            Self::Machine(machine) => machine.port(),
+            Self::Host(running) => running.ports.clone(),
+            Self::Machine(machine) => vec![machine.port().clone()],
+        }
+    }
+
+    fn power_off(&self) -> anyhow::Result<()> {
+        match self {
+            Self::Host(running) => Ok(running.host.delete()?),
+            Self::Machine(machine) => machine.power_off(),
         }
     }
 }
@@ -130,8 +159,11 @@ impl Daemon {
             uplinks,
             nodes: Mutex::new(nodes),
             cables: Mutex::default(),
+            splits: Mutex::default(),
+            damaged: Mutex::default(),
+            history: Mutex::default(),
             commands: AtomicU64::new(1),
-            powering: Mutex::default(),
+            powering: ReentrantMutex::default(),
             management: OnceLock::new(),
             site: Mutex::default(),
             topology,
@@ -161,7 +193,9 @@ impl Daemon {
         Ok(())
     }
 
+    /// Returns a node, but not in the middle of a power cycle.
     fn node(&self, name: &str) -> anyhow::Result<Node> {
+        let _settled = self.powering.lock();
         self.nodes.lock().get(name).cloned().with_context(|| format!("there is no node `{name}`"))
     }
 
@@ -188,6 +222,19 @@ impl Daemon {
         }
     }
 
+    /// Returns an emulated machine that is on.
+    ///
+    /// # Errors
+    /// If it is off, light, or a host.
+    pub(crate) fn emulated(&self, name: &str) -> anyhow::Result<netlab::Machine> {
+        match self.machine(name)? {
+            Machine::Emulated(machine) => Ok(machine),
+            Machine::Light(_) => {
+                bail!("{name} is a light machine, which has no screen or keyboard: use `lab exec`")
+            }
+        }
+    }
+
     /// Returns the names that match `patterns`, where `*` is a wildcard.
     fn select(&self, patterns: &[String], with_switches: bool) -> anyhow::Result<Vec<String>> {
         let mut known: Vec<String> = self.nodes.lock().keys().cloned().collect();
@@ -197,6 +244,10 @@ impl Daemon {
         let mut selected: Vec<String> = Vec::new();
         for pattern in patterns {
             let matching: Vec<_> = known.iter().filter(|name| matches(pattern, name)).cloned().collect();
+            if matching.is_empty() && self.switches.contains_key(pattern) {
+                let remedy = if with_switches { "it has no uplink" } else { "name hosts or machines" };
+                bail!("`{pattern}` is a switch: {remedy}");
+            }
             ensure!(!matching.is_empty(), "there is no `{pattern}`, only {}", known.join(", "));
             selected.extend(matching);
         }
@@ -210,6 +261,7 @@ impl Daemon {
     /// # Errors
     /// If it cannot be started.
     pub(crate) fn power_on(&self, name: &str) -> anyhow::Result<()> {
+        let _one_at_a_time = self.powering.lock();
         match self.node(name)?.on {
             // The machine has switched itself off.
             Some(On::Machine(machine)) if !machine.is_running() => self.power_off(name)?,
@@ -219,34 +271,9 @@ impl Daemon {
         let node = self.node(name)?;
         let since = self.lab.timeline().next_index();
         let on = match self.host(name) {
-            Some(host) => self.start_host(name, host)?,
-            None => self.start_machine(name, &node)?,
+            Some(host) => On::Host(self.start_host(name, host)?),
+            None => On::Machine(self.start_machine(name, &node)?),
         };
-        let cable = self.cables.lock().get(name).cloned().unwrap_or_default();
-        let machines = self.topology.machines();
-        let machine = machines.iter().find(|machine| machine.name == name);
-        let blocked =
-            machine.and_then(|it| self.topology.blocked_at(it.text.switch.get_ref(), it.text.blocked));
-        let filter = machine.map(|machine| self.topology.filter_at(machine.text.switch.get_ref(), name));
-        let filtered = on.port().filter(filter.unwrap_or_default()).map_err(Into::into);
-        let connected =
-            filtered.and_then(|()| cable.apply(on.port(), &Cable::default())).and_then(|()| match blocked {
-                // The kernel refuses this for a port that is down.
-                Some(time) if !cable.is_down => block(on.port(), time),
-                _ => Ok(()),
-            });
-        if let Err(error) = connected {
-            // Otherwise its name would remain in use.
-            match on {
-                On::Host(host, _) => {
-                    let _ = host.delete();
-                }
-                On::Machine(machine) => {
-                    let _ = machine.delete();
-                }
-            }
-            return Err(error);
-        }
         self.nodes.lock().insert(name.to_owned(), Node { on: Some(on), since, ..node });
         Ok(())
     }
@@ -256,72 +283,43 @@ impl Daemon {
     /// # Errors
     /// If it cannot be removed.
     pub(crate) fn power_off(&self, name: &str) -> anyhow::Result<()> {
+        let _one_at_a_time = self.powering.lock();
         let node = self.node(name)?;
         let Some(on) = node.on else { return Ok(()) };
-        let mut variables = node.variables;
-        match on {
-            On::Host(host, _) => host.delete()?,
-            On::Machine(machine) => {
-                machine.delete()?;
-                variables = Some(machine.variables().to_owned()).filter(|file| file.exists());
+        on.power_off()?;
+        let variables = match on {
+            On::Machine(Machine::Emulated(machine)) => {
+                Some(machine.variables().to_owned()).filter(|file| file.exists())
             }
-        }
-        self.nodes.lock().insert(name.to_owned(), Node { on: None, variables, ..node });
+            _ => None,
+        };
+        self.nodes.lock().insert(name.to_owned(), Node { on: None, variables, received_earlier: 0, ..node });
         Ok(())
     }
 
     fn power(&self, action: Power, names: &[String]) -> anyhow::Result<()> {
         let _one_at_a_time = self.powering.lock();
-        for name in self.select(names, false)? {
+        let names = self.select(names, false)?;
+        if matches!(action, Power::Off | Power::Cycle) {
+            // All lose their power before the first one returns, as in a power failure.
+            names.iter().try_for_each(|name| self.power_off(name))?;
+        }
+        for name in &names {
             match action {
-                Power::On => self.power_on(&name)?,
-                Power::Off => self.power_off(&name)?,
-                Power::Cycle => {
-                    self.power_off(&name)?;
-                    self.power_on(&name)?;
-                }
-                Power::Hang => self.machine(&name)?.pause()?,
-                Power::Resume => self.machine(&name)?.resume()?,
+                Power::Off => {}
+                Power::On | Power::Cycle => self.power_on(name)?,
+                Power::Hang | Power::Resume => self.set_hung(name, action == Power::Hang)?,
             }
         }
         Ok(())
     }
 
-    /// Corrupts the root that a host serves. The file is first replaced by a copy: the real fabric may share it.
-    fn corrupt(&self, names: &[String]) -> anyhow::Result<()> {
-        let _one_at_a_time = self.powering.lock();
-        for name in self.select(names, false)? {
-            ensure!(
-                self.host(&name).is_some_and(|host| host.node),
-                "{name} is not a host with `node = true`"
-            );
-            self.power_off(&name)?;
-            let blobs = self.home_of(&name)?.join("store/blobs");
-            // Choose the root that a machine loaded last, else the largest blob.
-            let events = self.lab.timeline().events();
-            let roots = events.iter().filter(|event| event.text("role") == Some("root"));
-            let named = roots.filter_map(|event| event.text("blob").filter(|blob| !blob.contains('/')));
-            let mut loaded = named.map(|blob| blobs.join(blob));
-            let loaded = loaded.rfind(|blob| blob.exists());
-            let files = std::fs::read_dir(&blobs)?.flatten();
-            let sizes = files.filter_map(|file| Some((file.metadata().ok()?.len(), file.path())));
-            let largest = sizes.max().map(|(_, blob)| blob);
-            let root = loaded.or(largest).context("it has no image")?;
-            // Restore an intact copy: the root may be damaged already, and a node does not start with a damaged one.
-            let blob = root.file_name().unwrap_or_default().display();
-            let whole = self.lab.directory().join(format!("{name}.{blob}.whole"));
-            if !whole.exists() {
-                std::fs::copy(&root, &whole)?;
-            }
-            let copy = root.with_extension("copy");
-            std::fs::copy(&whole, &copy)?;
-            std::fs::rename(&copy, &root)?;
-            self.power_on(&name)?;
-            // A node checks its store when it starts, so damage the file only afterwards.
-            self.wait_until_serving(&name, self.topology.patience())?;
-            damage(&root)?;
+    fn set_hung(&self, name: &str, is_hung: bool) -> anyhow::Result<()> {
+        match self.machine(name)? {
+            Machine::Emulated(machine) if is_hung => Ok(machine.pause()?),
+            Machine::Emulated(machine) => Ok(machine.resume()?),
+            Machine::Light(machine) => self.pause_light(name, &machine, is_hung),
         }
-        Ok(())
     }
 
     /// Runs a `bootfabric` command on the first host that is a node, which has the operator's key.
@@ -330,7 +328,9 @@ impl Daemon {
     /// If the command fails, with its output.
     pub(crate) fn operate(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let (name, _) = self.topology.host.iter().find(|(_, host)| host.node).context("no host is a node")?;
-        let On::Host(host, _) = self.on(name.get_ref())? else { bail!("{name:?} is not a host") };
+        let On::Host(RunningHost { host, .. }) = self.on(name.get_ref())? else {
+            bail!("{name:?} is not a host")
+        };
         let mut command = host.command(&self.program);
         let output = command.args(arguments).envs(self.environment(name.get_ref())?).output()?;
         ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr).trim());

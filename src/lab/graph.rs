@@ -51,12 +51,14 @@ fn add_switch(topology: &Topology, name: &str, above: Option<usize>, depth: usiz
     }
     for machine in topology.machines().iter().filter(|machine| machine.text.switch.get_ref() == name) {
         let firmware = topology.firmware_of(machine.text);
+        let firmware =
+            if topology.is_light(machine.text) { "light".to_owned() } else { format!("{firmware:?}") };
         let arch = if topology.is_arm64(machine.text) { "arm64, " } else { "" };
         let memory = topology.memory_of(machine.text);
         add(
             "machine",
             &machine.name,
-            format!("{arch}{firmware:?}, {memory} MiB").to_lowercase().replace("mib", "MiB"),
+            format!("{arch}{firmware}, {memory} MiB").to_lowercase().replace("mib", "MiB"),
         );
     }
     for (lower, switch) in &topology.switch {

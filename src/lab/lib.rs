@@ -7,6 +7,10 @@
 //! | [`topology`], [`units`] | the topology file: switches, hosts, machines |
 //! | [`graph`] | a picture of it |
 //! | [`daemon`] | runs the lab and handles commands |
+//! | [`light`] | machines without an emulator |
+//! | `machine` | a machine of either kind |
+//! | [`minimal_image`] | the parts of an image for light machines |
+//! | [`capacity`] | whether a lab fits this computer |
 //! | [`sandbox`] | the namespaces and the directory of a lab without root |
 //! | [`boot_watch`] | whether a machine is healthy, or why not |
 //! | `probe` | what the lab adds to its machines to watch them |
@@ -18,9 +22,13 @@
 //! Checks use events, captures and device hashes, never log text.
 
 pub mod boot_watch;
+pub mod capacity;
 pub mod cold_start;
 pub mod daemon;
 pub mod graph;
+pub mod light;
+mod machine;
+pub mod minimal_image;
 pub mod page;
 pub mod plot;
 mod probe;

@@ -4,6 +4,8 @@ use std::fmt::Write;
 
 use serde::{Deserialize, Serialize};
 
+use crate::light::LIMITS;
+
 /// What a machine did.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Lane {
@@ -13,6 +15,9 @@ pub struct Lane {
     pub(crate) parts: Vec<Part>,
     /// The end of its console.
     pub(crate) console: String,
+    /// Whether it is a light machine.
+    #[serde(default)]
+    pub(crate) light: bool,
 }
 
 /// A phase of a machine.
@@ -49,8 +54,12 @@ pub fn page(title: &str, works: bool, verdict: &str, lanes: &[Lane]) -> String {
         escape(verdict.trim()),
         title = escape(title),
     );
+    let light: Vec<&str> = lanes.iter().filter(|lane| lane.light).map(|lane| lane.name.as_str()).collect();
+    // Writing to a string cannot fail.
+    if !light.is_empty() {
+        let _ = writeln!(out, "<p>{LIMITS} These are light: {}.</p>", escape(&light.join(", ")));
+    }
     for lane in lanes {
-        // Writing to a string cannot fail.
         let _ = write!(out, "<div class=\"lane\"><b>{}</b><div class=\"time\">", escape(&lane.name));
         for Part { what, from, to } in &lane.parts {
             let class = what.split([' ', ',']).next().unwrap_or_default();
@@ -90,7 +99,7 @@ mod tests {
     #[test]
     fn a_page_shows_times_and_escapes_consoles() {
         let parts = vec![Part { what: "healthy".into(), from: 5.0, to: 10.0 }];
-        let lane = Lane { name: "a".into(), parts, console: "<script>\u{1b}".into() };
+        let lane = Lane { name: "a".into(), parts, console: "<script>\u{1b}".into(), light: false };
         let page = page("lab & try", true, "fine", &[lane]);
         assert!(page.contains("<h1>✔ lab &amp; try</h1>"), "{page}");
         assert!(page.contains("class=\"healthy\" style=\"left:50.00%;width:50.00%\""), "{page}");

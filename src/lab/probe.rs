@@ -2,6 +2,10 @@
 
 /// How long the health command may fail after the system has started, in seconds.
 pub(crate) const HEALTH_LIMIT: u64 = 60;
+/// Maximum encoded command length, limited by the serial port's input buffer.
+const MAX_COMMAND: usize = 3900;
+/// Most bytes of output that a command in a machine may have. A serial port carries about 5 kB a second.
+pub(crate) const MAX_OUTPUT: u64 = 500_000;
 /// The console and the event port of lab machines. Without `norandmaps` QEMU translates the same libraries again for every
 /// process.
 pub(crate) const KERNEL_ARGS: &str =
@@ -20,7 +24,40 @@ pub(crate) fn health_files(command: &str, patience: u64) -> [(&'static str, Stri
     let text = format!(
         "[all.packages]\n00-lab = {{ run = \"lab-shell.sh\" }}\nlab-health = {{ run = \"lab-health.sh\", timeout = {timeout} }}\n"
     );
-    [("lab-health.toml", text), ("lab-health.sh", script), ("lab-shell.sh", SHELL_SCRIPT.to_owned())]
+    // One more byte shows that there is too much.
+    let shell = SHELL_SCRIPT.replace("MOST", &(MAX_OUTPUT + 1).to_string());
+    [("lab-health.toml", text), ("lab-health.sh", script), ("lab-shell.sh", shell)]
+}
+
+/// Returns the shell command that checks a booted machine once. It prints only why the machine is not healthy.
+pub(crate) fn health_command(command: &str) -> String {
+    let command = command.replace('\'', r"'\''");
+    HEALTH_COMMAND.replace("COMMAND", &command)
+}
+
+const HEALTH_COMMAND: &str = r#"if [ -d /run/systemd/system ] && ! state=$(systemctl is-system-running); then
+echo "the system is $state" $(systemctl --failed --plain --no-legend | cut -d' ' -f1); exit 1; fi
+command='COMMAND'
+why=$(sh -c "$command" 2>&1) || { echo "\`$command\` fails${why:+: $why}"; exit 1; }"#;
+
+/// Whether a machine can receive this command.
+pub(crate) fn fits(command: &str) -> bool {
+    escape(command).len() <= MAX_COMMAND
+}
+
+/// Writes a command on one line, for `printf %b`.
+pub(crate) fn escape(command: &str) -> String {
+    let mut line = String::new();
+    for (at, byte) in command.bytes().enumerate() {
+        // `read` drops the spaces at both ends.
+        let is_inner_space = byte == b' ' && at > 0 && at + 1 < command.len();
+        if is_inner_space || (byte.is_ascii_graphic() && byte != b'\\') {
+            line.push(byte.into());
+        } else {
+            line.push_str(&format!("\\0{byte:03o}"));
+        }
+    }
+    line
 }
 
 /// Starts the shell that the daemon sends commands to. It runs until the machine is off.
@@ -35,11 +72,11 @@ say() { cat >/dev/ttyS1; }
         sh -c "$(printf %b "$command")" >"$output" 2>&1 </dev/null
         status=$?
         # What the command left in the background may still write there.
-        bytes=$(head -c 500000 "$output" | wc -c)
+        bytes=$(head -c MOST "$output" | wc -c)
         head -c "$bytes" "$output" | od -An -v -tx1 | tr -d " \n" | fold -w 3000 | while read -r part || [ -n "$part" ]; do
             printf "{\"event\":\"output\",\"id\":\"%s\",\"hex\":\"%s\"}\n" "$id" "$part" | say
         done
-        printf "{\"event\":\"executed\",\"id\":\"%s\",\"status\":%s,\"bytes\":%s}\n" "$id" "$status" "$bytes" | say
+        printf "{\"event\":\"executed\",\"id\":\"%s\",\"status\":%s,\"bytes\":%s}\n" "$id" "$status" "${bytes:-0}" | say
         # It may have been damaged on the way, and is then requested again.
         sleep 20
         rm -f "$output"
@@ -80,6 +117,26 @@ done
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_shell_decodes_escaped_commands() {
+        for command in ["echo 'a  b' \"$HOME\" %s \\n", " x\ny\t ä "] {
+            let script = "read -r id command; printf %b \"$command\"";
+            let mut shell = std::process::Command::new("sh");
+            shell
+                .args(["-c", script])
+                .stdin(std::process::Stdio::piped())
+                .stdout(std::process::Stdio::piped());
+            let mut child = shell.spawn().unwrap();
+            std::io::Write::write_all(
+                &mut child.stdin.take().unwrap(),
+                format!("7 {}\n", escape(command)).as_bytes(),
+            )
+            .unwrap();
+            let output = child.wait_with_output().unwrap();
+            assert_eq!(String::from_utf8_lossy(&output.stdout), command);
+        }
+    }
 
     #[test]
     fn the_health_check_takes_any_command() {

@@ -154,7 +154,7 @@ impl Rehearsal<'_> {
         {
             daemon.power_on(name)?;
             let began = Instant::now();
-            let machine = daemon.machine(name)?;
+            let machine = daemon.emulated(name)?;
             let failure = self.expect(&machine, text).err();
             let what = format!("printed {text:?}");
             let has_failed = failure.is_some();
@@ -209,7 +209,7 @@ impl Rehearsal<'_> {
         let began = Instant::now();
         // The health check reports its own timeout.
         let patience = self.patience + 2 * Duration::from_secs(HEALTH_LIMIT);
-        let failure = daemon.wait_until_healthy(name, rollout_from, patience, RETRY_TIMEOUT)?.err();
+        let failure = daemon.wait_until_booted(name, rollout_from, patience, RETRY_TIMEOUT)?.err();
         let seconds = began.elapsed().as_secs();
         Ok(Attempt { firmware: self.kind_of(name), what: what.to_owned(), seconds, failure })
     }

@@ -24,7 +24,8 @@ const LOCK: &str = "lock";
 /// Kills the first process in the namespaces when this process exits.
 const WITH_US: [&str; 4] = ["--pdeathsig", "KILL", "--", "unshare"];
 /// The namespaces that a lab needs.
-const NAMESPACES: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
+const NAMESPACES: [&str; 7] =
+    ["--net", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"];
 /// Maps the user to root inside the lab.
 const USER: [&str; 2] = ["--user", "--map-root-user"];
 /// The lab records the resources it creates in `/run`.
@@ -90,10 +91,28 @@ impl Prerequisites {
 
     /// Checks the prerequisites as a lab run by this user would see them.
     pub fn in_sandbox() -> anyhow::Result<Self> {
+        let known = AcceleratorCache::read();
+        let mut prerequisites = Self::ask_sandbox(known.accelerator.as_deref())?;
+        if prerequisites.missing.is_empty() {
+            known.keep(&prerequisites.accelerator);
+        }
+        prerequisites.missing_for_recipes.extend(missing_user_ids());
+        Ok(prerequisites)
+    }
+
+    /// The same for a lab that emulates no machine.
+    pub fn without_emulator() -> anyhow::Result<Self> {
+        // With a given accelerator, the check does not try KVM.
+        let mut prerequisites = Self::ask_sandbox(Some(Accel::Tcg.label()))?;
+        let for_machines = netlab::missing_for_machines();
+        prerequisites.missing.retain(|missing| !for_machines.contains(missing));
+        Ok(prerequisites)
+    }
+
+    fn ask_sandbox(accelerator: Option<&str>) -> anyhow::Result<Self> {
         let mut command = Command::new("unshare");
         inside(&mut command, ["lab", "check", "--inside"].map(Into::into))?;
-        let known = AcceleratorCache::read();
-        if let Some(accelerator) = &known.accelerator {
+        if let Some(accelerator) = accelerator {
             command.env("NETLAB_ACCEL", accelerator);
         }
         let output = command.stdin(Stdio::null()).output();
@@ -106,9 +125,6 @@ impl Prerequisites {
                 String::from_utf8_lossy(&output.stderr).trim()
             );
         };
-        if prerequisites.missing.is_empty() {
-            known.keep(&prerequisites.accelerator);
-        }
         Ok(prerequisites)
     }
 
@@ -123,6 +139,23 @@ impl Prerequisites {
         );
         Ok(())
     }
+}
+
+/// Checks that this user has the further user ids that a recipe needs without root (subuid(5)).
+fn missing_user_ids() -> Option<Missing> {
+    let id = nix::unistd::geteuid();
+    let name = nix::unistd::User::from_uid(id).ok().flatten().map_or(id.to_string(), |user| user.name);
+    let has_range = |file: &&str| {
+        let text = std::fs::read_to_string(file).unwrap_or_default();
+        let mut owners = text.lines().filter_map(|line| Some(line.split_once(':')?.0));
+        owners.any(|owner| owner == name || owner == id.to_string())
+    };
+    let file = ["/etc/subuid", "/etc/subgid"].into_iter().find(|file| !id.is_root() && !has_range(file))?;
+    Some(Missing {
+        what: format!("a line for {name} in {file}"),
+        needed_for: "recipes without root".to_owned(),
+        package: None,
+    })
 }
 
 /// Returns a line with the command that installs what is `missing`; nothing if no package helps.
@@ -231,12 +264,12 @@ impl WorkDir {
         Ok(command)
     }
 
-    /// Starts this program with `arguments` in the sandbox, with its messages in `log`. It outlives this process.
+    /// Starts this program with `arguments` in the sandbox, with its messages in `log`. Its standard input is a pipe.
     pub fn start(&self, arguments: impl IntoIterator<Item = OsString>, log: &Path) -> anyhow::Result<Child> {
         let mut command = Command::new("unshare");
         inside(&mut command, arguments)?;
         self.prepare(&mut command);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(log)?).process_group(0);
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(File::create(log)?).process_group(0);
         command.spawn().context("cannot enter the namespaces of the lab")
     }
 

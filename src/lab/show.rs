@@ -79,7 +79,7 @@ fn line(report: &mut Report, event: &netlab::Event) -> Option<String> {
     let text = match event.name()? {
         "power-on" => "powered on",
         "kill" => "KILLED",
-        "delete" => "namespace DELETED",
+        "delete" => "powered off",
         _ => return None,
     };
     Some(text.to_owned())

@@ -6,12 +6,15 @@ mod arch;
 mod check;
 pub mod configuration;
 pub mod devices;
+mod effects;
 pub mod families;
+mod light;
 pub mod needs;
 pub(crate) mod router;
 pub mod secure_boot;
 pub mod site;
 mod sources;
+pub mod twin;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -21,6 +24,7 @@ use std::path::{Path, PathBuf};
 use anyhow::bail;
 use config::configuration::bmc::Protocol;
 use config::configuration::{OneOrMany, Problem, Problems, saved};
+use fabric::trust::Settings;
 use ipnet::Ipv4Net;
 use model::limits::Rate;
 use netlab::{Mac, PortFilter};
@@ -55,6 +59,8 @@ pub struct Topology {
     pub admit: Admit,
     /// The configuration of the cluster: a file or a folder.
     pub(crate) config: Option<Spanned<PathBuf>>,
+    /// Whether the lab takes its machines, racks and subnets from that configuration.
+    twin: Option<Spanned<bool>>,
     /// The kinds of addresses, if the lab writes the configuration.
     pub(crate) network: Option<Spanned<Network>>,
     /// Images to build, by name.
@@ -105,6 +111,8 @@ pub struct ImageSource {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub(crate) struct Defaults {
+    /// Whether the machines run without an emulator.
+    light: Option<bool>,
     /// The machines' architecture.
     arch: Option<ArchName>,
     /// The machines' firmware.
@@ -152,6 +160,9 @@ pub(crate) struct SwitchSection {
     pub(crate) rate: Option<Rate>,
     /// Its subnet behind the router.
     pub(crate) subnet: Option<Spanned<Ipv4Net>>,
+    /// The router's address in that subnet, if a twin's configuration names one.
+    #[serde(skip)]
+    router: Option<Ipv4Addr>,
     /// Whether it forwards IPv4 and ARP.
     pub(crate) ipv4: Option<bool>,
     /// Whether it forwards multicast.
@@ -173,7 +184,7 @@ pub struct HostSection {
     pub node: bool,
     /// Further options of `bootfabric up`.
     #[serde(default)]
-    pub(crate) options: Vec<String>,
+    pub options: Vec<String>,
     /// A shell command that runs as long as the host.
     pub(crate) run: Option<String>,
     /// The rate of its first cable.
@@ -189,8 +200,14 @@ pub struct HostSection {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct MachineSection {
-    /// Its switch.
+    /// Its switch; empty if the file leaves that to a twin's configuration.
+    #[serde(default = "no_switch")]
     pub(crate) switch: Spanned<String>,
+    /// Whether it runs without an emulator.
+    light: Option<bool>,
+    /// Whether a twin's configuration lists it without a MAC address, so that the lab adds one.
+    #[serde(skip)]
+    lacks_mac: bool,
     /// How many there are; their names then end with a number.
     pub(crate) count: Option<u16>,
     /// Its architecture.
@@ -248,6 +265,10 @@ pub struct MachineSection {
     pub on: bool,
 }
 
+fn no_switch() -> Spanned<String> {
+    Spanned::new(0..0, String::new())
+}
+
 fn yes() -> bool {
     true
 }
@@ -267,6 +288,9 @@ pub struct MachineInstance<'a> {
     pub text: &'a MachineSection,
 }
 
+/// Returns the settings of the fabric that a topology would get.
+pub type SettingsSource<'a> = &'a dyn Fn(&Topology) -> anyhow::Result<Settings>;
+
 /// The kind that [`Topology::kinds`] reports for a switch without an uplink.
 pub const TOP: &str = "switch without an uplink";
 
@@ -276,9 +300,17 @@ impl Topology {
     /// # Errors
     /// All mistakes with their lines.
     pub fn read(path: &Path) -> anyhow::Result<Self> {
+        Self::read_with(path, &default_settings)
+    }
+
+    /// Like [`Topology::read`]. A twin reads its configuration with these `settings`.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn read_with(path: &Path, settings: SettingsSource<'_>) -> anyhow::Result<Self> {
         let text = saved::read(path)?;
         let folder = path.parent().unwrap_or(Path::new(""));
-        Self::parse(&path.display().to_string(), &text, folder)
+        Self::parse_with(&path.display().to_string(), &text, folder, settings)
     }
 
     /// Reads the topology file of a lab with the images of the fabric in `home`.
@@ -293,6 +325,15 @@ impl Topology {
 
     /// Parses and checks the `text` of `file`. Paths in it are relative to `folder`.
     pub(crate) fn parse(file: &str, text: &str, folder: &Path) -> anyhow::Result<Self> {
+        Self::parse_with(file, text, folder, &default_settings)
+    }
+
+    fn parse_with(
+        file: &str,
+        text: &str,
+        folder: &Path,
+        settings: SettingsSource<'_>,
+    ) -> anyhow::Result<Self> {
         let line_ends: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();
         let place = |at: Range<usize>, field: String, why: String| {
             let line = 1 + line_ends.partition_point(|end| *end < at.start);
@@ -307,7 +348,12 @@ impl Topology {
             *path.get_mut() = folder.join(path.get_ref());
         }
         let mut mistakes = Mistakes::default();
-        topology.check(&mut mistakes);
+        topology.add_twin(settings, &mut mistakes)?;
+        // What a twin lacks would give many more mistakes.
+        if mistakes.0.is_empty() {
+            topology.simplify_light_machines(&mut mistakes);
+            topology.check(&mut mistakes);
+        }
         if mistakes.0.is_empty() {
             topology.add_router();
             topology.add_site();
@@ -391,15 +437,49 @@ impl Topology {
         }
     }
 
+    /// Returns the rate of the first link of a host or machine, or of the uplink of a switch.
+    pub(crate) fn rate_of(&self, name: &str) -> Option<Rate> {
+        if let Some(switch) = self.switch.get(name) {
+            return switch.rate;
+        }
+        let own = match self.host.get(name) {
+            // The links of the lab's router have the rates of the switches.
+            Some(_) if self.router.is_some() && name == router::ROUTER => return None,
+            Some(host) => host.link,
+            None => self.machines().iter().find(|machine| machine.name == name)?.text.link,
+        };
+        own.or(self.defaults.link)
+    }
+
+    /// Whether a cable of the host, machine or switch `name` leads to `switch`.
+    pub(crate) fn is_plugged_into(&self, name: &str, switch: &str) -> bool {
+        let is_machine =
+            |machine: &MachineInstance<'_>| machine.name == name && machine.text.switch.get_ref() == switch;
+        self.uplink(name) == Some(switch)
+            || self.host.get(name).is_some_and(|host| host.switch.get_ref().0.iter().any(|own| own == switch))
+            || self.machines().iter().any(is_machine)
+    }
+
     /// Returns the switch above the switch `name`.
     pub(crate) fn uplink(&self, name: &str) -> Option<&str> {
         Some(self.switch.get(name)?.uplink.as_ref()?.get_ref())
+    }
+
+    /// Returns the switch to which the uplinks from `name` lead.
+    fn top_of<'a>(&'a self, name: &'a str) -> &'a str {
+        // The uplinks of an unchecked file may form a loop.
+        self.switches_from(name).take(self.switch.len()).last().unwrap_or(name)
     }
 
     /// Returns the switch `name` and those above it. Never ends if uplinks form a loop, which validation rejects.
     pub(crate) fn switches_from<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         std::iter::successors(Some(name), |name| self.uplink(name))
     }
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "it is a `SettingsSource`")]
+fn default_settings(topology: &Topology) -> anyhow::Result<Settings> {
+    Ok(Settings::default_for_bare_switch(topology.name()))
 }
 
 /// Returns a hint for a wrong value of a field that is easily confused with another. `before` precedes the value.

@@ -89,7 +89,7 @@ impl Client {
         ensure!(!node.namespace.is_empty(), "{name} is off: `bootfabric lab power on {name}`");
         let main_process = getsockopt(&self.connect()?, sockopt::PeerCredentials)?;
         let mut command = Command::new("nsenter");
-        command.args(["--target", &main_process.pid().to_string(), "--mount", "--pid"]);
+        command.args(["--target", &main_process.pid().to_string(), "--mount", "--uts", "--pid"]);
         // Root's labs have no user namespace.
         if !nix::unistd::geteuid().is_root() {
             command.args(["--user", "--preserve-credentials"]);

@@ -5,32 +5,27 @@ use std::io::{IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use fabric::store::{Store, StoreOptions};
 use lab::daemon::Daemon;
 use lab::daemon::request::{NodeStatus, Request};
-use lab::graph;
 use lab::page::{Lane, page};
 use lab::sandbox::{Prerequisites, STOPPED, WorkDir};
 use lab::topology::needs::search_path;
-use lab::topology::{MachineInstance, TOP, Topology};
-use linux::memory;
+use lab::topology::{TOP, Topology};
+use lab::{capacity, graph, light};
 use model::text::Table;
-use model::units::counted;
-use operator::home::Home;
-use operator::publish::Fabric;
 
 use super::super::output::{print_json, print_line, print_table};
 use super::super::terminal::{LEAVE, Mode};
 use super::super::{runtime, until_stopped};
 use super::client::{Client, NAME, SOCKET};
-use super::prepare;
 use super::step::{ScriptStep, read_script};
+use super::{prepare, validate};
 
 /// The fabric's directory, relative to the lab's.
 const HOME: &str = "fabric";
@@ -54,7 +49,8 @@ Example file:
   node = true                         # boots the machines
   [machine.a]                         # a1, a2, a3
   switch = \"core\"
-  count = 3")]
+  count = 3
+  light = true                        # without an emulator")]
 pub(super) struct DeployArgs {
     /// The topology file
     #[arg(value_name = "FILE", default_value = "lab.toml")]
@@ -102,91 +98,44 @@ pub(super) struct RunArgs {
     report: Option<PathBuf>,
 }
 
-/// Checks that this computer has the programs and the memory that a lab needs.
-fn check_computer(topology: &Topology) -> anyhow::Result<()> {
-    lab::topology::needs::require(&topology.features(), image::uki::STUB)?;
-    check_memory(topology)
-}
-
-/// Checks whether the machines fit into this computer's memory: those that start together, and each by itself.
-fn check_memory(topology: &Topology) -> anyhow::Result<()> {
-    let machines = topology.machines();
-    let memory = |machine: &MachineInstance<'_>| u64::from(topology.memory_of(machine.text));
-    let together = machines.iter().filter(|machine| machine.text.on).map(memory).sum::<u64>();
-    let largest = machines.iter().map(memory).max().unwrap_or_default();
-    let remedy = "use fewer machines, give them less `memory`, or start some later with `on = false` and `lab power on`";
-    require_memory(together.max(largest), remedy)
-}
-
-/// Checks that this computer has the given amount of free memory, in MiB.
-pub(super) fn require_memory(needed: u64, remedy: &str) -> anyhow::Result<()> {
-    let available = memory::available()? >> 20;
-    ensure!(
-        needed <= available,
-        "the machines need {needed} MiB of memory, and this computer has {available} MiB left: {remedy}"
-    );
-    Ok(())
-}
-
-/// Checks the recipes, the options of `init` and the configuration that the topology in `file` names.
-fn check_named_files(topology: &Topology, file: &Path) -> anyhow::Result<()> {
-    prepare::check_sources(topology, file.parent().unwrap_or(Path::new("")))?;
-    let scratch = tempfile::tempdir()?;
-    let home = match &topology.fabric {
-        Some(own) => own.get_ref().clone(),
-        None if topology.host.values().any(|host| host.node) => {
-            let home = scratch.path().join(HOME);
-            prepare::operate(&home, &["init", "--name", topology.name()], &topology.init).context("init")?;
-            home
-        }
-        // All programs of this lab are the user's own.
-        None => return Ok(()),
-    };
-    let home = Home::at(Some(&home))?;
-    let open = || {
-        let fabric =
-            Fabric::of(Store::open_reader(&home.store_path(), StoreOptions::default())?, home.trust_root()?)?;
-        anyhow::Ok((fabric.settings()?, fabric.heads))
-    };
-    let Ok((settings, heads)) = open() else {
-        eprintln!(
-            "note: the configuration is not checked, because {} cannot be read now",
-            home.path().display()
-        );
-        return Ok(());
-    };
-    let checked = topology.check_configuration(&settings, &heads);
-    checked.map_err(|error| anyhow::anyhow!("the lab's configuration has errors:\n{error:#}"))
-}
-
-/// Checks a topology file, and a script for it.
-pub(super) fn validate(file: &Path, script: Option<&Path>) -> anyhow::Result<()> {
-    let topology = Topology::read(file)?;
-    let steps = script.map(|script| read_script(script, &topology.kinds())).transpose()?;
-    check_named_files(&topology, file)?;
-    check_computer(&topology)?;
-    let machines = counted(topology.machines().len(), "machine");
-    let hosts = counted(topology.host.len(), "host");
-    let steps = steps.map_or(String::new(), |steps| format!(", {}", counted(steps.len(), "step")));
-    print_line(&format!("no errors: {machines}, {hosts}{steps}"))
-}
-
 pub(super) fn deploy(args: &DeployArgs) -> anyhow::Result<()> {
-    let lab = start(&args.file, args.keep.as_deref())?;
-    print_nodes(&lab.ask::<Vec<NodeStatus>>(&Request::Inspect)?)
+    let (lab, tether) = start(&args.file, args.keep.as_deref())?;
+    print_nodes(&lab.ask::<Vec<NodeStatus>>(&Request::Inspect)?)?;
+    tether.release()
+}
+
+/// Ends a lab when this process ends, in whatever way, unless it is released before.
+struct Tether(ChildStdin);
+
+impl Tether {
+    fn release(mut self) -> anyhow::Result<()> {
+        self.0.write_all(b"\n").context("the lab has stopped")
+    }
+
+    /// Ends this process, the main one of a lab, if its tether breaks.
+    fn watch() {
+        std::thread::spawn(|| {
+            if std::io::stdin().read_exact(&mut [0]).is_err() {
+                std::process::exit(STOPPED);
+            }
+        });
+    }
 }
 
 /// Starts a lab in the background.
-fn start(file: &Path, keep: Option<&Path>) -> anyhow::Result<Client> {
-    let topology = Topology::read(file)?;
-    check_named_files(&topology, file)?;
-    check_computer(&topology)?;
+fn start(file: &Path, keep: Option<&Path>) -> anyhow::Result<(Client, Tether)> {
+    let topology = validate::checked(file)?;
     let name = topology.name();
     ensure!(
         Client::find(Some(name)).is_err(),
         "the lab `{name}` is running: `bootfabric lab destroy` stops it"
     );
-    Prerequisites::in_sandbox()?.require()?;
+    let prerequisites = if topology.has_emulated() {
+        Prerequisites::in_sandbox()?
+    } else {
+        Prerequisites::without_emulator()?
+    };
+    prerequisites.require()?;
     let work = WorkDir::create(&std::env::temp_dir())?;
     let file = std::path::absolute(file)?;
     let folder = file.parent().unwrap_or(Path::new("/"));
@@ -194,6 +143,9 @@ fn start(file: &Path, keep: Option<&Path>) -> anyhow::Result<Client> {
     let copy = topology.fabric.as_ref().map(|own| WorkDir::beside(own.get_ref())).transpose()?;
     let home = copy.as_ref().unwrap_or(&work).path().join(HOME);
     prepare::fabric(&topology, folder, &home)?;
+    if home.exists() {
+        capacity::check(&topology, prepare::largest_image_mib(&home)?)?;
+    }
     std::fs::write(work.path().join(NAME), name)?;
     let mut words: Vec<OsString> = vec!["lab".into(), "keep".into()];
     words.extend([work.path().into(), file.clone().into(), home.into()]);
@@ -202,13 +154,14 @@ fn start(file: &Path, keep: Option<&Path>) -> anyhow::Result<Client> {
     }
     let log = work.path().join(LOG);
     let mut main_process = work.start(words, &log)?;
+    let tether = Tether(main_process.stdin.take().context("the lab has no input")?);
     let lab = Client::at(work.path());
     await_start(&mut main_process, &lab, &log)?;
     if let Some(copy) = copy {
         copy.leave();
     }
     work.leave();
-    Ok(lab)
+    Ok((lab, tether))
 }
 
 /// Waits until the main process has started everything. Prints its messages meanwhile.
@@ -227,16 +180,19 @@ fn await_start(main_process: &mut Child, lab: &Client, log: &Path) -> anyhow::Re
 
 /// Creates the lab and handles commands until one of them stops it.
 pub(super) fn keep(args: &KeepArgs) -> anyhow::Result<()> {
-    let topology = Topology::read(&args.file)?;
+    Tether::watch();
+    let topology = Topology::read_with(&args.file, &|_| prepare::open(&args.home)?.settings())?;
     if let Some(folder) = args.file.parent() {
         std::env::set_current_dir(folder)?;
     }
     let daemon =
         Arc::new(Daemon::new(topology, &std::env::current_exe()?, &args.home, args.keep.as_deref())?);
     daemon.admit_all();
+    daemon.follow_events();
     daemon.start_bmcs()?;
     daemon.start_site()?;
     daemon.power_on_all()?;
+    daemon.check_hosts()?;
     // Publish the name only once the lab accepts requests.
     let new = args.work.join("new.sock");
     let listener = UnixListener::bind(&new)?;
@@ -263,19 +219,28 @@ pub(super) fn inspect(lab: &Client, json: bool) -> anyhow::Result<()> {
 fn print_nodes(nodes: &[NodeStatus]) -> anyhow::Result<()> {
     let mut table = Table::titled(&["NAME", "KIND", "STATE", "ADDRESS", "SWITCH"]);
     for node in nodes {
-        table.row(&[&node.name, &node.kind, &node.state, &node.address, &node.switches.join(", ")]);
+        let kind = if node.light { "light machine" } else { &node.kind };
+        table.row(&[&node.name, &kind, &node.state, &node.address, &node.switches.join(", ")]);
+        if !node.faults.is_empty() {
+            table.note(format!("faults: {}", node.faults.join(", ")));
+        }
         if !node.problem.is_empty() {
             table.note(format!("→ {}", node.problem));
         }
     }
-    print_table(&table)
+    print_table(&table)?;
+    if nodes.iter().any(|node| node.light) {
+        print_line(light::LIMITS)?;
+    }
+    Ok(())
 }
 
 pub(super) fn run(args: &RunArgs, name: Option<&str>) -> anyhow::Result<()> {
-    let (steps, lab) = match &args.deploy {
+    let (steps, lab, tether) = match &args.deploy {
         Some(file) => {
-            let steps = read_script(&args.script, &Topology::read(file)?.kinds())?;
-            (steps, start(file, None)?)
+            let steps = read_script(&args.script, &validate::read(file)?.kinds())?;
+            let (lab, tether) = start(file, None)?;
+            (steps, lab, Some(tether))
         }
         None => {
             let lab = Client::find(name)?;
@@ -283,7 +248,7 @@ pub(super) fn run(args: &RunArgs, name: Option<&str>) -> anyhow::Result<()> {
             let is_top = |node: &NodeStatus| node.kind == "switch" && node.switches.is_empty();
             let kind = |node: &NodeStatus| if is_top(node) { TOP.to_owned() } else { node.kind.clone() };
             let known = nodes.iter().map(|node| (node.name.clone(), kind(node))).collect();
-            (read_script(&args.script, &known)?, lab)
+            (read_script(&args.script, &known)?, lab, None)
         }
     };
     let is_stopped = Arc::new(AtomicBool::new(false));
@@ -303,8 +268,9 @@ pub(super) fn run(args: &RunArgs, name: Option<&str>) -> anyhow::Result<()> {
         Some(path) => write_report(path, &args.script, &lab, done.is_ok(), &transcript),
         None => Ok(()),
     };
-    if args.deploy.is_some() {
+    if let Some(tether) = tether {
         if done.is_err() && args.keep_on_failure {
+            tether.release()?;
             eprintln!(
                 "The lab is still running: `bootfabric lab inspect` shows it, `bootfabric lab destroy` stops it"
             );
@@ -360,7 +326,7 @@ fn run_step(step: &ScriptStep, lab: &Client, transcript: &mut String) -> anyhow:
 
 /// Prints the switches and nodes of a topology file as a picture.
 pub(super) fn draw(file: &Path, mermaid: bool) -> anyhow::Result<()> {
-    let topology = Topology::read(file)?;
+    let topology = validate::read(file)?;
     print_line(&if mermaid { graph::mermaid(&topology) } else { graph::svg(&topology) })
 }
 
@@ -380,6 +346,11 @@ pub(super) fn record(interface: &str) -> anyhow::Result<()> {
 /// Captures the frames of a node or switch, and lets tcpdump show them.
 pub(super) fn capture(lab: &Client, name: &str, options: &[String]) -> anyhow::Result<()> {
     let node = lab.node(name)?;
+    if let [first, _, ..] = node.switches.as_slice() {
+        eprintln!(
+            "Note: this shows only the link from {name} to {first}. Capture another switch for its other links."
+        );
+    }
     let program = std::env::current_exe()?;
     let mut record = lab.enter(&node, &program.to_string_lossy())?;
     record.args(["lab", "record", &node.interface]);
@@ -393,15 +364,20 @@ pub(super) fn capture(lab: &Client, name: &str, options: &[String]) -> anyhow::R
     if nix::unistd::geteuid().is_root() {
         show.args(["-Z", "root"]);
     }
-    show.env("PATH", search_path()).status().context("cannot run `tcpdump`")?;
+    let shown = show.env("PATH", search_path()).status().context("cannot run `tcpdump`");
+    let has_failed = record.try_wait()?.is_some_and(|status| !status.success());
     record.kill()?;
     record.wait()?;
+    let shown = shown?;
+    ensure!(shown.success(), "tcpdump has ended with {shown}");
+    ensure!(!has_failed, "the capture of {name} has failed");
     Ok(())
 }
 
 /// Connects to the ssh server of a machine, from a host of the lab.
 pub(super) fn ssh(lab: &Client, name: &str, arguments: &[String]) -> anyhow::Result<()> {
     let node = lab.node(name)?;
+    ensure!(!node.light, "{name} is a light machine, which starts no ssh server: use `bootfabric lab exec`");
     ensure!(!node.address.is_empty(), "{name} has no address yet: `bootfabric lab wait serving {name}`");
     let all: Vec<NodeStatus> = lab.ask(&Request::Inspect)?;
     let host =
@@ -436,7 +412,7 @@ pub(super) fn console(lab: &Client, name: &str) -> anyhow::Result<()> {
         format!("{name} is off, or has no console; `bootfabric lab screen` shows a screen")
     })?;
     let mut output = std::fs::File::open(&path)?;
-    if node.kind != "machine" || !std::io::stdin().is_terminal() {
+    if node.kind != "machine" || node.light || !std::io::stdin().is_terminal() {
         std::io::copy(&mut output, &mut std::io::stdout())?;
         return Ok(());
     }

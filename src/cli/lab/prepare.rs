@@ -1,17 +1,21 @@
 //! Creates a lab's fabric (images and configuration) with the user's privileges.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
 use config::configuration::folder;
+use fabric::store::{Store, StoreOptions};
 use fabric::trust::Arch;
 use image::oci::ImageSource;
 use image::recipe::Recipe;
 use image::recipe::cache::Cache;
 use image::secure_boot::Keys;
+use lab::minimal_image;
 use lab::topology::Topology;
 use lab::topology::secure_boot::EXPORTED;
+use model::builds;
 use operator::home::Home;
 use operator::publish::Fabric;
 
@@ -33,12 +37,53 @@ pub(super) fn fabric(topology: &Topology, folder: &Path, home: &Path) -> anyhow:
                 operate(home, &["image", "release", name], &[])?;
             }
         }
+        if topology.needs_minimal_image() {
+            build_minimal(topology, home)?;
+        }
         clear_cache(home)?;
     } else {
         // All programs of this lab are the user's own.
         return Ok(());
     }
     configure(topology, home)
+}
+
+/// Builds the minimal image under each name and version that the configuration has.
+fn build_minimal(topology: &Topology, home: &Path) -> anyhow::Result<()> {
+    let parts = tempfile::tempdir()?;
+    minimal_image::write(parts.path())?;
+    let mut built = BTreeSet::new();
+    for image in topology.minimal_images(&open(home)?.settings()?)? {
+        let (name, version) = model::names::split(&image);
+        let version = version.unwrap_or("1");
+        if !built.insert(format!("{name}@{version}")) {
+            continue;
+        }
+        let mut build = operator_command(home)?;
+        build
+            .args(["image", "build", minimal_image::SOURCE, "--name", name, "--version", version, "--fabric"])
+            .arg(home);
+        // Its warnings about the stand-ins mean nothing here.
+        run_quietly(build.args(minimal_image::OPTIONS.split_whitespace()).current_dir(parts.path()))?;
+        if image == name && built.len() > 1 {
+            operate(home, &["image", "release", &format!("{name}@{version}")], &[])?;
+        }
+    }
+    Ok(())
+}
+
+/// Opens the fabric in `home` for reading.
+pub(super) fn open(home: &Path) -> anyhow::Result<Fabric> {
+    let home = Home::at(Some(home))?;
+    Fabric::of(Store::open_reader(&home.store_path(), StoreOptions::default())?, home.trust_root()?)
+}
+
+/// Returns what a machine stores of the largest image in `home`, in MiB.
+pub(super) fn largest_image_mib(home: &Path) -> anyhow::Result<u64> {
+    let fabric = open(home)?;
+    let releases = builds::releases(&fabric.heads).filter_map(|id| fabric.release(id).ok().flatten());
+    let sizes = releases.map(|release| release.kernel.size + release.first_stage.size + release.root.size);
+    Ok(sizes.max().unwrap_or(0) >> 20)
 }
 
 /// Signs the configuration of the lab, and exports the certificates for its firmware.
@@ -91,10 +136,18 @@ pub(super) fn arch_of(source: &Path, options: &[String]) -> Option<Arch> {
 
 /// Runs a command of the fabric's operator.
 pub(super) fn operate(home: &Path, arguments: &[&str], more: &[String]) -> anyhow::Result<()> {
+    run_quietly(operator_command(home)?.args(arguments).args(more).arg("--fabric").arg(home))
+}
+
+fn operator_command(home: &Path) -> anyhow::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(arguments).args(more).arg("--fabric").arg(home);
     // A node of the original fabric may be running here, and must not receive the lab's changes.
     command.env("BOOTFABRIC_STATE", home.join("no-node"));
+    Ok(command)
+}
+
+/// Runs a command, and shows its messages only if it fails.
+fn run_quietly(command: &mut Command) -> anyhow::Result<()> {
     let output = command.output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(())

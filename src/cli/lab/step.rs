@@ -1,26 +1,19 @@
 //! Commands that act on a running lab. Scripts use the same syntax, one step per line.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{Seek, Write};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::str::FromStr;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use clap::ValueEnum;
-use lab::daemon::request::{Executed, LinkChange, Measure, Power, Request, Service, State};
+use lab::daemon::request::{LinkChange, Measure, Power, Request, Service, State};
 use lab::topology::site::SERVER as SITE_SERVER;
 use lab::topology::{TOP, matches};
 use lab::units::{Fraction, Time};
 use model::limits::Rate;
 
 use super::client::Client;
-use super::{screen, site};
-
-/// Delay between retries of a command.
-const PAUSE: Duration = Duration::from_millis(500);
-/// Timeout for a command in a machine.
-const LONGEST: Duration = Duration::from_secs(600);
+use super::{exec, screen, site};
 
 #[derive(Debug, Clone, clap::Subcommand)]
 pub(super) enum Step {
@@ -46,8 +39,9 @@ pub(super) enum Step {
         #[arg(long, value_name = "TIME", default_value = "10m")]
         within: Time,
     },
-    /// Run a command on a host or machine, even if its network is down
+    /// Run a command on hosts or machines, even if their network is down
     Exec {
+        /// A name; `*` is a wildcard
         #[arg(value_name = "NODE")]
         node: String,
         /// Retry until it succeeds or this timeout expires
@@ -88,8 +82,9 @@ pub(super) enum Fault {
         #[arg(required = true, value_name = "NODE")]
         away: Vec<String>,
     },
-    /// Reconnect a partitioned switch
+    /// Reconnect a partitioned switch, or restore the corrupted image of a host
     Heal {
+        /// The switch that `split` names first, or a host
         #[arg(value_name = "SWITCH")]
         switch: String,
     },
@@ -125,9 +120,9 @@ pub(super) struct LinkArgs {
     /// Bring the links up
     #[arg(long)]
     up: bool,
-    /// Rate in each direction
+    /// Rate in each direction; `default` for that of the topology file
     #[arg(long, value_name = "RATE")]
-    rate: Option<Rate>,
+    rate: Option<RateChange>,
     /// Frames to drop, such as 1%
     #[arg(long, value_name = "PART")]
     loss: Option<Fraction>,
@@ -151,12 +146,25 @@ pub(super) struct LinkArgs {
     clear: bool,
 }
 
+/// The value of `--rate`; `None` for `default`.
+#[derive(Debug, Clone, Copy)]
+struct RateChange(Option<Rate>);
+
+impl FromStr for RateChange {
+    type Err = <Rate as FromStr>::Err;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        (text != "default").then(|| text.parse()).transpose().map(Self)
+    }
+}
+
 impl LinkArgs {
     fn change(&self) -> LinkChange {
         let part = |part: Option<Fraction>| part.map(|part| part.0);
         LinkChange {
             up: (self.up || self.down).then_some(self.up),
-            rate: self.rate,
+            rate: self.rate.and_then(|RateChange(rate)| rate),
+            resets_rate: matches!(self.rate, Some(RateChange(None))),
             clear: self.clear,
             loss: part(self.loss),
             duplicate: part(self.duplicate),
@@ -186,7 +194,7 @@ impl Step {
                 eprintln!("{}: {}", nodes.join(" "), format!("{state:?}").to_lowercase());
                 return Ok(0);
             }
-            Self::Exec { node, within, command } => return execute(lab, node, command, within.as_ref()),
+            Self::Exec { node, within, command } => return exec::run(lab, node, command, *within),
             Self::Screen(args) => return screen::run(lab, args).map(|()| 0),
             Self::Site(args) => return site::run(lab, args).map(|()| 0),
             Self::Expect { figure, node, at_most, at_least } => {
@@ -216,13 +224,14 @@ impl Step {
             Self::Screen(args) => vec![(&args.node, &["machine"])],
             Self::Site(_) => Vec::new(),
             Self::Expect { figure: Measure::MegabytesIn, node, .. } => vec![(node, CABLES)],
+            Self::Expect { figure: Measure::Boots, node, .. } => vec![(node, &["machine"])],
             Self::Expect { node, .. } => vec![(node, ANY)],
             Self::Fault(fault) => match fault {
                 Fault::Link(LinkArgs { nodes, .. }) => all(nodes, CABLES),
                 Fault::Silence { nodes, .. } | Fault::Speak { nodes } => all(nodes, NODES),
                 Fault::Corrupt { nodes } => all(nodes, &["host"]),
                 Fault::Split { switch, away } => [vec![(switch, SWITCH)], all(away, CABLES)].concat(),
-                Fault::Heal { switch } => vec![(switch, SWITCH)],
+                Fault::Heal { switch } => vec![(switch, HEALED)],
             },
         }
     }
@@ -238,7 +247,7 @@ impl Step {
                 return Some(format!("the lab has no `{name}`"));
             }
             let is_single =
-                kinds == SWITCH || matches!(self, Self::Exec { .. } | Self::Expect { .. } | Self::Screen(_));
+                [SWITCH, HEALED].contains(&kinds) || matches!(self, Self::Expect { .. } | Self::Screen(_));
             if is_single && name.contains('*') {
                 return Some(format!("`{name}`: this needs a single name"));
             }
@@ -256,72 +265,10 @@ impl Step {
 /// Kinds of object that a name may refer to.
 type Kinds = &'static [&'static str];
 const SWITCH: Kinds = &["switch", TOP];
+const HEALED: Kinds = &["switch", TOP, "host"];
 const NODES: Kinds = &["host", "machine"];
 const CABLES: Kinds = &["switch", "host", "machine"];
 const ANY: Kinds = &["switch", TOP, "host", "machine"];
-
-/// Runs a command, once or until it succeeds. Prints the output of the first attempt and of the last one.
-fn execute(lab: &Client, name: &str, command: &[String], within: Option<&Time>) -> anyhow::Result<i32> {
-    let began = Instant::now();
-    let mut held = None;
-    loop {
-        let left = within.map(|time| time.0.saturating_sub(began.elapsed()));
-        let done = execute_once(lab, name, command, left, held.as_ref());
-        // A machine that is still booting does not answer yet.
-        if matches!(done, Ok(0)) || left.is_none_or(|left| left <= PAUSE) {
-            if let Some(held) = held {
-                held.print();
-            }
-            return done;
-        }
-        held = Some(CapturedOutput { stdout: tempfile::tempfile()?, stderr: tempfile::tempfile()? });
-        std::thread::sleep(PAUSE);
-    }
-}
-
-/// The output of an attempt that may not be the last.
-/// It is in files, because a pipe would stay open as long as a daemon that the command starts.
-struct CapturedOutput {
-    stdout: File,
-    stderr: File,
-}
-
-impl CapturedOutput {
-    fn print(mut self) {
-        // The reader may have closed the pipe.
-        let _ = self.stdout.rewind().and_then(|()| std::io::copy(&mut self.stdout, &mut std::io::stdout()));
-        let _ = self.stderr.rewind().and_then(|()| std::io::copy(&mut self.stderr, &mut std::io::stderr()));
-    }
-}
-
-fn execute_once(
-    lab: &Client,
-    name: &str,
-    command: &[String],
-    longest: Option<Duration>,
-    held: Option<&CapturedOutput>,
-) -> anyhow::Result<i32> {
-    let node = lab.node(name)?;
-    if node.kind == "machine" {
-        let line =
-            shlex::try_join(command.iter().map(String::as_str)).context("a command must not contain NUL")?;
-        let seconds = longest.unwrap_or(LONGEST).as_secs().max(1);
-        let executed: Executed = lab.ask(&Request::Execute(name.to_owned(), line, seconds))?;
-        // The reader may have closed the pipe.
-        let _ = match held {
-            Some(held) => (&held.stdout).write_all(executed.output.as_bytes()),
-            None => std::io::stdout().write_all(executed.output.as_bytes()),
-        };
-        return Ok(executed.status);
-    }
-    let mut words = lab.enter(&node, if longest.is_some() { "timeout" } else { "env" })?;
-    words.args(longest.map(|longest| longest.as_secs().max(1).to_string())).args(command);
-    if let Some(held) = held {
-        words.stdout(held.stdout.try_clone()?).stderr(held.stderr.try_clone()?);
-    }
-    let status = words.status().context("cannot run `nsenter` (Debian package util-linux)")?;
-    Ok(status.code().unwrap_or(-1))
-}
 
 /// A line of a script.
 #[derive(Debug, clap::Parser)]
@@ -353,6 +300,14 @@ pub(super) fn read_script(path: &Path, known: &BTreeMap<String, String>) -> anyh
     bail!("{}", mistakes.join("\n"))
 }
 
+/// Returns the reason in an error about arguments, on one line.
+pub(super) fn without_usage(error: &clap::Error) -> String {
+    let text = error.to_string();
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+    let reason = lines.take_while(|line| !line.starts_with("Usage") && !line.starts_with("For more"));
+    reason.collect::<Vec<_>>().join(" ").trim_start_matches("error: ").to_owned()
+}
+
 fn parse_script(text: &str, known: Option<&BTreeMap<String, String>>) -> (Vec<ScriptStep>, Vec<String>) {
     let mut steps = Vec::new();
     let mut mistakes = Vec::new();
@@ -365,12 +320,7 @@ fn parse_script(text: &str, known: Option<&BTreeMap<String, String>>) -> (Vec<Sc
             continue;
         }
         match <Line as clap::Parser>::try_parse_from(words) {
-            Err(error) => {
-                let why = error.to_string();
-                let why = why.lines().map(str::trim).filter(|line| !line.is_empty());
-                let why: Vec<&str> = why.take_while(|line| !line.starts_with("Usage")).collect();
-                mistakes.push(format!("{number}: {}", why.join(" ").trim_start_matches("error: ")));
-            }
+            Err(error) => mistakes.push(format!("{number}: {}", without_usage(&error))),
             Ok(Line { step }) => {
                 let mistake = known.and_then(|known| step.mistake(known));
                 mistakes.extend(mistake.map(|why| format!("{number}: {why}")));
@@ -415,9 +365,10 @@ expect copies-in rack-b --at-most 1.3
             ("power off orgin", "the lab has no `orgin`"),
             ("wait healthy rack", "rack is a switch, and this needs a host or a machine"),
             ("power hang '*'", "origin is a host, and this needs a machine"),
-            ("fault heal a1", "a1 is a machine, and this needs a switch"),
+            ("fault heal a1", "a1 is a machine, and this needs a switch or a host"),
+            ("expect boots origin --at-most 1", "origin is a host, and this needs a machine"),
             ("fault corrupt a1", "a1 is a machine, and this needs a host"),
-            ("exec 'a*' -- true", "`a*`: this needs a single name"),
+            ("exec 'a*' -- true", ""),
             ("fault heal 'c*'", "`c*`: this needs a single name"),
             ("wait healthy 'r*'", "rack is a switch, and this needs a host or a machine"),
             (

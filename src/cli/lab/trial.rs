@@ -15,6 +15,7 @@ use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Arch, Release};
 use image::versions;
 use lab::boot_watch::Failure;
+use lab::capacity::require_memory;
 use lab::daemon::Daemon;
 use lab::page::{escape, page};
 use lab::rehearsal::{
@@ -36,7 +37,6 @@ use operator::publish::Fabric;
 use super::super::output::{print_json, print_line};
 use super::super::{runtime, until_stopped};
 use super::client::{NAME, SOCKET};
-use super::deploy::require_memory;
 use super::{prepare, site};
 
 /// The fabric's directory in the working directory.

@@ -13,12 +13,16 @@ use operator::publish::Fabric;
 use super::Daemon;
 
 impl Daemon {
+    /// Opens the fabric of the first node.
+    pub(super) fn fabric(&self) -> anyhow::Result<Fabric> {
+        let home = Home::at(Some(&self.home))?;
+        Fabric::of(Store::open_reader(&home.store_path(), StoreOptions::default())?, home.trust_root()?)
+    }
+
     /// Returns the configuration that the first node has; `None` if the lab has no fabric.
     pub(super) fn configuration(&self) -> Option<Configuration> {
         let read = || {
-            let home = Home::at(Some(&self.home))?;
-            let store = Store::open_reader(&home.store_path(), StoreOptions::default())?;
-            let fabric = Fabric::of(store, home.trust_root()?)?;
+            let fabric = self.fabric()?;
             fabric.configuration(&fabric.settings()?)
         };
         if !self.home.exists() {

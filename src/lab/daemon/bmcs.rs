@@ -16,12 +16,10 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use config::configuration::bmc::{Bmc, Protocol};
-use fabric::store::{Store, StoreOptions};
 use netlab::{Host, Process, Switch, wait_until};
-use operator::home::Home;
-use operator::publish::Fabric;
 
 use super::Daemon;
+use super::hosts::host_mac;
 use super::request::Power;
 use crate::topology::MachineInstance;
 
@@ -89,9 +87,7 @@ impl Daemon {
         if machines.is_empty() {
             return Ok(());
         }
-        let home = Home::at(Some(&self.home))?;
-        let fabric =
-            Fabric::of(Store::open_reader(&home.store_path(), StoreOptions::default())?, home.trust_root()?)?;
+        let fabric = self.fabric()?;
         let configuration = fabric.configuration(&fabric.settings()?)?;
         let mut management = Management { switch: self.lab.switch("bmc_switch")?, addresses: Vec::new() };
         for (number, (machine, protocol)) in (1..).zip(machines) {
@@ -133,7 +129,7 @@ impl Daemon {
         let Some(Management { switch, addresses }) = self.management.get() else { return Ok(()) };
         let earlier = self.topology.host.keys().take_while(|name| name.get_ref() != host.name()).count();
         let own = Ipv4Addr::from_bits(HOSTS.to_bits() + 1 + u32::try_from(earlier)?);
-        host.connect(switch, INTERFACE)?;
+        host.connect_with_mac(switch, INTERFACE, host_mac(host.name(), INTERFACE))?;
         host.namespace().ip(&["address", "add", &format!("{own}/32"), "dev", INTERFACE])?;
         for address in addresses {
             host.namespace().ip(&["route", "add", address, "dev", INTERFACE])?;
@@ -198,11 +194,11 @@ impl Daemon {
     fn forward_console(&self, name: &str, mut serial: TcpStream) -> io::Result<()> {
         let mut transcript: Option<(PathBuf, File)> = None;
         loop {
-            if let Ok(machine) = self.machine(name) {
-                let path = machine.console().transcript_path();
-                if transcript.as_ref().is_none_or(|(open, _)| open != path) {
-                    transcript = Some((path.to_owned(), File::open(path)?));
-                }
+            if let Ok(machine) = self.machine(name)
+                && let Some(path) = machine.console_path()
+                && transcript.as_ref().is_none_or(|(open, _)| open != path)
+            {
+                transcript = Some((path.to_owned(), File::open(path)?));
             }
             if let Some((_, file)) = &mut transcript {
                 io::copy(file, &mut serial)?;
@@ -216,7 +212,7 @@ impl Daemon {
         while let count @ 1.. = serial.read(&mut buffer)? {
             let keys = String::from_utf8_lossy(buffer.get(..count).unwrap_or_default());
             // A machine that is off, or hangs, takes no keys.
-            let _ = self.machine(name).map(|machine| machine.console().send(&keys));
+            let _ = self.emulated(name).map(|machine| machine.console().send(&keys));
         }
         Ok(())
     }

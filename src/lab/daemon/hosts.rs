@@ -4,24 +4,31 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use netlab::{Host, Process};
+use fabric::id::Hash;
+use netlab::{Host, Mac};
 use operator::home::Home;
 
 use super::addresses::{add_ipv6, families_at};
-use super::cables::{block, shape};
-use super::{Daemon, On};
+use super::cables::shape;
+use super::{Daemon, RunningHost};
 use crate::spawn_up;
+use crate::topology::twin::IN_TWIN;
 use crate::topology::{HostSection, router};
 
+/// Returns the MAC address of an interface of a host. It outlasts a power cycle, as ARP caches expect.
+pub(super) fn host_mac(host: &str, interface: &str) -> Mac {
+    let [a, b, c, d, ..] = *Hash::of(format!("{host} {interface}").as_bytes()).as_bytes();
+    Mac([0x02, 0x48, a, b, c, d])
+}
+
 impl Daemon {
-    pub(super) fn start_host(&self, name: &str, text: &HostSection) -> anyhow::Result<On> {
+    pub(super) fn start_host(&self, name: &str, text: &HostSection) -> anyhow::Result<RunningHost> {
         let switches = &text.switch.get_ref().0;
         let addresses = text.address.as_ref().map_or(&[][..], |addresses| &addresses.get_ref().0);
-        let host = self.lab.host(name, self.switch(switches.first().context("no switch is given")?)?)?;
-        let started = self.set_up_host(&host, name, text, addresses);
+        let switch = self.switch(switches.first().context("no switch is given")?)?;
+        let host = self.lab.host_with_mac(name, host_mac(name, "eth0"), switch)?;
         // Otherwise its name would remain in use.
-        let processes = started.inspect_err(|_| drop(host.delete()))?;
-        Ok(On::Host(host, processes))
+        self.set_up_host(&host, name, text, addresses).inspect_err(|_| drop(host.delete()))
     }
 
     /// Connects a new host and starts its programs.
@@ -31,23 +38,19 @@ impl Daemon {
         name: &str,
         text: &HostSection,
         addresses: &[String],
-    ) -> anyhow::Result<Vec<Process>> {
+    ) -> anyhow::Result<RunningHost> {
         let is_router = self.topology.router.is_some() && name == router::ROUTER;
-        let keeps_mac = is_router || self.topology.is_site_host(name);
+        let mut ports = Vec::new();
         let configuration = self.configuration();
         let mut options: Vec<&str> = text.options.iter().map(String::as_str).collect();
         for (number, above) in text.switch.get_ref().0.iter().enumerate() {
             let interface = format!("eth{number}");
-            let port =
-                if number > 0 { host.connect(self.switch(above)?, &interface)? } else { host.port().clone() };
-            port.filter(self.topology.filter_at(above, name))?;
-            if let Some(time) = self.topology.blocked_at(above, text.blocked) {
-                block(&port, time)?;
-            }
+            let port = match number {
+                0 => host.port().clone(),
+                _ => host.connect_with_mac(self.switch(above)?, &interface, host_mac(name, &interface))?,
+            };
+            ports.push(port);
             if let Some(address) = addresses.get(number) {
-                if let Some(mac) = router::mac_at(address).filter(|_| keeps_mac) {
-                    host.namespace().ip(&["link", "set", &interface, "address", &mac])?;
-                }
                 let families = families_at(configuration.as_ref(), address);
                 // A node adds its IPv6 address by itself. Without IPv4 it takes the written address as its number.
                 if !text.node || number > 0 {
@@ -66,9 +69,11 @@ impl Daemon {
                 }
             }
         }
-        // The cables of the lab's router have the rates of the switches.
-        if let Some(rate) = text.link.or(self.topology.defaults.link).filter(|_| !is_router) {
+        if let Some(rate) = self.topology.rate_of(name) {
             host.port().shape(shape(rate))?;
+        }
+        for (number, (port, switch)) in ports.iter().zip(&text.switch.get_ref().0).enumerate() {
+            self.connect(name, number, port, switch, text.blocked)?;
         }
         self.connect_to_bmcs(host)?;
         let mut processes = Vec::new();
@@ -85,7 +90,7 @@ impl Daemon {
             command.args(["-c", run.as_str()]).envs(self.environment(name)?);
             processes.push(host.spawn("run", &mut command)?);
         }
-        Ok(processes)
+        Ok(RunningHost { host: host.clone(), ports, processes })
     }
 
     /// Returns the fabric directory of a host. The first node uses the lab's own directory; the others get a copy.
@@ -117,6 +122,9 @@ impl Daemon {
             ("BOOTFABRIC_STATE".to_owned(), text(self.state_of(name))),
             ("BOOTFABRIC_IN_LAB".to_owned(), "1".to_owned()),
         ]);
+        if self.topology.is_twin() {
+            all.insert(IN_TWIN.to_owned(), "1".to_owned());
+        }
         let program = self.program.parent().unwrap_or(Path::new("/")).display();
         let path = std::env::var("PATH").unwrap_or_default();
         all.insert("PATH".to_owned(), format!("{program}:{path}"));

@@ -1,62 +1,68 @@
 //! Inspects a lab: node states, each machine's phases, and metrics.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use anyhow::ensure;
 use model::families::number_in;
 use netlab::Process;
 
 use super::addresses::main_address;
 use super::request::{Measure, NodeStatus};
-use super::{Daemon, Node, On};
-use crate::boot_watch::{BootWatch, console_tail};
-use crate::page::{Lane, Part};
+use super::{Daemon, Node, On, RunningHost};
+use crate::page::Lane;
 use crate::topology::{HostSection, MachineSection};
+
+#[expect(clippy::cast_precision_loss, reason = "figures for people")]
+fn float(number: u64) -> f64 {
+    number as f64
+}
 
 impl Daemon {
     pub(super) fn measure(&self, measure: Measure, name: &str) -> anyhow::Result<f64> {
-        #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-        let float = |number: u64| number as f64;
-        let events = self.lab.timeline().events();
-        let received = || anyhow::Ok(float(self.port(name)?.counters()?.to_node.bytes));
-        Ok(match measure {
-            Measure::MegabytesIn => received()? / 1e6,
-            Measure::CopiesIn => {
-                let machines = self.topology.machines();
-                let inside = machines
-                    .iter()
-                    .filter(|machine| machine.name == name || self.is_below(machine.text, name));
-                let inside: BTreeMap<&str, String> = inside
-                    .map(|machine| {
-                        (machine.name.as_str(), self.watched(&machine.name, 0).address().to_owned())
-                    })
-                    .collect();
-                ensure!(!inside.is_empty(), "there is no machine at `{name}`");
-                let is_ours = |event: &&Arc<netlab::Event>| {
-                    event.text("role") == Some("root") && inside.contains_key(event.node.as_str())
-                };
-                let mut copy = 0;
-                let mut received = 0;
-                for event in events.iter().filter(|event| event.is("blob-complete")).filter(is_ours) {
-                    copy = event.number("bytes").unwrap_or(0).max(copy);
-                    let sources = event.field("sources").and_then(serde_json::Value::as_array);
-                    let is_far = |source: &&serde_json::Value| {
-                        let address = source["address"].as_str().and_then(|it| it.parse().ok());
-                        let number = address.map(|address| number_in(address).to_string());
-                        inside.len() == 1 || inside.values().all(|own| Some(own) != number.as_ref())
-                    };
-                    let far = sources.into_iter().flatten().filter(is_far);
-                    received += far.filter_map(|source| source["bytes"].as_u64()).sum::<u64>();
-                }
-                ensure!(copy > 0, "no machine at `{name}` has a complete root yet");
-                float(received) / float(copy)
-            }
+        ensure!(self.topology.kinds().contains_key(name), "the lab has no `{name}`");
+        match measure {
+            Measure::MegabytesIn => Ok(float(self.received(name)?) / 1e6),
+            Measure::CopiesIn => self.copies_in(name),
             Measure::Boots => {
-                let starts = |event: &&Arc<netlab::Event>| event.node == name && event.is("handed-over");
-                float(events.iter().filter(starts).count() as u64)
+                let is_machine = self.topology.machines().iter().any(|machine| machine.name == name);
+                ensure!(is_machine, "{name} is no machine, so it has no boots");
+                Ok(self.history_of(name).boots.into())
             }
-        })
+        }
+    }
+
+    /// Returns the bytes that a node has received since its power-on, or a switch over its uplink.
+    fn received(&self, name: &str) -> anyhow::Result<u64> {
+        let _settled = self.powering.lock();
+        let ports = self.ports(name)?;
+        ensure!(!ports.is_empty(), "{name} is off: `bootfabric lab power on {name}`");
+        let mut bytes = self.node(name).map_or(0, |node| node.received_earlier);
+        for port in ports {
+            bytes += port.counters()?.to_node.bytes;
+        }
+        Ok(bytes)
+    }
+
+    /// Returns how many copies of the root a machine, or those below a switch, have received from elsewhere.
+    fn copies_in(&self, name: &str) -> anyhow::Result<f64> {
+        let machines = self.topology.machines();
+        let inside =
+            machines.iter().filter(|machine| machine.name == name || self.is_below(machine.text, name));
+        let inside: Vec<_> = inside.map(|machine| self.history_of(&machine.name)).collect();
+        ensure!(!inside.is_empty(), "there is no machine at `{name}`");
+        let is_far = |source: &&serde_json::Value| {
+            let address = source["address"].as_str().and_then(|address| address.parse().ok());
+            let number = address.map(|address| number_in(address).to_string());
+            inside.len() == 1 || inside.iter().all(|own| Some(&own.address) != number.as_ref())
+        };
+        let mut copy = 0;
+        let mut received = 0;
+        for event in inside.iter().flat_map(|machine| &machine.roots) {
+            copy = event.number("bytes").unwrap_or(0).max(copy);
+            let sources = event.field("sources").and_then(serde_json::Value::as_array);
+            let far = sources.into_iter().flatten().filter(is_far);
+            received += far.filter_map(|source| source["bytes"].as_u64()).sum::<u64>();
+        }
+        ensure!(copy > 0, "no machine at `{name}` has a complete root yet");
+        Ok(float(received) / float(copy))
     }
 
     /// Whether a machine is behind the uplink of a switch.
@@ -73,10 +79,12 @@ impl Daemon {
                 state: "on".into(),
                 namespace: switch.namespace().name().to_owned(),
                 interface: "br0".into(),
+                faults: self.faults_of(name),
                 ..NodeStatus::default()
             })
         });
         let configuration = self.configuration();
+        let _settled = self.powering.lock();
         let nodes = self.nodes.lock().clone();
         let machines = self.topology.machines();
         let nodes = nodes.into_iter().map(|(name, node)| {
@@ -87,7 +95,7 @@ impl Daemon {
                 (None, None) => NodeStatus::default(),
             };
             let address = main_address(configuration.as_ref(), status.address.clone());
-            Ok(NodeStatus { name, address, ..status })
+            Ok(NodeStatus { faults: self.faults_of(&name), name, address, ..status })
         });
         switches.chain(nodes).collect()
     }
@@ -107,12 +115,12 @@ impl Daemon {
             environment: self.environment(name)?,
             ..NodeStatus::default()
         };
-        if let Some(On::Host(host, processes)) = &node.on {
+        if let Some(On::Host(RunningHost { host, processes, .. })) = &node.on {
             status.state = "on".into();
             status.namespace = host.namespace().name().to_owned();
             status.interface = host.interface().to_owned();
             status.log = processes.last().map(|process| process.log_path().to_owned());
-            let boot = self.watched(name, node.since);
+            let boot = self.watched(name);
             if !boot.address().is_empty() {
                 boot.address().clone_into(&mut status.address);
             }
@@ -121,7 +129,7 @@ impl Daemon {
             };
             if let Some(ended) = processes.iter().find(has_failed) {
                 status.state = "failed".into();
-                status.problem = ended.log_tail().trim().lines().last().unwrap_or_default().to_owned();
+                status.problem = reason_in(&ended.log_tail());
             }
         }
         Ok(status)
@@ -132,47 +140,42 @@ impl Daemon {
             kind: "machine".into(),
             switches: vec![text.switch.get_ref().clone()],
             state: "off".into(),
+            light: self.topology.is_light(text),
             ..NodeStatus::default()
         };
         if let Some(On::Machine(machine)) = &node.on {
-            let boot = self.watched(name, node.since);
+            let boot = self.watched(name);
             if machine.is_running() {
                 boot.phase().clone_into(&mut status.state);
             }
             boot.address().clone_into(&mut status.address);
             status.problem = boot.problem().map(|failure| failure.why.clone()).unwrap_or_default();
-            status.namespace = machine.namespace().name().to_owned();
-            status.interface = "br0".into();
-            status.log = text.serial.then(|| machine.console().transcript_path().to_owned());
+            let (namespace, interface) = machine.interface();
+            status.namespace = namespace.name().to_owned();
+            status.interface = interface.to_owned();
+            status.log = machine.console_path().map(Into::into);
         }
         status
     }
 
-    pub(super) fn watched(&self, name: &str, since: u64) -> BootWatch {
-        let mut boot = BootWatch::new(false);
-        let events = self.lab.timeline().since(since);
-        events.iter().filter(|event| event.node == name).for_each(|event| boot.handle_event(event));
-        boot
-    }
-
     /// Returns what each machine did until now.
     pub fn lanes(&self) -> Vec<Lane> {
-        let events = self.lab.timeline().events();
-        let now = self.lab.elapsed().as_secs_f64();
-        let lane = |name: String| {
-            let mut boot = BootWatch::new(false);
-            let mut parts = Vec::<Part>::new();
-            for event in events.iter().filter(|event| event.node == name) {
-                boot.handle_event(event);
-                if parts.last().is_none_or(|part| part.what != boot.phase()) {
-                    let at = event.at.as_secs_f64();
-                    parts.iter_mut().rev().take(1).for_each(|part| part.to = at);
-                    parts.push(Part { what: boot.phase().to_owned(), from: at, to: now });
-                }
+        let lane = |name: String, light: bool| {
+            let mut parts = self.history_of(&name).parts;
+            if let Some(last) = parts.last_mut() {
+                last.to = self.lab.elapsed().as_secs_f64();
             }
-            let console = self.machine(&name).map_or(String::new(), |machine| console_tail(&machine));
-            Lane { name, parts, console }
+            let console = self.machine(&name).map_or(String::new(), |machine| machine.console_tail());
+            Lane { name, parts, console, light }
         };
-        self.topology.machines().into_iter().map(|machine| lane(machine.name)).collect()
+        let machines = self.topology.machines().into_iter();
+        machines.map(|machine| lane(machine.name, self.topology.is_light(machine.text))).collect()
     }
+}
+
+/// Returns the line of a `log` that says why its program has failed.
+fn reason_in(log: &str) -> String {
+    let lines = || log.lines().map(str::trim).filter(|line| !line.is_empty());
+    let error = lines().rfind(|line| line.starts_with("error:") || line.starts_with("bootfabric:"));
+    error.or_else(|| lines().next_back()).unwrap_or("its program has failed without a message").to_owned()
 }

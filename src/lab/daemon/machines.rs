@@ -7,21 +7,30 @@ use anyhow::Context;
 use netlab::{Firmware, Hardware, MachineSpec, Uefi, UefiBoot};
 
 use super::cables::shape;
-use super::{Daemon, Node, On};
-use crate::topology::FirmwareKind;
+use super::{Daemon, Node};
+use crate::machine::Machine;
 use crate::topology::devices::serials;
 use crate::topology::families::BootOver;
 use crate::topology::secure_boot::{EXPORTED, SecureBoot};
+use crate::topology::{FirmwareKind, MachineInstance};
 use crate::units::Mebibytes;
 
 /// The end of the first line of a first stage, which then loads the drivers.
 const FIRST_STAGE: &str = ": first stage";
 
 impl Daemon {
-    pub(super) fn start_machine(&self, name: &str, node: &Node) -> anyhow::Result<On> {
+    pub(super) fn start_machine(&self, name: &str, node: &Node) -> anyhow::Result<Machine> {
         let machines = self.topology.machines();
         let machine =
             machines.iter().find(|machine| machine.name == name).context("there is no such machine")?;
+        if self.topology.is_light(machine.text) {
+            return self.start_light(machine).map(Machine::Light);
+        }
+        self.start_emulated(machine, node).map(Machine::Emulated)
+    }
+
+    fn start_emulated(&self, machine: &MachineInstance<'_>, node: &Node) -> anyhow::Result<netlab::Machine> {
+        let name = machine.name.as_str();
         let text = machine.text;
         let uefi = |over_ipv4: UefiBoot, over_ipv6: UefiBoot| {
             let family = self.topology.boot_over(text, self.configuration().as_ref());
@@ -85,13 +94,22 @@ impl Daemon {
         }
         let switch = self.switch(text.switch.get_ref())?;
         let on = self.lab.machine_with(&spec, &hardware, switch)?;
-        if let Some(rate) = text.link.or(self.topology.defaults.link) {
-            on.port().shape(shape(rate))?;
-        }
-        if let Some(delay) = text.link_delay.or(self.topology.defaults.link_delay) {
-            on.delay_link(FIRST_STAGE, delay.0)?;
-        }
-        Ok(On::Machine(on))
+        let connect = || {
+            if let Some(rate) = self.topology.rate_of(name) {
+                on.port().shape(shape(rate))?;
+            }
+            if let Some(delay) = text.link_delay.or(self.topology.defaults.link_delay) {
+                on.delay_link(FIRST_STAGE, delay.0)?;
+            }
+            self.connect_machine(machine, on.port())?;
+            if self.cable(name).is_down {
+                on.set_all_carriers(false)?;
+            }
+            anyhow::Ok(())
+        };
+        // Otherwise its name would remain in use.
+        connect().inspect_err(|_| drop(on.delete()))?;
+        Ok(on)
     }
 
     /// Returns the file of the disk `name`. It is empty at first, and keeps its content across power cycles.

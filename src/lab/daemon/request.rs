@@ -21,7 +21,7 @@ pub enum Request {
     Link(Vec<String>, LinkChange),
     /// Cut the nodes and switches off from the others on the switch.
     Split(String, Vec<String>),
-    /// Join the halves of a switch again.
+    /// Join the halves of a switch again, or restore the image of a host.
     Heal(String),
     /// Block these services on nodes, and unblock the rest.
     Silence(Vec<String>, Vec<Service>),
@@ -128,6 +128,9 @@ pub struct LinkChange {
     pub up: Option<bool>,
     /// The link's rate in each direction.
     pub rate: Option<Rate>,
+    /// Whether the link gets the rate of the topology file back.
+    #[serde(default)]
+    pub resets_rate: bool,
     /// Whether to clear earlier faults first.
     pub clear: bool,
     /// See [`Impairment`].
@@ -169,7 +172,7 @@ pub struct NodeStatus {
     pub kind: String,
     /// The switches that it is connected to; for a switch, its uplink.
     pub switches: Vec<String>,
-    /// `off`, `on`, `healthy`, or its current phase.
+    /// `off`, `on`, `hung`, `healthy` or `failed` at its last check, or its current phase.
     pub state: String,
     /// Its address; empty if that is not known.
     pub address: String,
@@ -183,6 +186,12 @@ pub struct NodeStatus {
     pub environment: BTreeMap<String, String>,
     /// The output of its console or its programs.
     pub log: Option<PathBuf>,
+    /// The faults that the lab has injected, and that are in force.
+    #[serde(default)]
+    pub faults: Vec<String>,
+    /// Whether it is a light machine.
+    #[serde(default)]
+    pub light: bool,
 }
 
 /// The result of a command.
@@ -192,6 +201,9 @@ pub struct Executed {
     pub status: i32,
     /// What the command printed.
     pub output: String,
+    /// Whether it has printed more than the lab carries.
+    #[serde(default)]
+    pub is_cut: bool,
 }
 
 /// Sends a request or an answer.

@@ -6,14 +6,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::request::{Answer, Executed, Request, Service, send};
+use anyhow::ensure;
+
+use super::request::{Answer, Executed, Request, send};
 use super::{Daemon, shell};
+use crate::machine::Machine;
 use crate::show::Show;
 
 impl Daemon {
-    fn execute(&self, name: &str, command: &str, within: Duration) -> anyhow::Result<Executed> {
+    pub(super) fn execute(
+        &self,
+        machine: &Machine,
+        command: &str,
+        within: Duration,
+    ) -> anyhow::Result<Executed> {
         let id = self.commands.fetch_add(1, Ordering::Relaxed);
-        shell::execute(&self.machine(name)?, id, command, within)
+        shell::execute(machine, id, command, within)
     }
 
     fn handle(self: &Arc<Self>, request: &Request) -> anyhow::Result<serde_json::Value> {
@@ -21,28 +29,23 @@ impl Daemon {
         match request {
             Request::Inspect => return Ok(serde_json::to_value(self.inspect()?)?),
             Request::Power(action, names) => self.power(*action, names)?,
-            Request::Link(names, change) => self.change_cables(names, true, |cable| {
-                cable.is_down = change.up.map_or(cable.is_down, |up| !up);
-                cable.rate = change.rate.or(cable.rate);
-                cable.faults = change.apply_to(cable.faults);
-            })?,
+            Request::Link(names, change) => self.change_cables(names, true, |cable| cable.change(change))?,
             Request::Split(switch, away) => self.split(switch, away)?,
-            Request::Heal(switch) => self.switch(switch)?.heal()?,
+            Request::Heal(name) => self.heal(name)?,
             Request::Silence(names, services) => {
-                let ports = services.iter().flat_map(|service: &Service| service.ports()).copied();
-                let ports: Vec<u16> = ports.collect();
-                self.change_cables(names, false, |cable| cable.silent.clone_from(&ports))?;
+                self.change_cables(names, false, |cable| cable.silent.clone_from(services))?;
             }
             Request::Corrupt(names) => self.corrupt(names)?,
             Request::Wait(state, names, within) => self.wait(*state, names, Duration::from_secs(*within))?,
             Request::Execute(name, command, within) => {
-                let executed = self.execute(name, command, Duration::from_secs(*within))?;
+                ensure!(!self.watched(name).is_hung(), "{name} hangs: `bootfabric lab power resume {name}`");
+                let executed = self.execute(&self.machine(name)?, command, Duration::from_secs(*within))?;
                 return Ok(serde_json::to_value(executed)?);
             }
-            Request::Type(name, text) => self.machine(name)?.console().send(text)?,
+            Request::Type(name, text) => self.emulated(name)?.console().send(text)?,
             Request::Measure(measure, name) => return Ok(self.measure(*measure, name)?.into()),
             Request::Screen(name, with_scrolled) => {
-                let screen = self.machine(name)?.screen()?;
+                let screen = self.emulated(name)?.screen()?;
                 let scrolled = if *with_scrolled { screen.scrolled } else { String::new() };
                 return Ok((scrolled + &screen.visible).into());
             }

@@ -1,15 +1,14 @@
 //! Runs commands in machines without using the network: a shell reads them from the second serial port, and answers
-//! there with events.
+//! there with events. In a light machine, process 1 does the same with a pipe.
 
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use netlab::{Event, Machine};
+use netlab::Event;
 
 use super::request::Executed;
-
-/// Maximum encoded command length, limited by the serial port's input buffer.
-const MAX_COMMAND: usize = 3900;
+use crate::machine::Machine;
+use crate::probe::{MAX_OUTPUT, escape, fits};
 
 /// Timeout for a machine to start a command.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -37,7 +36,8 @@ pub(super) fn execute(
         u64::try_from(answer.len()).ok() == Some(first.bytes),
         "other writers on the serial port corrupted the output: run the command again"
     );
-    Ok(Executed { status: first.status, output: String::from_utf8_lossy(&answer).into_owned() })
+    let is_cut = first.bytes > MAX_OUTPUT;
+    Ok(Executed { status: first.status, output: String::from_utf8_lossy(&answer).into_owned(), is_cut })
 }
 
 /// What a machine has answered.
@@ -51,12 +51,12 @@ struct Answer {
 
 fn execute_once(machine: &Machine, id: &str, command: &str, within: Duration) -> anyhow::Result<Answer> {
     let line = format!("{id} {}", escape(command));
-    ensure!(line.len() <= MAX_COMMAND, "the command is too long: put it into a file of the image");
+    ensure!(fits(command), "the command is too long: put it into a file of the image");
     let events = machine.events().from_now();
     machine.send_command(&line)?;
     let is_ours = |event: &Event| event.text("id") == Some(id);
-    events.wait_for("an answer on the serial port", START_TIMEOUT, is_ours).context(
-        "commands work once the system has started, if its image has `sh`, `head`, `wc`, `od` and `fold`",
+    events.wait_for("an answer", START_TIMEOUT, is_ours).context(
+        "it does not answer: commands work once the system has started, if its image has `sh`, `head`, `wc`, `od` and `fold`",
     )?;
     let mut output = Vec::new();
     let is_end = |event: &Event| {
@@ -69,42 +69,4 @@ fn execute_once(machine: &Machine, id: &str, command: &str, within: Duration) ->
     ensure!(is_ours(&end), "the machine rebooted before the command ended");
     let status = end.number("status").and_then(|status| i32::try_from(status).ok()).unwrap_or(-1);
     Ok(Answer { status, bytes: end.number("bytes").unwrap_or_default(), output })
-}
-
-/// Writes a command on one line, for `printf %b`.
-fn escape(command: &str) -> String {
-    let mut line = String::new();
-    for byte in command.bytes() {
-        if byte.is_ascii_graphic() && byte != b'\\' {
-            line.push(byte.into());
-        } else {
-            line.push_str(&format!("\\0{byte:03o}"));
-        }
-    }
-    line
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_shell_decodes_escaped_commands() {
-        for command in ["echo 'a  b' \"$HOME\" %s \\n", " x\ny\t ä "] {
-            let script = "read -r id command; printf %b \"$command\"";
-            let mut shell = std::process::Command::new("sh");
-            shell
-                .args(["-c", script])
-                .stdin(std::process::Stdio::piped())
-                .stdout(std::process::Stdio::piped());
-            let mut child = shell.spawn().unwrap();
-            std::io::Write::write_all(
-                &mut child.stdin.take().unwrap(),
-                format!("7 {}\n", escape(command)).as_bytes(),
-            )
-            .unwrap();
-            let output = child.wait_with_output().unwrap();
-            assert_eq!(String::from_utf8_lossy(&output.stdout), command);
-        }
-    }
 }

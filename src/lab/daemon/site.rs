@@ -8,7 +8,8 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, bail, ensure};
 use netlab::wait_until;
 
-use super::{Daemon, On};
+use super::{Daemon, On, RunningHost};
+use crate::light::dhcp::receive;
 use crate::site::Report;
 use crate::site::computers::{self, Outcome};
 use crate::site::leases::{Lease, LeaseWatch};
@@ -63,7 +64,7 @@ impl Daemon {
     }
 
     fn programs_of(&self, name: &str) -> anyhow::Result<Vec<netlab::Process>> {
-        let On::Host(_, processes) = self.on(name)? else { bail!("{name} is not a host") };
+        let On::Host(RunningHost { processes, .. }) = self.on(name)? else { bail!("{name} is not a host") };
         Ok(processes)
     }
 
@@ -79,17 +80,17 @@ impl Daemon {
 
     /// Sends the DISCOVER of one computer, and handles the answers to all of them for an [`INTERVAL`].
     fn ask_for_address(&self, number: u8, transaction: u32) -> anyhow::Result<()> {
-        let On::Host(host, _) = self.on(COMPUTERS)? else { bail!("{COMPUTERS} is not a host") };
+        let On::Host(RunningHost { host, .. }) = self.on(COMPUTERS)? else {
+            bail!("{COMPUTERS} is not a host")
+        };
         let socket = host.run_in(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 68)))??;
         socket.set_broadcast(true)?;
         let send = |message: &[u8]| socket.send_to(message, (Ipv4Addr::BROADCAST, 67));
         send(&computers::discover(number, transaction))?;
-        let began = Instant::now();
+        let end = Instant::now() + INTERVAL;
         let mut buffer = [0; 1500];
-        while let Some(left) = INTERVAL.checked_sub(began.elapsed()).filter(|left| !left.is_zero()) {
-            socket.set_read_timeout(Some(left))?;
-            let Ok(length) = socket.recv(&mut buffer) else { continue };
-            match computers::judge(buffer.get(..length).unwrap_or_default()) {
+        while let Some(datagram) = receive(&socket, &mut buffer, end)? {
+            match computers::judge(datagram) {
                 Some(Outcome::Request(request)) => _ = send(&request)?,
                 Some(Outcome::Leased) => self.site.lock().other_leases += 1,
                 Some(Outcome::Wrong(what)) => self.site.lock().add_wrong_offer(self.dated(&what)),
@@ -130,7 +131,7 @@ impl Daemon {
     /// Returns the first event after a machine's power-on, and its address; `None` unless its node has started since.
     fn running_at(&self, name: &str) -> Option<(u64, Ipv4Addr)> {
         let since = self.node(name).ok()?.since;
-        let address = self.watched(name, since).address().parse().ok()?;
+        let address = self.watched(name).address().parse().ok()?;
         self.machine(name).ok()?.is_running().then_some((since, address))
     }
 

@@ -1,32 +1,88 @@
-//! Waits until hosts and machines are off, serve or are healthy.
+//! Waits until hosts and machines are off, serve or are healthy. What a node was earlier counts for nothing.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
-use netlab::wait_until;
+use model::paths::PROGRAM;
+use serde_json::{Value, json};
 
 use super::request::State;
-use super::{Daemon, On};
-use crate::boot_watch::{Failure, watch};
+use super::{Daemon, On, RunningHost};
+use crate::boot_watch::{BootWatch, Failure, HEALTH, HEALTH_AGAIN};
+use crate::machine::Machine;
+use crate::probe::{HEALTH_LIMIT, health_command};
+
+/// Pause between two looks at the events of a node.
+const POLL: Duration = Duration::from_millis(200);
+/// How long a program takes to fail for a wrong argument or a missing file.
+const START: Duration = Duration::from_millis(300);
+/// Pause between two questions to a machine.
+const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// Timeout of a command that checks a machine.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(HEALTH_LIMIT);
+const HANGS: &str = "it hangs: `bootfabric lab power resume` continues it";
+
+/// Returns the event `name` with the `result` of a health check.
+pub(super) fn health_event(name: &str, result: &Result<(), String>) -> Value {
+    match result {
+        Ok(()) => json!({"event": name, "ok": "yes", "why": ""}),
+        Err(why) => json!({"event": name, "ok": "no", "why": why}),
+    }
+}
 
 impl Daemon {
-    /// Waits up to `within` for a machine to become healthy. Gives up early if it retries a step for `retry_timeout`.
-    /// `rollout_from` is the index of the first event to consider, if a rollout reboots it.
+    /// Waits up to `within` until a machine has booted and found itself healthy. Gives up early if it retries a step for
+    /// `retry_timeout`. `rollout_from` is the index of the first event to consider, if a rollout reboots it.
     ///
     /// # Errors
     /// If it is off. The inner error is the reason why it is not healthy.
-    pub(crate) fn wait_until_healthy(
+    pub(crate) fn wait_until_booted(
         &self,
         name: &str,
         rollout_from: Option<u64>,
         within: Duration,
         retry_timeout: Duration,
     ) -> anyhow::Result<Result<(), Failure>> {
+        let began = Instant::now();
+        loop {
+            let (machine, boot) = self.machine_and_boot(name, rollout_from)?;
+            let timeout = || (began.elapsed() >= within).then(|| Err(boot.timeout(&machine, within)));
+            if let Some(verdict) = boot.verdict(&machine, self.lab.elapsed(), retry_timeout).or_else(timeout)
+            {
+                return Ok(verdict.map_err(|failure| Failure { console: machine.console_end(), ..failure }));
+            }
+            std::thread::sleep(POLL);
+        }
+    }
+
+    fn machine_and_boot(
+        &self,
+        name: &str,
+        rollout_from: Option<u64>,
+    ) -> anyhow::Result<(Machine, BootWatch)> {
+        let _same_boot = self.powering.lock();
         let machine = self.machine(name)?;
-        let since = self.node(name)?.since;
-        let from = rollout_from.unwrap_or(since);
-        Ok(watch(self.lab.timeline(), &machine, from, rollout_from.is_some(), within, retry_timeout))
+        let Some(from) = rollout_from else { return Ok((machine, self.watched(name))) };
+        let mut boot = BootWatch::new(true);
+        for event in self.lab.timeline().since(from).iter().filter(|event| event.node == name) {
+            boot.handle_event(event);
+        }
+        Ok((machine, boot))
+    }
+
+    /// Checks that the programs of the hosts have survived their start.
+    ///
+    /// # Errors
+    /// The first that has failed, with its messages.
+    pub fn check_hosts(&self) -> anyhow::Result<()> {
+        std::thread::sleep(START);
+        for name in self.topology.host.keys().map(toml::Spanned::get_ref) {
+            if let Some(On::Host(running)) = self.node(name)?.on {
+                check_programs(name, &running)?;
+            }
+        }
+        Ok(())
     }
 
     /// Waits until a node boots others.
@@ -34,7 +90,7 @@ impl Daemon {
     /// # Errors
     /// If it does not, or is off.
     pub(crate) fn wait_until_serving(&self, name: &str, within: Duration) -> anyhow::Result<()> {
-        self.wait_for(State::Serving, name, within)
+        poll(name, "does not serve", within, || self.check_serving(name))
     }
 
     pub(super) fn wait(
@@ -60,45 +116,119 @@ impl Daemon {
     }
 
     fn wait_for(&self, state: State, name: &str, within: Duration) -> anyhow::Result<()> {
-        let what = format!("{name} to be {state:?}").to_lowercase();
-        match (state, self.node(name)?.on) {
-            (State::Off, None) => {}
-            (State::Off, Some(On::Machine(machine))) => {
-                machine.wait_for_end(within)?;
+        match state {
+            State::Off => poll(name, "is not off", within, || self.check_off(name)),
+            State::Healthy if self.host(name).is_none() => {
+                let Err(failure) = self.wait_until_healthy(name, within)? else { return Ok(()) };
+                let remedy = Some(failure.remedy).filter(|remedy| !remedy.is_empty());
+                let remedy = remedy.map_or(String::new(), |remedy| format!("\n  → {remedy}"));
+                let console = failure.console.replace('\n', "\n  | ");
+                bail!("{name}: {}: {}{remedy}\n  | {console}", failure.phase, failure.why);
             }
-            (State::Off, Some(On::Host(..))) => {
-                wait_until(&what, within, || self.node(name).ok()?.on.is_none().then_some(()))?;
-            }
-            (State::Healthy, Some(On::Machine(_))) => {
-                if let Err(failure) = self.wait_until_healthy(name, None, within, within)? {
-                    let remedy = Some(failure.remedy).filter(|remedy| !remedy.is_empty());
-                    let remedy = remedy.map_or(String::new(), |remedy| format!("\n  → {remedy}"));
-                    let console = failure.console.replace('\n', "\n  | ");
-                    bail!("{name}: {}: {}{remedy}\n  | {console}", failure.phase, failure.why);
-                }
-            }
-            (State::Serving | State::Healthy, Some(on)) => {
-                let since = self.node(name)?.since;
-                let is_node = |event: &netlab::Event| {
-                    event.index >= since && event.node == name && event.is("node-started")
-                };
-                match &on {
-                    // Other hosts are ready as soon as they are on.
-                    On::Host(..) if !self.host(name).is_some_and(|host| host.node) => {}
-                    On::Host(_, processes) => wait_until(&what, within, || {
-                        if self.lab.timeline().events().iter().any(|event| is_node(event)) {
-                            return Some(Ok(()));
-                        }
-                        let ended = processes.iter().find(|process| !process.is_running())?;
-                        Some(Err(anyhow!("{name}: {}", ended.describe())))
-                    })??,
-                    On::Machine(_) => {
-                        self.lab.timeline().wait_for(&what, within, is_node)?;
-                    }
-                }
-            }
-            (_, None) => bail!("{name} is off: `bootfabric lab power on {name}`"),
+            State::Healthy | State::Serving => self.wait_until_serving(name, within),
         }
-        Ok(())
+    }
+
+    /// Waits until a machine has booted, and passes its health check now.
+    ///
+    /// A machine that has failed the check after its boot gets only one more, so that a bad image fails quickly.
+    fn wait_until_healthy(&self, name: &str, within: Duration) -> anyhow::Result<Result<(), Failure>> {
+        let began = Instant::now();
+        loop {
+            let left = within.saturating_sub(began.elapsed());
+            let booted = self.wait_until_booted(name, None, left, within)?;
+            if booted.as_ref().is_err_and(|failure| failure.phase != HEALTH) {
+                return Ok(booted);
+            }
+            let (machine, boot) = self.machine_and_boot(name, None)?;
+            let result = if boot.is_hung() { Err(HANGS.to_owned()) } else { self.check_health(&machine) };
+            if !boot.is_hung() {
+                self.lab.timeline().note(name, health_event(HEALTH_AGAIN, &result));
+            }
+            match result {
+                Ok(()) => return Ok(Ok(())),
+                Err(_) if booted.is_err() => return Ok(booted),
+                Err(why) if began.elapsed() >= within => {
+                    return Ok(Err(Failure { console: machine.console_end(), ..Failure::new(HEALTH, why) }));
+                }
+                Err(_) => std::thread::sleep(ASK_AGAIN),
+            }
+        }
+    }
+
+    /// Runs the health check in a machine, once.
+    pub(super) fn check_health(&self, machine: &Machine) -> Result<(), String> {
+        self.ask(machine, &health_command(&self.topology.health))
+    }
+
+    /// Runs a command that prints why it fails.
+    fn ask(&self, machine: &Machine, command: &str) -> Result<(), String> {
+        let executed = self.execute(machine, command, CHECK_TIMEOUT).map_err(|error| error.to_string())?;
+        if executed.status == 0 { Ok(()) } else { Err(executed.output.trim().to_owned()) }
+    }
+
+    fn check_off(&self, name: &str) -> anyhow::Result<Result<(), String>> {
+        Ok(match self.node(name)?.on {
+            Some(On::Machine(machine)) if !machine.is_running() => Ok(()),
+            Some(_) => Err("it is on".to_owned()),
+            None => Ok(()),
+        })
+    }
+
+    /// Checks whether a node serves now. The outer error says that waiting is of no use.
+    fn check_serving(&self, name: &str) -> anyhow::Result<Result<(), String>> {
+        let on = self.on(name)?;
+        let boot = self.watched(name);
+        match &on {
+            On::Host(running) => {
+                check_programs(name, running)?;
+                // Other hosts are ready as soon as they are on.
+                if !self.host(name).is_some_and(|host| host.node) {
+                    return Ok(Ok(()));
+                }
+            }
+            On::Machine(machine) if !machine.is_running() => bail!("{name} has switched itself off"),
+            On::Machine(_) if boot.is_hung() => return Ok(Err(HANGS.to_owned())),
+            On::Machine(_) => {}
+        }
+        if self.cable(name).is_down {
+            return Ok(Err("its link is down".to_owned()));
+        }
+        Ok(boot.check_node().and_then(|()| match &on {
+            // Before that, the first stage keeps the node running.
+            On::Machine(machine) if boot.has_booted() => {
+                self.ask(machine, &format!("{PROGRAM} status >/dev/null"))
+            }
+            _ => Ok(()),
+        }))
+    }
+}
+
+/// Fails if the node of a host has ended, or its command has failed.
+fn check_programs(name: &str, host: &RunningHost) -> anyhow::Result<()> {
+    for process in &host.processes {
+        if process.exit_status()?.is_some_and(|status| !status.success() || process.name() == "up") {
+            bail!("{name}: {}", process.describe());
+        }
+    }
+    Ok(())
+}
+
+/// Repeats `check` until it succeeds or fails for good. After `within`, the error says that the node `lacks` its state.
+fn poll(
+    name: &str,
+    lacks: &str,
+    within: Duration,
+    check: impl Fn() -> anyhow::Result<Result<(), String>>,
+) -> anyhow::Result<()> {
+    let began = Instant::now();
+    loop {
+        match check()? {
+            Ok(()) => return Ok(()),
+            Err(why) if began.elapsed() >= within => {
+                return Err(anyhow!("{name} {lacks} after {} s: {why}", within.as_secs()));
+            }
+            Err(_) => std::thread::sleep(POLL),
+        }
     }
 }

@@ -5,23 +5,15 @@
 use netlab::Mac;
 use netlab::pcap::{DhcpKind, DhcpMessage};
 
+use crate::light::dhcp;
 use crate::topology::site::SERVER_ADDRESS;
 
 /// The number of computers. There are several, so that different nodes are the first to answer.
 pub(crate) const COUNT: u8 = 8;
 /// The start of their hardware addresses.
 const VENDOR: [u8; 5] = [0x02, 0x73, 0x69, 0x74, 0x65];
-/// Numbers of options (RFC 2132).
-const REQUESTED_ADDRESS: u8 = 50;
-const MESSAGE_TYPE: u8 = 53;
-const SERVER_ID: u8 = 54;
-const END: u8 = 255;
 /// The option that asks for netmask, router and name servers.
 const WANTED: [u8; 5] = [55, 3, 1, 3, 6];
-/// The length of the fixed fields, the cookie after them, and the least length of a message (RFC 1542).
-const FIXED_BYTES: usize = 236;
-const COOKIE: [u8; 4] = [99, 130, 83, 99];
-const LEAST_BYTES: usize = 300;
 
 /// What an answer means for the computers.
 #[derive(Debug, PartialEq, Eq)]
@@ -46,9 +38,8 @@ pub(crate) fn judge(datagram: &[u8]) -> Option<Outcome> {
     let DhcpMessage { kind, chaddr, yiaddr, xid, .. } = answer;
     match (answer.server_id(), kind) {
         (Some(SERVER_ADDRESS), DhcpKind::Offer) => {
-            let chosen =
-                [&[SERVER_ID, 4][..], &SERVER_ADDRESS.octets(), &[REQUESTED_ADDRESS, 4], &yiaddr.octets()];
-            Some(Outcome::Request(message(chaddr, xid, DhcpKind::Request, &chosen.concat())))
+            let chosen = dhcp::choice(SERVER_ADDRESS, yiaddr);
+            Some(Outcome::Request(message(chaddr, xid, DhcpKind::Request, &chosen)))
         }
         (Some(SERVER_ADDRESS), DhcpKind::Ack) => Some(Outcome::Leased),
         (Some(SERVER_ADDRESS), _) => None,
@@ -64,16 +55,6 @@ pub(crate) fn judge(datagram: &[u8]) -> Option<Outcome> {
     }
 }
 
-/// Returns a client's message that asks for an answer by broadcast (RFC 2131 §2).
 fn message(mac: Mac, transaction: u32, kind: DhcpKind, options: &[u8]) -> Vec<u8> {
-    let request_on_ethernet = [1, 1, 6, 0];
-    let seconds_and_flags = [0, 0, 0x80, 0];
-    let addresses = [0; 16];
-    let mut bytes =
-        [&request_on_ethernet[..], &transaction.to_be_bytes(), &seconds_and_flags, &addresses, &mac.0]
-            .concat();
-    bytes.resize(FIXED_BYTES, 0);
-    bytes.extend([&COOKIE[..], &[MESSAGE_TYPE, 1, kind.into()], options, &WANTED, &[END]].concat());
-    bytes.resize(bytes.len().max(LEAST_BYTES), 0);
-    bytes
+    dhcp::message(mac, transaction, 0, kind, &[options, &WANTED].concat())
 }

@@ -11,6 +11,11 @@ use super::{FirmwareKind, ImageSource, MachineSection, Topology};
 #[serde(try_from = "String")]
 pub(crate) struct ArchName(Arch);
 
+impl ArchName {
+    /// That of this computer.
+    pub(super) const OWN: Self = Self(model::arch::OWN);
+}
+
 impl TryFrom<String> for ArchName {
     type Error = String;
 
@@ -77,7 +82,8 @@ mod tests {
 
     fn parse(machine: &str) -> Result<Topology, String> {
         let text = format!(
-            "image.a = {{source = 'a.toml', arch = ['amd64', 'arm64']}}\n[switch.s]\n[machine.m]\nswitch = 's'\n{machine}"
+            "image.a = {{source = 'a.toml', arch = ['amd64', 'arm64']}}\nhost.h = {{switch = 's', node = true}}\n\
+             [switch.s]\n[machine.m]\nswitch = 's'\n{machine}"
         );
         Topology::parse("lab.toml", &text, "".as_ref()).map_err(|error| error.to_string())
     }

@@ -14,11 +14,18 @@ use super::{HostSection, MachineInstance, MachineSection, Topology, matches};
 const MAX_NODES: usize = 1000;
 /// Longest name of a node or switch.
 const MAX_NAME: usize = 32;
+/// Least memory of a machine, in MiB.
+const MIN_MEMORY: u32 = 64;
 
 impl Topology {
     pub(super) fn check(&self, mistakes: &mut Mistakes) {
-        if self.machine.is_empty() && self.host.is_empty() {
-            mistakes.add(0..0, "", "there is no machine and no host: add one, like [machine.a]".to_owned());
+        if self.machine.is_empty() && self.host.is_empty() && mistakes.0.is_empty() {
+            let or_twin = if self.config.is_some() { ", or set `twin = true`" } else { "" };
+            mistakes.add(
+                0..0,
+                "",
+                format!("there is no machine and no host: add one, like [machine.a]{or_twin}"),
+            );
         }
         if let Some(name) = self.name.as_ref().filter(|name| !is_name(name)) {
             mistakes.add(0..0, "name", format!("`{name}` is not a name of letters, digits and `-`"));
@@ -30,6 +37,7 @@ impl Topology {
             self.check_router(mistakes);
             self.check_site(mistakes);
             self.check_trust(mistakes);
+            self.check_connections(mistakes);
         }
         for (name, switch) in &self.switch {
             let field = format!("switch.{}.uplink", name.get_ref());
@@ -45,6 +53,7 @@ impl Topology {
             self.check_host(name.get_ref(), host, mistakes);
         }
         self.check_families(mistakes);
+        self.check_effects(mistakes);
         mistakes.check_disks("defaults.disks", self.defaults.disks.as_ref());
         for (name, machine) in &self.machine {
             self.check_machine(name.get_ref(), machine, mistakes);
@@ -55,10 +64,20 @@ impl Topology {
                 "the images and settings come from this fabric: remove `init` and [image.NAME], or this line";
             mistakes.add(fabric.span(), "fabric", why.to_owned());
         }
-        let has_images = self.fabric.is_some() || !self.image.is_empty();
+        let has_images = self.fabric.is_some() || !self.image.is_empty() || self.needs_minimal_image();
         if let Some((name, _)) = self.host.iter().find(|(_, host)| host.node && !has_images) {
-            let why = "a node needs an image: add [image.NAME] with a `source`, or `fabric = \"DIR\"`";
-            mistakes.add(name.span(), &format!("host.{}", name.get_ref()), why.to_owned());
+            let remedy = "add [image.NAME] with a `source`, or `fabric = \"DIR\"`";
+            let (name, kind, what) = match self.machine.iter().find(|(_, machine)| !self.is_light(machine)) {
+                Some((canary, _)) if self.is_twin() => {
+                    (canary, "machine", "an emulated machine needs a real")
+                }
+                _ => (name, "host", "a node needs an"),
+            };
+            mistakes.add(
+                name.span(),
+                &format!("{kind}.{}", name.get_ref()),
+                format!("{what} image: {remedy}"),
+            );
         }
         for (field, path) in [("fabric", &self.fabric), ("config", &self.config)] {
             if let Some(path) = path.as_ref().filter(|path| !path.get_ref().exists()) {
@@ -150,8 +169,21 @@ impl Topology {
 
     fn check_machine(&self, name: &str, machine: &MachineSection, mistakes: &mut Mistakes) {
         let field = |of: &str| format!("machine.{name}.{of}");
-        self.check_switch(&field("switch"), machine.switch.span(), machine.switch.get_ref(), mistakes);
+        if machine.switch.get_ref().is_empty() {
+            let at = self.machine.get_key_value(name).map_or(0..0, |(name, _)| name.span());
+            let or = if self.is_twin() { ", or name a machine of the configuration" } else { "" };
+            mistakes.add(at, &field("switch"), format!("specify a switch{or}"));
+        } else {
+            self.check_switch(&field("switch"), machine.switch.span(), machine.switch.get_ref(), mistakes);
+        }
         mistakes.check_disks(&field("disks"), machine.disks.as_ref());
+        if self.memory_of(machine) < MIN_MEMORY {
+            let why = format!(
+                "no system starts with {} MiB: write at least \"{MIN_MEMORY}M\"",
+                self.memory_of(machine)
+            );
+            mistakes.add(machine.switch.span(), &field("memory"), why);
+        }
         if self.bmc_of(machine).is_some() && !self.host.values().any(|host| host.node) {
             let why = "a BMC is part of the fabric's configuration: add a host with `node = true`".to_owned();
             mistakes.add(machine.switch.span(), &field("bmc"), why);
@@ -198,7 +230,7 @@ impl Topology {
         }
         if let Some(image) = &machine.image {
             let wanted = image.get_ref().split('@').next().unwrap_or_default();
-            if self.fabric.is_none() && !self.image.contains_key(wanted) {
+            if self.fabric.is_none() && !self.needs_minimal_image() && !self.image.contains_key(wanted) {
                 let why = format!("there is no [image.{wanted}]{}", known(self.image.keys()));
                 mistakes.add(image.span(), &field("image"), why);
             }

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use std::net::Ipv4Addr;
 
 use config::configuration::bmc::Protocol;
-use config::configuration::folder;
+use config::configuration::folder::Folder;
 use fabric::trust::ConfigurationFiles;
 use toml::de::DeTable;
 
@@ -24,13 +24,21 @@ const OWN_CONSOLES: &str = "# Each image names its own console.\n";
 const BMCS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 
 impl Topology {
+    /// Returns the files that `config` names. A twin gets no real secret.
+    pub(super) fn cluster_files(&self) -> anyhow::Result<ConfigurationFiles> {
+        match &self.config {
+            None => Ok(ConfigurationFiles::new()),
+            Some(path) if self.is_twin() => Ok(Folder::read_with_stand_ins(path.get_ref())?.files),
+            Some(path) => Ok(Folder::read(path.get_ref())?.files),
+        }
+    }
+
     /// Returns the files of the configuration, without what `network` adds.
     ///
     /// # Errors
     /// If the cluster's configuration cannot be read, or leaves no room for the lab's kernel arguments.
     pub(crate) fn configuration(&self) -> anyhow::Result<ConfigurationFiles> {
-        let mut files =
-            self.config.as_ref().map(|path| folder::read(path.get_ref())).transpose()?.unwrap_or_default();
+        let mut files = self.cluster_files()?;
         anyhow::ensure!(
             own_kernel_args(&files).is_some(),
             "the lab adds `{NEEDED_KERNEL_ARGS}` to `kernel-args`, and some machine has no room for that: move some \
@@ -69,6 +77,9 @@ impl Topology {
                     }
                 }
             }
+        }
+        for machine in self.machines().iter().filter(|machine| machine.text.lacks_mac) {
+            let _ = writeln!(own, "[node.{}]\nmac = \"{}\"", machine.name, machine.mac);
         }
         files.insert(OWN.to_owned(), own.into_bytes());
         for (name, content) in health_files(&self.health, self.patience().as_secs()) {
@@ -182,7 +193,8 @@ mod tests {
     fn kernel_args(cluster: &str) -> anyhow::Result<String> {
         let directory = tempfile::tempdir()?;
         std::fs::write(directory.path().join("cluster.toml"), cluster)?;
-        let text = "config = 'cluster.toml'\n[switch.s]\n[machine.a]\nswitch = 's'";
+        let text = "config = 'cluster.toml'\nhost.h = { switch = 's', node = true }\nimage.x.source = 'x'\n\
+                    [switch.s]\n[machine.a]\nswitch = 's'";
         let files = Topology::parse("lab.toml", text, directory.path())?.configuration()?;
         let settings = fabric::trust::Settings::default_for_bare_switch("test");
         Ok(config::configuration::Configuration::read(&files, &settings)?.kernel_args(Some("n1")).to_owned())
@@ -236,7 +248,7 @@ mod tests {
     #[test]
     fn machines_have_their_names_images_and_racks() {
         let text = "[image.x]\nsource = 'x.toml'\n[switch.core]\n[switch.r]\nuplink = 'core'\n\
-                    [machine.a]\nswitch = 'r'\nimage = 'x'\ngroup = 'g'\n";
+                    [machine.a]\nswitch = 'r'\nimage = 'x'\ngroup = 'g'\n[host.h]\nswitch = 'core'\nnode = true\n";
         let topology = Topology::parse("lab.toml", text, Path::new("/")).unwrap();
         let files = topology.configuration().unwrap();
         let own = String::from_utf8(files[OWN].clone()).unwrap();

@@ -94,7 +94,7 @@ impl Topology {
     /// For a machine that is off, a later configuration may still add the prefix.
     pub(super) fn check_boot_over(&self, configuration: &Configuration) -> anyhow::Result<()> {
         for (name, machine) in &self.machine {
-            if machine.on && self.firmware_of(machine) != FirmwareKind::Bios {
+            if machine.on && !self.tries_both_families(machine) {
                 self.boot_over(machine, Some(configuration))
                     .with_context(|| format!("machine.{}", name.get_ref()))?;
             }
@@ -102,9 +102,13 @@ impl Topology {
         Ok(())
     }
 
+    fn tries_both_families(&self, machine: &MachineSection) -> bool {
+        !self.is_light(machine) && self.firmware_of(machine) == FirmwareKind::Bios
+    }
+
     pub(super) fn check_families(&self, mistakes: &mut Mistakes) {
         for (name, machine) in &self.machine {
-            if machine.boot_over.is_some() && self.firmware_of(machine) == FirmwareKind::Bios {
+            if machine.boot_over.is_some() && self.tries_both_families(machine) {
                 let field = format!("machine.{}.boot-over", name.get_ref());
                 let why = "the iPXE of a BIOS tries both families: remove this, or set `firmware = \"uefi\"`";
                 mistakes.add(machine.switch.span(), &field, why.to_owned());

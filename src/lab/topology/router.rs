@@ -29,15 +29,10 @@ pub(crate) struct RouterSection {
     relay_to: Spanned<OneOrMany<String>>,
 }
 
-/// Returns the router's address in a subnet: the first.
-fn router_of(subnet: Ipv4Net) -> Ipv4Addr {
-    Ipv4Addr::from_bits(subnet.network().to_bits() + 1)
-}
-
-/// Returns the MAC address of the router's card that has `address`. It outlasts a power cycle, as ARP caches expect.
-pub(crate) fn mac_at(address: &str) -> Option<String> {
-    let [a, b, c, d] = address.parse::<Ipv4Net>().ok()?.addr().octets();
-    Some(format!("02:52:{a:02x}:{b:02x}:{c:02x}:{d:02x}"))
+impl RouterSection {
+    pub(super) fn new(relay_to: Spanned<OneOrMany<String>>) -> Self {
+        Self { relay_to }
+    }
 }
 
 impl Topology {
@@ -48,6 +43,15 @@ impl Topology {
             .filter_map(|(name, switch)| Some((name, switch.subnet.as_ref()?.get_ref().trunc())))
     }
 
+    /// Returns the router's address in a subnet: the first, unless a twin's configuration names another.
+    fn router_of(&self, subnet: Ipv4Net) -> Ipv4Addr {
+        let has_it = |switch: &&SwitchSection| {
+            switch.subnet.as_ref().is_some_and(|own| own.get_ref().trunc() == subnet)
+        };
+        let named = self.switch.values().find(has_it).and_then(|switch| switch.router);
+        named.unwrap_or(Ipv4Addr::from_bits(subnet.network().to_bits() + 1))
+    }
+
     fn subnet_at(&self, switch: &str) -> Option<Ipv4Net> {
         // The uplinks of an unchecked file may form a loop.
         let mut above = self.switches_from(switch).take(self.switch.len());
@@ -56,7 +60,7 @@ impl Topology {
 
     /// Returns the router's address for a host on `switch`.
     pub(crate) fn gateway_at(&self, switch: &str) -> Option<Ipv4Addr> {
-        self.subnet_at(switch).map(router_of)
+        self.subnet_at(switch).map(|subnet| self.router_of(subnet))
     }
 
     fn address_of(&self, target: &str) -> Option<Ipv4Addr> {
@@ -69,27 +73,42 @@ impl Topology {
             .or_else(|| Some(*self.machine.get(target)?.address.as_ref()?.get_ref()))
     }
 
-    /// Finds hosts and machines behind the router whose address does not fit their switch.
+    /// Finds hosts and machines whose address is that of another one, or does not fit their switch behind the router.
     fn check_addresses(&self, mistakes: &mut Mistakes) {
-        let hosts = self.host.iter().filter_map(|(name, host)| {
-            Some(("host", name, host.switch.get_ref().0.first()?, host.address.as_ref()?.span()))
-        });
-        let machines = self.machine.iter().filter_map(|(name, machine)| {
-            Some(("machine", name, machine.switch.get_ref(), machine.address.as_ref()?.span()))
-        });
+        let mut all = Vec::new();
+        for (name, host) in &self.host {
+            let Some(written) = &host.address else { continue };
+            for (switch, address) in host.switch.get_ref().0.iter().zip(&written.get_ref().0) {
+                let address = address.parse::<Ipv4Net>().ok().map(|address| address.addr());
+                all.extend(address.map(|address| ("host", name.get_ref(), switch, address, written.span())));
+            }
+        }
+        for (name, machine) in &self.machine {
+            let Some(address) = &machine.address else { continue };
+            all.push((
+                "machine",
+                name.get_ref(),
+                machine.switch.get_ref(),
+                *address.get_ref(),
+                address.span(),
+            ));
+        }
         let mut taken = BTreeMap::new();
-        for (kind, name, switch, at) in hosts.chain(machines) {
-            let name = name.get_ref();
-            let (Some(subnet), Some(address)) = (self.subnet_at(switch), self.address_of(name)) else {
-                continue;
-            };
-            let why = match taken.insert(address, name) {
-                _ if !subnet.contains(&address) => {
+        for (kind, name, switch, address, at) in all {
+            let is_first = self.address_of(name) == Some(address);
+            let subnet = self.subnet_at(switch).filter(|_| is_first);
+            // A host that is off at first may be meant to take an address that is in use.
+            let is_on = self.host.get(name.as_str()).is_none_or(|host| host.on);
+            let other = is_on.then(|| taken.insert((self.top_of(switch), address), name)).flatten();
+            let why = match (subnet, other) {
+                (Some(subnet), _) if !subnet.contains(&address) => {
                     format!("{switch} has the subnet {subnet}: choose an address in it")
                 }
-                _ if address == router_of(subnet) => format!("the router has {address}: choose another"),
-                Some(other) => format!("{other} has {address} too: choose another"),
-                None => continue,
+                (Some(subnet), _) if address == self.router_of(subnet) => {
+                    format!("the router has {address}: choose another")
+                }
+                (_, Some(other)) => format!("{other} has {address} too: choose another"),
+                (_, None) => continue,
             };
             mistakes.add(at, &format!("{kind}.{name}.address"), why);
         }
@@ -153,7 +172,7 @@ impl Topology {
         let ipv6 = |number: Ipv4Addr| configuration.families_at(number).ipv6(number);
         let mut options = String::new();
         for (_, subnet) in self.routed() {
-            let Some(own) = ipv6(router_of(subnet)) else { continue };
+            let Some(own) = ipv6(self.router_of(subnet)) else { continue };
             // dnsmasq sets the flag M only for a range. A static one has no addresses to give.
             let _ = write!(options, " --dhcp-range={own},static");
             for target in self.relay_targets(subnet).into_iter().filter_map(ipv6) {
@@ -183,12 +202,12 @@ impl Topology {
         for (name, subnet) in routed {
             let above = Spanned::new(at.clone(), format!("{}-uplink", name.get_ref()));
             switches.push(above.get_ref().clone());
-            addresses.push(format!("{}/{}", router_of(subnet), subnet.prefix_len()));
+            addresses.push(format!("{}/{}", self.router_of(subnet), subnet.prefix_len()));
             self.switch.entry(name).or_default().uplink = Some(above.clone());
             self.switch.insert(above, SwitchSection::default());
             for target in self.relay_targets(subnet) {
                 // Writing to a string cannot fail.
-                let _ = write!(run, " --dhcp-relay={},{target}", router_of(subnet));
+                let _ = write!(run, " --dhcp-relay={},{target}", self.router_of(subnet));
             }
         }
         let host = HostSection {
@@ -211,7 +230,7 @@ impl Topology {
                 .map(Ipv4Addr::from_bits);
             format!(
                 "[subnet.\"{subnet}\"]\npools = \"{first}-{last}\"\nrouters = \"{}\"\n",
-                router_of(subnet)
+                self.router_of(subnet)
             )
         };
         self.routed().map(section).collect()

@@ -72,9 +72,7 @@ impl Topology {
 
     /// Whether `switch` is the site's, or connected to it by uplinks.
     pub(crate) fn is_in_site(&self, switch: &str) -> bool {
-        // The uplinks of an unchecked file may form a loop.
-        let top = |name| self.switches_from(name).take(self.switch.len()).last();
-        self.site.as_ref().is_some_and(|site| top(site.switch.get_ref()) == top(switch))
+        self.site.as_ref().is_some_and(|site| self.top_of(site.switch.get_ref()) == self.top_of(switch))
     }
 
     /// Returns how long `switch` blocks a new port for which the file says `own`; `None` if it forwards at once.

@@ -3,16 +3,18 @@
 use std::os::unix::fs::symlink;
 
 use fabric::trust::Release;
+use lab::light::http;
 
 use crate::field::{Field, Run, SERVER, Setup};
-use crate::{boot_server, firmware, racks};
+use crate::{boot_server, racks};
 
 pub(crate) fn run(setup: &Setup) -> Run {
     let field = Field::new(setup);
     start_server(&field, setup);
     field.power_on("central", |machine, booted| {
         let url = booted.argument("fetch").unwrap();
-        let size = firmware::download(machine, url, None, &mut std::io::sink()).unwrap();
+        let timeout = machine.deadline - machine.powered_on;
+        let size = http::download(machine.host, url, timeout, &mut std::io::sink()).unwrap();
         assert_eq!(size, setup.release.root.size);
         None
     })

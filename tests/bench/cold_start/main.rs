@@ -30,7 +30,6 @@ mod assets;
 mod boot_server;
 mod boot_set;
 mod central;
-mod dhcp;
 mod field;
 mod firmware;
 #[path = "../large_root.rs"]

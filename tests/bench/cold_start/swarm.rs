@@ -12,10 +12,10 @@ use bootfabric::home::Home;
 use bootfabric::lab::spawn_up;
 use bootfabric::node::config::NodeConfig;
 use machine::lazy_root::{LazyFiles, LazyMode};
+use model::kernel_line::Parsed;
 use netlab::Host;
 
 use crate::field::{Field, Machine, PATIENCE, Run, SERVER, Setup};
-use crate::firmware::Booted;
 use crate::{boot_set, racks};
 
 /// Gives an agent its own name, `/etc` and `/run`: after `enter` it configures the system that it sees.
@@ -66,7 +66,9 @@ pub(crate) fn run(setup: &Setup) -> Run {
     }
     let agents = Mutex::new(Vec::new());
     let run = field.power_on("fabric", |machine, booted| {
-        let config = from_line(booted, usual(setup, &field, machine.host));
+        let line = Parsed::read(&booted.line).line;
+        // The benchmark reads the events from the agent's output.
+        let config = NodeConfig { events: None, ..usual(setup, &field, machine.host).with_line(&line) };
         std::fs::create_dir(config.state.join("carried")).unwrap();
         for (name, content) in booted.kept() {
             std::fs::write(config.state.join("carried").join(name), content).unwrap();
@@ -100,20 +102,6 @@ fn usual(setup: &Setup, field: &Field<'_>, host: &Host) -> NodeConfig {
         state,
         configures: false,
         ..NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root)
-    }
-}
-
-fn from_line(booted: &Booted, usual: NodeConfig) -> NodeConfig {
-    let argument = |name: &str| booted.argument(&format!("bootfabric.{name}"));
-    NodeConfig {
-        address: Some(argument("address").unwrap().parse().unwrap()),
-        first_peers: argument("peers").unwrap().split(',').map(|peer| peer.parse().unwrap()).collect(),
-        release: Some(argument("release").unwrap().parse().unwrap()),
-        epoch: argument("epoch").unwrap().parse().unwrap(),
-        http_port: argument("http-port").map(|port| port.parse().unwrap()).or(usual.http_port),
-        swarm_port: argument("swarm-port").map(|port| port.parse().unwrap()).or(usual.swarm_port),
-        rack: argument("rack").unwrap_or_default().to_owned(),
-        ..usual
     }
 }
 

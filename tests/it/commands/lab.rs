@@ -1,13 +1,18 @@
-//! `bootfabric lab deploy` and its commands, as an unprivileged user. No machine boots here: `vm::trial` does that.
+//! `bootfabric lab deploy` and its commands, as an unprivileged user. No emulator runs here: `vm::trial` has those.
 
+mod checks;
+mod light;
+mod mistakes;
 mod site;
 
 use std::fs;
 use std::path::Path;
+use std::process::Output;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use serde_json::Value;
 
 use crate::support::parts::{User, done, refused};
 
@@ -49,6 +54,52 @@ power off c
 wait off c
 expect megabytes-in rack --at-most 1
 ";
+
+/// A lab that runs until this is dropped.
+pub(crate) struct Running(pub(crate) User);
+
+impl Running {
+    /// Deploys a topology file with this text. Returns `None` if tests with a lab are skipped.
+    pub(crate) fn deploy(user: User, text: &str) -> Option<Self> {
+        if !netlab::ready_or_skip().unwrap() {
+            return None;
+        }
+        fs::write(user.path("lab.toml"), text).unwrap();
+        let lab = Self(user);
+        lab.done("deploy");
+        Some(lab)
+    }
+
+    fn run(&self, words: &str) -> Output {
+        let words = shlex::split(words).unwrap();
+        self.0.command(&["lab"]).args(words).output().unwrap()
+    }
+
+    /// Runs a `lab` command that must succeed, and returns its standard output.
+    pub(crate) fn done(&self, words: &str) -> String {
+        let output = self.run(words);
+        done(&output);
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Runs a `lab` command that must fail, and say `why`.
+    pub(crate) fn fails(&self, words: &str, why: &str) {
+        let said = refused(&self.run(words));
+        assert!(said.contains(why), "`{words}` does not say `{why}`: {said}");
+    }
+
+    /// Returns a field of a node or switch in `lab inspect`.
+    pub(crate) fn inspect(&self, name: &str, field: &str) -> Value {
+        let all: Vec<Value> = serde_json::from_str(&self.done("inspect --json")).unwrap();
+        all.iter().find(|node| node["name"] == name).unwrap()[field].clone()
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.run("destroy");
+    }
+}
 
 /// Returns the processes whose command line names `text`.
 fn processes(text: &str) -> Vec<i32> {
@@ -168,6 +219,9 @@ exec origin -- sh -c 'bootfabric config show node-1 | grep -c -e norandmaps -e l
 fault corrupt origin
 exec origin -- bootfabric status
 exec origin -- sh -c '! bootfabric store verify'
+fault heal origin
+wait serving origin
+exec origin -- bootfabric store verify
 power off origin
 power on rogue
 exec web --within 30s -- sh -c 'busybox udhcpc -n -q -t 3 -i eth0 -s /bin/true 2>&1 | grep \"lease of 10.77.0.5\"'

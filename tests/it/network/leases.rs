@@ -17,7 +17,6 @@ use serde_json::{Value, json};
 
 use crate::network::released::NEW;
 use crate::network::released::operator::{Operator, PARTS, each, get};
-use crate::network::storm;
 use crate::support::dhcp_lab::PATIENCE;
 use crate::support::first_stage::with_line;
 use crate::support::site_servers;
@@ -83,7 +82,7 @@ impl World {
 
     /// Boots a machine as iPXE does, with the boot file of any server. `None` if it gets no address within 15 s.
     fn try_network_boot(&self, host: &Host, volatile: bool) -> anyhow::Result<Option<Machine>> {
-        let Some(lease) = storm::harness::dhcp::lease(host, host.mac())? else { return Ok(None) };
+        let Some(lease) = lab::light::dhcp::lease(host)? else { return Ok(None) };
         let server = lease.file.split('/').nth(2).context("the boot file is no URL")?.parse()?;
         let script = String::from_utf8(get(host, server, &format!("/boot.ipxe?mac={}", host.mac()))?.1)?;
         let line = script.lines().find(|line| line.starts_with("kernel ")).context(script.clone())?;

@@ -8,6 +8,7 @@ use std::process::{Command, Output};
 use crate::cluster::assets::{Assets, RootKind};
 use crate::repository::manual::recipe_of_readme;
 
+use crate::commands::lab::Running;
 use crate::support::parts::{User, done, refused, run};
 
 pub(super) fn verdict(output: &Output) -> serde_json::Value {
@@ -98,6 +99,42 @@ fn an_unprivileged_user_tries_an_upgrade_and_an_image_that_does_not_fit() {
         entries.filter(|name| name.to_string_lossy().starts_with("bootfabric-lab-")).count()
     };
     assert_eq!((left("."), left("own")), (0, 0));
+}
+
+#[test]
+#[ignore = "soak: one boot; light machines have the same checks in every run"]
+fn the_checks_of_an_emulated_machine_judge_the_present() {
+    const TEXT: &str = "\
+health = 'test ! -e /run/broken'
+image.small = { source = 'root.tar', options = ['--kernel', 'kernel', '--modules', 'virtio', '--no-root-modules', '--fast'] }
+switch.s = {}
+host.origin = { switch = 's', node = true }
+machine.a = { switch = 's', memory = '512M', cards = 2, on = false }
+machine.first = { switch = 's', light = true }
+";
+    let Some(lab) = Running::deploy(user_with_parts(RootKind::Busybox), TEXT) else { return };
+    // A light machine boots the emulated one.
+    for step in ["wait healthy first", "power off origin", "power on a", "wait healthy a", "wait serving a"] {
+        lab.done(step);
+    }
+    lab.done("exec a -- touch /run/broken");
+    lab.fails("wait healthy a --within 1s", "`test ! -e /run/broken` fails");
+    lab.done("exec a -- rm /run/broken");
+    lab.done("power hang a");
+    lab.fails("wait healthy a --within 1s", "it hangs");
+    assert_eq!(lab.inspect("a", "state"), "hung");
+    lab.done("power resume a");
+    lab.done("wait healthy a");
+
+    lab.done("exec a -- ip link set eth1 up");
+    for (change, carrier) in [("--down", 0), ("--clear", 1)] {
+        lab.done(&format!("fault link a {change}"));
+        for nic in ["eth0", "eth1"] {
+            lab.done(&format!("exec a --within 1m -- grep -x {carrier} /sys/class/net/{nic}/carrier"));
+        }
+    }
+    lab.done("exec a -- sh -c 'kill -KILL $(pidof bootfabric @bootfabric exe)'");
+    lab.fails("wait serving a --within 1s", "a does not serve");
 }
 
 /// The regular test run already covers a machine with too little memory.

@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 
 use super::{ORIGIN, SERVER, World};
 use crate::network::released::operator::get;
-use crate::network::storm::harness::dhcp;
 use crate::support::dhcp_lab::PATIENCE;
 use crate::support::site_servers::{kea, kea_leases};
 
@@ -121,7 +120,7 @@ fn a_spare_boots_as_itself_and_the_operator_learns_of_the_old_lease() -> anyhow:
     server.kill()?;
     fs::remove_file(kea_leases(&world.site)?)?;
     let _server = reserve(&spare)?;
-    let lease = dhcp::lease(&spare, spare.mac())?.context("the spare gets no address")?;
+    let lease = lab::light::dhcp::lease(&spare)?.context("the spare gets no address")?;
     assert_eq!(lease.address.to_string(), "172.20.0.11/16");
     let script = String::from_utf8(get(&spare, ORIGIN, "/boot.ipxe")?.1)?;
     ensure!(script.contains("boot.ipxe?mac="), "the node takes the spare for the old card:\n{script}");

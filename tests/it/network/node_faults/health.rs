@@ -1,8 +1,6 @@
 //! Machines whose health checks fail outside of rollouts.
 
 use std::fs;
-use std::os::unix::fs::symlink;
-use std::path::PathBuf;
 
 use anyhow::ensure;
 
@@ -22,9 +20,9 @@ text = '''cd /run; echo >>runs; echo "\"$BOOTFABRIC_NODE\" run $(wc -l <runs)"; 
 fn a_failed_health_check_needs_a_person_until_it_passes() -> anyhow::Result<()> {
     let Some(mut site) = Site::running("health", &Options::default(), 1)? else { return Ok(()) };
     let machine = &site.machines["m1"];
-    let directory = PathBuf::from(format!("/proc/{}/root/run", machine.agent()?.process.pid()));
-    // The agent looks for programs only there.
-    symlink("/bin", directory.join("bin"))?;
+    let directory = machine.agent()?.0.path("/run");
+    // The image has no programs.
+    fs::copy("/bin/busybox", directory.join("lab/sh"))?;
     let configuration = site.lab.directory().join("health.toml");
     fs::write(&configuration, format!("node.m1.mac = '{}'{CONFIGURATION}", machine.mac))?;
     site.home.run(&format!("config set --yes {}", configuration.display()))?;

@@ -8,7 +8,8 @@ use crate::network::storm::harness::{Options, Site, eventually};
 /// Waits until the node of `asked` knows when `m2` has booted, and returns its note about that machine.
 fn note(site: &Site, asked: &str) -> anyhow::Result<Value> {
     let machine = &site.machines[asked];
-    let url = format!("http://{}/fleet.json?machine=m2", machine.address().context("it has no address")?);
+    let address = machine.address().context("it has no address")?;
+    let url = format!("http://{address}/fleet.json?machine={}", site.machines["m2"].mac);
     eventually(&format!("{asked} knows when m2 has booted"), || {
         let explained: Value = serde_json::from_slice(&machine.get(&url)?)?;
         ensure!(explained["machine"]["booted"].is_i64(), "it shows {explained}");

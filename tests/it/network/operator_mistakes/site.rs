@@ -74,7 +74,7 @@ pub(super) fn boots(site: &mut Site, version: &Version) -> anyhow::Result<()> {
     site.power_on(&[MACHINE])?;
     let machine = &site.machines[MACHINE];
     eventually("the machine has booted", || machine.check_booted())?;
-    ensure!(machine.progress().version.as_ref() == Some(version), "not {version}:\n{}", machine.describe());
+    ensure!(machine.version().as_ref() == Some(version), "not {version}:\n{}", machine.describe());
     Ok(())
 }
 

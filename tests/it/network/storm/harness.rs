@@ -1,18 +1,13 @@
-//! Routed racks, whose bare machines boot as firmware does and then run the real agent.
+//! Routed racks, with the lab's light machines.
 //!
 //! A [`Site`] has the racks, the operator's [`Home`] and the [`Machine`]s. Tests learn the truth from the machines'
 //! processes and stores, never from what the program says about them.
 
 mod agent;
-mod boot;
 mod built;
 mod colleague;
-pub(crate) mod dhcp;
-mod dhcpv6;
 mod guest_rack;
 mod home;
-mod http;
-mod ipxe;
 mod kernel;
 mod machine;
 mod neighbour;
@@ -24,8 +19,8 @@ mod traffic;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+pub(crate) use lab::light::Goal;
 
-pub(crate) use self::boot::Goal;
 pub(crate) use self::colleague::Colleague;
 pub(crate) use self::guest_rack::{FIRST_GUEST, LEASE_SECONDS};
 pub(crate) use self::home::{COMMON, Home, Listing, Sizes};

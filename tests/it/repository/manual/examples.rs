@@ -18,10 +18,11 @@ use crate::network::configuration::operator::Operator;
 /// Top-level keys that only a recipe has, and those that only a lab file has. All other TOML must be a configuration.
 const OF_RECIPES: [&str; 7] =
     ["suite", "packages", "components", "repositories", "kernel", "shim", "cmdline"];
-const OF_LABS: [&str; 5] = ["switch", "host", "machine", "router", "site"];
+const OF_LABS: [&str; 6] = ["switch", "host", "machine", "router", "site", "twin"];
 
 /// A lab that builds the recipe `example.toml`. `lab validate` reads a recipe as `image build` does, and downloads nothing.
-const LAB_OF_RECIPE: &str = "image.example.source = 'example.toml'\nswitch.core = {}\nhost.a.switch = 'core'";
+const LAB_OF_RECIPE: &str =
+    "image.example.source = 'example.toml'\nswitch.core = {}\nhost.a = { switch = 'core', node = true }";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -282,7 +283,8 @@ fn a_wrong_example_would_be_found() {
         ("packages = ['a b']", "not the name of a package"),
         // A mistake counts even if this computer cannot run the lab.
         (
-            "image.a.source = 'nowhere'\nswitch.s = {}\nmachine.a = { switch = 's', arch = 'arm64', memory = '900G' }",
+            "image.a.source = 'nowhere'\nswitch.s = {}\nhost.h = { switch = 's', node = true }\n\
+             machine.a = { switch = 's', arch = 'arm64', memory = '900G' }",
             "nowhere",
         ),
     ] {

@@ -28,7 +28,7 @@ pub(super) fn begun(world: &mut World) -> anyhow::Result<()> {
 /// Powers a machine off if no healthy computer has its root. Reboots it if that root is of a version out of use.
 fn end_hopeless_boot(world: &mut World, name: &str) -> anyhow::Result<()> {
     let chosen = world.site.home.chosen(name);
-    let version = world.site.machines[name].progress().version.unwrap_or_else(|| chosen.clone());
+    let version = world.site.machines[name].version().unwrap_or_else(|| chosen.clone());
     if !world.site.home.in_use().contains(&version) {
         world.note(format!("{name} reboots, because {version} went out of use during its boot"));
         world.site.power_off(&[name])?;

@@ -22,7 +22,7 @@ fn has_keepers(world: &World, version: &Version) -> anyhow::Result<()> {
     }
     let site = &world.site;
     let built = &site.home.built[version];
-    let runs = |machine: &Machine| machine.progress().version.as_ref() == Some(version);
+    let runs = |machine: &Machine| machine.version().as_ref() == Some(version);
     let keeps = |machine: &Machine| match (machine.agent(), machine.sickness) {
         (Err(_), _) | (_, Some(Sickness::Revoked)) => false,
         // Nobody knows of damage before a node has fetched that chunk.

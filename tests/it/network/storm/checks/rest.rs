@@ -23,7 +23,11 @@ fn measure(site: &Site) -> anyhow::Result<String> {
 }
 
 fn no_node_has_failed(site: &Site) -> anyhow::Result<()> {
-    let agents = site.machines.values().filter_map(|machine| machine.agent().ok()).map(|agent| agent.process);
+    let agents = site
+        .machines
+        .values()
+        .filter_map(|machine| machine.agent().ok())
+        .map(|agent| agent.0.process().clone());
     for process in agents.chain(site.home.node().map(|(_, process)| process.clone())) {
         ensure!(process.is_running(), "a node has ended: {}", process.describe());
     }

@@ -72,7 +72,7 @@ fn shows_machine(machine: &Machine, shown: &Value) -> anyhow::Result<()> {
     if machine.twin.is_some() || machine.sickness == Some(Sickness::Revoked) {
         return Ok(());
     }
-    let version = machine.progress().version.context("it has no version")?;
+    let version = machine.version().context("it has no version")?;
     let number = version.number.to_string();
     let address = machine.address().context("it has no address")?;
     ensure!(shown["online"] == true && shown["stage"] == "running", "it runs");
@@ -147,8 +147,7 @@ fn shows_copies(site: &Site, version: &Version, shown: &Value) -> anyhow::Result
 
     let least = holders.len() + operator;
     ensure!((least..=least + doubtful).contains(&count("copies")), "`copies` is wrong: {truth}");
-    let keepers =
-        holders.iter().filter(|machine| machine.progress().version.as_ref() != Some(version)).count();
+    let keepers = holders.iter().filter(|machine| machine.version().as_ref() != Some(version)).count();
     ensure!(
         (keepers..=keepers + operator + doubtful).contains(&count("keepers")),
         "`keepers` is wrong: {truth}"

@@ -9,19 +9,19 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use fabric::swarm::NodeKey;
 use fabric::trust::{Head, KeyDir, SignedHead};
+use lab::light::http;
 use netlab::{Host, Lab, Mac, Process, Switch};
 use node::control::{Outcome, Request, ask_node};
 use operator::publish::Publication;
 use serde_json::Value;
 
-use super::boot::FirstStage;
 use super::built::Built;
 use super::kernel::{Kernel, noise};
-use super::machine::{mac_of, plug};
-use super::{DEADLINE, Status, Version, eventually, http};
+use super::machine::{FirstStage, mac_of, plug};
+use super::{DEADLINE, Status, Version, eventually};
 use crate::network::racks::network::Network;
 use crate::network::racks::site::ORIGIN;
-use crate::network::released::operator::{Operator, PARTS};
+use crate::network::released::operator::{ETC, Operator, PARTS};
 use crate::support::parts::KERNEL;
 
 /// The image of all machines that the configuration gives no other.
@@ -97,11 +97,14 @@ impl Home {
     pub(super) fn new(lab: &Lab, program: &Path, name: &str, more: &str) -> anyhow::Result<Self> {
         let operator = Operator::new(program, lab.directory().join(name))?;
         operator.make_parts()?;
+        fs::create_dir(operator.path("root/etc"))?;
+        for (name, text) in ETC {
+            fs::write(operator.path("root/etc").join(name), text)?;
+        }
         operator.done(&format!("init --name {name} --subnet 10.77.0.0/22 {more}"))?;
         let stage = FirstStage {
             fabric: name.into(),
             program: program.into(),
-            configures_first: false,
             trust_root: KeyDir::new(operator.path("home/keys")).trust_root()?,
             private: more.contains("--private"),
         };

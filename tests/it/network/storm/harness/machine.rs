@@ -2,23 +2,44 @@
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, ensure};
+use bootfabric::node::config::NodeConfig;
+use fabric::trust::TrustRoot;
+use lab::light::{self, Progress, Spec, http};
 use netlab::{Cidr, Host, Lab, LinkShape, Mac, Process, Switch};
-use nix::sys::signal::Signal;
 
 use super::agent::Agent;
-use super::boot::{Boot, Goal, Progress};
+use super::kernel::{Kernel, Version};
 use super::sickness::CLONE;
-use super::{DEADLINE, Home, Sickness, Status, http};
+use super::{DEADLINE, Goal, Home, Sickness, Status};
 use crate::network::racks::network::{Network, add_address};
+use crate::network::released::NEW;
 
+/// The memory of each machine, which also limits its store.
+pub(super) const MEMORY_MIB: u64 = 1024;
 /// The free memory of a machine that has just booted.
 pub(crate) const PLENTY_MIB: u64 = 900;
 /// Bits per second of each cable. A root of a few megabytes then takes seconds, as a real one does.
 pub(super) const LINK_RATE: u64 = 16_000_000;
+
+/// What a machine needs to know of its fabric. A real one finds it in its first stage.
+pub(super) struct FirstStage {
+    pub(super) fabric: String,
+    pub(super) program: PathBuf,
+    pub(super) trust_root: TrustRoot,
+    pub(super) private: bool,
+}
+
+/// A machine from its power-on.
+struct Boot {
+    machine: light::Machine,
+    /// The program of its agent.
+    program: PathBuf,
+    /// The version whose kernel it has started.
+    version: Arc<OnceLock<Version>>,
+}
 
 pub(crate) struct Machine {
     pub(crate) name: String,
@@ -40,7 +61,7 @@ pub(crate) struct Machine {
     pub(super) key: Option<PathBuf>,
     /// The web server that has taken its port 80.
     pub(super) web_server: Option<Process>,
-    boot: Option<Arc<Boot>>,
+    boot: Option<Boot>,
 }
 
 /// Plugs a host into a switch that passes multicast only if the `network` needs it.
@@ -51,12 +72,11 @@ pub(super) fn plug(
     mac: Mac,
     network: Network,
 ) -> anyhow::Result<Host> {
-    let host = lab.host(name, switch)?;
+    let host = lab.host_with_mac(name, mac, switch)?;
     host.port().filter(network.filter())?;
     host.port().shape(LinkShape::rate(LINK_RATE))?;
-    host.namespace().ip(&["link", "set", host.interface(), "address", &mac.to_string()])?;
     if network != Network::Ipv4 {
-        // The kernel has made its link-local address from the old hardware address.
+        // The link-local address of the kernel works only after duplicate detection.
         host.namespace().ip(&["-6", "address", "flush", "dev", host.interface()])?;
         add_address(&host, host.interface(), Cidr::new(pxe::ra::link_local(mac.0).into(), 64)?)?;
     }
@@ -95,24 +115,30 @@ impl Machine {
     }
 
     /// Begins its boot on `host`, and returns at once.
-    pub(super) fn power_on(&mut self, host: Host, home: &Home, uses_ipv6: bool) {
+    pub(super) fn power_on(&mut self, host: Host, home: &Home, uses_ipv6: bool) -> anyhow::Result<()> {
         self.boots += 1;
-        let mut stage = home.stage.clone();
-        stage.program = self.next_program.take().unwrap_or(stage.program);
-        stage.configures_first = std::mem::take(&mut self.configures_first);
-        let boot = Boot {
-            mac: self.mac,
-            goal: self.goal,
-            uses_ipv6,
-            stage,
-            key: self.key.clone(),
-            directory: host.events_path().with_extension("boot"),
-            host,
-            began: Instant::now(),
-            progress: Mutex::default(),
-            steps: Mutex::default(),
+        let FirstStage { fabric, program, trust_root, private } = &home.stage;
+        let program = self.next_program.take().unwrap_or_else(|| program.clone());
+        let version = Arc::new(OnceLock::new());
+        let started = Arc::clone(&version);
+        let fabric = fabric.clone();
+        let accepts = move |file: &[u8]| {
+            let kernel = Kernel::read(file).context("the kernel is damaged")?;
+            Ok(kernel.fabric == fabric && started.set(kernel.version).is_ok())
         };
-        self.boot = Some(boot.begin());
+        let booted = NodeConfig::booted(&self.name, host.interface(), self.mac.to_string(), *trust_root);
+        let node = NodeConfig { private: *private, ..booted };
+        let spec = Spec {
+            init: NEW.into(),
+            uses_ipv6,
+            goal: self.goal,
+            configures_first: std::mem::take(&mut self.configures_first),
+            key: self.key.clone(),
+            accepts: Box::new(accepts),
+            ..Spec::new(&program, node, &home.operator.path("unpacked"), MEMORY_MIB)
+        };
+        self.boot = Some(Boot { machine: light::Machine::power_on(host, spec)?, program, version });
+        Ok(())
     }
 
     /// Cuts its power. Only a revocation outlasts that.
@@ -121,18 +147,18 @@ impl Machine {
         self.is_paused = false;
         self.free_mib = PLENTY_MIB;
         self.web_server = None;
-        self.boot.take().map_or(Ok(()), |boot| boot.end())
+        self.boot.take().map_or(Ok(()), |boot| boot.machine.power_off())
     }
 
     /// Stops or continues its agent. Its kernel goes on accepting connections.
     pub(crate) fn set_paused(&mut self, is_paused: bool) -> anyhow::Result<()> {
         self.is_paused = is_paused;
-        Ok(self.agent()?.process.signal(if is_paused { Signal::SIGSTOP } else { Signal::SIGCONT })?)
+        self.boot()?.machine.set_paused(is_paused)
     }
 
     pub(crate) fn set_free_memory(&mut self, mib: u64) -> anyhow::Result<()> {
         self.free_mib = mib;
-        self.agent()?.set_free_memory(mib)
+        self.agent()?.0.set_free_memory(mib)
     }
 
     pub(crate) fn is_on(&self) -> bool {
@@ -151,7 +177,7 @@ impl Machine {
     /// Whether it has booted, and has a node.
     pub(crate) fn is_running(&self) -> bool {
         let progress = self.progress();
-        progress.is_done && progress.agent.is_some()
+        progress.is_done && progress.system.is_some()
     }
 
     pub(crate) fn is_healthy(&self) -> bool {
@@ -159,7 +185,16 @@ impl Machine {
     }
 
     pub(crate) fn progress(&self) -> Progress {
-        self.boot.as_ref().map(|boot| boot.progress().clone()).unwrap_or_default()
+        self.boot.as_ref().map(|boot| boot.machine.progress()).unwrap_or_default()
+    }
+
+    /// Returns the version whose kernel it has started.
+    pub(crate) fn version(&self) -> Option<Version> {
+        self.boot.as_ref()?.version.get().cloned()
+    }
+
+    fn boot(&self) -> anyhow::Result<&Boot> {
+        self.boot.as_ref().with_context(|| format!("{} is off", self.name))
     }
 
     pub(crate) fn address(&self) -> Option<Ipv4Addr> {
@@ -167,11 +202,11 @@ impl Machine {
     }
 
     pub(crate) fn host(&self) -> anyhow::Result<&Host> {
-        Ok(&self.boot.as_ref().with_context(|| format!("{} is off", self.name))?.host)
+        Ok(self.boot()?.machine.host())
     }
 
     pub(crate) fn agent(&self) -> anyhow::Result<Agent> {
-        self.progress().agent.with_context(|| format!("{} has no agent", self.name))
+        self.boot()?.machine.system().map(Agent)
     }
 
     /// Downloads a file, as an installer does.
@@ -181,7 +216,7 @@ impl Machine {
 
     /// Runs `status` on it.
     pub(crate) fn status(&self) -> anyhow::Result<Status> {
-        let program = &self.boot.as_ref().with_context(|| format!("{} is off", self.name))?.stage.program;
+        let program = &self.boot()?.program;
         Status::ask(program, &self.agent()?.state()).with_context(|| format!("status on {}", self.name))
     }
 
@@ -192,7 +227,7 @@ impl Machine {
     }
 
     pub(crate) fn describe(&self) -> String {
-        self.boot.as_ref().map_or_else(|| "it is off".to_owned(), |boot| boot.describe())
+        self.boot.as_ref().map_or_else(|| "it is off".to_owned(), |boot| boot.machine.console_tail())
     }
 }
 

@@ -58,7 +58,11 @@ impl Site {
     pub(crate) fn check_other_fabric(&self) -> anyhow::Result<()> {
         let neighbour = self.neighbour.as_ref().context("there is no other fabric")?;
         let mut machine = Machine::new("other-visitor", 0, Goal::Kernel);
-        machine.power_on(machine.plug(&self.lab, &neighbour.switch, Network::Ipv4)?, &neighbour.home, false);
+        machine.power_on(
+            machine.plug(&self.lab, &neighbour.switch, Network::Ipv4)?,
+            &neighbour.home,
+            false,
+        )?;
         eventually("the other fabric has booted a machine", || machine.check_booted())
     }
 
@@ -70,7 +74,7 @@ impl Site {
         let mut machines = Vec::new();
         for number in 1..=MACHINES {
             let mut machine = Machine::new(&format!("other{number}"), 0, Goal::Init);
-            machine.power_on(machine.plug(&self.lab, &switch, Network::Ipv4)?, &home, false);
+            machine.power_on(machine.plug(&self.lab, &switch, Network::Ipv4)?, &home, false)?;
             eventually("the other fabric has booted a machine", || machine.check_booted())?;
             machines.push(machine);
         }

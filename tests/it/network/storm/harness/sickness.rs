@@ -8,8 +8,8 @@ use std::process::Command;
 use anyhow::{Context, bail, ensure};
 use netlab::LinkShape;
 
-use super::agent::{Agent, STORE_BYTES};
-use super::machine::LINK_RATE;
+use super::agent::Agent;
+use super::machine::{LINK_RATE, MEMORY_MIB};
 use super::{Goal, Machine, PLENTY_MIB, Site};
 
 /// Bits per second of a slow cable.
@@ -109,7 +109,7 @@ impl Site {
             Some(Sickness::FullStore) => {
                 let agent = machine.agent()?;
                 fs::remove_file(agent.store().join("filler"))?;
-                resize_store(&agent, STORE_BYTES)?;
+                agent.resize_store(MEMORY_MIB << 20)?;
             }
             Some(Sickness::NoMemory) => machine.set_free_memory(PLENTY_MIB)?,
             Some(Sickness::Slow) => machine.host()?.port().shape(LinkShape::rate(LINK_RATE))?,
@@ -172,7 +172,7 @@ impl Site {
 /// Shrinks a store, so that little memory fills it.
 fn fill_store(agent: &Agent) -> anyhow::Result<()> {
     let space = rustix::fs::statvfs(agent.store())?;
-    resize_store(agent, (space.f_blocks - space.f_bfree) * space.f_frsize + SHRINK_MARGIN)?;
+    agent.resize_store((space.f_blocks - space.f_bfree) * space.f_frsize + SHRINK_MARGIN)?;
     let mut filler = File::create(agent.store().join("filler"))?;
     loop {
         match filler.write_all(&[0; 1 << 16]) {
@@ -180,12 +180,6 @@ fn fill_store(agent: &Agent) -> anyhow::Result<()> {
             result => result?,
         }
     }
-}
-
-fn resize_store(agent: &Agent, bytes: u64) -> anyhow::Result<()> {
-    let mut mount = Command::new("nsenter");
-    mount.args(["--mount", "--target", &agent.process.pid().to_string(), "mount", "-o"]);
-    run(mount.arg(format!("remount,size={bytes}")).arg(agent.own_store()))
 }
 
 fn run(command: &mut Command) -> anyhow::Result<()> {

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
+use ipnet::Ipv4Net;
 use model::families::Families;
 use netlab::Lab;
 
@@ -147,7 +148,21 @@ impl Site {
                 Families::Both(_) => (machine.boots + u32::from(machine.mac.0[5])).is_multiple_of(2),
                 Families::Ipv6(_) => true,
             };
-            machine.power_on(host, &self.home, uses_ipv6);
+            if let Some(router) = self.racks.families(machine.rack).ipv6(Self::address(machine.rack, 1)) {
+                // The router sends no advertisements.
+                let via = router.to_string();
+                host.namespace().ip(&[
+                    "route",
+                    "add",
+                    "default",
+                    "via",
+                    &via,
+                    "dev",
+                    host.interface(),
+                    "onlink",
+                ])?;
+            }
+            machine.power_on(host, &self.home, uses_ipv6)?;
         }
         Ok(())
     }
@@ -180,10 +195,10 @@ impl Site {
     fn check_boot(&self, machine: &Machine) -> anyhow::Result<()> {
         let progress = machine.progress();
         let chosen = self.home.chosen(&machine.name);
-        let version = progress.version.context("it has no kernel")?;
+        let version = machine.version().context("it has no kernel")?;
         ensure!(version == chosen, "it has started {version} instead of {chosen}");
         ensure!(progress.failures == 0, "iPXE has given up {} times", progress.failures);
-        if let Some(agent) = progress.agent {
+        if let Ok(agent) = machine.agent() {
             ensure!(self.home.built[&version].is_whole_in(&agent.store()), "its root is not whole");
         }
         self.check_address(machine)
@@ -192,7 +207,8 @@ impl Site {
     /// Checks that a machine's address lies in its rack, and that no other machine has it.
     pub(crate) fn check_address(&self, machine: &Machine) -> anyhow::Result<()> {
         let name = &machine.name;
-        let address = machine.progress().lease.with_context(|| format!("{name} has no address"))?.address;
+        let lease = machine.progress().lease.with_context(|| format!("{name} has no address"))?;
+        let address = if lease.is_ipv6 { Ipv4Net::new(lease.address.addr(), 22)? } else { lease.address };
         let router = self.guest_router(machine.rack).unwrap_or(Self::address(machine.rack, 1));
         ensure!(address.contains(&router), "{name} has {address}, of another rack");
         let users = self.names(|other| other.address() == Some(address.addr()));

@@ -1,18 +1,17 @@
-//! The DHCPv6 client of a machine's iPXE. It takes the first offer, and knows its router without an advertisement.
+//! The DHCPv6 client of a machine's iPXE. It takes the first offer. The kernel learns the router from advertisements.
 
 use std::net::{Ipv6Addr, SocketAddrV6, UdpSocket};
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::Context;
-use ipnet::Ipv4Net;
-use model::families::{Families, Prefix, number_in};
+use ipnet::Ipv6Net;
+use model::families::{Prefix, number_in};
 use netlab::{Host, Mac};
 use nix::net::if_::if_nametoindex;
 
-use super::dhcp::{Lease, NEXT_TRANSACTION, TIMEOUTS};
+use super::dhcp::{Lease, NEXT_TRANSACTION, TIMEOUTS, receive};
 use super::http;
-use crate::network::racks::network::configure;
 
 /// The options of iPXE on a BIOS: vendor class, user class and architecture.
 const IPXE: &[u8] =
@@ -29,10 +28,6 @@ const ELAPSED: u16 = 8;
 const BOOT_URL: u16 = 59;
 /// The bytes of an association before its options.
 const ASSOCIATION_HEADER: usize = 12;
-/// The prefix length of the numbers in every rack.
-const RACK_BITS: u8 = 22;
-/// How often a waiting client looks at the clock.
-const POLL: Duration = Duration::from_millis(20);
 
 struct Client {
     socket: UdpSocket,
@@ -41,13 +36,12 @@ struct Client {
 }
 
 /// Gets a lease and configures the interface. Returns `None` if no server gives one in time.
-pub(super) fn lease(host: &Host, mac: Mac) -> anyhow::Result<Option<Lease>> {
+pub(super) fn lease(host: &Host) -> anyhow::Result<Option<Lease>> {
     host.namespace().ip(&["-6", "address", "flush", "dev", host.interface(), "scope", "global"])?;
     let interface = host.run_in(|| if_nametoindex(host.interface()))??;
     let socket = host.run_in(|| UdpSocket::bind("[::]:546"))??;
-    socket.set_read_timeout(Some(POLL))?;
     let servers = SocketAddrV6::new(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 1, 2), 547, 0, interface);
-    let client = Client { socket, servers, mac };
+    let client = Client { socket, servers, mac: host.mac() };
 
     let Some(offer) = client.ask(SOLICIT, &encode(ASSOCIATION, &[0; ASSOCIATION_HEADER]))? else {
         return Ok(None);
@@ -61,9 +55,16 @@ pub(super) fn lease(host: &Host, mac: Mac) -> anyhow::Result<Option<Lease>> {
 
     let file = str::from_utf8(find(&reply, BOOT_URL).context("a lease has no URL")?)?.to_owned();
     let server = number_in(http::split(&file)?.0.ip());
-    let number = Ipv4Net::new(number_in(address.into()), RACK_BITS)?;
-    configure(host, Families::Ipv6(Prefix::of(address)), number)?;
-    Ok(Some(Lease { address: number, server, router: None, file }))
+    let number = number_in(address.into());
+    set_address(host, Prefix::of(address).on_link(number))?;
+    Ok(Some(Lease { address: number.into(), server, router: None, file, is_ipv6: true }))
+}
+
+/// Adds an address unless the host has it. It works at once, without duplicate detection.
+pub(super) fn set_address(host: &Host, address: Ipv6Net) -> netlab::Result<()> {
+    host.namespace()
+        .ip(&["address", "replace", &address.to_string(), "dev", host.interface(), "nodad"])
+        .map(drop)
 }
 
 impl Client {
@@ -77,12 +78,11 @@ impl Client {
             let hundredths = u16::try_from(began.elapsed().as_millis() / 10).unwrap_or(u16::MAX);
             let elapsed = encode(ELAPSED, &hundredths.to_be_bytes());
             let message = [&[kind, a, b, c][..], &id, &elapsed, options, IPXE].concat();
-            self.socket.send_to(&message, self.servers)?;
-            let end = Instant::now() + Duration::from_secs(timeout);
-            while Instant::now() < end {
-                if let Ok(length) = self.socket.recv(&mut buffer)
-                    && let Some(options) = buffer[..length].strip_prefix(&[answer, a, b, c])
-                {
+            // This fails until the link-local address has passed duplicate detection.
+            let _ = self.socket.send_to(&message, self.servers);
+            let end = Instant::now() + timeout;
+            while let Some(datagram) = receive(&self.socket, &mut buffer, end)? {
+                if let Some(options) = datagram.strip_prefix(&[answer, a, b, c]) {
                     return Ok(Some(options.to_vec()));
                 }
             }
@@ -92,7 +92,7 @@ impl Client {
 }
 
 fn encode(code: u16, value: &[u8]) -> Vec<u8> {
-    let length = u16::try_from(value.len()).unwrap();
+    let length = u16::try_from(value.len()).unwrap_or(u16::MAX);
     [&code.to_be_bytes()[..], &length.to_be_bytes(), value].concat()
 }
 

@@ -1,22 +1,51 @@
-//! Follows boot scripts as iPXE does on a BIOS (its `core/exec.c` and `image/script.c`).
+//! Follows boot scripts as iPXE does (its `core/exec.c` and `image/script.c`).
 
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use model::families::number_in;
+use netlab::Host;
 
-use super::boot::Boot;
 use super::dhcp::Lease;
-use super::{DEADLINE, http};
+use super::http;
+
+/// The timeout of a command that has none. iPXE would wait for ever.
+const LONGEST: Duration = Duration::from_secs(480);
+
+/// What iPXE needs of its machine.
+pub trait Firmware {
+    /// Returns its network.
+    fn host(&self) -> &Host;
+    /// Checks that the script may continue.
+    ///
+    /// # Errors
+    /// If the machine is off.
+    fn check_power(&self) -> anyhow::Result<()>;
+    /// Prints a line on the console.
+    fn print(&self, text: &str);
+    /// Returns iPXE's setting `platform`.
+    fn platform(&self) -> String {
+        "pcbios".to_owned()
+    }
+    /// Whether the machine needs the content of its initrds.
+    fn keeps_initrds(&self) -> bool {
+        false
+    }
+}
 
 /// A kernel that a script has started.
-pub(super) struct Started {
-    pub(super) kernel: Vec<u8>,
-    pub(super) line: String,
+pub struct Started {
+    /// Its file.
+    pub kernel: Vec<u8>,
+    /// The files of its initramfs. They are empty unless the machine keeps them.
+    pub initrds: Vec<Vec<u8>>,
+    /// Its command line.
+    pub line: String,
     /// The node that has sent it.
-    pub(super) source: Ipv4Addr,
+    pub source: Ipv4Addr,
 }
 
 /// What follows a command.
@@ -36,7 +65,7 @@ impl From<bool> for Next {
 }
 
 struct Ipxe<'a> {
-    boot: &'a Boot,
+    machine: &'a dyn Firmware,
     settings: BTreeMap<String, String>,
     loaded: Option<Started>,
 }
@@ -45,13 +74,13 @@ struct Ipxe<'a> {
 ///
 /// # Errors
 /// If a script has a command or a label that does not exist, or if the machine is powered off.
-pub(super) fn run(boot: &Boot, lease: &Lease) -> anyhow::Result<Option<Started>> {
+pub fn run(machine: &dyn Firmware, lease: &Lease) -> anyhow::Result<Option<Started>> {
     let mut settings = vec![
-        ("netX/mac", boot.mac.to_string()),
+        ("netX/mac", machine.host().mac().to_string()),
         ("buildarch", "i386".to_owned()),
-        ("platform", "pcbios".to_owned()),
+        ("platform", machine.platform()),
     ];
-    if !boot.uses_ipv6 {
+    if !lease.is_ipv6 {
         settings.extend([
             ("netX/ip", lease.address.addr().to_string()),
             ("netX/netmask", lease.address.netmask().to_string()),
@@ -59,11 +88,11 @@ pub(super) fn run(boot: &Boot, lease: &Lease) -> anyhow::Result<Option<Started>>
         ]);
     }
     let settings = settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-    let mut ipxe = Ipxe { boot, settings, loaded: None };
+    let mut ipxe = Ipxe { machine, settings, loaded: None };
     let mut script = vec![format!("chain --replace {}", lease.file)];
     let mut at = 0;
     while let Some(line) = script.get(at) {
-        ensure!(boot.is_on(), "the machine is off");
+        machine.check_power()?;
         match ipxe.line(line).with_context(|| format!("in the line `{line}`"))? {
             Next::Succeeded => at += 1,
             Next::Failed | Next::Exit => break,
@@ -119,17 +148,20 @@ impl Ipxe<'_> {
 
     fn command(&mut self, words: &[String]) -> anyhow::Result<Next> {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        match words[..] {
+        match *words.as_slice() {
             [] | ["imgfree", _] => {}
             ["imgfree"] => self.loaded = None,
             ["set", name, ref value @ ..] => _ = self.settings.insert(name.into(), value.join(" ")),
             ["clear", name] => _ = self.settings.remove(name),
-            ["echo", ref text @ ..] => self.boot.note(text.join(" ")),
+            ["echo", ref text @ ..] => self.machine.print(&text.join(" ")),
             ["sleep", seconds] => std::thread::sleep(Duration::from_secs(seconds.parse()?)),
             ["isset", value] => return Ok((!value.is_empty()).into()),
             ["iseq", one, other] => return Ok((one == other).into()),
             ["goto", label] => return Ok(Next::Goto(label.into())),
             ["exit", ..] => return Ok(Next::Exit),
+            ["imgargs", _, ref line @ ..] => {
+                self.loaded.iter_mut().for_each(|loaded| loaded.line = line.join(" "));
+            }
             ["boot"] => return Ok(self.loaded.take().map_or(Next::Failed, Next::Start)),
             [name @ ("chain" | "kernel" | "initrd" | "imgfetch"), ref rest @ ..] => {
                 return self.download(name, rest);
@@ -141,28 +173,39 @@ impl Ipxe<'_> {
 
     /// Runs a command that has options, a URL, and arguments for what it loads.
     fn download(&mut self, command: &str, words: &[&str]) -> anyhow::Result<Next> {
-        let at = words.iter().position(|word| word.contains("://")).context("there is no URL")?;
-        let timeout = match words[..at].iter().find_map(|word| word.strip_prefix("--timeout=")) {
-            Some(millis) => Duration::from_millis(millis.parse()?),
-            // iPXE would wait for ever.
-            None => 2 * DEADLINE,
-        };
-        let url = words[at];
-        let body = match http::get(&self.boot.host, url, timeout) {
-            Ok(body) => body,
-            Err(error) => {
-                self.boot.note(format!("{url}: {error:#}"));
+        let mut words = words.iter().copied();
+        let mut timeout = LONGEST;
+        let url = loop {
+            // A name without a server is one for TFTP.
+            let Some(word) = words.next() else {
+                self.machine.print("a light machine loads files only by HTTP");
                 return Ok(Next::Failed);
+            };
+            if let Some(millis) = word.strip_prefix("--timeout=") {
+                timeout = Duration::from_millis(millis.parse()?);
+            } else if word.contains("://") {
+                break word;
             }
         };
-        self.boot.note(format!("{url}: {} bytes", body.len()));
+        let mut body = Vec::new();
+        let is_read = matches!(command, "chain" | "kernel") || self.machine.keeps_initrds();
+        let output: &mut dyn Write = if is_read { &mut body } else { &mut std::io::sink() };
+        match http::download(self.machine.host(), url, timeout, output) {
+            Ok(length) => self.machine.print(&format!("{url}: {length} bytes")),
+            Err(error) => {
+                self.machine.print(&format!("{url}: {error:#}"));
+                return Ok(Next::Failed);
+            }
+        }
         match command {
             "chain" if body.starts_with(b"#!ipxe") => return Ok(Next::Chain(String::from_utf8(body)?)),
             "chain" => return Ok(Next::Failed),
             "kernel" => {
                 let source = number_in(http::split(url)?.0.ip());
-                self.loaded = Some(Started { kernel: body, line: words[at + 1..].join(" "), source });
+                let line = Vec::from_iter(words).join(" ");
+                self.loaded = Some(Started { kernel: body, initrds: Vec::new(), line, source });
             }
+            "initrd" if let Some(loaded) = &mut self.loaded => loaded.initrds.push(body),
             _ => {}
         }
         Ok(Next::Succeeded)
