@@ -218,8 +218,8 @@ fn a_failed_order_leaves_a_machine_in_its_rollout() -> anyhow::Result<()> {
     let is_skipped = |site: &Site, expected: bool| {
         eventually("the rollout has changed", || {
             let rollouts: Value = serde_json::from_slice(&site.home.run("rollout log --json")?)?;
-            let machine = &rollouts[0]["machines"][1];
-            ensure!(machine["name"] == "m2" && machine["skipped"] == expected, "{rollouts}");
+            let mut machines = rollouts[0]["machines"].as_array().into_iter().flatten();
+            ensure!(machines.any(|it| it["name"] == "m2" && it["skipped"] == expected), "{rollouts}");
             Ok(())
         })
     };
