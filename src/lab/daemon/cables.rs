@@ -195,7 +195,7 @@ impl Daemon {
         if !is_split
             && !is_damaged
             && let Some((switch, _)) =
-                self.splits.lock().iter().find(|(_, away)| away.iter().any(|it| it == name))
+                self.splits.lock().iter().find(|(_, away)| away.iter().any(|other| other == name))
         {
             bail!("{name} is cut off by the split of {switch}: `lab fault heal {switch}`");
         }

@@ -137,6 +137,27 @@ machine.first = { switch = 's', light = true }
     lab.fails("wait serving a --within 1s", "a does not serve");
 }
 
+#[test]
+#[ignore = "soak: one boot; twins of light machines are part of every run"]
+fn a_twin_has_an_emulated_canary() {
+    const TEXT: &str = "\
+config = 'cluster.toml'
+twin = true
+image.small = { source = 'root.tar', options = ['--kernel', 'kernel', '--modules', 'virtio', '--no-root-modules', '--fast'] }
+machine.n1 = { light = false, memory = '512M' }
+";
+    let user = user_with_parts(RootKind::Busybox);
+    fs::write(user.path("cluster.toml"), "[node.'n[1-3]']\naddress = '10.77.0.11-10.77.0.13'\nrack = 'r1'\n")
+        .unwrap();
+    let Some(lab) = Running::deploy(user, TEXT) else { return };
+    lab.done("wait healthy *");
+    assert_eq!(lab.inspect("n1", "address"), "10.77.0.11");
+    assert_eq!(lab.done("exec * -- hostname"), "n1: n1\nn2: n2\nn3: n3\n");
+    // Only a real boot has the threads of a kernel.
+    lab.done("exec n1 -- grep -x kthreadd /proc/2/comm");
+    lab.fails("exec n2 -- grep -x kthreadd /proc/2/comm", "");
+}
+
 /// The regular test run already covers a machine with too little memory.
 #[test]
 #[ignore = "soak: two more trials, one with a Debian"]

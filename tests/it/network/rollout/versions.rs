@@ -219,7 +219,10 @@ fn a_failed_order_leaves_a_machine_in_its_rollout() -> anyhow::Result<()> {
         eventually("the rollout has changed", || {
             let rollouts: Value = serde_json::from_slice(&site.home.run("rollout log --json")?)?;
             let mut machines = rollouts[0]["machines"].as_array().into_iter().flatten();
-            ensure!(machines.any(|it| it["name"] == "m2" && it["skipped"] == expected), "{rollouts}");
+            ensure!(
+                machines.any(|shown| shown["name"] == "m2" && shown["skipped"] == expected),
+                "{rollouts}"
+            );
             Ok(())
         })
     };
