@@ -82,7 +82,7 @@ pub(super) enum Fault {
         #[arg(required = true, value_name = "NODE")]
         away: Vec<String>,
     },
-    /// Reconnect a partitioned switch, or restore the corrupted image of a host
+    /// Reconnect a partitioned switch, or restore a corrupted image
     Heal {
         /// The switch that `split` names first, or a host
         #[arg(value_name = "SWITCH")]

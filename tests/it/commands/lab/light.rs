@@ -42,6 +42,7 @@ fn the_first_topology_of_the_guide_needs_no_emulator() {
 }
 
 #[test]
+#[ignore = "soak: 40 machines boot three times, which takes both processors for minutes"]
 fn the_twin_of_the_guide_rehearses_forty_machines_in_two_racks() {
     if !netlab::ready_or_skip().unwrap() {
         return;

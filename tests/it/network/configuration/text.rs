@@ -135,8 +135,10 @@ fn lab_validate_reads_the_files_that_a_lab_names() {
     operator.write("typo.toml", "all.timezon = 'UTC'\nall.image = 'nod'");
     let lab = "\u{feff}init = ['--subnet', '10.9.0.0/24', '--pool', '10.9.0.100-10.9.0.200']\r\nconfig = 'cluster.toml'\r\nimage.node.source = 'node.toml'\r\n\
                defaults.memory = '128M'\r\nswitch.s = {}\r\nhost.origin = { switch = 's', node = true }\r\n\
-               machine.a = { switch = 's', count = 2, mac = '52:54:00:00:00:01', on = false, group = 'g' }\r\n";
-    for good in [lab.to_owned(), lab.replace("config = 'cluster.toml'", "")] {
+               machine.a = { switch = 's', count = 2, mac = '52:54:00:00:00:01', on = false }\r\n";
+    let without_config =
+        lab.replace("config = 'cluster.toml'", "").replace("on = false", "on = false, group = 'g'");
+    for good in [lab.to_owned(), without_config] {
         operator.write("lab.toml", good);
         operator.done(&["lab", "validate"]);
     }
