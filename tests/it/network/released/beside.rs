@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::operator::{ORIGIN, Operator, PARTS, each, release_for};
 use super::{NEW, data, last_release};
 use crate::support::dhcp_lab::{Link, Node};
+use crate::support::parts::run;
 
 /// An operator's node, and the machines `old` and `new` with the two programs.
 pub(super) struct Mixed {
@@ -123,20 +124,22 @@ fn among_new_nodes_a_machine_receives_only_what_has_changed() -> anyhow::Result<
     let new = Path::new(NEW);
     let Some(mixed) = Mixed::start(new, new, false)? else { return Ok(()) };
     let machine = &mixed.machines[0];
+    // A node that doubts its speed has the machine download a sample over HTTP, which is no part of a change.
+    let counter = "table inet count { chain input { type filter hook input priority 0; \
+                   tcp sport 80 accept; iifname != lo counter; }; }";
+    run(machine.host.command("nft").arg(counter));
     let received = || {
-        let table = fs::read_to_string(format!("/proc/{}/net/dev", machine.process.pid()))?;
-        let name = format!("{}:", machine.host.interface());
-        let row = table.lines().find_map(|line| line.trim_start().strip_prefix(&name));
-        anyhow::Ok(
-            row.and_then(|row| row.split_whitespace().next())
-                .context("no such interface")?
-                .parse::<usize>()?,
-        )
+        let table = run(machine.host.command("nft").args(["--json", "list", "table", "inet", "count"]));
+        let table: Value = serde_json::from_slice(&table.stdout)?;
+        let mut statements = each(&table["nftables"]).flat_map(|object| each(&object["rule"]["expr"]));
+        let bytes = statements.find_map(|statement| statement["counter"]["bytes"].as_u64());
+        anyhow::Ok(usize::try_from(bytes.context("no counter")?)?)
     };
     // Comments count towards the size of the files, and cost no time.
     let text = thousand_machines() + &(0..100_000).map(|line| format!("# {line}\n")).collect::<String>();
     mixed.configure(new, "first", &text)?;
     let before = received()?;
+    ensure!(before > text.len(), "the counter has missed the first configuration: {before} bytes");
     mixed.configure(new, "second", &text)?;
     let bytes = received()? - before;
     ensure!(bytes < text.len() / 5, "the machine has received {bytes} bytes for one line of {}", text.len());
@@ -156,7 +159,7 @@ pub(super) fn upgrade_and_use_later_fields(old: &Path) -> anyhow::Result<()> {
     let before = operator.json("status")?;
 
     let mut upgrade = mixed.origin.host.command(new);
-    crate::support::parts::run(upgrade.args(["node", "upgrade", "--state"]).arg(operator.path("state")));
+    run(upgrade.args(["node", "upgrade", "--state"]).arg(operator.path("state")));
     ensure!(
         fs::read_link(format!("/proc/{}/exe", mixed.origin.process.pid()))? == new,
         "the old program runs"
