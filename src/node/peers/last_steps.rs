@@ -4,6 +4,7 @@
 //! may lack that step: its tracker pauses between reads, and stops reading while the object of a rollout is missing.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use fabric::swarm::MemberInfo;
@@ -25,19 +26,19 @@ pub(crate) struct LastSteps {
 
 #[async_trait]
 impl CurrentRollouts for LastSteps {
-    async fn with_step_of(&self, mac: Mac) -> Rollouts {
+    async fn with_step_of(&self, mac: Mac) -> (Rollouts, Option<Duration>) {
         let takes_part = |known: &KnownRollout| {
             known.rollout.action != Action::Finished && known.rollout.number_of(mac.0).is_some()
         };
         // Reading one state copies those of all machines, so only the machines of an unfinished rollout pay for that.
         if !self.rollouts.read(|rollouts| rollouts.by_group.values().any(takes_part)) {
-            return self.rollouts.get();
+            return (self.rollouts.get(), None);
         }
         let state = self.states.read_some(|key| key == mac.0).await;
         let mut rollouts = self.rollouts.get();
         let last = reports(&state, &self.nodes.get(), &rollouts.steps);
         Arc::make_mut(&mut rollouts.steps).extend(last);
-        rollouts
+        (rollouts, state.get(&mac).map(|known| known.age))
     }
 }
 
@@ -93,7 +94,7 @@ mod tests {
             states: server.topics.get(),
             rollouts: rollouts.reader(),
         };
-        let current = last_steps.with_step_of(MAC).await;
+        let (current, _) = last_steps.with_step_of(MAC).await;
         rollout.version_for(Some(MAC.0), false, &current.steps).to_owned()
     }
 

@@ -4,6 +4,7 @@
 //! names and say nothing about the machine, so their address decides.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Instant;
 
 use fabric::id::{Hash, ObjectId};
 use fabric::trust::Arch;
@@ -110,13 +111,15 @@ impl NodeFiles {
 
         let mac = machine.mac;
         let name = machine.name.as_deref();
-        let from_firmware =
-            mac.is_some_and(|mac| self.boots.read(|boots| boots.is_firmware(&mac.to_string())));
+        let request_of = |mac: Mac| self.boots.read(|boots| boots.firmware_request(&mac.to_string()));
         let orders = pending(&self.catalog.swarm).await;
-        let rollouts = match mac {
+        let (rollouts, age) = match mac {
             Some(mac) => self.rollouts.with_step_of(mac).await,
-            None => self.catalog.rollouts.get(),
+            None => (self.catalog.rollouts.get(), None),
         };
+        let from_firmware = mac
+            .and_then(request_of)
+            .is_some_and(|request| age.is_none_or(|age| request.is_after(age, Instant::now())));
         let booting = BootingMachine { name, mac, from_firmware };
         let on_arm64 = |choice: Choice<'_>| {
             let choice = Choice { rollouts: &rollouts, ..choice };

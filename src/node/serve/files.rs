@@ -75,7 +75,8 @@ pub(super) struct Recipient<'a> {
 #[async_trait]
 pub(crate) trait CurrentRollouts: Send + Sync {
     /// Returns the rollouts with the last step of the machine `mac` that has arrived at this node.
-    async fn with_step_of(&self, mac: Mac) -> Rollouts;
+    /// Also returns the age of that step, if the machine takes part in a rollout.
+    async fn with_step_of(&self, mac: Mac) -> (Rollouts, Option<Duration>);
 }
 
 /// The files of one node.

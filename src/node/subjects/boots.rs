@@ -132,7 +132,32 @@ pub(crate) struct Boot {
     pub(crate) bytes: u64,
     pub(crate) began: Instant,
     pub(crate) last: Instant,
+    /// When this node saw the last DHCP message of the machine's firmware.
+    pub(crate) asked: Instant,
     pub(crate) progress: BootProgress,
+}
+
+impl Boot {
+    /// Returns when the firmware asked for the answer that it has taken from this node; `None` once it has a kernel.
+    ///
+    /// An offer alone does not count: a busy standby sends one when the machine has long booted from another node.
+    pub(crate) fn firmware_request(&self) -> Option<FirmwareRequest> {
+        let is_offer = matches!(self.progress.last, Some(LastStep::Offer | LastStep::ProxyOffer));
+        (self.progress.is_firmware && !is_offer).then_some(FirmwareRequest(self.asked))
+    }
+}
+
+/// The time at which the firmware of a machine began to boot from this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FirmwareRequest(pub(crate) Instant);
+
+impl FirmwareRequest {
+    /// Whether the request came after a state of the machine that has this `age`.
+    ///
+    /// Only then does it show that a kernel has failed. Otherwise the state tells how this very boot went on.
+    pub(crate) fn is_after(self, age: Duration, now: Instant) -> bool {
+        now.saturating_duration_since(self.0) <= age
+    }
 }
 
 /// What other nodes learn of a machine that boots from this one.
@@ -181,9 +206,9 @@ impl std::fmt::Display for OtherFile {
 pub(crate) struct Boots(pub(crate) BTreeMap<String, Boot>);
 
 impl Boots {
-    /// Whether the firmware of this machine has begun a boot, and has no kernel yet.
-    pub(crate) fn is_firmware(&self, client: &str) -> bool {
-        self.0.get(client).is_some_and(|boot| boot.progress.is_firmware)
+    /// Returns the [request](Boot::firmware_request) of this machine's firmware.
+    pub(crate) fn firmware_request(&self, client: &str) -> Option<FirmwareRequest> {
+        self.0.get(client)?.firmware_request()
     }
 
     /// Returns the machines, the latest first.

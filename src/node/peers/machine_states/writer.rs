@@ -18,7 +18,7 @@ use tokio::time::{interval, sleep};
 
 use super::run::OwnRun;
 use super::{KnownState, MachineState, States, adopts_steps, caught_up, next, wire};
-use crate::subjects::boots::{BootProgress, BootStage, Boots};
+use crate::subjects::boots::{BootProgress, BootStage, Boots, FirmwareRequest};
 use crate::subjects::failure::Failure;
 use crate::subjects::{
     ActiveSettings, Configured, Fault, FaultSource, Faults, Fetched, Lazy, Offer, Options, OwnStep, Phase,
@@ -117,7 +117,11 @@ impl StateWriter {
         let known = self.states.read_some(|key| macs.contains(key)).await;
         let rollouts = self.rollouts.get();
         let mut records = Vec::new();
-        for Change { mac, progress, is_new_boot } in changed {
+        for change in changed {
+            if known.get(&change.mac).is_some_and(|known| change.is_overtaken(known, Instant::now())) {
+                continue;
+            }
+            let Change { mac, progress, is_new_boot, .. } = change;
             // Any user of a running machine can request boot files. Only firmware and root can ask for an address.
             let is_from_user =
                 !progress.is_firmware && known.get(&mac).is_some_and(|it| self.is_in_service(mac, it));
@@ -287,7 +291,19 @@ async fn wait_for_earlier_state(options: Arc<Options>, swarm: SwarmHandle, phase
 struct Change {
     mac: Mac,
     progress: BootProgress,
+    firmware_request: Option<FirmwareRequest>,
     is_new_boot: bool,
+}
+
+impl Change {
+    /// Whether the machine has gone on to load its new kernel from another node, as the `known` state says.
+    ///
+    /// A node that lags would otherwise report the start of this boot as the failure of that kernel.
+    fn is_overtaken(&self, known: &KnownState, now: Instant) -> bool {
+        let step = known.state.step;
+        let is_later = self.firmware_request.is_some_and(|request| request.is_after(known.age, now));
+        self.progress.is_firmware && step.after_firmware() != step && !is_later
+    }
 }
 
 /// The progress that was written last for each machine, and when that boot began.
@@ -304,7 +320,13 @@ impl Reported {
                 let is_new_boot =
                     self.0.insert(client.clone(), (boot.began, boot.progress.clone())).is_none();
                 if let Ok(mac) = client.parse() {
-                    changes.push(Change { mac, progress: boot.progress.clone(), is_new_boot });
+                    let firmware_request = boot.firmware_request();
+                    changes.push(Change {
+                        mac,
+                        progress: boot.progress.clone(),
+                        firmware_request,
+                        is_new_boot,
+                    });
                 }
             }
         }
@@ -314,8 +336,33 @@ impl Reported {
 
 #[cfg(test)]
 mod tests {
+    use fabric::id::NodeId;
+    use rollout::{State, Step};
+
     use super::*;
     use crate::subjects::boots::Boot;
+
+    #[test]
+    fn only_a_request_after_the_new_kernel_is_its_failure() {
+        let asked = Instant::now();
+        let now = asked + Duration::from_secs(5);
+        let is_overtaken = |state, age, firmware_request| {
+            let step = Step { rollout: 7, state, ..Step::default() };
+            let known = KnownState {
+                state: MachineState { step, ..MachineState::default() },
+                age: Duration::from_secs(age),
+                author: NodeId(Hash::of(b"another node")),
+            };
+            let progress = BootProgress { is_firmware: true, ..BootProgress::default() };
+            Change { mac: Mac([2; 6]), progress, firmware_request, is_new_boot: true }
+                .is_overtaken(&known, now)
+        };
+        let request = Some(FirmwareRequest(asked));
+        assert!(!is_overtaken(State::Starting, 20, request), "the new kernel has crashed");
+        assert!(is_overtaken(State::Starting, 2, request), "this node has lagged");
+        assert!(is_overtaken(State::Checking, 20, None), "a late offer of a standby");
+        assert!(!is_overtaken(State::Restarting, 2, request));
+    }
 
     #[test]
     fn progress_is_reported_once_and_again_for_each_new_boot() {
@@ -331,6 +378,7 @@ mod tests {
                 bytes: 0,
                 began,
                 last: began,
+                asked: began,
                 progress,
             };
             let boots = Boots([("52:54:00:00:00:01".to_owned(), boot)].into());

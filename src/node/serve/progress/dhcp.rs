@@ -110,6 +110,7 @@ fn boot_of<'a>(
         bytes: 0,
         began: now,
         last: now,
+        asked: now,
         progress: BootProgress::default(),
     };
     let boot = boots.entry(mac.to_owned()).or_insert_with(fresh);
@@ -119,6 +120,7 @@ fn boot_of<'a>(
     boot.progress.is_firmware = class != Class::Elsewhere;
     match class {
         Class::Seen(class) => {
+            boot.asked = now;
             boot.class = class.to_string();
             boot.progress.class.clone_from(&boot.class);
             boot.progress.arch = model::arch::of_class(class).or(boot.progress.arch);

@@ -69,7 +69,7 @@ fn each_step_names_its_machine() {
         assert_eq!((mac.as_str(), class.as_str(), stage.as_str()), (MAC, "uefi-pxe-7", expected));
         assert_eq!((address, since_millis), (Some([10, 77, 0, 30].into()), 1000 * (2 + n as u64)));
     }
-    assert!(!boots.is_firmware(MAC), "it has its kernel");
+    assert_eq!(boots.firmware_request(MAC), None, "it has its kernel");
     let status = boots.status(at(17));
     assert_eq!((status.len(), status[0].bytes, status[0].seconds, status[0].idle_seconds), (1, 164, 7, 10));
     // The booted system renews its lease, for days.
@@ -83,7 +83,10 @@ fn each_step_names_its_machine() {
     // A reset in the middle of a boot.
     record(&mut boots, &dhcp(MAC, "uefi-pxe-7", Stage::Discover, 0), at(9040));
     assert_eq!(boots.status(at(9041))[0].seconds, 0);
-    assert!(boots.is_firmware(MAC));
+    assert_eq!(boots.firmware_request(MAC), None, "it may take the offer of another node");
+    record(&mut boots, &dhcp(MAC, "uefi-pxe-7", Stage::Ack, 30), at(9041));
+    record(&mut boots, &file(30, "boot.ipxe", 5, Status::Ok), at(9050));
+    assert_eq!(boots.firmware_request(MAC).map(|request| request.0), Some(at(9041)));
 }
 
 #[test]
