@@ -130,6 +130,7 @@ udp-sender                             udpcast           multicast to compare wi
 # program | Debian package | what it is for
 test_servers='
 kea-dhcp4                              kea-dhcp4-server  a DHCP server
+dhcpd                                  isc-dhcp-server   another one
 radvd                                  radvd             an IPv6 router
 rsyslogd                               rsyslog           a log server
 syslog-ng                              syslog-ng-core    another log server

@@ -96,7 +96,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 
     let mut target = args.target.clone();
     target.common.json |= proposal.options.iter().any(|(name, _)| name == "json");
-    let session = Session::of_proposal(&target, author, args.yes).with_secrets(args.secrets.clone());
+    let session = Session::of_proposal(&target, author, args.yes).with_secrets(&args.secrets);
     let Err(error) = carry_out(&session, proposal, input) else { return Ok(()) };
     let wants_json = session.wants_json();
     let has_published = session.has_published();

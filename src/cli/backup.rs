@@ -90,7 +90,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 /// Names the losses among the `gaps` of `whose`.
 pub(super) fn warn_of_lost(gaps: &[Gap], whose: &str) {
     for gap in gaps.iter().filter(|gap| gap.is_lost) {
-        eprintln!("warning: {whose} lacks {}", gap.what);
+        eprintln!("Warning: {whose} lacks {}", gap.what);
     }
 }
 

@@ -232,8 +232,9 @@ struct GetArgs {
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     match &args.command {
         Command::Set { args, waves } => {
-            let request = args.request(args.read()?, waves.as_ref())?;
-            Session::new(&args.files.target, args.yes).run(Request::SetConfig(Box::new(request)))
+            let session = args.session();
+            let request = args.request(args.read(&session)?, waves.as_ref())?;
+            session.run(Request::SetConfig(Box::new(request)))
         }
         Command::Undo(args) => Session::new(&args.target, args.yes).run(args.request()),
         Command::Check(args) => check(args),
@@ -280,7 +281,7 @@ fn chosen(
     Basis { fabric, settings }: &Basis,
 ) -> anyhow::Result<LoadedConfig> {
     match (from, fabric) {
-        (Some(path), _) => load::preview(path, &secrets.chosen(), fabric.as_ref(), settings),
+        (Some(path), _) => load::preview(path, &secrets.chosen(target), fabric.as_ref(), settings),
         (None, Some(fabric)) => load::signed(target, fabric, settings),
         (None, None) => {
             bail!("without a fabric there is no active configuration: name its files with --from")
@@ -290,7 +291,7 @@ fn chosen(
 
 fn check(CheckOnlyArgs { files: args, secrets, basis }: &CheckOnlyArgs) -> anyhow::Result<()> {
     let Basis { fabric, settings } = basis.open(&args.target)?;
-    let folder = secrets.chosen().read(&args.path);
+    let folder = secrets.chosen(&args.target).read(&args.path);
     let reviewed = folder
         .and_then(|folder| review(folder, fabric.as_ref(), &settings, args.checks.into(), &Roots::default()));
     let checked = reviewed.and_then(|Reviewed { config, faults, remarks }| {

@@ -124,7 +124,7 @@ pub(super) fn stopped_lines(status: &Status) -> Vec<String> {
     let mut lines = vec!["\nDHCP is stopped for all nodes, until `bootfabric dhcp resume`.".to_owned()];
     let names = answering(status);
     if !names.is_empty() {
-        lines.push(format!("WARNING: {}.", still_answering(&names)));
+        lines.push(format!("Warning: {}.", still_answering(&names)));
     }
     lines
 }

@@ -1,7 +1,7 @@
 //! `bootfabric init`.
 
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use fabric::trust::{Settings, Subnet};
@@ -31,13 +31,14 @@ for root in the service's settings, /etc/default/bootfabric.
 
 The directory holds the fabric's keys: anyone who can read them can sign images.
 Daily work needs keys/operator.key only; keep keys/root.key in a safe place.
-`bootfabric backup` saves all of it but the passwords of BMCs.
+`bootfabric backup` saves it, without BMC passwords and the secret command.
 
 Bare machines get their addresses from the pool. The default suits a dedicated
 switch; on an existing network, specify its subnet and an unused range.
 
-A private fabric gives images to admitted machines only. This cannot be changed
-later. Kernel, first stage and loaders stay public: put no secrets there.
+Choose --private now if machines will hold secrets, such as Slurm's munge key:
+this cannot be changed later. A private fabric gives images and configuration to
+admitted machines only. Kernel, first stage and loaders stay public.
 
 A machine that keeps its key across reboots is admitted only once. With `auto`
 it does so in a private fabric while Secure Boot is on. See
@@ -83,6 +84,26 @@ fn parse_port(text: &str) -> Result<u16, String> {
     Ports::default().check_http(port)
 }
 
+/// Says what cannot be changed later, and how to choose again while nothing depends on the fabric in `directory`.
+fn lasting_choice(is_private: bool, directory: &Path) -> String {
+    let (choice, other) = if is_private {
+        (
+            "private, and cannot become open later.\nIf machines need no secrets, and should boot without being admitted,",
+            "without",
+        )
+    } else {
+        (
+            "open, and cannot become private later. Anybody on the switch\ncan read its images and its configuration. If \
+             machines will hold secrets, such\nas Slurm's munge key,",
+            "with",
+        )
+    };
+    format!(
+        "Note: this fabric is {choice} start again now:\ndelete {}, and run `bootfabric init` {other} --private.",
+        directory.display()
+    )
+}
+
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let home = Home::at(args.fabric.as_deref())?;
     let mut settings = Settings::default_for_bare_switch(&args.name);
@@ -94,6 +115,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     settings.private = args.private;
     settings.http_port = args.http_port;
     let trust_root = home.init(&settings)?;
+    home.describe(trust_root, &settings)?;
     if args.keep_identity != KeepIdentity::default() {
         home.add_first_head(KeepIdentity::HEAD, args.keep_identity.target())?;
     }
@@ -133,6 +155,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
             super::member::meaning_of(args.keep_identity, settings.private)
         ))?;
     }
+    eprintln!("{}", lasting_choice(settings.private, home.path()));
     if settings.private && args.keep_identity == KeepIdentity::Auto && !args.secure_boot {
         eprintln!("{RETURNING}");
     }

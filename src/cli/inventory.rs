@@ -5,10 +5,13 @@ use std::io::{ErrorKind, IsTerminal};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use config::configuration::Configuration;
 use config::configuration::names::sorted;
 use config::configuration::words::ANSIBLE_GROUPS;
+use config::site_server::{self, Server};
+use ipnet::Ipv4Net;
+use linux::interface::parse_cidr;
 use node::control::status::MachineStatus;
 use node::own::SshFiles;
 use rollout::ALL;
@@ -24,7 +27,8 @@ type Machines<'a> = [(&'a str, Option<IpAddr>)];
 #[command(after_help = "\
 Ansible:       bootfabric inventory >hosts && ansible -i hosts compute -m ping
 ClusterShell:  docs/guide/ansible.md shows how to add a group source
-SSH by name:   docs/guide/first-boot.md shows how to use --ssh-config")]
+SSH by name:   docs/guide/first-boot.md shows how to use --ssh-config
+DHCP server:   docs/guide/move-in.md shows how to include --dhcp-server")]
 pub(crate) struct Args {
     /// Print only the names of the machines in this group, or in `all`
     #[arg(long, value_name = "GROUP")]
@@ -44,11 +48,26 @@ pub(crate) struct Args {
     /// Print the machines' current SSH host keys; needs no root
     #[arg(long, conflicts_with_all = ["group", "groups", "hosts", "underscores", "list", "json", "ssh_config"])]
     known_hosts: bool,
+    /// Print the reservations for kea, dnsmasq or dhcpd
+    #[arg(long, value_name = "SERVER", value_enum, hide_possible_values = true)]
+    #[arg(conflicts_with_all = ["group", "groups", "hosts", "underscores", "list", "json", "ssh_config", "known_hosts"])]
+    dhcp_server: Option<DhcpServer>,
+    /// For Kea: the subnet [default: the fabric's own]
+    #[arg(long, value_name = "A.B.C.D/N", value_parser = parse_cidr, requires = "dhcp_server")]
+    subnet: Option<Ipv4Net>,
     // Ansible passes this flag to dynamic inventories.
     #[arg(long, hide = true)]
     list: bool,
     #[command(flatten)]
     target: TargetArgs,
+}
+
+/// The values of `--dhcp-server`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum DhcpServer {
+    Kea,
+    Dnsmasq,
+    Dhcpd,
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
@@ -61,6 +80,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let fabric = args.target.open()?;
     let configuration = fabric.configuration(&fabric.settings()?);
     let configuration = configuration.context("this program is too old for the configuration: update it")?;
+    if let Some(server) = args.dhcp_server {
+        return print_reservations(&configuration, server, args.subnet);
+    }
     let mut machines: BTreeMap<String, Option<Ipv4Addr>> = configuration
         .names()
         .map(|name| (name.to_owned(), configuration.addresses_of(name).first().copied()))
@@ -107,6 +129,35 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         return print_json(&ansible(&machines, &groups));
     }
     lines(&machines, &groups).iter().try_for_each(|line| print_line(line))
+}
+
+/// Prints the file that the site's DHCP `server` includes.
+fn print_reservations(
+    configuration: &Configuration,
+    server: DhcpServer,
+    subnet: Option<Ipv4Net>,
+) -> anyhow::Result<()> {
+    ensure!(configuration.has_ipv4(), "the machines have no IPv4, so a DHCP server needs no reservations");
+    ensure!(
+        subnet.is_none() || server == DhcpServer::Kea,
+        "only Kea needs a file for each subnet: leave --subnet out"
+    );
+    let networks =
+        configuration.subnets().map(|known| Ipv4Net::new(known.network.address(), known.network.prefix()));
+    let networks = networks.collect::<Result<Vec<_>, _>>()?;
+    let own = configuration.link().network;
+    let subnet = subnet.map_or(Ipv4Net::new(own.address(), own.prefix())?, |subnet| subnet.trunc());
+    ensure!(networks.contains(&subnet), "the configuration has no [subnet.\"{subnet}\"]");
+    let server = match server {
+        DhcpServer::Kea => Server::Kea(subnet),
+        DhcpServer::Dnsmasq => Server::Dnsmasq,
+        DhcpServer::Dhcpd => Server::Dhcpd,
+    };
+    let file = site_server::include(configuration, server);
+    for warning in file.warnings {
+        eprintln!("Warning: {warning}");
+    }
+    file.lines.iter().try_for_each(|line| print_line(line))
 }
 
 fn print_ssh_config(state: &Path) -> anyhow::Result<()> {
@@ -159,7 +210,7 @@ fn for_ansible<'a>(
         }
         if ANSIBLE_GROUPS.contains(&name.as_str()) || renamed.contains_key(&name) {
             eprintln!(
-                "warning: the group `{group}` is left out, because the name `{name}` is taken: rename it"
+                "Warning: the group `{group}` is left out, because the name `{name}` is taken: rename it"
             );
         } else {
             renamed.insert(name, members);

@@ -1,8 +1,13 @@
 //! The form of log lines: for a terminal, for a file, or for systemd's journal.
 
+use std::fmt;
 use std::io::{IsTerminal, Write};
 use std::os::fd::AsFd;
 
+use tracing::{Event, Level};
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::{Layer, Registry};
 
 /// Returns the layer that writes the log to standard error. Only developers need the `modules` that messages come from.
@@ -11,7 +16,39 @@ pub(super) fn layer(modules: bool) -> Box<dyn Layer<Registry> + Send + Sync> {
         std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let layer =
         tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(colours).with_target(modules);
-    if is_journal() { layer.without_time().boxed() } else { layer.boxed() }
+    match (modules, is_journal()) {
+        (true, true) => layer.without_time().boxed(),
+        (true, false) => layer.boxed(),
+        (false, is_journal) => layer
+            .event_format(ForOperator { has_time: !is_journal && !std::io::stderr().is_terminal() })
+            .boxed(),
+    }
+}
+
+/// Begins a warning as the commands do.
+struct ForOperator {
+    has_time: bool,
+}
+
+impl<N: for<'a> FormatFields<'a> + 'static> FormatEvent<Registry, N> for ForOperator {
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, Registry, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        if self.has_time {
+            SystemTime.format_time(&mut writer)?;
+            writer.write_str("  ")?;
+        }
+        match *event.metadata().level() {
+            Level::ERROR => writer.write_str("Error: ")?,
+            Level::WARN => writer.write_str("Warning: ")?,
+            _ => {}
+        }
+        context.format_fields(writer.by_ref(), event)?;
+        writeln!(writer)
+    }
 }
 
 /// Prints a line about something that happened `seconds` after the node's start.

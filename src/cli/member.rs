@@ -3,6 +3,7 @@
 //! The operator's key signs memberships here, and all nodes enforce them.
 
 pub(super) mod identities;
+pub(super) mod secrets;
 mod show;
 
 use clap::Subcommand;
@@ -36,6 +37,7 @@ enum Command {
     #[command(after_help = "\
 A waiting machine shows its id on its console; `bootfabric member ls` lists it.
 Only the id is proven, so compare it where name and address are not enough.
+The command also encrypts the machine's `encrypted` files for its key.
 
 A name belongs to one machine. --replace takes it from a running one.
 --waiting skips revoked keys and names: name such a machine to admit it again.")]
@@ -178,7 +180,7 @@ struct MembershipChange {
 
 pub(super) fn present_admission(pending: &Pending<'_>, admitted: Admitted) -> anyhow::Result<()> {
     let session = pending.session;
-    let Admitted { members, displaced, were_waiting, identities } = admitted;
+    let Admitted { members, displaced, were_waiting, readers, identities } = admitted;
     let are_first = were_waiting && !may_have_machines(pending.fabric());
     pending.commit_then(|session| {
         if are_first {
@@ -188,6 +190,14 @@ pub(super) fn present_admission(pending: &Pending<'_>, admitted: Admitted) -> an
     })?;
     record_revoked(session, displaced);
     identities::remember(&session.target.home()?, &identities);
+    let joining = if were_waiting { readers.as_slice() } else { &[] };
+    if !readers.is_empty()
+        && let Err(error) = secrets::encrypt_for(&session.target, joining)
+    {
+        eprintln!(
+            "Warning: admitted machines lack their encrypted files: {error:#}. Run `bootfabric config set` again later."
+        );
+    }
     let changes = members.into_iter().map(|(name, node)| MembershipChange { name, node: Some(node) });
     report(&changes.collect::<Vec<_>>(), session, "admitted")
 }
@@ -209,7 +219,7 @@ pub(super) fn record_revoked(session: &Session, nodes: Vec<NodeId>) {
         && let Err(error) = session.sign_quietly(Request::RecordRevoked(nodes))
     {
         eprintln!(
-            "warning: `member admit --waiting` will not recognise this key under another name: {error:#}"
+            "Warning: `member admit --waiting` will not recognise this key under another name: {error:#}"
         );
     }
 }

@@ -114,7 +114,7 @@ fn report(args: &Args, home: &Home, fabric: &Fabric, created: Option<u64>) -> an
     if let Ok(operator) = home.operator()
         && let Err(error) = fabric.heads.check_key(operator.grant().operator(), operator.grant().name())
     {
-        eprintln!("warning: this directory cannot sign: {error}");
+        eprintln!("Warning: this directory cannot sign: {error}");
     }
     if args.json {
         return print_json(&serde_json::json!({

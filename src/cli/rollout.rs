@@ -110,6 +110,9 @@ struct StartArgs {
     owners: OwnerArgs,
     #[command(flatten)]
     allow: AllowArgs,
+    /// Show the progress, and finish the rollout when it is done
+    #[arg(long)]
+    wait: bool,
     /// Only show the upgrade order
     #[arg(long)]
     dry_run: bool,
@@ -263,6 +266,7 @@ pub(super) fn request(args: &Args) -> anyhow::Result<Option<Request>> {
             accepts_new_ids: args.owners.new_ids,
             allowed: args.allow.harms.clone(),
             is_dry_run: args.dry_run,
+            waits: args.wait,
         })),
         Command::Hold(args) => Request::Hold { group: args.group.clone() },
         Command::Resume(ResumeArgs { allow, group }) => {

@@ -39,7 +39,7 @@ pub(super) struct Session {
     pub(super) author: Author,
     /// The roots that the command has opened.
     pub(super) roots: Roots,
-    secrets: SecretArgs,
+    pub(super) secrets: SecretArgs,
     /// Whether the command has `--yes`, or stands for a proposal, whose approval takes the place of its questions.
     yes: bool,
     /// Whether a person has approved the proposal.
@@ -83,9 +83,9 @@ impl Session {
         Self { author, is_approved: Cell::new(is_approved), ..Self::new(target, true) }
     }
 
-    /// Lets the secrets of a proposed configuration come from `secrets`.
-    pub(super) fn with_secrets(self, secrets: SecretArgs) -> Self {
-        Self { secrets, ..self }
+    /// Lets the secrets of a configuration come from `secrets`.
+    pub(super) fn with_secrets(self, secrets: &SecretArgs) -> Self {
+        Self { secrets: secrets.of(&self.target), ..self }
     }
 
     /// Ends the command, and returns its author. The proposer's next command may then begin.
@@ -229,6 +229,7 @@ impl Session {
     fn tidy(&self) {
         let Ok(changed) = self.open() else { return };
         warn_of_conflicts(&changed);
+        self.target.describe(&changed);
         if let Err(error) = self.archive(&changed) {
             eprintln!(
                 "Warning: the change is made, but the names of old versions are not archived: {error:#}"

@@ -91,7 +91,7 @@ impl Switched {
         // The power has changed, so a failure is only a warning.
         match signed {
             Ok(_) => session.warn_of_reach(),
-            Err(error) => eprintln!("warning: cannot mark {} as {}: {error:#}", folded(&names), kind.word()),
+            Err(error) => eprintln!("Warning: cannot mark {} as {}: {error:#}", folded(&names), kind.word()),
         }
     }
 

@@ -44,6 +44,14 @@ pub(super) fn open_node(node: &NodeArgs) -> Option<Fabric> {
 }
 
 impl TargetArgs {
+    /// Brings the public description in the fabric's directory up to date. A failure is only a warning.
+    pub(super) fn describe(&self, fabric: &Fabric) {
+        let described = self.home().and_then(|home| home.describe(fabric.trust_root, &fabric.settings()?));
+        if let Err(error) = described {
+            eprintln!("Warning: {error:#}");
+        }
+    }
+
     pub(super) fn new(common: FabricArgs, node: NodeArgs) -> Self {
         Self { common, node, verified: Arc::default() }
     }

@@ -378,6 +378,11 @@ impl Configuration {
         })
     }
 
+    /// Returns the DHCP reservations of all machines and devices.
+    pub(crate) fn reservations(&self) -> impl Iterator<Item = &pxe::dhcp::config::Reservation> {
+        self.reservations.iter()
+    }
+
     /// Returns the address that the interface with this hardware address always gets.
     pub fn reserved(&self, client: ClientKey) -> Option<Ipv4Addr> {
         self.reservations.of_client(&ClientMatch::Hardware(client))?.address

@@ -26,6 +26,7 @@ mod hosts;
 mod kea;
 pub mod list;
 mod mended;
+mod site;
 pub mod subnets;
 mod values;
 mod warewulf;

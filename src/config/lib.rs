@@ -19,3 +19,4 @@ pub mod network;
 pub mod racks;
 pub mod release;
 pub mod review;
+pub mod site_server;

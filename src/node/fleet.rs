@@ -35,6 +35,7 @@ pub mod rollouts;
 #[cfg(test)]
 mod tests;
 pub mod text;
+mod unknown_hosts;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -10,6 +10,8 @@
 //! | `store/shells/` | the changes of `image shell` that are not saved yet; in no backup and no copy |
 //! | `store/warnings/` | the warnings of each image's last build; in no backup |
 //! | `copies.json` | which configuration each of the operator's copies was |
+//! | `fabric.toml` | the public [`description`] of the fabric; in no backup and no copy |
+//! | `secret-command.json` | the last `--secret-command`; in no backup and no copy |
 //! | `bmc/` | passwords and pinned keys of BMCs; in no backup and no copy |
 //! | `proposers/` | the refused proposals of each proposer; in no backup and no copy |
 //! | `recipe-cache/` | the installed systems of recipes; in no backup and no copy |
@@ -19,10 +21,12 @@
 pub mod address;
 pub mod backup;
 mod copies;
+pub mod description;
 pub mod gaps;
 pub mod peers;
 pub mod proposers;
 pub mod restore;
+pub mod secret_command;
 pub mod secret_files;
 
 /// The former name of [`secret_files`].

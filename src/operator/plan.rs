@@ -146,6 +146,7 @@ impl<'a> Planner<'a> {
             Request::Admit { machine, name, replace } => {
                 members::admit(self, machine.as_deref(), name.as_deref(), replace)
             }
+            Request::EncryptAgain => set_config::encryption::again(self),
             Request::RevokeMember { member } => members::revoke(self, &member),
             Request::KeepIdentity(when) => members::keep_identity(self, when),
             Request::RecordRevoked(nodes) => members::record_revoked(self, nodes),

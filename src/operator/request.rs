@@ -88,6 +88,8 @@ pub enum Request {
 
     /// `member admit`. Without a machine it admits all that wait.
     Admit { machine: Option<String>, name: Option<String>, replace: bool },
+    /// Encrypts the files of the active configuration for the keys that members have now.
+    EncryptAgain,
     /// `member revoke`.
     RevokeMember { member: String },
     /// `member keep-identity`. Without a value it changes nothing.
@@ -138,6 +140,7 @@ impl Request {
             Self::StartRollout(_) | Self::Reboot(_) | Self::TakeBack { .. } => Demand::Turns,
             Self::SetConfig(_)
             | Self::UndoConfig(_)
+            | Self::EncryptAgain
             | Self::Release { .. }
             | Self::RemoveVersions { .. }
             | Self::KeepVersions { .. }
@@ -299,6 +302,8 @@ pub struct StartRollout {
     pub allowed: Vec<Harm>,
     /// Whether the command only shows the order.
     pub is_dry_run: bool,
+    /// Whether the command waits for the rollout, and finishes it.
+    pub waits: bool,
 }
 
 /// The arguments of `reboot`.

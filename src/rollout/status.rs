@@ -1,5 +1,7 @@
 //! What `rollout status` reports. The field names are an interface.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::progress::Standing;
@@ -11,6 +13,9 @@ use crate::{Action, Mac, Progress, Rollout, State};
 const MAX_EXPLAINED: usize = 20;
 /// Maximum time that a machine needs to boot, in seconds.
 const MAX_BOOT_SECONDS: u64 = 600;
+
+/// How long a machine watches a change after its last step. A unit may act late, and neighbours need 20 s to report a firewall.
+pub const WATCH: Duration = Duration::from_secs(60);
 
 /// A rollout with all its machines.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -163,6 +168,9 @@ impl RolloutStatus {
         let Some(waves) = self.rollout.as_waves() else { return machine.activity() };
         match machine.state {
             State::Starting => "booting".to_owned(),
+            State::Checking if self.healthy() < self.rollout.canary as usize => {
+                format!("applying and checking (a canary watches a change for {} s)", WATCH.as_secs())
+            }
             State::Checking => "applying and checking".to_owned(),
             State::Returned if machine.why.starts_with(DRAIN_FAILS) => "FAILED, unchanged".to_owned(),
             State::Returned => format!("FAILED, back on configuration {}", waves.base_version()),

@@ -282,6 +282,7 @@ impl Upgrade {
                 let why = match (state, self.memory.why.as_str()) {
                     (Failed, "") => "the new version did not come up".to_owned(),
                     (Failed, why) => why.to_owned(),
+                    _ if rollout.is_reboot() => "the machine did not reboot".to_owned(),
                     _ => format!("the machine came back with version {}", seen.runs),
                 };
                 if step.is_down() {

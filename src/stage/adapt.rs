@@ -74,7 +74,7 @@ pub(crate) fn adapt(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
     if !boot.is_local() {
         let uuid = boot.disks.target.as_ref().and_then(|target| target.root_uuid());
         let changes = new_root::adapt(Path::new(SYSROOT), uuid).unwrap_or_else(|error| {
-            boot.console.print(&format!("warning: {error:#}"));
+            boot.console.print(&format!("Warning: {error:#}"));
             Vec::new()
         });
         for change in changes {
@@ -83,7 +83,7 @@ pub(crate) fn adapt(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
     }
     match root.symlink(PROGRAM, COMMAND) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            boot.console.print(&format!("warning: cannot make {COMMAND}, use {PROGRAM}: {error}"));
+            boot.console.print(&format!("Warning: cannot make {COMMAND}, use {PROGRAM}: {error}"));
         }
         _ => {}
     }
@@ -94,7 +94,7 @@ pub(crate) fn adapt(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
         match outcome {
             Ok(true) => made.push(what),
             Ok(false) => {}
-            Err(error) => boot.console.print(&format!("warning: no {what}: {}", error.chain())),
+            Err(error) => boot.console.print(&format!("Warning: no {what}: {}", error.chain())),
         }
     }
     Ok(if made.is_empty() { "nothing to make".to_owned() } else { format!("made {}", made.join(" and ")) })
@@ -153,7 +153,7 @@ fn host_keys(boot: &mut Boot, root: &RootDir) -> Result<bool, PhaseError> {
             types.retain(|kind| *kind != DERIVED && !lasts);
         } else if lasts {
             boot.console
-                .print("warning: the SSH host key changes at each boot: sshd_config names no Ed25519 key");
+                .print("Warning: the SSH host key changes at each boot: sshd_config names no Ed25519 key");
         }
         if !types.is_empty() {
             // `ssh-keygen` opens /dev/null.

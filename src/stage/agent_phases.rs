@@ -95,7 +95,7 @@ pub(crate) fn memory(boot: &mut Boot, deadline: Duration) -> Result<String, Phas
     let kind = boot.root_kind();
     if kind != RootKind::Overlay && matches!(lazy_root::files().mode(), Some(LazyMode::Cache(_))) {
         boot.console
-            .print(&format!("warning: bootfabric.root-cache has no effect with the root mode {kind}"));
+            .print(&format!("Warning: bootfabric.root-cache has no effect with the root mode {kind}"));
     }
     let memory = until(boot, deadline, |view| view.memory)?;
     let figures = format!("{} MiB needed, {} MiB available", memory.needed_mib, memory.available_mib);
@@ -120,12 +120,12 @@ pub(crate) fn configure(boot: &mut Boot, deadline: Duration) -> Result<String, P
     match requested.and_then(|()| until(boot, deadline, |view| view.configured.clone())) {
         Ok(Configured { changed, problems }) => {
             for problem in &problems {
-                boot.console.print(&format!("warning: {problem}"));
+                boot.console.print(&format!("Warning: {problem}"));
             }
             Ok(format!("{changed} files"))
         }
         Err(error) => {
-            boot.console.print(&format!("warning: {}", error.chain()));
+            boot.console.print(&format!("Warning: {}", error.chain()));
             Ok("left to the node of the booted system".to_owned())
         }
     }

@@ -205,7 +205,7 @@ impl Boot {
                 if self.filling.take().is_some()
                     && let Err(error) = self.leave_root()
                 {
-                    self.console.print(&format!("warning: {}", error.chain()));
+                    self.console.print(&format!("Warning: {}", error.chain()));
                 }
             }
         }

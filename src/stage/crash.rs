@@ -33,7 +33,7 @@ pub(crate) fn save(boot: &mut Boot) {
     if directory.exists()
         && let Err(error) = mount_and_save(directory)
     {
-        boot.console.print(&format!("warning: cannot look for the log of a crash: {error:#}"));
+        boot.console.print(&format!("Warning: cannot look for the log of a crash: {error:#}"));
     }
 }
 
@@ -58,7 +58,7 @@ fn mount_and_save(directory: &Path) -> anyhow::Result<()> {
 pub(crate) fn archive(boot: &mut Boot) {
     let archive = Path::new(STATE).join(ARCHIVE);
     if let Err(error) = move_records(pstore::MOUNT_POINT.as_ref(), SYSROOT.as_ref(), &archive) {
-        boot.console.print(&format!("warning: {error:#}"));
+        boot.console.print(&format!("Warning: {error:#}"));
     }
 }
 

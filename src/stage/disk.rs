@@ -82,7 +82,7 @@ pub(crate) fn disk(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
     };
     if let Some((device, id)) = ignored.filter(|_| store.is_none()) {
         boot.console.print(&format!(
-            "warning: ignoring the store on {}, which can be unplugged; to use it, add bootfabric.store={id} to the kernel line",
+            "Warning: ignoring the store on {}, which can be unplugged; to use it, add bootfabric.store={id} to the kernel line",
             device.display()
         ));
     }
@@ -130,7 +130,7 @@ fn find_installation(
         let Err(error) = there else {
             check_loader()?;
             if let Err(error) = adopt_earlier_key(boot, &name) {
-                boot.console.print(&format!("warning: this machine becomes a new node: {}", error.chain()));
+                boot.console.print(&format!("Warning: this machine becomes a new node: {}", error.chain()));
             }
             return Ok(None);
         };
@@ -202,7 +202,7 @@ fn find(
             let Ok(Some(what)) = disk::member_of(&file) else { return Some(path) };
             if !members.contains(&path) {
                 boot.console.print(&format!(
-                    "warning: ignoring the filesystem on {}, which is {what}",
+                    "Warning: ignoring the filesystem on {}, which is {what}",
                     path.display()
                 ));
                 members.push(path);

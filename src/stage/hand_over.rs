@@ -71,7 +71,7 @@ pub(crate) fn hand_over(boot: &mut Boot, deadline: Duration) -> Result<String, P
             return Err(error);
         }
         // A machine with its root on a disk starts in any case.
-        boot.console.print(&format!("warning: this machine starts without its node: {}", error.chain()));
+        boot.console.print(&format!("Warning: this machine starts without its node: {}", error.chain()));
         boot.agent.detach();
         boot.agent.kill();
     }

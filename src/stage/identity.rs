@@ -28,7 +28,7 @@ pub(crate) fn identity(boot: &mut Boot, deadline: Duration) -> Result<String, Ph
     };
     let mut own = identity::establish(state, keep, &trust_root, mac)?;
     if !own.problem.is_empty() {
-        boot.console.print(&format!("warning: {}", own.problem));
+        boot.console.print(&format!("Warning: {}", own.problem));
     }
     // A carried key is a member already. A key from the list that is on a disk may have been withdrawn.
     let claims = matches!(own.source, KeySource::Memory | KeySource::List) && !machine::carry::has_arrived();

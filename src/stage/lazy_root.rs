@@ -41,7 +41,7 @@ pub(crate) fn prepare(boot: &mut Boot) -> anyhow::Result<()> {
         None => Some(LazyMode::IfFaster),
     };
     if let Some(other) = obstacle.filter(|_| line.root_cache.is_some()) {
-        boot.console.print(&format!("warning: bootfabric.root-cache has no effect with {other}"));
+        boot.console.print(&format!("Warning: bootfabric.root-cache has no effect with {other}"));
     }
     match mode {
         Some(mode) => files().create(mode).context("cannot prepare for a root that is mounted early"),

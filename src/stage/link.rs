@@ -91,7 +91,7 @@ pub(crate) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
 pub(crate) fn use_only(boot: &mut Boot, nic: &Nic) -> anyhow::Result<()> {
     for other in candidates(&nics(), boot.line.mac).filter(|other| other.index != nic.index) {
         if let Err(error) = up(other, false) {
-            boot.console.print(&format!("warning: {error:#}"));
+            boot.console.print(&format!("Warning: {error:#}"));
         }
     }
     boot.nic = Some(tagged(boot, nic)?);
@@ -169,7 +169,7 @@ fn warn_of_refusals(boot: &mut Boot, present: &[Nic], refused: Vec<(String, Stri
     if !present.is_empty() {
         let firmware = missing_firmware(present.iter().filter_map(nic::device));
         let (error, remedy) = Findings { present, refused, firmware, ..Findings::default() }.words();
-        boot.console.print(&format!("warning: {error}; {remedy}"));
+        boot.console.print(&format!("Warning: {error}; {remedy}"));
     }
 }
 
@@ -209,7 +209,7 @@ pub(crate) fn address(boot: &mut Boot, _: Duration) -> Result<String, PhaseError
         let context = || format!("cannot add {own} to {}; does the kernel have IPv6?", nic.name);
         match ipv6::assign(&nic.name, own).with_context(context) {
             Ok(()) => notes.push(own.to_string()),
-            Err(error) if families.has_ipv4() => boot.console.print(&format!("warning: {error:#}")),
+            Err(error) if families.has_ipv4() => boot.console.print(&format!("Warning: {error:#}")),
             Err(error) => return Err(error.into()),
         }
     }
@@ -237,7 +237,7 @@ fn size_neighbour_table(boot: &mut Boot) {
     let prefix = boot.line.address.map_or(ASSUMED_PREFIX, |address| address.prefix_len());
     let hosts = u32::MAX.checked_shr(prefix.into()).unwrap_or(0);
     if let Err(error) = neighbour_table::raise(neighbour_table::DIRECTORY.as_ref(), hosts) {
-        boot.console.print(&format!("warning: cannot enlarge the kernel's neighbour table: {error}"));
+        boot.console.print(&format!("Warning: cannot enlarge the kernel's neighbour table: {error}"));
     }
     // The machine may get an IPv6 prefix later. This fails where the kernel has no IPv6.
     let _ = neighbour_table::raise(neighbour_table::IPV6_DIRECTORY.as_ref(), hosts);

@@ -223,13 +223,13 @@ fn kernel_line(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
         None => boot.events.close(),
         Some(device) => {
             if let Err(error) = boot.events.open(device) {
-                boot.console.print(&format!("warning: cannot write events to {}: {error}", device.display()));
+                boot.console.print(&format!("Warning: cannot write events to {}: {error}", device.display()));
                 boot.events.close();
             }
         }
     }
     for key in &unknown {
-        boot.console.print(&format!("warning: unknown key `{key}` on the kernel line"));
+        boot.console.print(&format!("Warning: unknown key `{key}` on the kernel line"));
     }
     match errors.into_iter().next() {
         Some(error) => Err(error.into()),
@@ -248,7 +248,7 @@ fn configure(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> 
     let note = agent_phases::configure(boot, deadline)?;
     if is_mount_point(UPPER.as_ref()) {
         for error in machine::container_stores::prepare(SYSROOT.as_ref(), "/".as_ref()) {
-            boot.console.print(&format!("warning: {error:#}"));
+            boot.console.print(&format!("Warning: {error:#}"));
         }
     }
     Ok(note)
@@ -261,7 +261,7 @@ fn modules(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
     for name in always.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
         // The driver may be built into the kernel without being listed. If not, the phase that needs it fails.
         if let Err(error) = modules.load(name) {
-            boot.console.print(&format!("warning: {error:#}"));
+            boot.console.print(&format!("Warning: {error:#}"));
         }
     }
     modules.load_for_devices();

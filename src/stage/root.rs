@@ -186,6 +186,6 @@ fn blob_deleted(
         done(view).then_some(None).or_else(|| view.unpack_error.clone().map(Some))
     })?;
     let Some(why) = answer else { return Ok(kept) };
-    boot.console.print(&format!("warning: the root's blob stays in memory: {why}"));
+    boot.console.print(&format!("Warning: the root's blob stays in memory: {why}"));
     Ok("kept for other machines")
 }

@@ -43,10 +43,10 @@ pub(crate) fn label(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
             return Err(PhaseError::message(format!("the root mode {mode} cannot boot, because {why}"))
                 .with_remedy("boot with bootfabric.root=zram, or with enforcing=0"));
         }
-        boot.console.print(&format!("warning: expect many denials, because {why}"));
+        boot.console.print(&format!("Warning: expect many denials, because {why}"));
     }
     let Some(contexts) = root.file_contexts() else {
-        boot.console.print(&format!("warning: no SELinux labels: cannot read {}", config.file_contexts()));
+        boot.console.print(&format!("Warning: no SELinux labels: cannot read {}", config.file_contexts()));
         return Ok("the root has no policy".to_owned());
     };
     if hides_labels() {
@@ -56,7 +56,7 @@ pub(crate) fn label(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
                 "use Linux 5.9 or later, or your distribution's newest kernel, or boot with enforcing=0",
             ));
         }
-        boot.console.print(&format!("warning: {why}"));
+        boot.console.print(&format!("Warning: {why}"));
         return Ok("nothing labelled".to_owned());
     }
     // The files of the image have their labels, and may not have arrived yet.

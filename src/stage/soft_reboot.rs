@@ -61,7 +61,7 @@ pub(crate) fn take_over(boot: &mut Boot, records: &Records) -> anyhow::Result<()
     while !zram_device::free_all() {
         if boot.now() >= late {
             boot.console
-                .print("warning: a zram device of the previous system is in use, and keeps its memory");
+                .print("Warning: a zram device of the previous system is in use, and keeps its memory");
             break;
         }
         boot.idle(POLL);

@@ -16,6 +16,7 @@ mod confirmed;
 mod decide;
 mod devices;
 mod fabrics;
+mod ignored;
 mod ipv6;
 mod no_ipv4;
 mod observe;
@@ -151,6 +152,7 @@ pub struct Core {
     unanswered: Option<Unanswered>,
     fabrics: Fabrics,
     observer: Observer,
+    ignored: ignored::Ignored,
     probing: Probing,
     recent: Recent,
     relays: Relays,
@@ -240,6 +242,7 @@ impl Core {
             unanswered: None,
             fabrics: Fabrics::default(),
             observer: Observer::default(),
+            ignored: ignored::Ignored::default(),
             probing,
             recent: Recent::default(),
             relays: Relays::default(),
@@ -295,7 +298,7 @@ impl Core {
         let mut request = Request { packet, client, arrival, is_repeated, waits: 0, ipv6: None };
         self.identify(&mut request.client);
         if self.is_left_to_others(&request) {
-            self.counters.ignored_unknown += 1;
+            self.ignore(&request);
         } else if has_ipv4 {
             self.handle_request(request);
         } else {

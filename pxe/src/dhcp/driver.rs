@@ -353,6 +353,14 @@ impl DhcpHandle {
         self.ask(|core, now| core.conflicts(now)).await
     }
 
+    /// Returns the last unknown hosts whose firmware got no answer, the latest first, each with the time since.
+    ///
+    /// # Errors
+    /// [`Stopped`].
+    pub async fn ignored(&self) -> Result<Vec<(ClientKey, Duration)>, Stopped> {
+        self.ask(|core, now| core.ignored(now)).await
+    }
+
     /// Returns the names of those `clients` that are devices.
     ///
     /// # Errors

@@ -14,6 +14,7 @@ use crate::cli::target::TargetArgs;
 /// Checks the `policy` of `proposer`, which was read from `path`.
 pub(super) fn run(path: &Path, proposer: &str, policy: &Policy, target: &TargetArgs) -> anyhow::Result<()> {
     let fabric = target.open()?;
+    target.describe(&fabric);
     let review = policy.review(&config::signed(target, &fabric, &fabric.settings()?)?, &fabric.heads);
     if target.common.json {
         print_json(&review)?;

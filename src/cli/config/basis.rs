@@ -3,9 +3,10 @@
 use fabric::trust::{Settings, Subnet};
 use ipnet::Ipv4Net;
 use linux::interface::parse_cidr;
+use operator::home::description::{COPY, Description};
 use operator::publish::Fabric;
 
-use super::super::target::{TargetArgs, open_node};
+use crate::cli::target::{TargetArgs, open_node};
 
 /// Options for a computer without the fabric.
 #[derive(Debug, clap::Args)]
@@ -35,18 +36,26 @@ impl BasisArgs {
             let fabric = target.open()?;
             return Ok(Basis { settings: fabric.settings()?, fabric: Some(fabric) });
         }
-        let mut settings = Settings { private: self.private, ..Settings::default_for_bare_switch("fabric") };
-        if let Some(subnet) = self.subnet {
+        let described = if is_assumed { None } else { Description::of_checkout()? };
+        let private = described.as_ref().map_or(self.private, |fabric| fabric.private);
+        let mut settings = Settings { private, ..Settings::default_for_bare_switch("fabric") };
+        if let Some(subnet) = described.as_ref().map(|fabric| fabric.subnet).or(self.subnet) {
             settings.subnet = Subnet { network: subnet.network(), prefix: subnet.prefix_len() };
             let mut hosts = subnet.hosts();
             settings.pool_last = hosts.next_back().unwrap_or(subnet.addr());
             settings.pool_first = hosts.next().unwrap_or(settings.pool_last);
         }
+        let source = match described {
+            Some(_) => format!(", as {COPY} says"),
+            None if is_assumed => String::new(),
+            None => format!(
+                ": copy fabric.toml from the fabric's directory to {COPY}, or see --private and --subnet"
+            ),
+        };
         eprintln!(
-            "note: without a fabric, images are not checked. This assumes {} fabric in {}{}",
-            if self.private { "a private" } else { "an open" },
+            "note: without a fabric, images are not checked. This assumes {} fabric in {}{source}",
+            if private { "a private" } else { "an open" },
             settings.subnet,
-            if is_assumed { "" } else { ": see --private and --subnet" }
         );
         Ok(Basis { fabric: None, settings })
     }

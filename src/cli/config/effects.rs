@@ -107,9 +107,13 @@ impl Effects {
         let (first, changed): (Vec<_>, Vec<_>) =
             self.addresses.iter().partition(|effect| effect.old.is_empty());
         lines.extend(changed.iter().map(|effect| effect.line("fixed address", "none")));
-        if !first.is_empty() {
+        if let [Effect { machines, new, .. }] = first.as_slice()
+            && let [name] = machines.as_slice()
+        {
+            lines.push(format!("{name} gets the fixed address {}", new.join(" and ")));
+        } else if !first.is_empty() {
             let names = fold(first.iter().flat_map(|effect| &effect.machines).map(String::as_str));
-            lines.push(format!("a fixed address is new for {names}"));
+            lines.push(format!("{names} get fixed addresses"));
         }
         if !self.secrets.is_empty() {
             lines.push(format!("secrets change for {}", fold(self.secrets.iter().map(String::as_str))));

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use config::configuration::folder::Folder;
-use config::configuration::{Configuration, Problem, Problems, Subnet, one_text, saved};
+use config::configuration::{Configuration, Problem, Problems, Subnet, compat, one_text, saved};
 use config::import::files::Disk;
 use config::import::subnets::Subnets;
 use config::import::{format, list};
@@ -36,7 +36,8 @@ standard error. Passwords are never carried over. Nothing is signed.
 The content shows the format: a CSV list, Kea's kea-dhcp4.conf, ISC's dhcpd.conf
 or dhcpd.leases, dnsmasq's configuration or dhcp-hostsfile, /etc/ethers, an
 Ansible inventory in INI or YAML, or Warewulf's nodes.conf. Included files are
-read too.
+read too. For a DHCP server's file, the result leaves the addresses to that
+server, and boots only the listed machines.
 
 Fields of a list: name, mac, address, group, rack, image, kernel-args, bmc,
 bmc-mac, bmc-user, bmc-port, bmc-protocol. Titles and cells show which column
@@ -73,7 +74,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     };
     let file = args.file.display().to_string();
     let text = read(&args.file)?;
-    let draft = format::read(&format::Input {
+    let mut draft = format::read(&format::Input {
         path: &args.file,
         text: &text,
         disk: &OwnDisk,
@@ -81,6 +82,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         columns: &args.column,
         bmc_user: args.bmc_user.as_deref(),
     })?;
+    let active = configuration_files(&fabric.store, &settings).unwrap_or_default();
+    draft.leave_addresses_to_server(&compat::as_written(&active), subnets.own);
     let imported = draft.finish(subnets, |text| check(text, &routed, &fabric, &settings))?;
     if args.target.common.json {
         print_json(&imported)?;

@@ -123,7 +123,7 @@ fn reach(difference: &Difference, mut to: impl Write) -> anyhow::Result<()> {
     } else {
         writeln!(to, "{} machines change: {}", machines.len(), names(machines))?;
     }
-    if *others {
+    if *others && difference.boots_others {
         writeln!(to, "unlisted machines also change")?;
     }
     if *hosts {
@@ -220,7 +220,7 @@ pub(super) fn rendered(
             Node::Nothing | Node::Special => print_line(&format!("# {path} is removed"))?,
         }
     }
-    problems.iter().for_each(|problem| eprintln!("warning: {problem}"));
+    problems.iter().for_each(|problem| eprintln!("Warning: {problem}"));
     eprintln!("rendered without an image: programs, units and time zones are assumed to exist");
     Ok(())
 }

@@ -18,22 +18,19 @@ use node::control::status::Status;
 use operator::loaded::LoadedConfig;
 use operator::members::MemberPresence;
 use operator::plan::Outcome as Planned;
-use operator::plan::set_config::encryption::awaits_key;
 use operator::publish::Fabric;
 use operator::request::Request;
 use toml::de::DeTable;
 
 use super::load::{self, listed};
 use super::{Outcome, SetArgs, listed_name, set};
-use crate::cli::member::record_revoked;
+use crate::cli::member::{record_revoked, secrets};
 use crate::cli::no_node;
 use crate::cli::session::Session;
 use crate::cli::target::TargetArgs;
 
 /// Interval between polls of the machines that wait to be admitted.
 const POLL: Duration = Duration::from_millis(500);
-/// How long an admitted machine may take to join, and to publish its key.
-const KEY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Options of `config replace`.
 #[derive(Debug, clap::Args)]
@@ -71,7 +68,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         mac.with_context(|| format!("`{text}` is not the hardware address of a card, like 52:54:00:12:34:56"))
     };
     let new: Vec<String> = args.macs.split(',').map(parse).collect::<anyhow::Result<_>>()?;
-    let session = Session::new(target, args.set.yes);
+    let session = args.set.session();
     let fabric = session.open()?;
     let is_private = fabric.settings()?.private;
     let status = target.status(&fabric)?;
@@ -99,7 +96,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         rewrite(file, text).with_context(|| format!("cannot write {}", file.display()))
     };
     let written = edits.iter().try_for_each(|edit| write(&edit.file, &edit.after));
-    let checked = written.and_then(|()| check_rest(&active, &fabric, &args.set, name));
+    let checked = written.and_then(|()| check_rest(&session, &active, &fabric, path, name));
     let outcome = checked.and_then(|()| set_files(&session, &args.set)).or_else(|error| {
         let is_changed = |edit: &&Edit| fs::read_to_string(&edit.file).is_ok_and(|now| now == edit.after);
         edits.iter().filter(is_changed).try_for_each(|edit| write(&edit.file, &edit.before))?;
@@ -111,7 +108,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     for lease in status.iter().flat_map(|status| &status.leases) {
         if lease.state == "bound" && old.iter().any(|machine| machine.mac == lease.client) {
             eprintln!(
-                "warning: the old machine still has a lease of {}; the new one gets another address if it boots \
+                "Warning: the old machine still has a lease of {}; the new one gets another address if it boots \
                  before that lease ends",
                 lease.address
             );
@@ -128,9 +125,12 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         let old: Vec<String> =
             old.iter().map(|machine| format!("node-{}", machine.mac.replace(':', ""))).collect();
         move_membership(&session, args, name, old, &new, running)?;
-        encrypt_again(&args.set, name).with_context(|| {
-            format!("{name} is replaced, but lacks its encrypted files: run `bootfabric config set` again while it runs")
-        })?;
+        let configuration = target.open().and_then(|fabric| fabric.configuration(&fabric.settings()?))?;
+        if configuration.readers().values().any(|readers| readers.contains(name)) {
+            secrets::encrypt_for(target, &[name.to_owned()]).with_context(|| {
+                format!("{name} is replaced, but lacks its encrypted files: run `bootfabric config set` again while it runs")
+            })?;
+        }
     } else if running.is_none() {
         eprintln!("power on the new {name}");
     }
@@ -140,7 +140,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
 
 /// Runs `config set`, without printing its result.
 fn set_files(session: &Session, args: &SetArgs) -> anyhow::Result<Outcome> {
-    let request = Request::SetConfig(Box::new(args.request(args.read()?, None)?));
+    let request = Request::SetConfig(Box::new(args.request(args.read(session)?, None)?));
     session.plan(request, |pending, planned| match planned {
         Planned::Configured(configured) => set::commit(&pending, *configured),
         _ => bail!("the plan sets no configuration"),
@@ -155,8 +155,8 @@ fn warn_of_site_lease(before: &Configuration, status: Option<&Status>, name: &st
     let old: Vec<String> = cards.filter(|mac| !new.contains(mac)).collect();
     if !old.is_empty() && (is_proxy || before.authority_at(*address) == Some(Authority::Site)) {
         eprintln!(
-            "warning: the site's DHCP server holds {address} for {} until that lease ends. Before you power on the \
-             new {name}, change the reservation there, and delete the lease",
+            "Warning: the site's DHCP server holds {address} for {} until that lease ends. Before you power on the \
+             new {name}, delete the lease there, and change the reservation: `bootfabric inventory --dhcp-server` prints it",
             old.join(" or ")
         );
     }
@@ -178,8 +178,14 @@ fn rewrite(file: &Path, text: &str) -> std::io::Result<()> {
 }
 
 /// Checks that the operator's files change only the machine `name`. They replace the whole configuration.
-fn check_rest(active: &LoadedConfig, fabric: &Fabric, args: &SetArgs, name: &str) -> anyhow::Result<()> {
-    let next = load::preview(&args.files.path, &args.secrets, Some(fabric), &fabric.settings()?)?;
+fn check_rest(
+    session: &Session,
+    active: &LoadedConfig,
+    fabric: &Fabric,
+    path: &Path,
+    name: &str,
+) -> anyhow::Result<()> {
+    let next = load::preview(path, &session.secrets, Some(fabric), &fabric.settings()?)?;
     let changes = active.changes_to(&next);
     let own = format!("{}.", field("node", name));
     let fields = changes.fields.into_iter().map(|change| change.field).filter(|it| !it.starts_with(&own));
@@ -283,26 +289,6 @@ fn move_membership(
         .sign(Request::AdmitSuccessor { machine, node })
         .with_context(|| format!("{name} was not admitted"))?;
     Ok(())
-}
-
-/// Encrypts the files of `machine` for the key that it has now, if it has any and an operator has admitted that key.
-fn encrypt_again(args: &SetArgs, machine: &str) -> anyhow::Result<()> {
-    let target = &args.files.target;
-    let fabric = target.open()?;
-    let configuration = fabric.configuration(&fabric.settings()?)?;
-    if !configuration.readers().values().any(|readers| readers.contains(machine)) {
-        return Ok(());
-    }
-    let began = Instant::now();
-    while awaits_key(&fabric, &target.presence(&fabric)?, machine) {
-        ensure!(began.elapsed() < KEY_TIMEOUT, "its key has not arrived");
-        std::thread::sleep(POLL);
-    }
-    // The operator has confirmed these files. The parent keeps them from undoing a change that was made meanwhile.
-    let parent = target.home()?.copy_at(&args.files.path).map(|id| id.to_string());
-    let again = SetArgs { parent, no_undo: false, ..args.clone() };
-    // The node may have had no peer when this command began, so this is a new session.
-    set_files(&Session::new(target, true), &again).map(drop)
 }
 
 /// Waits until a machine with one of these hardware addresses asks to be admitted.

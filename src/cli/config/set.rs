@@ -20,10 +20,15 @@ use crate::cli::session::{Pending, Session};
 use crate::cli::target::warn_of_conflicts;
 
 impl SetArgs {
+    /// Begins the command.
+    pub(super) fn session(&self) -> Session {
+        Session::new(&self.files.target, self.yes).with_secrets(&self.secrets)
+    }
+
     /// Reads the operator's files, with their secrets.
-    pub(super) fn read(&self) -> anyhow::Result<Source> {
+    pub(super) fn read(&self, session: &Session) -> anyhow::Result<Source> {
         let path = &self.files.path;
-        let folder = self.secrets.read(path).map_err(|error| listed(path, error))?;
+        let folder = session.secrets.read(path).map_err(|error| listed(path, error))?;
         Ok(Source::Disk { path: path.clone(), folder, copied: self.files.target.home()?.copy_at(path) })
     }
 
@@ -77,6 +82,7 @@ pub(super) fn commit(pending: &Pending<'_>, configured: Configured) -> anyhow::R
     if pending.commit()?.is_none() {
         warn_of_conflicts(pending.fabric());
     }
+    session.secrets.remember();
     if let Some(path) = path {
         remember(&session.target.home()?, &path, id);
     }
@@ -128,6 +134,6 @@ pub(in crate::cli) fn print_changes(session: &Session, changes: &Changes) -> any
 /// Records that the files at `path` are the configuration of the settings `id`. A failure is only a warning.
 pub(super) fn remember(home: &Home, path: &Path, id: ObjectId) {
     if let Err(error) = home.remember_copy(path, id) {
-        eprintln!("warning: {error:#}");
+        eprintln!("Warning: {error:#}");
     }
 }

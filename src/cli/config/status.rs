@@ -2,7 +2,6 @@
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
@@ -22,7 +21,8 @@ use operator::plan::families;
 use operator::publish::Fabric;
 use operator::waves::object_id;
 use rollout::{Action, Rollout};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::super::excused::Excused;
 use super::super::output::{print_json, print_line};
@@ -105,6 +105,8 @@ struct Summary {
     excused: Excused,
     /// The generation that goes in waves.
     proposed: Option<u64>,
+    /// The changes that wait for a reboot, by MAC address.
+    reboot_reasons: BTreeMap<String, String>,
 }
 
 impl Summary {
@@ -126,7 +128,14 @@ impl Summary {
             (machine, state)
         };
         let machines = seen.into_iter().map(with_state).collect();
-        Self { generation, machines, foreign: Vec::new(), excused: Excused::default(), proposed: None }
+        Self {
+            generation,
+            machines,
+            foreign: Vec::new(),
+            excused: Excused::default(),
+            proposed: None,
+            reboot_reasons: BTreeMap::new(),
+        }
     }
 
     /// Leaves out the machines that run a foreign image, and those without a node that are `assigned` one.
@@ -186,6 +195,11 @@ impl Summary {
     fn notes(&self, machine: &MachineStatus, state: State) -> String {
         let is_running = machine.stage == RUNNING;
         let is_behind = (1..self.generation).contains(&machine.configured);
+        let reason = self
+            .reboot_reasons
+            .get(&machine.mac)
+            .map(|changes| format!(" for {changes}"))
+            .unwrap_or_default();
         let mut notes = match state {
             State::Offline if machine.seconds.is_none() => vec!["offline; never seen".to_owned()],
             State::Offline => {
@@ -204,7 +218,7 @@ impl Summary {
                     format!("has configuration {}", machine.configured),
                 ),
                 machine.config_problem.clone(),
-                when(machine.needs_reboot, "needs a reboot (`bootfabric reboot` does that)".to_owned()),
+                when(machine.needs_reboot, format!("needs a reboot{reason} (`bootfabric reboot` does that)")),
             ],
         };
         if let Some(kind) = self.excused.mark_of(&machine.name) {
@@ -256,6 +270,7 @@ impl Summary {
                 "configured": machine.configured,
                 "problem": machine.config_problem,
                 "needs_reboot": machine.needs_reboot,
+                "reboot_reason": self.reboot_reasons.get(&machine.mac),
                 "state": state,
                 "mark": self.excused.mark_of(&machine.name),
             })
@@ -312,9 +327,11 @@ fn when(is_true: bool, note: String) -> String {
     if is_true { note } else { String::new() }
 }
 
-/// Returns the status of the node in `state`. Tries again until `patience` is over.
-fn status_within(state: &Path, patience: Duration) -> anyhow::Result<Status> {
-    within(patience, || ask_node(state, &Request::Status, None))
+/// Returns the changes that wait for a reboot in the JSON of a `status`, by MAC address.
+fn reboot_reasons(status: &Value) -> BTreeMap<String, String> {
+    let text = |machine: &Value, field: &str| machine.get(field)?.as_str().map(str::to_owned);
+    let machines = status.get("machines").and_then(Value::as_array).into_iter().flatten();
+    machines.filter_map(|machine| text(machine, "mac").zip(text(machine, "reboot_reason"))).collect()
 }
 
 /// Repeats a request to the node until it succeeds, or `patience` is over.
@@ -354,10 +371,12 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let restarts_nodes =
         LazyCell::new(|| configuration.as_ref().is_ok_and(|it| changes_families(&fabric, &settings, it)));
     let summary = loop {
-        let status = status_within(&args.target.node.state, patience)?;
+        let json: Value = within(patience, || ask_node(&args.target.node.state, &Request::Status, None))?;
+        let status = Status::deserialize(&json)?;
         let mut summary = Summary::new(status.machines, &names, settings.generation)
             .without_foreign(&assigned)
             .beside_waves(waves.as_ref());
+        summary.reboot_reasons = reboot_reasons(&json);
         // An operator may mark a machine while the command waits for it.
         summary.excused = within(patience, || Excused::ask(&args.target.node))?;
         let may_succeed =
@@ -526,6 +545,7 @@ mod tests {
             BufReader::new(&stream).read_line(&mut String::new()).unwrap();
             writeln!(stream, "{status}").unwrap();
         });
-        assert_eq!(status_within(state.path(), RESTART).unwrap().name, "laptop");
+        let status: Status = within(RESTART, || ask_node(state.path(), &Request::Status, None)).unwrap();
+        assert_eq!(status.name, "laptop");
     }
 }

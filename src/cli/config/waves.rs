@@ -7,7 +7,7 @@ use model::text::Printable;
 use model::units::human_seconds;
 use operator::plan::restart;
 use operator::plan::set_config::waves::{InWaves, Sequel};
-use operator::request::{self, Request};
+use operator::request;
 use rollout::{Action, Rollout};
 use serde::Serialize;
 
@@ -88,7 +88,7 @@ pub(super) fn follow(session: &Session, waves: InWaves, target: &Settings) -> an
             }
             // Otherwise another command has ended them, and the active settings tell how.
             if wait::until_done(session, &rollout)?.rollout.action != Action::Finished {
-                session.sign(Request::Complete { id: rollout.id, allowed: allowed.clone() })?;
+                wait::finish(session, &rollout, allowed)?;
             }
             ensure!(session.open()?.settings()? == *target, REPLACED);
         }

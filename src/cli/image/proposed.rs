@@ -12,6 +12,7 @@ use image::versions;
 use linux::work_dir::WorkDir;
 use model::text::Printable;
 use model::units::human_bytes;
+use operator::home::description::{COPY, Description};
 use operator::proposal::{self, Attachment, size_of};
 use operator::publish::Fabric;
 
@@ -53,29 +54,36 @@ fn read_trust_root(file: &Path) -> anyhow::Result<TrustRoot> {
 impl FabricFacts {
     /// Opens the fabric, or a stand-in for it.
     pub(super) fn open(&self, session: &Session, is_proposal: bool) -> anyhow::Result<Destination> {
-        let Some(file) = &self.trust_root else {
-            let cache = session.target.home().and_then(|home| home.recipe_cache());
-            let cache = match cache {
-                Err(_) if is_proposal => anyhow::bail!(
-                    "this computer does not have the fabric, so name it with --trust-root root.pub, and add --private if it is private"
-                ),
-                cache => cache?,
-            };
-            let fabric = session.open()?;
-            return Ok(Destination {
-                is_private: fabric.settings()?.private,
-                fabric,
-                cache,
-                _stand_in: None,
-            });
+        if let Some(file) = &self.trust_root {
+            anyhow::ensure!(is_proposal, "--trust-root builds only a proposal: add --propose FILE");
+            return Destination::stand_in(read_trust_root(file)?, self.private);
+        }
+        let cache = match session.target.home().and_then(|home| home.recipe_cache()) {
+            Err(_) if is_proposal => {
+                let described = Description::of_checkout()?.with_context(|| {
+                    format!(
+                        "this computer does not have the fabric: copy fabric.toml from the fabric's directory to {COPY}, \
+                         or name it with --trust-root root.pub, and add --private if it is private"
+                    )
+                })?;
+                return Destination::stand_in(described.trust_root, described.private);
+            }
+            cache => cache?,
         };
-        anyhow::ensure!(is_proposal, "--trust-root builds only a proposal: add --propose FILE");
+        let fabric = session.open()?;
+        Ok(Destination { is_private: fabric.settings()?.private, fabric, cache, _stand_in: None })
+    }
+}
+
+impl Destination {
+    /// Returns an empty fabric with this `trust_root`.
+    fn stand_in(trust_root: TrustRoot, is_private: bool) -> anyhow::Result<Self> {
         let directory = WorkDir::temporary().context("cannot make a temporary directory")?;
         let store =
             Store::open(directory.path(), StoreOptions { durable: false, ..StoreOptions::default() })?;
-        Ok(Destination {
-            fabric: Fabric::of(store, read_trust_root(file)?)?,
-            is_private: self.private,
+        Ok(Self {
+            fabric: Fabric::of(store, trust_root)?,
+            is_private,
             cache: model::paths::assets_directory().join("recipes"),
             _stand_in: Some(directory),
         })

@@ -78,7 +78,7 @@ fn commit(pending: &Pending<'_>, outcome: Outcome) -> anyhow::Result<RevokedKey>
         if !pending.session.open()?.heads.is_revoked(revoked.key.key) {
             return Err(error);
         }
-        eprintln!("warning: {error:#}");
+        eprintln!("Warning: {error:#}");
     }
     Ok(*revoked)
 }

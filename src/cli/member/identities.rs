@@ -36,7 +36,7 @@ pub(in crate::cli) fn remembered(home: &Home) -> Identities {
 pub(super) fn remember(home: &Home, identities: &Identities) {
     let text = serde_json::to_vec_pretty(identities).map_err(Into::into);
     if let Err(error) = text.and_then(|text| replace_file(&home.path().join(FILE), &text)) {
-        eprintln!("warning: {error:#}");
+        eprintln!("Warning: {error:#}");
     }
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn identity_lines(status: &Value) -> Vec<String> {
     }
     let mut lines = table.lines();
     if !lines.is_empty() {
-        lines.insert(0, format!("\nWARNING: problems with lasting keys ({})", lines.len()));
+        lines.insert(0, format!("\nWarning: problems with lasting keys ({})", lines.len()));
     }
     lines
 }

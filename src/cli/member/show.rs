@@ -122,7 +122,7 @@ impl Listing<'_> {
                 if let Some(identity) = &member.identity
                     && !identity.problem.is_empty()
                 {
-                    table.note(format!("WARNING: {}", identity.problem));
+                    table.note(format!("Warning: {}", identity.problem));
                 }
             }
             lines.extend(table.lines());

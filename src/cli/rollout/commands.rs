@@ -51,7 +51,7 @@ pub(crate) fn check_syntax(option: &str, command: &str) -> anyhow::Result<()> {
     let why = String::from_utf8_lossy(&refusal.stderr);
     let why = why.lines().next().unwrap_or_default();
     if read_by(&["bash", "--posix"]).is_some_and(|output| output.status.success()) {
-        eprintln!("WARNING: {option} works only on machines whose `sh` is bash ({why})");
+        eprintln!("Warning: {option} works only on machines whose `sh` is bash ({why})");
         return Ok(());
     }
     bail!("{option} is not a valid shell command ({why}): correct it, and check it with `sh -n -c COMMAND`")

@@ -94,8 +94,8 @@ fn headline(known: &RolloutStatus) -> String {
     let back = if rollout.is_back() { " (back)" } else { "" };
     let change =
         if rollout.is_reboot() { String::new() } else { format!("  {} → {to}{back}", rollout.title(from)) };
-    // Machines forget a finished reboot at their next rollout, or in a power failure.
-    let is_past = is_finished && rollout.is_reboot() || counted == 0 && !machines.is_empty();
+    // Machines forget a finished reboot and ended waves at their next rollout, or in a power failure.
+    let is_past = is_finished && rollout.keeps_version() || counted == 0 && !machines.is_empty();
     if is_past {
         return format!("{group}{change}  {note}");
     }
@@ -269,7 +269,7 @@ fn describe(known: &RolloutStatus, machine: &RolloutMachine) -> String {
             format!("FAILED, still running {from}, for {time}")
         }
         RolloutMachine { state: State::Healthy, .. } if known.is_pending(machine) => {
-            format!("healthy, in its soak time for {time}")
+            format!("healthy, in its soak time for {time} of {}", human_seconds(known.rollout.soak.into()))
         }
         RolloutMachine { state: State::Waiting, why, .. } if !why.is_empty() => "not ready".to_owned(),
         RolloutMachine { state: State::Waiting | State::Staged, .. } => machine.activity(),

@@ -52,7 +52,7 @@ impl<'a> Resets<'a> {
         let lacking = fold(lacking);
         if !lacking.is_empty() {
             eprintln!(
-                "warning: these lack a mac, a bmc.address or a password, and cannot be reset: {}",
+                "Warning: these lack a mac, a bmc.address or a password, and cannot be reset: {}",
                 lacking.escape_debug()
             );
         }

@@ -14,7 +14,7 @@ use crate::cli::session::{Pending, Session};
 
 pub(in crate::cli) fn present_start(pending: &Pending<'_>, started: &Started) -> anyhow::Result<()> {
     let session = pending.session;
-    let Started { group, rollout, machines, left_out, is_dry_run, is_followed } = started;
+    let Started { group, rollout, machines, left_out, is_dry_run, is_followed, allowed } = started;
     // The comparison may run an image's `rpm`, and an approver runs nothing of a proposer's.
     let differences = match session.author.proposer() {
         Some(_) => BTreeMap::new(),
@@ -25,8 +25,10 @@ pub(in crate::cli) fn present_start(pending: &Pending<'_>, started: &Started) ->
         print::differences(&differences)?;
     }
     pending.commit()?;
-    if *is_followed && !is_dry_run {
-        wait::complete(session, rollout, &[])?;
+    // If all machines are off, the rollout is finished from its start.
+    let is_followed = *is_followed && rollout.action != Action::Finished;
+    if is_followed && !is_dry_run {
+        wait::complete(session, rollout, allowed)?;
     }
     if session.wants_json() {
         return session.print_json(
@@ -35,12 +37,14 @@ pub(in crate::cli) fn present_start(pending: &Pending<'_>, started: &Started) ->
     }
     if *is_dry_run {
         Ok(())
-    } else if *is_followed {
+    } else if is_followed {
         print_line(&format!("{group}: the rollout of {}@{} is finished", rollout.image, rollout.to))
     } else if rollout.action == Action::Finished {
         print_line("signed; power the machines on")
     } else {
-        print_line("signed; `bootfabric rollout status --follow` shows the progress on any node")
+        print_line(
+            "signed; `bootfabric rollout status --follow` shows the progress, and `bootfabric rollout finish` ends it",
+        )
     }
 }
 

@@ -20,8 +20,15 @@ pub(crate) fn complete(
     allowed: &[Harm],
 ) -> anyhow::Result<RolloutStatus> {
     let known = until_done(session, rollout)?;
-    session.sign(Request::Complete { id: rollout.id, allowed: allowed.to_vec() })?;
+    finish(session, rollout, allowed)?;
     Ok(known)
+}
+
+/// Finishes a `rollout` that is done. The command has said already how many machines it reaches.
+pub(crate) fn finish(session: &Session, rollout: &Rollout, allowed: &[Harm]) -> anyhow::Result<()> {
+    session.sign_quietly(Request::Complete { id: rollout.id, allowed: allowed.to_vec() })?;
+    session.warn_of_reach();
+    Ok(())
 }
 
 /// Shows the progress of `rollout` until it is done.

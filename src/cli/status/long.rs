@@ -17,7 +17,7 @@ use node::fleet::feed::Changes;
 const MAX_NAMED: usize = 16;
 const NO_RELEASE: &str = "no release yet: `bootfabric image build` makes one";
 const NOT_STARTED: &str = "this node has not started with an image yet: its log says what it waits for";
-const NO_KEEPER: &str = "WARNING: no other node has enough memory for its root";
+const NO_KEEPER: &str = "Warning: no other node has enough memory for its root";
 
 /// Returns the end of the summary: the state of DHCP, and any problem of this node or of other nodes.
 pub(super) fn brief(status: &Status, versions: &Versions) -> Vec<String> {

@@ -122,7 +122,7 @@ impl Selection {
                 "{message}: {}",
                 directory.advice(first, "`bootfabric status` lists the names")
             );
-            eprintln!("warning: {message}");
+            eprintln!("Warning: {message}");
         }
         Ok(Self { names, ..self.clone() })
     }

@@ -19,6 +19,11 @@ use super::text::{Mistake, Texts};
 use super::words::{FilePath, domain, group_name, kernel_args, network, rack, range};
 use super::{Configuration, Problem, bmc, devices, families, hints, hosts, options};
 
+const MISSING_FILE: &str =
+    "put it, or a link to it, into the directory of the configuration, and write its relative path";
+const MISSING_SECRET: &str = "name a command that prints it, as in --secret-command 'pass show cluster/{name}'. Or put it \
+                              into the directory of the configuration, and keep it out of git";
+
 /// Valid lease times in seconds.
 const LEASES: std::ops::RangeInclusive<u32> = 30..=7 * 24 * 3600;
 
@@ -250,11 +255,10 @@ impl<'a> Checker<'a> {
                 continue;
             }
             let File { template, source, secret, encrypted, .. } = file;
-            for (name, kind) in
-                [(template, "template"), (source, "source"), (secret, "secret"), (encrypted, "encrypted")]
-            {
-                self.named(name, &field(&place, kind));
-            }
+            self.named(template, &field(&place, "template"));
+            self.named(source, &field(&place, "source"));
+            self.named_or(secret, &field(&place, "secret"), MISSING_SECRET);
+            self.named_or(encrypted, &field(&place, "encrypted"), MISSING_SECRET);
         }
         for (name, package) in &system.packages {
             let Entry::Is(package) = package else { continue };
@@ -272,12 +276,13 @@ impl<'a> Checker<'a> {
 
     /// Reports a file that the field at `place` names, if it does not exist.
     fn named(&mut self, name: &Option<Spanned<String>>, place: &str) {
+        self.named_or(name, place, MISSING_FILE);
+    }
+
+    /// As [`Self::named`], with another `remedy`.
+    fn named_or(&mut self, name: &Option<Spanned<String>>, place: &str, remedy: &str) {
         if let Some(name) = name.as_ref().filter(|name| !self.files.contains_key(name.get_ref())) {
-            let why = format!(
-                "there is no file `{}` in the configuration: put it, or a link to it, into the directory of the \
-                 configuration, and write its relative path",
-                name.get_ref()
-            );
+            let why = format!("there is no file `{}` in the configuration: {remedy}", name.get_ref());
             self.problem(name.span(), place.to_owned(), why);
         }
     }

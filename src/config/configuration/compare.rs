@@ -20,6 +20,9 @@ pub struct Difference {
     pub files: Vec<FileChange>,
     /// Whether unlisted machines are affected.
     pub others: bool,
+    /// Whether nodes boot unlisted machines, before or after the change.
+    #[serde(skip)]
+    pub boots_others: bool,
     /// Whether `/etc/hosts` changes, which all machines have.
     pub hosts: bool,
     /// The listed machines that are affected.
@@ -99,7 +102,10 @@ pub fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
 pub fn of_machines(old: &Configuration, new: &Configuration) -> Difference {
     let names: BTreeSet<&str> = old.names().chain(new.names()).collect();
     let all = [None].into_iter().chain(names.into_iter().map(Some));
-    let mut difference = Difference::default();
+    let mut difference = Difference {
+        boots_others: old.allows_strangers() || new.allows_strangers(),
+        ..Difference::default()
+    };
     for (machine, cause) in changes::find([old, new], all, false) {
         let name = machine.map(str::to_owned);
         difference.others |= name.is_none();

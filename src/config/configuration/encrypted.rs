@@ -72,7 +72,7 @@ impl System {
                 *content = opened;
             } else {
                 *file = None;
-                let why = "it is not encrypted for this machine's key: run `bootfabric config set` again";
+                let why = "it is not encrypted for this machine's key: run `bootfabric config set` again, unless `member admit` is still running";
                 problems.push(format!("{}: {why}", field("files", path)));
             }
         }

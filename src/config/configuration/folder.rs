@@ -45,6 +45,8 @@ pub type SecretSource<'a> = &'a dyn Fn(&str) -> anyhow::Result<Vec<u8>>;
 enum Secrets<'a> {
     OnDisk,
     From(SecretSource<'a>),
+    /// From the disk, and from this source if they are not there.
+    OrFrom(SecretSource<'a>),
     StandIns,
 }
 
@@ -73,6 +75,14 @@ impl Folder {
     /// The same, and if such a file is also on the disk.
     pub fn read_with(path: &Path, secrets: Option<SecretSource<'_>>) -> anyhow::Result<Self> {
         Self::read_from(path, secrets.map_or(Secrets::OnDisk, Secrets::From))
+    }
+
+    /// As [`Self::read`]. A file of the fields `secret` and `encrypted` that is not on the disk comes from `secrets`.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn read_or_fetch(path: &Path, secrets: SecretSource<'_>) -> anyhow::Result<Self> {
+        Self::read_from(path, Secrets::OrFrom(secrets))
     }
 
     /// As [`Self::read`], with a stand-in for each file of the fields `secret` and `encrypted`, on the disk or not.
@@ -282,17 +292,21 @@ impl Reader {
         Ok(None)
     }
 
-    /// Adds the secrets that the `parsed` texts name, from `source`.
+    /// Adds the secrets that the `parsed` texts name, from `source`. With `is_fallback`, those on the disk stay.
     fn add_secrets(
         &mut self,
         parsed: &[(&String, Vec<Field>, String)],
         source: SecretSource<'_>,
+        is_fallback: bool,
     ) -> anyhow::Result<()> {
         let mut names = BTreeSet::new();
         for (from, fields, _) in parsed {
             for Field { value, .. } in fields.iter().filter(|field| matches!(field.kind, Kind::Secret { .. }))
             {
                 if let Some(found) = self.find(from, value)? {
+                    if is_fallback {
+                        continue;
+                    }
                     bail!(
                         "{from}: the secret {value} is to come from a command or from the approver, but {} exists and may be a placeholder: remove it",
                         self.top.join(found).display()
@@ -353,7 +367,8 @@ impl Reader {
         }
         match secrets {
             Secrets::OnDisk => {}
-            Secrets::From(source) => self.add_secrets(&parsed, source)?,
+            Secrets::From(source) => self.add_secrets(&parsed, source, false)?,
+            Secrets::OrFrom(source) => self.add_secrets(&parsed, source, true)?,
             Secrets::StandIns => self.add_stand_ins(&parsed)?,
         }
         let mut templates = Vec::new();

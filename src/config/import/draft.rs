@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::files::Lines;
 use super::mended::Mended;
+use super::site;
 use super::subnets::Subnets;
 use super::values::{read_address, read_mac, read_name};
 use crate::configuration::Problem;
@@ -197,6 +198,10 @@ pub struct Imported {
 /// What a reader has found.
 #[derive(Debug, Default)]
 pub struct Draft {
+    /// Whether the file is that of a DHCP server.
+    pub(super) is_of_dhcp_server: bool,
+    /// The fields before the first section.
+    pub(super) top: Vec<Entry>,
     /// The fields of the fabric's subnet.
     pub(super) subnet: Vec<Entry>,
     pub(super) remarks: Remarks,
@@ -209,7 +214,7 @@ pub struct Draft {
     machines: Vec<Machine>,
 }
 
-/// A section of the text. `owner` is its name in remarks.
+/// A section of the text; without a `header`, the fields before the first one. `owner` is its name in remarks.
 struct Section {
     header: String,
     owner: String,
@@ -368,6 +373,13 @@ impl Draft {
     fn sections(&mut self, subnets: Subnets<'_>) -> Vec<Section> {
         let subnet = subnets.own;
         let mut sections = Vec::new();
+        if self.is_of_dhcp_server {
+            sections.push(Section {
+                header: String::new(),
+                owner: String::new(),
+                entries: std::mem::take(&mut self.top),
+            });
+        }
         if !self.subnet.is_empty() {
             let owner = subnet.to_string();
             let entries = std::mem::take(&mut self.subnet);
@@ -423,7 +435,8 @@ impl Draft {
                 .push("tags are written as `vars`, which have an effect only in your own templates".into());
         }
         // A machine comes after a group of the same name.
-        let owners = sections.iter().enumerate().map(|(at, section)| (section.owner.clone(), at)).collect();
+        let named = sections.iter().enumerate().filter(|(_, section)| !section.owner.is_empty());
+        let owners = named.map(|(at, section)| (section.owner.clone(), at)).collect();
         for round in 0..MAX_ROUNDS {
             let (configuration, places) = write(&sections);
             let problems = check(&configuration)?;
@@ -514,7 +527,7 @@ fn write(sections: &[Section]) -> (String, BTreeMap<usize, Place>) {
         if header.starts_with("node.\"") {
             lines.push("# Machines may lack `mac` if a range lists them.".to_owned());
         }
-        lines.push(format!("[{header}]"));
+        lines.push(if header.is_empty() { site::HEADING.to_owned() } else { format!("[{header}]") });
         places.insert(lines.len(), Place { section, entry: None, is_comment: false });
         for (index, Entry { key, value, is_comment, .. }) in entries.iter().enumerate() {
             lines.push(format!("{}{key} = {value}", if *is_comment { "# " } else { "" }));

@@ -169,6 +169,8 @@ fn read_as(format: Format, input: &Input<'_>, files: &mut Files<'_>) -> Result<D
         "it is read as {}, and its hosts as machines: remove the other computers, and make switches and the like a [device]",
         format.name()
     ));
+    draft.is_of_dhcp_server =
+        matches!(format, Format::Dhcpd | Format::Kea | Format::Dnsmasq | Format::Hostsfile);
     let hosts = match format {
         Format::List => return list::read(text, columns, subnet, bmc_user),
         Format::Warewulf => return warewulf::read(text, subnet, bmc_user),

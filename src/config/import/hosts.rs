@@ -43,6 +43,8 @@ pub(super) fn is_inside(address: &str, subnet: Ipv4Net) -> bool {
 pub(super) fn add(mut hosts: Vec<Listed>, subnet: Ipv4Net, bmc_user: Option<&str>, draft: &mut Draft) {
     for host in &mut hosts {
         host.name = host.name.trim_end_matches('.').to_ascii_lowercase();
+        // The server may include the file of `inventory` already.
+        host.groups.retain(|group| group != crate::site_server::CLASS);
         for mac in &mut host.macs {
             if let Ok(parsed) = mac.parse::<Mac>() {
                 *mac = parsed.to_string();

@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn a_list_is_read_however_it_was_saved() {
         let text = format!(
-            "\u{feff}# cards\r\n{}  # mlx\r\n\r\nwarning: option ROM {}\r\n",
+            "\u{feff}# cards\r\n{}  # mlx\r\n\r\nWarning: option ROM {}\r\n",
             "AB".repeat(32),
             "cd".repeat(32)
         );

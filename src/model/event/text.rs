@@ -60,7 +60,7 @@ impl Report {
                 self.unable.entry(from.to_owned()).or_default();
                 Some((
                     "serving".to_owned(),
-                    format!("WARNING: this node cannot serve machines: {cause}. {remedy}"),
+                    format!("Warning: this node cannot serve machines: {cause}. {remedy}"),
                 ))
             }
             (Event::CanServe, _) => {
@@ -96,13 +96,13 @@ impl Report {
         if *requests >= 100 && *requests == 10_u64.pow(requests.ilog10()) {
             return Some((
                 "unanswered".to_owned(),
-                format!("WARNING: DHCP: no answer to {requests} requests: {reason}"),
+                format!("Warning: DHCP: no answer to {requests} requests: {reason}"),
             ));
         }
         if named.len() < NAMED_CLIENTS {
             named.insert(mac.to_owned());
         }
-        named.contains(mac).then(|| (mac.to_owned(), format!("{mac}  WARNING: DHCP: no answer: {reason}")))
+        named.contains(mac).then(|| (mac.to_owned(), format!("{mac}  Warning: DHCP: no answer: {reason}")))
     }
 }
 
@@ -119,7 +119,7 @@ fn boot_scope(strangers: bool, listed: usize) -> String {
     const ONLY_LISTED: &str = "`strangers = \"no\"`";
     if strangers {
         return format!(
-            "WARNING: boots every computer on this network that boots from the network. To boot only listed \
+            "Warning: boots every computer on this network that boots from the network. To boot only listed \
              machines, set {ONLY_LISTED} in the configuration (docs/guide/move-in.md)"
         );
     }
@@ -138,11 +138,11 @@ fn describe_site(event: &Event) -> Option<(String, String)> {
         Event::OtherBootFile { mac, server, file } => {
             let what = other_boot_file(*server, file);
             let remedy = "Make that server name none for this machine (docs/guide/move-in.md)";
-            (mac.clone(), format!("{mac}  WARNING: gets {what}, and may start that instead. {remedy}"))
+            (mac.clone(), format!("{mac}  Warning: gets {what}, and may start that instead. {remedy}"))
         }
         Event::UBoot { mac } => (
             format!("firmware {mac}"),
-            format!("{mac}  WARNING: its firmware is U-Boot, which is not supported (docs/guide/arm64.md)"),
+            format!("{mac}  Warning: its firmware is U-Boot, which is not supported (docs/guide/arm64.md)"),
         ),
         Event::BootScope { strangers, listed } => ("scope".to_owned(), boot_scope(*strangers, *listed)),
         Event::DhcpStopped => (
@@ -180,19 +180,19 @@ fn describe(event: &Event) -> Option<(String, String)> {
             about("machines", format!("applies configuration {generation} ({})", counted(*nodes, "machine")))
         }
         Event::MachinesRefused { generation, error } => {
-            about("machines", format!("WARNING: cannot apply configuration {generation}: {error}"))
+            about("machines", format!("Warning: cannot apply configuration {generation}: {error}"))
         }
         Event::ConfigUndone { generation, entries, .. } => about(
             "machines",
             format!(
-                "WARNING: configuration {generation} cut this machine off: undoes {}",
+                "Warning: configuration {generation} cut this machine off: undoes {}",
                 entries.join(", ")
             ),
         ),
         Event::SettingsNotInForce { generation, operator } => about(
             "settings",
             format!(
-                "WARNING: configuration {generation} by {operator} was superseded by a concurrent change: see `bootfabric config log`"
+                "Warning: configuration {generation} by {operator} was superseded by a concurrent change: see `bootfabric config log`"
             ),
         ),
         Event::Dhcp { mac, class, stage, address: Some(address), reason }
@@ -213,11 +213,11 @@ fn describe(event: &Event) -> Option<(String, String)> {
                 "other-server" | "other-fabric" | "own-address-lost" | "pool-full"
             ) =>
         {
-            about(stage, format!("WARNING: {reason}"))
+            about(stage, format!("Warning: {reason}"))
         }
         // Without an address, the event is about another host, such as one that claims all addresses.
         Event::Dhcp { stage, address: None, reason: Some(reason), .. } if stage == "foreign" => {
-            about(stage, format!("WARNING: {reason}"))
+            about(stage, format!("Warning: {reason}"))
         }
         Event::BootStage { mac, stage, bytes, since_millis, .. } => {
             let line = match stage.as_str() {
@@ -245,9 +245,9 @@ fn describe(event: &Event) -> Option<(String, String)> {
         Event::MemberClaimed { node, name, address } => {
             about(node, format!("{name} ({address}) is admitted by the list"))
         }
-        Event::NotAdmitted { reason, .. } => about("admission", format!("WARNING: {reason}")),
+        Event::NotAdmitted { reason, .. } => about("admission", format!("Warning: {reason}")),
         Event::SteppedBack { reason, .. } => {
-            about("fitness", format!("WARNING: leaves the booting of machines to other nodes: {reason}"))
+            about("fitness", format!("Warning: leaves the booting of machines to other nodes: {reason}"))
         }
         Event::ServesAgain { .. } => about("fitness", "boots machines again".to_owned()),
         Event::Needed { reasons } => {
@@ -256,13 +256,13 @@ fn describe(event: &Event) -> Option<(String, String)> {
         Event::NotNeeded => {
             about("needed", "the cluster no longer needs this node: you can stop it with Ctrl-C".to_owned())
         }
-        Event::Incompatible { peer, reason } => about(peer, format!("WARNING: ignores {peer}: {reason}")),
+        Event::Incompatible { peer, reason } => about(peer, format!("Warning: ignores {peer}: {reason}")),
         Event::BadChunk { node, address, chunk, .. } => {
-            about(node, format!("WARNING: {address} sent a wrong chunk ({chunk}); it was dropped"))
+            about(node, format!("Warning: {address} sent a wrong chunk ({chunk}); it was dropped"))
         }
         Event::DamageFound { blob, chunks } => about(
             blob,
-            format!("WARNING: {chunks} chunks of blob {blob:.12} are damaged; fetching them again"),
+            format!("Warning: {chunks} chunks of blob {blob:.12} are damaged; fetching them again"),
         ),
         Event::DamageRepaired { blob, chunks } => {
             about(blob, format!("replaced {chunks} damaged chunks of blob {blob:.12}"))
@@ -271,16 +271,16 @@ fn describe(event: &Event) -> Option<(String, String)> {
             let rate = human_bytes(*bytes_per_second);
             about(
                 "speed",
-                format!("WARNING: this node sends only {rate}/s, far less than others: check its link"),
+                format!("Warning: this node sends only {rate}/s, far less than others: check its link"),
             )
         }
         Event::SpeedRecovered => about("speed", "this node sends at a normal rate again".to_owned()),
         Event::HealthCheckFailed { check, line } => {
-            about("health", format!("WARNING: the health check {check} fails: {line}"))
+            about("health", format!("Warning: the health check {check} fails: {line}"))
         }
         Event::HealthChecksPassed => about("health", "all health checks pass again".to_owned()),
         Event::PeerBanned { node, address, why } => {
-            about(node, format!("WARNING: {address} is banned: {why}"))
+            about(node, format!("Warning: {address} is banned: {why}"))
         }
         Event::Progress { role, bytes, total, .. } if role == "root" && bytes < total => {
             let percent = bytes * 100 / total / PROGRESS_STEP * PROGRESS_STEP;
@@ -362,9 +362,9 @@ mod tests {
         };
         let lines: Vec<_> = (0..2000).filter_map(|client| refuse(client, "full")).collect();
         assert_eq!(lines.len(), NAMED_CLIENTS + 2, "{lines:?}");
-        assert_eq!(lines[0], "0  WARNING: DHCP: no answer: full");
-        assert_eq!(lines[NAMED_CLIENTS + 1], "WARNING: DHCP: no answer to 1000 requests: full");
-        assert_eq!(refuse(7, "no subnet").unwrap(), "7  WARNING: DHCP: no answer: no subnet");
+        assert_eq!(lines[0], "0  Warning: DHCP: no answer: full");
+        assert_eq!(lines[NAMED_CLIENTS + 1], "Warning: DHCP: no answer to 1000 requests: full");
+        assert_eq!(refuse(7, "no subnet").unwrap(), "7  Warning: DHCP: no answer: no subnet");
     }
 
     #[test]
@@ -407,10 +407,10 @@ mod tests {
         let fault =
             Event::CannotServe { fault: "network".into(), cause: "why".into(), remedy: "How.".into() };
         assert_eq!(line(&Event::CanServe), "");
-        assert_eq!(line(&fault), "WARNING: this node cannot serve machines: why. How.");
+        assert_eq!(line(&fault), "Warning: this node cannot serve machines: why. How.");
         assert_eq!(line(&Event::BootScope { strangers: false, listed: 2 }), "");
         assert_eq!(line(&Event::CanServe), "this node can serve machines. Power them on");
-        assert!(line(&fault).starts_with("WARNING"));
+        assert!(line(&fault).starts_with("Warning"));
         assert_eq!(line(&Event::CanServe), "this node can serve machines again");
     }
 

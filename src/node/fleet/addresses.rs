@@ -17,7 +17,7 @@ use super::overview::Overview;
 use super::{Machine, Time};
 
 /// The note of a machine that has a difference.
-pub(super) const NOTE: &str = "got another address than the configured one";
+pub(super) const NOTE: &str = "got a wrong address";
 /// The `gap` of its explanation.
 pub(super) const GAP: &str = "address";
 /// Most differences that the overview lists. Beside a site's server, every machine may have one.

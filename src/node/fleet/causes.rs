@@ -31,14 +31,13 @@ const NO_MAC: Text = (
 );
 const POOL_FULL: Text =
     ("Every address of the pool is in use.", "Widen the pool, or give the machine a fixed address.");
-const NO_DISCOVER: [Text; 4] = [
+const NO_DISCOVER: [Text; 3] = [
     (
         "It is off, or does not boot from the network.",
         "Power it on, and put this card first in the firmware's boot order, with PXE over IPv4 enabled.",
     ),
     ("The cable or the VLAN is wrong.", "Connect it to the network of a node, or set up a DHCP relay."),
     ("Spanning tree blocks the port until the firmware gives up.", "Make the port an edge port (PortFast)."),
-    ("It boots with another card.", "Look for an unknown hardware address in `bootfabric status`."),
 ];
 const OFF_WITHOUT_IPV4: Text = (
     NO_DISCOVER[0].0,
@@ -415,6 +414,11 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
     let causes =
         texts.into_iter().map(|(cause, remedy)| Cause { cause: cause.into(), remedy: remedy.into() });
     no_release.into_iter().chain(missing_file(finding, machine)).chain(causes).collect()
+}
+
+/// Whether `cause` is the guess that some firewall keeps the machine from its files.
+pub(super) fn is_guessed_firewall(cause: &Cause) -> bool {
+    [HTTP_BLOCKED.0, NO_LOADER[0].0].contains(&cause.cause.as_str())
 }
 
 /// Returns the cause that names the last of the `changes` before a machine was lost, if that was just before.

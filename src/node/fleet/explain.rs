@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::boots::Boots;
 use super::facts::{Facts, Failure, FaultKind, MachineFacts, Obstacle};
 use super::finding::{Finding, Findings, Gap, Pace};
-use super::{Machine, State, Time, addresses, causes, network_faults, rollouts};
+use super::{Machine, State, Time, addresses, causes, network_faults, rollouts, unknown_hosts};
 use crate::subjects::boots::BootStage;
 
 /// Everything about one machine.
@@ -154,6 +154,8 @@ fn explanation(facts: &Facts, machine: &MachineFacts) -> Explanation {
         explanation.reached =
             format!("It has {address} by DHCP. No node remembers that it asked for a boot file.");
         explanation.causes = causes::of_lease_without_boot(facts.dhcp);
+    } else if matches!(finding, Finding::Unseen) {
+        unknown_hosts::add_cause(&mut explanation.causes, machine, facts);
     }
     // Nodes have offered the machine no boot file, which leaves no room for guesses.
     let lacks_loader = |obstacle: &BootObstacle| matches!(obstacle, BootObstacle::NoLoader { class, .. } if *class == machine.class);
@@ -173,6 +175,10 @@ fn explanation(facts: &Facts, machine: &MachineFacts) -> Explanation {
     };
     explanation.causes.splice(..0, machine.boot_obstacles.iter().filter(|it| !is_known(it)).map(cause_of));
     addresses::add_cause(&mut explanation, &facts.addresses);
+    if let Some(firewall) = network_faults::firewall_of_server(&finding, machine, facts) {
+        explanation.causes.retain(|cause| !causes::is_guessed_firewall(cause));
+        explanation.causes.insert(0, firewall);
+    }
     explanation.causes.splice(..0, network_faults::of_servers(&finding, machine, facts));
     explanation
 }
@@ -267,6 +273,12 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
                 machine.percent
             );
         }
+        Finding::Running { .. } if !machine.reboot_reason.is_empty() => {
+            return format!(
+                "Its system runs. These changes take effect at its next boot: {}.",
+                machine.reboot_reason
+            );
+        }
         Finding::Running { .. } | Finding::OtherAddress(_) => "It booted, and its system runs.",
         Finding::Misconfigured => "It booted and runs, but a part of its configuration failed.",
         Finding::RootMissing => {
@@ -284,6 +296,7 @@ fn reached(finding: &Finding<'_>, machine: &MachineFacts) -> String {
         Finding::Waiting { .. } => "Its node started, and asked to be admitted to the private fabric.",
         Finding::OtherArch => "It has an address, and has asked for its boot files.",
         Finding::Upgrading(_) => "A rollout has taken it out of service.",
+        Finding::StuckInRollout(status, _) if status.rollout.is_reboot() => "It did not complete its reboot.",
         Finding::StuckInRollout(status, _) => {
             let image = status.rollout.signed_image();
             let to = &status.rollout.to;

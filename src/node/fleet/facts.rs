@@ -38,6 +38,8 @@ pub struct Facts {
     pub changes: Vec<(u64, u64)>,
     /// Why machines may get no answer to DHCP.
     pub dhcp: DhcpFacts,
+    /// The MAC addresses of the last unknown hosts that the node has ignored, each with the seconds since.
+    pub ignored: Vec<(String, u64)>,
     /// The addresses that clients have by DHCP, by hardware address.
     pub leases: BTreeMap<String, Ipv4Addr>,
     /// The machines and devices that do not have their fixed address.
@@ -191,6 +193,10 @@ pub struct MachineFacts {
     pub config: ConfigProgress,
     /// Whether a change of its configuration waits for a reboot.
     pub needs_reboot: bool,
+    /// Which changes wait; empty if that is not known.
+    pub reboot_reason: String,
+    /// The MAC address of the other node that has seen its last step; empty if there is none.
+    pub seen_by: String,
     /// What an operator has said about it, unless a boot has ended that.
     pub mark: Option<Mark>,
     /// Whether it had a mark, which a boot has ended or may have ended.

@@ -355,7 +355,9 @@ impl<'a> Finding<'a> {
             Self::Booting(Gap::Root, Pace::Silent) => {
                 machine.offline_for.into_iter().chain(machine.age).min()
             }
-            Self::Booting(_, Pace::Looping) => machine.age.map(|age| age.saturating_add(machine.booting_for)),
+            Self::Booting(_, Pace::Advancing | Pace::Looping) => {
+                machine.age.map(|age| age.saturating_add(machine.booting_for))
+            }
             _ => machine.age,
         }
     }
@@ -384,7 +386,14 @@ impl<'a> Finding<'a> {
             Self::RootMissing => "waited for a part of the root that no node sends",
             Self::FewHolders => "had fewer than two nodes to read the root from",
             Self::Unreachable { obstacle, .. } => match obstacle {
-                Obstacle::Firewall { .. } => "could not boot others because of a firewall",
+                Obstacle::Firewall { tcp, udp } => {
+                    let ports: Vec<String> = tcp.iter().chain(udp).map(u16::to_string).collect();
+                    let noun = if ports.len() == 1 { "port" } else { "ports" };
+                    return format!(
+                        "could not boot others because of a firewall on {noun} {}",
+                        ports.join(", ")
+                    );
+                }
                 Obstacle::Isolation => "could not boot others because of port isolation",
                 Obstacle::Mtu(_) => "lost large packets because of a wrong MTU",
                 Obstacle::PortTaken(_) => faults::note(FaultKind::PortTaken),
@@ -442,6 +451,9 @@ impl<'a> Finding<'a> {
                 Some(failure) if failure.admission().is_some() => failure.reason.clone(),
                 _ => String::new(),
             },
+            Self::Running { is_applying: false } if !machine.reboot_reason.is_empty() => {
+                format!("the next boot applies: {}", machine.reboot_reason)
+            }
             Self::Running { .. } if machine.config == ConfigProgress::Done => machine.key_problem.clone(),
             Self::Misconfigured | Self::Running { .. } => machine.config.text(),
             Self::Upgrading(step) | Self::StuckInRollout(_, step) => step.why.clone(),

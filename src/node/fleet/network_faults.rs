@@ -1,7 +1,7 @@
 //! The faults that nodes have found in their own network, as causes. They are observed, so they come before all guesses.
 
 use crate::fleet::explain::Cause;
-use crate::fleet::facts::{Facts, MachineFacts};
+use crate::fleet::facts::{Facts, MachineFacts, Obstacle};
 use crate::fleet::finding::Finding;
 
 /// Most nodes that an explanation names.
@@ -20,7 +20,7 @@ pub(super) fn own(machine: &MachineFacts) -> Option<Cause> {
 
 /// Returns the faults of the nodes that would boot or see a machine, unless that runs.
 ///
-/// The fault of the node that answers always counts. Those of others count if no healthy node boots machines.
+/// The faults of this node, and of the one that has answered the machine, always count. Those of others count if no healthy node boots machines.
 pub(super) fn of_servers(finding: &Finding<'_>, machine: &MachineFacts, facts: &Facts) -> Vec<Cause> {
     let needs_server = matches!(
         finding,
@@ -32,7 +32,8 @@ pub(super) fn of_servers(finding: &Finding<'_>, machine: &MachineFacts, facts: &
     let others = facts.machines.iter().filter(|other| other.online && other.id != machine.id);
     let has_healthy = others.clone().any(|other| !other.is_not_serving && reported(other).is_none());
     let mut causes = Vec::new();
-    for node in others.filter(|other| !has_healthy || other.name == facts.node) {
+    for node in others.filter(|other| !has_healthy || other.name == facts.node || other.id == machine.seen_by)
+    {
         if let Some((cause, remedy)) = reported(node) {
             let name = node.label();
             causes.push(Cause {
@@ -43,4 +44,24 @@ pub(super) fn of_servers(finding: &Finding<'_>, machine: &MachineFacts, facts: &
     }
     causes.truncate(MAX_NODES);
     causes
+}
+
+/// Returns the firewall that neighbours have found on the node that has answered a booting machine.
+pub(super) fn firewall_of_server(
+    finding: &Finding<'_>,
+    machine: &MachineFacts,
+    facts: &Facts,
+) -> Option<Cause> {
+    if !matches!(finding, Finding::Booting(..) | Finding::Failed(_)) {
+        return None;
+    }
+    let node = facts.machines.iter().find(|other| other.online && other.id == machine.seen_by)?;
+    let (Obstacle::Firewall { .. }, found) = node.obstacle.as_ref()? else { return None };
+    let name = node.label();
+    Some(Cause {
+        cause: format!("The node {name} has answered it, and a firewall blocks that node: {found}."),
+        remedy: format!(
+            "Open these ports on {name}, and reset the machine. `agent.open-ports = true` opens them on all machines."
+        ),
+    })
 }

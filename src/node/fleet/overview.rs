@@ -295,7 +295,10 @@ fn with_clauses(
         if names.len() > SHORT_NAMES {
             names = counted(alike.len(), "machine");
         }
-        clauses.push(format!("{names} {note}"));
+        match alike.as_slice() {
+            [only] if *note == addresses::NOTE => clauses.push(format!("{names} {}", only.detail)),
+            _ => clauses.push(format!("{names} {note}")),
+        }
     }
     match reasons.values().skip(MAX_CLAUSES).map(Vec::len).sum() {
         0_usize => {}

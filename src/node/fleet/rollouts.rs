@@ -105,9 +105,10 @@ fn summary(status: &RolloutStatus) -> RolloutSummary {
         }
         (RolloutState::Running, _) => format!("Out of service: {down}; the limit is {max_down}."),
         _ => match status.rollout.kind {
-            Kind::Upgrade | Kind::Back | Kind::Reboot { .. } | Kind::Withdrawn { .. } => {
-                "No machine is left.".to_owned()
-            }
+            Kind::Upgrade | Kind::Back => format!(
+                "No machine is left. Run `bootfabric rollout finish`: until then, a power failure can bring version {from} back."
+            ),
+            Kind::Reboot { .. } | Kind::Withdrawn { .. } => "No machine is left.".to_owned(),
             Kind::Config { .. } => {
                 format!("Machines boot with configuration {from} until you run `bootfabric rollout finish`.")
             }

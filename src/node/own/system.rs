@@ -198,7 +198,7 @@ impl OwnSystem {
         problems.splice(0..0, network.iter().cloned());
         let progress = summary(&problems, &["init".to_owned()]);
         let needs_reboot = false;
-        self.configured.set(Configured { generation, progress, needs_reboot, broken: None, applied: None });
+        self.configured.set(Configured { generation, progress, ..Configured::default() });
         self.events.emit(Event::Configured { generation, changed: changed.len(), problems, needs_reboot });
     }
 
@@ -262,7 +262,9 @@ impl OwnSystem {
             let mut reasons = [modules.needs_reboot, runner.stays_until_reboot(&packages.directory)].concat();
             reasons.extend(moves.then(|| "address".to_owned()));
             reasons.extend(has_old_lease.then(|| "lease".to_owned()));
-            let pending_reboot = self.pending_reboot(&boots_with(settings, active), &reasons);
+            let boots_with = boots_with(settings, active);
+            let until_reboot = [self.boot_changes(&boots_with), reasons.clone()].concat();
+            let pending_reboot = Self::pending_reboot(&boots_with, &reasons, !until_reboot.is_empty());
             let needs_reboot = pending_reboot.is_some();
             if is_settled && (announced.as_ref() != Some(&problems) || written.changed > 0) {
                 for problem in &problems {
@@ -294,7 +296,7 @@ impl OwnSystem {
             self.configured.set(Configured {
                 generation,
                 progress: summary(&problems, &waiting),
-                needs_reboot,
+                until_reboot,
                 broken: Some(broken.collect()),
                 applied: Some(upgrade::Applied {
                     candidate: settings.id.filter(|_| settings.id != active.id).map(settings_id),
@@ -408,9 +410,7 @@ impl OwnSystem {
 
     /// Returns a hash of what takes effect only after a reboot, if anything does. Also signals this to other programs.
     /// The `reasons` name what waits for one, beside the image and the kernel arguments.
-    fn pending_reboot(&self, boots_with: &str, reasons: &[String]) -> Option<u32> {
-        let booted = std::fs::read_to_string(self.options.state.join(BOOTED_WITH));
-        let differs = !reasons.is_empty() || booted.is_ok_and(|booted| booted != boots_with);
+    fn pending_reboot(boots_with: &str, reasons: &[String], differs: bool) -> Option<u32> {
         let noted = std::fs::read_to_string(REBOOT_REQUIRED).unwrap_or_default();
         let done = match (differs, noted.as_str()) {
             (true, "") => std::fs::write(REBOOT_REQUIRED, REBOOT_TEXT),
@@ -422,6 +422,19 @@ impl OwnSystem {
         }
         let [a, b, c, d, ..] = *Hash::of(format!("{boots_with}{reasons:?}").as_bytes()).as_bytes();
         differs.then_some(u32::from_le_bytes([a, b, c, d]))
+    }
+
+    /// Names the fields in which [`boots_with`] differs from what the machine has booted with.
+    fn boot_changes(&self, boots_with: &str) -> Vec<String> {
+        let Ok(booted) = std::fs::read_to_string(self.options.state.join(BOOTED_WITH)) else {
+            return Vec::new();
+        };
+        let (old_image, old_arguments) = booted.split_once('\n').unwrap_or_default();
+        let (image, arguments) = boots_with.split_once('\n').unwrap_or_default();
+        let mut fields = Vec::new();
+        fields.extend((old_image != image).then(|| "image".to_owned()));
+        fields.extend((old_arguments != arguments).then(|| "kernel-args".to_owned()));
+        fields
     }
 }
 

@@ -58,6 +58,8 @@ pub(crate) struct MachineState {
     pub(crate) config: ConfigProgress,
     /// Whether a change of its configuration waits for a reboot.
     pub(crate) needs_reboot: bool,
+    /// Which changes wait. Older nodes do not say.
+    pub(crate) reboot_reason: String,
     /// The machine's progress in a rollout.
     pub(crate) step: Step,
     pub(crate) boot: Attempt,
@@ -219,6 +221,7 @@ impl MachineState {
         self.configured = 0;
         self.config = ConfigProgress::default();
         self.needs_reboot = false;
+        self.reboot_reason.clear();
     }
 
     fn set_release(&mut self, release: Option<&KnownRelease>) {

@@ -53,7 +53,10 @@ pub(crate) fn admit_self(
     }
     let name = plain_name(name, node);
     let head = Head::member(&name);
-    if let Some(other) = fabric.heads.get(&head).and_then(|known| known.head.membership()?.1) {
+    // This computer has a new key after each boot, so a membership that it has signed itself was its own.
+    let of_other_operator =
+        fabric.heads.get(&head).filter(|known| known.operator != operator.grant().operator());
+    if let Some(other) = of_other_operator.and_then(|known| known.head.membership()?.1) {
         tracing::warn!(name, %other, "another machine had this node's name until now: names of running machines must differ");
     }
     let mut signer = Signer::new(&fabric, operator);

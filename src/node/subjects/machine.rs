@@ -97,8 +97,8 @@ pub(crate) struct Configured {
     /// Generation of the settings; 0 if none.
     pub(crate) generation: u64,
     pub(crate) progress: ConfigProgress,
-    /// Whether something waits for a reboot.
-    pub(crate) needs_reboot: bool,
+    /// The changes that wait for a reboot.
+    pub(crate) until_reboot: Vec<String>,
     /// The mounts, scratch entries and units that do not work; `None` until the running system has been examined.
     pub(crate) broken: Option<Vec<Part>>,
     /// What the waves of a configuration need to know; `None` while the system changes to other settings.

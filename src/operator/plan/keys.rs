@@ -26,28 +26,28 @@ pub enum Note {
     #[display("These changes by the key stay in force (times by the signer's clock):\n{}", _0.join("\n"))]
     StayInForce(Vec<String>),
     #[display(
-        "warning: this computer has no node that is connected to the fabric. The revocation takes effect once \
+        "Warning: this computer has no node that is connected to the fabric. The revocation takes effect once \
          `bootfabric up` reaches a machine, and undoes all changes by this key that are not listed here. \
          What the key has changed since returns to its state in this directory, even if other operators changed it in between."
     )]
     NotConnected,
     #[display(
-        "warning: this computer signs with this key. `bootfabric key replace NAME` gives it a new one."
+        "Warning: this computer signs with this key. `bootfabric key replace NAME` gives it a new one."
     )]
     OwnKey,
     #[display("The key's computers lose their membership: {}", _0.join(", "))]
     ComputersLeave(Vec<String>),
     #[display(
-        "warning: these nodes obey the key until you upgrade them ({} in all): {}",
+        "Warning: these nodes obey the key until you upgrade them ({} in all): {}",
         _0.len(),
         plan::list(_0.iter().map(|name| name.escape_debug().to_string()))
     )]
     OldNodesObey(Vec<String>),
-    #[display("warning: this drops the key's change of `{_0}`, which is in conflict")]
+    #[display("Warning: this drops the key's change of `{_0}`, which is in conflict")]
     DropsLostChange(String),
-    #[display("warning: without a node on this computer, the key's orders to boot once end: repeat them")]
+    #[display("Warning: without a node on this computer, the key's orders to boot once end: repeat them")]
     OrdersEnd,
-    #[display("warning: the build behind `{head}` is not kept: {why}")]
+    #[display("Warning: the build behind `{head}` is not kept: {why}")]
     BuildNotKept { head: String, why: String },
 }
 

@@ -11,11 +11,13 @@ use fabric::trust::Head;
 use model::families::number_in;
 use model::identity::{Identity, KeepIdentity, KeySource};
 
+use crate::cold_start::Obstacle;
 use crate::members::{
     Members, WaitingStatus, all_waiting, choose, displaced, plain_name, refuse_running,
     refuse_running_by_list, to_revoke,
 };
-use crate::plan::{Decided, Harm, Names, Outcome, Plan, Planner, Question};
+use crate::plan::effects::Change;
+use crate::plan::{Decided, Harm, Outcome, Plan, Planner, Question};
 use crate::revoked;
 use crate::view::View;
 
@@ -33,20 +35,18 @@ pub enum Note {
     HasWithdrawnKey(String),
     #[display("Warning: {name} is admitted again, although {why}")]
     AdmittedAgain { name: String, why: String },
-    #[display("Note: a new key cannot read encrypted files. Run `bootfabric config set` again for {_0}")]
-    NeedEncryption(Names),
     #[display(
         "Warning: every member could read the keys of all listed machines. If this one is in the wrong hands, see \
          \"After a theft\" in docs/guide/private-fabric.md."
     )]
     KnewKeysOfList,
     #[display(
-        "warning: the old machine could read the keys of all listed machines. If it is in the wrong hands, see \
+        "Warning: the old machine could read the keys of all listed machines. If it is in the wrong hands, see \
          \"After a theft\" in docs/guide/private-fabric.md"
     )]
     PredecessorKnewKeysOfList,
     #[display(
-        "warning: the old machine is no member as {_0}: if it has another name in `bootfabric member ls`, revoke that"
+        "Warning: the old machine is no member as {_0}: if it has another name in `bootfabric member ls`, revoke that"
     )]
     PredecessorUnknown(String),
     #[display("admitted {_0}  {_1}")]
@@ -64,6 +64,8 @@ pub struct Admitted {
     pub displaced: Vec<NodeId>,
     /// Whether any of them waits to be admitted.
     pub were_waiting: bool,
+    /// The names of those that have encrypted files.
+    pub readers: Vec<String>,
     /// What they, and the other members, say about their keys.
     pub identities: BTreeMap<NodeId, Identity>,
 }
@@ -125,10 +127,11 @@ pub(super) fn admit(
     });
     ensure!(!chosen.is_empty(), "nothing was changed");
 
-    let plan = sign_admissions(planner, &chosen)?.ending_with(need_encryption(view, &chosen));
+    let plan = sign_admissions(planner, &chosen)?;
+    let readers = with_encrypted_files(view, &chosen);
     let displaced = displaced(&chosen, machine.is_none(), &members);
     identities.extend(members.members.into_iter().filter_map(|member| member.node.zip(member.identity)));
-    let admitted = Admitted { members: chosen, displaced, were_waiting, identities };
+    let admitted = Admitted { members: chosen, displaced, were_waiting, readers, identities };
     Ok((plan, Outcome::Admitted(Box::new(admitted))))
 }
 
@@ -156,12 +159,11 @@ fn sign_admissions(planner: &Planner<'_>, chosen: &[(String, NodeId)]) -> anyhow
     Plan::new(view, signer, Harm::ALL)
 }
 
-/// Names those of the `admitted` machines whose files must be encrypted again.
-fn need_encryption(view: &View<'_>, admitted: &[(String, NodeId)]) -> Option<Note> {
-    let readers = view.configuration().ok()?.readers();
+/// Returns the names of those `admitted` machines that have encrypted files.
+fn with_encrypted_files(view: &View<'_>, admitted: &[(String, NodeId)]) -> Vec<String> {
+    let readers = view.configuration().map(Configuration::readers).unwrap_or_default();
     let readers: BTreeSet<String> = readers.into_values().flatten().map(str::to_ascii_lowercase).collect();
-    let names: Names = admitted.iter().map(|(name, _)| name).filter(|name| readers.contains(*name)).collect();
-    names.any().map(Note::NeedEncryption)
+    admitted.iter().map(|(name, _)| name).filter(|name| readers.contains(*name)).cloned().collect()
 }
 
 /// Returns the name of the waiting machine that `typed` means; else an empty one.
@@ -264,7 +266,9 @@ pub(super) fn move_membership(
         planner.note(Note::PredecessorKnewKeysOfList);
     }
     let former = changes.keys().copied().filter_map(holder).collect();
-    let plan = assign(planner, &Vec::from_iter(changes))?;
+    let mut plan = assign(planner, &Vec::from_iter(changes))?;
+    // The old hardware is off, and the command goes on to admit the new one.
+    plan.effects.retain(|effect| effect.change != Change::Obstacle(Obstacle::NotAdmitted));
     Ok((plan, Outcome::Displaced(former)))
 }
 

@@ -68,10 +68,10 @@ impl Question {
         match self {
             Self::SignUndoing(losses) => Some(losses.to_string()),
             Self::ReturnToReverted { first, reverted } => Some(format!(
-                "warning: the last change has returned to the files of configuration {first}. If it was a revert, this \
+                "Warning: the last change has returned to the files of configuration {first}. If it was a revert, this \
                  brings the mistake of configuration {reverted} back."
             )),
-            Self::FinishAnyway(why) => Some(format!("WARNING: {why}")),
+            Self::FinishAnyway(why) => Some(format!("Warning: {why}")),
             Self::Approve(effect) if !effect.is_empty() => {
                 Some(format!("Effect: {}", Printable::line(effect)))
             }

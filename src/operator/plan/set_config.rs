@@ -50,7 +50,7 @@ use crate::view::{Reviewed, Sight};
 pub enum Note {
     #[display("{}", labelled("note", _0))]
     Remarks(Vec<Problem>),
-    #[display("{}", labelled("warning", _0))]
+    #[display("{}", labelled("Warning", _0))]
     Faults(Vec<Problem>),
     /// A terminal shows the differences themselves.
     #[display("the files differ from the active ones")]
@@ -69,6 +69,10 @@ pub enum Note {
          right, --retry makes the machines try again."
     )]
     NotApplied(Names),
+    #[display(
+        "Note: this is the first configuration. `init` and the first image have used the numbers up to {_0}."
+    )]
+    First(u64),
     #[display("{_0}")]
     Losses(Box<Losses>),
     #[display("returning to configuration {_0}  {_1}")]
@@ -322,6 +326,9 @@ fn apply(
         }
     }
 
+    if active.configuration.is_none() && active.image.is_some() {
+        planner.note(Note::First(active.generation));
+    }
     let losses = find_losses(planner, options, &next)?;
     old_nodes::warn(planner, &next.configuration, &left_out);
     files.extend(encryption.files);

@@ -35,25 +35,25 @@ pub enum Fate {
     MarkMoves(Kind),
     #[display("note: the mark `{}` ends with the old hardware", _0.word())]
     MarkEnds(Kind),
-    #[display("warning: the mark `{}` applies to the new hardware, until `bootfabric mark clear`", _0.word())]
+    #[display("Warning: the mark `{}` applies to the new hardware, until `bootfabric mark clear`", _0.word())]
     MarkStays(Kind),
     #[display(
-        "warning: the mark `off` ends, because only a connected node knows whether it still holds. Repeat \
+        "Warning: the mark `off` ends, because only a connected node knows whether it still holds. Repeat \
          `bootfabric mark off` if it does"
     )]
     MarkIsUnknown,
     #[display(
-        "warning: this cancels the one-time boot. If you still want it, repeat `bootfabric boot once {_0}`"
+        "Warning: this cancels the one-time boot. If you still want it, repeat `bootfabric boot once {_0}`"
     )]
     BootIsCancelled(String),
     #[display("note: the rollout of {_0} continues without the old hardware")]
     TurnEnds(String),
     #[display(
-        "warning: the rollout of {_0} waits for the old hardware, until an operator runs `bootfabric rollout skip`"
+        "Warning: the rollout of {_0} waits for the old hardware, until an operator runs `bootfabric rollout skip`"
     )]
     TurnStays(String),
     #[display(
-        "WARNING: the group {former} is gone, so its rollout no longer decides the next boot. To keep {label}, run \
+        "Warning: the group {former} is gone, so its rollout no longer decides the next boot. To keep {label}, run \
          `bootfabric rollout start {label} --group {group}`"
     )]
     VersionIsLost { former: String, label: String, group: String },

@@ -47,6 +47,7 @@ impl Policy {
                     accepts_new_ids,
                     allowed,
                     is_dry_run: _,
+                    waits: _,
                 } = &**start;
                 self.check_right(Right::Rollout)?;
                 refuse_option("all-off", *all_off)?;

@@ -175,7 +175,7 @@ fn finish(boot: &mut Boot) -> Result<(), PhaseError> {
         && let Err(error) = target(boot)?.prepared.add_boot_entry(&variables)
     {
         boot.console.print(&format!(
-            "warning: the firmware has no boot entry for the disk: {error:#}. Put the disk into its boot order"
+            "Warning: the firmware has no boot entry for the disk: {error:#}. Put the disk into its boot order"
         ));
     }
     let took = boot.now().saturating_sub(began);

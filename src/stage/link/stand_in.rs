@@ -44,7 +44,7 @@ pub(super) fn update(boot: &mut Boot, deadline: Duration) {
             continue;
         }
         if let Err(error) = set_address(&card, wanted) {
-            boot.console.print(&format!("warning: {} cannot take {wanted}: {error:#}", card.name));
+            boot.console.print(&format!("Warning: {} cannot take {wanted}: {error:#}", card.name));
         }
         boot.stand_ins.cards.push(card);
     }
@@ -78,7 +78,7 @@ pub(crate) fn end(boot: &mut Boot) {
             _ => {
                 if let Err(error) = set_address(&card, card.mac) {
                     boot.console
-                        .print(&format!("warning: cannot restore the address of {}: {error:#}", card.name));
+                        .print(&format!("Warning: cannot restore the address of {}: {error:#}", card.name));
                 }
             }
         }

@@ -97,7 +97,7 @@ impl Modules {
         }
         insert(&self.directory, module, "")?;
         print_through_kernel(&format!(
-            "warning: the module {name} refused `{parameters}`, and was loaded without parameters"
+            "Warning: the module {name} refused `{parameters}`, and was loaded without parameters"
         ));
         // The node reports the refusal in `config status`. The console has the warning in any case.
         let list = File::options().create(true).append(true).open(rules::REFUSED);

@@ -29,7 +29,7 @@ pub(super) fn mount(boot: &mut Boot, memory: u64) -> anyhow::Result<String> {
     let size = boot.line.root.size.unwrap_or(SIZE).of(memory);
     let note = if let Err(error) = check_zram(boot, size) {
         boot.console.print(&format!(
-            "warning: files that the machine writes are not compressed in memory: {error:#}"
+            "Warning: files that the machine writes are not compressed in memory: {error:#}"
         ));
         tmpfs::mount_at(UPPER, size)?;
         "tmpfs".to_owned()

@@ -33,7 +33,7 @@ pub(super) fn enrol(boot: &mut Boot, line: &str) -> Result<(), NotEnrolled> {
     }
     let disk = Parsed::read(line).line.disk;
     let uses_disk = boot.disks.store || disk.name.is_some() || disk.root.is_some();
-    let mut warn = |text: &str| boot.console.print(&format!("warning: {text}"));
+    let mut warn = |text: &str| boot.console.print(&format!("Warning: {text}"));
     let written = match Variables::of_this_machine() {
         None => Err(NotEnrolled::Unsupported),
         Some(_) if uses_disk => Err(NotEnrolled::Disk),

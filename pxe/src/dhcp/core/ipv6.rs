@@ -125,7 +125,7 @@ impl Core {
             return;
         }
         if self.is_left_to_others(&request) {
-            self.counters.ignored_unknown += 1;
+            self.ignore(&request);
             return;
         }
         let obstacle = match message.kind {

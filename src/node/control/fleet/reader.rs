@@ -71,8 +71,10 @@ impl Observer for FleetReader {
         let symptoms = self.status.symptoms().await;
         let observed = self.status.observed_addresses().await;
         let served = self.status.served_files().await;
+        let ignored = self.ignored().await;
         let collect = move || {
             let mut facts = reader.collect(&states, &identities, &orders, &symptoms, dhcp, &observed);
+            facts.ignored = ignored;
             cold_start::ask(&reader.status.catalog, &reader.defects, &served, &mut facts);
             facts
         };
@@ -118,6 +120,12 @@ impl FleetReader {
         }
     }
 
+    async fn ignored(&self) -> Vec<(String, u64)> {
+        let Some(dhcp) = self.status.services.get().dhcp else { return Vec::new() };
+        let hosts = dhcp.handle.ignored().await.unwrap_or_default();
+        hosts.into_iter().map(|(key, age)| (key.to_string(), age.as_secs())).collect()
+    }
+
     async fn dhcp(&self) -> DhcpFacts {
         let services = self.status.services.get();
         let state = match &services.dhcp {
@@ -158,6 +166,7 @@ impl FleetReader {
         let configuration = settings.as_ref().map(|settings| &*settings.configuration);
         let by_mac: HashMap<Mac, &MemberInfo> =
             nodes.iter().filter_map(|it| Some((Mac(it.mac?), it))).collect();
+        let mac_of_node: HashMap<NodeId, Mac> = by_mac.iter().map(|(mac, node)| (node.node, *mac)).collect();
         let History { left, changes, notices } = self.history.get();
         let obstacles = self.status.obstacles.get();
         let scarce = self.scarce(states, &nodes);
@@ -173,6 +182,9 @@ impl FleetReader {
                 machine.key_problem =
                     identities.get(&node.node).map(|it| it.problem.clone()).unwrap_or_default();
             }
+            let author = mac.and_then(|mac| mac_of_node.get(&states.get(&mac)?.author));
+            machine.seen_by =
+                author.filter(|other| Some(**other) != mac).map(Mac::to_string).unwrap_or_default();
             let is_scarce = machine.release.is_some_and(|id| scarce.contains(&id));
             machine.is_image_lost = machine.release.is_some_and(|id| lost.contains(&id));
             machine.lacks_holders = machine.lazy.is_cached && is_scarce;

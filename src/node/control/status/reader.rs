@@ -92,6 +92,9 @@ impl StatusReader {
             {
                 json["machines"][number]["uptime"] = uptime.into();
             }
+            if !machine.reboot_reason.is_empty() {
+                json["machines"][number]["reboot_reason"] = machine.reboot_reason.as_str().into();
+            }
             if let Some(found) = machine.id.parse().ok().and_then(|mac: Mac| symptoms.get(&mac)) {
                 json["machines"][number]["faults"] = found.iter().map(|it| it.kind.name()).collect();
             }
@@ -441,6 +444,7 @@ fn facts(known: &KnownState) -> MachineFacts {
         configured: state.configured,
         config: state.config,
         needs_reboot: state.needs_reboot,
+        reboot_reason: state.reboot_reason,
         ..MachineFacts::default()
     }
 }

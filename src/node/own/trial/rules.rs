@@ -17,10 +17,9 @@ use std::time::Duration;
 
 use fabric::id::Hash;
 use linux::interface::{SLOWEST_LINK, SLOWEST_PORT};
+use rollout::status::WATCH;
 use serde::{Deserialize, Serialize};
 
-/// How long a change is watched after its last step. A unit may act late, and neighbours need 20 s to report a firewall.
-const WATCH: Duration = Duration::from_secs(60);
 /// How long steps that do not end may prolong a wait.
 const LONGEST_STEPS: Duration = Duration::from_secs(600);
 /// Peers that return within this time after an undo have returned because of it.

@@ -23,7 +23,7 @@ use crate::subjects::{ConfigProgress, Fetched, Lazy};
 /// Name of a state in errors.
 const STATE: &str = "machine state";
 /// Enough zeros for the defaults of the fields that a state may lack: `step` and all after it.
-const OPTIONAL_FIELDS: [u8; 40] = [0; 40];
+const OPTIONAL_FIELDS: [u8; 48] = [0; 48];
 /// Maximum string lengths in bytes, which leave room for a failure reason.
 const MAX_NAME: usize = 48;
 const MAX_IMAGE: usize = 40;
@@ -70,6 +70,7 @@ struct Wire {
     other_file: Option<OtherFile>,
     is_u_boot: bool,
     busy: String,
+    reboot_reason: String,
 }
 
 /// Decodes a peer's state, and makes it safe to print. It may end before `step` or anywhere after that.
@@ -123,6 +124,7 @@ pub(super) fn decode(value: &[u8]) -> Result<MachineState, CodecError> {
         baseline: wire.baseline,
         downloaded: wire.downloaded.min(100),
         busy: printable(&wire.busy),
+        reboot_reason: printable(&wire.reboot_reason),
     })
 }
 
@@ -166,6 +168,7 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
         other_file: state.boot.other_file,
         is_u_boot: state.boot.is_u_boot,
         busy: state.busy,
+        reboot_reason: state.reboot_reason,
         ..Wire::default()
     };
     if let Some(mut failure) = state.failure {
@@ -183,6 +186,8 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
     if excess(&wire)? > 0 {
         wire.fetched.sources.clear();
     }
+    let room = wire.reboot_reason.len().saturating_sub(excess(&wire)?);
+    shorten(&mut wire.reboot_reason, room);
     let too_long = excess(&wire)?;
     shorten_path(&mut wire.missing, too_long);
     let too_long = excess(&wire)?;

@@ -20,22 +20,22 @@ pub enum Note {
     Awaited(Names),
     #[display("this replaces a rollout of {_0} that is not finished")]
     ReplacesUnfinished(String),
-    #[display("WARNING: an operator has gone back from {image} {version} before")]
+    #[display("Warning: an operator has gone back from {image} {version} before")]
     WasAbandoned { image: String, version: String },
     #[display(
-        "WARNING: no machine of {group} is online to try {image} {version} first, and none will roll back by itself. \
+        "Warning: no machine of {group} is online to try {image} {version} first, and none will roll back by itself. \
          If some are running, this computer does not reach them: check its link"
     )]
     NoCanary { group: String, image: String, version: String },
-    #[display("WARNING: --max-down {_0} allows all machines to be down at once")]
+    #[display("Warning: --max-down {_0} allows all machines to be down at once")]
     AllDown(u32),
-    #[display("WARNING: a group has one rollout, so this replaces that of {image}. {}", outlook.join(" "))]
+    #[display("Warning: a group has one rollout, so this replaces that of {image}. {}", outlook.join(" "))]
     ReplacesOtherImage { image: String, outlook: Vec<String> },
-    #[display("WARNING: machines that run version {version} will reboot through their firmware: {why}")]
+    #[display("Warning: machines that run version {version} will reboot through their firmware: {why}")]
     NoSoftReboot { version: String, why: String },
     #[display("note: {_0} reboot in another way than their `restart` says")]
     OtherRestart(Names),
-    #[display("WARNING: the nodes of {_0} are too old for --drain-timeout, and drain for at most --patience")]
+    #[display("Warning: the nodes of {_0} are too old for --drain-timeout, and drain for at most --patience")]
     TooOldForDrainTimeout(Names),
     #[display("{}", _0.join("\n"))]
     Outlook(Vec<String>),
@@ -49,7 +49,7 @@ pub enum Note {
     ReturnedStayOut,
     #[display("no part of the reboot, because they are marked as off or in repair: {_0}")]
     MarkedStayUp(Names),
-    #[display("WARNING: these machines will boot another version, and will not roll back: {_0}")]
+    #[display("Warning: these machines will boot another version, and will not roll back: {_0}")]
     BootOtherVersion(Names),
     #[display("not rebooted, because they are marked as off or in repair: {_0}")]
     NotRebooted(Names),

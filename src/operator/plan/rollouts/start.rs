@@ -16,7 +16,8 @@ use crate::outlook::{Outlook, architectures};
 use crate::plan::participants::{Absence, Participants};
 use crate::plan::rollouts::{NEEDS_NODE, Note, note_old_nodes};
 use crate::plan::{
-    Decided, Mandate, Outcome, Plan, Planner, Question, Refused, owners, require_contact, restart, waves,
+    Decided, Harm, Mandate, Outcome, Plan, Planner, Question, Refused, owners, require_contact, restart,
+    waves,
 };
 use crate::publish::Fabric;
 use crate::request::StartRollout;
@@ -41,6 +42,8 @@ pub struct Started {
     pub is_dry_run: bool,
     /// Whether the command waits, and finishes the rollout. A proposer has no node from which it could follow it.
     pub is_followed: bool,
+    /// The harms that the operator has allowed, also for finishing it.
+    pub allowed: Vec<Harm>,
 }
 
 /// Plans `rollout start`.
@@ -86,7 +89,8 @@ pub(in crate::plan) fn start(planner: &mut Planner<'_>, request: &StartRollout) 
         rollout,
         machines,
         is_dry_run: request.is_dry_run,
-        is_followed: planner.author.policy().is_some(),
+        is_followed: request.waits || planner.author.policy().is_some(),
+        allowed: request.allowed.clone(),
     };
     Ok((plan, Outcome::Started(Box::new(started))))
 }

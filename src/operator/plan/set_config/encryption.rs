@@ -12,12 +12,12 @@ use derive_more::Display;
 use fabric::id::NodeId;
 use fabric::swarm::NodePublicKey;
 use fabric::trust::{ConfigurationFiles, Encrypted, Head, Settings};
-use model::identity::KeySource;
 use model::settings;
 
 use crate::loaded::{History, LoadedConfig};
 use crate::members::MemberPresence;
-use crate::plan::{self, Names, Planner};
+use crate::plan::succession::Succession;
+use crate::plan::{self, Decided, Names, Outcome, Plan, Planner, configure, set_config};
 use crate::publish::Fabric;
 use crate::secrecy::{Access, encrypted_for};
 
@@ -30,6 +30,8 @@ type Key = [u8; 32];
 pub enum Note {
     #[display("Files will be encrypted for the present keys of {_0}")]
     NewReaders(Names),
+    #[display("Note: these machines get their encrypted files when you admit them: {_0}")]
+    NotAdmitted(Names),
     #[display("Warning: {_0} {_1}")]
     NoReaders(Lack, Names),
     #[display(
@@ -45,20 +47,16 @@ pub enum Note {
     NotCompared { store: PathBuf, why: String },
 }
 
-/// Why machines will not get their encrypted files, or will lose them.
+/// Why machines will not get their encrypted files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display)]
 #[expect(missing_docs, reason = "the text of each reason describes it")]
 pub enum Lack {
     #[display("all members know the keys of the list, so nothing is encrypted for")]
     OwnKey,
-    #[display("to encrypt their files, admit these machines and run this command again:")]
-    Admission,
     #[display(
-        "to encrypt their files, run this command again beside a node, while these machines run this version:"
+        "to encrypt their files, run `bootfabric config set` again beside a node, while these machines run this version:"
     )]
     PublishedKey,
-    #[display("without a lasting key, these machines lose their encrypted files at the next reboot:")]
-    LastingKey,
 }
 
 /// The files that are signed in another form than the plan sees: the encrypted ones, and withheld secrets.
@@ -113,8 +111,34 @@ pub(super) fn encrypt(planner: &mut Planner<'_>, next: &LoadedConfig) -> anyhow:
         encryption.files.insert(name.clone(), encrypted.encode()?);
     }
     planner.note_all(Names::from_iter(new_readers).any().map(Note::NewReaders));
-    planner.note_all(keys.lacks(&readers.into_values().flatten().collect(), &presence));
+    planner.note_all(keys.lacks(&readers.into_values().flatten().collect()));
     Ok(encryption)
+}
+
+/// Plans the active configuration again, for the keys that members have now. All other files keep their bytes.
+pub(in crate::plan) fn again(planner: &mut Planner<'_>) -> Decided {
+    let view = planner.view;
+    let active = view.fabric.settings()?;
+    let config = set_config::load(planner, &active)?;
+    let encryption = encrypt(planner, &config)?;
+    if !encryption.is_changed {
+        return Ok((Plan::nothing(), Outcome::Plain));
+    }
+    // A new configuration would end them.
+    if let Some(waves) = view.fabric.pending_waves() {
+        bail!("configuration {} goes in waves, which must end first", waves.to);
+    }
+    let mut files = settings::configuration_files(&view.fabric.store, &active)?;
+    files.extend(encryption.files);
+    let request = configure::Request {
+        files,
+        configuration: config.configuration,
+        subnet: &active,
+        settles: false,
+        allowed: &[],
+        succession: &Succession::default(),
+    };
+    Ok((configure::set(view, planner.key()?, request)?.plan, Outcome::Plain))
 }
 
 /// Whether `machine` is admitted, and this computer's node has not received its key yet.
@@ -241,22 +265,22 @@ impl<'a> Keys<'a> {
         self.by_node.get(&self.member(machine)?).copied()
     }
 
-    /// Names those of the `machines` that will not get their files, or will lose them.
-    fn lacks(&self, machines: &BTreeSet<&str>, presence: &MemberPresence) -> Vec<Note> {
+    /// Names those of the `machines` that will not get their files.
+    fn lacks(&self, machines: &BTreeSet<&str>) -> Vec<Note> {
         let mut by_lack = BTreeMap::<Lack, Vec<&str>>::new();
+        let mut not_admitted = Vec::new();
         for &machine in machines {
-            let is_in_memory = |node| {
-                presence.identities.get(&node).is_some_and(|identity| identity.source == KeySource::Memory)
-            };
-            let lack = match (self.member(machine), self.of(machine)) {
-                (None, _) if self.member(&list::member_name(machine)).is_some() => Lack::OwnKey,
-                (None, _) => Lack::Admission,
-                (_, None) => Lack::PublishedKey,
-                (Some(node), _) if is_in_memory(node) => Lack::LastingKey,
-                _ => continue,
-            };
-            by_lack.entry(lack).or_default().push(machine);
+            match (self.member(machine), self.of(machine)) {
+                (None, _) if self.member(&list::member_name(machine)).is_some() => {
+                    by_lack.entry(Lack::OwnKey).or_default().push(machine);
+                }
+                (None, _) => not_admitted.push(machine),
+                (_, None) => by_lack.entry(Lack::PublishedKey).or_default().push(machine),
+                _ => {}
+            }
         }
-        by_lack.into_iter().map(|(lack, names)| Note::NoReaders(lack, names.into_iter().collect())).collect()
+        let lacks =
+            by_lack.into_iter().map(|(lack, names)| Note::NoReaders(lack, names.into_iter().collect()));
+        lacks.chain(Names::from_iter(not_admitted).any().map(Note::NotAdmitted)).collect()
     }
 }

@@ -234,7 +234,7 @@ impl fmt::Display for Losses {
             let time = signature.signed_at.as_ref().map(|time| format!(", {time}")).unwrap_or_default();
             let author = author(&signature.operator, proposer.as_deref());
             text.push(format!(
-                "warning: {name} undoes what `{author}` changed in configuration {generation}{time}:"
+                "Warning: {name} undoes what `{author}` changed in configuration {generation}{time}:"
             ));
             text.extend(lines.iter().take(MAX_LISTED).map(|line| format!("  {line}")));
             if lines.len() > MAX_LISTED {
@@ -243,7 +243,7 @@ impl fmt::Display for Losses {
         }
         if self.is_unrelated {
             text.push(format!(
-                "warning: {name} is a copy of a configuration that is lost, or older than those in `bootfabric config log`. \
+                "Warning: {name} is a copy of a configuration that is lost, or older than those in `bootfabric config log`. \
                  Any difference above may undo a change that was made since."
             ));
         }
@@ -253,11 +253,11 @@ impl fmt::Display for Losses {
             ));
         }
         if let Some(operator) = &self.pending {
-            text.push(format!("warning: this undoes a configuration by `{operator}` that is not here yet"));
+            text.push(format!("Warning: this undoes a configuration by `{operator}` that is not here yet"));
         }
         if let Some(TakenBack { generation, author, .. }) = &self.repeated {
             text.push(format!(
-                "warning: {name} has the change of configuration {generation}, whose waves `{author}` has taken back"
+                "Warning: {name} has the change of configuration {generation}, whose waves `{author}` has taken back"
             ));
         }
         f.write_str(&text.join("\n"))

@@ -52,7 +52,7 @@ pub enum Note {
     NoNameServers(Subnet),
     #[display(
         "Warning: this node gives no addresses, because {reason}. Check that the other server reserves the fixed \
-         addresses of {machines}: a reboot alone does not change them."
+         addresses of {machines}: `bootfabric inventory --dhcp-server` prints its lines."
     )]
     NeedsReservations { reason: String, machines: Names },
 }

@@ -28,7 +28,7 @@ const FIRST_EDITION: u32 = 15;
 #[derive(Debug, Clone, Display)]
 #[expect(missing_docs, reason = "the text of each note describes it")]
 pub enum Note {
-    #[display("note: the change concerns no running machine, so it needs no waves")]
+    #[display("note: no running machine gets other settings, so the change needs no waves")]
     NotNeeded,
     #[display(
         "note: a machine fails its turn if it needs new kernel arguments, and a node that is too old boots it. kexec \
@@ -52,9 +52,9 @@ pub enum Note {
         "Warning: if the change needs a reboot, these machines boot another version of their image: {_0}"
     )]
     BootOtherVersion(Names),
-    #[display("warning: this replaces configuration {generation} of `{signer}`, which goes in waves")]
+    #[display("Warning: this replaces configuration {generation} of `{signer}`, which goes in waves")]
     ReplacesPending { generation: String, signer: String },
-    #[display("WARNING: configuration {generation} has failed on {machines}.")]
+    #[display("Warning: configuration {generation} has failed on {machines}.")]
     PendingHasFailed { generation: String, machines: Names },
     #[display("All machines get your files at once. If these still have that change, it goes everywhere.")]
     AllAtOnce,

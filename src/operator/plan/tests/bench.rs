@@ -201,6 +201,7 @@ impl Bench {
 
     pub(super) fn start(&self, group: &str, version: &str, restart: Restart) -> anyhow::Result<Vec<String>> {
         self.run(Request::StartRollout(Box::new(StartRollout {
+            waits: false,
             image: format!("os@{version}"),
             group: group.into(),
             pace: Pace::default(),

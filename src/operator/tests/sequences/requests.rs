@@ -61,6 +61,7 @@ pub fn of(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyho
             Request::RemoveVersions { selector: label(&version), force: allowed.contains(&Harm::Unbootable) }
         }
         Command::Start { version, group, all_off } => Request::StartRollout(Box::new(StartRollout {
+            waits: false,
             image: label(&version),
             group: group.to_owned(),
             pace: PACE,

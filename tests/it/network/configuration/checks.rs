@@ -178,7 +178,7 @@ fn entries_are_checked_against_the_image() {
         // Machines apply all other entries.
         let set = operator.run(&SET);
         assert!(set.status.success(), "{set:?}");
-        has(&String::from_utf8_lossy(&set.stderr), &[&["warning: "], words].concat());
+        has(&String::from_utf8_lossy(&set.stderr), &[&["Warning: "], words].concat());
     }
     operator.write("parts/root/usr/lib/modules/6.0/updates/ofed/ib_ipoib.ko.xz", "");
     operator.done(&format!("{build} --version ofed").split(' ').collect::<Vec<_>>());

@@ -196,7 +196,7 @@ fn entries_are_checked_against_a_small_debian() {
         ("units.b.text = \"[Service]\\nExecStart=/bin/true\\nUser=ann\"", ""),
         ("units.c.text = \"[Service]\\nExecStart=/usr/sbin/slurmd\"", "no /usr/sbin/slurmd"),
     ]);
-    has(&String::from_utf8_lossy(&operator.run(&SET).stderr), &["warning: ", "mount.nfs"]);
+    has(&String::from_utf8_lossy(&operator.run(&SET).stderr), &["Warning: ", "mount.nfs"]);
     operator.done(&["inventory"]);
 
     // Files and packages of the configuration may add what is missing.
@@ -305,7 +305,7 @@ fn kernel_arguments_that_would_hide_the_fabric_s_own_are_reported_wherever_they_
         has(&operator.refused(&CHECK), &["cluster.toml:4: node.n1.kernel-args", words]);
         let set = operator.run(&SET);
         assert!(set.status.success(), "{set:?}");
-        has(&String::from_utf8_lossy(&set.stderr), &["warning: ", words]);
+        has(&String::from_utf8_lossy(&set.stderr), &["Warning: ", words]);
         for command in ["image build root", "image set os", "image install os"] {
             let output = operator.run(&command.split(' ').chain(["--cmdline", wrong]).collect::<Vec<_>>());
             has(&parts::refused(&output), &[words]);

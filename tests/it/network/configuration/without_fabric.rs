@@ -32,7 +32,10 @@ fn a_checkout_is_checked_rendered_and_compared() {
 
 #[test]
 fn the_script_of_the_guide_checks_a_pull_request() {
-    let ci = Operator::new();
+    let ci =
+        Operator::with(&["--private", "--subnet", "192.168.7.0/24", "--pool", "192.168.7.100-192.168.7.199"]);
+    let description = fs::read_to_string(ci.path("fabric/fabric.toml")).unwrap();
+    ci.write("checkout/.bootfabric.toml", format!("\u{feff}{}", description.replace('\n', "\r\n")));
     fs::remove_dir_all(ci.path("fabric")).unwrap();
     let path = format!("{}:{}", Path::new(NEW).parent().unwrap().display(), std::env::var("PATH").unwrap());
     let shell = |script: &str| {
@@ -41,7 +44,7 @@ fn the_script_of_the_guide_checks_a_pull_request() {
         command.output().unwrap()
     };
     let write = |more: &str| {
-        let text = format!("{N1}files.'/etc/token'.encrypted = 'token'\n{more}");
+        let text = format!("{N1}address = '192.168.7.9'\nfiles.'/etc/token'.encrypted = 'token'\n{more}");
         ci.write("checkout/cluster/cluster.toml", text);
     };
     write("");
@@ -55,5 +58,7 @@ fn the_script_of_the_guide_checks_a_pull_request() {
     has(&succeeded(shell(&script)), &["/etc/motd", "n1"]);
     assert!(!ci.path("before").exists());
     write("timezon = 'UTC'\n");
-    has(&failed(shell(&script)), &["cluster.toml:4"]);
+    has(&failed(shell(&script)), &["cluster.toml:5"]);
+    ci.write("checkout/.bootfabric.toml", "private = yes");
+    has(&failed(shell(&script)), &[".bootfabric.toml is damaged", "fabric.toml"]);
 }

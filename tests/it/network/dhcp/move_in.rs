@@ -1,4 +1,4 @@
-//! Executes `docs/guide/move-in.md` and `leave.md` with the real dnsmasq and the real Kea, and checks who boots each
+//! Executes `docs/guide/move-in.md` and `leave.md` with the real dnsmasq, Kea and dhcpd, and checks who boots each
 //! machine.
 
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use netlab::pcap::{DhcpKind, DhcpMessage};
 use netlab::{Host, Mac, Process};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::network::foreign_images::script;
 use crate::network::released::NEW;
@@ -22,11 +22,12 @@ const PAGES: &str = concat!(
 );
 const OLD: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 2);
 const NODE: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 5);
-/// The files of the two servers, as the page names them.
+/// The files of the servers, as the page names them.
 const DNSMASQ: &str = "dnsmasq.conf";
 const KEA: &str = "kea-dhcp4.conf";
-const HOSTS: &str =
-    "name,mac,address\ns1,52:54:00:00:00:11,192.168.50.11\ns2,52:54:00:00:00:12,192.168.50.12\n";
+const DHCPD: &str = "dhcpd.conf";
+/// The file that `inventory` prints.
+const INCLUDED: &str = "bootfabric.conf";
 const BROADCAST: u8 = 0x80;
 
 /// An offer: its server, whether it has an address, and its boot file.
@@ -51,16 +52,14 @@ fn block_of(file: &str, title: &str, language: &str) -> &'static str {
 
 /// Returns the commands of a section, without the program's name.
 fn commands(title: &str) -> Vec<&'static str> {
-    let lines = blocks(title, "sh").into_iter().flat_map(str::lines);
+    let lines =
+        blocks(title, "sh").into_iter().flat_map(str::lines).filter(|line| !line.starts_with("mkdir"));
     lines.map(|line| line.strip_prefix("sudo bootfabric ").unwrap()).collect()
 }
 
-fn patched(text: &str, diff: &str) -> String {
-    let without = |sign: char| -> String {
-        diff.split_inclusive('\n').filter(|line| !line.starts_with(sign)).map(|line| &line[1..]).collect()
-    };
-    assert!(text.contains(&without('+')), "{diff}");
-    text.replace(&without('+'), &without('-'))
+/// Returns the lines of a `diff` that do not have this `sign`.
+fn without(sign: char, diff: &str) -> String {
+    diff.split_inclusive('\n').filter(|line| !line.starts_with(sign)).map(|line| &line[1..]).collect()
 }
 
 /// UEFI firmware. Its host has its address already, so that replies to it alone arrive.
@@ -151,7 +150,18 @@ impl Site {
         let directory = self.link.lab.directory().join(format!("server{}", self.starts));
         fs::create_dir(&directory)?;
         let path = directory.join(self.file);
-        let (mut command, ready) = if self.file == DNSMASQ {
+        let mut text = text.to_owned();
+        for place in ["/etc/kea/", "/etc/dhcp/", "/etc/"] {
+            text = text
+                .replace(&format!("{place}{INCLUDED}"), &self.operator.path(INCLUDED).display().to_string());
+        }
+        let (mut command, ready) = if self.file == DHCPD {
+            fs::write(&path, text)?;
+            fs::write(directory.join("leases"), "")?;
+            let mut command = self.old.command("dhcpd");
+            command.args(["-4", "-d", "--no-pid", "-cf"]).arg(path).arg("-lf").arg(directory.join("leases"));
+            (command, "Server starting service")
+        } else if self.file == DNSMASQ {
             fs::write(&path, text)?;
             let mut command = self.old.command("dnsmasq");
             command.args([
@@ -164,10 +174,10 @@ impl Site {
             command.arg("--leasefile-ro").arg(format!("--conf-file={}", path.display()));
             (command, "DHCP, IP range")
         } else {
-            let mut all: Value = serde_json::from_str(text)?;
-            all["Dhcp4"]["lease-database"] = json!({ "type": "memfile", "persist": false });
-            all["Dhcp4"]["loggers"] = json!([{ "name": "kea-dhcp4", "severity": "INFO", "output_options": [{ "output": "stderr" }] }]);
-            fs::write(&path, all.to_string())?;
+            let leases = json!({ "type": "memfile", "persist": false });
+            let loggers = json!([{ "name": "kea-dhcp4", "severity": "INFO", "output_options": [{ "output": "stderr" }] }]);
+            let own = format!(r#""Dhcp4": {{ "lease-database": {leases}, "loggers": {loggers},"#);
+            fs::write(&path, text.replace(r#""Dhcp4": {"#, &own))?;
             let mut command = self.old.command("kea-dhcp4");
             command.env("KEA_PIDFILE_DIR", &directory).env("KEA_LOCKFILE_DIR", "none").arg("-c").arg(path);
             (command, "DHCP4_STARTED")
@@ -178,18 +188,42 @@ impl Site {
         Ok(())
     }
 
-    /// Runs a command of the page, and returns its output. The operator agrees to each change.
+    /// Runs a command of the page for this server, and returns its output. The operator agrees to each change.
     fn run(&self, command: &str) -> anyhow::Result<String> {
-        let words = command.split(" >").next().unwrap().replace("config set", "config set --yes");
-        let output = self.operator.bare(&words);
+        let (words, file) = command.split_once(" >").unwrap_or((command, "output"));
+        let server = self.file.split(['.', '-']).next().unwrap();
+        let words = words.replace(KEA, self.file).replace("server kea", &format!("server {server}"));
+        let output = self.operator.bare(&words.replace("config set", "config set --yes"));
         ensure!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
+        fs::write(self.operator.path(file), &output.stdout)?;
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// Writes `cluster.toml`, and runs the commands of a section.
+    /// Writes the configuration where each page has it, and runs the commands of a section.
     fn follow(&self, title: &str, cluster: &[&str]) -> anyhow::Result<()> {
-        fs::write(self.operator.path("cluster.toml"), cluster.concat())?;
+        for file in ["cluster.toml", "cluster/nodes.toml"] {
+            fs::write(self.operator.path(file), cluster.concat())?;
+        }
         commands(title).into_iter().try_for_each(|command| self.run(command).map(drop))
+    }
+
+    /// Checks that a further machine needs no edit of the server's file, and that `explain` finds its mistyped address.
+    fn add_machine(&mut self, listed: &str, server_file: &str) -> anyhow::Result<()> {
+        let mut s3 = Machine::new(&self.link, "s3", 13)?;
+        let list = |mac: &str| {
+            let section = format!("[node.s3]\nmac = '{mac}'\naddress = '192.168.50.13'\n");
+            fs::write(self.operator.path("cluster/nodes.toml"), [listed, &section].concat())?;
+            self.run("config set cluster")
+        };
+        list("52:54:00:00:00:31")?;
+        s3.ask(DhcpKind::Discover, BROADCAST, &[])?;
+        let heard = format!("ignored these unknown hosts: {}", s3.mac);
+        self.operator
+            .wait("explain s3", |explained| explained["causes"][0]["cause"].to_string().contains(&heard))?;
+        list(&s3.mac.to_string())?;
+        self.run(commands("3.")[0])?;
+        self.restart_server(server_file)?;
+        s3.boot(BROADCAST, &[OLD_ADDRESS, NODE_FILE])
     }
 
     /// Checks the offers that both machines get.
@@ -222,7 +256,7 @@ impl Site {
         self.restart_server(corrected)?;
         self.s1.boot(0, &[OLD_ADDRESS, NODE_FILE])?;
         self.s1.request(0)?;
-        explain(&self.operator, "request").map(drop)
+        explain(&self.operator, "request").map(drop).context("the server is corrected")
     }
 }
 
@@ -239,31 +273,42 @@ fn follow_the_page(name: &'static str, file: &'static str) -> anyhow::Result<()>
         s2: Machine::new(&link, "s2", 12)?,
         link,
     };
-    let original = block_of(file, "Moving from", "text");
-    let moved = patched(original, block_of(file, "3.", "diff"));
-    let [first, s1, subnet] = ["2.", "3.", "4."].map(|title| blocks(title, "toml")[0]);
-    let (strangers, of_site) = first.split_once("\n\n").context("step 2 has other sections")?;
-    let strangers = &format!("{strangers}\n");
+    let diff = block_of(file, "3.", "diff");
+    let original = &without('+', diff);
+    let moved = without('-', diff);
+    let subnet = blocks("4.", "toml")[0];
     site.restart_server(original)?;
 
+    fs::create_dir(site.operator.path("cluster"))?;
     site.follow("1.", &[])?;
     put_image(&site.operator.path("home"))?;
-    let [set, up] = commands("2.")[..] else { anyhow::bail!("step 2 has other commands") };
-    fs::write(site.operator.path("cluster.toml"), first)?;
+    let [import, set, up] = commands("2.")[..] else { anyhow::bail!("step 2 has other commands") };
+    fs::write(site.operator.path(file), original)?;
+    let imported = site.run(import)?;
+    let (listed, _) = imported.split_once("[node.s2]").context("s2 is not imported")?;
+    let (first, s1) = listed.split_at(listed.find("[node.s1]").context("s1 is not imported")?);
+    let (strangers, of_site) = first.split_at(first.find("[subnet").context("no subnet is imported")?);
+    fs::write(site.operator.path("cluster/nodes.toml"), listed)?;
     site.run(set)?;
     let mut command = laptop.command(NEW);
     command.args(up.split(' ')).env("BOOTFABRIC_DIR", site.operator.path("home"));
     let up = laptop.spawn("up", command.env("BOOTFABRIC_STATE", site.operator.path("state")))?;
-    up.wait_for_log("boots no machine", PATIENCE)?;
-    site.check("before the move", &[OLD_BOOTS], &[OLD_BOOTS])?;
-
-    fs::write(site.operator.path("hosts.csv"), HOSTS)?;
-    let imported = site.run(commands("3.")[0])?;
-    ensure!(imported.contains(s1), "{imported}");
-    site.follow("3.", &[first, s1])?;
     up.wait_for_log("boots only the 1 machine", PATIENCE)?;
+
+    site.run(commands("3.")[0])?;
     site.check_old_file_is_named(&up, &moved)?;
     site.check("s1 has moved", &[OLD_ADDRESS, NODE_FILE], &[OLD_BOOTS])?;
+    site.add_machine(listed, &moved)?;
+    fs::write(
+        site.operator.path(file),
+        moved.replace("/etc/kea/", "").replace("/etc/dhcp/", "").replace("/etc/", ""),
+    )?;
+    let again = site.run(import)?;
+    ensure!(again.starts_with(first) && again.contains("[node.s3]") && !again.contains("group"), "{again}");
+    if file == DHCPD {
+        // The rest concerns only the nodes.
+        return Ok(());
+    }
 
     site.stop_server()?;
     site.check("the old server is away", &[NODE_FILE], &[])?;
@@ -277,7 +322,10 @@ fn follow_the_page(name: &'static str, file: &'static str) -> anyhow::Result<()>
     script(&site.old, NODE, &site.s1.mac.to_string(), "sanboot")?;
     site.follow("Boot from the disks", &[strangers, s1, subnet])?;
 
-    ensure!(blocks("Give DHCP to a server", "toml") == [of_site.replace("192.168.50.0/24", "10.77.0.0/22")]);
+    ensure!(
+        blocks("Give DHCP to a server", "toml")
+            == [format!("{}\n", of_site.trim_end().replace("192.168.50.0/24", "10.77.0.0/22"))]
+    );
     site.follow("Give DHCP to a server", &[first, s1])?;
     site.restart_server(&moved)?;
     site.wait_for_proxy()?;
@@ -288,7 +336,7 @@ fn follow_the_page(name: &'static str, file: &'static str) -> anyhow::Result<()>
     site.check("s1 has gone back", &[OLD_BOOTS], &[OLD_BOOTS])?;
 
     site.follow("One machine", &[of_site, s1])?;
-    up.wait_for_log("WARNING: boots every computer", PATIENCE)?;
+    up.wait_for_log("Warning: boots every computer", PATIENCE)?;
     site.check("strangers are allowed", &[OLD_BOOTS, NODE_FILE], &[OLD_BOOTS, NODE_FILE])?;
     site.s2.request(BROADCAST)?;
     site.operator.wait(&format!("explain {}", site.s2.mac), |it| it["gap"] == "boot-file")?;
@@ -296,11 +344,15 @@ fn follow_the_page(name: &'static str, file: &'static str) -> anyhow::Result<()>
     site.check("all have gone back", &[OLD_BOOTS], &[OLD_BOOTS])
 }
 
-/// Both servers at once, because most of the time is spent waiting.
+/// All servers at once, because most of the time is spent waiting.
 #[test]
 fn the_guide_moves_a_machine_from_dnsmasq_and_from_kea_and_back() -> anyhow::Result<()> {
     std::thread::scope(|scope| {
         let kea = scope.spawn(|| follow_the_page("move-kea", KEA).context("Kea"));
-        follow_the_page("move-dnsmasq", DNSMASQ).context("dnsmasq").and(kea.join().unwrap())
+        let dhcpd = scope.spawn(|| follow_the_page("move-dhcpd", DHCPD).context("dhcpd"));
+        follow_the_page("move-dnsmasq", DNSMASQ)
+            .context("dnsmasq")
+            .and(kea.join().unwrap())
+            .and(dhcpd.join().unwrap())
     })
 }

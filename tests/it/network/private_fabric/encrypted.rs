@@ -13,6 +13,7 @@ use super::key_of;
 use crate::network::configuration::operator::{self as offline, N1, has};
 use crate::network::released::NEW;
 use crate::network::released::operator::{ORIGIN, Operator, each, release_for};
+use crate::repository::manual::block_with;
 use crate::support::dhcp_lab::{Link, Node, PATIENCE, put_image};
 
 const KEYTAB: &str = "the keytab of n1";
@@ -35,7 +36,7 @@ fn stored_keytabs(store: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
 }
 
 #[test]
-fn only_the_named_machine_reads_its_secret_and_a_new_key_needs_it_again() -> anyhow::Result<()> {
+fn only_the_named_machine_reads_its_secret_and_an_admission_gives_it_to_a_new_key() -> anyhow::Result<()> {
     let Some(link) = Link::new("encrypted")? else { return Ok(()) };
     let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
     operator.done("init --private")?;
@@ -53,19 +54,17 @@ fn only_the_named_machine_reads_its_secret_and_a_new_key_needs_it_again() -> any
         fs::write(operator.path("cluster/cluster.toml"), text)?;
         operator.done("config set --yes cluster")
     };
-    let complains =
-        || operator.wait("config status", |it| it.to_string().contains("not encrypted for this machine"));
     fs::create_dir(operator.path("cluster"))?;
     fs::write(operator.path("cluster/n1.keytab"), KEYTAB)?;
-    has(&configure("1")?, &["admit these machines and run this command again: n1"]);
+    has(&configure("1")?, &["get their encrypted files when you admit them: n1"]);
     let (n1, messages) = join(&operator, &origin, &first, 2)?;
-    has(&messages, &["Run `bootfabric config set` again for n1"]);
-    let (n2, _) = join(&operator, &origin, &second, 3)?;
-    complains()?;
-    operator.wait_for_file(&n1, "krb5.keytab", None)?;
-
-    has(&configure("2")?, &["encrypted for the present keys of n1"]);
+    has(&messages, &["encrypted for the present keys of n1"]);
     operator.wait_for_file(&n1, "krb5.keytab", Some(KEYTAB))?;
+    let generation = operator.json("config status")?["generation"].take();
+    let (n2, _) = join(&operator, &origin, &second, 3)?;
+    assert_eq!(operator.json("config status")?["generation"], generation, "n2 has no encrypted file");
+
+    configure("2")?;
     assert_eq!(fs::metadata(operator.path("n1.etc/krb5.keytab"))?.permissions().mode() & 0o777, 0o600);
     assert_eq!(operator.json("config set --yes cluster")?["set"], false);
     operator.wait_for_file(&n2, "motd", Some("2"))?;
@@ -80,14 +79,61 @@ fn only_the_named_machine_reads_its_secret_and_a_new_key_needs_it_again() -> any
     for part in ["state", "store", "etc"] {
         fs::remove_dir_all(operator.path(&format!("n1.{part}")))?;
     }
-    let (n1, _) = join(&operator, &origin, &first, 2)?;
-    complains()?;
     // The operator needs no copy of the file.
+    fs::remove_dir_all(operator.path("cluster"))?;
+    let (n1, _) = join(&operator, &origin, &first, 2)?;
+    operator.wait_for_file(&n1, "krb5.keytab", Some(KEYTAB))?;
     operator.done("config get copy")?;
     assert_eq!(fs::read_to_string(operator.path("copy/n1.keytab"))?, KEYTAB);
-    let messages = operator.done("config set --yes copy")?;
-    ensure!(messages.contains("encrypted again") && !messages.contains("nothing changes"), "{messages}");
+
+    // An admission must not end waves. The machine says what it lacks.
+    let text = fs::read_to_string(operator.path("copy/cluster.toml"))?;
+    fs::write(operator.path("copy/cluster.toml"), text.replace("text = '2'", "text = '3'"))?;
+    operator.done("config set --yes copy --waves --no-wait")?;
+    n1.process.terminate()?;
+    n1.process.wait(PATIENCE)?;
+    for part in ["state", "store", "etc"] {
+        fs::remove_dir_all(operator.path(&format!("n1.{part}")))?;
+    }
+    let (n1, messages) = join(&operator, &origin, &first, 2)?;
+    has(&messages, &["lack their encrypted files", "goes in waves"]);
+    operator.wait("status", |status| status.to_string().contains("not encrypted for this machine"))?;
+    has(&operator.done("config set --yes copy")?, &["encrypted for the present keys of n1"]);
     operator.wait_for_file(&n1, "krb5.keytab", Some(KEYTAB))
+}
+
+#[test]
+fn the_computer_remembers_the_command_of_the_guide_that_prints_secrets() -> anyhow::Result<()> {
+    const GUIDE: &str = "docs/guide/your-configuration.md";
+    let operator = offline::Operator::with(&["--private"]);
+    let set = ["config", "set", "--yes", "cluster"];
+    operator.write("cluster/cluster.toml", format!("{}{N1}", block_with(GUIDE, "munge.key")));
+    has(&operator.refused(&set), &["no file `munge.key`", "--secret-command", "out of git"]);
+
+    operator.write("vault/cluster/munge.key", "first");
+    let line = block_with(GUIDE, "--secret-command").replace("pass show ", "cat vault/");
+    let words = shlex::split(&line).context("no command")?;
+    operator.done(&words.iter().skip(2).map(String::as_str).chain(["--yes"]).collect::<Vec<_>>());
+    assert_eq!(
+        fs::metadata(operator.path("fabric/secret-command.json"))?.permissions().mode() & 0o777,
+        0o600
+    );
+
+    let signed = |copy: &str| {
+        operator.done(&["config", "get", copy]);
+        fs::read_to_string(operator.path(&format!("{copy}/munge.key"))).unwrap()
+    };
+    operator.write("vault/cluster/munge.key", "second");
+    operator.done(&["config", "check", "cluster"]);
+    operator.done(&set);
+    assert_eq!(signed("one"), "second");
+    operator.write("cluster/munge.key", "on the disk");
+    operator.done(&set);
+    assert_eq!(signed("two"), "on the disk");
+    fs::remove_file(operator.path("cluster/munge.key"))?;
+    fs::remove_file(operator.path("vault/cluster/munge.key"))?;
+    has(&operator.refused(&set), &["no file `munge.key`", "secret-command.json", "nothing was changed"]);
+    Ok(())
 }
 
 #[test]

@@ -127,13 +127,13 @@ fn finish_warns_about_an_unproven_version_and_asks_on_a_terminal() -> anyhow::Re
     let asked = trial.cluster.command(PROGRAM, &["rollout", "finish"]).stdin(terminal.slave).output()?;
     let text = String::from_utf8_lossy(&asked.stderr);
     ensure!(
-        !asked.status.success() && text.contains("WARNING: no machine is healthy") && text.contains("[y/N]"),
+        !asked.status.success() && text.contains("Warning: no machine is healthy") && text.contains("[y/N]"),
         "{text}"
     );
     ensure!(trial.offered("m02")? == trial.first);
 
     let script = trial.cluster.command(PROGRAM, &["rollout", "finish", "--yes", "--json"]).output()?;
-    ensure!(String::from_utf8_lossy(&script.stderr).contains("WARNING: no machine is healthy"), "{script:?}");
+    ensure!(String::from_utf8_lossy(&script.stderr).contains("Warning: no machine is healthy"), "{script:?}");
     let signed: serde_json::Value = serde_json::from_slice(&script.stdout)?;
     ensure!(signed["rollout"]["soak"] == 300 && signed["rollout"]["patience"] == 7200, "{signed}");
     trial.logs(&["drain m01", "resume m01"])?;

@@ -11,21 +11,20 @@ use super::{START, Team, build, refused, text};
 use crate::network::released::operator::{PARTS, each};
 use crate::network::released::{NEW, last_release};
 use crate::repository::manual::block_with;
-use crate::support::built_root::Site;
+use crate::support::built_root::{Machine, Site};
 
 const MACHINES: &str = "node.n1.mac = '52:54:00:00:00:11'\nnode.n2.mac = '52:54:00:00:00:12'\nnode.n3.mac = '52:54:00:00:00:13'\n";
 const COMMANDS: &str = "--drain 'echo drain $BOOTFABRIC_NODE >>/cluster/log' --resume 'echo resume $BOOTFABRIC_NODE >>/cluster/log'";
 
 /// Runs the block of `update.md` that has these `words` in a shell, and returns its output.
 ///
-/// The source of the site's image takes the place of the recipe, the operator agrees to each change, and nothing soaks.
+/// The source of the site's image takes the place of the recipe, and the operator agrees to each change.
 fn follow_update(site: &Site, words: &str) -> anyhow::Result<String> {
     let script = block_with("docs/guide/update.md", words)
         .replace("sudo bootfabric", "\"$0\"")
         .replace("base.toml", &format!("--name base --fast {PARTS}"))
         .replace("rollout start", "rollout start --yes")
-        .replace("image keep", "image keep --yes")
-        .replace("--soak 5m", "--soak 0");
+        .replace("image keep", "image keep --yes");
     let mut shell = Command::new("sh");
     shell.args(["-ec", &script, NEW]).current_dir(&site.operator.directory);
     let output = shell.env("BOOTFABRIC_DIR", "home").env("BOOTFABRIC_STATE", "state").output()?;
@@ -48,30 +47,31 @@ fn the_monthly_update_is_rolled_out_and_taken_back_and_old_versions_are_removed(
 
     let built = build_version(2)?;
     ensure!(built.trim_end().ends_with("bootfabric rollout start base@2"), "{built}");
-    let changes = follow_update(&site, "image diff")?;
+    let changes = String::from_utf8(site.operator.bare("image diff base@1 base@2").stdout)?;
     ensure!(changes.contains("DOWNLOAD") && changes.contains("package openssl: 3.1 → 3.2"), "{changes}");
 
-    follow_update(&site, "rollout start")?;
-    machine.wait_for_shutdown()?;
-    let machine = site.reboot(machine)?;
+    let follow_with_reboot = |words: &'static str, machine: Machine| {
+        std::thread::scope(|scope| {
+            let shell = scope.spawn(|| follow_update(&site, words));
+            let machine = machine.wait_for_shutdown().and_then(|()| site.reboot(machine));
+            if machine.is_err() {
+                // Otherwise the shell would follow the rollout for ten minutes.
+                site.operator.bare("rollout hold");
+            }
+            anyhow::Ok((shell.join().unwrap()?, machine?))
+        })
+    };
+    let (progress, machine) = follow_with_reboot("rollout start", machine)?;
     assert_eq!(machine.version, "base@2");
-    let progress = follow_update(&site, "rollout finish")?;
-    ensure!(
-        progress.contains("1 of 1 healthy") && progress.contains("boot base 2 from now on"),
-        "{progress}"
-    );
+    for words in ["openssl", "1 of 1 healthy", "the rollout of base@2 is finished"] {
+        ensure!(progress.contains(words), "{progress}");
+    }
+    ensure!(progress.matches("The change reached").count() == 1, "{progress}");
+    assert_eq!(site.operator.json("rollout status")?[0]["rollout"]["action"], "finished");
 
-    let (back, machine) = std::thread::scope(|scope| {
-        let back = scope.spawn(|| follow_update(&site, "rollout back"));
-        let machine = machine.wait_for_shutdown().and_then(|()| site.reboot(machine));
-        if machine.is_err() {
-            // Otherwise the shell would follow the rollout for ten minutes.
-            site.operator.bare("rollout hold");
-        }
-        (back.join().unwrap(), machine)
-    });
-    back?;
-    let machine = machine?;
+    let (_, machine) = follow_with_reboot("rollout back", machine)?;
+    let status = String::from_utf8(site.operator.bare("status").stdout)?;
+    ensure!(status.contains("Run `bootfabric rollout finish`"), "{status}");
     assert_eq!(machine.version, "base@1");
 
     for number in 3..=6 {

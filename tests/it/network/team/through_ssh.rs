@@ -134,7 +134,9 @@ fn the_script_of_the_guide_deploys_through_sshd_without_a_key() -> anyhow::Resul
     let machine = site.boot("n1", 11)?;
     let job = Proposer::new(&site, DEPLOY_PAGE, "ci.toml")?;
     write_program(&site.operator.path("runner/deploy"), &block_with(DEPLOY_PAGE, "rollout start"))?;
-    job.done("mkdir cluster; cp ../home/keys/root.pub .; git init -q --bare origin.git; git init -q")?;
+    job.done(
+        "mkdir cluster; cp ../home/fabric.toml .bootfabric.toml; git init -q --bare origin.git; git init -q",
+    )?;
     job.done(
         "git remote add origin origin.git; for it in ../*; do [ -d $it/keys ] || ln -sn $it . || :; done",
     )?;
