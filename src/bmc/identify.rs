@@ -57,7 +57,7 @@ impl Hardware {
         if is_uuid(&self.uuid) && all.iter().filter(|other| other.uuid == self.uuid).count() == 1 {
             return Ok(Identifier::Uuid(self.uuid.clone()));
         }
-        let why = "the BMC does not tell which card boots, and has no unique UUID: use --power-on";
+        let why = "the BMC does not tell which NIC boots, and has no unique UUID: use --power-on";
         Err(Failure::Refused(why.to_owned()))
     }
 }

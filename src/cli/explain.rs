@@ -22,7 +22,7 @@ const MAX_MACHINES: usize = 100;
 Works on any node. Says how far the machine came and when, the likely causes,
 and what to do. With several machines, --json prints a list.")]
 pub(crate) struct Args {
-    /// Its name, hardware address or IP address
+    /// Its name, MAC address or IP address
     #[arg(value_name = "NAME|MAC", required = true)]
     machines: Vec<String>,
     /// Print only the whole log of its failed boot or crash
@@ -90,7 +90,7 @@ fn explain(
     let is_id = fleet.machines.iter().any(|machine| Some(&machine.id) == mac.as_ref());
     let name = directory.find(word).filter(|_| !is_id).or(mac.as_deref()).ok_or_else(|| {
         let remedy =
-            "`bootfabric status` lists the names; a machine that has none yet goes by its hardware address";
+            "`bootfabric status` lists the names; a machine that has none yet goes by its MAC address";
         anyhow::anyhow!("no machine is called `{}`: {}", word.escape_debug(), directory.advice(word, remedy))
     })?;
     node.ask_fleet(Query::Machine { name: name.to_owned() })

@@ -88,7 +88,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the names and hardware addresses of the machines in `range`, in natural order. An address may be empty.
+/// Returns the names and MAC addresses of the machines in `range`, in natural order. An address may be empty.
 fn choose(
     range: Option<&str>,
     configuration: &Configuration,

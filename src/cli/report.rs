@@ -30,12 +30,12 @@ const MAX_EXPLAINED: usize = 5;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The file has versions, hardware, the kernel line, logs and the last packets of a
+The file has versions, hardware, the kernel command line, logs and the last packets of a
 boot. It has names, addresses and serial numbers. The secrets that the command
 knows or recognises are removed, so read it for others before you send it.
 Without a node, it has what this computer knows.")]
 pub(crate) struct Args {
-    /// A name, hardware address or IP address [default: the fabric]
+    /// A name, MAC address or IP address [default: the fabric]
     #[arg(value_name = "MACHINE")]
     machine: Option<String>,
     /// The file, or - for standard output [default: a new file here]

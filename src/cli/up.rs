@@ -146,7 +146,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     run_node(Start::Operator(config, operator.map(Box::new)), events, true)
 }
 
-/// Returns the hardware address of the interface `name`. That of a tunnel is empty.
+/// Returns the MAC address of the interface `name`. That of a tunnel is empty.
 fn hardware_address(name: &str, dhcp: DhcpMode) -> anyhow::Result<String> {
     if !interface::lacks_ethernet(name) {
         return interface::hardware_address(name);

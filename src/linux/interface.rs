@@ -66,7 +66,7 @@ pub fn hardware_address(interface: &str) -> anyhow::Result<String> {
         return Ok(mac);
     }
     let exists = entries.iter().any(|entry| entry.interface_name == interface);
-    ensure!(!exists, "the interface {interface} has no hardware address");
+    ensure!(!exists, "the interface {interface} has no MAC address");
     let mut known: Vec<_> =
         entries.into_iter().map(|entry| entry.interface_name).filter(|name| name != "lo").collect();
     known.sort();

@@ -36,7 +36,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// # Errors
 /// If the kernel refuses; a kernel that was loaded before stays loaded.
 pub fn load(kernel: &File, initrd: &File, line: &str) -> anyhow::Result<()> {
-    let line = CString::new(line).ok().context("the kernel line contains a NUL")?;
+    let line = CString::new(line).ok().context("the kernel command line contains a NUL")?;
     match kexec_file_load(kernel, initrd, &line) {
         Ok(()) => Ok(()),
         Err(Errno::ENOSYS) => bail!("this kernel cannot load another one (it lacks CONFIG_KEXEC_FILE)"),

@@ -11,7 +11,7 @@ pub struct Mac(pub [u8; 6]);
 
 /// A text is no Ethernet address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a hardware address like 52:54:00:12:34:56")]
+#[error("not a MAC address like 52:54:00:12:34:56")]
 pub struct MacError;
 
 impl Mac {

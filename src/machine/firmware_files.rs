@@ -33,7 +33,7 @@ pub fn debian_package(file: &str) -> Option<&'static str> {
 pub fn packages(files: &[String]) -> String {
     let debian: BTreeSet<&str> = files.iter().filter_map(|file| debian_package(file)).collect();
     if debian.is_empty() {
-        return format!("the file from {COMPLETE_PACKAGE} or from the card's vendor");
+        return format!("the file from {COMPLETE_PACKAGE} or from the NIC's vendor");
     }
     format!("{} (Debian) or {COMPLETE_PACKAGE} (others)", Vec::from_iter(debian).join(" and "))
 }
@@ -71,6 +71,6 @@ mod tests {
             packages(&files),
             "firmware-bnx2 and firmware-intel-misc (Debian) or linux-firmware (others)"
         );
-        assert!(packages(&["vendor.bin".into()]).contains("the card's vendor"));
+        assert!(packages(&["vendor.bin".into()]).contains("the NIC's vendor"));
     }
 }

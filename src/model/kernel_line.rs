@@ -179,7 +179,7 @@ pub struct Parsed {
 
 /// A wrong value on the kernel line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{key}={value}` on the kernel line")]
+#[error("`{key}={value}` on the kernel command line")]
 pub struct LineError {
     key: String,
     value: String,
@@ -572,9 +572,9 @@ mod tests {
         assert_eq!(
             texts,
             [
-                "`bootfabric.http-port=0` on the kernel line",
-                "`bootfabric.hash=maybe` on the kernel line",
-                "`bootfabric.release=` on the kernel line"
+                "`bootfabric.http-port=0` on the kernel command line",
+                "`bootfabric.hash=maybe` on the kernel command line",
+                "`bootfabric.release=` on the kernel command line"
             ]
         );
     }

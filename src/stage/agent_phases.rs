@@ -41,12 +41,12 @@ fn config(boot: &Boot) -> Result<NodeConfig, PhaseError> {
     // With a store on a disk the agent finds the release and an address itself.
     let stored = boot.disks.store;
     if line.release.is_none() && !stored && !sealed::is_unchecked(boot) {
-        return Err(PhaseError::message("the kernel line names no release").with_remedy(
-            "boot through the fabric's boot script, or add bootfabric.release=ID to the kernel line",
+        return Err(PhaseError::message("the kernel command line names no release").with_remedy(
+            "boot through the fabric's boot script, or add bootfabric.release=ID to the kernel command line",
         ));
     }
     if line.address.is_none() && !stored {
-        return Err(PhaseError::message("the kernel line names no address"));
+        return Err(PhaseError::message("the kernel command line names no address"));
     }
     let nic = boot.nic()?;
     let booted = NodeConfig::booted(boot.name(), &nic.name, nic.mac.to_string(), trust_root::read()?);

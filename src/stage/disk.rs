@@ -48,8 +48,8 @@ pub(crate) fn disk(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
     match (&options.root, &options.name) {
         (Some(DiskRoot::Existing(id)), _) => ids.0 = Some(id.clone()),
         (Some(DiskRoot::Install), None) => {
-            return Err(PhaseError::message("bootfabric.root=disk needs a disk, and the kernel line names none")
-                .with_remedy("add bootfabric.disk=serial:NUMBER to the kernel line, or name the root's filesystem: bootfabric.root=disk:UUID"));
+            return Err(PhaseError::message("bootfabric.root=disk needs a disk, and the kernel command line names none")
+                .with_remedy("add bootfabric.disk=serial:NUMBER to the kernel command line, or name the root's filesystem: bootfabric.root=disk:UUID"));
         }
         (_, Some(name)) => {
             if let Some((root, store)) = find_installation(boot, name, deadline)? {
@@ -82,7 +82,7 @@ pub(crate) fn disk(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
     };
     if let Some((device, id)) = ignored.filter(|_| store.is_none()) {
         boot.console.print(&format!(
-            "Warning: ignoring the store on {}, which can be unplugged; to use it, add bootfabric.store={id} to the kernel line",
+            "Warning: ignoring the store on {}, which can be unplugged; to use it, add bootfabric.store={id} to the kernel command line",
             device.display()
         ));
     }
@@ -142,7 +142,7 @@ fn find_installation(
             }
             Some(DiskError::NotEmpty { .. }) => {
                 return Err(PhaseError::from(error).with_remedy(format!(
-                    "if it is the right disk, add bootfabric.disk-wipe=yes to the kernel line to erase it, and name it by serial number or \
+                    "if it is the right disk, add bootfabric.disk-wipe=yes to the kernel command line to erase it, and name it by serial number or \
                      PCI address: /dev names can mean another disk at the next start. This machine has {}",
                     disk::present()
                 )));

@@ -66,7 +66,7 @@ pub(crate) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
         if let Some(nic) = linked.find(|nic| stand_in::may_be_boot_card(boot, nic)) {
             warn_of_refusals(boot, &present, refused);
             if sealed::needs_lease(boot) && has_choice(boot) {
-                return Ok(format!("{} and other cards; DHCP decides", nic.name));
+                return Ok(format!("{} and other NICs; DHCP decides", nic.name));
             }
             use_only(boot, nic)?;
             stand_in::end(boot);
@@ -195,8 +195,8 @@ pub(crate) fn address(boot: &mut Boot, _: Duration) -> Result<String, PhaseError
         return own_address(boot);
     }
     let address = boot.line.address.ok_or_else(|| {
-        PhaseError::message("the kernel line names no address").with_remedy(
-            "boot through the fabric's boot script, or add bootfabric.address=ADDRESS/PREFIX to the kernel line",
+        PhaseError::message("the kernel command line names no address").with_remedy(
+            "boot through the fabric's boot script, or add bootfabric.address=ADDRESS/PREFIX to the kernel command line",
         )
     })?;
     let nic = boot.nic()?.clone();

@@ -63,21 +63,21 @@ pub(crate) const PHASES: &[Phase<Boot>] = &[
         name: "disk",
         deadline: seconds(30),
         retry: LOCAL,
-        remedy: "check the disk, and bootfabric.disk on the kernel line (docs/guide/disks.md)",
+        remedy: "check the disk, and bootfabric.disk on the kernel command line (docs/guide/disks.md)",
         run: disk::disk,
     },
     Phase {
         name: "link",
         deadline: linux::interface::SLOWEST_LINK,
         retry: REMOTE,
-        remedy: "check the network card, the cable and the switch port",
+        remedy: "check the NIC, the cable and the switch port",
         run: link,
     },
     Phase {
         name: "address",
         deadline: seconds(5),
         retry: REMOTE,
-        remedy: "check bootfabric.address and bootfabric.gateway on the kernel line",
+        remedy: "check bootfabric.address and bootfabric.gateway on the kernel command line",
         run: link::address,
     },
     Phase {
@@ -229,7 +229,7 @@ fn kernel_line(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> {
         }
     }
     for key in &unknown {
-        boot.console.print(&format!("Warning: unknown key `{key}` on the kernel line"));
+        boot.console.print(&format!("Warning: unknown key `{key}` on the kernel command line"));
     }
     match errors.into_iter().next() {
         Some(error) => Err(error.into()),

@@ -46,7 +46,7 @@ pub(crate) fn restore_line(boot: &mut Boot) -> anyhow::Result<()> {
     if is_unchecked(boot) || Parsed::read(&boot.raw_line).line.release.is_some() {
         return Ok(());
     }
-    boot.console.print("the firmware has replaced the kernel line; using that of the signed image");
+    boot.console.print("the firmware has replaced the kernel command line; using that of the signed image");
     sealed::note_replaced(Path::new(STATE))?;
     set_line(boot, signed)
 }

@@ -25,7 +25,7 @@ pub(crate) fn run(boot: &mut Boot) {
         boot.console.print("no shell: the first stage does not contain busybox");
         return;
     }
-    boot.console.print("opening a shell because the kernel line asks for it; `exit` continues the boot. The agent's log is /run/bootfabric/agent.log");
+    boot.console.print("opening a shell because the kernel command line asks for it; `exit` continues the boot. The agent's log is /run/bootfabric/agent.log");
     // Links for all tools. If this fails, the built-in ones still work.
     let links = start(Command::new(BUSYBOX).args(["--install", "-s", "/bin"]).stdin(Stdio::null()));
     wait_for_one(boot, Vec::from_iter(links));

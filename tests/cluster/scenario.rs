@@ -294,7 +294,7 @@ pub fn mac_answered_by(responder: &Started, nodes: &[&Started]) -> anyhow::Resul
         .map(|last| [0x52, 0x54, 0x00, 0xea, 0x51, last])
         .find(|mac| rank(&members, &ClientKey::ethernet(*mac), pool_size).first() == Some(&wanted))
         .map(Mac)
-        .context("no hardware address is answered by that node")
+        .context("no MAC address is answered by that node")
 }
 
 /// Returns the bytes of TCP payload from one address to another.

@@ -92,7 +92,7 @@ impl Cable {
         let far = format!("wire{number}");
         namespace.ip(&["link", "add", &near, "type", "veth", "peer", "name", &far])?;
         namespace.ip(&["link", "set", &far, "up"])?;
-        let failed = || Error::system("make a network card without a tap");
+        let failed = || Error::system("make a NIC without a tap");
         let open = || Ok((Interface::open(&near)?, PacketSocket::with_headers(&far)?));
         let (bridge, frames) = namespace.run(open)?.map_err(failed())?;
         bridge.set_offloads(Offloads::None).map_err(failed())?;
@@ -109,7 +109,7 @@ impl Cable {
                 served
             });
             if let Err(error) = served {
-                tracing::warn!(%error, "a machine has lost its network card");
+                tracing::warn!(%error, "a machine has lost its NIC");
             }
         };
         let server = std::thread::Builder::new().name(far).spawn(serve).map_err(failed())?;
@@ -375,7 +375,7 @@ impl Shared {
             let _ = kick.read(&mut [0; 8]);
             let moved = self.move_frames(index, &mut frame, stop);
             end = moved.unwrap_or_else(|error| {
-                tracing::debug!(%error, "a machine's network card waits for its driver");
+                tracing::debug!(%error, "a machine's NIC waits for its driver");
                 Outcome::NoBuffers
             });
         }

@@ -122,7 +122,7 @@ impl Hardware {
     pub(super) fn check(&self, has_taps: bool) -> Result<(), String> {
         let sata = self.disks.iter().filter(|disk| disk.bus == DiskBus::Sata).count();
         if self.card != Card::Virtio && !has_taps {
-            return Err("only virtio cards work without access to /dev/net/tun".into());
+            return Err("only virtio NICs work without access to /dev/net/tun".into());
         }
         if self.is_arm64 && self.lacks_serial_console {
             return Err("an arm64 machine always has a serial console".into());

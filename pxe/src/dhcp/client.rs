@@ -135,9 +135,7 @@ impl From<ClientKey> for Wire {
 
 /// The text or bytes are not a hardware address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "not a hardware address: write 1 to 16 bytes in hexadecimal, joined by colons, as in 52:54:00:12:34:56"
-)]
+#[error("not a MAC address: write 1 to 16 bytes in hexadecimal, joined by colons, as in 52:54:00:12:34:56")]
 pub struct BadHardwareAddress;
 
 impl fmt::Display for ClientKey {

@@ -51,7 +51,7 @@ pub enum BadMachineId {
     #[error("not a UUID: write it as `dmidecode -s system-uuid` does, 4c4c4544-0042-4d10-8056-b4c04f4d3732")]
     Format,
     /// The firmware has a placeholder in place of a UUID.
-    #[error("a placeholder UUID that many machines share: identify this machine by its hardware address")]
+    #[error("a placeholder UUID that many machines share: identify this machine by its MAC address")]
     Shared,
 }
 

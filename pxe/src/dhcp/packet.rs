@@ -50,7 +50,7 @@ pub enum PacketError {
     #[error("the magic cookie of DHCP is missing")]
     NoCookie,
     /// `hlen` is above 16.
-    #[error("the hardware address claims {0} bytes; the field holds 16")]
+    #[error("the MAC address claims {0} bytes; the field holds 16")]
     HardwareAddress(u8),
     /// Option 53 is missing or empty: BOOTP.
     #[error("the message type (option 53) is missing")]

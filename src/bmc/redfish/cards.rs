@@ -44,7 +44,7 @@ impl<H: Https> Redfish<H> {
 
     /// Reads the members of the collection that `reference` links to. One that does not exist is empty.
     fn members(&mut self, reference: &Value) -> Result<Vec<Value>, Failure> {
-        const WHAT: &str = "list the network cards";
+        const WHAT: &str = "list the NICs";
         let Some(path) = link(reference) else { return Ok(Vec::new()) };
         let collection = self.get(path)?;
         if collection.status == 404 {

@@ -56,7 +56,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let named: BTreeSet<&str> = known.configuration.by_hardware().map(|(_, name)| name).collect();
     waiting.names.retain(|name| !named.contains(name.as_str()));
     waiting.names.reverse();
-    ensure!(!waiting.names.is_empty(), "all these machines have a hardware address already");
+    ensure!(!waiting.names.is_empty(), "all these machines have a MAC address already");
     let began = Instant::now();
     let mut asked = String::new();
     while let Some(next) = waiting.names.last() {

@@ -47,7 +47,7 @@ pub(super) struct Args {
     /// Machine name
     #[arg(value_name = "NODE")]
     node: String,
-    /// New hardware address; several with commas
+    /// New MAC address; several with commas
     #[arg(value_name = "MAC")]
     macs: String,
     /// New UUID, if the machine is listed with one
@@ -65,7 +65,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let target = &args.set.files.target;
     let parse = |text: &str| {
         let mac = text.parse::<Mac>().ok().filter(|mac| mac.is_unicast()).map(|mac| mac.to_string());
-        mac.with_context(|| format!("`{text}` is not the hardware address of a card, like 52:54:00:12:34:56"))
+        mac.with_context(|| format!("`{text}` is not the MAC address of a NIC, like 52:54:00:12:34:56"))
     };
     let new: Vec<String> = args.macs.split(',').map(parse).collect::<anyhow::Result<_>>()?;
     let session = args.set.session();
@@ -197,7 +197,7 @@ fn check_rest(
     }
 }
 
-/// Returns the node that runs on one of these hardware addresses.
+/// Returns the node that runs on one of these MAC addresses.
 fn running_node(status: &Status, macs: &[String]) -> Option<NodeId> {
     if macs.contains(&status.mac) {
         return Some(NodeId(status.node));
@@ -291,7 +291,7 @@ fn move_membership(
     Ok(())
 }
 
-/// Waits until a machine with one of these hardware addresses asks to be admitted.
+/// Waits until a machine with one of these MAC addresses asks to be admitted.
 fn wait_for(target: &TargetArgs, macs: &[String], timeout: Duration) -> anyhow::Result<NodeId> {
     let began = Instant::now();
     loop {

@@ -302,7 +302,7 @@ impl Summary {
     }
 }
 
-/// Since when each step has been retried, by the machine's hardware address and the step.
+/// Since when each step has been retried, by the machine's MAC address and the step.
 #[derive(Default)]
 struct Retries(BTreeMap<(String, String), Instant>);
 
@@ -425,7 +425,7 @@ mod tests {
             Summary::new(problems.iter().enumerate().map(machine).collect(), &BTreeSet::new(), 7)
         };
         let mount = "mount /a: retrying: no server";
-        let card = "2 problems, the first: network.ib: retrying: no card";
+        let card = "2 problems, the first: network.ib: retrying: no NIC";
         let began = Instant::now();
         let mut retries = Retries::default();
         for (seconds, problems, expected) in [

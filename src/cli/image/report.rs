@@ -201,7 +201,7 @@ fn missing_firmware(files: &[String]) -> Option<String> {
     let mut lines = Vec::new();
     if !packages.is_empty() {
         lines.push(format!(
-            "The root lacks firmware, without which some cards do not work. Debian has it in these packages of \
+            "The root lacks firmware, without which some NICs do not work. Debian has it in these packages of \
              non-free-firmware, Ubuntu and Enterprise Linux in {}:",
             firmware_files::COMPLETE_PACKAGE
         ));

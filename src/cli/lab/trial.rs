@@ -360,7 +360,7 @@ fn check_arm64(args: &Args) -> anyhow::Result<()> {
     ensure!(!args.factory_keys, "Secure Boot is not supported on arm64: leave out --factory-keys");
     ensure!(
         args.card == CardModel::default(),
-        "the firmware for arm64 can boot only from a virtio card: leave out --card"
+        "the firmware for arm64 can boot only from a virtio NIC: leave out --card"
     );
     needs::require(&[Feature::Arm64], image::uki::STUB)
 }

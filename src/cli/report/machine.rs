@@ -36,7 +36,7 @@ pub(super) fn add(document: &mut Document, target: &TargetArgs, explanation: &Ex
     match machine.id.parse() {
         Ok(mac) => {
             let diagnostics = ask(target, &Request::Diagnostics { mac: Some(mac) });
-            match document.take(&format!("the kernel line and logs of {name}"), diagnostics) {
+            match document.take(&format!("the kernel command line and logs of {name}"), diagnostics) {
                 Some(diagnostics) => add_diagnostics(document, name, &diagnostics),
                 None => add_kernel_args(document, target, name),
             }
@@ -49,7 +49,7 @@ pub(super) fn add(document: &mut Document, target: &TargetArgs, explanation: &Ex
             }
         }
         Err(_) => {
-            document.lacks(&format!("the logs and packets of {name}"), "its hardware address is unknown");
+            document.lacks(&format!("the logs and packets of {name}"), "its MAC address is unknown");
         }
     }
     if let Some(log) = &explanation.log {
@@ -127,7 +127,7 @@ fn add_diagnostics(document: &mut Document, name: &str, diagnostics: &Diagnostic
     let Diagnostics { program, kernel, kernel_line, boot_log, agent_log, events, missing } = diagnostics;
     document.add(&format!("{name}: versions"), &format!("bootfabric {program}\n{kernel}"));
     for (title, text) in [
-        ("kernel line", kernel_line),
+        ("kernel command line", kernel_line),
         ("log of the kernel and the first stage", boot_log),
         ("log of the first stage's agent", agent_log),
         ("last events of its node", events),

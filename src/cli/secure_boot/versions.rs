@@ -33,7 +33,7 @@ pub(super) struct SignArgs {
 #[command(after_help = "\
 Each machine in setup mode that boots the new version enrols the keys, and
 reboots. From then on its firmware starts only this fabric's images, and only
-the option ROMs that you allow here. The network card's boot code is often such
+the option ROMs that you allow here. The NIC's boot code is often such
 a ROM. Try one machine first.
 
 ROMS is `none`, a file with one SHA-256 hash on each line, or the certificate

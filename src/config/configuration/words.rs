@@ -69,9 +69,9 @@ pub(super) fn mac(text: &str) -> Result<ClientMatch, String> {
     // InfiniBand has two forms.
     let length = text.split([':', '-']).count();
     if text.contains([':', '-']) && !matches!(length, 6 | 8 | 20) {
-        return Err(format!("`{text}` has {length} bytes: a hardware address has 6, like 52:54:00:00:00:01"));
+        return Err(format!("`{text}` has {length} bytes: a MAC address has 6, like 52:54:00:00:00:01"));
     }
-    let why = "is not a hardware address: write all 12 hexadecimal digits, like 52:54:00:00:00:01";
+    let why = "is not a MAC address: write all 12 hexadecimal digits, like 52:54:00:00:00:01";
     text.parse().map(ClientMatch::Hardware).map_err(|_| format!("`{text}` {why}"))
 }
 
@@ -298,7 +298,7 @@ word!(
                 && parts.iter().all(|part| part.bytes().all(|byte| byte.is_ascii_hexdigit()))
         });
         let is_name = text == "boot" || InterfaceName::try_from(text.to_owned()).is_ok();
-        let why = "a card: write \"boot\", a PCI address like pci:0000:3b:00.1 (`lspci -D`), or a hardware address";
+        let why = "a NIC: write \"boot\", a PCI address like pci:0000:3b:00.1 (`lspci -D`), or a MAC address";
         need(is_address || is_place || is_name, text, why)
     }
 );

@@ -230,7 +230,7 @@ impl Reader<'_> {
                 line,
                 "fixed-address",
                 name,
-                "a card has one address, so the others are left out",
+                "a NIC has one address, so the others are left out",
             );
         }
         let chosen = numbers.iter().find(|it| is_inside(it, self.subnets.own)).or(numbers.first());

@@ -143,7 +143,7 @@ impl Reader<'_, '_> {
             "dhcp-ignore" => "with `strangers = \"no\"` the fabric answers only the machines that it lists",
             _ if content.split([',', '=', ' ']).any(is_mac) && !name.starts_with("dhcp-") => {
                 let why = format!(
-                    "line {} has a hardware address: begin it with `dhcp-host=`",
+                    "line {} has a MAC address: begin it with `dhcp-host=`",
                     self.files.lines.label(line)
                 );
                 return self.remarks.error(line, "host", "", &why);
@@ -225,7 +225,7 @@ impl Reader<'_, '_> {
                 Field::Other(what, why) => self.remarks.note(line, what, &owner, why),
                 Field::Pattern => {
                     let why = "a machine needs a whole Ethernet address, without `*`";
-                    self.remarks.note(line, "hardware address", &owner, why);
+                    self.remarks.note(line, "MAC address", &owner, why);
                 }
                 _ => {}
             }
@@ -259,7 +259,7 @@ impl Reader<'_, '_> {
             _ => {
                 let line_name = self.files.lines.label(line);
                 let why = format!(
-                    "line {line_name} needs a hardware address, and a name or an IP address. It is left out"
+                    "line {line_name} needs a MAC address, and a name or an IP address. It is left out"
                 );
                 self.remarks.error(line, "host", "", &why);
             }
@@ -291,7 +291,7 @@ impl<'a> Field<'a> {
             text == "infinite" || !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
         match text.split_once(':') {
             Some((kind, "*")) if kind.eq_ignore_ascii_case("id") => {
-                Self::Other("id:*", "machines are found by their hardware addresses first")
+                Self::Other("id:*", "machines are found by their MAC addresses first")
             }
             Some((kind, id)) if kind.eq_ignore_ascii_case("id") => {
                 let bytes = if id.contains(':') { colon_bytes(id) } else { Some(id.into()) };
@@ -317,7 +317,7 @@ impl<'a> Field<'a> {
             None if text.parse::<Ipv4Addr>().is_ok() => Self::Address(text),
             None if text == "ignore" => Self::Ignore,
             None if text.len() > 12 && text.parse::<Mac>().is_ok() => {
-                Self::Bad("has a hardware address without colons: add them")
+                Self::Bad("has a MAC address without colons: add them")
             }
             None if is_time => Self::Other("lease time", LEASES),
             None => Self::Name(text),

@@ -14,7 +14,7 @@ use super::list::{self, Column, is_bmc};
 /// How the names of cards begin, as in `n1-eth0`.
 const CARDS: [&str; 7] = ["eth", "en", "em", "nic", "lan", "port", "bond"];
 /// Why the client identifier of a host with a hardware address is left out.
-const SECOND_IDENTIFIER: &str = "the hardware address identifies the machine";
+const SECOND_IDENTIFIER: &str = "the MAC address identifies the machine";
 
 /// Identifies `host` by a client identifier, unless it has a hardware address.
 pub(super) fn add_client_id(host: &mut Listed, id: &[u8], remarks: &mut Remarks) {
@@ -123,8 +123,7 @@ fn name_cards_alike(hosts: &mut [Listed], remarks: &mut Remarks) {
         if names.get(&key(host)).is_some_and(|names| names.len() > 1) {
             let machine = without_card(&host.name).to_owned();
             if machine != short(&host.name) {
-                let why =
-                    "another card has its address, so they are one machine, without the card in its name";
+                let why = "another NIC has its address, so they are one machine, without the NIC in its name";
                 remarks.note(host.line, "name", &host.name, why);
             }
             host.name = machine;

@@ -69,11 +69,11 @@ pub(super) fn read_mac(text: &str) -> Result<Option<Mac>, String> {
     match text.replace(['‐', '‑', '–'], "-").parse::<Mac>() {
         _ if text.is_empty() => Ok(None),
         Ok(mac) if mac.is_unicast() => Ok(Some(mac)),
-        Ok(mac) => Err(format!("no card can have the address {mac}: check it")),
+        Ok(mac) => Err(format!("no NIC can have the address {mac}: check it")),
         Err(_) if text.replace(',', ".").parse::<f64>().is_ok() => Err(format!(
             "`{text}` has lost digits, as in a spreadsheet's number: format the column as text, and enter it again"
         )),
-        Err(_) => Err(format!("`{text}` is not one hardware address, like 52:54:00:12:34:56")),
+        Err(_) => Err(format!("`{text}` is not one MAC address, like 52:54:00:12:34:56")),
     }
 }
 

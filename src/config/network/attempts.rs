@@ -132,7 +132,7 @@ pub fn setting(step: &Step) -> String {
         Step::Rename { to, .. } => format!("the name {to}"),
         Step::Create(name, _) => format!("the interface {name}"),
         Step::Join { port, master } => format!("the port {port} of {master}"),
-        Step::SetHardwareAddress(name, _) => format!("the hardware address of {name}"),
+        Step::SetHardwareAddress(name, _) => format!("the MAC address of {name}"),
         Step::SetMode(name, _) => format!("the mode of {name}"),
         Step::SetMtu(name, mtu) => format!("the MTU {mtu} of {name}"),
         Step::Tune(name, _) => format!("the rings and offloads of {name}"),

@@ -62,7 +62,7 @@ pub fn name_by_entries(links: &mut Links, wanted: &Interfaces, observed: &Observ
     let mistake = |(card, name)| Mistake {
         name,
         why: format!(
-            "another interface has this name, so the card stays {card}: choose another name, or reboot if an earlier \
+            "another interface has this name, so the NIC stays {card}: choose another name, or reboot if an earlier \
              configuration gave it away"
         ),
     };
@@ -148,7 +148,7 @@ mod tests {
         };
         let find = |card: &str| {
             let number: usize = card.get(9..11).map_or(99, |bus| bus.parse().unwrap());
-            cards.get(number).map(|name| (*name).to_owned()).ok_or_else(|| "no such card".to_owned())
+            cards.get(number).map(|name| (*name).to_owned()).ok_or_else(|| "no such NIC".to_owned())
         };
         let wanted = toml::from_str(text).unwrap();
         let (mut links, mut mistakes) = resolve(&wanted, &base, find);

@@ -11,7 +11,7 @@ use super::cards::{misnamed, rename_steps};
 use super::links::{ETHERNET_MTU, Kind, Link, Links, MAIN_TABLE, Route, Step, Tuning, order, steps};
 use super::observed::{Observed, Seen};
 
-const GONE: &str = "the card is gone: load its driver again, or take it back from a container";
+const GONE: &str = "the NIC is gone: load its driver again, or take it back from a container";
 
 /// What differs.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -63,8 +63,8 @@ pub fn resolve(
 /// Explains that `name` is neither a card nor an interface of the configuration.
 pub(crate) fn not_a_card(name: &str) -> String {
     format!(
-        "`{name}` names no card, because the kernel's names can change with each boot: write \"boot\", a PCI address \
-         like \"pci:0000:3b:00.1\" (`lspci -D`), a hardware address, or the name of another entry of `network`"
+        "`{name}` names no NIC, because the kernel's names can change with each boot: write \"boot\", a PCI address \
+         like \"pci:0000:3b:00.1\" (`lspci -D`), a MAC address, or the name of another entry of `network`"
     )
 }
 
@@ -160,7 +160,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
                 .collect(),
         };
         if link.tuning != Tuning::default() && link.kind != Kind::Port {
-            return Err("ring sizes and offloads belong to a card: give it an entry of its own".into());
+            return Err("ring sizes and offloads belong to a NIC: give it an entry of its own".into());
         }
         for address in address.iter().flat_map(|addresses| &addresses.0) {
             match address {
@@ -258,7 +258,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
             let port = self.kernel_name(port)?;
             let link = self.links.entry(port.clone()).or_insert_with(Link::port);
             if is_bond && !matches!(link.kind, Kind::Port | Kind::Partition { .. }) {
-                return Err(format!("{port} is not a network card, so it cannot be bonded"));
+                return Err(format!("{port} is not a NIC, so it cannot be bonded"));
             }
             if let Some(other) = &link.master {
                 return Err(format!("{port} is a port of {other} already"));
@@ -315,7 +315,7 @@ impl<F: Fn(&str) -> Result<String, String>> Resolver<'_, F> {
         lost.map_or(Ok(()), |(name, master)| {
             Err(Mistake {
                 name: name.clone(),
-                why: format!("its card is a port of {master}: set on = \"{master}\""),
+                why: format!("its NIC is a port of {master}: set on = \"{master}\""),
             })
         })
     }
@@ -372,7 +372,7 @@ mod tests {
         });
         let find = |port: &str| match port {
             "pci:0000:3b:00.1" => Ok("eth1".to_owned()),
-            other => Err(format!("this machine has no card {other}")),
+            other => Err(format!("this machine has no NIC {other}")),
         };
         let (links, mistakes) = resolve(&wanted.collect(), base, find);
         (links, mistakes.iter().map(ToString::to_string).collect())
@@ -538,7 +538,7 @@ mod tests {
             ("x = {ports = 'boot', bond = '802.3ad', mode = 'connected'}", "`mode` belongs"),
             ("x = {on = 'boot'}", "set `ports`"),
             ("x = {ports = 'boot', bond = '802.3ad', vlan = 5}", "only one of"),
-            ("x = {ports = 'pci:0000:99:00.0'}", "no card"),
+            ("x = {ports = 'pci:0000:99:00.0'}", "no NIC"),
             ("x = {bond = '802.3ad', ports = 'boot', address = 'dhcp'}", "remove \"dhcp\""),
             ("x = {on = 'boot', vlan = 5, mtu = 9000}", "has an MTU of 1500"),
             ("x = {on = 'boot', vlan = 5, address = '10.1.0.0/30'}", "no room"),

@@ -183,7 +183,7 @@ fn of_network(image: &dyn Image, interfaces: &Interfaces) -> Verdict {
         let has_manager =
             image.has_program("systemd-networkd") || is_card && image.has_program("NetworkManager");
         if interface.address.iter().any(|all| all.0.contains(&InterfaceAddress::Dhcp)) && !has_manager {
-            let why = "\"dhcp\" needs systemd-networkd, or NetworkManager for a card: add it to the image";
+            let why = "\"dhcp\" needs systemd-networkd, or NetworkManager for a NIC: add it to the image";
             // The image's own settings may start another client.
             let has_client =
                 ["dhclient", "dhcpcd", "udhcpc", "wicked"].iter().any(|it| image.has_program(it));

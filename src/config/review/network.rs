@@ -184,7 +184,7 @@ fn conflicts(base: &Base, links: &Links) -> Vec<Mistake> {
                 )
             } else if share_subnet(link, other) && link.rules.is_empty() && !base.is_on(link) {
                 format!(
-                    "{other_name} is in the same subnet, and one card would send all packets: give each its own `table`"
+                    "{other_name} is in the same subnet, and one NIC would send all packets: give each its own `table`"
                 )
             } else {
                 continue;

@@ -61,7 +61,7 @@ pub(super) fn check_card(name: &str, interfaces: &Interfaces) -> Option<Remark> 
         && card.contains(|c: char| c.is_ascii_digit());
     (is_card && !is_of_kernel).then(|| {
         Remark::Note(format!(
-            "the kernel does not call this card `{card}`: use the name that `ip link` shows, or `*`"
+            "the kernel does not call this NIC `{card}`: use the name that `ip link` shows, or `*`"
         ))
     })
 }

@@ -69,7 +69,7 @@ impl Topology {
                 Some("Secure Boot is not supported on arm64")
             }
             () if card.0 != netlab::Card::Virtio => {
-                Some("the firmware for arm64 can boot only from a virtio card")
+                Some("the firmware for arm64 can boot only from a virtio NIC")
             }
             () => None,
         }

@@ -204,10 +204,8 @@ impl Topology {
         if let Some(mac) = &machine.mac
             && mac.get_ref().parse().ok().is_none_or(|Mac([first, ..])| first & 1 == 1)
         {
-            let why = format!(
-                "{:?} is not an Ethernet address of a card, such as 02:00:00:00:00:01",
-                mac.get_ref()
-            );
+            let why =
+                format!("{:?} is not an Ethernet address of a NIC, such as 02:00:00:00:00:01", mac.get_ref());
             mistakes.add(mac.span(), &field("mac"), why);
         }
         if let Some(address) = machine.address.as_ref().filter(|_| machine.count.is_some()) {

@@ -43,7 +43,7 @@ impl FromStr for CardModel {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        value_of(&CARDS, text, "a network card of the lab").map(Self)
+        value_of(&CARDS, text, "a NIC of the lab").map(Self)
     }
 }
 

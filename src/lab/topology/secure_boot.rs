@@ -70,7 +70,7 @@ impl Topology {
                 Some("a BIOS has no Secure Boot: remove `firmware`")
             }
             _ if card.0 != netlab::Card::Virtio => {
-                Some("the ROM of this card is not signed: use card = \"virtio\"")
+                Some("the ROM of this NIC is not signed: use card = \"virtio\"")
             }
             _ => None,
         }

@@ -74,7 +74,7 @@ fn set_offloads(link: LinkIndex, tuning: &Tuning) -> Result<(), NetlinkError> {
     if unchanged.is_empty() {
         return Ok(());
     }
-    let why = format!("the card cannot change {} (see `ethtool -k`)", unchanged.join(", "));
+    let why = format!("the NIC cannot change {} (see `ethtool -k`)", unchanged.join(", "));
     Err(NetlinkError::Refused { what: WHAT, source: std::io::Error::other(why) })
 }
 

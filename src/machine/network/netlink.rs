@@ -245,7 +245,7 @@ pub(super) fn rename(link: LinkIndex, name: &str) -> Result<(), NetlinkError> {
 
 /// Sets the hardware address of an interface.
 pub fn set_hardware_address(link: LinkIndex, mac: Mac) -> Result<(), NetlinkError> {
-    change("set the hardware address", link, LinkAttribute::Address(mac.0.to_vec()))
+    change("set the MAC address", link, LinkAttribute::Address(mac.0.to_vec()))
 }
 
 fn change(what: &'static str, link: LinkIndex, attribute: LinkAttribute) -> Result<(), NetlinkError> {

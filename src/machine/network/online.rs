@@ -45,7 +45,7 @@ pub fn wait_main() -> ExitCode {
             return ExitCode::SUCCESS;
         }
         if began.elapsed() >= DEADLINE {
-            eprintln!("no card, link or address after {} s: {}", DEADLINE.as_secs(), missing.join(", "));
+            eprintln!("no NIC, link or address after {} s: {}", DEADLINE.as_secs(), missing.join(", "));
             return ExitCode::SUCCESS;
         }
         std::thread::sleep(POLL);

@@ -79,16 +79,16 @@ pub fn find(ports: &[Port], wanted: &str) -> Result<String, String> {
                 format!(
                     "{} ({})",
                     port.mac,
-                    place.map_or("no PCI card".into(), |place| format!("pci:{place}"))
+                    place.map_or("no PCI NIC".into(), |place| format!("pci:{place}"))
                 )
             });
             let known = known.collect::<Vec<_>>().join(", ");
             // The card's driver may still be loading.
-            Err(retrying(format!("this machine has no card {wanted}; it has {known}")))
+            Err(retrying(format!("this machine has no NIC {wanted}; it has {known}")))
         }
         several => {
             let names = several.iter().map(|port| port.mac.as_str()).collect::<Vec<_>>().join(", ");
-            Err(format!("{wanted} has several ports: select one by its hardware address ({names})"))
+            Err(format!("{wanted} has several ports: select one by its MAC address ({names})"))
         }
     }
 }

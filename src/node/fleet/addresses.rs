@@ -43,8 +43,8 @@ impl Reason {
         match self {
             Self::OtherServer => (
                 "Another DHCP server assigns the addresses, and does not read the configuration.",
-                "Reserve the address in that server, or change `address`. After a change of the card, also delete the old \
-                 card's lease there: the server holds the address until that ends. Then reboot.",
+                "Reserve the address in that server, or change `address`. After a change of the NIC, also delete the old \
+                 NIC's lease there: the server holds the address until that ends. Then reboot.",
             ),
             Self::OtherSubnet => (
                 "It is connected to another subnet than that of its fixed address.",

@@ -23,25 +23,25 @@ const STOPPED: Text = (
 );
 const LISTED_ONLY: Text = (
     "The configuration does not list it, and has `strangers = \"no\"`. Nodes ignore the requests of such a host.",
-    "Add a [node] section with its hardware address.",
+    "Add a [node] section with its MAC address.",
 );
 const NO_MAC: Text = (
     "The configuration gives it no `mac`. Unless it has a `uuid` or a `client-id`, no node can recognise it.",
-    "Add its hardware address; `bootfabric config name` finds that.",
+    "Add its MAC address; `bootfabric config name` finds that.",
 );
 const POOL_FULL: Text =
     ("Every address of the pool is in use.", "Widen the pool, or give the machine a fixed address.");
 const NO_DISCOVER: [Text; 3] = [
     (
         "It is off, or does not boot from the network.",
-        "Power it on, and put this card first in the firmware's boot order, with PXE over IPv4 enabled.",
+        "Power it on, and put this NIC first in the firmware's boot order, with PXE over IPv4 enabled.",
     ),
     ("The cable or the VLAN is wrong.", "Connect it to the network of a node, or set up a DHCP relay."),
     ("Spanning tree blocks the port until the firmware gives up.", "Make the port an edge port (PortFast)."),
 ];
 const OFF_WITHOUT_IPV4: Text = (
     NO_DISCOVER[0].0,
-    "Power it on, and put this card first in the firmware's boot order, with PXE or HTTP boot over IPv6 enabled.",
+    "Power it on, and put this NIC first in the firmware's boot order, with PXE or HTTP boot over IPv6 enabled.",
 );
 const OVER_IPV6: [Text; 4] = [
     (
@@ -68,7 +68,7 @@ const ONLY_LEASE: [Text; 2] = [
     ),
     (
         "It has started a system from its disk.",
-        "Put this card first in the firmware's boot order, with PXE over IPv4 enabled.",
+        "Put this NIC first in the firmware's boot order, with PXE over IPv4 enabled.",
     ),
 ];
 const NO_OFFER: [Text; 2] = [
@@ -112,7 +112,7 @@ const NO_REQUEST: [Text; 3] = [
 const PROXY: [Text; 4] = [
     (
         "The other DHCP server gives it no address.",
-        "Start that server and reset the machine, or look for the hardware address in the server's log. If you have \
+        "Start that server and reset the machine, or look for the MAC address in the server's log. If you have \
          removed the server, set `dhcp = \"fabric\"` for the subnet (docs/guide/move-in.md).",
     ),
     ("Its firmware ignores the proxy's offer.", "Start the node with `up --dhcp proxy-4011`."),
@@ -145,7 +145,7 @@ const SECURE_BOOT_BESIDE_SERVER: Text = (
     "The console then says \"Access Denied\". Switch Secure Boot off. The factory's keys need an image with `--shim`, and the other DHCP server must then name the boot file (docs/guide/factory-keys.md). With your own keys, check `bootfabric secure-boot status`.",
 );
 const LOADER_HANGS: Text = (
-    "The loader hangs, or cannot drive the card.",
+    "The loader hangs, or cannot drive the NIC.",
     "Look at its console. Update the firmware, or serve another iPXE build with `up --files`.",
 );
 const HTTP_BLOCKED: Text =
@@ -165,8 +165,8 @@ const NO_MEMORY_TO_LOAD: Text = (
 );
 const NO_FIRST_STAGE: [Text; 4] = [
     (
-        "The first stage has no driver or no firmware for the network card.",
-        "Its console names the card. Build the image with `--modules pc`, or add the module (docs/guide/drivers.md).",
+        "The first stage has no driver or no firmware for the NIC.",
+        "Its console names the NIC. Build the image with `--modules pc`, or add the module (docs/guide/drivers.md).",
     ),
     ("The link does not come up again under Linux.", "Check the cable, and make the port an edge port."),
     (
@@ -271,7 +271,7 @@ const NO_MEMORY_FOR_ROOT: Text = (
 );
 const DISK: Text = (
     "The disk is missing, too small, in use or faulty, or holds other data.",
-    "Check `bootfabric.disk` on its kernel line (docs/guide/disks.md).",
+    "Check `bootfabric.disk` on its kernel command line (docs/guide/disks.md).",
 );
 
 /// Returns the likely causes of a failure in a phase of the first stage.
@@ -494,7 +494,7 @@ fn missing_file(finding: &Finding<'_>, machine: &MachineFacts) -> Option<Cause> 
 pub(super) fn of_lease_without_boot(dhcp: DhcpFacts) -> Vec<Cause> {
     let [device, mut disk] = ONLY_LEASE;
     if dhcp.ipv6_only {
-        disk.1 = "Put this card first in the firmware's boot order, with PXE or HTTP boot over IPv6 enabled.";
+        disk.1 = "Put this NIC first in the firmware's boot order, with PXE or HTTP boot over IPv6 enabled.";
     }
     [device, disk].map(|(cause, remedy)| Cause { cause: cause.into(), remedy: remedy.into() }).to_vec()
 }

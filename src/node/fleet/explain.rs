@@ -112,7 +112,7 @@ pub fn explain(facts: &Facts, wanted: &str) -> Result<Explanation, String> {
             Ok(explanation(facts, &MachineFacts { id: mac.clone(), ..MachineFacts::default() }))
         }
         (None, None) => Err(format!(
-            "no machine is called `{}`: `bootfabric status` lists the names; a machine that has none yet goes by its hardware address",
+            "no machine is called `{}`: `bootfabric status` lists the names; a machine that has none yet goes by its MAC address",
             wanted.escape_debug()
         )),
     }

@@ -10,7 +10,7 @@ pub(super) fn note(kind: FaultKind) -> &'static str {
         FaultKind::Blocked => "could not boot others because of a firewall",
         FaultKind::PortTaken => "could not boot others because another server has the HTTP port",
         FaultKind::SameKey => "shared a node key with another machine",
-        FaultKind::SameMac => "shared a hardware address with another machine",
+        FaultKind::SameMac => "shared a MAC address with another machine",
         FaultKind::StoreFull => "ran out of space",
         FaultKind::NoMemory => "ran short of memory",
         FaultKind::Damaged => "found damaged data in the store",
@@ -49,7 +49,7 @@ pub(super) fn cause(kind: FaultKind) -> (&'static str, &'static str) {
             "Switch the copy off, and boot or install it from the network, so that it gets its own key.",
         ),
         FaultKind::SameMac => (
-            "Two machines have the same hardware address, as copies of a virtual machine do.",
+            "Two machines have the same MAC address, as copies of a virtual machine do.",
             "Give one of them another address, and reboot it.",
         ),
         FaultKind::StoreFull => (

@@ -277,7 +277,7 @@ impl Network {
     /// Returns the network as a node has set it, or else as the first stage has.
     fn state(&self) -> anyhow::Result<State> {
         let Options { state, address, families, .. } = &*self.options;
-        let mac = self.options.mac.context("the card has no Ethernet address")?;
+        let mac = self.options.mac.context("the NIC has no Ethernet address")?;
         Ok(State::current(state, &self.link.get().name, mac, *address, *families)?)
     }
 

@@ -259,7 +259,7 @@ impl BootPlanner {
         let (kernel, first_stage) = fetched
             .await
             .with_context(|| format!("no node sent the kernel within {} s", BLOBS_TIMEOUT.as_secs()))??;
-        ensure!(line.len() <= MAX_LINE, "the kernel line would be {} characters long", line.len());
+        ensure!(line.len() <= MAX_LINE, "the kernel command line would be {} characters long", line.len());
         let root = self.fetcher.complete(&release.root);
         Ok(NextBoot {
             release: id,
@@ -367,7 +367,7 @@ fn check_booted(booted: &str, has_slots: bool) -> anyhow::Result<()> {
     let keys: Vec<_> = words.iter().filter_map(|word| fabric_key(word)).collect();
     ensure!(
         !keys.is_empty(),
-        "this machine was not booted by the fabric (no bootfabric.* on its kernel line)"
+        "this machine was not booted by the fabric (no bootfabric.* on its kernel command line)"
     );
     let on_disk = words.iter().any(|word| {
         let value = word.split_once('=').map_or("", |(_, value)| value);

@@ -134,7 +134,7 @@ impl Inventory {
             return self.local.page().await;
         };
         let Ok(mac) = mac.to_ascii_lowercase().replace("%3a", ":").parse::<Mac>() else {
-            return page(Report::without("", State::Failed, "`mac` is not a hardware address"));
+            return page(Report::without("", State::Failed, "`mac` is not a MAC address"));
         };
         let macs = [mac.to_string()];
         let report = match self.public.try_acquire() {

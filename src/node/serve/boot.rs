@@ -174,7 +174,7 @@ impl BootServices {
         tasks: &mut Supervisor,
         stop: CancellationToken,
     ) -> anyhow::Result<()> {
-        let own = self.options.mac.context("the interface's hardware address is not an Ethernet one")?;
+        let own = self.options.mac.context("the interface's MAC address is not an Ethernet one")?;
         let identity = Identity {
             mode: self.options.dhcp.into(),
             proxy_style: self.options.dhcp.into(),

@@ -518,7 +518,7 @@ mod tests {
         assert!(line.contains("bootfabric.address=10.77.0.30/24"));
         assert!(line.contains(" console=ttyS0 bootfabric.root=zram bootfabric.release="), "{line}");
         assert!(line.contains(" bootfabric.name=n1"), "{line}");
-        assert!(line.contains("bootfabric.mac=${netX/mac}"), "the card that loaded it");
+        assert!(line.contains("bootfabric.mac=${netX/mac}"), "the NIC that loaded it");
         assert!(
             line.contains("bootfabric.peers=10.77.0.1,10.77.0.2,10.77.0.3,10.77.0.4,10.77.0.5 "),
             "{line}"

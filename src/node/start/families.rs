@@ -153,7 +153,7 @@ impl Change {
     }
 
     fn rebase(&self, config: &NodeConfig, number: Ipv4Net) -> anyhow::Result<()> {
-        let mac = config.mac.parse().ok().context("the card has no Ethernet address")?;
+        let mac = config.mac.parse().ok().context("the NIC has no Ethernet address")?;
         let mut state = State::current(&config.state, &config.interface, mac, number, config.families)?;
         // A machine that has booted without IPv4 knows no router of that family.
         let configured = self.configuration.gateway_of(number.addr(), Some(&config.name));
@@ -195,7 +195,7 @@ fn add_if_missing(interface: &str, address: IpNet, role: Role) -> anyhow::Result
             add(interface, ipv6).with_context(|| {
                 format!(
                     "cannot add {address} to {interface}; is IPv6 turned off by the sysctl \
-                     net.ipv6.conf.{interface}.disable_ipv6, or by ipv6.disable on the kernel line?"
+                     net.ipv6.conf.{interface}.disable_ipv6, or by ipv6.disable on the kernel command line?"
                 )
             })?;
         }

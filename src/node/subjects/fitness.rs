@@ -155,7 +155,7 @@ impl Fault {
             Self::Damaged { chunks } => format!("damaged chunks that no node has replaced: {chunks}"),
             Self::Repaired { chunks } => format!("chunks that it has replaced: {chunks}"),
             Self::Slow { bytes_per_second } => format!("it sends {}/s", human_bytes(*bytes_per_second)),
-            Self::SameMac { other } => format!("the node at {other} has the same hardware address"),
+            Self::SameMac { other } => format!("the node at {other} has the same MAC address"),
             Self::SameKey { other } => format!("the node at {other} has the same node key"),
             Self::OtherFabric { server } => format!("{server} answers DHCP for another fabric"),
             Self::ProxyArp { device } => format!("{} answers ARP for every address", Mac(*device)),

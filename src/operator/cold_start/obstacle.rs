@@ -97,7 +97,7 @@ impl Obstacle {
             Self::NoBootServer => "would get no answer, because no node boots machines".to_owned(),
             Self::DhcpStopped => "would get no answer, because DHCP is stopped".to_owned(),
             Self::NotListed => {
-                "would get no answer, because `strangers = \"no\"` and the configuration lacks the hardware address".to_owned()
+                "would get no answer, because `strangers = \"no\"` and the configuration lacks the MAC address".to_owned()
             }
             Self::NoSubnet => "would get no address from the nodes, because the configuration lacks the subnet".to_owned(),
             Self::PoolTooSmall(subnet) => format!("might get no address, because the pool of {subnet} is too small"),
@@ -105,7 +105,7 @@ impl Obstacle {
                 format!("would get no boot file as a {class} client, because no node has the loader `{file}`")
             }
             Self::NoMembership => "would not be admitted, because the list's membership is missing".to_owned(),
-            Self::OtherCard => "would not be admitted, because the list has another hardware address".to_owned(),
+            Self::OtherCard => "would not be admitted, because the list has another MAC address".to_owned(),
             Self::NotAdmitted => "would wait for `bootfabric member admit`".to_owned(),
             Self::NoVersion(why) => format!("would find no version: {why}"),
             Self::VersionGone(label) => format!("would not find {label}, which a rollout has chosen"),

@@ -89,7 +89,7 @@ impl fmt::Display for Effect {
             Change::Dropped(Some(obstacle)) => {
                 format!("{names} would count as unlisted, and at the next boot {}", obstacle.consequence())
             }
-            Change::Replaced => format!("{names} would be listed with other hardware addresses"),
+            Change::Replaced => format!("{names} would be listed with other MAC addresses"),
             Change::Disconnected => format!("{names} would be disconnected until the next boot"),
             Change::Obstacle(obstacle @ Obstacle::Stranded(_)) => {
                 format!("{names} {}", obstacle.consequence())

@@ -37,7 +37,7 @@ const ANSWER: &str = "/run/bootfabric/prepared.json";
 const LOG: &str = "/run/bootfabric/install.log";
 /// The remedy for a disk that fails.
 pub(crate) const DISK_FAILURE_REMEDY: &str = "start this machine again to repeat the installation, and replace the disk if it fails again; without bootfabric.disk and \
-     bootfabric.root=disk on the kernel line the machine runs from memory";
+     bootfabric.root=disk on the kernel command line the machine runs from memory";
 /// This program.
 const PROGRAM: &str = "/proc/self/exe";
 

@@ -53,7 +53,7 @@ mod tests {
     fn a_doubtful_lease_waits_for_the_other_cards() {
         for first in [FOREIGN, STRANGER] {
             assert_eq!([NOW, GRACE].map(|waited| choose(&[Some(first), None], waited)), [None, Some(0)]);
-            assert_eq!(choose(&[Some(first)], NOW), Some(0), "there is no other card");
+            assert_eq!(choose(&[Some(first)], NOW), Some(0), "there is no other NIC");
         }
         assert_eq!(choose(&[None, None], GRACE), None);
     }

@@ -52,7 +52,7 @@ impl Findings {
             let what = if self.present.is_empty() {
                 "no network interface has a driver"
             } else {
-                "cards without an interface"
+                "NICs without an interface"
             };
             errors.push(format!("{what} ({})", found.cards));
             if self.firmware.is_empty() {
@@ -60,7 +60,7 @@ impl Findings {
             }
         }
         if self.has_stand_ins {
-            errors.push("no node answers over another card".to_owned());
+            errors.push("no node answers over another NIC".to_owned());
             remedies.push("check the cable, and that a node of bootfabric.peers runs".to_owned());
         }
         if errors.is_empty() {
@@ -71,9 +71,9 @@ impl Findings {
         }
         if remedies.is_empty() {
             remedies.push(if self.refused.is_empty() {
-                "connect a wired network card; a USB card may need its module in the image".to_owned()
+                "connect a wired NIC; a USB NIC may need its module in the image".to_owned()
             } else {
-                "the card or its driver has failed: see the kernel's messages".to_owned()
+                "the NIC or its driver has failed: see the kernel's messages".to_owned()
             });
         }
         (errors.join("; "), remedies.join("; or "))
@@ -123,10 +123,7 @@ mod tests {
         let (error, remedy) =
             Findings { present: vec![nic(2, true)], wanted, has_stand_ins: true, ..Findings::default() }
                 .words();
-        assert!(
-            error.ends_with("has eth2 (52:54:00:00:00:02); no node answers over another card"),
-            "{error}"
-        );
+        assert!(error.ends_with("has eth2 (52:54:00:00:00:02); no node answers over another NIC"), "{error}");
         assert!(remedy.contains("bootfabric.peers"), "{remedy}");
     }
 }

@@ -72,7 +72,7 @@ pub(crate) fn end(boot: &mut Boot) {
     for card in cards {
         match &chosen {
             Some((name, mac)) if *name == card.name && *mac != card.mac => boot.console.print(&format!(
-                "note: no card has {mac}, with which the firmware booted; {name} uses it instead of {}",
+                "note: no NIC has {mac}, with which the firmware booted; {name} uses it instead of {}",
                 card.mac
             )),
             _ => {

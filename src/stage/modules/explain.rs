@@ -76,8 +76,8 @@ impl Drivers<'_> {
                     kernel's messages"
                 .to_owned();
         }
-        "build the image again with the module for this card (`image build --modules`); `modprobe --resolve-alias` with the text \
-         above names it on any Linux that supports the card"
+        "build the image again with the module for this NIC (`image build --modules`); `modprobe --resolve-alias` with the text \
+         above names it on any Linux that supports the NIC"
             .to_owned()
     }
 }
@@ -114,7 +114,12 @@ mod tests {
     #[test]
     fn each_cause_has_its_remedy() {
         for (modalias, driver, behind, expected) in [
-            ("pci:1", None, "", "the kernel line blacklists igb: remove the driver from the blacklist"),
+            (
+                "pci:1",
+                None,
+                "",
+                "the kernel command line blacklists igb: remove the driver from the blacklist",
+            ),
             ("pci:2", Some("mlx4_core"), "auxiliary:eth", "`--modules pc,mlx4_en`"),
             (
                 "pci:2",
@@ -123,7 +128,7 @@ mod tests {
                 "mlx4_core made no interface: the driver may need a firmware file",
             ),
             ("pci:3", None, "", "`--modules pc,qlcnic`"),
-            ("pci:4", None, "", "card, pci:4: build the image again with the module for this card"),
+            ("pci:4", None, "", "NIC, pci:4: build the image again with the module for this NIC"),
         ] {
             let text = diagnose(modalias, driver, behind);
             assert!(text.contains(expected), "{text}");

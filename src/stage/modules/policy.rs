@@ -38,7 +38,7 @@ impl Policy {
             list.is_some_and(|list| list.split(',').any(|listed| ModuleName::new(listed) == *name))
         };
         if words.into_iter().any(lists) {
-            return Some("the kernel line");
+            return Some("the kernel command line");
         }
         self.image.blacklist.contains(name).then_some("the image's modprobe.d")
     }
@@ -65,7 +65,7 @@ mod tests {
             "modprobe.blacklist=a,cdc-ether modprobe.blacklist=\"b\" module_blacklist=c rd.driver.blacklist=d -- module_blacklist=e\n",
         );
         let by = |name| policy.blacklisted_by(&ModuleName::new(name));
-        assert_eq!(["a", "cdc_ether", "b", "c", "d"].map(by), [Some("the kernel line"); 5]);
+        assert_eq!(["a", "cdc_ether", "b", "c", "d"].map(by), [Some("the kernel command line"); 5]);
         assert_eq!(["r8169", "e", "cdc"].map(by), [Some("the image's modprobe.d"), None, None]);
     }
 }

@@ -64,7 +64,7 @@ fn orphans_below(sys: &Path) -> Vec<Orphan> {
     for device in entries(&sys.join("bus/virtio/devices")) {
         // Device 1: network card (Virtual I/O Device specification 1.2, section 5).
         if line_of(&device.join("device")).is_some_and(|id| id == "0x0001") {
-            orphans.extend(orphan(&device, "virtio network card".to_owned()));
+            orphans.extend(orphan(&device, "virtio NIC".to_owned()));
         }
     }
     orphans

@@ -97,12 +97,12 @@ fn a_machine_whose_containers_come_and_go_stays_healthy_and_is_repaired() -> any
 #[test]
 fn the_rails_of_the_guide_come_late_and_return_with_their_driver() -> anyhow::Result<()> {
     let Some((site, machine)) = boot("rails", &configuration())? else { return Ok(()) };
-    site.config_status("failed", "no card pci:0000:18:00.0")?;
+    site.config_status("failed", "no NIC pci:0000:18:00.0")?;
     fs::create_dir(site.cluster("net"))?;
     run(&mut machine.shell("busybox mount --bind /cluster/net /sys/class/net"));
     let wait = format!("exec -a {} {}", machine::network::online::WAITER, model::paths::PROGRAM);
     let online = machine.host.spawn("online", &mut machine.shell(&wait))?;
-    site.config_status("failed", "no card")?;
+    site.config_status("failed", "no NIC")?;
     ensure!(online.is_running(), "{}", online.describe());
 
     load_driver(&site, &machine, "eth")?;
@@ -116,10 +116,10 @@ fn the_rails_of_the_guide_come_late_and_return_with_their_driver() -> anyhow::Re
     assert_eq!(configured.matches("mtu 9000").count(), 8, "{configured}");
 
     shell(&machine, "for n in 1 2 3 4 5 6 7 8; do ip link delete rail$n; done");
-    site.config_status("failed", "network.rail1: the card is gone")?;
+    site.config_status("failed", "network.rail1: the NIC is gone")?;
     (1..=8).try_for_each(|number| fs::remove_dir_all(site.cluster(&format!("net/rail{number}"))))?;
     site.configure(&format!("{}\n[all]\nfiles.'/etc/motd'.text = 'gone'", configuration()))?;
-    site.config_status("failed", "no card pci:0000:18:00.0")?;
+    site.config_status("failed", "no NIC pci:0000:18:00.0")?;
     load_driver(&site, &machine, "ens")?;
     has_settings(&machine, &configured)?;
     site.config_status("done", "")?;

@@ -81,7 +81,10 @@ fn boot(
     let nodes = machines.iter().enumerate().map(power_on).collect::<anyhow::Result<Vec<_>>>()?;
     for (n, node) in nodes.iter().enumerate() {
         node.wait_for("release-verified").with_context(|| node.machine.describe())?;
-        ensure!(node.machine.console().contains(&argument(n)), "the kernel line is not the machine's");
+        ensure!(
+            node.machine.console().contains(&argument(n)),
+            "the kernel command line is not the machine's"
+        );
         println!("{:.1} s: machine{n} has the release", cluster.lab().elapsed().as_secs_f64());
     }
     wait_until("each machine announces the rack of its group", STEP_DEADLINE, || {

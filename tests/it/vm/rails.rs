@@ -35,7 +35,7 @@ const SETTINGS: &str = "{ ip -br -4 address; ip -4 route show table all; ip rule
 const SPREAD: &str = "sed -n 's/.*Shmem: *\\([0-9]*\\).*/\\1/p' /sys/devices/system/node/node?/meminfo";
 
 #[test]
-#[ignore = "soak: a Debian with two processors and nine cards"]
+#[ignore = "soak: a Debian with two processors and nine NICs"]
 fn a_machine_with_eight_rails_keeps_them_when_their_driver_is_loaded_again() -> anyhow::Result<()> {
     let root = |_: &std::path::Path| super::guide::root_with("debian-nftables", "nftables");
     let Some(guide) = Guide::new("rails", "", Some("gpu"), root)? else { return Ok(()) };

@@ -131,7 +131,7 @@ fn odd_machine_shows_its_failure(evening: &Evening) -> anyhow::Result<()> {
     // The vendor and device of the card. The screen wraps long lines.
     ensure!(
         screen.replace('\n', "").contains("8086:10d3"),
-        "the screen of odd does not name its card:\n{screen}"
+        "the screen of odd does not name its NIC:\n{screen}"
     );
     Ok(())
 }

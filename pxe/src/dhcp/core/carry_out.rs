@@ -89,7 +89,7 @@ impl Core {
         let kept = if self.settings.pool_machines().is_empty() { "" } else { " or kept for listed machines" };
         let reason = format!(
             "all {size} addresses of the pool are held{kept}: widen the pool (`bootfabric config set`), or, if there are fewer machines \
-             than that, look for one that invents hardware addresses (`bootfabric status` lists the leases)"
+             than that, look for one that invents MAC addresses (`bootfabric status` lists the leases)"
         );
         self.emit(BootEvent { reason: Some(reason), ..event(request, Stage::PoolFull) });
     }

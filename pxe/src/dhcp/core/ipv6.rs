@@ -286,7 +286,7 @@ impl Core {
             return;
         }
         self.ipv6.reported_unknown = Some(self.now);
-        let why = "a DHCPv6 relay forwards a machine whose hardware address is not known, so it cannot boot: turn on the \
+        let why = "a DHCPv6 relay forwards a machine whose MAC address is not known, so it cannot boot: turn on the \
                    relay's option 79 (client link-layer address)";
         self.warn(Holder::Foreign(Ipv4Addr::UNSPECIFIED), why.to_owned());
     }

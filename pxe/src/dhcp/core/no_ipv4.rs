@@ -13,7 +13,7 @@ use super::ipv6::FIRST_RANKS;
 use super::{Core, Output, Request};
 
 const NO_IPV4: &str = "its firmware asks over IPv4, and the configuration has `ipv4 = false`: put PXE or HTTP boot \
-                       over IPv6 first in its boot order. A BIOS has neither, and needs iPXE in its card";
+                       over IPv6 first in its boot order. A BIOS has neither, and needs iPXE in its NIC";
 
 impl Core {
     /// Answers iPXE, and reports firmware: that may never try IPv6.

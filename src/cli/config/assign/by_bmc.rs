@@ -49,7 +49,7 @@ pub(super) fn run(args: &Args, range: &str, target: &TargetArgs) -> anyhow::Resu
     let mut names = bmcs.select(range)?;
     let identified = bmcs.configuration.identified();
     names.retain(|name| !identified.contains(name.as_str()));
-    ensure!(!names.is_empty(), "all these machines have a hardware address or a UUID already");
+    ensure!(!names.is_empty(), "all these machines have a MAC address or a UUID already");
     let fleet = bmcs.fleet(&names, args.pace.timeout())?;
     let results = if args.bmc {
         read_all(args, &bmcs.configuration, &fleet, &names)
@@ -107,7 +107,7 @@ fn read_all(
     Ok(results)
 }
 
-/// Powers each machine on, waits for its firmware, and powers it off again, so that its other cards stay silent.
+/// Powers each machine on, waits for its firmware, and powers it off again, so that its other NICs stay silent.
 fn power_on_each(
     args: &Args,
     configuration: &Configuration,
@@ -173,7 +173,7 @@ struct Watch<'a> {
 }
 
 impl Watch<'_> {
-    /// Returns the hardware addresses that have appeared since `time`, each only once.
+    /// Returns the MAC addresses that have appeared since `time`, each only once.
     fn new_since(&mut self, time: Instant) -> anyhow::Result<Vec<String>> {
         let status = ask_node::<Status>(&self.target.node.state, &Request::Status, None);
         let mut machines = status.context("--power-on needs the node on this computer")?.machines;

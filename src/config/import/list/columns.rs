@@ -236,7 +236,7 @@ impl Source<'_> {
                 let mac = self.option(Column::Mac);
                 let bmc = self.option(Column::BmcMac);
                 return format!(
-                    "it has MAC addresses: `{mac}` takes them for the boot card, `{bmc}` for the BMC"
+                    "it has MAC addresses: `{mac}` takes them for the boot NIC, `{bmc}` for the BMC"
                 );
             }
             None if self.fits(Column::Address) => {

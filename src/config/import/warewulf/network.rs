@@ -179,7 +179,7 @@ impl Devices<'_> {
             let why = match (device.kind.as_str(), device.is_infiniband()) {
                 ("bond", _) => "it has no ports, or one without `hwaddr`",
                 (_, true) => "its InfiniBand port has no `hwaddr` of 8 or 20 bytes",
-                _ => "its card has no `hwaddr`",
+                _ => "its NIC has no `hwaddr`",
             };
             note(
                 "",
@@ -265,7 +265,7 @@ fn report(all: &[Device], card: &Device, owner: &str, remarks: &mut Remarks) {
             && device.card().is_some()
             && device.card() != card_below(all, device).card()
         {
-            remarks.note(line, &field("hwaddr"), owner, "a bond or VLAN has the address of its card");
+            remarks.note(line, &field("hwaddr"), owner, "a bond or VLAN has the address of its NIC");
         }
     }
 }

@@ -25,8 +25,8 @@ impl Planner<'_> {
         }
         if !found.is_empty() {
             self.plan.ignored_cards = Some(format!(
-                "the names, MTUs and routes in {} do not apply to the boot card, nor to other cards that the node \
-                 configures before udev starts: set them in `network`, where `rename = true` names a card",
+                "the names, MTUs and routes in {} do not apply to the boot NIC, nor to other NICs that the node \
+                 configures before udev starts: set them in `network`, where `rename = true` names a NIC",
                 found.join(" and ")
             ));
         }

@@ -70,7 +70,7 @@ impl Query {
         }
         if let Some(hardware) = hardware {
             let mac = decoded(hardware).and_then(|mac| mac.parse().ok());
-            return Ok(Self::Hardware { mac: mac.ok_or("`hardware` must be a hardware address")? });
+            return Ok(Self::Hardware { mac: mac.ok_or("`hardware` must be a MAC address")? });
         }
         let wait = wait.map_or(Some(0), |wait| wait.parse().ok()).filter(|wait| *wait <= LONGEST_WAIT);
         Ok(Self::Changes {
@@ -106,7 +106,7 @@ mod tests {
             ("machine=%0a", "a name"),
             ("machine=%", "a name"),
             ("machine=n1&wait=1", "alone"),
-            ("hardware=n1", "hardware address"),
+            ("hardware=n1", "MAC address"),
             ("Since=a-1", "may have"),
         ] {
             assert!(Query::parse(query).unwrap_err().contains(names), "{query}");

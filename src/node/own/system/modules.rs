@@ -117,7 +117,7 @@ impl Loaded {
                     "it is built into the kernel: write MODULE.OPTION=VALUE in kernel-args"
                 }
                 false if module.is_early && !is_on_line(name) => {
-                    "the driver is loaded before the configuration, and the kernel line cannot carry its parameters: set \
+                    "the driver is loaded before the configuration, and the kernel command line cannot carry its parameters: set \
                      them in /etc/modprobe.d of the image"
                 }
                 false => {

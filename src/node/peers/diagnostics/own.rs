@@ -72,7 +72,7 @@ impl Diagnostics {
         };
         let kernel = take("the kernel's version", fs::read_to_string("/proc/version")).trim().to_owned();
         let mut read = Self { program: model::version::text().to_owned(), kernel, ..Self::default() };
-        let line = take("the kernel line", sealed::booted(state).map_err(io::Error::other));
+        let line = take("the kernel command line", sealed::booted(state).map_err(io::Error::other));
         if line.contains("bootfabric.") {
             let mut redactor = Redactor::default();
             redactor.add_kernel_line(&line);

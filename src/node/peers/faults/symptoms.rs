@@ -30,7 +30,7 @@ pub(crate) fn by_machine(nodes: &[MemberInfo], reports: &Reports, obstacles: &Ob
             // Both nodes are shown as one machine, with the address of either.
             if let Fault::SameMac { other } = fault {
                 symptom.detail =
-                    format!("the nodes at {} and {other} have the same hardware address", node.address);
+                    format!("the nodes at {} and {other} have the same MAC address", node.address);
             }
             add(mac, Some(symptom));
         }

@@ -293,10 +293,10 @@ fn what_may_not_work_is_only_noted() {
 fn errors_say_how_to_write_a_value() {
     let operator = Operator::new();
     for (entry, words) in [
-        ("network.a.ports = 'eth0'", "`eth0` names no card"),
-        ("network.ib0.ports = 'ib0'", "`ib0` names no card"),
+        ("network.a.ports = 'eth0'", "`eth0` names no NIC"),
+        ("network.ib0.ports = 'ib0'", "`ib0` names no NIC"),
         ("network.a = {ports = ['eth0', 'eth1'], bond = '802.3ad'}", "lspci -D"),
-        ("network.a = {on = 'eno1', vlan = 2}", "`eno1` names no card"),
+        ("network.a = {on = 'eno1', vlan = 2}", "`eno1` names no NIC"),
         ("files.'/a' = {text = '', mode = 0644}", "mode = \"0644\""),
         ("files.'/a'.text = ''\nfiles.'/a'.mode = 755", "mode = \"0755\""),
         ("files.'/a' = {text = '', mode = 0o600}", "mode = \"0600\""),

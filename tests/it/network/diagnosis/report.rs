@@ -109,7 +109,7 @@ fn a_report_has_the_packets_of_a_machine_that_stays_in_its_firmware() -> anyhow:
         "netmask 255.255.255.0",
         &format!("dhcp offer {offered}"),
         "/missing.efi",
-        "the kernel line and logs of n1: it runs no node that is online",
+        "the kernel command line and logs of n1: it runs no node that is online",
     ];
     let report = || check(&office.report(&laptop.host, &["n1", "--output", "n1.txt"])?, &expected);
     wait_until("the report is complete", PATIENCE, || report().ok()).or_else(|_| report())?;

@@ -123,6 +123,6 @@ fn a_spare_boots_as_itself_and_the_operator_learns_of_the_old_lease() -> anyhow:
     let lease = lab::light::dhcp::lease(&spare)?.context("the spare gets no address")?;
     assert_eq!(lease.address.to_string(), "172.20.0.11/16");
     let script = String::from_utf8(get(&spare, ORIGIN, "/boot.ipxe")?.1)?;
-    ensure!(script.contains("boot.ipxe?mac="), "the node takes the spare for the old card:\n{script}");
+    ensure!(script.contains("boot.ipxe?mac="), "the node takes the spare for the old NIC:\n{script}");
     Ok(())
 }

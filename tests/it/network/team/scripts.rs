@@ -112,7 +112,7 @@ fn a_change_names_the_machines_whose_version_address_or_secrets_it_changes() -> 
     }
     fs::write(ann.path("cluster.toml"), cluster("compute", 1).replace("09:01", "09:02"))?;
     let said = String::from_utf8(ann.bare("config set cluster.toml").stderr)?;
-    ensure!(said.contains("1 machine changes: m1"), "a new card is a change of its machine: {said}");
+    ensure!(said.contains("1 machine changes: m1"), "a new NIC is a change of its machine: {said}");
 
     let (_directory, private) = fabric("--private")?;
     let text = format!("{MACHINES}node.n1.files.'/k'.secret = 'one'\nnode.n2.files.'/k'.secret = 'two'\n");

@@ -127,10 +127,7 @@ fn a_pool_used_up_by_invented_hardware_addresses_is_counted_and_reported_once_a_
     let refused = bench.broadcast(fixtures::plain(DISCOVER, MAC));
     assert_eq!(refused.stages(), [Stage::Unanswered, Stage::PoolFull]);
     let reason = refused.events[1].reason.as_deref().unwrap();
-    assert!(
-        reason.contains("all 100 addresses") && reason.contains("invents hardware addresses"),
-        "{reason}"
-    );
+    assert!(reason.contains("all 100 addresses") && reason.contains("invents MAC addresses"), "{reason}");
     assert_eq!(bench.broadcast(fixtures::plain(DISCOVER, MAC)).stages(), [Stage::Unanswered]);
     bench.wait(Duration::from_secs(60));
     assert_eq!(bench.broadcast(fixtures::plain(DISCOVER, MAC)).stages()[1], Stage::PoolFull);

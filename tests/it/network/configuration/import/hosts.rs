@@ -175,7 +175,7 @@ fn mistakes_are_named_with_their_lines() {
             "lines 1 and 2 have",
         ),
         ("dhcp-host=02:bf:00:00:00:01,a\n02:bf:00:00:00:02,b", "begin it with `dhcp-host=`"),
-        ("02:bf:00:00:00:01 a\n02:bf:00:00:00:02\n", "line 2 needs a hardware address, and a name"),
+        ("02:bf:00:00:00:01 a\n02:bf:00:00:00:02\n", "line 2 needs a MAC address, and a name"),
         ("a\nb hunter2\n02:bf:00:00:00:01 c\n02:bf:00:00:00:02\nd", "there is no header"),
         ("<hosts/>", "The import reads CSV lists, dhcpd.conf"),
     ] {

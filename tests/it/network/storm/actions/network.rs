@@ -41,7 +41,7 @@ pub(super) fn wrong_cable(world: &mut World) -> anyhow::Result<bool> {
 /// Sets a machine's card down and takes its addresses, as a vendor's script does. Its node must restore them.
 pub(super) fn card_down(world: &mut World) -> anyhow::Result<bool> {
     let Some(name) = super::victim(world, Machine::is_healthy) else { return Ok(false) };
-    world.note(format!("the card of {name} is set down"));
+    world.note(format!("the NIC of {name} is set down"));
     let host = world.site.machines[&name].host()?.clone();
     let settings = || -> anyhow::Result<[String; 2]> {
         // The storm's first stage sets its route without that flag.
