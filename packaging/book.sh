@@ -24,7 +24,7 @@ output.html.smart-punctuation = false
 "/guide/marks.html" = "power.html#machines-that-are-off-or-in-repair"
 "/guide/marks.html#limits" = "power.html#limits-of-marks"
 "/guide/marks.html#rollouts" = "power.html#marks-in-a-rollout"
-"/guide/soft-reboot.html" = "rollout.html#soft-reboots"
+"/guide/soft-reboot.html" = "rollout-soft-reboot.html"
 TOML
 mdbook build "$book"
 echo "Open $book/html/index.html"
