@@ -141,8 +141,8 @@ mod tests {
         for changed in [3, 90, 91, 170] {
             new[changed] = frame(1000 + changed as u64, 12_345);
         }
-        let index = |frames: &[Vec<u8>]| super::super::index_bytes(&frames.concat()).unwrap();
-        let difference = super::super::Difference::of(&index(&new), [&index(&old)]);
+        let index = |frames: &[Vec<u8>]| crate::content::index_bytes(&frames.concat()).unwrap();
+        let difference = crate::content::Difference::of(&index(&new), [&index(&old)]);
         let neighbours = 4 * MIN_FRAME_CHUNK as u64;
         assert!((4 * 12_349..4 * 12_349 + neighbours).contains(&difference.fetched_bytes), "{difference:?}");
     }

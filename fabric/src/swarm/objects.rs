@@ -237,8 +237,8 @@ pub(crate) async fn serve(
 mod tests {
     use tokio_util::compat::TokioAsyncReadCompatExt;
 
-    use super::super::fair::Permit;
     use super::*;
+    use crate::swarm::fair::Permit;
 
     struct One(ObjectId, Bytes);
 

@@ -304,8 +304,8 @@ impl Arguments {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{DirectKernel, Uefi};
     use super::*;
+    use crate::machine::{DirectKernel, Uefi};
 
     fn line(spec: &MachineSpec) -> String {
         line_with(spec, &Hardware::default())

@@ -87,8 +87,8 @@ mod tests {
 
     use pcap_file::pcap::{PcapPacket, PcapWriter};
 
-    use super::super::packet::tests::{A, B, tcp};
     use super::*;
+    use crate::pcap::packet::tests::{A, B, tcp};
 
     fn capture(frames: &[&[u8]]) -> Vec<u8> {
         let mut writer = PcapWriter::new(Vec::new()).unwrap();

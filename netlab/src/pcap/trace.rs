@@ -244,10 +244,10 @@ impl fmt::Display for Trace {
 
 #[cfg(test)]
 mod tests {
-    use super::super::DhcpKind;
-    use super::super::dhcp::tests::message;
-    use super::super::packet::tests::{A, B, tcp, udp};
     use super::*;
+    use crate::pcap::DhcpKind;
+    use crate::pcap::dhcp::tests::message;
+    use crate::pcap::packet::tests::{A, B, tcp, udp};
 
     fn trace(frames: &[Vec<u8>]) -> Trace {
         let mut trace = Trace::default();

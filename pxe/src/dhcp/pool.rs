@@ -139,9 +139,9 @@ pub fn pick_own_address(subnet: &Subnet, own: &ClientKey, taken: &BTreeSet<Ipv4A
 
 #[cfg(test)]
 mod tests {
-    use super::super::rank::MemberId;
-    use super::super::subnet::Network;
     use super::*;
+    use crate::dhcp::rank::MemberId;
+    use crate::dhcp::subnet::Network;
     use proptest::prelude::*;
 
     fn subnet(prefix: u8, ranges: &[(u32, u32)]) -> Subnet {

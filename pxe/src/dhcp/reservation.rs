@@ -126,9 +126,9 @@ impl Reservations {
 
 #[cfg(test)]
 mod tests {
-    use super::super::client::ClientKey;
-    use super::super::identity::{BadMachineId, MachineId};
     use super::*;
+    use crate::dhcp::client::ClientKey;
+    use crate::dhcp::identity::{BadMachineId, MachineId};
 
     #[test]
     fn a_uuid_matches_in_both_byte_orders() {

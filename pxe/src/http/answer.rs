@@ -227,8 +227,8 @@ pub fn content_follows(answer: &Answer, method: Method) -> Option<Range<u64>> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::head::{Parsed, parse};
     use super::*;
+    use crate::http::head::{Parsed, parse};
 
     const META: FileMeta<'static> = FileMeta { len: 100, content_type: "application/efi", etag: Some("e1") };
 

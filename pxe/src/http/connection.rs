@@ -360,9 +360,9 @@ fn text_of(answer: &Answer) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::downloads::Downloads;
-    use super::super::head::Agent;
     use super::*;
+    use crate::http::downloads::Downloads;
+    use crate::http::head::Agent;
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_download_gives_its_place_back() {

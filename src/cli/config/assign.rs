@@ -11,9 +11,9 @@ use config::configuration::names::expand;
 use node::control::status::{MachineStatus, Status};
 use node::control::{Request, ask_node};
 
-use super::super::output::print_line;
-use super::super::target::TargetArgs;
 use super::load;
+use crate::cli::output::print_line;
+use crate::cli::target::TargetArgs;
 
 /// Interval between polls of the fabric's machine list.
 const POLL: Duration = Duration::from_millis(300);

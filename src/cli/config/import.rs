@@ -15,9 +15,9 @@ use model::text::Printable;
 use operator::publish::Fabric;
 use operator::request::Checks;
 
-use super::super::output::{print_json, print_line};
-use super::super::target::TargetArgs;
 use super::{Roots, review};
+use crate::cli::output::{print_json, print_line};
+use crate::cli::target::TargetArgs;
 
 /// Largest file in MiB. A nodes.conf of 10,000 machines has about 4.
 const MAX_FILE: u64 = 16;

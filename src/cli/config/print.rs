@@ -13,8 +13,8 @@ use model::text::{Printable, Table};
 use operator::plan::set_config::{MAX_LISTED, shown_value as value};
 use operator::publish::Fabric;
 
-use super::super::output::{print_json, print_line, print_table};
-use super::super::target::TargetArgs;
+use crate::cli::output::{print_json, print_line, print_table};
+use crate::cli::target::TargetArgs;
 
 /// Joins names; long lists are truncated.
 fn names(all: &[String]) -> String {

@@ -24,9 +24,9 @@ use rollout::{Action, Rollout};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::super::excused::Excused;
-use super::super::output::{print_json, print_line};
-use super::super::target::TargetArgs;
+use crate::cli::excused::Excused;
+use crate::cli::output::{print_json, print_line};
+use crate::cli::target::TargetArgs;
 
 /// How often `--wait` asks the node.
 const POLL: Duration = Duration::from_millis(500);

@@ -19,15 +19,15 @@ use model::kernel_features::modes::WantedMode;
 use model::text::Printable;
 use operator::publish::Fabric;
 
-use super::super::owners;
-use super::super::propose::Draft;
-use super::super::session::Session;
-use super::super::target::TargetArgs;
 use super::parts::{self, Parts};
 use super::progress::Bars;
 use super::proposed::{self, FabricFacts};
 use super::report::{self, Report};
 use super::{add, default_version, last_version, print_what_boots};
+use crate::cli::owners;
+use crate::cli::propose::Draft;
+use crate::cli::session::Session;
+use crate::cli::target::TargetArgs;
 
 #[derive(Debug, clap::Args)]
 #[command(

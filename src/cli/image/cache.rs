@@ -10,7 +10,7 @@ use model::units::human_bytes;
 use operator::home::Home;
 use serde_json::json;
 
-use super::super::output::{print_json, print_line, print_table};
+use crate::cli::output::{print_json, print_line, print_table};
 
 /// The digits of a key that a table shows.
 const KEY_DIGITS: usize = 12;

@@ -7,8 +7,8 @@ use model::text::Table;
 use model::units::human_bytes;
 use serde::Serialize;
 
-use super::super::output::{print_json, print_line, print_table};
 use super::TargetArgs;
+use crate::cli::output::{print_json, print_line, print_table};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

@@ -6,9 +6,9 @@ use image::export::{export_blob, export_root};
 use image::versions;
 use model::units::human_bytes;
 
-use super::super::output::{print_json, print_line};
-use super::super::target::TargetArgs;
 use super::progress::Bars;
+use crate::cli::output::{print_json, print_line};
+use crate::cli::target::TargetArgs;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

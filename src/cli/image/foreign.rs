@@ -12,12 +12,12 @@ use model::text::Printable;
 use operator::publish::Fabric;
 use serde_json::{Value, json};
 
-use super::super::output::{print_json, print_line};
-use super::super::session::Session;
-use super::super::target::TargetArgs;
 use super::listed::Listed;
 use super::progress::Bars;
 use super::{add, default_version, others, row, state};
+use crate::cli::output::{print_json, print_line};
+use crate::cli::session::Session;
+use crate::cli::target::TargetArgs;
 
 /// Most files to list.
 const MAX_LISTED: usize = 20;

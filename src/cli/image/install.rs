@@ -11,8 +11,8 @@ use machine::disk::slots::{self, Slots, Unfit};
 use machine::disk::{DiskError, Image, Request, Step, check, grub, install};
 use model::disk_name::DiskName;
 
-use super::super::output::{print_json, print_line};
-use super::super::target::TargetArgs;
+use crate::cli::output::{print_json, print_line};
+use crate::cli::target::TargetArgs;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

@@ -16,11 +16,11 @@ use operator::home::description::{COPY, Description};
 use operator::proposal::{self, Attachment, size_of};
 use operator::publish::Fabric;
 
-use super::super::output::print_line;
-use super::super::propose::Draft;
-use super::super::session::Session;
 use super::progress::Bars;
 use super::{add, default_version, print_what_boots};
+use crate::cli::output::print_line;
+use crate::cli::propose::Draft;
+use crate::cli::session::Session;
 
 /// The options with which a computer that lacks the fabric builds for it.
 #[derive(Debug, clap::Args)]

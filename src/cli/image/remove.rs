@@ -7,10 +7,10 @@ use image::versions::{self, Version};
 use model::units::human_bytes;
 use operator::request::Request;
 
-use super::super::output::print_line;
-use super::super::session::Pending;
-use super::super::target::TargetArgs;
 use super::outlook;
+use crate::cli::output::print_line;
+use crate::cli::session::Pending;
+use crate::cli::target::TargetArgs;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RemoveArgs {

@@ -15,8 +15,8 @@ use model::ports::Ports;
 use model::units::human_bytes;
 use operator::publish::Fabric;
 
-use super::super::output::{is_verbose, print_line};
-use super::super::target::TargetArgs;
+use crate::cli::output::{is_verbose, print_line};
+use crate::cli::target::TargetArgs;
 
 /// Maximum number of secrets to list.
 const MAX_SECRETS: usize = 10;

@@ -5,12 +5,12 @@ use image::build_store::BuildStore;
 use image::update::{Update, update_with_notes};
 use image::versions;
 
-use super::super::output::print_line;
-use super::super::session::Session;
-use super::super::target::TargetArgs;
 use super::parts::kernel_arguments;
 use super::progress::Bars;
 use super::{add, print_notes, print_what_boots, warn_of_older_source};
+use crate::cli::output::print_line;
+use crate::cli::session::Session;
+use crate::cli::target::TargetArgs;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

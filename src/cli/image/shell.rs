@@ -18,12 +18,12 @@ use image::update::{Rebuild, Update};
 use image::versions::{self, Version};
 
 use self::changes::Unsaved;
-use super::super::output::{print_json, print_line};
-use super::super::session::Session;
-use super::super::target::TargetArgs;
 use super::progress::Bars;
 use super::report::Report;
 use super::{add, last_version, print_what_boots};
+use crate::cli::output::{print_json, print_line};
+use crate::cli::session::Session;
+use crate::cli::target::TargetArgs;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

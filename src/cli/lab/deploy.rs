@@ -20,12 +20,12 @@ use lab::topology::{TOP, Topology};
 use lab::{capacity, graph, light};
 use model::text::Table;
 
-use super::super::output::{print_json, print_line, print_table};
-use super::super::terminal::{LEAVE, Mode};
-use super::super::{runtime, until_stopped};
 use super::client::{Client, NAME, SOCKET};
 use super::step::{ScriptStep, read_script};
 use super::{prepare, validate};
+use crate::cli::output::{print_json, print_line, print_table};
+use crate::cli::terminal::{LEAVE, Mode};
+use crate::cli::{runtime, until_stopped};
 
 /// The fabric's directory, relative to the lab's.
 const HOME: &str = "fabric";

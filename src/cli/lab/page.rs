@@ -7,8 +7,8 @@ use anyhow::ensure;
 use lab::daemon::request::{NodeStatus, Request};
 use node::control::{is_served, socket_path};
 
-use super::super::page::serve;
 use super::client::Client;
+use crate::cli::page::serve;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

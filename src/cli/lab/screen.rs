@@ -6,8 +6,8 @@ use anyhow::{Context, ensure};
 use lab::daemon::request::Request;
 use lab::units::Time;
 
-use super::super::output::print_line;
 use super::client::Client;
+use crate::cli::output::print_line;
 
 /// Polling interval for the screen. Each look stops the machine for a moment.
 const POLL: Duration = Duration::from_secs(1);

@@ -6,8 +6,8 @@ use anyhow::ensure;
 use lab::daemon::request::Request;
 use lab::site::Report;
 
-use super::super::output::{print_json, print_line};
 use super::client::Client;
+use crate::cli::output::{print_json, print_line};
 
 /// Polling interval for the report.
 const POLL: Duration = Duration::from_secs(1);

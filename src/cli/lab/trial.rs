@@ -34,10 +34,10 @@ use model::secure_boot::{self, SHIM, SIGNED_IMAGE};
 use operator::home::Home;
 use operator::publish::Fabric;
 
-use super::super::output::{print_json, print_line};
-use super::super::{runtime, until_stopped};
 use super::client::{NAME, SOCKET};
 use super::{prepare, site};
+use crate::cli::output::{print_json, print_line};
+use crate::cli::{runtime, until_stopped};
 
 /// The fabric's directory in the working directory.
 const HOME: &str = "fabric";

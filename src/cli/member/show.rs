@@ -8,8 +8,8 @@ use operator::plan::members::WITHDRAWN_KEY;
 use operator::publish::Fabric;
 use serde::Serialize;
 
-use super::super::target::TargetArgs;
 use super::identities::{self, Identities};
+use crate::cli::target::TargetArgs;
 
 /// A waiting machine. Field names are an interface.
 #[derive(Debug, Serialize)]

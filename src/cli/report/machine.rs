@@ -19,9 +19,9 @@ use node::peers::diagnostics::{Diagnostics, TIMEOUT, Trace};
 use node::peers::hardware::Report;
 use serde::de::DeserializeOwned;
 
-use super::super::target::TargetArgs;
 use super::add_commands;
 use super::document::Document;
+use crate::cli::target::TargetArgs;
 
 /// The name of the computer that writes the report.
 const THIS_COMPUTER: &str = "this computer";

@@ -5,7 +5,7 @@ use image::versions;
 use model::secrets::Redactor;
 use model::settings::configuration_files;
 
-use super::super::target::TargetArgs;
+use crate::cli::target::TargetArgs;
 use operator::secrecy::opened;
 
 /// Returns a redactor that knows the kernel arguments and the secret files, as far as they can be read.

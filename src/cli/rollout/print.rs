@@ -8,8 +8,8 @@ use rollout::operator::release_for_all;
 use rollout::status::{RolloutMachine, RolloutStatus, Verdict};
 use rollout::{Action, Kind, Proof, RestartBy, Rollout, State};
 
-use super::super::output::{print_json, print_line, print_table};
-use super::super::target::TargetArgs;
+use crate::cli::output::{print_json, print_line, print_table};
+use crate::cli::target::TargetArgs;
 
 /// Maximum number of waiting machines to list.
 const MAX_WAITING: usize = 3;

@@ -12,8 +12,8 @@ use linux::interface::by_hardware_address;
 use model::units::human_seconds;
 use rollout::status::{RolloutMachine, RolloutStatus};
 
-use super::super::bmc_target::{Bmcs, TIMEOUT, note_pins};
 use super::GroupArgs;
+use crate::cli::bmc_target::{Bmcs, TIMEOUT, note_pins};
 
 /// How long the firmware of a machine may take after its reset.
 const FIRMWARE: Duration = Duration::from_secs(15 * 60);

@@ -6,7 +6,7 @@ use operator::marks::Kind;
 use rollout::State;
 use rollout::status::{RolloutMachine, RolloutStatus, Verdict};
 
-use super::super::excused::Excused;
+use crate::cli::excused::Excused;
 
 /// Returns the worst verdict of the `rollouts`. One that a marked machine blocks for others still needs attention.
 pub(super) fn of(rollouts: &[RolloutStatus], excused: &Excused) -> Verdict {

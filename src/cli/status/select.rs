@@ -10,8 +10,8 @@ use node::fleet::overview::sentence_about_some;
 use node::fleet::{Machine, State, text};
 use rollout::ALL;
 
-use super::super::args::NodeArgs;
-use super::super::naming;
+use crate::cli::args::NodeArgs;
+use crate::cli::naming;
 
 /// Up to this many machines get a line each, besides the ranges.
 const FEW: usize = 8;

@@ -8,9 +8,9 @@ use model::text::Printable;
 use node::control::fleet::Query;
 use node::fleet::feed::Changes;
 
-use super::super::args::NodeArgs;
-use super::super::output::try_print_line;
 use super::select::Selection;
+use crate::cli::args::NodeArgs;
+use crate::cli::output::try_print_line;
 
 /// Seconds after which a terminal shows new ages although nothing has changed.
 const WAIT: u64 = 2;

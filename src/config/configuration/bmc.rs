@@ -372,9 +372,9 @@ impl Configuration {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::settings;
-    use super::super::{compat, explain, one_text};
     use super::*;
+    use crate::configuration::tests::settings;
+    use crate::configuration::{compat, explain, one_text};
 
     const TEXT: &str = "\
 all.bmc = {user = 'admin', protocol = 'ipmi'}

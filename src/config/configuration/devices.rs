@@ -168,9 +168,9 @@ impl Configuration {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::settings;
-    use super::super::{compat, one_text};
     use super::*;
+    use crate::configuration::tests::settings;
+    use crate::configuration::{compat, one_text};
 
     const TEXT: &str = "\
 all.bmc.user = 'admin'

@@ -113,9 +113,9 @@ impl Directory {
 
 #[cfg(test)]
 mod tests {
-    use super::super::one_text;
-    use super::super::tests::{read_with_prefix, settings};
     use super::*;
+    use crate::configuration::one_text;
+    use crate::configuration::tests::{read_with_prefix, settings};
 
     fn directory() -> Directory {
         let text = "subnet.'10.77.0.0/22'.domain = 'Lab.example'\nnode.'gpu1,Gpu1,n02' = {}\n\

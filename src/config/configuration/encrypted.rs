@@ -84,8 +84,8 @@ impl System {
 mod tests {
     use fabric::trust::Settings;
 
-    use super::super::one_text;
     use super::*;
+    use crate::configuration::one_text;
 
     #[test]
     fn a_machine_whose_own_entry_replaces_a_secret_is_no_reader() {

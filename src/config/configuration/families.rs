@@ -119,11 +119,11 @@ impl Configuration {
 mod tests {
     use std::sync::Arc;
 
-    use super::super::compare::compare;
-    use super::super::one_text;
-    use super::super::system::{Os, System, SystemQuery};
-    use super::super::tests::{other_settings, read_with_prefix, with_prefix};
     use super::*;
+    use crate::configuration::compare::compare;
+    use crate::configuration::one_text;
+    use crate::configuration::system::{Os, System, SystemQuery};
+    use crate::configuration::tests::{other_settings, read_with_prefix, with_prefix};
 
     #[test]
     fn mistakes_have_a_place_and_a_remedy() {

@@ -217,9 +217,9 @@ struct NamedInterface<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::one_text;
-    use super::super::tests::{read_with_prefix, settings};
     use super::*;
+    use crate::configuration::one_text;
+    use crate::configuration::tests::{read_with_prefix, settings};
 
     const MACHINES: &str = "subnet.'10.77.0.0/22'.domain = 'lab'\n\
         all.network.ib = {ports = 'pci:0000:5e:00.0', address = '10.81.0.0/22', name-suffix = '-ib'}\n\

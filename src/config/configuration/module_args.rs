@@ -46,9 +46,9 @@ impl Configuration {
 
 #[cfg(test)]
 mod tests {
-    use super::super::one_text;
-    use super::super::tests::settings;
     use super::*;
+    use crate::configuration::one_text;
+    use crate::configuration::tests::settings;
 
     fn boot_args(text: &str, name: Option<&str>) -> String {
         let text =

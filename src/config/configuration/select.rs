@@ -79,9 +79,9 @@ impl Configuration {
 
 #[cfg(test)]
 mod tests {
-    use super::super::one_text;
-    use super::super::tests::settings;
     use super::*;
+    use crate::configuration::one_text;
+    use crate::configuration::tests::settings;
 
     #[test]
     fn names_lists_and_groups_select_machines() {

@@ -105,9 +105,9 @@ fn of_system(layer: &SystemLayer) -> Vec<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::one_text;
-    use super::super::tests::{read_with_prefix, settings};
     use super::*;
+    use crate::configuration::one_text;
+    use crate::configuration::tests::{read_with_prefix, settings};
 
     #[test]
     fn each_host_that_the_configuration_names_is_taken() {

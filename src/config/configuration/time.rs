@@ -121,10 +121,10 @@ impl Configuration {
 mod tests {
     use std::sync::Arc;
 
-    use super::super::one_text;
-    use super::super::system::SystemQuery;
-    use super::super::tests::{no_heads, settings};
     use super::*;
+    use crate::configuration::one_text;
+    use crate::configuration::system::SystemQuery;
+    use crate::configuration::tests::{no_heads, settings};
 
     const MACHINES: &str = "
         [group.time]

@@ -131,8 +131,8 @@ fn differing<'a>(one: &'a Parts, other: &'a Parts) -> impl Iterator<Item = &'a P
 
 #[cfg(test)]
 mod tests {
-    use super::super::one_text;
     use super::*;
+    use crate::configuration::one_text;
 
     /// Returns the position and the field of each undone change. Commas separate the lines of a text.
     fn found(history: &[&str], seen: Option<usize>, copy: &str) -> Vec<String> {

@@ -128,11 +128,11 @@ pub fn keep_unresolved(old: &Links, next: &mut Links, mistakes: &[Mistake]) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Base;
-    use super::super::links::steps;
-    use super::super::observed::Seen;
-    use super::super::resolve::resolve;
     use super::*;
+    use crate::network::Base;
+    use crate::network::links::steps;
+    use crate::network::observed::Seen;
+    use crate::network::resolve::resolve;
 
     /// Resolves `text` on a machine that boots over eth0, and on which `pci:0000:0N:00.0` is one of these `cards`.
     fn plan(text: &str, cards: &[&str]) -> (Links, Vec<Mistake>) {

@@ -111,9 +111,9 @@ fn of_servers(configuration: &Configuration, places: &Places<'_>) -> Vec<Problem
 mod tests {
     use std::sync::Arc;
 
-    use super::super::faults;
     use super::*;
     use crate::configuration::tests::{other_settings, with_prefix};
+    use crate::review::faults;
 
     const SECOND: &str = "subnet.'10.8.0.0/24'.pools = '10.8.0.10-10.8.0.20'\n";
     const OF_IPV4: &str = "\

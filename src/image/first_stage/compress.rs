@@ -153,7 +153,7 @@ mod tests {
     fn first_stage(compressor: Compressor, module: &str) -> Vec<Vec<u8>> {
         let mut archive = Archive::default();
         let facts = serde_json::json!({"compressor": compressor.label()}).to_string();
-        archive.file(super::super::FACTS, 0o644, facts.into_bytes()).unwrap();
+        archive.file(crate::first_stage::FACTS, 0o644, facts.into_bytes()).unwrap();
         archive.file("init", 0o755, b"a program".to_vec()).unwrap();
         archive.file(&format!("{MODULES}{module}"), 0o644, Vec::new()).unwrap();
         archive.directory("proc").unwrap();

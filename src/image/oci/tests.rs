@@ -3,9 +3,9 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-use super::super::progress::Silent;
-use super::super::tar::{END, Kind, Member, padding};
 use super::*;
+use crate::progress::Silent;
+use crate::tar::{END, Kind, Member, padding};
 
 fn sha256(bytes: &[u8]) -> String {
     format!("sha256:{}", hex::encode(ring::digest::digest(&ring::digest::SHA256, bytes)))

@@ -1,8 +1,8 @@
 use proptest::prelude::*;
 
-use super::super::member::{END, padding};
-use super::super::xattr::attribute;
 use super::*;
+use crate::tar::member::{END, padding};
+use crate::tar::xattr::attribute;
 
 /// Offset of the type flag in a header.
 const FLAG: usize = 156;
@@ -299,7 +299,7 @@ fn holes_are_filled_in_all_formats() {
 
 #[test]
 fn an_owner_beyond_32_bits_does_not_become_root() {
-    let records = super::super::pax::record(b"uid", b"4294967296");
+    let records = crate::tar::pax::record(b"uid", b"4294967296");
     let header = Member { records, ..Member::new(b"su", Kind::File, 0o4755) }.header();
     let error = TarReader::new(header.as_slice()).next().unwrap_err().to_string();
     assert!(error.contains("`su` has an owner that Linux cannot have"), "{error}");

@@ -297,8 +297,8 @@ impl Crowd<'_> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::super::members::DIALLED_DEGREE;
     use super::*;
+    use crate::cold_start::members::DIALLED_DEGREE;
 
     const MACHINE: Machine =
         Machine { firmware: 0, firmware_rate: 50_000_000, boot_size: 25_000_000, kernel: 5 * SECOND };

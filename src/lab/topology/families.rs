@@ -156,8 +156,8 @@ mod tests {
 
     use config::configuration::one_text;
 
-    use super::super::configuration::keep_own_entries;
     use super::*;
+    use crate::topology::configuration::keep_own_entries;
 
     const LAB: &str = "router.relay-to = '10.88.1.5'\nswitch.s.subnet = '10.88.1.0/24'\n\
                        [machine.a]\nswitch = 's'\nfirmware = 'uefi'\n";

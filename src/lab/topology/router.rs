@@ -241,8 +241,8 @@ impl Topology {
 mod tests {
     use std::path::Path;
 
-    use super::super::configuration::keep_own_entries;
     use super::*;
+    use crate::topology::configuration::keep_own_entries;
 
     const RACKS: &str = "router.relay-to = ['h', 'm']\n\
         switch.a.subnet = '10.77.0.0/22'\nswitch.b.subnet = '10.88.1.0/24'\n\

@@ -39,8 +39,8 @@ pub(super) fn serial(directory: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::tree;
     use super::*;
+    use crate::hardware::tests::tree;
 
     #[test]
     fn the_mainboard_stands_in_for_a_system_with_fillers() {

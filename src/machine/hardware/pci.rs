@@ -79,8 +79,8 @@ fn name(database: &str, id: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::tree;
     use super::*;
+    use crate::hardware::tests::tree;
 
     #[test]
     fn gpus_are_told_from_the_screen_of_a_bmc_and_keep_their_speed_while_idle() {

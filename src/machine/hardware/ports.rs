@@ -72,8 +72,8 @@ pub(super) fn infiniband(directory: &Path) -> Vec<Port> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::tree;
     use super::*;
+    use crate::hardware::tests::tree;
 
     #[test]
     fn an_infiniband_port_has_a_speed_only_with_a_link() {

@@ -258,8 +258,8 @@ fn is_still_needed(action: &Action, has_failed: bool, system: &System) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::system;
     use super::*;
+    use crate::system::tests::system;
 
     /// Returns the actions that lead from one `[all]` to another. A path with `-` was removed; one that is not absolute
     /// is below the directory of units.

@@ -301,9 +301,9 @@ mod tests {
     use config::configuration::one_text;
     use fabric::trust::Settings;
 
-    use super::super::facts::{BootStage, Facts};
-    use super::super::{State, machines};
     use super::*;
+    use crate::fleet::facts::{BootStage, Facts};
+    use crate::fleet::{State, machines};
 
     const TEXT: &str = "subnet.'10.88.0.0/24'.pools = '10.88.0.100-10.88.0.200'\n\
         node.n1 = {mac = ['02:00:00:00:00:01', '02:00:00:00:00:02'], address = ['10.77.0.1', '10.77.0.2']}\n\

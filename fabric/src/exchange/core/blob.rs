@@ -49,7 +49,7 @@ pub(crate) struct Blob {
     pub(crate) relays: u64,
     /// Whether this node has announced its interest to the neighbours.
     pub(crate) interested: bool,
-    /// [`FirstCopyOut`](super::super::event::ExchangeEvent::FirstCopyOut) was published.
+    /// [`FirstCopyOut`](crate::exchange::event::ExchangeEvent::FirstCopyOut) was published.
     pub(crate) copied: bool,
 }
 

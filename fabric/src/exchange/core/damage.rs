@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use super::super::ban::{BadChunk, Ban};
-use super::super::event::ExchangeEvent;
-use super::super::message::Message;
 use super::fetch::RequestId;
 use super::peer::NeighbourId;
 use super::time::Time;
 use super::{Core, Output};
 use crate::bitfield::Bitfield;
+use crate::exchange::ban::{BadChunk, Ban};
+use crate::exchange::event::ExchangeEvent;
+use crate::exchange::message::Message;
 use crate::id::BlobId;
 
 /// Pause after a neighbour's first damaged answer. It doubles with each further one.

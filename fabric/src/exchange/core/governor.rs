@@ -424,8 +424,8 @@ pub(crate) fn crowd_has(views: &BTreeMap<NeighbourId, View>, grid: &Grid) -> Bit
 
 #[cfg(test)]
 mod tests {
-    use super::super::time::SECOND;
     use super::*;
+    use crate::exchange::core::time::SECOND;
 
     /// 40 neighbours take what they are offered, and pass nothing on. Returns the cells in the order of their offers.
     fn offered_to_hoarders(early: Option<&Bitfield>) -> Vec<u32> {

@@ -248,8 +248,8 @@ fn add(counts: &mut [u16], cell: u32, more: i16) -> Option<u16> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::lag;
     use super::*;
+    use crate::exchange::core::lag;
 
     #[test]
     fn a_neighbour_cannot_keep_a_cell_from_being_imported() {

@@ -1,12 +1,12 @@
 //! Checks the messages of neighbours against the blob's index, and applies them to the views.
 
-use super::super::ban::Ban;
-use super::super::message::Message;
 use super::peer::NeighbourId;
 use super::share::RULE;
 use super::time::Time;
 use super::{Core, Output};
 use crate::bitfield::{Bitfield, Run};
+use crate::exchange::ban::Ban;
+use crate::exchange::message::Message;
 use crate::id::{BlobId, NodeId};
 
 /// Base cost of handling a message, in cells: see [`Peer::charge`](super::peer::Peer::charge).

@@ -12,13 +12,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::super::message::Message;
 use super::blob::Blob;
 use super::peer::NeighbourId;
 use super::rank::{name, rank};
 use super::tempo;
 use super::time::Time;
 use super::{Core, Output};
+use crate::exchange::message::Message;
 use crate::id::BlobId;
 
 /// Time between two choices. The end of a quiet link costs two bitfields, for which a neighbour has a limited budget.

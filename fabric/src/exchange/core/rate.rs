@@ -49,8 +49,8 @@ impl Rate {
 
 #[cfg(test)]
 mod tests {
-    use super::super::time::SECOND;
     use super::*;
+    use crate::exchange::core::time::SECOND;
 
     #[test]
     fn pauses_do_not_count() {

@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::super::ban::BadChunk;
-use super::super::event::ExchangeEvent;
 use super::blob::Blob;
 use super::fetch::{FetchState, Flight, RequestId};
 use super::peer::{NeighbourId, Peer};
@@ -12,6 +10,8 @@ use super::schedule::STARVING;
 use super::time::Time;
 use super::{Core, Output};
 use crate::bitfield::Run;
+use crate::exchange::ban::BadChunk;
+use crate::exchange::event::ExchangeEvent;
 use crate::id::BlobId;
 
 /// Why a request failed.

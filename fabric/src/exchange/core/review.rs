@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::super::message::Message;
 use super::blob::Blob;
 use super::fetch::FetchState;
 use super::peer::{NeighbourId, Peer};
@@ -13,6 +12,7 @@ use super::share::{RULE, Share, Sharer, Verdict};
 use super::time::Time;
 use super::{Core, Output, Priority};
 use crate::bitfield::{Bitfield, Run};
+use crate::exchange::message::Message;
 use crate::id::BlobId;
 
 /// The state of a share.

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use super::super::event::ExchangeEvent;
-use super::super::message::Message;
 use super::time::Time;
 use super::{Core, Output};
+use crate::exchange::event::ExchangeEvent;
+use crate::exchange::message::Message;
 use crate::id::BlobId;
 
 /// Time without any chunk before the event is published, and between two events: new neighbours connect and announce

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use super::super::event::ExchangeEvent;
-use super::super::message::Message;
 use super::governor::{Fetcher, crowd_has};
 use super::grid::Grid;
 use super::peer::NeighbourId;
@@ -12,6 +10,8 @@ use super::time::Time;
 use super::view::View;
 use super::{Core, Output};
 use crate::bitfield::Run;
+use crate::exchange::event::ExchangeEvent;
+use crate::exchange::message::Message;
 use crate::id::BlobId;
 
 /// Most runs in one message: with its framing about 20 KiB, well below the limit of a message.

@@ -5,10 +5,6 @@ use std::sync::Arc;
 
 use tokio::sync::{broadcast, mpsc, oneshot};
 
-use super::super::core::{Holding, PeerHint, Priority, ShareReport};
-use super::super::event::ExchangeEvent;
-use super::super::message::Message;
-use super::super::source::ChunkSource;
 use super::fetch::Fetch;
 use super::progress::FetchError;
 use super::reuse::Reuse;
@@ -16,6 +12,10 @@ use super::task::{Command, KnownBlob};
 use super::{Events, Report};
 use crate::bitfield::Bitfield;
 use crate::content::BlobIndex;
+use crate::exchange::core::{Holding, PeerHint, Priority, ShareReport};
+use crate::exchange::event::ExchangeEvent;
+use crate::exchange::message::Message;
+use crate::exchange::source::ChunkSource;
 use crate::id::{BlobId, NodeId};
 use crate::store::{Blob, Store, WriteError};
 

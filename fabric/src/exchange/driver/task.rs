@@ -9,17 +9,17 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::super::core::grid::Grid;
-use super::super::core::{Core, Failure, Holding, Output, PeerHint, Priority, RequestId, Review, Time};
-use super::super::event::ExchangeEvent;
-use super::super::message::Message;
-use super::super::source::ChunkSource;
 use super::fetch::Fetch;
 use super::progress::{FetchError, Progress};
 use super::reuse::{Copied, Reuse};
 use super::transfer::{Transfer, TransferResult};
 use super::{Events, Messenger, Report, SharedBlob};
 use crate::bitfield::{Bitfield, Run};
+use crate::exchange::core::grid::Grid;
+use crate::exchange::core::{Core, Failure, Holding, Output, PeerHint, Priority, RequestId, Review, Time};
+use crate::exchange::event::ExchangeEvent;
+use crate::exchange::message::Message;
+use crate::exchange::source::ChunkSource;
 use crate::id::{BlobId, NodeId};
 use crate::store::Blob;
 

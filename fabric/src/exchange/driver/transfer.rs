@@ -4,12 +4,12 @@ use std::ops::Range;
 
 use tokio_util::sync::CancellationToken;
 
-use super::super::ban::BadChunk;
-use super::super::core::{Failure, RequestId};
-use super::super::source::{ChunkSource, SourceError, repeats_wrong_chunk};
 use super::SharedBlob;
 use super::progress::FetchError;
 use crate::bitfield::Run;
+use crate::exchange::ban::BadChunk;
+use crate::exchange::core::{Failure, RequestId};
+use crate::exchange::source::{ChunkSource, SourceError, repeats_wrong_chunk};
 use crate::id::{BlobId, Hash, NodeId};
 use crate::store::{StoreError, WriteError};
 

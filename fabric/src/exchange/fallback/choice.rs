@@ -10,7 +10,7 @@ mod tests;
 
 use std::time::Duration;
 
-use super::super::core::Time;
+use crate::exchange::core::Time;
 
 /// Pause before the first probe: a service that restarts is back in about this time.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);

@@ -4,8 +4,8 @@
 //! was the last. The bytes after it on the same connection wait. The model ignores that senders also slow down for a
 //! while.
 
-use super::super::core::rng::Rng;
 use super::net::SEGMENT;
+use crate::exchange::core::rng::Rng;
 
 /// Microseconds until a lost segment is sent again if others follow it: a round trip with the queues of a busy link.
 const FAST_AGAIN: u64 = 20_000;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::super::core::{Core, Time};
-use super::super::message::Message;
 use super::net::NodeIndex;
 use super::swarm::Event;
 use crate::bitfield::{Bitfield, Run};
+use crate::exchange::core::{Core, Time};
+use crate::exchange::message::Message;
 use crate::id::{Hash, NodeId};
 
 /// Bytes of a message besides its runs: ids, encryption, TCP and IP headers.

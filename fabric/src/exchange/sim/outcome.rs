@@ -1,6 +1,6 @@
 //! The results of a scenario, and the figures computed from them.
 
-use super::super::core::Time;
+use crate::exchange::core::Time;
 
 /// The progress of the swarm at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

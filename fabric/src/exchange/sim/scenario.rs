@@ -1,11 +1,11 @@
 //! The input of a simulation, as plain data.
 
-use super::super::core::Time;
-use super::super::core::rng::Rng;
 use super::loss::Loss;
 use super::net::SEGMENT;
 use super::outcome::{Outcome, Sample};
 use super::swarm::Swarm;
+use crate::exchange::core::Time;
+use crate::exchange::core::rng::Rng;
 use crate::swarm::dial;
 
 /// A swarm to simulate. Node 0 is the origin, which holds the blob from the start.

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::super::core::grid::Grid;
-use super::super::core::rng::Rng;
 use super::Scenario;
 use super::net::NodeIndex;
 use crate::content::{BlobIndex, ChunkEntry, MAX_CHUNK};
+use crate::exchange::core::grid::Grid;
+use crate::exchange::core::rng::Rng;
 use crate::id::{BlobId, ChunkId, Hash};
 
 /// Returns the rack of each node.
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn a_late_node_has_its_neighbours_among_those_that_are_present() {
-        let joins = (1..=200).map(super::super::super::core::Time).collect();
+        let joins = (1..=200).map(crate::exchange::core::Time).collect();
         let scenario = Scenario { degree: 8, joins, ..Scenario::flash_crowd(200, 1 << 20, 1 << 20) };
         for (node, others) in neighbours(&scenario, &racks(&scenario), &mut Rng::new(1)).iter().enumerate() {
             assert!(others.iter().filter(|&&other| (other as usize) < node).count() >= node.min(8), "{node}");

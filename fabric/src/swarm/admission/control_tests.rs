@@ -1,10 +1,10 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::super::handshake::{self, HandshakeError};
 use super::*;
 use crate::heads::Heads;
 use crate::heads::tests::{head, operator as operator_of};
+use crate::swarm::admission::handshake::{self, HandshakeError};
 use crate::swarm::key::NodeKey;
 use crate::trust::Operator;
 

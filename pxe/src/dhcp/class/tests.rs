@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
-use super::super::fixtures::{self, Build, DISCOVER, REQUEST};
 use super::*;
+use crate::dhcp::fixtures::{self, Build, DISCOVER, REQUEST};
 
 const MAC: [u8; 6] = [0x52, 0x54, 0, 1, 2, 3];
 

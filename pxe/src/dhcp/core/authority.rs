@@ -5,11 +5,11 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::super::config::{Authority, Mode, ServedSubnet};
-use super::super::find_server::ServerOffer;
-use super::super::packet::{MessageType, OptionCode};
-use super::super::time::Time;
 use super::{Core, Request};
+use crate::dhcp::config::{Authority, Mode, ServedSubnet};
+use crate::dhcp::find_server::ServerOffer;
+use crate::dhcp::packet::{MessageType, OptionCode};
+use crate::dhcp::time::Time;
 
 /// How long clients must ask in vain until they count as waiting. dnsmasq pings an address for 3 s before it offers it.
 const LONG_WAIT: Duration = Duration::from_secs(6);

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use super::super::class::{Architecture, ClientClass};
-use super::super::config::{ClientIdentity, Mode};
-use super::super::event::{BootEvent, Stage};
-use super::super::lease::Holder;
-use super::super::packet::bootp_request;
 use super::Core;
+use crate::dhcp::class::{Architecture, ClientClass};
+use crate::dhcp::config::{ClientIdentity, Mode};
+use crate::dhcp::event::{BootEvent, Stage};
+use crate::dhcp::lease::Holder;
+use crate::dhcp::packet::bootp_request;
 
 /// Shortest time between two reports. Such a client asks for ever.
 const REPORT_AGAIN: Duration = Duration::from_secs(30);

@@ -3,15 +3,15 @@
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use super::super::config::ServedSubnet;
-use super::super::event::{BootEvent, FULL_POOL, Stage};
-use super::super::lease::{Holder, Lease, LeaseState, Version, compare_counters};
-use super::super::packet::{CLIENT_PORT, MessageType, OptionCode, Packet, SERVER_PORT};
-use super::super::reply::{self, Answer};
-use super::super::time::Time;
-use super::super::v6;
 use super::decide::Plan;
 use super::{Core, Output, REPORT_FULL_AGAIN, Request, TAKEN_HOLD};
+use crate::dhcp::config::ServedSubnet;
+use crate::dhcp::event::{BootEvent, FULL_POOL, Stage};
+use crate::dhcp::lease::{Holder, Lease, LeaseState, Version, compare_counters};
+use crate::dhcp::packet::{CLIENT_PORT, MessageType, OptionCode, Packet, SERVER_PORT};
+use crate::dhcp::reply::{self, Answer};
+use crate::dhcp::time::Time;
+use crate::dhcp::v6;
 
 /// Shortest lease, whatever the client asks for: with a shorter one it would renew constantly.
 const MIN_LIFETIME: Duration = Duration::from_secs(60);

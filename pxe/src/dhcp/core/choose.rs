@@ -2,14 +2,14 @@
 
 use std::net::Ipv4Addr;
 
-use super::super::client::ClientKey;
-use super::super::config::ServedSubnet;
-use super::super::identity::ClientIdentity;
-use super::super::lease::{Holder, Lease, LeaseState};
-use super::super::packet::OptionCode;
-use super::super::table::Occupancy;
 use super::room::Room;
 use super::{Core, Request};
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::config::ServedSubnet;
+use crate::dhcp::identity::ClientIdentity;
+use crate::dhcp::lease::{Holder, Lease, LeaseState};
+use crate::dhcp::packet::OptionCode;
+use crate::dhcp::table::Occupancy;
 
 /// Most addresses searched for one whose lease this node cannot confirm. The search takes 0.2 ms.
 const CLAIM_SEARCH: usize = 1024;

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
 
-use super::super::class::{Client, ClientClass};
-use super::super::client::ClientKey;
-use super::super::config::{ClientIdentity, ClientMatch, Config, ConfigError, Mode, Reservation, Settings};
-use super::super::lease::{Holder, Lease, LeaseState};
-use super::super::loader::MissingFiles;
-use super::super::time::Time;
 use super::Core;
+use crate::dhcp::class::{Client, ClientClass};
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::config::{ClientIdentity, ClientMatch, Config, ConfigError, Mode, Reservation, Settings};
+use crate::dhcp::lease::{Holder, Lease, LeaseState};
+use crate::dhcp::loader::MissingFiles;
+use crate::dhcp::time::Time;
 
 /// Clients remembered by client id or UUID; the oldest is forgotten first.
 /// A forgotten client loses its reservation until its firmware sends the UUID again.

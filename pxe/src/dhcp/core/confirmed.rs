@@ -7,11 +7,11 @@
 use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 
-use super::super::client::ClientKey;
-use super::super::lease::{Holder, Lease, LeaseState};
-use super::super::rank::MemberId;
-use super::super::time::Time;
 use super::{Core, TAKEN_HOLD};
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::lease::{Holder, Lease, LeaseState};
+use crate::dhcp::rank::MemberId;
+use crate::dhcp::time::Time;
 
 /// Most clients remembered: enough for a large network. The entry that expires first is evicted first.
 const MAX_CONFIRMED: usize = 16_384;

@@ -5,13 +5,13 @@
 
 use std::net::Ipv4Addr;
 
-use super::super::class::ClientClass;
-use super::super::config::Mode;
-use super::super::lease::{Lease, LeaseState};
-use super::super::packet::{MessageType, OptionCode, Packet};
-use super::super::reply;
 use super::choose::Choice;
 use super::{Core, Request};
+use crate::dhcp::class::ClientClass;
+use crate::dhcp::config::Mode;
+use crate::dhcp::lease::{Lease, LeaseState};
+use crate::dhcp::packet::{MessageType, OptionCode, Packet};
+use crate::dhcp::reply;
 
 /// Why a client is refused an address that nobody holds.
 const KEPT_FOR_LISTED: &str = "the remaining addresses are kept for listed machines";

@@ -2,11 +2,11 @@
 //!
 //! A device runs no node, so only DHCP shows its address. Its REQUEST to another server goes to the whole link.
 
-use super::super::client::ClientKey;
-use super::super::config::Mode;
-use super::super::event::{BootEvent, Stage};
-use super::super::packet::OptionCode;
 use super::{Core, Request};
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::config::Mode;
+use crate::dhcp::event::{BootEvent, Stage};
+use crate::dhcp::packet::OptionCode;
 
 impl Core {
     /// Returns the name of the device with this hardware address; `None` for all other clients.

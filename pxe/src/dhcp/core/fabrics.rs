@@ -1,18 +1,18 @@
 //! Recognises the nodes of fabrics that are no members of this one, so that nobody takes them for the site's server.
 //!
 //! Such a node belongs to another fabric, or to this one: it is revoked, a clone, or has just started. Its probes show
-//! that, and so does the [mark](super::super::probe::mark) in its replies.
+//! that, and so does the [mark](crate::dhcp::probe::mark) in its replies.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::super::event::Stage;
-use super::super::probe::FabricId;
-use super::super::time::Time;
 use super::Core;
 use super::probing::PROBE_EVERY;
 use super::site::REPORT_AGAIN;
+use crate::dhcp::event::Stage;
+use crate::dhcp::probe::FabricId;
+use crate::dhcp::time::Time;
 
 /// How long an address counts as a node's. A node in mode auto offers nothing later than [`PROBE_EVERY`] after a probe.
 const NODE_MEMORY: Duration = PROBE_EVERY.saturating_mul(2);

@@ -6,11 +6,11 @@
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use super::super::lease::Holder;
-use super::super::packet::{CLIENT_PORT, MessageType, SERVER_PORT};
-use super::super::reply::{self, Answer};
 use super::ipv6::FIRST_RANKS;
 use super::{Core, Output, Request};
+use crate::dhcp::lease::Holder;
+use crate::dhcp::packet::{CLIENT_PORT, MessageType, SERVER_PORT};
+use crate::dhcp::reply::{self, Answer};
 
 const NO_IPV4: &str = "its firmware asks over IPv4, and the configuration has `ipv4 = false`: put PXE or HTTP boot \
                        over IPv6 first in its boot order. A BIOS has neither, and needs iPXE in its NIC";

@@ -10,15 +10,15 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use dhcproto::v4::{DhcpOption, Message, UnknownOption};
 
-use super::super::class::is_u_boot;
-use super::super::client::ClientKey;
-use super::super::observation::Observation;
-use super::super::packet::{
-    BOOT_REPLY, IPXE_OPTIONS, MAX_ECHOED_OPTION, MessageType, OptionCode, Packet, SERVER_PORT, encode_padded,
-};
-use super::super::probe;
 use super::decide::Plan;
 use super::{Core, Output, Request};
+use crate::dhcp::class::is_u_boot;
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::observation::Observation;
+use crate::dhcp::packet::{
+    BOOT_REPLY, IPXE_OPTIONS, MAX_ECHOED_OPTION, MessageType, OptionCode, Packet, SERVER_PORT, encode_padded,
+};
+use crate::dhcp::probe;
 
 /// Most clients whose boot files are watched; the oldest is forgotten first. An exchange takes seconds.
 const MAX_WATCHED: usize = 1024;

@@ -13,12 +13,12 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::super::bpdu::Bpdu;
-use super::super::config::Mode;
-use super::super::find_server::SERVER_TIME;
-use super::super::time::Time;
 use super::sweep::Sweep;
 use super::{Core, LISTEN_TIME, Request};
+use crate::dhcp::bpdu::Bpdu;
+use crate::dhcp::config::Mode;
+use crate::dhcp::find_server::SERVER_TIME;
+use crate::dhcp::time::Time;
 
 /// How long a node probes a silent link, so that it finds a quiet site before the first machine asks.
 const SILENCE_PROBED: Duration = Duration::from_secs(64);
@@ -65,7 +65,7 @@ impl Port {
 
 impl Core {
     /// Waits for a first frame, because the service starts or the link has returned. `addresses` are the interface's.
-    pub(in super::super) fn link_came_up(&mut self, now: Time, addresses: &[Ipv4Addr]) {
+    pub(in crate::dhcp) fn link_came_up(&mut self, now: Time, addresses: &[Ipv4Addr]) {
         self.advance(now);
         let is_guest = addresses.iter().any(|address| self.settings.subnet_of(*address).is_none());
         let state = State::Silent { since: self.now, next_probe: Some(self.now + PROBE_PAUSE) };
@@ -73,18 +73,18 @@ impl Core {
     }
 
     /// Notes that the interface has no link.
-    pub(in super::super) fn link_went_down(&mut self) {
+    pub(in crate::dhcp) fn link_went_down(&mut self) {
         self.port.state = State::Down;
         self.port.blocked_until = None;
     }
 
     /// Whether the core wants to know of the next frame.
-    pub(in super::super) fn awaits_frame(&self) -> bool {
+    pub(in crate::dhcp) fn awaits_frame(&self) -> bool {
         matches!(self.port.state, State::Silent { .. })
     }
 
     /// Handles a frame of spanning tree, which a switch also sends on a port that it blocks.
-    pub(in super::super) fn bpdu_arrived(&mut self, now: Time, bpdu: Bpdu) {
+    pub(in crate::dhcp) fn bpdu_arrived(&mut self, now: Time, bpdu: Bpdu) {
         self.advance(now);
         let now = self.now;
         let State::Silent { next_probe, .. } = &mut self.port.state else { return };
@@ -100,7 +100,7 @@ impl Core {
     }
 
     /// Handles a frame of another host: the port forwards, and all earlier probes may have been lost.
-    pub(in super::super) fn frame_arrived(&mut self, now: Time) {
+    pub(in crate::dhcp) fn frame_arrived(&mut self, now: Time) {
         self.advance(now);
         // The kernel may report a link later than its first frame.
         if !matches!(self.port.state, State::Silent { .. } | State::Down) {

@@ -13,12 +13,12 @@ use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use super::super::client::ClientKey;
-use super::super::config::Mode;
-use super::super::packet::Packet;
-use super::super::probe::{self, Kind};
-use super::super::time::Time;
 use super::{Core, Output};
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::config::Mode;
+use crate::dhcp::packet::Packet;
+use crate::dhcp::probe::{self, Kind};
+use crate::dhcp::time::Time;
 
 /// Time between the first two probes: the first may be lost.
 const SECOND_PROBE: Duration = Duration::from_millis(200);

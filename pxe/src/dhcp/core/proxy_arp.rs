@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::super::arp;
-use super::super::client::ClientKey;
-use super::super::config::Mode;
-use super::super::lease::{Holder, LeaseState};
-use super::super::time::Time;
 use super::{Core, TAKEN_HOLD};
+use crate::dhcp::arp;
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::config::Mode;
+use crate::dhcp::lease::{Holder, LeaseState};
+use crate::dhcp::time::Time;
 
 /// Most devices remembered. The one that has been silent longest is forgotten first.
 const MAX_DEVICES: usize = 64;

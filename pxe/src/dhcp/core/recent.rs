@@ -6,10 +6,10 @@ use std::collections::VecDeque;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::super::client::ClientKey;
-use super::super::packet::{OptionCode, Packet};
-use super::super::time::Time;
 use super::Core;
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::packet::{OptionCode, Packet};
+use crate::dhcp::time::Time;
 
 /// Most packets that are kept. One boot has about ten.
 const MAX_PACKETS: usize = 256;

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
 
-use super::super::config::Network;
-use super::super::packet::{OptionCode, Packet};
-use super::super::probe;
 use super::{Arrival, Core, Request};
+use crate::dhcp::config::Network;
+use crate::dhcp::packet::{OptionCode, Packet};
+use crate::dhcp::probe;
 
 /// Most relays remembered in the pool of one subnet. It has two or four, and anybody can forge more.
 const MAX_RELAYS: usize = 8;

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::super::client::ClientKey;
-use super::super::config::{ClientIdentity, MachineId, Mode};
-use super::super::event::{BootEvent, Stage};
-use super::super::lease::{Holder, Lease, LeaseRecord, LeaseState, MAX_REMAINING, compare_counters};
-use super::super::packet::{BOOT_REPLY, MessageType, OptionCode, Packet};
-use super::super::probe;
-use super::super::table::Merge;
-use super::super::time::Time;
 use super::standby::Server;
 use super::{Core, MAX_BATCH};
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::config::{ClientIdentity, MachineId, Mode};
+use crate::dhcp::event::{BootEvent, Stage};
+use crate::dhcp::lease::{Holder, Lease, LeaseRecord, LeaseState, MAX_REMAINING, compare_counters};
+use crate::dhcp::packet::{BOOT_REPLY, MessageType, OptionCode, Packet};
+use crate::dhcp::probe;
+use crate::dhcp::table::Merge;
+use crate::dhcp::time::Time;
 
 /// How often this node outbids one other node that claims its hardware address. An earlier key of this machine has left
 /// one claim; a clone answers each with another.

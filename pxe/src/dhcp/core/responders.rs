@@ -9,12 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use super::super::client::ClientKey;
-use super::super::config::{Network, ServedSubnet};
-use super::super::lease::{Lease, LeaseState};
-use super::super::rank::{MAX_RANKED, MemberId, Ranking, rank};
-use super::super::time::Time;
 use super::{Core, MAX_MEMBERS, MEMBER_GRACE, Request, Standing};
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::config::{Network, ServedSubnet};
+use crate::dhcp::lease::{Lease, LeaseState};
+use crate::dhcp::rank::{MAX_RANKED, MemberId, Ranking, rank};
+use crate::dhcp::time::Time;
 
 /// Most nodes of a subnet that a relay's target waits for. All of them may be dead, or behind untrusted ports.
 const LOCAL_FIRST: usize = 4;

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
-use super::super::client::ClientKey;
-use super::super::lease::Holder;
-use super::super::time::Time;
-use super::super::v6::Outgoing;
-use super::super::v6::request::Sender;
 use super::{Core, Request};
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::lease::Holder;
+use crate::dhcp::time::Time;
+use crate::dhcp::v6::Outgoing;
+use crate::dhcp::v6::request::Sender;
 use crate::ipv6::Prefix;
 use crate::ra::{self, Purpose, Router};
 

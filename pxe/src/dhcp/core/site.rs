@@ -15,17 +15,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use super::super::client::ClientKey;
-use super::super::config::{Authority, Mode, Settings};
-use super::super::event::{BootEvent, EXPECTED_SERVER, Stage, yielded_reason};
-use super::super::find_server::ServerOffer;
-use super::super::lease::{Holder, LeaseState};
-use super::super::packet::{MessageType, Packet};
-use super::super::probe::{self, Kind, Reminder};
-use super::super::time::Time;
 use super::probing::Probing;
 use super::sweep::Sweep;
 use super::{Core, Output, Request};
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::config::{Authority, Mode, Settings};
+use crate::dhcp::event::{BootEvent, EXPECTED_SERVER, Stage, yielded_reason};
+use crate::dhcp::find_server::ServerOffer;
+use crate::dhcp::lease::{Holder, LeaseState};
+use crate::dhcp::packet::{MessageType, Packet};
+use crate::dhcp::probe::{self, Kind, Reminder};
+use crate::dhcp::time::Time;
 
 /// How long the clients' requests are held at the start. Most servers offer within milliseconds.
 /// A server that pings the address first takes longer; the node then yields when that OFFER arrives.

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::super::client::ClientKey;
-use super::super::config::Mode;
-use super::super::lease::Holder;
-use super::super::time::Time;
 use super::{Core, Request};
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::config::Mode;
+use crate::dhcp::lease::Holder;
+use crate::dhcp::time::Time;
 use crate::ipv6::packet::Target;
 use crate::ra::{self, Advertisement, Purpose, Router, Solicitation};
 

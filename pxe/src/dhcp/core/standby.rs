@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::super::client::ClientKey;
-use super::super::lease::LeaseState;
-use super::super::packet::MessageType;
-use super::super::table::STALE_KEEP;
-use super::super::time::Time;
 use super::Request;
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::lease::LeaseState;
+use crate::dhcp::packet::MessageType;
+use crate::dhcp::table::STALE_KEEP;
+use crate::dhcp::time::Time;
 
 /// Most clients that this node stands by for: several thousand machines that are powered on together.
 const MAX_STANDBYS: usize = 4096;

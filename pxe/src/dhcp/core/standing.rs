@@ -2,9 +2,9 @@
 //!
 //! In every standing the node merges leases, claims its own address and looks for other servers.
 
-use super::super::config::ServedSubnet;
-use super::super::time::Time;
 use super::{Core, Request};
+use crate::dhcp::config::ServedSubnet;
+use crate::dhcp::time::Time;
 
 /// How far a node takes part in answering clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -12,15 +12,15 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::super::class::ClientClass;
-use super::super::client::ClientKey;
-use super::super::config::{Mode, ServedSubnet};
-use super::super::event::{BootEvent, Stage};
-use super::super::lease::{Holder, Lease, LeaseState, compare_counters};
-use super::super::table::Occupancy;
-use super::super::time::Time;
 use super::choose::Choice;
 use super::{Core, Output, Request, Standing, TAKEN_HOLD};
+use crate::dhcp::class::ClientClass;
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::config::{Mode, ServedSubnet};
+use crate::dhcp::event::{BootEvent, Stage};
+use crate::dhcp::lease::{Holder, Lease, LeaseState, compare_counters};
+use crate::dhcp::table::Occupancy;
+use crate::dhcp::time::Time;
 
 /// A fast round probes 2 addresses every 50 ms: 40 a second. Storm control may shut a port down at 100 broadcasts a second.
 const FIRST_STEP: Duration = Duration::from_millis(50);
@@ -256,7 +256,7 @@ impl Core {
     }
 
     /// Like [`Self::address_taken`], for a packet that `by` has sent from `address` without being asked.
-    pub(in super::super) fn address_in_use(&mut self, now: Time, address: Ipv4Addr, by: Option<ClientKey>) {
+    pub(in crate::dhcp) fn address_in_use(&mut self, now: Time, address: Ipv4Addr, by: Option<ClientKey>) {
         self.advance(now);
         self.note_defence(address, by);
         if let Some(key) = by.filter(|key| self.is_holder(*key, address)) {

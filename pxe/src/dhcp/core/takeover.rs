@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::super::client::ClientKey;
-use super::super::config::Mode;
-use super::super::event::Stage;
-use super::super::lease::{Holder, LeaseState};
-use super::super::packet::MessageType;
-use super::super::time::Time;
 use super::{Core, Request};
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::config::Mode;
+use crate::dhcp::event::Stage;
+use crate::dhcp::lease::{Holder, LeaseState};
+use crate::dhcp::packet::MessageType;
+use crate::dhcp::time::Time;
 
 /// Probes that must stay unanswered, and the time for each answer. Together they take less than any client's first retry.
 const PROBES: u32 = 3;

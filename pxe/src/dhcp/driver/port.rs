@@ -7,11 +7,11 @@ use std::net::Ipv4Addr;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 
-use super::super::bpdu::Bpdu;
-use super::super::core::Core;
-use super::super::interface::Interface;
-use super::super::packet_socket::{Frames, PacketSocket};
-use super::super::time::Time;
+use crate::dhcp::bpdu::Bpdu;
+use crate::dhcp::core::Core;
+use crate::dhcp::interface::Interface;
+use crate::dhcp::packet_socket::{Frames, PacketSocket};
+use crate::dhcp::time::Time;
 use crate::link_changes::{Change, LinkChanges};
 
 /// Bytes of a frame that are read: enough for a BPDU.

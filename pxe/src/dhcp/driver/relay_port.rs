@@ -10,10 +10,10 @@ use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep_until};
 
-use super::super::interface::Interface;
-use super::super::packet_socket::enlarge_buffer;
-use super::super::v6;
 use crate::bind::{self, BindError};
+use crate::dhcp::interface::Interface;
+use crate::dhcp::packet_socket::enlarge_buffer;
+use crate::dhcp::v6;
 
 /// The first pause between two attempts, which doubles, and the longest.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);

@@ -11,14 +11,14 @@ use nix::sys::socket::{
 use socket2::{Domain, Socket, Type};
 use tokio::io::Interest;
 
-use super::super::config::Mode;
-use super::super::core::Arrival;
-use super::super::interface::Interface;
-use super::super::packet::SERVER_PORT;
-use super::super::packet_socket::{Frames, PacketSocket, enlarge_buffer};
 use super::DriverError;
 use super::relay_port::RelayPort;
 use crate::bind::{self, BindError};
+use crate::dhcp::config::Mode;
+use crate::dhcp::core::Arrival;
+use crate::dhcp::interface::Interface;
+use crate::dhcp::packet::SERVER_PORT;
+use crate::dhcp::packet_socket::{Frames, PacketSocket, enlarge_buffer};
 use crate::ipv6::Families;
 use crate::other_cards::{CardSockets, OtherCards};
 use crate::ra::ALL_ROUTERS;
@@ -93,11 +93,11 @@ pub(super) fn socket_error(what: &'static str, interface: &Interface, source: io
 
 /// All sockets that the task uses.
 #[derive(Debug, Default)]
-pub(in super::super) struct Endpoints {
-    pub(in super::super) server: Option<Endpoint>,
+pub(in crate::dhcp) struct Endpoints {
+    pub(in crate::dhcp) server: Option<Endpoint>,
     pub(super) boot: Option<Endpoint>,
     /// Replies of other servers.
-    pub(in super::super) replies: Option<PacketSocket>,
+    pub(in crate::dhcp) replies: Option<PacketSocket>,
     /// Router solicitations.
     pub(super) solicitations: Option<PacketSocket>,
     /// Keeps this node in the group of those solicitations.
@@ -114,7 +114,7 @@ pub(in super::super) struct Endpoints {
 
 impl Endpoints {
     /// Opens the sockets that `mode` needs: none when off, no ARP and solicitations as a proxy.
-    pub(in super::super) fn open(
+    pub(in crate::dhcp) fn open(
         interface: &Interface,
         sockets: Option<&Sockets>,
         mode: Mode,
@@ -196,7 +196,7 @@ fn open_packet_socket(interface: &Interface, frames: Frames) -> Result<PacketSoc
 
 /// A UDP socket that is registered with the tokio runtime.
 #[derive(Debug)]
-pub(in super::super) struct Endpoint {
+pub(in crate::dhcp) struct Endpoint {
     socket: tokio::net::UdpSocket,
     port: u16,
     index: u32,
@@ -233,7 +233,7 @@ impl Endpoint {
     }
 
     /// Sends a packet from the address `from`. While the interface lacks that address, the kernel chooses the source.
-    pub(in super::super) fn send(&self, packet: &[u8], to: SocketAddrV4, from: Ipv4Addr) -> io::Result<()> {
+    pub(in crate::dhcp) fn send(&self, packet: &[u8], to: SocketAddrV4, from: Ipv4Addr) -> io::Result<()> {
         match self.send_from(packet, to, from) {
             Err(nix::Error::EINVAL | nix::Error::EADDRNOTAVAIL | nix::Error::ENETUNREACH) => {
                 self.send_from(packet, to, Ipv4Addr::UNSPECIFIED).map_err(Into::into)

@@ -9,22 +9,22 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::super::arp;
-use super::super::client::ClientKey;
-use super::super::core::{Core, Output};
-use super::super::event::BootEvent;
-use super::super::interface::Interface;
-use super::super::lease::LeaseRecord;
-use super::super::observation::Observation;
-use super::super::packet::FIRST_USER_PORT;
-use super::super::packet::MAX_PACKET;
-use super::super::packet_socket::{Frames, PacketSocket, udp_payload};
-use super::super::time::Time;
-use super::super::v6::Outgoing;
 use super::Command;
 use super::port::{News, PortWatch};
 use super::relay_port::RelayPort;
 use super::sockets::{Endpoint, Endpoints};
+use crate::dhcp::arp;
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::core::{Core, Output};
+use crate::dhcp::event::BootEvent;
+use crate::dhcp::interface::Interface;
+use crate::dhcp::lease::LeaseRecord;
+use crate::dhcp::observation::Observation;
+use crate::dhcp::packet::FIRST_USER_PORT;
+use crate::dhcp::packet::MAX_PACKET;
+use crate::dhcp::packet_socket::{Frames, PacketSocket, udp_payload};
+use crate::dhcp::time::Time;
+use crate::dhcp::v6::Outgoing;
 use crate::ra::Solicitation;
 
 /// Most packets read from one socket at a time, so that a flood on one does not delay the others and the timer.

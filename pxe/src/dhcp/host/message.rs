@@ -7,8 +7,8 @@ use std::net::Ipv4Addr;
 
 use dhcproto::v4::{self, DhcpOption, Flags};
 
-use super::super::identity::MachineId;
-use super::super::packet::{MessageType, OptionCode, encode_padded};
+use crate::dhcp::identity::MachineId;
+use crate::dhcp::packet::{MessageType, OptionCode, encode_padded};
 
 /// The options that the client asks for. The routes must come before the router (RFC 3442).
 const WANTED: [OptionCode; 10] = [

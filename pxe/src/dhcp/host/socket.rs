@@ -8,10 +8,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use socket2::{Domain, Socket, Type};
 
-use super::super::interface::Interface;
-use super::super::packet::{CLIENT_PORT, MAX_PACKET, SERVER_PORT};
-use super::super::packet_socket::{Frames, PacketSocket, udp_payload};
 use super::Outgoing;
+use crate::dhcp::interface::Interface;
+use crate::dhcp::packet::{CLIENT_PORT, MAX_PACKET, SERVER_PORT};
+use crate::dhcp::packet_socket::{Frames, PacketSocket, udp_payload};
 
 /// Lengths of the headers (RFC 791, RFC 768).
 const IP_HEADER: u16 = 20;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::packet::{OptionCode, Packet};
-use super::super::probe::marked_fabric;
+use crate::dhcp::packet::{OptionCode, Packet};
+use crate::dhcp::probe::marked_fabric;
 
 /// Most routes, servers of one kind and search domains that are read: more than sites use.
 const MAX_ROUTES: usize = 64;

@@ -2,10 +2,10 @@
 
 use proptest::prelude::*;
 
-use super::super::class::{self, ClientClass};
-use super::super::fixtures::Build;
-use super::super::probe;
 use super::*;
+use crate::dhcp::class::{self, ClientClass};
+use crate::dhcp::fixtures::Build;
+use crate::dhcp::probe;
 
 const IDENTITY: Identity = Identity { mac: [2, 0, 0, 0, 0, 1], machine: None };
 const OWN: Ipv4Addr = Ipv4Addr::new(172, 20, 8, 9);

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
-use super::super::fixtures::{Build, DISCOVER};
 use super::*;
+use crate::dhcp::fixtures::{Build, DISCOVER};
 
 const MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
 

@@ -1,9 +1,9 @@
 use proptest::prelude::*;
 
-use super::super::config::{Network, Subnet};
-use super::super::lease::{LeaseRecord, Version};
-use super::super::rank::MemberId;
 use super::*;
+use crate::dhcp::config::{Network, Subnet};
+use crate::dhcp::lease::{LeaseRecord, Version};
+use crate::dhcp::rank::MemberId;
 
 fn client(n: u8) -> Holder {
     Holder::Client(ClientKey::ethernet([2, 0, 0, 0, 0, n]))
@@ -145,7 +145,7 @@ proptest! {
         };
         if let Some(lease) = record.received(Time::ZERO) {
             prop_assert!(!foreign);
-            prop_assert!(lease.expires.unwrap().since_start() <= super::super::lease::MAX_REMAINING);
+            prop_assert!(lease.expires.unwrap().since_start() <= crate::dhcp::lease::MAX_REMAINING);
         }
     }
 }

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use dhcproto::v6::OptionCode;
 
-use super::super::host::Identity;
-use super::super::probe::FabricId;
 use super::grant::Grant;
 use super::message::{Association, Options, counted, push};
 use super::{DUID_MAC, DUID_UUID, MessageType, USER_CLASS, server_id};
+use crate::dhcp::host::Identity;
+use crate::dhcp::probe::FabricId;
 
 /// Seconds between the packets of one exchange; the last pause repeats.
 const PAUSES: [u64; 11] = [1, 1, 2, 4, 4, 4, 8, 8, 16, 32, 64];

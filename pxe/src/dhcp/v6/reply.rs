@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use dhcproto::v6::{OptionCode, Status};
 
-use super::super::probe::FabricId;
 use super::grant::Grant;
 use super::message::{Association, counted, push, push_status};
 use super::request::{Relay, Request};
 use super::{MessageType, server_id};
+use crate::dhcp::probe::FabricId;
 
 /// With the highest preference, firmware takes an offer at once instead of collecting others for 6 s.
 const PREFERENCE: u8 = 255;
@@ -18,7 +18,7 @@ const HTTP_CLIENT: &[u8] = b"HTTPClient";
 
 /// The content of a reply.
 #[derive(Debug, Clone)]
-pub(in super::super) enum Answer<'a> {
+pub(in crate::dhcp) enum Answer<'a> {
     /// An address.
     Lease {
         address: Ipv6Addr,
@@ -34,7 +34,7 @@ pub(in super::super) enum Answer<'a> {
 }
 
 /// Encodes the reply to `request` for its sender. The client of a machine gets the `grant` too.
-pub(in super::super) fn write(
+pub(in crate::dhcp) fn write(
     request: &Request,
     fabric: FabricId,
     answer: Answer<'_>,

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use dhcproto::v6::OptionCode;
 
-use super::super::packet::{self as v4, Packet};
 use super::message::{Association, Options, items};
 use super::{DUID_MAC, DUID_TIME_AND_MAC, DUID_UUID, MessageType, SERVER_PORT, USER_CLASS};
+use crate::dhcp::packet::{self as v4, Packet};
 use crate::ipv6::packet::{Target, address_at, mac_in};
 
 /// Longest message that is decoded. That of firmware has 200 bytes, and each relay adds about 100.
@@ -45,7 +45,7 @@ pub enum RequestError {
 
 /// Where a message has come from, and where its reply goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) enum Sender {
+pub(in crate::dhcp) enum Sender {
     Client(Target),
     Relay(SocketAddrV6),
 }
@@ -72,10 +72,10 @@ pub struct Request {
     pub kind: MessageType,
     pub(super) transaction: [u8; 3],
     pub(super) client_id: Vec<u8>,
-    pub(in super::super) server_id: Option<Vec<u8>>,
+    pub(in crate::dhcp) server_id: Option<Vec<u8>>,
     pub(super) association: Option<Association>,
     /// How long the client has been repeating it.
-    pub(in super::super) elapsed: Duration,
+    pub(in crate::dhcp) elapsed: Duration,
     /// The enterprise number, and the first class.
     pub(super) vendor_class: Option<([u8; 4], Vec<u8>)>,
     user_class: Vec<u8>,
@@ -126,28 +126,28 @@ impl Request {
     }
 
     /// Returns the address that the client has or wants.
-    pub(in super::super) fn address(&self) -> Option<Ipv6Addr> {
+    pub(in crate::dhcp) fn address(&self) -> Option<Ipv6Addr> {
         self.association?.lease.map(|(address, _)| address)
     }
 
     /// Whether it asks for an address, and not only for a prefix or for options.
-    pub(in super::super) fn wants_address(&self) -> bool {
+    pub(in crate::dhcp) fn wants_address(&self) -> bool {
         self.association.is_some()
     }
 
     /// Whether it comes from the first stage or the node of a machine.
-    pub(in super::super) fn is_from_machine(&self) -> bool {
+    pub(in crate::dhcp) fn is_from_machine(&self) -> bool {
         self.user_class == USER_CLASS
     }
 
     /// Returns the address of a relay on the client's link. A switch that relays has none (RFC 6221).
-    pub(in super::super) fn relay_link(&self) -> Option<Ipv6Addr> {
+    pub(in crate::dhcp) fn relay_link(&self) -> Option<Ipv6Addr> {
         let mut links = self.relays.iter().map(|relay| relay.link);
         links.find(|link| !link.is_unspecified() && !link.is_unicast_link_local())
     }
 
     /// Returns where the reply goes if the message has come `from` a relay, which may send from any port.
-    pub(in super::super) fn relay_address(&self, mut from: SocketAddrV6) -> SocketAddrV6 {
+    pub(in crate::dhcp) fn relay_address(&self, mut from: SocketAddrV6) -> SocketAddrV6 {
         if self.relays.last().is_none_or(|relay| relay.source_port.is_none()) {
             from.set_port(SERVER_PORT);
         }
@@ -155,7 +155,7 @@ impl Request {
     }
 
     /// Returns the Ethernet address of the client, if anything shows it.
-    pub(in super::super) fn mac(&self, sender: Sender) -> Option<[u8; 6]> {
+    pub(in crate::dhcp) fn mac(&self, sender: Sender) -> Option<[u8; 6]> {
         if let Sender::Client(client) = sender {
             return Some(client.mac);
         }
@@ -170,7 +170,7 @@ impl Request {
     }
 
     /// Returns a DHCPv4 message of this `kind` that describes the same client. It has no addresses yet.
-    pub(in super::super) fn translated(&self, kind: v4::MessageType, mac: [u8; 6]) -> Packet {
+    pub(in crate::dhcp) fn translated(&self, kind: v4::MessageType, mac: [u8; 6]) -> Packet {
         let [a, b, c] = self.transaction;
         let mut packet = Packet::request(kind, mac, u32::from_be_bytes([0, a, b, c]));
         if let Some((_, class)) = &self.vendor_class {
@@ -186,7 +186,7 @@ impl Request {
 }
 
 /// Whether a message comes from a relay.
-pub(in super::super) fn is_relayed(message: &[u8]) -> bool {
+pub(in crate::dhcp) fn is_relayed(message: &[u8]) -> bool {
     message.first() == Some(&u8::from(MessageType::RelayForw))
 }
 

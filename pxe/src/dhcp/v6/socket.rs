@@ -8,10 +8,10 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use tokio::io::unix::AsyncFd;
 
-use super::super::interface::Interface;
-use super::super::packet_socket::{Frames, RawSocket};
 use super::request::MAX_MESSAGE;
 use super::{CLIENT_PORT, LINK_SERVERS, SERVER_PORT};
+use crate::dhcp::interface::Interface;
+use crate::dhcp::packet_socket::{Frames, RawSocket};
 use crate::ipv6::packet::{self, Packet};
 use crate::link_changes::register;
 

@@ -12,17 +12,17 @@ use crate::damage::{Random, damaged};
 
 /// A client's message.
 #[derive(Clone)]
-pub(in super::super) struct Build(pub(in super::super) Vec<u8>);
+pub(in crate::dhcp) struct Build(pub(in crate::dhcp) Vec<u8>);
 
 impl Build {
     /// Returns the message of an operating system, which has a DUID with time and hardware address.
-    pub(in super::super) fn plain(kind: MessageType, mac: [u8; 6]) -> Self {
+    pub(in crate::dhcp) fn plain(kind: MessageType, mac: [u8; 6]) -> Self {
         Self(vec![kind.into(), 7, 8, 9])
             .option(OptionCode::ClientId, &[&[0, 1, 0, 1, 9, 9, 9, 9], &mac[..]].concat())
     }
 
     /// Returns that of EDK2 for PXE or HTTP boot, whose DUID is the machine's UUID.
-    pub(in super::super) fn firmware(kind: MessageType, is_http: bool) -> Self {
+    pub(in crate::dhcp) fn firmware(kind: MessageType, is_http: bool) -> Self {
         let class: &[u8] =
             if is_http { b"HTTPClient:Arch:00016:UNDI:003001" } else { b"PXEClient:Arch:00007:UNDI:003001" };
         Self(vec![kind.into(), 1, 2, 3])
@@ -31,23 +31,23 @@ impl Build {
             .option(OptionCode::VendorClass, &[&343_u32.to_be_bytes()[..], &counted(class)].concat())
     }
 
-    pub(in super::super) fn ipxe(kind: MessageType) -> Self {
+    pub(in crate::dhcp) fn ipxe(kind: MessageType) -> Self {
         Self::firmware(kind, false).option(OptionCode::UserClass, &counted(b"iPXE"))
     }
 
-    pub(in super::super) fn option(mut self, code: OptionCode, value: &[u8]) -> Self {
+    pub(in crate::dhcp) fn option(mut self, code: OptionCode, value: &[u8]) -> Self {
         push(&mut self.0, code, value);
         self
     }
 
     /// Asks for an address.
-    pub(in super::super) fn wanting(self, address: Option<Ipv6Addr>) -> Self {
+    pub(in crate::dhcp) fn wanting(self, address: Option<Ipv6Addr>) -> Self {
         let lease = address.map(|address| (address, std::time::Duration::ZERO));
         self.option(OptionCode::IANA, &Association { id: [9; 4], lease }.encode())
     }
 
     /// Wraps it as a relay does.
-    pub(in super::super) fn relayed(self, link: Ipv6Addr, peer: Ipv6Addr) -> Self {
+    pub(in crate::dhcp) fn relayed(self, link: Ipv6Addr, peer: Ipv6Addr) -> Self {
         let header = [&[MessageType::RelayForw.into(), 0][..], &link.octets(), &peer.octets()].concat();
         Self(header).option(OptionCode::RelayMsg, &self.0)
     }

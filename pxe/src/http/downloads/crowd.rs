@@ -10,10 +10,10 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::super::MAX_DOWNLOADS;
 use super::Downloads;
 use super::slots::LEAST_SLOTS;
 use super::slots::{DownloadRequest, LONGEST_WAIT};
+use crate::http::MAX_DOWNLOADS;
 use crate::http::head::Agent;
 
 const KERNEL: u64 = 8_000_000;

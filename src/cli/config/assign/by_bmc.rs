@@ -14,10 +14,10 @@ use lab::units::Time;
 use node::control::status::Status;
 use node::control::{Request, ask_node};
 
-use super::super::super::bmc_target::{Bmcs, PaceArgs, excuses, lines, note_pins, verdict};
-use super::super::super::output::print_line;
-use super::super::super::target::TargetArgs;
 use super::{POLL, Waiting};
+use crate::cli::bmc_target::{Bmcs, PaceArgs, excuses, lines, note_pins, verdict};
+use crate::cli::output::print_line;
+use crate::cli::target::TargetArgs;
 
 #[derive(Debug, clap::Args)]
 #[group(id = "by_bmc")]

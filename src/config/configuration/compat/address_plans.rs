@@ -11,7 +11,7 @@ use std::net::Ipv4Addr;
 use fabric::trust::ConfigurationFiles;
 use toml::{Table, Value};
 
-use super::super::{Configuration, options};
+use crate::configuration::{Configuration, options};
 
 /// The fields that identify a machine, in the order of its addresses.
 pub(super) const IDENTIFIERS: [&str; 3] = ["mac", "client-id", "uuid"];
@@ -117,10 +117,10 @@ pub(super) fn is_option(path: &[String]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::one_text;
-    use super::super::super::tests::settings;
-    use super::super::{GENERATED, LeftOut, Signable, as_written, signable};
     use super::*;
+    use crate::configuration::compat::{GENERATED, LeftOut, Signable, as_written, signable};
+    use crate::configuration::one_text;
+    use crate::configuration::tests::settings;
 
     /// Returns what nodes up to the eleventh edition get of `text`, and what they lack.
     fn reduced(text: &str) -> (Table, Vec<String>) {

@@ -8,8 +8,8 @@ use std::net::Ipv4Addr;
 
 use toml::{Table, Value};
 
-use super::super::layer::Layered;
-use super::super::names;
+use crate::configuration::layer::Layered;
+use crate::configuration::names;
 
 const SUBNET: &[&str] = &["pools", "routers", "dns", "domain", "relays", "options"];
 const IDENTITY: &[&str] = &["mac", "client-id", "uuid", "address", "group"];

@@ -2,9 +2,9 @@
 
 use toml::{Table, Value};
 
-use super::super::words::SHORT_KERNEL_ARGS;
-use super::super::{Configuration, one_text};
 use super::write;
+use crate::configuration::words::SHORT_KERNEL_ARGS;
+use crate::configuration::{Configuration, one_text};
 
 /// The name of the field.
 pub(super) const FIELD: &str = "kernel-args";
@@ -61,9 +61,9 @@ fn sections(whole: &mut Table) -> Vec<(Vec<String>, &mut Table)> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::tests::settings;
-    use super::super::{GENERATED, Signable, as_written, signable};
     use super::*;
+    use crate::configuration::compat::{GENERATED, Signable, as_written, signable};
+    use crate::configuration::tests::settings;
 
     #[test]
     fn earlier_editions_get_all_but_the_longest_arguments() {

@@ -97,8 +97,8 @@ impl<'de, T: FromStr<Err: fmt::Display>> Deserialize<'de> for OrFalse<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Layered;
     use super::*;
+    use crate::configuration::layer::Layered;
 
     fn read(text: &str) -> Result<Agent, String> {
         toml::from_str(text).map_err(|error| error.message().to_owned())

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use super::super::Configuration;
-use super::super::file::field;
-use super::super::system::Os;
-use super::super::words::FilePath;
 use super::scratch::{Scratch, ScratchName, are_nested, present};
 use super::{Entry, SystemLayer};
+use crate::configuration::Configuration;
+use crate::configuration::file::field;
+use crate::configuration::system::Os;
+use crate::configuration::words::FilePath;
 
 /// Longest path in bytes. Escaped, it must fit into the name of a file.
 const MAX_PATH: usize = 80;
@@ -164,9 +164,9 @@ fn nesting(one: &str, other: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::one_text;
-    use super::super::super::tests::settings;
     use super::*;
+    use crate::configuration::one_text;
+    use crate::configuration::tests::settings;
 
     fn faults(directories: &str, more: &str) -> String {
         let text = format!("scratch.a = {{disks = 'serial:A', directories = {directories}}}\n{more}");

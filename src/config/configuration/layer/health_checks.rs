@@ -67,8 +67,8 @@ impl Visitor<'_> for Reader {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Layered, SystemLayer};
     use super::*;
+    use crate::configuration::layer::{Layered, SystemLayer};
 
     fn read(value: &str) -> Result<SystemLayer, String> {
         toml::from_str(&format!("health-checks = {value}")).map_err(|error| error.message().to_owned())

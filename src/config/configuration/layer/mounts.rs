@@ -2,8 +2,8 @@
 
 use serde::Deserialize;
 
-use super::super::words::{FilePath, Line, MountWord};
 use super::Shorthand;
+use crate::configuration::words::{FilePath, Line, MountWord};
 
 /// A mount.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]

@@ -8,10 +8,10 @@ use std::path::Path;
 use model::disk_name::DiskName;
 use serde::{Deserialize, Serialize};
 
-use super::super::file::{OneOrMany, field};
-use super::super::words::{FileMode, FilePath, MountWord};
 use super::directories::Directory;
 use super::{Entry, Shorthand, SystemLayer};
+use crate::configuration::file::{OneOrMany, field};
+use crate::configuration::words::{FileMode, FilePath, MountWord};
 
 /// Number of hexadecimal digits in an `EraseCode`.
 pub const CODE_DIGITS: usize = 12;
@@ -407,8 +407,8 @@ pub(super) fn present<K, T>(entries: &BTreeMap<K, Entry<T>>) -> impl Iterator<It
 
 #[cfg(test)]
 mod tests {
-    use super::super::Layered;
     use super::*;
+    use crate::configuration::layer::Layered;
 
     fn layer(text: &str) -> Result<SystemLayer, String> {
         toml::from_str(text).map_err(|error| error.message().to_owned())

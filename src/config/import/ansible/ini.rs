@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::draft::{Draft, Unreadable};
 use super::{BUILT_IN, Inventory, Written};
+use crate::import::draft::{Draft, Unreadable};
 
 /// Returns the lines that are neither empty nor comments, each with its number.
 fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
@@ -22,7 +22,7 @@ fn section(line: &str) -> Option<(&str, &str)> {
 }
 
 /// Whether `text` is an inventory. If a line could be the header of a list, it needs a variable of Ansible.
-pub(in super::super) fn is_ini(text: &str, has_header: bool) -> bool {
+pub(in crate::import) fn is_ini(text: &str, has_header: bool) -> bool {
     let is_own = |word: &str| word.starts_with("ansible_") && word.contains('=');
     let is_range = |word: &str| word.contains('[') && super::pattern::expand(word, super::MAX_NAMES).is_ok();
     let begins_with_range =
@@ -44,7 +44,7 @@ fn assignment(line: usize, text: &str) -> Result<Written, Unreadable> {
     Ok((line, name.trim().to_owned(), Some(vec![unquoted(value.trim())])))
 }
 
-pub(in super::super) fn read(text: &str, draft: &mut Draft) -> Result<Inventory, Unreadable> {
+pub(in crate::import) fn read(text: &str, draft: &mut Draft) -> Result<Inventory, Unreadable> {
     let mut inventory = Inventory::default();
     let mut declared = BTreeSet::from(BUILT_IN);
     // The groups that need a section, each with the first line that names it.

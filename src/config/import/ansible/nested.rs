@@ -2,10 +2,10 @@
 
 use ipnet::Ipv4Net;
 
-use super::super::draft::Remarks;
-use super::super::hosts::is_inside;
-use super::super::yaml::{Node, Value};
 use super::Written;
+use crate::import::draft::Remarks;
+use crate::import::hosts::is_inside;
+use crate::import::yaml::{Node, Value};
 
 /// The keys of an interface and of a BMC, each with the plain variable that means the same.
 const OF_INTERFACE: [(&str, &str); 2] = [("ip4", "ipv4_address"), ("mac", "boot_mac")];

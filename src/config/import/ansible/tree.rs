@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use ipnet::Ipv4Net;
 
-use super::super::draft::{Draft, Remarks, Unreadable};
-use super::super::yaml::{self, Node, Value};
 use super::{Inventory, Written, nested};
+use crate::import::draft::{Draft, Remarks, Unreadable};
+use crate::import::yaml::{self, Node, Value};
 
 /// Whether `text` is YAML with a group that has `hosts` or `children`.
-pub(in super::super) fn is_yaml(text: &str) -> bool {
+pub(in crate::import) fn is_yaml(text: &str) -> bool {
     let is_group = |node: &Node| matches!(&node.value, Value::Map(keys) if keys.contains_key("hosts") || keys.contains_key("children"));
     if !text.contains("hosts") && !text.contains("children") {
         return false;
@@ -21,7 +21,7 @@ pub(in super::super) fn is_yaml(text: &str) -> bool {
     }
 }
 
-pub(in super::super) fn read(
+pub(in crate::import) fn read(
     text: &str,
     subnet: Ipv4Net,
     draft: &mut Draft,

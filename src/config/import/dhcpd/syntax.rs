@@ -1,7 +1,7 @@
 //! Splits a dhcpd.conf and the files that it includes into statements, as dhcpd.conf(5) describes them.
 
-use super::super::draft::{Remarks, Unreadable};
-use super::super::files::{Files, MAX_DEPTH};
+use crate::import::draft::{Remarks, Unreadable};
+use crate::import::files::{Files, MAX_DEPTH};
 
 /// A word, or the text between two quotes with its escapes.
 #[derive(Debug)]

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use super::super::draft::Unreadable;
-use super::super::files::{Files, MAX_DEPTH};
-use super::super::yaml::{Node, Value};
+use crate::import::draft::Unreadable;
+use crate::import::files::{Files, MAX_DEPTH};
+use crate::import::yaml::{Node, Value};
 
 /// Most tokens of all files. A reservation has about twenty.
 const MAX_TOKENS: usize = 4 << 20;

@@ -7,9 +7,9 @@ use clap::ValueEnum;
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
 
-use super::super::draft::{Draft, Unreadable};
-use super::super::values::{PASSWORD, is_secret};
 use super::Row;
+use crate::import::draft::{Draft, Unreadable};
+use crate::import::values::{PASSWORD, is_secret};
 
 /// What titles call a BMC.
 const BMCS: &str = "bmc ipmi idrac ilo";
@@ -24,7 +24,7 @@ const DOUBTFUL: &str = "mgmt mgt manage";
 
 /// A field that a column can fill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub(in super::super) enum Column {
+pub(in crate::import) enum Column {
     Name,
     Mac,
     Address,
@@ -52,7 +52,7 @@ fn mentions(title: &str, words: &str) -> bool {
 }
 
 /// Whether `word` is a name for a BMC, in lower case.
-pub(in super::super) fn is_bmc(word: &str) -> bool {
+pub(in crate::import) fn is_bmc(word: &str) -> bool {
     is_in(BMCS, word) || is_in(RARE_BMCS, word)
 }
 
@@ -63,7 +63,7 @@ impl Column {
     }
 
     /// Returns the column with this title, whatever its case and punctuation.
-    pub(in super::super) fn titled(title: &str) -> Option<Self> {
+    pub(in crate::import) fn titled(title: &str) -> Option<Self> {
         Self::usual(title).or_else(|| Self::rare(title))
     }
 

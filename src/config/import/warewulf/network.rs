@@ -8,10 +8,10 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 use model::names::is_host_name;
 
-use super::super::draft::{Draft, Entry, Listed, Remarks, number, one_or_many, quoted};
 use super::device::{BOND_PORT, Device};
 use super::{DEVICES, Layer};
 use crate::configuration::file::field;
+use crate::import::draft::{Draft, Entry, Listed, Remarks, number, one_or_many, quoted};
 
 /// The routers of the boot network, the name servers, and the first search domain.
 pub(super) type Options = [Vec<String>; 3];

@@ -1,9 +1,9 @@
 use proptest::prelude::*;
 
-use super::super::links::Rule;
-use super::super::resolve::resolve;
 use super::*;
 use crate::configuration::modes::InfinibandMode;
+use crate::network::links::Rule;
+use crate::network::resolve::resolve;
 
 fn base() -> Base {
     Base {

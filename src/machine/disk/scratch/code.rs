@@ -9,11 +9,11 @@ use std::io;
 
 use config::configuration::layer::scratch::CODE_DIGITS;
 
-use super::super::layout::Extent;
-use super::super::probe::{self, ENDS, MARK_AT, read};
-use super::super::signature::{Ends, Weight};
-use super::super::tables;
 use super::label::SECTOR;
+use crate::disk::layout::Extent;
+use crate::disk::probe::{self, ENDS, MARK_AT, read};
+use crate::disk::signature::{Ends, Weight};
+use crate::disk::tables;
 
 /// Bytes at the start and at the end that the short code covers.
 const SHORT_HEAD: u64 = 3 * ENDS;

@@ -10,12 +10,12 @@ use std::io;
 use config::configuration::layer::scratch::Kind;
 use uuid::Uuid;
 
-use super::super::gpt::{self, Table};
-use super::super::layout::Extent;
-use super::super::probe::{self, ENDS, MARK_AT, is_zero, read};
-use super::super::signature::{self, BLOCK, Ends, Found, Weight};
 use super::code::{self, Code, Shape, digest};
 use super::label::{CHUNK, GUARD, Label, NAME, SECTOR};
+use crate::disk::gpt::{self, Table};
+use crate::disk::layout::Extent;
+use crate::disk::probe::{self, ENDS, MARK_AT, is_zero, read};
+use crate::disk::signature::{self, BLOCK, Ends, Found, Weight};
 
 /// Offset in ext4 and XFS before which no file has data: superblock, group descriptors, roots of trees.
 const FILES: u64 = 20 << 10;

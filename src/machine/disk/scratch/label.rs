@@ -14,11 +14,11 @@ use config::configuration::layer::scratch::Kind;
 use serde::{Deserialize, Serialize};
 use uuid::{Uuid, uuid};
 
-use super::super::gpt::{Partition, Table};
-use super::super::layout::Extent;
-use super::super::probe::{ENDS, MARK_AT};
-use super::super::signature;
 use super::code::digest;
+use crate::disk::gpt::{Partition, Table};
+use crate::disk::layout::Extent;
+use crate::disk::probe::{ENDS, MARK_AT};
+use crate::disk::signature;
 
 /// The first bytes of a label. JSON follows, and zeros fill the sector.
 const MAGIC: &[u8] = b"bootfabric scratch 1\n";

@@ -13,10 +13,10 @@ use config::configuration::layer::scratch::Kind;
 use nix::fcntl::OFlag;
 use serde::Serialize;
 
-use super::super::device::{self, CLASS, attribute};
-use super::super::partitions;
 use super::code::Shape;
 use super::content::{Change, Content};
+use crate::disk::device::{self, CLASS, attribute};
+use crate::disk::partitions;
 
 /// Prefix of the names that the device mapper has for stripes.
 pub(super) const STRIPE: &str = "bootfabric-scratch-";

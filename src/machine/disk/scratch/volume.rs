@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use config::configuration::layer::scratch::{Kind, Volume};
 
-use super::super::error::{cannot_read, cannot_write};
-use super::super::probe::ENDS;
-use super::super::{gpt, partitions};
 use super::content::{Change, Content, swap_uuid};
 use super::label::{CHUNK, GUARD, Label};
 use super::survey::{self, Disk, STRIPE};
+use crate::disk::error::{cannot_read, cannot_write};
+use crate::disk::probe::ENDS;
+use crate::disk::{gpt, partitions};
 use crate::programs::{find, output, run};
 
 /// The permissions that a mount point loses: without the disk, jobs must not fill the memory instead.

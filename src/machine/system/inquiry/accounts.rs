@@ -7,9 +7,9 @@ use config::configuration::file::field;
 use linux::command::{is_installed, output_despite};
 use model::paths::{STATE, replace_file};
 
-use super::super::accounts::{fields, id, key, members};
-use super::super::name_service::{Database, NSSWITCH};
 use super::{Answer, Lookup, TIMEOUT};
+use crate::system::accounts::{fields, id, key, members};
+use crate::system::name_service::{Database, NSSWITCH};
 
 /// The exit status if a name was not found. The others are printed.
 const NOT_FOUND: i32 = 2;

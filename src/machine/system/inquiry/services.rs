@@ -7,8 +7,8 @@ use linux::command::{is_installed, output};
 use linux::kexec::has_systemd;
 use tokio::net::UdpSocket;
 
-use super::super::live::{CHRONY, RESTRICTED_CHRONY, systemd};
 use super::TIMEOUT;
+use crate::system::live::{CHRONY, RESTRICTED_CHRONY, systemd};
 
 const NTP_PORT: u16 = 123;
 /// How long this machine's own time server may take to answer.

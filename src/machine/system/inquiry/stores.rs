@@ -1,6 +1,6 @@
 //! Asks the mount table whether container runtimes have a filesystem for their layers (proc_pid_mounts(5)).
 
-use super::super::plan::is_below;
+use crate::system::plan::is_below;
 
 /// Checks that `directory` is not on an overlay.
 pub(super) fn check(directory: &str) -> Result<(), String> {

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use linux::command::execute;
 use serde::{Deserialize, Serialize};
 
-use super::super::plan::PARAMETERS;
-use super::super::{is_covered, mounted, mounted_at};
 use super::{TIMEOUT, systemd};
+use crate::system::plan::PARAMETERS;
+use crate::system::{is_covered, mounted, mounted_at};
 
 /// systemd's program for kernel parameters.
 const SYSTEMD_SYSCTL: [&str; 2] = ["/usr/lib/systemd/systemd-sysctl", "/lib/systemd/systemd-sysctl"];

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::super::plan::matches;
 use super::action::parameter_file;
+use crate::system::plan::matches;
 
 /// Files of which only one is in effect. Writing either sets the other to 0 (the kernel's admin-guide/sysctl/vm.rst).
 const PAIRS: [[&str; 2]; 3] = [

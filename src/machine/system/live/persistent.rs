@@ -7,8 +7,8 @@ use config::configuration::layer::Mount;
 use config::configuration::system::System;
 use serde::{Deserialize, Serialize};
 
-use super::super::plan::{is_of_init, mount_line};
 use super::action::parameter_file;
+use crate::system::plan::{is_of_init, mount_line};
 
 /// The value of a mount point that something else had mounted before it was configured.
 const FOREIGN: &str = "";
@@ -71,7 +71,7 @@ impl Key {
         (self.kind == kind).then_some(&self.name)
     }
 
-    /// Whether the setting is active. `packages` is the state directory of [`packages`](super::super::packages).
+    /// Whether the setting is active. `packages` is the state directory of [`packages`](crate::system::packages).
     pub(super) fn is_there(&self, packages: &Path, mounted: &BTreeSet<String>) -> bool {
         let name = &self.name;
         match self.kind {
@@ -167,8 +167,8 @@ impl Persistent {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::tests::system;
     use super::*;
+    use crate::system::tests::system;
 
     #[test]
     fn removed_settings_that_need_a_reboot_are_tracked_until_configured_again() {

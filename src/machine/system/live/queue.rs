@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::super::plan::is_below;
 use super::Action;
+use crate::system::plan::is_below;
 
 /// How long an action waits for others that should come first but are not required.
 const GRACE: Duration = Duration::from_secs(5);

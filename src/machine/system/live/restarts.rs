@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::configuration::system::System;
 use linux::root_dir::Node;
 
-use super::super::units::DIRECTORIES;
-use super::super::{Applied, Root, plan};
 use super::action::Action;
 use super::persistent::Persistent;
 use super::{Change, Units};
+use crate::system::units::DIRECTORIES;
+use crate::system::{Applied, Root, plan};
 
 /// Returns the units that a machine restarts when `past` becomes `system`, if they run. `root` is its image.
 pub fn restarts(past: &System, system: &System, root: &Root, has_systemd: bool) -> BTreeSet<String> {

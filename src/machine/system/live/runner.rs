@@ -14,14 +14,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::super::plan::is_of_init;
-use super::super::units::install::Name;
-use super::super::{Applied, mounted_at};
 use super::parameters::{EarlierValues, is_of_network};
 use super::persistent::Persistent;
 use super::queue::{Id, Queue};
 use super::systemd::{self, Health};
 use super::{Action, Change, Units, at_boot, firewall_of, is_still_needed};
+use crate::system::plan::is_of_init;
+use crate::system::units::install::Name;
+use crate::system::{Applied, mounted_at};
 
 /// Files in the state directory: the [`Record`], the [`Persistent`] settings, and the changes that have no actions yet.
 const RECORD: &str = "configuring";
@@ -142,7 +142,7 @@ impl Runner {
         }
     }
 
-    /// Returns the file in which [`apply_with`](super::super::apply_with) must note its changes.
+    /// Returns the file in which [`apply_with`](crate::system::apply_with) must note its changes.
     pub fn notes(&self) -> PathBuf {
         self.state.join(NOTES)
     }
@@ -442,9 +442,9 @@ fn save(path: &Path, value: &impl Serialize) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::tests::system;
     use super::*;
     use crate::disk::scratch::ENTRIES;
+    use crate::system::tests::system;
 
     #[tokio::test]
     async fn parts_are_broken_from_the_boot_until_they_work() {

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use linux::command::{execute, output};
 
-use super::super::units::DIRECTORIES;
-use super::super::units::install::{DEPENDENCIES, Name};
 use super::TIMEOUT;
+use crate::system::units::DIRECTORIES;
+use crate::system::units::install::{DEPENDENCIES, Name};
 
 /// Targets that every boot reaches. They are not active yet while the machine boots.
 const BOOT_TARGETS: [&str; 7] = [

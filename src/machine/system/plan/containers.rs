@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use linux::root_dir::Node;
 use model::paths::LOWER;
 
-use super::super::inquiry::Question;
-use super::super::live::systemd::unit_of;
-use super::super::units;
 use super::sources::MAX_LINKS;
 use super::{Planner, RUN_UNITS, Wanted, is_below, link_target};
 use crate::container_stores::{has_layers, unit};
+use crate::system::inquiry::Question;
+use crate::system::live::systemd::unit_of;
+use crate::system::units;
 use runtimes::{CONTAINERD, DOCKER, K3S, RKE2, RUNTIMES};
 
 /// The part of Podman's default directory that has all its layers.

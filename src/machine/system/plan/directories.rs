@@ -6,9 +6,9 @@ use std::path::Path;
 use config::configuration::layer::scratch::{ConfiguredFiles, are_nested};
 use linux::root_dir::Node;
 
-use super::super::units::{self, DIRECTORIES};
 use super::{FSTAB, Planner, RUN_UNITS, Wanted, is_below};
 use crate::disk::scratch::DROP_IN;
+use crate::system::units::{self, DIRECTORIES};
 
 /// The settings whose values are relative to a directory (systemd.exec(5)).
 const RELATIVE: [(&str, &str); 4] = [

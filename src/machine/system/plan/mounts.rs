@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use config::configuration::layer::Mount;
 use linux::root_dir::{Node, Owner};
 
-use super::super::lines::{Format, leave};
-use super::super::units;
 use super::{FSTAB, Planner, ROOT, Wanted, first_word, is_below};
+use crate::system::lines::{Format, leave};
+use crate::system::units;
 
 /// Filesystems that init mounts before it reads fstab. An entry only changes their options.
 const OF_INIT: [&str; 7] = ["/dev", "/dev/pts", "/dev/shm", "/proc", "/run", "/run/lock", "/sys"];

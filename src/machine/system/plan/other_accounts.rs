@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use config::configuration::file::field;
 use config::configuration::layer::User;
 
-use super::super::accounts::{self, find};
-use super::super::inquiry::{Lookup, Question};
-use super::super::name_service::{Database, LOCAL, NSSWITCH, OF_PACKAGES};
 use super::Planner;
+use crate::system::accounts::{self, find};
+use crate::system::inquiry::{Lookup, Question};
+use crate::system::name_service::{Database, LOCAL, NSSWITCH, OF_PACKAGES};
 
 /// The configuration files of sssd.
 const SSSD: [&str; 2] = ["/etc/sssd/sssd.conf", "/etc/sssd/conf.d/*.conf"];

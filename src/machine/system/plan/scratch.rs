@@ -7,10 +7,10 @@ use config::configuration::layer::scratch::are_nested;
 use linux::root_dir::Node;
 use model::paths::{PROGRAM, STATE};
 
-use super::super::units;
 use super::mounts::mount_point;
 use super::{FSTAB, Planner, RUN_UNITS, Wanted};
 use crate::disk::scratch::{ENTRIES, UNIT, UNIT_TIMEOUT};
+use crate::system::units;
 
 /// Returns the unit that sets up the disks before any service starts. The machine boots even if it fails.
 fn unit(is_in_tmp: bool, has_journal: bool) -> String {
@@ -91,9 +91,9 @@ impl Planner<'_> {
 mod tests {
     use std::fs;
 
-    use super::super::super::tests::system;
-    use super::super::super::{Options, Root, apply_with};
     use super::*;
+    use crate::system::tests::system;
+    use crate::system::{Options, Root, apply_with};
 
     fn image(files: &[(&str, &str)]) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use config::configuration::file::field;
 use linux::root_dir::{Node, Owner};
 
-use super::super::accounts;
 use super::sources::matches;
 use super::{Planner, SSHD, Wanted};
+use crate::system::accounts;
 
 /// The server's configuration file; the first that exists counts.
 const CONFIGS: [&str; 2] = ["/etc/ssh/sshd_config", "/usr/etc/ssh/sshd_config"];

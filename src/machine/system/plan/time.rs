@@ -2,9 +2,9 @@
 
 use linux::root_dir::Node;
 
-use super::super::inquiry::Question;
 use super::sources::matches;
 use super::{Planner, TIMESYNCD, Wanted};
+use crate::system::inquiry::Question;
 
 /// Where time zones are.
 const ZONES: &str = "/usr/share/zoneinfo";

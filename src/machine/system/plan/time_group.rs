@@ -6,9 +6,9 @@ use config::configuration::time::TimeGroup;
 use linux::root_dir::Node;
 use model::paths::PROGRAM;
 
-use super::super::units;
 use super::time::CHRONY;
 use super::{Planner, RUN_UNITS, Wanted};
+use crate::system::units;
 
 const UNIT: &str = "bootfabric-clock.service";
 /// Lets chrony step a clock that is wrong by more than a second, at any time. Slewing corrects a year in twelve.

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use config::configuration::file::field;
 use linux::root_dir::{Node, Owner};
 
-use super::super::accounts::{self, GROUP, GROUPS, GSHADOW, PASSWD, SHADOW, SHELL, USERS};
-use super::super::inquiry::Question;
-use super::super::is_covered;
-use super::super::lines::{Changed, redo};
-use super::super::name_service::Database;
 use super::mounts::mount_point;
 use super::other_accounts::joined;
 use super::{FSTAB, Planner, ROOT, Source, Wanted, is_below};
+use crate::system::accounts::{self, GROUP, GROUPS, GSHADOW, PASSWD, SHADOW, SHELL, USERS};
+use crate::system::inquiry::Question;
+use crate::system::is_covered;
+use crate::system::lines::{Changed, redo};
+use crate::system::name_service::Database;
 
 /// The skeleton for new home directories.
 const SKELETON: &str = "/etc/skel";

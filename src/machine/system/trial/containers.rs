@@ -2,8 +2,8 @@
 
 use linux::squashfs::excerpt::Excerpt;
 
-use super::super::plan::containers::Stores;
 use crate::container_stores::is_in_layer;
+use crate::system::plan::containers::Stores;
 
 /// Returns what may not work, each with the field that helps.
 pub(super) fn notes(stores: &Stores, image: &Excerpt) -> Vec<(String, String)> {

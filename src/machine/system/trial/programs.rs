@@ -7,9 +7,9 @@ use config::review::image::{Script, Verdict, check_sudoers};
 use linux::root_dir::Node;
 use model::health_checks;
 
-use super::super::accounts::{self, GROUP, PASSWD};
-use super::super::name_service::Database;
 use super::Trial;
+use crate::system::accounts::{self, GROUP, PASSWD};
+use crate::system::name_service::Database;
 
 /// Where units are (systemd.unit(5)), and the scripts that systemd turns into units.
 const UNITS: [&str; 5] = [

@@ -48,8 +48,8 @@ reboot
 mod tests {
     use std::process::Command;
 
-    use super::super::tests::make;
     use super::*;
+    use crate::serve::script::tests::make;
 
     #[test]
     fn grub_accepts_the_script_and_arguments_stay_text() {

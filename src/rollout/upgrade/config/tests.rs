@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::super::{Reboot, Task, Upgrade};
 use super::*;
+use crate::upgrade::{Reboot, Task, Upgrade};
 use crate::waves::example;
 use crate::{Knowledge, Reports};
 

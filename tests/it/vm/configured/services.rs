@@ -6,10 +6,10 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use netlab::wait_until;
 
-use super::super::debian::Debian;
 use super::set;
 use crate::cluster::assets::{Assets, RootKind};
 use crate::cluster::{BOOT_DEADLINE, Boot, Cluster};
+use crate::vm::debian::Debian;
 
 /// The machine is its own NFS server, because this computer may have none in its kernel.
 const FIRST: &str = r#"

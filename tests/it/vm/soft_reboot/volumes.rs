@@ -5,9 +5,9 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use netlab::{DiskBus, Hardware, wait_until};
 
-use super::super::debian::Debian;
 use super::PATIENCE;
 use crate::cluster::MachineNode;
+use crate::vm::debian::Debian;
 
 /// The packages of their programs, as in a recipe.
 pub(super) const PACKAGES: &str =

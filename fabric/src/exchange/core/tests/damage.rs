@@ -1,7 +1,7 @@
 //! Damaged chunks of this node, and of its neighbours.
 
-use super::super::damage::MAX_PAUSES;
 use super::*;
+use crate::exchange::core::damage::MAX_PAUSES;
 
 fn holds_all(world: &mut World, from: u8) {
     says(world, from, Message::Bitfield { blob: blob(0), have: Bitfield::full(100) });

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::super::time::{MS, SECOND};
 use super::*;
+use crate::exchange::core::time::{MS, SECOND};
 
 const CHUNKS: u32 = 100;
 const CROWD: u8 = 20;

@@ -1,10 +1,10 @@
 //! Several racks: the offers of a seeder, rare cells, imports.
 
-use super::super::governor::{Fetcher, Governor};
-use super::super::rng::Rng;
-use super::super::view::View;
 use super::*;
+use crate::exchange::core::governor::{Fetcher, Governor};
+use crate::exchange::core::rng::Rng;
 use crate::exchange::core::time::{MS, SECOND};
+use crate::exchange::core::view::View;
 
 const NEAR: PeerHint = PeerHint { far: false, rack: 1 };
 

@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 
-use super::super::super::core::time::MS;
 use super::*;
+use crate::exchange::core::time::MS;
 use crate::exchange::core::time::{SECOND, micros};
 
 /// Which of the routes work.

@@ -3,11 +3,11 @@
 //! A node of release 0.2.0 or earlier has a *fixed* table: it holds [`MAX_RECORDS`], and evicts an author's highest topic.
 //! While one is live, all nodes do the same, because they would otherwise pull each other's tables for ever.
 
-use super::super::authors::Authors;
-use super::super::{Draft, MAX_KEY, MAX_RECORDS};
 use super::{Authorship, Table};
 use crate::id::NodeId;
 use crate::swarm::members::MAX_MEMBERS;
+use crate::swarm::records::authors::Authors;
+use crate::swarm::records::{Draft, MAX_KEY, MAX_RECORDS};
 
 /// Room for each member. One of a private fabric writes six records and at times two more, and the node that booted
 /// it two. The rest is for orders and holders.

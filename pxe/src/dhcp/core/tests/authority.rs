@@ -3,11 +3,11 @@
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use super::super::{Arrival, Core, LISTEN_TIME};
 use super::bench::{Bench, MAC, config, drain, member};
 use super::site::{SITE, auto, offer_to, see};
 use crate::dhcp::client::ClientKey;
 use crate::dhcp::config::{Authority, Config, Mode, Network, Subnet};
+use crate::dhcp::core::{Arrival, Core, LISTEN_TIME};
 use crate::dhcp::event::Stage;
 use crate::dhcp::find_server::ServerOffer;
 use crate::dhcp::fixtures::{self, Build, DISCOVER, REQUEST};

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use dhcproto::v4::{Decodable, Message, borrowed};
 
-use super::super::{Arrival, Core, Output};
 use crate::dhcp::client::ClientKey;
 use crate::dhcp::config::{Config, Network, Subnet};
+use crate::dhcp::core::{Arrival, Core, Output};
 use crate::dhcp::event::{BootEvent, Stage};
 use crate::dhcp::fixtures::{self, Build, DISCOVER, REQUEST};
 use crate::dhcp::lease::LeaseRecord;

@@ -2,13 +2,13 @@
 
 use std::net::Ipv4Addr;
 
-use super::super::super::client::ClientKey;
-use super::super::super::config::{ClientMatch, Config, MachineId, Network, Overrides, Reservation, Subnet};
-use super::super::super::fixtures::{self, Build, DISCOVER, REQUEST};
-use super::super::super::packet::{MessageType, OptionCode};
-use super::super::super::time::Time;
-use super::super::LeasedClient;
 use super::bench::{Bench, MAC, config};
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::config::{ClientMatch, Config, MachineId, Network, Overrides, Reservation, Subnet};
+use crate::dhcp::core::LeasedClient;
+use crate::dhcp::fixtures::{self, Build, DISCOVER, REQUEST};
+use crate::dhcp::packet::{MessageType, OptionCode};
+use crate::dhcp::time::Time;
 
 const OTHER: [u8; 6] = [2, 0, 0, 0, 4, 4];
 

@@ -3,9 +3,9 @@
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use super::super::Arrival;
 use super::bench::{Bench, drain, select};
 use crate::damage::{Random, damaged};
+use crate::dhcp::core::Arrival;
 use crate::dhcp::fixtures::{self, Build, DECLINE, DISCOVER, INFORM, RELEASE, REQUEST};
 use crate::dhcp::packet::Packet;
 

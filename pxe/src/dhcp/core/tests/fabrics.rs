@@ -3,10 +3,10 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::super::{Arrival, Core};
 use super::bench::{Bench, Done, MAC, config, drain, member, select};
 use super::site::{SITE, auto, offer_to, see};
 use crate::dhcp::config::{Config, Mode};
+use crate::dhcp::core::{Arrival, Core};
 use crate::dhcp::event::Stage;
 use crate::dhcp::fixtures::{self, DISCOVER, REQUEST};
 use crate::dhcp::packet::Packet;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::super::{Arrival, Core};
 use super::bench::{Bench, MAC, config, drain, member};
 use crate::dhcp::client::ClientKey;
 use crate::dhcp::config::Reservation;
+use crate::dhcp::core::{Arrival, Core};
 use crate::dhcp::event::Stage;
 use crate::dhcp::fixtures::{self, Build, DISCOVER, REQUEST};
 use crate::dhcp::lease::{Holder, LeaseRecord, LeaseState};

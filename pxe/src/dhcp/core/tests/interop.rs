@@ -7,10 +7,10 @@ mod proxy;
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use super::super::Arrival;
 use super::bench::{Bench, Done, MAC, SERVER, config, select};
 use crate::dhcp::class::ClientClass;
 use crate::dhcp::config::{Config, Mode, ProxyStyle, Subnet};
+use crate::dhcp::core::Arrival;
 use crate::dhcp::fixtures::{self, Build, DISCOVER, REQUEST};
 use crate::dhcp::packet::{IPXE_OPTIONS, MessageType, OptionCode, Packet};
 use crate::dhcp::{LeaseState, Network};

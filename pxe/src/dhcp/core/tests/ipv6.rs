@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use dhcproto::v6::{self, Decodable, DhcpOption, OptionCode, Status};
 
-use super::super::Core;
 use super::bench::{Bench, MAC, config, drain, member};
 use crate::dhcp::client::ClientKey;
 use crate::dhcp::config::{Config, Mode, Network, Overrides, Reservation, Subnet};
+use crate::dhcp::core::Core;
 use crate::dhcp::event::{BootEvent, Stage};
 use crate::dhcp::fixtures;
 use crate::dhcp::host::Identity;
@@ -379,7 +379,7 @@ fn without_ipv4_a_node_sends_none_and_names_the_firmware_that_needs_it() {
     sent(&mut core);
     let mut bench = Bench { core, now: Time::ZERO };
     let bios = fixtures::Build::new(1, MAC).option(dhcproto::v4::OptionCode::ClassIdentifier, b"PXEClient");
-    bench.core.handle_packet(bench.now, &bios.end(), super::super::Arrival::broadcast());
+    bench.core.handle_packet(bench.now, &bios.end(), crate::dhcp::core::Arrival::broadcast());
     assert!(sent(&mut bench.core).reason(Stage::Unanswered).contains("`ipv4 = false`"));
     assert!(bench.broadcast(fixtures::plain(1, MAC)).is_silent());
     assert_eq!(on_link(&mut bench, MAC, &solicit().0).messages.len(), 1);

@@ -3,10 +3,10 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::super::{Core, MEMBER_GRACE};
 use super::bench::{Bench, Done, MAC, config, drain, member};
 use crate::dhcp::client::ClientKey;
 use crate::dhcp::config::{Config, Reservation, STEP};
+use crate::dhcp::core::{Core, MEMBER_GRACE};
 use crate::dhcp::event::Stage;
 use crate::dhcp::fixtures::{self, DISCOVER, OFFER, REQUEST};
 use crate::dhcp::lease::{Holder, LeaseRecord, LeaseState};

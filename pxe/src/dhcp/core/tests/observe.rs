@@ -2,11 +2,11 @@
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use super::super::LISTEN_TIME;
 use super::bench::{Bench, MAC, SERVER, config, drain};
 use super::site::{SITE, auto, offer_to, see};
 use crate::dhcp::client::ClientKey;
 use crate::dhcp::config::{Config, Mode};
+use crate::dhcp::core::LISTEN_TIME;
 use crate::dhcp::fixtures::{self, Build, DISCOVER, OFFER, REQUEST};
 use crate::dhcp::observation::Observation;
 use crate::dhcp::packet::{MessageType, OptionCode};

@@ -2,14 +2,14 @@
 
 use std::net::Ipv4Addr;
 
-use super::super::super::client::ClientKey;
-use super::super::super::config::{Config, Reservation, Settings};
-use super::super::super::event::Stage;
-use super::super::super::fixtures::{self, DISCOVER, REQUEST};
-use super::super::super::packet::{MessageType, OptionCode};
-use super::super::Core;
 use super::bench::{Bench, SERVER, config, drain, member, select};
 use super::takeover::offer;
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::config::{Config, Reservation, Settings};
+use crate::dhcp::core::Core;
+use crate::dhcp::event::Stage;
+use crate::dhcp::fixtures::{self, DISCOVER, REQUEST};
+use crate::dhcp::packet::{MessageType, OptionCode};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 150);
 const CARDS: [[u8; 6]; 2] = [[2, 0, 0, 0, 7, 1], [2, 0, 0, 0, 7, 2]];

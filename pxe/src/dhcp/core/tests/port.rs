@@ -3,11 +3,11 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::super::LISTEN_TIME;
 use super::bench::{Bench, MAC, SERVER, drain};
 use super::site::{SITE, auto, offer_to, see};
 use crate::dhcp::bpdu::Bpdu;
 use crate::dhcp::config::Mode;
+use crate::dhcp::core::LISTEN_TIME;
 use crate::dhcp::find_server::SERVER_TIME;
 use crate::dhcp::fixtures::{Build, DISCOVER, OFFER, plain, uefi_pxe};
 use crate::dhcp::packet::{OptionCode, Packet};

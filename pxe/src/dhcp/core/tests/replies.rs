@@ -2,9 +2,9 @@
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use super::super::Arrival;
 use super::bench::{Bench, MAC, SERVER, config};
 use crate::dhcp::config::{Mode, ProxyStyle};
+use crate::dhcp::core::Arrival;
 use crate::dhcp::event::Stage;
 use crate::dhcp::fixtures::{self, Build, DISCOVER, INFORM, REQUEST};
 use crate::dhcp::packet::{IPXE_OPTIONS, MessageType, OptionCode, Packet};

@@ -164,7 +164,7 @@ fn a_declined_address_is_avoided_for_a_while() {
     assert!(done.records.iter().any(|record| record.holder == Holder::Foreign(address)));
     assert_ne!(bench.lease(client), address);
     assert!(bench.broadcast(decline).events.is_empty(), "only the holder can decline");
-    bench.wait(super::super::TAKEN_HOLD);
+    bench.wait(crate::dhcp::core::TAKEN_HOLD);
     let wish = fixtures::plain(DISCOVER, OTHER).address(OptionCode::RequestedIpAddress, address);
     assert_eq!(bench.broadcast(wish).reply().yiaddr, address);
 }

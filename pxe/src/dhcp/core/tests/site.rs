@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use super::super::site::REPORT_AGAIN;
-use super::super::{LISTEN_TIME, TAKEN_HOLD};
 use super::bench::{Bench, Done, MAC, SERVER, config, drain, member, select};
 use crate::dhcp::client::ClientKey;
 use crate::dhcp::config::{Config, Mode, Reservation};
+use crate::dhcp::core::site::REPORT_AGAIN;
+use crate::dhcp::core::{LISTEN_TIME, TAKEN_HOLD};
 use crate::dhcp::event::Stage;
 use crate::dhcp::fixtures::{self, Build, DISCOVER, OFFER, REQUEST};
 use crate::dhcp::lease::{Holder, LeaseRecord, LeaseState};
@@ -21,7 +21,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A node that has just started in mode auto, and its probe.
 pub(super) fn auto() -> (Bench, Packet) {
     let config = Config { mode: Mode::Auto, fabric: [1; 8], ..config(1) };
-    let mut core = super::super::Core::new(config, member(1)).unwrap();
+    let mut core = crate::dhcp::core::Core::new(config, member(1)).unwrap();
     let probe = drain(&mut core).sent.remove(0).0;
     assert_eq!((probe.op, probe::sender(&probe)), (1, Some(([1; 8], SERVER))));
     (Bench { core, now: crate::dhcp::time::Time::ZERO }, probe)
@@ -175,9 +175,9 @@ fn a_node_yields_to_a_server_that_answers_no_probe_if_several_clients_choose_it(
 fn a_node_does_not_yield_to_nodes_of_its_fabric() {
     let (mut one, probe_of_one) = auto();
     let config = Config { mode: Mode::Auto, fabric: [1; 8], ..config(2) };
-    let mut other = super::super::Core::new(config, member(2)).unwrap();
+    let mut other = crate::dhcp::core::Core::new(config, member(2)).unwrap();
     let probe_of_other = drain(&mut other).sent.remove(0).2;
-    one.core.handle_packet(one.now, &probe_of_other, super::super::Arrival::broadcast());
+    one.core.handle_packet(one.now, &probe_of_other, crate::dhcp::core::Arrival::broadcast());
     assert!(drain(&mut one.core).is_silent());
     one.wait(10 * SECOND);
     // Its OFFER is seen before it is known as a node.
@@ -200,7 +200,7 @@ fn two_fabrics_on_one_link_detect_each_other() {
     let (mut one, probe) = auto();
     let two = Ipv4Addr::new(10, 0, 0, 77);
     let mut other = Bench::new(Config { fabric: [2; 8], server: two, answer_unknown: false, ..config(7) });
-    other.core.handle_packet(other.now, &probe_bytes(&probe), super::super::Arrival::broadcast());
+    other.core.handle_packet(other.now, &probe_bytes(&probe), crate::dhcp::core::Arrival::broadcast());
     let done = drain(&mut other.core);
     assert_eq!(done.stages(), [Stage::OtherFabric]);
     assert_eq!(done.to(), SocketAddrV4::new(Ipv4Addr::BROADCAST, 68));
@@ -234,7 +234,7 @@ fn probe_bytes(probe: &Packet) -> Vec<u8> {
 }
 
 fn sweeping() -> Bench {
-    let mut core = super::super::Core::new(Config { sweep: true, ..config(1) }, member(1)).unwrap();
+    let mut core = crate::dhcp::core::Core::new(Config { sweep: true, ..config(1) }, member(1)).unwrap();
     drain(&mut core);
     Bench { core, now: crate::dhcp::time::Time::ZERO }
 }
@@ -243,7 +243,7 @@ fn sweeping() -> Bench {
 fn the_nodes_together_probe_each_address_once() {
     let mut asked = Vec::new();
     for n in 1..=3 {
-        let mut core = super::super::Core::new(Config { sweep: true, ..config(n) }, member(n)).unwrap();
+        let mut core = crate::dhcp::core::Core::new(Config { sweep: true, ..config(n) }, member(n)).unwrap();
         core.set_members(crate::dhcp::time::Time::ZERO, (1..=3).map(member));
         drain(&mut core);
         let mut bench = Bench { core, now: crate::dhcp::time::Time::ZERO };
@@ -320,7 +320,7 @@ fn arp_probes_beside_offers_are_limited() {
     let mut config = config(1);
     config.subnets[0].ranges = vec![(Ipv4Addr::new(10, 0, 0, 2), Ipv4Addr::new(10, 0, 0, 253))];
     config.sweep = true;
-    let mut core = super::super::Core::new(config, member(1)).unwrap();
+    let mut core = crate::dhcp::core::Core::new(config, member(1)).unwrap();
     drain(&mut core);
     let mut bench = Bench { core, now: crate::dhcp::time::Time::ZERO };
     let asked: usize = (0..1000_u32)

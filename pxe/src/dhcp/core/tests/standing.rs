@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use super::super::{Arrival, Core, MEMBER_GRACE, Node, Standing};
 use super::bench::{Bench, Done, MAC, SERVER, config, drain, member, select};
 use crate::dhcp::client::ClientKey;
 use crate::dhcp::config::{Network, STEP, Subnet};
+use crate::dhcp::core::{Arrival, Core, MEMBER_GRACE, Node, Standing};
 use crate::dhcp::fixtures::{self, DISCOVER, REQUEST};
 use crate::dhcp::lease::{Holder, LeaseRecord, LeaseState};
 use crate::dhcp::probe;

@@ -2,10 +2,10 @@
 
 use std::io::Write;
 
-use super::super::content::Change;
 use super::others::{make_md, md_superblock, shell, write};
 use super::*;
 use crate::disk::partitions;
+use crate::disk::scratch::content::Change;
 
 const SET: &str = "6f1c0d2e-3b4a-4c5d-8e6f-708192a3b4c5";
 

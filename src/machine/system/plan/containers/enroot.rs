@@ -1,6 +1,6 @@
 //! Gives enroot a directory for temporary files in which it can make the whiteouts of a container's layers.
 
-use super::super::Planner;
+use crate::system::plan::Planner;
 
 /// Where enroot's settings are after an installation from a package, or from source.
 const SETTINGS: [&str; 2] = ["/etc/enroot/enroot.conf", "/usr/local/etc/enroot/enroot.conf"];

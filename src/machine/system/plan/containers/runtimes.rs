@@ -1,6 +1,6 @@
 //! The container runtimes, and the settings that move their data.
 
-use super::super::Planner;
+use crate::system::plan::Planner;
 
 /// Where runtimes are that no package has installed.
 const LOCAL_PROGRAMS: [&str; 3] = ["/usr/local/bin", "/usr/local/sbin", "/opt/rke2/bin"];

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use super::super::machine::{Machine, printed};
 use super::{Dice, Seeds};
+use crate::commands::config_readers::machine::{Machine, printed};
 
 const IMAGE: [(&str, &str); 5] = [
     ("/etc/passwd", "root:x:0:0::/:/bin/sh\nold:x:1000:100::/:/bin/sh\nlocked:x:1001:100::/:/bin/sh\n"),

@@ -3,8 +3,8 @@
 use anyhow::Context;
 use netlab::wait_until;
 
-use super::super::machine::{judge, printed};
 use super::{Dice, Image, Seeds};
+use crate::commands::config_readers::machine::{judge, printed};
 use crate::support::dhcp_lab::{Link, PATIENCE};
 
 const CONFIG: &str = "/etc/chrony/chrony.conf";

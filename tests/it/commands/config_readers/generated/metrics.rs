@@ -2,8 +2,8 @@
 
 use anyhow::ensure;
 
-use super::super::machine::printed;
 use super::{Dice, Seeds};
+use crate::commands::config_readers::machine::printed;
 use crate::support::dhcp_lab::{Link, POOL};
 
 const FILES: usize = 60;

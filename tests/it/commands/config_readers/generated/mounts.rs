@@ -5,8 +5,8 @@ use std::path::Path;
 
 use anyhow::Context;
 
-use super::super::machine::{judge, printed};
 use super::{Dice, Image, Seeds};
+use crate::commands::config_readers::machine::{judge, printed};
 use crate::support::dhcp_lab::Link;
 
 /// Sources with their types, and whether each needs the network.

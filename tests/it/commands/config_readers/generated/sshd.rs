@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use super::super::machine::{judge, printed};
 use super::{Dice, Image, Seeds};
+use crate::commands::config_readers::machine::{judge, printed};
 use crate::support::dhcp_lab::Link;
 
 const OURS: &str = "/etc/ssh/authorized_keys.d/%u";

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use super::super::machine::{Machine, printed, put};
 use super::{Dice, Seeds};
+use crate::commands::config_readers::machine::{Machine, printed, put};
 
 const INTERFACES: [&str; 4] = ["v0", "v-1", "v.2", "b_0.3.4"];
 const PARAMETERS: [&str; 2] = ["arp_ignore", "tag"];

@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
-use super::super::machine::printed;
-use super::super::systemd::{OWN, VENDOR, assert_same_links, systemctl};
 use super::{Dice, Image, Seeds};
+use crate::commands::config_readers::machine::printed;
+use crate::commands::config_readers::systemd::{OWN, VENDOR, assert_same_links, systemctl};
 
 /// Returns a section `[Install]` for the units whose names begin with `name`.
 fn section(dice: &mut Dice, name: &str) -> String {

@@ -1,7 +1,7 @@
 //! Which column of a list fills which field.
 
-use super::super::operator::{Operator, has};
 use super::{Imported, import, import_with};
+use crate::network::configuration::operator::{Operator, has};
 
 const N1: &str = "[node.n1]\nmac = \"52:54:00:00:00:01\"\naddress = \"10.77.0.101\"\n";
 

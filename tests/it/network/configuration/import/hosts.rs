@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use linux::mac::Mac;
 use serde_json::Value;
 
-use super::super::operator::{Operator, has};
 use super::{Imported, import, import_with};
+use crate::network::configuration::operator::{Operator, has};
 use crate::support::dhcp_lab::{Farm, Link, PATIENCE, mac};
 
 const DHCPD: &str = include_str!("dhcpd.conf");

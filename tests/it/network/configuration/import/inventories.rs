@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::super::operator::has;
 use super::hosts::operator;
 use super::{Imported, import, import_with};
+use crate::network::configuration::operator::has;
 
 const INVENTORY: &str = include_str!("inventory.ini");
 

@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
-use super::super::operator::has;
 use super::hosts::operator;
 use super::{Imported, import};
+use crate::network::configuration::operator::has;
 
 const KEA: &str = include_str!("kea-dhcp4.conf");
 const HOSTS: &str = r#"{ "hw-address": "2:bf:0:0:0:1", "ip-address": "172.20.8.11", "hostname": "n01", "client-classes": ["compute"] },

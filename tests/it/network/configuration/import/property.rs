@@ -6,7 +6,7 @@ use proptest::sample::select;
 use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 
-use super::super::operator::Operator;
+use crate::network::configuration::operator::Operator;
 
 /// Texts that may stand in any place, separated by `|`.
 const ODD: &str = "all|ungrouped|boot|default|0|-1|70000|a b|it's|\"|\\|#x|ä|a\u{7f}|a\nb|[1]|{name}|x.y|--|${x}|dhcp|\

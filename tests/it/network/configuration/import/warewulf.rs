@@ -1,7 +1,7 @@
 //! Networks and tags as sites write them for Warewulf.
 
-use super::super::operator::{Operator, has};
 use super::{Imported, import};
+use crate::network::configuration::operator::{Operator, has};
 
 /// Imports a machine n1 with these network devices, one on each line.
 fn devices(lines: &str) -> Imported {

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::super::*;
 use crate::exchange::core::rng::Rng;
+use crate::exchange::core::tests::*;
 use crate::exchange::core::time::SECOND;
 
 pub(super) const CHUNKS: u32 = 300;

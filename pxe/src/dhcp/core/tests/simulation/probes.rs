@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::super::super::{Arrival, Core, Output};
 use super::SECOND;
 use crate::dhcp::bpdu::Bpdu;
 use crate::dhcp::client::ClientKey;
 use crate::dhcp::config::{Config, Mode, Network, Subnet};
+use crate::dhcp::core::{Arrival, Core, Output};
 use crate::dhcp::fixtures::{self, Build, DISCOVER, OFFER};
 use crate::dhcp::packet::{BOOT_REQUEST, OptionCode, Packet};
 use crate::dhcp::probe;

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use super::super::super::{Arrival, Core, Node as Member, Output};
-use super::super::bench::member;
 use crate::dhcp::client::ClientKey;
+use crate::dhcp::core::tests::bench::member;
+use crate::dhcp::core::{Arrival, Core, Node as Member, Output};
 use crate::dhcp::event::Stage;
 use crate::dhcp::lease::LeaseRecord;
 use crate::dhcp::packet::{MessageType, Packet};

@@ -2,10 +2,10 @@
 
 use std::net::Ipv4Addr;
 
-use super::super::super::bench::config;
 use super::{Node, World, member_of, number};
 use crate::dhcp::config::{Network, Subnet};
 use crate::dhcp::core::Core;
+use crate::dhcp::core::tests::bench::config;
 
 pub(crate) struct Layout {
     /// Rack `r` has the subnet 10.0.`r`.0/24. Clients and nodes take turns, but the last of several racks has no node.
