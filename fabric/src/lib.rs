@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`id`], [`codec`], [`bitfield`] | hashes and names, the wire encoding, sets and runs of chunks |
 //! | [`whole_file`] | writing files that a crash cannot leave half-written |
+//! | [`http_response`] | the head of an HTTP response |
 //! | [`content`] | cutting blobs into chunks, the index of a blob |
 //! | [`trust`] | keys, signatures, releases |
 //! | [`heads`] | the table of heads that operators have signed |
@@ -21,6 +22,7 @@ pub mod content;
 mod digests;
 pub mod exchange;
 pub mod heads;
+pub mod http_response;
 pub mod id;
 pub mod peering;
 pub mod store;

@@ -4,6 +4,7 @@ use std::io::{self, BufRead, ErrorKind, Read};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use fabric::http_response::ResponseHead;
 use serde_json::Value;
 
 /// Most bytes of a response. A Redfish resource has a few kilobytes.
@@ -45,17 +46,6 @@ impl Request<'_> {
     }
 }
 
-/// Returns the status code in the header of a response.
-pub(crate) fn status(header: &str) -> Option<u16> {
-    header.strip_prefix("HTTP/")?.split_ascii_whitespace().nth(1)?.parse().ok()
-}
-
-/// Returns the value of the field `wanted` in a header.
-pub(crate) fn field<'a>(header: &'a str, wanted: &str) -> Option<&'a str> {
-    let mut fields = header.lines().filter_map(|line| line.split_once(':'));
-    Some(fields.find(|(name, _)| name.eq_ignore_ascii_case(wanted))?.1.trim())
-}
-
 /// Reads one response. Returns its header and decoded body, and whether the connection stays open.
 pub(crate) fn read(stream: &mut dyn BufRead) -> io::Result<(String, bool)> {
     let mut stream = stream.take(MAX_RESPONSE);
@@ -64,18 +54,23 @@ pub(crate) fn read(stream: &mut dyn BufRead) -> io::Result<(String, bool)> {
 }
 
 fn read_response(stream: &mut dyn BufRead) -> io::Result<(String, bool)> {
-    let (header, status) = loop {
-        let header = read_fields(stream)?;
-        if let status @ 200.. = status(&header).ok_or(ErrorKind::InvalidData)? {
-            break (header, status);
+    loop {
+        let header = read_fields(stream)? + "\n";
+        let head = ResponseHead::parse(header.as_bytes()).ok().flatten().ok_or(ErrorKind::InvalidData)?;
+        if head.status >= 200 {
+            let (body, stays_open) = read_body(stream, &head)?;
+            return Ok((format!("{header}{}", String::from_utf8_lossy(&body)), stays_open));
         }
-    };
-    let has = |name, word| field(&header, name).is_some_and(|it| it.to_ascii_lowercase().contains(word));
-    let mut stays_open = header.starts_with("HTTP/1.1") && !has("connection", "close");
+    }
+}
+
+/// Reads and decodes the body that follows `head`. Also returns whether the connection stays open.
+fn read_body(stream: &mut dyn BufRead, head: &ResponseHead<'_>) -> io::Result<(Vec<u8>, bool)> {
+    let mut stays_open = head.stays_open();
     let mut body = Vec::new();
-    if matches!(status, 204 | 304) {
+    if matches!(head.status, 204 | 304) {
         // These have no body, whatever their header says.
-    } else if has("transfer-encoding", "chunked") {
+    } else if head.lists("transfer-encoding", "chunked") {
         loop {
             let line = read_line(stream)?;
             if read_part(stream, line.split(';').next().unwrap_or_default(), 16, &mut body)? == 0 {
@@ -84,7 +79,7 @@ fn read_response(stream: &mut dyn BufRead) -> io::Result<(String, bool)> {
             read_line(stream)?;
         }
         read_fields(stream)?;
-    } else if let Some(length) = field(&header, "content-length") {
+    } else if let Some(length) = head.field("content-length") {
         read_part(stream, length, 10, &mut body)?;
     } else {
         stays_open = false;
@@ -94,7 +89,7 @@ fn read_response(stream: &mut dyn BufRead) -> io::Result<(String, bool)> {
             _ => {}
         }
     }
-    Ok((format!("{header}\n{}", String::from_utf8_lossy(&body)), stays_open))
+    Ok((body, stays_open))
 }
 
 /// Reads a line, and returns it without its ending.

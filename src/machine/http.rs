@@ -6,6 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use fabric::http_response::ResponseHead;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// A GET request. Sending it returns the body, or `None` for the status 404.
@@ -65,20 +66,13 @@ impl Get {
 
     fn body(&self, response: &[u8]) -> anyhow::Result<Option<String>> {
         ensure!(response.len() as u64 <= self.limit, "the response is longer than {} bytes", self.limit);
-        let response = String::from_utf8_lossy(response);
-        let (head, body) = response.split_once("\r\n\r\n").context("the connection was closed")?;
-        let status = head.split(' ').nth(1).unwrap_or_default();
-        ensure!(status == "200" || status == "404", "HTTP status {status}");
-        let field = head
-            .lines()
-            .filter_map(|line| line.split_once(':'))
-            .find(|(name, _)| name.eq_ignore_ascii_case("content-length"));
-        let length = match field {
-            Some((_, value)) => value.trim().parse().context("the answer has an invalid length")?,
-            None => 0,
-        };
+        let head = ResponseHead::parse(response)?.context("the connection was closed")?;
+        let body = response.get(head.length..).unwrap_or_default();
+        ensure!(matches!(head.status, 200 | 404), "HTTP status {}", head.status);
+        let length = head.field("content-length").map_or(Ok(0), str::parse);
+        let length: usize = length.ok().context("the answer has an invalid length")?;
         ensure!(body.len() >= length, "the connection was closed after {} of {length} bytes", body.len());
-        Ok((status == "200").then(|| body.to_owned()))
+        Ok((head.status == 200).then(|| String::from_utf8_lossy(body).into_owned()))
     }
 }
 

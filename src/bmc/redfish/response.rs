@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use fabric::http_response::ResponseHead;
 use serde_json::Value;
 
 use super::is_token;
 use crate::failure::{Failure, quoted};
-use crate::http;
 
 /// Where a response has its error message. The first one counts. OpenBMC may leave out the object `error`.
 const MESSAGES: [&str; 4] = [
@@ -37,13 +37,14 @@ impl Response {
     /// Parses the header and the body of a response, as `curl --include` prints them.
     pub(crate) fn parse(mut text: &str) -> Option<Self> {
         loop {
-            let (header, body) = text.split_once("\r\n\r\n").or_else(|| text.split_once("\n\n"))?;
-            let status = http::status(header)?;
+            let head = ResponseHead::parse(text.as_bytes()).ok()??;
+            let body = text.get(head.length..)?;
+            let status = head.status;
             if status < 200 {
                 text = body;
                 continue;
             }
-            let field = |name| http::field(header, name).map(str::to_owned);
+            let field = |name| head.field(name).map(str::to_owned);
             let body: Value = serde_json::from_str(body.trim_start_matches('\u{feff}')).unwrap_or_default();
             return Some(Self {
                 status,

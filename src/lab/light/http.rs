@@ -4,14 +4,14 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
+use fabric::http_response::ResponseHead;
 use netlab::Host;
 
 /// Longest wait for a connection, also in a command without a timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Limits of the head of a response.
 const MAX_HEAD: u64 = 16 << 10;
-const MAX_HEADERS: usize = 32;
 /// Bytes that are read at once.
 const BUFFER: usize = 256 << 10;
 
@@ -58,14 +58,9 @@ fn read_head(answer: &mut impl BufRead) -> io::Result<Vec<u8>> {
 
 /// Returns the length of the file that follows a `head`.
 fn body_length(head: &[u8]) -> anyhow::Result<u64> {
-    let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
-    let mut response = httparse::Response::new(&mut headers);
-    ensure!(response.parse(head)?.is_complete(), "there is no answer");
-    if response.code != Some(200) {
-        bail!("status {}", response.code.unwrap_or_default());
-    }
-    let length = response.headers.iter().find(|header| header.name.eq_ignore_ascii_case("content-length"));
-    Ok(str::from_utf8(length.context("the answer has no length")?.value)?.parse()?)
+    let head = ResponseHead::parse(head)?.context("there is no answer")?;
+    ensure!(head.status == 200, "status {}", head.status);
+    Ok(head.field("content-length").context("the answer has no length")?.parse()?)
 }
 
 /// Returns the server of a URL, and the path without its first slash.

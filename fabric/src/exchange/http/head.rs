@@ -6,15 +6,13 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::super::source::SourceError;
 use super::CHECK;
+use crate::exchange::source::SourceError;
+use crate::http_response::ResponseHead;
 use crate::id::BlobId;
 
 /// The longest head of an answer that is accepted. Ours have 200 bytes.
 pub(super) const MAX_HEAD: usize = 8 * 1024;
-
-/// Most header lines of an answer.
-const MAX_HEADERS: usize = 32;
 
 /// Delay before the next request to a peer that refuses without `Retry-After`.
 const DEFAULT_RETRY: Duration = Duration::from_secs(1);
@@ -59,32 +57,26 @@ pub(super) struct Answer {
 /// # Errors
 /// [`SourceError::Protocol`] if the end of the answer is unknown, so that the connection must be closed.
 pub(super) fn answer(input: &[u8], wanted: &Range<u64>) -> Result<Option<Answer>, SourceError> {
-    let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
-    let mut response = httparse::Response::new(&mut headers);
-    let head = match response.parse(input) {
-        Ok(httparse::Status::Complete(head)) => head,
-        Ok(httparse::Status::Partial) if input.len() < MAX_HEAD => return Ok(None),
-        Ok(httparse::Status::Partial) => return Err(protocol("the response headers are too long")),
-        Err(error) => return Err(protocol(&format!("invalid HTTP response ({error})"))),
+    let head = match ResponseHead::parse(input) {
+        Ok(Some(head)) => head,
+        Ok(None) if input.len() < MAX_HEAD => return Ok(None),
+        Ok(None) => return Err(protocol("the response headers are too long")),
+        Err(error) => return Err(protocol(&error.to_string())),
     };
-    let field = |name: &str| -> Option<&str> {
-        let header = response.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
-        std::str::from_utf8(header.value).ok().map(str::trim)
-    };
+    let field = |name: &str| head.field(name);
     if field("transfer-encoding").is_some() {
         return Err(protocol("the response has an unsupported Transfer-Encoding"));
     }
-    let status = response.code.unwrap_or_default();
+    let status = head.status;
     let Some(body) = field("content-length").and_then(|text| text.parse().ok()) else {
         return Err(protocol(&format!("status {status} without a content length")));
     };
-    let close = field("connection").is_some_and(|value| value.eq_ignore_ascii_case("close"));
     let verdict = if status == 206 {
         check_range(field("content-range"), body, wanted)
     } else {
         Err(classify_status(status, field("retry-after")))
     };
-    Ok(Some(Answer { head, body, verdict, keep_alive: response.version == Some(1) && !close }))
+    Ok(Some(Answer { head: head.length, body, verdict, keep_alive: head.stays_open() }))
 }
 
 /// Converts a status other than 206 into an error (RFC 9110 §15; `retry_after` is that header's value).

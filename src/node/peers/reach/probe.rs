@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use fabric::http_response::ResponseHead;
 use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use pxe::ping::{PING, PONG};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -43,14 +44,14 @@ pub(super) async fn is_other_server(to: SocketAddr) -> bool {
     };
     // Another server may keep the connection open, or reset it. What it has sent by then decides.
     let _ = timeout(ANSWER_TIMEOUT, ask).await;
-    !answer.is_empty() && !is_refusal_of_node(&String::from_utf8_lossy(&answer))
+    !answer.is_empty() && !is_refusal_of_node(&answer)
 }
 
 /// Whether `answer` is a node's refusal, whose text begins with its status: `404 Not Found: no file …`.
-fn is_refusal_of_node(answer: &str) -> bool {
-    let Some((head, text)) = answer.split_once("\r\n\r\n") else { return false };
-    let status = head.lines().next().and_then(|line| line.strip_prefix("HTTP/1.1 "));
-    status.is_some_and(|status| text.starts_with(&format!("{status}: ")))
+fn is_refusal_of_node(answer: &[u8]) -> bool {
+    let Ok(Some(head)) = ResponseHead::parse(answer) else { return false };
+    let status = format!("{} {}: ", head.status, head.reason);
+    answer.get(head.length..).is_some_and(|text| text.starts_with(status.as_bytes()))
 }
 
 /// Whether a UDP port answers a [ping](pxe::ping).

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use fabric::http_response::ResponseHead;
 use pxe::files::{FileError, ServedFile};
 use pxe::http::RETRY_AFTER;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,6 +21,8 @@ use crate::subjects::{Member, Options, Reader};
 
 /// Bytes of a sample: several times what the queue of an idle link accepts at once.
 const SAMPLE: usize = 512 * 1024;
+/// Longest head of the response with a sample.
+const MAX_HEAD: usize = 1024;
 /// Longest download of a sample. What has arrived by then gives the rate.
 const SAMPLE_TIME: Duration = Duration::from_secs(2);
 /// Longest wait for the asker's first byte. A slow link that is in use holds each packet in its queue for seconds.
@@ -84,8 +87,7 @@ async fn compare(asker: SocketAddr, others: &[SocketAddr]) -> Option<Measured> {
 /// as a node of 0.2.0 does.
 async fn rate_of(node: SocketAddr, wait: Duration) -> Option<u64> {
     let began = Instant::now();
-    let mut stream = timeout(wait, request_sample(node)).await.ok()??;
-    let mut bytes = 0;
+    let (mut stream, mut bytes) = timeout(wait, request_sample(node)).await.ok()??;
     let download = async {
         let mut buffer = vec![0; 64 * 1024];
         while bytes < SAMPLE {
@@ -97,13 +99,17 @@ async fn rate_of(node: SocketAddr, wait: Duration) -> Option<u64> {
     (!has_failed && bytes > 0).then(|| super::per_second(bytes as u64, began.elapsed()))
 }
 
-/// Returns the connection on which `node` has begun to send its sample.
-async fn request_sample(node: SocketAddr) -> Option<TcpStream> {
+/// Returns the connection on which `node` has begun to send its sample, and the bytes of it that are read already.
+async fn request_sample(node: SocketAddr) -> Option<(TcpStream, usize)> {
     let mut stream = TcpStream::connect(node).await.ok()?;
     stream.write_all(format!("GET /{SPEED_SAMPLE} HTTP/1.0\r\n\r\n").as_bytes()).await.ok()?;
-    let mut status = [0; b"HTTP/1.1 200".len()];
-    stream.read_exact(&mut status).await.ok()?;
-    status.ends_with(b" 200").then_some(stream)
+    let mut start = Vec::with_capacity(MAX_HEAD);
+    while start.len() < MAX_HEAD && stream.read_buf(&mut start).await.ok()? > 0 {
+        if let Some(head) = ResponseHead::parse(&start).ok()? {
+            return (head.status == 200).then_some((stream, start.len() - head.length));
+        }
+    }
+    None
 }
 
 #[cfg(test)]
