@@ -2,6 +2,8 @@
 //!
 //! Memory is what this computer has less of while the machines run, so it includes the kernel's part.
 //!
+//! All machines are on one switch. In the power failure, the operator's computer loses its power too.
+//!
 //! `cargo bench --bench lab` needs root, to become that user. Environment:
 //!
 //! | variable | meaning | default |

@@ -30,6 +30,20 @@
 //! | `stages-8` | eight agents of first stages start at once and fetch boot blobs and root, compared with `fetch` of as many bytes |
 //! | `tls` | chunks over plain HTTP and over TLS, as in a private fabric |
 //! | `pair` | one seeder and one fetching node on loopback, compared with nginx + curl + b3sum |
+//!
+//! Each node's time counts from its own start. CPU time is that of the whole computer, including the switch and its
+//! token buckets. A slow link makes a byte more expensive, because the kernel sends it in smaller pieces. Requests and
+//! messages are counted as the TCP segments with data on the connections that are open at the end, so several that
+//! leave together count as one. Messages include the handshakes with all neighbours. Memory is the highest sample of
+//! `RssAnon`.
+//!
+//! `late-16`, `straggler-16` and `loss-16` compare each receiver's file with the original, for both programs. udpcast
+//! sends to all at the rate of the slowest link. With `--retries-until-drop` it sends at the full rate, drops the slow
+//! receiver, and sends the file to that receiver afterwards. With `--fec` it adds packets from which receivers restore
+//! lost ones.
+//!
+//! In `loss-16`, nftables drops frames at random, and the table has the share that it counted. Segmentation offload is
+//! off, so that one drop is one frame for both programs.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a benchmark stops at any error")]
 

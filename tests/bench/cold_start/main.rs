@@ -19,6 +19,10 @@
 //! | `FABRIC` | an operator's directory whose image is booted, instead of the lab's Debian |
 //! | `BOOTFABRIC_PROGRAM` | another program than that of this build |
 //! | `KEEP` | a directory for logs, events, and the timeline of each machine |
+//!
+//! The boot set is made up: 82 runs of 200 kB, as if a machine had booted the image before. The ratios are those of the
+//! fabric's run with the median time for the whole root. A machine serves others only when it has its kernel and first
+//! stage, and under BIOS it must download the kernel a second time.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a benchmark stops at any error")]
 #![allow(clippy::cast_precision_loss, reason = "figures have three digits")]
