@@ -176,6 +176,8 @@ pub(super) fn present_identity(
 struct MembershipChange {
     name: String,
     node: Option<NodeId>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    may_lack_secrets: bool,
 }
 
 pub(super) fn present_admission(pending: &Pending<'_>, admitted: Admitted) -> anyhow::Result<()> {
@@ -191,14 +193,16 @@ pub(super) fn present_admission(pending: &Pending<'_>, admitted: Admitted) -> an
     record_revoked(session, displaced);
     identities::remember(&session.target.home()?, &identities);
     let joining = if were_waiting { readers.as_slice() } else { &[] };
-    if !readers.is_empty()
-        && let Err(error) = secrets::encrypt_for(&session.target, joining)
-    {
+    let failure = if readers.is_empty() { None } else { secrets::encrypt_for(session, joining).err() };
+    if let Some(error) = &failure {
         eprintln!(
-            "Warning: admitted machines lack their encrypted files: {error:#}. Run `bootfabric config set` again later."
+            "Warning: admitted machines lack their encrypted files: {error:#}. Once that is over, run `bootfabric config set` again."
         );
     }
-    let changes = members.into_iter().map(|(name, node)| MembershipChange { name, node: Some(node) });
+    let changes = members.into_iter().map(|(name, node)| {
+        let may_lack_secrets = failure.is_some() && readers.contains(&name);
+        MembershipChange { name, node: Some(node), may_lack_secrets }
+    });
     report(&changes.collect::<Vec<_>>(), session, "admitted")
 }
 
@@ -208,7 +212,8 @@ pub(super) fn present_revocation(
 ) -> anyhow::Result<()> {
     pending.commit()?;
     record_revoked(pending.session, nodes);
-    let changes = names.into_iter().map(|name| MembershipChange { name, node: None });
+    let changes =
+        names.into_iter().map(|name| MembershipChange { name, node: None, may_lack_secrets: false });
     report(&changes.collect::<Vec<_>>(), pending.session, "revoked")
 }
 
@@ -228,7 +233,7 @@ fn report(done: &[MembershipChange], session: &Session, what: &str) -> anyhow::R
     if session.wants_json() {
         return session.print_json(&done);
     }
-    for MembershipChange { name, node } in done {
+    for MembershipChange { name, node, .. } in done {
         match node {
             Some(node) => print_line(&format!("{what} {name}  {node}"))?,
             None => print_line(&format!("{what} {name}"))?,

@@ -68,7 +68,17 @@ impl SecretArgs {
         let home = self.home.as_ref().filter(|home| home.operator().is_ok());
         let Some(home) = home else { return Folder::read(path) };
         let Some(remembered) = home.secret_command()? else { return Folder::read(path) };
-        Folder::read_or_fetch(path, &|name| self.ask(name, || run_remembered(home, &remembered, name)))
+        let folder =
+            Folder::read_or_fetch(path, &|name| self.ask(name, || run_remembered(home, &remembered, name)))?;
+        let fetched = self.names();
+        for name in
+            remembered.names.iter().filter(|name| folder.files.contains_key(*name) && !fetched.contains(name))
+        {
+            eprintln!(
+                "Warning: the secret {name} now comes from a file, not from --secret-command. Make sure that it is no placeholder."
+            );
+        }
+        Ok(folder)
     }
 
     /// Returns the secret `name` from the option's command; `None` without one.
@@ -79,13 +89,18 @@ impl SecretArgs {
 
     /// Remembers the option's command for later commands, if it has provided a secret. A failure is only a warning.
     pub(super) fn remember(&self) {
-        let has_run = !self.printed.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
-        let Some(command) = self.secret_command.clone().filter(|_| has_run) else { return };
+        let names = self.names();
+        let Some(command) = self.secret_command.clone().filter(|_| !names.is_empty()) else { return };
         let Some(home) = &self.home else { return };
         let directory = std::env::current_dir().unwrap_or_else(|_| "/".into());
-        if let Err(error) = home.remember_secret_command(&SecretCommand { command, directory }) {
+        if let Err(error) = home.remember_secret_command(&SecretCommand { command, directory, names }) {
             eprintln!("Warning: {error:#}");
         }
+    }
+
+    /// Returns the names of the secrets that a command has printed.
+    fn names(&self) -> Vec<String> {
+        self.printed.lock().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect()
     }
 
     fn ask(&self, name: &str, run: impl FnOnce() -> anyhow::Result<Vec<u8>>) -> anyhow::Result<Vec<u8>> {

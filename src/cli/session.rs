@@ -45,7 +45,7 @@ pub(super) struct Session {
     /// Whether a person has approved the proposal.
     is_approved: Cell<bool>,
     /// Whether the node had caught up when the command began; holds `None` if the node gave no answer.
-    contact: OnceCell<Option<Contact>>,
+    contact: RefCell<OnceCell<Option<Contact>>>,
     /// What became of the command's last change.
     delivery: RefCell<Option<Delivery>>,
     /// The warnings that the command has printed.
@@ -71,7 +71,7 @@ impl Session {
             secrets: SecretArgs::default(),
             yes,
             is_approved: Cell::new(false),
-            contact: OnceCell::new(),
+            contact: RefCell::default(),
             delivery: RefCell::default(),
             warned: RefCell::default(),
             turn: RefCell::default(),
@@ -112,8 +112,15 @@ impl Session {
         self.target.open_after(|| {
             // An earlier node does not know the request.
             let catch_up = node::control::Request::CatchUp;
-            self.contact.get_or_init(|| self.target.node.ask(&catch_up, Some(CATCH_UP_TIMEOUT)).ok());
+            self.contact
+                .borrow()
+                .get_or_init(|| self.target.node.ask(&catch_up, Some(CATCH_UP_TIMEOUT)).ok());
         })
+    }
+
+    /// Makes the node fetch what its peers know again, when the fabric is read next.
+    pub(super) fn catch_up_again(&self) {
+        self.contact.take();
     }
 
     /// Carries out the `request` of a whole command, and prints its result.

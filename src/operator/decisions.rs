@@ -158,10 +158,15 @@ impl<'a> Reader<'a> {
     /// Returns the proposer of the settings `id`, if the log still has their entry.
     #[must_use]
     pub fn proposer_of(&self, id: ObjectId) -> Option<String> {
+        self.of_settings(id)?.proposer
+    }
+
+    /// Returns the decision that has signed the settings `id`, if the log still has it.
+    pub(crate) fn of_settings(&self, id: ObjectId) -> Option<Decision> {
         let named = format!("({})", id.0.short());
         let mut decisions = self.entries.values().map(|entry| self.read(entry));
         let is_it = |it: &Decision| it.what.starts_with("configuration ") && it.what.contains(&named);
-        decisions.find(is_it)?.proposer
+        decisions.find(is_it)
     }
 
     /// Reads an entry of the log. Of another head it reads only who signed it, and when.

@@ -127,7 +127,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         move_membership(&session, args, name, old, &new, running)?;
         let configuration = target.open().and_then(|fabric| fabric.configuration(&fabric.settings()?))?;
         if configuration.readers().values().any(|readers| readers.contains(name)) {
-            secrets::encrypt_for(target, &[name.to_owned()]).with_context(|| {
+            secrets::encrypt_for(&session, &[name.to_owned()]).with_context(|| {
                 format!("{name} is replaced, but lacks its encrypted files: run `bootfabric config set` again while it runs")
             })?;
         }

@@ -19,10 +19,11 @@ const KEY_TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// If a key has not arrived. The other machines have their files then.
-pub(in crate::cli) fn encrypt_for(target: &TargetArgs, joining: &[String]) -> anyhow::Result<()> {
-    let late = wait_for_keys(target, joining)?;
-    // The node may have had no peer when the command began, so a new session asks it to catch up.
-    Session::new(target, true).sign(Request::EncryptAgain)?;
+pub(in crate::cli) fn encrypt_for(session: &Session, joining: &[String]) -> anyhow::Result<()> {
+    let late = wait_for_keys(&session.target, joining)?;
+    // The node may have had no peer when the command began.
+    session.catch_up_again();
+    session.sign(Request::EncryptAgain)?;
     ensure!(late.is_empty(), "no key has arrived from {late}");
     Ok(())
 }

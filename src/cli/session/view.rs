@@ -85,7 +85,7 @@ impl Session {
             let sight = if may_have_machines(fabric) { Sight::NoNode } else { Sight::NoMachines };
             return Ok(Observed { rollouts: target.rollouts(fabric)?, ..unobserved(fabric, sight) });
         };
-        let is_cut_off = self.contact.get() == Some(&Some(Contact::CutOff));
+        let is_cut_off = self.contact.borrow().get() == Some(&Some(Contact::CutOff));
         Ok(Observed {
             sight: if is_cut_off { Sight::CutOff } else { Sight::Current },
             machines: machines(&status, &target.node.machines_unless_old()?),

@@ -19,6 +19,8 @@ pub struct SecretCommand {
     pub command: String,
     /// The working directory in which it ran. The command may have relative paths.
     pub directory: PathBuf,
+    /// The secrets that it has provided.
+    pub names: Vec<String>,
 }
 
 impl Home {

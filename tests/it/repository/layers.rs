@@ -16,7 +16,7 @@ const LAYERS: [(&str, &[&str]); 12] = [
     ("node", &["compact", "linux", "model", "config", "operator", "machine", "rollout", "fabric", "pxe"]),
     ("stage", &["compact", "linux", "model", "config", "operator", "machine", "fabric", "pxe"]),
     ("image", &["compact", "linux", "model", "config", "operator", "machine", "rollout", "fabric"]),
-    ("bmc", &["compact", "linux", "model", "config", "operator", "rollout"]),
+    ("bmc", &["compact", "fabric", "linux", "model", "config", "operator", "rollout"]),
     ("lab", &["compact", "linux", "model", "config", "operator", "fabric", "pxe", "netlab"]),
 ];
 

@@ -13,7 +13,7 @@ mod promises;
 mod shell;
 mod written_tables;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -43,18 +43,62 @@ fn output(words: &[&str]) -> String {
     String::from_utf8(run(Command::new(NEW).args(words).env_clear()).stdout).unwrap()
 }
 
+/// The options that many commands have, by the beginning of their descriptions. The page describes them once.
+const COMMON_OPTIONS: [(&str, &str); 10] = [
+    ("--allow", "Accept a harm"),
+    ("--fabric", "The fabric's directory [default: see"),
+    ("--help", "Print help"),
+    ("--json", "Print JSON"),
+    ("--lab", "Lab to use"),
+    ("--message", "Why, for"),
+    ("--propose", "Only write a proposal"),
+    ("--state", "The node's state directory"),
+    ("--store", "The store's directory [default: the fabric's own]"),
+    ("--verbose", "More log messages"),
+];
+
+/// Returns the lines of a `help` text, with only the names of the common options. Their descriptions go into `common`.
+fn without_common_options(help: &str, common: &mut BTreeMap<String, String>) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut names = Vec::new();
+    let mut place = 0;
+    for line in help.lines().map(str::trim_end) {
+        let (option, meaning) = line.trim_start().split_once("  ").unwrap_or_default();
+        let meaning = meaning.trim_start();
+        let is_it = |(name, start): &&(&str, &str)| {
+            option.split([' ', '.']).any(|word| word == *name) && meaning.starts_with(start)
+        };
+        let known = COMMON_OPTIONS.iter().find(is_it);
+        // A command may have a longer description of its own.
+        match known
+            .filter(|_| common.entry(option.to_owned()).or_insert_with(|| meaning.to_owned()) == meaning)
+        {
+            Some((name, _)) => {
+                names.extend(Some(*name).filter(|name| !["--help", "--verbose"].contains(name)));
+                place = lines.len();
+            }
+            None => lines.push(line.to_owned()),
+        }
+    }
+    if !names.is_empty() {
+        lines.insert(place, format!("  Common: {}", names.join(" ")));
+    }
+    let text = (lines.join("\n") + "\n\n").replace("\nOptions:\n\n", "\n");
+    text.trim_end().lines().map(str::to_owned).collect()
+}
+
 /// Returns the sections of a command and of those below it.
-fn command(words: &[&str]) -> String {
+fn command(words: &[&str], common: &mut BTreeMap<String, String>) -> String {
     let help = output(&[words, &["--help"]].concat());
     let level = if words.len() > 1 { "###" } else { "##" };
-    let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
+    let lines = without_common_options(&help, common);
     let mut page = format!(
         "\n{level} {}\n\n```text\n{}\n```\n",
         [&["bootfabric"], words].concat().join(" "),
         lines.join("\n")
     );
     for name in subcommands(&help) {
-        page += &command(&[words, &[name]].concat());
+        page += &command(&[words, &[name]].concat(), common);
     }
     page
 }
@@ -79,7 +123,15 @@ pub(crate) fn subcommands(help: &str) -> Vec<&str> {
 
 #[test]
 fn the_reference_of_commands_is_up_to_date() {
-    let page = format!("# Commands\n\nThis page is generated from `--help`.\n{}", command(&[]));
+    let mut common = BTreeMap::new();
+    let commands = command(&[], &mut common);
+    let mut page = "# Commands\n\nThis page is generated from `--help`.\n\n## Common options\n\nEvery command has `--help` and \
+                    `--verbose`. Each section names the other common options that its command has.\n\n```text\n"
+        .to_owned();
+    for (option, meaning) in common {
+        page += &format!("{option:<22}{meaning}\n");
+    }
+    page += &format!("```\n{commands}");
     assert!(page.contains("### bootfabric lab fault link"));
     check_generated("docs/commands.md", &page);
 }

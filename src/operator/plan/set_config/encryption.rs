@@ -118,6 +118,7 @@ pub(super) fn encrypt(planner: &mut Planner<'_>, next: &LoadedConfig) -> anyhow:
 /// Plans the active configuration again, for the keys that members have now. All other files keep their bytes.
 pub(in crate::plan) fn again(planner: &mut Planner<'_>) -> Decided {
     let view = planner.view;
+    set_config::losses::refuse_pending(view.fabric)?;
     let active = view.fabric.settings()?;
     let config = set_config::load(planner, &active)?;
     let encryption = encrypt(planner, &config)?;

@@ -69,11 +69,12 @@ pub(in crate::plan) fn undo(planner: &mut Planner<'_>, request: &UndoConfig) -> 
 fn previous(planner: &Planner<'_>) -> anyhow::Result<(ObjectId, Settings)> {
     let fabric = planner.view.fabric;
     losses::refuse_pending(fabric)?;
-    refuse_after_waves(fabric)?;
     let active = fabric.settings()?;
     let now = files(planner, &active).ok();
     let has_same_files = |earlier: &Settings| now.is_some() && files(planner, earlier).ok() == now;
-    let (id, earlier) = before_last_change(fabric, &has_same_files)?;
+    let change = last_change(fabric, &has_same_files);
+    refuse_after_waves(fabric, change.as_ref().map_or(active.generation, |change| change.generation))?;
+    let LastChange { id: changed, before: (id, earlier), .. } = change?;
     let before = files(planner, &earlier)?;
     ensure!(
         earlier.subnet != active.subnet || !now.is_some_and(|now| may_be_same(&now, &before)),
@@ -81,8 +82,10 @@ fn previous(planner: &Planner<'_>) -> anyhow::Result<(ObjectId, Settings)> {
          got new readers, so choose a configuration with --to: `bootfabric config log` lists them",
         active.generation
     );
-    let latest = Reader::new(&fabric.heads, &fabric.store, fabric.trust_root).latest(Head::CONFIG);
-    if let Some(undo) = latest.filter(|decision| decision.command == COMMAND) {
+    let log = Reader::new(&fabric.heads, &fabric.store, fabric.trust_root);
+    let decision =
+        if changed == fabric.settings_id()? { log.latest(Head::CONFIG) } else { log.of_settings(changed) };
+    if let Some(undo) = decision.filter(|decision| decision.command == COMMAND) {
         bail!(Refused::Outdated(format!(
             "`{}` has undone configuration {undone} already, so nothing was changed. To choose a configuration from \
              `bootfabric config log`, add --to: `--to {undone}` would bring the undone one back",
@@ -117,9 +120,12 @@ fn reverted(planner: &Planner<'_>, id: ObjectId) -> anyhow::Result<Option<u64>> 
 }
 
 /// Fails if the last change went in waves, and was taken back. The active configuration is then not the one at fault.
-fn refuse_after_waves(fabric: &Fabric) -> anyhow::Result<()> {
+/// Its files are active `since` this generation.
+fn refuse_after_waves(fabric: &Fabric, since: u64) -> anyhow::Result<()> {
     let active = fabric.settings()?.generation;
-    let Some(waves) = fabric.waves().filter(|waves| waves.is_back() && waves.to == active.to_string()) else {
+    let has_active_files =
+        |generation: &str| generation.parse().is_ok_and(|number| (since..=active).contains(&number));
+    let Some(waves) = fabric.waves().filter(|waves| waves.is_back() && has_active_files(&waves.to)) else {
         return Ok(());
     };
     bail!(Refused::Outdated(format!(
@@ -136,16 +142,22 @@ fn may_be_same(one: &ConfigurationFiles, other: &ConfigurationFiles) -> bool {
     one.keys().eq(other.keys()) && one.values().zip(other.values()).all(is_alike)
 }
 
-/// Returns the settings that were in force before the last change of the configuration.
+/// The settings that first had the active files.
+struct LastChange {
+    id: ObjectId,
+    generation: u64,
+    /// The settings that they have replaced, with their id.
+    before: (ObjectId, Settings),
+}
+
+/// Returns the last change of the configuration.
 ///
 /// The first image, a new reader of a secret and a repair of the members each make a generation too, and are no such
 /// change. `has_same_files` says whether settings with other signed bytes have the files of the active ones.
-fn before_last_change(
-    fabric: &Fabric,
-    has_same_files: &dyn Fn(&Settings) -> bool,
-) -> anyhow::Result<(ObjectId, Settings)> {
+fn last_change(fabric: &Fabric, has_same_files: &dyn Fn(&Settings) -> bool) -> anyhow::Result<LastChange> {
     let active = fabric.settings()?;
     let mut later = active.clone();
+    let mut later_id = fabric.settings_id()?;
     for _ in 1..MAX_EARLIER {
         let id = later.previous.context("there is nothing to undo: the configuration has never changed")?;
         let earlier = fabric.settings_at(id).ok().with_context(|| {
@@ -158,9 +170,10 @@ fn before_last_change(
         let is_same = earlier.subnet == active.subnet
             && (earlier.configuration == active.configuration || has_same_files(&earlier));
         if !is_same {
-            return Ok((id, earlier));
+            return Ok(LastChange { id: later_id, generation: later.generation, before: (id, earlier) });
         }
         later = earlier;
+        later_id = id;
     }
     bail!("there is nothing to undo: the last {MAX_EARLIER} configurations have the same files")
 }

@@ -79,10 +79,13 @@ fn only_the_named_machine_reads_its_secret_and_an_admission_gives_it_to_a_new_ke
     for part in ["state", "store", "etc"] {
         fs::remove_dir_all(operator.path(&format!("n1.{part}")))?;
     }
+    configure("harmful")?;
+    operator.done("config undo --yes")?;
     // The operator needs no copy of the file.
     fs::remove_dir_all(operator.path("cluster"))?;
     let (n1, _) = join(&operator, &origin, &first, 2)?;
     operator.wait_for_file(&n1, "krb5.keytab", Some(KEYTAB))?;
+    has(&operator.done("config undo --yes").unwrap_err().to_string(), &["has undone configuration"]);
     operator.done("config get copy")?;
     assert_eq!(fs::read_to_string(operator.path("copy/n1.keytab"))?, KEYTAB);
 
@@ -128,7 +131,7 @@ fn the_computer_remembers_the_command_of_the_guide_that_prints_secrets() -> anyh
     operator.done(&set);
     assert_eq!(signed("one"), "second");
     operator.write("cluster/munge.key", "on the disk");
-    operator.done(&set);
+    has(&String::from_utf8_lossy(&operator.run(&set).stderr), &["munge.key now comes from a file"]);
     assert_eq!(signed("two"), "on the disk");
     fs::remove_file(operator.path("cluster/munge.key"))?;
     fs::remove_file(operator.path("vault/cluster/munge.key"))?;

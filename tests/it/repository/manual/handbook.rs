@@ -10,18 +10,19 @@ use super::root;
 use crate::support::parts::{self, KERNEL};
 
 /// The files of Debian's packages that `config check` looks for. Every recipe installs the first row.
-const FILES: [(&str, &str); 5] = [
+const FILES: [(&str, &str); 6] = [
     ("", "usr/bin/bash usr/bin/mount usr/sbin/init usr/share/zoneinfo/Europe/Berlin"),
     ("systemd-sysv", "usr/bin/systemctl usr/lib/systemd/systemd"),
     ("openssh-server", "usr/sbin/sshd"),
     ("sudo", "usr/bin/sudo"),
     ("nfs-common", "usr/sbin/mount.nfs"),
+    ("munge", "usr/lib/systemd/system/munge.service"),
 ];
 /// The files whose text matters, as far as it does.
 const TEXTS: [(&str, &str); 5] = [
-    ("etc/passwd", "root:x:0:0::/root:/bin/bash\n"),
+    ("etc/passwd", "root:x:0:0::/root:/bin/bash\nmunge:x:101:101::/nonexistent:/usr/sbin/nologin\n"),
     ("etc/shadow", "root:*:1::::::\n"),
-    ("etc/group", "root:x:0:\nsudo:x:27:\n"),
+    ("etc/group", "root:x:0:\nsudo:x:27:\nmunge:x:101:\n"),
     ("etc/os-release", "ID=debian\n"),
     ("etc/ssh/sshd_config", "Include /etc/ssh/sshd_config.d/*.conf\n"),
 ];
@@ -42,7 +43,7 @@ fn examples() -> (Vec<Block>, Vec<Block>) {
 fn with_imitation(recipe: &str) -> Reader {
     let recipe: Table = recipe.parse().unwrap();
     let packages = recipe["packages"].as_array().unwrap();
-    let reader = Reader::new(&[]);
+    let reader = Reader::new(&["--private".to_owned()]);
     let operator = &reader.operator;
     for (name, files) in FILES {
         if name.is_empty() || packages.contains(&name.into()) {
@@ -64,7 +65,7 @@ fn with_imitation(recipe: &str) -> Reader {
 
 /// Returns a reader who has built `recipe`.
 fn with_debian(recipe: &str) -> Reader {
-    let reader = Reader::new(&[]);
+    let reader = Reader::new(&["--private".to_owned()]);
     reader.operator.write("recipe.toml", with_values(recipe));
     reader.operator.done(&["image", "build", "recipe.toml", "--fast"]);
     reader
@@ -99,7 +100,9 @@ fn check_recipes(build: fn(&str) -> Reader) {
     assert!(recipes.len() >= 2 && configurations.len() >= 5);
     let mut all = Vec::new();
     for recipe in recipes {
-        let failures = failures(&build(&recipe.text), &configurations);
+        // The page of the example with a secret tells the reader to add this package.
+        let with_munge = recipe.text.replace("packages = [", "packages = [\"munge\", ");
+        let failures = failures(&build(&with_munge), &configurations);
         all.extend(failures.iter().map(|failure| format!("with the recipe of {}, {failure}", recipe.place)));
     }
     assert_none(&all);
