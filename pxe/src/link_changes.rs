@@ -81,7 +81,7 @@ pub fn rest_for(interfaces: usize) -> Duration {
 
 /// What has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum LinkChange {
     /// An interface, which has a link now or not.
     Link { index: u32, is_up: bool },
     /// Notifications were lost, because more arrived than the socket holds.
@@ -149,13 +149,13 @@ impl LinkChanges {
     }
 
     /// Waits for the next change. Cancel safe.
-    pub(crate) async fn next(&self) -> Change {
+    pub(crate) async fn next(&self) -> LinkChange {
         let mut head = [0; HEAD];
         let read = |socket: &OwnedFd| Ok(recv(socket.as_raw_fd(), &mut head, MsgFlags::empty())?);
         match self.0.async_io(Interest::READABLE, read).await {
             Ok(HEAD) => parse(head),
-            Ok(_) => Change::Other,
-            Err(_) => Change::Lost,
+            Ok(_) => LinkChange::Other,
+            Err(_) => LinkChange::Lost,
         }
     }
 
@@ -166,14 +166,14 @@ impl LinkChanges {
 }
 
 /// Decodes `nlmsghdr` and the start of `ifinfomsg`.
-fn parse(head: [u8; HEAD]) -> Change {
+fn parse(head: [u8; HEAD]) -> LinkChange {
     let [_, _, _, _, t0, t1, .., family, _, _, _, i0, i1, i2, i3, f0, f1, f2, f3] = head;
     // Bridges send further notifications about their ports, in a family of their own.
     if u16::from_ne_bytes([t0, t1]) != libc::RTM_NEWLINK || family != 0 {
-        return Change::Other;
+        return LinkChange::Other;
     }
     let is_up = i32::from_ne_bytes([f0, f1, f2, f3]) & libc::IFF_RUNNING != 0;
-    Change::Link { index: u32::from_ne_bytes([i0, i1, i2, i3]), is_up }
+    LinkChange::Link { index: u32::from_ne_bytes([i0, i1, i2, i3]), is_up }
 }
 
 /// Registers a socket with the runtime.

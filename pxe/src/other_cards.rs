@@ -102,7 +102,8 @@ impl CardSockets {
     fn update(&mut self) {
         let Ok(entries) = getifaddrs() else { return };
         let entries: Vec<_> = entries.collect();
-        let is_interface = |it: &&InterfaceAddress| it.address.is_some_and(|it| it.as_link_addr().is_some());
+        let is_interface =
+            |entry: &&InterfaceAddress| entry.address.is_some_and(|address| address.as_link_addr().is_some());
         self.rest = rest_for(entries.iter().filter(is_interface).count());
         let wanted = places(&entries, &self.interface, self.cards);
         self.sockets.retain(|place, _| wanted.contains(place));

@@ -20,7 +20,7 @@ use lab::units::Time;
 use operator::request::{Pace, Request, StartRollout};
 use rollout::ALL;
 use rollout::operator::Amount;
-use rollout::status::{RolloutStatus, Verdict};
+use rollout::status::{RolloutStatus, RolloutVerdict};
 
 use self::commands::TurnArgs;
 use super::allow::AllowArgs;
@@ -326,16 +326,16 @@ fn status(args: &StatusArgs) -> anyhow::Result<()> {
         };
         let verdict = match verdict::of(&rollouts, &Excused::default()) {
             // The marks come with all machines of the fabric, which is too much for each second.
-            Verdict::NeedsAttention => verdict::of(&rollouts, &Excused::ask(&args.group.target.node)?),
+            RolloutVerdict::NeedsAttention => verdict::of(&rollouts, &Excused::ask(&args.group.target.node)?),
             verdict => verdict,
         };
         let is_resetting = has_reader && resets.as_mut().is_some_and(|resets| resets.reset_next(&rollouts));
-        let has_ended = verdict != Verdict::Running && !is_resetting;
+        let has_ended = verdict != RolloutVerdict::Running && !is_resetting;
         if !args.follow || !has_reader || has_ended {
             std::process::exit(match verdict {
-                Verdict::Done => 0,
-                Verdict::Running => 1,
-                Verdict::NeedsAttention => 2,
+                RolloutVerdict::Done => 0,
+                RolloutVerdict::Running => 1,
+                RolloutVerdict::NeedsAttention => 2,
             });
         }
         std::thread::sleep(POLL);

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use fabric::exchange::sim::{Fault, Loss, Sample, Scenario};
-use lab::cold_start::{ColdStart, Machine};
+use lab::cold_start::{Machine, MassBoot};
 use lab::sim::Figures;
 use lab::units::Mebibytes;
 use model::limits::Rate;
@@ -172,7 +172,7 @@ fn cold_start(args: &Args, scenario: Scenario) -> anyhow::Result<()> {
     };
     let begun = Instant::now();
     let mut watch = progress(&scenario);
-    let cold = ColdStart::new(scenario, machine);
+    let cold = MassBoot::new(scenario, machine);
     let outcome = cold.run(&mut watch);
     drop(watch);
     let figures = cold.figures(&outcome, begun.elapsed());

@@ -93,7 +93,8 @@ fn needs_person(selection: &Selection, fleet: &Changes) -> bool {
 
 /// Adds to the JSON of a node's status what the summary of the `fleet` says.
 fn add_summary(answer: &mut Value, selection: &Selection, fleet: &Changes) {
-    let states: BTreeMap<&str, State> = fleet.machines.iter().map(|it| (it.id.as_str(), it.state)).collect();
+    let states: BTreeMap<&str, State> =
+        fleet.machines.iter().map(|machine| (machine.id.as_str(), machine.state)).collect();
     for machine in answer.get_mut("machines").and_then(Value::as_array_mut).into_iter().flatten() {
         machine["state"] = json!(machine["mac"].as_str().and_then(|mac| states.get(mac)));
     }
@@ -121,7 +122,8 @@ fn show(args: &Args) -> anyhow::Result<()> {
         let fleet = everything()?;
         let selection = selection.resolve(node, &fleet)?;
         add_summary(&mut answer, &selection, &fleet);
-        let ids: BTreeSet<&str> = selection.of(&fleet).into_iter().map(|it| it.id.as_str()).collect();
+        let ids: BTreeSet<&str> =
+            selection.of(&fleet).into_iter().map(|machine| machine.id.as_str()).collect();
         if let Some(Value::Array(machines)) = answer.get_mut("machines") {
             machines.retain(|machine| machine["mac"].as_str().is_some_and(|mac| ids.contains(mac)));
         }

@@ -16,14 +16,14 @@ use crate::first_stage::{FIRMWARE, MODULES};
 
 /// A value before and after.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Change<T> {
+pub struct ValueChange<T> {
     /// That of the old version.
     pub from: T,
     /// That of the new one.
     pub to: T,
 }
 
-impl<T: PartialEq> Change<T> {
+impl<T: PartialEq> ValueChange<T> {
     fn of([from, to]: [T; 2]) -> Option<Self> {
         (from != to).then_some(Self { from, to })
     }
@@ -74,13 +74,13 @@ impl Names {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Differences {
     /// The kernel's version. Both are equal for another build of one version.
-    pub kernel: Option<Change<String>>,
+    pub kernel: Option<ValueChange<String>>,
     /// The kernel arguments.
-    pub arguments: Option<Change<String>>,
+    pub arguments: Option<ValueChange<String>>,
     /// The root mode.
-    pub root_mode: Option<Change<String>>,
+    pub root_mode: Option<ValueChange<String>>,
     /// Whether machines can install it on their disks.
-    pub disk: Option<Change<bool>>,
+    pub disk: Option<ValueChange<bool>>,
     /// Whether the program of the first stage differs.
     pub program: bool,
     /// The modules of the first stage. With another kernel all of them differ, so none counts as changed.
@@ -94,7 +94,7 @@ pub struct Differences {
     /// The boot loaders.
     pub loaders: Names,
     /// The versions of the packages, by name. A package that is not installed has none.
-    pub packages: BTreeMap<String, Change<Option<String>>>,
+    pub packages: BTreeMap<String, ValueChange<Option<String>>>,
     /// Sentences about what could not be compared.
     pub unknown: Vec<String>,
 }
@@ -104,15 +104,15 @@ impl Differences {
     #[must_use]
     pub fn of(store: &Store, old: &Release, new: &Release) -> Self {
         let both = [old, new];
-        let kernel = Change { from: old.kernel_version.clone(), to: new.kernel_version.clone() };
+        let kernel = ValueChange { from: old.kernel_version.clone(), to: new.kernel_version.clone() };
         let loaders = both.map(|release| {
             let unsigned = release.loaders.iter().filter(|loader| !model::secure_boot::is_signed(loader));
             unsigned.map(|loader| (loader.name.clone(), loader.blob)).collect()
         });
         let mut differences = Self {
             kernel: (old.kernel != new.kernel).then_some(kernel),
-            arguments: Change::of(both.map(earlier::arguments)),
-            root_mode: Change::of(both.map(|release| release.root_mode.to_string())),
+            arguments: ValueChange::of(both.map(earlier::arguments)),
+            root_mode: ValueChange::of(both.map(|release| release.root_mode.to_string())),
             loaders: Names::of(&loaders),
             ..Self::default()
         };
@@ -137,7 +137,7 @@ impl Differences {
         let old = Earlier::open(store, old)?;
         let new = Earlier::open(store, new)?;
         let both = [&old, &new];
-        self.disk = Change::of(both.map(Earlier::is_for_disks));
+        self.disk = ValueChange::of(both.map(Earlier::is_for_disks));
         self.program = old.files.get("init") != new.files.get("init");
         self.drivers = Names::of(&both.map(|version| {
             let files = version.files.files_below(MODULES);
@@ -168,7 +168,7 @@ impl Differences {
         let Names { added, removed, changed } = Names::of(&both);
         for name in [added, removed, changed].concat() {
             let versions = both.each_ref().map(|packages| packages.get(&name).cloned());
-            self.packages.extend(Change::of(versions).map(|change| (name, change)));
+            self.packages.extend(ValueChange::of(versions).map(|change| (name, change)));
         }
         Ok(())
     }
@@ -191,7 +191,7 @@ impl Differences {
         );
         add(
             "kernel arguments",
-            self.arguments.as_ref().map(|Change { from, to }| format!("`{from}` → `{to}`")),
+            self.arguments.as_ref().map(|ValueChange { from, to }| format!("`{from}` → `{to}`")),
         );
         add("root mode", self.root_mode.as_ref().map(arrow));
         add(
@@ -206,7 +206,7 @@ impl Differences {
         add("firmware", self.firmware.describe(most));
         add("tools of the first stage", self.tools.describe(most));
         add("loaders", self.loaders.describe(most));
-        for (name, Change { from, to }) in self.packages.iter().take(most) {
+        for (name, ValueChange { from, to }) in self.packages.iter().take(most) {
             let [from, to] = [from, to].map(|version| version.as_deref().unwrap_or("none"));
             lines.push(format!("package {name}: {from} → {to}"));
         }
@@ -218,7 +218,7 @@ impl Differences {
     }
 }
 
-fn arrow<T: Display>(Change { from, to }: &Change<T>) -> String {
+fn arrow<T: Display>(ValueChange { from, to }: &ValueChange<T>) -> String {
     format!("{from} → {to}")
 }
 

@@ -44,7 +44,7 @@ pub struct Machine {
 
 /// A cold start whose firmware phase is simulated, and whose root is still to be fetched.
 #[derive(Debug)]
-pub struct ColdStart {
+pub struct MassBoot {
     /// The download of the root. Its clock starts just before the first machine joins.
     scenario: Scenario,
     /// That moment, in microseconds since power-on.
@@ -53,7 +53,7 @@ pub struct ColdStart {
     boots: Boots,
 }
 
-impl ColdStart {
+impl MassBoot {
     /// Simulates the firmware of the nodes of `scenario`, whose blob is the root.
     #[must_use]
     pub fn new(mut scenario: Scenario, machine: Machine) -> Self {
@@ -268,7 +268,7 @@ mod tests {
         let scenario = Scenario { degree: 4, ..Scenario::flash_crowd(40, 2_000_000, 1_000_000) };
         let machine =
             Machine { firmware: 30 * SECOND, firmware_rate: 250_000, boot_size: 500_000, kernel: SECOND };
-        let cold = ColdStart::new(scenario, machine);
+        let cold = MassBoot::new(scenario, machine);
         let figures = cold.figures(&cold.run(&mut |_| {}), Duration::ZERO);
         assert_eq!(figures.complete, 40);
         assert!(figures.ready[0].0 >= 30.0 + 2.0 + 1.0 + 2.0, "{}", figures.table());

@@ -60,7 +60,7 @@ pub struct State {
     /// What is set now.
     pub links: Links,
     /// A change that is not yet confirmed.
-    pub trial: Option<Trial>,
+    pub trial: Option<NetworkTrial>,
     /// Generation of the settings whose network a node of release 0.4.0 has undone. Its successor takes it over.
     pub refused: Option<u64>,
     /// Whether that was because large packets were lost.
@@ -73,7 +73,7 @@ pub struct State {
 
 /// A change of the network that is undone if no other node answers afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trial {
+pub struct NetworkTrial {
     /// Generation of the settings that request the change.
     pub generation: u64,
     /// The interfaces before the change.

@@ -11,7 +11,7 @@ use fabric::heads::Heads;
 use fabric::id::Hash;
 use fabric::trust::Head;
 use rollout::State;
-use rollout::operator::Change;
+use rollout::operator::RolloutChange;
 use rollout::status::{RolloutMachine, RolloutStatus};
 use serde::{Deserialize, Serialize};
 
@@ -174,7 +174,7 @@ pub fn skip_in_rollouts(
     statuses: &[RolloutStatus],
     machines: &[&str],
     kind: Option<Kind>,
-    skip: fn(u32) -> Change,
+    skip: fn(u32) -> RolloutChange,
 ) -> anyhow::Result<Vec<Skipped>> {
     let mut all = Vec::new();
     for status in statuses {

@@ -13,7 +13,7 @@ use fabric::id::ObjectId;
 use fabric::trust::Release;
 use linux::mac::Mac;
 use model::foreign::{self, Manifest, once};
-use rollout::operator::Change;
+use rollout::operator::RolloutChange;
 use rollout::status::RolloutStatus;
 
 use crate::machines::{Machine, Stage};
@@ -97,7 +97,7 @@ pub fn leave_rollouts(
     machines: &[&str],
 ) -> anyhow::Result<Vec<Skipped>> {
     // A rollout treats these machines like those that are switched off.
-    marks::skip_in_rollouts(signer, rollouts, machines, Some(Kind::Off), Change::SkipForOrder)
+    marks::skip_in_rollouts(signer, rollouts, machines, Some(Kind::Off), RolloutChange::SkipForOrder)
 }
 
 /// The machines that one rollout had left out because of their orders, by their labels.
@@ -134,7 +134,7 @@ pub fn rejoin_rollouts(
                 continue;
             }
             if machine.is_online && machine.stage == Stage::Running && machine.mark.is_none() {
-                rollout = rollout.changed(Change::Rejoin(mac.0))?;
+                rollout = rollout.changed(RolloutChange::Rejoin(mac.0))?;
                 rejoined.returned.push(machine.label());
             } else {
                 rejoined.absent.push(machine.label());

@@ -54,7 +54,7 @@ use model::decision::Decision;
 
 pub use self::caution::Caution;
 pub use self::configure::{is_in_force, matches_list};
-pub use self::effects::{Change, Effect, Unchecked};
+pub use self::effects::{Effect, Setback, Unchecked};
 pub use self::note::Note;
 pub use self::outcome::Outcome;
 pub use self::question::{Asked, Question};

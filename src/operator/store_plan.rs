@@ -15,7 +15,7 @@ pub use self::facts::{Amount, Build, Duty, Own, ReleaseFacts, Role, Room, RootFa
 
 /// What happens to a release or a root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum StoreDecision {
     /// The node downloads the release or root.
     Fetch(FetchReason),
     /// The node neither downloads nor deletes the release or root.
@@ -90,9 +90,9 @@ pub enum DeleteReason {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The verdict for each release of the facts.
-    pub releases: BTreeMap<ObjectId, Verdict>,
+    pub releases: BTreeMap<ObjectId, StoreDecision>,
     /// The verdict for each root of the facts.
-    pub roots: BTreeMap<BlobId, Verdict>,
+    pub roots: BTreeMap<BlobId, StoreDecision>,
     /// Whether the store has releases or other garbage to delete.
     pub collects: bool,
 }
@@ -101,7 +101,7 @@ impl Plan {
     /// Returns the releases to delete.
     #[must_use]
     pub fn deleted(&self) -> Vec<ObjectId> {
-        let deleted = self.releases.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Delete(_)));
+        let deleted = self.releases.iter().filter(|(_, verdict)| matches!(verdict, StoreDecision::Delete(_)));
         deleted.map(|(id, _)| *id).collect()
     }
 }
@@ -124,23 +124,23 @@ pub fn plan(facts: &StoreFacts) -> Plan {
     plan
 }
 
-fn judge_release(facts: &StoreFacts, release: &ReleaseFacts) -> Verdict {
+fn judge_release(facts: &StoreFacts, release: &ReleaseFacts) -> StoreDecision {
     match facts.own {
-        None if facts.role != Role::Command => return Verdict::Keep(KeepReason::OwnUnknown),
-        Some(own) if own.release == release.id => return Verdict::Keep(KeepReason::Own),
-        _ if release.is_used => return Verdict::Keep(KeepReason::InUse),
+        None if facts.role != Role::Command => return StoreDecision::Keep(KeepReason::OwnUnknown),
+        Some(own) if own.release == release.id => return StoreDecision::Keep(KeepReason::Own),
+        _ if release.is_used => return StoreDecision::Keep(KeepReason::InUse),
         _ => {}
     }
     match (facts.role, release.standing) {
-        (Role::Memory, _) => Verdict::Delete(DeleteReason::Unused),
-        (_, Standing::Removed) => Verdict::Delete(DeleteReason::Removed),
-        (Role::Operator, Standing::Unsigned) => Verdict::Keep(KeepReason::NotRemoved),
-        (Role::Disk(_) | Role::Command, Standing::Unsigned) => Verdict::Delete(DeleteReason::Unsigned),
-        (Role::Operator | Role::Command, Standing::Signed) => Verdict::Keep(KeepReason::Signed),
+        (Role::Memory, _) => StoreDecision::Delete(DeleteReason::Unused),
+        (_, Standing::Removed) => StoreDecision::Delete(DeleteReason::Removed),
+        (Role::Operator, Standing::Unsigned) => StoreDecision::Keep(KeepReason::NotRemoved),
+        (Role::Disk(_) | Role::Command, Standing::Unsigned) => StoreDecision::Delete(DeleteReason::Unsigned),
+        (Role::Operator | Role::Command, Standing::Signed) => StoreDecision::Keep(KeepReason::Signed),
         (Role::Disk(_), Standing::Signed) => match generations_behind(facts, release) {
             // The release may have been built on this machine.
-            0 => Verdict::Keep(KeepReason::Signed),
-            generations => Verdict::Spare(SpareReason::Behind(generations)),
+            0 => StoreDecision::Keep(KeepReason::Signed),
+            generations => StoreDecision::Spare(SpareReason::Behind(generations)),
         },
     }
 }
@@ -158,7 +158,7 @@ fn generations_behind(facts: &StoreFacts, release: &ReleaseFacts) -> u64 {
 fn make_room(plan: &mut Plan, room: Room) {
     let mut spare = Vec::new();
     for (id, verdict) in &plan.releases {
-        if let Verdict::Spare(SpareReason::Behind(generations)) = verdict {
+        if let StoreDecision::Spare(SpareReason::Behind(generations)) = verdict {
             spare.push((*generations, *id));
         }
     }
@@ -168,16 +168,16 @@ fn make_room(plan: &mut Plan, room: Room) {
     if room.missing > 0 && !room.is_collected {
         plan.collects = true;
     } else if let Some((_, oldest)) = spare.into_iter().max() {
-        plan.releases.insert(oldest, Verdict::Delete(DeleteReason::NoRoom));
+        plan.releases.insert(oldest, StoreDecision::Delete(DeleteReason::NoRoom));
         plan.collects = true;
     }
 }
 
-fn judge_root(facts: &StoreFacts, root: &RootFacts) -> Verdict {
+fn judge_root(facts: &StoreFacts, root: &RootFacts) -> StoreDecision {
     match facts.own {
-        None => return Verdict::Keep(KeepReason::OwnUnknown),
-        Some(own) if own.root == root.blob => return Verdict::Keep(KeepReason::Own),
-        _ if facts.staged == Some(root.blob) => return Verdict::Keep(KeepReason::Staged),
+        None => return StoreDecision::Keep(KeepReason::OwnUnknown),
+        Some(own) if own.root == root.blob => return StoreDecision::Keep(KeepReason::Own),
+        _ if facts.staged == Some(root.blob) => return StoreDecision::Keep(KeepReason::Staged),
         _ => {}
     }
     if root.is_foreign && facts.role == Role::Operator {
@@ -185,28 +185,28 @@ fn judge_root(facts: &StoreFacts, root: &RootFacts) -> Verdict {
     }
     match root.duty {
         Some(Duty::Replicate) => replicate(root, FetchReason::Keeper),
-        _ if facts.role != Role::Memory => Verdict::Keep(KeepReason::WithRelease),
-        None if root.has_boot_blobs => Verdict::Keep(KeepReason::WithRelease),
+        _ if facts.role != Role::Memory => StoreDecision::Keep(KeepReason::WithRelease),
+        None if root.has_boot_blobs => StoreDecision::Keep(KeepReason::WithRelease),
         // The download may still be running, even if nothing has arrived.
-        None => Verdict::Delete(DeleteReason::Unused),
-        _ if root.stored == Amount::Nothing => Verdict::Keep(KeepReason::Absent),
-        Some(Duty::Free) => Verdict::Delete(DeleteReason::Replicated),
+        None => StoreDecision::Delete(DeleteReason::Unused),
+        _ if root.stored == Amount::Nothing => StoreDecision::Keep(KeepReason::Absent),
+        Some(Duty::Free) => StoreDecision::Delete(DeleteReason::Replicated),
         // A part is of use only if no node has the whole.
         Some(Duty::Retain) if root.stored == Amount::Part && root.is_elsewhere => {
-            Verdict::Delete(DeleteReason::Partial)
+            StoreDecision::Delete(DeleteReason::Partial)
         }
-        Some(Duty::Retain) => Verdict::Keep(KeepReason::Scarce),
+        Some(Duty::Retain) => StoreDecision::Keep(KeepReason::Scarce),
     }
 }
 
 /// Judges a root that this node is to have.
-fn replicate(root: &RootFacts, reason: FetchReason) -> Verdict {
+fn replicate(root: &RootFacts, reason: FetchReason) -> StoreDecision {
     if root.stored == Amount::Whole {
-        Verdict::Keep(KeepReason::Replica)
+        StoreDecision::Keep(KeepReason::Replica)
     } else if root.has_boot_blobs && root.has_source {
         // The boot blobs come first. From then on the release protects its root from garbage collection.
-        Verdict::Fetch(reason)
+        StoreDecision::Fetch(reason)
     } else {
-        Verdict::Keep(KeepReason::Awaited)
+        StoreDecision::Keep(KeepReason::Awaited)
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
-use crate::status::{RolloutStatus, Verdict};
+use crate::status::{RolloutStatus, RolloutVerdict};
 use crate::{ALL, Action, Candidate, Kind, Mac, RestartBy, Rollout, State};
 
 /// How many replaced rollouts and abandoned versions a rollout remembers.
@@ -146,10 +146,13 @@ impl Situation<'_> {
         }
         abandoned.retain(|version| *version != requested.to);
         let unfinished = self.unfinished();
-        let are_all_off = self.participants.iter().all(|it| !it.is_online);
-        let is_awaited = |it: &Participant| unfinished.get(&it.mac).is_some_and(|counts| *counts);
-        let mut listed: Vec<&Participant> =
-            self.participants.iter().filter(|it| it.is_online || are_all_off || is_awaited(it)).collect();
+        let are_all_off = self.participants.iter().all(|machine| !machine.is_online);
+        let is_awaited = |machine: &Participant| unfinished.get(&machine.mac).is_some_and(|counts| *counts);
+        let mut listed: Vec<&Participant> = self
+            .participants
+            .iter()
+            .filter(|machine| machine.is_online || are_all_off || is_awaited(machine))
+            .collect();
         listed.sort_by_key(|it| !it.is_online);
         let machines: Vec<Mac> = listed.iter().map(|it| it.mac).collect();
         let rollout = self.renew(Rollout {
@@ -201,7 +204,7 @@ impl Situation<'_> {
     /// Returns a rollout that reboots the participants. `requested` has the times and the commands.
     #[must_use]
     pub fn reboot(&self, requested: Rollout, boots: &[u32], max_down: Amount) -> Rollout {
-        let machines: Vec<Mac> = self.participants.iter().map(|it| it.mac).collect();
+        let machines: Vec<Mac> = self.participants.iter().map(|machine| machine.mac).collect();
         self.renew(Rollout {
             number: self.next_number(),
             kind: Kind::Reboot { boots: boots.to_vec() },
@@ -228,7 +231,7 @@ impl Situation<'_> {
         wave: Amount,
         max_down: Amount,
     ) -> Rollout {
-        let machines: Vec<Mac> = self.participants.iter().map(|it| it.mac).collect();
+        let machines: Vec<Mac> = self.participants.iter().map(|machine| machine.mac).collect();
         let [a, b, c, d, ..] = candidate.settings;
         self.renew(Rollout {
             number: self.next_number(),
@@ -299,7 +302,8 @@ impl Situation<'_> {
         if let Some(open) = previous.filter(|known| is_open(known)) {
             return Some(open.rollout.safe_version());
         }
-        let mut running = self.participants.iter().filter(|it| it.is_online).map(|it| &it.version);
+        let mut running =
+            self.participants.iter().filter(|machine| machine.is_online).map(|machine| &machine.version);
         let common = running.next().filter(|first| running.all(|other| other == *first));
         let common = common.filter(|version| self.versions.contains(version) && !abandoned.contains(version));
         // Machines that run the new version may still boot another one next, which the rollout then replaces.
@@ -384,7 +388,8 @@ fn numbers(machines: &[Mac], is_meant: impl Fn(&Mac) -> bool) -> BTreeSet<u32> {
 /// Whether a rollout is neither finished nor has proven its version.
 #[must_use]
 pub fn is_open(known: &RolloutStatus) -> bool {
-    known.rollout.action != Action::Finished && (known.verdict() != Verdict::Done || known.healthy() == 0)
+    known.rollout.action != Action::Finished
+        && (known.verdict() != RolloutVerdict::Done || known.healthy() == 0)
 }
 
 /// Returns what an operator must know before finishing a rollout; `None` if all machines have proven the version.
@@ -406,7 +411,7 @@ pub fn finish_warning(known: &RolloutStatus) -> Option<String> {
 
 /// A change of a rollout that keeps its machines' steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Change {
+pub enum RolloutChange {
     /// No further machine goes down.
     Hold,
     /// Ends a pause, and lets unhealthy machines try again.
@@ -426,30 +431,30 @@ impl Rollout {
     ///
     /// # Errors
     /// If a finished or withdrawn rollout would continue.
-    pub fn changed(&self, change: Change) -> Result<Self, Refusal> {
+    pub fn changed(&self, change: RolloutChange) -> Result<Self, Refusal> {
         let mut next = Self { revision: self.revision.wrapping_add(1), ..self.clone() };
         match change {
-            Change::Hold | Change::Resume | Change::Finish if self.is_withdrawn() => {
+            RolloutChange::Hold | RolloutChange::Resume | RolloutChange::Finish if self.is_withdrawn() => {
                 return Err(Refusal::Withdrawn);
             }
-            Change::Hold | Change::Resume if self.action == Action::Finished => {
+            RolloutChange::Hold | RolloutChange::Resume if self.action == Action::Finished => {
                 return Err(Refusal::Finished);
             }
-            Change::Hold => next.action = Action::Hold,
-            Change::Resume => {
+            RolloutChange::Hold => next.action = Action::Hold,
+            RolloutChange::Resume => {
                 next.action = Action::Go;
                 next.resumed = self.resumed.wrapping_add(1);
             }
-            Change::Skip(number) => {
+            RolloutChange::Skip(number) => {
                 next.skipped.insert(number);
                 next.ordered.retain(|mac| self.machines.get(number as usize) != Some(mac));
             }
-            Change::SkipForOrder(number) => {
+            RolloutChange::SkipForOrder(number) => {
                 next.skipped.insert(number);
                 next.ordered.extend(self.machines.get(number as usize));
             }
-            Change::Rejoin(mac) => next.rejoin(mac),
-            Change::Finish => next.action = Action::Finished,
+            RolloutChange::Rejoin(mac) => next.rejoin(mac),
+            RolloutChange::Finish => next.action = Action::Finished,
         }
         Ok(next)
     }
@@ -518,7 +523,7 @@ mod tests {
         let versions = ["6", "7", "8"].map(str::to_owned);
         let old_version = |running: [&str; 4]| {
             let participants =
-                running.map(|it| Participant { mac: [2; 6], version: it.into(), is_online: true });
+                running.map(|machine| Participant { mac: [2; 6], version: machine.into(), is_online: true });
             let situation = Situation {
                 group: ALL,
                 rollouts: &[],
@@ -551,9 +556,9 @@ mod tests {
             withdrawn.is_withdrawn() && withdrawn.moved_image().is_none() && withdrawn.image == old.image
         );
         assert_eq!(withdrawn.summary_of(old.id), Some(old.summary()));
-        assert_eq!(withdrawn.changed(Change::Resume), Err(Refusal::Withdrawn));
-        assert_eq!(status(&withdrawn, &steps).verdict(), Verdict::Running);
-        assert_eq!(status(&withdrawn, &reports(&old, &[State::Staged; 2])).verdict(), Verdict::Done);
+        assert_eq!(withdrawn.changed(RolloutChange::Resume), Err(Refusal::Withdrawn));
+        assert_eq!(status(&withdrawn, &steps).verdict(), RolloutVerdict::Running);
+        assert_eq!(status(&withdrawn, &reports(&old, &[State::Staged; 2])).verdict(), RolloutVerdict::Done);
 
         let next = start(&[status(&withdrawn, &steps)], [true; 3]);
         assert_eq!(next.summary_of(old.id), Some(old.summary()));
@@ -564,12 +569,13 @@ mod tests {
     fn a_machine_that_an_order_has_taken_out_returns_with_the_last_turn() {
         let macs = example(3).machines;
         let mut rollout = Rollout { unfinished: [0].into(), ..example(3) };
-        for change in [Change::SkipForOrder(0), Change::SkipForOrder(2), Change::Skip(2)] {
+        for change in [RolloutChange::SkipForOrder(0), RolloutChange::SkipForOrder(2), RolloutChange::Skip(2)]
+        {
             rollout = rollout.changed(change).unwrap();
         }
         assert_eq!(macs.iter().map(|mac| rollout.can_rejoin(*mac)).collect::<Vec<_>>(), [true, false, false]);
-        assert!(!rollout.changed(Change::Finish).unwrap().can_rejoin(macs[0]));
-        let rollout = rollout.changed(Change::Rejoin(macs[0])).unwrap();
+        assert!(!rollout.changed(RolloutChange::Finish).unwrap().can_rejoin(macs[0]));
+        let rollout = rollout.changed(RolloutChange::Rejoin(macs[0])).unwrap();
         assert_eq!(rollout.machines, [macs[1], macs[2], macs[0]]);
         assert_eq!((rollout.skipped, rollout.unfinished), ([1].into(), [2].into()));
     }

@@ -93,7 +93,7 @@ pub struct Details {
 
 /// The result of `rollout status`. Of several rollouts, the highest counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verdict {
+pub enum RolloutVerdict {
     /// No machine has anything left to do.
     Done,
     /// Machines continue by themselves.
@@ -233,26 +233,26 @@ impl RolloutStatus {
     #[must_use]
     pub fn is_over(&self) -> bool {
         let needs_finish = !self.rollout.keeps_version() || self.rollout.target_candidate().is_some();
-        (self.rollout.action == Action::Finished || !needs_finish) && self.verdict() == Verdict::Done
+        (self.rollout.action == Action::Finished || !needs_finish) && self.verdict() == RolloutVerdict::Done
     }
 
     /// Judges the rollout as a whole.
     #[must_use]
-    pub fn verdict(&self) -> Verdict {
+    pub fn verdict(&self) -> RolloutVerdict {
         if self.in_conflict {
-            return Verdict::NeedsAttention;
+            return RolloutVerdict::NeedsAttention;
         }
         let pending = || self.machines.iter().filter(|machine| self.is_pending(machine));
         if pending().next().is_none() {
             let is_stuck = self.machines.iter().any(|machine| self.is_stuck(machine));
-            return if is_stuck { Verdict::NeedsAttention } else { Verdict::Done };
+            return if is_stuck { RolloutVerdict::NeedsAttention } else { RolloutVerdict::Done };
         }
         let needs_attention = self.blocked
             || self.rollout.action == Action::Hold
             || self.held_by_member
             || pending().any(|machine| machine.unhealthy)
             || pending().filter(|machine| self.is_stuck(machine)).count() >= self.rollout.max_down as usize;
-        if needs_attention { Verdict::NeedsAttention } else { Verdict::Running }
+        if needs_attention { RolloutVerdict::NeedsAttention } else { RolloutVerdict::Running }
     }
 }
 
@@ -286,7 +286,7 @@ mod tests {
     use crate::plan::example;
     use crate::progress::reports;
 
-    fn verdict(rollout: &Rollout, states: &[State]) -> Verdict {
+    fn verdict(rollout: &Rollout, states: &[State]) -> RolloutVerdict {
         let online = rollout.machines.iter().copied().collect();
         let known = Knowledge { rollouts: &[], reports: &reports(rollout, states), online: &online };
         RolloutStatus::new("all".into(), &Progress::new(rollout, false, known), |_| Details::default())
@@ -296,11 +296,15 @@ mod tests {
     #[test]
     fn a_rollout_runs_only_while_some_machine_can_continue() {
         let rollout = example(3);
-        assert_eq!(verdict(&rollout, &[Healthy, Returned, Staged]), Verdict::Running);
-        assert_eq!(verdict(&rollout, &[Returned, Staged, Staged]), Verdict::NeedsAttention, "the canary");
-        assert_eq!(verdict(&rollout, &[Healthy, Returned, Healthy]), Verdict::NeedsAttention);
-        assert_eq!(verdict(&rollout, &[Healthy, Unable, Healthy]), Verdict::NeedsAttention);
-        assert_eq!(verdict(&rollout, &[Healthy; 3]), Verdict::Done);
+        assert_eq!(verdict(&rollout, &[Healthy, Returned, Staged]), RolloutVerdict::Running);
+        assert_eq!(
+            verdict(&rollout, &[Returned, Staged, Staged]),
+            RolloutVerdict::NeedsAttention,
+            "the canary"
+        );
+        assert_eq!(verdict(&rollout, &[Healthy, Returned, Healthy]), RolloutVerdict::NeedsAttention);
+        assert_eq!(verdict(&rollout, &[Healthy, Unable, Healthy]), RolloutVerdict::NeedsAttention);
+        assert_eq!(verdict(&rollout, &[Healthy; 3]), RolloutVerdict::Done);
     }
 
     #[test]
@@ -317,9 +321,9 @@ mod tests {
             };
             RolloutStatus::new("all".into(), &Progress::new(&rollout, false, known), details).verdict()
         };
-        assert_eq!(verdict(Draining, 5), Verdict::Running);
-        assert_eq!(verdict(Healthy, 5), Verdict::Running);
-        assert_eq!(verdict(Healthy, 3600), Verdict::NeedsAttention);
+        assert_eq!(verdict(Draining, 5), RolloutVerdict::Running);
+        assert_eq!(verdict(Healthy, 5), RolloutVerdict::Running);
+        assert_eq!(verdict(Healthy, 3600), RolloutVerdict::NeedsAttention);
     }
 
     #[test]
@@ -351,10 +355,10 @@ mod tests {
     #[test]
     fn the_soak_time_and_machines_that_are_down_count_as_running() {
         let soaking = Rollout { soak: 60, ..example(2) };
-        assert_eq!(verdict(&soaking, &[Settled, Healthy]), Verdict::Running);
-        assert_eq!(verdict(&soaking, &[Settled, Settled]), Verdict::Done);
+        assert_eq!(verdict(&soaking, &[Settled, Healthy]), RolloutVerdict::Running);
+        assert_eq!(verdict(&soaking, &[Settled, Settled]), RolloutVerdict::Done);
         let finished = Rollout { action: Action::Finished, ..example(2) };
-        assert_eq!(verdict(&finished, &[Checking, Staged]), Verdict::Running);
-        assert_eq!(verdict(&finished, &[Healthy, Staged]), Verdict::Done);
+        assert_eq!(verdict(&finished, &[Checking, Staged]), RolloutVerdict::Running);
+        assert_eq!(verdict(&finished, &[Healthy, Staged]), RolloutVerdict::Done);
     }
 }

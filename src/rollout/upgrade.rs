@@ -27,7 +27,7 @@ use self::config::Configuration;
 use crate::step::LAST_ROUND;
 use crate::turn::WaitReason;
 use crate::{Action, Baseline, Kind, Progress, Proof, RestartBy, Rollout, State, Step, Summary};
-pub use driver::{Applied, Failure, LastCopy, Next, Observation, Outcome, Reboot, Task, Trial};
+pub use driver::{Applied, Failure, LastCopy, Next, Observation, Outcome, Reboot, Task, TrialState};
 
 /// First pause after a task has failed, or the machine was busy. It doubles up to [`LONGEST_PAUSE`].
 pub(crate) const FIRST_PAUSE: Duration = Duration::from_secs(2);

@@ -22,7 +22,7 @@ pub(crate) use self::granted::Lease;
 use crate::boot::Boot;
 use crate::nic::{Nic, candidates, nics};
 use crate::phase::{Host, PhaseError};
-use crate::trial::Trial;
+use crate::trial::PossibleNetwork;
 
 /// Time without any lease after which the phase fails.
 const TIMEOUT: Duration = Duration::from_secs(19);
@@ -145,7 +145,7 @@ impl Asking {
 
 /// Whether a server of the lease, or a peer of the signed line, accepts a connection on the swarm's port over `nic`.
 fn reaches_node(boot: &Boot, nic: &Nic, lease: &Lease) -> bool {
-    let trial = Trial { address: lease.address, families: lease.families, gateway: lease.gateway };
+    let trial = PossibleNetwork { address: lease.address, families: lease.families, gateway: lease.gateway };
     let servers = lease.servers.iter().copied().chain(boot.line.first_peers());
     trial.reaches(nic, servers.take(MAX_SERVERS), boot.line.swarm_port)
 }

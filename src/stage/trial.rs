@@ -15,13 +15,13 @@ use crate::nic::Nic;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The network that a card may be in.
-pub(crate) struct Trial {
+pub(crate) struct PossibleNetwork {
     pub(crate) address: Ipv4Net,
     pub(crate) families: Families,
     pub(crate) gateway: Option<Ipv4Addr>,
 }
 
-impl Trial {
+impl PossibleNetwork {
     /// Whether one of the `nodes` accepts a connection on `port` over `nic`.
     pub(crate) fn reaches(&self, nic: &Nic, mut nodes: impl Iterator<Item = IpAddr>, port: u16) -> bool {
         let connect = |node: SocketAddr| {

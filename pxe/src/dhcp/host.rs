@@ -452,7 +452,7 @@ impl Client {
         let Holding { lease: earlier, has_fabric_network, .. } = std::mem::take(&mut self.holding);
         let of_fabric = earlier.map(|it| it.terms).filter(|it| it.is_from_node || has_fabric_network);
         let mut holding =
-            Holding { is_claimed: self.offer.is_some_and(|it| it.is_claim), ..Holding::default() };
+            Holding { is_claimed: self.offer.is_some_and(|offer| offer.is_claim), ..Holding::default() };
         match of_fabric {
             // A mistake in the configuration must not cut running machines off from its correction.
             Some(earlier) if lease.terms.is_from_node => {

@@ -24,7 +24,7 @@ use tokio_util::task::TaskTracker;
 
 use super::counters::TftpCounters;
 use super::packet::Packet;
-use super::table::{Table, TransferState, Verdict};
+use super::table::{RequestDecision, Table, TransferState};
 use super::transfer::Job;
 use super::wire::{self, Arrival};
 use super::{DRAIN, TftpConfig, lockstep};
@@ -196,9 +196,11 @@ impl Service {
         self.counters.0.lock().requests += 1;
         let verdict = self.table.lock().request(arrival.client, datagram);
         match verdict {
-            Verdict::Begin(id, state) => self.begin(datagram.to_vec(), arrival, is_only_card, id, state),
-            Verdict::Repeated => self.counters.0.lock().repeated += 1,
-            Verdict::Full => self.counters.0.lock().over_bound += 1,
+            RequestDecision::Begin(id, state) => {
+                self.begin(datagram.to_vec(), arrival, is_only_card, id, state)
+            }
+            RequestDecision::Repeated => self.counters.0.lock().repeated += 1,
+            RequestDecision::Full => self.counters.0.lock().over_bound += 1,
         }
     }
 

@@ -39,7 +39,7 @@ impl Entry {
 
 /// What to do with a request.
 #[derive(Debug)]
-pub(super) enum Verdict {
+pub(super) enum RequestDecision {
     /// Begin a transfer with this id and state.
     Begin(u64, TransferState),
     /// The client repeated its request; the transfer under way answers it.
@@ -61,10 +61,10 @@ impl Table {
         Self { entries: HashMap::new(), max, next_id: 0 }
     }
 
-    pub(super) fn request(&mut self, client: SocketAddr, request: &[u8]) -> Verdict {
+    pub(super) fn request(&mut self, client: SocketAddr, request: &[u8]) -> RequestDecision {
         if let Some(entry) = self.entries.get(&client) {
             if entry.request == request && !entry.answered() {
-                return Verdict::Repeated;
+                return RequestDecision::Repeated;
             }
             // Boot ROMs with a fixed port request their next file this way.
             self.abort(client);
@@ -73,7 +73,7 @@ impl Table {
             counted_as(of.ip()) == counted_as(client.ip()) && !entry.answered()
         };
         if self.entries.iter().filter(unanswered).count() >= MAX_UNANSWERED {
-            return Verdict::Full;
+            return RequestDecision::Full;
         }
         if self.entries.len() >= self.max {
             let taken = self.entries.iter().map(|(of, entry)| Slot {
@@ -83,7 +83,7 @@ impl Table {
             });
             match select_victim(taken, counted_as(client.ip())) {
                 Some((_, other)) => self.abort(other),
-                None => return Verdict::Full,
+                None => return RequestDecision::Full,
             }
         }
         let id = self.next_id;
@@ -91,7 +91,7 @@ impl Table {
         let state = TransferState::default();
         let request = Bytes::copy_from_slice(request);
         self.entries.insert(client, Entry { id, request, state: state.clone() });
-        Verdict::Begin(id, state)
+        RequestDecision::Begin(id, state)
     }
 
     fn abort(&mut self, client: SocketAddr) {
@@ -118,7 +118,7 @@ mod tests {
 
     fn begin(table: &mut Table, client: SocketAddr, request: &[u8]) -> (u64, TransferState) {
         match table.request(client, request) {
-            Verdict::Begin(id, state) => (id, state),
+            RequestDecision::Begin(id, state) => (id, state),
             other => panic!("{other:?}"),
         }
     }
@@ -127,7 +127,7 @@ mod tests {
     fn a_repeated_request_starts_no_new_transfer() {
         let mut table = Table::new(9);
         let (_, state) = begin(&mut table, client(1, 1), b"a");
-        assert!(matches!(table.request(client(1, 1), b"a"), Verdict::Repeated));
+        assert!(matches!(table.request(client(1, 1), b"a"), RequestDecision::Repeated));
         assert!(!state.abort.is_cancelled());
     }
 
@@ -162,7 +162,7 @@ mod tests {
         for port in 0..MAX_UNANSWERED {
             begin(&mut table, client(1, port as u16), b"a");
         }
-        assert!(matches!(table.request(client(1, 99), b"a"), Verdict::Full));
+        assert!(matches!(table.request(client(1, 99), b"a"), RequestDecision::Full));
         begin(&mut table, client(2, 99), b"a");
     }
 }

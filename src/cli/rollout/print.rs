@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use model::text::Table;
 use model::units::{counted, human_seconds};
 use rollout::operator::release_for_all;
-use rollout::status::{RolloutMachine, RolloutStatus, Verdict};
+use rollout::status::{RolloutMachine, RolloutStatus, RolloutVerdict};
 use rollout::{Action, Kind, Proof, RestartBy, Rollout, State};
 
 use crate::cli::output::{print_json, print_line, print_table};
@@ -165,7 +165,7 @@ fn remedies_in_reboot(known: &RolloutStatus) -> Vec<String> {
     if has_alarm(known) {
         lines.push("`bootfabric rollout resume` checks the unhealthy machines again".to_owned());
     }
-    if known.verdict() == Verdict::NeedsAttention {
+    if known.verdict() == RolloutVerdict::NeedsAttention {
         lines.push(format!("`bootfabric rollout finish --group {}` ends the reboot", known.group));
     }
     lines
@@ -199,7 +199,7 @@ fn remedies_for_image(known: &RolloutStatus) -> Vec<String> {
     if known.rollout.can_return() && known.machines.iter().any(has_failed) {
         lines.push(format!("`bootfabric rollout back` returns all machines to {image} {from}"));
     }
-    if known.verdict() == Verdict::Done && known.healthy() > 0 {
+    if known.verdict() == RolloutVerdict::Done && known.healthy() > 0 {
         lines.push(format!("`bootfabric rollout finish` retires {image} {from}"));
     }
     lines
@@ -216,19 +216,19 @@ fn remedies_in_waves(known: &RolloutStatus) -> Vec<String> {
         lines.push("`bootfabric rollout resume` checks the unhealthy machines again".to_owned());
     }
     match known.verdict() {
-        Verdict::NeedsAttention if known.rollout.is_back() => {
+        RolloutVerdict::NeedsAttention if known.rollout.is_back() => {
             lines.push(format!("`bootfabric config undo` returns all machines to configuration {to} at once"));
         }
-        Verdict::NeedsAttention => lines.extend([
+        RolloutVerdict::NeedsAttention => lines.extend([
             "`bootfabric config set` with corrected files and the same options replaces these waves".to_owned(),
             format!(
                 "`bootfabric rollout back` returns to configuration {from} in waves, and `bootfabric config undo` at once"
             ),
         ]),
-        Verdict::Done if !known.rollout.is_back() => lines.push(format!(
+        RolloutVerdict::Done if !known.rollout.is_back() => lines.push(format!(
             "`bootfabric rollout finish` makes configuration {to} active; until then, machines boot with {from}"
         )),
-        Verdict::Done | Verdict::Running => {}
+        RolloutVerdict::Done | RolloutVerdict::Running => {}
     }
     lines
 }
@@ -437,16 +437,16 @@ mod tests {
         ] {
             assert!(text.contains(part), "{text}");
         }
-        assert_eq!(known.verdict(), Verdict::Running, "one more machine may go down");
+        assert_eq!(known.verdict(), RolloutVerdict::Running, "one more machine may go down");
         known.rollout.max_down = 1;
-        assert_eq!(known.verdict(), Verdict::NeedsAttention);
+        assert_eq!(known.verdict(), RolloutVerdict::NeedsAttention);
         known.machines.iter_mut().for_each(|machine| machine.state = State::Healthy);
-        assert_eq!(known.verdict(), Verdict::Done);
+        assert_eq!(known.verdict(), RolloutVerdict::Done);
         assert!(
             status(std::slice::from_ref(&known)).contains("`bootfabric rollout finish` retires debian 6")
         );
         known.machines[0].state = State::Unable;
-        assert_eq!(known.verdict(), Verdict::NeedsAttention);
+        assert_eq!(known.verdict(), RolloutVerdict::NeedsAttention);
         assert!(!status(&[known]).contains("rollout finish"));
     }
 

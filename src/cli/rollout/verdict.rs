@@ -4,13 +4,13 @@
 
 use operator::marks::Kind;
 use rollout::State;
-use rollout::status::{RolloutMachine, RolloutStatus, Verdict};
+use rollout::status::{RolloutMachine, RolloutStatus, RolloutVerdict};
 
 use crate::cli::excused::Excused;
 
 /// Returns the worst verdict of the `rollouts`. One that a marked machine blocks for others still needs attention.
-pub(super) fn of(rollouts: &[RolloutStatus], excused: &Excused) -> Verdict {
-    let mut worst = Verdict::Done;
+pub(super) fn of(rollouts: &[RolloutStatus], excused: &Excused) -> RolloutVerdict {
+    let mut worst = RolloutVerdict::Done;
     for known in rollouts {
         let mut known = known.clone();
         for machine in &mut known.machines {
@@ -34,11 +34,11 @@ mod tests {
     #[test]
     fn a_rollout_is_done_when_only_marked_machines_are_left() {
         for (state, mark, other, expected) in [
-            (State::Staged, Kind::On, State::Healthy, Verdict::NeedsAttention),
-            (State::Staged, Kind::Off, State::Healthy, Verdict::Done),
-            (State::Returned, Kind::Off, State::Healthy, Verdict::NeedsAttention),
-            (State::Returned, Kind::Repair, State::Healthy, Verdict::Done),
-            (State::Staged, Kind::Repair, State::Staged, Verdict::NeedsAttention),
+            (State::Staged, Kind::On, State::Healthy, RolloutVerdict::NeedsAttention),
+            (State::Staged, Kind::Off, State::Healthy, RolloutVerdict::Done),
+            (State::Returned, Kind::Off, State::Healthy, RolloutVerdict::NeedsAttention),
+            (State::Returned, Kind::Repair, State::Healthy, RolloutVerdict::Done),
+            (State::Staged, Kind::Repair, State::Staged, RolloutVerdict::NeedsAttention),
         ] {
             let machines = vec![
                 RolloutMachine { name: "n1".into(), state, ..RolloutMachine::default() },

@@ -7,7 +7,7 @@ use operator::plan::Harm;
 use operator::plan::rollouts::subject;
 use operator::request::Request;
 use rollout::Rollout;
-use rollout::status::{RolloutStatus, Verdict};
+use rollout::status::{RolloutStatus, RolloutVerdict};
 
 use crate::cli::output::print_progress;
 use crate::cli::rollout::{POLL, print};
@@ -47,7 +47,7 @@ pub(crate) fn until_done(session: &Session, rollout: &Rollout) -> anyhow::Result
              Start `bootfabric up` again, and see `bootfabric rollout status`"
         );
         let mut text = print::status(std::slice::from_ref(&known));
-        if known.verdict() == Verdict::Done {
+        if known.verdict() == RolloutVerdict::Done {
             // The rest is advice on what this command does next.
             text = format!("{}\n", text.lines().next().unwrap_or_default());
         }
@@ -55,9 +55,11 @@ pub(crate) fn until_done(session: &Session, rollout: &Rollout) -> anyhow::Result
             print_progress(&text)?;
         }
         match known.verdict() {
-            Verdict::NeedsAttention => bail!("{subject} needs a person: see `bootfabric rollout status`"),
-            Verdict::Running => std::thread::sleep(POLL),
-            Verdict::Done => return Ok(known),
+            RolloutVerdict::NeedsAttention => {
+                bail!("{subject} needs a person: see `bootfabric rollout status`")
+            }
+            RolloutVerdict::Running => std::thread::sleep(POLL),
+            RolloutVerdict::Done => return Ok(known),
         }
     }
 }

@@ -102,7 +102,8 @@ impl Selection {
                 );
             }
         }
-        let known: BTreeSet<&str> = fleet.machines.iter().flat_map(|it| [it.name.as_str(), &it.id]).collect();
+        let known: BTreeSet<&str> =
+            fleet.machines.iter().flat_map(|machine| [machine.name.as_str(), &machine.id]).collect();
         let is_known = |word: &str| known.contains(word) || groups.contains(word.trim_start_matches('@'));
         let typed: Vec<&str> =
             self.names.iter().flatten().map(String::as_str).filter(|it| !is_known(it)).collect();

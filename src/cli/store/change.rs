@@ -4,7 +4,7 @@ use anyhow::{Context, bail, ensure};
 use fabric::store::{GcReport, LockMode, Pin, Store, StoreOptions};
 use model::units::human_bytes;
 use node::control::Request;
-use node::control::store::{Change, Done, StoreRequest, apply};
+use node::control::store::{Done, StoreChange, StoreRequest, apply};
 
 use super::{
     FabricArgs, LimitArgs, NodeArgs, PinArgs, StoreError, UnpinArgs, print_json, print_line, what, words,
@@ -15,7 +15,7 @@ pub(super) fn collect(common: &FabricArgs, node: &NodeArgs, dry_run: bool) -> an
     let report = if dry_run {
         common.read()?.garbage()?
     } else {
-        match change(common, node, Change::Collect)? {
+        match change(common, node, StoreChange::Collect)? {
             Done::Collected(report) => report,
             other => bail!("unexpected answer from the node: {other:?}"),
         }
@@ -27,7 +27,7 @@ pub(super) fn collect(common: &FabricArgs, node: &NodeArgs, dry_run: bool) -> an
 pub(super) fn pin(args: PinArgs) -> anyhow::Result<()> {
     let (item, name) = what::find(&args.common, &args.what)?;
     let pin = Pin { name: args.name.unwrap_or(name), item, reason: args.reason };
-    change(&args.common, &args.node, Change::Pin(pin.clone()))?;
+    change(&args.common, &args.node, StoreChange::Pin(pin.clone()))?;
     if args.common.json {
         return print_json(&pin);
     }
@@ -36,7 +36,7 @@ pub(super) fn pin(args: PinArgs) -> anyhow::Result<()> {
 
 /// `store unpin`.
 pub(super) fn unpin(args: &UnpinArgs) -> anyhow::Result<()> {
-    let done = change(&args.common, &args.node, Change::Unpin { name: args.name.clone() })?;
+    let done = change(&args.common, &args.node, StoreChange::Unpin { name: args.name.clone() })?;
     if done != Done::Unpinned(true) {
         let pins = args.common.read()?.pins()?;
         let names: Vec<_> = pins.iter().map(|pin| pin.name.as_str()).collect();
@@ -55,7 +55,7 @@ pub(super) fn unpin(args: &UnpinArgs) -> anyhow::Result<()> {
 /// `store limit`.
 pub(super) fn limit(args: &LimitArgs) -> anyhow::Result<()> {
     if let Some(limit) = args.size {
-        change(&args.common, &args.node, Change::Limit { bytes: limit.0 })?;
+        change(&args.common, &args.node, StoreChange::Limit { bytes: limit.0 })?;
     }
     let store = args.common.read()?;
     let limit = store.limit();
@@ -74,7 +74,7 @@ pub(super) fn limit(args: &LimitArgs) -> anyhow::Result<()> {
 }
 
 /// Makes a change, through the node if it has the store open.
-fn change(common: &FabricArgs, node: &NodeArgs, change: Change) -> anyhow::Result<Done> {
+fn change(common: &FabricArgs, node: &NodeArgs, change: StoreChange) -> anyhow::Result<Done> {
     let path = common.path()?;
     ensure!(Store::exists(&path), StoreError::NoStore { dir: path });
     let options = StoreOptions { lock: LockMode::Fail, ..StoreOptions::default() };
@@ -86,7 +86,11 @@ fn change(common: &FabricArgs, node: &NodeArgs, change: Change) -> anyhow::Resul
     }
 }
 
-pub(super) fn through_node(path: &std::path::Path, node: &NodeArgs, change: Change) -> anyhow::Result<Done> {
+pub(super) fn through_node(
+    path: &std::path::Path,
+    node: &NodeArgs,
+    change: StoreChange,
+) -> anyhow::Result<Done> {
     let store = std::fs::canonicalize(path).with_context(|| format!("cannot find {}", path.display()))?;
     node.ask(&Request::Store(StoreRequest { store, change }), None)
 }

@@ -5,7 +5,7 @@ use std::io;
 use anyhow::bail;
 use fabric::store::{LockMode, Store, StoreOptions, VerifyReport};
 use model::units::human_bytes;
-use node::control::store::Change;
+use node::control::store::StoreChange;
 use operator::home::gaps::{self, Gap};
 
 use super::change::through_node;
@@ -45,7 +45,7 @@ pub(super) fn run(common: &FabricArgs, node: &NodeArgs) -> anyhow::Result<()> {
     );
     if store.is_reader() {
         let blobs = report.damaged.iter().map(|damage| damage.blob).collect();
-        let repairs = through_node(store.path(), node, Change::Verify { blobs }).is_ok();
+        let repairs = through_node(store.path(), node, StoreChange::Verify { blobs }).is_ok();
         if repairs && report.damaged_objects.is_empty() {
             bail!("{found}. The node downloads the damaged chunks from its peers");
         }

@@ -344,7 +344,7 @@ impl Configuration {
 
     /// Returns the longest `health-timeout` of any section, in seconds; 0 if there is none.
     pub fn longest_health_timeout(&self) -> u32 {
-        self.layers().filter_map(|layer| layer.health_timeout).map(|it| it.0).max().unwrap_or(0)
+        self.layers().filter_map(|layer| layer.health_timeout).map(|timeout| timeout.0).max().unwrap_or(0)
     }
 
     /// Returns how rollouts reboot a machine, if that is set.

@@ -43,7 +43,7 @@ use cluster::{Cluster, Distribution};
 pub use later::LaterTemplate;
 pub(super) use outputs::Output;
 pub(super) use reach::Reach;
-pub(super) use trial::Trial;
+pub(super) use trial::TestRendering;
 use worker::{Request, Worker};
 
 /// The limits of one rendering that depend on who renders. A node accepts all that an earlier version did.
@@ -108,7 +108,7 @@ impl<'a> Renderer<'a> {
         subjects: Vec<Subject>,
         os: &Os,
         is_thorough: bool,
-    ) -> Result<Trial, Problem> {
+    ) -> Result<TestRendering, Problem> {
         self.ask(name, &Request::Try { name: name.to_owned(), subjects, os: os.into(), is_thorough })
     }
 

@@ -233,7 +233,7 @@ impl Reader<'_> {
                 "a NIC has one address, so the others are left out",
             );
         }
-        let chosen = numbers.iter().find(|it| is_inside(it, self.subnets.own)).or(numbers.first());
+        let chosen = numbers.iter().find(|number| is_inside(number, self.subnets.own)).or(numbers.first());
         chosen.copied().unwrap_or_default().to_owned()
     }
 

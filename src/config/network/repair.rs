@@ -15,7 +15,7 @@ const GONE: &str = "the NIC is gone: load its driver again, or take it back from
 
 /// What differs.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Repair {
+pub struct NetworkRepair {
     /// The steps that restore the interfaces, in an order that the kernel accepts.
     pub steps: Vec<Step>,
     /// What no step can restore: the name of an interface, and the reason.
@@ -23,10 +23,10 @@ pub struct Repair {
 }
 
 /// Compares `links` with the kernel. The cards that have `returned` also get the settings that [`Observed`] lacks.
-pub fn repair(base: &Base, links: &Links, observed: &Observed, returned: &BTreeSet<String>) -> Repair {
+pub fn repair(base: &Base, links: &Links, observed: &Observed, returned: &BTreeSet<String>) -> NetworkRepair {
     let (renames, _) = misnamed(links, observed);
     let comparison = Comparison { base, links, observed, found: observed.locate(links) };
-    let mut repair = Repair { steps: rename_steps(&renames), problems: Vec::new() };
+    let mut repair = NetworkRepair { steps: rename_steps(&renames), problems: Vec::new() };
     // Those of the `links` that can exist, and what the kernel has of them.
     let mut possible = Links::new();
     let mut present = Links::new();

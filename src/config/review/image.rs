@@ -28,7 +28,7 @@ pub type Fault = (String, String);
 
 /// What does not work with an image.
 #[derive(Debug, Default)]
-pub struct Verdict {
+pub struct ImageFindings {
     /// What cannot work.
     pub faults: Vec<Fault>,
     /// What works only if a package helps.
@@ -50,7 +50,7 @@ pub enum Module {
     NotFound(String),
 }
 
-impl Verdict {
+impl ImageFindings {
     /// Records that the field `path` needs the feature of the module `name`, which the image has as `found`.
     pub fn needs_module(&mut self, path: String, name: &str, found: Module) {
         match found {
@@ -90,7 +90,7 @@ pub trait Image {
     ///
     /// # Errors
     /// If the image cannot be read.
-    fn try_system(&mut self, system: &System) -> anyhow::Result<Verdict>;
+    fn try_system(&mut self, system: &System) -> anyhow::Result<ImageFindings>;
 }
 
 /// An image that several checks use. Opening one takes longer than a check.
@@ -140,7 +140,7 @@ pub(super) fn check<'a>(
                 }
                 verdicts.push((kind, of_built_in_modules(&*image, &system, arguments)));
             }
-            for (kind, Verdict { faults, doubts, notes }) in verdicts {
+            for (kind, ImageFindings { faults, doubts, notes }) in verdicts {
                 let problem = |(path, why): Fault| kind.problem(configuration, places, &path, label(why));
                 findings.problems.extend(faults.into_iter().map(problem));
                 findings.notes.extend(notes.into_iter().map(problem));
@@ -165,8 +165,8 @@ pub(super) fn check<'a>(
 }
 
 /// Checks that an image has the modules and the network manager that `interfaces` need.
-fn of_network(image: &dyn Image, interfaces: &Interfaces) -> Verdict {
-    let mut verdict = Verdict::default();
+fn of_network(image: &dyn Image, interfaces: &Interfaces) -> ImageFindings {
+    let mut verdict = ImageFindings::default();
     if let Some(path) = (infiniband::Network { interfaces }).path() {
         verdict.needs_module(path, infiniband::MODULE, image.module(infiniband::MODULE));
     }
@@ -195,13 +195,13 @@ fn of_network(image: &dyn Image, interfaces: &Interfaces) -> Verdict {
 }
 
 /// Finds the parameters of built-in modules that are not among a machine's kernel `arguments`.
-fn of_built_in_modules(image: &dyn Image, system: &System, arguments: &str) -> Verdict {
+fn of_built_in_modules(image: &dyn Image, system: &System, arguments: &str) -> ImageFindings {
     let line = format!("{} {arguments}", image.kernel_args());
     let faults = system.modules.iter().filter_map(|(name, options)| {
         let why = modules::check_built_in(name, options, &line).err()?;
         (image.module(name) == Module::BuiltIn).then(|| (field("modules", name), why))
     });
-    Verdict { faults: faults.collect(), ..Verdict::default() }
+    ImageFindings { faults: faults.collect(), ..ImageFindings::default() }
 }
 
 pub(super) fn system_of(configuration: &Arc<Configuration>, kind: &Kind<'_>, os: &Os) -> System {

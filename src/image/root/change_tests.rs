@@ -26,7 +26,7 @@ enum Form {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Change {
+enum RootEdit {
     /// Another source gets the name.
     Rename,
     /// The source is written again.
@@ -129,14 +129,14 @@ proptest! {
         has_same_lengths in any::<bool>(),
         form in prop::sample::select(vec![Form::Directory, Form::Tar, Form::Zstd, Form::Layer]),
         change in prop_oneof![
-            Just(Change::Rename), Just(Change::Overwrite), Just(Change::KeepTimes), (0..16_usize).prop_map(Change::Cut)
+            Just(RootEdit::Rename), Just(RootEdit::Overwrite), Just(RootEdit::KeepTimes), (0..16_usize).prop_map(RootEdit::Cut)
         ],
         moment in 0..14,
     ) {
         if has_same_lengths {
             new = old.iter().map(|(name, (byte, length))| (name.clone(), (byte + 1, *length))).collect();
         }
-        if let (Change::Cut(part), Form::Directory) = (change, form) {
+        if let (RootEdit::Cut(part), Form::Directory) = (change, form) {
             new = old.clone().into_iter().take(old.len() * part / 16).collect();
         }
         // The digest of a layer is checked before, so only a later cut is possible.
@@ -145,14 +145,14 @@ proptest! {
         let at = |name| directory.path().join(name);
         write(&at("source"), form, &old, false);
         let disturb = || match (change, form) {
-            (Change::Rename, _) => {
+            (RootEdit::Rename, _) => {
                 write(&at("next"), form, &new, false);
                 fs::rename(at("source"), at("former")).unwrap();
                 fs::rename(at("next"), at("source")).unwrap();
             }
-            (Change::Cut(_), Form::Directory) | (Change::Overwrite, _) => write(&at("source"), form, &new, false),
-            (Change::KeepTimes, _) => write(&at("source"), form, &new, true),
-            (Change::Cut(part), _) => {
+            (RootEdit::Cut(_), Form::Directory) | (RootEdit::Overwrite, _) => write(&at("source"), form, &new, false),
+            (RootEdit::KeepTimes, _) => write(&at("source"), form, &new, true),
+            (RootEdit::Cut(part), _) => {
                 let whole = archive(&old, form);
                 overwrite(&at("source"), &whole[..whole.len() / 8192 * part * 512], false);
             }

@@ -19,7 +19,7 @@ use model::kernel_line::installed::kept_words;
 use model::paths::LOADER;
 use serde::{Deserialize, Serialize};
 
-pub use self::state::{Slot, State, Trial};
+pub use self::state::{Slot, SpareStart, State};
 use super::check::{Installed, ext_on};
 use super::device::{self, Disk};
 use super::error::{cannot_read, cannot_write};

@@ -7,7 +7,7 @@ use config::network::attempts::{Attempts, interface};
 use config::network::cards::{Renames, misnamed, renamed};
 use config::network::links::Step;
 use config::network::observed::Observed;
-use config::network::repair::{Repair, repair};
+use config::network::repair::{NetworkRepair, repair};
 
 use super::netlink::NetlinkError;
 use super::observe::observe;
@@ -51,7 +51,7 @@ impl State {
             link.routes.retain(|route| route.to.addr().is_ipv6());
         }
         let returned = attempts.returned(&links, &observed);
-        let Repair { steps, problems } = repair(&self.base, &links, &observed, &returned);
+        let NetworkRepair { steps, problems } = repair(&self.base, &links, &observed, &returned);
         let mut problems: Vec<_> =
             problems.into_iter().map(|(name, why)| (self.field(Some(&name)), why)).collect();
         let mut repaired = Repaired {

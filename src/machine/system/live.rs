@@ -83,7 +83,7 @@ fn is_off(system: &System, unit: &str) -> bool {
 }
 
 /// A change of a running system.
-struct Change<'a> {
+struct SystemChange<'a> {
     /// The units before it; `None` if they are not known.
     past: Option<&'a Units>,
     /// The persistent settings before it.
@@ -93,7 +93,7 @@ struct Change<'a> {
     has_systemd: bool,
 }
 
-impl Change<'_> {
+impl SystemChange<'_> {
     /// Returns the actions that the change needs. `has_unit` checks whether a unit has a file now.
     fn actions(&self, has_unit: impl Fn(&str) -> bool) -> BTreeSet<Action> {
         let Self { past, lasting, system, applied, has_systemd } = *self;
@@ -273,7 +273,7 @@ mod tests {
         }
         let units = Units::of(&past);
         let lasting = Persistent::of(&past);
-        let change = Change {
+        let change = SystemChange {
             past: Some(&units),
             lasting: &lasting,
             system: &now,
@@ -328,7 +328,7 @@ mod tests {
         lasting.add_foreign("/tmp");
         for text in ["mounts.'/tmp'.what = '/dev/sdb'", "mounts.'/tmp'.what = '/dev/sdc'", ""] {
             let system = system(&format!("[all]\n{text}"));
-            let change = Change {
+            let change = SystemChange {
                 past: Some(&units),
                 lasting: &lasting,
                 system: &system,

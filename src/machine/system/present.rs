@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn a_machine_has_one_line_for_each_family_that_it_has_now() {
         let parsed =
-            |all: &[&str]| -> BTreeSet<IpAddr> { all.iter().map(|it| it.parse().unwrap()).collect() };
+            |all: &[&str]| -> BTreeSet<IpAddr> { all.iter().map(|text| text.parse().unwrap()).collect() };
         let n1 = |all: &[&str]| -> BTreeMap<IpAddr, Vec<String>> {
             parsed(all).into_iter().map(|address| (address, vec!["n1".to_owned()])).collect()
         };

@@ -21,7 +21,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use config::configuration::system::{Os, System};
-use config::review::image::{Image, Module, SharedImage, Verdict};
+use config::review::image::{Image, ImageFindings, Module, SharedImage};
 use fabric::trust::Arch;
 use linux::root_dir::Node;
 use linux::squashfs::excerpt::Excerpt;
@@ -137,7 +137,7 @@ impl Image for Unpacked {
         Ok(live::restarts(past, system, &root, self.has_program("systemd")))
     }
 
-    fn try_system(&mut self, system: &System) -> anyhow::Result<Verdict> {
+    fn try_system(&mut self, system: &System) -> anyhow::Result<ImageFindings> {
         let zone = system.timezone.iter().map(|zone| format!("/usr/share/zoneinfo/{zone}"));
         let directories: Vec<String> =
             system.files.keys().filter(|path| self.excerpt.is_directory(path)).cloned().collect();
@@ -157,9 +157,13 @@ impl Image for Unpacked {
             }
             _ => (String::new(), problem),
         };
-        let mut verdict =
-            Verdict { faults: problems.into_iter().map(split).collect(), notes, ..Verdict::default() };
-        let trial = Trial { system, image: self, root: &root, planned: planned.into_iter().collect() };
+        let mut verdict = ImageFindings {
+            faults: problems.into_iter().map(split).collect(),
+            notes,
+            ..ImageFindings::default()
+        };
+        let trial =
+            ConfiguredImage { system, image: self, root: &root, planned: planned.into_iter().collect() };
         verdict.notes.extend(firewall);
         verdict.notes.extend(ignored_cards);
         verdict.notes.extend(of_containers);
@@ -181,14 +185,14 @@ fn places_of(program: &str) -> Vec<String> {
 }
 
 /// An image with the files that a system adds to it.
-struct Trial<'a> {
+struct ConfiguredImage<'a> {
     system: &'a System,
     image: &'a Unpacked,
     root: &'a Root,
     planned: BTreeMap<String, Node>,
 }
 
-impl Trial<'_> {
+impl ConfiguredImage<'_> {
     fn exists(&self, path: &str) -> bool {
         self.image.excerpt.has(path) || self.planned.contains_key(path)
     }

@@ -3,7 +3,7 @@
 //! The store drops a damaged chunk, and the exchange stops offering it. This task then hashes the whole store, and
 //! fetches what is missing. So blobs are hashed again only after this node has seen damage.
 //!
-//! [`Repair`] reads `share` and the node's events. It alone writes its part of `faults`. It hashes on the blocking pool.
+//! [`StoreRepair`] reads `share` and the node's events. It alone writes its part of `faults`. It hashes on the blocking pool.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,13 +29,13 @@ const RETRY: Duration = Duration::from_secs(2);
 /// Pause after the chunks sent last were checked. It bounds the hashing that peers cause by leaving.
 const SENT_PAUSE: Duration = Duration::from_secs(5);
 
-pub(crate) struct Repair {
+pub(crate) struct StoreRepair {
     pub(crate) fetcher: Fetcher,
     pub(crate) share: Reader<Option<(BlobId, ShareReport)>>,
     pub(crate) damage_fault: FaultOutput,
 }
 
-impl Task for Repair {
+impl Task for StoreRepair {
     const NAME: &'static str = "repair";
     const ON_FAILURE: OnFailure = OnFailure::Restart;
     const STOPS: Stops = Stops::First;
@@ -48,7 +48,7 @@ impl Task for Repair {
     }
 }
 
-impl Repair {
+impl StoreRepair {
     /// Checks the chunks that were sent last whenever a peer leaves: see [`departures`].
     async fn check_after_departures(&self) -> anyhow::Result<()> {
         let mut records = self.fetcher.events.subscribe();

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use fabric::id::BlobId;
 use fabric::swarm::MemberInfo;
-use operator::store_plan::{Amount, RootFacts, StoreFacts, Verdict, plan};
+use operator::store_plan::{Amount, RootFacts, StoreDecision, StoreFacts, plan};
 use tokio::time::sleep;
 
 use self::rules::duty;
@@ -57,14 +57,14 @@ impl Task for Keeper {
             for root in &roots {
                 // Each root gets a plan of its own, because facts change during the download of the one before.
                 match self.verdict(self.facts(root)) {
-                    Verdict::Fetch(_) => {
+                    StoreDecision::Fetch(_) => {
                         if let Err(error) = self.download(root).await {
                             tracing::warn!("cannot download an image that other machines boot: {error:#}");
                             has_failed = true;
                         }
                     }
-                    Verdict::Delete(_) => self.store.delete(&root.blob).await?,
-                    Verdict::Keep(_) | Verdict::Spare(_) => continue,
+                    StoreDecision::Delete(_) => self.store.delete(&root.blob).await?,
+                    StoreDecision::Keep(_) | StoreDecision::Spare(_) => continue,
                 }
                 self.replicas.advance();
             }
@@ -96,7 +96,7 @@ impl Keeper {
         }
     }
 
-    fn verdict(&self, root: RootFacts) -> Verdict {
+    fn verdict(&self, root: RootFacts) -> StoreDecision {
         let node = node_facts(&self.options, self.releases.own.get().as_deref());
         plan(&StoreFacts { staged: self.staged.get(), roots: vec![root], ..node }).roots[&root.blob]
     }
@@ -121,7 +121,7 @@ impl Keeper {
                 continue;
             }
             self.unfinished.remove(&blob);
-            if let Verdict::Delete(_) = self.verdict(RootFacts::abandoned(blob)) {
+            if let StoreDecision::Delete(_) = self.verdict(RootFacts::abandoned(blob)) {
                 self.store.forget(blob).await?;
             }
         }

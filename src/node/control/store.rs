@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// A change of a store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Change {
+pub enum StoreChange {
     /// Remove garbage.
     Collect,
     /// Add a pin.
@@ -56,20 +56,20 @@ pub struct StoreRequest {
     /// The store's directory as the client sees it, without symbolic links.
     pub store: PathBuf,
     /// The change.
-    pub change: Change,
+    pub change: StoreChange,
 }
 
 /// Makes the change. Blocks.
 ///
 /// # Errors
 /// If the store operation fails.
-pub fn apply(store: &Store, change: Change) -> Result<Done, StoreError> {
+pub fn apply(store: &Store, change: StoreChange) -> Result<Done, StoreError> {
     match change {
-        Change::Collect => store.gc().map(Done::Collected),
-        Change::Pin(pin) => store.pin(&pin).map(|()| Done::Pinned),
-        Change::Unpin { name } => store.unpin(&name).map(Done::Unpinned),
-        Change::Limit { bytes } => store.set_limit(bytes).map(|()| Done::Limited),
-        Change::Verify { blobs } => {
+        StoreChange::Collect => store.gc().map(Done::Collected),
+        StoreChange::Pin(pin) => store.pin(&pin).map(|()| Done::Pinned),
+        StoreChange::Unpin { name } => store.unpin(&name).map(Done::Unpinned),
+        StoreChange::Limit { bytes } => store.set_limit(bytes).map(|()| Done::Limited),
+        StoreChange::Verify { blobs } => {
             for blob in blobs.iter().filter_map(|id| store.blob(id)) {
                 blob.verify()?;
             }
@@ -131,7 +131,7 @@ mod tests {
     }
 
     /// Asks over a real control socket.
-    async fn ask(state: &std::path::Path, store: PathBuf, change: Change) -> Outcome<Done> {
+    async fn ask(state: &std::path::Path, store: PathBuf, change: StoreChange) -> Outcome<Done> {
         let request = Request::Store(StoreRequest { store, change });
         serde_json::from_str(&ask_line(&socket_path(state), &request, None).await.unwrap()).unwrap()
     }
@@ -164,18 +164,18 @@ mod tests {
 
         let path = std::fs::canonicalize(&home).unwrap();
         let pin = Pin { name: "kept".into(), item: Item::Blob(kept.blob), reason: "a reason".into() };
-        let answered = ask(dir.path(), path.clone(), Change::Pin(pin.clone())).await;
+        let answered = ask(dir.path(), path.clone(), StoreChange::Pin(pin.clone())).await;
         assert_eq!(answered, Ok(Done::Pinned));
         assert_eq!(store.pins().unwrap(), [pin]);
-        let answered = ask(dir.path(), path.clone(), Change::Limit { bytes: Some(1000) }).await;
+        let answered = ask(dir.path(), path.clone(), StoreChange::Limit { bytes: Some(1000) }).await;
         assert_eq!((answered, store.limit()), (Ok(Done::Limited), Some(1000)));
-        let Ok(Done::Collected(report)) = ask(dir.path(), path.clone(), Change::Collect).await else {
+        let Ok(Done::Collected(report)) = ask(dir.path(), path.clone(), StoreChange::Collect).await else {
             panic!("nothing collected")
         };
         assert!(report.freed_blobs().eq([garbage.blob]));
         let served = exchange.report().await.unwrap().blobs;
         assert_eq!(served.iter().map(|blob| blob.blob).collect::<Vec<_>>(), [kept.blob]);
-        let unpin = Change::Unpin { name: "kept".into() };
+        let unpin = StoreChange::Unpin { name: "kept".into() };
         assert_eq!(ask(dir.path(), path, unpin.clone()).await, Ok(Done::Unpinned(true)));
 
         let elsewhere = dir.path().to_path_buf();

@@ -1,6 +1,6 @@
 //! Rollouts in a few lines: how far each is, which machines are next, and why it waits.
 
-use rollout::status::{RolloutMachine, RolloutStatus, Verdict};
+use rollout::status::{RolloutMachine, RolloutStatus, RolloutVerdict};
 use rollout::{Action, Kind, Rollout, State as Step};
 use serde::{Deserialize, Serialize};
 
@@ -79,11 +79,13 @@ fn label(machine: &RolloutMachine) -> &str {
 fn summary(status: &RolloutStatus) -> RolloutSummary {
     let Rollout { from, to, action, max_down, .. } = &status.rollout;
     let state = match status.verdict() {
-        Verdict::Done => RolloutState::Done,
-        Verdict::Running => RolloutState::Running,
-        Verdict::NeedsAttention if status.in_conflict => RolloutState::Stuck,
-        Verdict::NeedsAttention if *action == Action::Hold || status.held_by_member => RolloutState::Paused,
-        Verdict::NeedsAttention => RolloutState::Stuck,
+        RolloutVerdict::Done => RolloutState::Done,
+        RolloutVerdict::Running => RolloutState::Running,
+        RolloutVerdict::NeedsAttention if status.in_conflict => RolloutState::Stuck,
+        RolloutVerdict::NeedsAttention if *action == Action::Hold || status.held_by_member => {
+            RolloutState::Paused
+        }
+        RolloutVerdict::NeedsAttention => RolloutState::Stuck,
     };
     let mut open: Vec<_> =
         status.machines.iter().filter(|it| status.is_pending(it) || status.is_stuck(it)).collect();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Context;
 use fabric::id::ObjectId;
 use fabric::trust::SignedRelease;
-use machine::disk::slots::{self, Next, Slots, State, Trial, Unfit};
+use machine::disk::slots::{self, Next, Slots, SpareStart, State, Unfit};
 use model::event::Event;
 use model::kernel_line::sealed;
 use rollout::{Action, Rollout, Step};
@@ -143,7 +143,7 @@ impl OwnDisk {
             }
             let label = format!("{}@{}", release.name, release.version);
             anyhow::ensure!(
-                state.spare_release != Some(next) || state.trial != Trial::Used,
+                state.spare_release != Some(next) || state.trial != SpareStart::Used,
                 "{label} has started once, and did not stay up: try it again with `bootfabric node kexec`"
             );
             self.install(&known).await.with_context(|| format!("cannot add {label}"))
@@ -176,12 +176,12 @@ impl OwnDisk {
                 state.choose(wish.runs);
             }
             if wish.is_restarting {
-                state.trial = Trial::No;
+                state.trial = SpareStart::No;
             }
             state.start_next(next);
             // A version that hangs during its probation must not start again.
             if state.spare_release == Some(wish.runs) {
-                state.trial = Trial::Used;
+                state.trial = SpareStart::Used;
             }
         };
         let slots = self.slots.clone();
@@ -195,7 +195,7 @@ impl OwnDisk {
             fetcher.events.emit(Event::DiskVersions {
                 chosen: state.chosen_release.to_string(),
                 spare: state.spare_release.map(|id| id.to_string()).unwrap_or_default(),
-                trial: state.trial == Trial::Due,
+                trial: state.trial == SpareStart::Due,
             });
             *shown = Some(state);
         }

@@ -24,7 +24,7 @@ use config::network::resolve::Mistake;
 use config::network::serving::NewAddress;
 use futures::future::OptionFuture;
 use machine::lazy_root::LazyFiles;
-use machine::network::{State, Trial, managers};
+use machine::network::{NetworkTrial, State, managers};
 use model::event::{Event, Events};
 use pxe::dhcp::host::Holding;
 use pxe::link_changes::LinkChanges;
@@ -223,13 +223,13 @@ impl Network {
             Some(trial) => (trial.before, trial.witnesses),
             None => (state.links.clone(), self.witnesses.answering().await),
         };
-        let trial = Trial { generation, before, next: next.clone(), is_set: false, witnesses };
+        let trial = NetworkTrial { generation, before, next: next.clone(), is_set: false, witnesses };
         state.trial = Some(trial.clone());
         state.write(directory)?;
         match self.change(&mut state, next).await {
             Ok(refused) => {
                 problems.extend(refused);
-                state.trial = Some(Trial { is_set: true, ..trial });
+                state.trial = Some(NetworkTrial { is_set: true, ..trial });
             }
             // The steps of the failed change are already reverted.
             Err(error) => {
@@ -245,7 +245,7 @@ impl Network {
     /// Ends the change that is unconfirmed, if there is one.
     async fn conclude(&self, is_undone: bool) -> anyhow::Result<()> {
         let Some(mut state) = State::read(&self.options.state) else { return Ok(()) };
-        let Some(Trial { before, .. }) = state.trial.take() else { return Ok(()) };
+        let Some(NetworkTrial { before, .. }) = state.trial.take() else { return Ok(()) };
         let bad = state.links.clone();
         if is_undone && let Err(error) = self.change(&mut state, before.clone()).await {
             tracing::error!("the previous network configuration was only partly restored: {error:#}");
@@ -269,7 +269,7 @@ impl Network {
         spawn_change(move || half.restore(&next)).await?;
         if state.links != trial.before {
             // The reverted change was a correction, and the change before it is still unconfirmed.
-            state.trial = Some(Trial { is_set: true, next: state.links.clone(), ..trial });
+            state.trial = Some(NetworkTrial { is_set: true, next: state.links.clone(), ..trial });
         }
         state.write(&self.options.state)
     }

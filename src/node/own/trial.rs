@@ -32,7 +32,7 @@ use rollout::upgrade;
 use tokio::time::{Instant, sleep_until};
 
 use self::record::{Record, Storage};
-use self::rules::{Change, Edit, Observation, Reason, Scope, Trial, Undone, Verdict};
+use self::rules::{ChangedEntries, Edit, Observation, Reason, Scope, Trial, TrialOutcome, Undone};
 use self::witnesses::{Heard, Witnesses};
 use super::network::{Outcome, Request, Standing};
 use crate::subjects::{ActiveSettings, Client, Link, Phase, Reader, Shared};
@@ -93,7 +93,7 @@ impl Trials {
         // If an upgrade changes this text, undone interfaces get one more trial.
         let value = Hash::of(format!("{interfaces:?}").as_bytes());
         let edits = [(NETWORK.to_owned(), Edit { before: None, after: Some(value) })].into();
-        let change = Change { generation: settings.signed.generation, edits };
+        let change = ChangedEntries { generation: settings.signed.generation, edits };
         self.record.network.review(&[(NETWORK.to_owned(), value)].into());
         let mut problems = Vec::new();
         if self.record.network.undone().next().is_none() {
@@ -109,7 +109,7 @@ impl Trials {
     }
 
     /// Waits for the verdict on the interfaces that are set.
-    async fn judge_network(&mut self, change: Change, standing: Standing) {
+    async fn judge_network(&mut self, change: ChangedEntries, standing: Standing) {
         let now = self.started.elapsed();
         self.probe = None;
         match standing {
@@ -160,7 +160,8 @@ impl Trials {
         self.storage.save(&mut self.record);
 
         let entries = self.record.system.withheld();
-        let sources: BTreeSet<Option<Hash>> = entries.values().map(|it| it.map(|it| it.source)).collect();
+        let sources: BTreeSet<Option<Hash>> =
+            entries.values().map(|version| version.map(|version| version.source)).collect();
         let mut withheld = Vec::new();
         for source in sources {
             let of_source = entries.iter().filter(|(_, version)| version.map(|it| it.source) == source);
@@ -188,21 +189,21 @@ impl Trials {
 
     /// Returns a problem for each change of the system that is undone.
     pub(super) fn problems(&self) -> Vec<String> {
-        let problem = |(change, _): (&Change, _)| undone_entries(change.generation, &names(change));
+        let problem = |(change, _): (&ChangedEntries, _)| undone_entries(change.generation, &names(change));
         self.record.system.undone().map(problem).collect()
     }
 
     /// Returns how far the trial has come. Of undone changes, only those after the generation `active` count.
-    pub(super) fn standing(&self, active: u64) -> upgrade::Trial {
+    pub(super) fn standing(&self, active: u64) -> upgrade::TrialState {
         let Record { network, system, .. } = &self.record;
         if network.undone().chain(system.undone()).any(|(change, _)| change.generation > active) {
-            upgrade::Trial::Undone
+            upgrade::TrialState::Undone
         } else if !system.is_watching() {
-            upgrade::Trial::Over
+            upgrade::TrialState::Over
         } else if system.has_passed() {
-            upgrade::Trial::Watched
+            upgrade::TrialState::Watched
         } else {
-            upgrade::Trial::Unconfirmed
+            upgrade::TrialState::Unconfirmed
         }
     }
 
@@ -216,16 +217,16 @@ impl Trials {
     pub(super) async fn advance(&mut self, is_busy: bool) -> bool {
         matches!(
             self.step(&[Scope::Network, Scope::System], is_busy).await,
-            Some(Verdict::Undo(_) | Verdict::Redo)
+            Some(TrialOutcome::Undo(_) | TrialOutcome::Redo)
         )
     }
 
     /// The same for the interfaces alone.
     pub(super) async fn advance_network(&mut self) -> bool {
-        self.step(&[Scope::Network], false).await == Some(Verdict::Redo)
+        self.step(&[Scope::Network], false).await == Some(TrialOutcome::Redo)
     }
 
-    async fn step(&mut self, scopes: &[Scope], is_busy: bool) -> Option<Verdict> {
+    async fn step(&mut self, scopes: &[Scope], is_busy: bool) -> Option<TrialOutcome> {
         if self.probe.is_none() {
             let due = |scope: &Scope| Some((self.record.trial(*scope).next_probe(is_busy)?, *scope));
             let Some((due, scope)) = scopes.iter().filter_map(due).min_by_key(|(due, _)| *due) else {
@@ -241,11 +242,11 @@ impl Trials {
         let verdict = self.record.trial(scope).observe(seen, self.started.elapsed());
         self.storage.save(&mut self.record);
         match &verdict {
-            Some(Verdict::Undo(undone)) => self.report(undone),
-            Some(Verdict::Redo) => {
+            Some(TrialOutcome::Undo(undone)) => self.report(undone),
+            Some(TrialOutcome::Redo) => {
                 tracing::warn!("the undone change may not be at fault, so it is applied again");
             }
-            Some(Verdict::Confirmed | Verdict::Refused) | None => {}
+            Some(TrialOutcome::Confirmed | TrialOutcome::Refused) | None => {}
         }
         verdict
     }
@@ -316,7 +317,7 @@ impl Trials {
     }
 }
 
-fn names(change: &Change) -> Vec<String> {
+fn names(change: &ChangedEntries) -> Vec<String> {
     change.edits.keys().cloned().collect()
 }
 

@@ -78,7 +78,9 @@ impl CandidateFetcher {
         let Some(active) = self.settings.get() else { return BTreeSet::new() };
         let latest = self.rollouts.read(|rollouts| rollouts.waves().and_then(Rollout::target_candidate));
         let all = latest.into_iter().chain(self.wanted.get().candidate());
-        all.filter(|candidate| active.is_base_of(*candidate)).map(|it| object_id(it.settings)).collect()
+        all.filter(|candidate| active.is_base_of(*candidate))
+            .map(|candidate| object_id(candidate.settings))
+            .collect()
     }
 
     /// Fetches and keeps the settings `id` with their configuration. The inner error says why they are of no use here.

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use self::rules::{Tests, targets};
 use self::tester::Tester;
-use self::witnesses::{MAX_TESTED, Reports, Suspicion, Verdict, WIDEN_AFTER};
+use self::witnesses::{MAX_TESTED, ReachReport, Reports, Suspicion, WIDEN_AFTER};
 use crate::subjects::{ActiveSettings, Member, Obstacles, Options, Reader, Shared, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::tables::{SwarmView, Topic};
@@ -130,12 +130,12 @@ impl Task for Reach {
 }
 
 /// Returns what this node reports: obstacles, and the suspects that have passed its test.
-fn verdicts(tested: &BTreeMap<NodeId, Tested>, suspects: &Suspects) -> Vec<Verdict> {
+fn verdicts(tested: &BTreeMap<NodeId, Tested>, suspects: &Suspects) -> Vec<ReachReport> {
     let mut verdicts = Vec::new();
     for (target, Tested { tests, is_second, is_near, .. }) in tested {
         if tests.obstacle.is_some() || tests.has_passed && suspects.contains_key(target) {
             let only_confirms = *is_second && !is_near;
-            verdicts.push(Verdict { target: *target, obstacle: tests.obstacle.clone(), only_confirms });
+            verdicts.push(ReachReport { target: *target, obstacle: tests.obstacle.clone(), only_confirms });
         }
     }
     verdicts
@@ -199,7 +199,7 @@ impl Reach {
     }
 
     /// Publishes this node's report if it has changed, and combines those of all live nodes. Returns them.
-    async fn exchange_reports(&self, own: Vec<Verdict>, suspects: &Suspects) -> anyhow::Result<Reports> {
+    async fn exchange_reports(&self, own: Vec<ReachReport>, suspects: &Suspects) -> anyhow::Result<Reports> {
         let mut reports = self.reports.read().await;
         let had_verdicts = reports.insert(self.options.node, own.clone()).is_some_and(|old| !old.is_empty());
         reports.retain(|_, verdicts| !verdicts.is_empty());

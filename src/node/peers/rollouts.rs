@@ -22,7 +22,7 @@ use rollout::{CONFIG, HEAD, Rollout};
 use tokio::time::{sleep, sleep_until, timeout};
 
 pub(super) use self::steps::reports;
-use self::steps::{Change, StepReader};
+use self::steps::{StepReader, StepsChange};
 use super::machine_states::{KnownState, States};
 use super::publish::Reach;
 use crate::content::fetch::Fetcher;
@@ -113,7 +113,7 @@ impl Task for RolloutTracker {
 
 impl RolloutTracker {
     /// Writes the `known` rollouts together with a `change` of their steps.
-    fn publish(&self, mut known: Rollouts, change: Option<Change>) {
+    fn publish(&self, mut known: Rollouts, change: Option<StepsChange>) {
         self.rollouts.modify(|rollouts| {
             let has_other_plans = !rollouts.has_same_plans(&known);
             // With only one reference, the steps change in place.

@@ -24,7 +24,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::rules::{Load, Measured, Next, Suspicion, Verdict, WITNESSES};
+use self::rules::{Load, Measured, Next, SpeedResult, Suspicion, WITNESSES};
 use crate::serve::route::SPEED_TEST;
 use crate::subjects::{Fault, FaultOutput, Link, Member, Options, Reader};
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -96,7 +96,7 @@ impl Task for Speed {
             }
             sleep(pause).await;
             pause = LONGEST_RETEST.min(pause * 2);
-            if self.test().await == Verdict::Normal {
+            if self.test().await == SpeedResult::Normal {
                 self.speed_fault.set(None);
                 self.events.emit(Event::SpeedRecovered);
             }
@@ -114,18 +114,18 @@ impl Speed {
                 Next::Watch => {}
                 Next::Rest => self.requested.notified().await,
                 Next::Test => match self.test().await {
-                    Verdict::Slow(rate) => return rate,
-                    Verdict::Normal | Verdict::Open => suspicion.passed(Instant::now().into_std()),
+                    SpeedResult::Slow(rate) => return rate,
+                    SpeedResult::Normal | SpeedResult::Open => suspicion.passed(Instant::now().into_std()),
                 },
             }
         }
     }
 
     /// Asks one witness after the other, until their measurements prove something.
-    async fn test(&self) -> Verdict {
+    async fn test(&self) -> SpeedResult {
         let witnesses = mates(&self.options, &self.members.get());
         if witnesses.len() < WITNESSES {
-            return Verdict::Normal;
+            return SpeedResult::Normal;
         }
         let mut measured = Vec::new();
         let mut peak = Load::default();
@@ -146,11 +146,11 @@ impl Speed {
                 }
             }
             let verdict = rules::judge(&measured, peak);
-            if verdict != Verdict::Open && !self.is_limited() {
+            if verdict != SpeedResult::Open && !self.is_limited() {
                 return verdict;
             }
         }
-        Verdict::Open
+        SpeedResult::Open
     }
 
     /// Whether an operator's limit keeps the node from sending fast.

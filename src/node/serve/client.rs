@@ -125,7 +125,7 @@ impl NodeFiles {
             let choice = Choice { rollouts: &rollouts, ..choice };
             choice.chooser().with_orders(&orders).next_boot(booting, Arch::Aarch64).ok()?.release
         };
-        let has_arm64 = self.catalog.settings.get().is_some_and(|it| it.uefi.has_arm64);
+        let has_arm64 = self.catalog.settings.get().is_some_and(|settings| settings.uefi.has_arm64);
         let may_be_arm64 = has_arm64 && !is_ipxe && !is_arm64;
         let release_on_arm64 =
             may_be_arm64.then(|| self.releases.get(self.catalog.read(on_arm64).ok()??)).flatten();
@@ -191,7 +191,11 @@ impl NodeFiles {
         let held = self.releases.get(id);
         // A new node answers DHCP before it holds the images that it does not run.
         if held.is_none()
-            && self.catalog.settings.get().is_some_and(|it| it.uefi.has_shim || it.uefi.are_signed)
+            && self
+                .catalog
+                .settings
+                .get()
+                .is_some_and(|settings| settings.uefi.has_shim || settings.uefi.are_signed)
         {
             return timeout(LOADER_TIMEOUT, self.fetcher.release(id)).await.ok()?.ok();
         }

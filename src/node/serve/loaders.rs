@@ -121,7 +121,8 @@ impl NodeFiles {
 
     /// Whether DHCP gives the name of this loader to `client`; to any machine, if the client is unknown.
     fn is_offered(&self, name: &str, client: Option<&BootClient>) -> bool {
-        let known = client.map(|client| &client.machine).filter(|it| it.known_by != KnownBy::Nothing);
+        let known =
+            client.map(|client| &client.machine).filter(|machine| machine.known_by != KnownBy::Nothing);
         let is_meant = |listed: Option<&str>| known.is_none_or(|machine| machine.name.as_deref() == listed);
         let means_it = |written: &str| {
             requested_name(written).is_some_and(|own| loader_names(&own).any(|own| own == name))

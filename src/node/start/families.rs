@@ -39,7 +39,7 @@ pub(super) struct FamilyWatch {
 }
 
 /// A change of a node's addresses. Its interface has the new ones already.
-pub(super) struct Change {
+pub(super) struct AddressChange {
     pub(super) families: Families,
     /// Those that the interface lacked.
     added: Vec<IpNet>,
@@ -49,7 +49,7 @@ pub(super) struct Change {
 
 impl FamilyWatch {
     /// Waits until the node must start again with other addresses. A failure goes to `services`. Cancel safe.
-    pub(super) async fn next(&self, services: &Writer<Services>) -> Change {
+    pub(super) async fn next(&self, services: &Writer<Services>) -> AddressChange {
         // PID 1 has started the node of the first stage, and could not follow it. A stand-in serves only for seconds.
         self.phase.until(|phase| *phase != Phase::FirstStage && !self.options.role.is_stand_in()).await;
         loop {
@@ -75,7 +75,7 @@ impl FamilyWatch {
             let families = configuration.families_at(self.options.address.addr());
             match self.add_addresses(families, services.get().http_port, &configuration) {
                 Ok(added) => {
-                    return Change { families, added, configuration, _no_publication: no_publication };
+                    return AddressChange { families, added, configuration, _no_publication: no_publication };
                 }
                 Err(error) => {
                     let why = format!("the node stays with {}: {error:#}", self.options.families);
@@ -127,7 +127,7 @@ impl FamilyWatch {
     }
 }
 
-impl Change {
+impl AddressChange {
     /// Takes the old addresses off the interface of the stopped node at `number`, and writes the new ones into `config`.
     pub(super) fn finish(self, config: &mut NodeConfig, role: Role, number: Ipv4Net) {
         let wanted = self.families.on_link(number);

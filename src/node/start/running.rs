@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::added_address::AddedAddress;
 use super::begin::{LEASES, Startup};
-use super::families::{Change, FamilyWatch};
+use super::families::{AddressChange, FamilyWatch};
 use super::handover::{self, Handover};
 use super::installed;
 use super::signals::Signals;
@@ -77,7 +77,7 @@ enum Interruption {
     Signal,
     Successor(Successor),
     NewAddress(NewAddress),
-    NewFamilies(Change),
+    NewFamilies(AddressChange),
 }
 
 /// Runs a node until a signal, a failure or a successor ends it.
@@ -315,7 +315,7 @@ impl Node {
     }
 
     /// Stops the node, and returns what it starts with after this `change`.
-    async fn change_families(self, change: Change) -> Startup {
+    async fn change_families(self, change: AddressChange) -> Startup {
         let number = self.options.address;
         let mut startup = self.stop_for_new_addresses(change.families, LAST_LOADERS).await;
         // That socket is of one family or of both.

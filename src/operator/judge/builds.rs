@@ -34,7 +34,7 @@ impl Judge<'_> {
             let shown = name.escape_debug();
             let means_it = |written: &&str| {
                 requested_name(written)
-                    .map_or(written.contains(name), |own| loader_names(&own).any(|it| it == name))
+                    .map_or(written.contains(name), |own| loader_names(&own).any(|loader| loader == name))
             };
             require(!of_others.iter().any(means_it), || {
                 format!("`loaders` gives `{shown}` to machines outside of its `groups`")

@@ -7,14 +7,16 @@ use anyhow::{Context, bail};
 use derive_more::Display;
 use model::foreign::{FIRST_EDITION, once};
 use model::text::Printable;
-use rollout::operator::Change as RolloutChange;
+use rollout::operator::RolloutChange;
 use rollout::status::{RolloutMachine, RolloutStatus};
 
 use crate::cold_start::ColdStart;
 use crate::machines::{Machine, Stage, check_arch};
 use crate::marks::{self, Kind, Skipped};
 use crate::orders::{self, Rejoined};
-use crate::plan::{Change, Decided, Effect, Harm, Mandate, Names, Outcome, Plan, Planner, Question, effects};
+use crate::plan::{
+    Decided, Effect, Harm, Mandate, Names, Outcome, Plan, Planner, Question, Setback, effects,
+};
 use crate::policy::may_skip;
 use crate::publish::{Fabric, Intent};
 use crate::request::{BmcPace, Cycle, NetworkBoot, Power, Switch};
@@ -179,7 +181,7 @@ fn power_cycle(view: &View<'_>, wanted: &[String], allowed: &[Harm]) -> anyhow::
     let mut found = Vec::new();
     for (obstacle, machines) in stopped {
         let harm = obstacle.is_about_version().then_some(Harm::Unbootable);
-        found.push(Effect { change: Change::Reboot(obstacle), machines, harm });
+        found.push(Effect { change: Setback::Reboot(obstacle), machines, harm });
     }
     effects::refuse(&found, allowed)?;
     Ok(found)

@@ -16,7 +16,7 @@ use crate::members::{
     Members, WaitingStatus, all_waiting, choose, displaced, plain_name, refuse_running,
     refuse_running_by_list, to_revoke,
 };
-use crate::plan::effects::Change;
+use crate::plan::effects::Setback;
 use crate::plan::{Decided, Harm, Outcome, Plan, Planner, Question};
 use crate::revoked;
 use crate::view::View;
@@ -268,7 +268,7 @@ pub(super) fn move_membership(
     let former = changes.keys().copied().filter_map(holder).collect();
     let mut plan = assign(planner, &Vec::from_iter(changes))?;
     // The old hardware is off, and the command goes on to admit the new one.
-    plan.effects.retain(|effect| effect.change != Change::Obstacle(Obstacle::NotAdmitted));
+    plan.effects.retain(|effect| effect.change != Setback::Obstacle(Obstacle::NotAdmitted));
     Ok((plan, Outcome::Displaced(former)))
 }
 

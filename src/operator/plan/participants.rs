@@ -163,7 +163,8 @@ impl<'a> Participants<'a> {
 
     /// Returns the names of the machines in `rollout`, in the order of their turns.
     pub(super) fn names_in(&self, rollout: &Rollout) -> Vec<String> {
-        let by_mac: BTreeMap<_, _> = self.concerned().filter_map(|it| Some((it.mac?.0, it))).collect();
+        let by_mac: BTreeMap<_, _> =
+            self.concerned().filter_map(|machine| Some((machine.mac?.0, machine))).collect();
         rollout.machines.iter().filter_map(|mac| by_mac.get(mac)).map(|machine| machine.label()).collect()
     }
 

@@ -11,7 +11,7 @@ use config::configuration::names::typed;
 use config::release::find_release;
 use linux::mac::Mac;
 use model::arch;
-use rollout::operator::{Change, Refusal, Situation, finish_warning};
+use rollout::operator::{Refusal, RolloutChange, Situation, finish_warning};
 use rollout::status::RolloutStatus;
 use rollout::{Action, HEAD, Kind, Rollout, State};
 
@@ -113,7 +113,7 @@ pub fn select<'a>(rollouts: &'a [RolloutStatus], group: Option<&str>) -> anyhow:
         // Waves that have ended can say what to do instead.
         [] => Ok(rollouts
             .iter()
-            .find(|it| group.is_none() && it.rollout.as_waves().is_some())
+            .find(|known| group.is_none() && known.rollout.as_waves().is_some())
             .ok_or(Refused::NoRollout)?),
         several => {
             let groups: Vec<&str> = several.iter().map(|known| known.group.as_str()).collect();
@@ -241,7 +241,7 @@ pub(super) fn skip_excused(view: &View<'_>, rollout: &mut Rollout) {
 /// Plans `rollout hold`.
 pub(super) fn hold(planner: &Planner<'_>, group: Option<&str>) -> Decided {
     let known = select(&planner.view.rollouts, group)?;
-    let rollout = known.rollout.changed(Change::Hold)?;
+    let rollout = known.rollout.changed(RolloutChange::Hold)?;
     let plan = sign(planner, &known.group, &rollout, &[])?;
     Ok((plan, Outcome::Changed(vec![Changed { group: known.group.clone(), rollout, step: Step::Held }])))
 }
@@ -249,7 +249,7 @@ pub(super) fn hold(planner: &Planner<'_>, group: Option<&str>) -> Decided {
 /// Plans `rollout resume`.
 pub(super) fn resume(planner: &mut Planner<'_>, group: Option<&str>, allowed: &[Harm]) -> Decided {
     let known = select(&planner.view.rollouts, group)?;
-    let rollout = known.rollout.changed(Change::Resume)?;
+    let rollout = known.rollout.changed(RolloutChange::Resume)?;
     let plan = sign(planner, &known.group, &rollout, allowed)?;
     if known.machines.iter().any(|machine| machine.state == State::Returned && !machine.skipped) {
         planner.note(Note::ReturnedStayOut);
@@ -286,7 +286,7 @@ pub(super) fn skip(planner: &Planner<'_>, group: Option<&str>, machines: &str) -
             })?;
         let (rollout, skipped) =
             by_group.entry(&status.group).or_insert_with(|| (status.rollout.clone(), Vec::new()));
-        *rollout = rollout.changed(Change::Skip(u32::try_from(place)?))?;
+        *rollout = rollout.changed(RolloutChange::Skip(u32::try_from(place)?))?;
         skipped.push(word);
     }
 
@@ -355,7 +355,7 @@ fn sign_finished(
     known: &RolloutStatus,
     allowed: &[Harm],
 ) -> anyhow::Result<(Plan, Rollout)> {
-    let rollout = known.rollout.changed(Change::Finish)?;
+    let rollout = known.rollout.changed(RolloutChange::Finish)?;
     let plan = match rollout.kind {
         Kind::Config { .. } => waves::finish(planner, &rollout, allowed)?,
         _ => sign(planner, &known.group, &rollout, allowed)?,

@@ -13,7 +13,7 @@ use fabric::id::Hash;
 use fabric::trust::Head;
 use model::foreign::once;
 use model::names::split;
-use rollout::operator::Change;
+use rollout::operator::RolloutChange;
 use rollout::status::{RolloutMachine, RolloutStatus};
 use rollout::{ALL, Action, CONFIG, HEAD, Rollout};
 
@@ -205,7 +205,7 @@ impl Succession {
             let is_awaited = known.is_pending(machine) || known.is_stuck(machine);
             if is_awaited && !may_skip(machine) && rollout.action != Action::Finished {
                 self.note(Fate::TurnStays(group.clone()), name);
-            } else if let Ok(next) = rollout.changed(Change::Skip(place)) {
+            } else if let Ok(next) = rollout.changed(RolloutChange::Skip(place)) {
                 rollout = next;
                 if is_awaited {
                     self.note(Fate::TurnEnds(group.clone()), name);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::ensure;
 use fabric::id::{Hash, ObjectId};
 use linux::mac::Mac;
-use rollout::operator::{Amount, Change, Participant, Situation};
+use rollout::operator::{Amount, Participant, RolloutChange, Situation};
 use rollout::status::RolloutStatus;
 use rollout::{Action, CONFIG, Candidate, Rollout, State};
 
@@ -150,7 +150,7 @@ fn way_back(view: &View<'_>, known: &RolloutStatus) -> Rollout {
 pub(super) fn withdrawal(view: &View<'_>, known: &RolloutStatus) -> anyhow::Result<Rollout> {
     refuse_ended(view)?;
     let back = if known.rollout.is_back() { known.rollout.clone() } else { way_back(view, known) };
-    Ok(back.changed(Change::Finish)?)
+    Ok(back.changed(RolloutChange::Finish)?)
 }
 
 /// Refuses a `rollout` of an image that would take machines out of unfinished waves.

@@ -5,7 +5,7 @@ use proptest::sample::select;
 
 use super::Amount::{Nothing, Part, Whole};
 use super::Standing::{Removed, Signed, Unsigned};
-use super::Verdict::{Delete, Fetch, Keep, Spare};
+use super::StoreDecision::{Delete, Fetch, Keep, Spare};
 use super::facts::{MOST_BLOBS, MOST_SPARE};
 use super::*;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::machine::{CHECK_SECONDS, View};
 use super::world::{World, mac};
-use crate::status::{RolloutMachine, RolloutStatus, Verdict};
+use crate::status::{RolloutMachine, RolloutStatus, RolloutVerdict};
 use crate::upgrade::{FIRST_PAUSE, LONGEST_PAUSE, Next, Reboot, SOAK_PAUSE, Task};
 use crate::{Action, Kind, Rollout, State, Step, Waves};
 
@@ -165,7 +165,7 @@ impl World {
             let shown = status.rollout.number_of(mac(me)).map(|number| &status.machines[number]);
             if machine.drained_by.is_some() && !self.is_excused(me) {
                 assert!(shown.is_some_and(RolloutMachine::is_down), "m{me} is drained: {status:?}");
-                assert_ne!(status.verdict(), Verdict::Done, "m{me} is drained");
+                assert_ne!(status.verdict(), RolloutVerdict::Done, "m{me} is drained");
             }
             let has_ended = status.rollout.as_waves().is_some_and(Waves::has_ended);
             let is_healthy = shown.is_some_and(|shown| shown.state.is_done() && shown.online);
@@ -191,19 +191,19 @@ impl World {
             !machine.skipped && matches!(machine.state, State::Failed | State::Returned | State::Unable)
         };
         match status.verdict() {
-            Verdict::Running => panic!("nothing happens in a rollout that seems to run: {status:?}"),
-            Verdict::NeedsAttention => assert!(
+            RolloutVerdict::Running => panic!("nothing happens in a rollout that seems to run: {status:?}"),
+            RolloutVerdict::NeedsAttention => assert!(
                 status.rollout.action == Action::Hold || status.machines.iter().any(has_failed),
                 "the rollout stops without a reason: {status:?}"
             ),
-            Verdict::Done if status.healthy() == self.machines.len() => {
+            RolloutVerdict::Done if status.healthy() == self.machines.len() => {
                 self.reached.insert(if status.rollout.is_back() {
                     "a complete way back"
                 } else {
                     "a complete rollout"
                 });
             }
-            Verdict::Done => {}
+            RolloutVerdict::Done => {}
         }
     }
 }

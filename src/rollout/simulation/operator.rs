@@ -4,20 +4,20 @@ use std::collections::BTreeSet;
 
 use super::machine::{Power, View};
 use super::world::{Subject, VERSIONS, World, mac, trace};
-use crate::operator::{Amount, Change, Participant, Situation, finish_warning};
+use crate::operator::{Amount, Participant, RolloutChange, Situation, finish_warning};
 use crate::status::{Details, RolloutStatus};
 use crate::{ALL, Knowledge, Progress, RestartBy, Rollout};
 
 impl World {
     pub(super) fn command(&mut self) {
         let Some(rollout) = self.signed.last() else { return };
-        let skip = Change::Skip(self.random.u32(0..u32::try_from(rollout.machines.len()).unwrap()));
+        let skip = RolloutChange::Skip(self.random.u32(0..u32::try_from(rollout.machines.len()).unwrap()));
         match self.random.u32(0..14) {
             0 | 1 => self.start_rollout(),
             2 | 3 if self.subject == Subject::Configuration => self.take_waves_back(),
             2 | 3 => self.go_back(),
-            4 => self.change(Change::Hold),
-            5..=7 => self.change(Change::Resume),
+            4 => self.change(RolloutChange::Hold),
+            5..=7 => self.change(RolloutChange::Resume),
             8 => self.change(skip),
             9 if self.subject == Subject::Configuration => self.end_waves(),
             9 => self.finish_rollout(),
@@ -112,10 +112,10 @@ impl World {
             assert!(finish_warning(&status).is_some(), "`finish` does not warn: {status:?}");
             self.reached.insert("an early finish");
         }
-        self.change(Change::Finish);
+        self.change(RolloutChange::Finish);
     }
 
-    fn change(&mut self, change: Change) {
+    fn change(&mut self, change: RolloutChange) {
         if let Ok(rollout) = self.signed.last().unwrap().changed(change) {
             self.sign("change", rollout, self.abandoned.last().unwrap().clone());
         }

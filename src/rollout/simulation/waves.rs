@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::world::{Quality, World, mac, trace};
-use crate::operator::{Amount, Change, Situation};
-use crate::upgrade::{Applied, Trial};
+use crate::operator::{Amount, RolloutChange, Situation};
+use crate::upgrade::{Applied, TrialState};
 use crate::{Action, Candidate, Rollout, State, Step};
 
 /// What these simulations must reach between them.
@@ -35,14 +35,14 @@ pub(super) struct System {
     kernel: String,
     /// The generation that it is changing to.
     applies: Option<String>,
-    trial: Trial,
+    trial: TrialState,
     /// When the change or the trial advances.
     timer: Option<Duration>,
 }
 
 impl System {
     pub(super) fn booted_with(generation: &str) -> Self {
-        Self { kernel: generation.to_owned(), applies: None, trial: Trial::Over, timer: None }
+        Self { kernel: generation.to_owned(), applies: None, trial: TrialState::Over, timer: None }
     }
 
     pub(super) fn timer(&self) -> Option<Duration> {
@@ -59,7 +59,10 @@ impl World {
     /// Returns the generation that a machine gets from `node`, if it wants this `candidate`.
     pub(super) fn generation(&self, node: usize, candidate: Option<Candidate>) -> String {
         let active = self.active_at(node);
-        candidate.filter(|it| it.base == [active; 32]).map_or(active, |it| it.settings[0]).to_string()
+        candidate
+            .filter(|candidate| candidate.base == [active; 32])
+            .map_or(active, |candidate| candidate.settings[0])
+            .to_string()
     }
 
     /// Returns a number that stands for the kernel arguments of a generation.
@@ -86,7 +89,9 @@ impl World {
         let system = &self.machines[me].system;
         let arguments = self.arguments(&wanted);
         system.applies.is_none().then(|| Applied {
-            candidate: candidate.filter(|_| wanted != self.active_at(me).to_string()).map(|it| it.settings),
+            candidate: candidate
+                .filter(|_| wanted != self.active_at(me).to_string())
+                .map(|candidate| candidate.settings),
             trial: system.trial,
             pending_reboot: (arguments != self.arguments(&system.kernel)).then_some(arguments),
             ..Applied::default()
@@ -105,13 +110,13 @@ impl World {
             (Some(generation), _) => {
                 machine.runs = generation;
                 machine.booted = now;
-                Trial::Unconfirmed
+                TrialState::Unconfirmed
             }
-            (None, Trial::Unconfirmed) if !cuts_off || is_noticed_late => Trial::Watched,
-            (None, _) if cuts_off => Trial::Undone,
-            (None, _) => Trial::Over,
+            (None, TrialState::Unconfirmed) if !cuts_off || is_noticed_late => TrialState::Watched,
+            (None, _) if cuts_off => TrialState::Undone,
+            (None, _) => TrialState::Over,
         };
-        system.timer = matches!(system.trial, Trial::Unconfirmed | Trial::Watched).then_some(later);
+        system.timer = matches!(system.trial, TrialState::Unconfirmed | TrialState::Watched).then_some(later);
         trace!(self, "m{me} has configuration {}: {:?}", self.machines[me].runs, self.machines[me].system);
         self.has_changed = true;
         self.poll(me, None);
@@ -175,7 +180,7 @@ impl World {
         let waves = Rollout::clone(self.signed.last().unwrap());
         let active = if self.are_waves_pending() && self.random.bool() {
             let generation = waves.to.parse().unwrap();
-            self.sign("finish", waves.changed(Change::Finish).unwrap(), BTreeSet::new());
+            self.sign("finish", waves.changed(RolloutChange::Finish).unwrap(), BTreeSet::new());
             generation
         } else {
             let generation = self.next_generation();
@@ -208,7 +213,7 @@ impl World {
             "m{me} changes while it is in service"
         );
         let notable = match (before.state, step.state) {
-            (State::Checking, State::Failed) if applied.is_some_and(|it| it.trial == Trial::Undone) => {
+            (State::Checking, State::Failed) if applied.is_some_and(|it| it.trial == TrialState::Undone) => {
                 "a change that is undone"
             }
             (State::Checking, State::Restarting | State::Starting) => "a reboot in a turn",
@@ -231,11 +236,11 @@ impl World {
         }
         assert_eq!(machine.runs, waves.to, "m{me} checks another configuration");
         assert!(
-            matches!(trial, Trial::Watched | Trial::Over),
+            matches!(trial, TrialState::Watched | TrialState::Over),
             "m{me} is checked while its trial is {trial:?}"
         );
         let is_proven = waves.is_proven(&self.views[me].reports());
-        assert!(*trial == Trial::Over || is_proven, "the canary m{me} does not wait for its trial");
+        assert!(*trial == TrialState::Over || is_proven, "the canary m{me} does not wait for its trial");
         let wanted = self.arguments(&waves.to);
         // The machine may have needed that reboot before its turn.
         let is_old_need = self.signed.iter().any(|it| it.id != waves.id);

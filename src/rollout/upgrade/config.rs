@@ -16,7 +16,9 @@ use std::ops::ControlFlow::{Break, Continue};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Applied, Flow, MAX_REASON, Memory, NOT_APPLIED, Next, Observation, Trial, Upgrade, patience};
+use super::{
+    Applied, Flow, MAX_REASON, Memory, NOT_APPLIED, Next, Observation, TrialState, Upgrade, patience,
+};
 use crate::{Candidate, Progress, Rollout, State, Waves};
 
 /// Why a machine is not healthy that has undone the change by itself.
@@ -44,7 +46,7 @@ impl<'a> Observation<'a> {
 impl Applied {
     /// Whether the machine has undone its candidate. What it has undone of the active settings is no fault of the waves.
     fn has_undone_candidate(&self) -> bool {
-        self.candidate.is_some() && self.trial == Trial::Undone
+        self.candidate.is_some() && self.trial == TrialState::Undone
     }
 }
 
@@ -162,7 +164,9 @@ impl Upgrade {
             return self.try_version(rollout, seen);
         }
         // Only the canaries wait for a late effect. A trial ends by itself, so it needs no deadline here.
-        if applied.trial == Trial::Unconfirmed || applied.trial == Trial::Watched && !progress.is_proven() {
+        if applied.trial == TrialState::Unconfirmed
+            || applied.trial == TrialState::Watched && !progress.is_proven()
+        {
             return Break(Next::Idle);
         }
         if must_reboot { self.reboot_in_turn(rollout, seen) } else { self.try_version(rollout, seen) }

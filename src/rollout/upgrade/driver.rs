@@ -37,14 +37,14 @@ pub struct Applied {
     /// The first step that is still running.
     pub waits_for: Option<String>,
     /// Whether the change has cut the machine off.
-    pub trial: Trial,
+    pub trial: TrialState,
     /// A hash of what needs a reboot, if anything does.
     pub pending_reboot: Option<u32>,
 }
 
 /// What a machine knows about whether a change has cut it off.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Trial {
+pub enum TrialState {
     /// No other node has answered since the last step of the change.
     Unconfirmed,
     /// Another node has answered, but the effect may come late.

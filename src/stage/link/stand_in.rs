@@ -14,7 +14,7 @@ use crate::modules::orphan_nics;
 use crate::nic::{Nic, StandIns, nics};
 use crate::phase::Host;
 use crate::sealed;
-use crate::trial::Trial;
+use crate::trial::PossibleNetwork;
 
 /// How long a card with the right address may take to appear. USB needs a few seconds.
 const GRACE: Duration = Duration::from_secs(5);
@@ -57,7 +57,7 @@ pub(super) fn may_be_boot_card(boot: &mut Boot, card: &Nic) -> bool {
     let Some(address) = boot.line.address.filter(|_| is_on_trial) else { return true };
     // Without the VLAN no card works, and the caller reports that.
     let Ok(interface) = super::tagged(boot, card) else { return true };
-    let trial = Trial { address, families: boot.line.families(), gateway: boot.line.gateway };
+    let trial = PossibleNetwork { address, families: boot.line.families(), gateway: boot.line.gateway };
     let is_reached = trial.reaches(&interface, peers.into_iter().take(MAX_PEERS), boot.line.swarm_port);
     if !is_reached && interface.index != card.index {
         let _ = netlink::delete(interface.index);

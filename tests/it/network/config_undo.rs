@@ -169,7 +169,7 @@ fn a_boot_undoes_the_entries_that_cut_it_off_unless_the_machine_is_alone() -> an
     alone.host.port().forward(true)?;
     report(&site, &["was undone", "was undone", "", "was undone"])?;
 
-    let is_named = |it: &Value| it["obstacle"] == "undone-entries" && it["names"] == "m[1-2,4]";
+    let is_named = |entry: &Value| entry["obstacle"] == "undone-entries" && entry["names"] == "m[1-2,4]";
     site.operator.wait("status", |status| each(&status["cold_start"]).any(is_named))?;
     site.configure(&configuration(&[&NO_PORTS.replace("1024-65535", "9999"), &rules(HARMLESS), "", ""]))?;
     shows(only_ssh, "nft list ruleset", HARMLESS)?;

@@ -306,8 +306,10 @@ fn nothing_runs_that_a_hostile_host_offers() -> anyhow::Result<()> {
     let mut changed = current.clone();
     changed[current.len() / 3] ^= 1;
     let mut with_shell = current.clone();
-    let at =
-        current.windows(20).position(|it| it == b"bootfabric.hash=yes ").context("no kernel command line")?;
+    let at = current
+        .windows(20)
+        .position(|bytes| bytes == b"bootfabric.hash=yes ")
+        .context("no kernel command line")?;
     with_shell[at..at + 20].copy_from_slice(b"bootfabric.shell=yes");
     let kernel = site.part("busybox@4", "signed-kernel")?;
     fs::write(site.path("initrd"), "foreign")?;

@@ -8,7 +8,7 @@ use std::ops::Range;
 use super::blob::Blob;
 use super::fetch::FetchState;
 use super::peer::{NeighbourId, Peer};
-use super::share::{RULE, Share, Sharer, Verdict};
+use super::share::{PartDecision, RULE, Share, Sharer};
 use super::time::Time;
 use super::{Core, Output, Priority};
 use crate::bitfield::{Bitfield, Run};
@@ -134,9 +134,10 @@ fn sharers<'a>(share: &Share, blob: &'a Blob, peers: &BTreeMap<NeighbourId, Peer
 
 impl Blob {
     /// Keeps chunks that were to be freed and are wanted again.
-    fn keep_wanted(&mut self, now: Time, share: &mut Share, verdicts: &[Verdict]) {
+    fn keep_wanted(&mut self, now: Time, share: &mut Share, verdicts: &[PartDecision]) {
         let Share { parts, leaving, .. } = share;
-        for (cells, _) in parts.iter().zip(verdicts).filter(|(_, verdict)| **verdict == Verdict::Wanted) {
+        for (cells, _) in parts.iter().zip(verdicts).filter(|(_, verdict)| **verdict == PartDecision::Wanted)
+        {
             let chunks = self.grid.chunks_of(cells.clone());
             let back: Vec<_> = leaving.extract_if(.., |(_, left)| chunks.contains(&left.start)).collect();
             for (_, chunks) in back {
@@ -146,8 +147,8 @@ impl Blob {
     }
 
     /// Drops the parts that enough other nodes hold; true if there were any chunks of them. They are freed later.
-    fn drop_spare(&mut self, now: Time, share: &mut Share, verdicts: &[Verdict]) -> bool {
-        let spare = share.parts.iter().zip(verdicts).filter(|(_, verdict)| **verdict == Verdict::Spare);
+    fn drop_spare(&mut self, now: Time, share: &mut Share, verdicts: &[PartDecision]) -> bool {
+        let spare = share.parts.iter().zip(verdicts).filter(|(_, verdict)| **verdict == PartDecision::Spare);
         let spare: Vec<Range<u32>> =
             spare.flat_map(|(cells, _)| self.have.runs_in(self.grid.chunks_of(cells.clone()))).collect();
         for chunks in &spare {
@@ -158,9 +159,16 @@ impl Blob {
     }
 
     /// Returns the cells to fetch, and counts wanted and lacking bytes in `report`.
-    fn lacks(&self, share: &Share, verdicts: &[Verdict], room: u64, report: &mut ShareReport) -> Bitfield {
+    fn lacks(
+        &self,
+        share: &Share,
+        verdicts: &[PartDecision],
+        room: u64,
+        report: &mut ShareReport,
+    ) -> Bitfield {
         let mut missing = Bitfield::empty(self.grid.cells());
-        for (cells, _) in share.parts.iter().zip(verdicts).filter(|(_, verdict)| **verdict == Verdict::Wanted)
+        for (cells, _) in
+            share.parts.iter().zip(verdicts).filter(|(_, verdict)| **verdict == PartDecision::Wanted)
         {
             for cell in cells.clone() {
                 let size = self.grid.length_of(self.grid.chunks_of(cell..cell + 1));

@@ -80,7 +80,7 @@ impl Share {
     }
 
     /// Decides about each part, given the sharing neighbours.
-    pub(super) fn verdicts(&self, id: BlobId, mut sharers: Vec<Sharer<'_>>) -> Vec<Verdict> {
+    pub(super) fn verdicts(&self, id: BlobId, mut sharers: Vec<Sharer<'_>>) -> Vec<PartDecision> {
         if sharers.len() > COUNTED {
             // The same ones each time, and different ones on each node.
             sharers.sort_by_cached_key(|sharer| rank(name(self.me) ^ name(sharer.key), 0));
@@ -101,7 +101,7 @@ impl Share {
 
 /// The decision about a part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum PartDecision {
     /// This node must hold it.
     Wanted,
     /// Enough other nodes hold it: this node may drop it.
@@ -130,15 +130,15 @@ fn rank_for(node: NodeId, blob: BlobId, part: u32) -> (u64, NodeId) {
     (rank(name(node) ^ name(NodeId(blob.0)), part), node)
 }
 
-fn judge(share: &Share, blob: BlobId, part: u32, cells: &Range<u32>, sharers: &[Sharer<'_>]) -> Verdict {
+fn judge(share: &Share, blob: BlobId, part: u32, cells: &Range<u32>, sharers: &[Sharer<'_>]) -> PartDecision {
     let ours = rank_for(share.me, blob, part);
     let above = || sharers.iter().filter(|sharer| rank_for(sharer.key, blob, part) > ours);
     let copies = usize::from(share.copies);
     if above().count() < copies {
-        return Verdict::Wanted;
+        return PartDecision::Wanted;
     }
     let holds = |sharer: &&Sharer<'_>| sharer.cells.is_some_and(|held| held.has_all(cells.clone()));
-    if above().filter(holds).count() >= copies { Verdict::Spare } else { Verdict::Pending }
+    if above().filter(holds).count() >= copies { PartDecision::Spare } else { PartDecision::Pending }
 }
 
 #[cfg(test)]

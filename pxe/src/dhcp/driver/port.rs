@@ -12,7 +12,7 @@ use crate::dhcp::core::Core;
 use crate::dhcp::interface::Interface;
 use crate::dhcp::packet_socket::{Frames, PacketSocket};
 use crate::dhcp::time::Time;
-use crate::link_changes::{Change, LinkChanges};
+use crate::link_changes::{LinkChange, LinkChanges};
 
 /// Bytes of a frame that are read: enough for a BPDU.
 const HEAD: usize = 64;
@@ -69,14 +69,14 @@ impl PortWatch {
     }
 
     /// Returns whether the interface has a link after `change`, if the change can concern it.
-    fn link_after(&self, change: Change) -> Option<bool> {
+    fn link_after(&self, change: LinkChange) -> Option<bool> {
         match change {
-            Change::Link { index, is_up } if index == self.interface.index => Some(is_up),
-            Change::Lost => {
+            LinkChange::Link { index, is_up } if index == self.interface.index => Some(is_up),
+            LinkChange::Lost => {
                 self.changes.skip();
                 has_link(&self.interface).ok()
             }
-            Change::Link { .. } | Change::Other => None,
+            LinkChange::Link { .. } | LinkChange::Other => None,
         }
     }
 

@@ -23,7 +23,7 @@ pub(super) const FAILURE: u64 = BUDGET / 100;
 
 /// The result of trying a template.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Trial {
+pub(crate) struct TestRendering {
     /// Each problem, with the indexes of the subjects that have it.
     pub(crate) failures: Vec<(Problem, Vec<usize>)>,
     /// Number of subjects that were only compared by shape.
@@ -66,8 +66,8 @@ pub(super) fn run(
     os: &Distribution,
     is_thorough: bool,
     before: impl Fn(),
-) -> Result<Trial, Problem> {
-    let mut trial = Trial::default();
+) -> Result<TestRendering, Problem> {
+    let mut trial = TestRendering::default();
     // Each result is the index of a failure, if there is one.
     let mut results = ByInputs::new();
     let mut tried: BTreeMap<BTreeSet<Input>, BTreeSet<Vec<u64>>> = BTreeMap::new();
@@ -106,7 +106,7 @@ pub(super) fn run(
     Ok(trial)
 }
 
-impl Trial {
+impl TestRendering {
     /// Returns the index of the failure in the same line as `problem`, which is added if there is none.
     fn index_of(&mut self, problem: Problem) -> usize {
         let is_same = |(known, _): &(Problem, _)| (&known.file, known.line) == (&problem.file, problem.line);

@@ -52,7 +52,7 @@ pub(super) enum Request {
     Render { name: String, subject: Subject, os: Distribution },
     /// The same for a cluster without the other machines. Answered with `None` if the template reads those.
     RenderAlone { name: String, subject: Subject, os: Distribution },
-    /// Answered with a [`Trial`](super::Trial).
+    /// Answered with a [`TestRendering`](super::TestRendering).
     Try { name: String, subjects: Vec<Subject>, os: Distribution, is_thorough: bool },
     /// Answered with an optional [`Output`](super::Output) for each subject.
     Outputs { name: String, subjects: Vec<Subject>, os: Distribution, is_thorough: bool },

@@ -283,7 +283,7 @@ impl Columns {
             }
             found.entry(choice.column).or_default().extend(named);
         }
-        let mut taken: BTreeSet<usize> = found.values().flatten().map(|it| it.index).collect();
+        let mut taken: BTreeSet<usize> = found.values().flatten().map(|column| column.index).collect();
         for &column in Column::value_variants() {
             let best = found
                 .entry(column)

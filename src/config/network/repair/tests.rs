@@ -49,7 +49,7 @@ fn seen<'a>(observed: &'a mut Observed, name: &str) -> &'a mut Seen {
     observed.interfaces.iter_mut().find(|seen| seen.name == name).unwrap()
 }
 
-fn compare(links: &Links, observed: &Observed) -> Repair {
+fn compare(links: &Links, observed: &Observed) -> NetworkRepair {
     repair(&base(), links, observed, &BTreeSet::new())
 }
 
@@ -141,14 +141,14 @@ proptest! {
     fn exactly_the_undone_settings_are_restored(text in any_network(), seed in any::<u64>()) {
         let (links, mut observed) = applied(&text);
         add_strangers(&mut observed);
-        prop_assert_eq!(compare(&links, &observed), Repair::default());
+        prop_assert_eq!(compare(&links, &observed), NetworkRepair::default());
         let mut bits = seed;
         let undone = undo(&links, &mut observed, || {
             bits = bits.rotate_left(1);
             bits & 1 == 1
         });
         let texts = |steps: &[Step]| BTreeSet::from_iter(steps.iter().map(|step| format!("{step:?}")));
-        let Repair { mut steps, problems } = compare(&links, &observed);
+        let NetworkRepair { mut steps, problems } = compare(&links, &observed);
         // No observation shows whether a bond has lost its hardware address.
         steps.retain(|step| !matches!(step, Step::SetHardwareAddress(..)));
         prop_assert_eq!((texts(&steps), steps.len(), problems), (texts(&undone), undone.len(), vec![]));
@@ -161,7 +161,7 @@ fn a_card_that_returns_gets_its_name_its_settings_and_what_was_on_it() {
         "a = {ports = 'ib0', mode = 'connected', mtu = 65520, rings = {rx = 8}}\np = {on = 'a', pkey = 1}",
     );
     observed.interfaces.retain(|seen| seen.name == "eth0");
-    let Repair { steps, problems } = compare(&links, &observed);
+    let NetworkRepair { steps, problems } = compare(&links, &observed);
     assert_eq!((steps.len(), problems.len(), problems[0].0.as_str()), (0, 1, "ib0"));
 
     let stranger = Seen { name: "ib0".into(), card: Some("another".into()), ..Seen::default() };
@@ -199,11 +199,11 @@ fn a_person_may_replace_the_lease_s_route_and_bridge_a_card() {
     seen(&mut observed, "eth0").routes.retain(|route| route.via.is_none());
     assert_eq!(compare(&links, &observed).steps.len(), 1);
     seen(&mut observed, "ib0").routes.push(Route::default_via([10, 80, 0, 1].into()));
-    assert_eq!(compare(&links, &observed), Repair::default());
+    assert_eq!(compare(&links, &observed), NetworkRepair::default());
 
     seen(&mut observed, "ib0").master = Some(99);
     seen(&mut observed, "ib0").addresses.clear();
-    let Repair { steps, problems } = compare(&links, &observed);
+    let NetworkRepair { steps, problems } = compare(&links, &observed);
     assert!(steps.is_empty() && problems[0].1.contains("bond or bridge"), "{steps:?}");
 }
 
@@ -212,7 +212,7 @@ fn an_address_that_has_moved_to_a_bridge_leaves_the_port_with_its_routes() {
     let (links, mut observed) = applied("");
     let address = IpNet::from(base().address);
     seen(&mut observed, "eth0").master = Some(99);
-    assert_eq!(compare(&links, &observed), Repair::default(), "the other program is not done");
+    assert_eq!(compare(&links, &observed), NetworkRepair::default(), "the other program is not done");
 
     observed.interfaces.push(Seen {
         index: 99,
@@ -222,11 +222,11 @@ fn an_address_that_has_moved_to_a_bridge_leaves_the_port_with_its_routes() {
     });
     let default = Route::default_via(base().gateway.unwrap().into());
     let steps = vec![Step::RemoveAddress("eth0".into(), address), Step::AddRoute("br0".into(), default)];
-    assert_eq!(compare(&links, &observed), Repair { steps, problems: Vec::new() });
+    assert_eq!(compare(&links, &observed), NetworkRepair { steps, problems: Vec::new() });
 
     seen(&mut observed, "eth0").addresses.clear();
     seen(&mut observed, "eth0").routes.clear();
-    assert_eq!(compare(&links, &observed), Repair::default());
+    assert_eq!(compare(&links, &observed), NetworkRepair::default());
 }
 
 #[test]
@@ -235,5 +235,5 @@ fn two_routes_to_one_destination_do_not_replace_each_other_for_ever() {
         "a = {ports = 'ib0', routes = {'10.9.0.0/16' = '10.80.0.1'}}\nb = {ports = 'ib1', routes = {'10.9.0.0/16' = '10.81.0.1'}}",
     );
     seen(&mut observed, "ib0").routes.clear();
-    assert_eq!(compare(&links, &observed), Repair::default());
+    assert_eq!(compare(&links, &observed), NetworkRepair::default());
 }

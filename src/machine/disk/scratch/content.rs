@@ -32,14 +32,14 @@ pub(super) enum Content {
     /// Zeros in all places that `image install` checks.
     Empty,
     /// Scratch of some fabric, or what has become of it.
-    Scratch { label: Label, change: Option<Change>, code: Code },
+    Scratch { label: Label, change: Option<LayoutChange>, code: Code },
     /// Anything else.
     Foreign { what: &'static str, code: Code },
 }
 
 /// How a scratch disk differs from what its label says. Only its code erases such a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Change {
+pub(super) enum LayoutChange {
     /// The filesystem is gone.
     Reformatted,
     /// Another program has written this beside the filesystem's superblock.
@@ -48,7 +48,7 @@ pub(super) enum Change {
     Possible(&'static str),
 }
 
-impl Change {
+impl LayoutChange {
     /// Whether the disk is certainly no longer scratch. Mounting such a disk could destroy data.
     pub(super) fn is_certain(self) -> bool {
         !matches!(self, Self::Possible(_))
@@ -104,7 +104,7 @@ impl Content {
         let mut code = match change {
             // The code of a filesystem stays the same while it is used.
             None => label.code().into(),
-            Some(Change::Possible(_)) => digest(&[label.set.as_bytes(), &evidence]).into(),
+            Some(LayoutChange::Possible(_)) => digest(&[label.set.as_bytes(), &evidence]).into(),
             Some(_) => code::of_data(disk, shape)?,
         };
         code.partial.extend(change.map(|_| label.code()));
@@ -117,8 +117,8 @@ fn last(bytes: &[u8], length: u64) -> &[u8] {
     bytes.split_at(bytes.len().saturating_sub(length as usize)).1
 }
 
-/// Compares a disk with its label. Also returns the blocks with the signatures of a [`Change::Possible`].
-fn compare(label: &Label, whole: &Ends, partition: &Ends, block: u64) -> (Option<Change>, Vec<u8>) {
+/// Compares a disk with its label. Also returns the blocks with the signatures of a [`LayoutChange::Possible`].
+fn compare(label: &Label, whole: &Ends, partition: &Ends, block: u64) -> (Option<LayoutChange>, Vec<u8>) {
     let stripe = (label.count > 1).then(|| share_of_stripe(label, partition));
     let volume = stripe.as_ref().unwrap_or(partition);
     let (own, files) = match label.kind {
@@ -131,7 +131,7 @@ fn compare(label: &Label, whole: &Ends, partition: &Ends, block: u64) -> (Option
     let is_guard_used =
         stripe.is_some() && !is_zero(partition.head.get(..GUARD as usize).unwrap_or_default());
     if is_guard_used || label.index == 0 && unused.is_none() && (label.is_ready || !found.is_empty()) {
-        return (Some(Change::Reformatted), Vec::new());
+        return (Some(LayoutChange::Reformatted), Vec::new());
     }
     let others = || found.iter().filter(|it| it.what != own);
     let after_label = whole.head.get(MARK_AT as usize + SECTOR..ENDS as usize);
@@ -139,7 +139,7 @@ fn compare(label: &Label, whole: &Ends, partition: &Ends, block: u64) -> (Option
     let mut unused = unused.into_iter().flatten().chain(after_label).chain(before_table);
     let added = others().find(|it| it.is_certain(files)).map(|it| it.what);
     if let Some(what) = added.or_else(|| (!unused.all(is_zero)).then_some(UNKNOWN)) {
-        return (Some(Change::Added(what)), Vec::new());
+        return (Some(LayoutChange::Added(what)), Vec::new());
     }
     // `mkfs` does not see these, so their signatures can be older than the filesystem.
     let around = [whole].into_iter().chain(stripe.as_ref().map(|_| partition));
@@ -149,7 +149,7 @@ fn compare(label: &Label, whole: &Ends, partition: &Ends, block: u64) -> (Option
     let possible: Vec<(&Ends, Found)> =
         others().map(|it| (volume, *it)).chain(around).filter(|(_, it)| it.weight != Weight::Hint).collect();
     let evidence = possible.iter().flat_map(|(ends, it)| ends.block(it.at)).copied().collect();
-    (possible.first().map(|(_, it)| Change::Possible(it.what)), evidence)
+    (possible.first().map(|(_, it)| LayoutChange::Possible(it.what)), evidence)
 }
 
 /// Returns the ends of a stripe as far as they are in this `partition`: the first chunk, the last one, or none.

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::configuration::layer::scratch::{Disks, Kind, Rule, Volume};
 use model::disk_name::DiskName;
 
-use super::content::{Change, Content};
+use super::content::{Content, LayoutChange};
 use super::label::Label;
 use super::survey::{Disk, Medium, Obstacle, paths};
 
@@ -97,7 +97,7 @@ fn code(disk: &Disk) -> Option<&String> {
     Some(&disk.content.as_ref()?.code()?.valid)
 }
 
-fn change(disk: &Disk) -> Option<Change> {
+fn change(disk: &Disk) -> Option<LayoutChange> {
     match &disk.content {
         Some(Content::Scratch { change, .. }) => *change,
         _ => None,
@@ -229,7 +229,7 @@ impl<'a> Facts<'a> {
     /// Whether a disk holds files of the entry `name` that must stay.
     fn has_files_of(&self, name: &str, disk: &Disk) -> bool {
         label(disk).is_some_and(|label| label.fabric == self.fabric && label.entry == name)
-            && (!self.is_spent(disk) || change(disk) == Some(Change::Reformatted))
+            && (!self.is_spent(disk) || change(disk) == Some(LayoutChange::Reformatted))
     }
 
     fn decide_one(&self, name: &str, entry: &Volume, disks: &[Placed<'_>]) -> Decision {
@@ -253,13 +253,14 @@ impl<'a> Facts<'a> {
         let labels = || own.iter().filter_map(|(_, disk)| label(disk));
         let erase = permission(&own);
         let paths = listed(&own);
-        let changed =
-            || own.iter().map(|(_, disk)| *disk).filter(|it| change(it).is_some_and(Change::is_certain));
+        let changed = || {
+            own.iter().map(|(_, disk)| *disk).filter(|it| change(it).is_some_and(LayoutChange::is_certain))
+        };
         if let Some(disk) = changed().find(|disk| disk.is_spoken_for()).or_else(|| changed().next()) {
             let path = disk.path.display();
             let partial = partial_code(entry, disk);
             let what = match change(disk) {
-                Some(Change::Added(_)) => format!("holds {}", disk.holds()),
+                Some(LayoutChange::Added(_)) => format!("holds {}", disk.holds()),
                 _ => "is damaged or was reformatted".to_owned(),
             };
             return Decision::refusal(match disk.obstacle.as_ref().filter(|_| disk.is_spoken_for()) {

@@ -14,7 +14,7 @@ use nix::fcntl::OFlag;
 use serde::Serialize;
 
 use super::code::Shape;
-use super::content::{Change, Content};
+use super::content::{Content, LayoutChange};
 use crate::disk::device::{self, CLASS, attribute};
 use crate::disk::partitions;
 
@@ -329,9 +329,11 @@ impl Disk {
             Some(Content::Empty) => "nothing".to_owned(),
             Some(Content::Foreign { what, .. }) => (*what).to_owned(),
             Some(Content::Scratch { label, change: Some(change), .. }) => match change {
-                Change::Reformatted => format!("scratch.{}, damaged or reformatted", label.entry),
-                Change::Added(what) => format!("{what} over scratch.{}", label.entry),
-                Change::Possible(what) => format!("scratch.{} with the signature of {what}", label.entry),
+                LayoutChange::Reformatted => format!("scratch.{}, damaged or reformatted", label.entry),
+                LayoutChange::Added(what) => format!("{what} over scratch.{}", label.entry),
+                LayoutChange::Possible(what) => {
+                    format!("scratch.{} with the signature of {what}", label.entry)
+                }
             },
             Some(Content::Scratch { label, .. }) if label.kind == Kind::Swap => {
                 format!("scratch.{} (swap)", label.entry)

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use config::configuration::layer::scratch::{Kind, Volume};
 
-use super::content::{Change, Content, swap_uuid};
+use super::content::{Content, LayoutChange, swap_uuid};
 use super::label::{CHUNK, GUARD, Label};
 use super::survey::{self, Disk, STRIPE};
 use crate::disk::error::{cannot_read, cannot_write};
@@ -158,7 +158,7 @@ pub(super) fn make(
 /// From then on, no later or earlier configuration erases it without its code.
 pub(super) fn keep(name: &str, fabric: &str, disk: &Disk) -> anyhow::Result<()> {
     let Some(Content::Scratch { label, change, .. }) = &disk.content else { return Ok(()) };
-    if !change.is_some_and(Change::is_certain)
+    if !change.is_some_and(LayoutChange::is_certain)
         && label.fabric == fabric
         && label.entry == name
         && label.is_ready

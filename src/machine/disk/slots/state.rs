@@ -15,7 +15,7 @@ pub struct Slot(pub(in crate::disk) usize);
 
 /// The one start that the spare version gets before it is chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trial {
+pub enum SpareStart {
     /// No trial is wanted.
     No,
     /// The next start is the trial.
@@ -34,12 +34,12 @@ pub struct State {
     /// The other version; `None` unless it is complete.
     pub spare_release: Option<ObjectId>,
     /// The trial of the other version.
-    pub trial: Trial,
+    pub trial: SpareStart,
 }
 
 impl State {
     pub(super) fn new([chosen, spare]: [Slot; 2], release: ObjectId) -> Self {
-        Self { chosen, spare, chosen_release: release, spare_release: None, trial: Trial::No }
+        Self { chosen, spare, chosen_release: release, spare_release: None, trial: SpareStart::No }
     }
 
     /// Returns the slot that has `release`.
@@ -63,25 +63,25 @@ impl State {
     /// Lets the next start use `release` if the disk has it and has not tried it, and otherwise the chosen version.
     pub fn start_next(&mut self, release: Option<ObjectId>) {
         self.trial = match self.trial {
-            Trial::Used if release != Some(self.chosen_release) => Trial::Used,
-            _ if release.is_some() && self.spare_release == release => Trial::Due,
-            _ => Trial::No,
+            SpareStart::Used if release != Some(self.chosen_release) => SpareStart::Used,
+            _ if release.is_some() && self.spare_release == release => SpareStart::Due,
+            _ => SpareStart::No,
         };
     }
 
     /// Gives up the version that is not chosen.
     pub(super) fn vacate(&mut self) {
         self.spare_release = None;
-        self.trial = Trial::No;
+        self.trial = SpareStart::No;
     }
 
     pub(super) fn encode(self) -> String {
         let Self { chosen: Slot(chosen), spare: Slot(spare), chosen_release, .. } = self;
         let spare_release = self.spare_release.map(|id| id.to_string()).unwrap_or_default();
         let trial = match self.trial {
-            Trial::No => "no",
-            Trial::Due => "yes",
-            Trial::Used => "used",
+            SpareStart::No => "no",
+            SpareStart::Due => "yes",
+            SpareStart::Used => "used",
         };
         let text = format!(
             "{SIGNATURE}chosen={chosen}\nchosen_release={chosen_release}\nspare={spare}\nspare_release={spare_release}\ntrial={trial}\n"
@@ -98,9 +98,9 @@ impl State {
             chosen_release: value("chosen_release")?.parse().ok()?,
             spare_release: value("spare_release").and_then(|id| id.parse().ok()),
             trial: match value("trial") {
-                Some("yes") => Trial::Due,
-                Some("used") => Trial::Used,
-                _ => Trial::No,
+                Some("yes") => SpareStart::Due,
+                Some("used") => SpareStart::Used,
+                _ => SpareStart::No,
             },
         };
         (state.chosen != state.spare).then_some(state)
@@ -124,14 +124,14 @@ mod tests {
         assert_eq!(state, State::new([Slot(5), Slot(6)], old), "the disk does not have it");
         state.spare_release = Some(new);
         state.start_next(Some(new));
-        assert!(state.trial == Trial::Due && state.encode().trim_end_matches('#').len() <= 512);
+        assert!(state.trial == SpareStart::Due && state.encode().trim_end_matches('#').len() <= 512);
 
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, state.encode()).unwrap();
         let edit = Command::new("grub-editenv").arg(file.path()).args(["set", "trial=used"]).status();
         assert!(edit.unwrap().success());
         let mut edited = State::decode(&std::fs::read_to_string(&file).unwrap()).unwrap();
-        for (release, trial) in [(new, Trial::Used), (old, Trial::No), (new, Trial::Due)] {
+        for (release, trial) in [(new, SpareStart::Used), (old, SpareStart::No), (new, SpareStart::Due)] {
             edited.start_next(Some(release));
             assert_eq!(edited, State { trial, ..state });
         }

@@ -39,7 +39,8 @@ impl EarlierValues {
     /// Returns whether it has found one.
     pub(super) fn read(&mut self) -> bool {
         // A pattern and another entry may share a file, which one of them has changed already.
-        let known: BTreeMap<PathBuf, String> = self.0.values().flat_map(|it| it.values.clone()).collect();
+        let known: BTreeMap<PathBuf, String> =
+            self.0.values().flat_map(|parameter| parameter.values.clone()).collect();
         let mut has_found = false;
         for (name, earlier) in self.0.iter_mut().filter(|(_, it)| it.values.is_empty()) {
             for file in expand(&parameter_file(name)).into_iter().map(in_effect) {

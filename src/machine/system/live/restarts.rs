@@ -7,7 +7,7 @@ use linux::root_dir::Node;
 
 use super::action::Action;
 use super::persistent::Persistent;
-use super::{Change, Units};
+use super::{SystemChange, Units};
 use crate::system::units::DIRECTORIES;
 use crate::system::{Applied, Root, plan};
 
@@ -26,7 +26,8 @@ pub fn restarts(past: &System, system: &System, root: &Root, has_systemd: bool) 
     }
     let units = Units::of(past);
     let lasting = Persistent::of(past);
-    let change = Change { past: Some(&units), lasting: &lasting, system, applied: &applied, has_systemd };
+    let change =
+        SystemChange { past: Some(&units), lasting: &lasting, system, applied: &applied, has_systemd };
     let restarted = |action| match action {
         // For a new unit this action is its first start.
         Action::Restart(unit) => Some(unit).filter(|unit| before.has_unit(unit)),

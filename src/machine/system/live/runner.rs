@@ -18,7 +18,7 @@ use super::parameters::{EarlierValues, is_of_network};
 use super::persistent::Persistent;
 use super::queue::{Id, Queue};
 use super::systemd::{self, Health};
-use super::{Action, Change, Units, at_boot, firewall_of, is_still_needed};
+use super::{Action, SystemChange, Units, at_boot, firewall_of, is_still_needed};
 use crate::system::plan::is_of_init;
 use crate::system::units::install::Name;
 use crate::system::{Applied, mounted_at};
@@ -164,7 +164,8 @@ impl Runner {
                 self.parameters.add(name, self.lasting.has_parameter(name));
             }
         }
-        let change = Change { past, lasting: &self.lasting, system, applied, has_systemd: self.has_systemd };
+        let change =
+            SystemChange { past, lasting: &self.lasting, system, applied, has_systemd: self.has_systemd };
         let actions = change.actions(systemd::has_unit);
         self.queue.retain(|action, has_failed| is_still_needed(action, has_failed, system));
         actions.into_iter().for_each(|action| self.queue.add(action, now));

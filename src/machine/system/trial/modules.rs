@@ -5,13 +5,13 @@ use std::io::Read;
 use std::path::Path;
 
 use config::configuration::file::field;
-use config::review::image::{Module, Verdict};
+use config::review::image::{ImageFindings, Module};
 use fabric::trust::Arch;
 use linux::module_index::{MAX_FILE, ModuleIndex, ModuleName};
 use linux::root_dir::{Node, RootDir};
 use linux::squashfs::excerpt::Excerpt;
 
-use super::Trial;
+use super::ConfiguredImage;
 
 /// Where the modules of each kernel are.
 const MODULES: [&str; 2] = ["/usr/lib/modules", "/lib/modules"];
@@ -123,9 +123,9 @@ impl Modules {
     }
 }
 
-impl Trial<'_> {
+impl ConfiguredImage<'_> {
     /// Checks the entries of `modules`.
-    pub(super) fn modules(&self, verdict: &mut Verdict) {
+    pub(super) fn modules(&self, verdict: &mut ImageFindings) {
         if self.system.modules.is_empty() {
             return;
         }

@@ -6,9 +6,9 @@ use std::path::Path;
 use config::configuration::file::field;
 use config::configuration::layer::Mount;
 use config::configuration::layer::scratch::Disks;
-use config::review::image::{Module, Verdict};
+use config::review::image::{ImageFindings, Module};
 
-use super::{Trial, VOLATILE, is_below};
+use super::{ConfiguredImage, VOLATILE, is_below};
 use crate::disk::scratch::needs;
 
 /// Filesystems that are part of the kernel without being a module.
@@ -94,9 +94,9 @@ fn may_do_without_helper(kind: &str, mount: &Mount) -> bool {
     }
 }
 
-impl Trial<'_> {
+impl ConfiguredImage<'_> {
     /// Checks the entries of `mounts`, `swap` and `scratch`.
-    pub(super) fn mounts(&self, verdict: &mut Verdict) {
+    pub(super) fn mounts(&self, verdict: &mut ImageFindings) {
         for (point, mount) in &self.system.mounts {
             let path = field("mounts", point);
             if let Some(kind) = kind_of(mount) {
@@ -123,14 +123,14 @@ impl Trial<'_> {
         self.scratch(verdict);
     }
 
-    fn needs_tool(&self, path: &str, program: &str, verdict: &mut Verdict) {
+    fn needs_tool(&self, path: &str, program: &str, verdict: &mut ImageFindings) {
         if !self.has_program(program) {
             verdict.notes.push((path.to_owned(), needs::lacks((program, "mount or util-linux"))));
         }
     }
 
     /// Checks that the image has the helper and the driver of the filesystem `kind`.
-    fn filesystem(&self, path: &str, kind: &str, mount: &Mount, verdict: &mut Verdict) {
+    fn filesystem(&self, path: &str, kind: &str, mount: &Mount, verdict: &mut ImageFindings) {
         // `mount` tries `mount.fuse.sshfs`, then `mount.fuse`.
         let base = kind.split('.').next().unwrap_or(kind);
         let has_helper = [kind, base].iter().any(|kind| self.has_program(&format!("mount.{kind}")));
@@ -162,7 +162,7 @@ impl Trial<'_> {
         }
     }
 
-    fn scratch(&self, verdict: &mut Verdict) {
+    fn scratch(&self, verdict: &mut ImageFindings) {
         for (name, entry) in self.system.scratch.iter().filter(|(_, entry)| entry.fault.is_none()) {
             let path = field("scratch", name);
             let programs = needs::programs(entry.kind, entry.may_be_striped(), entry.keep).into_iter();
@@ -201,7 +201,7 @@ impl Trial<'_> {
     }
 
     /// Reports the files of the image that a filesystem on `point` would hide.
-    fn hidden_files(&self, path: &str, point: &str, verdict: &mut Verdict) {
+    fn hidden_files(&self, path: &str, point: &str, verdict: &mut ImageFindings) {
         let excerpt = &self.image.excerpt;
         if VOLATILE.iter().chain(&DISPOSABLE).any(|top| is_below(point, top)) || !excerpt.has(point) {
             return;

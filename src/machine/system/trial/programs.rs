@@ -3,11 +3,11 @@
 use config::configuration::file::field;
 use config::configuration::layer::UnitState;
 use config::configuration::system::{Content, Install};
-use config::review::image::{Script, Verdict, check_sudoers};
+use config::review::image::{ImageFindings, Script, check_sudoers};
 use linux::root_dir::Node;
 use model::health_checks;
 
-use super::Trial;
+use super::ConfiguredImage;
 use crate::system::accounts::{self, GROUP, PASSWD};
 use crate::system::name_service::Database;
 
@@ -52,8 +52,8 @@ fn program_of(command: &str) -> Option<&str> {
         .filter(|_| is_plain && !program.starts_with('-') && program.rsplit('/').next() != Some("bootfabric"))
 }
 
-impl Trial<'_> {
-    pub(super) fn programs(&self, verdict: &mut Verdict) {
+impl ConfiguredImage<'_> {
+    pub(super) fn programs(&self, verdict: &mut ImageFindings) {
         self.packages(verdict);
         self.files(verdict);
         self.users(verdict);
@@ -76,7 +76,7 @@ impl Trial<'_> {
         Some(format!("the script cannot start, because {}", lacks(missing)))
     }
 
-    fn packages(&self, verdict: &mut Verdict) {
+    fn packages(&self, verdict: &mut ImageFindings) {
         for (number, (name, package)) in self.system.packages.iter().enumerate() {
             let missing = |program: &str| (!self.has_program(program)).then(|| lacks(program));
             let why = match &package.what {
@@ -93,7 +93,7 @@ impl Trial<'_> {
         }
     }
 
-    fn files(&self, verdict: &mut Verdict) {
+    fn files(&self, verdict: &mut ImageFindings) {
         for (path, file) in self.system.files.iter().filter_map(|(path, file)| Some((path, file.as_ref()?))) {
             let place = || field("files", path);
             if let Some(unit) = file.restart.as_ref().filter(|unit| !self.has_unit(unit)) {
@@ -122,7 +122,7 @@ impl Trial<'_> {
         }
     }
 
-    fn users(&self, verdict: &mut Verdict) {
+    fn users(&self, verdict: &mut ImageFindings) {
         let users = self.system.users.keys().map(|name| field("users", name));
         let first = users.chain(self.system.groups.keys().map(|name| field("groups", name))).next();
         if let Some((path, file)) = first.zip([PASSWD, GROUP].into_iter().find(|file| !self.exists(file))) {
@@ -153,7 +153,7 @@ impl Trial<'_> {
     }
 
     /// Checks the programs and accounts in the texts of units.
-    fn units(&self, verdict: &mut Verdict) {
+    fn units(&self, verdict: &mut ImageFindings) {
         for (name, unit) in self.system.units.iter().filter(|(_, unit)| unit.state != Some(UnitState::Masked))
         {
             let settings = settings(unit.text.as_deref().unwrap_or_default());

@@ -308,7 +308,7 @@ impl FleetReader {
         let holders = &self.status.holders;
         let in_use = holders.in_use.get();
         let has_two_arches =
-            in_use.values().map(|it| it.release.arch.to_string()).collect::<BTreeSet<_>>().len() > 1;
+            in_use.values().map(|known| known.release.arch.to_string()).collect::<BTreeSet<_>>().len() > 1;
         let mut images = Vec::new();
         for known in in_use.values() {
             let mut image = format!("{} {}", known.release.name, known.release.version);

@@ -40,7 +40,7 @@ struct Module {
 
 /// What the configured parameters need to take effect.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Verdict {
+pub(super) struct ParameterNeeds {
     /// The modules that need a reboot, each with its parameters.
     pub(super) needs_reboot: Vec<String>,
     pub(super) problems: Vec<String>,
@@ -48,8 +48,8 @@ pub(super) struct Verdict {
 
 impl OwnSystem {
     /// Checks the parameters of the modules of this machine's `system`.
-    pub(super) fn judge_modules(&self, settings: &ActiveSettings, system: Option<&System>) -> Verdict {
-        let Some(system) = system else { return Verdict::default() };
+    pub(super) fn judge_modules(&self, settings: &ActiveSettings, system: Option<&System>) -> ParameterNeeds {
+        let Some(system) = system else { return ParameterNeeds::default() };
         // A disk's boot loader has its own kernel line.
         let is_on_line = |module: &str| {
             self.options.role.stores_in_memory()
@@ -99,8 +99,12 @@ impl Loaded {
 
     /// Compares with the `configured` parameters. `is_on_line` tells whether the next boot has those of a module on its
     /// kernel line.
-    fn judge(&self, configured: &BTreeMap<String, String>, is_on_line: impl Fn(&str) -> bool) -> Verdict {
-        let mut verdict = Verdict::default();
+    fn judge(
+        &self,
+        configured: &BTreeMap<String, String>,
+        is_on_line: impl Fn(&str) -> bool,
+    ) -> ParameterNeeds {
+        let mut verdict = ParameterNeeds::default();
         for (name, wanted) in configured.iter().filter(|(_, wanted)| !wanted.trim().is_empty()) {
             let Some(module) = self.0.get(name) else { continue };
             let given = values(if module.is_built_in { "" } else { &module.given });

@@ -47,12 +47,12 @@ pub(crate) struct Edit {
 
 /// The entries that a configuration has changed on this machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Change {
+pub(crate) struct ChangedEntries {
     pub(crate) generation: u64,
     pub(crate) edits: BTreeMap<String, Edit>,
 }
 
-impl Change {
+impl ChangedEntries {
     /// Returns this change and a `later` one as one.
     fn then(mut self, later: Self) -> Self {
         for (name, edit) in later.edits {
@@ -82,7 +82,7 @@ pub(crate) enum Reason {
 /// A change that is undone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Undone {
-    pub(crate) change: Change,
+    pub(crate) change: ChangedEntries,
     pub(crate) reason: Reason,
 }
 
@@ -114,7 +114,7 @@ pub(crate) struct Observation {
 
 /// What a trial has decided.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum TrialOutcome {
     /// The change stays.
     Confirmed,
     /// The machine must return to the entries before this change.
@@ -140,9 +140,9 @@ enum Attempt {
 /// A change whose verdict is open.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Open {
-    change: Change,
+    change: ChangedEntries,
     /// The changes before it that were still watched. They are undone too if this one is not enough.
-    older: Option<Change>,
+    older: Option<ChangedEntries>,
     witnesses: Vec<SocketAddr>,
     attempt: Attempt,
     /// Whether the change is that of the boot.
@@ -251,7 +251,7 @@ impl Trial {
     }
 
     /// Takes the entries `wanted` by the settings `source` as applied, except for undone ones. Returns what that changes.
-    pub(crate) fn want(&mut self, wanted: &Entries, source: Hash, generation: u64) -> Change {
+    pub(crate) fn want(&mut self, wanted: &Entries, source: Hash, generation: u64) -> ChangedEntries {
         self.review(wanted);
         let mut next: BTreeMap<String, Version> =
             wanted.iter().map(|(name, value)| (name.clone(), Version { value: *value, source })).collect();
@@ -272,7 +272,7 @@ impl Trial {
             }
         }
         self.applied = Some(next);
-        Change { generation, edits }
+        ChangedEntries { generation, edits }
     }
 
     /// Begins to watch the entries that a machine boots with. It would undo the `suspects` first, and then the `others`.
@@ -287,7 +287,7 @@ impl Trial {
             let applied = self.applied.iter().flatten().filter(|(name, _)| names.contains(*name));
             let edits =
                 applied.map(|(name, it)| (name.clone(), Edit { before: None, after: Some(it.value) }));
-            Change { generation, edits: edits.collect() }
+            ChangedEntries { generation, edits: edits.collect() }
         });
         let mut changes = [suspects, others].into_iter().filter(|change| !change.edits.is_empty());
         let Some(first) = changes.next() else { return };
@@ -301,7 +301,7 @@ impl Trial {
     /// Begins to watch a change that is about to be applied. Without `witnesses` the machine has no peers to lose.
     pub(crate) fn begin(
         &mut self,
-        change: Change,
+        change: ChangedEntries,
         mut witnesses: Vec<SocketAddr>,
         is_blocked: bool,
         now: Duration,
@@ -364,7 +364,7 @@ impl Trial {
     }
 
     /// Returns the changes that are undone now, the latest first.
-    pub(crate) fn undone(&self) -> impl Iterator<Item = (&Change, Reason)> {
+    pub(crate) fn undone(&self) -> impl Iterator<Item = (&ChangedEntries, Reason)> {
         let open = self.open.iter().filter_map(|open| Some((&open.change, open.undone?)));
         open.chain(self.refused.iter().rev().map(|undone| (&undone.change, undone.reason)))
     }
@@ -415,7 +415,7 @@ impl Trial {
     }
 
     /// Judges by a probe that has ended `now`.
-    pub(crate) fn observe(&mut self, seen: Observation, now: Duration) -> Option<Verdict> {
+    pub(crate) fn observe(&mut self, seen: Observation, now: Duration) -> Option<TrialOutcome> {
         let open = self.open.as_mut()?;
         open.clock.was_busy = seen.is_busy;
         open.clock.next_probe = now + PAUSE;
@@ -428,13 +428,13 @@ impl Trial {
         }
     }
 
-    fn watch(&mut self, seen: Observation, now: Duration) -> Option<Verdict> {
+    fn watch(&mut self, seen: Observation, now: Duration) -> Option<TrialOutcome> {
         let open = self.open.as_mut()?;
         if seen.loses_large_packets {
             // Small packets pass, so the switch has not failed.
             let undone = Undone { change: self.open.take()?.change, reason: Reason::LargePackets };
             self.refused.push(undone.clone());
-            return Some(Verdict::Undo(undone));
+            return Some(TrialOutcome::Undo(undone));
         }
         open.was_blocked &= seen.is_blocked;
         // At a boot, the firewall may be the image's own.
@@ -450,7 +450,7 @@ impl Trial {
                 return None;
             }
             self.open = None;
-            return Some(Verdict::Confirmed);
+            return Some(TrialOutcome::Confirmed);
         }
         open.has_passed = false;
         let (since, port) = open.clock.lost.get_or_insert((now, PortTime::default()));
@@ -462,16 +462,16 @@ impl Trial {
         self.undo(if seen.has_answer { Reason::Blocked } else { Reason::Silence }, now)
     }
 
-    fn undo(&mut self, reason: Reason, now: Duration) -> Option<Verdict> {
+    fn undo(&mut self, reason: Reason, now: Duration) -> Option<TrialOutcome> {
         let open = self.open.as_mut()?;
         open.undone = Some(reason);
         open.clock = Clock::at(now);
         self.undone_at = Some(now);
         self.has_undone_boot |= open.is_boot;
-        Some(Verdict::Undo(Undone { change: open.change.clone(), reason }))
+        Some(TrialOutcome::Undo(Undone { change: open.change.clone(), reason }))
     }
 
-    fn await_peers(&mut self, reason: Reason, seen: Observation, now: Duration) -> Option<Verdict> {
+    fn await_peers(&mut self, reason: Reason, seen: Observation, now: Duration) -> Option<TrialOutcome> {
         let open = self.open.as_mut()?;
         if seen.has_answer && !(reason == Reason::Blocked && seen.is_blocked) {
             return self.peers_returned(now);
@@ -489,10 +489,10 @@ impl Trial {
         }
         self.open = None;
         self.next_attempt = Attempt::Unwatched;
-        Some(Verdict::Redo)
+        Some(TrialOutcome::Redo)
     }
 
-    fn peers_returned(&mut self, now: Duration) -> Option<Verdict> {
+    fn peers_returned(&mut self, now: Duration) -> Option<TrialOutcome> {
         let Open { change, witnesses, undone, attempt, is_boot, was_alone, clock, .. } = self.open.take()?;
         let reason = undone?;
         let prompt = match self.scope {
@@ -504,14 +504,14 @@ impl Trial {
         if reason == Reason::Silence && attempt == Attempt::First && may_be_switch {
             self.next_attempt = Attempt::Second;
             self.next_witnesses = witnesses;
-            return Some(Verdict::Redo);
+            return Some(TrialOutcome::Redo);
         }
         self.refused.push(Undone { change, reason });
-        Some(Verdict::Refused)
+        Some(TrialOutcome::Refused)
     }
 }
 
-fn together(older: Option<Change>, newer: Change) -> Change {
+fn together(older: Option<ChangedEntries>, newer: ChangedEntries) -> ChangedEntries {
     match older {
         Some(older) => older.then(newer),
         None => newer,

@@ -72,7 +72,7 @@ impl Witnesses {
         if machines.is_empty() && !operators.iter().any(is_reachable) {
             return Vec::new();
         }
-        operators.retain(|it| with_any_operator || is_reachable(it));
+        operators.retain(|node| with_any_operator || is_reachable(node));
         let own = self.options.address.addr().to_bits();
         compact::sort_by_key(&mut machines, |it| it.address.to_bits().wrapping_sub(own));
         let step = machines.len().div_ceil(MAX_ASKED - MAX_OPERATORS).max(1);
@@ -115,7 +115,7 @@ impl Witnesses {
     async fn connected_operators(&self) -> Vec<SocketAddr> {
         let members = self.members.get();
         let all = members.iter().map(|member| &member.info);
-        let operators = all.filter(|it| it.keeping.is_some_and(|keeping| keeping.is_operator));
+        let operators = all.filter(|node| node.keeping.is_some_and(|keeping| keeping.is_operator));
         let asked = operators.map(|it| async {
             let answers = self.swarm.answers(it.node).await;
             it.swarm_address().filter(|_| answers)

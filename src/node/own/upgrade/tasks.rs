@@ -15,7 +15,7 @@ use machine::disk::slots::Unfit;
 use machine::lazy_root::LazyFiles;
 use machine::soft_reboot;
 use model::builds;
-use operator::store_plan::{RootFacts, Verdict, plan};
+use operator::store_plan::{RootFacts, StoreDecision, plan};
 use operator::waves::object_id;
 use parking_lot::Mutex;
 use rollout::upgrade::{Failure, Memory, Outcome, Reboot, Task};
@@ -234,7 +234,7 @@ impl Tasks {
             has_boot_blobs: releases.get(release).is_some(),
             ..RootFacts::abandoned(root)
         });
-        if let Verdict::Delete(_) = plan(&facts).roots[&root] {
+        if let StoreDecision::Delete(_) = plan(&facts).roots[&root] {
             self.fetcher.forget(root).await?;
         }
         Ok(())

@@ -111,7 +111,7 @@ impl Task for StateWriter {
 }
 
 impl StateWriter {
-    async fn write(&self, changed: Vec<Change>, own: Option<&(Mac, MachineState)>) {
+    async fn write(&self, changed: Vec<NewProgress>, own: Option<&(Mac, MachineState)>) {
         let macs = changed.iter().map(|change| change.mac).chain(own.map(|(mac, _)| *mac));
         let macs: BTreeSet<[u8; 6]> = macs.map(|mac| mac.0).collect();
         let known = self.states.read_some(|key| macs.contains(key)).await;
@@ -121,7 +121,7 @@ impl StateWriter {
             if known.get(&change.mac).is_some_and(|known| change.is_overtaken(known, Instant::now())) {
                 continue;
             }
-            let Change { mac, progress, is_new_boot, .. } = change;
+            let NewProgress { mac, progress, is_new_boot, .. } = change;
             // Any user of a running machine can request boot files. Only firmware and root can ask for an address.
             let is_from_user =
                 !progress.is_firmware && known.get(&mac).is_some_and(|it| self.is_in_service(mac, it));
@@ -289,14 +289,14 @@ async fn wait_for_earlier_state(options: Arc<Options>, swarm: SwarmHandle, phase
 }
 
 /// New progress of a machine that boots from this node.
-struct Change {
+struct NewProgress {
     mac: Mac,
     progress: BootProgress,
     firmware_request: Option<FirmwareRequest>,
     is_new_boot: bool,
 }
 
-impl Change {
+impl NewProgress {
     /// Whether the machine has gone on to load its new kernel from another node, as the `known` state says.
     ///
     /// A node that lags would otherwise report the start of this boot as the failure of that kernel.
@@ -313,7 +313,7 @@ pub(crate) struct Reported(BTreeMap<String, (Instant, BootProgress)>);
 
 impl Reported {
     /// Returns the machines whose progress has changed since the last call.
-    fn take_changes(&mut self, Boots(boots): &Boots) -> Vec<Change> {
+    fn take_changes(&mut self, Boots(boots): &Boots) -> Vec<NewProgress> {
         self.0.retain(|client, (began, _)| boots.get(client).is_some_and(|boot| boot.began == *began));
         let mut changes = Vec::new();
         for (client, boot) in boots {
@@ -322,7 +322,7 @@ impl Reported {
                     self.0.insert(client.clone(), (boot.began, boot.progress.clone())).is_none();
                 if let Ok(mac) = client.parse() {
                     let firmware_request = boot.firmware_request();
-                    changes.push(Change {
+                    changes.push(NewProgress {
                         mac,
                         progress: boot.progress.clone(),
                         firmware_request,
@@ -355,7 +355,7 @@ mod tests {
                 author: NodeId(Hash::of(b"another node")),
             };
             let progress = BootProgress { is_firmware: true, ..BootProgress::default() };
-            Change { mac: Mac([2; 6]), progress, firmware_request, is_new_boot: true }
+            NewProgress { mac: Mac([2; 6]), progress, firmware_request, is_new_boot: true }
                 .is_overtaken(&known, now)
         };
         let request = Some(FirmwareRequest(asked));

@@ -28,7 +28,7 @@ pub(super) const WIDEN_AFTER: Duration = Duration::from_secs(30);
 
 /// What a node has found out about another one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Verdict {
+pub(crate) struct ReachReport {
     pub(super) target: NodeId,
     /// `None` if a suspect has passed the test.
     pub(super) obstacle: Option<Obstacle>,
@@ -37,7 +37,7 @@ pub(crate) struct Verdict {
 }
 
 /// The verdicts of each live node.
-pub(super) type Reports = BTreeMap<NodeId, Vec<Verdict>>;
+pub(super) type Reports = BTreeMap<NodeId, Vec<ReachReport>>;
 
 impl Contents for Reports {
     const TOPIC: u8 = OBSTACLES;
@@ -59,12 +59,12 @@ pub(super) fn is_settled(blockage: &Blockage, age: Duration) -> bool {
 
 /// Encodes a node's `verdicts`. Release 0.2.0 gets those whose target [`is_settled`].
 pub(super) fn encode(
-    verdicts: &[Verdict],
+    verdicts: &[ReachReport],
     is_settled: impl Fn(NodeId) -> bool,
 ) -> Result<Vec<u8>, CodecError> {
     let mut settled = List::new();
     let mut rest = Rest::new();
-    for Verdict { target, obstacle, only_confirms } in verdicts {
+    for ReachReport { target, obstacle, only_confirms } in verdicts {
         rest.push((*target, codec::encode(REPORT, obstacle)?, *only_confirms));
         if let Some(obstacle) = obstacle
             && !only_confirms
@@ -77,14 +77,18 @@ pub(super) fn encode(
 }
 
 /// Decodes a record of any release. A malformed one has no verdicts.
-pub(super) fn decode(bytes: &[u8]) -> Vec<Verdict> {
+pub(super) fn decode(bytes: &[u8]) -> Vec<ReachReport> {
     if let Ok((_, rest)) = codec::decode_prefix::<(List, Rest)>(REPORT, bytes) {
         let verdict = |(target, obstacle, only_confirms): (NodeId, Vec<u8>, bool)| {
-            Some(Verdict { target, obstacle: codec::decode_prefix(REPORT, &obstacle).ok()?, only_confirms })
+            Some(ReachReport {
+                target,
+                obstacle: codec::decode_prefix(REPORT, &obstacle).ok()?,
+                only_confirms,
+            })
         };
         return rest.into_iter().take(MAX_TESTED).filter_map(verdict).collect();
     }
-    let verdict = |(target, obstacle)| Verdict { target, obstacle: Some(obstacle), only_confirms: false };
+    let verdict = |(target, obstacle)| ReachReport { target, obstacle: Some(obstacle), only_confirms: false };
     compat::obstacles::decode(bytes).into_iter().map(verdict).collect()
 }
 
@@ -114,7 +118,7 @@ impl Suspicion {
 
 /// Returns the suspects.
 pub(super) fn suspicions(reports: &Reports) -> BTreeMap<NodeId, Suspicion> {
-    let mut by_target = BTreeMap::<NodeId, BTreeMap<NodeId, &Verdict>>::new();
+    let mut by_target = BTreeMap::<NodeId, BTreeMap<NodeId, &ReachReport>>::new();
     for (author, verdicts) in reports {
         for verdict in verdicts.iter().filter(|it| it.target != *author) {
             by_target.entry(verdict.target).or_default().insert(*author, verdict);
@@ -204,12 +208,12 @@ mod tests {
         Obstacle::Firewall { tcp: vec![80], udp: Vec::new() }
     }
 
-    fn about_0(obstacle: Option<Obstacle>) -> Verdict {
-        Verdict { target: id(0), obstacle, only_confirms: false }
+    fn about_0(obstacle: Option<Obstacle>) -> ReachReport {
+        ReachReport { target: id(0), obstacle, only_confirms: false }
     }
 
     /// Returns the reports of the nodes 1, 2 and so on.
-    fn reports(verdicts: &[&Verdict]) -> Reports {
+    fn reports(verdicts: &[&ReachReport]) -> Reports {
         (1..).zip(verdicts).map(|(author, verdict)| (id(author), vec![(*verdict).clone()])).collect()
     }
 
@@ -220,10 +224,10 @@ mod tests {
     #[test]
     fn one_witness_is_named_two_confirm_and_a_passed_test_refutes_one() {
         let [failed, passed] = [Some(firewall()), None].map(about_0);
-        let far = Verdict { only_confirms: true, ..failed.clone() };
+        let far = ReachReport { only_confirms: true, ..failed.clone() };
         let mtu = about_0(Some(Obstacle::Mtu(9000)));
         let is_confirmed =
-            |verdicts: &[&Verdict]| judged(&reports(verdicts)).get(&id(0)).map(|it| it.is_confirmed);
+            |verdicts: &[&ReachReport]| judged(&reports(verdicts)).get(&id(0)).map(|it| it.is_confirmed);
         assert_eq!(is_confirmed(&[&failed]), Some(false));
         assert_eq!(is_confirmed(&[&failed, &failed]), Some(true));
         assert_eq!(is_confirmed(&[&failed, &passed]), None);
@@ -267,7 +271,7 @@ mod tests {
     #[test]
     fn release_0_2_0_learns_of_one_witness_only_if_no_second_comes() {
         let failed = about_0(Some(firewall()));
-        let settled = |verdicts: &[&Verdict], age| is_settled(&judged(&reports(verdicts))[&id(0)], age);
+        let settled = |verdicts: &[&ReachReport], age| is_settled(&judged(&reports(verdicts))[&id(0)], age);
         assert!(!settled(&[&failed], Duration::ZERO));
         assert!(settled(&[&failed], WIDEN_AFTER));
         assert!(settled(&[&failed, &failed], Duration::ZERO));
@@ -283,7 +287,7 @@ mod tests {
     #[test]
     fn more_nodes_test_a_suspect_until_it_has_a_second_verdict() {
         let failed = about_0(Some(firewall()));
-        let asked = |verdicts: &[&Verdict], age| {
+        let asked = |verdicts: &[&ReachReport], age| {
             let suspicion = &suspicions(&reports(verdicts))[&id(0)];
             (0..100).filter(|rank| is_asked(suspicion, *rank, true, age)).count()
         };

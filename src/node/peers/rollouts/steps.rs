@@ -57,14 +57,14 @@ pub(crate) fn reports(states: &States, nodes: &[MemberInfo], before: &Reports) -
 }
 
 /// A change of the steps.
-pub(super) enum Change {
+pub(super) enum StepsChange {
     /// The steps of all machines.
     All(Reports),
     /// The steps that differ from the known ones.
     Some(Reports),
 }
 
-impl Change {
+impl StepsChange {
     /// Applies it, and returns whether the `steps` differ afterwards.
     pub(super) fn apply(self, steps: &mut Arc<Reports>) -> bool {
         match self {
@@ -98,13 +98,13 @@ impl StepReader {
     }
 
     /// Returns what has changed since the last call, whose result is part of `known`. `nodes` are sorted by id.
-    pub(super) async fn read(&mut self, nodes: Arc<[MemberInfo]>, known: &Reports) -> Change {
+    pub(super) async fn read(&mut self, nodes: Arc<[MemberInfo]>, known: &Reports) -> StepsChange {
         let has_other_nodes = !Arc::ptr_eq(&nodes, &self.nodes);
         self.nodes = nodes;
         let is_due = self.review.is_some_and(|review| review <= Instant::now());
         let news = self.news.take().filter(|_| !is_due);
         let Some(mut changed) = news.and_then(|records| self.merge(&records)) else {
-            return Change::All(self.read_all(known).await);
+            return StepsChange::All(self.read_all(known).await);
         };
         if has_other_nodes {
             // A state can arrive before the description of its author.
@@ -119,7 +119,7 @@ impl StepReader {
                 steps.insert(mac.0, report);
             }
         }
-        Change::Some(steps)
+        StepsChange::Some(steps)
     }
 
     async fn read_all(&mut self, known: &Reports) -> Reports {

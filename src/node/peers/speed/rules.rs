@@ -64,7 +64,7 @@ pub(super) fn is_far_slower(own: u64, other: u64) -> bool {
 
 /// The result of a test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum SpeedResult {
     /// The node sends only so many bytes per second.
     Slow(u64),
     Normal,
@@ -73,22 +73,22 @@ pub(super) enum Verdict {
 }
 
 /// Judges what the witnesses have measured so far, while the interface had the load `peak`.
-pub(super) fn judge(measured: &[Measured], peak: Load) -> Verdict {
+pub(super) fn judge(measured: &[Measured], peak: Load) -> SpeedResult {
     let own = measured.iter().map(|it| it.asker).fold(peak.sent, u64::max);
     if own >= FAST_ENOUGH {
-        return Verdict::Normal;
+        return SpeedResult::Normal;
     }
     if peak.is_disturbed() {
-        return Verdict::Open;
+        return SpeedResult::Open;
     }
     let others = measured.iter().filter_map(|it| it.other);
     let (faster, alike): (Vec<u64>, Vec<u64>) = others.partition(|other| is_far_slower(own, *other));
     if faster.len() >= WITNESSES {
-        Verdict::Slow(own)
+        SpeedResult::Slow(own)
     } else if alike.len() >= WITNESSES && faster.is_empty() {
-        Verdict::Normal
+        SpeedResult::Normal
     } else {
-        Verdict::Open
+        SpeedResult::Open
     }
 }
 
@@ -149,23 +149,23 @@ mod tests {
     #[test]
     fn two_witnesses_must_find_another_node_far_faster() {
         let slow = saw(MBIT, 25 * MBIT);
-        assert_eq!(judge(&[slow], sending(MBIT)), Verdict::Open);
-        assert_eq!(judge(&[slow, slow], sending(MBIT)), Verdict::Slow(MBIT));
+        assert_eq!(judge(&[slow], sending(MBIT)), SpeedResult::Open);
+        assert_eq!(judge(&[slow, slow], sending(MBIT)), SpeedResult::Slow(MBIT));
         let is_slow_too = saw(MBIT, MBIT);
-        assert_eq!(judge(&[is_slow_too, slow], sending(MBIT)), Verdict::Open);
-        assert_eq!(judge(&[is_slow_too, slow, slow], sending(MBIT)), Verdict::Slow(MBIT));
+        assert_eq!(judge(&[is_slow_too, slow], sending(MBIT)), SpeedResult::Open);
+        assert_eq!(judge(&[is_slow_too, slow, slow], sending(MBIT)), SpeedResult::Slow(MBIT));
         let fast = Measured { asker: 100 * MBIT, other: None };
-        assert_eq!(judge(&[slow, fast], sending(MBIT)), Verdict::Normal);
+        assert_eq!(judge(&[slow, fast], sending(MBIT)), SpeedResult::Normal);
     }
 
     #[test]
     fn a_crowd_a_slow_fabric_and_a_busy_computer_make_no_node_slow() {
         let share = [saw(MBIT / 2, 25 * MBIT); 2];
-        assert_eq!(judge(&share, sending(25 * MBIT)), Verdict::Normal);
-        assert_eq!(judge(&[saw(MBIT / 2, 10 * MBIT); 2], sending(10 * MBIT)), Verdict::Normal);
-        assert_eq!(judge(&[saw(MBIT, MBIT); 2], sending(MBIT)), Verdict::Normal);
-        assert_eq!(judge(&share, Load { is_starved: true, ..sending(MBIT) }), Verdict::Open);
-        assert_eq!(judge(&share, Load { received: 25 * MBIT, ..sending(MBIT) }), Verdict::Open);
+        assert_eq!(judge(&share, sending(25 * MBIT)), SpeedResult::Normal);
+        assert_eq!(judge(&[saw(MBIT / 2, 10 * MBIT); 2], sending(10 * MBIT)), SpeedResult::Normal);
+        assert_eq!(judge(&[saw(MBIT, MBIT); 2], sending(MBIT)), SpeedResult::Normal);
+        assert_eq!(judge(&share, Load { is_starved: true, ..sending(MBIT) }), SpeedResult::Open);
+        assert_eq!(judge(&share, Load { received: 25 * MBIT, ..sending(MBIT) }), SpeedResult::Open);
     }
 
     #[test]

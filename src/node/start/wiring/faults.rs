@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Wiring;
-use crate::content::repair::Repair;
+use crate::content::repair::StoreRepair;
 use crate::peers::clock::{Clock, SystemClocks};
 use crate::peers::clones::Clones;
 use crate::peers::faults::writer::FaultWriter;
@@ -87,7 +87,7 @@ impl Wiring {
 
     /// Starts to replace damaged chunks.
     pub(super) fn start_repair(&mut self) {
-        self.tasks.spawn(Repair {
+        self.tasks.spawn(StoreRepair {
             fetcher: self.fetcher(),
             share: self.read.share.clone(),
             damage_fault: self.fault_slot(FaultSource::Damage),

@@ -105,7 +105,8 @@ pub(super) fn encrypt(planner: &mut Planner<'_>, next: &LoadedConfig) -> anyhow:
             let had = before.map(Encrypted::readers).unwrap_or_default();
             let has = encrypted.readers();
             let is_new = |key: Key| has.contains(&key) && !had.contains(&key);
-            new_readers.extend(machines.iter().copied().filter(|it| keys.of(it).is_some_and(is_new)));
+            new_readers
+                .extend(machines.iter().copied().filter(|machine| keys.of(machine).is_some_and(is_new)));
             encryption.is_changed = true;
         }
         encryption.files.insert(name.clone(), encrypted.encode()?);

@@ -151,8 +151,8 @@ impl Bench {
                 let system = self
                     .machines
                     .iter()
-                    .find(|it| it.mac == Some(Mac(*mac)))
-                    .and_then(|it| it.system.as_ref());
+                    .find(|machine| machine.mac == Some(Mac(*mac)))
+                    .and_then(|machine| machine.system.as_ref());
                 if system.is_some_and(|system| system.version == status.rollout.to) {
                     listed.state = State::Settled;
                 }

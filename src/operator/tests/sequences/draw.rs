@@ -5,7 +5,7 @@ use std::rc::Rc;
 use bootfabric_operator::marks::Kind;
 use bootfabric_operator::plan::Harm;
 use fastrand::Rng;
-use rollout::operator::Change;
+use rollout::operator::RolloutChange;
 use rollout::{ALL, CONFIG};
 
 use crate::files::{Dhcp, Files, GROUPS, Init, Loader, MACHINES, RENAMED, REPLACED};
@@ -55,7 +55,7 @@ impl Beginning {
     pub fn steps(self) -> Vec<Step> {
         let run = |command| Step::Run(ANN, command, &[]);
         let start = |group| run(Command::Start { version: "2".into(), group, all_off: false });
-        let finish = |group: &str| run(Command::Change(group.into(), Change::Finish));
+        let finish = |group: &str| run(Command::Change(group.into(), RolloutChange::Finish));
         let mut steps = vec![run(BUILD), run(Command::Set(self.files()))];
         steps.extend(MACHINES.map(Step::Boot));
         steps.extend([Step::Wait(0), run(BUILD)]);
@@ -151,7 +151,7 @@ impl Draw<'_> {
         steps.push(match self.rng.u8(..5) {
             0 => Step::Run(last, Command::Undo(None), &[]),
             1 => Step::Run(last, Command::Back(CONFIG.into()), &[]),
-            _ => Step::Run(last, Command::Change(CONFIG.into(), Change::Finish), allowed),
+            _ => Step::Run(last, Command::Change(CONFIG.into(), RolloutChange::Finish), allowed),
         });
         if self.rng.u8(..3) == 0 {
             steps.extend([Step::Wait(5), Step::Run(1 - last, Command::PlainBack, &[])]);
@@ -206,7 +206,7 @@ impl Draw<'_> {
         let run = |command| Step::Run(who, command, &[]);
         let start =
             |later, group| run(Command::Start { version: table.next_version(later), group, all_off: false });
-        let finish = run(Command::Change(ALL.into(), Change::Finish));
+        let finish = run(Command::Change(ALL.into(), RolloutChange::Finish));
         vec![
             run(BUILD),
             start(1, "a"),
@@ -223,7 +223,7 @@ impl Draw<'_> {
         let job = Step::Run(CI, Command::Waves(self.files(CI)), &[]);
         let mut steps = vec![job.clone(), Step::Wait(5)];
         if self.rng.u8(..3) == 0 {
-            steps.push(Step::Run(CI, Command::Change(CONFIG.into(), Change::Finish), &[]));
+            steps.push(Step::Run(CI, Command::Change(CONFIG.into(), RolloutChange::Finish), &[]));
         }
         steps.extend([Step::Run(who, Command::Undo(None), &[]), job]);
         steps
@@ -326,7 +326,7 @@ impl Draw<'_> {
                 | Command::Start { .. }
                 | Command::Back(_)
                 | Command::PlainBack
-                | Command::Change(_, Change::Finish | Change::Resume)
+                | Command::Change(_, RolloutChange::Finish | RolloutChange::Resume)
                 | Command::Reboot(_)
                 | Command::Settle { .. }
         );
@@ -359,8 +359,11 @@ impl Draw<'_> {
             12 if is_private => Command::Admit(machine),
             13 if is_private => Command::Revoke(machine),
             14..=15 => {
-                let skip = Change::Skip(self.rng.u32(..3));
-                Command::Change(self.rolled_group(who), pick(self.rng, &[Change::Hold, Change::Resume, skip]))
+                let skip = RolloutChange::Skip(self.rng.u32(..3));
+                Command::Change(
+                    self.rolled_group(who),
+                    pick(self.rng, &[RolloutChange::Hold, RolloutChange::Resume, skip]),
+                )
             }
             _ => self.choice(who),
         }
@@ -385,7 +388,7 @@ impl Draw<'_> {
     }
 
     fn finish(&mut self, who: usize) -> Command {
-        Command::Change(self.rolled_group(who), Change::Finish)
+        Command::Change(self.rolled_group(who), RolloutChange::Finish)
     }
 
     fn remove(&mut self, who: usize) -> Command {

@@ -9,7 +9,7 @@ use bootfabric_operator::plan::{Harm, Outcome};
 use bootfabric_operator::publish::Intent;
 use bootfabric_operator::rollouts;
 use bootfabric_operator::view::{Addressing, Observed};
-use rollout::operator::Change;
+use rollout::operator::RolloutChange;
 use rollout::{ALL, CONFIG};
 
 use crate::files::{RENAMED, REPLACED, mac};
@@ -90,7 +90,7 @@ pub fn run(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyh
                 later.sign_without_plan(|signer| marks::change(signer, &[name], None, "", Intent::Record))?;
             Ok(Done { after: cleared.after, ..done })
         }
-        (Some(Planted::FinishesWavesAsOldProgram), Command::Change(group, Change::Finish), _)
+        (Some(Planted::FinishesWavesAsOldProgram), Command::Change(group, RolloutChange::Finish), _)
             if group == CONFIG =>
         {
             terminal.finish_as_old_program()

@@ -14,7 +14,7 @@ use fabric::trust::{Arch, Release, RootFormat, RootMode};
 use linux::mac::Mac;
 use model::foreign::LOCAL_DISK;
 use rollout::ALL;
-use rollout::operator::{Amount, Change};
+use rollout::operator::{Amount, RolloutChange};
 
 use crate::files::{Files, IMAGE};
 use crate::planted::Planted;
@@ -74,10 +74,10 @@ pub fn of(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyho
         })),
         Command::Back(group) => Request::TakeBack { group: Some(group), health: None, allowed },
         Command::PlainBack => Request::TakeBack { group: None, health: None, allowed },
-        Command::Change(group, Change::Hold) => Request::Hold { group: Some(group) },
-        Command::Change(group, Change::Resume) => Request::Resume { group: Some(group), allowed },
-        Command::Change(group, Change::Finish) => Request::Finish { group: Some(group), allowed },
-        Command::Change(group, Change::Skip(place)) => {
+        Command::Change(group, RolloutChange::Hold) => Request::Hold { group: Some(group) },
+        Command::Change(group, RolloutChange::Resume) => Request::Resume { group: Some(group), allowed },
+        Command::Change(group, RolloutChange::Finish) => Request::Finish { group: Some(group), allowed },
+        Command::Change(group, RolloutChange::Skip(place)) => {
             let listed =
                 terminal.table.rollout(&group).and_then(|rollout| rollout.machines.get(place as usize));
             let machines = Mac(*listed.context("the rollout has no such machine")?).to_string();

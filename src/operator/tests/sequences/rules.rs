@@ -52,14 +52,14 @@ pub struct Violation {
     pub text: String,
 }
 
-pub type Verdict<T = ()> = Result<T, Violation>;
+pub type RuleResult<T = ()> = Result<T, Violation>;
 
 /// The notable situations of a sequence.
 pub type Reached = BTreeSet<&'static str>;
 
 impl Rule {
     /// Fails with `text` unless the rule `holds`.
-    fn require(self, holds: bool, text: impl FnOnce() -> String) -> Verdict {
+    fn require(self, holds: bool, text: impl FnOnce() -> String) -> RuleResult {
         if holds { Ok(()) } else { Err(Violation { rule: self, text: text() }) }
     }
 }

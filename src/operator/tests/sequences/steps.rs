@@ -5,7 +5,7 @@ use std::fmt;
 use bootfabric_operator::marks::Kind;
 use bootfabric_operator::plan::Harm;
 use fabric::id::NodeId;
-use rollout::operator::Change;
+use rollout::operator::RolloutChange;
 
 use crate::files::{Files, IMAGE};
 
@@ -70,7 +70,7 @@ pub enum Command {
     Back(String),
     /// `rollout back` without `--group`.
     PlainBack,
-    Change(String, Change),
+    Change(String, RolloutChange),
     Reboot(Vec<&'static str>),
     Mark(&'static str, Option<Kind>),
     /// `power off`.
@@ -112,9 +112,9 @@ impl Command {
             Self::Start { .. } => "rollout start",
             Self::Back(_) => "rollout back",
             Self::PlainBack => "rollout back <without --group>",
-            Self::Change(_, Change::Hold) => "rollout hold",
-            Self::Change(_, Change::Resume) => "rollout resume",
-            Self::Change(_, Change::Finish) => "rollout finish",
+            Self::Change(_, RolloutChange::Hold) => "rollout hold",
+            Self::Change(_, RolloutChange::Resume) => "rollout resume",
+            Self::Change(_, RolloutChange::Finish) => "rollout finish",
             Self::Change(..) => "rollout skip",
             Self::Reboot(_) => "reboot",
             Self::Mark(..) => "mark",
@@ -163,7 +163,7 @@ impl fmt::Display for Command {
             Self::Start { version, group, all_off } => {
                 write!(f, " {IMAGE}@{version} --group {group}{}", option(all_off, " --all-off"))
             }
-            Self::Change(group, Change::Skip(place)) => write!(f, " <machine {place} of {group}>"),
+            Self::Change(group, RolloutChange::Skip(place)) => write!(f, " <machine {place} of {group}>"),
             Self::Back(group) | Self::Change(group, _) => write!(f, " --group {group}"),
             Self::Reboot(machines) => write!(f, " {}", machines.join(",")),
             Self::Mark(machine, kind) => write!(f, " {} {machine}", kind.map_or("clear", Kind::word)),

@@ -14,7 +14,7 @@ use bootfabric_operator::rollouts;
 use bootfabric_operator::view::View;
 use fabric::heads::Heads;
 use rollout::CONFIG;
-use rollout::operator::Change;
+use rollout::operator::RolloutChange;
 
 use crate::planted::{self, Planted};
 use crate::requests;
@@ -94,7 +94,8 @@ impl Terminal<'_> {
 
     /// Finishes waves as any other rollout, which leaves their configuration inactive.
     pub fn finish_as_old_program(&self) -> anyhow::Result<Done> {
-        let finished = self.table.fabric.waves().context("there are no waves")?.changed(Change::Finish)?;
+        let finished =
+            self.table.fabric.waves().context("there are no waves")?.changed(RolloutChange::Finish)?;
         self.sign_without_plan(|signer| rollouts::sign(signer, CONFIG, &finished))
     }
 

@@ -10,7 +10,7 @@ use bootfabric_operator::policy::{Forbidden, Policy};
 use bootfabric_operator::publish::Moment;
 use bootfabric_operator::view::{Sight, View};
 use fastrand::Rng;
-use rollout::operator::Change;
+use rollout::operator::RolloutChange;
 use rollout::status::{Details, RolloutStatus};
 use rollout::{ALL, Action, CONFIG, Knowledge, Mac, Progress, REBOOT, Report, Reports, Rollout, State, Step};
 
@@ -193,7 +193,7 @@ impl Site {
                 Command::Waves(Files { init: Some((section, Init::Optional)), ..self.table.files.clone() })
             }
             6 => Command::Back(group),
-            7 | 8 => Command::Change(group, Change::Finish),
+            7 | 8 => Command::Change(group, RolloutChange::Finish),
             9 | 10 => Command::Mark(
                 machine,
                 rng.choice([Some(Kind::Repair), Some(Kind::Repair), Some(Kind::Off), None]).unwrap(),

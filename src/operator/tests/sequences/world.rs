@@ -8,7 +8,7 @@ use bootfabric_operator::plan::{Harm, Outcome, Refused};
 use bootfabric_operator::publish::{Moment, Retention};
 use bootfabric_operator::view::{Sight, View};
 use model::settings::MAX_EARLIER;
-use rollout::operator::Change;
+use rollout::operator::RolloutChange;
 use rollout::{ALL, CONFIG};
 
 use crate::files::{Files, MACHINES};
@@ -18,7 +18,7 @@ use crate::lookups::Answers;
 use crate::planted::Planted;
 use crate::rules::corrections::{self, Undone};
 use crate::rules::undo::{self, Memory};
-use crate::rules::{Verdict, policy, present, signing::Signing, succession, waves};
+use crate::rules::{RuleResult, policy, present, signing::Signing, succession, waves};
 use crate::steps::{CI, Command, Link, OPERATORS, Step};
 use crate::table::{Shared, Table};
 use crate::terminal::{Done, Terminal};
@@ -98,7 +98,7 @@ impl World {
     }
 
     /// Carries out `step`, and checks the rules.
-    pub fn step(&mut self, step: &Step) -> Verdict {
+    pub fn step(&mut self, step: &Step) -> RuleResult {
         let cluster = self.cluster.clone();
         let hosts = self.hosts.clone();
         match step {
@@ -125,7 +125,7 @@ impl World {
     }
 
     /// Lets all computers meet, and checks that a node can start.
-    pub fn end(&mut self) -> Verdict {
+    pub fn end(&mut self) -> RuleResult {
         for who in 0..OPERATORS.len() {
             if self.computers[who].link != Link::Connected {
                 self.step(&Step::Link(who, Link::Connected))?;
@@ -149,7 +149,7 @@ impl World {
         hosts::wait(&mut self.hosts, &self.shared, &self.cluster, turns);
     }
 
-    fn change_link(&mut self, who: usize, link: Link) -> Verdict {
+    fn change_link(&mut self, who: usize, link: Link) -> RuleResult {
         self.note(|| format!("{}: the link is now {link:?}", OPERATORS[who]));
         let computer = &mut self.computers[who];
         if computer.link == Link::Connected {
@@ -180,13 +180,13 @@ impl World {
     }
 
     /// Runs the script of a deployment. It ends at the first command that fails.
-    fn deploy(&mut self, files: &Files) -> Verdict {
+    fn deploy(&mut self, files: &Files) -> RuleResult {
         if !self.run(CI, &Command::Waves(files.clone()), &[])? {
             return Ok(());
         }
         if self.computers[CI].table.fabric.pending_waves().is_some() {
             self.wait(MACHINES.len());
-            if !self.run(CI, &Command::Change(CONFIG.into(), Change::Finish), &[])? {
+            if !self.run(CI, &Command::Change(CONFIG.into(), RolloutChange::Finish), &[])? {
                 return Ok(());
             }
         }
@@ -206,7 +206,7 @@ impl World {
         self.wait(MACHINES.len());
         let is_marked = |host: &Host| host.standing(&self.cluster, Sight::Current) == Standing::Marked;
         let has_mark = self.hosts.iter().any(is_marked);
-        if self.run(CI, &Command::Change(ALL.into(), Change::Finish), &[])? && has_mark {
+        if self.run(CI, &Command::Change(ALL.into(), RolloutChange::Finish), &[])? && has_mark {
             self.reached.insert("a deployment beside a marked machine");
         }
         Ok(())
@@ -249,7 +249,7 @@ impl World {
     }
 
     /// Lets `who` type `command`, and returns whether it succeeded.
-    fn run(&mut self, who: usize, command: &Command, allowed: &[Harm]) -> Verdict<bool> {
+    fn run(&mut self, who: usize, command: &Command, allowed: &[Harm]) -> RuleResult<bool> {
         let Some(Done { after, outcome, .. }) = self.sign(who, command, allowed)? else { return Ok(false) };
         self.has_forced |= matches!(command, Command::Remove(_)) && allowed.contains(&Harm::Unbootable);
         if self.computers[who].link == Link::Connected {
@@ -275,7 +275,7 @@ impl World {
     }
 
     /// Sends `command` to the product, and checks its answer. Returns `None` for a refusal.
-    fn sign(&mut self, who: usize, command: &Command, allowed: &[Harm]) -> Verdict<Option<Done>> {
+    fn sign(&mut self, who: usize, command: &Command, allowed: &[Harm]) -> RuleResult<Option<Done>> {
         self.clock += 1;
         self.note(|| format!("{}$ {}", OPERATORS[who], command.words(allowed)));
         let shared = self.shared.clone();
@@ -310,7 +310,7 @@ impl World {
         Ok(Some(done))
     }
 
-    fn check_success(&mut self, terminal: &Terminal<'_>, signing: &Signing<'_>, done: &Done) -> Verdict {
+    fn check_success(&mut self, terminal: &Terminal<'_>, signing: &Signing<'_>, done: &Done) -> RuleResult {
         let Signing { shared, before, command: typed, allowed, .. } = *signing;
         let after = &done.after;
         let command = &done.meant(typed);
@@ -337,7 +337,7 @@ impl World {
         terminal: &Terminal<'_>,
         signing: &Signing<'_>,
         error: &anyhow::Error,
-    ) -> Verdict {
+    ) -> RuleResult {
         let Signing { command, allowed, .. } = *signing;
         signing.check_failure(error, &mut self.reached)?;
         if !matches!(error.downcast_ref(), Some(Refused::Harm { .. })) {

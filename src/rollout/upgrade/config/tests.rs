@@ -109,7 +109,7 @@ fn a_machine_reboots_once_and_fails_if_that_does_not_bring_the_change() {
 fn a_machine_in_service_that_undoes_the_change_stops_the_waves() {
     let mut machine = Machine::in_its_turn(&active(&[]));
     machine.sees(&changed(&[]));
-    machine.sees(&Applied { trial: Trial::Undone, ..changed(&[]) });
+    machine.sees(&Applied { trial: TrialState::Undone, ..changed(&[]) });
     assert!(machine.upgrade.memory().step.alarm.is_some());
 }
 

@@ -56,7 +56,7 @@ fn kept(index: usize, count: usize) -> Disk {
     member(index, count, |label| label.keep = true)
 }
 
-fn changed(mut disk: Disk, how: Change) -> Disk {
+fn changed(mut disk: Disk, how: LayoutChange) -> Disk {
     if let Some(Content::Scratch { change, code, .. }) = &mut disk.content {
         *change = Some(how);
         code.partial.push(std::mem::replace(&mut code.valid, DATA.into()));
@@ -65,7 +65,7 @@ fn changed(mut disk: Disk, how: Change) -> Disk {
 }
 
 fn altered(disk: Disk) -> Disk {
-    changed(disk, Change::Reformatted)
+    changed(disk, LayoutChange::Reformatted)
 }
 
 fn erasing(text: &str, code: &str) -> String {
@@ -217,7 +217,7 @@ fn a_kept_stripe_is_opened_in_its_own_order_or_not_at_all() {
 
 #[test]
 fn former_scratch_with_a_second_signature_is_data() {
-    for how in [Change::Added("a RAID member"), Change::Possible("a RAID member")] {
+    for how in [LayoutChange::Added("a RAID member"), LayoutChange::Possible("a RAID member")] {
         let disk = changed(fresh(0, 1), how);
         let decision = decide(FRESH, &[disk.clone(), empty()]);
         assert!(decision.starts_with("Make([1]) | d0 holds") && decision.contains(DATA), "{decision}");
@@ -233,8 +233,11 @@ fn former_scratch_with_a_second_signature_is_data() {
 
 #[test]
 fn kept_files_are_mounted_unless_a_change_is_certain() {
-    assert_eq!(decide(KEPT, &[kept(0, 2), changed(kept(1, 2), Change::Possible("data"))]), "Open([0, 1])");
-    for how in [Change::Added("a RAID member"), Change::Reformatted] {
+    assert_eq!(
+        decide(KEPT, &[kept(0, 2), changed(kept(1, 2), LayoutChange::Possible("data"))]),
+        "Open([0, 1])"
+    );
+    for how in [LayoutChange::Added("a RAID member"), LayoutChange::Reformatted] {
         let disk = changed(kept(0, 1), how);
         assert_refused(KEPT, &[disk.clone(), empty()], &format!("repair it, or set erase = \"{DATA}\""));
         let decision = decide(KEPT, &[Disk { obstacle: Some(Obstacle::InUse), ..disk }]);
@@ -291,8 +294,8 @@ fn any_disk() -> impl Strategy<Value = (Disk, bool)> {
         (kept(0, 2), true),
         (kept(1, 2), true),
         (altered(member(0, 1, set("c"))), true),
-        (changed(member(0, 1, set("c")), Change::Added("data")), true),
-        (changed(member(0, 1, set("c")), Change::Possible("data")), true),
+        (changed(member(0, 1, set("c")), LayoutChange::Added("data")), true),
+        (changed(member(0, 1, set("c")), LayoutChange::Possible("data")), true),
         (member(0, 1, |label| label.fabric = "theirs".into()), true),
         (Disk { obstacle: Some(Obstacle::InUse), ..empty() }, true),
     ])

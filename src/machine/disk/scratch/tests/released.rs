@@ -5,7 +5,7 @@ use std::io::Write;
 use super::others::{make_md, md_superblock, shell, write};
 use super::*;
 use crate::disk::partitions;
-use crate::disk::scratch::content::Change;
+use crate::disk::scratch::content::LayoutChange;
 
 const SET: &str = "6f1c0d2e-3b4a-4c5d-8e6f-708192a3b4c5";
 
@@ -117,12 +117,12 @@ fn the_members_of_a_stripe_are_checked_too() {
     assert_eq!(change(2 << 20, &b"XFSB".repeat(29 << 18)), None, "files");
     // That release did not clear the end of a partition.
     let (at, block) = md_superblock("1.0", 30 << 20);
-    assert_eq!(change((1 << 20) + at, &block), Some(Change::Possible("a RAID member")));
+    assert_eq!(change((1 << 20) + at, &block), Some(LayoutChange::Possible("a RAID member")));
     let (at, block) = md_superblock("1.2", 30 << 20);
-    assert_eq!(change((1 << 20) + at, &block), Some(Change::Reformatted));
+    assert_eq!(change((1 << 20) + at, &block), Some(LayoutChange::Reformatted));
     // The stripe as a whole has become a member.
     let block = md_superblock("1.0", 58 << 20).1;
-    assert_eq!(change((31 << 20) - 8192, &block), Some(Change::Added("a RAID member")));
+    assert_eq!(change((31 << 20) - 8192, &block), Some(LayoutChange::Added("a RAID member")));
 }
 
 /// The codes are those that `bootfabric disks` of that release shows.

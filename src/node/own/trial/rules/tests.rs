@@ -113,7 +113,7 @@ impl Machine {
                 && let Some(verdict) = self.trial.observe(seen, self.clock())
             {
                 let word = match verdict {
-                    Verdict::Undo(undone) => format!("{:?}", undone.reason),
+                    TrialOutcome::Undo(undone) => format!("{:?}", undone.reason),
                     other => format!("{other:?}"),
                 };
                 self.log.push(format!("{word} {}", self.now.as_secs()));

@@ -4,14 +4,14 @@ use std::rc::Rc;
 
 use rollout::{Action, CONFIG};
 
-use super::{Reached, Rule, Verdict};
+use super::{Reached, Rule, RuleResult};
 use crate::files::Files;
 use crate::steps::{CI, Command};
 use crate::table::Table;
 use crate::terminal::Terminal;
 
 /// Checks that `rollout back` without `--group` could mean the rollout of `group`.
-pub fn check_meant(before: &Table, group: &str) -> Verdict {
+pub fn check_meant(before: &Table, group: &str) -> RuleResult {
     let rollout = before.rollout(group).unwrap();
     let has_later_waves = before.rollout(CONFIG).is_some_and(|waves| waves.number > rollout.number);
     Rule::WayBackIsLatest.require(rollout.action != Action::Finished || !has_later_waves, || {
@@ -45,7 +45,7 @@ impl Undone {
         command: &Command,
         is_signed: bool,
         reached: &mut Reached,
-    ) -> Verdict {
+    ) -> RuleResult {
         let repeats = matches!(command, Command::Waves(files) if *files == self.files);
         if !repeats || terminal.who != CI || !Rc::ptr_eq(terminal.table, &self.table) {
             return Ok(());

@@ -10,7 +10,7 @@ use fabric::id::{NodeId, ObjectId};
 use rollout::Action;
 use rollout::operator::Amount;
 
-use super::{Reached, Rule, Verdict};
+use super::{Reached, Rule, RuleResult};
 use crate::files::{Dhcp, Files, IMAGE, Init, Loader, hardware, mac};
 use crate::judge;
 use crate::planted::Planted;
@@ -162,7 +162,7 @@ fn disturbed(terminal: &Terminal<'_>, done: &Done) -> Option<String> {
 }
 
 /// Proposes a `command` that has led to `typed` when an operator typed it. A mark is also proposed as `power off`.
-pub fn check(terminal: &Terminal<'_>, command: &Command, typed: &Table, reached: &mut Reached) -> Verdict {
+pub fn check(terminal: &Terminal<'_>, command: &Command, typed: &Table, reached: &mut Reached) -> RuleResult {
     let mut commands = vec![command.clone()];
     if let Command::Mark(machine, Some(_)) = command {
         commands.extend([Command::PowerOff(machine), Command::RecordOff(machine)]);
@@ -184,7 +184,7 @@ fn check_under(
     command: &Command,
     typed: &Table,
     reached: &mut Reached,
-) -> Verdict {
+) -> RuleResult {
     let Terminal { shared, table: before, .. } = *terminal;
     let is_widest = policy == of_group_a();
     let done = match terminal.propose(command, policy) {

@@ -7,7 +7,7 @@ use bootfabric_operator::view::Sight;
 use fabric::trust::{Arch, Head};
 use model::settings::RELEASE_HEAD;
 
-use super::{Rule, Verdict};
+use super::{Rule, RuleResult};
 use crate::files::{IMAGE, mac};
 use crate::hosts::{self, Host, Power, Standing};
 use crate::judge::{self, Fault};
@@ -59,7 +59,7 @@ fn is_disputed(table: &Table) -> bool {
 }
 
 /// Checks that `status` reports each change that has lost. Other rules excuse what follows from a conflict.
-fn check_conflicts(world: &World) -> Verdict {
+fn check_conflicts(world: &World) -> RuleResult {
     let table = &world.cluster;
     if !table.has_conflict() {
         return Ok(());
@@ -75,7 +75,7 @@ fn check_conflicts(world: &World) -> Verdict {
 }
 
 /// Checks that `status` reports the machines that would not start, even if a person has allowed that.
-pub fn check_status(world: &mut World) -> Verdict {
+pub fn check_status(world: &mut World) -> RuleResult {
     check_conflicts(world)?;
     let table = &world.cluster;
     // A machine that was expelled during its boot still waits for its files.
@@ -127,7 +127,7 @@ fn is_removed_after_use(fault: &Fault, common: &Table, merged: &Table) -> bool {
 
 /// Checks that a machine which had its versions on both `sides` still has them, unless the choices are in conflict.
 /// The sides have parted with the table `common`.
-pub fn check_meeting(world: &mut World, common: &Table, sides: [&Table; 2]) -> Verdict {
+pub fn check_meeting(world: &mut World, common: &Table, sides: [&Table; 2]) -> RuleResult {
     let merged = &world.cluster;
     if merged.has_conflict() {
         world.reached.insert("a conflict");
@@ -157,7 +157,7 @@ pub fn check_meeting(world: &mut World, common: &Table, sides: [&Table; 2]) -> V
 }
 
 /// Checks that `up` finds a release, if any machine has one to boot. Only a removal can change that.
-pub fn check_up(world: &mut World) -> Verdict {
+pub fn check_up(world: &mut World) -> RuleResult {
     let table = &world.cluster;
     let ask = |name: &str| judge::ask(&world.shared, table, name, None);
     let strangers = (!table.files.refuses_strangers).then_some("stranger");

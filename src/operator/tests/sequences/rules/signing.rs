@@ -6,7 +6,7 @@ use bootfabric_operator::view::Sight;
 use fabric::trust::Head;
 use rollout::{ALL, Action, CONFIG, REBOOT};
 
-use super::{Reached, Rule, Verdict};
+use super::{Reached, Rule, RuleResult};
 use crate::files::{GROUPS, IMAGE, mac};
 use crate::hosts::{Host, Power, Standing};
 use crate::judge::{self, Answer, Fault, Network};
@@ -27,7 +27,7 @@ pub struct Signing<'a> {
 
 impl Signing<'_> {
     /// Checks a command that has led to `after`, and has warned of `effects`.
-    pub fn check_success(&self, after: &Table, effects: &[Effect], reached: &mut Reached) -> Verdict {
+    pub fn check_success(&self, after: &Table, effects: &[Effect], reached: &mut Reached) -> RuleResult {
         for host in self.in_service() {
             self.check_machine(host, after, effects, reached)?;
         }
@@ -43,7 +43,7 @@ impl Signing<'_> {
     }
 
     /// Checks that a command which was refused for a harm would have done one. It would have led to `after`.
-    pub fn check_refusal(&self, after: &Table, reached: &mut Reached) -> Verdict {
+    pub fn check_refusal(&self, after: &Table, reached: &mut Reached) -> RuleResult {
         reached.insert("a harm is refused");
         if self.sight == Sight::NoNode {
             reached.insert("a harm is refused without a node");
@@ -82,7 +82,7 @@ impl Signing<'_> {
     }
 
     /// Checks the refusals that name no harm.
-    pub fn check_failure(&self, error: &anyhow::Error, reached: &mut Reached) -> Verdict {
+    pub fn check_failure(&self, error: &anyhow::Error, reached: &mut Reached) -> RuleResult {
         let text = error.to_string();
         match self.command {
             Command::Remove(version) if text.contains("--force") => self.check_kept(version, reached),
@@ -175,7 +175,7 @@ impl Signing<'_> {
         after: &Table,
         effects: &[Effect],
         reached: &mut Reached,
-    ) -> Verdict {
+    ) -> RuleResult {
         let name = host.name;
         // Nobody expects hardware back that is off, and whose name goes to other hardware.
         if after.files.successor_of(name).is_some() && !self.is_online(host) {
@@ -208,7 +208,7 @@ impl Signing<'_> {
     }
 
     /// Checks that no group and no fabric loses most of its machines at once.
-    fn check_losses(&self, after: &Table, reached: &mut Reached) -> Verdict {
+    fn check_losses(&self, after: &Table, reached: &mut Reached) -> RuleResult {
         for group in GROUPS.into_iter().chain([ALL]) {
             let files = &self.before.files;
             // A stranger that runs is part of the fabric too.
@@ -259,7 +259,7 @@ impl Signing<'_> {
         all
     }
 
-    fn check_reboot(&self, after: &Table) -> Verdict {
+    fn check_reboot(&self, after: &Table) -> RuleResult {
         let stopped = self.rebooting_into_nothing(after);
         Rule::HarmIsRefused.require(stopped.is_empty() || self.allows(Harm::Unbootable), || {
             format!("it reboots {stopped:?}")
@@ -267,7 +267,7 @@ impl Signing<'_> {
     }
 
     /// Checks that a new rollout reboots no machine into nothing, and waits for no marked one that is off.
-    fn check_turns(&self, after: &Table, group: &str) -> Verdict {
+    fn check_turns(&self, after: &Table, group: &str) -> RuleResult {
         let rollout = after.rollout(group).unwrap();
         // Kexec needs no address from DHCP, and keeps the key.
         let mut stopped = self.rebooting_into_nothing(after);
@@ -295,7 +295,7 @@ impl Signing<'_> {
     }
 
     /// Checks that the memberships follow the configuration that an operator has kept.
-    fn check_settled(&self, after: &Table) -> Verdict {
+    fn check_settled(&self, after: &Table) -> RuleResult {
         let was_in_conflict = !self.before.heads().lost_of(Head::CONFIG).is_empty();
         if !was_in_conflict || after.has_conflict() || !after.files.admits_listed {
             return Ok(());
@@ -308,7 +308,7 @@ impl Signing<'_> {
     }
 
     /// Checks what the rule of `image keep` has removed. Marks and silence make no difference here.
-    fn check_retired(&self, after: &Table, reached: &mut Reached) -> Verdict {
+    fn check_retired(&self, after: &Table, reached: &mut Reached) -> RuleResult {
         if after.versions().len() < self.before.versions().len() {
             reached.insert("a rule removes a version");
         }
@@ -347,7 +347,7 @@ impl Signing<'_> {
     }
 
     /// Checks that a machine needs a version which `image rm` keeps.
-    fn check_kept(&self, version: &str, reached: &mut Reached) -> Verdict {
+    fn check_kept(&self, version: &str, reached: &mut Reached) -> RuleResult {
         let release =
             self.before.versions().into_iter().find(|(own, _)| own == version).map(|(_, release)| release);
         let Some(release) = release else { return Ok(()) };

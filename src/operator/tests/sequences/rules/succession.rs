@@ -5,14 +5,14 @@ use bootfabric_operator::view::Sight;
 use rollout::Action;
 
 use super::signing::Signing;
-use super::{Reached, Rule, Verdict};
+use super::{Reached, Rule, RuleResult};
 use crate::files::mac;
 use crate::hosts::Host;
 use crate::steps::Command;
 use crate::table::Table;
 
 /// Checks a command that has led to `after`.
-pub fn check(signing: &Signing<'_>, after: &Table, reached: &mut Reached) -> Verdict {
+pub fn check(signing: &Signing<'_>, after: &Table, reached: &mut Reached) -> RuleResult {
     // The other side of a conflict has signed its own marks and rollouts.
     if matches!(signing.command, Command::Settle { .. }) {
         return Ok(());
@@ -30,7 +30,7 @@ pub fn check(signing: &Signing<'_>, after: &Table, reached: &mut Reached) -> Ver
     Ok(())
 }
 
-fn check_renamed(signing: &Signing<'_>, host: &Host, after: &Table, reached: &mut Reached) -> Verdict {
+fn check_renamed(signing: &Signing<'_>, host: &Host, after: &Table, reached: &mut Reached) -> RuleResult {
     let Some(mark) = host.mark(signing.before, signing.sight) else { return Ok(()) };
     // Only a connected node knows whether a boot has ended the mark `off`.
     if mark == Kind::Off && signing.sight != Sight::Current {
@@ -48,7 +48,7 @@ fn check_replaced(
     [old, new]: [&Host; 2],
     after: &Table,
     reached: &mut Reached,
-) -> Verdict {
+) -> RuleResult {
     let mark = new.mark(after, signing.sight);
     Rule::NamesFollowHardware
         .require(mark.is_none(), || format!("{} inherits the mark {mark:?}", new.name))?;

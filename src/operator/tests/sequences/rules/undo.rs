@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Reached, Rule, Verdict};
+use super::{Reached, Rule, RuleResult};
 use crate::files::Files;
 use crate::judge::{self, Answer};
 use crate::steps::Command;
@@ -10,7 +10,7 @@ use crate::table::{Shared, Table};
 use crate::world::Computer;
 
 /// Checks that a plain `config undo` has chosen the files that the last change has replaced.
-pub fn check_choice(shared: &Shared, before: &Table, after: &Table, command: &Command) -> Verdict {
+pub fn check_choice(shared: &Shared, before: &Table, after: &Table, command: &Command) -> RuleResult {
     if after.files != before.files && !matches!(command, Command::Settle { .. }) {
         shared.note_replaced(after.settings_id(), &before.files);
     }
@@ -46,7 +46,7 @@ impl Memory {
     }
 
     /// Checks that files which return give each machine its versions and its key again.
-    pub fn check(&self, shared: &Shared, after: &Table, command: &Command) -> Verdict<Reached> {
+    pub fn check(&self, shared: &Shared, after: &Table, command: &Command) -> RuleResult<Reached> {
         let mut reached = Reached::new();
         if !matches!(command, Command::Set(_) | Command::Undo(_)) {
             return Ok(reached);

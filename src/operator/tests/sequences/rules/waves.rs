@@ -2,10 +2,10 @@
 
 use bootfabric_operator::plan::Harm;
 use bootfabric_operator::waves;
-use rollout::operator::Change;
+use rollout::operator::RolloutChange;
 use rollout::{Action, CONFIG};
 
-use super::{Reached, Rule, Verdict};
+use super::{Reached, Rule, RuleResult};
 use crate::files::hardware;
 use crate::judge;
 use crate::steps::Command;
@@ -22,13 +22,13 @@ pub fn check(
     allowed: &[Harm],
     after: &Table,
     reached: &mut Reached,
-) -> Verdict {
+) -> RuleResult {
     let before = terminal.table;
     let proposal = before.candidate(terminal.shared);
     let has_other_settings = after.settings != before.settings;
     if has_other_settings {
         let proposed = before.fabric.waves().and_then(|waves| waves.candidate_generation());
-        let is_finish = *command == Command::Change(CONFIG.into(), Change::Finish);
+        let is_finish = *command == Command::Change(CONFIG.into(), RolloutChange::Finish);
         Rule::WavesEndAsSet.require(is_finish || Some(after.settings.generation) > proposed, || {
             "other settings have the generation of a proposal".into()
         })?;
@@ -36,7 +36,7 @@ pub fn check(
         Rule::WavesEndAsSet.require(has_ended, || "the waves outlast their base".into())?;
     }
     match (command, proposal) {
-        (Command::Change(group, Change::Finish), Some(files)) if group == CONFIG => {
+        (Command::Change(group, RolloutChange::Finish), Some(files)) if group == CONFIG => {
             Rule::WavesEndAsSet.require(after.files == files, || format!("<{}> is active", after.files))?;
             reached.insert("waves become active");
             check_like_set(terminal, &Command::Set(files), after)
@@ -63,7 +63,7 @@ pub fn check(
 }
 
 /// Checks that only the head of the waves has changed. Old nodes know no other way to a configuration.
-fn check_unchanged(before: &Table, after: &Table) -> Verdict {
+fn check_unchanged(before: &Table, after: &Table) -> RuleResult {
     let own = waves::head();
     let is_new = |known: &&fabric::heads::KnownHead| {
         known.head.name != own
@@ -76,7 +76,7 @@ fn check_unchanged(before: &Table, after: &Table) -> Verdict {
 }
 
 /// Checks that each machine would get the same after `set`.
-fn check_like_set(terminal: &Terminal<'_>, set: &Command, after: &Table) -> Verdict {
+fn check_like_set(terminal: &Terminal<'_>, set: &Command, after: &Table) -> RuleResult {
     let shared = terminal.shared;
     let Ok(Done { after: at_once, .. }) = terminal.run(set, Harm::ALL) else { return Ok(()) };
     for name in hardware() {

@@ -127,7 +127,7 @@ pub(super) fn harmful_change(world: &mut World) -> anyhow::Result<bool> {
     let Some(name) = victim(world, Machine::is_healthy) else { return Ok(false) };
     world.note(format!("the operator gives {name} a harmful sysctl, and takes it back"));
     let rack = world.site.machines[&name].rack;
-    let has_neighbour = world.workers_that(|it| it.rack == rack && it.is_healthy()).len() > 1;
+    let has_neighbour = world.workers_that(|worker| worker.rack == rack && worker.is_healthy()).len() > 1;
     for is_harmful in [true, false] {
         world.site.home.listed.entry(name.clone()).or_default().is_harmful = is_harmful;
         world.site.home.configure()?;

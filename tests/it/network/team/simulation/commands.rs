@@ -7,7 +7,7 @@ use fabric::trust::{Arch, DatedHead, Head, Release, RootFormat, RootMode, Signed
 use image::versions;
 use operator::publish::{Intent, Signer};
 use operator::{conflicts, marks, rollouts};
-use rollout::operator::{Amount, Change, Participant, Situation};
+use rollout::operator::{Amount, Participant, RolloutChange, Situation};
 use rollout::status::RolloutStatus;
 use rollout::{ALL as ALL_MACHINES, Rollout};
 
@@ -155,8 +155,13 @@ fn change(world: &mut World, signer: &mut Signer<'_>) -> anyhow::Result<String> 
     ensure!(!statuses.is_empty(), "there is no rollout");
     let known = world.dice.pick(&statuses);
     let group = &known.group;
-    let change =
-        world.dice.pick(&[None, None, Some(Change::Hold), Some(Change::Resume), Some(Change::Finish)]);
+    let change = world.dice.pick(&[
+        None,
+        None,
+        Some(RolloutChange::Hold),
+        Some(RolloutChange::Resume),
+        Some(RolloutChange::Finish),
+    ]);
     let participants = &participants(world, signer, group);
     let rollout = match change {
         Some(change) => known.rollout.changed(change)?,
@@ -178,13 +183,13 @@ fn mark(world: &mut World, signer: &mut Signer<'_>) -> anyhow::Result<String> {
     marks::change(signer, &[machine], kind, "", Intent::Decide)?;
     let statuses = statuses(signer);
     if world.defect != Some(Defect::MarkSignsWholeRollout) {
-        marks::skip_in_rollouts(signer, &statuses, &[machine], kind, Change::Skip)?;
+        marks::skip_in_rollouts(signer, &statuses, &[machine], kind, RolloutChange::Skip)?;
     } else if kind.is_some() {
         for known in statuses {
             sign_plainly(
                 signer,
                 &known.group,
-                &known.rollout.changed(Change::Skip(u32::try_from(number)?))?,
+                &known.rollout.changed(RolloutChange::Skip(u32::try_from(number)?))?,
             )?;
         }
     }
