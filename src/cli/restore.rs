@@ -86,6 +86,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         gaps::refuse_lost(&gaps, &format!("the backup {}", file.display()), remedy)?;
     }
     let fabric = restore.finish(trust_root)?;
+    super::target::describe(&home, &fabric);
     warn_of_lost(&gaps, "the restored fabric");
     report(args, &home, &fabric, created)
 }

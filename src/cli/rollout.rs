@@ -216,6 +216,9 @@ struct BackArgs {
     /// Health check for the old version [default: the same]
     #[arg(long, value_name = "COMMAND")]
     health: Option<String>,
+    /// Show the progress, and finish the rollout when it is done
+    #[arg(long)]
+    wait: bool,
     /// Do not ask at a terminal
     #[arg(short, long)]
     yes: bool,
@@ -275,7 +278,8 @@ pub(super) fn request(args: &Args) -> anyhow::Result<Option<Request>> {
         Command::Skip(SkipArgs { nodes, group }) => {
             Request::Skip { group: group.group.clone(), machines: nodes.join(",") }
         }
-        Command::Back(BackArgs { health, allow, group, .. }) => Request::TakeBack {
+        Command::Back(BackArgs { health, wait, allow, group, .. }) => Request::TakeBack {
+            waits: *wait,
             group: group.group.clone(),
             health: health.clone(),
             allowed: allow.harms.clone(),

@@ -93,8 +93,14 @@ impl SecretArgs {
         let Some(command) = self.secret_command.clone().filter(|_| !names.is_empty()) else { return };
         let Some(home) = &self.home else { return };
         let directory = std::env::current_dir().unwrap_or_else(|_| "/".into());
-        if let Err(error) = home.remember_secret_command(&SecretCommand { command, directory, names }) {
-            eprintln!("Warning: {error:#}");
+        let known = home.secret_command().ok().flatten();
+        let is_new = known.is_none_or(|known| known.command != command);
+        match home.remember_secret_command(&SecretCommand { command, directory, names }) {
+            Ok(()) if is_new => {
+                eprintln!("This computer remembers the secret command, so later commands need no option.");
+            }
+            Ok(()) => {}
+            Err(error) => eprintln!("Warning: {error:#}"),
         }
     }
 

@@ -43,12 +43,18 @@ pub(super) fn open_node(node: &NodeArgs) -> Option<Fabric> {
     Fabric::of(Store::open_reader(&store, StoreOptions::default()).ok()?, trust_root).ok()
 }
 
+/// Brings the public description in the fabric's directory up to date. A failure is only a warning.
+pub(super) fn describe(home: &Home, fabric: &Fabric) {
+    let described = fabric.settings().and_then(|settings| home.describe(fabric.trust_root, &settings));
+    if let Err(error) = described {
+        eprintln!("Warning: {error:#}");
+    }
+}
+
 impl TargetArgs {
-    /// Brings the public description in the fabric's directory up to date. A failure is only a warning.
     pub(super) fn describe(&self, fabric: &Fabric) {
-        let described = self.home().and_then(|home| home.describe(fabric.trust_root, &fabric.settings()?));
-        if let Err(error) = described {
-            eprintln!("Warning: {error:#}");
+        if let Ok(home) = self.home() {
+            describe(&home, fabric);
         }
     }
 

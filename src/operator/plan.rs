@@ -120,8 +120,8 @@ impl<'a> Planner<'a> {
 
             Request::StartRollout(request) => rollouts::start::start(self, &request),
             Request::Reboot(request) => reboot::reboot(self, &request),
-            Request::TakeBack { group, health, allowed } => {
-                rollouts::take_back(self, group.as_deref(), health.as_deref(), &allowed)
+            Request::TakeBack { group, health, allowed, waits } => {
+                rollouts::take_back(self, group.as_deref(), health.as_deref(), &allowed, waits)
             }
             Request::Hold { group } => rollouts::hold(self, group.as_deref()),
             Request::Resume { group, allowed } => rollouts::resume(self, group.as_deref(), &allowed),

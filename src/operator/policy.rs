@@ -21,7 +21,7 @@ use crate::loaded::LoadedConfig;
 use crate::request::Commands;
 
 /// The ends of the messages that refuse a configuration.
-const NEEDS_INVENTORY: &str = "which needs \"inventory\" in `changes`";
+const NEEDS_INVENTORY: &str = "which needs \"inventory\" in `changes`. If an operator has changed that, add the change to your files first";
 const IS_OUTSIDE: &str = "outside of the policy's `groups`: `bootfabric config diff` lists the changes";
 pub(crate) const IS_WITHHELD: &str = "which is not in the policy's `secrets`";
 

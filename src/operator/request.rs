@@ -52,7 +52,7 @@ pub enum Request {
     /// `reboot`.
     Reboot(Box<Reboot>),
     /// `rollout back`.
-    TakeBack { group: Option<String>, health: Option<String>, allowed: Vec<Harm> },
+    TakeBack { group: Option<String>, health: Option<String>, allowed: Vec<Harm>, waits: bool },
     /// `rollout hold`.
     Hold { group: Option<String> },
     /// `rollout resume`.

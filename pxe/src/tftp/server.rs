@@ -197,7 +197,7 @@ impl Service {
         let verdict = self.table.lock().request(arrival.client, datagram);
         match verdict {
             RequestDecision::Begin(id, state) => {
-                self.begin(datagram.to_vec(), arrival, is_only_card, id, state)
+                self.begin(datagram.to_vec(), arrival, is_only_card, id, state);
             }
             RequestDecision::Repeated => self.counters.0.lock().repeated += 1,
             RequestDecision::Full => self.counters.0.lock().over_bound += 1,

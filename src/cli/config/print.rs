@@ -115,7 +115,7 @@ fn changed_lines<'a>(old: &'a str, new: &'a str) -> Vec<(char, &'a str)> {
 
 /// Prints which machines a change reaches.
 fn reach(difference: &Difference, mut to: impl Write) -> anyhow::Result<()> {
-    let Difference { fields, others, hosts, machines, reboot, .. } = difference;
+    let Difference { fields, boots_others, hosts, machines, reboot, .. } = difference;
     if machines.is_empty() {
         writeln!(to, "0 machines change")?;
     } else if machines.len() == 1 {
@@ -123,7 +123,7 @@ fn reach(difference: &Difference, mut to: impl Write) -> anyhow::Result<()> {
     } else {
         writeln!(to, "{} machines change: {}", machines.len(), names(machines))?;
     }
-    if *others && difference.boots_others {
+    if *boots_others {
         writeln!(to, "unlisted machines also change")?;
     }
     if *hosts {

@@ -83,7 +83,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let machines = status.iter().flat_map(|status| &status.machines);
     let old: Vec<_> = machines.filter(|it| it.name == name && !new.contains(&it.mac)).collect();
     if let Some(running) = old.iter().find(|machine| machine.online) {
-        bail!("{name} is running on {}: switch it off first", running.mac);
+        bail!("{name} is running on {}: switch it off first. If it is off, wait half a minute", running.mac);
     }
     for (mac, owner) in active.configuration.by_hardware().filter(|(_, owner)| *owner != name) {
         ensure!(

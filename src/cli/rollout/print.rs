@@ -1,6 +1,7 @@
 //! What the commands of `bootfabric rollout` print.
 
 use std::fmt::Write as _;
+use std::time::{Duration, Instant};
 
 use model::text::Table;
 use model::units::{counted, human_seconds};
@@ -13,6 +14,8 @@ use crate::cli::target::TargetArgs;
 
 /// Maximum number of waiting machines to list.
 const MAX_WAITING: usize = 3;
+/// How often a terminal shows the rollouts again while only their times change.
+const SIGN_OF_LIFE: Duration = Duration::from_secs(30);
 /// Width of the progress bar.
 const BAR: usize = 20;
 
@@ -37,17 +40,23 @@ pub(super) struct Follower {
     /// Whether a person watches. For a log, the passing of time is no change.
     is_terminal: bool,
     last: String,
+    printed: Instant,
 }
 
 impl Follower {
     pub(super) fn new(is_terminal: bool) -> Self {
-        Self { is_terminal, last: String::new() }
+        Self { is_terminal, last: String::new(), printed: Instant::now() }
     }
 
     /// Whether `rollouts` have changed since the last call.
     pub(super) fn has_news(&mut self, rollouts: &[RolloutStatus]) -> bool {
-        let now = if self.is_terminal { status(rollouts) } else { without_times(rollouts) };
-        std::mem::replace(&mut self.last, now) != self.last
+        let now = without_times(rollouts);
+        let has_news = now != self.last || self.is_terminal && self.printed.elapsed() >= SIGN_OF_LIFE;
+        if has_news {
+            self.last = now;
+            self.printed = Instant::now();
+        }
+        has_news
     }
 }
 
@@ -399,9 +408,11 @@ mod tests {
             at(State::Checking, 0),
             at(State::Checking, 9000),
         ];
-        for (is_terminal, expected) in [(false, [true, false, true, true]), (true, [true; 4])] {
+        for is_terminal in [false, true] {
             let mut follower = Follower::new(is_terminal);
-            assert_eq!(steps.each_ref().map(|step| follower.has_news(step)), expected);
+            assert_eq!(steps.each_ref().map(|step| follower.has_news(step)), [true, false, true, true]);
+            follower.printed -= SIGN_OF_LIFE;
+            assert_eq!(follower.has_news(&steps[3]), is_terminal);
         }
     }
 

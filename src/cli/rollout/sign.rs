@@ -59,6 +59,12 @@ pub(in crate::cli) fn present_changes(pending: &Pending<'_>, all: &[Changed]) ->
     let session = pending.session;
     pending.commit()?;
     for Changed { group, rollout, step } in all {
+        // The way back to the active configuration needs no `finish`.
+        if let Step::TakenBack { finishes_with: Some(allowed), .. } = step
+            && !wait::until_done(session, rollout)?.is_over()
+        {
+            wait::finish(session, rollout, allowed)?;
+        }
         if session.wants_json() {
             session.print_json(&serde_json::json!({ "group": group, "rollout": rollout }))?;
         } else {
@@ -78,8 +84,9 @@ fn describe(rollout: &Rollout, step: &Step) -> String {
         }
         Step::Resumed => "the rollout continues".to_owned(),
         Step::Skipped(machines) => format!("the others continue without {machines}"),
-        Step::TakenBack { is_of_all: true } => format!("all machines return to {}", rollout.title(to)),
-        Step::TakenBack { is_of_all: false } => format!("the rollout goes back to {}", rollout.title(to)),
+        Step::TakenBack { finishes_with: Some(_), .. } => format!("the return to {} is finished", rollout.title(to)),
+        Step::TakenBack { is_of_all: true, .. } => format!("all machines return to {}", rollout.title(to)),
+        Step::TakenBack { is_of_all: false, .. } => format!("the rollout goes back to {}", rollout.title(to)),
         Step::Finished { is_of_all } => match rollout.kind {
             Kind::Reboot { .. } => "no further machine reboots".to_owned(),
             Kind::Config { .. } => format!("configuration {to} is active"),

@@ -20,7 +20,7 @@ pub struct Difference {
     pub files: Vec<FileChange>,
     /// Whether unlisted machines are affected.
     pub others: bool,
-    /// Whether nodes boot unlisted machines, before or after the change.
+    /// Whether unlisted machines are affected, and nodes boot them before or after the change.
     #[serde(skip)]
     pub boots_others: bool,
     /// Whether `/etc/hosts` changes, which all machines have.
@@ -102,13 +102,12 @@ pub fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
 pub fn of_machines(old: &Configuration, new: &Configuration) -> Difference {
     let names: BTreeSet<&str> = old.names().chain(new.names()).collect();
     let all = [None].into_iter().chain(names.into_iter().map(Some));
-    let mut difference = Difference {
-        boots_others: old.allows_strangers() || new.allows_strangers(),
-        ..Difference::default()
-    };
+    let allows_strangers = old.allows_strangers() || new.allows_strangers();
+    let mut difference = Difference::default();
     for (machine, cause) in changes::find([old, new], all, false) {
         let name = machine.map(str::to_owned);
         difference.others |= name.is_none();
+        difference.boots_others |= name.is_none() && allows_strangers;
         difference.machines.extend(name.clone());
         if cause.needs_reboot() {
             difference.reboot.extend(name);

@@ -13,12 +13,16 @@ use toml::{Table, Value};
 use crate::configuration::changes::{self, changed_files};
 use crate::configuration::file::field;
 use crate::configuration::layer::SystemLayer;
+use crate::configuration::names::fold;
 use crate::configuration::system::Os;
 use crate::configuration::template::Reach;
 use crate::configuration::{Configuration, compat, names};
 
 /// Names a change of what all machines share: which ones exist, their groups, addresses and BMCs, and the networks.
 pub fn of_inventory(old: &Configuration, new: &Configuration) -> Option<String> {
+    let [old_names, new_names] = [old, new].map(|side| side.names().collect::<BTreeSet<_>>());
+    let list =
+        format!("the list of machines ({})", fold(old_names.symmetric_difference(&new_names).copied()));
     let differs = [
         ("`strangers`", old.strangers != new.strangers),
         ("`admit`", old.admit != new.admit),
@@ -26,7 +30,7 @@ pub fn of_inventory(old: &Configuration, new: &Configuration) -> Option<String> 
         ("`http-port`", old.ports != new.ports || old.names_http_port != new.names_http_port),
         ("a subnet", !old.subnets().eq(new.subnets()) || old.names_own_pool != new.names_own_pool),
         ("a device", old.devices != new.devices || !devices(old).eq(devices(new))),
-        ("the list of machines", !old.names().eq(new.names())),
+        (list.as_str(), old_names != new_names),
         ("the hardware of a machine", old.names != new.names),
     ];
     if let Some((what, _)) = differs.into_iter().find(|(_, differs)| *differs) {

@@ -72,7 +72,7 @@ impl System {
                 *content = opened;
             } else {
                 *file = None;
-                let why = "it is not encrypted for this machine's key: run `bootfabric config set` again, unless `member admit` is still running";
+                let why = "it is not encrypted for this machine's key yet. If that stays so, run `bootfabric config set` again";
                 problems.push(format!("{}: {why}", field("files", path)));
             }
         }

@@ -18,13 +18,13 @@ pub(super) const SECRET: &str = "it may be a secret, and all nodes can read the 
 /// What to do about a host that the DHCP server refuses.
 pub(super) const REFUSED: &str = "the server refuses such hosts, so they are no machines: with `strangers = \"no\"` the fabric refuses them too";
 /// What to do about the settings of a DHCP server.
-pub(super) const POOLS: &str = "set `pools` in [subnet]";
+pub(super) const POOLS: &str = "set `pools` in [subnet] when the nodes take over DHCP";
 pub(super) const OPTIONS: &str =
     "set `routers`, `dns` and `domain` in [subnet], and other DHCP options in `options`";
 pub(super) const LEASES: &str = "set `lease` in [all], in seconds";
 pub(super) const BOOT_FILES: &str = "the fabric serves its own boot files";
 pub(super) const CONDITIONS: &str =
-    "bootfabric has no conditions: it chooses the loader for each firmware, and has groups for the rest";
+    "conditions are not needed: nodes choose the loader for each firmware, and groups do the rest";
 pub(super) const NO_SETTING: &str = "bootfabric has no such setting";
 
 /// Returns the name of a setting for a remark. What looks like none may be a secret, and is not repeated.

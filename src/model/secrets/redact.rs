@@ -61,7 +61,7 @@ impl Redactor {
         for word in words {
             let Some((name, written)) = word.trim_start_matches('"').split_once('=') else { continue };
             let value = written.trim_matches(['"', ',']);
-            if !is_harmless(name, value) {
+            if !name.is_empty() && !is_harmless(name, value) {
                 self.add(format!("{name}={}", written.trim_end_matches(',')), format!("{name}={REMOVED}"));
                 // The kernel repeats the value without its quotes.
                 self.add(format!("{name}={value}"), format!("{name}={REMOVED}"));
@@ -337,6 +337,12 @@ mod tests {
         fn no_text_panics(text in "(command line|token|://|[=:$@?\"' \n]|\\PC){0,40}") {
             let _ = Redactor::default().apply(&text);
         }
+    }
+
+    #[test]
+    fn a_heading_about_the_command_line_has_no_secret() {
+        let text = "== n1: kernel command line\n== n1: state";
+        assert_eq!(Redactor::default().apply(text), text);
     }
 
     #[test]

@@ -108,7 +108,7 @@ fn summary(status: &RolloutStatus) -> RolloutSummary {
         (RolloutState::Running, _) => format!("Out of service: {down}; the limit is {max_down}."),
         _ => match status.rollout.kind {
             Kind::Upgrade | Kind::Back => format!(
-                "No machine is left. Run `bootfabric rollout finish`: until then, a power failure can bring version {from} back."
+                "Run `bootfabric rollout finish`: until then, a power failure can bring version {from} back."
             ),
             Kind::Reboot { .. } | Kind::Withdrawn { .. } => "No machine is left.".to_owned(),
             Kind::Config { .. } => {
@@ -177,4 +177,19 @@ pub(super) fn remedies(status: &RolloutStatus, machine: &RolloutMachine) -> Vec<
         commands.push(command(status, &purpose, "back"));
     }
     commands
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rollout_that_is_done_is_listed_until_it_is_finished() {
+        let machine = RolloutMachine { state: Step::Healthy, online: true, ..RolloutMachine::default() };
+        let rollout = Rollout { from: "1".into(), to: "2".into(), ..Rollout::default() };
+        let mut all = [RolloutStatus { rollout, machines: vec![machine], ..RolloutStatus::default() }];
+        assert!(summaries(&all)[0].why.contains("`bootfabric rollout finish`"));
+        all[0].rollout.action = Action::Finished;
+        assert!(summaries(&all).is_empty());
+    }
 }

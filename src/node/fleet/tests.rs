@@ -506,7 +506,9 @@ fn every_fault_needs_a_person_on_a_machine_and_on_an_operators_computer() {
             let overview = overview(&facts);
             let problems: Vec<_> =
                 overview.problems.iter().map(|it| (it.names.as_str(), it.note.as_str())).collect();
-            assert_eq!(problems, [("n01", super::faults::note(kind))]);
+            let port = if kind == FaultKind::Blocked { " on port 80" } else { "" };
+            let note = format!("{}{port}", super::faults::note(kind));
+            assert_eq!(problems, [("n01", note.as_str())]);
             assert_eq!(overview.faults, [(kind.name().to_owned(), 1)].into());
             let explained = explain(&facts, "n01").unwrap();
             assert_eq!(explained.machine.faults, [kind.name()]);

@@ -20,8 +20,7 @@ pub(super) fn add_cause(causes: &mut Vec<Cause>, machine: &MachineFacts, facts: 
     if !hosts.is_empty() {
         let what = if facts.dhcp.listed_only { "This node has ignored" } else { "Nodes have answered" };
         let cause = format!("{GUESS} {what} these unknown hosts: {}.", hosts.join(", "));
-        let remedy =
-            "If it is one of them, correct `mac`, run `bootfabric config set`, and reset the machine.";
+        let remedy = "If it is one of them, correct `mac`, and run `bootfabric config set`. Give another DHCP server the new list too. Then reset the machine.";
         causes.insert(0, Cause { cause, remedy: remedy.to_owned() });
     } else if facts.dhcp.listed_only {
         // The other nodes may have ignored it, and this one forgets such hosts when it restarts.

@@ -54,6 +54,8 @@ pub enum Step {
     Skipped(Names),
     /// It goes back.
     TakenBack {
+        /// If the command waits for the rollout and finishes it: the harms that the operator has allowed.
+        finishes_with: Option<Vec<Harm>>,
         /// Whether that concerns all machines of the group that have the image.
         is_of_all: bool,
     },
@@ -128,6 +130,7 @@ pub(super) fn take_back(
     group: Option<&str>,
     health: Option<&str>,
     allowed: &[Harm],
+    waits: bool,
 ) -> Decided {
     let view = planner.view;
     view.require_node(NEEDS_NODE)?;
@@ -147,7 +150,8 @@ pub(super) fn take_back(
     let verb = if rollout.keeps_version() { "change" } else { "reboot" };
     let what = format!("{verb} from {} to {}", rollout.title(&rollout.from), rollout.title(&rollout.to));
     let plan = plan.asking([Question::GoBack { group: group.clone(), what, max_down: rollout.max_down }]);
-    Ok((plan, Outcome::Changed(vec![Changed { group, rollout, step: Step::TakenBack { is_of_all } }])))
+    let step = Step::TakenBack { is_of_all, finishes_with: waits.then(|| allowed.to_vec()) };
+    Ok((plan, Outcome::Changed(vec![Changed { group, rollout, step }])))
 }
 
 /// Returns the rollout that `rollout back` means. Without a group, that is never one that waves have followed.

@@ -262,7 +262,9 @@ fn a_way_back_outranks_a_removal_that_its_signer_has_not_seen() {
     let old = bench.id("1");
     let fabric = bench.fabric();
     let removal = bench.plan(Request::RemoveVersions { selector: "os@1".into(), force: false }).unwrap();
-    let back = bench.plan(Request::TakeBack { group: None, health: None, allowed: Vec::new() }).unwrap();
+    let back = bench
+        .plan(Request::TakeBack { group: None, health: None, allowed: Vec::new(), waits: false })
+        .unwrap();
     let mut heads = fabric.heads.clone();
     for head in removal.publication().heads.iter().chain(&back.publication().heads) {
         let _ = heads.merge(head);
@@ -300,7 +302,7 @@ fn no_machine_reboots_into_nothing() {
 fn a_harm_that_was_allowed_for_one_rollout_is_refused_for_the_next() {
     let mut bench = Bench::new("");
     bench.roll_out(ALL, "2");
-    bench.run(Request::TakeBack { group: None, health: None, allowed: Vec::new() }).unwrap();
+    bench.run(Request::TakeBack { group: None, health: None, allowed: Vec::new(), waits: false }).unwrap();
     bench.set(&listing("all.kernel-args = 'init=/missing'", EVERY), &[Harm::Unbootable]).unwrap();
     assert_eq!(harms(bench.start(ALL, "3", Restart::Kexec)), [Harm::Unbootable]);
 }
@@ -328,7 +330,7 @@ fn a_marked_machine_fails_no_command() {
     bench.machines[3] = broken;
     assert_eq!(bench.finish(ALL), [""; 0]);
 
-    bench.run(Request::TakeBack { group: None, health: None, allowed: Vec::new() }).unwrap();
+    bench.run(Request::TakeBack { group: None, health: None, allowed: Vec::new(), waits: false }).unwrap();
     let (_, back) = bench.fabric().rollouts().remove(0);
     assert_eq!((back.machines.len(), back.skipped), (4, [3].into()));
     bench.run_everywhere("1");

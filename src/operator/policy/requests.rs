@@ -59,7 +59,7 @@ impl Policy {
                 self.check_right(Right::Reboot)?;
                 refuse_harms(allowed)?;
             }
-            Request::TakeBack { group: _, health: _, allowed }
+            Request::TakeBack { group: _, health: _, allowed, waits: _ }
             | Request::Finish { group: _, allowed }
             | Request::Complete { id: _, allowed } => {
                 self.check_any_rollout()?;

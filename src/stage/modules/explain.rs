@@ -102,7 +102,7 @@ mod tests {
         };
         assert_eq!(drivers.diagnose(&[]), None);
         let orphan = Orphan {
-            id: "card".into(),
+            id: "NIC".into(),
             device: String::new(),
             modalias: modalias.into(),
             driver: driver.map(str::to_owned),

@@ -129,7 +129,7 @@ fn a_replaced_program_keeps_its_bridge_and_its_plain_journal() -> anyhow::Result
     BufReader::new(control).read_line(&mut String::new())?;
     node.wait_for_log("FAILED: handover", STEP_DEADLINE)?;
     let journal = std::fs::read_to_string(node.log_path())?;
-    ensure!(journal.contains("\nERROR the handover failed"), "{journal}");
+    ensure!(journal.contains("\nError: the handover failed"), "{journal}");
     ensure!(!journal.contains('\x1b') && !journal.contains("::"), "{journal}");
     Ok(())
 }

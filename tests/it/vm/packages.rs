@@ -222,7 +222,7 @@ fn deb(computer: &Computer) -> anyhow::Result<()> {
     bare.booted(RootKind::Busybox)?;
     bare.machine.kill()?;
     let journal = computer.run("journalctl --sync; journalctl -t bootfabric --all -o cat")?;
-    ensure!(journal.contains("loaded kernel") && journal.contains("ERROR the handover failed"), "{journal}");
+    ensure!(journal.contains("loaded kernel") && journal.contains("Error: the handover failed"), "{journal}");
     ensure!(!journal.contains('\x1b') && !journal.contains("bootfabric_node"), "{journal}");
 
     let node = computer.node()?;

@@ -29,12 +29,11 @@ fn machines_wait_for_kea_when_an_installed_one_starts_first() -> anyhow::Result<
         return Ok(());
     };
     let home = cluster.make_disk_home("operator", "")?;
-    let first_step =
-        block_with("docs/guide/move-in.md", "dhcp = \"site\"").replace("192.168.50.0/24", "10.77.0.0/22");
+    let of_guide = block_with("docs/guide/your-network.md", "dhcp = \"site\"");
     let machines =
         format!("[node.a]\nmac = '{INSTALLED}'\naddress = '10.77.0.11'\n[node.b]\nmac = '{BARE}'\n");
     let file = home.with_file_name("cluster.toml");
-    fs::write(&file, first_step + &machines)?;
+    fs::write(&file, of_guide + &machines)?;
     let mut set = Command::new(NEW);
     set.args(["config", "set", "--yes"]).arg(&file).arg("--fabric").arg(&home);
     ensure!(set.arg("--state").arg(home.join("no-node")).status()?.success(), "`config set` has failed");

@@ -17,6 +17,9 @@ fn decide(table: &mut Heads, name: &str, target: Option<&str>) -> Bytes {
     let target = target.map(|text| Hash::of(text.as_bytes()));
     let head = Head { name: name.into(), generation: table.next_generation(name), target };
     let mut basis = table.get(name).map(|known| known.basis.clone()).unwrap_or_default();
+    if table.is_archived(name) {
+        basis.history = History::empty_since(head.generation);
+    }
     basis.history.add(&head, ChangeId::default());
     let mut dated = DatedHead::new(head, None);
     dated.basis = Some(basis);

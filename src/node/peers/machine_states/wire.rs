@@ -207,12 +207,21 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
         wire.run = Run::default();
         wire.baseline = None;
     }
-    codec::encode(STATE, &wire)
+    bytes(&wire)
+}
+
+/// Encodes a state as it is. An empty last field is left out, because a reader takes that for granted.
+fn bytes(wire: &Wire) -> Result<Vec<u8>, CodecError> {
+    let mut bytes = codec::encode(STATE, wire)?;
+    if wire.reboot_reason.is_empty() {
+        bytes.pop();
+    }
+    Ok(bytes)
 }
 
 /// Returns by how many bytes a state is too long for a record.
 fn excess(wire: &Wire) -> Result<usize, CodecError> {
-    Ok(codec::encode(STATE, wire)?.len().saturating_sub(MAX_VALUE))
+    Ok(bytes(wire)?.len().saturating_sub(MAX_VALUE))
 }
 
 fn printable(text: &str) -> String {
@@ -316,6 +325,14 @@ mod tests {
         let without = encode(MachineState::default()).unwrap();
         assert!(encode(state.clone()).unwrap().starts_with(without.strip_suffix(&[0]).unwrap()));
         assert!(sent(state).busy.starts_with("a éé"));
+    }
+
+    #[test]
+    fn the_reason_for_a_reboot_follows_all_that_older_nodes_read_and_fits_a_record() {
+        let state = MachineState { reboot_reason: "é".repeat(200), ..MachineState::default() };
+        let without = encode(MachineState::default()).unwrap();
+        assert!(encode(state.clone()).unwrap().starts_with(&without));
+        assert!(sent(state).reboot_reason.starts_with("éé"));
     }
 
     #[test]

@@ -19,7 +19,7 @@ fn in_waves(fields: &str) -> Request {
 }
 
 fn back(group: Option<&str>) -> Request {
-    Request::TakeBack { group: group.map(str::to_owned), health: None, allowed: Vec::new() }
+    Request::TakeBack { group: group.map(str::to_owned), health: None, allowed: Vec::new(), waits: false }
 }
 
 fn undo() -> Request {

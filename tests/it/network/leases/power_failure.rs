@@ -192,14 +192,15 @@ impl Site {
     }
 }
 
-/// Returns the first configuration of the guide, for this site's subnet.
-fn first_step_of_guide() -> String {
-    block_with("docs/guide/move-in.md", "dhcp = \"site\"").replace("192.168.50.0/24", "172.20.0.0/16")
+/// Returns the configuration of the guide, for this site's subnet.
+fn configuration_of_guide() -> String {
+    let block = block_with("docs/guide/your-network.md", "dhcp = \"site\"");
+    block.replace("10.77.0.0/22", "172.20.0.0/16")
 }
 
 #[test]
 fn after_a_power_failure_machines_get_the_sites_network_whatever_returns_first() -> anyhow::Result<()> {
-    let Some(mut site) = Site::new("site-orders", &first_step_of_guide())? else { return Ok(()) };
+    let Some(mut site) = Site::new("site-orders", &configuration_of_guide())? else { return Ok(()) };
     for order in [Order::NodeFirst, Order::InstalledFirst, Order::OnlyStandby, Order::SiteFirst] {
         site.come_back(order).with_context(|| format!("{order:?}"))?;
     }

@@ -69,9 +69,9 @@ fn the_monthly_update_is_rolled_out_and_taken_back_and_old_versions_are_removed(
     ensure!(progress.matches("The change reached").count() == 1, "{progress}");
     assert_eq!(site.operator.json("rollout status")?[0]["rollout"]["action"], "finished");
 
-    let (_, machine) = follow_with_reboot("rollout back", machine)?;
-    let status = String::from_utf8(site.operator.bare("status").stdout)?;
-    ensure!(status.contains("Run `bootfabric rollout finish`"), "{status}");
+    let (progress, machine) = follow_with_reboot("rollout back", machine)?;
+    ensure!(progress.contains("the return to base 1 is finished"), "{progress}");
+    assert_eq!(site.operator.json("rollout status")?[0]["rollout"]["action"], "finished");
     assert_eq!(machine.version, "base@1");
 
     for number in 3..=6 {

@@ -19,7 +19,8 @@ const FILES: [(&str, &str); 6] = [
     ("munge", "usr/lib/systemd/system/munge.service"),
 ];
 /// The files whose text matters, as far as it does.
-const TEXTS: [(&str, &str); 5] = [
+const TEXTS: [(&str, &str); 6] = [
+    ("usr/lib/systemd/system/munge.service", "[Install]\nWantedBy=multi-user.target\n"),
     ("etc/passwd", "root:x:0:0::/root:/bin/bash\nmunge:x:101:101::/nonexistent:/usr/sbin/nologin\n"),
     ("etc/shadow", "root:*:1::::::\n"),
     ("etc/group", "root:x:0:\nsudo:x:27:\nmunge:x:101:\n"),

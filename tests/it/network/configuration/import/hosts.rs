@@ -11,6 +11,13 @@ use crate::support::dhcp_lab::{Farm, Link, PATIENCE, mac};
 
 const DHCPD: &str = include_str!("dhcpd.conf");
 const DNSMASQ: &str = include_str!("dnsmasq.conf");
+/// What an import from a DHCP server begins with. The subnet's other fields follow.
+pub(super) const SITE: &str = r#"# Imported from a DHCP server, which goes on giving the addresses.
+strangers = "no"
+
+[subnet."172.20.8.0/23"]
+dhcp = "site"
+"#;
 
 pub(super) fn operator() -> Operator {
     Operator::with(&["--subnet", "172.20.8.0/23", "--pool", "172.20.9.100-172.20.9.200"])
@@ -21,8 +28,7 @@ fn a_dhcpd_conf_gives_its_hosts_and_names_the_rest() {
     let Imported { text, messages, is_success } =
         import_with(&operator(), "site", DHCPD, &["--bmc-user=admin"]);
     assert!(is_success, "{messages}");
-    let expected = r#"[subnet."172.20.8.0/23"]
-routers = "172.20.8.1"
+    let expected = r#"routers = "172.20.8.1"
 dns = ["172.20.8.10", "192.0.2.53"]
 domain = "hpc.example"
 
@@ -53,7 +59,7 @@ group = "compute"
 address = "172.20.8.14"
 client-id = "hex:006e3034"
 "#;
-    assert_eq!(text, expected);
+    assert_eq!(text, format!("{SITE}{expected}"));
     let fields: Vec<&str> = messages.lines().skip(1).filter_map(|line| line.split(": ").nth(2)).collect();
     let expected = "option domain-name-servers, option routes, default-lease-time, key, range of 172.20.8.0/23, \
                     fixed-address of head, filename of compute, name of n02-eth[0-1], address of n03, \
@@ -71,7 +77,10 @@ fn included_files_are_read_and_named_in_remarks() {
         format!("{}group gpu {{ include \"racks/1.conf\"; }}\ninclude \"gone.conf\";\n", host("n1", 1));
     let Imported { text, messages, is_success } = import(&operator, "etc/dhcpd.conf", main);
     assert!(!is_success);
-    assert_eq!(text, "[group.gpu]\n\n[node.n2]\nmac = \"02:bf:00:00:00:02\"\ngroup = \"gpu\"\n");
+    assert_eq!(
+        text,
+        format!("{SITE}\n[group.gpu]\n\n[node.n2]\nmac = \"02:bf:00:00:00:02\"\ngroup = \"gpu\"\n")
+    );
     has(
         &messages,
         &["lines 1 and etc/racks/1.conf:4 have", "etc/dhcpd.conf:3: include: cannot read etc/gone.conf"],
@@ -90,7 +99,7 @@ fn included_files_are_read_and_named_in_remarks() {
     assert!(is_success, "{messages}");
     let expected = "[node.n1]\nmac = \"02:bf:00:00:00:01\"\naddress = \"172.20.8.11\"\n\n\
                     [node.n2]\naddress = \"172.20.8.12\"\nclient-id = \"n2\"\n";
-    assert_eq!(text, expected);
+    assert_eq!(text, format!("{SITE}\n{expected}"));
 }
 
 #[test]
@@ -198,5 +207,5 @@ fn in_a_dhcpd_leases_the_last_entry_of_a_host_counts() {
     assert!(is_success, "{messages}");
     let expected = "[node.n1]\nmac = \"02:bf:00:00:00:03\"\naddress = \"172.20.8.13\"\n\n\
                     [node.n5]\nmac = \"02:bf:00:00:00:05\"\naddress = \"172.20.8.15\"\n";
-    assert_eq!(text, expected);
+    assert_eq!(text, format!("{SITE}\n{expected}"));
 }

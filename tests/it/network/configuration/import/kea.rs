@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::hosts::operator;
+use super::hosts::{SITE, operator};
 use super::{Imported, import};
 use crate::network::configuration::operator::has;
 
@@ -17,8 +17,7 @@ fn a_file_that_kea_accepts_gives_its_reservations_and_names_the_rest() {
     operator.write("hosts.json", HOSTS);
     let Imported { text, messages, is_success } = import(&operator, "kea-dhcp4.conf", KEA);
     assert!(is_success, "{messages}");
-    let expected = r#"[subnet."172.20.8.0/23"]
-routers = "172.20.8.1"
+    let expected = r#"routers = "172.20.8.1"
 dns = ["172.20.8.10", "192.0.2.53"]
 
 [group.compute]
@@ -40,7 +39,7 @@ group = "compute"
 address = "172.20.8.14"
 client-id = "n04"
 "#;
-    assert_eq!(text, expected);
+    assert_eq!(text, format!("{SITE}{expected}"));
     has(
         &messages,
         &[
