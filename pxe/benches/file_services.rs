@@ -1,11 +1,14 @@
 //! TFTP and HTTP on loopback, against nginx, atftpd and tftpd-hpa where they are installed.
 //!
-//! Run with `cargo bench -p pxe --bench file_services`. The environment variables `NGINX`, `ATFTPD` and `TFTPD_HPA`
-//! name programs outside the search path; `SCENARIO` runs the scenarios that contain its text, `ROUNDS` times (9). In
-//! each round the servers take turns. A line is one scenario with one server: medians of the throughput by the wall clock
-//! and of the CPU seconds of the server alone per GB, their ranges, and the medians of the ratios, round by round, of
-//! ours to that server's. The clients are the same for all servers. Figures of one run may be compared, those of two
-//! may not.
+//! Run with `cargo bench -p pxe --bench file_services`. The environment variables `NGINX`, `ATFTPD` and
+//! `TFTPD_HPA` name programs outside the search path; `SCENARIO` runs the scenarios that contain its text,
+//! `ROUNDS` times (9). In each round the servers take turns. A line is one scenario with one server: medians
+//! of the throughput by the wall clock and of the CPU seconds of the server alone per GB, their ranges, and
+//! the medians of the ratios, round by round, of ours to that server's. The clients are the same for all
+//! servers. Figures of one run may be compared, those of two may not.
+//!
+//! Speeds vary widely, because packets often wait for a sleeping core. The server's CPU time is counted in
+//! steps of 10 ms. The kernel keeps no such sum for the processes of tftpd-hpa.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,6 +1,10 @@
-//! Measures a UEFI boot with Secure Boot, compared with the same image through iPXE: from power-on to the root's init.
+//! Measures a UEFI boot with Secure Boot, compared with the same image through iPXE: from power-on to the
+//! root's init.
 //!
-//! `cargo bench --bench secure_boot`. Needs root, QEMU and `tests/assets.sh`. No kexec is needed in either boot.
+//! With Secure Boot the firmware loads one signed image, which contains the program, by TFTP.
+//!
+//! `cargo bench --bench secure_boot`. Needs root, QEMU and `tests/assets.sh`. No kexec is needed in either
+//! boot.
 
 #[path = "../cluster/mod.rs"]
 #[allow(dead_code, unreachable_pub, reason = "what only the tests take")]

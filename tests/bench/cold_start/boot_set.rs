@@ -1,4 +1,5 @@
-//! Gives the fabric a boot set, as an earlier boot would have done. No kernel runs here, so the set is made up.
+//! Gives the fabric a boot set, as an earlier boot would have done. No kernel runs here, so the set is made
+//! up.
 //!
 //! It has the shape of the one that the lab's Debian reads in a virtual machine.
 

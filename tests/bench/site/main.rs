@@ -1,16 +1,17 @@
 //! Measures what a large site costs its operator and its machines, at two sizes and beside the last release.
 //!
-//! The site is that of `tests/it/support/site.rs`. One of its machines runs the real agent, and [`others`] writes the
-//! states of the rest.
+//! The site is that of `tests/it/support/site.rs`. One of its machines runs the real agent, and [`others`]
+//! writes the states of the rest.
 //!
-//! The site is a private fabric with shuffled names, racks, BMCs, rails, variables, a secret, and a `slurm.conf`
-//! template that lists all machines. The changed line is the text of a file on every compute node, and starts no trial.
-//! CPU time and memory include child processes, and those of a command leave out the node. Bytes are Ethernet frames.
-//! Memory is the highest sum of resident memory.
+//! The site is a private fabric with shuffled names, racks, BMCs, rails, variables, a secret, and a
+//! `slurm.conf` template that lists all machines. The changed line is the text of a file on every compute
+//! node, and starts no trial. CPU time and memory include child processes, and those of a command leave out
+//! the node. Bytes are Ethernet frames. Memory is the highest sum of resident memory.
 //!
-//! The bystander is the real machine while it waits for the last turn of a rollout. The other states change at three
-//! boots a second, with four steps for each boot. `image rm` and `rollout start` run with these states. The last
-//! release refuses the full site, so the second table has a site without rails and the newer fields.
+//! The bystander is the real machine while it waits for the last turn of a rollout. The other states change
+//! at three boots a second, with four steps for each boot. `image rm` and `rollout start` run with these
+//! states. The last release refuses the full site, so the second table has a site without rails and the newer
+//! fields. The last release is a build for tests.
 //!
 //! `cargo bench --bench site` needs root, squashfs-tools and `/bin/busybox`. Environment:
 //!
