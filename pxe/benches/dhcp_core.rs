@@ -1,7 +1,7 @@
 //! Measures the time of the DHCP core per exchange: in the node that answers, and in a standby.
 //!
-//! Run with `cargo bench -p pxe --bench dhcp_core`. 5,000 clients take turns in a pool of 16,384 addresses.
-//! There are no sockets: the kernel's time for four packets comes on top.
+//! Run with `cargo bench -p pxe --bench dhcp_core`. 5,000 clients take turns in a pool of 16,384 addresses. There are
+//! no sockets: the kernel's time for four packets comes on top.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a benchmark stops where it cannot go on")]
 

@@ -1,13 +1,13 @@
 //! Compares the system calls that can send a range of a cached file: the measurement behind `http/body.rs`.
 //!
-//! Run with `cargo bench -p pxe --bench serving_paths`. Over loopback connections, clients ask for ranges of
-//! 1 MiB one after the other; each path serves the same number of them in each round, and the lines are
-//! medians over the rounds. CPU seconds are per GB: of the serving threads alone, and of both ends. Figures
-//! of one run may be compared, those of two may not.
+//! Run with `cargo bench -p pxe --bench serving_paths`. Over loopback connections, clients ask for ranges of 1 MiB one
+//! after the other; each path serves the same number of them in each round, and the lines are medians over the rounds.
+//! CPU seconds are per GB: of the serving threads alone, and of both ends. Figures of one run may be compared, those of
+//! two may not.
 //!
-//! Mapping a file needs `unsafe` (another process can change the bytes under a reference), which this project
-//! does without. A file that lies in this process's memory as a whole is what a mapping would be at best,
-//! without its page faults.
+//! Mapping a file needs `unsafe` (another process can change the bytes under a reference), which this project does
+//! without. A file that lies in this process's memory as a whole is what a mapping would be at best, without its page
+//! faults.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a benchmark stops where it cannot go on")]
 

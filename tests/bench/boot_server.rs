@@ -1,5 +1,4 @@
-//! The usual boot server: dnsmasq answers DHCP, and nginx serves the script, the kernel, the initramfs and
-//! the root.
+//! The usual boot server: dnsmasq answers DHCP, and nginx serves the script, the kernel, the initramfs and the root.
 
 use std::net::TcpStream;
 use std::path::Path;

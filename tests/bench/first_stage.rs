@@ -1,5 +1,4 @@
-//! Measures the first stage: from power-on to the hand-over, compared with the same kernel and a trivial
-//! init.
+//! Measures the first stage: from power-on to the hand-over, compared with the same kernel and a trivial init.
 //!
 //! `cargo bench --bench first_stage`. Needs root, QEMU and `tests/assets.sh`. Environment variables:
 //!
@@ -10,8 +9,8 @@
 //! | `ROOT` | another root mode: `zram`, `tmpfs`, or `disk` for an installation |
 //! | `LINK` | upload limit of the origin, as in `40mbit` |
 //!
-//! QEMU loads the kernel in both cases, one after the other in the same lab. Phases that wait for the network
-//! are listed apart.
+//! QEMU loads the kernel in both cases, one after the other in the same lab. Phases that wait for the network are
+//! listed apart.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a benchmark stops where it cannot go on")]
 

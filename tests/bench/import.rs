@@ -1,16 +1,14 @@
-//! Measures builds of a large image: the first one, and those after one line has changed. Compares them with
-//! `mksquashfs`.
+//! Measures builds of a large image: the first one, and those after one line has changed. Compares them with `mksquashfs`.
 //!
-//! `mksquashfs` uses the same compression and block size. `image build` also makes and compresses the first
-//! stage, and hashes and indexes the root. Each first build has an empty store and an empty cache, and the
-//! recipe's includes the download of its packages.
+//! `mksquashfs` uses the same compression and block size. `image build` also makes and compresses the first stage, and
+//! hashes and indexes the root. Each first build has an empty store and an empty cache, and the recipe's includes the
+//! download of its packages.
 //!
-//! The change is one line of `/etc/motd`, which the benchmark reads back from each new version. CPU time
-//! includes all programs that a command starts. Memory is the highest sum of their resident memory, in ten
-//! samples a second.
+//! The change is one line of `/etc/motd`, which the benchmark reads back from each new version. CPU time includes all
+//! programs that a command starts. Memory is the highest sum of their resident memory, in ten samples a second.
 //!
-//! `cargo bench --bench import` needs root, mmdebstrap, squashfs-tools, `tests/assets.sh kernel` and 8 GB of
-//! disk. A recipe installs the root, and all other rows use that root, from the page cache. Environment:
+//! `cargo bench --bench import` needs root, mmdebstrap, squashfs-tools, `tests/assets.sh kernel` and 8 GB of disk. A recipe
+//! installs the root, and all other rows use that root, from the page cache. Environment:
 //!
 //! | variable | meaning |
 //! |---|---|

@@ -1,11 +1,10 @@
 //! Measures a UEFI boot with only IPv6, compared with one over IPv4: by PXE and by HTTP boot, step by step.
 //!
-//! `cargo bench --bench ipv6`. Needs root, QEMU and `tests/assets.sh`. One machine boots at a time, from one
-//! node on a switch without a router. `RUNS` is the number of rounds, whose medians are printed; 1 by
-//! default.
+//! `cargo bench --bench ipv6`. Needs root, QEMU and `tests/assets.sh`. One machine boots at a time, from one node on a
+//! switch without a router. `RUNS` is the number of rounds, whose medians are printed; 1 by default.
 //!
-//! For IPv6, the configuration has `ipv4 = false`. The emulated firmware needs a pause of 3 s before HTTP
-//! boot over IPv6, which the times include.
+//! For IPv6, the configuration has `ipv4 = false`. The emulated firmware needs a pause of 3 s before HTTP boot over
+//! IPv6, which the times include.
 
 #[path = "../cluster/mod.rs"]
 #[allow(dead_code, unreachable_pub, reason = "what only the tests take")]

@@ -1,5 +1,4 @@
-//! One seeder and one fetcher on loopback, against nginx, curl and b3sum in the same run: wall and CPU of
-//! both ends.
+//! One seeder and one fetcher on loopback, against nginx, curl and b3sum in the same run: wall and CPU of both ends.
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,13 +1,12 @@
 //! Measures what the node of a booted machine costs while nothing happens.
 //!
-//! Each machine is a set of namespaces with a root directory of its own. Its real agent fetches a release,
-//! answers DHCP, applies a configuration to that root, and hands over to a second process, as it does under
-//! systemd.
+//! Each machine is a set of namespaces with a root directory of its own. Its real agent fetches a release, answers
+//! DHCP, applies a configuration to that root, and hands over to a second process, as it does under systemd.
 //!
-//! A wake-up is a context switch. Wake-ups and CPU time are those of the threads that exist at the end. When
-//! the measurement begins, the nodes still compare their clocks and test each other's ports at growing
-//! intervals. Each ARP broadcast wakes every node, and namespaces send more of them than machines do, because
-//! they share one neighbour table.
+//! A wake-up is a context switch. Wake-ups and CPU time are those of the threads that exist at the end. When the
+//! measurement begins, the nodes still compare their clocks and test each other's ports at growing intervals. Each ARP
+//! broadcast wakes every node, and namespaces send more of them than machines do, because they share one neighbour
+//! table.
 //!
 //! `cargo bench --bench rest` needs root and `/bin/busybox`. Environment:
 //!

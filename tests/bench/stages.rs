@@ -1,6 +1,5 @@
-//! Measures many first stages that boot at once: their real agents, each in a namespace with the
-//! configuration that PID 1 would write. Compares them with as many `fetch` of a file of the same size over
-//! the same links.
+//! Measures many first stages that boot at once: their real agents, each in a namespace with the configuration that PID
+//! 1 would write. Compares them with as many `fetch` of a file of the same size over the same links.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};

@@ -1,8 +1,6 @@
-//! Benchmarks of the real program: swarms in namespaces with shaped links, and pairs on the loopback
-//! interface.
+//! Benchmarks of the real program: swarms in namespaces with shaped links, and pairs on the loopback interface.
 //!
-//! `cargo bench --bench swarm` runs all scenarios, or those whose names contain a word given after `--`.
-//! Environment:
+//! `cargo bench --bench swarm` runs all scenarios, or those whose names contain a word given after `--`. Environment:
 //!
 //! | variable | meaning |
 //! |---|---|
@@ -15,8 +13,8 @@
 //! | `PERF` | events for `perf stat` to count in the nodes of a crowd, such as `raw_syscalls:sys_enter` |
 //! | `PAIR_GIB` | the size of the file in `pair` (default 1; three times as much disk is needed) |
 //!
-//! Needs root and the programs of `tests/setup.sh bench`; `gigabit-4` also 5 GiB in `/dev/shm`, `stages-8`
-//! also `tests/assets.sh`. Only figures of the same run are comparable.
+//! Needs root and the programs of `tests/setup.sh bench`; `gigabit-4` also 5 GiB in `/dev/shm`, `stages-8` also
+//! `tests/assets.sh`. Only figures of the same run are comparable.
 //!
 //! | scenario | content |
 //! |---|---|
@@ -33,19 +31,19 @@
 //! | `tls` | chunks over plain HTTP and over TLS, as in a private fabric |
 //! | `pair` | one seeder and one fetching node on loopback, compared with nginx + curl + b3sum |
 //!
-//! Each node's time counts from its own start. CPU time is that of the whole computer, including the switch
-//! and its token buckets. A slow link makes a byte more expensive, because the kernel sends it in smaller
-//! pieces. Requests and messages are counted as the TCP segments with data on the connections that are open
-//! at the end, so several that leave together count as one. Messages include the handshakes with all
-//! neighbours. Memory is the highest sample of `RssAnon`.
+//! Each node's time counts from its own start. CPU time is that of the whole computer, including the switch and its
+//! token buckets. A slow link makes a byte more expensive, because the kernel sends it in smaller pieces. Requests and
+//! messages are counted as the TCP segments with data on the connections that are open at the end, so several that
+//! leave together count as one. Messages include the handshakes with all neighbours. Memory is the highest sample of
+//! `RssAnon`.
 //!
-//! `late-16`, `straggler-16` and `loss-16` compare each receiver's file with the original, for both programs.
-//! udpcast sends to all at the rate of the slowest link. With `--retries-until-drop` it sends at the full
-//! rate, drops the slow receiver, and sends the file to that receiver afterwards. With `--fec` it adds
-//! packets from which receivers restore lost ones.
+//! `late-16`, `straggler-16` and `loss-16` compare each receiver's file with the original, for both programs. udpcast
+//! sends to all at the rate of the slowest link. With `--retries-until-drop` it sends at the full rate, drops the slow
+//! receiver, and sends the file to that receiver afterwards. With `--fec` it adds packets from which receivers restore
+//! lost ones.
 //!
-//! In `loss-16`, nftables drops frames at random, and the table has the share that it counted. Segmentation
-//! offload is off, so that one drop is one frame for both programs.
+//! In `loss-16`, nftables drops frames at random, and the table has the share that it counted. Segmentation offload is
+//! off, so that one drop is one frame for both programs.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a benchmark stops at any error")]
 

@@ -1,8 +1,7 @@
 //! Sends the file of an [`Arena`] with udpcast, which uses multicast and verifies nothing.
 //!
-//! A receiver cannot join a transfer that has begun. So the sender sends the file again for those that came
-//! late or that it has dropped, as with `--daemon-mode`. It is told how many receivers wait, and the rate of
-//! the slowest one.
+//! A receiver cannot join a transfer that has begun. So the sender sends the file again for those that came late or that
+//! it has dropped, as with `--daemon-mode`. It is told how many receivers wait, and the rate of the slowest one.
 
 use std::process::Child;
 use std::time::{Duration, Instant};

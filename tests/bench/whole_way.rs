@@ -1,15 +1,14 @@
 //! Measures the whole way from a saved change to running machines that have the new version ready.
 //!
-//! The operator changes one line in a directory with the lab's Debian, and runs `image build` and
-//! `rollout start`. Each machine is a namespace with the real agent. It is ready when it reports the step
-//! `staged`: it has the new version, and only waits for its turn to reboot. No machine reboots here.
+//! The operator changes one line in a directory with the lab's Debian, and runs `image build` and `rollout start`. Each
+//! machine is a namespace with the real agent. It is ready when it reports the step `staged`: it has the new version,
+//! and only waits for its turn to reboot. No machine reboots here.
 //!
-//! The benchmark then compares each machine's kernel, first stage and root with the operator's, and reads the
-//! line from its root. All machines assemble their new root on the same cores. The switch counts the bytes,
-//! with all headers and messages.
+//! The benchmark then compares each machine's kernel, first stage and root with the operator's, and reads the line from
+//! its root. All machines assemble their new root on the same cores. The switch counts the bytes, with all headers and
+//! messages.
 //!
-//! `cargo bench --bench whole_way` needs root, `tests/assets.sh kernel debian` and 4 GB in `/dev/shm`.
-//! Environment:
+//! `cargo bench --bench whole_way` needs root, `tests/assets.sh kernel debian` and 4 GB in `/dev/shm`. Environment:
 //!
 //! | variable | meaning |
 //! |---|---|

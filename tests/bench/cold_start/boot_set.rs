@@ -1,5 +1,4 @@
-//! Gives the fabric a boot set, as an earlier boot would have done. No kernel runs here, so the set is made
-//! up.
+//! Gives the fabric a boot set, as an earlier boot would have done. No kernel runs here, so the set is made up.
 //!
 //! It has the shape of the one that the lab's Debian reads in a virtual machine.
 

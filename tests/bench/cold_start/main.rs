@@ -1,11 +1,9 @@
-//! Measures a cold start: machines that are powered on together, until each can start init, and has the whole
-//! root.
+//! Measures a cold start: machines that are powered on together, until each can start init, and has the whole root.
 //!
-//! `cargo bench --bench cold_start`. Needs root, dnsmasq, nginx and `tests/assets.sh`. Each machine is a
-//! namespace that behaves as iPXE does ([`firmware`]). It then runs the real agent ([`swarm`]), or downloads
-//! the root from a central server ([`central`]). No kernel starts: a pause stands for it. Its default of 0
-//! favours the fabric, which pays that time in each generation of servers, while the central server pays it
-//! once. Environment variables:
+//! `cargo bench --bench cold_start`. Needs root, dnsmasq, nginx and `tests/assets.sh`. Each machine is a namespace that
+//! behaves as iPXE does ([`firmware`]). It then runs the real agent ([`swarm`]), or downloads the root from a central
+//! server ([`central`]). No kernel starts: a pause stands for it. Its default of 0 favours the fabric, which pays that
+//! time in each generation of servers, while the central server pays it once. Environment variables:
 //!
 //! | variable | meaning |
 //! |---|---|
@@ -22,9 +20,9 @@
 //! | `BOOTFABRIC_PROGRAM` | another program than that of this build |
 //! | `KEEP` | a directory for logs, events, and the timeline of each machine |
 //!
-//! The boot set is made up: 82 runs of 200 kB, as if a machine had booted the image before. The ratios are
-//! those of the fabric's run with the median time for the whole root. A machine serves others only when it
-//! has its kernel and first stage, and under BIOS it must download the kernel a second time.
+//! The boot set is made up: 82 runs of 200 kB, as if a machine had booted the image before. The ratios are those of the
+//! fabric's run with the median time for the whole root. A machine serves others only when it has its kernel and first
+//! stage, and under BIOS it must download the kernel a second time.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a benchmark stops at any error")]
 #![allow(clippy::cast_precision_loss, reason = "figures have three digits")]

@@ -1,9 +1,7 @@
-//! Measures DHCP under load: one node, Kea and dnsmasq in turn with `perfdhcp`, then five nodes that
-//! replicate.
+//! Measures DHCP under load: one node, Kea and dnsmasq in turn with `perfdhcp`, then five nodes that replicate.
 //!
-//! `cargo bench --bench dhcp` runs all scenarios; arguments after `--` select those whose names contain one
-//! of them. `BOOTFABRIC_PROGRAM` is the path of another build. Needs root, perfdhcp, Kea and dnsmasq. Compare
-//! only figures of the same run.
+//! `cargo bench --bench dhcp` runs all scenarios; arguments after `--` select those whose names contain one of them.
+//! `BOOTFABRIC_PROGRAM` is the path of another build. Needs root, perfdhcp, Kea and dnsmasq. Compare only figures of the same run.
 //!
 //! | scenario | measures |
 //! |---|---|
@@ -14,14 +12,13 @@
 //! | `five` | five nodes at half of the rate that one reached: OFFERs per DISCOVER, addresses given twice, lost exchanges |
 //! | `killed` | five nodes, of which one is killed after its offer: retries of each client |
 //!
-//! perfdhcp needs more than one core, and may send less than the rate that is set. So all rates are counted:
-//! exchanges that ended with an ACK, divided by the time. The benchmark raises the rate in steps of 4 s. It
-//! stops when 1 % of the exchanges are lost, or when the rate no longer rises. In the second case perfdhcp
-//! was the limit, and the table says "or more". A single delay ends the climb, so a rate can move by several
-//! steps between runs.
+//! perfdhcp needs more than one core, and may send less than the rate that is set. So all rates are counted: exchanges
+//! that ended with an ACK, divided by the time. The benchmark raises the rate in steps of 4 s. It stops when 1 % of the
+//! exchanges are lost, or when the rate no longer rises. In the second case perfdhcp was the limit, and the table says
+//! "or more". A single delay ends the climb, so a rate can move by several steps between runs.
 //!
-//! The five nodes share one pool. Under load, an address counts as given to two clients if both got an ACK
-//! for it at any time of the run, even if the first had moved to another address.
+//! The five nodes share one pool. Under load, an address counts as given to two clients if both got an ACK for it at
+//! any time of the run, even if the first had moved to another address.
 
 #![allow(
     clippy::unwrap_used,

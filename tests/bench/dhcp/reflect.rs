@@ -1,5 +1,5 @@
-//! A minimal DHCP server: it turns each request into a reply and keeps no leases. It shows the limit of the
-//! load generator.
+//! A minimal DHCP server: it turns each request into a reply and keeps no leases. It shows the limit of the load
+//! generator.
 
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 

@@ -1,7 +1,7 @@
 //! Simulates many clients that power on one after the other, and counts their retries.
 //!
-//! Each client behaves like firmware: it takes the first offer, and starts again if its DISCOVER or REQUEST
-//! has no answer within a second.
+//! Each client behaves like firmware: it takes the first offer, and starts again if its DISCOVER or REQUEST has no
+//! answer within a second.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;

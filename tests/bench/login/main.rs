@@ -1,20 +1,17 @@
 //! Measures a virtual machine from power-on to an SSH login, beside the same Debian with `live-boot`.
 //!
-//! One emulated BIOS machine with two processors boots the lab's Debian, until a command runs over SSH. The
-//! other side has the same kernel and root, and `live-boot` fetches its squashfs from nginx, behind dnsmasq.
-//! The server's link is shaped. dnsmasq answers iPXE's router solicitation as a node does; without that
-//! answer, iPXE waits 13 s longer.
+//! One emulated BIOS machine with two processors boots the lab's Debian, until a command runs over SSH. The other side
+//! has the same kernel and root, and `live-boot` fetches its squashfs from nginx, behind dnsmasq. The server's link is
+//! shaped. dnsmasq answers iPXE's router solicitation as a node does; without that answer, iPXE waits 13 s longer.
 //!
-//! The large root has a file of 920 MB that no boot reads, and is packed with `--fast`. At the first boot of
-//! an image, no machine has published yet which chunks a boot reads. Phases below a quarter of a second get
-//! no row.
+//! The large root has a file of 920 MB that no boot reads, and is packed with `--fast`. At the first boot of an image,
+//! no machine has published yet which chunks a boot reads. Phases below a quarter of a second get no row.
 //!
-//! The emulated processors bound most steps. In the phase `release` the agent hashes the first stage, to
-//! serve it without a download. With the large root, init shares the processors with the download of the
-//! rest.
+//! The emulated processors bound most steps. In the phase `release` the agent hashes the first stage, to serve it
+//! without a download. With the large root, init shares the processors with the download of the rest.
 //!
-//! `cargo bench --bench login` runs both scenarios, or the one named after `--`: `small` or `large`. Needs
-//! root, QEMU, dnsmasq, nginx and `tests/assets.sh`. Environment:
+//! `cargo bench --bench login` runs both scenarios, or the one named after `--`: `small` or `large`. Needs root, QEMU,
+//! dnsmasq, nginx and `tests/assets.sh`. Environment:
 //!
 //! | variable | meaning |
 //! |---|---|

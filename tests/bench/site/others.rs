@@ -1,5 +1,4 @@
-//! Stands for the machines of a site that do not run: one member that signs a rollout, and writes all their
-//! states.
+//! Stands for the machines of a site that do not run: one member that signs a rollout, and writes all their states.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
