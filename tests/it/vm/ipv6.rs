@@ -179,7 +179,7 @@ fn with_both_families_a_machine_boots_over_ipv6_and_later_starts_from_its_disk_w
 
 #[test]
 #[ignore = "soak: two boots, one of them with the iPXE ROM of a BIOS"]
-fn a_user_tries_an_image_without_ipv4() {
+fn e7_a_user_tries_an_image_without_ipv4() {
     if !netlab::ready_or_skip().unwrap() {
         return;
     }

@@ -132,7 +132,7 @@ fn request(address: Ipv6Addr) -> Build {
 }
 
 #[test]
-fn firmware_and_ipxe_get_the_number_that_ipv4_gives_and_their_files() {
+fn h8_firmware_and_ipxe_get_the_number_that_ipv4_gives_and_their_files() {
     let mut bench = start(both(1));
     let offered = on_link(&mut bench, MAC, &solicit().0);
     let offer = offered.reply();
