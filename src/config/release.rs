@@ -53,7 +53,9 @@ pub fn find_release(heads: &Heads, image: &str, arch: Option<Arch>) -> anyhow::R
             )
         }
         _ => match known(heads, version.is_some()).as_slice() {
-            [] => anyhow!("there is no image `{image}`, nor any other: `bootfabric image build` makes one"),
+            [] => anyhow!(
+                "there is no image `{image}`, because the fabric has none yet: run `bootfabric image build`"
+            ),
             known => anyhow!("there is no image `{image}` (there are: {})", known.join(", ")),
         },
     })

@@ -295,7 +295,7 @@ pub fn add_content(
             let blob = store.adopt_file(&info.path, &|_| ())?;
             ensure!(
                 blob == info.reference,
-                "the node and this command have different versions: upgrade it first"
+                "the node and this command have different versions: run `bootfabric node upgrade` first"
             );
             added.push(blob.blob);
         }

@@ -134,7 +134,7 @@ pub(super) fn run(args: AddArgs) -> anyhow::Result<()> {
     print_content(&release, &manifest)?;
     if model::foreign::released(&target.open()?.heads).any(|released| released == id) {
         eprintln!(
-            "For one boot: bootfabric boot once {name} MACHINE\nFor good: image = \"{name}\" in the configuration"
+            "For one boot: bootfabric boot once {name} MACHINE\nFor every boot: image = \"{name}\" in the configuration"
         );
     } else {
         eprintln!(

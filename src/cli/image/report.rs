@@ -109,7 +109,10 @@ impl Report<'_> {
             record.push_str(&line);
         }
         if let Some(last) = last.filter(|_| repeated > 0) {
-            eprintln!("Warnings that {} had too: {repeated}. A build with -v repeats them.", last.label());
+            eprintln!(
+                "Warnings not shown, because {} had them too: {repeated}. Build with -v to see them.",
+                last.label()
+            );
         }
         // Without the file, the next build prints all.
         let _ = fs::create_dir_all(directory).and_then(|()| fs::write(file, record));

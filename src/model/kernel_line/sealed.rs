@@ -156,7 +156,7 @@ pub enum NotEnrolled {
     )]
     StoreFull,
     /// Any other failure.
-    #[error("the firmware refused the keys: delete all its keys in its menu, and reboot")]
+    #[error("the firmware refused the keys: delete all Secure Boot keys in its setup menu, and reboot")]
     Refused,
 }
 

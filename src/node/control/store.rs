@@ -87,7 +87,7 @@ pub(crate) async fn apply_in_node(
     let done = compact::spawn_blocking(move || {
         anyhow::ensure!(
             std::fs::canonicalize(store.path()).is_ok_and(|path| path == request.store),
-            "the node that answers has the store {}, not {}: name its own directory with --state",
+            "the running node uses the store {}, not {}: name the state directory of the right node with --state",
             store.path().display(),
             request.store.display()
         );

@@ -199,7 +199,7 @@ fn files(planner: &Planner<'_>, settings: &Settings) -> anyhow::Result<Configura
         .with_context(|| format!("cannot read configuration {generation}: `bootfabric up` fetches it"))?;
     ensure!(
         !compat::is_too_new(&signed),
-        "a newer bootfabric signed configuration {generation}, and this one would drop some of its fields: upgrade it"
+        "configuration {generation} has fields that this program does not know and would drop: upgrade bootfabric"
     );
     // A new fabric has no files, and a configuration needs a text.
     if signed.is_empty() {
