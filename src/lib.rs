@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`cli`] | the command line; part of this crate |
 //! | `node`, `stage`, `image`, `lab`, `bmc` | the running node, the first stage, building images, the lab's scenarios, BMCs |
+//! | `fleet` | the state of each machine as people see it |
 //! | `machine`, `operator` | changes of the machine that the program runs on; an operator's directory and what it signs |
 //! | `config` | the configuration: its language and its checks |
 //! | `model` | what processes tell each other, with its rules |

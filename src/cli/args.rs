@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use fabric::store::{Store, StoreOptions};
+use fleet::Machine;
+use fleet::feed::Changes;
 use node::control::fleet::{LONGEST_WAIT, Query, Refusal};
 use node::control::{NodeFabric, Outcome, Request, ask_node};
-use node::fleet::Machine;
-use node::fleet::feed::Changes;
 use operator::home::Home;
 use serde::de::DeserializeOwned;
 

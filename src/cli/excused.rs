@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use config::configuration::names::fold;
+use fleet::Machine;
 use model::text::Printable;
-use node::fleet::Machine;
 use operator::marks::{self, Kind};
 
 use super::args::NodeArgs;

@@ -3,12 +3,12 @@
 use anyhow::{Context, bail, ensure};
 use config::configuration::directory::Directory;
 use config::configuration::names;
+use fleet::explain::Explanation;
+use fleet::feed::Changes;
+use fleet::text;
 use linux::mac::Mac;
 use model::text::Printable;
 use node::control::fleet::Query;
-use node::fleet::explain::Explanation;
-use node::fleet::feed::Changes;
-use node::fleet::text;
 
 use super::args::NodeArgs;
 use super::naming;

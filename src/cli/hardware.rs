@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, ensure};
 use config::configuration::{Configuration, names};
+use fleet::overview::LOST_PEERS;
 use node::control::Request;
 use node::control::status::MachineStatus;
-use node::fleet::overview::LOST_PEERS;
 use node::peers::hardware::{MAX_MACHINES, Report, State, TIMEOUT};
 use serde::Serialize;
 

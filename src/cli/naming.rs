@@ -4,9 +4,9 @@ use std::net::Ipv4Addr;
 
 use config::configuration::Configuration;
 use config::configuration::directory::Directory;
+use fleet::Machine;
 use linux::mac::Mac;
 use node::control::status::MachineStatus;
-use node::fleet::Machine;
 use operator::publish::Fabric;
 
 use super::args::NodeArgs;

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
+use fleet::feed::Changes;
 use node::control::fleet::Query;
 use node::control::page::local::{LocalNodes, LocalPage};
-use node::fleet::feed::Changes;
 
 use super::args::NodeArgs;
 use super::output::print_line;

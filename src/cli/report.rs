@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
+use fleet::explain::Explanation;
+use fleet::feed::Changes;
+use fleet::{Machine, State};
 use model::calendar::utc;
 use node::control::fleet::Query;
-use node::fleet::explain::Explanation;
-use node::fleet::feed::Changes;
-use node::fleet::{Machine, State};
 use node::peers::hardware::MAX_MACHINES;
 
 use self::document::Document;

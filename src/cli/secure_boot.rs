@@ -1,6 +1,6 @@
 //! `bootfabric secure-boot`: switches Secure Boot on and off, and shows and exports its keys.
 
-mod old_nodes;
+mod compat;
 mod versions;
 
 use std::path::PathBuf;
@@ -173,7 +173,7 @@ fn status(session: &Session) -> anyhow::Result<()> {
         .filter(|it| it.is_booted())
         .map(image::versions::Version::label)
         .collect();
-    let old = old_nodes::old_nodes(target, &fabric)?;
+    let old = compat::old_nodes(target, &fabric)?;
     let can_sign = certificate.is_some() && image::secure_boot::check(&fabric, &keys, "").is_ok();
     if target.common.json {
         let on = certificate.is_some();

@@ -7,14 +7,14 @@ mod watch;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, ensure};
+use fleet::State;
+use fleet::feed::Changes;
 use model::text::Printable;
 use node::control::fleet::Query;
 use node::control::status::Status;
 use node::control::status::families::MainAddresses;
 use node::control::status::versions::Versions;
 use node::control::{Request, ask, ask_node, socket_path};
-use node::fleet::State;
-use node::fleet::feed::Changes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::io::AsyncBufReadExt;

@@ -4,10 +4,8 @@
 //! |---|---|
 //! | [`copies`] | nodes that do not report the roots that they have |
 //! | [`departures`] | nodes that do not report a wrong chunk |
-//! | [`failures`] | nodes that describe a failed boot only in words |
 //! | [`obstacles`] | nodes that read only the start of a report of obstacles |
 
 pub(crate) mod copies;
 pub(crate) mod departures;
-pub(crate) mod failures;
 pub(crate) mod obstacles;

@@ -8,6 +8,7 @@
 
 mod boot_once;
 pub(crate) mod commands;
+mod copies;
 mod exporters;
 pub mod fleet;
 pub(crate) mod history;

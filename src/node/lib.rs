@@ -11,7 +11,6 @@
 //! |---|---|
 //! | `start` | the start, the wiring of the tasks, the main loop, the shutdown and the handover |
 //! | [`control`] | requests to the node: control socket, commands of PID 1, status, metrics, the page |
-//! | [`fleet`] | the model of the whole fabric that page, status and metrics show; no I/O |
 //! | [`own`] | this machine: its release, system, network, next boot and upgrade |
 //! | [`peers`] | what nodes tell each other: members, settings, rollouts, states of machines |
 //! | `serve` | booting others: DHCP, TFTP, HTTP, the progress of each boot |
@@ -116,7 +115,6 @@ mod content;
 pub mod control;
 pub mod defects;
 pub mod distribute;
-pub mod fleet;
 pub mod own;
 pub mod peers;
 mod poll;
@@ -131,6 +129,9 @@ mod tables;
 mod topic;
 mod transfer;
 
+// The path of `fleet` up to release 0.5.0.
+#[doc(hidden)]
+pub use fleet;
 use model::event::Events;
 
 pub use self::start::begin::Start;

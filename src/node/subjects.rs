@@ -5,7 +5,6 @@
 pub(crate) mod boots;
 mod channel;
 mod fabric;
-pub(crate) mod failure;
 mod faults;
 mod fitness;
 pub(crate) mod foreign_clients;
@@ -22,22 +21,20 @@ use ::fabric::exchange::ShareReport;
 use ::fabric::id::{BlobId, NodeId};
 use ::fabric::store::Blob;
 use config::network::serving::NewAddress;
+use fleet::facts::Lazy;
 use operator::marks::Generations;
 use pxe::dhcp::host::Holding;
 
 pub(crate) use self::channel::{
     Client, Input, Reader, Requests, Revision, Shared, Writer, any_change, requests,
 };
-pub use self::fabric::Obstacle;
 pub(crate) use self::fabric::{
     ActiveSettings, Blockage, Candidates, ForeignImage, ForeignReleases, History, KnownRelease, KnownRollout,
     Member, NOT_KNOWN, NotAdmitted, Obstacles, ReleaseMap, Releases, Rollouts, UefiFiles, online,
 };
 pub(crate) use self::faults::{FaultOutput, FaultSource, Faults};
-pub(crate) use self::fitness::{Fault, FilesSummary, Fitness, Harm, WITNESSES};
-pub use self::fitness::{FaultKind, Symptom};
+pub(crate) use self::fitness::{Fault, FilesSummary, Fitness, WITNESSES};
 pub(crate) use self::machine::{Cards, Configured, Downloaded, Fetched, Link, Offer, OwnStep, Phase, Wanted};
-pub use self::machine::{ConfigProgress, Lazy};
 pub(crate) use self::options::{Options, name_in};
 pub(crate) use self::role::{Origin, Role};
 pub(crate) use self::services::{Dhcp, Identity, Services, Site};

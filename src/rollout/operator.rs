@@ -316,7 +316,7 @@ impl Situation<'_> {
         }
         // The new version is released, and machines that have not rebooted run several others.
         let mut counts = BTreeMap::<&str, usize>::new();
-        for Participant { version, .. } in self.participants.iter().filter(|it| it.is_online) {
+        for Participant { version, .. } in self.participants.iter().filter(|machine| machine.is_online) {
             if version != new && self.versions.contains(version) && !abandoned.contains(version) {
                 *counts.entry(version).or_default() += 1;
             }

@@ -1,10 +1,10 @@
 //! `bootfabric image release`: chooses the version that the machines of an image boot.
 
 use config::configuration::names::fold;
+use fleet::Machine;
 use image::versions::{self, Version};
 use model::foreign::once;
 use model::text::Printable;
-use node::fleet::Machine;
 use operator::outlook::{Outlook, architectures};
 use operator::publish::Fabric;
 use operator::request::Request;

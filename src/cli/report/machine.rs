@@ -5,6 +5,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::Context;
 use config::configuration::names::fold;
+use fleet::explain::Explanation;
+use fleet::text;
 use linux::mac::Mac;
 use linux::pstore::Crash;
 use machine::hardware::lldp::Listener;
@@ -13,8 +15,6 @@ use model::paths::CRASH;
 use model::secrets::Redactor;
 use model::text::Table;
 use node::control::{Outcome, Request, ask_node};
-use node::fleet::explain::Explanation;
-use node::fleet::text;
 use node::peers::diagnostics::{Diagnostics, TIMEOUT, Trace};
 use node::peers::hardware::Report;
 use serde::de::DeserializeOwned;

@@ -118,7 +118,7 @@ fn unobserved(fabric: &Fabric, sight: Sight) -> Observed {
     Observed { sight, node: None, machines: Vec::new(), rollouts: fabric.rollout_statuses(&[]) }
 }
 
-fn machines(status: &Status, fleet: &[node::fleet::Machine]) -> Vec<Machine> {
+fn machines(status: &Status, fleet: &[fleet::Machine]) -> Vec<Machine> {
     let described: BTreeMap<&str, _> = fleet.iter().map(|machine| (machine.label(), machine)).collect();
     let mut machines = Vec::new();
     for machine in &status.machines {

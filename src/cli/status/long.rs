@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use config::configuration::names::fold;
 use fabric::exchange::Route;
+use fleet::addresses;
+use fleet::feed::Changes;
 use model::identity::WAITING;
 use model::text::Table;
 use model::units::{human_bytes, human_seconds};
 use node::control::status::families::MainAddresses;
 use node::control::status::versions::{NodeVersion, Versions};
 use node::control::status::{DhcpStatus, ImageStatus, MachineStatus, ShareStatus, Status};
-use node::fleet::addresses;
-use node::fleet::feed::Changes;
 
 /// Most nodes of another version that are named.
 const MAX_NAMED: usize = 16;

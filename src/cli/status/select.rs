@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use anyhow::ensure;
 use config::configuration::names::{expand, fold};
+use fleet::feed::Changes;
+use fleet::overview::sentence_about_some;
+use fleet::{Machine, State, text};
 use linux::mac::Mac;
-use node::fleet::feed::Changes;
-use node::fleet::overview::sentence_about_some;
-use node::fleet::{Machine, State, text};
 use rollout::ALL;
 
 use crate::cli::args::NodeArgs;
@@ -139,7 +139,7 @@ impl Selection {
             }
             _ => {
                 let summary = text::summary(&sentence_about_some(&machines), &machines, &[], &[], fleet.now);
-                [summary, node::fleet::cold_start::lines_of(&machines)].concat()
+                [summary, fleet::cold_start::lines_of(&machines)].concat()
             }
         };
         let has_named = machines.iter().any(|it| self.names.iter().any(|names| is_named(names, it)));

@@ -4,9 +4,9 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use anyhow::ensure;
+use fleet::feed::Changes;
 use model::text::Printable;
 use node::control::fleet::Query;
-use node::fleet::feed::Changes;
 
 use super::select::Selection;
 use crate::cli::args::NodeArgs;

@@ -4,8 +4,7 @@
 
 use fabric::codec;
 use fabric::id::NodeId;
-
-use crate::subjects::Obstacle;
+use fleet::facts::Obstacle;
 
 /// Most members in the list.
 const MAX_LISTED: usize = 2;

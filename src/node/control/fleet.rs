@@ -14,6 +14,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use fleet::facts::Facts;
+use fleet::feed::{Cursor, Feed};
+use fleet::overview::Overview;
+use fleet::{explain, text};
 use futures::FutureExt;
 use linux::mac::Mac;
 use model::text::Printable;
@@ -22,10 +26,6 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
 pub use self::query::{LONGEST_WAIT, Query};
-use crate::fleet::facts::Facts;
-use crate::fleet::feed::{Cursor, Feed};
-use crate::fleet::overview::Overview;
-use crate::fleet::{explain, text};
 pub use crate::peers::boot_logs::FoundLog;
 
 /// Shortest time between two updates of the model, unless an operator signs a change.

@@ -5,16 +5,15 @@
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
+use fleet::State;
+use fleet::facts::{BootStage, FaultKind, MachineFacts};
+use fleet::images::Risk;
+use fleet::overview::Overview;
+use fleet::rollouts::RolloutState;
 use pxe::dhcp::event::ServiceState;
 use pxe::http::HttpStats;
 use pxe::tftp::TftpStats;
 
-use crate::fleet::State;
-use crate::fleet::facts::{FaultKind, MachineFacts};
-use crate::fleet::images::Risk;
-use crate::fleet::overview::Overview;
-use crate::fleet::rollouts::RolloutState;
-use crate::subjects::boots::BootStage;
 use crate::subjects::{Fault, Role, Services};
 
 /// The format's media type.

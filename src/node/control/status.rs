@@ -11,6 +11,7 @@ use std::net::Ipv4Addr;
 
 use fabric::exchange::{BadChunk, Route, ShareReport};
 use fabric::id::{Hash, NodeId, ObjectId};
+use fleet::facts::MachineFacts;
 use model::node_options::DhcpMode;
 use pxe::dhcp::core::{AddressConflict, SiteState};
 use pxe::dhcp::event::ServiceState;
@@ -18,7 +19,6 @@ use pxe::dhcp::lease::{Holder, LeaseState};
 use pxe::dhcp::{Authority, LeaseRecord, Mode};
 use serde::{Deserialize, Serialize};
 
-use crate::fleet::facts::MachineFacts;
 use crate::subjects::Options;
 pub use crate::subjects::boots::BootStatus;
 
@@ -353,6 +353,7 @@ fn leases(records: &[LeaseRecord], nodes: &BTreeSet<Ipv4Addr>) -> Vec<LeaseStatu
 
 #[cfg(test)]
 mod tests {
+    use fleet::facts::{Failure, FailureKind};
     use pxe::dhcp::{ClientKey, MemberId};
 
     use super::*;
@@ -376,5 +377,15 @@ mod tests {
         let shown: Vec<_> =
             shown.iter().map(|lease| (lease.address.octets()[3], lease.state.as_str())).collect();
         assert_eq!(shown, [(20, "bound"), (99, "declined")]);
+    }
+
+    #[test]
+    fn the_status_has_no_failure_for_a_machine_that_waits_for_a_busy_node() {
+        let shown = |kind, reason| {
+            let failure = Some(Failure::new(kind, "kernel", reason));
+            MachineStatus::from(&MachineFacts { failure, ..MachineFacts::default() }).failure
+        };
+        assert_eq!(shown(FailureKind::Busy, "refused: 503 busy"), "");
+        assert_eq!(shown(FailureKind::Refused, "refused: 404 none"), "kernel: refused: 404 none");
     }
 }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use fleet::facts::BootStage;
+
 use crate::peers::machine_states::KnownState;
-use crate::subjects::boots::BootStage;
 
 /// A machine whose state is older has given up, or is off.
 const STILL_WAITS: Duration = Duration::from_secs(600);

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use config::configuration::layer::HealthChecks;
+use fleet::facts::ConfigProgress;
 use futures::future::OptionFuture;
 use linux::command::{Job, Runner};
 use linux::kexec::has_systemd;
@@ -25,8 +26,7 @@ use self::rules::{Failure, Results};
 use super::init;
 use super::upgrade::health;
 use crate::subjects::{
-    ActiveSettings, ConfigProgress, Configured, Fault, FaultOutput, Options, OwnStep, Phase, Reader, Shared,
-    any_change,
+    ActiveSettings, Configured, Fault, FaultOutput, Options, OwnStep, Phase, Reader, Shared, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 

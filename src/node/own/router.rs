@@ -6,6 +6,7 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use fleet::text::silent_router_note;
 use model::node_options::DhcpMode;
 use pxe::dhcp::interface::Interface;
 use pxe::dhcp::{Authority, arp};
@@ -64,12 +65,4 @@ impl RouterCheck {
         let has_fault = self.faults.read(|faults| faults.of(FaultSource::Network).is_some());
         (!answers && !has_fault).then_some(router)
     }
-}
-
-/// Says that no host answers for the machines' `router`, and what to do.
-pub(crate) fn silent_router_note(router: Ipv4Addr) -> String {
-    format!(
-        "no host answers for the router {router}, so machines reach no other network. Correct `routers`, or make this \
-         computer the router (docs/guide/your-network.md)"
-    )
 }

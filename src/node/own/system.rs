@@ -23,6 +23,7 @@ use config::configuration::system::{Interfaces, System};
 use config::configuration::words::InterfaceAddress;
 use fabric::id::Hash;
 use fabric::swarm::NodeKey;
+use fleet::facts::ConfigProgress;
 use machine::system::inquiry::Inquiry;
 use machine::system::live::{Runner, retry_pause};
 use machine::system::{self, Applied};
@@ -43,8 +44,7 @@ use super::init;
 use super::lease::is_outdated;
 use super::trial::{self, Trials};
 use crate::subjects::{
-    ActiveSettings, Cards, ConfigProgress, Configured, Options, Phase, Reader, Requests, Services, Shared,
-    Writer,
+    ActiveSettings, Cards, Configured, Options, Phase, Reader, Requests, Services, Shared, Writer,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 

@@ -10,11 +10,12 @@ use std::time::Instant;
 use fabric::id::ObjectId;
 use fabric::swarm::SwarmHandle;
 use fabric::trust::Head;
+use fleet::facts::BootStage;
 use linux::mac::Mac;
 use model::arch;
 
 use super::machine_states::{KnownState, MachineState, States};
-use crate::subjects::boots::{BOOT, BootStage, INSTALLATION};
+use crate::subjects::boots::{BOOT, INSTALLATION};
 use crate::subjects::foreign_clients::ForeignClients;
 use crate::subjects::{Member, Reader, Requests, online};
 use crate::supervisor::{OnFailure, Stops, Task};
@@ -87,9 +88,9 @@ mod tests {
     use std::time::Duration;
 
     use fabric::id::{Hash, NodeId};
+    use fleet::facts::Lazy;
 
     use super::*;
-    use crate::subjects::Lazy;
 
     fn known(stage: BootStage, minutes: u64, lazy: Lazy) -> KnownState {
         let mut state = MachineState::default();

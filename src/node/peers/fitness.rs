@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use fabric::id::NodeId;
 use fabric::swarm::{Refusal, Twin};
+use fleet::facts::{FaultKind, Impact, Symptom};
 use model::event::{Event, Events};
 use model::settings::is_dhcp_stopped;
 use pxe::dhcp::Standing;
@@ -21,8 +22,8 @@ use tokio::time::sleep;
 use self::rules::Membership;
 use super::faults::Reports;
 use crate::subjects::{
-    Fault, FaultKind, Faults, Fitness, Harm, Member, NotAdmitted, Obstacles, Options, Reader, Revision,
-    Services, Symptom, Writer, any_change,
+    Fault, Faults, Fitness, Member, NotAdmitted, Obstacles, Options, Reader, Revision, Services, Writer,
+    any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::tables::{SwarmView, Topic};
@@ -60,8 +61,8 @@ impl Task for FitnessCheck {
     async fn run(&mut self) -> anyhow::Result<()> {
         loop {
             let symptoms = self.symptoms();
-            let harm = Harm::of(symptoms.iter().map(|symptom| symptom.kind));
-            let is_sick = harm != Harm::None;
+            let impact = Impact::of(symptoms.iter().map(|symptom| symptom.kind));
+            let is_sick = impact != Impact::None;
             let others = if is_sick { self.others().await } else { Vec::new() };
             // A node that has withdrawn for its twin has no peers, so it learns of no change in the fabric.
             // `connected` and `faults` change with `twin`, and wake this task.
@@ -69,7 +70,7 @@ impl Task for FitnessCheck {
             let standing = if has_withdrawn {
                 Standing::Silent
             } else {
-                rules::standing(self.membership(), harm, &others)
+                rules::standing(self.membership(), impact, &others)
             };
             let is_stopped = self.swarm.heads(is_dhcp_stopped);
             let fitness =
@@ -98,7 +99,7 @@ impl Task for FitnessCheck {
 impl FitnessCheck {
     /// Gives `fitness` its first value, so that a node that is no member serves nothing before the task runs.
     pub(crate) fn set_first_value(&self) {
-        let standing = rules::standing(self.membership(), Harm::None, &[]);
+        let standing = rules::standing(self.membership(), Impact::None, &[]);
         let is_stopped = self.swarm.heads(is_dhcp_stopped);
         self.fitness.set(Fitness { standing, is_stopped, ..Fitness::default() });
     }
@@ -135,11 +136,11 @@ impl FitnessCheck {
         symptoms
     }
 
-    /// Returns the harms of the other nodes of this subnet that boot machines.
-    async fn others(&self) -> Vec<Harm> {
+    /// Returns the impact of the faults of each other node that boots machines in this subnet.
+    async fn others(&self) -> Vec<Impact> {
         let reports = self.reports.read().await;
         let obstacles = self.obstacles.get();
-        let mut harms = Vec::new();
+        let mut impacts = Vec::new();
         for Member { info, .. } in self.members.get().iter() {
             if !info.boots || !self.options.address.contains(&info.address) {
                 continue;
@@ -149,9 +150,9 @@ impl FitnessCheck {
                 reported.filter(|fault| fault.is_certain()).map(Fault::kind).collect();
             let blockage = obstacles.get(&info.node).filter(|it| it.is_confirmed);
             kinds.extend(blockage.and_then(|it| it.obstacle.kind()));
-            harms.push(Harm::of(kinds));
+            impacts.push(Impact::of(kinds));
         }
-        harms
+        impacts
     }
 
     /// Emits an event if an operator has stopped or resumed DHCP.

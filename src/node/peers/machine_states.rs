@@ -17,15 +17,15 @@ use std::time::{Duration, Instant};
 use fabric::id::{NodeId, ObjectId};
 use fabric::swarm::{NewRecord, Record, Succession, SwarmHandle};
 use fabric::trust::Arch;
+use fleet::facts::{BootStage, ConfigProgress, Failure, FailureKind, LastStep, Lazy, OtherFile};
 use linux::mac::Mac;
 use model::foreign;
 use pxe::dhcp::lease::compare_counters;
 use rollout::{Baseline, State, Step};
 
 use self::run::Run;
-use crate::subjects::boots::{BootProgress, BootStage, LastStep, OtherFile};
-use crate::subjects::failure::{Failure, FailureKind};
-use crate::subjects::{ConfigProgress, Fetched, KnownRelease, Lazy, Rollouts};
+use crate::subjects::boots::BootProgress;
+use crate::subjects::{Fetched, KnownRelease, Rollouts};
 use crate::tables::{Contents, Topic};
 use crate::topic::STATES;
 
@@ -380,7 +380,7 @@ mod tests {
     /// Returns the failure `STEP: REASON`.
     fn failure(text: &str) -> Option<Failure> {
         let (step, reason) = text.split_once(": ")?;
-        Some(Failure::new(crate::compat::failures::failure_kind(step, reason), step, reason))
+        Some(Failure::new(fleet::compat::failure_kind(step, reason), step, reason))
     }
 
     #[test]

@@ -302,11 +302,11 @@ pub(crate) fn describe(
 #[cfg(test)]
 mod tests {
     use fabric::id::{Hash, NodeId};
+    use fleet::facts::Failure;
     use rollout::{Report, Reports, State, Step};
 
     use super::*;
     use crate::peers::machine_states::MachineState;
-    use crate::subjects::failure::Failure;
 
     #[test]
     fn a_step_is_shown_with_its_own_reason_before_the_tracker_has_read_it() {

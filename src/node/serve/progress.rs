@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
+use fleet::facts::{BootStage, Failure, OtherFile};
 use model::event::{self, Event, REPORT};
 use model::identity;
 use pxe::dhcp::lease::Holder;
@@ -28,8 +29,7 @@ use self::files::{reach_foreign, record_file};
 use self::reports::record_report;
 use super::probes::is_probe;
 use super::step::Step;
-use crate::subjects::boots::{Boot, BootProgress, BootStage, Boots, OtherFile};
-use crate::subjects::failure::Failure;
+use crate::subjects::boots::{Boot, BootProgress, Boots};
 
 /// After a pause of this length the next packet belongs to a new boot.
 const NEW_BOOT: Duration = Duration::from_secs(600);

@@ -160,12 +160,12 @@ impl Task for BootSteps {
 mod tests {
     use std::time::Duration;
 
+    use fleet::facts::BootStage;
     use pxe::http::status::Status;
     use tokio::sync::broadcast::error::TryRecvError;
 
     use super::*;
     use crate::serve::step::examples::{dhcp, file};
-    use crate::subjects::boots::BootStage;
 
     const MAC: &str = "52:54:00:00:00:01";
 

@@ -10,15 +10,15 @@ use fabric::heads::Heads;
 use fabric::id::{NodeId, ObjectId};
 use fabric::swarm::{MemberInfo, Refusal};
 use fabric::trust::{Arch, Release, Settings};
+use fleet::facts::{Obstacle, Symptom};
 use linux::mac::Mac;
 use model::foreign::{self, Manifest};
 use model::identity::admission::{NOT_ADMITTED, REVOKED};
 use model::{arch, secure_boot};
 use operator::waves::object_id;
 use rollout::{CONFIG, Candidate, Knowledge, Progress, Reports, Rollout, Step};
-use serde::{Deserialize, Serialize};
 
-use super::{FaultKind, Reader, Shared, Symptom};
+use super::{Reader, Shared};
 
 /// Error for queries about images before the settings have arrived.
 pub(crate) const NOT_KNOWN: &str = "the fabric's settings are not known yet: try again";
@@ -33,54 +33,6 @@ pub(crate) struct Member {
 /// Returns the machines whose nodes are online: the `members`, and this one.
 pub(crate) fn online(members: &[Member], own: Option<Mac>) -> BTreeSet<Mac> {
     members.iter().filter_map(|member| member.info.mac).map(Mac).chain(own).collect()
-}
-
-/// What keeps a node from reaching a neighbour. Nodes send it to each other: add variants at the end.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Obstacle {
-    /// The machine lives, but these ports do not answer.
-    Firewall {
-        /// The TCP ports.
-        tcp: Vec<u16>,
-        /// The UDP ports.
-        udp: Vec<u16>,
-    },
-    /// The neighbour is in the same subnet and has other peers, but does not answer ARP.
-    Isolation,
-    /// Small packets arrive, but none of this size.
-    Mtu(u32),
-    /// Another server answers on this port, which is that of the neighbour's HTTP service.
-    PortTaken(u16),
-}
-
-impl Obstacle {
-    /// Whether the obstacle stops a machine that boots from the neighbour. Firmware uses no large packets.
-    pub(crate) fn stops_boots(&self) -> bool {
-        self.kind().is_some()
-    }
-
-    /// Returns the neighbour's fault, if it stops boots.
-    pub(crate) fn kind(&self) -> Option<FaultKind> {
-        match self {
-            Self::Firewall { .. } | Self::Isolation => Some(FaultKind::Blocked),
-            Self::PortTaken(_) => Some(FaultKind::PortTaken),
-            Self::Mtu(_) => None,
-        }
-    }
-
-    /// Says what the node `tester` has found.
-    pub(crate) fn describe(&self, tester: &str) -> String {
-        match self {
-            Self::Firewall { tcp, udp } => {
-                let tcp = tcp.iter().map(|port| format!("{port}/tcp"));
-                let ports: Vec<_> = tcp.chain(udp.iter().map(|port| format!("{port}/udp"))).collect();
-                format!("{tester} cannot reach {}", ports.join(", "))
-            }
-            Self::Isolation => format!("no frames pass between it and {tester}"),
-            Self::Mtu(bytes) => format!("packets of {bytes} bytes from {tester} do not arrive"),
-            Self::PortTaken(port) => format!("another server answers {tester} on {port}/tcp"),
-        }
-    }
 }
 
 /// An obstacle and its witnesses.

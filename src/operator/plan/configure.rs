@@ -172,7 +172,7 @@ fn lasting_secret(view: &View<'_>) -> anyhow::Result<Option<Secret>> {
     let log = view.log()?;
     let mut newest_first = [&active.configuration].into_iter().chain(&log);
     Ok(newest_first
-        .find(|it| it.admits_listed() || !list::machines(it).is_empty())
+        .find(|configuration| configuration.admits_listed() || !list::machines(configuration).is_empty())
         .and_then(|it| Secret::of(it)))
 }
 
@@ -214,7 +214,7 @@ fn list_changes(
 /// Returns the members of `next` that have the same hardware as when the list last admitted them.
 fn with_same_hardware(view: &View<'_>, next: &Configuration) -> anyhow::Result<BTreeSet<String>> {
     let mut earlier = BTreeMap::new();
-    for configuration in view.log()?.iter().rev().filter(|it| it.admits_listed()) {
+    for configuration in view.log()?.iter().rev().filter(|configuration| configuration.admits_listed()) {
         let admitted: BTreeSet<String> =
             list::machines(configuration).into_iter().map(list::member_name).collect();
         earlier.extend(

@@ -308,8 +308,10 @@ fn of_cold_start(
     });
     let Some(name) = old.listed_as else {
         // Dropping the strangers is like dropping listed machines.
-        let change =
-            |it| if it == Obstacle::NotListed { Setback::Dropped(Some(it)) } else { Setback::Obstacle(it) };
+        let change = |obstacle| match obstacle {
+            Obstacle::NotListed => Setback::Dropped(Some(obstacle)),
+            _ => Setback::Obstacle(obstacle),
+        };
         return obstacles.into_iter().map(change).collect();
     };
     if new.listed_as.is_none() && (obstacles.is_empty() || !after.configuration.lists(name)) {

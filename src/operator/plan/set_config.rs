@@ -7,14 +7,14 @@
 //! | [`encryption`] | the files of the field `encrypted` |
 //! | [`list`] | what the list of a private fabric admits |
 //! | [`network`] | the subnet, the HTTP port, and the site's own DHCP server |
-//! | [`old_nodes`] | the copies for older programs, and the nodes that are too old for a part of the files |
+//! | [`compat`] | the copies for older programs, and the nodes that are too old for a part of the files |
 //! | [`waves`] | the machines of `--waves`, and the waves that are pending |
 
+pub mod compat;
 pub mod encryption;
 pub mod list;
 mod losses;
 pub mod network;
-pub mod old_nodes;
 pub(super) mod undo;
 pub mod waves;
 
@@ -22,9 +22,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
-use config::configuration::compat::Signable;
+use config::configuration::compat::{Signable, is_too_new, lacks_copies};
 use config::configuration::folder::{Folder, secret_names};
-use config::configuration::{Problem, Problems, compat};
+use config::configuration::{Problem, Problems};
 use derive_more::Display;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
@@ -268,7 +268,7 @@ fn apply(
     // This program may be unable to read the active configuration. Then no changes are shown.
     let now = load(planner, &active).ok();
     let signed_now = configuration_files(&view.fabric.store, &active).unwrap_or_default();
-    if compat::is_too_new(&signed_now) {
+    if is_too_new(&signed_now) {
         planner.note(Note::TooNew);
     }
     if !faults.is_empty() {
@@ -285,11 +285,11 @@ fn apply(
         network::follow_subnet(planner, &active, &options.origin.settings(&active), &next.configuration)?;
     let path = if let Origin::Disk(path, _) = &options.origin { Some(path.clone()) } else { None };
 
-    let Signable { mut files, left_out } = old_nodes::signable(view, &next.files)?;
+    let Signable { mut files, left_out } = compat::signable(view, &next.files)?;
 
     if let Some(now) = &now {
         let is_same = now.files == next.files
-            && !(old_nodes::sees_nodes(view) && compat::lacks_copies(&signed_now, &files))
+            && !(compat::sees_nodes(view) && lacks_copies(&signed_now, &files))
             && moved == active
             && !encryption.is_changed
             && view.configuration().is_ok_and(|own| configure::is_in_force(&view.fabric.heads, own));
@@ -330,7 +330,7 @@ fn apply(
         planner.note(Note::First(active.generation));
     }
     let losses = find_losses(planner, options, &next)?;
-    old_nodes::warn(planner, &next.configuration, &left_out);
+    compat::warn(planner, &next.configuration, &left_out);
     files.extend(encryption.files);
     network::note_http_port(planner, &active, &next.configuration);
     let succession = Succession::to(&next.configuration, view, planner.author.policy());

@@ -213,7 +213,9 @@ impl World {
             "m{me} changes while it is in service"
         );
         let notable = match (before.state, step.state) {
-            (State::Checking, State::Failed) if applied.is_some_and(|it| it.trial == TrialState::Undone) => {
+            (State::Checking, State::Failed)
+                if applied.is_some_and(|applied| applied.trial == TrialState::Undone) =>
+            {
                 "a change that is undone"
             }
             (State::Checking, State::Restarting | State::Starting) => "a reboot in a turn",

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates of this project that each layer may use outside its tests. Cargo itself refuses only cycles.
-const LAYERS: [(&str, &[&str]); 12] = [
+const LAYERS: [(&str, &[&str]); 13] = [
     ("compact", &[]),
     ("linux", &[]),
     ("rollout", &[]),
@@ -13,7 +13,11 @@ const LAYERS: [(&str, &[&str]); 12] = [
     ("config", &["compact", "linux", "model", "fabric", "pxe"]),
     ("operator", &["compact", "linux", "model", "config", "rollout", "fabric"]),
     ("machine", &["compact", "linux", "model", "config", "fabric"]),
-    ("node", &["compact", "linux", "model", "config", "operator", "machine", "rollout", "fabric", "pxe"]),
+    ("fleet", &["compact", "linux", "model", "config", "operator", "rollout", "fabric", "pxe"]),
+    (
+        "node",
+        &["compact", "linux", "model", "config", "operator", "machine", "fleet", "rollout", "fabric", "pxe"],
+    ),
     ("stage", &["compact", "linux", "model", "config", "operator", "machine", "fabric", "pxe"]),
     ("image", &["compact", "linux", "model", "config", "operator", "machine", "rollout", "fabric"]),
     ("bmc", &["compact", "fabric", "linux", "model", "config", "operator", "rollout"]),
@@ -52,6 +56,26 @@ fn the_modules_of_a_layer_form_no_cycle() {
         assert!(has_imports || layer == "compact", "found no import in {layer}");
         let cycles = in_cycles(imports);
         assert!(cycles.is_empty(), "modules of {layer} import each other: {cycles:#?}");
+    }
+}
+
+#[test]
+fn the_layers_without_io_name_no_runtime_file_socket_or_clock() {
+    for layer in ["fleet", "rollout"] {
+        let mut left = vec![folder(layer)];
+        let mut files = 0;
+        while let Some(path) = left.pop() {
+            left.extend(
+                entries(&path).filter(|below| !below.ends_with("tests") && !below.ends_with("tests.rs")),
+            );
+            let Ok(text) = fs::read_to_string(&path) else { continue };
+            files += 1;
+            let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+            for word in ["tokio", "std::fs", "std::io", "std::process", "Socket", "TcpStream", "::now()"] {
+                assert!(!code.contains(word), "{} names {word}", path.display());
+            }
+        }
+        assert!(files > 2, "found no sources of {layer}");
     }
 }
 

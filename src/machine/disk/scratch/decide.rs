@@ -254,7 +254,9 @@ impl<'a> Facts<'a> {
         let erase = permission(&own);
         let paths = listed(&own);
         let changed = || {
-            own.iter().map(|(_, disk)| *disk).filter(|it| change(it).is_some_and(LayoutChange::is_certain))
+            own.iter()
+                .map(|(_, disk)| *disk)
+                .filter(|disk| change(disk).is_some_and(LayoutChange::is_certain))
         };
         if let Some(disk) = changed().find(|disk| disk.is_spoken_for()).or_else(|| changed().next()) {
             let path = disk.path.display();

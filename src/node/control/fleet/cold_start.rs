@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use config::review::boot::BootSettings;
 use fabric::id::ObjectId;
 use fabric::trust::Release;
+use fleet::cold_start::Unbootable;
+use fleet::facts::{Facts, MachineFacts};
 use operator::cold_start::{Contents, Obstacle, Service, report};
 use operator::machines::Machine;
 
 use crate::content::choice::{Catalog, Choice};
 use crate::control::status::MachineStatus;
 use crate::defects::DefectFinder;
-use crate::fleet::cold_start::Unbootable;
-use crate::fleet::facts::{Facts, MachineFacts};
 
 /// What this node has found in its store, and on other nodes.
 struct Found<'a> {

@@ -1,9 +1,8 @@
 //! The questions about the fabric, and their form in a URL.
 
+use fleet::feed::Cursor;
 use linux::mac::Mac;
 use serde::{Deserialize, Serialize};
-
-use crate::fleet::feed::Cursor;
 
 /// Longest wait for a change, in seconds: shorter than the timeouts of proxies.
 pub const LONGEST_WAIT: u64 = 25;
@@ -14,14 +13,14 @@ const MAX_NAME: usize = 253;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Query {
-    /// The [changes](crate::fleet::feed::Changes) since a cursor; without one, everything.
+    /// The [changes](fleet::feed::Changes) since a cursor; without one, everything.
     Changes {
         /// The cursor of the previous answer.
         since: Option<Cursor>,
         /// Seconds to wait for a change.
         wait: u64,
     },
-    /// The [explanation](crate::fleet::explain::Explanation) of one machine.
+    /// The [explanation](fleet::explain::Explanation) of one machine.
     Machine {
         /// The machine's name, hardware address or IP address.
         name: String,

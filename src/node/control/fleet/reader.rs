@@ -12,6 +12,11 @@ use fabric::heads::Heads;
 use fabric::id::{NodeId, ObjectId};
 use fabric::swarm::{MemberInfo, OwnRoot, Waiting, is_rack};
 use fabric::trust::Arch;
+use fleet::Time;
+use fleet::addresses::Observed;
+use fleet::explain::is_plain;
+use fleet::facts::{BootStage, DhcpFacts, Facts, MachineFacts, Notice};
+use fleet::images::{ImageCopies, Risk};
 use linux::mac::Mac;
 use model::arch;
 use model::families::{Families, Prefix, number_in};
@@ -27,19 +32,14 @@ use crate::compat::copies::{has_downloaded, possible_holders};
 use crate::content::choice::{BootingMachine, Choice};
 use crate::content::once::pending;
 use crate::content::replicas::rules::REPLICAS;
+use crate::control::copies;
 use crate::control::status::reader::StatusReader;
 use crate::defects::DefectFinder;
-use crate::fleet::Time;
-use crate::fleet::addresses::Observed;
-use crate::fleet::explain::is_plain;
-use crate::fleet::facts::{DhcpFacts, Facts, MachineFacts, Notice};
-use crate::fleet::images::{Count, ImageCopies, Risk};
 use crate::peers::boot_logs::{BootLogs, FoundLog};
 use crate::peers::faults::symptoms::Symptoms;
 use crate::peers::hardware::Inventory;
 use crate::peers::machine_states::KnownState;
 use crate::peers::{identities, rollouts};
-use crate::subjects::boots::BootStage;
 use crate::subjects::{History, Reader, online};
 use crate::transfer::copies::own_root;
 
@@ -285,7 +285,7 @@ impl FleetReader {
     fn lost(&self) -> BTreeSet<ObjectId> {
         let holders = &self.status.holders;
         let mut roots = holders.roots();
-        roots.retain(|root| holders.copies(root, Count::of).risk() == Some(Risk::NoCopy));
+        roots.retain(|root| holders.copies(root, copies::count).risk() == Some(Risk::NoCopy));
         roots.into_iter().flat_map(|root| root.releases).collect()
     }
 
@@ -315,7 +315,7 @@ impl FleetReader {
             if has_two_arches {
                 image = format!("{image} {}", known.release.arch);
             }
-            images.push(holders.copies(&holders.root_of(known), |copies| ImageCopies::new(image, copies)));
+            images.push(holders.copies(&holders.root_of(known), |found| copies::describe(image, found)));
         }
         compact::sort_by(&mut images, |a, b| a.image.cmp(&b.image));
         images

@@ -11,6 +11,9 @@ use fabric::exchange::{ExchangeHandle, ShareReport};
 use fabric::id::{BlobId, NodeId};
 use fabric::store::Store;
 use fabric::swarm::{MemberInfo, OwnRoot};
+use fleet::addresses::{self, Difference, Observed};
+use fleet::facts::{MachineFacts, Symptom};
+use fleet::images::Risk;
 use linux::mac::Mac;
 use model::families::{Families, families_of};
 use pxe::dhcp::core::{AddressConflict, SiteState};
@@ -25,9 +28,7 @@ use super::{
 use crate::content::choice::Catalog;
 use crate::content::holders::Holders;
 use crate::content::replicas::rules::REPLICAS;
-use crate::fleet::addresses::{self, Difference, Observed};
-use crate::fleet::facts::MachineFacts;
-use crate::fleet::images::{Count, Risk};
+use crate::control::copies;
 use crate::peers::claims;
 use crate::peers::faults::symptoms::{self, Symptoms};
 use crate::peers::machine_states::{KnownState, MachineState, States};
@@ -37,7 +38,7 @@ use crate::serve::missing_files::FileFinder;
 use crate::subjects::boots::Boots;
 use crate::subjects::{
     ActiveSettings, Fitness, ForeignReleases, KnownRelease, Link, Member, NotAdmitted, Obstacles, Options,
-    Reader, Releases, Services, Shared, Symptom, online,
+    Reader, Releases, Services, Shared, online,
 };
 use crate::tables::Topic;
 use crate::transfer::copies::own_root;
@@ -400,7 +401,7 @@ impl StatusReader {
             let has_booted = |node: &&MemberInfo| node.spare_mib > 0 || own_root(node) != OwnRoot::Missing;
             let others = copies.nodes.iter().filter(|node| !runs(node)).filter(has_booted);
             let able = others.clone().filter(|node| copies.root.fits(node) || copies.is_holder(node));
-            let count = Count::of(copies);
+            let count = copies::count(copies);
             ImageStatus {
                 release: known.id,
                 name: known.release.name.clone(),

@@ -62,10 +62,10 @@ mod tests {
     use config::configuration::one_text;
     use fabric::id::{Hash, NodeId};
     use fabric::trust::Settings;
+    use fleet::facts::BootStage;
 
     use super::*;
     use crate::peers::machine_states::MachineState;
-    use crate::subjects::boots::BootStage;
 
     #[test]
     fn the_configuration_decides_about_the_names_of_offline_machines() {

@@ -1,11 +1,11 @@
 //! Reads what a node says about a machine into the type that the rules of commands use.
 
 use config::configuration::progress::has_undone_entries;
+use fleet::facts::BootStage;
+use fleet::{self, State};
 use operator::machines::{Machine, Stage, System};
 
 use super::MachineStatus;
-use crate::fleet::{self, State};
-use crate::subjects::boots::BootStage;
 
 impl MachineStatus {
     /// Returns the machine. `described` is its entry in the model of the fabric, which an old node does not have.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fabric::swarm::{MemberInfo, SwarmHandle};
+use fleet::facts::Obstacle;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use linux::mac::Mac;
@@ -19,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::peers::machine_states::States;
 use crate::peers::reach::probe::send_full_packet;
-use crate::subjects::{ActiveSettings, Member, Obstacle, Obstacles, Options, Reader, Shared};
+use crate::subjects::{ActiveSettings, Member, Obstacles, Options, Reader, Shared};
 use crate::tables::Topic;
 
 /// How long one node may take to answer.
@@ -116,9 +117,9 @@ impl Witnesses {
         let members = self.members.get();
         let all = members.iter().map(|member| &member.info);
         let operators = all.filter(|node| node.keeping.is_some_and(|keeping| keeping.is_operator));
-        let asked = operators.map(|it| async {
-            let answers = self.swarm.answers(it.node).await;
-            it.swarm_address().filter(|_| answers)
+        let asked = operators.map(|operator| async {
+            let answers = self.swarm.answers(operator.node).await;
+            operator.swarm_address().filter(|_| answers)
         });
         join_all(asked).await.into_iter().flatten().take(MAX_OPERATORS).collect()
     }

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fabric::swarm::MemberInfo;
+use fleet::facts::{FaultKind, Symptom};
 use linux::mac::Mac;
 
 use super::{Report, Reports};
-use crate::subjects::{Blockage, Fault, FaultKind, FilesSummary, Obstacles, Symptom};
+use crate::subjects::{Blockage, Fault, FilesSummary, Obstacles};
 
 /// The faults of each machine that has any: the worst first, and each kind once.
 pub(crate) type Symptoms = BTreeMap<Mac, Vec<Symptom>>;

@@ -3,9 +3,10 @@
 //! A node steps back only for a node that is strictly less harmed. So the least harmed nodes of a subnet serve whatever
 //! the others announce, and sick nodes cannot take turns at stepping back.
 
+use fleet::facts::Impact;
 use pxe::dhcp::Standing;
 
-use crate::subjects::{Harm, WITNESSES};
+use crate::subjects::WITNESSES;
 
 /// What a node knows about its membership.
 #[derive(Debug, Clone, Copy)]
@@ -26,8 +27,8 @@ impl Membership {
     }
 }
 
-/// Returns the standing of a node. `others` are the harms of the other nodes of its subnet that boot machines.
-pub(super) fn standing(membership: Membership, own: Harm, others: &[Harm]) -> Standing {
+/// Returns the standing of a node. `others` has the impact of each other node that boots machines in its subnet.
+pub(super) fn standing(membership: Membership, own: Impact, others: &[Impact]) -> Standing {
     if membership.is_shut_out() {
         Standing::Silent
     } else if others.iter().any(|other| *other < own) {
@@ -47,7 +48,7 @@ mod tests {
 
     #[test]
     fn a_sick_node_steps_back_only_for_a_healthier_one() {
-        use Harm::*;
+        use Impact::*;
         for (own, others, expected) in [
             (None, &[None, Impaired][..], Standing::Serving),
             (Impaired, &[Impaired, None], Standing::Reserve),
@@ -63,7 +64,7 @@ mod tests {
     #[test]
     fn a_node_that_is_no_member_is_silent_even_if_it_is_the_last_one() {
         let alone = |is_admitted, refusals, has_peers| {
-            standing(Membership { is_admitted, refusals, has_peers }, Harm::None, &[])
+            standing(Membership { is_admitted, refusals, has_peers }, Impact::None, &[])
         };
         assert_eq!(alone(false, 0, false), Standing::Silent);
         assert_eq!(alone(true, 2, false), Standing::Silent);
@@ -75,21 +76,21 @@ mod tests {
         #[test]
         fn from_any_state_exactly_the_least_harmed_nodes_serve_after_two_rounds(
             nodes in proptest::collection::vec(
-                (prop_oneof![Just(Harm::None), Just(Harm::Impaired), Just(Harm::Unreachable)], any::<bool>()),
+                (prop_oneof![Just(Impact::None), Just(Impact::Impaired), Just(Impact::Unreachable)], any::<bool>()),
                 1..8,
             )
         ) {
-            let harms: Vec<Harm> = nodes.iter().map(|(harm, _)| *harm).collect();
+            let impacts: Vec<Impact> = nodes.iter().map(|(impact, _)| *impact).collect();
             let mut serving: Vec<bool> = nodes.iter().map(|(_, serves)| *serves).collect();
-            let least = *harms.iter().min().unwrap();
-            let expected: Vec<bool> = harms.iter().map(|harm| *harm == least).collect();
+            let least = *impacts.iter().min().unwrap();
+            let expected: Vec<bool> = impacts.iter().map(|impact| *impact == least).collect();
             for round in 1..=4 {
                 let decide = |me: usize| {
-                    let others = (0..harms.len()).filter(|other| *other != me && serving[*other]);
-                    let others: Vec<Harm> = others.map(|other| harms[other]).collect();
-                    standing(MEMBER, harms[me], &others) == Standing::Serving
+                    let others = (0..impacts.len()).filter(|other| *other != me && serving[*other]);
+                    let others: Vec<Impact> = others.map(|other| impacts[other]).collect();
+                    standing(MEMBER, impacts[me], &others) == Standing::Serving
                 };
-                serving = (0..harms.len()).map(decide).collect();
+                serving = (0..impacts.len()).map(decide).collect();
                 prop_assert!(serving.contains(&true));
                 prop_assert!(round < 2 || serving == expected, "round {}: {:?}", round, serving);
             }

@@ -8,6 +8,8 @@ use fabric::codec::{self, CodecError};
 use fabric::id::ObjectId;
 use fabric::swarm::MAX_VALUE;
 use fabric::trust::Arch;
+use fleet::compat::failure_kind;
+use fleet::facts::{BootStage, ConfigProgress, Failure, FailureKind, LastStep, Lazy, OtherFile};
 use model::names::is_host_name;
 use model::text::Printable;
 use rollout::{Baseline, Step};
@@ -15,10 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::run::Run;
 use super::{Attempt, MachineState};
-use crate::compat::failures::failure_kind;
-use crate::subjects::boots::{BootStage, LastStep, OtherFile};
-use crate::subjects::failure::{Failure, FailureKind};
-use crate::subjects::{ConfigProgress, Fetched, Lazy};
+use crate::subjects::Fetched;
 
 /// Name of a state in errors.
 const STATE: &str = "machine state";

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use fabric::id::Hash;
 use fabric::swarm::{MAX_AGE, NewRecord, Succession, SwarmHandle};
+use fleet::facts::{BootStage, Failure, Lazy};
 use linux::mac::Mac;
 use model::foreign::once;
 use operator::marks;
@@ -18,11 +19,10 @@ use tokio::time::{interval, sleep};
 
 use super::run::OwnRun;
 use super::{KnownState, MachineState, States, adopts_steps, caught_up, next, wire};
-use crate::subjects::boots::{BootProgress, BootStage, Boots, FirmwareRequest};
-use crate::subjects::failure::Failure;
+use crate::subjects::boots::{BootProgress, Boots, FirmwareRequest};
 use crate::subjects::{
-    ActiveSettings, Configured, Fault, FaultSource, Faults, Fetched, Lazy, Offer, Options, OwnStep, Phase,
-    Reader, Releases, Revision, Rollouts, Shared, any_change,
+    ActiveSettings, Configured, Fault, FaultSource, Faults, Fetched, Offer, Options, OwnStep, Phase, Reader,
+    Releases, Revision, Rollouts, Shared, any_change,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::tables::Topic;

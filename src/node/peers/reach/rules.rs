@@ -4,9 +4,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use fabric::swarm::MemberInfo;
+use fleet::facts::Obstacle;
 use ipnet::Ipv4Net;
-
-use crate::subjects::Obstacle;
 
 /// First and longest pause between tests that pass. It doubles: a firewall starts with the system, or with a change.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use fabric::swarm::MemberInfo;
+use fleet::facts::Obstacle;
 use model::ports;
 use model::version::Version;
 use pxe::dhcp::arp;
@@ -11,7 +12,7 @@ use pxe::dhcp::interface::Interface;
 
 use super::probe;
 use super::rules::Outcome;
-use crate::subjects::{Link, Obstacle, Options, Reader};
+use crate::subjects::{Link, Options, Reader};
 
 /// The first edition whose nodes answer a [ping](pxe::ping).
 const PING_EDITION: u32 = 5;

@@ -1,13 +1,14 @@
 //! Runs the tests of neighbours and the fitness checks of several nodes, in paused time.
 
 use async_trait::async_trait;
+use fleet::facts::Obstacle;
 use model::event::Event;
 use parking_lot::Mutex;
 
 use super::rules::Outcome;
 use super::*;
 use crate::peers::fitness::tests::{Checked, serving};
-use crate::subjects::{Fitness, Obstacle};
+use crate::subjects::Fitness;
 use crate::tables::memory::{MemorySwarm, becomes, stays};
 use crate::transfer::copies::tests::id;
 

@@ -10,10 +10,11 @@ use std::time::Duration;
 use fabric::codec::{self, CodecError};
 use fabric::id::NodeId;
 use fabric::swarm::Record;
+use fleet::facts::Obstacle;
 
 use crate::compat;
 use crate::compat::obstacles::List;
-use crate::subjects::{Blockage, Obstacle, Obstacles, WITNESSES};
+use crate::subjects::{Blockage, Obstacles, WITNESSES};
 use crate::tables::Contents;
 use crate::topic::OBSTACLES;
 
@@ -226,8 +227,9 @@ mod tests {
         let [failed, passed] = [Some(firewall()), None].map(about_0);
         let far = ReachReport { only_confirms: true, ..failed.clone() };
         let mtu = about_0(Some(Obstacle::Mtu(9000)));
-        let is_confirmed =
-            |verdicts: &[&ReachReport]| judged(&reports(verdicts)).get(&id(0)).map(|it| it.is_confirmed);
+        let is_confirmed = |verdicts: &[&ReachReport]| {
+            judged(&reports(verdicts)).get(&id(0)).map(|blockage| blockage.is_confirmed)
+        };
         assert_eq!(is_confirmed(&[&failed]), Some(false));
         assert_eq!(is_confirmed(&[&failed, &failed]), Some(true));
         assert_eq!(is_confirmed(&[&failed, &passed]), None);

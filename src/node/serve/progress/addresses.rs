@@ -2,12 +2,13 @@
 
 use std::net::Ipv4Addr;
 
+use fleet::facts::LastStep;
 use linux::mac::Mac;
 use model::event::REPORT;
 
 use super::files::stage_of;
 use crate::serve::step::Step;
-use crate::subjects::boots::{Boots, LastStep};
+use crate::subjects::boots::Boots;
 
 /// Whether a machine has its address from another DHCP server, and has not used it here yet.
 pub(super) fn lacks_an_address(Boots(boots): &Boots) -> bool {

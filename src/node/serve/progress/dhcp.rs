@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use fleet::facts::{BootStage, Failure, FailureKind, LastStep};
 use pxe::dhcp::class::ClientClass;
 use pxe::dhcp::event::FULL_POOL;
 use pxe::dhcp::{BootEvent, Stage};
 
 use super::{NEW_BOOT, reach};
 use crate::serve::dhcp::stage_name;
-use crate::subjects::boots::{Boot, BootProgress, BootStage, LastStep};
-use crate::subjects::failure::{Failure, FailureKind};
+use crate::subjects::boots::{Boot, BootProgress};
 
 /// Maximum number of machines to track; the least recently active one is evicted.
 pub(super) const MAX_BOOTS: usize = 1024;

@@ -3,14 +3,14 @@
 use std::time::Instant;
 
 use fabric::id::ObjectId;
+use fleet::facts::{BootStage, Failure, FailureKind, LastStep};
 
 use super::{NEW_BOOT, reach};
 use crate::serve::probes::is_probe;
 use crate::serve::route::{Foreign, Route};
 use crate::serve::shim;
 use crate::serve::step::{Ending, Transfer};
-use crate::subjects::boots::{Boot, BootProgress, BootStage, LastStep};
-use crate::subjects::failure::{Failure, FailureKind};
+use crate::subjects::boots::{Boot, BootProgress};
 
 /// The step for a file that belongs to no boot stage.
 const FILE: &str = "file";

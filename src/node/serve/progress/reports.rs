@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Instant;
 
+use fleet::facts::{BootStage, Failure, FailureKind, LastStep};
 use model::event::Event;
 use model::identity::WAITING;
 use model::identity::admission::Request;
 
 use super::update_boot;
-use crate::subjects::boots::{Boot, BootStage, LastStep};
-use crate::subjects::failure::{Failure, FailureKind};
+use crate::subjects::boots::Boot;
 
 /// Longest name of a phase and longest error, in characters, that a machine can report.
 const LONGEST_PHASE: usize = 32;

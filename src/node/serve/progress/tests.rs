@@ -1,3 +1,4 @@
+use fleet::facts::{FailureKind, LastStep};
 use model::identity::admission::Request;
 use pxe::files::Service;
 use pxe::http::status::Status;
@@ -7,8 +8,6 @@ use super::addresses::lacks_an_address;
 use super::dhcp::MAX_BOOTS;
 use super::*;
 use crate::serve::step::examples::{dhcp, ended, file};
-use crate::subjects::boots::LastStep;
-use crate::subjects::failure::FailureKind;
 
 const MAC: &str = "52:54:00:00:00:01";
 

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use async_trait::async_trait;
+use fleet::facts::{BootStage, ConfigProgress, Facts, LastStep, MachineFacts, Notice};
 use netlab::Host;
 use node::control::fleet::{LiveFleet, Observer};
 use node::control::page::local::LocalPage;
-use node::fleet::facts::{BootStage, ConfigProgress, Facts, LastStep, MachineFacts, Notice};
 use rollout::status::{RolloutMachine, RolloutStatus};
 use rollout::{Rollout, State as Step};
 use tokio::runtime::Runtime;

@@ -10,18 +10,18 @@ use model::text::Table;
 use pxe::dhcp::ClientKey;
 use serde::{Deserialize, Serialize};
 
-use super::explain::{Cause, Explanation};
-use super::facts::MachineFacts;
-use super::finding::Finding;
-use super::overview::Overview;
-use super::{Machine, Time};
+use crate::explain::{Cause, Explanation};
+use crate::facts::MachineFacts;
+use crate::finding::Finding;
+use crate::overview::Overview;
+use crate::{Machine, Time};
 
 /// The note of a machine that has a difference.
-pub(super) const NOTE: &str = "got a wrong address";
+pub(crate) const NOTE: &str = "got a wrong address";
 /// The `gap` of its explanation.
-pub(super) const GAP: &str = "address";
+pub(crate) const GAP: &str = "address";
 /// Most differences that the overview lists. Beside a site's server, every machine may have one.
-pub(super) const MAX_LISTED: usize = 50;
+pub(crate) const MAX_LISTED: usize = 50;
 
 /// Why a host does not have its fixed address. The names are an interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -91,15 +91,15 @@ pub struct Difference {
 
 /// What a node has seen of addresses.
 #[derive(Debug, Default)]
-pub(crate) struct Observed {
+pub struct Observed {
     /// The fabric's leases.
-    pub(crate) leases: BTreeMap<ClientKey, Ipv4Addr>,
+    pub leases: BTreeMap<ClientKey, Ipv4Addr>,
     /// The devices that have one of them, by name.
-    pub(crate) leased_devices: BTreeMap<String, (ClientKey, Ipv4Addr)>,
+    pub leased_devices: BTreeMap<String, (ClientKey, Ipv4Addr)>,
     /// The addresses that devices have requested from other servers, by name.
-    pub(crate) other_devices: BTreeMap<String, (ClientKey, Ipv4Addr)>,
+    pub other_devices: BTreeMap<String, (ClientKey, Ipv4Addr)>,
     /// Whether another server assigns the addresses.
-    pub(crate) is_proxy: bool,
+    pub is_proxy: bool,
 }
 
 /// A host that has a fixed address.
@@ -113,7 +113,7 @@ struct Host<'a> {
 }
 
 /// Returns the differences between a `configuration` and the world: those of devices first.
-pub(crate) fn differences(
+pub fn differences(
     configuration: &Configuration,
     machines: &[MachineFacts],
     observed: &Observed,
@@ -228,7 +228,7 @@ fn reason(configuration: &Configuration, host: &Host<'_>, is_taken: bool) -> Rea
 }
 
 /// Adds the cause of a machine's difference to its explanation, whatever else is the matter with it.
-pub(super) fn add_cause(explanation: &mut Explanation, differences: &[Difference]) {
+pub(crate) fn add_cause(explanation: &mut Explanation, differences: &[Difference]) {
     let Machine { id, name, detail, .. } = &explanation.machine;
     let is_its = |it: &&Difference| !it.device && (it.mac == *id || it.mac.is_empty() && it.name == *name);
     let Some(difference) = differences.iter().find(is_its) else { return };
@@ -240,7 +240,7 @@ pub(super) fn add_cause(explanation: &mut Explanation, differences: &[Difference
 }
 
 /// Adds the devices among the `differences` to the sentence about a fabric. It names the machines already.
-pub(super) fn with_devices(sentence: String, differences: &[Difference]) -> String {
+pub(crate) fn with_devices(sentence: String, differences: &[Difference]) -> String {
     let devices: Vec<_> = differences.iter().filter(|it| it.device).collect();
     let start = sentence.trim_end_matches('.');
     match devices.as_slice() {
@@ -251,7 +251,7 @@ pub(super) fn with_devices(sentence: String, differences: &[Difference]) -> Stri
 }
 
 /// Explains the device `name`, if it has one of these `differences`.
-pub(super) fn explain_device(differences: &[Difference], name: &str, now: Time) -> Option<Explanation> {
+pub(crate) fn explain_device(differences: &[Difference], name: &str, now: Time) -> Option<Explanation> {
     let difference = differences.iter().find(|it| it.device && it.name == name)?;
     let facts = MachineFacts {
         id: if difference.mac.is_empty() { name.to_owned() } else { difference.mac.clone() },
@@ -302,8 +302,8 @@ mod tests {
     use fabric::trust::Settings;
 
     use super::*;
-    use crate::fleet::facts::{BootStage, Facts};
-    use crate::fleet::{State, machines};
+    use crate::facts::{BootStage, Facts};
+    use crate::{State, machines};
 
     const TEXT: &str = "subnet.'10.88.0.0/24'.pools = '10.88.0.100-10.88.0.200'\n\
         node.n1 = {mac = ['02:00:00:00:00:01', '02:00:00:00:00:02'], address = ['10.77.0.1', '10.77.0.2']}\n\

@@ -1,9 +1,9 @@
 //! The words for each fault of a node: its note, its likely cause, and the remedy.
 
-use super::facts::FaultKind;
+use crate::facts::FaultKind;
 
 /// Returns the [note](super::Machine::note) of a machine whose worst fault this is.
-pub(super) fn note(kind: FaultKind) -> &'static str {
+pub(crate) fn note(kind: FaultKind) -> &'static str {
     match kind {
         FaultKind::Revoked => "stayed on with a revoked key",
         FaultKind::Network => "could not boot others because of a network fault",
@@ -26,7 +26,7 @@ pub(super) fn note(kind: FaultKind) -> &'static str {
 }
 
 /// Returns the likely cause of a fault, and its remedy.
-pub(super) fn cause(kind: FaultKind) -> (&'static str, &'static str) {
+pub(crate) fn cause(kind: FaultKind) -> (&'static str, &'static str) {
     match kind {
         FaultKind::Revoked => (
             "An operator has revoked its membership, and it is still on.",

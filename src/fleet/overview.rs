@@ -6,14 +6,14 @@ use model::units::counted;
 use operator::conflicts::Conflict;
 use serde::{Deserialize, Serialize};
 
-use super::addresses::{self, Difference};
-use super::cold_start::{self, Unbootable, with_unbootable};
-use super::downloads::Downloads;
-use super::explain::{Command, command_name};
-use super::facts::Facts;
-use super::images::{ImageCopies, Risk};
-use super::rollouts::{self, RolloutState, RolloutSummary};
-use super::{Machine, State, Time, fold, fold_within};
+use crate::addresses::{self, Difference};
+use crate::cold_start::{self, Unbootable, with_unbootable};
+use crate::downloads::Downloads;
+use crate::explain::{Command, command_name};
+use crate::facts::Facts;
+use crate::images::{ImageCopies, Risk};
+use crate::rollouts::{self, RolloutState, RolloutSummary};
+use crate::{Machine, State, Time, fold, fold_within};
 
 /// Most problems that are listed.
 const MAX_PROBLEMS: usize = 20;
@@ -220,7 +220,7 @@ fn by_reason<'a>(machines: &[&'a Machine]) -> BTreeMap<(State, &'a str), Vec<&'a
 }
 
 /// Returns all problems of these machines, the worst first.
-pub(super) fn problems(machines: &[&Machine]) -> Vec<Problem> {
+pub(crate) fn problems(machines: &[&Machine]) -> Vec<Problem> {
     let problem = |((state, note), alike): ((State, &str), Vec<&Machine>)| {
         let first = alike.first()?;
         let line = format!("sudo bootfabric explain {}", command_name(&first.name, &first.id));

@@ -2,10 +2,10 @@
 
 use config::configuration::progress::is_undone;
 
-use super::explain::Cause;
-use super::facts::{BootStage, DhcpFacts, Failure, FailureKind, FaultKind, LastStep, MachineFacts, Obstacle};
-use super::faults;
-use super::finding::{Finding, Gap, Pace};
+use crate::explain::Cause;
+use crate::facts::{BootStage, DhcpFacts, Failure, FailureKind, FaultKind, LastStep, MachineFacts, Obstacle};
+use crate::faults;
+use crate::finding::{Finding, Gap, Pace};
 
 /// A cause and its remedy.
 type Text = (&'static str, &'static str);
@@ -275,7 +275,7 @@ const DISK: Text = (
 );
 
 /// Returns the likely causes of a failure in a phase of the first stage.
-pub(super) fn of_phase(phase: &str) -> &'static [Text] {
+pub(crate) fn of_phase(phase: &str) -> &'static [Text] {
     match phase {
         "mounts" => {
             &[("The kernel lacks devtmpfs, proc, sysfs or tmpfs.", "Build the image with another kernel.")]
@@ -326,7 +326,7 @@ pub(super) fn of_phase(phase: &str) -> &'static [Text] {
 }
 
 /// Returns the likely causes of a finding, the most likely first.
-pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts) -> Vec<Cause> {
+pub(crate) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts) -> Vec<Cause> {
     if let Some(cause) = observed(finding, machine) {
         return vec![cause];
     }
@@ -417,12 +417,12 @@ pub(super) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
 }
 
 /// Whether `cause` is the guess that some firewall keeps the machine from its files.
-pub(super) fn is_guessed_firewall(cause: &Cause) -> bool {
+pub(crate) fn is_guessed_firewall(cause: &Cause) -> bool {
     [HTTP_BLOCKED.0, NO_LOADER[0].0].contains(&cause.cause.as_str())
 }
 
 /// Returns the cause that names the last of the `changes` before a machine was lost, if that was just before.
-pub(super) fn recent_change(
+pub(crate) fn recent_change(
     finding: &Finding<'_>,
     machine: &MachineFacts,
     changes: &[(u64, u64)],
@@ -442,7 +442,7 @@ pub(super) fn recent_change(
 }
 
 /// Returns the cause for a configured machine that was lost just after its system had started.
-pub(super) fn recent_boot(finding: &Finding<'_>, machine: &MachineFacts) -> Option<Cause> {
+pub(crate) fn recent_boot(finding: &Finding<'_>, machine: &MachineFacts) -> Option<Cause> {
     let ran_for = machine.uptime?.checked_sub(machine.offline_for?)?.saturating_sub(machine.booting_for);
     let is_suspect = matches!(finding, Finding::Down) && machine.configured > 0 && ran_for <= SOON_AFTER;
     is_suspect.then(|| Cause {
@@ -491,7 +491,7 @@ fn missing_file(finding: &Finding<'_>, machine: &MachineFacts) -> Option<Cause> 
 }
 
 /// Returns the likely causes for a client that has a lease, and has not booted.
-pub(super) fn of_lease_without_boot(dhcp: DhcpFacts) -> Vec<Cause> {
+pub(crate) fn of_lease_without_boot(dhcp: DhcpFacts) -> Vec<Cause> {
     let [device, mut disk] = ONLY_LEASE;
     if dhcp.ipv6_only {
         disk.1 = "Put this NIC first in the firmware's boot order, with PXE or HTTP boot over IPv6 enabled.";

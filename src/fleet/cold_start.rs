@@ -6,10 +6,10 @@ use operator::cold_start::{Finding, Obstacle, ObstacleKind};
 use operator::machines::Machine;
 use serde::{Deserialize, Serialize};
 
-use super::{fold_labels_within, fold_within};
+use crate::{fold_labels_within, fold_within};
 
 /// Most obstacles that an overview lists.
-pub(super) const MAX_LISTED: usize = 20;
+pub(crate) const MAX_LISTED: usize = 20;
 /// Longest list of names, in bytes.
 const NAMES: usize = 60;
 
@@ -37,17 +37,17 @@ impl From<&Finding<'_>> for Unbootable {
 }
 
 /// Says what would happen, and how to prevent it.
-pub(super) fn note(obstacle: &Obstacle) -> String {
+pub(crate) fn note(obstacle: &Obstacle) -> String {
     let consequence = obstacle.consequence();
     obstacle.remedy().map_or_else(|| consequence.clone(), |remedy| format!("{consequence}. {remedy}"))
 }
 
 /// Adds the machines that would not boot to a sentence, unless that says already that no node boots any.
 /// Those with undone entries do boot.
-pub(super) fn with_unbootable(sentence: String, all: &[Unbootable]) -> String {
-    let mut own = all.iter().filter(|it| {
+pub(crate) fn with_unbootable(sentence: String, all: &[Unbootable]) -> String {
+    let mut own = all.iter().filter(|unbootable| {
         !matches!(
-            it.obstacle,
+            unbootable.obstacle,
             ObstacleKind::NoBootServer | ObstacleKind::DhcpStopped | ObstacleKind::UndoneEntries
         )
     });
@@ -60,7 +60,7 @@ pub(super) fn with_unbootable(sentence: String, all: &[Unbootable]) -> String {
 }
 
 /// Returns the section of `status`; nothing if all machines would boot.
-pub(super) fn lines(all: &[Unbootable]) -> Vec<String> {
+pub(crate) fn lines(all: &[Unbootable]) -> Vec<String> {
     section(all.iter().map(|it| (it.names.clone(), it.note.as_str())))
 }
 

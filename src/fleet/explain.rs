@@ -9,11 +9,11 @@ use operator::marks::{Kind, Mark};
 use rollout::Proof;
 use serde::{Deserialize, Serialize};
 
-use super::boots::Boots;
-use super::facts::{Facts, Failure, FaultKind, MachineFacts, Obstacle};
-use super::finding::{Finding, Findings, Gap, Pace};
-use super::{Machine, State, Time, addresses, causes, network_faults, rollouts, unknown_hosts};
-use crate::subjects::boots::BootStage;
+use crate::boots::Boots;
+use crate::facts::BootStage;
+use crate::facts::{Facts, Failure, FaultKind, MachineFacts, Obstacle};
+use crate::finding::{Finding, Findings, Gap, Pace};
+use crate::{Machine, State, Time, addresses, causes, network_faults, rollouts, unknown_hosts};
 
 /// Everything about one machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,18 +73,18 @@ pub struct Command {
 }
 
 impl Command {
-    pub(super) fn new(purpose: &str, line: impl Into<String>) -> Self {
+    pub(crate) fn new(purpose: &str, line: impl Into<String>) -> Self {
         Self { purpose: purpose.to_owned(), line: line.into() }
     }
 }
 
 /// Whether a name is safe in a command line.
-pub(crate) fn is_plain(name: &str) -> bool {
+pub fn is_plain(name: &str) -> bool {
     name.split(['.', '_']).all(is_host_name)
 }
 
 /// Returns how a command line names a machine.
-pub(super) fn command_name<'a>(name: &'a str, id: &'a str) -> &'a str {
+pub(crate) fn command_name<'a>(name: &'a str, id: &'a str) -> &'a str {
     if is_plain(name) { name } else { id }
 }
 

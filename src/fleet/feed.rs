@@ -6,9 +6,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::facts::Facts;
-use super::overview::Overview;
-use super::{Machine, State, Time, fold_within};
+use crate::facts::Facts;
+use crate::overview::Overview;
+use crate::{Machine, State, Time, fold_within};
 
 /// Removed machines that are remembered. A reader that missed more gets everything again.
 const MAX_REMOVED: usize = 1024;

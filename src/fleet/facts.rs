@@ -1,5 +1,10 @@
 //! What one node knows about the fabric at one moment: the only input of the model.
 
+mod failure;
+mod stage;
+mod symptom;
+mod system;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -13,13 +18,14 @@ use operator::conflicts::Conflict;
 use operator::marks::{Kind, Mark};
 use rollout::status::RolloutStatus;
 
-use super::Time;
-use super::addresses::Difference;
-use super::cold_start::Unbootable;
-use super::images::ImageCopies;
-pub use crate::subjects::boots::{BootStage, LastStep, OtherFile};
-pub use crate::subjects::failure::{Failure, FailureKind};
-pub use crate::subjects::{ConfigProgress, FaultKind, Lazy, Obstacle, Symptom};
+pub use self::failure::{Failure, FailureKind, ROLLOUT};
+pub use self::stage::{BootStage, LastStep, OtherFile};
+pub use self::symptom::{FaultKind, Impact, Obstacle, Symptom};
+pub use self::system::{ConfigProgress, Lazy};
+use crate::Time;
+use crate::addresses::Difference;
+use crate::cold_start::Unbootable;
+use crate::images::ImageCopies;
 
 /// What a node knows.
 #[derive(Debug, Clone, Default)]
@@ -215,48 +221,49 @@ pub struct MachineFacts {
 
 impl MachineFacts {
     /// Returns the address at which programs reach it.
-    pub(crate) fn main_address(&self) -> Option<IpAddr> {
+    pub fn main_address(&self) -> Option<IpAddr> {
         Some(self.families.main(self.address?))
     }
 
-    pub(super) fn ipv6(&self) -> Option<Ipv6Addr> {
+    pub(crate) fn ipv6(&self) -> Option<Ipv6Addr> {
         self.families.ipv6(self.address?)
     }
 
     /// Whether its own init has started. It may have gone down since.
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.stage == Some(BootStage::Running)
     }
 
     /// Returns its request, if it has reported that it waits to be admitted.
-    pub(super) fn admission(&self) -> Option<&Request> {
+    pub(crate) fn admission(&self) -> Option<&Request> {
         self.failure.as_ref()?.admission()
     }
 
     /// Returns its stage as JSON has it; empty if it was not seen.
-    pub(crate) fn stage_name(&self) -> &'static str {
+    pub fn stage_name(&self) -> &'static str {
         if self.admission().is_some() { WAITING } else { self.stage.map_or("", BootStage::name) }
     }
 
-    pub(super) fn is_marked(&self, kind: Kind) -> bool {
+    pub(crate) fn is_marked(&self, kind: Kind) -> bool {
         self.mark.as_ref().is_some_and(|mark| mark.kind == kind)
     }
 
-    pub(super) fn is_revoked(&self) -> bool {
+    pub(crate) fn is_revoked(&self) -> bool {
         self.faults.iter().any(|fault| fault.kind == FaultKind::Revoked)
     }
 
     /// Whether it was revoked, and has not booted since.
-    pub(super) fn has_run_since_revoked(&self) -> bool {
+    pub(crate) fn has_run_since_revoked(&self) -> bool {
         self.is_revoked() && (self.is_running() || self.stage.is_none())
     }
 
-    pub(crate) fn is_operator(&self) -> bool {
+    /// Whether it is an operator's computer: it runs no image and has no configuration.
+    pub fn is_operator(&self) -> bool {
         self.is_running() && self.image.is_empty() && self.configured == 0
     }
 
     /// Whether it is up, and has failed to apply a part of its configuration.
-    pub(super) fn has_config_error(&self) -> bool {
+    pub(crate) fn has_config_error(&self) -> bool {
         self.online
             && self.is_running()
             && !self.is_marked(Kind::Repair)
@@ -264,14 +271,14 @@ impl MachineFacts {
     }
 
     /// Whether UEFI firmware itself has loaded the kernel. That is a signed file with the first stage in it.
-    pub(super) fn has_signed_file(&self) -> bool {
+    pub(crate) fn has_signed_file(&self) -> bool {
         self.stage == Some(BootStage::Kernel)
             && self.class.starts_with("uefi-")
             && !self.class.ends_with("-ipxe")
     }
 
     /// Returns its name, else its id.
-    pub(super) fn label(&self) -> &str {
+    pub(crate) fn label(&self) -> &str {
         if self.name.is_empty() { &self.id } else { &self.name }
     }
 }

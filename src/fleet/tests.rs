@@ -4,15 +4,15 @@ use proptest::prelude::*;
 use rollout::status::{RolloutMachine, RolloutStatus};
 use rollout::{Action, Rollout, State as Step};
 
-use super::downloads::Downloads;
-use super::explain::explain;
-use super::facts::{BootStage, ConfigProgress, DhcpFacts, Failure, FailureKind, LastStep, Lazy};
-use super::facts::{FaultKind, Obstacle, Symptom};
-use super::feed::Feed;
-use super::overview::Overview;
-use super::rollouts::RolloutState;
 use super::*;
-use crate::compat::failures::failure_kind;
+use crate::compat::failure_kind;
+use crate::downloads::Downloads;
+use crate::explain::explain;
+use crate::facts::{BootStage, ConfigProgress, DhcpFacts, Failure, FailureKind, LastStep, Lazy};
+use crate::facts::{FaultKind, Obstacle, Symptom};
+use crate::feed::Feed;
+use crate::overview::Overview;
+use crate::rollouts::RolloutState;
 
 fn running(number: usize) -> MachineFacts {
     MachineFacts {
@@ -250,7 +250,7 @@ fn the_start_of_a_foreign_image_is_an_event_with_a_text() {
 
 #[test]
 fn every_phase_of_the_first_stage_has_causes() {
-    let phases = include_str!("../../stage/phases.rs").split("        name: \"").skip(1);
+    let phases = include_str!("../stage/phases.rs").split("        name: \"").skip(1);
     let phases: Vec<_> = phases.filter_map(|rest| rest.split('"').next()).collect();
     assert!(phases.contains(&"hand-over"));
     for phase in phases {
@@ -498,8 +498,7 @@ fn every_fault_needs_a_person_on_a_machine_and_on_an_operators_computer() {
     let operator = MachineFacts { image: String::new(), configured: 0, ..running(1) };
     for kind in FaultKind::ALL {
         assert!(
-            include_str!("../../../docs/guide/troubleshooting.md")
-                .contains(&format!("| `{}` |", kind.name()))
+            include_str!("../../docs/guide/troubleshooting.md").contains(&format!("| `{}` |", kind.name()))
         );
         for machine in [running(1), operator.clone()] {
             let facts = facts([with_fault(kind, machine), running(2)]);
@@ -550,8 +549,8 @@ fn the_guide_names_every_state_and_every_field() {
         left.extend(value.as_array().into_iter().flatten().cloned());
     }
     assert!(names.contains("misconfigured") && names.contains("remedy"));
-    let states = include_str!("../../../docs/guide/page.md");
-    let mut sections = include_str!("../../../docs/reference.md").split("\n## ");
+    let states = include_str!("../../docs/guide/page.md");
+    let mut sections = include_str!("../../docs/reference.md").split("\n## ");
     let fields = sections.find(|section| section.starts_with("/fleet.json")).unwrap();
     let documented = [states, fields].concat();
     names.retain(|name| !documented.contains(&format!("`{name}`")));
@@ -606,14 +605,6 @@ fn only_a_fabric_with_a_prefix_has_the_causes_of_ipv6() {
             assert_eq!(explained.machine.detail == "it chose another server", machine.failure.is_some());
         }
     }
-}
-
-#[test]
-fn the_status_has_no_failure_for_a_machine_that_waits_for_a_busy_node() {
-    let failure =
-        |text| crate::control::status::MachineStatus::from(&at("kernel", "bios-ipxe", "file", text)).failure;
-    assert_eq!(failure("kernel: refused: 503 busy"), "");
-    assert_eq!(failure("kernel: refused: 404 none"), "kernel: refused: 404 none");
 }
 
 #[test]

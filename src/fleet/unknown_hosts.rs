@@ -4,15 +4,15 @@
 
 use model::units::human_seconds;
 
-use crate::fleet::explain::Cause;
-use crate::fleet::facts::{Facts, MachineFacts};
+use crate::explain::Cause;
+use crate::facts::{Facts, MachineFacts};
 
 /// Most hosts that a cause names.
 const MAX_NAMED: usize = 5;
 const GUESS: &str = "Its `mac` is wrong, or it boots from another NIC.";
 
 /// Adds what the unknown hosts say about an unseen `machine` to its `causes`.
-pub(super) fn add_cause(causes: &mut Vec<Cause>, machine: &MachineFacts, facts: &Facts) {
+pub(crate) fn add_cause(causes: &mut Vec<Cause>, machine: &MachineFacts, facts: &Facts) {
     if !machine.listed {
         return;
     }
@@ -50,7 +50,7 @@ fn is_typo(one: &str, other: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fleet::facts::DhcpFacts;
+    use crate::facts::DhcpFacts;
 
     fn causes(facts: &Facts) -> Vec<String> {
         let machine =

@@ -1,8 +1,8 @@
 //! The faults that nodes have found in their own network, as causes. They are observed, so they come before all guesses.
 
-use crate::fleet::explain::Cause;
-use crate::fleet::facts::{Facts, MachineFacts, Obstacle};
-use crate::fleet::finding::Finding;
+use crate::explain::Cause;
+use crate::facts::{Facts, MachineFacts, Obstacle};
+use crate::finding::Finding;
 
 /// Most nodes that an explanation names.
 const MAX_NODES: usize = 3;
@@ -13,7 +13,7 @@ fn reported(machine: &MachineFacts) -> Option<(&str, &str)> {
 }
 
 /// Returns the fault of a machine's own node.
-pub(super) fn own(machine: &MachineFacts) -> Option<Cause> {
+pub(crate) fn own(machine: &MachineFacts) -> Option<Cause> {
     let (cause, remedy) = reported(machine)?;
     Some(Cause { cause: format!("Its node cannot serve machines: {cause}."), remedy: remedy.to_owned() })
 }
@@ -21,7 +21,7 @@ pub(super) fn own(machine: &MachineFacts) -> Option<Cause> {
 /// Returns the faults of the nodes that would boot or see a machine, unless that runs.
 ///
 /// The faults of this node, and of the one that has answered the machine, always count. Those of others count if no healthy node boots machines.
-pub(super) fn of_servers(finding: &Finding<'_>, machine: &MachineFacts, facts: &Facts) -> Vec<Cause> {
+pub(crate) fn of_servers(finding: &Finding<'_>, machine: &MachineFacts, facts: &Facts) -> Vec<Cause> {
     let needs_server = matches!(
         finding,
         Finding::Unseen | Finding::Down | Finding::Booting(..) | Finding::Failed(_) | Finding::RootMissing
@@ -47,7 +47,7 @@ pub(super) fn of_servers(finding: &Finding<'_>, machine: &MachineFacts, facts: &
 }
 
 /// Returns the firewall that neighbours have found on the node that has answered a booting machine.
-pub(super) fn firewall_of_server(
+pub(crate) fn firewall_of_server(
     finding: &Finding<'_>,
     machine: &MachineFacts,
     facts: &Facts,

@@ -7,7 +7,7 @@ use config::configuration::names::{fold, sorted};
 use model::units::counted;
 use serde::{Deserialize, Serialize};
 
-use super::facts::MachineFacts;
+use crate::facts::MachineFacts;
 
 /// Most machines or racks that are listed apart. More are joined to ranges.
 const MAX_PARTS: usize = 16;
@@ -30,7 +30,7 @@ pub struct Downloads {
 }
 
 impl Downloads {
-    pub(super) fn new(machines: &[MachineFacts]) -> Self {
+    pub(crate) fn new(machines: &[MachineFacts]) -> Self {
         let receivers: Vec<_> = machines.iter().filter(|machine| !machine.sources.is_empty()).collect();
         // An address belongs to the machine that is online, if there is one.
         let (online, offline): (Vec<_>, Vec<_>) = machines.iter().partition(|machine| machine.online);

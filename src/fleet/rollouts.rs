@@ -4,7 +4,7 @@ use rollout::status::{RolloutMachine, RolloutStatus, RolloutVerdict};
 use rollout::{Action, Kind, Rollout, State as Step};
 use serde::{Deserialize, Serialize};
 
-use super::explain::{Command, command_name};
+use crate::explain::{Command, command_name};
 
 /// Most machines that the summary of a rollout names.
 const MAX_NEXT: usize = 5;
@@ -68,7 +68,7 @@ pub struct RolloutSummary {
 }
 
 /// Summarizes the rollouts that are not over.
-pub(super) fn summaries(all: &[RolloutStatus]) -> Vec<RolloutSummary> {
+pub(crate) fn summaries(all: &[RolloutStatus]) -> Vec<RolloutSummary> {
     all.iter().filter(|status| !status.is_over()).map(summary).collect()
 }
 
@@ -163,7 +163,7 @@ fn command(status: &RolloutStatus, purpose: &str, words: &str) -> Command {
 }
 
 /// Returns what an operator can do about a machine that is stuck in a rollout.
-pub(super) fn remedies(status: &RolloutStatus, machine: &RolloutMachine) -> Vec<Command> {
+pub(crate) fn remedies(status: &RolloutStatus, machine: &RolloutMachine) -> Vec<Command> {
     let skip = format!("skip {}", command_name(&machine.name, &machine.mac));
     let has_failed = machine.unhealthy || machine.is_down() || machine.state == Step::Returned;
     let can_return = has_failed && status.rollout.can_return();

@@ -1,17 +1,17 @@
 //! The model as lines for a terminal.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use model::text::Table;
 use model::units::human_seconds;
 use operator::conflicts::Conflict;
 
-use super::explain::{Cause, Command, Explanation, Log};
-use super::images::Risk;
-use super::overview::{Overview, Problem, problems};
-use super::rollouts::RolloutSummary;
-use super::{Machine, State, Time, addresses, cold_start, fold_within};
-use crate::own::router::silent_router_note;
+use crate::explain::{Cause, Command, Explanation, Log};
+use crate::images::Risk;
+use crate::overview::{Overview, Problem, problems};
+use crate::rollouts::RolloutSummary;
+use crate::{Machine, State, Time, addresses, cold_start, fold_within};
 
 /// Longest list of names in a line, in bytes.
 const NAMES: usize = 200;
@@ -19,6 +19,14 @@ const NAMES: usize = 200;
 const MAX_PROBLEMS: usize = 50;
 /// Lines of a log that an explanation shows.
 const LOG_LINES: usize = 10;
+
+/// Says that no host answers for the machines' `router`, and what to do.
+pub fn silent_router_note(router: Ipv4Addr) -> String {
+    format!(
+        "no host answers for the router {router}, so machines reach no other network. Correct `routers`, or make this \
+         computer the router (docs/guide/your-network.md)"
+    )
+}
 
 fn age(since: Time, now: Time) -> String {
     human_seconds(now.saturating_sub(since).try_into().unwrap_or(0))

@@ -6,13 +6,13 @@ use operator::marks::{Kind, Mark};
 use rollout::State as Step;
 use rollout::status::{RolloutMachine, RolloutStatus};
 
-use super::addresses::{self, Difference, Reason};
-use super::facts::{
+use crate::addresses::{self, Difference, Reason};
+use crate::facts::Impact;
+use crate::facts::{
     BootStage, ConfigProgress, Facts, Failure, FailureKind, FaultKind, LastStep, MachineFacts, Obstacle,
     Symptom,
 };
-use super::{State, faults};
-use crate::subjects::Harm;
+use crate::{State, faults};
 
 /// Seconds without a step after which a boot counts as silent. Firmware and iPXE give up sooner.
 const SILENT: u64 = 120;
@@ -29,7 +29,7 @@ const JUST_BOOTED: u64 = 120;
 
 /// The step of a boot that did not follow the last one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Gap {
+pub(crate) enum Gap {
     /// A node had no address for the machine, or refused the one that the machine requested.
     Address,
     /// The machine got an offer, and sent no REQUEST.
@@ -53,7 +53,7 @@ pub(super) enum Gap {
 
 /// Whether a boot advances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pace {
+pub(crate) enum Pace {
     Advancing,
     Silent,
     /// The machine makes steps, but begins again before its node joins.
@@ -62,7 +62,7 @@ pub(super) enum Pace {
 
 /// What is the matter with a machine.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Finding<'a> {
+pub(crate) enum Finding<'a> {
     Operator,
     Unseen,
     Down,
@@ -108,7 +108,7 @@ pub(super) enum Finding<'a> {
 }
 
 /// Makes the findings of one moment.
-pub(super) struct Findings<'a> {
+pub(crate) struct Findings<'a> {
     generation: u64,
     /// The newest rollout that has each machine, by its hardware address.
     rollouts: HashMap<&'a str, (&'a RolloutStatus, &'a RolloutMachine)>,
@@ -117,7 +117,7 @@ pub(super) struct Findings<'a> {
 }
 
 impl<'a> Findings<'a> {
-    pub(super) fn new(facts: &'a Facts) -> Self {
+    pub(crate) fn new(facts: &'a Facts) -> Self {
         let mut all: Vec<_> = facts.rollouts.iter().collect();
         compact::sort_by_key(&mut all, |status| status.rollout.number);
         let listed = all.into_iter().flat_map(|status| {
@@ -133,7 +133,7 @@ impl<'a> Findings<'a> {
         self.addresses.get(machine.id.as_str()).copied()
     }
 
-    pub(super) fn of(&self, machine: &'a MachineFacts) -> Finding<'a> {
+    pub(crate) fn of(&self, machine: &'a MachineFacts) -> Finding<'a> {
         let found = self.unmarked(machine);
         let Some(mark) = &machine.mark else { return found };
         let is_explained = match (mark.kind, found) {
@@ -147,7 +147,7 @@ impl<'a> Findings<'a> {
     }
 
     /// Returns the finding that a machine would have without its mark.
-    pub(super) fn unmarked(&self, machine: &'a MachineFacts) -> Finding<'a> {
+    pub(crate) fn unmarked(&self, machine: &'a MachineFacts) -> Finding<'a> {
         if let Some(waiting) = admission(machine) {
             return waiting;
         }
@@ -170,7 +170,7 @@ impl<'a> Findings<'a> {
             FaultKind::Blocked | FaultKind::PortTaken => unreachable,
             _ => Some(Finding::Sick { symptom, is_operator }),
         });
-        let harmful = sick.filter(|_| worst.is_some_and(|it| it.kind.harm() != Harm::None));
+        let harmful = sick.filter(|_| worst.is_some_and(|fault| fault.kind.impact() != Impact::None));
         if is_operator {
             return harmful.or(unreachable).or(sick).unwrap_or(Finding::Operator);
         }
@@ -307,7 +307,7 @@ fn gap(machine: &MachineFacts, stage: BootStage) -> Gap {
 }
 
 impl<'a> Finding<'a> {
-    pub(super) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> State {
         match self {
             Self::Operator
             | Self::Unreachable { is_operator: true, .. }
@@ -340,12 +340,12 @@ impl<'a> Finding<'a> {
     }
 
     /// Whether the time at which this state began is unknown. The state began at some time before the machine's last report.
-    pub(super) fn has_no_beginning(&self) -> bool {
+    pub(crate) fn has_no_beginning(&self) -> bool {
         matches!(self, Self::Running { .. } | Self::Misconfigured | Self::OtherAddress(_) | Self::Operator)
     }
 
     /// Returns for how long this has been so; `None` if that is not known.
-    pub(super) fn seconds(&self, machine: &MachineFacts) -> Option<u64> {
+    pub(crate) fn seconds(&self, machine: &MachineFacts) -> Option<u64> {
         match self {
             _ if self.has_no_beginning() => None,
             Self::Down => machine.offline_for,
@@ -363,7 +363,7 @@ impl<'a> Finding<'a> {
     }
 
     /// Returns the [note](super::Machine::note).
-    pub(super) fn note(&self, machine: &MachineFacts) -> String {
+    pub(crate) fn note(&self, machine: &MachineFacts) -> String {
         let note = match *self {
             Self::Marked(Mark { kind: Kind::On, .. }) => "starting its firmware",
             Self::Marked(mark) => mark.reason.as_str(),
@@ -439,7 +439,7 @@ impl<'a> Finding<'a> {
     }
 
     /// Returns the error in the machine's own words.
-    pub(super) fn detail(&self, machine: &MachineFacts) -> String {
+    pub(crate) fn detail(&self, machine: &MachineFacts) -> String {
         match *self {
             Self::Failed(failure) => failure.reason.clone(),
             Self::Unreachable { detail, .. } => detail.to_owned(),

@@ -2,11 +2,10 @@
 
 use model::identity::admission::Request;
 
-use crate::subjects::boots::BootStage;
-use crate::subjects::failure::{FailureKind, ROLLOUT};
+use crate::facts::{BootStage, FailureKind, ROLLOUT};
 
 /// Returns the kind of the failure `STEP: REASON`.
-pub(crate) fn failure_kind(step: &str, reason: &str) -> FailureKind {
+pub fn failure_kind(step: &str, reason: &str) -> FailureKind {
     if let Some(request) = Request::read(step, reason) {
         FailureKind::Admission(request)
     } else if step == ROLLOUT {

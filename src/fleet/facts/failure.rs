@@ -5,10 +5,10 @@ use std::fmt;
 use model::identity::admission::Request;
 use serde::{Deserialize, Serialize};
 
-use super::boots::BootStage;
+use super::stage::BootStage;
 
 /// The step of a failure in a rollout.
-pub(crate) const ROLLOUT: &str = "rollout";
+pub const ROLLOUT: &str = "rollout";
 
 /// A failure. Rules look at its kind and its step, never at its reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,16 +39,18 @@ pub enum FailureKind {
 }
 
 impl Failure {
-    pub(crate) fn new(kind: FailureKind, step: &str, reason: &str) -> Self {
+    /// Returns a failure of this `step`.
+    pub fn new(kind: FailureKind, step: &str, reason: &str) -> Self {
         Self { kind, step: step.to_owned(), reason: reason.to_owned() }
     }
 
-    pub(crate) fn in_rollout(reason: &str) -> Self {
+    /// Returns a failure in a rollout.
+    pub fn in_rollout(reason: &str) -> Self {
         Self::new(FailureKind::Rollout, ROLLOUT, reason)
     }
 
     /// Returns the stage that has failed; `None` if the failure came after the first stage had started.
-    pub(crate) fn stage(&self) -> Option<BootStage> {
+    pub fn stage(&self) -> Option<BootStage> {
         match self.kind {
             FailureKind::Broken | FailureKind::Refused | FailureKind::Busy => BootStage::named(&self.step),
             FailureKind::Phase | FailureKind::Admission(_) | FailureKind::Rollout => None,
@@ -56,12 +58,12 @@ impl Failure {
     }
 
     /// Whether the machine only waits for a busy node, and will ask again.
-    pub(crate) fn is_delay(&self) -> bool {
+    pub fn is_delay(&self) -> bool {
         self.kind == FailureKind::Busy
     }
 
     /// Returns the machine's request, if it only waits to be admitted.
-    pub(crate) fn admission(&self) -> Option<&Request> {
+    pub fn admission(&self) -> Option<&Request> {
         match &self.kind {
             FailureKind::Admission(request) => Some(request),
             _ => None,
