@@ -31,6 +31,7 @@ const TARGETS: &[(&str, Target)] = &[
     ("lldp", |bytes| machine::hardware::lldp::fuzz::frames(&parts(bytes))),
     ("machine-states", machine_states),
     ("membership", fabric::swarm::fuzz::membership),
+    ("patch", fabric::swarm::fuzz::patch),
     ("pe", image::fuzz::pe),
     ("proposal", files::proposal),
     ("records", |bytes| fabric::swarm::fuzz::records(&parts(bytes))),

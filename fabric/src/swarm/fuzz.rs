@@ -9,11 +9,13 @@ use super::frame::{Frame, Hello, LENGTH_LEN};
 use super::member::{Description, Presence, Revision, SignedMember};
 use super::members::{Members, News, State};
 use super::membership::{Action, Membership, Parting};
+use super::patch::{self, Base};
 pub use super::records::fuzz::records;
 use super::replicate::Message;
 use super::{FabricTag, MemberInfo, NodeKey};
 use crate::exchange::message::Message::Bitfield;
 use crate::heads::Heads;
+use crate::store::MAX_OBJECT;
 use crate::trust::TrustRoot;
 
 fn tag() -> FabricTag {
@@ -46,6 +48,17 @@ fn member(signed: &SignedMember) -> Option<()> {
     let (_, info) = signed.claim().ok()?;
     assert!(![info.name, info.rack, info.version].concat().contains(char::is_control));
     let _ = signed.verify(tag());
+    Some(())
+}
+
+/// Uses the bytes as a patch, as the fingerprints of a client, and as an object that must survive a round trip.
+pub fn patch(bytes: &[u8]) -> Option<()> {
+    static BASE: OnceLock<Base> = OnceLock::new();
+    let base = BASE.get_or_init(|| Base::new((0..8000u32).flat_map(u32::to_le_bytes).collect()));
+    assert!(patch::make(b"an object", bytes).is_some());
+    let whole = patch::make(bytes, &base.fingerprints)?;
+    assert_eq!(base.apply(&whole).as_deref(), Some(bytes));
+    assert!(base.apply(bytes)?.len() <= MAX_OBJECT);
     Some(())
 }
 
