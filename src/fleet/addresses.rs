@@ -6,36 +6,16 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::Ipv4Addr;
 
 use config::configuration::Configuration;
-use model::text::Table;
 use pxe::dhcp::ClientKey;
-use serde::{Deserialize, Serialize};
 
-use crate::explain::{Cause, Explanation};
+use crate::advice::Cause;
 use crate::facts::MachineFacts;
-use crate::finding::Finding;
-use crate::overview::Overview;
-use crate::{Machine, Time};
+pub use crate::facts::{Difference, Reason};
 
 /// The note of a machine that has a difference.
 pub(crate) const NOTE: &str = "got a wrong address";
-/// The `gap` of its explanation.
-pub(crate) const GAP: &str = "address";
 /// Most differences that the overview lists. Beside a site's server, every machine may have one.
 pub(crate) const MAX_LISTED: usize = 50;
-
-/// Why a host does not have its fixed address. The names are an interface.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Reason {
-    /// Another DHCP server assigns the addresses.
-    OtherServer,
-    /// The host is connected to another subnet than that of its fixed address.
-    OtherSubnet,
-    /// Another host has the address.
-    Taken,
-    /// Nothing known prevents it: the host has not asked since the address is free for it.
-    EarlierLease,
-}
 
 impl Reason {
     /// Returns the cause and the remedy.
@@ -63,30 +43,6 @@ impl Reason {
             ),
         }
     }
-}
-
-/// A machine or a device that does not have its fixed address. Field names are an interface.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Difference {
-    /// Its name.
-    pub name: String,
-    /// Its hardware address; empty if its own address is not known.
-    pub mac: String,
-    /// Whether it is a switch, a PDU or a BMC.
-    pub device: bool,
-    /// Its fixed address.
-    pub configured: Ipv4Addr,
-    /// The address that it has; `None` if only the `holder` is known.
-    pub observed: Option<Ipv4Addr>,
-    /// The other host that has the fixed address; empty if none is known.
-    pub holder: String,
-    /// Why the actual address differs from the fixed one.
-    pub reason: Reason,
-    /// The addresses and the holder, for people.
-    pub detail: String,
-    /// The reason for people, and the remedy.
-    #[serde(flatten)]
-    pub cause: Cause,
 }
 
 /// What a node has seen of addresses.
@@ -227,18 +183,6 @@ fn reason(configuration: &Configuration, host: &Host<'_>, is_taken: bool) -> Rea
     }
 }
 
-/// Adds the cause of a machine's difference to its explanation, whatever else is the matter with it.
-pub(crate) fn add_cause(explanation: &mut Explanation, differences: &[Difference]) {
-    let Machine { id, name, detail, .. } = &explanation.machine;
-    let is_its = |it: &&Difference| !it.device && (it.mac == *id || it.mac.is_empty() && it.name == *name);
-    let Some(difference) = differences.iter().find(is_its) else { return };
-    let mut cause = difference.cause.clone();
-    if *detail != difference.detail {
-        cause.cause = format!("{} ({name}: {}.)", cause.cause, difference.detail);
-    }
-    explanation.causes.push(cause);
-}
-
 /// Adds the devices among the `differences` to the sentence about a fabric. It names the machines already.
 pub(crate) fn with_devices(sentence: String, differences: &[Difference]) -> String {
     let devices: Vec<_> = differences.iter().filter(|it| it.device).collect();
@@ -250,52 +194,6 @@ pub(crate) fn with_devices(sentence: String, differences: &[Difference]) -> Stri
     }
 }
 
-/// Explains the device `name`, if it has one of these `differences`.
-pub(crate) fn explain_device(differences: &[Difference], name: &str, now: Time) -> Option<Explanation> {
-    let difference = differences.iter().find(|it| it.device && it.name == name)?;
-    let facts = MachineFacts {
-        id: if difference.mac.is_empty() { name.to_owned() } else { difference.mac.clone() },
-        name: name.to_owned(),
-        address: difference.observed,
-        ..MachineFacts::default()
-    };
-    Some(Explanation {
-        now,
-        machine: Machine::new(&facts, &Finding::OtherAddress(difference), now),
-        gap: GAP.to_owned(),
-        reached: "It is a device, and runs no node. Only DHCP shows its address.".to_owned(),
-        reached_at: None,
-        causes: vec![difference.cause.clone()],
-        commands: Vec::new(),
-        sources: Vec::new(),
-        log: None,
-        boots: None,
-    })
-}
-
-/// Returns the differences of an `overview` for a terminal, with each cause and remedy once.
-pub fn lines(overview: &Overview) -> Vec<String> {
-    let differences = &overview.address_differences;
-    let count = overview.address_difference_count;
-    if differences.is_empty() {
-        return Vec::new();
-    }
-    let mut by_cause = BTreeMap::new();
-    for Difference { name, detail, reason, cause, .. } in differences {
-        let key = (*reason, &cause.cause, &cause.remedy);
-        by_cause.entry(key).or_insert_with(Table::indented).row(&[name, detail]);
-    }
-    let mut lines = vec![format!("\naddresses that differ from the configuration ({count})")];
-    for ((_, cause, remedy), table) in by_cause {
-        lines.extend(table.lines());
-        lines.push(format!("    {cause}\n    {remedy}"));
-    }
-    if count > differences.len() {
-        lines.push(format!("  and {} more: `bootfabric status --json` lists all", count - differences.len()));
-    }
-    lines
-}
-
 #[cfg(test)]
 mod tests {
     use config::configuration::one_text;
@@ -303,6 +201,7 @@ mod tests {
 
     use super::*;
     use crate::facts::{BootStage, Facts};
+    use crate::overview::Overview;
     use crate::{State, machines};
 
     const TEXT: &str = "subnet.'10.88.0.0/24'.pools = '10.88.0.100-10.88.0.200'\n\

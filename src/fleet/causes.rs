@@ -2,7 +2,7 @@
 
 use config::configuration::progress::is_undone;
 
-use crate::explain::Cause;
+use crate::advice::Cause;
 use crate::facts::{BootStage, DhcpFacts, Failure, FailureKind, FaultKind, LastStep, MachineFacts, Obstacle};
 use crate::faults;
 use crate::finding::{Finding, Gap, Pace};

@@ -1,19 +1,21 @@
 //! Answers "why does it not boot?": how far a machine came, the likely causes, and what to do.
 
+mod addresses;
+
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use linux::mac::Mac;
-use model::names::is_host_name;
 use operator::cold_start::Obstacle as BootObstacle;
 use operator::marks::{Kind, Mark};
 use rollout::Proof;
 use serde::{Deserialize, Serialize};
 
+use crate::advice::command_name;
+pub use crate::advice::{Cause, Command, is_plain};
 use crate::boots::Boots;
-use crate::facts::BootStage;
-use crate::facts::{Facts, Failure, FaultKind, MachineFacts, Obstacle};
+use crate::facts::{BootStage, Facts, Failure, FaultKind, MachineFacts, Obstacle};
 use crate::finding::{Finding, Findings, Gap, Pace};
-use crate::{Machine, State, Time, addresses, causes, network_faults, rollouts, unknown_hosts};
+use crate::{Machine, State, Time, causes, network_faults, rollouts, unknown_hosts};
 
 /// Everything about one machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,40 +54,6 @@ pub struct Log {
     pub crash: bool,
     /// The messages, oldest first.
     pub lines: Vec<String>,
-}
-
-/// A likely cause.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cause {
-    /// What may be wrong.
-    pub cause: String,
-    /// What to do about it.
-    pub remedy: String,
-}
-
-/// A command line for an operator.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Command {
-    /// What it does.
-    pub purpose: String,
-    /// The line. It contains no text of a machine that a shell would interpret.
-    pub line: String,
-}
-
-impl Command {
-    pub(crate) fn new(purpose: &str, line: impl Into<String>) -> Self {
-        Self { purpose: purpose.to_owned(), line: line.into() }
-    }
-}
-
-/// Whether a name is safe in a command line.
-pub fn is_plain(name: &str) -> bool {
-    name.split(['.', '_']).all(is_host_name)
-}
-
-/// Returns how a command line names a machine.
-pub(crate) fn command_name<'a>(name: &'a str, id: &'a str) -> &'a str {
-    if is_plain(name) { name } else { id }
 }
 
 /// Explains the machine with this name, hardware address or IP address.

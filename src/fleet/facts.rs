@@ -1,5 +1,6 @@
 //! What one node knows about the fabric at one moment: the only input of the model.
 
+mod difference;
 mod failure;
 mod stage;
 mod symptom;
@@ -18,12 +19,12 @@ use operator::conflicts::Conflict;
 use operator::marks::{Kind, Mark};
 use rollout::status::RolloutStatus;
 
+pub use self::difference::{Difference, Reason};
 pub use self::failure::{Failure, FailureKind, ROLLOUT};
 pub use self::stage::{BootStage, LastStep, OtherFile};
 pub use self::symptom::{FaultKind, Impact, Obstacle, Symptom};
 pub use self::system::{ConfigProgress, Lazy};
 use crate::Time;
-use crate::addresses::Difference;
 use crate::cold_start::Unbootable;
 use crate::images::ImageCopies;
 

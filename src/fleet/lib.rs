@@ -8,6 +8,7 @@
 //! | `finding` | the one rule that says what is the matter with a machine |
 //! | [`overview`], [`rollouts`], [`images`], [`downloads`] | the sentence, the counts, and the other summaries |
 //! | [`explain`], `causes` | how far one machine came, the likely causes, and what to do |
+//! | `advice` | the types of causes and of suggested commands |
 //! | [`addresses`] | the machines and devices that do not have their fixed address |
 //! | [`boots`] | what one machine boots next |
 //! | [`cold_start`] | the machines that would not come back after a power failure |
@@ -20,6 +21,7 @@
 //! Field names are an interface: `docs/reference.md` lists them.
 
 pub mod addresses;
+mod advice;
 pub mod boots;
 mod causes;
 pub mod cold_start;

@@ -1,6 +1,6 @@
 //! The faults that nodes have found in their own network, as causes. They are observed, so they come before all guesses.
 
-use crate::explain::Cause;
+use crate::advice::Cause;
 use crate::facts::{Facts, MachineFacts, Obstacle};
 use crate::finding::Finding;
 

@@ -7,9 +7,9 @@ use operator::conflicts::Conflict;
 use serde::{Deserialize, Serialize};
 
 use crate::addresses::{self, Difference};
+use crate::advice::{Command, command_name};
 use crate::cold_start::{self, Unbootable, with_unbootable};
 use crate::downloads::Downloads;
-use crate::explain::{Command, command_name};
 use crate::facts::Facts;
 use crate::images::{ImageCopies, Risk};
 use crate::rollouts::{self, RolloutState, RolloutSummary};

@@ -4,7 +4,7 @@ use rollout::status::{RolloutMachine, RolloutStatus, RolloutVerdict};
 use rollout::{Action, Kind, Rollout, State as Step};
 use serde::{Deserialize, Serialize};
 
-use crate::explain::{Command, command_name};
+use crate::advice::{Command, command_name};
 
 /// Most machines that the summary of a rollout names.
 const MAX_NEXT: usize = 5;

@@ -8,10 +8,11 @@ use model::units::human_seconds;
 use operator::conflicts::Conflict;
 
 use crate::explain::{Cause, Command, Explanation, Log};
+use crate::facts::Difference;
 use crate::images::Risk;
 use crate::overview::{Overview, Problem, problems};
 use crate::rollouts::RolloutSummary;
-use crate::{Machine, State, Time, addresses, cold_start, fold_within};
+use crate::{Machine, State, Time, cold_start, fold_within};
 
 /// Longest list of names in a line, in bytes.
 const NAMES: usize = 200;
@@ -26,6 +27,29 @@ pub fn silent_router_note(router: Ipv4Addr) -> String {
         "no host answers for the router {router}, so machines reach no other network. Correct `routers`, or make this \
          computer the router (docs/guide/your-network.md)"
     )
+}
+
+/// Returns the address differences of an `overview` for a terminal, with each cause and remedy once.
+pub fn address_lines(overview: &Overview) -> Vec<String> {
+    let differences = &overview.address_differences;
+    let count = overview.address_difference_count;
+    if differences.is_empty() {
+        return Vec::new();
+    }
+    let mut by_cause = BTreeMap::new();
+    for Difference { name, detail, reason, cause, .. } in differences {
+        let key = (*reason, &cause.cause, &cause.remedy);
+        by_cause.entry(key).or_insert_with(Table::indented).row(&[name, detail]);
+    }
+    let mut lines = vec![format!("\naddresses that differ from the configuration ({count})")];
+    for ((_, cause, remedy), table) in by_cause {
+        lines.extend(table.lines());
+        lines.push(format!("    {cause}\n    {remedy}"));
+    }
+    if count > differences.len() {
+        lines.push(format!("  and {} more: `bootfabric status --json` lists all", count - differences.len()));
+    }
+    lines
 }
 
 fn age(since: Time, now: Time) -> String {
@@ -77,7 +101,7 @@ pub fn of_fabric(overview: &Overview, machines: &[&Machine], now: Time) -> Vec<S
     let mut lines = summary(&overview.sentence, machines, &overview.rollouts, &overview.conflicts, now);
     lines.extend(cold_start::lines(&overview.cold_start));
     lines.extend(overview.boot_warnings.iter().map(|warning| format!("\nnote: {warning}")));
-    lines.extend(addresses::lines(overview));
+    lines.extend(address_lines(overview));
     lines.extend(overview.silent_router.map(|router| format!("\nnote: {}", silent_router_note(router))));
     // Before the first machine has booted, every image is on the operator's computer alone.
     let has_machines = machines.iter().any(|machine| machine.up && machine.state != State::Operator);

@@ -4,7 +4,7 @@
 
 use model::units::human_seconds;
 
-use crate::explain::Cause;
+use crate::advice::Cause;
 use crate::facts::{Facts, MachineFacts};
 
 /// Most hosts that a cause names.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use config::configuration::names::fold;
 use fabric::exchange::Route;
-use fleet::addresses;
 use fleet::feed::Changes;
+use fleet::text::address_lines;
 use model::identity::WAITING;
 use model::text::Table;
 use model::units::{human_bytes, human_seconds};
@@ -147,7 +147,7 @@ pub(super) fn lines(
     lines.extend(section("machines", &status.machines, |table, machine| {
         add_machine(table, machine, main, notes.get(machine.mac.as_str()).map_or("", String::as_str));
     }));
-    lines.extend(fleet.iter().flat_map(|fleet| &fleet.overview).flat_map(addresses::lines));
+    lines.extend(fleet.iter().flat_map(|fleet| &fleet.overview).flat_map(address_lines));
     lines.extend(images(status));
     let peers: Vec<_> = status.peers.iter().zip(&versions.peers).collect();
     lines.extend(section("peers", &peers, |table, (peer, NodeVersion { version, .. })| {

@@ -1,0 +1,45 @@
+//! Explains why a machine or a device does not have its fixed address.
+
+use super::Explanation;
+use crate::facts::{Difference, MachineFacts};
+use crate::finding::Finding;
+use crate::{Machine, Time};
+
+/// The `gap` of such an explanation.
+pub(super) const GAP: &str = "address";
+
+/// Adds the cause of a machine's difference to its explanation, whatever else is the matter with it.
+pub(super) fn add_cause(explanation: &mut Explanation, differences: &[Difference]) {
+    let Machine { id, name, detail, .. } = &explanation.machine;
+    let is_its =
+        |host: &&Difference| !host.device && (host.mac == *id || host.mac.is_empty() && host.name == *name);
+    let Some(difference) = differences.iter().find(is_its) else { return };
+    let mut cause = difference.cause.clone();
+    if *detail != difference.detail {
+        cause.cause = format!("{} ({name}: {}.)", cause.cause, difference.detail);
+    }
+    explanation.causes.push(cause);
+}
+
+/// Explains the device `name`, if it has one of these `differences`.
+pub(super) fn explain_device(differences: &[Difference], name: &str, now: Time) -> Option<Explanation> {
+    let difference = differences.iter().find(|host| host.device && host.name == name)?;
+    let facts = MachineFacts {
+        id: if difference.mac.is_empty() { name.to_owned() } else { difference.mac.clone() },
+        name: name.to_owned(),
+        address: difference.observed,
+        ..MachineFacts::default()
+    };
+    Some(Explanation {
+        now,
+        machine: Machine::new(&facts, &Finding::OtherAddress(difference), now),
+        gap: GAP.to_owned(),
+        reached: "It is a device, and runs no node. Only DHCP shows its address.".to_owned(),
+        reached_at: None,
+        causes: vec![difference.cause.clone()],
+        commands: Vec::new(),
+        sources: Vec::new(),
+        log: None,
+        boots: None,
+    })
+}
