@@ -11,6 +11,7 @@ use pxe::dhcp::time::Time;
 use pxe::dhcp::{ClientKey, Config, LeaseRecord, MemberId, Mode, Network, Subnet};
 
 const SERVER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
+const SERVER_MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
 
 /// The first byte chooses the configuration. Then each part has an operation, a pause and a message.
 pub(crate) fn run(bytes: &[u8]) -> Option<()> {
@@ -65,7 +66,7 @@ fn core(setup: u8) -> Core {
         let network = Network::new(address(1), 24).unwrap();
         Subnet { ranges: vec![(address(100), address(102))], ..Subnet::whole(network) }
     };
-    let mut config = Config::new(SERVER, ClientKey::ethernet([2, 0, 0, 0, 0, 1]), subnet(0));
+    let mut config = Config::new(SERVER, ClientKey::ethernet(SERVER_MAC), subnet(0));
     config.subnets.push(subnet(1));
     config.mode = [Mode::Full, Mode::Auto, Mode::Proxy, Mode::Full][usize::from(setup % 4)];
     config.proxy_style = if setup & 4 == 0 { ProxyStyle::Bypass } else { ProxyStyle::Port4011 };
@@ -76,14 +77,14 @@ fn core(setup: u8) -> Core {
     core
 }
 
-/// Counts the replies. Each packet must be valid, and each offer must come from a pool.
+/// Counts the replies. Each packet must be valid, each offer must come from a pool, and no other host gets the server's address.
 fn drain(core: &mut Core) -> usize {
     let mut replies = 0;
     loop {
         match core.poll_output() {
             Output::Send { packet, .. } => {
                 let packet = Packet::parse(&packet).unwrap();
-                assert_ne!(packet.yiaddr, SERVER);
+                assert!(packet.yiaddr != SERVER || packet.chaddr() == SERVER_MAC, "{packet:?}");
                 if packet.message_type == MessageType::Offer {
                     assert!(
                         matches!(packet.yiaddr.octets(), [0, 0, 0, 0] | [10, 0, 0 | 1, 100..=102]),

@@ -241,9 +241,15 @@ impl Settings {
     #[must_use]
     pub fn allows(&self, client: &ClientIdentity<'_>, address: Ipv4Addr) -> bool {
         let Some(served) = self.subnet_of(address) else { return false };
+        (served.pool.contains(address) || self.is_reserved(address)) && self.allows_lease(client, address)
+    }
+
+    /// Whether a client may keep a lease of `address`. That is [`Self::allows`] without the pools, which a lease outlasts.
+    pub(super) fn allows_lease(&self, client: &ClientIdentity<'_>, address: Ipv4Addr) -> bool {
+        let Some(served) = self.subnet_of(address) else { return false };
         let own = self.reservation(client).is_some_and(|reservation| reservation.address == Some(address));
-        let pooled = served.pool.contains(address) && !self.reservations.is_reserved(address);
-        (own || pooled && !served.subnet.is_infrastructure(address)) && address != self.config.server
+        let is_ordinary = !self.is_reserved(address) && !served.subnet.is_infrastructure(address);
+        (own || is_ordinary) && address != self.config.server
     }
 }
 

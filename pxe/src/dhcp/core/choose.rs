@@ -62,16 +62,12 @@ impl Core {
             .any(|lease| lease.is_live(self.now) && lease.version.author == self.me)
     }
 
-    /// Whether a client may take or keep an address: it has the strongest claim, or nobody has one and the address is
-    /// allowed for it. An address that is now reserved for another client is refused.
+    /// Whether a client may take or keep an address: nobody else has a stronger claim, and the settings allow it.
     pub(super) fn may_have(&self, request: &Request, address: Ipv4Addr) -> bool {
         let client = request.client.identity();
-        if self.settings.is_reserved_for_another(&client, address) {
-            return false;
-        }
         match self.owner_for(request, address) {
             Some(holder) if holder != request.holder() => false,
-            Some(_) if self.has_lease(request, address) => true,
+            Some(_) if self.has_lease(request, address) => self.settings.allows_lease(&client, address),
             _ => self.settings.allows(&client, address),
         }
     }

@@ -117,6 +117,11 @@ impl Core {
             }
             Some(RequestKind::Selecting { address, .. }) => self.decide_selecting(request, address),
             Some(RequestKind::InitReboot(address) | RequestKind::Extending(address))
+                if address == self.server() && request.key() != self.settings.config.own =>
+            {
+                Plan::Nak("the server itself has the address")
+            }
+            Some(RequestKind::InitReboot(address) | RequestKind::Extending(address))
                 if self.is_node_at(request, address) =>
             {
                 Plan::NodeAck(address)

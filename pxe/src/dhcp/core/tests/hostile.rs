@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::bench::{Bench, MAC, config, drain, member};
+use super::bench::{Bench, MAC, SERVER, config, drain, member, select};
 use crate::dhcp::client::ClientKey;
 use crate::dhcp::config::Reservation;
 use crate::dhcp::core::{Arrival, Core};
@@ -168,6 +168,45 @@ fn records_of_a_stranger_take_no_address_from_its_client() {
     }
 }
 
+/// Returns the replies to each kind of REQUEST for `address`, after a record has given the client that address.
+fn replies_after_record(address: Ipv4Addr, state: LeaseState) -> Vec<MessageType> {
+    let request = || fixtures::plain(REQUEST, MAC);
+    let requests = [
+        request().ciaddr(address),
+        request().address(OptionCode::RequestedIpAddress, address),
+        select(request(), address),
+    ];
+    let mut replies = Vec::new();
+    for request in requests {
+        let mut config = config(1);
+        config.subnets[0].routers = vec![Ipv4Addr::new(10, 0, 0, 150)];
+        config.subnets[0].name_servers = vec![Ipv4Addr::new(10, 0, 0, 53)];
+        let mut bench = Bench::new(config);
+        bench.core.set_members(bench.now, [member(9)]);
+        bench.merge(&[forged(MAC, address, state, 1000)]);
+        let done = bench.unicast(request, address);
+        replies.extend(done.sent.iter().map(|(reply, ..)| reply.message_type));
+    }
+    replies
+}
+
+#[test]
+fn no_record_gives_a_client_the_address_of_this_node() {
+    for state in [LeaseState::Offered, LeaseState::Bound, LeaseState::Member] {
+        assert_eq!(replies_after_record(SERVER, state), [MessageType::Nak; 3], "{state:?}");
+    }
+}
+
+#[test]
+fn no_lease_gives_a_client_the_address_of_the_network_a_router_or_a_name_server() {
+    for last in [0, 53, 150, 255] {
+        let replies = replies_after_record(Ipv4Addr::new(10, 0, 0, last), LeaseState::Bound);
+        assert!(!replies.contains(&MessageType::Ack), "10.0.0.{last}: {replies:?}");
+    }
+    let outside_of_the_pool = Ipv4Addr::new(10, 0, 0, 54);
+    assert_eq!(replies_after_record(outside_of_the_pool, LeaseState::Bound), [MessageType::Ack; 3]);
+}
+
 #[test]
 fn a_stranger_that_claims_every_address_does_not_keep_clients_from_getting_one() {
     for state in [LeaseState::Member, LeaseState::Bound] {
@@ -208,7 +247,7 @@ fn claims_that_follow_each_offer_do_not_keep_a_client_out() {
         attempts += 1;
         let offered = bench.broadcast(fixtures::plain(DISCOVER, MAC)).reply().yiaddr;
         bench.merge(&[forged([6, 6, 6, 6, 6, attempts], offered, LeaseState::Bound, 1)]);
-        let answer = bench.broadcast(super::bench::select(fixtures::plain(REQUEST, MAC), offered));
+        let answer = bench.broadcast(select(fixtures::plain(REQUEST, MAC), offered));
         if answer.reply().message_type == MessageType::Ack {
             break;
         }
@@ -245,7 +284,7 @@ fn lease_replication_survives_any_counter_in_a_forged_record() {
             let mac = if n == 0 { MAC } else { [2, 0, 0, 0, 7, n] };
             let offer = one.broadcast(fixtures::plain(DISCOVER, mac));
             let address = offer.reply().yiaddr;
-            let ack = one.broadcast(super::bench::select(fixtures::plain(REQUEST, mac), address));
+            let ack = one.broadcast(select(fixtures::plain(REQUEST, mac), address));
             other.merge(&[offer.records, ack.records].concat());
             let holder = Holder::Client(ClientKey::ethernet(mac));
             let known = other.core.leases().find(|lease| lease.holder == holder);
