@@ -19,6 +19,8 @@ use crate::world::World;
 
 /// How many sequences share a store, which never deletes an object. They fill it with about 20 MB.
 const SEQUENCES_PER_STORE: usize = 1000;
+/// A search prints its progress after this many sequences.
+const SEQUENCES_PER_REPORT: u64 = 5000;
 
 pub struct Search {
     pub seeds: Range<u64>,
@@ -58,6 +60,7 @@ impl Search {
                 if seed >= end.load(Relaxed) {
                     return None;
                 }
+                self.report_progress(seed);
                 match worlds.play(seed, self.steps) {
                     Ok(reached) => {
                         let mut counts = counts.lock().unwrap();
@@ -77,6 +80,13 @@ impl Search {
             threads.into_iter().filter_map(|thread| thread.join().unwrap()).min_by_key(|failure| failure.seed)
         });
         first.map_or_else(|| Ok(counts.into_inner().unwrap()), Err)
+    }
+
+    fn report_progress(&self, seed: u64) {
+        let begun = seed - self.seeds.start + 1;
+        if begun.is_multiple_of(SEQUENCES_PER_REPORT) {
+            eprintln!("sequence {begun} of {}", self.seeds.end - self.seeds.start);
+        }
     }
 }
 
