@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use super::{Core, MAX_MEMBERS, MEMBER_GRACE, Request, Standing};
 use crate::dhcp::client::ClientKey;
@@ -20,6 +21,8 @@ use crate::dhcp::time::Time;
 const LOCAL_FIRST: usize = 4;
 /// Most known targets of one subnet's relay. Routers take 8 to 16.
 const MAX_TARGETS: usize = 16;
+/// How long a node that has just started may take to learn of the others. An emulated machine needs many seconds.
+pub(super) const JOIN_TIME: Duration = Duration::from_secs(30);
 
 /// A live node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +45,8 @@ pub(super) struct Responders {
     subnets: BTreeMap<Network, OfSubnet>,
     /// The computers whose nodes have configured their address themselves.
     leaseless: BTreeSet<ClientKey>,
+    /// Whether another node has been live since this one started.
+    has_joined: bool,
 }
 
 /// The nodes that answer for one subnet.
@@ -70,6 +75,7 @@ impl Core {
         if self.responders.others == others {
             return;
         }
+        self.responders.has_joined = true;
         self.responders.addresses = others.values().filter_map(|node| node.address).collect();
         self.responders.others = others;
         self.sort_into_subnets();
@@ -95,9 +101,18 @@ impl Core {
         self.responders.leaseless = computers;
     }
 
-    /// Whether a request comes from the system of such a computer. Its firmware is served as any other.
+    /// Whether a request comes from the system of such a computer, or may do so. Its firmware is served as any other.
     pub(super) fn is_leaseless(&self, request: &Request) -> bool {
-        self.responders.leaseless.contains(&request.key()) && !request.client.class.boots()
+        let is_such = self.responders.leaseless.contains(&request.key()) || self.awaits_node_of(request);
+        is_such && !request.client.class.boots()
+    }
+
+    /// Whether the client's computer runs a node that this one has yet to meet.
+    /// After a handover, a node has the leases of its predecessor before it knows any other node.
+    fn awaits_node_of(&self, request: &Request) -> bool {
+        let is_joining = !self.responders.has_joined && self.now < Time::ZERO + JOIN_TIME;
+        let is_claim = |lease: &Lease| lease.state == LeaseState::Member && lease.version.author != self.me;
+        is_joining && self.table.get(&request.holder()).is_some_and(is_claim)
     }
 
     /// Ranks the nodes for new settings.

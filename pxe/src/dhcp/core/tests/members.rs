@@ -3,9 +3,10 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::bench::{Bench, Done, MAC, config, drain, member};
+use super::bench::{Bench, Done, MAC, config, drain, member, select};
 use crate::dhcp::client::ClientKey;
 use crate::dhcp::config::{Config, Reservation, STEP};
+use crate::dhcp::core::responders::JOIN_TIME;
 use crate::dhcp::core::{Core, MEMBER_GRACE};
 use crate::dhcp::event::Stage;
 use crate::dhcp::fixtures::{self, DISCOVER, OFFER, REQUEST};
@@ -56,6 +57,37 @@ fn a_node_renews_its_address_without_a_record_even_if_it_is_reserved_for_another
 
     bench.core.set_members(bench.now, [member(1)]);
     assert_eq!(bench.unicast(renewal, address).reply().message_type, MessageType::Nak, "it is no node now");
+}
+
+/// Returns a node after a handover: it has the claim of the node on the computer [`MAC`], but has not met that node.
+fn successor() -> Bench {
+    let mut bench = Bench::full();
+    bench.merge(&[record(MAC, 150, LeaseState::Member, 5, 2)]);
+    bench
+}
+
+#[test]
+fn a_successor_gives_a_computer_no_lease_before_it_knows_whether_that_may_have_one() {
+    let mut bench = successor();
+    let request = select(fixtures::plain(REQUEST, MAC), Ipv4Addr::new(10, 0, 0, 150));
+    assert!(bench.broadcast(fixtures::plain(DISCOVER, MAC)).is_silent());
+    assert!(bench.broadcast(request.clone()).is_silent());
+    // Other clients do not wait.
+    bench.lease(|kind| fixtures::plain(kind, [2, 0, 0, 0, 4, 4]));
+
+    bench.core.set_leaseless([ClientKey::ethernet(MAC)].into());
+    bench.core.set_members(bench.now, (1..=2).map(member));
+    assert!(bench.broadcast(request.clone()).is_silent());
+    bench.core.set_leaseless([].into());
+    assert_eq!(bench.broadcast(request).reply().message_type, MessageType::Ack);
+}
+
+#[test]
+fn a_successor_answers_firmware_at_once_and_any_client_if_it_stays_alone() {
+    successor().lease(|kind| fixtures::bios_ipxe(kind, MAC));
+    let mut alone = successor();
+    alone.wait(JOIN_TIME);
+    alone.lease(|kind| fixtures::plain(kind, MAC));
 }
 
 /// The OFFER that node 2 sends to a client.
