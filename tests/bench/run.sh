@@ -67,12 +67,12 @@ measure() {
     esac
 }
 
-# Prints the variables of the environment whose names are strings in a benchmark, except those that every run has.
+# Prints the variables of the environment whose names are strings in a benchmark, except those that change no scenario.
 changed_variables() {
     local name
     for name in $(grep -rhoE --include='*.rs' '"[A-Z][A-Z_]+"' tests/bench pxe/benches | tr -d '"' | sort -u); do
         case $name in
-            BOOTFABRIC_PROGRAM | PATH | PLOT) ;;
+            BOOTFABRIC_PROGRAM | PATH | PLOT | RUST_BACKTRACE | XDG_CACHE_HOME) ;;
             *) if printenv "$name" >/dev/null; then echo "$name"; fi ;;
         esac
     done

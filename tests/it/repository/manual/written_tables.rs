@@ -75,6 +75,12 @@ fn a_benchmark_that_fails_or_has_another_scenario_leaves_the_page_alone() {
 }
 
 #[test]
+fn the_usual_variables_of_a_developer_are_no_other_scenario() {
+    let (output, page) = bench(&[("RUST_BACKTRACE", "1"), ("XDG_CACHE_HOME", "/var/cache")]);
+    assert!(page.contains("commit `abc1234`"), "{output:?}");
+}
+
+#[test]
 fn each_benchmark_has_a_block_that_names_a_commit() {
     let script = fs::read_to_string(root().join("tests/bench/run.sh")).unwrap();
     let list = script.lines().find_map(|line| line.strip_prefix("with_tables=(")).unwrap();
