@@ -45,8 +45,8 @@ pub(super) struct Responders {
     subnets: BTreeMap<Network, OfSubnet>,
     /// The computers whose nodes have configured their address themselves.
     leaseless: BTreeSet<ClientKey>,
-    /// Whether another node has been live since this one started.
-    has_joined: bool,
+    /// The other nodes that were live at any moment of [`JOIN_TIME`].
+    met: BTreeSet<MemberId>,
 }
 
 /// The nodes that answer for one subnet.
@@ -75,7 +75,9 @@ impl Core {
         if self.responders.others == others {
             return;
         }
-        self.responders.has_joined = true;
+        if self.is_joining() {
+            self.responders.met.extend(others.keys());
+        }
         self.responders.addresses = others.values().filter_map(|node| node.address).collect();
         self.responders.others = others;
         self.sort_into_subnets();
@@ -108,11 +110,15 @@ impl Core {
     }
 
     /// Whether the client's computer runs a node that this one has yet to meet.
-    /// After a handover, a node has the leases of its predecessor before it knows any other node.
+    /// After a handover, a node has the leases of its predecessor at once, but meets the other nodes one by one.
     fn awaits_node_of(&self, request: &Request) -> bool {
-        let is_joining = !self.responders.has_joined && self.now < Time::ZERO + JOIN_TIME;
-        let is_claim = |lease: &Lease| lease.state == LeaseState::Member && lease.version.author != self.me;
-        is_joining && self.table.get(&request.holder()).is_some_and(is_claim)
+        let is_known = |node: MemberId| node == self.me || self.responders.met.contains(&node);
+        let is_claim = |lease: &Lease| lease.state == LeaseState::Member && !is_known(lease.version.author);
+        self.is_joining() && self.table.get(&request.holder()).is_some_and(is_claim)
+    }
+
+    fn is_joining(&self) -> bool {
+        self.now < Time::ZERO + JOIN_TIME
     }
 
     /// Ranks the nodes for new settings.

@@ -75,6 +75,10 @@ fn a_successor_gives_a_computer_no_lease_before_it_knows_whether_that_may_have_o
     // Other clients do not wait.
     bench.lease(|kind| fixtures::plain(kind, [2, 0, 0, 0, 4, 4]));
 
+    // Another node says nothing about that computer.
+    bench.core.set_members(bench.now, [member(3)]);
+    assert!(bench.broadcast(request.clone()).is_silent());
+
     bench.core.set_leaseless([ClientKey::ethernet(MAC)].into());
     bench.core.set_members(bench.now, (1..=2).map(member));
     assert!(bench.broadcast(request.clone()).is_silent());
