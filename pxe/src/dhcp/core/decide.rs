@@ -15,6 +15,8 @@ use crate::dhcp::reply;
 
 /// Why a client is refused an address that nobody holds.
 const KEPT_FOR_LISTED: &str = "the remaining addresses are kept for listed machines";
+/// Why a client is refused the address of its lease.
+const FORBIDDEN_LEASE: &str = "the address is kept for a router, a name server or the network itself";
 
 /// The answer to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -169,6 +171,7 @@ impl Core {
             Some(_) if !self.leaves_room(request, address) => Plan::Nak(KEPT_FOR_LISTED),
             Some(_) if self.may_have(request, address) => Plan::Ack(address),
             _ if self.is_held_by_another(request, address) => Plan::Nak("another client has the address"),
+            _ if self.has_forbidden_lease(request, address) => Plan::Nak(FORBIDDEN_LEASE),
             _ => Plan::Silent,
         }
     }
@@ -182,10 +185,19 @@ impl Core {
             Plan::Ack(address)
         } else if self.is_held_by_another(request, address) {
             Plan::Nak("another client has the address")
+        } else if self.has_forbidden_lease(request, address) {
+            Plan::Nak(FORBIDDEN_LEASE)
         } else {
             // The address is outside of the pool: configured by hand, or another server's.
             Plan::Silent
         }
+    }
+
+    /// Whether the client has a lease of this address, although the settings no longer allow one.
+    fn has_forbidden_lease(&self, request: &Request, address: Ipv4Addr) -> bool {
+        let is_bound = |lease: &Lease| lease.state == LeaseState::Bound && lease.address == address;
+        self.table.get(&request.holder()).is_some_and(is_bound)
+            && !self.settings.allows_lease(&request.client.identity(), address)
     }
 
     /// Refuses an address of another network, unless another server on the link may have given it.

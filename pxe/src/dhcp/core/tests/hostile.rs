@@ -201,7 +201,7 @@ fn no_record_gives_a_client_the_address_of_this_node() {
 fn no_lease_gives_a_client_the_address_of_the_network_a_router_or_a_name_server() {
     for last in [0, 53, 150, 255] {
         let replies = replies_after_record(Ipv4Addr::new(10, 0, 0, last), LeaseState::Bound);
-        assert!(!replies.contains(&MessageType::Ack), "10.0.0.{last}: {replies:?}");
+        assert_eq!(replies, [MessageType::Nak; 3], "10.0.0.{last}");
     }
     let outside_of_the_pool = Ipv4Addr::new(10, 0, 0, 54);
     assert_eq!(replies_after_record(outside_of_the_pool, LeaseState::Bound), [MessageType::Ack; 3]);
