@@ -110,7 +110,7 @@ Example:
     Get(GetArgs),
     /// Show which machines have the active configuration
     Status(status::Args),
-    /// Name unknown machines in the order in which they are powered on
+    /// Name unknown hosts in the order in which they are powered on
     Name(assign::Args),
     /// Convert a CSV list or another tool's hosts to a configuration
     Import(import::Args),

@@ -30,7 +30,7 @@ enum Command {
     /// Mark machines as off, until their next boot
     #[command(args = propose::options())]
     Off(SetArgs),
-    /// Mark machines as in repair, until you clear the mark
+    /// Mark machines as in maintenance, until you clear the mark
     #[command(args = propose::options())]
     Repair(SetArgs),
     /// Remove the marks of machines

@@ -132,7 +132,7 @@ enum Command {
     Power(power::Args),
     /// Boot a memory test, an installer or the local disk once
     Boot(boot::Args),
-    /// Say that machines are off on purpose, or in repair
+    /// Mark machines as off on purpose, or in maintenance
     Mark(mark::Args),
     /// Stop DHCP on all nodes, or resume it
     Dhcp(dhcp::Args),

@@ -55,7 +55,7 @@ pub(super) struct Args {
     uuid: Option<String>,
     #[command(flatten)]
     set: SetArgs,
-    /// Seconds to wait for the new machine
+    /// Timeout for the new machine
     #[arg(long, value_name = "SECONDS", default_value_t = 900)]
     timeout: u64,
 }

@@ -47,10 +47,10 @@ pub(super) struct Args {
     /// Do not fail because of machines that are offline
     #[arg(long, requires = "wait")]
     ignore_offline: bool,
-    /// Longest wait
+    /// Timeout
     #[arg(long, value_name = "SECONDS", default_value_t = 900, requires = "wait")]
     timeout: u64,
-    /// Longest wait for a machine that retries a step
+    /// Timeout for a machine that retries a step
     #[arg(long, value_name = "SECONDS", default_value_t = 180, requires = "wait")]
     retry_timeout: u64,
     #[command(flatten)]

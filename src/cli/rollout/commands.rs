@@ -10,10 +10,10 @@ use super::patience;
 // The options of `rollout start`, `reboot` and `config set` about each machine's turn.
 #[derive(Debug, clap::Args)]
 pub(crate) struct TurnArgs {
-    /// Time for a machine to become healthy
+    /// Timeout for becoming healthy
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = patience)]
     patience: u32,
-    /// Time for a machine to drain [default: --patience]
+    /// Timeout for draining a machine [default: --patience]
     #[arg(long, value_name = "TIME", value_parser = patience)]
     drain_timeout: Option<u32>,
     /// Health check command

@@ -28,7 +28,7 @@ use crate::view::{Sight, View};
 
 /// Why a command that makes a list of turns needs a node.
 pub(super) const NEEDS_NODE: &str =
-    "a rollout needs the list of machines: run this command on a running node of the fabric";
+    "a rollout or reboot needs the list of machines from a running node on this computer";
 /// The first edition whose nodes know `--drain-timeout`, and set `BOOTFABRIC_TIMEOUT`.
 const WITH_DRAIN_TIMEOUT: u32 = 16;
 

@@ -31,7 +31,7 @@ pub(super) struct Args {
     /// Ask for a network boot in BIOS mode, not UEFI
     #[arg(long, requires = "power_on")]
     bios: bool,
-    /// Longest wait for each machine
+    /// Timeout for each machine
     #[arg(long, value_name = "TIME", default_value = "10m", requires = "power_on")]
     within: Time,
     #[command(flatten)]
@@ -117,7 +117,7 @@ fn power_on_each(
 ) -> anyhow::Result<Vec<Result<(), Failure>>> {
     ensure!(
         configuration.allows_strangers(),
-        "nodes ignore unknown machines: set strangers = \"yes\" meanwhile"
+        "nodes ignore unknown hosts: set strangers = \"yes\" meanwhile"
     );
     let seen: BTreeSet<String> = configuration.by_hardware().map(|(key, _)| key.to_string()).collect();
     let mut watch = Watch {
@@ -165,7 +165,7 @@ fn power_on_each(
     Ok(results)
 }
 
-/// Watches for the firmware of unknown machines.
+/// Watches for the firmware of unknown hosts.
 struct Watch<'a> {
     target: &'a TargetArgs,
     identified: BTreeSet<&'a str>,
@@ -192,7 +192,7 @@ impl Watch<'_> {
                 [] => {
                     break "it did not boot from the network: check its cable and console, or raise --within";
                 }
-                _ => break "several unknown machines booted at once: switch the others off, and try again",
+                _ => break "several unknown hosts booted at once: switch the others off, and try again",
             }
         };
         Ok(Err(Failure::Refused(why.to_owned())))
