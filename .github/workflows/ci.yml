@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 150
     container:
       # tests/setup.sh installs Debian's packages. The version of Rust is `rust-version` in Cargo.toml.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests create network namespaces and mounts, and need a PID 1 that reaps orphans.
       # Without the host's /dev, the partitions of a new loop device would not appear.
       options: --privileged --init -v /dev:/dev

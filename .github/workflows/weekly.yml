@@ -40,7 +40,7 @@ jobs:
     timeout-minutes: 300
     # The same container and sysctl as in ci.yml, which gives the reasons.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init -v /dev:/dev
     steps:
       - uses: actions/checkout@v5

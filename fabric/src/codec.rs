@@ -37,7 +37,7 @@ pub enum CodecError {
 /// # Errors
 /// [`CodecError::Encode`] for values that postcard cannot represent (sequences of unknown length).
 pub fn encode<T: Serialize>(what: &'static str, value: &T) -> Result<Vec<u8>, CodecError> {
-    postcard::to_stdvec(value).map_err(|_| CodecError::Encode { what })
+    postcard::to_vec(value).map_err(|_| CodecError::Encode { what })
 }
 
 /// Decodes a value that must fill `bytes` exactly; `what` names it in errors.

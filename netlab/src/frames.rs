@@ -32,7 +32,11 @@ mod option {
 
     sockopt_impl!(
         /// Puts an [`OFFLOAD_HEADER`](super::OFFLOAD_HEADER) before each frame.
-        OffloadHeaders, SetOnly, libc::SOL_PACKET, libc::PACKET_VNET_HDR, bool
+        OffloadHeaders,
+        SetOnly,
+        libc::SOL_PACKET,
+        libc::PACKET_VNET_HDR,
+        bool
     );
 }
 

@@ -5,15 +5,8 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use mimalloc as _;
-
 /// Shortest time between two calls in one thread, so that a download keeps its buffers.
 const PAUSE: Duration = Duration::from_secs(5);
-
-#[expect(unsafe_code, reason = "a function of mimalloc, which has no preconditions")]
-unsafe extern "C" {
-    safe fn mi_collect(force: bool);
-}
 
 thread_local! {
     static LAST: Cell<Instant> = Cell::new(Instant::now());
@@ -23,6 +16,6 @@ thread_local! {
 pub(super) fn trim() {
     if LAST.get().elapsed() >= PAUSE {
         LAST.set(Instant::now());
-        mi_collect(true);
+        mimalloc::collect(true);
     }
 }

@@ -6,7 +6,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::PathBuf;
 
 use anyhow::Context;
-use netlink_packet_core::{DefaultNla, NLM_F_ACK};
+use netlink_packet_core::{DefaultNla, EncodeError, NLM_F_ACK};
 use serde::{Deserialize, Serialize};
 
 use crate::network::generic::{find, nested, number, send};
@@ -52,7 +52,7 @@ impl Nbd {
             wide(BLOCK_SIZE, BLOCK),
             wide(SERVER_FLAGS, READ_ONLY),
             wide(DEAD_CONNECTION_TIMEOUT, PATIENCE),
-            sockets(socket),
+            sockets(socket)?,
         ];
         let answer = send(MODULE, "connect an NBD device", CONNECT, attributes, 0)?;
         let index = find(&answer, INDEX).and_then(|index| index.first_chunk().copied());
@@ -66,7 +66,7 @@ impl Nbd {
     ///
     /// If the kernel has not noticed that yet, it reports success, and does not keep `socket`.
     pub fn reconnect(self, socket: BorrowedFd<'_>) -> anyhow::Result<()> {
-        let attributes = vec![number(INDEX, self.0), sockets(socket)];
+        let attributes = vec![number(INDEX, self.0), sockets(socket)?];
         Ok(send(MODULE, "reconnect the NBD device", RECONFIGURE, attributes, NLM_F_ACK).map(drop)?)
     }
 
@@ -82,6 +82,6 @@ impl Nbd {
     }
 }
 
-fn sockets(socket: BorrowedFd<'_>) -> DefaultNla {
-    nested(SOCKETS, &[nested(SOCKET, &[number(SOCKET_FD, socket.as_raw_fd().cast_unsigned())])])
+fn sockets(socket: BorrowedFd<'_>) -> Result<DefaultNla, EncodeError> {
+    nested(SOCKETS, &[nested(SOCKET, &[number(SOCKET_FD, socket.as_raw_fd().cast_unsigned())])?])
 }

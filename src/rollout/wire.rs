@@ -10,6 +10,8 @@
 //! | configuration | `image` is `@config`, and `abandoned` has the ids of the active and the new settings | the same |
 //! | withdrawn | `image` ends with ` (withdrawn)` | the same |
 
+use std::convert::Infallible;
+
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
@@ -177,7 +179,10 @@ pub enum FormatError {
     Unknown,
     /// The fields are damaged.
     #[error("malformed rollout")]
-    Malformed(#[from] postcard::Error),
+    Malformed(#[from] postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>),
+    /// A field has no encoding.
+    #[error("the rollout cannot be encoded")]
+    Encode(#[from] postcard::SerializerError<Infallible, Infallible>),
     /// The list is too long.
     #[error("a rollout has at most {MAX_MACHINES} machines")]
     TooLong,
@@ -190,7 +195,9 @@ impl Rollout {
     /// If it has too many machines.
     pub fn encode(&self) -> Result<Vec<u8>, FormatError> {
         self.check_length()?;
-        Ok(postcard::to_extend(self, FORMAT.to_vec())?)
+        let mut object = FORMAT.to_vec();
+        postcard::to_extend(self, &mut object)?;
+        Ok(object)
     }
 
     /// Decodes an object. Ignores fields of later versions.

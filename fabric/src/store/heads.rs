@@ -99,7 +99,10 @@ impl Store {
         const LENGTH: usize = 10;
         let room = LENGTH + heads.iter().map(|head| LENGTH + head.len()).sum::<usize>();
         let heads: Vec<&[u8]> = heads.iter().map(AsRef::as_ref).collect();
-        let bytes = postcard::to_extend(&heads, Vec::with_capacity(room)).unwrap_or_default();
+        let mut bytes = Vec::with_capacity(room);
+        postcard::to_extend(&heads, &mut bytes).map_err(|error| {
+            self.dir().error("write", &self.dir().signed_heads(), std::io::Error::other(error))
+        })?;
         self.change(|| self.dir().write_whole(&self.dir().signed_heads(), &bytes))
     }
 

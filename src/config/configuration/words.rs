@@ -200,9 +200,9 @@ word!(
         let is_path = parts.is_some_and(|mut parts| !parts.any(|part| matches!(part, "" | "." | "..")));
         need(is_path && text.len() < 4096, text, "an absolute path, like /etc/motd")?;
         need(!text.contains(['\n', '\0']), text, "a valid path")?;
-        let foreign = ["/proc", "/sys", "/dev"].iter().any(|top| {
-            text.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-        });
+        let foreign = ["/proc", "/sys", "/dev"]
+            .iter()
+            .any(|top| text.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')));
         need(!foreign, text, "a configurable file: the kernel manages everything below /proc, /sys and /dev")
     }
 );

@@ -42,7 +42,11 @@ mod option {
 
     sockopt_impl!(
         /// Makes the card accept a group address while the socket is open.
-        Join, SetOnly, libc::SOL_PACKET, libc::PACKET_ADD_MEMBERSHIP, libc::packet_mreq
+        Join,
+        SetOnly,
+        libc::SOL_PACKET,
+        libc::PACKET_ADD_MEMBERSHIP,
+        libc::packet_mreq
     );
 }
 

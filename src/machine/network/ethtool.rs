@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use config::network::links::{Tuning, kernel_names};
 use netlink_packet_core::{DefaultNla, NLM_F_ACK};
 
-use super::generic::{find, nested, number, read, send, text, value};
+use super::generic::{find, nested, number, read, send, text};
 use super::netlink::{LinkIndex, NetlinkError};
 
 /// Commands (linux/ethtool_netlink.h).
@@ -34,7 +34,7 @@ fn command(
     command: u8,
     more: Vec<DefaultNla>,
 ) -> Result<Vec<DefaultNla>, NetlinkError> {
-    let header = nested(HEADER, &[number(DEVICE_INDEX, link.0)]);
+    let header = nested(HEADER, &[number(DEVICE_INDEX, link.0)])?;
     let flags = if more.is_empty() { 0 } else { NLM_F_ACK };
     send("ethtool", what, command, [vec![header], more].concat(), flags)
 }
@@ -59,7 +59,7 @@ fn set_offloads(link: LinkIndex, tuning: &Tuning) -> Result<(), NetlinkError> {
         let value = on.then(|| DefaultNla::new(BIT_VALUE, Vec::new()));
         nested(BIT, &[vec![text(BIT_NAME, name)], value.into_iter().collect()].concat())
     });
-    let wanted = nested(WANTED, &[nested(BITS, &bits.collect::<Vec<_>>())]);
+    let wanted = nested(WANTED, &[nested(BITS, &bits.collect::<Result<Vec<_>, _>>()?)?])?;
     command(WHAT, link, FEATURES_SET, vec![wanted])?;
     // The kernel also reports success for an offload that the card cannot change.
     let now = current(link, &Tuning { offloads: tuning.offloads.clone(), ..Tuning::default() })?.offloads;
@@ -91,7 +91,7 @@ pub(super) fn current(link: LinkIndex, tuning: &Tuning) -> Result<Tuning, Netlin
         let answer = command("report the offloads", link, FEATURES_GET, Vec::new())?;
         let active = find(&answer, ACTIVE).map(|set| read(&set)).transpose()?.unwrap_or_default();
         let bits = find(&active, BITS).map(|bits| read(&bits)).transpose()?.unwrap_or_default();
-        let names = bits.iter().filter_map(|bit| find(&read(&value(bit)).ok()?, BIT_NAME));
+        let names = bits.iter().filter_map(|bit| find(&read(bit.value()).ok()?, BIT_NAME));
         let names: Vec<_> = names.filter_map(|name| String::from_utf8(name).ok()).collect();
         let is_on = |wanted: &String| names.iter().any(|name| name.trim_end_matches('\0') == wanted);
         now.offloads =

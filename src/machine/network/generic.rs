@@ -1,8 +1,8 @@
 //! Generic netlink: commands with attributes, to a family of the kernel that is known by its name.
 
 use netlink_packet_core::{
-    DecodeError, DefaultNla, Emitable, NLA_F_NESTED, NetlinkDeserializable, NetlinkHeader, NetlinkPayload,
-    NetlinkSerializable, Nla, NlasIterator, Parseable,
+    DecodeError, DefaultNla, EmitWriter, Emitable, EncodeError, NLA_F_NESTED, NetlinkDeserializable,
+    NetlinkHeader, NetlinkMessagePayload, Nla, Parseable, append_bytes,
 };
 use netlink_sys::protocols::NETLINK_GENERIC;
 
@@ -13,6 +13,8 @@ const CONTROL: u16 = 0x10;
 const GET_FAMILY: u8 = 3;
 const FAMILY_ID: u16 = 1;
 const FAMILY_NAME: u16 = 2;
+/// The version of each family that this program uses.
+const VERSION: u8 = 1;
 
 /// A message of generic netlink.
 #[derive(Debug)]
@@ -22,26 +24,20 @@ struct Generic {
     attributes: Vec<DefaultNla>,
 }
 
-impl NetlinkSerializable for Generic {
+impl NetlinkMessagePayload for Generic {
     fn message_type(&self) -> u16 {
         self.family
     }
+}
 
-    fn buffer_len(&self) -> usize {
-        4 + self.attributes.as_slice().buffer_len()
-    }
-
-    fn serialize(&self, buffer: &mut [u8]) {
-        if let Some((head, attributes)) = buffer.split_first_chunk_mut::<4>() {
-            *head = [self.command, 1, 0, 0];
-            self.attributes.as_slice().emit(attributes);
-        }
+impl Emitable for Generic {
+    fn emit_value(&self, out: &mut EmitWriter<'_>) -> Result<(), EncodeError> {
+        append_bytes(out, &[self.command, VERSION, 0, 0]);
+        self.attributes.emit_nested(out)
     }
 }
 
 impl NetlinkDeserializable for Generic {
-    type Error = DecodeError;
-
     fn deserialize(header: &NetlinkHeader, payload: &[u8]) -> Result<Self, DecodeError> {
         let (command, attributes) =
             payload.split_first_chunk::<4>().map_or((0, payload), |(head, rest)| (head[0], rest));
@@ -49,26 +45,14 @@ impl NetlinkDeserializable for Generic {
     }
 }
 
-impl From<Generic> for NetlinkPayload<Generic> {
-    fn from(message: Generic) -> Self {
-        Self::InnerMessage(message)
-    }
-}
-
 pub(crate) fn read(bytes: &[u8]) -> Result<Vec<DefaultNla>, DecodeError> {
-    NlasIterator::new(bytes).map(|attribute| DefaultNla::parse(&attribute?)).collect()
+    Vec::parse(bytes)
 }
 
-pub(crate) fn value(attribute: &DefaultNla) -> Vec<u8> {
-    let mut value = vec![0; attribute.value_len()];
-    attribute.emit_value(&mut value);
-    value
-}
-
-pub(crate) fn nested(kind: u16, inner: &[DefaultNla]) -> DefaultNla {
-    let mut value = vec![0; inner.buffer_len()];
-    inner.emit(&mut value);
-    DefaultNla::new(kind | NLA_F_NESTED, value)
+pub(crate) fn nested(kind: u16, inner: &[DefaultNla]) -> Result<DefaultNla, EncodeError> {
+    let mut value = Vec::new();
+    inner.emit(&mut value)?;
+    Ok(DefaultNla::new(kind | NLA_F_NESTED, value))
 }
 
 pub(crate) fn number(kind: u16, number: u32) -> DefaultNla {
@@ -81,7 +65,8 @@ pub(crate) fn text(kind: u16, text: &str) -> DefaultNla {
 
 /// Returns the value of the attribute `kind`.
 pub(crate) fn find(attributes: &[DefaultNla], kind: u16) -> Option<Vec<u8>> {
-    attributes.iter().find(|attribute| attribute.kind() & !NLA_F_NESTED == kind).map(value)
+    let found = attributes.iter().find(|attribute| attribute.kind_bare() == kind)?;
+    Some(found.value().to_vec())
 }
 
 /// Sends a command to `family` and returns the attributes of the answer. `what` names the command in errors.

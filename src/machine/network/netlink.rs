@@ -10,9 +10,9 @@ use config::network::links::{Kind, Route, Rule};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use linux::mac::Mac;
 use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_EXCL, NLM_F_REPLACE,
-    NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer, NetlinkDeserializable, NetlinkHeader,
-    NetlinkMessage, NetlinkPayload, NetlinkSerializable,
+    Emitable, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_EXCL, NLM_F_REPLACE,
+    NLM_F_REQUEST, NetlinkBuffer, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
+    NetlinkMessagePayload, NetlinkPayload,
 };
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::link::{
@@ -27,6 +27,7 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{Socket, SocketAddr};
 use nix::errno::Errno;
+use nix::libc::{NLMSG_DONE, NLMSG_ERROR};
 use nix::sys::socket::SockaddrStorage;
 
 /// Index of a network interface, from 1.
@@ -50,6 +51,9 @@ pub enum NetlinkError {
     /// There is no such interface.
     #[error("there is no interface {0}")]
     Missing(String, #[source] Errno),
+    /// A value is too large for a request.
+    #[error("the request to the kernel cannot be encoded")]
+    Request(#[from] netlink_packet_core::EncodeError),
     /// The kernel's answer cannot be parsed.
     #[error("the kernel's answer cannot be read")]
     Answer(#[from] netlink_packet_core::DecodeError),
@@ -88,7 +92,7 @@ impl NetlinkError {
                 let gone = [Errno::ENOENT, Errno::ESRCH, Errno::ENODEV, Errno::EADDRNOTAVAIL];
                 source.raw_os_error().is_some_and(|error| gone.contains(&Errno::from_raw(error)))
             }
-            Self::Socket(_) | Self::Answer(_) => false,
+            Self::Socket(_) | Self::Request(_) | Self::Answer(_) => false,
         }
     }
 }
@@ -424,13 +428,13 @@ pub(super) fn ask<M>(
     flags: u16,
 ) -> Result<Option<M>, NetlinkError>
 where
-    M: NetlinkSerializable + NetlinkDeserializable + Into<NetlinkPayload<M>>,
+    M: NetlinkMessagePayload + NetlinkDeserializable,
 {
     let socket = send(protocol, message, flags)?;
     let mut answer = Vec::with_capacity(ANSWER);
     socket.recv(&mut answer, 0)?;
     match NetlinkMessage::<M>::deserialize(&answer)?.payload {
-        NetlinkPayload::Error(error) if error.code.is_some() => {
+        NetlinkPayload::Error(error) if !error.is_ack() => {
             Err(NetlinkError::Refused { what, source: error.to_io() })
         }
         NetlinkPayload::InnerMessage(answer) => Ok(Some(answer)),
@@ -447,12 +451,12 @@ pub(super) fn dump(message: RouteNetlinkMessage, mut take: impl FnMut(&[u8])) ->
         let (answer, _) = socket.recv_from_full()?;
         let mut rest = answer.as_slice();
         while !rest.is_empty() {
-            let message = NetlinkBuffer::new_checked(rest)?;
+            let message = NetlinkBuffer::new(rest)?;
             let code = message.payload().first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
             if message.flags() & NLM_F_DUMP_INTR != 0 {
                 return Err(io::Error::from(io::ErrorKind::Interrupted).into());
             }
-            match message.message_type() {
+            match i32::from(message.message_type()) {
                 NLMSG_DONE | NLMSG_ERROR if code == 0 => return Ok(()),
                 NLMSG_DONE | NLMSG_ERROR => {
                     let source = io::Error::from_raw_os_error(code.saturating_neg());
@@ -466,20 +470,15 @@ pub(super) fn dump(message: RouteNetlinkMessage, mut take: impl FnMut(&[u8])) ->
 }
 
 /// Sends a request, and returns the socket that gets the answer.
-fn send<M>(protocol: isize, message: M, flags: u16) -> io::Result<Socket>
-where
-    M: NetlinkSerializable + Into<NetlinkPayload<M>>,
-{
+fn send(protocol: isize, message: impl NetlinkMessagePayload, flags: u16) -> Result<Socket, NetlinkError> {
     let mut socket = Socket::new(protocol)?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
 
     let mut header = NetlinkHeader::default();
     header.flags = NLM_F_REQUEST | flags;
-    let mut message = NetlinkMessage::new(header, message.into());
-    message.finalize();
-    let mut bytes = vec![0; message.buffer_len()];
-    message.serialize(&mut bytes);
+    let mut bytes = Vec::new();
+    NetlinkMessage::new(header, NetlinkPayload::InnerMessage(message)).emit(&mut bytes)?;
     socket.send(&bytes, 0)?;
     Ok(socket)
 }

@@ -199,7 +199,7 @@ fn address_space() -> u64 {
 
 /// Writes a message after its length.
 fn send(to: &mut impl Write, message: &impl Serialize) -> io::Result<()> {
-    let bytes = postcard::to_stdvec(message).map_err(io::Error::other)?;
+    let bytes = postcard::to_vec(message).map_err(io::Error::other)?;
     to.write_all(&u32::try_from(bytes.len()).map_err(io::Error::other)?.to_le_bytes())?;
     to.write_all(&bytes)?;
     to.flush()
