@@ -10,7 +10,7 @@
 //! | `machine`, `operator` | changes of the machine that the program runs on; an operator's directory and what it signs |
 //! | `config` | the configuration: its language and its checks |
 //! | `model` | what processes tell each other, with its rules |
-//! | `linux`, `rollout`, `compact` | file formats and system calls; the rules of rollouts; generic code that stays small |
+//! | `linux`, `rollout` | file formats and system calls; the rules of rollouts |
 //!
 //! Those crates are internal. The modules of this file are the library's interface: their paths stay when code moves.
 

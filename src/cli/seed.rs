@@ -98,7 +98,7 @@ async fn index(store: &Store, file: &Path) -> anyhow::Result<Indexed> {
     let store = store.clone();
     let path = file.to_owned();
     let reference =
-        compact::spawn_blocking(move || store.lend_file(&path, &|bytes| bar.set(bytes))).await??;
+        tokio::task::spawn_blocking(move || store.lend_file(&path, &|bytes| bar.set(bytes))).await??;
     Ok(Indexed { reference, millis: event::millis(begun.elapsed()) })
 }
 

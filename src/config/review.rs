@@ -214,7 +214,7 @@ impl Configuration {
         if problems.is_empty() {
             return Ok((Arc::new(configuration), notes));
         }
-        compact::sort(&mut problems);
+        problems.sort();
         Err(Problems(problems).into())
     }
 

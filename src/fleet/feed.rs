@@ -226,7 +226,7 @@ impl Feed {
             text: notice.text.clone(),
         });
         let mut all: Vec<_> = of_machines.chain(of_node).collect();
-        compact::sort_by_key(&mut all, |event| event.at);
+        all.sort_by_key(|event| event.at);
         all
     }
 

@@ -119,7 +119,7 @@ pub(crate) struct Findings<'a> {
 impl<'a> Findings<'a> {
     pub(crate) fn new(facts: &'a Facts) -> Self {
         let mut all: Vec<_> = facts.rollouts.iter().collect();
-        compact::sort_by_key(&mut all, |status| status.rollout.number);
+        all.sort_by_key(|status| status.rollout.number);
         let listed = all.into_iter().flat_map(|status| {
             let machines = status.machines.iter().filter(|machine| !machine.skipped);
             machines.map(move |machine| (machine.mac.as_str(), (status, machine)))

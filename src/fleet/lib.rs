@@ -275,7 +275,7 @@ pub fn machines(facts: &Facts) -> Vec<Machine> {
 pub fn sort(machines: &mut [Machine]) {
     let sorted = names::sorted(machines.iter().map(Machine::label));
     let places: HashMap<String, usize> = sorted.into_iter().map(str::to_owned).zip(0..).collect();
-    compact::sort_by_key(machines, |machine| (machine.name.is_empty(), places.get(machine.label()).copied()));
+    machines.sort_by_cached_key(|machine| (machine.name.is_empty(), places.get(machine.label()).copied()));
 }
 
 /// Returns the names of `machines` as ranges: `n[01-04,07]`.

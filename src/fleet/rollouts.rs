@@ -89,9 +89,7 @@ fn summary(status: &RolloutStatus) -> RolloutSummary {
     };
     let mut open: Vec<_> =
         status.machines.iter().filter(|it| status.is_pending(it) || status.is_stuck(it)).collect();
-    compact::sort_by_key(&mut open, |machine| {
-        (!status.is_stuck(machine), !machine.is_down(), !machine.state.is_done())
-    });
+    open.sort_by_key(|machine| (!status.is_stuck(machine), !machine.is_down(), !machine.state.is_done()));
     let stuck = open.iter().filter(|machine| status.is_stuck(machine)).count();
     let down = open.iter().filter(|machine| machine.is_down() && !status.is_stuck(machine)).count();
     let first = open.first().copied();

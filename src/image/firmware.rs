@@ -85,7 +85,7 @@ pub(crate) fn find(
             None => report.missing.push(name.clone()),
         }
     }
-    compact::sort_by_key(&mut found, |(_, bytes)| bytes.len());
+    found.sort_by_key(|(_, bytes)| bytes.len());
     let mut files = BTreeMap::new();
     let mut total = 0;
     for (name, bytes) in found {
@@ -96,7 +96,7 @@ pub(crate) fn find(
             files.insert(name, bytes);
         }
     }
-    compact::sort(&mut report.too_large);
+    report.too_large.sort();
     Ok((files, report))
 }
 

@@ -118,7 +118,7 @@ pub fn add(request: &Request, place: &BuildStore, progress: &dyn Progress) -> an
 
 /// Sorts `warnings`, and replaces all but the first few by their number.
 fn shortened(mut warnings: Vec<String>) -> Vec<String> {
-    compact::sort(&mut warnings);
+    warnings.sort();
     warnings.dedup();
     let more = warnings.len().saturating_sub(MAX_WARNINGS);
     warnings.truncate(MAX_WARNINGS);

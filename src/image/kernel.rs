@@ -171,7 +171,7 @@ impl Kernel {
                 Err(error) => problem = problem.or(Some(error)),
             }
         }
-        compact::sort_by(&mut found, |(a, ..), (b, ..)| find::compare(a, b));
+        found.sort_by(|(a, ..), (b, ..)| find::compare(a, b));
         found.dedup_by(|(a, ..), (b, ..)| a == b);
         let Some((version, path, modules)) = found.pop() else {
             return Err(problem.unwrap_or_else(|| {

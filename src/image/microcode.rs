@@ -92,7 +92,7 @@ fn files(
         for above in firmware::directories(version).into_iter().chain(of_enterprise_linux(place, &root)) {
             let directory = format!("{above}{maker}");
             let mut names = root.names(&directory).unwrap_or_default();
-            compact::sort(&mut names);
+            names.sort();
             for name in names.iter().filter_map(|name| name.to_str()) {
                 let plain = ENDINGS.iter().rev().find_map(|ending| name.strip_suffix(ending)).unwrap_or(name);
                 let path = real_path(place, format!("{directory}/{name}")).ok().filter(|path| path.is_file());
@@ -133,7 +133,7 @@ fn joined(
 fn of_enterprise_linux(place: &Path, root: &RootDir) -> Vec<String> {
     let overrides = root.names(OVERRIDES).unwrap_or_default();
     let mut names = root.names(ENTERPRISE_LINUX).unwrap_or_default();
-    compact::sort(&mut names);
+    names.sort();
     let mut directories = Vec::new();
     for name in names.iter().rev().filter_map(|name| name.to_str()) {
         let directory = format!("{ENTERPRISE_LINUX}/{name}/");

@@ -63,16 +63,14 @@ impl Versions {
     pub(crate) fn for_image(&self, name: &str, arch: Arch) -> Self {
         let mut all = self.0.clone();
         all.retain(|version| version.arch == arch);
-        compact::sort_by_key(&mut all, |version| version.name != name);
+        all.sort_by_key(|version| version.name != name);
         Self(all)
     }
 
     /// Returns those for a changed copy of `release`, beginning with itself.
     pub(crate) fn for_copy(&self, release: &Release) -> Self {
         let mut all = self.for_image(&release.name, release.arch);
-        compact::sort_by_key(&mut all.0, |version| {
-            version.root.as_ref().is_none_or(|root| root.blob != release.root)
-        });
+        all.0.sort_by_key(|version| version.root.as_ref().is_none_or(|root| root.blob != release.root));
         all
     }
 

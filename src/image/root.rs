@@ -321,7 +321,7 @@ impl Root {
     /// Orders the files of a directory as in an earlier squashfs, where they began at `offsets`. Nodes fetch runs of
     /// small files as one chunk, which they have already only if the order is the same.
     pub(crate) fn order_like(&mut self, offsets: &HashMap<&Path, u64>) {
-        compact::sort_by_key(&mut self.found, |member| match member.kind {
+        self.found.sort_by_key(|member| match member.kind {
             Kind::Directory => (0, 0),
             Kind::HardLink => (2, 0),
             _ => (1, offsets.get(Path::new(OsStr::from_bytes(&member.path))).copied().unwrap_or(u64::MAX)),

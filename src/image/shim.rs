@@ -152,7 +152,7 @@ fn locate(place: &Path, pattern: &str) -> Option<PathBuf> {
         return real_path(place, pattern).ok().filter(|path| path.is_file());
     };
     let mut names = RootDir::open(place).and_then(|root| root.names(directory)).ok()?;
-    compact::sort(&mut names);
+    names.sort();
     let mut names = names.iter().rev().filter_map(|name| name.to_str()).filter(|name| *name != "*");
     names.find_map(|name| locate(place, &format!("{directory}/{name}/{rest}")))
 }

@@ -81,7 +81,7 @@ impl MassBoot {
     pub fn figures(&self, outcome: &Outcome, wall: Duration) -> Figures {
         let Self { scenario, machine, boots, .. } = self;
         let mut ends: Vec<u64> = outcome.ends.iter().flatten().map(|at| at.0 + self.offset).collect();
-        compact::sort(&mut ends);
+        ends.sort();
         let last = ends.last().copied().unwrap_or(0);
         let (central_kernel, central) = self.central();
         let origin_bytes = boots.from_origin + outcome.sent.first().copied().unwrap_or(0);

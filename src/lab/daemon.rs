@@ -251,7 +251,7 @@ impl Daemon {
             ensure!(!matching.is_empty(), "there is no `{pattern}`, only {}", known.join(", "));
             selected.extend(matching);
         }
-        compact::sort(&mut selected);
+        selected.sort();
         selected.dedup();
         Ok(selected)
     }

@@ -189,7 +189,7 @@ impl Figures {
     pub fn plot(&self, outcome: &Outcome, details: &str) -> Plot {
         let held = thin(self.progress.iter().map(|&(at, held, _)| (at, held)).collect());
         let mut ends: Vec<f64> = outcome.ends.iter().flatten().map(|at| seconds(at.0)).collect();
-        compact::sort_by(&mut ends, f64::total_cmp);
+        ends.sort_by(f64::total_cmp);
         let nodes = f64::from(self.nodes.max(1));
         let done = (0_u32..).zip(&ends).map(|(before, &at)| (at, f64::from(before + 1) / nodes));
         let first = ends.first().map(|&at| (at, 0.0));

@@ -359,7 +359,7 @@ impl Topology {
             topology.add_site();
             return Ok(topology);
         }
-        compact::sort_by_key(&mut mistakes.0, |(at, _, _)| at.start);
+        mistakes.0.sort_by_key(|(at, _, _)| at.start);
         let problems = mistakes.0.into_iter().map(|(at, field, why)| place(at, field, why));
         bail!(Problems(problems.collect()))
     }

@@ -80,7 +80,7 @@ fn later_time(own: u64, others: &[u64]) -> Option<u64> {
     if all.iter().any(|time| *time >= EARLIEST) {
         all.retain(|time| *time >= EARLIEST);
     }
-    compact::sort(&mut all);
+    all.sort();
     all.get(all.len() / 2).copied().filter(|median| *median > own + TOLERANCE)
 }
 

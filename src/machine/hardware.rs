@@ -263,7 +263,7 @@ pub fn model() -> (String, String) {
 fn entries(directory: &Path) -> Vec<PathBuf> {
     let mut all: Vec<_> =
         fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.path()).collect();
-    compact::sort(&mut all);
+    all.sort();
     all
 }
 

@@ -178,7 +178,7 @@ impl Record {
 #[must_use]
 pub fn signed_images(heads: &Heads) -> Vec<SignedImage> {
     let mut images: Vec<SignedImage> = Record::all(heads).filter_map(|record| record.image(heads)).collect();
-    compact::sort_by_key(&mut images, SignedImage::head);
+    images.sort_by_cached_key(SignedImage::head);
     // Two operators may have archived one record.
     images.dedup();
     images

@@ -110,7 +110,7 @@ pub fn remember_settings(store: &Store, id: ObjectId, settings: &Settings) -> an
     let active = store.head(SETTINGS_HEAD)?.map(|id| id.to_string());
     let active = settings.iter().find(|name| active.as_ref().is_some_and(|id| name.ends_with(id)));
     let active = active.and_then(|name| generation(name)).unwrap_or(u64::MAX);
-    compact::sort_by_key(&mut settings, |name| (generation(name) <= Some(active), generation(name)));
+    settings.sort_by_cached_key(|name| (generation(name) <= Some(active), generation(name)));
     let forgotten = settings.len().saturating_sub(MAX_EARLIER);
     let mut objects = Vec::new();
     for name in settings.iter().take(forgotten) {

@@ -17,9 +17,9 @@ impl<'a> Copies<'a> {
     /// Those of its `rack` come first. Nodes differ in their order of equal holders, which therefore share the load.
     pub(crate) fn sources(self, me: NodeId, rack: &str) -> Vec<&'a MemberInfo> {
         let mut sources: Vec<_> = self.holders().collect();
-        compact::sort_by_key(&mut sources, |node| (node.hint_from(rack).far, rank_hash(me.0, node)));
+        sources.sort_by_cached_key(|node| (node.hint_from(rack).far, rank_hash(me.0, node)));
         let mut possible = compat::copies::possible_holders(self);
-        compact::sort_by_key(&mut possible, |node| (self.root.is_run_by(node), rank_hash(me.0, node)));
+        possible.sort_by_cached_key(|node| (self.root.is_run_by(node), rank_hash(me.0, node)));
         sources.extend(possible);
         sources.retain(|node| node.node != me && node.http_port > 0);
         sources.truncate(MAX_SOURCES);
@@ -32,7 +32,7 @@ impl<'a> Copies<'a> {
         let mut sources: Vec<_> =
             self.nodes.iter().filter(|node| had_it(node) || self.root.is_run_by(node)).collect();
         sources.retain(|node| node.node != me && !self.is_holder(node));
-        compact::sort_by_key(&mut sources, |node| (!had_it(node), rank_hash(me.0, node)));
+        sources.sort_by_cached_key(|node| (!had_it(node), rank_hash(me.0, node)));
         sources.truncate(MAX_PARTIAL_SOURCES);
         sources
     }

@@ -8,11 +8,10 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use compact::Blocking;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use model::event::{Event, Events};
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -30,9 +29,9 @@ tokio::task_local! {
 }
 
 /// Runs blocking work that changes the machine. Aborting a task does not stop such work, so a shutdown waits for it.
-pub(crate) fn spawn_change<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Blocking<T> {
+pub(crate) fn spawn_change<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     let token = CHANGES.try_with(TaskTracker::token).ok();
-    compact::spawn_blocking(move || {
+    tokio::task::spawn_blocking(move || {
         let _token = token;
         work()
     })

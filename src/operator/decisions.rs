@@ -113,7 +113,7 @@ pub(crate) fn record(
     let by_policy = author.proposer().filter(|_| author.policy().is_some());
     let party = by_policy.map(|name| format!("-{}", Hash::of(name.as_bytes()).short())).unwrap_or_default();
     let mut slots: Vec<String> = (0..SLOTS).map(|slot| format!("{ENTRY}{slot}{party}/{key}")).collect();
-    compact::sort_by_key(&mut slots, |name| fabric.heads.get(name).map(|known| known.basis.number));
+    slots.sort_by_key(|name| fabric.heads.get(name).map(|known| known.basis.number));
     let name = slots.swap_remove(change.to_string().bytes().map(usize::from).sum::<usize>() % CHOICES);
 
     let mut basis = Basis::default();
@@ -214,7 +214,7 @@ impl<'a> Reader<'a> {
         for entry in self.entries.values() {
             all.push(((entry.signed_at, entry.basis.number), self.read(entry)));
         }
-        compact::sort_by_key(&mut all, |(order, _)| Reverse(*order));
+        all.sort_by_key(|(order, _)| Reverse(*order));
         all.into_iter().map(|(_, decision)| decision).collect()
     }
 }

@@ -58,7 +58,7 @@ pub fn list(fabric: &Fabric, own: Option<&Operator>) -> Vec<Key> {
     if !keys.iter().any(|key| key.own) {
         keys.extend(own);
     }
-    compact::sort_by(&mut keys, |one, other| one.name.cmp(&other.name));
+    keys.sort_by(|one, other| one.name.cmp(&other.name));
     keys
 }
 

@@ -112,9 +112,8 @@ pub(crate) fn list_with(fabric: &Fabric, choices: Option<&Choices<'_>>) -> anyho
         });
     }
     let generations = generations(fabric, &versions);
-    compact::sort_by_key(&mut versions, |version| {
-        (version.name.clone(), Reverse(generations.get(&version.id).copied()))
-    });
+    versions
+        .sort_by_cached_key(|version| (version.name.clone(), Reverse(generations.get(&version.id).copied())));
     Ok(versions)
 }
 
@@ -125,7 +124,7 @@ fn generations(fabric: &Fabric, versions: &[Version]) -> BTreeMap<ObjectId, u64>
     let mut generations: BTreeMap<ObjectId, u64> =
         versions.iter().filter_map(|it| Some((it.id, it.release.as_ref()?.generation))).collect();
     let mut heads: Vec<_> = builds::below(&fabric.heads, "version/").collect();
-    compact::sort_by_key(&mut heads, |(known, ..)| known.signed_at);
+    heads.sort_by_key(|(known, ..)| known.signed_at);
     let mut newest = BTreeMap::<&str, u64>::new();
     for (known, id, _) in heads {
         let Some((image, ..)) = version_of(&known.head) else { continue };

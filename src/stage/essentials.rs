@@ -94,7 +94,7 @@ fn cards(nics: Vec<Nic>, wanted: Option<Mac>) -> Vec<String> {
         let state = orphan.driver.map_or("no driver".into(), |driver| format!("{driver}  no interface"));
         cards.push((1, format!("{}  {state}", orphan.id)));
     }
-    compact::sort_by_key(&mut cards, |(rank, _)| *rank);
+    cards.sort_by_key(|(rank, _)| *rank);
     if cards.is_empty() { vec!["none".into()] } else { cards.into_iter().map(|(_, text)| text).collect() }
 }
 

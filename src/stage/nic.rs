@@ -59,7 +59,7 @@ pub(crate) struct Nic {
 pub(crate) fn nics() -> Vec<Nic> {
     let entries = fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
     let mut nics: Vec<Nic> = entries.filter_map(|entry| read(&entry.path())).collect();
-    compact::sort_by_key(&mut nics, |nic| nic.index);
+    nics.sort_by_key(|nic| nic.index);
     nics
 }
 

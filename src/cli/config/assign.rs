@@ -87,7 +87,7 @@ impl Waiting {
                 && machine.seconds.is_some_and(|since| since <= seconds)
                 && self.seen.insert(machine.mac.clone())
         });
-        compact::sort_by_key(&mut machines, |machine| Reverse(machine.seconds));
+        machines.sort_by_key(|machine| Reverse(machine.seconds));
         machines.into_iter().map_while(|machine| Some((self.names.pop()?, machine.mac))).collect()
     }
 }

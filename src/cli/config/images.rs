@@ -47,7 +47,7 @@ impl<'a> Releases<'a> {
         let chooser = Chooser::new(&fabric.heads, settings, configuration, borrowed(&rollouts));
         let mut cohorts = chooser.cohorts(rollout::ALL, arch);
         // The largest share of an image comes last, and decides.
-        compact::sort_by_key(&mut cohorts, |cohort| (cohort.machines.len(), cohort.unlisted));
+        cohorts.sort_by_key(|cohort| (cohort.machines.len(), cohort.unlisted));
         let mut rolled_out = BTreeMap::new();
         for mut cohort in cohorts {
             let Some(boot) = cohort.boots.pop() else { continue };

@@ -47,9 +47,8 @@ pub(super) fn lines(machines: &[Machine]) -> Vec<String> {
         let mut kinds: Vec<Kind<'_>> =
             kinds.into_iter().map(|(lines, names)| Kind { lines, names }).collect();
         // Of two kinds that are equally common, the one with more parts is more likely to be complete.
-        compact::sort_by_key(&mut kinds, |kind| {
-            (Reverse((kind.names.len(), kind.lines.len())), kind.names.first().copied())
-        });
+        kinds
+            .sort_by_key(|kind| (Reverse((kind.names.len(), kind.lines.len())), kind.names.first().copied()));
         let Some((usual, others)) = kinds.split_first() else { continue };
         output.extend([String::new(), usual.title()]);
         output.extend(usual.lines.iter().filter(|(label, _)| *label != MODULE).map(|it| shown(' ', it)));
@@ -77,9 +76,7 @@ fn difference(usual: &[Line], other: &[Line]) -> Vec<String> {
     if modules > MAX_MODULES && all.iter().any(|(_, (label, _))| *label == "memory") {
         all.retain(|(_, (label, _))| *label != MODULE);
     }
-    compact::sort_by_key(&mut all, |(_, line)| {
-        usual.iter().chain(other).position(|(label, _)| *label == line.0)
-    });
+    all.sort_by_key(|(_, line)| usual.iter().chain(other).position(|(label, _)| *label == line.0));
     all.into_iter().map(|(sign, line)| shown(sign, line)).collect()
 }
 

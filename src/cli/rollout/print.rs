@@ -317,7 +317,7 @@ pub(super) fn log(target: &TargetArgs, rollouts: &[RolloutStatus]) -> anyhow::Re
         };
         print_line(&format!("{}  {origin} → {to}", known.group))?;
         let mut machines: Vec<&RolloutMachine> = known.machines.iter().collect();
-        compact::sort_by_key(&mut machines, |machine| machine.seconds);
+        machines.sort_by_key(|machine| machine.seconds);
         let mut table = Table::indented().right(&[0]);
         for machine in machines {
             let age = format!("{} ago", human_seconds(machine.seconds));

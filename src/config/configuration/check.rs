@@ -130,7 +130,7 @@ impl<'a> Checker<'a> {
         self.problems.retain(|problem| !incomplete.contains(problem.field.as_str()));
         malformed.append(&mut self.problems);
         self.problems = malformed;
-        compact::sort_by(&mut self.problems, |a, b| (&a.file, a.line).cmp(&(&b.file, b.line)));
+        self.problems.sort_by(|a, b| (&a.file, a.line).cmp(&(&b.file, b.line)));
         if self.problems.is_empty()
             && let Err(error) =
                 Settings::new(checked.dhcp(checked.link().network.hosts().0, ClientKey::ethernet([0; 6])))

@@ -82,7 +82,7 @@ pub fn compare(old: Whole<'_>, new: Whole<'_>) -> Difference {
         }
     }
     fields.extend(before.into_iter().map(|(field, old)| FieldChange { field, old: Some(old), new: None }));
-    compact::sort_by(&mut fields, |a, b| a.field.cmp(&b.field));
+    fields.sort_by(|a, b| a.field.cmp(&b.field));
     let names: BTreeSet<&String> = old_files.keys().chain(new_files.keys()).collect();
     let changed =
         names.into_iter().filter(|name| !is_text(name) && old_files.get(*name) != new_files.get(*name));

@@ -138,7 +138,7 @@ pub(crate) fn natural(name: &str) -> (Vec<u8>, &str) {
 /// Returns `names` in natural order.
 pub fn sorted<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let mut keys: Vec<_> = names.map(natural).collect();
-    compact::sort(&mut keys);
+    keys.sort();
     keys.into_iter().map(|(_, name)| name).collect()
 }
 

@@ -68,7 +68,7 @@ impl Configuration {
     /// Returns the machines of all groups that any `ntp` names.
     pub(crate) fn time_serving_machines(&self) -> Vec<&str> {
         let mut groups: Vec<&str> = self.layers().flat_map(SystemLayer::time_groups).collect();
-        compact::sort(&mut groups);
+        groups.sort();
         groups.dedup();
         groups.into_iter().flat_map(|group| self.time_members(group).into_iter().take(MAX_SERVERS)).collect()
     }

@@ -73,7 +73,7 @@ pub fn undone(history: &[ConfigurationFiles], seen: Option<usize>, copy: &Config
         })
     };
     let mut all: Vec<Undone> = differing(active, &copy).filter(is_undone).filter_map(change).collect();
-    compact::sort_by(&mut all, |a, b| (a.by, &a.part).cmp(&(b.by, &b.part)));
+    all.sort_by(|a, b| (a.by, &a.part).cmp(&(b.by, &b.part)));
     all
 }
 

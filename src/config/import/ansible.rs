@@ -190,9 +190,7 @@ impl Inventory {
             }
         }
         let mut groups = Vec::from_iter(found);
-        compact::sort_by_key(&mut groups, |(name, group)| {
-            (depths.get(name.as_str()), group.priority.unwrap_or(1))
-        });
+        groups.sort_by_key(|(name, group)| (depths.get(name.as_str()), group.priority.unwrap_or(1)));
         groups
     }
 
@@ -246,7 +244,7 @@ fn convert(
         })
         .collect();
     // Of several addresses, that in the fabric's subnet counts. `ipmi_ip` counts before `ipmi=true`.
-    compact::sort_by_key(&mut filled, |(_, it, value)| match it.column {
+    filled.sort_by_key(|(_, it, value)| match it.column {
         Column::Address => !is_inside(value, subnet),
         Column::Bmc => value.parse::<Ipv4Addr>().is_err(),
         _ => false,

@@ -172,7 +172,7 @@ impl Remarks {
             Remark { file: None, line, field, of, why, is_error }
         });
         let mut remarks: Vec<Remark> = remarks.collect();
-        compact::sort_by_key(&mut remarks, |remark| (remark.is_error, remark.line));
+        remarks.sort_by_key(|remark| (remark.is_error, remark.line));
         for remark in &mut remarks {
             let (file, line) = lines.place(remark.line);
             remark.file = file.map(str::to_owned);

@@ -81,7 +81,7 @@ impl<'a> Files<'a> {
     /// Returns the sorted names of the files in a directory; `None` if `path` is none.
     pub(super) fn list(&self, path: &str) -> Option<Vec<String>> {
         let mut names = self.disk.list(&self.directory.join(path))?;
-        compact::sort(&mut names);
+        names.sort();
         Some(names)
     }
 

@@ -259,7 +259,7 @@ pub(crate) fn order(links: &Links) -> Option<Vec<&String>> {
     let depths: Option<Vec<_>> =
         links.keys().map(|name| Some((depth(links, name, MAX_DEPTH)?, name))).collect();
     let mut depths = depths?;
-    compact::sort(&mut depths);
+    depths.sort();
     Some(depths.into_iter().map(|(_, name)| name).collect())
 }
 
@@ -387,7 +387,7 @@ pub fn steps(old: &Links, new: &Links) -> Vec<Step> {
         };
         // Gateways must be reachable, so directly connected routes come first.
         let mut routes: Vec<_> = link.routes.iter().filter(|route| !is_kept(route)).cloned().collect();
-        compact::sort_by_key(&mut routes, |route| route.via.is_some());
+        routes.sort_by_key(|route| route.via.is_some());
         steps.extend(routes.into_iter().map(|route| Step::AddRoute(name.clone(), route)));
         steps.extend(link.rules.difference(&before.rules).cloned().map(Step::AddRule));
     }

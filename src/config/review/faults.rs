@@ -69,7 +69,7 @@ pub fn faults(
         }
     }
     for problems in [&mut findings.problems, &mut findings.notes] {
-        compact::sort(problems);
+        problems.sort();
         // Several kinds of machines may have the same fault.
         problems
             .dedup_by(|a, b| (&a.file, a.line, &a.field, cause(a)) == (&b.file, b.line, &b.field, cause(b)));

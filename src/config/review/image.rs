@@ -115,7 +115,7 @@ pub(super) fn check<'a>(
         let image_line = ImageLine::new(image.arch(), image.kernel_args());
         let problems = Trials::new(configuration, places, is_thorough).on(&kinds, &os).problems;
         let mut findings = Findings { problems, notes: Vec::new() };
-        compact::sort_by_key(&mut kinds, |kind| std::cmp::Reverse(kind.machines.len()));
+        kinds.sort_by_key(|kind| std::cmp::Reverse(kind.machines.len()));
         let (checked, rest) =
             kinds.split_at(if is_thorough { kinds.len() } else { kinds.len().min(MAX_KINDS) });
         for kind in checked {

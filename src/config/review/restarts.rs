@@ -113,7 +113,7 @@ fn in_order<'a>(
             ranked.push(((place, Reverse(machines.len())), (*kinds, *machine)));
         }
     }
-    compact::sort_by_key(&mut ranked, |(rank, _)| *rank);
+    ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, entry)| entry).collect()
 }
 

@@ -105,7 +105,7 @@ fn of_dpkg(status: &str) -> Packages {
 
 /// Joins the versions of a package that is installed several times, as kernels and libraries of two architectures are.
 fn collect(mut installed: Vec<(&str, &str)>) -> Packages {
-    compact::sort(&mut installed);
+    installed.sort();
     installed.dedup();
     let mut packages = Packages::new();
     for (name, version) in installed {

@@ -88,7 +88,7 @@ fn has_modules(dir: &Path) -> bool {
 fn entries(root: &Path, path: &str) -> Vec<String> {
     let entries = root_dir::real_path(root, path).and_then(fs::read_dir).into_iter().flatten().flatten();
     let mut names: Vec<_> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
-    compact::sort(&mut names);
+    names.sort();
     names
 }
 

@@ -250,7 +250,7 @@ impl Cache {
                 touched,
             });
         }
-        compact::sort_by_key(&mut entries, |entry| std::cmp::Reverse(entry.touched));
+        entries.sort_by_key(|entry| std::cmp::Reverse(entry.touched));
         Ok(entries)
     }
 

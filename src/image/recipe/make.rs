@@ -288,7 +288,7 @@ fn with_needs_of_sources(recipe: &Recipe, own_sources: Option<&str>) -> anyhow::
 /// Appends the tar of each package in the directory `packages` to `output`, and removes that directory.
 fn decompress(packages: &Path, output: &File) -> anyhow::Result<()> {
     let mut paths = fs::read_dir(packages)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    compact::sort(&mut paths);
+    paths.sort();
     for path in paths {
         let mut command = DPKG_DEB.command()?;
         command.arg("--fsys-tarfile").arg(path).stdout(output.try_clone()?);

@@ -21,7 +21,7 @@ fn entries(etc: &Path) -> Vec<Entry> {
     let mut files = vec![etc.join("sources.list")];
     let listed = fs::read_dir(etc.join("sources.list.d")).into_iter().flatten().flatten();
     let mut parts: Vec<PathBuf> = listed.map(|entry| entry.path()).collect();
-    compact::sort(&mut parts);
+    parts.sort();
     files.append(&mut parts);
     let mut entries = Vec::new();
     for file in files {

@@ -86,7 +86,7 @@ impl Root {
 /// Lists the first of `paths` by name; `None` if there are none.
 fn list<'a>(paths: impl Iterator<Item = &'a [u8]>) -> Option<String> {
     let mut paths: Vec<&[u8]> = paths.collect();
-    compact::sort(&mut paths);
+    paths.sort();
     let named =
         paths.iter().take(MAX_NAMED).map(|path| format!("/{}", String::from_utf8_lossy(path).escape_debug()));
     let named = named.collect::<Vec<_>>().join(", ");

@@ -101,7 +101,7 @@ impl Walk<'_> {
             entries.map(|entry| Ok(entry?.file_name().into_vec())).collect::<io::Result<Vec<_>>>()
         });
         let mut names = names.map_err(|source| cannot_read(&absolute, source))?;
-        compact::sort(&mut names);
+        names.sort();
         for name in names {
             let path = if path.is_empty() { name } else { [path, b"/", &name].concat() };
             if !rules::is_left_out(&path) {
@@ -240,7 +240,7 @@ fn attributes(path: &Path) -> io::Result<Vec<u8>> {
         Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
-    compact::sort(&mut names);
+    names.sort();
     let mut records = Vec::new();
     for name in names {
         if let Some(value) = xattr::get(path, &name)? {

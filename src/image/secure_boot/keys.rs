@@ -121,7 +121,7 @@ impl Keys {
             .map(|entry| Ok(entry?.file_name()))
             .collect::<anyhow::Result<Vec<_>>>()?;
         // The file that `exist` looks for comes last.
-        compact::sort_by_key(&mut files, |name| self.directory.join(name) == self.file(Role::Db, "crt"));
+        files.sort_by_cached_key(|name| self.directory.join(name) == self.file(Role::Db, "crt"));
         if let Some(old) = files.iter().map(|name| self.directory.join(name)).find(|path| path.exists()) {
             anyhow::bail!(
                 "{} exists already: restore the other files of these keys, or move it away",

@@ -199,7 +199,7 @@ fn nodes(wanted: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
         .filter(|entry| wanted(&entry.path()))
         .map(|entry| Path::new("/dev").join(entry.file_name()))
         .collect();
-    compact::sort(&mut nodes);
+    nodes.sort();
     nodes
 }
 

@@ -70,7 +70,7 @@ pub(super) fn known(disk: &Path) -> Vec<Known> {
     };
     let entries = fs::read_dir(Path::new(CLASS).join(disk.file_name().unwrap_or_default()));
     let mut all: Vec<Known> = entries.into_iter().flatten().flatten().filter_map(describe).collect();
-    compact::sort_by_key(&mut all, |part| part.number);
+    all.sort_by_key(|part| part.number);
     all
 }
 

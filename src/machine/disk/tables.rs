@@ -30,7 +30,7 @@ pub(super) fn extents(disk: &File, size: u64, block: u64) -> io::Result<Vec<Exte
     }
     all.retain(|part| part.start < size && part.length > 0);
     all.iter_mut().for_each(|part| part.length = part.length.min(size - part.start));
-    compact::sort_by_key(&mut all, |part| (part.start, part.length));
+    all.sort_by_key(|part| (part.start, part.length));
     all.dedup();
     Ok(all)
 }

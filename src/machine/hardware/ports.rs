@@ -43,7 +43,7 @@ pub(super) fn ethernet(boot: &str) -> Vec<(LinkAddr, Port)> {
             stand_in.push((link, port));
         }
     }
-    compact::sort_by(&mut cards, |(_, a), (_, b)| (&a.card, &a.name).cmp(&(&b.card, &b.name)));
+    cards.sort_by(|(_, a), (_, b)| (&a.card, &a.name).cmp(&(&b.card, &b.name)));
     if cards.is_empty() { stand_in } else { cards }
 }
 

@@ -37,7 +37,7 @@ pub(super) fn is_infiniband(name: &str) -> bool {
 pub(super) fn among(observed: &Observed) -> Vec<Port> {
     let paths = observed.interfaces.iter().map(|seen| Path::new("/sys/class/net").join(&seen.name));
     let mut ports: Vec<Port> = paths.filter_map(|path| read(&path)).collect();
-    compact::sort_by(&mut ports, |a, b| a.name.cmp(&b.name));
+    ports.sort_by(|a, b| a.name.cmp(&b.name));
     ports
 }
 

@@ -140,7 +140,7 @@ pub(super) fn contents(Plan { texts, nodes, problems, .. }: Plan) -> (Vec<(Strin
     let texts = texts
         .map(|text| (text.path.to_owned(), Node::File { content: encode(&text.now), owner: text.owner }));
     let mut all: Vec<_> = texts.chain(nodes.into_iter().map(|(path, wanted)| (path, wanted.node))).collect();
-    compact::sort_by(&mut all, |a, b| a.0.cmp(&b.0));
+    all.sort_by(|a, b| a.0.cmp(&b.0));
     (all, problems)
 }
 

@@ -50,7 +50,7 @@ pub fn choose_peers<P: Copy + PartialEq>(
     client: Ipv4Addr,
 ) -> Vec<P> {
     let mut others: Vec<_> = servers.filter(|(_, peer)| Some(*peer) != first).collect();
-    compact::sort_by_key(&mut others, |(node, _)| {
+    others.sort_by_key(|(node, _)| {
         Reverse(Hash::of(&[node.0.as_bytes().as_slice(), &client.octets()].concat()))
     });
     first.into_iter().chain(others.into_iter().map(|(_, peer)| peer)).take(MAX_SCRIPT_PEERS).collect()

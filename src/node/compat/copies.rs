@@ -43,7 +43,7 @@ pub(crate) fn possible_holders(copies: Copies<'_>) -> Vec<&MemberInfo> {
     let mut holders: Vec<_> = expected_keepers(copies).into_iter().filter(is_silent).collect();
     let mut others: Vec<_> = copies.nodes.iter().filter(is_silent).collect();
     others.retain(|node| !holders.contains(node));
-    compact::sort_by_key(&mut others, |node| Reverse(node.spare_mib));
+    others.sort_by_key(|node| Reverse(node.spare_mib));
     holders.extend(others.into_iter().take(LARGEST));
     holders.extend(copies.nodes.iter().filter(|node| root.is_run_by(node) && has_downloaded(node)));
     holders
@@ -51,7 +51,7 @@ pub(crate) fn possible_holders(copies: Copies<'_>) -> Vec<&MemberInfo> {
 
 fn first<'a>(nodes: impl Iterator<Item = &'a MemberInfo>, release: Hash) -> Vec<&'a MemberInfo> {
     let mut ranked: Vec<_> = nodes.collect();
-    compact::sort_by_key(&mut ranked, |node| Reverse(rank_hash(release, node)));
+    ranked.sort_by_cached_key(|node| Reverse(rank_hash(release, node)));
     ranked.truncate(RANKED);
     ranked
 }

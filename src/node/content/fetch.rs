@@ -275,7 +275,7 @@ impl Fetcher {
     pub(crate) async fn forget(&self, blob: BlobId) -> anyhow::Result<()> {
         self.exchange.forget(blob).await;
         let store = self.store.clone();
-        compact::spawn_blocking(move || store.forget(&blob)).await??;
+        tokio::task::spawn_blocking(move || store.forget(&blob)).await??;
         Ok(())
     }
 
@@ -289,7 +289,7 @@ impl Fetcher {
                 Arc::clone(fetch.blob())
             }
         };
-        Ok(compact::spawn_blocking(move || index_blob.index_in(&reference)).await??)
+        Ok(tokio::task::spawn_blocking(move || index_blob.index_in(&reference)).await??)
     }
 
     /// Returns the object that begins the index of a blob. If no peer has it, this makes peers of the blob's holders.

@@ -67,7 +67,7 @@ impl ForeignImages {
         self.fetcher.prefetch(&release.first_stage).await?;
         let index = timeout(INDEX_TIMEOUT, self.fetcher.index(release.root, Priority::Prefetch)).await;
         let index = index.ok().context("no node has sent its index")??;
-        let manifest = compact::spawn_blocking(move || Manifest::of(&store, &release)).await??;
+        let manifest = tokio::task::spawn_blocking(move || Manifest::of(&store, &release)).await??;
         let image = Shared::new(ForeignImage { known: known.clone(), manifest, index });
         self.foreign.update(|images| {
             images.insert(known.id, image);

@@ -254,7 +254,7 @@ impl Images {
             let result = cleaning.run(facts, &mut deleted);
             (deleted, result)
         };
-        let (deleted, result) = compact::spawn_blocking(clean).await?;
+        let (deleted, result) = tokio::task::spawn_blocking(clean).await?;
         self.held.update(|held| held.retain(|id, _| !deleted.releases.contains(id)));
         for blob in deleted.blobs {
             self.fetcher.exchange.forget(blob).await;

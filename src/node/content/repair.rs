@@ -142,7 +142,7 @@ impl StoreRepair {
 /// Runs a check of a blob on the blocking pool.
 async fn check(blob: &Arc<Blob>, hash: fn(&Blob) -> Result<(), StoreError>) {
     let checked = Arc::clone(blob);
-    if let Ok(Err(error)) = compact::spawn_blocking(move || hash(&checked)).await {
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || hash(&checked)).await {
         tracing::warn!(%error, blob = %blob.id(), "cannot record damage in the store");
     }
 }

@@ -74,7 +74,7 @@ impl Unpacker {
         let total = tree.content();
         let done = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&done);
-        let mut work = compact::spawn_blocking(move || unpack(&tree, &arriving, &to, &counted));
+        let mut work = tokio::task::spawn_blocking(move || unpack(&tree, &arriving, &to, &counted));
         let mut pace = tokio::time::interval(PROGRESS_PACE);
         let worked_millis = loop {
             tokio::select! {
@@ -116,7 +116,7 @@ async fn read_tree(blob: Arc<Blob>, exchange: &ExchangeHandle) -> anyhow::Result
     let range = superblock.tables();
     anyhow::ensure!(range.end <= blob.index().size(), "the squashfs is longer than its blob");
     fetch(range.clone()).await?;
-    let tree = compact::spawn_blocking(move || {
+    let tree = tokio::task::spawn_blocking(move || {
         let mut tables = vec![0; usize::try_from(range.end - range.start).unwrap_or(0)];
         arriving.read(&mut tables, range.start)?;
         anyhow::Ok(Tree::read(&superblock, &tables)?)

@@ -32,7 +32,7 @@ fn is_service(uid: u64) -> bool {
 /// Scrapes `node_exporter`, unless a person listens on its port: anybody can.
 async fn scrape_service() -> Option<String> {
     let stream = TcpStream::connect(NODE_EXPORTER).await.ok()?;
-    let users = compact::spawn_blocking(|| pxe::bind::listening_users(NODE_EXPORTER.1)).await.ok()?;
+    let users = tokio::task::spawn_blocking(|| pxe::bind::listening_users(NODE_EXPORTER.1)).await.ok()?;
     if let Some(uid) = users.iter().find(|uid| !is_service(**uid)) {
         static WARNED: Once = Once::new();
         WARNED.call_once(|| {
@@ -64,7 +64,7 @@ pub(crate) async fn collect(state: &Path) -> String {
         }
         text::without_repeats(&all)
     };
-    compact::spawn_blocking(join).await.unwrap_or_default()
+    tokio::task::spawn_blocking(join).await.unwrap_or_default()
 }
 
 /// Returns the sample that stands for a source that is skipped.
@@ -84,7 +84,7 @@ fn read(directory: &Path) -> io::Result<Vec<(String, Option<String>)>> {
     let mut paths: Vec<_> =
         std::fs::read_dir(directory)?.filter_map(|entry| Some(entry.ok()?.path())).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "prom"));
-    compact::sort(&mut paths);
+    paths.sort();
     let fits = |path: &std::path::PathBuf| {
         std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() <= MAX_TEXT)
     };

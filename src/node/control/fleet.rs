@@ -170,7 +170,7 @@ impl<O: Observer> LiveFleet<O> {
             }
             read(model)
         };
-        compact::spawn_blocking(work).await.map_err(|error| Refusal::Unavailable(error.to_string()))
+        tokio::task::spawn_blocking(work).await.map_err(|error| Refusal::Unavailable(error.to_string()))
     }
 }
 

@@ -84,7 +84,7 @@ pub(crate) async fn apply_in_node(
     exchange: &ExchangeHandle,
     request: StoreRequest,
 ) -> anyhow::Result<Done> {
-    let done = compact::spawn_blocking(move || {
+    let done = tokio::task::spawn_blocking(move || {
         anyhow::ensure!(
             std::fs::canonicalize(store.path()).is_ok_and(|path| path == request.store),
             "the running node uses the store {}, not {}: name the state directory of the right node with --state",

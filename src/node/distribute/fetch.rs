@@ -75,7 +75,7 @@ pub async fn fetch(plan: &Plan, events: &Events, watch: &dyn Fn(&Progress)) -> a
         blob = download(plan, &node, index, &report) => blob?,
         never = keep_flushing(&store, plan.ticket.blob.blob) => match never {},
     };
-    compact::spawn_blocking(move || output.finish(&store, blob.id())).await??;
+    tokio::task::spawn_blocking(move || output.finish(&store, blob.id())).await??;
     let file = plan.output.display().to_string();
     events.emit(Event::Done { file, bytes: plan.ticket.blob.size, millis: millis(begun.elapsed()) });
     Ok(Downloaded { node, work })
@@ -88,7 +88,7 @@ async fn keep_flushing(store: &Store, blob: BlobId) -> Infallible {
         let Some(path) = store.blob(&blob).map(|blob| blob.path()) else { continue };
         // Linux reports a write error once per open file. The store has its own, so its last flush still sees the
         // error.
-        let _ = compact::spawn_blocking(move || File::open(path)?.sync_data()).await;
+        let _ = tokio::task::spawn_blocking(move || File::open(path)?.sync_data()).await;
     }
 }
 
@@ -117,7 +117,7 @@ async fn index(plan: &Plan, node: &FileNode) -> anyhow::Result<BlobIndex> {
                 IndexObject::Index(index) => return Ok(index),
                 IndexObject::IndexBlob(index) => download(plan, node, index, &|_| ()).await?,
             };
-            compact::spawn_blocking(move || index_blob.index_in(&reference)).await?.context(wrong)
+            tokio::task::spawn_blocking(move || index_blob.index_in(&reference)).await?.context(wrong)
         }
         Err(ObjectError::NoPeers(_)) => {
             let asked: Vec<_> = plan.setup.peers.iter().map(ToString::to_string).collect();

@@ -71,7 +71,7 @@ pub(super) async fn slots_around(options: &Options, store: &Path) -> anyhow::Res
         return Ok(None);
     }
     let store = store.to_owned();
-    let slots = compact::spawn_blocking(move || Slots::around(&store)).await??;
+    let slots = tokio::task::spawn_blocking(move || Slots::around(&store)).await??;
     Ok(slots.filter(|slots| slots.label.fabric == Some(options.trust_root)))
 }
 
@@ -222,7 +222,7 @@ impl OwnDisk {
         let release = known.release.clone();
         fetcher.prefetch(&release.first_stage).await?;
         let first_stage = fetcher.complete(&release.first_stage).context("the first stage is missing")?;
-        compact::spawn_blocking(move || slots::check_first_stage(&first_stage.path())).await??;
+        tokio::task::spawn_blocking(move || slots::check_first_stage(&first_stage.path())).await??;
         for blob in release.blobs() {
             fetcher.prefetch(blob).await?;
         }

@@ -247,7 +247,7 @@ fn accept(
         claims.into_iter().partition(|(name, address)| configuration.addresses_of(name).contains(address));
     let (settled, mut taken): (BTreeSet<String>, BTreeSet<Ipv4Addr>) = fixed.into_iter().unzip();
     taken.extend(own.map(|own| own.addr()));
-    compact::sort_by_key(&mut claims, |(name, address)| before.get(name) != Some(address));
+    claims.sort_by_key(|(name, address)| before.get(name) != Some(address));
     let mut accepted = Addresses::new();
     for (name, address) in claims {
         let is_local =

@@ -91,7 +91,7 @@ impl JobLimit {
             && let Some(mut finder) = search.finder.take()
         {
             let limit = Arc::clone(self);
-            compact::spawn_blocking(move || {
+            tokio::task::spawn_blocking(move || {
                 let found = finder.any();
                 *limit.search.lock() = Search { finder: Some(finder), result: Some((Instant::now(), found)) };
                 limit.searched.notify_waiters();

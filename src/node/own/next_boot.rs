@@ -358,7 +358,7 @@ async fn disk_arguments(slots: Slots, id: ObjectId) -> anyhow::Result<String> {
         let missing = "this machine's disk does not have that version yet: `bootfabric config status` shows its problems";
         Ok(slots.find(id)?.context(missing)?.arguments())
     };
-    compact::spawn_blocking(read).await?
+    tokio::task::spawn_blocking(read).await?
 }
 
 /// Checks that the fabric has booted the machine with the kernel line `booted`, and that it can get another root.

@@ -37,7 +37,7 @@ impl Comparison {
             return result.map_err(anyhow::Error::msg);
         }
         let result =
-            compact::spawn_blocking(move || blobs.check()).await?.map_err(|error| format!("{error:#}"));
+            tokio::task::spawn_blocking(move || blobs.check()).await?.map_err(|error| format!("{error:#}"));
         *self.last.lock() = Some((new.id, result.clone()));
         let why = result.clone().err().unwrap_or_default();
         self.events.emit(Event::VersionsCompared { version: new.release.version.clone(), why });

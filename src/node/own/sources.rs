@@ -81,7 +81,7 @@ pub(super) fn percent(part: u64, whole: u64) -> u8 {
 /// Divides the `bytes` that have arrived of a root of `total` bytes among the senders, as much as each has `sent`.
 fn shares(bytes: u64, total: u64, mut sent: Vec<(Option<Ipv4Addr>, u64)>) -> Fetched {
     let all: u64 = sent.iter().map(|(_, bytes)| bytes).sum();
-    compact::sort_by_key(&mut sent, |(_, bytes)| Reverse(*bytes));
+    sent.sort_by_key(|(_, bytes)| Reverse(*bytes));
     let share = |part: u64| {
         let scaled = (u128::from(part) * u128::from(bytes)).checked_div(all.into()).unwrap_or(0);
         percent(scaled.try_into().unwrap_or(total), total)

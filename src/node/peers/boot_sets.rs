@@ -104,7 +104,7 @@ fn length(index: &BlobIndex, chunk: u32) -> u64 {
 fn joined(runs: Vec<Range<u32>>, most: usize) -> Vec<Range<u32>> {
     let mut gaps: Vec<(u32, u32)> =
         runs.iter().zip(runs.iter().skip(1)).map(|(a, b)| (b.start - a.end, b.start)).collect();
-    compact::sort(&mut gaps);
+    gaps.sort();
     let widest_closed = runs.len().checked_sub(most + 1).and_then(|last| gaps.get(last).copied());
     let mut joined: Vec<Range<u32>> = Vec::new();
     for run in runs {

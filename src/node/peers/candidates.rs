@@ -95,7 +95,7 @@ impl CandidateFetcher {
             store.set_head(&format!("{name}{FILES}"), &files)?;
         }
         let options = Arc::clone(&self.options);
-        let read = compact::spawn_blocking(move || {
+        let read = tokio::task::spawn_blocking(move || {
             let configuration = Configuration::read(&configuration_files(&store, &signed)?, &signed)?;
             anyhow::Ok(activate(Some(id), signed, configuration, UefiFiles::default(), &options))
         });

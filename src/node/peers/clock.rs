@@ -105,7 +105,7 @@ impl Clock {
                 others.push((info.node, info.dial_address(info.http_port)));
             }
         }
-        compact::sort_by_key(&mut others, |(node, _)| (*node < self.node, *node));
+        others.sort_by_key(|(node, _)| (*node < self.node, *node));
         let mut leads = Vec::new();
         for (_, other) in others.into_iter().take(MAX_ASKED) {
             leads.extend(timeout(TIMEOUT, self.lead_over(other)).await.ok().flatten());

@@ -74,9 +74,7 @@ impl Task for ConflictRelay {
                 merged = received;
             }
             let mut lost: Vec<KnownHead> = self.fetcher.swarm.heads(|heads| heads.lost().cloned().collect());
-            compact::sort_by_key(&mut lost, |known| {
-                !URGENT.iter().any(|prefix| known.head.name.starts_with(prefix))
-            });
+            lost.sort_by_cached_key(|known| !URGENT.iter().any(|prefix| known.head.name.starts_with(prefix)));
             if has_kept || !lost.is_empty() {
                 has_kept = !lost.is_empty();
                 let (protected, ()) = tokio::join!(self.protect(&lost), self.send(&lost));

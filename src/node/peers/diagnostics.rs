@@ -81,9 +81,7 @@ impl Collector {
         let mut members = self.swarm.members().to_vec();
         // First the node that has reported the machine last, then those with the nearest addresses.
         let distance = |member: &MemberInfo| address.map(|it| it.to_bits() ^ member.address.to_bits());
-        compact::sort_by_key(&mut members, |it| {
-            (Some(it.node) != author, it.node != self.swarm.node(), distance(it))
-        });
+        members.sort_by_key(|it| (Some(it.node) != author, it.node != self.swarm.node(), distance(it)));
         let mut trace = Trace { left_out: members.len().saturating_sub(MAX_ASKED), ..Trace::default() };
         members.truncate(MAX_ASKED);
         let answers = join_all(members.iter().map(|member| self.seen_by(member, mac, address))).await;
@@ -99,7 +97,7 @@ impl Collector {
                 Err(error) => trace.silent.push((member.name, format!("{error:#}"))),
             }
         }
-        compact::sort_by_key(&mut trace.steps, |(_, step)| Reverse(step.age_millis));
+        trace.steps.sort_by_key(|(_, step)| Reverse(step.age_millis));
         trace.steps.drain(..trace.steps.len().saturating_sub(MAX_STEPS));
         trace
     }

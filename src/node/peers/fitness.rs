@@ -132,7 +132,7 @@ impl FitnessCheck {
         if self.is_revoked() {
             symptoms.push(Symptom::revoked());
         }
-        compact::sort(&mut symptoms);
+        symptoms.sort();
         symptoms
     }
 

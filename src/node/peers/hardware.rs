@@ -125,7 +125,7 @@ impl Inventory {
             name_cards(reports.iter_mut().flat_map(|it| &mut it.hardware).flat_map(|it| &mut it.cards));
             reports
         };
-        Ok(compact::spawn_blocking(name).await?)
+        Ok(tokio::task::spawn_blocking(name).await?)
     }
 
     /// Answers an HTTP request about the machine `mac=…` in its `query`, or else about this one.

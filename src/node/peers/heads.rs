@@ -22,7 +22,7 @@ pub(crate) async fn save(store: &Store, swarm: &SwarmHandle, lock: &HeadsLock) -
     let _lock = lock.lock().await;
     let signed = swarm.heads(Heads::to_store);
     let store = store.clone();
-    compact::spawn_blocking(move || save_heads(&store, &signed)).await?
+    tokio::task::spawn_blocking(move || save_heads(&store, &signed)).await?
 }
 
 pub(crate) struct HeadWriter {

@@ -183,7 +183,7 @@ impl Publisher {
         let heads = self.swarm.heads(Heads::clone);
         let in_use = self.in_use();
         let done =
-            compact::spawn_blocking(move || make_room(&store, trust_root, &heads, &publication, &in_use))
+            tokio::task::spawn_blocking(move || make_room(&store, trust_root, &heads, &publication, &in_use))
                 .await??;
         self.forget(&done.removed).await;
         Ok(done)
@@ -193,7 +193,8 @@ impl Publisher {
         let store = self.store.clone();
         let trust_root = self.trust_root;
         let mut heads = self.swarm.heads(Heads::clone);
-        compact::spawn_blocking(move || add_content(&store, &mut heads, &trust_root, &publication)).await?
+        tokio::task::spawn_blocking(move || add_content(&store, &mut heads, &trust_root, &publication))
+            .await?
     }
 
     /// Stores the heads, and only then passes them on: nothing takes them back from other nodes.
@@ -205,7 +206,7 @@ impl Publisher {
             publication.merge_into(&mut heads)?;
             save(&store, &heads, &[])
         };
-        compact::spawn_blocking(write).await??;
+        tokio::task::spawn_blocking(write).await??;
         Ok(self.swarm.put_heads(signed).await?)
     }
 
@@ -218,7 +219,7 @@ impl Publisher {
         let config = heads.object(Head::CONFIG);
         let in_use = self.in_use();
         let done =
-            compact::spawn_blocking(move || follow_heads(&store, trust_root, &heads, &in_use)).await??;
+            tokio::task::spawn_blocking(move || follow_heads(&store, trust_root, &heads, &in_use)).await??;
         drop((lock, turn));
         self.forget(&done.removed).await;
         for blob in added {

@@ -170,7 +170,7 @@ impl Reach {
         let own = self.options.address;
         let subnet_of = |address| Some(settings?.configuration.subnet_of(address)?.network.address());
         let mut all: Vec<Ipv4Addr> = members.iter().map(|member| member.info.address).collect();
-        compact::sort(&mut all);
+        all.sort();
         let near: Vec<Ipv4Addr> = all.iter().copied().filter(|it| own.contains(it)).collect();
         let mut sizes = HashMap::<Option<Ipv4Addr>, usize>::new();
         for address in &all {
@@ -193,7 +193,7 @@ impl Reach {
                 asked.push((rank, info));
             }
         }
-        compact::sort_by_key(&mut asked, |(rank, _)| *rank);
+        asked.sort_by_key(|(rank, _)| *rank);
         targets.extend(asked.into_iter().map(|(_, info)| info));
         targets.truncate(MAX_TESTED);
     }

@@ -95,7 +95,7 @@ impl PeerSearch {
                 known.set(next.clone());
                 self.has_known_peers.set(true);
                 let store = self.store.clone();
-                if let Ok(Err(error)) = compact::spawn_blocking(move || next.write(&store)).await {
+                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || next.write(&store)).await {
                     tracing::warn!("{error:#}; the next `bootfabric up` may need --peer");
                 }
                 pause = (pause * 2).min(WRITE_PAUSES.1);

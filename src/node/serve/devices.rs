@@ -73,7 +73,7 @@ impl Contents for Devices {
 
     /// Returns the addresses that devices have last requested from other servers.
     fn decode(mut records: Vec<Record>) -> Self {
-        compact::sort_by_key(&mut records, |record| record.age);
+        records.sort_by_key(|record| record.age);
         let mut devices = Self::new();
         for record in records {
             if let Ok(name) = String::from_utf8(record.key)

@@ -115,7 +115,7 @@ impl NodeFiles {
             }
         }
         // Foreign images have only the default loaders, and an operator may have replaced those.
-        compact::sort_by_key(&mut releases, |known| foreign::is_release(&known.release));
+        releases.sort_by_key(|known| foreign::is_release(&known.release));
         releases
     }
 

@@ -43,7 +43,7 @@ impl OwnFiles {
         let directory = Arc::clone(&self.0);
         let name = name.to_owned();
         // The directory may be on a sleeping disk or on another machine.
-        let served = compact::spawn_blocking(move || served(&directory, &name));
+        let served = tokio::task::spawn_blocking(move || served(&directory, &name));
         served.await.map_err(|error| FileError::Io(error.to_string()))?
     }
 }

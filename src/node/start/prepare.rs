@@ -210,7 +210,7 @@ async fn open_store(config: &NodeConfig, role: Role, events: &Events) -> anyhow:
         let state = config.state.clone();
         let progress = progress(role, events);
         if let Err(error) =
-            compact::spawn_blocking(move || carry::take_blobs(&store, &state, &progress)).await?
+            tokio::task::spawn_blocking(move || carry::take_blobs(&store, &state, &progress)).await?
         {
             tracing::warn!(
                 "cannot use the blobs that came with this boot, so they are downloaded: {error:#}"
@@ -238,7 +238,8 @@ async fn check_store(store: &Store, config: &NodeConfig, role: Role, events: &Ev
     let checked = store.clone();
     let progress = progress(role, events);
     let total = store.blobs().iter().map(|blob| blob.held_bytes).sum();
-    let report = compact::spawn_blocking(move || checked.verify(&|bytes| progress(bytes, total))).await??;
+    let report =
+        tokio::task::spawn_blocking(move || checked.verify(&|bytes| progress(bytes, total))).await??;
     let damage: Vec<_> = report.damaged.iter().map(ToString::to_string).collect();
     ensure!(
         report.is_clean() || !config.peers().is_empty() || !role.is_attended(),

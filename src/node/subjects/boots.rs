@@ -93,7 +93,7 @@ impl Boots {
     /// Returns the machines, the latest first.
     pub(crate) fn status(&self, now: Instant) -> Vec<BootStatus> {
         let mut all: Vec<_> = self.0.iter().collect();
-        compact::sort_by_key(&mut all, |(_, boot)| std::cmp::Reverse(boot.last));
+        all.sort_by_key(|(_, boot)| std::cmp::Reverse(boot.last));
         all.into_iter()
             .map(|(mac, boot)| BootStatus {
                 mac: mac.clone(),

@@ -24,7 +24,7 @@ pub(crate) fn blob_for_peer(store: &Store, id: &str, query: &str) -> Result<Serv
 /// Reads and verifies the bytes `range` on the blocking pool; `None` if a chunk is missing or damaged.
 pub(crate) async fn read_checked(blob: &Arc<Blob>, range: Range<u64>) -> Result<Option<Vec<u8>>, FileError> {
     let blob = Arc::clone(blob);
-    match compact::spawn_blocking(move || blob.read_checked(range)).await {
+    match tokio::task::spawn_blocking(move || blob.read_checked(range)).await {
         Ok(Ok(bytes)) => Ok(bytes),
         Ok(Err(error)) => Err(FileError::Io(error.to_string())),
         Err(error) => Err(FileError::Io(error.to_string())),

@@ -67,9 +67,7 @@ impl Chooser<'_> {
                 None => cohort.unlisted = true,
             }
         }
-        compact::sort_by(&mut cohorts, |one, other| {
-            (&one.image, &one.boots).cmp(&(&other.image, &other.boots))
-        });
+        cohorts.sort_by(|one, other| (&one.image, &one.boots).cmp(&(&other.image, &other.boots)));
         cohorts
     }
 }

@@ -107,7 +107,7 @@ impl Snapshot {
         let held: BTreeSet<_> = listed.map(|info| info.reference.blob).collect();
         let mut blobs: Vec<Arc<Blob>> = held.iter().filter_map(|id| store.blob(id)).collect();
         blobs.retain(|blob| blob.index().index_blob().is_none_or(|index| held.contains(&index)));
-        compact::sort_by_key(&mut blobs, |blob| blob.index().index_blob().is_some());
+        blobs.sort_by_key(|blob| blob.index().index_blob().is_some());
 
         let held = blobs.iter().map(|blob| blob.id()).collect();
         let holdings = Inventory {

@@ -99,7 +99,7 @@ pub fn spread(addresses: impl IntoIterator<Item = SocketAddrV4>) -> Vec<SocketAd
         *count += 1;
         turns.push((*count, address));
     }
-    compact::sort_by_key(&mut turns, |(turn, _)| *turn);
+    turns.sort_by_key(|(turn, _)| *turn);
     turns.into_iter().map(|(_, address)| address).collect()
 }
 

@@ -388,7 +388,7 @@ fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> BTreeMap<rollout:
     let mut rebooting = BTreeMap::new();
     let mut going = Vec::from_iter(choices.rollouts.iter().filter(|(_, it)| it.action == Action::Go));
     // A machine that two rollouts list follows the newer one.
-    compact::sort_by_key(&mut going, |(_, rollout)| rollout.number);
+    going.sort_by_key(|(_, rollout)| rollout.number);
     for (group, rollout) in going {
         let targets = ColdStart::of(choices).rolled_out(group, &format!("{}@{}", rollout.image, rollout.to));
         let mut done = BTreeSet::new();

@@ -118,7 +118,7 @@ fn withdraw_rollouts(
     let mut withdrawn = view.rollouts.clone();
     withdrawn.retain(|known| known.rollout.moved_image() == Some(&new.name));
     // The oldest goes first. Otherwise it would apply again on a node that has received only a part of the change.
-    compact::sort_by_key(&mut withdrawn, |known| known.rollout.number);
+    withdrawn.sort_by_key(|known| known.rollout.number);
     for known in &withdrawn {
         rollouts::sign(signer, &known.group, &withdrawal(&view.rollouts, known, &new.version))?;
     }

@@ -103,7 +103,7 @@ impl<'a> Reboot<'a> {
             "these machines do not run a node: {}. Leave them out, or use `bootfabric power cycle`",
             fold(absent)
         );
-        compact::sort_by_key(&mut reboot.machines, |machine| machine.mac == own);
+        reboot.machines.sort_by_key(|machine| machine.mac == own);
         let is_under_way =
             view.rollouts.iter().any(|known| known.rollout.is_reboot() && is_unfinished(known));
         ensure!(

@@ -117,7 +117,7 @@ fn remove(view: &View<'_>, mut signer: Signer<'_>, rules: &Heads) -> anyhow::Res
 fn beyond_rules(all: &[Version], rules: &Heads) -> Vec<Version> {
     // A version must also be old by its time: an operator who was cut off gives a new build a low number.
     let mut by_time = all.to_vec();
-    compact::sort_by_key(&mut by_time, |it| Reverse(rules.get(&it.head()).and_then(|known| known.signed_at)));
+    by_time.sort_by_cached_key(|it| Reverse(rules.get(&it.head()).and_then(|known| known.signed_at)));
     let old = &beyond_count(all, rules) & &beyond_count(&by_time, rules);
     all.iter().filter(|version| old.contains(&version.id)).cloned().collect()
 }

@@ -268,9 +268,7 @@ pub(super) fn skip(planner: &Planner<'_>, group: Option<&str>, machines: &str) -
     let mut known = Vec::from_iter(&view.rollouts);
     known.retain(|known| group.is_none_or(|group| known.group == group));
     ensure!(!known.is_empty(), Refused::NoRollout);
-    compact::sort_by_key(&mut known, |known| {
-        (known.rollout.action == Action::Finished, Reverse(known.rollout.number))
-    });
+    known.sort_by_key(|known| (known.rollout.action == Action::Finished, Reverse(known.rollout.number)));
     let directory = view.directory(view.machines.iter());
     let mut by_group = BTreeMap::<&str, (Rollout, Vec<String>)>::new();
     for word in typed(machines).map_err(anyhow::Error::msg)? {

@@ -56,7 +56,7 @@ pub(super) fn machines<'a>(
             && machine.mac.is_some_and(|mac| down.contains(&mac) || runs && concerns(machine))
     };
     let mut machines: Vec<&Machine> = view.machines.iter().filter(takes_turn).collect();
-    compact::sort_by_key(&mut machines, |machine| (!machine.is_online, machine.mac == own));
+    machines.sort_by_key(|machine| (!machine.is_online, machine.mac == own));
     Ok(machines)
 }
 

@@ -73,7 +73,7 @@ fn orphans_below(sys: &Path) -> Vec<Orphan> {
 fn entries(directory: &Path) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> =
         std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
-    compact::sort(&mut found);
+    found.sort();
     found
 }
 

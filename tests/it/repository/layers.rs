@@ -5,23 +5,22 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates of this project that each layer may use outside its tests. Cargo itself refuses only cycles.
-const LAYERS: [(&str, &[&str]); 13] = [
-    ("compact", &[]),
+const LAYERS: [(&str, &[&str]); 12] = [
     ("linux", &[]),
     ("rollout", &[]),
-    ("model", &["compact", "linux", "fabric", "pxe"]),
-    ("config", &["compact", "linux", "model", "fabric", "pxe"]),
-    ("operator", &["compact", "linux", "model", "config", "rollout", "fabric"]),
-    ("machine", &["compact", "linux", "model", "config", "fabric"]),
-    ("fleet", &["compact", "linux", "model", "config", "operator", "rollout", "fabric", "pxe"]),
+    ("model", &["linux", "fabric", "pxe"]),
+    ("config", &["linux", "model", "fabric", "pxe"]),
+    ("operator", &["linux", "model", "config", "rollout", "fabric"]),
+    ("machine", &["linux", "model", "config", "fabric"]),
+    ("fleet", &["linux", "model", "config", "operator", "rollout", "fabric", "pxe"]),
     (
         "node",
-        &["compact", "linux", "model", "config", "operator", "machine", "fleet", "rollout", "fabric", "pxe"],
+        &["linux", "model", "config", "operator", "machine", "fleet", "rollout", "fabric", "pxe"],
     ),
-    ("stage", &["compact", "linux", "model", "config", "operator", "machine", "fabric", "pxe"]),
-    ("image", &["compact", "linux", "model", "config", "operator", "machine", "rollout", "fabric"]),
-    ("bmc", &["compact", "fabric", "linux", "model", "config", "operator", "rollout"]),
-    ("lab", &["compact", "linux", "model", "config", "operator", "fabric", "pxe", "netlab"]),
+    ("stage", &["linux", "model", "config", "operator", "machine", "fabric", "pxe"]),
+    ("image", &["linux", "model", "config", "operator", "machine", "rollout", "fabric"]),
+    ("bmc", &["fabric", "linux", "model", "config", "operator", "rollout"]),
+    ("lab", &["linux", "model", "config", "operator", "fabric", "pxe", "netlab"]),
 ];
 
 /// For each module, the modules that it imports.
@@ -53,7 +52,7 @@ fn the_modules_of_a_layer_form_no_cycle() {
     for layer in LAYERS.map(|(layer, _)| layer).into_iter().chain(["cli"]) {
         let imports = imports(layer);
         let has_imports = imports.values().any(|used| !used.is_empty());
-        assert!(has_imports || layer == "compact", "found no import in {layer}");
+        assert!(has_imports"found no import in {layer}");
         let cycles = in_cycles(imports);
         assert!(cycles.is_empty(), "modules of {layer} import each other: {cycles:#?}");
     }

@@ -38,7 +38,7 @@ pub(super) struct Field {
 pub(super) fn of(text: &str) -> Vec<Field> {
     let mut fields = Vec::new();
     collect(DeTable::parse_recoverable(text).0.get_ref(), &mut Vec::new(), &mut fields);
-    compact::sort_by_key(&mut fields, |field| field.at.start);
+    fields.sort_by_key(|field| field.at.start);
     fields
 }
 

@@ -85,7 +85,7 @@ pub(super) fn prepare(text: &str, whitespace: Whitespace) -> String {
     }
     // Where two expressions end together, the inner one closes first. It was found later.
     edits.reverse();
-    compact::sort_by_key(&mut edits, |(at, _)| (at.start, at.end));
+    edits.sort_by_key(|(at, _)| (at.start, at.end));
     let mut result = String::new();
     let mut done = 0;
     for (at, new) in edits {

@@ -49,7 +49,7 @@ fn entries(name: &str, Node { line, value }: Node) -> Result<Vec<(String, Node)>
         }
     };
     let mut all = Vec::from_iter(all);
-    compact::sort_by_key(&mut all, |(_, node)| node.line);
+    all.sort_by_key(|(_, node)| node.line);
     Ok(all)
 }
 

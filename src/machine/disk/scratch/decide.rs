@@ -139,7 +139,7 @@ impl<'a> Facts<'a> {
     /// Decides about the entries for which `is_open` returns true. The others are set up already.
     pub(super) fn decide(&self, is_open: impl Fn(&str) -> bool) -> BTreeMap<String, Decision> {
         let mut open: Vec<_> = self.entries.iter().filter(|(name, _)| is_open(name)).collect();
-        compact::sort_by_key(&mut open, |(_, entry)| match entry.disks {
+        open.sort_by_key(|(_, entry)| match entry.disks {
             Some(Disks::Rule(rule)) => Some((entry.count.is_none(), rule)),
             _ => None,
         });
@@ -249,7 +249,7 @@ impl<'a> Facts<'a> {
         mut own: Vec<Placed<'_>>,
         others: &[Placed<'_>],
     ) -> Decision {
-        compact::sort_by_key(&mut own, |(_, disk)| label(disk).map(|label| label.index));
+        own.sort_by_cached_key(|(_, disk)| label(disk).map(|label| label.index));
         let labels = || own.iter().filter_map(|(_, disk)| label(disk));
         let erase = permission(&own);
         let paths = listed(&own);
@@ -358,7 +358,7 @@ impl<'a> Facts<'a> {
             };
             return Decision::lack([reasons(&reported), vec![lack], reasons(&passed)].concat().join("; "));
         }
-        compact::sort_by_key(&mut usable, |(_, disk)| (former(disk).is_none(), !is_free(disk), disk.size));
+        usable.sort_by_cached_key(|(_, disk)| (former(disk).is_none(), !is_free(disk), disk.size));
         usable.truncate(wanted.unwrap_or(u8::MAX.into()));
         let mut decision = Decision::of(Step::Make(usable.iter().map(|(index, _)| *index).collect()));
         // The disk with the kept files may be the one that appears last.

@@ -83,7 +83,7 @@ fn claim(name: &str, disks: &[&Disk]) -> anyhow::Result<Vec<File>> {
     let names = holders.filter_map(|holder| fs::read_to_string(holder.path().join("dm/name")).ok());
     let mut stripes: Vec<String> = names.map(|name| name.trim().to_owned()).collect();
     stripes.extend(survey::stripe(name).map(|_| format!("{STRIPE}{name}")));
-    compact::sort(&mut stripes);
+    stripes.sort();
     stripes.dedup();
     // An earlier attempt has left them. The kernel refuses to remove one that is in use.
     for stripe in stripes.iter().filter(|stripe| stripe.starts_with(STRIPE)) {

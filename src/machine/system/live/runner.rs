@@ -326,7 +326,7 @@ impl Runner {
             Some(format!("{unit} {what}: {}", if is_retried { retrying(why) } else { why }))
         });
         let mut problems: Vec<String> = actions.chain(units).collect();
-        compact::sort_by_key(&mut problems, |problem| is_retrying(problem));
+        problems.sort_by_cached_key(|problem| is_retrying(problem));
         problems
     }
 

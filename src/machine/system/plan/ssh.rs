@@ -118,7 +118,7 @@ fn included(plan: &Planner<'_>, pattern: &str) -> Vec<String> {
     {
         files.push(SSHD.to_owned());
     }
-    compact::sort(&mut files);
+    files.sort();
     files.dedup();
     files
 }

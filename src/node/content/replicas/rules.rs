@@ -32,7 +32,7 @@ pub(crate) fn keepers(copies: Copies<'_>) -> Vec<&MemberInfo> {
     let has_room = |node: &MemberInfo| root.fits(node) || node.spare_mib > 0 && copies.is_holder(node);
     let mut ranked: Vec<_> =
         copies.nodes.iter().filter(|node| reports(node) && has_room(node) && !root.is_run_by(node)).collect();
-    compact::sort_by_key(&mut ranked, |node| {
+    ranked.sort_by_cached_key(|node| {
         (is_operator(node), !copies.is_holder(node), Reverse(rank_hash(root.blob.blob.0, node)))
     });
     ranked.truncate(REPLICAS);

@@ -78,7 +78,7 @@ impl Observer for FleetReader {
             cold_start::ask(&reader.status.catalog, &reader.defects, &served, &mut facts);
             facts
         };
-        match compact::spawn_blocking(collect).await {
+        match tokio::task::spawn_blocking(collect).await {
             Ok(facts) => facts,
             // `LiveFleet` turns a panic into a refusal.
             Err(error) => std::panic::resume_unwind(Box::new(error)),
@@ -317,7 +317,7 @@ impl FleetReader {
             }
             images.push(holders.copies(&holders.root_of(known), |found| copies::describe(image, found)));
         }
-        compact::sort_by(&mut images, |a, b| a.image.cmp(&b.image));
+        images.sort_by(|a, b| a.image.cmp(&b.image));
         images
     }
 
@@ -339,13 +339,13 @@ fn hide_sole_arch(machines: &mut [MachineFacts], heads: &Heads) {
 
 /// Lists a machine with several network cards once: keeps the cards that are online, else the one seen last.
 fn keep_one_card(machines: &mut Vec<MachineFacts>) {
-    compact::sort_by_key(machines, |machine| (!machine.online, machine.age.unwrap_or(u64::MAX)));
+    machines.sort_by_key(|machine| (!machine.online, machine.age.unwrap_or(u64::MAX)));
     let mut names = BTreeSet::new();
     machines.retain(|machine| {
         let is_first = names.insert(machine.name.clone());
         is_first || machine.online || machine.name.is_empty()
     });
-    compact::sort_by(machines, |a, b| a.id.cmp(&b.id));
+    machines.sort_by(|a, b| a.id.cmp(&b.id));
 }
 
 /// Adds what the configuration says, and the machines that it lists without a hardware address.

@@ -363,9 +363,8 @@ impl StatusReader {
             }
             machines.push(machine);
         }
-        compact::sort_by(&mut machines, |a, b| {
-            (a.name.is_empty(), &a.name, &a.id).cmp(&(b.name.is_empty(), &b.name, &b.id))
-        });
+        machines
+            .sort_by(|a, b| (a.name.is_empty(), &a.name, &a.id).cmp(&(b.name.is_empty(), &b.name, &b.id)));
         machines
     }
 

@@ -42,7 +42,7 @@ impl<'a> Supply<'a> {
     /// Returns the nodes to ask, best first. Machines differ in their order of equal nodes.
     pub(super) fn holders(&self) -> Vec<&'a MemberInfo> {
         let mut ranked: Vec<_> = self.classes().collect();
-        compact::sort_by_key(&mut ranked, |(holds, node)| {
+        ranked.sort_by_cached_key(|(holds, node)| {
             (*holds, node.hint_from(self.rack).far, rank_hash(self.me.0, node))
         });
         ranked.into_iter().map(|(_, node)| node).take(MAX_NODES).collect()

@@ -53,7 +53,7 @@ impl Firewall {
     ) -> io::Result<Option<Blocked>> {
         let is_machine = traffic.is_machine;
         let probed =
-            compact::spawn_blocking(move || traffic.find_blocked()).await.map_err(io::Error::other)?;
+            tokio::task::spawn_blocking(move || traffic.find_blocked()).await.map_err(io::Error::other)?;
         let Some(blocked) = probed? else {
             self.finding = None;
             return Ok(None);

@@ -35,7 +35,7 @@ impl OwnSystem {
         let root = root.to_owned();
         let node = Arc::clone(&self.options);
         let key = self.key.clone();
-        let rendered = compact::spawn_blocking(move || {
+        let rendered = tokio::task::spawn_blocking(move || {
             // The rest of the configuration applies, so that the machine boots.
             let os = read_distribution(&root);
             let unknown_os = os.as_ref().err().map(|error| {

@@ -119,7 +119,7 @@ impl Storage {
         let signed = record.sources.get(&source).context("its settings are not recorded")?.clone();
         let store = self.store.clone();
         let options = Arc::clone(&self.options);
-        let read = compact::spawn_blocking(move || {
+        let read = tokio::task::spawn_blocking(move || {
             let configuration = Configuration::read(&configuration_files(&store, &signed)?, &signed)?;
             Ok(activate(None, signed, configuration, UefiFiles::default(), &options))
         });

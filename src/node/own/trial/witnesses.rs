@@ -75,7 +75,7 @@ impl Witnesses {
         }
         operators.retain(|node| with_any_operator || is_reachable(node));
         let own = self.options.address.addr().to_bits();
-        compact::sort_by_key(&mut machines, |it| it.address.to_bits().wrapping_sub(own));
+        machines.sort_by_key(|it| it.address.to_bits().wrapping_sub(own));
         let step = machines.len().div_ceil(MAX_ASKED - MAX_OPERATORS).max(1);
         let chosen = machines.into_iter().step_by(step).chain(operators.into_iter().take(MAX_OPERATORS));
         chosen.map(|it| it.dial_address(it.http_port)).collect()
@@ -98,7 +98,7 @@ impl Witnesses {
         let mut known: Vec<(bool, SocketAddr)> = members
             .map(|member| (is_configured(&member.info), member.info.dial_address(member.info.http_port)))
             .collect();
-        compact::sort(&mut known);
+        known.sort();
         let asked = known.into_iter().take(MAX_ASKED);
         let asked = asked.map(|(is_configured, address)| async move {
             connect(address).await.is_ok().then_some((is_configured, address))

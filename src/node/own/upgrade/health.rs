@@ -57,7 +57,7 @@ pub(crate) fn programs(directory: &Path) -> Result<Vec<String>, String> {
             _ => return Err(format!("{shown} is not executable: give it the mode 0755, or move it")),
         }
     }
-    compact::sort(&mut programs);
+    programs.sort();
     Ok(programs)
 }
 

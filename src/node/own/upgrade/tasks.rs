@@ -396,7 +396,7 @@ impl Tasks {
 
 /// Reboots this machine. Returns only if that fails.
 async fn reboot(how: Reboot) -> anyhow::Result<()> {
-    compact::spawn_blocking(move || match how {
+    tokio::task::spawn_blocking(move || match how {
         Reboot::Kexec => kexec::restart(Restart::Kexec),
         Reboot::Firmware => kexec::restart(Restart::Firmware),
         Reboot::Soft => kexec::soft_reboot(),

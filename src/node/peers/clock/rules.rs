@@ -18,7 +18,7 @@ pub(super) fn is_enough(leads: &[i64], known: Option<i64>) -> bool {
 /// So more than half of the clocks are far away on one side. Of two clocks that differ, neither is named.
 pub(super) fn judge(leads: &[i64], known: Option<i64>) -> Option<i64> {
     let mut all = [leads, &[0]].concat();
-    compact::sort(&mut all);
+    all.sort();
     let lower = *all.get((all.len() - 1) / 2)?;
     let upper = *all.get(all.len() / 2)?;
     // An even number of clocks has two medians. The lead is the value between them that is nearest to zero.

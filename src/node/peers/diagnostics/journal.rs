@@ -82,7 +82,7 @@ impl Journal {
         let mut steps: Vec<&Step> = of(Client::Mac(mac)).collect();
         let addresses: BTreeSet<_> = steps.iter().filter_map(|step| step.address).chain(address).collect();
         steps.extend(addresses.into_iter().flat_map(|address| of(Client::Number(address))));
-        compact::sort_by_key(&mut steps, |step| step.at);
+        steps.sort_by_key(|step| step.at);
         let entry = |Step { at, count, text, .. }: &Step| Entry {
             age_millis: millis(at.elapsed()),
             text: if *count > 1 { format!("{text} ({count} times)") } else { text.clone() },

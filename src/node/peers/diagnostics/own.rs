@@ -153,7 +153,7 @@ impl Own {
             let events = redactor.apply(last_lines(&journal.events(), LOG_BYTES));
             Diagnostics { events, ..Diagnostics::read(&state) }
         };
-        Ok(compact::spawn_blocking(read).await?)
+        Ok(tokio::task::spawn_blocking(read).await?)
     }
 
     /// Returns what this node has seen of the machine `mac`, whose last known address is `address`.

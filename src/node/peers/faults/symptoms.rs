@@ -48,9 +48,9 @@ pub(crate) fn by_machine(nodes: &[MemberInfo], reports: &Reports, obstacles: &Ob
         }
     }
     for symptoms in all.values_mut() {
-        compact::sort(symptoms);
+        symptoms.sort();
         // A node's own finding has a remedy, which that of its neighbours lacks.
-        compact::sort_by_key(symptoms, |symptom| (symptom.kind, symptom.remedy.is_none()));
+        symptoms.sort_by_key(|symptom| (symptom.kind, symptom.remedy.is_none()));
         symptoms.dedup_by_key(|symptom| symptom.kind);
     }
     all

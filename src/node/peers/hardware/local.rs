@@ -56,7 +56,7 @@ impl Local {
             readings.last = Some((at, Instant::now(), hardware.clone()));
             Ok(hardware)
         };
-        compact::spawn_blocking(read).await?
+        tokio::task::spawn_blocking(read).await?
     }
 
     /// Returns the JSON that other nodes request.
@@ -74,7 +74,7 @@ impl Task for Local {
         let mut interval = FIRST_INTERVAL;
         loop {
             let mut readings = Arc::clone(&self.readings).lock_owned().await;
-            compact::spawn_blocking(move || drop(readings.switches.ports())).await?;
+            tokio::task::spawn_blocking(move || drop(readings.switches.ports())).await?;
             tokio::time::sleep(interval).await;
             interval = INTERVAL;
         }

@@ -164,7 +164,7 @@ pub(super) fn obstacles(reports: &Reports, names: &HashMap<NodeId, &str>) -> Obs
         }
         let is_confirmed = witnesses.len() >= WITNESSES;
         let mut witnesses: Vec<String> = witnesses.iter().filter_map(name).collect();
-        compact::sort(&mut witnesses);
+        witnesses.sort();
         witnesses.truncate(WITNESSES);
         all.insert(target, Blockage { obstacle, witnesses, is_confirmed });
     }

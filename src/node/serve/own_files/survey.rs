@@ -41,7 +41,7 @@ impl Task for FilesSurvey {
         let mut digest = 0;
         loop {
             let own = self.own.clone();
-            let files = compact::spawn_blocking(move || list(&own)).await?;
+            let files = tokio::task::spawn_blocking(move || list(&own)).await?;
             if files != known {
                 for Listed { name, .. } in files.iter().filter(|file| !known.contains(*file)) {
                     if !matches!(Route::of(name), Route::File(_) | Route::Applicant(_)) {
@@ -52,7 +52,7 @@ impl Task for FilesSurvey {
                 }
                 known.clone_from(&files);
                 let own = self.own.clone();
-                digest = compact::spawn_blocking(move || digest_of(&own, &files)).await?;
+                digest = tokio::task::spawn_blocking(move || digest_of(&own, &files)).await?;
             }
             let replaces_loader =
                 known.iter().any(|file| file.name == BOOT_FILE || self.releases.loader(&file.name).is_some());
@@ -86,7 +86,7 @@ fn list(own: &OwnFiles) -> Vec<Listed> {
             continue;
         };
         let mut entries: Vec<_> = entries.flatten().collect();
-        compact::sort_by_key(&mut entries, fs::DirEntry::file_name);
+        entries.sort_by_cached_key(fs::DirEntry::file_name);
         entries.truncate(room);
         room -= entries.len();
         for entry in entries {
