@@ -450,7 +450,7 @@ pub(crate) mod tests {
             heads.merge(&head(&ann, &format!("image/{n}/x"), Some(hash(1)), 1)).unwrap();
         }
         let full = heads.merge(&head(&ann, "image/one-more/x", Some(hash(1)), 1));
-        assert!(matches!(full, Err(HeadError::Full { .. })));
+        std::assert_matches!(full, Err(HeadError::Full { .. }));
         assert!(heads.merge(&head(&ann, "image/7/x", None, 2)).unwrap().is_some());
         assert!(heads.merge(&head(&ann, "config", Some(hash(1)), 1)).unwrap().is_some());
     }

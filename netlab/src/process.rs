@@ -219,6 +219,8 @@ pub(crate) fn last_lines(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const LONG: Duration = Duration::from_secs(60);
@@ -261,6 +263,6 @@ mod tests {
     fn waiting_for_a_dead_process_ends_at_once() {
         let (_directory, process) = start("echo the end");
         let error = process.wait_for_log("never", LONG).unwrap_err();
-        assert!(matches!(&error, Error::Hopeless { state, .. } if state.contains("the end")), "{error}");
+        assert_matches!(&error, Error::Hopeless { state, .. } if state.contains("the end"));
     }
 }

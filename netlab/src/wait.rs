@@ -55,6 +55,8 @@ pub fn wait_progress<T>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -80,6 +82,6 @@ mod tests {
         let error = wait_progress::<()>("the link", Duration::from_secs(3600), || {
             Ok(Progress::Hopeless("the port is gone".into()))
         });
-        assert!(matches!(error.unwrap_err(), Error::Hopeless { .. }));
+        assert_matches!(error.unwrap_err(), Error::Hopeless { .. });
     }
 }

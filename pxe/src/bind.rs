@@ -181,6 +181,8 @@ pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -199,10 +201,7 @@ mod tests {
         let first = udp("127.0.0.1:0".parse().unwrap(), None).unwrap();
         let addr = first.local_addr().unwrap();
         let error = udp(addr, None).unwrap_err();
-        assert!(
-            matches!(&error, BindError::InUse { owner: Some(owner), .. } if owner.pid == std::process::id()),
-            "{error}"
-        );
+        assert_matches!(&error, BindError::InUse { owner: Some(owner), .. } if owner.pid == std::process::id());
     }
 
     #[tokio::test]

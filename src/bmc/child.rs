@@ -13,6 +13,7 @@ use crate::failure::Failure;
 const MAX_OUTPUT: usize = 1 << 20;
 
 /// What a program has done.
+#[derive(Debug)]
 pub(crate) struct Output {
     /// The program's exit status; `None` after a signal.
     pub(crate) code: Option<i32>,
@@ -72,6 +73,8 @@ fn read(child: &mut Child, deadline: Instant) -> io::Result<[String; 2]> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn shell(script: &str, timeout: u64) -> Result<Output, Failure> {
@@ -84,7 +87,7 @@ mod tests {
     fn a_program_is_bounded_in_time_and_output() {
         let Output { code, stdout, stderr } = shell("cat; echo why >&2; exit 3", 600).unwrap();
         assert_eq!((code, stdout.as_str(), stderr.as_str()), (Some(3), "input", "why\n"));
-        assert!(matches!(shell("exec sleep 600", 0), Err(Failure::NoAnswer(_))));
-        assert!(matches!(shell("exec yes", 600), Err(Failure::Refused(_))));
+        assert_matches!(shell("exec sleep 600", 0), Err(Failure::NoAnswer(_)));
+        assert_matches!(shell("exec yes", 600), Err(Failure::Refused(_)));
     }
 }

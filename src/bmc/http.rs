@@ -36,7 +36,7 @@ impl Request<'_> {
         let mut lines = vec![
             // The fragment of a link is not for the server.
             format!("{} {} HTTP/1.1", self.method, self.path.split('#').next().unwrap_or_default()),
-            format!("Host: {}", authority.strip_suffix(":443").unwrap_or(authority)),
+            format!("Host: {}", authority.trim_suffix(":443")),
             format!("Authorization: Basic {}", STANDARD.encode(login)),
             "User-Agent: bootfabric".to_owned(),
         ];

@@ -128,7 +128,7 @@ fn password(args: &PasswordArgs) -> anyhow::Result<()> {
             configuration.select_among(&entry, &directory).map_err(anyhow::Error::msg)?;
         }
         let machine = directory.find(&entry);
-        let group = entry.strip_prefix('@').unwrap_or(&entry);
+        let group = entry.trim_prefix('@');
         let key = if is_stored || machine == Some(entry.as_str()) {
             entry.clone()
         } else if group == ALL {

@@ -34,7 +34,7 @@ pub fn member_name(machine: &str) -> String {
 
 /// Returns the machine that has the member name `member`.
 pub fn machine_name(member: &str) -> &str {
-    member.strip_suffix(LISTED).unwrap_or(member)
+    member.trim_suffix(LISTED)
 }
 
 /// Whether the list admits a machine under the name `member`.

@@ -154,7 +154,7 @@ fn of_enterprise_linux(place: &Path, root: &RootDir) -> Vec<String> {
 /// Whether `name` is family, model and stepping. The kernel stops its search at the first other file.
 /// Debian adds a suffix to those that are safe only this early.
 fn is_of_intel(name: &str) -> bool {
-    let numbers: Vec<&str> = name.strip_suffix(".initramfs").unwrap_or(name).split('-').collect();
+    let numbers: Vec<&str> = name.trim_suffix(".initramfs").split('-').collect();
     numbers.len() == 3 && numbers.iter().all(|it| it.len() == 2 && u8::from_str_radix(it, 16).is_ok())
 }
 

@@ -63,7 +63,7 @@ impl FromStr for Rate {
                  or kB, MB and GB per second"
             )
         };
-        let bare = text.strip_suffix("/s").unwrap_or(text);
+        let bare = text.trim_suffix("/s");
         let digits = bare.bytes().take_while(u8::is_ascii_digit).count();
         let (number, unit) = bare.split_at(digits);
         ensure!(

@@ -1,5 +1,6 @@
 //! The DHCP cores, with requests of clients, replies of other servers and leases of other nodes.
 
+use std::assert_matches;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
@@ -86,8 +87,9 @@ fn drain(core: &mut Core) -> usize {
                 let packet = Packet::parse(&packet).unwrap();
                 assert!(packet.yiaddr != SERVER || packet.chaddr() == SERVER_MAC, "{packet:?}");
                 if packet.message_type == MessageType::Offer {
-                    assert!(
-                        matches!(packet.yiaddr.octets(), [0, 0, 0, 0] | [10, 0, 0 | 1, 100..=102]),
+                    assert_matches!(
+                        packet.yiaddr.octets(),
+                        [0, 0, 0, 0] | [10, 0, 0 | 1, 100..=102],
                         "{packet:?}"
                     );
                 }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -48,7 +50,7 @@ fn each_kind_of_damage_has_its_error() {
     assert_eq!(with(7, b"2"), IndexError::Version { version: b'2' });
     assert_eq!(with(40, &[31]), IndexError::Sum { sum: 30, size: 31 });
     assert_eq!(with(48, &[3]), IndexError::Length { expected: 160, actual: 124 });
-    assert!(matches!(with(48, &[0xff; 4]), IndexError::Length { .. }));
+    assert_matches!(with(48, &[0xff; 4]), IndexError::Length { .. });
     assert_eq!(with(HEADER + 32, &[0]), IndexError::ChunkLength { chunk: 0, len: 0 });
     assert_eq!(with(HEADER + 34, &[2]), IndexError::ChunkLength { chunk: 0, len: 0x2_000a });
     assert_eq!(BlobIndex::decode(&good[..20]), Err(IndexError::NotAnIndex));
@@ -59,9 +61,9 @@ fn a_reference_accepts_only_its_index() {
     let index = index_of(&[10, 20]);
     let other = index_of(&[10, 21]);
     assert_eq!(index.reference().index_from(&index.encode()), Ok(IndexObject::Index(index.clone())));
-    assert!(matches!(index.reference().index_from(&other.encode()), Err(IndexError::Other { .. })));
+    assert_matches!(index.reference().index_from(&other.encode()), Err(IndexError::Other { .. }));
     let lie = BlobRef { size: 31, ..index.reference() };
-    assert!(matches!(lie.index_from(&index.encode()), Err(IndexError::Other { .. })));
+    assert_matches!(lie.index_from(&index.encode()), Err(IndexError::Other { .. }));
 }
 
 #[test]
@@ -79,12 +81,12 @@ fn a_long_index_is_a_blob_that_has_an_index() {
     let other = index_of(&[2; 1000]);
     assert_eq!(reference.index_in(&outer, &other.encode()), Err(IndexError::NotAnIndex));
     let lie = BlobRef { size: 999, ..reference };
-    assert!(matches!(lie.index_in(&outer, &bytes), Err(IndexError::Other { .. })));
+    assert_matches!(lie.index_in(&outer, &bytes), Err(IndexError::Other { .. }));
     let other = index_of_index(&other.encode()).unwrap();
-    assert!(matches!(reference.index_from(&other.encode()), Err(IndexError::Other { .. })));
+    assert_matches!(reference.index_from(&other.encode()), Err(IndexError::Other { .. }));
     // Releases of earlier versions refer directly to the index, however long it is.
     let old = BlobRef { index: ObjectId(Hash::of(&bytes)), ..reference };
-    assert!(matches!(old.index_from(&bytes), Ok(IndexObject::Index(index)) if index.reference() == old));
+    assert_matches!(old.index_from(&bytes), Ok(IndexObject::Index(index)) if index.reference() == old);
 }
 
 #[test]

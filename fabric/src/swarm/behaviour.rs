@@ -5,6 +5,8 @@
 //! streams, and limits on connections. There is no Kademlia, which would connect all nodes to all others, and no libp2p
 //! ping: [`watch`](super::watch) costs less.
 
+#![expect(unreachable_code, reason = "libp2p derives a conversion for `limits`, which has no events")]
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,7 +68,7 @@ pub(crate) fn build(
     let local = key.keypair().public().to_peer_id();
     let identity = identify::Config::new(names.identity.clone(), key.keypair().public())
         .with_agent_version(concat!("bootfabric/", env!("CARGO_PKG_VERSION")).to_owned())
-        .with_interval(Duration::from_secs(24 * 3600))
+        .with_interval(Duration::from_hours(24))
         .with_cache_size(0);
     let behaviour = Behaviour {
         limits: limits::Behaviour::new(),

@@ -168,6 +168,8 @@ async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Resu
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
     use tokio_util::compat::TokioAsyncReadCompatExt;
 
@@ -217,8 +219,8 @@ mod tests {
         let (result, bytes) = fetch(1_000..1_200_000, 1).await;
         assert_eq!((result, bytes.as_slice()), (Ok(()), &contents()[1_000..1_200_000]));
         assert_eq!(fetch(2_000_000..2_000_001, 1).await, (Err(SourceError::NotHeld), vec![]));
-        assert!(matches!(fetch(0..9, 0).await.0, Err(SourceError::Refused { .. })));
-        assert!(matches!(fetch(0..u64::MAX, 1).await.0, Err(SourceError::Protocol(_))));
+        assert_matches!(fetch(0..9, 0).await.0, Err(SourceError::Refused { .. }));
+        assert_matches!(fetch(0..u64::MAX, 1).await.0, Err(SourceError::Protocol(_)));
     }
 
     #[tokio::test]
@@ -232,7 +234,7 @@ mod tests {
     #[tokio::test]
     async fn bytes_before_a_failure_are_correct() {
         let (result, bytes) = fetch(1_000_000..2_000_000, 1).await;
-        assert!(matches!(result, Err(SourceError::Unreachable(_))));
+        assert_matches!(result, Err(SourceError::Unreachable(_)));
         assert!(!bytes.is_empty() && contents()[1_000_000..].starts_with(&bytes));
     }
 

@@ -1,5 +1,6 @@
 //! Tests with hostile peers: bare libp2p nodes that send arbitrary bytes over the channel.
 
+use std::assert_matches;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -369,7 +370,7 @@ async fn descriptions_beyond_the_rate_limit_of_a_peer_are_not_verified() {
     let record = attacker.batch(NewRecord { topic: 1, key: vec![1], value: vec![2], lifetime: None });
     attacker.send_records([record]).await;
     let is_last = |event: &SwarmEvent| matches!(event, SwarmEvent::Records(_) | SwarmEvent::PeerDown(_));
-    assert!(matches!(victim.until("the record", is_last).await, SwarmEvent::Records(_)));
+    assert_matches!(victim.until("the record", is_last).await, SwarmEvent::Records(_));
     victim.end_well().await;
 }
 
@@ -468,7 +469,7 @@ async fn incomplete_requests_do_not_block_others() {
     }
     let request = attacker.request_object().await;
     let answer = objects::fetch(request, &ObjectId(Hash::of(b"x")), None).await;
-    assert!(matches!(answer, Err(objects::RequestError::NotHeld)), "{answer:?}");
+    assert_matches!(answer, Err(objects::RequestError::NotHeld));
     victim.end_well().await;
 }
 

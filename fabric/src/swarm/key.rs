@@ -167,6 +167,7 @@ pub(crate) fn public_key(bytes: &[u8; 32]) -> Option<PublicKey> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
@@ -195,7 +196,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.key");
         fs::write(&path, b"short").unwrap();
-        assert!(matches!(NodeKey::load_or_create(&path), Err(KeyError::Malformed { .. })));
+        assert_matches!(NodeKey::load_or_create(&path), Err(KeyError::Malformed { .. }));
         assert_eq!(fs::read(&path).unwrap(), b"short");
     }
 }

@@ -401,6 +401,8 @@ impl SignedMember {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn member(key: &NodeKey) -> MemberInfo {
@@ -494,11 +496,11 @@ mod tests {
         let key = NodeKey::generate();
         let info = MemberInfo { name: "n".repeat(MAX_NAME + 1), ..member(&key) };
         let tag = FabricTag::of(b"a");
-        assert!(matches!(
+        assert_matches!(
             SignedMember::sign(&key, tag, &info, Revision(0)),
             Err(MemberError::TooLong { what: "name", .. })
-        ));
+        );
         let long = SignedMember { key: [0; 32], body: vec![0; MAX_BODY + 1], signature: vec![] };
-        assert!(matches!(long.verify(tag), Err(MemberError::TooLong { .. })));
+        assert_matches!(long.verify(tag), Err(MemberError::TooLong { .. }));
     }
 }

@@ -235,6 +235,8 @@ pub(crate) async fn serve(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use tokio_util::compat::TokioAsyncReadCompatExt;
 
     use super::*;
@@ -265,9 +267,9 @@ mod tests {
         let id = ObjectId(Hash::of(&object));
         let other = ObjectId(Hash::of(b"other"));
         assert_eq!(exchange(One(id, object.clone()), false, id).await.unwrap(), object);
-        assert!(matches!(exchange(One(id, object.clone()), false, other).await, Err(RequestError::NotHeld)));
-        assert!(matches!(exchange(One(id, object.clone()), true, id).await, Err(RequestError::Busy)));
-        assert!(matches!(exchange(One(other, object), false, other).await, Err(RequestError::WrongHash)));
+        assert_matches!(exchange(One(id, object.clone()), false, other).await, Err(RequestError::NotHeld));
+        assert_matches!(exchange(One(id, object.clone()), true, id).await, Err(RequestError::Busy));
+        assert_matches!(exchange(One(other, object), false, other).await, Err(RequestError::WrongHash));
     }
 
     #[tokio::test]
@@ -279,7 +281,7 @@ mod tests {
         };
         let id = ObjectId(Hash::of(b"any"));
         let (result, ()) = tokio::join!(fetch(asker.compat(), &id, None), answer);
-        assert!(matches!(&result, Err(error @ RequestError::NotHeld) if !error.is_offence()), "{result:?}");
+        assert_matches!(&result, Err(error @ RequestError::NotHeld) if !error.is_offence());
 
         let object = Bytes::from_static(b"object");
         let id = ObjectId(Hash::of(&object));

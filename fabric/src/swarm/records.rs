@@ -30,7 +30,7 @@ pub const MAX_VALUE: usize = 256;
 /// Most records, at most 1 KiB each, in a fabric of up to 4,096 members. A larger one has room for twelve per member.
 pub const MAX_RECORDS: usize = 49_152;
 /// Longest lifetime of a record: three times the longest useful lease (a day).
-pub const MAX_AGE: Duration = Duration::from_secs(3 * 24 * 3600);
+pub const MAX_AGE: Duration = Duration::from_hours(72);
 
 /// A replicated record.
 #[derive(Debug, Clone, PartialEq, Eq)]

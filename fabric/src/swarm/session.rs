@@ -416,6 +416,8 @@ async fn read_frame(reader: &mut (impl AsyncRead + Unpin), max: usize) -> Result
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -432,12 +434,12 @@ mod tests {
     async fn frames_are_read_whole_and_bounded() {
         let mut bytes: &[u8] = &[0, 0, 0, 2, 7, 8, 0, 0, 0, 9, 1];
         assert_eq!(read_frame(&mut bytes, 10).await.unwrap(), Some(vec![7, 8]));
-        assert!(matches!(read_frame(&mut bytes, 10).await, Err(Ended::Io(_))));
+        assert_matches!(read_frame(&mut bytes, 10).await, Err(Ended::Io(_)));
         let mut bytes: &[u8] = &[0, 0, 0, 11];
-        assert!(matches!(
+        assert_matches!(
             read_frame(&mut bytes, 10).await,
             Err(Ended::Frame(FrameError::Length { len: 11, .. }))
-        ));
-        assert!(matches!(read_frame(&mut &[][..], 10).await, Ok(None)));
+        );
+        assert_matches!(read_frame(&mut &[][..], 10).await, Ok(None));
     }
 }

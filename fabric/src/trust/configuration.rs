@@ -80,6 +80,8 @@ fn check(files: &ConfigurationFiles) -> Result<(), TrustError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn files(names: &[&str]) -> ConfigurationFiles {
@@ -113,7 +115,7 @@ mod tests {
             assert!(decode_configuration(&forged).is_err(), "{name}");
         }
         let large = BTreeMap::from([("a".to_owned(), vec![0; MAX_CONFIGURATION])]);
-        assert!(matches!(encode_configuration(&large), Err(TrustError::TooLong { .. })));
+        assert_matches!(encode_configuration(&large), Err(TrustError::TooLong { .. }));
         let names: Vec<_> = (0..=MAX_FILES).map(|n| n.to_string()).collect();
         assert!(encode_configuration(&files(&names.iter().map(String::as_str).collect::<Vec<_>>())).is_err());
     }

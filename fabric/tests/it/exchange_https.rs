@@ -1,5 +1,6 @@
 //! The HTTP source over TLS, as in a private fabric, with the same servers.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,13 +63,13 @@ async fn requests_fail_with_a_wrong_key_a_plain_server_or_a_wrong_token() {
     let mut sink = Vec::new();
     let impostor = source(server.address(), other.public(), TOKEN);
     let error = impostor.fetch(&blob, 0..1000, &mut sink).await.unwrap_err();
-    assert!(matches!(&error, SourceError::Unreachable(why) if why.contains("expected key")), "{error}");
+    assert_matches!(&error, SourceError::Unreachable(why) if why.contains("expected key"));
     let error =
         source(plain.address(), key.public(), TOKEN).fetch(&blob, 0..1000, &mut sink).await.unwrap_err();
-    assert!(matches!(error, SourceError::Unreachable(_)), "{error}");
+    assert_matches!(error, SourceError::Unreachable(_));
     let error =
         source(server.address(), key.public(), "made-up").fetch(&blob, 0..1000, &mut sink).await.unwrap_err();
-    assert!(matches!(error, SourceError::Refused { .. }), "{error}");
+    assert_matches!(error, SourceError::Refused { .. });
     assert!(sink.is_empty());
     source(server.address(), key.public(), TOKEN).fetch(&blob, 0..1000, &mut sink).await.unwrap();
     assert_eq!(sink, bytes[..1000]);

@@ -1,5 +1,6 @@
 //! Nodes over the loopback interface: several peers at once, failures, damage, resumption, priorities.
 
+use std::assert_matches;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -105,7 +106,7 @@ async fn a_peer_that_sends_damaged_chunks_is_banned_with_proof() {
     connect(&[&liar, &node]).await;
     let fetch = node.fetch(&honest, &blob, Priority::Root).await;
     let banned = node.event(|event| matches!(event, ExchangeEvent::PeerBanned { .. })).await;
-    assert!(matches!(banned, ExchangeEvent::PeerBanned { peer, .. } if peer == liar.key), "{banned:?}");
+    assert_matches!(banned, ExchangeEvent::PeerBanned { peer, .. } if peer == liar.key);
     connect(&[&honest, &node]).await;
     arrives(&fetch, &bytes).await;
     assert_eq!(node.bytes_from(&liar).await, 0);

@@ -1,5 +1,6 @@
 //! Chunks that other blobs of the store have are copied; peers send only the others.
 
+use std::assert_matches;
 use std::os::unix::fs::PermissionsExt;
 
 use fabric::content::{BlobIndex, ChunkEntry, Difference, index_bytes};
@@ -135,7 +136,7 @@ async fn copying_can_be_stopped_and_resumed() {
     tokio::time::timeout(PATIENCE, begun).await.unwrap().unwrap();
     node.handle.forget(blob).await;
     let stopped = tokio::time::timeout(PATIENCE, fetch.wait()).await.unwrap();
-    assert!(matches!(stopped, Err(FetchError::Stopped)), "{stopped:?}");
+    assert_matches!(stopped, Err(FetchError::Stopped));
 
     connect(&[&seeder, &node]).await;
     arrives(&node.fetch(&seeder, &blob, Priority::Root).await, &new).await;

@@ -1,5 +1,6 @@
 //! Blobs in a store: importing, writing runs, completing, forgetting, reopening.
 
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -93,18 +94,18 @@ fn bad_chunks_are_refused_and_good_ones_around_them_kept() {
     let third = index.entry(4).unwrap().offset - index.entry(2).unwrap().offset;
     run[third as usize] ^= 1;
     let error = blob.write_run(2, &run).unwrap_err();
-    assert!(matches!(error, WriteError::BadChunk { chunk: 4, bad: 1, .. }), "{error}");
+    assert_matches!(error, WriteError::BadChunk { chunk: 4, bad: 1, .. });
     assert_eq!((0..index.count()).filter(|&chunk| blob.have().has(chunk)).collect::<Vec<_>>(), [2, 3, 5, 6]);
     // Too short, too long, beyond the end, or empty: also the sender's fault.
     let run = run_bytes(&bytes, &index, 7, 2);
     let error = blob.write_run(7, &run[..run.len() - 1]).unwrap_err();
-    assert!(matches!(error, WriteError::Length { first: 7, .. }), "{error}");
+    assert_matches!(error, WriteError::Length { first: 7, .. });
     assert!(blob.have().has(7) && !blob.have().has(8));
     let last = index.count() - 1;
     let long = [run_bytes(&bytes, &index, last, 1), b"more"].concat();
     for (first, bytes) in [(last, &long[..]), (index.count(), b"x"), (u32::MAX, b"x"), (0, b"")] {
         let error = blob.write_run(first, bytes).unwrap_err();
-        assert!(matches!(error, WriteError::Length { .. }), "{error}");
+        assert_matches!(error, WriteError::Length { .. });
     }
     assert_claims_hold(&blob, &bytes);
 }
@@ -188,7 +189,7 @@ fn a_forgotten_blob_stays_readable_through_its_open_file() {
     blob.write_run(0, run_bytes(&bytes, &index, 0, 2)).unwrap();
     assert!(store.forget(&index.blob()).unwrap() && !store.forget(&index.blob()).unwrap());
     let error = blob.write_run(2, run_bytes(&bytes, &index, 2, 1)).unwrap_err();
-    assert!(matches!(error, WriteError::Store(StoreError::Forgotten { .. })), "{error}");
+    assert_matches!(error, WriteError::Store(StoreError::Forgotten { .. }));
     let mut read = vec![0; index.entry(0).unwrap().len as usize];
     blob.file().read_exact_at(&mut read, 0).unwrap();
     assert!(read == run_bytes(&bytes, &index, 0, 1));
@@ -225,7 +226,7 @@ fn a_blob_can_change_its_index() {
     let held = partial.held_bytes();
     let again = store.begin(other.clone()).unwrap();
     assert_eq!(again.held_bytes(), held / 10_000 * 10_000);
-    assert!(matches!(partial.write_run(5, run_bytes(&bytes, &index, 5, 1)), Err(WriteError::Store(_))));
+    assert_matches!(partial.write_run(5, run_bytes(&bytes, &index, 5, 1)), Err(WriteError::Store(_)));
     again.write_run(0, &bytes).unwrap();
     assert_claims_hold(&again, &bytes);
     // The blob stays complete when it switches back to the first index.
@@ -246,7 +247,7 @@ fn an_index_that_contradicts_a_complete_blob_is_refused() {
         BlobIndex::new(index.blob(), &entries).unwrap()
     };
     let error = store.begin(lie.clone()).unwrap_err();
-    assert!(matches!(error, StoreError::IndexConflict { .. }), "{error}");
+    assert_matches!(error, StoreError::IndexConflict { .. });
     assert_claims_hold(&store.blob(&index.blob()).unwrap(), &bytes);
     // If the store gets the wrong index first, `verify` detects it.
     store.forget(&index.blob()).unwrap();

@@ -1,5 +1,6 @@
 //! Damaged files of a store: the damage is found and reported, and only damaged chunks must be fetched again.
 
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -177,10 +178,7 @@ fn damaged_heads_and_other_formats_are_reported() {
     for garbage in [&b"garbage"[..], b"\xff\xfe", b""] {
         fs::write(dir.path().join("heads/release"), garbage).unwrap();
         let error = store.head("release").unwrap_err();
-        assert!(
-            matches!(&error, StoreError::Damaged { path, .. } if path.ends_with("heads/release")),
-            "{error}"
-        );
+        assert_matches!(&error, StoreError::Damaged { path, .. } if path.ends_with("heads/release"));
     }
     drop(store);
     fs::write(dir.path().join("format"), "bootfabric store 9\n").unwrap();

@@ -3,6 +3,7 @@
 //!
 //! Runs on a small tmpfs in a mount namespace of a child process.
 
+use std::assert_matches;
 use std::fs;
 use std::io::Write;
 
@@ -41,10 +42,7 @@ fn child_fills_a_tmpfs() {
         store.add_file(source(&big_bytes).path(), &|_| ()).unwrap_err(),
     ];
     for error in refused {
-        assert!(
-            matches!(error, StoreError::Full { needed, available, .. } if needed == big.size() && available < 4 << 20),
-            "{error}"
-        );
+        assert_matches!(error, StoreError::Full { needed, available, .. } if needed == big.size() && available < 4 << 20);
     }
     assert!(store.blob(&big.blob()).is_none());
 
@@ -56,7 +54,7 @@ fn child_fills_a_tmpfs() {
     let mut file = fs::File::create(&filler).unwrap();
     while file.write(&[1; 4096]).is_ok() {}
     let error = partial.write_run(10, run_bytes(&bytes, &index, 10, 20)).unwrap_err();
-    assert!(matches!(&error, WriteError::Store(error) if error.is_full()), "{error}");
+    assert_matches!(&error, WriteError::Store(error) if error.is_full());
     assert!(error.to_string().contains("not enough space"), "{error}");
     let object = noise(52, 5000);
     assert!(store.put_object(&object).unwrap_err().is_full());

@@ -1,5 +1,6 @@
 //! Pins and garbage collection.
 
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -172,7 +173,7 @@ fn nothing_is_removed_while_a_root_cannot_be_read() {
     for (object, why) in [(absent, "is not in the store"), (strange, "cannot read which blobs")] {
         store.set_head("release", &object).unwrap();
         for error in [store.gc().unwrap_err(), store.garbage().unwrap_err()] {
-            assert!(matches!(error, StoreError::CannotCollect { .. }), "{error}");
+            assert_matches!(error, StoreError::CannotCollect { .. });
             let source = std::error::Error::source(&error).unwrap().to_string();
             assert!(
                 error.to_string().contains("head `release`") && source.contains(why),
@@ -180,7 +181,7 @@ fn nothing_is_removed_while_a_root_cannot_be_read() {
             );
         }
         let error = store.pin(&pin("p", Item::Object(object))).unwrap_err();
-        assert!(matches!(error, StoreError::NotHere { .. } | StoreError::Unreadable { .. }), "{error}");
+        assert_matches!(error, StoreError::NotHere { .. } | StoreError::Unreadable { .. });
     }
     assert_eq!(blobs(&store), sorted([1]));
     store.remove_head("release").unwrap();
@@ -236,14 +237,12 @@ fn pins_are_checked_listed_and_persistent() {
         store.add_bytes(&noise(1, 100_000)).unwrap();
         store.pin(&pin("exam", one)).unwrap();
         store.pin(&kept).unwrap();
-        assert!(
-            matches!(store.pin(&pin("exam", two)), Err(StoreError::PinExists { item, .. }) if item == one)
-        );
-        assert!(matches!(store.pin(&pin("two", two)), Err(StoreError::NotHere { .. })));
-        assert!(matches!(store.pin(&pin("../two", one)), Err(StoreError::Name { what: "pin", .. })));
+        assert_matches!(store.pin(&pin("exam", two)), Err(StoreError::PinExists { item, .. }) if item == one);
+        assert_matches!(store.pin(&pin("two", two)), Err(StoreError::NotHere { .. }));
+        assert_matches!(store.pin(&pin("../two", one)), Err(StoreError::Name { what: "pin", .. }));
         for reason in ["two\nlines".to_owned(), "long".repeat(51)] {
             let error = store.pin(&Pin { reason, ..pin("two", one) }).unwrap_err();
-            assert!(matches!(error, StoreError::Reason { .. }), "{error}");
+            assert_matches!(error, StoreError::Reason { .. });
         }
         // An index names its blob.
         let index = store.add_bytes(&noise(3, 100_000)).unwrap().index;
@@ -254,7 +253,7 @@ fn pins_are_checked_listed_and_persistent() {
     assert_eq!(store.gc().unwrap().freed, []);
     fs::write(dir.path().join("pins/exam"), "blob of clay\n").unwrap();
     let error = store.gc().unwrap_err();
-    assert!(matches!(&error, StoreError::Damaged { path, .. } if path.ends_with("pins/exam")), "{error}");
+    assert_matches!(&error, StoreError::Damaged { path, .. } if path.ends_with("pins/exam"));
     assert!(store.unpin("exam").unwrap());
     assert!(store.gc().unwrap().freed_blobs().eq([id(1)]));
     // The store of a version without pins.

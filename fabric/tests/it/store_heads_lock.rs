@@ -1,5 +1,6 @@
 //! Heads, and the lock that allows one writer.
 
+use std::assert_matches;
 use std::io::{BufRead, BufReader, Write};
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ fn heads_are_set_replaced_listed_and_removed() {
     assert!(store.remove_head("settings").unwrap() && !store.remove_head("settings").unwrap());
     assert_eq!(store.head("settings").unwrap(), None);
     for bad in ["", ".", "..", "../x", "a/b", "A", &"a".repeat(129)] {
-        assert!(matches!(store.set_head(bad, &one), Err(StoreError::Name { .. })), "{bad}");
+        assert_matches!(store.set_head(bad, &one), Err(StoreError::Name { .. }), "{bad}");
     }
 }
 
@@ -39,7 +40,7 @@ fn a_second_writer_is_refused_with_the_id_of_the_first() {
     let holder = format!("process {}", std::process::id());
     assert!(error.to_string().contains(&holder), "{error}");
     let soon = StoreOptions { lock: LockMode::Wait(Duration::from_millis(30)), ..Default::default() };
-    assert!(matches!(Store::open(dir.path(), soon), Err(StoreError::Locked { .. })));
+    assert_matches!(Store::open(dir.path(), soon), Err(StoreError::Locked { .. }));
     // A clone or a blob keeps the lock.
     let blob = first.add_bytes(b"bytes").unwrap().blob;
     let blob = first.blob(&blob).unwrap();
@@ -56,7 +57,7 @@ fn the_next_process_takes_over_when_the_first_ends() {
     let mut lines = BufReader::new(first.stdout.take().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().contains("holding")));
     let error = Store::open(dir.path(), StoreOptions::default()).unwrap_err();
-    assert!(matches!(error, StoreError::Locked { holder: Some(pid), .. } if pid == first.id()), "{error}");
+    assert_matches!(error, StoreError::Locked { holder: Some(pid), .. } if pid == first.id());
     std::thread::scope(|threads| {
         let wait = StoreOptions { lock: LockMode::Wait(LONG), ..Default::default() };
         let next = threads.spawn(move || Store::open(dir.path(), wait).map(|store| store.heads().unwrap()));
@@ -98,10 +99,10 @@ fn after_handing_over_a_store_only_reads() {
         old.begin(blob(2, 100).1).unwrap_err(),
     ];
     for error in refused {
-        assert!(matches!(error, StoreError::HandedOver { .. }), "{error}");
+        assert_matches!(error, StoreError::HandedOver { .. });
     }
     let error = partial.write_run(3, run_bytes(&bytes, &index, 3, 1)).unwrap_err();
-    assert!(matches!(error, WriteError::Store(StoreError::HandedOver { .. })), "{error}");
+    assert_matches!(error, WriteError::Store(StoreError::HandedOver { .. }));
     assert!(old.blob(&complete.blob).unwrap().holds(0..8) && partial.holds(0..1000));
     assert_eq!(old.head("late").unwrap(), None);
 

@@ -1,5 +1,6 @@
 //! Blobs in files outside of the store: lent files, and files moved out of the store.
 
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -92,7 +93,7 @@ fn lending_completes_a_partial_blob_and_refuses_directories() {
     assert_eq!(store.lend_file(&file, &|_| ()).unwrap(), index.reference());
     assert!(fetched.is_complete() && !fetched.is_lent());
     let error = store.lend_file(dir.path(), &|_| ()).unwrap_err();
-    assert!(matches!(error, StoreError::NotAFile { .. }), "{error}");
+    assert_matches!(error, StoreError::NotAFile { .. });
     assert!(store.lend_file(&dir.path().join("none"), &|_| ()).is_err());
 }
 
@@ -102,7 +103,7 @@ fn move_out(store: &Store, seed: u64, to: &Path) -> u64 {
     let fetched = store.begin(index.clone()).unwrap();
     fetched.write_run(0, run_bytes(&bytes, &index, 0, 3)).unwrap();
     let error = store.move_out(&index.blob(), to).unwrap_err();
-    assert!(matches!(error, StoreError::Incomplete { .. }), "{error}");
+    assert_matches!(error, StoreError::Incomplete { .. });
     fetched.write_run(3, run_bytes(&bytes, &index, 3, index.count() - 3)).unwrap();
     store.move_out(&index.blob(), to).unwrap();
     assert_eq!(fs::read(to).unwrap(), bytes);

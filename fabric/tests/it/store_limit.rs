@@ -1,5 +1,6 @@
 //! The size limit: an addition that exceeds it removes garbage first, and fails if that does not help.
 
+use std::assert_matches;
 use std::fs;
 
 use fabric::exchange::{Exchange, FetchError, Priority};
@@ -115,7 +116,7 @@ fn the_smaller_of_two_limits_applies_and_a_damaged_one_is_reported() {
     for garbage in ["", "lots", "-1", "99999999999999999999999"] {
         fs::write(dir.path().join("limit"), garbage).unwrap();
         let error = with(None).unwrap_err();
-        assert!(matches!(&error, StoreError::Damaged { path, .. } if path.ends_with("limit")), "{error}");
+        assert_matches!(&error, StoreError::Damaged { path, .. } if path.ends_with("limit"));
     }
 }
 

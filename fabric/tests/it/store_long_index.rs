@@ -1,5 +1,6 @@
 //! Blobs whose index is too long for an object.
 
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
@@ -55,10 +56,10 @@ fn a_long_index_is_kept_and_removed_with_its_blob() {
     let lent = tempfile::NamedTempFile::new().unwrap();
     fs::write(lent.path(), &bytes).unwrap();
     assert_eq!(store.lend_file(lent.path(), &|_| ()).unwrap(), reference);
-    assert!(matches!(
+    assert_matches!(
         reference.index_from(&store.object(&reference.index).unwrap()),
         Ok(IndexObject::IndexBlob(_))
-    ));
+    );
     store.forget(&reference.blob).unwrap();
     assert!(files(dir.path()).is_empty(), "{:?}", files(dir.path()));
 }

@@ -1,5 +1,6 @@
 //! Readers beside the writer: they take no lock, change nothing, and never see wrong data.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Read;
@@ -102,10 +103,10 @@ fn a_reader_sees_everything_and_changes_nothing() {
         reader.gc().unwrap_err(),
     ];
     for error in refused {
-        assert!(matches!(error, StoreError::ReadOnly { .. }), "{error}");
+        assert_matches!(error, StoreError::ReadOnly { .. });
     }
     let error = seen.write_run(5, run_bytes(&bytes, &index, 5, 1)).unwrap_err();
-    assert!(matches!(error, WriteError::Store(StoreError::ReadOnly { .. })), "{error}");
+    assert_matches!(error, WriteError::Store(StoreError::ReadOnly { .. }));
     assert_eq!(state(dir.path()), before);
 
     // The reader's open files stay readable after changes by the writer.
@@ -149,11 +150,11 @@ fn a_missing_store_is_reported_and_not_created() {
     let dir = tempfile::tempdir().unwrap();
     for path in [dir.path().to_path_buf(), dir.path().join("none")] {
         let error = Store::open_reader(&path, fast()).unwrap_err();
-        assert!(matches!(error, StoreError::NoStore { .. }), "{error}");
+        assert_matches!(error, StoreError::NoStore { .. });
     }
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     fs::write(dir.path().join("format"), "bootfabric store 9\n").unwrap();
-    assert!(matches!(Store::open_reader(dir.path(), fast()), Err(StoreError::Format { .. })));
+    assert_matches!(Store::open_reader(dir.path(), fast()), Err(StoreError::Format { .. }));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Withdrawing chunks from a blob while others read and write it.
 
+use std::assert_matches;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -120,7 +121,7 @@ fn the_next_process_can_free_the_space_of_withdrawn_chunks() {
     assert_claims_hold(&blob, &bytes);
     let reader = Store::open_reader(dir.path(), fast()).unwrap();
     assert_eq!(reader.blob(&id).unwrap().have(), held);
-    assert!(matches!(reader.blob(&id).unwrap().withdraw(&half(&blob)), Err(StoreError::ReadOnly { .. })));
+    assert_matches!(reader.blob(&id).unwrap().withdraw(&half(&blob)), Err(StoreError::ReadOnly { .. }));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Fetching from blobs over the swarm's own connection: the test suite of all chunk sources.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,5 +47,5 @@ async fn a_peer_that_does_not_serve_blobs_closes_the_stream() {
     let (asker, holder) = two_peers().await;
     let source = BulkSource::new(asker.handle.clone(), holder.id());
     let blob = BlobId(fabric::id::Hash::of(b"any"));
-    assert!(matches!(source.fetch(&blob, 0..10, &mut Vec::new()).await, Err(SourceError::Unreachable(_))));
+    assert_matches!(source.fetch(&blob, 0..10, &mut Vec::new()).await, Err(SourceError::Unreachable(_)));
 }

@@ -1,5 +1,6 @@
 //! Nodes find each other from one address, exchange messages in order, and know the live members.
 
+use std::assert_matches;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -155,7 +156,7 @@ async fn heads_reach_existing_and_new_nodes_and_older_generations_are_refused() 
     let newcomer = Node::start(Spec::knowing([nodes[0].address()])).await;
     newcomer.until_head("config", 2).await;
     let older = nodes[0].handle.put_heads(&config(1)).await;
-    assert!(matches!(older, Err(HeadError::Superseded { newest: 2, .. })), "{older:?}");
+    assert_matches!(older, Err(HeadError::Superseded { newest: 2, .. }));
 }
 
 #[tokio::test]
@@ -170,9 +171,7 @@ async fn nodes_of_another_fabric_are_reported_once_and_never_peers() {
         let reported = node
             .until_event("the other fabric", |event| matches!(event, SwarmEvent::Incompatible { .. }))
             .await;
-        assert!(
-            matches!(reported, SwarmEvent::Incompatible { peer, why: reported, .. } if peer == other.id() && reported == why)
-        );
+        assert_matches!(reported, SwarmEvent::Incompatible { peer, why: reported, .. } if peer == other.id() && reported == why);
     }
     b.handle.dial(a.address()).await;
     let c = Node::start(Spec::knowing([a.address()])).await;

@@ -1,5 +1,6 @@
 //! Key files: created once, private, and never replaced.
 
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
@@ -24,7 +25,7 @@ fn keys_are_created_once_and_private() {
     assert_eq!(fs::metadata(keys.path()).unwrap().permissions().mode() & 0o777, 0o700);
 
     let error = keys.init("eve").unwrap_err();
-    assert!(matches!(error, TrustError::KeyExists { .. }), "{error}");
+    assert_matches!(error, TrustError::KeyExists { .. });
     assert_eq!(keys.operator().unwrap().grant().name(), "ann@laptop");
 }
 
@@ -36,9 +37,9 @@ fn the_root_key_may_be_kept_elsewhere() {
     fs::remove_file(dir.path().join("root.key")).unwrap();
     assert!(keys.operator().is_ok());
     fs::remove_file(dir.path().join("operator.key")).unwrap();
-    assert!(matches!(keys.operator(), Err(TrustError::NoKey { what: "operator key", .. })));
+    assert_matches!(keys.operator(), Err(TrustError::NoKey { what: "operator key", .. }));
     // No new root key replaces it.
-    assert!(matches!(keys.init("ann"), Err(TrustError::KeyExists { .. })));
+    assert_matches!(keys.init("ann"), Err(TrustError::KeyExists { .. }));
 }
 
 #[test]
@@ -59,7 +60,7 @@ fn exposed_and_damaged_files_are_reported() {
     {
         fs::write(&path, bad).unwrap();
         let error = keys.operator().unwrap_err();
-        assert!(matches!(error, TrustError::BadKeyFile { .. }), "{bad}: {error}");
+        assert_matches!(error, TrustError::BadKeyFile { .. }, "{bad}: {error}");
     }
     let too_much = format!("{good}{}", "x".repeat(100_000));
     fs::write(&path, too_much).unwrap();
@@ -79,5 +80,5 @@ fn a_grant_of_another_fabric_is_refused() {
     for file in ["operator.key", "operator.grant"] {
         fs::copy(two.path().join(file), one.path().join(file)).unwrap();
     }
-    assert!(matches!(ours.operator(), Err(TrustError::OtherFabric { .. })));
+    assert_matches!(ours.operator(), Err(TrustError::OtherFabric { .. }));
 }

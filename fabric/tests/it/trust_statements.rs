@@ -1,5 +1,7 @@
 //! Signed statements: forged, altered and unknown ones are refused.
 
+use std::assert_matches;
+
 use fabric::content::BlobRef;
 use fabric::id::{BlobId, Hash, ObjectId};
 use fabric::trust::{
@@ -96,7 +98,7 @@ fn grants_of_another_root_are_refused() {
     let theirs = root(9);
     let signed = Signed::sign(&operator(&theirs, 2), &release(7)).unwrap();
     let error = signed.verify(&ours.public()).unwrap_err();
-    assert!(matches!(error, TrustError::OtherFabric { .. }), "{error}");
+    assert_matches!(error, TrustError::OtherFabric { .. });
     assert!(error.to_string().contains(&ours.public().fingerprint()), "{error}");
 
     // A grant that claims to come from our root.
@@ -104,8 +106,8 @@ fn grants_of_another_root_are_refused() {
     let mut forged = theirs.grant(key.public(), "eve").unwrap().bytes().to_vec();
     forged[..32].copy_from_slice(ours.public().as_bytes());
     let forged = Grant::decode(&forged).unwrap();
-    assert!(matches!(forged.verify(&ours.public(), "release"), Err(TrustError::BadGrant { .. })));
-    assert!(matches!(Operator::new(key, forged), Err(TrustError::BadGrant { .. })));
+    assert_matches!(forged.verify(&ours.public(), "release"), Err(TrustError::BadGrant { .. }));
+    assert_matches!(Operator::new(key, forged), Err(TrustError::BadGrant { .. }));
 
     // A valid grant with another key.
     let grant = ours.grant(OperatorKey::from_bytes(&[2; 32]).public(), "ann").unwrap();
@@ -122,7 +124,7 @@ fn a_grant_is_valid_only_for_its_own_operator() {
     let mut mixed = by_ann.bytes().to_vec();
     mixed[grant_at..grant_at + eve.grant().bytes().len()].copy_from_slice(eve.grant().bytes());
     let error = SignedRelease::decode(&mixed).unwrap().verify(&root.public()).unwrap_err();
-    assert!(matches!(error, TrustError::BadSignature { .. }), "{error}");
+    assert_matches!(error, TrustError::BadSignature { .. });
 }
 
 #[test]
@@ -130,7 +132,7 @@ fn other_kinds_and_later_formats_are_refused() {
     let root = root(1);
     let signed = Signed::sign(&operator(&root, 2), &Settings::default_for_bare_switch("lab")).unwrap();
     let error = SignedRelease::decode(signed.bytes()).unwrap_err();
-    assert!(matches!(error, TrustError::Kind { what: "release", kind: 2 }), "{error}");
+    assert_matches!(error, TrustError::Kind { what: "release", kind: 2 });
     let mut bytes = signed.bytes().to_vec();
     bytes[8] = 1;
     assert!(
@@ -141,7 +143,7 @@ fn other_kinds_and_later_formats_are_refused() {
     let error = SignedRelease::decode(&bytes).unwrap_err().to_string();
     assert!(error.contains("format 200") && error.contains("same program version"), "{error}");
     let error = SignedSettings::decode(&vec![0; 1 << 20]).unwrap_err();
-    assert!(matches!(error, TrustError::TooLong { .. }), "{error}");
+    assert_matches!(error, TrustError::TooLong { .. });
 }
 
 proptest! {

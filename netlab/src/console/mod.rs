@@ -182,6 +182,8 @@ impl Console {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const LONG: Duration = Duration::from_secs(60);
@@ -199,7 +201,7 @@ mod tests {
         let (_directory, console, mut machine) = console();
         machine.write_all(b"\x1b[2Jone login: ").unwrap();
         console.wait_for("login:", LONG).unwrap();
-        assert!(matches!(console.wait_for("login:", Duration::ZERO), Err(Error::Timeout { .. })));
+        assert_matches!(console.wait_for("login:", Duration::ZERO), Err(Error::Timeout { .. }));
         machine.write_all(b"\r\ntwo log").unwrap();
         machine.write_all(b"in: ").unwrap();
         console.wait_for("login:", LONG).unwrap();
@@ -227,7 +229,7 @@ mod tests {
         assert_eq!(console.failure().as_deref(), Some("Kernel panic"));
         drop(machine);
         let error = console.wait_for("login:", LONG).unwrap_err();
-        assert!(matches!(error, Error::Hopeless { .. }), "{error}");
+        assert_matches!(error, Error::Hopeless { .. });
     }
 
     #[test]

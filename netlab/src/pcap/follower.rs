@@ -82,6 +82,7 @@ impl Follower {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io::Write;
     use std::time::Duration;
 
@@ -123,7 +124,7 @@ mod tests {
             let mut written = tempfile::NamedTempFile::new().unwrap();
             written.write_all(&bytes).unwrap();
             let error = Follower::new(written.path()).read_new().unwrap_err();
-            assert!(matches!(error, Error::Capture { .. }), "{error:?}");
+            assert_matches!(error, Error::Capture { .. });
         }
         assert!(Follower::new(Path::new("/nowhere")).read_new().is_err());
     }

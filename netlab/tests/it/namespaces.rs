@@ -1,5 +1,6 @@
 //! Labs without machines: hosts, cables, split switches, shaped links, captures, events.
 
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
@@ -68,7 +69,7 @@ fn a_split_switch_isolates_its_halves_until_it_heals() -> Result<()> {
     reaches(&at_a, &at_b, B, "before")?;
 
     switch.split(&[b.port(), c.port()])?;
-    assert!(matches!(switch.split(&[a.port()]), Err(Error::Name { .. })));
+    assert_matches!(switch.split(&[a.port()]), Err(Error::Name { .. }));
     reaches(&at_c, &at_b, B, "in the other half")?;
     at_a.send_to(b"lost", SocketAddrV4::new(B, 4000)).unwrap();
     c.delete()?;
@@ -234,7 +235,7 @@ fn a_capture_counts_who_sent_what() -> Result<()> {
     let stats = capture.stop()?;
     assert!(stats.captured >= 1 && stats.dropped == 0, "{stats:?}");
     assert_eq!(capture.trace()?.frames, stats.captured);
-    assert!(matches!(capture.wait_for("more", LONG, |_| None::<()>), Err(Error::Hopeless { .. })));
+    assert_matches!(capture.wait_for("more", LONG, |_| None::<()>), Err(Error::Hopeless { .. }));
 
     let error = switch.capture("bad", "this is no filter").err().expect("tcpdump refuses it");
     assert!(error.to_string().contains("syntax error"), "{error}");

@@ -1,5 +1,7 @@
 //! Machines that boot a kernel which QEMU loads. The tests of the program start the firmware.
 
+use std::assert_matches;
+
 use netlab::{DirectKernel, Error, Firmware, Lab, MachineSpec, Result, ready_or_skip};
 
 use crate::common::{BOOT, LONG, initramfs, kernel};
@@ -33,9 +35,9 @@ fn a_kernel_boots_and_uses_both_serial_ports() -> Result<()> {
     assert!(machine.wait_for_end(LONG)?.success());
     assert!(!machine.is_running());
     let error = machine.console().wait_for("more", BOOT).unwrap_err();
-    assert!(matches!(error, Error::Hopeless { .. }), "{error}");
+    assert_matches!(error, Error::Hopeless { .. });
     let error = machine.events().wait_for_name("more", BOOT).unwrap_err();
-    assert!(matches!(error, Error::Hopeless { .. }), "{error}");
+    assert_matches!(error, Error::Hopeless { .. });
     lab.tear_down()
 }
 

@@ -268,6 +268,8 @@ fn check_overlap(subnets: &[Subnet]) -> Result<(), ConfigError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn config() -> Config {
@@ -283,15 +285,15 @@ mod tests {
     fn contradictions_are_errors() {
         assert!(Settings::new(config()).is_ok());
         let outside = Config { server: Ipv4Addr::new(10, 0, 1, 1), ..config() };
-        assert!(matches!(Settings::new(outside), Err(ConfigError::ServerOutside { .. })));
+        assert_matches!(Settings::new(outside), Err(ConfigError::ServerOutside { .. }));
         let mut twice = config();
         twice.subnets.extend(config().subnets);
-        assert!(matches!(Settings::new(twice), Err(ConfigError::Overlap(..))));
+        assert_matches!(Settings::new(twice), Err(ConfigError::Overlap(..)));
         let mut reserved = config();
         let client = ClientKey::ethernet([2, 0, 0, 0, 0, 9]);
         let address = Ipv4Addr::new(10, 0, 0, 255);
         reserved.reservations.push(Reservation::of_address(client, address));
-        assert!(matches!(Settings::new(reserved), Err(ConfigError::Reservation { .. })));
+        assert_matches!(Settings::new(reserved), Err(ConfigError::Reservation { .. }));
     }
 
     #[test]

@@ -73,12 +73,14 @@ impl Interface {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn errors_list_the_existing_interfaces() {
         let error = Interface::find("no-such-if0").unwrap_err().to_string();
         assert!(error.contains("no-such-if0") && error.contains("lo"), "{error}");
-        assert!(matches!(Interface::find("lo"), Err(InterfaceError::NotEthernet(_))));
+        assert_matches!(Interface::find("lo"), Err(InterfaceError::NotEthernet(_)));
     }
 }

@@ -17,7 +17,7 @@ use super::rank::MemberId;
 use super::time::Time;
 
 /// Longest remaining time that a record may claim: a day, because no node gives longer leases.
-pub const MAX_REMAINING: Duration = Duration::from_secs(24 * 3600);
+pub const MAX_REMAINING: Duration = Duration::from_hours(24);
 
 /// Lease times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -203,7 +203,7 @@ fn is_etag(etag: &str) -> bool {
 /// Evaluates `If-None-Match`: weak comparison with each tag of the list (RFC 9110 section 13.1.2).
 fn matches_any(list: &str, etag: &str) -> bool {
     list.split(',').map(str::trim).any(|item| {
-        let item = item.strip_prefix("W/").unwrap_or(item);
+        let item = item.trim_prefix("W/");
         item == "*" || item.strip_prefix('"').and_then(|item| item.strip_suffix('"')) == Some(etag)
     })
 }

@@ -2,7 +2,6 @@
 //!
 //! Runs as one task, owned by the server. Aborting it closes the connection.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -215,7 +214,7 @@ impl Connection {
         sender.pace = pace;
         let result = tokio::select! {
             result = sender.answer(&head, content, length) => result,
-            never = waits_for_client => match never {},
+            never = waits_for_client => never,
         };
         Ok((answer, result))
     }
@@ -320,16 +319,12 @@ async fn read_some(wire: &mut Wire, buffer: &mut BytesMut) -> io::Result<usize> 
 
 /// Releases an answer's turn after [`turns::HOLD`], and its slot as soon as the client is slow. Other answers can
 /// then start, while this one continues. Never returns.
-async fn give_back_if_slow(
-    turn: Option<SendPermit>,
-    slot: Option<DownloadPermit>,
-    sent: &AtomicU64,
-) -> Infallible {
+async fn give_back_if_slow(turn: Option<SendPermit>, slot: Option<DownloadPermit>, sent: &AtomicU64) -> ! {
     if turn.is_some() {
         tokio::time::sleep(turns::HOLD).await;
         drop(turn);
     }
-    let Some((slot, _guard)) = slot else { return std::future::pending().await };
+    let Some((slot, _guard)) = slot else { std::future::pending().await };
     let mut before = 0;
     loop {
         tokio::time::sleep(SLOW_CHECK).await;

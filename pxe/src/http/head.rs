@@ -204,6 +204,8 @@ fn bearer(value: &[u8]) -> Option<Bearer> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -278,7 +280,7 @@ mod tests {
         for cut in 0..end {
             assert_eq!(parse(&text[..cut]), Parsed::Incomplete, "{cut}");
         }
-        assert!(matches!(parse(text), Parsed::Request { consumed, .. } if consumed == end));
+        assert_matches!(parse(text), Parsed::Request { consumed, .. } if consumed == end);
     }
 
     proptest! {

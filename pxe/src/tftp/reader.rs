@@ -159,6 +159,8 @@ async fn read(body: &dyn FileBody, range: Range<u64>) -> Result<Bytes, FileError
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
     use super::*;
@@ -240,6 +242,6 @@ mod tests {
         file.write_all_at(&[7; 1000], 0).unwrap();
         let body = DiskBody::new(Arc::clone(&file)).unwrap();
         file.set_len(600).unwrap();
-        assert!(matches!(read(&body, 0..1000).await, Err(FileError::Io(_))));
+        assert_matches!(read(&body, 0..1000).await, Err(FileError::Io(_)));
     }
 }

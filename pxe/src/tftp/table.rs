@@ -110,6 +110,8 @@ impl Table {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn client(host: u8, port: u16) -> SocketAddr {
@@ -127,7 +129,7 @@ mod tests {
     fn a_repeated_request_starts_no_new_transfer() {
         let mut table = Table::new(9);
         let (_, state) = begin(&mut table, client(1, 1), b"a");
-        assert!(matches!(table.request(client(1, 1), b"a"), RequestDecision::Repeated));
+        assert_matches!(table.request(client(1, 1), b"a"), RequestDecision::Repeated);
         assert!(!state.abort.is_cancelled());
     }
 
@@ -162,7 +164,7 @@ mod tests {
         for port in 0..MAX_UNANSWERED {
             begin(&mut table, client(1, port as u16), b"a");
         }
-        assert!(matches!(table.request(client(1, 99), b"a"), RequestDecision::Full));
+        assert_matches!(table.request(client(1, 99), b"a"), RequestDecision::Full);
         begin(&mut table, client(2, 99), b"a");
     }
 }

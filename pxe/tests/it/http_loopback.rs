@@ -1,5 +1,6 @@
 //! The HTTP service over loopback: curl, split and hostile requests, slow and greedy clients.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -310,10 +311,7 @@ async fn silent_and_stalled_clients_are_closed() {
     let mut stream = lab.connect().await;
     stream.write_all(&get("/big", "")).await.unwrap();
     let ended = finished(&mut events).await;
-    assert!(
-        matches!(&ended.outcome, Outcome::ClientLeft(reason) if reason.contains("accepted no data")),
-        "{ended:?}"
-    );
+    assert_matches!(&ended.outcome, Outcome::ClientLeft(reason) if reason.contains("accepted no data"), "{ended:?}");
     assert!(ended.bytes > 0 && ended.bytes < 30_000_000 && ended.status == Some(200));
 }
 
@@ -326,7 +324,7 @@ async fn a_reset_by_the_client_is_not_counted_as_a_failure() {
     read_head(&mut stream).await;
     // Closing with unread bytes sends RST, as OVMF does.
     drop(stream);
-    assert!(matches!(finished(&mut events).await.outcome, Outcome::ClientLeft(_)));
+    assert_matches!(finished(&mut events).await.outcome, Outcome::ClientLeft(_));
     assert_eq!(lab.server.counters().snapshot().failed, 0);
 }
 
@@ -528,7 +526,7 @@ async fn a_file_that_cannot_be_read_counts_as_a_failure_of_the_node() {
     let mut stream = lab.connect().await;
     stream.write_all(&get("/f", "")).await.unwrap();
     let outcome = finished(&mut events).await.outcome;
-    assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
+    assert_matches!(outcome, Outcome::Failed(_));
 }
 
 #[tokio::test]
@@ -549,7 +547,7 @@ async fn a_body_shorter_than_its_length_counts_as_a_failure() {
     let mut stream = lab.connect().await;
     stream.write_all(&get("/liar", "")).await.unwrap();
     assert!(read_to_end(&mut stream).await.is_empty());
-    assert!(matches!(finished(&mut events).await.outcome, Outcome::Failed(_)));
+    assert_matches!(finished(&mut events).await.outcome, Outcome::Failed(_));
 }
 
 /// Expects a password as handshake, and then passes the connection through.

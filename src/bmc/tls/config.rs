@@ -12,6 +12,10 @@ use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, Signature
 
 /// Returns the configuration of a client that leaves the comparison of the key to its caller.
 pub(super) fn config() -> Result<ClientConfig, Error> {
+    #[expect(
+        deprecated,
+        reason = "ring lacks post-quantum key exchange; the alternative, aws-lc, is far larger"
+    )]
     let provider = ring::default_provider();
     let verifier = Arc::new(AnyKey(provider.signature_verification_algorithms));
     let builder =

@@ -194,7 +194,7 @@ fn read(path: &Path) -> anyhow::Result<String> {
         special.unwrap_or(char::from(byte))
     };
     let text = saved::decode(&name, &bytes).or_else(|_| {
-        let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
+        let bytes = bytes.trim_prefix(b"\xef\xbb\xbf");
         saved::decode(&name, bytes.iter().copied().map(windows).collect::<String>().as_bytes())
     });
     let text = text

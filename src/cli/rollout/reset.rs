@@ -16,7 +16,7 @@ use super::GroupArgs;
 use crate::cli::bmc_target::{Bmcs, TIMEOUT, note_pins};
 
 /// How long the firmware of a machine may take after its reset.
-const FIRMWARE: Duration = Duration::from_secs(15 * 60);
+const FIRMWARE: Duration = Duration::from_mins(15);
 
 fn name_of(machine: &RolloutMachine) -> &str {
     if machine.name.is_empty() { &machine.mac } else { &machine.name }

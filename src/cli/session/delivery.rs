@@ -18,7 +18,7 @@ use crate::cli::session::reach::Delivery;
 use crate::cli::target::may_have_machines;
 
 /// How long a node may take to hash and store a new image: a root of some gigabytes on a slow disk.
-const PUBLISH_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const PUBLISH_TIMEOUT: Duration = Duration::from_mins(15);
 /// How long a command waits for another one that writes to the store.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 

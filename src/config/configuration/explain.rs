@@ -195,7 +195,7 @@ impl Values {
                 (DeValue::Boolean(false), ["bmc"]) => self.remove(&path),
                 (DeValue::Table(inner), _) if !inner.is_empty() => self.table(inner, &path, &names, place),
                 (_, ["files", _, kind]) if CONTENTS.contains(kind) => {
-                    let file = path.strip_suffix(kind).unwrap_or(&path).to_owned();
+                    let file = path.trim_suffix(kind).to_owned();
                     for kind in CONTENTS {
                         self.0.remove(&format!("{file}{kind}"));
                     }

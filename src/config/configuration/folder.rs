@@ -427,7 +427,7 @@ impl Reader {
 /// Whether a name is that of a TOML file in another case, or with the `.txt` that editors add.
 fn resembles_text(name: &str) -> bool {
     let name = name.trim_end().to_ascii_lowercase();
-    is_text(name.strip_suffix(".txt").unwrap_or(&name))
+    is_text(name.trim_suffix(".txt"))
 }
 
 /// Returns a relative path without `.` and `..`, or `None` if it leaves the top.

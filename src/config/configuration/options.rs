@@ -74,7 +74,7 @@ fn reserved_reason(code: u8) -> Option<&'static str> {
 
 /// Parses the name (`ntp-servers`, `option:ntp-server`) or the number of an option.
 pub(super) fn code(name: &str) -> Result<u8, String> {
-    let name = name.strip_prefix("option:").unwrap_or(name);
+    let name = name.trim_prefix("option:");
     let known = KNOWN.iter().find(|(_, names, _)| names.contains(&name)).map(|(code, ..)| *code);
     let reserved = match name {
         "subnet-mask" | "netmask" => Some(1),
@@ -144,7 +144,7 @@ pub(super) fn value(code: u8, value: &Value) -> Result<Vec<u8>, String> {
 
 /// Parses bytes written as `hex:001f`, with or without spaces, colons and dashes.
 pub(super) fn hex(text: &str) -> Result<Vec<u8>, String> {
-    let digits = text.strip_prefix("hex:").unwrap_or(text).replace([' ', ':', '-'], "");
+    let digits = text.trim_prefix("hex:").replace([' ', ':', '-'], "");
     hex::decode(digits)
         .map_err(|_| format!("`{text}` is not a sequence of bytes in hexadecimal, like hex:001f"))
 }

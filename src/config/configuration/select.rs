@@ -28,7 +28,7 @@ impl Configuration {
         let mut unknown = Vec::new();
         for entry in &entries {
             let machine = directory.find(entry);
-            match entry.strip_prefix('@').unwrap_or(entry) {
+            match entry.trim_prefix('@') {
                 _ if self.machines.contains_key(entry) => selected.extend([entry.as_str()]),
                 "all" => selected.extend(self.names()),
                 group if self.group_sections.contains(group) => selected.extend(self.members(group)),

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use fabric::trust::Settings;
 use pxe::dhcp::class::ClientClass;
 use pxe::dhcp::loader::Loader;
@@ -363,10 +365,10 @@ fn layers_override_each_other_by_key_and_false_removes() {
         (ann.uid, ann.comment.as_deref(), ann.shell.as_deref()),
         (Some(1001), Some("Ann"), Some("/bin/zsh"))
     );
-    assert!(matches!(
+    assert_matches!(
         &one.files["/b"],
         Some(system::File { content: system::Content::Link(_), mode: Some(0o600), .. })
-    ));
+    );
     assert_eq!(one.sysctl.keys().collect::<Vec<_>>(), ["kernel.x"]);
     assert_eq!(one.units.keys().collect::<Vec<_>>(), ["crond.service", "sshd.service"]);
     assert_eq!(one.modules["loop"], "");

@@ -128,6 +128,8 @@ pub fn keep_unresolved(old: &Links, next: &mut Links, mistakes: &[Mistake]) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::network::Base;
     use crate::network::links::steps;
@@ -167,7 +169,7 @@ mod tests {
         assert_eq!(Vec::from_iter(links.keys()), ["eth0", "ib0", "ib1", "ib3", "ib4", "v"]);
         assert_eq!(links["ib1"].entry.as_deref(), Some("ib1"));
         assert_eq!(links["v"].kind, Kind::Vlan { on: "ib1".into(), id: 5 });
-        assert!(matches!(&mistakes[..], [it] if it.name == "ib2" && it.why.contains("stays ib3")));
+        assert_matches!(&mistakes[..], [it] if it.name == "ib2" && it.why.contains("stays ib3"));
     }
 
     #[test]

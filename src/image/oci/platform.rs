@@ -28,7 +28,7 @@ impl FromStr for Platform {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let text = text.strip_prefix("linux/").unwrap_or(text);
+        let text = text.trim_prefix("linux/");
         let Some((name, variant)) = text.split_once('/') else { return arch::parse(text).map(Self::from) };
         if numbers(variant).is_none() {
             return Err(format!("`{}` is not a level of processors, like v2", variant.escape_debug()));

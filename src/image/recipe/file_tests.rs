@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -189,10 +191,7 @@ fn a_file_of_ssh_keys_is_refused_if_sshd_would_ignore_a_line() {
             ["/root/.ssh/authorized_keys", "/home/a/.ssh/authorized_keys2", "/etc/ssh/authorized_keys.d/a"]
         {
             let problems = place(path, content.as_bytes()).unwrap_err();
-            assert!(
-                matches!(&problems[..], [Problem { line: 4, why }] if why.contains(words)),
-                "{problems:?}"
-            );
+            assert_matches!(&problems[..], [Problem { line: 4, why }] if why.contains(words), "{problems:?}");
         }
         place("/etc/motd", content.as_bytes()).unwrap();
     }

@@ -73,7 +73,7 @@ impl Root {
     /// Leaves out the index of the modules of kernel `version`, so that another can be added.
     pub(crate) fn leave_out_module_index(&mut self, version: &str) {
         let start = format!("lib/modules/{version}/modules.");
-        let stays = |path: &[u8]| !path.strip_prefix(b"usr/").unwrap_or(path).starts_with(start.as_bytes());
+        let stays = |path: &[u8]| !path.trim_prefix(b"usr/").starts_with(start.as_bytes());
         self.found.retain(|member| stays(&member.path));
         self.plan.retain(stays);
         self.survey.module_paths.retain(|path| stays(path.as_bytes()));

@@ -289,15 +289,9 @@ fn a_huge_directory_is_read_by_all() {
 
 /// Mounts a tmpfs on `directory` for this thread, until the result is dropped. It makes many files faster than a disk.
 fn in_memory(directory: &Path) -> impl Drop {
-    struct Mounted(PathBuf);
-    impl Drop for Mounted {
-        fn drop(&mut self) {
-            umount2(&self.0, MntFlags::MNT_DETACH).unwrap();
-        }
-    }
     crate::tree::own_mounts().unwrap();
     mount(Some("test"), directory, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
-    Mounted(directory.to_owned())
+    std::mem::DropGuard::new(directory, |directory| umount2(directory, MntFlags::MNT_DETACH).unwrap())
 }
 
 proptest! {

@@ -58,7 +58,7 @@ impl Survey {
         } else if is_needed {
             self.in_the_way = Some(path.to_owned());
         }
-        if let Some(rest) = path.strip_prefix("usr/").unwrap_or(path).strip_prefix("lib/modules/") {
+        if let Some(rest) = path.trim_prefix("usr/").strip_prefix("lib/modules/") {
             self.module_paths.insert(path.to_owned());
             let version = rest.split_once('/').filter(|(_, file)| file.starts_with("kernel/"));
             self.module_versions.extend(version.map(|(version, _)| version.to_owned()));

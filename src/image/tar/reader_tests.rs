@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -98,7 +100,7 @@ fn members_that_escape_the_root_are_refused_by_name() {
     let error = error(&link(b"innocent", Kind::HardLink, b"../../etc/shadow"));
     assert!(error.contains("innocent -> ../../etc/shadow"), "{error}");
     let long = [b"../".as_slice(), &[b'x'; 200]].concat();
-    assert!(matches!(all(&member(&long, b"")), Err(TarError::Outside { .. })));
+    assert_matches!(all(&member(&long, b"")), Err(TarError::Outside { .. }));
 }
 
 /// Writes `size` into the header that `bytes` begin with, and the right checksum.
@@ -168,8 +170,8 @@ fn an_attribute_with_line_breaks_hides_neither_owner_nor_size() {
 
 #[test]
 fn other_files_and_truncated_archives_are_distinguished() {
-    assert!(matches!(all(b"#!/bin/sh\n"), Err(TarError::NotATar)));
-    assert!(matches!(all(&[1; 4096]), Err(TarError::NotATar)));
+    assert_matches!(all(b"#!/bin/sh\n"), Err(TarError::NotATar));
+    assert_matches!(all(&[1; 4096]), Err(TarError::NotATar));
     assert!(all(b"").unwrap().is_empty());
     let bytes = member(b"file", &[1; 700]);
     for cut in [600, 1300] {

@@ -265,8 +265,8 @@ impl FixedText {
 /// Skips the rest of a set such as `[^/]` or `[[:digit:]a]`. A `]` at its start is a member.
 fn skip_set(letters: &mut std::str::Chars<'_>) {
     let rest = letters.as_str();
-    let rest = rest.strip_prefix('^').unwrap_or(rest);
-    *letters = rest.strip_prefix(']').unwrap_or(rest).chars();
+    let rest = rest.trim_prefix('^');
+    *letters = rest.trim_prefix(']').chars();
     while let Some(letter) = letters.next() {
         match letter {
             ']' => return,

@@ -22,7 +22,7 @@ pub fn label_missing(top: &Path, contexts: &FileContexts, mut turn: impl FnMut()
         if xattr::get(path, ATTRIBUTE)?.is_some() {
             return Ok(0);
         }
-        let inside = Path::new("/").join(path.strip_prefix(top).unwrap_or(path));
+        let inside = Path::new("/").join(path.trim_prefix(top));
         let Some(label) = contexts.label(&inside.to_string_lossy(), class) else { return Ok(0) };
         explain(xattr::set(path, ATTRIBUTE, &value(label)), label).map(|()| 1)
     };

@@ -1,5 +1,6 @@
 mod shuffled;
 
+use std::assert_matches;
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
@@ -95,10 +96,10 @@ fn unsupported_squashfs_files_are_refused() {
     let image = place.path().join("image");
     mksquashfs(place.path(), &image, &["-comp", "gzip"]);
     let error = Shuffled::new(&image, 0, 0).tables().unwrap_err();
-    assert!(matches!(error, SquashfsError::Unsupported("not compressed with zstd")), "{error}");
+    assert_matches!(error, SquashfsError::Unsupported("not compressed with zstd"));
     fs::write(&image, [0; 200]).unwrap();
     let error = Shuffled::new(&image, 0, 0).tables().unwrap_err();
-    assert!(matches!(error, SquashfsError::Unsupported("not a squashfs")), "{error}");
+    assert_matches!(error, SquashfsError::Unsupported("not a squashfs"));
 }
 
 #[test]
@@ -152,7 +153,7 @@ fn a_duplicate_name_is_refused() {
         fs::write(&image, bytes).unwrap();
         let (superblock, tables) = Shuffled::new(&image, 0, 0).tables().unwrap();
         let error = Tree::read(&superblock, &tables).unwrap_err();
-        assert!(matches!(error, SquashfsError::Damaged("the order of names")), "{error}");
+        assert_matches!(error, SquashfsError::Damaged("the order of names"));
     }
 }
 

@@ -6,7 +6,7 @@
 //! Threads: one for each processor; they end before [`unpack`] returns. The calling thread waits for bytes and queues
 //! work, at most `AHEAD` portions for each thread.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, FileTimes, OpenOptions};
 use std::io;
 use std::num::NonZero;
 use std::ops::Range;
@@ -17,13 +17,13 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use nix::fcntl::{AT_FDCWD, PosixFadviseAdvice, posix_fadvise};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::libc::O_NOFOLLOW;
 use nix::sys::resource::{UsageWho, getrusage};
-use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
-use nix::sys::time::{TimeSpec, TimeVal, TimeValLike};
+use nix::sys::stat::{Mode, SFlag, mknod};
+use nix::sys::time::{TimeVal, TimeValLike};
 use parking_lot::Mutex;
 use zstd::bulk::Decompressor;
 
@@ -93,8 +93,8 @@ fn finish(entry: &Entry, full: &Path) -> io::Result<()> {
             done => done?,
         }
     }
-    let modified = TimeSpec::new(entry.modified.into(), 0);
-    Ok(utimensat(AT_FDCWD, full, &modified, &modified, UtimensatFlags::NoFollowSymlink)?)
+    let modified = UNIX_EPOCH + Duration::from_secs(entry.modified.into());
+    fs::set_times_nofollow(full, FileTimes::new().set_accessed(modified).set_modified(modified))
 }
 
 /// State shared by the threads.

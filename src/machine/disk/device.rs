@@ -205,6 +205,8 @@ fn nodes(wanted: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -234,7 +236,7 @@ mod tests {
     fn other_devices_and_missing_disks_are_refused() {
         let claim = |text: &str| Disk::claim(&text.parse().unwrap()).unwrap_err();
         assert_eq!(claim("/dev/null").to_string(), "/dev/null is not a block device");
-        assert!(matches!(claim("/dev/no-such-disk").downcast(), Ok(DiskError::Absent { .. })));
-        assert!(matches!(claim("serial:no such number").downcast(), Ok(DiskError::Absent { .. })));
+        assert_matches!(claim("/dev/no-such-disk").downcast(), Ok(DiskError::Absent { .. }));
+        assert_matches!(claim("serial:no such number").downcast(), Ok(DiskError::Absent { .. }));
     }
 }

@@ -3,6 +3,7 @@
 //! In this order: check, plan, mark the disk, fill it, write loader and partition table.
 
 use std::fs;
+use std::mem::DropGuard;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -53,8 +54,8 @@ pub struct Request {
 pub fn install(request: &Request, step: &dyn Fn(&str)) -> anyhow::Result<Installed> {
     let name: DiskName = request.disk.parse()?;
     let loader = Loader::read(&request.loader)?;
-    let scratch = Scratch::make(&request.scratch)?;
-    let store = scratch.0.join("store");
+    let scratch = make_scratch(&request.scratch)?;
+    let store = scratch.join("store");
     snapshot(&request.store, &store, &request.image.release, &request.image.blobs)?;
     let blob = |id: &str| store.join("blobs").join(id);
     let kernel = blob(&request.image.kernel);
@@ -109,24 +110,14 @@ fn tree_size(directory: &Path) -> anyhow::Result<u64> {
     Ok(total)
 }
 
-/// A directory that is removed on drop.
-struct Scratch(PathBuf);
-
-impl Scratch {
-    fn make(path: &Path) -> anyhow::Result<Self> {
-        if path.exists() {
-            // An earlier attempt was killed.
-            fs::remove_dir_all(path).with_context(cannot_write(path))?;
-        }
-        fs::create_dir_all(path).with_context(cannot_write(path))?;
-        Ok(Self(path.to_owned()))
+/// Makes an empty directory, and removes it when the result is dropped.
+fn make_scratch(path: &Path) -> anyhow::Result<DropGuard<PathBuf, impl FnOnce(PathBuf)>> {
+    if path.exists() {
+        // An earlier attempt was killed.
+        fs::remove_dir_all(path).with_context(cannot_write(path))?;
     }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
+    fs::create_dir_all(path).with_context(cannot_write(path))?;
+    Ok(DropGuard::new(path.to_owned(), |path| drop(fs::remove_dir_all(path))))
 }
 
 #[cfg(test)]

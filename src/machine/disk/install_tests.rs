@@ -1,5 +1,6 @@
 //! Installations on loop devices. Needs root.
 
+use std::assert_matches;
 use std::io::Read as _;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::process::Command;
@@ -398,6 +399,6 @@ fn an_interrupted_installation_can_be_repeated() {
     let done = install(&request, &quiet).unwrap();
     assert_eq!(done.root, None);
     assert_eq!(installed(&name, &"0".repeat(64)).unwrap(), Some(done));
-    assert!(matches!(check(&name, false).unwrap_err().downcast(), Ok(DiskError::NotEmpty { .. })));
+    assert_matches!(check(&name, false).unwrap_err().downcast(), Ok(DiskError::NotEmpty { .. }));
     assert_eq!(disk.table().partitions.len(), 5);
 }

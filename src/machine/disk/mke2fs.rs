@@ -60,7 +60,7 @@ fn late_times(top: &Path) -> io::Result<Vec<u8>> {
         for entry in std::fs::read_dir(directory)? {
             let path = entry?.path();
             let metadata = path.symlink_metadata()?;
-            let name = path.strip_prefix(top).unwrap_or(&path).as_os_str().as_bytes();
+            let name = path.trim_prefix(top).as_os_str().as_bytes();
             // No command can name a file with a line break.
             if metadata.mtime() > i32::MAX.into() && !name.contains(&b'\n') && !name.contains(&b'\r') {
                 let quoted = name.split(|byte| *byte == b'"').collect::<Vec<_>>().join(&b"\"\""[..]);

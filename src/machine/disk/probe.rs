@@ -175,6 +175,7 @@ pub(super) fn parse_ext(head: &[u8]) -> Option<Ext> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io::Write;
     use std::os::fd::AsRawFd;
     use std::process::{Command, Stdio};
@@ -202,7 +203,7 @@ mod tests {
         }
         for at in [0, 1000, 3500 << 10, (4 << 20) + 1, SIZE - (3500 << 10), SIZE - 1, SIZE / SAMPLES * 7] {
             let found = content(&disk(&[(at, b"x")]), SIZE, 512).unwrap();
-            assert!(matches!(found, Content::Foreign(what) if what.starts_with("data")), "{at}");
+            assert_matches!(found, Content::Foreign(what) if what.starts_with("data"), "{at}");
         }
         assert_eq!(content(&tempfile::tempfile().unwrap(), 0, 512).unwrap(), Content::Nothing);
     }
@@ -219,7 +220,7 @@ mod tests {
             assert_eq!(found(&[(at, bytes)]), Content::Foreign(what));
         }
         for at in [0, 1000, 300 << 10, SIZE - 1, SIZE - (300 << 10)] {
-            assert!(matches!(found(&[(at, b"x")]), Content::Foreign(_)), "{at}");
+            assert_matches!(found(&[(at, b"x")]), Content::Foreign(_), "{at}");
         }
         let marked = disk(&[(MARK_AT, MARK)]);
         let path = format!("/proc/{}/fd/{}", std::process::id(), marked.as_raw_fd());

@@ -1,5 +1,7 @@
 //! The two steps of an installation by the first stage: interruptions, and disks that fail.
 
+use std::assert_matches;
+
 use super::*;
 use crate::disk::Prepared;
 use crate::disk::probe::{MARK, MARK_AT};
@@ -132,7 +134,7 @@ fn the_second_step_continues_wherever_another_was_killed() {
     // Another program has changed the partition table.
     filled.write(&[0; 512], 512);
     let error = finish.run(&quiet).unwrap_err();
-    assert!(matches!(error.downcast_ref(), Some(DiskError::Changed(_))), "{error}");
+    assert_matches!(error.downcast_ref(), Some(DiskError::Changed(_)), "{error}");
 }
 
 /// With permission to erase the disk, two slots replace the one root, even after a power cut in between.
@@ -150,7 +152,7 @@ fn another_release_replaces_the_root_and_keeps_the_store() {
     let mut request = material.request(&disk.path);
     let answer = material.directory.path().join("answer");
     let refused = prepare(&request, &answer, 1 << 20).run(&quiet).unwrap_err();
-    assert!(matches!(refused.downcast_ref(), Some(DiskError::NotEmpty { .. })), "{refused}");
+    assert_matches!(refused.downcast_ref(), Some(DiskError::NotEmpty { .. }), "{refused}");
     let release = format!("holds an installation of the release {}", &material.release[..16]);
     assert!(refused.to_string().contains(&release), "{refused}");
     for wipe in [true, false] {

@@ -1,5 +1,6 @@
 //! The TPM of these tests is swtpm. The variables are files in a directory.
 
+use std::assert_matches;
 use std::io;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::net::UnixStream;
@@ -209,7 +210,7 @@ fn the_booted_system_cannot_get_the_secret_from_the_tpm() {
         };
         assert_eq!(booted.identity.source, if has_disk { KeySource::Disk } else { KeySource::Tpm });
         // TPM_RC_POLICY_FAIL
-        assert!(matches!(with_session(&swtpm), Err(TpmError::Refused { code: 0x99d, .. })));
+        assert_matches!(with_session(&swtpm), Err(TpmError::Refused { code: 0x99d, .. }));
         assert_ne!(swtpm.tpm().hmac(b"text").unwrap(), before);
         // TPM2_PCR_Reset
         assert!(swtpm.tpm().run(0x13d, 15, Some(PASSWORD), &[]).is_err());

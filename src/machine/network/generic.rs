@@ -4,7 +4,7 @@ use netlink_packet_core::{
     DecodeError, DefaultNla, EmitWriter, Emitable, EncodeError, NLA_F_NESTED, NetlinkDeserializable,
     NetlinkHeader, NetlinkMessagePayload, Nla, Parseable, append_bytes,
 };
-use netlink_sys::protocols::NETLINK_GENERIC;
+use nix::libc::NETLINK_GENERIC;
 
 use super::netlink::{NetlinkError, ask};
 

@@ -24,10 +24,9 @@ use netlink_packet_route::route::{
 };
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{Socket, SocketAddr};
 use nix::errno::Errno;
-use nix::libc::{NLMSG_DONE, NLMSG_ERROR};
+use nix::libc::{NETLINK_ROUTE, NLMSG_DONE, NLMSG_ERROR};
 use nix::sys::socket::SockaddrStorage;
 
 /// Index of a network interface, from 1.
@@ -268,7 +267,7 @@ pub fn add_address(link: LinkIndex, address: IpNet) -> Result<(), NetlinkError> 
 /// Like [`add_address`], but without duplicate address detection, so that the address can be used at once.
 pub(super) fn add_untested_address(link: LinkIndex, address: Ipv6Net) -> Result<(), NetlinkError> {
     let mut message = address_message(link, address.into());
-    message.header.flags = AddressHeaderFlags::Nodad;
+    message.header.flags = AddressHeaderFlags::NoDad;
     request("set the address", RouteNetlinkMessage::NewAddress(message), NLM_F_CREATE | NLM_F_REPLACE)
 }
 
@@ -383,7 +382,7 @@ fn route_message(link: LinkIndex, route: &Route) -> RouteMessage {
         message.attributes.push(RouteAttribute::Destination(address(route.to.network())));
     }
     if let Some(via) = route.via {
-        message.header.flags = RouteFlags::Onlink;
+        message.header.flags = RouteFlags::OnLink;
         message.attributes.push(RouteAttribute::Gateway(address(via)));
     }
     message.attributes.push(RouteAttribute::Oif(link.0));
@@ -422,7 +421,7 @@ fn request(what: &'static str, message: RouteNetlinkMessage, flags: u16) -> Resu
 
 /// Sends one request and reads its answer, or the acknowledgement (RFC 3549, section 2.3.2).
 pub(super) fn ask<M>(
-    protocol: isize,
+    protocol: i32,
     what: &'static str,
     message: M,
     flags: u16,
@@ -470,8 +469,8 @@ pub(super) fn dump(message: RouteNetlinkMessage, mut take: impl FnMut(&[u8])) ->
 }
 
 /// Sends a request, and returns the socket that gets the answer.
-fn send(protocol: isize, message: impl NetlinkMessagePayload, flags: u16) -> Result<Socket, NetlinkError> {
-    let mut socket = Socket::new(protocol)?;
+fn send(protocol: i32, message: impl NetlinkMessagePayload, flags: u16) -> Result<Socket, NetlinkError> {
+    let socket = Socket::new(protocol)?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
 
@@ -485,6 +484,7 @@ fn send(protocol: isize, message: impl NetlinkMessagePayload, flags: u16) -> Res
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::ffi::OsStr;
     use std::net::{TcpListener, TcpStream};
     use std::time::Duration;
@@ -526,7 +526,7 @@ mod tests {
             add_address(link, "10.88.0.9/24".parse().unwrap()).unwrap();
             for refused in [[10, 88, 0, 9], [10, 88, 0, 255]] {
                 let error = set_route(link, &by(refused)).unwrap_err();
-                assert!(matches!(error, NetlinkError::Refused { .. }), "{error:?}");
+                assert_matches!(error, NetlinkError::Refused { .. });
             }
             // A phase may run again, perhaps with another gateway.
             for gateway in [[10, 88, 0, 7], [10, 88, 0, 1], [10, 88, 0, 1]] {

@@ -7,7 +7,7 @@ use config::network::observed::{Observed, Seen};
 use ipnet::IpNet;
 use netlink_packet_core::DefaultNla;
 use netlink_packet_route::RouteNetlinkMessage::{GetAddress, GetLink, GetRoute, GetRule};
-use netlink_packet_route::link::{LinkAttribute, LinkExtentMask, LinkMessage};
+use netlink_packet_route::link::{LinkAttribute, LinkExtMask, LinkMessage};
 use nix::libc;
 
 use super::generic::{find, read};
@@ -36,7 +36,7 @@ fn try_to_observe() -> Result<Observed, NetlinkError> {
     let mut observed = Observed::default();
     let mut links = LinkMessage::default();
     // Without a mask, the kernel sizes its answer for an ordinary interface.
-    links.attributes.push(LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats]));
+    links.attributes.push(LinkAttribute::ExtMask(LinkExtMask::SkipStats));
     dump(GetLink(links), |message| observed.interfaces.extend(interface(message)))?;
     dump(GetAddress(Default::default()), |message| {
         let Some((index, address, is_tentative)) = address(message) else { return };

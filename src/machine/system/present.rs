@@ -29,7 +29,7 @@ fn address_of(line: &str) -> Option<IpAddr> {
 /// Returns `text` without the marked lines, and with the disabled ones restored.
 pub(super) fn without(text: &str) -> String {
     let lines = text.split_inclusive('\n').filter(|line| !is_marked(line));
-    lines.map(|line| line.strip_prefix(DISABLED).unwrap_or(line)).collect()
+    lines.map(|line| line.trim_prefix(DISABLED)).collect()
 }
 
 /// Makes the changes of `found` in `text`: disables the same lines, and appends the marked lines, except those whose

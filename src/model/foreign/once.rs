@@ -17,7 +17,7 @@ use crate::kernel_line::value::default_name;
 use crate::names::version_of;
 
 /// How long an order waits for its machine.
-pub const LIFETIME: Duration = Duration::from_secs(24 * 3600);
+pub const LIFETIME: Duration = Duration::from_hours(24);
 /// Seconds by the calendar after which an order is over: records do not age in a paused virtual machine. It allows for
 /// clocks in local time. A clock that is behind changes nothing.
 const STALE: u64 = 2 * LIFETIME.as_secs();

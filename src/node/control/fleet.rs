@@ -247,6 +247,8 @@ impl<O: Observer> Source for LiveFleet<O> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     struct Broken;
@@ -261,6 +263,6 @@ mod tests {
     #[tokio::test]
     async fn an_observer_that_panics_gives_a_refusal() {
         let answer = LiveFleet::new(Broken).answer(&Query::Text).await;
-        assert!(matches!(answer, Err(Refusal::Unavailable(_))), "{answer:?}");
+        assert_matches!(answer, Err(Refusal::Unavailable(_)));
     }
 }

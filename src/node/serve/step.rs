@@ -186,6 +186,8 @@ pub(super) mod examples {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -209,10 +211,7 @@ mod tests {
         ] {
             let Step::File(transfer) = examples::ended(30, "kernel", 0, how) else { panic!("no transfer") };
             assert_eq!(transfer.ending, ending, "{words}");
-            assert!(
-                matches!(transfer.event(), Event::FileServed { status, .. } if status == words),
-                "{words}"
-            );
+            assert_matches!(transfer.event(), Event::FileServed { status, .. } if status == words, "{words}");
         }
     }
 }

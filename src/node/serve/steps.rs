@@ -158,6 +158,7 @@ impl Task for BootSteps {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::time::Duration;
 
     use fleet::facts::BootStage;
@@ -182,7 +183,7 @@ mod tests {
             steps.send(file(30, "boot.ipxe", 1, Status::Ok));
         }
         steps.send(file(30, "boot/ab/kernel", 1, Status::Ok));
-        assert!(matches!(subscriber.try_recv(), Err(TryRecvError::Lagged(_))));
+        assert_matches!(subscriber.try_recv(), Err(TryRecvError::Lagged(_)));
         assert_eq!(steps.queue.lock().waiting.len(), MAX_WAITING);
 
         let mut task = BootSteps { steps, services: Writer::default().reader() };

@@ -48,7 +48,7 @@ use crate::supervisor::Supervisor;
 
 /// How long the running transfers may take after a handover: a root of a gigabyte at 10 Mbit/s.
 /// Clients that stall are disconnected long before.
-const LAST_TRANSFERS: Duration = Duration::from_secs(15 * 60);
+const LAST_TRANSFERS: Duration = Duration::from_mins(15);
 /// How long a node serves after a failed handover before it tries the next, and the limit to which that doubles.
 /// Each attempt interrupts it, and systemd restarts a failing service without end.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));

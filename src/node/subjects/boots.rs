@@ -10,7 +10,7 @@ use fleet::facts::{BootStage, Failure, LastStep, OtherFile};
 use serde::{Deserialize, Serialize};
 
 /// How long a machine that has started a foreign image may fetch its files: longer than an installation takes.
-pub(crate) const INSTALLATION: Duration = Duration::from_secs(6 * 3600);
+pub(crate) const INSTALLATION: Duration = Duration::from_hours(6);
 /// How long a machine may take from its last step in the firmware until its node joins.
 pub(crate) const BOOT: Duration = Duration::from_secs(600);
 

@@ -5,6 +5,8 @@ mod cold_start;
 mod succession;
 mod ways_back;
 
+use std::assert_matches;
+
 use config::configuration::layer::Restart;
 use fabric::trust::{Arch, Head, Release};
 use rollout::ALL;
@@ -145,7 +147,7 @@ fn a_dropped_machine_is_named_and_then_reported() {
     let mut bench = Bench::new(LISTED_ONLY);
     assert_eq!(bench.reported(), []);
     let effects = bench.set(&listing(LISTED_ONLY, &[1, 2, 3]), &[]).unwrap();
-    assert!(matches!(&effects[..], [one] if one.starts_with("m4 would count as unlisted")), "{effects:?}");
+    assert_matches!(&effects[..], [one] if one.starts_with("m4 would count as unlisted"), "{effects:?}");
     assert_eq!(bench.reported(), [(ObstacleKind::NotListed, 1)]);
     assert_eq!(harms(bench.reboot(&["m4"])), [Harm::Unbootable]);
     bench.machines[3].is_online = false;
@@ -277,7 +279,7 @@ fn a_way_back_outranks_a_removal_that_its_signer_has_not_seen() {
 fn no_machine_reboots_into_nothing() {
     let bench = Bench::new("");
     let effects = bench.run(Request::StopDhcp).unwrap();
-    assert!(matches!(&effects[..], [one] if one.contains("m[1-4] would get no answer")), "{effects:?}");
+    assert_matches!(&effects[..], [one] if one.contains("m[1-4] would get no answer"), "{effects:?}");
     assert_eq!(harms(bench.reboot(&["m1"])), [Harm::Unbootable]);
     assert_eq!(harms(bench.start(ALL, "2", Restart::Firmware)), [Harm::Unbootable]);
     assert_eq!(harms(bench.start(ALL, "2", Restart::Kexec)), []);

@@ -56,7 +56,7 @@ impl Policy {
         let secrets = secret_names(&active.files);
         review.secrets = secrets.iter().filter(|name| self.has_secret(name)).cloned().collect();
         for pattern in &self.secrets {
-            if pattern.strip_suffix('*').unwrap_or(pattern).contains('*') {
+            if pattern.trim_suffix('*').contains('*') {
                 review.errors.push(format!("secrets: `{pattern}` may have a `*` only at its end"));
             } else if !secrets.iter().any(|name| matches(pattern, name)) {
                 review.notes.push(format!("secrets: the configuration has no secret `{pattern}` yet"));

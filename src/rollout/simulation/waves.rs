@@ -3,6 +3,7 @@
 //! A generation has the [quality](Quality) of a version. Every third one changes the kernel arguments, and so does one
 //! whose kernel panics.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -237,8 +238,9 @@ impl World {
             return;
         }
         assert_eq!(machine.runs, waves.to, "m{me} checks another configuration");
-        assert!(
-            matches!(trial, TrialState::Watched | TrialState::Over),
+        assert_matches!(
+            trial,
+            TrialState::Watched | TrialState::Over,
             "m{me} is checked while its trial is {trial:?}"
         );
         let is_proven = waves.is_proven(&self.views[me].reports());

@@ -12,7 +12,7 @@ use crate::{Mac, Rollout};
 /// The image's versions. All machines start with the first, which works.
 pub(super) const VERSIONS: [&str; 4] = ["1", "2", "3", "4"];
 /// Time after the last fault in which all machines must have come to rest.
-const CALM: Duration = Duration::from_secs(24 * 3600);
+const CALM: Duration = Duration::from_hours(24);
 
 /// What the operator of a world rolls out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -93,7 +93,7 @@ fn the_package_of_the_readmes_line_needs_only_tracked_files_and_its_own_features
     export(directory.path());
     let copy = directory.path().join("sources");
     inputs.retain(|file| {
-        let file = file.strip_prefix(SOURCES).unwrap_or(file);
+        let file = file.trim_prefix(SOURCES);
         file.is_absolute() || !copy.join(file).exists()
     });
     assert!(inputs.is_empty(), "git does not track {inputs:?}");

@@ -13,10 +13,7 @@ const LAYERS: [(&str, &[&str]); 12] = [
     ("operator", &["linux", "model", "config", "rollout", "fabric"]),
     ("machine", &["linux", "model", "config", "fabric"]),
     ("fleet", &["linux", "model", "config", "operator", "rollout", "fabric", "pxe"]),
-    (
-        "node",
-        &["linux", "model", "config", "operator", "machine", "fleet", "rollout", "fabric", "pxe"],
-    ),
+    ("node", &["linux", "model", "config", "operator", "machine", "fleet", "rollout", "fabric", "pxe"]),
     ("stage", &["linux", "model", "config", "operator", "machine", "fabric", "pxe"]),
     ("image", &["linux", "model", "config", "operator", "machine", "rollout", "fabric"]),
     ("bmc", &["fabric", "linux", "model", "config", "operator", "rollout"]),
@@ -52,7 +49,7 @@ fn the_modules_of_a_layer_form_no_cycle() {
     for layer in LAYERS.map(|(layer, _)| layer).into_iter().chain(["cli"]) {
         let imports = imports(layer);
         let has_imports = imports.values().any(|used| !used.is_empty());
-        assert!(has_imports"found no import in {layer}");
+        assert!(has_imports, "found no import in {layer}");
         let cycles = in_cycles(imports);
         assert!(cycles.is_empty(), "modules of {layer} import each other: {cycles:#?}");
     }

@@ -124,6 +124,8 @@ fn protocol(what: &str) -> SourceError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -161,7 +163,7 @@ mod tests {
             "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n",
         ] {
             let verdict = read(lying).unwrap().unwrap().verdict;
-            assert!(matches!(verdict, Err(SourceError::Protocol(_))), "{lying}: {verdict:?}");
+            assert_matches!(verdict, Err(SourceError::Protocol(_)), "{lying}: {verdict:?}");
         }
         for broken in [
             "HTTP/1.1 206 X\r\nTransfer-Encoding: chunked\r\n\r\n",
@@ -169,7 +171,7 @@ mod tests {
             "SSH-2.0-OpenSSH\r\n",
             &"x".repeat(MAX_HEAD),
         ] {
-            assert!(matches!(read(broken), Err(SourceError::Protocol(_))), "{broken}");
+            assert_matches!(read(broken), Err(SourceError::Protocol(_)), "{broken}");
         }
     }
 
@@ -184,7 +186,7 @@ mod tests {
         assert_eq!(classify_status(429, Some("99999999")), SourceError::Refused { retry_after: MAX_RETRY });
         assert_eq!(classify_status(403, None), SourceError::Refused { retry_after: DEFAULT_RETRY });
         assert_eq!(classify_status(451, None), SourceError::NotHeld, "a status from a later version");
-        assert!(matches!(classify_status(200, None), SourceError::Protocol(_)));
+        assert_matches!(classify_status(200, None), SourceError::Protocol(_));
     }
 
     proptest! {

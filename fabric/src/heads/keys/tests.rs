@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -100,7 +102,7 @@ fn a_revocation_from_an_old_table_does_not_undo_changes_of_other_operators() {
     let old = table(&[head(&bob, "config", hash(1), 1)]);
     let mut current = table(&[head(&ann, "config", hash(2), 2)]);
     for bytes in old.revoke(&root(), id(&bob), None).unwrap() {
-        assert!(matches!(current.merge(&bytes), Ok(Some(_)) | Err(HeadError::Superseded { .. })));
+        assert_matches!(current.merge(&bytes), Ok(Some(_)) | Err(HeadError::Superseded { .. }));
     }
     assert_eq!(current.get("config").unwrap().head.target, hash(2));
 }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -130,16 +132,16 @@ async fn a_stranger_is_refused_and_listed() {
     );
     assert!(stranger.control.waiting(Instant::now()).is_empty(), "a node that is not a member lists nobody");
     let turned_away = stranger.control.take_reports();
-    assert!(matches!(
+    assert_matches!(
         turned_away.as_slice(),
         [Report::Refused { why: Refusal::NotAdmitted, member: true, .. }, ..]
-    ));
+    );
     assert_eq!((member.control.access(stranger.id()), stranger.control.access(member.id())), (None, None));
 
     // Once the stranger is admitted, a member dials it and sends it its membership.
     member.merge(&membership(&ann, "b", Some(stranger.id()), 1));
     let reports = member.control.take_reports();
-    assert!(matches!(reports.last(), Some(Report::Admitted(waiting)) if waiting.node == stranger.id()));
+    assert_matches!(reports.last(), Some(Report::Admitted(waiting)) if waiting.node == stranger.id());
     let (dialled, listened) = connect(&member, &stranger).await;
     assert!(dialled.is_ok() && listened.is_ok() && stranger.control.admits(stranger.id()));
 }
@@ -170,14 +172,14 @@ async fn a_withdrawn_member_is_refused_and_its_token_is_revoked_at_once() {
     assert_eq!(one.control.holder(&token), None);
     // It still sends its old membership.
     let (dialled, listened) = connect(&two, &one).await;
-    assert!(matches!(dialled, Err(HandshakeError::Refused(Refusal::Withdrawn))), "{dialled:?}");
-    assert!(matches!(listened, Err(HandshakeError::NotMember(Refusal::Withdrawn))));
+    assert_matches!(dialled, Err(HandshakeError::Refused(Refusal::Withdrawn)));
+    assert_matches!(listened, Err(HandshakeError::NotMember(Refusal::Withdrawn)));
     assert!(!two.control.admits(two.id()), "the signed withdrawal follows the refusal");
 
     let three = Node::new(&ann, &keys[1], &memberships);
     one.merge(&membership(&ann, "b", Some(NodeKey::generate().node_id()), 3));
     let (dialled, _) = connect(&three, &one).await;
-    assert!(matches!(dialled, Err(HandshakeError::Refused(Refusal::Withdrawn))), "{dialled:?}");
+    assert_matches!(dialled, Err(HandshakeError::Refused(Refusal::Withdrawn)));
     assert!(three.control.admits(three.id()), "a refusal carries no memberships");
 }
 
@@ -214,10 +216,10 @@ async fn hostile_messages_end_the_handshake() {
         attacker.shutdown().await.unwrap();
         let mut io = victim.compat();
         let ended = handshake::listen(&member.control, member.as_remote(), &mut io).await;
-        assert!(matches!(
+        assert_matches!(
             ended,
             Err(HandshakeError::Io(_) | HandshakeError::Malformed(_) | HandshakeError::TooLong { .. })
-        ));
+        );
     }
 }
 

@@ -1,5 +1,6 @@
 //! Replicas that talk over links which lose messages and break, in virtual time.
 
+use std::assert_matches;
 use std::collections::VecDeque;
 
 use proptest::prelude::*;
@@ -236,7 +237,7 @@ fn a_large_table_is_pulled_in_parts() {
         })
         .sum();
     assert!(len > MAX_ANSWER_LEN / 2 && len <= MAX_ANSWER_LEN);
-    assert!(matches!(answer.last(), Some(Action::Send(_, Message::PullEnd { complete: false, .. }))));
+    assert_matches!(answer.last(), Some(Action::Send(_, Message::PullEnd { complete: false, .. })));
     assert_eq!(replica.receive(node(1), Message::Pull(Box::default()), now), []);
 }
 

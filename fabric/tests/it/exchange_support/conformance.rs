@@ -1,5 +1,6 @@
 //! The test suite for all implementations of [`ChunkSource`]: implement [`Transport`] and call [`check`].
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -104,7 +105,7 @@ async fn continues_after_a_cancelled_request(
 async fn reports_the_right_error(transport: &impl Transport, store: &Store, blob: BlobId, bytes: &[u8]) {
     let nobody = transport.nobody().await;
     let error = nobody.fetch(&blob, 0..10, &mut Vec::new()).await.unwrap_err();
-    assert!(matches!(error, SourceError::Unreachable(_)), "{error}");
+    assert_matches!(error, SourceError::Unreachable(_));
     for behaviour in Behaviour::ALL.into_iter().filter(|&behaviour| transport.knows(behaviour)) {
         let (source, _peer) = transport.peer(store.clone(), behaviour).await;
         let mut sink = Vec::new();

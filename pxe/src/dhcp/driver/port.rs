@@ -136,6 +136,7 @@ fn has_link(interface: &Interface) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::process::Command;
     use std::time::Duration;
 
@@ -170,6 +171,6 @@ mod tests {
         };
         timeout(PATIENCE, returned).await.unwrap();
         let news = timeout(PATIENCE, watch.next()).await;
-        assert!(matches!(news, Ok(News::Link { is_up: true })), "{news:?}");
+        assert_matches!(news, Ok(News::Link { is_up: true }));
     }
 }

@@ -290,7 +290,7 @@ fn read_name(option: &[u8], start: usize) -> Option<(String, usize)> {
 
 /// Returns a domain name without its final dot, if it is safe as one word of a file.
 fn domain(name: &str) -> Option<String> {
-    let name = name.strip_suffix('.').unwrap_or(name);
+    let name = name.trim_suffix('.');
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     let is_label = |label: &str| !label.is_empty() && label.bytes().all(is_plain);
     (name.len() <= MAX_NAME && name.split('.').all(is_label)).then(|| name.to_owned())

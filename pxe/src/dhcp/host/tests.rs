@@ -235,7 +235,7 @@ fn only_a_site_moves_a_machine_and_only_one_that_it_has_leased_to() {
         }
         let holding = bench.client.holding();
         assert_eq!((holding.refused_by, holding.is_withdrawn), (Some(server), false));
-        assert!(bench.now > Duration::from_secs(80 * 60), "it floods the link");
+        assert!(bench.now > Duration::from_mins(80), "it floods the link");
         bench.until(Sent::Confirm);
         assert!(bench.answer(MessageType::Ack, server, OWN));
         assert_eq!(bench.client.holding().refused_by, None);

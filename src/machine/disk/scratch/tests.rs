@@ -1,5 +1,6 @@
 //! Attempts on loop devices, with the real programs. Needs root. An attempt sees only the disks of its test.
 
+use std::assert_matches;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::process::Command;
 use std::sync::Arc;
@@ -274,7 +275,7 @@ fn a_disk_is_recognised_at_each_stage_of_an_attempt() {
     disk.write_all_at(b"XFSB", 1 << 20).unwrap();
     assert!(is(&label(true), true), "a part of the stripe was formatted");
     disk.write_all_at(&[0; 1024], 0).unwrap();
-    assert!(matches!(content(), Content::Foreign { .. }), "the label counts only with its table");
+    assert_matches!(content(), Content::Foreign { .. }, "the label counts only with its table");
 }
 
 #[test]

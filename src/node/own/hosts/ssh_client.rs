@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
+use std::mem::DropGuard;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -82,19 +83,6 @@ struct Texts {
     known_hosts: String,
 }
 
-/// Empties the files when it is dropped: without a node, their keys would go out of date.
-///
-/// It does not remove them, because `ssh` fails if a file disappears between its search and its opening.
-struct EmptyAtEnd(SshFiles);
-
-impl Drop for EmptyAtEnd {
-    fn drop(&mut self) {
-        if let Err(error) = self.0.write(&Texts::default()) {
-            tracing::warn!("{error:#}");
-        }
-    }
-}
-
 /// The host keys of each node.
 type Keys<'a> = BTreeMap<NodeId, Vec<&'a str>>;
 
@@ -125,7 +113,13 @@ impl Task for SshClient {
     async fn run(&mut self) -> anyhow::Result<()> {
         // `inventory --ssh-config` reports such a directory to those who need the files.
         let Ok(files) = SshFiles::of(&self.options.state) else { return Ok(()) };
-        let files = EmptyAtEnd(files);
+        // Without a node, the keys would go out of date. The files are emptied and not removed, because `ssh` fails if a
+        // file disappears between its search and its opening.
+        let files = DropGuard::new(files, |files| {
+            if let Err(error) = files.write(&Texts::default()) {
+                tracing::warn!("{error:#}");
+            }
+        });
         let mut written = Texts::default();
         let mut before = Addresses::new();
         // A machine whose node has crashed or is restarting still runs sshd, so it stays while its keys are known.
@@ -141,11 +135,11 @@ impl Task for SshClient {
                 let claims_of = |members| claims(members, &self.options, &self.swarm, configuration);
                 let claims = with_offline(claims_of(&live), claims_of(&seen));
                 let machines = machines(&claims, &keys, configuration, self.options.address, &before);
-                let texts = texts(&machines, configuration, &files.0.known_hosts);
+                let texts = texts(&machines, configuration, &files.known_hosts);
                 before =
                     machines.iter().map(|(name, machine)| ((*name).to_owned(), machine.number)).collect();
                 if texts != written {
-                    match files.0.write(&texts) {
+                    match files.write(&texts) {
                         Ok(()) => written = texts,
                         Err(error) => tracing::warn!("{error:#}"),
                     }

@@ -1,5 +1,7 @@
 //! Runs the fitness check and the writer of faults of several nodes, in paused time.
 
+use std::assert_matches;
+
 use fabric::swarm::MemberInfo;
 use model::event::Record;
 use tokio::sync::broadcast::Receiver;
@@ -88,7 +90,7 @@ async fn a_sick_node_steps_back_and_is_reported_until_it_recovers() {
     sick.find(FaultSource::Room, Some(Fault::StoreFull));
     assert!(becomes(&sick.fitness, 1, |fitness| fitness.standing == Standing::Reserve).await);
     assert!(stays(&sick.fitness, 3600, |fitness| !fitness.serves()).await);
-    assert!(matches!(sick.event(), Some(Event::SteppedBack { faults, .. }) if faults == ["store-full"]));
+    assert_matches!(sick.event(), Some(Event::SteppedBack { faults, .. }) if faults == ["store-full"]);
     assert_eq!(reports.read().await.of(&serving(1)).unwrap().faults, [Fault::StoreFull]);
     assert_eq!(swarm.writes(), 1);
 

@@ -11,7 +11,7 @@ use operator::marks::Generations;
 use serde::{Deserialize, Serialize};
 
 /// The age at which an end needs a new record, a day before the old one expires.
-const RENEW: Duration = MAX_AGE.saturating_sub(Duration::from_secs(24 * 3600));
+const RENEW: Duration = MAX_AGE.saturating_sub(Duration::from_hours(24));
 
 /// A record which says that a machine has booted while its mark had this generation.
 #[derive(Debug)]

@@ -87,7 +87,7 @@ async fn check_move(clients: Reader<ForeignClients>, grace: Duration) {
 
 #[tokio::test(start_paused = true)]
 async fn the_old_port_becomes_free_after_ten_minutes() {
-    check_move(Writer::default().reader(), Duration::from_secs(10 * 60)).await;
+    check_move(Writer::default().reader(), Duration::from_mins(10)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -95,7 +95,7 @@ async fn the_old_port_stays_for_six_hours_if_an_installer_may_use_it() {
     let clients = Writer::<ForeignClients>::default();
     let installer = ObjectId(Hash::of(b"installer"));
     clients.modify(|all| all.insert([192, 0, 2, 7].into(), installer, std::time::Instant::now()));
-    check_move(clients.reader(), Duration::from_secs(6 * 3600)).await;
+    check_move(clients.reader(), Duration::from_hours(6)).await;
 }
 
 #[tokio::test(start_paused = true)]

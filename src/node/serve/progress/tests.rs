@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use fleet::facts::{FailureKind, LastStep};
 use model::identity::admission::Request;
 use pxe::files::Service;
@@ -17,7 +19,7 @@ fn a_machine_that_waits_for_its_turn_has_not_failed() {
     let now = Instant::now();
     record(&mut boots, &dhcp(MAC, "bios-ipxe", Stage::Ack, 30), now);
     let event = record(&mut boots, &file(30, "boot/ab/kernel", 0, Status::ServiceUnavailable), now);
-    assert!(matches!(&event, Some(Event::BootStage { stage, .. }) if stage == "script"), "{event:?}");
+    assert_matches!(&event, Some(Event::BootStage { stage, .. }) if stage == "script");
     assert_eq!(boots.status(now)[0].stage, "script");
     let BootProgress { stage, failure, .. } = &boots.0[MAC].progress;
     assert_eq!((*stage, failure), (BootStage::Script, &None));
@@ -110,7 +112,7 @@ fn a_failed_first_stage_is_an_event_and_in_the_status() {
     for report in ["report/waiting/its id is 3f", "report/release/this machine waits to be admitted, its id"]
     {
         let step = record(&mut boots, &file(30, report, 0, Status::Ok), now);
-        assert!(matches!(&step, Some(Event::BootStage { stage, .. }) if stage == "waiting"), "{step:?}");
+        assert_matches!(&step, Some(Event::BootStage { stage, .. }) if stage == "waiting");
         assert_eq!(record(&mut boots, &file(30, "member/claim/00", 0, Status::NotFound), now), None);
     }
     for (report, stage) in [("report/root/", "first-stage"), ("report/hand-over/", "running")] {

@@ -1,5 +1,7 @@
 //! What the cold start knows beside the signed heads: loaders, restarts, marks, pins, and the operator's own address.
 
+use std::assert_matches;
+
 use fabric::trust::{Head, Loader};
 
 use super::bench::{Bench, EVERY, LISTED_ONLY, listing, set_config};
@@ -84,10 +86,7 @@ fn a_shutdown_of_all_machines_lifts_no_refusal() {
 #[test]
 fn marked_machines_leave_with_a_warning_only_if_they_are_most() {
     let effects = with_marked(3).set(&listing(LISTED_ONLY, &[1]), &[]).unwrap();
-    assert!(
-        matches!(&effects[..], [one] if one.starts_with("m[2-4] would count as unlisted")),
-        "{effects:?}"
-    );
+    assert_matches!(&effects[..], [one] if one.starts_with("m[2-4] would count as unlisted"), "{effects:?}");
     assert_eq!(with_marked(1).set(&listing(LISTED_ONLY, &[1, 2, 3]), &[]).unwrap(), [""; 0]);
 }
 
@@ -96,7 +95,7 @@ fn a_version_stays_that_a_group_without_machines_pins() {
     let bench = Bench::new("group.legacy.image = 'os@2'");
     assert_eq!(bench.keep_one(), ["1", "2", "3"]);
     let removal = bench.plan(Request::RemoveVersions { selector: "os@2".into(), force: false }).unwrap();
-    assert!(matches!(removal.epilogue(), [note] if note.to_string().contains("pin os@2")), "{removal:?}");
+    assert_matches!(removal.epilogue(), [note] if note.to_string().contains("pin os@2"), "{removal:?}");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! What `rollout back`, `config undo` and a repeated job do after somebody has taken a change back.
 
+use std::assert_matches;
+
 use rollout::{ALL, CONFIG};
 
 use crate::author::{Approver, Author};
@@ -82,7 +84,7 @@ fn a_job_does_not_repeat_waves_that_an_operator_has_taken_back() {
         bench.set(&files("all.vars.b = 2"), &[]).unwrap();
         outdated(propose(&bench, &format!("{HARMFUL}\nall.vars.b = 2"), None));
         let own = bench.plan(in_waves(&format!("{HARMFUL}\nall.vars.b = 2"))).unwrap();
-        assert!(matches!(own.questions.as_slice(), [Question::SignUndoing(_)]), "{:?}", own.questions);
+        assert_matches!(own.questions.as_slice(), [Question::SignUndoing(_)], "{:?}", own.questions);
     }
 }
 

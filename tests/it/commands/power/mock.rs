@@ -106,6 +106,7 @@ pub fn server(operator: &Operator, certificate: &str, tls: Tls) -> Arc<ServerCon
         certificate[12] = 1;
     }
     let version = if tls == Tls::New { &rustls::version::TLS13 } else { &rustls::version::TLS12 };
+    #[expect(deprecated, reason = "a BMC has no post-quantum key exchange")]
     let provider = rustls::crypto::ring::default_provider();
     let key = provider.key_provider.load_private_key(PrivatePkcs8KeyDer::from(key).into()).unwrap();
     let key = SingleCertAndKey::from(CertifiedKey::new(vec![certificate.into()], key));

@@ -7,6 +7,8 @@ mod kea;
 mod property;
 mod warewulf;
 
+use std::assert_matches;
+
 use super::operator::{Operator, has};
 
 const LIST: &str = include_str!("import/machines.csv");
@@ -27,7 +29,7 @@ fn import_with(operator: &Operator, name: &str, content: impl AsRef<[u8]>, optio
     operator.write(name, content);
     let output = operator.run(&[&["config", "import", name], options].concat());
     let [text, messages] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
-    assert!(matches!(output.status.code(), Some(0 | 1)), "{messages}");
+    assert_matches!(output.status.code(), Some(0 | 1), "{messages}");
     assert!(!text.contains("hunter2") && !messages.contains("hunter2"), "{text}{messages}");
     operator.write("imported.toml", &text);
     operator.done(&["config", "check", "imported.toml"]);

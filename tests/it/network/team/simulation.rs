@@ -5,6 +5,7 @@
 
 mod commands;
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use config::configuration::Configuration;
@@ -136,7 +137,7 @@ impl World {
         if let Err(error) =
             add_content(&self.store, &mut heads, &self.operators[0].trust_root(), &publication)
         {
-            assert!(matches!(error.downcast_ref(), Some(Refusal::Outdated { .. })), "{error:#}");
+            assert_matches!(error.downcast_ref(), Some(Refusal::Outdated { .. }), "{error:#}");
             self.history.push("  that is outdated".into());
             self.reached.insert("a command that is outdated");
             return;

@@ -76,7 +76,7 @@ impl Page {
             let place = format!("{}:{number}", self.name);
             let content = line.trim_start();
             let indent = &line[..line.len() - content.len()];
-            let unindented = |line: &str| format!("{}\n", line.strip_prefix(indent).unwrap_or(line));
+            let unindented = |line: &str| format!("{}\n", line.trim_prefix(indent));
             if content.starts_with("```") || content.starts_with("~~~") {
                 let (fence, language) = content.split_at(3);
                 let inside = lines.by_ref().take_while(|(line, _)| line.trim() != fence);

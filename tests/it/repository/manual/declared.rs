@@ -35,7 +35,7 @@ fn tests_in(file: &str, text: &str) -> Vec<Test> {
             if let Some(reason) = line.strip_prefix("#[ignore") {
                 ignored = Some(reason.trim_matches([' ', '=', '"', ']']).to_owned());
             }
-        } else if let Some(declared) = line.strip_prefix("async ").unwrap_or(line).strip_prefix("fn ") {
+        } else if let Some(declared) = line.trim_prefix("async ").strip_prefix("fn ") {
             if is_test {
                 let name = declared.split('(').next().unwrap_or_default();
                 tests.push(Test { file: file.to_owned(), name: name.to_owned(), ignored });

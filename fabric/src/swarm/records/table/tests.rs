@@ -1,6 +1,8 @@
 mod eviction;
 mod reboots;
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -228,10 +230,10 @@ fn long_keys_and_values_are_refused() {
     let mut table = Table::new(signer(1));
     let long = NewRecord { key: vec![1; 65], ..new(1, 1) };
     let (batches, result) = table.put(vec![long, new(2, 2)], now);
-    assert!(matches!(result, Err(RecordError::TooLong { what: "key", .. })));
+    assert_matches!(result, Err(RecordError::TooLong { what: "key", .. }));
     assert_eq!(batches.len(), 1, "the others are written");
     let long = NewRecord { value: vec![0; 257], ..new(1, 1) };
-    assert!(matches!(table.put(vec![long], now).1, Err(RecordError::TooLong { what: "value", .. })));
+    assert_matches!(table.put(vec![long], now).1, Err(RecordError::TooLong { what: "value", .. }));
 }
 
 #[test]

@@ -46,7 +46,7 @@ fn the_same_client_gets_the_same_address_in_every_boot_stage() {
     let first = bench.lease(|kind| fixtures::bios_pxe(kind, MAC));
     assert_eq!(bench.lease(|kind| fixtures::bios_ipxe(kind, MAC)), first);
     assert_eq!(bench.lease(client), first);
-    bench.wait(Duration::from_secs(3 * 3600));
+    bench.wait(Duration::from_hours(3));
     assert_eq!(bench.lease(client), first, "also after its lease is over");
 }
 

@@ -1,5 +1,7 @@
 //! libblkid judges erasing: where `wipefs` sees a signature that we did not write, nothing is erased without its code.
 
+use std::assert_matches;
+
 use super::others::{FORMATS, MD, make_md, shell, signatures, write};
 use super::*;
 
@@ -32,7 +34,7 @@ impl Machine {
         let report = self.attempt(fields);
         assert!(!report.contains("a: new") && self.signatures() == theirs, "{name} on {device}: {report}");
         let refused = crate::disk::check(&self.disk.parse().unwrap(), false).unwrap_err();
-        assert!(matches!(refused.downcast_ref(), Some(crate::disk::DiskError::NotEmpty { .. })), "{name}");
+        assert_matches!(refused.downcast_ref(), Some(crate::disk::DiskError::NotEmpty { .. }), "{name}");
         self.reboot();
         permission(&report).to_owned()
     }
@@ -62,7 +64,7 @@ fn no_content_counts_as_former(kind: &str, is_in_partition: bool) {
         assert_eq!(machine.attempt(&format!("{fields}; {erase}")), made, "{name}");
         machine.reboot();
         // No remnant of it makes the new scratch look changed.
-        assert!(matches!(machine.content(), Content::Scratch { change: None, .. }), "{name}");
+        assert_matches!(machine.content(), Content::Scratch { change: None, .. }, "{name}");
     });
 }
 

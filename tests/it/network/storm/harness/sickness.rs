@@ -160,7 +160,7 @@ impl Site {
 
     /// Takes away the clone of the machine `name`, or that machine if it is the clone. The original is then healthy.
     pub(super) fn remove_clone(&mut self, name: &str) {
-        let original = name.strip_suffix(CLONE).unwrap_or(name);
+        let original = name.trim_suffix(CLONE);
         if self.machines.remove(&format!("{original}{CLONE}")).is_some() {
             let original = self.machine(original);
             original.twin = None;
