@@ -14,9 +14,6 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a benchmark stops where it cannot go on")]
 
-#[path = "../cluster/mod.rs"]
-#[allow(dead_code, unreachable_pub, reason = "what only the tests take")]
-mod cluster;
 #[allow(dead_code, reason = "what only other benchmarks take")]
 mod table;
 
@@ -29,6 +26,7 @@ use cluster::assets::RootKind;
 use cluster::{BOOT_DEADLINE, Boot, Cluster, make_disk};
 use netlab::{Firmware, MachineSpec};
 use table::figure;
+use testkit::cluster;
 
 /// Phases that wait for the network.
 const NETWORK: [&str; 4] = ["link", "release", "boot-blobs", "root"];

@@ -19,9 +19,6 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a benchmark stops at any error")]
 
-#[path = "../cluster/assets.rs"]
-#[allow(dead_code, unreachable_pub, reason = "what only the tests take")]
-mod assets;
 mod cost;
 #[allow(dead_code, reason = "what only other benchmarks take")]
 mod measure;
@@ -38,6 +35,7 @@ use bootfabric::image::{Effort, squashfs_options};
 use cost::Cost;
 use measure::succeed;
 use table::figure_of;
+use testkit::cluster::assets;
 
 const PACKAGES: &str = "systemd-sysv,udev,dbus,iproute2,kmod,login,openssh-server,gcc,g++,clang,python3,git,vim,cmake,linux-headers-amd64";
 /// The file in which one line changes.

@@ -6,9 +6,6 @@
 //! For IPv6, the configuration has `ipv4 = false`. The emulated firmware needs a pause of 3 s before HTTP boot over
 //! IPv6, which the times include.
 
-#[path = "../cluster/mod.rs"]
-#[allow(dead_code, unreachable_pub, reason = "what only the tests take")]
-mod cluster;
 #[allow(dead_code, reason = "what only other benchmarks take")]
 mod table;
 
@@ -19,6 +16,7 @@ use anyhow::{Context, ensure};
 use cluster::assets::RootKind;
 use cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode};
 use netlab::{Firmware, MachineSpec, Uefi, UefiBoot};
+use testkit::cluster;
 
 /// The images of the tests have this subnet.
 const WITHOUT_IPV4: &str = "ipv4 = false\nsubnet.'10.77.0.0/22'.ipv6 = 'fd65::/64'\n";

@@ -13,9 +13,6 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a benchmark stops at any error")]
 
-#[path = "../it/support/parts.rs"]
-#[allow(dead_code, reason = "what only the tests take")]
-mod parts;
 #[allow(dead_code, reason = "what only other benchmarks take")]
 mod table;
 
@@ -23,6 +20,7 @@ use std::fs;
 use std::time::Instant;
 
 use serde_json::Value;
+use testkit::parts;
 
 use crate::parts::{User, done};
 

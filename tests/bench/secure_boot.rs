@@ -6,9 +6,6 @@
 //! `cargo bench --bench secure_boot`. Needs root, QEMU and `tests/assets.sh`. No kexec is needed in either
 //! boot.
 
-#[path = "../cluster/mod.rs"]
-#[allow(dead_code, unreachable_pub, reason = "what only the tests take")]
-mod cluster;
 #[allow(dead_code, reason = "what only other benchmarks take")]
 mod table;
 
@@ -19,6 +16,7 @@ use anyhow::Context;
 use cluster::assets::RootKind;
 use cluster::{Boot, Cluster};
 use netlab::{Firmware, MachineSpec, Uefi};
+use testkit::cluster;
 
 fn main() -> anyhow::Result<()> {
     let program =

@@ -48,9 +48,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a benchmark stops at any error")]
 
 mod arena;
-#[path = "../cluster/mod.rs"]
-#[allow(dead_code, unreachable_pub, reason = "what only the tests take")]
-mod cluster;
 mod counts;
 mod crowd;
 mod crowd_tables;
@@ -65,6 +62,7 @@ mod wire;
 
 use arena::{Case, Crowd};
 use rivals::Rival;
+use testkit::cluster;
 use udpcast::Tuning;
 
 const MIB: u64 = 1024 * 1024;

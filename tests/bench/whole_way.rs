@@ -19,9 +19,6 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a benchmark stops at any error")]
 
-#[path = "../cluster/assets.rs"]
-#[allow(dead_code, unreachable_pub, reason = "what only the tests take")]
-mod assets;
 #[allow(dead_code, reason = "what only other benchmarks take")]
 mod measure;
 #[allow(dead_code, reason = "what only other benchmarks take")]
@@ -47,6 +44,7 @@ use measure::succeed;
 use netlab::{Event, Host, Lab, LinkShape, Process, wait_until};
 use serde_json::Value;
 use tempfile::TempDir;
+use testkit::cluster::assets;
 
 /// Longest time for one step of all machines.
 const DEADLINE: Duration = Duration::from_secs(300);

@@ -8,7 +8,7 @@
 //! | `network` | real nodes in network namespaces |
 //! | `vm` | QEMU |
 //!
-//! `support` and `cluster` have what they share. They are one test program, because each would link for many seconds.
+//! The crate `testkit` has what they share. They are one test program, because each would link for many seconds.
 //! `.config/nextest.toml` chooses by the names of these modules how many tests may run at once.
 
 #![allow(
@@ -21,10 +21,7 @@
 )]
 
 mod builds;
-#[path = "../cluster/mod.rs"]
-mod cluster;
 mod commands;
 mod network;
 mod repository;
-mod support;
 mod vm;

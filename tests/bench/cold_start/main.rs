@@ -27,9 +27,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a benchmark stops at any error")]
 #![allow(clippy::cast_precision_loss, reason = "figures have three digits")]
 
-#[path = "../../cluster/assets.rs"]
-#[allow(dead_code, unreachable_pub, reason = "what only the tests take")]
-mod assets;
 #[path = "../boot_server.rs"]
 mod boot_server;
 mod boot_set;
@@ -59,6 +56,7 @@ use fabric::id::ObjectId;
 use fabric::trust::Release;
 use field::{Run, Setup};
 use table::figure_of;
+use testkit::cluster::assets;
 
 fn main() -> anyhow::Result<()> {
     let number =

@@ -22,9 +22,6 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a benchmark stops at any error")]
 
-#[path = "../../cluster/assets.rs"]
-#[allow(dead_code, unreachable_pub, reason = "what only the tests take")]
-mod assets;
 #[path = "../boot_server.rs"]
 mod boot_server;
 mod fabric_side;
@@ -43,6 +40,7 @@ use bootfabric::image::Effort;
 use fabric_side::{Boot, FabricSide};
 use live_boot::LiveBoot;
 use table::{figure, figure_of, median};
+use testkit::cluster::assets;
 
 /// A root, and the links that it travels over.
 struct Scenario {

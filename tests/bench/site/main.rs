@@ -1,6 +1,6 @@
 //! Measures what a large site costs its operator and its machines, at two sizes and beside the last release.
 //!
-//! The site is that of `tests/it/support/site.rs`. One of its machines runs the real agent, and [`others`]
+//! The site is that of `tests/kit/large_site.rs`. One of its machines runs the real agent, and [`others`]
 //! writes the states of the rest.
 //!
 //! The site is a private fabric with shuffled names, racks, BMCs, rails, variables, a secret, and a
@@ -34,12 +34,7 @@ mod cost;
 #[allow(dead_code, reason = "what only other benchmarks take")]
 mod measure;
 mod others;
-#[path = "../../it/support/parts.rs"]
-#[allow(dead_code, reason = "what only the tests take")]
-mod parts;
 mod probe;
-#[path = "../../it/support/site.rs"]
-mod site;
 #[path = "../table.rs"]
 #[allow(dead_code, reason = "what only other benchmarks take")]
 mod table;
@@ -49,6 +44,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
+use testkit::large_site as site;
+use testkit::parts;
 
 use crate::booted::{program, setting};
 use crate::cluster::{Cluster, FILES, FIRST_NOTE};

@@ -5,16 +5,15 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 use std::time::Instant;
 
-use netlab::wait_until;
 use serde_json::{Value, json};
 
 use crate::network::configuration::operator::has;
 use crate::network::foreign_images::script;
 use crate::network::page::explain::boot;
-use crate::network::released::NEW;
-use crate::network::released::operator::{ORIGIN, Operator, PARTS, each, get};
-use crate::support::dhcp_lab::{CLIENTS, Farm, Link, PATIENCE, RETRY};
-use crate::support::parts::{KERNEL, refused, run};
+use testkit::link::{CLIENTS, Farm, Link, RETRY};
+use testkit::operator::{ORIGIN, Operator, PARTS, each, get};
+use testkit::parts::{KERNEL, refused, run};
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// The options of `image build` for the files of [`make_parts`].
 pub(crate) const ARM: &str = "--arch arm64 --root arm/root --kernel arm/kernel --modules virtio_net --program arm/init \
@@ -26,7 +25,7 @@ const N7: &str = "02:bf:00:00:00:07";
 
 /// Returns an operator with a new fabric, and with parts for both architectures.
 fn operator(directory: &std::path::Path) -> anyhow::Result<Operator> {
-    let operator = Operator::new(NEW, directory.join("operator"))?;
+    let operator = Operator::new(this_program(), directory.join("operator"))?;
     operator.make_parts()?;
     make_parts(&operator)?;
     operator.done("init")?;
@@ -35,7 +34,7 @@ fn operator(directory: &std::path::Path) -> anyhow::Result<Operator> {
 
 /// Makes the parts for arm64 in `arm`. Their kernel has pages of 64 KiB.
 pub(crate) fn make_parts(operator: &Operator) -> anyhow::Result<()> {
-    let arm = Operator::new(NEW, operator.path("arm"))?;
+    let arm = Operator::new(this_program(), operator.path("arm"))?;
     arm.make_parts()?;
     let mut program = fs::read(arm.path("init"))?;
     program[18] = 183;
@@ -94,7 +93,7 @@ fn a_part_for_the_other_architecture_is_refused_with_its_name() -> anyhow::Resul
         );
         refused(
             &Command::new("unshare")
-                .args(["-m", "sh", "-c", &line, NEW])
+                .args(["-m", "sh", "-c", &line, this_program()])
                 .current_dir(&operator.directory)
                 .output()
                 .unwrap(),
@@ -222,7 +221,7 @@ fn a_machine_is_told_that_it_has_no_release_and_then_gets_its_own_from_every_nod
     let origin = operator.up(&link, "origin", 1)?;
     let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
     let offers = |options, file: &str| {
-        wait_until(file, PATIENCE, || {
+        eventually(file, TIMEOUT, || {
             farm.send(9, 1, Ipv4Addr::UNSPECIFIED, options).unwrap();
             farm.next(Instant::now() + RETRY).filter(|offer| offer.file.ends_with(file))
         })
@@ -242,7 +241,7 @@ fn a_machine_is_told_that_it_has_no_release_and_then_gets_its_own_from_every_nod
     // The loader of an image that no machine boots is on no other node before somebody asks for it.
     operator.done(&format!("image build --name unused {ARM}"))?;
     let x86 = id_of(&operator, "os")?;
-    let pc = operator.boot(NEW.as_ref(), &link.host("pc", "10.77.0.2/22")?, 2, &x86, false)?;
+    let pc = operator.boot(this_program().as_ref(), &link.host("pc", "10.77.0.2/22")?, 2, &x86, false)?;
     script(&n7, pc.address, N7, &x86)?;
     assert_eq!(get(&n7, pc.address, "/ipxe-arm64.efi")?, ("200".into(), b"loader".into()));
 
@@ -263,11 +262,9 @@ fn a_rollout_of_a_mixed_group_names_the_missing_release() -> anyhow::Result<()> 
     [PARTS, ARM, PARTS].iter().try_for_each(|parts| build(&operator, parts).map(drop))?;
     let origin = operator.up(&link, "origin", 1)?;
     let pc = link.host("pc", "10.77.0.2/22")?;
-    let _pc = operator.boot(NEW.as_ref(), &pc, 2, &id_of(&operator, "os@1")?, false)?;
+    let _pc = operator.boot(this_program().as_ref(), &pc, 2, &id_of(&operator, "os@1")?, false)?;
     let kernel = format!("/boot/{}/kernel", id_of(&operator, "os@1/arm64")?);
-    wait_until("the kernel", PATIENCE, || {
-        get(&origin.host, ORIGIN, &kernel).ok().filter(|it| it.0 == "200")
-    })?;
+    eventually("the kernel", TIMEOUT, || get(&origin.host, ORIGIN, &kernel).ok().filter(|it| it.0 == "200"))?;
     boot(&link, &Farm::new(&link.host("clients", CLIENTS)?)?, 7, PXE, &[&kernel])?;
     operator.wait(&format!("explain {N7}"), |it| it["machine"]["image"] == "os 1")?;
     operator.wait("explain pc", |it| it["machine"]["state"] == "running")?;

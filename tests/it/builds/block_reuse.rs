@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use crate::commands::wrong_files::{operator, words};
 use crate::network::configuration::operator::{Operator, failed, has};
-use crate::support::parts::run;
-use crate::support::small_disk::small_disk;
+use testkit::parts::run;
+use testkit::small_disk::small_disk;
 
 const OPTIONS: &str = "--kernel kernel --modules virtio --no-shell --fast --program /bin/busybox";
 /// Bytes of the file that never changes.

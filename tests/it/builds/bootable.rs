@@ -6,8 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use serde_json::Value;
-
-use crate::support::parts::{KERNEL, User, refused, run};
+use testkit::parts::{KERNEL, User, refused, run};
 
 /// The lines that matter in the configuration of Rocky Linux 8's kernel.
 const EL8: &str =
@@ -31,10 +30,10 @@ struct Bench(User);
 impl Bench {
     fn new(config: &str) -> Self {
         let bench = Self(User::new());
-        crate::support::parts::make(&bench.path(""));
+        testkit::parts::make(&bench.path(""));
         bench.write(&format!("kernel/boot/config-{KERNEL}"), config);
         bench.write("root/usr/lib/systemd/systemd", "#!/bin/sh\n");
-        crate::support::parts::done(&bench.run(&["init"]));
+        testkit::parts::done(&bench.run(&["init"]));
         bench
     }
 
@@ -69,7 +68,7 @@ impl Bench {
 }
 
 fn json(output: &Output) -> Value {
-    crate::support::parts::done(output);
+    testkit::parts::done(output);
     serde_json::from_slice(&output.stdout).unwrap()
 }
 

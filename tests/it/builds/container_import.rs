@@ -6,7 +6,8 @@ use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::parts::run;
+use testkit::parts::run;
+use testkit::this_program;
 
 /// A fabric, and the parts of an image beside its root.
 struct Bench {
@@ -16,7 +17,7 @@ struct Bench {
 impl Bench {
     fn new() -> Self {
         let bench = Self { dir: tempfile::tempdir().unwrap() };
-        crate::support::parts::make(bench.dir.path());
+        testkit::parts::make(bench.dir.path());
         run(&mut bench.bootfabric(&["init"]));
         bench
     }
@@ -26,7 +27,7 @@ impl Bench {
     }
 
     fn bootfabric(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_bootfabric"));
+        let mut command = Command::new(this_program());
         command.args(args).arg("--json").arg("--fabric").arg(self.path("fabric"));
         command
     }
@@ -287,7 +288,7 @@ fn an_image_is_the_same_for_any_user() {
 
     // A program that other users can run, and a directory for them.
     let program = bench.path("bootfabric");
-    fs::copy(env!("CARGO_BIN_EXE_bootfabric"), &program).unwrap();
+    fs::copy(this_program(), &program).unwrap();
     let home = bench.path("nobody");
     fs::create_dir(&home).unwrap();
     std::os::unix::fs::chown(&home, Some(65534), Some(65534)).unwrap();

@@ -6,11 +6,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use crate::cluster::assets::Assets;
-use crate::support::parts::{self, KERNEL, done, refused, run};
+use testkit::cluster::assets::Assets;
+use testkit::parts::{self, KERNEL, done, refused, run};
+use testkit::this_program;
 use vendor::{PASSWORD, Repository, package, write};
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_bootfabric");
 
 /// A directory with a fabric, a small `kernel` and a small `root`.
 struct Bench(tempfile::TempDir);
@@ -29,7 +28,7 @@ impl Bench {
     }
 
     fn run(&self, arguments: &[&str]) -> Output {
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(this_program());
         command.args(arguments).args(["--fabric", "fabric"]).env("no_proxy", "127.0.0.1");
         command.current_dir(self.0.path()).output().unwrap()
     }
@@ -61,7 +60,7 @@ impl Bench {
 
     /// Gives the kernel real modules, and the root a vendor's: a new network driver, one that is none, and a replacement.
     fn add_real_modules(&self) {
-        let real = Assets::find(Path::new(PROGRAM)).unwrap().kernel().unwrap();
+        let real = Assets::find(Path::new(this_program())).unwrap().kernel().unwrap();
         self.shell(&format!(
             "mkdir -p real; real() {{ xz -dcf $(find {}/lib/modules/ -name $1.ko -o -name $1.ko.xz) >real/$1.ko; echo real/$1.ko; }}
              tree=kernel/lib/modules/{KERNEL} own=root/lib/modules/{KERNEL}/updates/dkms

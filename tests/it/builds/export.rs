@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use netlab::wait_until;
-
-use crate::support::parts::{KERNEL, run};
-use crate::support::small_disk::{small_disk, small_overlay};
+use testkit::parts::{KERNEL, run};
+use testkit::small_disk::{small_disk, small_overlay};
+use testkit::{eventually, this_program};
 
 /// Deadline for events that come at once.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -24,7 +23,7 @@ struct Bench {
 impl Bench {
     fn new() -> Self {
         let bench = Self { dir: tempfile::tempdir().unwrap() };
-        crate::support::parts::make(bench.dir.path());
+        testkit::parts::make(bench.dir.path());
         for dir in ["dev", "proc", "run", "sys", "tmp", "etc", "srv/deep/er"] {
             fs::create_dir_all(bench.path("root").join(dir)).unwrap();
         }
@@ -70,7 +69,7 @@ impl Bench {
     }
 
     fn bootfabric(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_bootfabric"));
+        let mut command = Command::new(this_program());
         command.args(args).arg("--json").arg("--fabric").arg(self.path("fabric"));
         command
     }
@@ -286,11 +285,11 @@ fn a_killed_export_leaves_nothing() {
         let written = io.lines().find_map(|line| line.strip_prefix("wchar: "))?.parse::<u64>().ok()?;
         (written > 1 << 20).then(|| pid.trim().to_owned())
     };
-    let tool = wait_until("a part is written", DEADLINE, written).unwrap();
+    let tool = eventually("a part is written", DEADLINE, written).unwrap();
     export.kill().unwrap();
     export.wait().unwrap();
     let ended = || (!Path::new(&format!("/proc/{tool}")).exists()).then_some(());
-    wait_until("what wrote it ends", DEADLINE, ended).unwrap();
+    eventually("what wrote it ends", DEADLINE, ended).unwrap();
     assert_eq!(names(&bench.path("out")), Vec::<String>::new());
     run(&mut bench.export(&["test"], "out/test.tar"));
     assert_eq!(names(&bench.path("out")), ["test.tar"]);
@@ -350,18 +349,18 @@ fn a_killed_shell_leaves_nothing() {
             is_it.then_some(path)
         })
     };
-    let inside = wait_until("the command sleeps", DEADLINE, sleeping).unwrap();
+    let inside = eventually("the command sleeps", DEADLINE, sleeping).unwrap();
     let blob = Command::new("losetup").args(["-l", "-n", "-O", "BACK-FILE"]).output().unwrap().stdout;
     let own = |list: &[u8]| String::from_utf8_lossy(list).contains(bench.dir.path().to_str().unwrap());
     assert!(own(&blob) && inside.join("root/srv/ready").exists());
     shell.kill().unwrap();
     shell.wait().unwrap();
-    wait_until("it ends", DEADLINE, || sleeping().is_none().then_some(())).unwrap();
+    eventually("it ends", DEADLINE, || sleeping().is_none().then_some(())).unwrap();
     let released = || {
         let list = Command::new("losetup").args(["-l", "-n", "-O", "BACK-FILE"]).output().unwrap().stdout;
         (!own(&list)).then_some(())
     };
-    wait_until("the loop device goes", DEADLINE, released).unwrap();
+    eventually("the loop device goes", DEADLINE, released).unwrap();
     assert_eq!(bench.images(), before);
     let next = bench.shell(&["--discard"], "test ! -e /etc/new");
     assert!(next.status.success(), "{next:?}");
@@ -380,7 +379,7 @@ fn a_shell_on_a_full_disk_leaves_nothing_but_its_work() {
     run(Command::new("cp").arg("-a").arg(bench.path("fabric")).arg(&small));
     let fabric = small.join("fabric");
     let state = || {
-        let mut ls = Command::new(env!("CARGO_BIN_EXE_bootfabric"));
+        let mut ls = Command::new(this_program());
         let images = run(ls.args(["image", "ls", "--json", "--fabric"]).arg(&fabric)).stdout;
         let mut files = Vec::new();
         let mut open = vec![fabric.clone()];
@@ -396,20 +395,20 @@ fn a_shell_on_a_full_disk_leaves_nothing_but_its_work() {
     // The first has no room for its changes, the second leaves too little for the new version.
     let dd = "/bin/busybox dd if=/dev/urandom of=/srv/noise bs=1M";
     let shell = |options: &[&str], script: &str| {
-        let mut shell = Command::new(env!("CARGO_BIN_EXE_bootfabric"));
+        let mut shell = Command::new(this_program());
         shell.args(["image", "shell", "test", "--fabric"]).arg(&fabric).args(options);
         shell.args(["--", "/bin/busybox", "sh", "-euc", script]).output().unwrap()
     };
-    let message = crate::support::parts::refused(&shell(&[], &format!("{dd} count=100")));
+    let message = testkit::parts::refused(&shell(&[], &format!("{dd} count=100")));
     assert!(message.contains("its changes are discarded"), "{message}");
     assert_eq!(state(), before);
 
-    let message = crate::support::parts::refused(&shell(&[], &format!("echo work >/etc/new; {dd} count=12")));
+    let message = testkit::parts::refused(&shell(&[], &format!("echo work >/etc/new; {dd} count=12")));
     assert!(message.contains("No space left on device"), "{message}");
     assert_eq!(state().0, before.0);
     let name = message.split("--resume ").nth(1).unwrap().trim();
-    crate::support::parts::refused(&shell(&["--resume", name], "false"));
-    crate::support::parts::done(&shell(&["--resume", name], "/bin/busybox rm /srv/noise"));
+    testkit::parts::refused(&shell(&["--resume", name], "false"));
+    testkit::parts::done(&shell(&["--resume", name], "/bin/busybox rm /srv/noise"));
     assert_eq!(shell(&["--discard"], "/bin/busybox cat /etc/new").stdout, b"work\n");
     assert_eq!(names(&fabric.join("store/shells")), [""; 0]);
 }
@@ -427,11 +426,11 @@ fn a_shell_in_a_container_saves_resumes_and_notices_a_full_disk() {
 
     // No version can be made of a root without an init, so the changes are kept.
     let script = "echo work >/etc/new; /bin/busybox rm -r /srv/deep /sbin/init";
-    let message = crate::support::parts::refused(&bench.shell(&[], script));
+    let message = testkit::parts::refused(&bench.shell(&[], script));
     let name = message.split("--resume ").nth(1).expect(&message).split_whitespace().next().unwrap();
     let script = "echo '#!/bin/sh' >/sbin/init; /bin/busybox chmod 755 /sbin/init";
     let saved = bench.shell(&["--resume", name], script);
-    crate::support::parts::done(&saved);
+    testkit::parts::done(&saved);
     let saved: serde_json::Value = serde_json::from_slice(&saved.stdout).unwrap();
     assert_eq!(saved["changes"], serde_json::json!({"added": 1, "changed": 1, "removed": 1}));
     let seen = bench.shell(&["--discard"], "test ! -e /srv/deep; /bin/busybox cat /etc/new");
@@ -447,7 +446,7 @@ fn a_shell_in_a_container_saves_resumes_and_notices_a_full_disk() {
     shell.stdout.as_mut().unwrap().read_exact(&mut [0; 6]).unwrap();
     fs::write(fabric.join("filler"), vec![1; 64 << 20]).unwrap_err();
     shell.stdin.take().unwrap().write_all(b"\n").unwrap();
-    let message = crate::support::parts::refused(&shell.wait_with_output().unwrap());
+    let message = testkit::parts::refused(&shell.wait_with_output().unwrap());
     assert!(message.contains("is its disk full?"), "{message}");
     fs::remove_file(fabric.join("filler")).unwrap();
     assert_eq!(bench.images(), before);
@@ -473,7 +472,7 @@ fn a_small_change_in_a_shell_is_a_small_download() {
     build.args(["--modules", "virtio", "--no-root-modules", "--no-shell", "--program", "/bin/busybox"]);
     build.arg("--loader").arg(format!("snponly.efi={}", bench.path("loader").display()));
     run(build.arg(bench.path("root.tar")).arg("--kernel").arg(bench.path("kernel")));
-    crate::support::parts::done(&bench.shell(&[], "echo changed > /etc/one"));
+    testkit::parts::done(&bench.shell(&[], "echo changed > /etc/one"));
     let diff = run(&mut bench.bootfabric(&["image", "diff", "test@2", "test@3"]));
     let diff: serde_json::Value = serde_json::from_slice(&diff.stdout).unwrap();
     let root = diff["blobs"].as_array().unwrap().iter().find(|blob| blob["role"] == "root").unwrap();

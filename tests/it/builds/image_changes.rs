@@ -3,12 +3,13 @@
 use std::process::Output;
 
 use anyhow::{Context, ensure};
-use netlab::wait_until;
 use serde_json::Value;
 
 use crate::network::configuration::script;
-use crate::support::dhcp_lab::*;
-use crate::support::parts;
+use testkit::TIMEOUT;
+use testkit::link::*;
+use testkit::parts;
+use testkit::{eventually, this_program};
 
 #[test]
 fn images_are_built_released_and_removed_while_the_node_runs() -> anyhow::Result<()> {
@@ -18,7 +19,7 @@ fn images_are_built_released_and_removed_while_the_node_runs() -> anyhow::Result
     let client = link.host("client", "10.77.0.200/22")?;
     let own = link.lab.directory().join("node1.own");
     let attempt = |args: &[&str]| {
-        let mut command = node.host.command(env!("CARGO_BIN_EXE_bootfabric"));
+        let mut command = node.host.command(this_program());
         command.arg("image").args(args).arg("--fabric").arg(&own).arg("--state").arg(own.join("state"));
         command.output()
     };
@@ -54,7 +55,7 @@ fn images_are_built_released_and_removed_while_the_node_runs() -> anyhow::Result
     for (selector, version) in [("test@2", new), ("test@1", old)] {
         image(&["release", selector])?;
         let id = version["id"].as_str().context("no id")?;
-        wait_until("the script names the released version", PATIENCE, || {
+        eventually("the script names the released version", TIMEOUT, || {
             script(&client, &node, "?mac=02:bf:00:00:00:01&uuid=").ok().filter(|text| text.contains(id))
         })?;
     }

@@ -8,9 +8,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, PARTS};
 use crate::repository::manual::block_with;
+use testkit::operator::{Operator, PARTS};
+use testkit::this_program;
 
 /// A small system that uses all fields.
 const RECIPE: &str = r#"
@@ -56,7 +56,7 @@ impl Bench {
         fs::write(bench.path("small.toml"), recipe).unwrap();
         fs::write(bench.path("tool"), "#!/bin/sh\n").unwrap();
         fs::write(bench.path("loader"), "loader").unwrap();
-        let init = Command::new(env!("CARGO_BIN_EXE_bootfabric"))
+        let init = Command::new(this_program())
             .args(["init", "--fabric"])
             .arg(bench.path("fabric"))
             .output()
@@ -68,11 +68,11 @@ impl Bench {
     /// Returns a bench with [`RECIPE`], and an earlier version in which its user has another id.
     fn after_first_version() -> Self {
         let bench = Self::new(RECIPE);
-        let operator = Operator::new(NEW, bench.path("")).unwrap();
+        let operator = Operator::new(this_program(), bench.path("")).unwrap();
         operator.make_parts().unwrap();
         fs::create_dir_all(bench.path("root/etc")).unwrap();
         fs::write(bench.path("root/etc/passwd"), "worker:x:1234:1234::/home/worker:/bin/sh\n").unwrap();
-        let output = operator.bare(&format!("image build {PARTS} --name small --version 0 --fabric fabric"));
+        let output = operator.run(&format!("image build {PARTS} --name small --version 0 --fabric fabric"));
         assert!(output.status.success(), "{output:?}");
         bench
     }
@@ -82,7 +82,7 @@ impl Bench {
     }
 
     fn build(&self, more: &[&str]) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_bootfabric"));
+        let mut command = Command::new(this_program());
         command.args(["image", "build", "--fast"]).arg(self.path("small.toml")).args(more);
         command.args([
             "--json",

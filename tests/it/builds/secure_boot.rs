@@ -4,14 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use netlab::wait_until;
 use serde_json::Value;
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::support::dhcp_lab::{Link, PATIENCE};
-use crate::support::parts::{done, refused, run};
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_bootfabric");
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::link::Link;
+use testkit::parts::{done, refused, run};
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// An operator's computer, with the fabric in its directory `fabric`.
 struct Operator(tempfile::TempDir);
@@ -44,7 +42,7 @@ impl Operator {
     }
 
     fn run(&self, arguments: &[&str]) -> Output {
-        self.command(PROGRAM).args(arguments).output().unwrap()
+        self.command(this_program()).args(arguments).output().unwrap()
     }
 
     fn json(&self, arguments: &[&str]) -> Value {
@@ -61,8 +59,8 @@ impl Operator {
 
     /// Builds the image `os` with a real kernel. No machine boots it, so a small program stands in for ours.
     fn build(&self, root: Option<&Path>, more: &[&str]) -> Output {
-        let assets = Assets::find(Path::new(PROGRAM)).unwrap();
-        let mut build = self.command(PROGRAM);
+        let assets = Assets::find(Path::new(this_program())).unwrap();
+        let mut build = self.command(this_program());
         build.args(["image", "build", "--name", "os", "--modules", "virtio", "--fast", "--no-root-modules"]);
         build.arg(root.map_or_else(|| assets.root(RootKind::Busybox).unwrap(), Path::to_owned));
         build
@@ -216,7 +214,7 @@ fn enrolment_and_revocation_ask_first_and_need_the_kek() {
 #[test]
 fn a_build_names_the_modules_that_will_not_load() {
     let operator = Operator::with_keys();
-    let assets = Assets::find(Path::new(PROGRAM)).unwrap();
+    let assets = Assets::find(Path::new(this_program())).unwrap();
     let modules =
         fs::read_dir(assets.kernel().unwrap().join("lib/modules")).unwrap().next().unwrap().unwrap();
     let extra = operator.path("root/lib/modules").join(modules.file_name()).join("extra");
@@ -259,7 +257,7 @@ fn all_firmware_that_asks_at_once_gets_the_signed_image() -> anyhow::Result<()> 
     let start = |(curl, _): &mut (Command, _)| curl.stderr(Stdio::piped()).spawn().unwrap();
     let running: Vec<_> = clients.iter_mut().map(start).collect();
     for (mut curl, (_, file)) in running.into_iter().zip(clients) {
-        wait_until("the download", 2 * PATIENCE, || curl.try_wait().unwrap())?;
+        eventually("the download", 2 * TIMEOUT, || curl.try_wait().unwrap())?;
         done(&curl.wait_with_output()?);
         assert!(fs::read(file)? == image);
     }

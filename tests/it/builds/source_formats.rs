@@ -5,10 +5,10 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::network::configuration::operator::has;
-use crate::network::released::NEW;
-use crate::network::released::operator::Operator;
-use crate::support::parts::{KERNEL, done, refused, run};
-use crate::support::small_disk::small_disk;
+use testkit::operator::Operator;
+use testkit::parts::{KERNEL, done, refused, run};
+use testkit::small_disk::small_disk;
+use testkit::this_program;
 
 pub(crate) const OPTIONS: &str = "--name x --modules virtio_net --program init --no-shell --no-firmware --fast \
     --loader undionly.kpxe=loader --loader snponly.efi=loader";
@@ -16,7 +16,7 @@ pub(crate) const OPTIONS: &str = "--name x --modules virtio_net --program init -
 /// Returns an operator whose directory has a `root`, a `kernel` of the version `$V`, and what `script` makes.
 pub(crate) fn operator(script: &str) -> anyhow::Result<(tempfile::TempDir, Operator)> {
     let directory = tempfile::tempdir()?;
-    let operator = Operator::new(NEW, directory.path().to_owned())?;
+    let operator = Operator::new(this_program(), directory.path().to_owned())?;
     operator.done("init")?;
     operator.make_parts()?;
     run(Command::new("sh").args(["-ec", script]).env("V", KERNEL).current_dir(&directory));
@@ -100,10 +100,10 @@ fn each_source_keeps_the_health_checks_and_loses_the_state_of_a_machine() -> any
         check(source)?;
     }
     build(&operator, "plain --kernel kernel")?;
-    done(&operator.bare(&format!("image shell x -- busybox sh -ec '{put}'")));
+    done(&operator.run(&format!("image shell x -- busybox sh -ec '{put}'")));
     check("image shell")?;
     // A change of nothing but a check makes a version too.
-    done(&operator.bare(&format!("image shell x -- busybox rm {}", KEPT[0])));
+    done(&operator.run(&format!("image shell x -- busybox rm {}", KEPT[0])));
     assert!(!listing(&operator)?.contains(KEPT[0]));
     Ok(())
 }
@@ -117,7 +117,7 @@ fn a_shell_cannot_change_the_name_servers_of_its_computer() -> anyhow::Result<()
         operator("mkdir etc root/bin root/etc; cp /bin/busybox root/bin; echo '# ours' >etc/resolv.conf")?;
     build(&operator, "root --kernel kernel")?;
     let mut shell = Command::new("unshare");
-    shell.args(["--mount", "sh", "-ec", r#"mount --bind etc /etc; exec "$@""#, "sh", NEW]);
+    shell.args(["--mount", "sh", "-ec", r#"mount --bind etc /etc; exec "$@""#, "sh", this_program()]);
     shell.args(["image", "shell", "x", "--fabric", "home", "--state", "state", "--", "busybox", "sh", "-ec"]);
     shell.arg("busybox cat /etc/resolv.conf; echo '# theirs' >/etc/resolv.conf");
     let output = shell.current_dir(&operator.directory).output()?;
@@ -133,7 +133,7 @@ fn a_tar_that_is_cut_between_members_or_continues_behind_its_end_is_refused() ->
     )?;
     for (source, why) in [("cut.tar", "cut off after `sbin/init`"), ("twice.tar", "tar --concatenate")] {
         has(
-            &crate::support::parts::refused(
+            &testkit::parts::refused(
                 &operator.run(&format!("image build {source} --kernel kernel {OPTIONS}")),
             ),
             &[why],
@@ -177,7 +177,7 @@ os.setxattr("key", "system.posix_acl_access", struct.pack("<I" + "HHi" * 5, 2, 1
         "-c",
         r#"umask 077; exec "$@""#,
         "sh",
-        NEW,
+        this_program(),
         "image",
         "shell",
         "x",

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use crate::builds::source_formats::{OPTIONS, listing, operator};
 use crate::network::configuration::operator::has;
-use crate::network::released::NEW;
-use crate::network::released::operator::Operator;
-use crate::support::parts::{KERNEL, done, refused, run};
+use testkit::operator::Operator;
+use testkit::parts::{KERNEL, done, refused, run};
+use testkit::this_program;
 
 const WITH_SHELL: &str = "mkdir root/bin root/etc; cp /bin/busybox root/bin";
 /// The options that no version passes on.
@@ -105,7 +105,7 @@ fn a_change_in_a_shell_gives_the_first_stage_and_the_notes_of_the_same_change_in
         } else {
             change.split("; cd lib").next().unwrap_or_default()
         };
-        let saved = operator.bare(&format!("image shell x --json -- busybox sh -ec '{change}'"));
+        let saved = operator.run(&format!("image shell x --json -- busybox sh -ec '{change}'"));
         done(&saved);
         let by_shell: Value = serde_json::from_slice(&saved.stdout)?;
         run(Command::new("sh").args(["-ec", change]).current_dir(operator.path("root")));
@@ -130,12 +130,12 @@ fn a_shell_does_not_hide_a_colleagues_version_and_keeps_its_own_work() -> anyhow
     }
     let (_directory, operator) = operator(WITH_SHELL)?;
     operator.done(&format!("image build root --kernel kernel {OPTIONS}"))?;
-    let mut slow = Command::new(NEW);
+    let mut slow = Command::new(this_program());
     slow.args("image shell x --fabric home --state state --version slow -- busybox sh -ec".split(' '));
     slow.arg("echo >/etc/slow; echo ready; read line").current_dir(&operator.directory);
     let mut slow = slow.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     slow.stdout.as_mut().unwrap().read_exact(&mut [0; 6])?;
-    let quick = operator.bare("image shell x --version quick -- busybox touch /etc/quick");
+    let quick = operator.run("image shell x --version quick -- busybox touch /etc/quick");
     slow.stdin.take().unwrap().write_all(b"\n")?;
     let message = refused(&slow.wait_with_output()?);
     done(&quick);
@@ -143,7 +143,7 @@ fn a_shell_does_not_hide_a_colleagues_version_and_keeps_its_own_work() -> anyhow
     assert!(listing(&operator)?.contains("etc/quick"));
 
     let again = message.rsplit("bootfabric ").next().unwrap_or_default().trim();
-    let saved = operator.bare(&format!("{again} -- busybox true"));
+    let saved = operator.run(&format!("{again} -- busybox true"));
     done(&saved);
     has(&String::from_utf8_lossy(&saved.stderr), &["Warning: x@quick has appeared"]);
     assert!(listing(&operator)?.contains("etc/slow"));

@@ -6,10 +6,9 @@ use bootfabric::home::Home;
 use bootfabric::node::config::NodeConfig;
 use serde_json::Value;
 
-use crate::support::dhcp_lab::{Link, Node, PATIENCE, POOL};
-use crate::support::parts::{done, refused};
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_bootfabric");
+use testkit::link::{Link, Node, POOL};
+use testkit::parts::{done, refused};
+use testkit::{TIMEOUT, this_program};
 
 /// Runs the agent of a first stage whose boot script names `servers`. Returns its milestones in order.
 fn milestones(link: &Link, home: &Home, servers: &[Node]) -> anyhow::Result<Vec<String>> {
@@ -17,7 +16,7 @@ fn milestones(link: &Link, home: &Home, servers: &[Node]) -> anyhow::Result<Vec<
     let address = "10.77.0.9/22".parse()?;
     let state = link.lab.directory().join("bare.state");
     std::fs::create_dir(&state)?;
-    let verified = servers[0].host.events().wait_for_name("release-verified", PATIENCE)?;
+    let verified = servers[0].host.events().wait_for_name("release-verified", TIMEOUT)?;
     let config = NodeConfig {
         address: Some(address),
         first_peers: servers.iter().map(|node| node.address).collect(),
@@ -29,9 +28,10 @@ fn milestones(link: &Link, home: &Home, servers: &[Node]) -> anyhow::Result<Vec<
     };
     let path = state.join("stage.json");
     config.write(&path)?;
-    let agent = host.spawn("agent", host.command(PROGRAM).args(["agent", "--first-stage"]).arg(path))?;
+    let agent =
+        host.spawn("agent", host.command(this_program()).args(["agent", "--first-stage"]).arg(path))?;
     for event in [r#""event":"blob-complete","role":"root""#, r#""event":"node-started""#] {
-        agent.wait_for_log(event, PATIENCE)?;
+        agent.wait_for_log(event, TIMEOUT)?;
     }
     let milestone = |event: Value| match event["event"].as_str()? {
         "blob-complete" if event["role"] == "root" => Some("root".to_owned()),
@@ -55,7 +55,7 @@ fn a_machine_fetches_its_root_first_if_enough_nodes_serve_kernels() -> anyhow::R
 #[test]
 fn the_simulator_compares_a_cold_start_with_a_central_server() {
     let sim = |more: &str| {
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(this_program());
         command
             .args("lab sim --nodes 20 --size 2 --rate 50mbit".split(' '))
             .args(more.split(' '))
@@ -83,7 +83,7 @@ fn simulated_nodes_that_know_their_rack_import_about_one_copy() {
     let imports = |more: &str| {
         let arguments =
             format!("lab sim --nodes 39 --size 4 --degree 8 --racks 4 --oversubscription 10 --json{more}");
-        let output = Command::new(PROGRAM).args(arguments.split(' ')).output().unwrap();
+        let output = Command::new(this_program()).args(arguments.split(' ')).output().unwrap();
         done(&output);
         serde_json::from_slice::<Value>(&output.stdout).unwrap()["imports"][1].as_f64().unwrap()
     };

@@ -4,8 +4,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use testkit::this_program;
+
 fn bootfabric(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_bootfabric")).args(args).output().unwrap()
+    Command::new(this_program()).args(args).output().unwrap()
 }
 
 fn errors(output: &Output) -> String {
@@ -46,7 +48,7 @@ fn members_are_admitted_and_revoked_without_a_node() {
     let home = dir.path().join("fabric");
     let state = dir.path().join("state");
     let member = |args: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_bootfabric"));
+        let mut command = Command::new(this_program());
         command.arg("member").args(args).arg("--json").arg("--fabric").arg(&home).arg("--state").arg(&state);
         command.output().unwrap()
     };
@@ -87,7 +89,7 @@ fn secrets_are_never_printed() {
     let text = "[all.files]\n'/etc/token' = { secret = 'token', mode = '0640' }\n[node.n1]\nmac = '02:00:00:00:00:01'\n";
     std::fs::write(cluster.join("cluster.toml"), text).unwrap();
     let config = |args: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_bootfabric"));
+        let mut command = Command::new(this_program());
         command.arg("config").args(args).arg("--fabric").arg(&home).arg("--state").arg(&state);
         let output = command.output().unwrap();
         assert!(output.status.success(), "{args:?}: {output:?}");
@@ -215,7 +217,7 @@ fn the_error_for_an_unknown_interface_lists_the_others() {
 fn without_a_fabric_the_error_names_the_next_step() {
     let dir = tempfile::tempdir().unwrap();
     for args in [["up", "--interface", "lo"], ["image", "ls", "--json"]] {
-        let output = Command::new(env!("CARGO_BIN_EXE_bootfabric"))
+        let output = Command::new(this_program())
             .args(args)
             .args(["--fabric", dir.path().to_str().unwrap()])
             .output()
@@ -234,7 +236,7 @@ fn without_an_image_the_error_names_the_next_step() {
     let host = lab.host("origin", &switch).unwrap();
     let home = lab.directory().join("home");
     init(&home);
-    let mut command = host.command(env!("CARGO_BIN_EXE_bootfabric"));
+    let mut command = host.command(this_program());
     command
         .args(["up", "--interface", "eth0", "--fabric"])
         .arg(&home)
@@ -253,7 +255,7 @@ fn the_error_for_a_port_in_use_names_its_owner() {
     let host = lab.host("origin", &switch).unwrap();
     let home = lab.directory().join("home");
     init(&home);
-    let mut command = host.command(env!("CARGO_BIN_EXE_bootfabric"));
+    let mut command = host.command(this_program());
     // With a peer instead of an image: the ports are checked before the download starts.
     command
         .args(["up", "--interface", "eth0", "--peer", "10.77.0.250", "--address", "10.77.0.1/22", "--fabric"])
@@ -437,7 +439,7 @@ fn damage_in_a_store_is_reported_and_removed() {
 
 #[test]
 fn a_usage_line_does_not_show_an_option_from_the_environment() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let mut command = Command::new(this_program());
     let output = command.args(["config", "get"]).env("BOOTFABRIC_STATE", "state").output().unwrap();
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(error.contains("Usage: bootfabric config get <DIR>\n"), "{error}");

@@ -14,7 +14,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::support::parts::{User, done, refused};
+use testkit::eventually;
+use testkit::parts::{User, done, refused};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -151,7 +152,7 @@ fn a_user_breaks_cables_with_a_script_and_nothing_outlives_a_killed_lab() {
         if file.is_none() {
             assert!(deploy.wait().unwrap().success());
         }
-        let pids = netlab::wait_until("the lab starts", PATIENCE, || {
+        let pids = eventually("the lab starts", PATIENCE, || {
             let work = left(&directory).pop()?;
             let is_there = file.is_none_or(|file| directory.join(work).join(file).exists());
             Some(processes(&daemon)).filter(|pids| is_there && !pids.is_empty())
@@ -160,7 +161,7 @@ fn a_user_breaks_cables_with_a_script_and_nothing_outlives_a_killed_lab() {
         let pids = pids.unwrap();
         let killed = pids.get(moment % 2).unwrap_or(&pids[0]);
         kill(Pid::from_raw(*killed), Signal::SIGKILL).unwrap();
-        netlab::wait_until("everything is gone", PATIENCE, || {
+        eventually("everything is gone", PATIENCE, || {
             let _ = deploy.try_wait();
             (left(&directory).is_empty() && processes(&directory.to_string_lossy()).is_empty()).then_some(())
         })
@@ -233,7 +234,7 @@ fn a_user_breaks_services_with_a_script() {
         return;
     }
     let user = User::new();
-    crate::support::parts::make(&user.path("."));
+    testkit::parts::make(&user.path("."));
     fs::create_dir_all(user.path("root/sbin")).unwrap();
     fs::write(user.path("root/sbin/init"), "init".repeat(100_000)).unwrap();
     done(&user.run(&["init", "--fabric", "own"]));

@@ -7,14 +7,14 @@ use anyhow::{Context, ensure};
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{ConfigurationFiles, decode_configuration};
 
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, PARTS};
-use crate::support::parts::run;
-use crate::support::site::{Fields, INIT, Site};
+use testkit::large_site::{Fields, INIT, Site};
+use testkit::operator::{Operator, PARTS};
+use testkit::parts::run;
+use testkit::this_program;
 
 /// A fabric whose directory `site` has the files for this number of machines.
 fn fabric(directory: &std::path::Path, machines: usize) -> anyhow::Result<(Operator, Site)> {
-    let operator = Operator::new(NEW, directory.to_owned())?;
+    let operator = Operator::new(this_program(), directory.to_owned())?;
     operator.done(&format!("init {}", INIT.join(" ")))?;
     let site = Site::new(machines, Fields::All);
     site.write(&operator.path("site"), "first");
@@ -87,7 +87,12 @@ fn instructions(machines: usize) -> anyhow::Result<Vec<(&'static str, u64)>> {
     let mut counts = Vec::new();
     for words in ["config import list.csv", "config set site --yes --all-machines", "inventory"] {
         let mut valgrind = Command::new("valgrind");
-        valgrind.args(["--tool=cachegrind", "--cache-sim=no", "--cachegrind-out-file=counts", NEW]);
+        valgrind.args([
+            "--tool=cachegrind",
+            "--cache-sim=no",
+            "--cachegrind-out-file=counts",
+            this_program(),
+        ]);
         run(valgrind
             .args(words.split(' '))
             .args(["--fabric", "home", "--state", "state"])

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 
 use crate::network::configuration::operator::{Operator, failed, has, succeeded};
 use mock::{Mock, PASSWORD, Tls, Vendor};
+use testkit::this_program;
 
 /// Long enough for any BMC that answers, on a busy computer.
 const PATIENT: &str = "--timeout=120";
@@ -33,7 +34,7 @@ fn configure(operator: &Operator, ports: impl IntoIterator<Item = u16>, more: &s
 }
 
 fn store(operator: &Operator, range: &str, password: &str) {
-    let mut command = operator.command(env!("CARGO_BIN_EXE_bootfabric"));
+    let mut command = operator.command(this_program());
     command.args(["bmc", "password", range]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.spawn().unwrap();
     write!(child.stdin.take().unwrap(), "{password}\r\n").unwrap();
@@ -214,7 +215,7 @@ fn a_password_is_in_no_argument_log_or_backup() {
     let curl = operator.ask("sh", &["-c", "command -v curl"]);
     operator.write("bin/curl", format!("#!/bin/sh\necho \"$@\" >>arguments\nexec {} \"$@\"\n", curl.trim()));
     fs::set_permissions(operator.path("bin/curl"), fs::Permissions::from_mode(0o755)).unwrap();
-    let mut command = operator.command(env!("CARGO_BIN_EXE_bootfabric"));
+    let mut command = operator.command(this_program());
     let status = command.args(["-vv", "power", "status", "n1", PATIENT]).env("PATH", operator.path("bin"));
     let status = status.output().unwrap();
     assert!(status.status.success(), "{status:?}");

@@ -1,5 +1,7 @@
 //! Templates: compared with Ansible's, and stopped at their limits.
 
+use testkit::this_program;
+
 use crate::network::configuration::operator::{N1, Operator, failed, has};
 
 const CLUSTER: &str = "
@@ -150,11 +152,7 @@ fn a_template_past_a_limit_is_an_error_and_no_crash() {
     ] {
         operator.write("cluster/t.j2", &template);
         let mut check = operator.command("sh");
-        check.args([
-            "-c",
-            "ulimit -v 2000000 && exec \"$0\" config check cluster",
-            env!("CARGO_BIN_EXE_bootfabric"),
-        ]);
+        check.args(["-c", "ulimit -v 2000000 && exec \"$0\" config check cluster", this_program()]);
         has(&failed(check.output().unwrap()), &["t.j2:", limit]);
     }
 }

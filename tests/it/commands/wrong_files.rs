@@ -2,8 +2,9 @@
 
 use std::fs;
 
+use testkit::parts::{self, KERNEL};
+
 use crate::network::configuration::operator::{Operator, has};
-use crate::support::parts::{self, KERNEL};
 
 const IPXE: &str = "/usr/lib/ipxe/snponly.efi";
 const ROOT_KEY: &str = "fabric/keys/root.key";

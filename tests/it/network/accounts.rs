@@ -4,12 +4,10 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
-use netlab::wait_until;
-
 use crate::repository::manual::block_with;
-use crate::support::built_root::{EMPTY_PROGRAM, Machine, Site};
-use crate::support::dhcp_lab::PATIENCE;
-use crate::support::parts::run;
+use testkit::built_root::{EMPTY_PROGRAM, Machine, Site};
+use testkit::parts::run;
+use testkit::{TIMEOUT, eventually};
 
 const PAGE: &str = "docs/guide/accounts.md";
 const NODE: &str = "\n[node.n1]\nmac = '52:54:00:00:00:11'\naddress = '10.77.0.11'\n";
@@ -46,7 +44,7 @@ fn boot(site: &Site, configuration: &str) -> anyhow::Result<Machine> {
 
 /// Returns the messages of `config check`, and whether it succeeds.
 fn check(site: &Site) -> (String, bool) {
-    let output = site.operator.bare("config check configuration");
+    let output = site.operator.run("config check configuration");
     (String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(), output.status.success())
 }
 
@@ -111,7 +109,7 @@ fn accounts_are_local_until_a_machine_joins_a_domain() -> anyhow::Result<()> {
     fs::write(site.cluster("users"), USERS)?;
     site.write("join", "#!/bin/sh\nmv /cluster/users /cluster/passwd\n")?;
     site.configure(&format!("{ALL}[all.packages.join]\nrun = 'join'{NODE}"))?;
-    wait_until("ann goes", PATIENCE, || getent(&machine, "-s files passwd ann").is_empty().then_some(()))?;
+    eventually("ann goes", TIMEOUT, || getent(&machine, "-s files passwd ann").is_empty().then_some(()))?;
     site.config_status("failed", "users.app: retrying: getent finds the ID 71002")?;
     assert!(!machine.root.join("home/ann").exists());
     Ok(())

@@ -5,8 +5,6 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE};
 use anyhow::{Context, ensure};
 use bootfabric::home::Home;
 use bytes::Bytes;
@@ -17,7 +15,10 @@ use fabric::swarm::{
     SwarmHandle,
 };
 use fabric::trust::{Head, KeyDir, SignedHead};
-use netlab::{Cidr, Host, Progress, wait_progress, wait_until};
+use netlab::{Cidr, Host, Progress, wait_progress};
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE};
+use testkit::{eventually, this_program};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
@@ -106,7 +107,7 @@ impl Stranger {
     /// Returns the signed heads that it has learnt.
     fn learnt(&self) -> anyhow::Result<Heads> {
         let swarm = self.swarms.first().context("no identity")?;
-        Ok(wait_until("the signed heads", STEP_DEADLINE, || {
+        Ok(eventually("the signed heads", STEP_DEADLINE, || {
             swarm.heads(|heads| heads.signed().next().is_some().then(|| heads.clone()))
         })?)
     }
@@ -142,7 +143,7 @@ fn resident_mib(node: &HostNode) -> anyhow::Result<u64> {
 
 #[test]
 fn strangers_cannot_mislead_delay_or_exhaust_the_nodes_of_an_open_fabric() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "hostile", RootKind::Busybox, Boot::Bios)? else {
         return Ok(());
     };

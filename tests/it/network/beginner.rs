@@ -9,9 +9,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 use netlab::{Host, Process};
-
-use crate::network::released::NEW;
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::{TIMEOUT, this_program};
 
 /// Takes `/etc`, `/run` and `/var/lib` from the current directory, and installs the program `$0`. Then runs its arguments.
 const ENTER: &str = r#"mount --bind "$0" run/bin/bootfabric; mount --bind etc /etc; mount --bind lib /var/lib
@@ -43,7 +41,10 @@ impl Computer {
     fn shell(&self, prefix: &[&str], script: &str) -> Command {
         let path = format!("/run/bin:{}", std::env::var("PATH").unwrap());
         let mut command = self.host.command("unshare");
-        command.args(["--mount", "sh", "-ec", ENTER, NEW]).args(prefix).args(["sh", "-ec", script]);
+        command
+            .args(["--mount", "sh", "-ec", ENTER, this_program()])
+            .args(prefix)
+            .args(["sh", "-ec", script]);
         command.current_dir(&self.directory).stdin(Stdio::null()).env_clear().env("PATH", path);
         command
     }
@@ -70,7 +71,7 @@ impl Computer {
             self.host.events_path().display()
         );
         let process = self.host.spawn("up", &mut self.with_sudo(&script))?;
-        events.wait_for_name("node-started", PATIENCE).with_context(|| process.describe())?;
+        events.wait_for_name("node-started", TIMEOUT).with_context(|| process.describe())?;
         Ok(process)
     }
 }

@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use netlab::{Event, Host, wait_until};
+use netlab::{Event, Host};
 use serde_json::{Value, json};
 
-use crate::network::released::operator::{ORIGIN, Operator, PARTS, each, release_for};
-use crate::network::released::{NEW, last_release};
-use crate::support::built_root::{Machine, Site};
-use crate::support::dhcp_lab::{Link, PATIENCE};
-use crate::support::parts::run;
+use crate::network::released::last_release;
+use testkit::built_root::{Machine, Site};
+use testkit::link::Link;
+use testkit::operator::{ORIGIN, Operator, PARTS, each, release_for};
+use testkit::parts::run;
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// Restarts nftables as its unit does, and logs that. All other units run.
 const SYSTEMCTL: &str = r#"#!/bin/sh
@@ -88,12 +89,12 @@ fn output(machine: &Machine, script: &str) -> String {
 /// Waits until the output of a script on the machine contains `words`.
 fn shows(machine: &Machine, script: &str, words: &str) -> anyhow::Result<()> {
     let script = format!("{script}; true");
-    wait_until(&script, 2 * PATIENCE, || output(machine, &script).contains(words).then_some(()))
+    eventually(&script, 2 * TIMEOUT, || output(machine, &script).contains(words).then_some(()))
         .with_context(|| format!("{}: no {words:?} in {:?}", machine.host.name(), output(machine, &script)))
 }
 
 fn undone(machine: &Machine) -> anyhow::Result<Arc<Event>> {
-    machine.host.events().wait_for_name("config-undone", 3 * PATIENCE).with_context(|| machine.describe())
+    machine.host.events().wait_for_name("config-undone", 3 * TIMEOUT).with_context(|| machine.describe())
 }
 
 /// Waits until all machines have the active configuration, with problems that contain these words; empty for none.
@@ -138,7 +139,7 @@ fn is_at_rest(machine: &Machine) -> anyhow::Result<()> {
             serde_json::from_slice(&fs::read(machine.root.join("run/bootfabric/trials.json")).ok()?).ok()?;
         record["system"]["open"].is_null().then_some(())
     };
-    wait_until("the end of the trial", 3 * PATIENCE, is_over).with_context(|| machine.describe())
+    eventually("the end of the trial", 3 * TIMEOUT, is_over).with_context(|| machine.describe())
 }
 
 fn has_undone_nothing(machine: &Machine) -> bool {
@@ -184,7 +185,7 @@ fn a_user_who_holds_all_local_ports_undoes_nothing() -> anyhow::Result<()> {
     let hold = || {
         (20_000..=20_003).map(|port| TcpListener::bind(("0.0.0.0", port)).ok()).collect::<Option<Vec<_>>>()
     };
-    let _held = wait_until("the ports", 2 * PATIENCE, || machine.host.run_in(hold).ok()?)?;
+    let _held = eventually("the ports", 2 * TIMEOUT, || machine.host.run_in(hold).ok()?)?;
     ensure!(machine.host.run_in(|| TcpStream::connect((ORIGIN, 80)))?.is_err());
     site.configure(&configuration(&["files.'/etc/motd'.text = 'hello'"]))?;
     shows(machine, "cat /etc/motd", "hello")?;
@@ -247,7 +248,7 @@ fn each_kind_of_change_is_undone_only_if_it_is_at_fault_and_until_it_changes() -
         shows(small_mtu, "cat /sys/class/net/eth0/mtu", "1500")
     };
     is_as_before()?;
-    ensure!(small_mtu.host.events().wait_for_name("network-set", PATIENCE)?.value["undone"] == true);
+    ensure!(small_mtu.host.events().wait_for_name("network-set", TIMEOUT)?.value["undone"] == true);
     // Its peers have not returned, so the change was not at fault.
     shows(unplugged, "cat /etc/motd", "hello")?;
     unplugged.host.port().forward(true)?;
@@ -291,7 +292,7 @@ fn each_kind_of_change_is_undone_only_if_it_is_at_fault_and_until_it_changes() -
 fn an_upgrade_continues_the_trial_and_the_refusal_of_the_last_release() -> anyhow::Result<()> {
     let old = last_release()?;
     let Some(link) = Link::new("old-trial")? else { return Ok(()) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     operator.make_parts()?;
     operator.done("init")?;
     operator.done(&format!("image build --name test --version 1 {PARTS}"))?;
@@ -312,10 +313,10 @@ fn an_upgrade_continues_the_trial_and_the_refusal_of_the_last_release() -> anyho
     };
     let upgrade = |host: &Host| {
         let state = operator.path(&format!("{}.state", host.name()));
-        run(host.command(Path::new(NEW)).args(["node", "upgrade", "--state"]).arg(state));
+        run(host.command(Path::new(this_program())).args(["node", "upgrade", "--state"]).arg(state));
     };
     let is_undone = |host: &Host| -> anyhow::Result<bool> {
-        let set = host.events().wait_for_name("network-set", PATIENCE + Duration::from_secs(30))?;
+        let set = host.events().wait_for_name("network-set", TIMEOUT + Duration::from_secs(30))?;
         Ok(set.value["undone"] == true && has_mtu(host, "mtu 1500 "))
     };
     let during = &machines[0].host;
@@ -323,12 +324,12 @@ fn an_upgrade_continues_the_trial_and_the_refusal_of_the_last_release() -> anyho
     set("")?;
     let is_set = |text: String| text.contains("\"is_set\": true").then_some(());
     let state = operator.path("during.state/network.json");
-    wait_until("the MTU changes", PATIENCE, || is_set(std::fs::read_to_string(&state).ok()?))?;
+    eventually("the MTU changes", TIMEOUT, || is_set(std::fs::read_to_string(&state).ok()?))?;
     upgrade(during);
     ensure!(is_undone(after)?);
     let events = after.events().from_now();
     upgrade(after);
-    events.wait_for_name("configured", PATIENCE)?;
+    events.wait_for_name("configured", TIMEOUT)?;
     ensure!(is_undone(during)?);
 
     set("files.'/etc/motd'.text = 'unrelated'")?;

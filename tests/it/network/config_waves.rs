@@ -3,13 +3,12 @@
 use std::fs;
 
 use anyhow::{Context, ensure};
-use netlab::wait_until;
 use serde_json::{Value, json};
 
-use crate::network::released::operator::each;
 use crate::repository::manual::block_with;
-use crate::support::built_root::{Machine, Site};
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::built_root::{Machine, Site};
+use testkit::operator::each;
+use testkit::{TIMEOUT, eventually};
 
 /// slurmd fails while its file has a typing error. Each restart is logged. A file makes another unit fail.
 const SYSTEMCTL: &str = r#"#!/bin/sh
@@ -67,7 +66,7 @@ fn log(site: &Site) -> String {
 
 /// Runs a command that must fail, and returns its messages.
 fn fails(site: &Site, words: &str) -> anyhow::Result<String> {
-    let output = site.operator.bare(words);
+    let output = site.operator.run(words);
     let said = String::from_utf8(output.stderr)?;
     ensure!(!output.status.success(), "{words}: {said}");
     Ok(said)
@@ -99,7 +98,7 @@ fn a_failing_change_stops_at_one_machine_and_its_correction_reaches_all() -> any
     let said = site.operator.done(&format!("{} {COMMANDS}", command_of_guide("--no-wait")))?;
     ensure!(said.contains("had --health, and these have none"), "{said}");
     let has_new = |machine: &Machine| read(machine, "etc/slurm.conf").starts_with("new");
-    wait_until("the canary has the change", PATIENCE, || has_new(&machines[0]).then_some(()))?;
+    eventually("the canary has the change", TIMEOUT, || has_new(&machines[0]).then_some(()))?;
     // The canary is on trial for a minute.
     machines[0].restart_node()?;
     ensure!(!has_new(&machines[1]) && !has_new(&machines[2]));
@@ -116,8 +115,8 @@ fn a_failing_change_stops_at_one_machine_and_its_correction_reaches_all() -> any
     ensure!(read(&rebooted, "etc/slurm.conf").starts_with("old"), "it boots with what is not active");
     site.operator
         .wait("config status", |status| states(status) == json!(["in-waves", "in-waves", "done"]))?;
-    wait_until("the reboot is noticed", PATIENCE, || {
-        let status = site.operator.bare("rollout status");
+    eventually("the reboot is noticed", TIMEOUT, || {
+        let status = site.operator.run("rollout status");
         String::from_utf8_lossy(&status.stdout).contains("it has rebooted").then_some(())
     })?;
     ensure!(fails(&site, &command_of_guide("finish"))?.contains("only 2 of 3"));
@@ -158,7 +157,7 @@ fn a_machine_reboots_in_its_turn_and_again_if_it_fails() -> anyhow::Result<()> {
     ensure!(read(&canary, "run/cmdline").contains("test.bad"));
     let canary = site.reboot_when_asked(canary)?;
     ensure!(read(&canary, "run/cmdline").contains("test.good"));
-    assert_eq!(site.operator.bare("rollout status --follow").status.code(), Some(2));
+    assert_eq!(site.operator.run("rollout status --follow").status.code(), Some(2));
     ensure!(log(&site).ends_with("resume n2\ndrain n1\nresume n1\n"), "{}", log(&site));
     ensure!([&canary, &machines[0], &other].iter().all(|machine| !machine.is_shutting_down()));
     site.operator.wait("config status", |status| status["done"] == 3).map(drop)

@@ -16,16 +16,18 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use anyhow::{Context, ensure};
-use netlab::{Host, wait_until};
+use netlab::Host;
 use serde_json::Value;
 
 use crate::network::rollout::Cluster;
-use crate::support::dhcp_lab::*;
+use testkit::TIMEOUT;
+use testkit::link::*;
+use testkit::{eventually, this_program};
 
 /// Runs `bootfabric config …` on the host of a node and returns its JSON output.
 fn machines(link: &Link, node: &Node, args: &[&str]) -> anyhow::Result<Value> {
     let own = link.lab.directory().join(format!("{}.own", node.host.name()));
-    let mut command = node.host.command(env!("CARGO_BIN_EXE_bootfabric"));
+    let mut command = node.host.command(this_program());
     command
         .arg("config")
         .args(args)
@@ -54,7 +56,7 @@ fn set(link: &Link, at: &Node, nodes: &[Node], text: &str) -> anyhow::Result<u64
         let applied = |event: &netlab::Event| {
             event.is("machines-set") && event.number("generation") == Some(generation)
         };
-        node.host.events().wait_for("machines-set", PATIENCE, applied)?;
+        node.host.events().wait_for("machines-set", TIMEOUT, applied)?;
     }
     Ok(generation)
 }
@@ -123,7 +125,7 @@ fn all_nodes_apply_the_machines_file_that_one_node_got() -> anyhow::Result<()> {
 
     // A node that starts later with the old settings gets the new ones.
     let late = link.start("late", 9, &home, &["--peer", "10.77.0.1"])?;
-    late.host.events().wait_for_name("machines-set", PATIENCE)?;
+    late.host.events().wait_for_name("machines-set", TIMEOUT)?;
     let shown = machines(&link, &late, &["show"])?;
     assert_eq!(shown["generation"].as_u64(), Some(first));
     assert_eq!(shown["files"]["machines.toml"].as_str(), Some(text.as_str()));
@@ -131,12 +133,12 @@ fn all_nodes_apply_the_machines_file_that_one_node_got() -> anyhow::Result<()> {
     // Unknown clients are ignored, and later answered again.
     let closed = set(&link, &nodes[2], &nodes, "strangers = 'no'\n")?;
     let applied = |event: &netlab::Event| event.number("generation") == Some(closed);
-    late.host.events().wait_for("machines-set", PATIENCE, applied)?;
+    late.host.events().wait_for("machines-set", TIMEOUT, applied)?;
     farm.discover(99)?;
     assert!(farm.next(std::time::Instant::now() + 2 * RETRY).is_none(), "an unknown client was answered");
     let last = set(&link, &nodes[0], &nodes, "")?;
     assert_eq!(last, first + 2);
-    wait_until("an unknown client gets an address", PATIENCE, || farm.lease(&BTreeSet::from([99])).ok())?;
+    eventually("an unknown client gets an address", TIMEOUT, || farm.lease(&BTreeSet::from([99])).ok())?;
     assert!(before != Ipv4Addr::new(10, 77, 0, 201));
 
     // Any node can take the place of the first one.
@@ -153,7 +155,7 @@ fn machines_get_names_in_the_order_in_which_they_are_powered_on() -> anyhow::Res
     let nodes = link.nodes(&home, 3)?;
     let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
     let own = link.lab.directory().join(format!("{}.own", nodes[0].host.name()));
-    let mut name = nodes[0].host.command(env!("CARGO_BIN_EXE_bootfabric"));
+    let mut name = nodes[0].host.command(this_program());
     name.args(["config", "name", "n[1-6]", "--fabric"]).arg(&own).arg("--state").arg(own.join("state"));
     let mut naming = name.stdout(Stdio::piped()).spawn()?;
     let mut lines = BufReader::new(naming.stdout.take().context("no output")?).lines();
@@ -176,7 +178,7 @@ fn a_machine_that_is_booting_is_neither_done_nor_offline() -> anyhow::Result<()>
         || machines(&link, &nodes[0], &["status"]).map(|status| status["machines"][0]["state"].clone());
     assert_eq!(state()?, "offline");
     Farm::new(&link.host("clients", CLIENTS)?)?.send(1, 1, Ipv4Addr::UNSPECIFIED, &PXE_CLIENT)?;
-    wait_until("the state `booting`", PATIENCE, || state().ok().filter(|state| state == "booting"))?;
+    eventually("the state `booting`", TIMEOUT, || state().ok().filter(|state| state == "booting"))?;
     let error =
         machines(&link, &nodes[0], &["status", "--wait", "--ignore-offline", "--timeout=1"]).unwrap_err();
     assert!(error.to_string().contains("1 of 1 machines are not done"), "{error}");
@@ -223,7 +225,7 @@ fn after_a_split_all_nodes_agree_and_the_losing_change_can_be_restored() -> anyh
     let first = set(&link, &nodes[0], &nodes[..2], texts[0])?;
     assert_eq!(first, set(&link, &nodes[2], &nodes[2..], texts[1])?);
     link.switch.heal()?;
-    let agreed = wait_until("all nodes have the same configuration", PATIENCE, || {
+    let agreed = eventually("all nodes have the same configuration", TIMEOUT, || {
         let all: BTreeSet<String> = nodes.iter().map(|node| shown(node).unwrap_or_default()).collect();
         all.into_iter().next().filter(|one| nodes.iter().all(|node| shown(node).is_ok_and(|own| own == *one)))
     })?;
@@ -249,20 +251,20 @@ fn change_systems(name: &'static str, count: u8) -> anyhow::Result<()> {
     let Cluster { link, home, origin, machines: running, .. } = &cluster;
     let names = format!("[group.login]\n[node.login1]\nmac = '{}'\ngroup = 'login'\n", running[0].host.mac());
     let named = set(link, origin, &[], &names)?;
-    wait_until("the new name in /etc/hosts of all others", PATIENCE, || {
+    eventually("the new name in /etc/hosts of all others", TIMEOUT, || {
         running[1..]
             .iter()
             .all(|machine| machine.read("/etc/hosts").contains("10.77.0.1\tlogin1"))
             .then_some(())
     })?;
-    let inventory = wait_until("the new name in the inventory", PATIENCE, || {
+    let inventory = eventually("the new name in the inventory", TIMEOUT, || {
         cluster.operate(&["inventory"]).ok().filter(|text| text.contains("login1 ansible_host=10.77.0.1\n"))
     })?;
     assert!(inventory.ends_with("[login]\nlogin1\n") && !inventory.contains("m01"), "{inventory}");
 
     origin.process.kill()?;
     let other = link.start("other", 251, home, &["--peer", "10.77.0.1"])?;
-    wait_until("the other node has the configuration", PATIENCE, || {
+    eventually("the other node has the configuration", TIMEOUT, || {
         machines(link, &other, &["show"]).ok().filter(|shown| shown["generation"] == named)
     })?;
     for round in 1..=5 {
@@ -271,11 +273,11 @@ fn change_systems(name: &'static str, count: u8) -> anyhow::Result<()> {
         let applied =
             |event: &netlab::Event| event.is("configured") && event.number("generation") == Some(generation);
         for machine in running {
-            machine.host.events().wait_for("configured", PATIENCE, applied)?;
+            machine.host.events().wait_for("configured", TIMEOUT, applied)?;
             assert_eq!(machine.read("/etc/motd"), round.to_string());
         }
         println!("{count} systems changed {:.2?} after `config set` began", began.elapsed());
-        wait_until("`config status` shows all as done", PATIENCE, || {
+        eventually("`config status` shows all as done", TIMEOUT, || {
             machines(link, &other, &["status"]).ok().filter(|status| status["done"] == count)
         })?;
     }
@@ -283,7 +285,7 @@ fn change_systems(name: &'static str, count: u8) -> anyhow::Result<()> {
     // The configuration knows this machine by its UUID, not by its hardware address.
     let by_uuid = "[node.m02]\nuuid = '4c4c4544-0042-4d10-8056-b4c04f4d3732'\nimage = 'test@2'\n";
     set(link, &other, &[], by_uuid)?;
-    wait_until("`status` shows only m02 as behind", PATIENCE, || {
+    eventually("`status` shows only m02 as behind", TIMEOUT, || {
         let status = status(&other).ok()?;
         let behind = status["machines"].as_array()?.iter().filter(|machine| machine["behind"] == true);
         behind.map(|machine| &machine["name"]).eq(["m02"].iter()).then_some(())

@@ -9,10 +9,10 @@ use linux::uptime::uptime;
 use model::paths::CRASH;
 use serde_json::json;
 
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, PARTS};
-use crate::support::dhcp_lab::Link;
-use crate::support::first_stage::{kernel_line, with_line};
+use testkit::first_stage::{kernel_line, with_line};
+use testkit::link::Link;
+use testkit::operator::{Operator, PARTS};
+use testkit::this_program;
 
 /// The records of a panic in the pstore. Part 1 has the last messages.
 const RECORDS: [(&str, &str); 2] = [
@@ -30,7 +30,7 @@ const DOWNTIME: Duration = Duration::from_secs(3600);
 #[test]
 fn explain_shows_the_log_that_a_crashed_kernel_has_left() -> anyhow::Result<()> {
     let Some(link) = Link::new("crash")? else { return Ok(()) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     operator.done("init --subnet 192.168.8.0/21 --pool 192.168.9.1-192.168.9.99")?;
     operator.make_parts()?;
     operator.done(&format!("image build {PARTS} --name node --fast"))?;
@@ -50,7 +50,7 @@ fn explain_shows_the_log_that_a_crashed_kernel_has_left() -> anyhow::Result<()> 
     let crash = Crash::last(pstore.path(), started).context("no crash")?;
     fs::create_dir(&config.state)?;
     fs::write(config.state.join(CRASH), serde_json::to_vec(&crash)?)?;
-    operator.start_agent(NEW.as_ref(), &host, &config)?;
+    operator.start_agent(this_program().as_ref(), &host, &config)?;
 
     let found =
         operator.wait("explain n07", |it| it["machine"]["state"] == "running" && !it["log"].is_null())?;

@@ -14,11 +14,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use netlab::pcap::{DhcpKind, DhcpMessage};
-use netlab::{Host, Process, wait_until};
+use netlab::{Host, Process};
 use nix::sys::signal::Signal;
 use pxe::dhcp::core::LISTEN_TIME;
 
-use crate::support::dhcp_lab::*;
+use testkit::TIMEOUT;
+use testkit::link::*;
+use testkit::{eventually, this_program};
 
 #[test]
 fn d7_five_nodes_send_one_offer_to_each_client() -> anyhow::Result<()> {
@@ -54,7 +56,7 @@ fn a_client_whose_responder_dies_gets_the_same_address_from_another_node() -> an
     for n in 0..20 {
         farm.discover(n)?;
         // On a busy machine, standbys also answer earlier clients.
-        let offer = farm.within(PATIENCE).find(|offer| offer.xid == u32::from(n)).context("no offer")?;
+        let offer = farm.within(TIMEOUT).find(|offer| offer.xid == u32::from(n)).context("no offer")?;
         offers.insert(n, Offer { address: offer.yiaddr, server: offer.server_id().context("no server")? });
     }
     let dead = offers[&0].server;
@@ -106,11 +108,11 @@ fn after_a_split_one_of_two_clients_with_the_same_address_is_refused() -> anyhow
         let events = node.host.events().all().into_iter().filter(|event| conflict(event));
         events.filter_map(|event| event.text("address")?.parse().ok()).collect()
     };
-    wait_until("every node finds every duplicate", Duration::from_secs(120), || {
+    eventually("every node finds every duplicate", Duration::from_secs(120), || {
         nodes.iter().all(|node| found(node).is_superset(&twice)).then_some(())
     })?;
     let shown = || -> Option<usize> { Some(status(&nodes[0]).ok()?["dhcp"]["conflicts"].as_array()?.len()) };
-    wait_until("status shows every duplicate", PATIENCE, || shown().filter(|count| *count == twice.len()))?;
+    eventually("status shows every duplicate", TIMEOUT, || shown().filter(|count| *count == twice.len()))?;
     // All clients renew twice; a refused one starts again. A node refuses its own client only after it has seen the rival
     // use the address. These clients do not answer ARP, so the node first sees that when the rival renews.
     let mut refused = BTreeSet::new();
@@ -120,7 +122,7 @@ fn after_a_split_one_of_two_clients_with_the_same_address_is_refused() -> anyhow
         }
         let farm = if n < 100 { &one } else { &other };
         farm.send(n, 3, offer.address, &[])?;
-        let mut answers = farm.within(PATIENCE).filter(|answer| answer.kind != DhcpKind::Offer);
+        let mut answers = farm.within(TIMEOUT).filter(|answer| answer.kind != DhcpKind::Offer);
         let answer =
             answers.find(|answer| answer.xid == u32::from(n)).context("a renewal is not answered")?;
         if answer.kind == DhcpKind::Nak {
@@ -133,7 +135,7 @@ fn after_a_split_one_of_two_clients_with_the_same_address_is_refused() -> anyhow
         leases.append(&mut farm.lease(&BTreeSet::from([n]))?);
     }
     assert_eq!(distinct(leases.values()).len(), leases.len(), "{leases:?}");
-    wait_until("status shows no duplicate", PATIENCE, || shown().filter(|count| *count == 0))?;
+    eventually("status shows no duplicate", TIMEOUT, || shown().filter(|count| *count == 0))?;
     Ok(())
 }
 
@@ -163,7 +165,7 @@ fn start_kea(link: &Link, site: Site) -> anyhow::Result<Host> {
     std::fs::write(&config, text)?;
     let mut command = host.command("kea-dhcp4");
     command.env("KEA_PIDFILE_DIR", directory).env("KEA_LOCKFILE_DIR", "none").arg("-c").arg(config);
-    host.spawn("kea", &mut command)?.wait_for_log("DHCP4_STARTED", PATIENCE)?;
+    host.spawn("kea", &mut command)?.wait_for_log("DHCP4_STARTED", TIMEOUT)?;
     Ok(host)
 }
 
@@ -181,7 +183,7 @@ fn start_dnsmasq(link: &Link, site: Site) -> anyhow::Result<Host> {
     command.args(["--bind-interfaces", "--interface", host.interface()]);
     command.arg(format!("--dhcp-range={},600", site.pool.join(",")));
     command.arg(format!("--dhcp-leasefile={}", link.lab.directory().join("dnsmasq.leases").display()));
-    host.spawn("dnsmasq", &mut command)?.wait_for_log("DHCP, IP range", PATIENCE)?;
+    host.spawn("dnsmasq", &mut command)?.wait_for_log("DHCP, IP range", TIMEOUT)?;
     Ok(host)
 }
 
@@ -191,7 +193,7 @@ fn check_beside_a_site(link: &Link, node: &Node, site: Ipv4Addr) -> anyhow::Resu
     let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
     farm.send(1, 1, Ipv4Addr::UNSPECIFIED, &PXE_CLIENT)?;
     let mut answers = BTreeMap::new();
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while answers.len() < 2 {
         let answer = farm.next(end).with_context(|| format!("only {answers:?}"))?;
         if answer.xid == 1 {
@@ -208,12 +210,12 @@ fn check_beside_a_site(link: &Link, node: &Node, site: Ipv4Addr) -> anyhow::Resu
     let client = link.lab.host("udhcpc", &link.switch)?;
     let mut udhcpc = client.command("busybox");
     udhcpc.args(["udhcpc", "-i", client.interface(), "-n", "-q", "-f", "-s", "/bin/true"]);
-    ensure!(client.spawn("udhcpc", &mut udhcpc)?.wait(PATIENCE)?.success());
+    ensure!(client.spawn("udhcpc", &mut udhcpc)?.wait(TIMEOUT)?.success());
     let trace = link.capture.trace()?;
     assert!(trace.dhcp_of(client.mac()).filter_map(|seen| seen.server_id()).all(|server| server == site));
     // Firmware that got no file in an offer asks port 4011.
     let socket = link.host("firmware", "10.77.3.249/22")?.run_in(|| UdpSocket::bind("0.0.0.0:4011"))??;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     let bytes = packet(1, 3, Ipv4Addr::new(10, 77, 3, 249), &PXE_CLIENT);
     socket.send_to(&bytes, (node.address, 4011))?;
     let mut buffer = [0; 1500];
@@ -246,7 +248,7 @@ fn all_nodes_yield_when_kea_answers_a_shared_probe() -> anyhow::Result<()> {
     let Some(link) = Link::new("shared")? else { return Ok(()) };
     let nodes = link.nodes(&link.make_home("shared", POOL)?, 3)?;
     // A node probes twice at its start. If Kea answered those probes, no node would send a shared one.
-    wait_until("each node has sent both probes of its start", PATIENCE, || {
+    eventually("each node has sent both probes of its start", TIMEOUT, || {
         let messages = link.capture.trace().ok()?.dhcp;
         let probes = messages.iter().filter(|seen| seen.kind == DhcpKind::Discover && is_probe(seen));
         let count = |node: &Node| probes.clone().filter(|seen| seen.chaddr == node.host.mac()).count();
@@ -259,7 +261,7 @@ fn all_nodes_yield_when_kea_answers_a_shared_probe() -> anyhow::Result<()> {
     let has_yielded =
         |node: &Node| node.host.events().all().iter().any(|it| it.text("stage") == Some("yielded"));
     let mut asked = None;
-    wait_until("all nodes yield", PATIENCE, || {
+    eventually("all nodes yield", TIMEOUT, || {
         if asked.is_none_or(|at: Instant| at.elapsed() > RETRY) {
             farm.request(78, chosen).ok()?;
             asked = Some(Instant::now());
@@ -268,7 +270,7 @@ fn all_nodes_yield_when_kea_answers_a_shared_probe() -> anyhow::Result<()> {
     })?;
     let says_yielded =
         |seen: &DhcpMessage| seen.options.get(&77).is_some_and(|class| class == b"\x07yielded");
-    wait_until("the prober says that it has yielded", PATIENCE, || {
+    eventually("the prober says that it has yielded", TIMEOUT, || {
         link.capture.trace().ok()?.dhcp.iter().any(|seen| says_yielded(seen)).then_some(())
     })?;
     Ok(())
@@ -284,7 +286,7 @@ fn a_node_yields_to_a_dhcp_server_that_starts_later() -> anyhow::Result<()> {
     // The node sees the server's OFFER to any client.
     let yielded = || node.host.events().all().iter().any(|event| event.text("stage") == Some("yielded"));
     let mut asked = None;
-    wait_until("the node yields", PATIENCE, || {
+    eventually("the node yields", TIMEOUT, || {
         // No more often than a client: a flooded server does not answer.
         if asked.is_none_or(|at: Instant| at.elapsed() > RETRY) {
             farm.discover(78).ok()?;
@@ -302,19 +304,19 @@ fn all_nodes_give_addresses_again_when_the_operator_says_that_the_server_is_gone
     let home = link.make_home("resume", POOL)?;
     let nodes = link.nodes(&home, 2)?;
     let gives = |node: &Node| status(node).is_ok_and(|status| status["dhcp"]["gives_addresses"] == true);
-    wait_until("the nodes yield", PATIENCE, || (!nodes.iter().any(gives)).then_some(()))?;
+    eventually("the nodes yield", TIMEOUT, || (!nodes.iter().any(gives)).then_some(()))?;
     let own = link.lab.directory().join("node1.own");
-    let mut resume = nodes[0].host.command(env!("CARGO_BIN_EXE_bootfabric"));
+    let mut resume = nodes[0].host.command(this_program());
     resume.args(["dhcp", "resume", "--fabric"]).arg(&own).arg("--state").arg(own.join("state"));
 
-    let refusal = crate::support::parts::refused(&resume.output()?);
+    let refusal = testkit::parts::refused(&resume.output()?);
     ensure!(refusal.contains("the DHCP server 10.77.3.254 assigns the addresses"), "{refusal}");
     ensure!(!nodes.iter().any(gives));
 
     site.port().down()?;
-    crate::support::parts::done(&resume.output()?);
+    testkit::parts::done(&resume.output()?);
     ensure!(gives(&nodes[0]));
-    wait_until("the other node gives addresses", PATIENCE, || gives(&nodes[1]).then_some(()))?;
+    eventually("the other node gives addresses", TIMEOUT, || gives(&nodes[1]).then_some(()))?;
     Farm::new(&link.host("client", "10.77.3.252/22")?)?.lease(&BTreeSet::from([77])).map(drop)
 }
 
@@ -325,7 +327,7 @@ fn a_request_during_the_start_is_answered() -> anyhow::Result<()> {
     let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
     // The node answers after it has looked for other servers.
     farm.discover(1)?;
-    let offer = farm.next(Instant::now() + PATIENCE).context("no offer")?;
+    let offer = farm.next(Instant::now() + TIMEOUT).context("no offer")?;
     assert_eq!(offer.server_id(), Some(node.address));
     assert_eq!(link.count(DhcpKind::Discover)?, 1);
     Ok(())
@@ -351,7 +353,7 @@ fn no_node_offers_an_address_that_an_unknown_host_uses() -> anyhow::Result<()> {
     let home = link.make_home("foreign", "10.77.0.100-10.77.0.101")?;
     let _squatter = link.host("squatter", "10.77.0.100/22")?;
     let nodes = link.nodes(&home, 2)?;
-    wait_until("a node finds it", PATIENCE, || {
+    eventually("a node finds it", TIMEOUT, || {
         let found = |event: &netlab::Event| {
             event.text("stage") == Some("foreign") && event.text("address") == Some("10.77.0.100")
         };
@@ -371,7 +373,7 @@ fn signal_until(
     reacted: impl Fn() -> bool,
 ) -> anyhow::Result<()> {
     let mut sent = None;
-    wait_until(what, PATIENCE, || {
+    eventually(what, TIMEOUT, || {
         if reacted() {
             return Some(());
         }
@@ -393,7 +395,7 @@ fn real_clients_get_renew_and_release_their_addresses() -> anyhow::Result<()> {
         trace.dhcp_of(host.mac()).filter(|seen| seen.kind == kind).count()
     };
     let wait = |host: &Host, kind: DhcpKind, least: usize| {
-        wait_until(&format!("{kind:?} of {}", host.name()), PATIENCE, || {
+        eventually(&format!("{kind:?} of {}", host.name()), TIMEOUT, || {
             (count(host, kind) >= least).then_some(())
         })
     };
@@ -410,7 +412,7 @@ fn real_clients_get_renew_and_release_their_addresses() -> anyhow::Result<()> {
         host.spawn("udhcpc", command.args(["udhcpc", "-f", "-R", "-i", "eth0", "-s"]).arg(&script))?;
     let logged = |text| std::fs::read_to_string(udhcpc.log_path()).unwrap_or_default().matches(text).count();
     // A signal also ends the script, and without its address the client could not send a release.
-    wait_until("udhcpc has its address", PATIENCE, || (logged("configured") == 1).then_some(()))?;
+    eventually("udhcpc has its address", TIMEOUT, || (logged("configured") == 1).then_some(()))?;
     signal_until("udhcpc renews", &udhcpc, Signal::SIGUSR1, || logged(" obtained ") >= 2)?;
     wait(&host, DhcpKind::Ack, 2)?;
     udhcpc.terminate()?;
@@ -428,7 +430,7 @@ fn real_clients_get_renew_and_release_their_addresses() -> anyhow::Result<()> {
             .arg(file("dhclient.pid"))
             .args(more)
             .arg("eth0");
-        ensure!(host.spawn("dhclient", &mut command)?.wait(PATIENCE)?.success(), "dhclient failed");
+        ensure!(host.spawn("dhclient", &mut command)?.wait(TIMEOUT)?.success(), "dhclient failed");
         Ok(())
     };
     dhclient(&[])?;
@@ -456,7 +458,7 @@ fn real_clients_get_renew_and_release_their_addresses() -> anyhow::Result<()> {
     let dhcpcd = host.spawn("dhcpcd", command.args(["--mount", "sh", "-c", script]))?;
     let log = || std::fs::read_to_string(dhcpcd.log_path()).unwrap_or_default();
     // dhcpcd releases nothing until it has logged the lease, even if the node has sent the ACK.
-    wait_until("dhcpcd has its lease", PATIENCE, || log().contains(": leased ").then_some(()))?;
+    eventually("dhcpcd has its lease", TIMEOUT, || log().contains(": leased ").then_some(()))?;
     signal_until("dhcpcd gives it back", &dhcpcd, Signal::SIGALRM, || log().contains("received SIGALRM"))?;
     wait(&host, DhcpKind::Release, 1).with_context(log)?;
     Ok(())
@@ -469,13 +471,13 @@ fn the_first_offer_comes_soon_after_up() -> anyhow::Result<()> {
     let home = link.make_home("soon", POOL)?;
     let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
     let host = link.host("node", "10.77.0.1/22")?;
-    let mut up = host.command(env!("CARGO_BIN_EXE_bootfabric"));
+    let mut up = host.command(this_program());
     up.args(["up", "--interface", host.interface(), "--name", "node", "--fabric"]).arg(&home);
     up.arg("--state").arg(home.join("state")).arg("--events").arg(host.events_path());
     let began = Instant::now();
     let process = host.spawn("up", &mut up)?;
     let offer = loop {
-        ensure!(began.elapsed() < PATIENCE, "no offer: {}", process.describe());
+        ensure!(began.elapsed() < TIMEOUT, "no offer: {}", process.describe());
         farm.discover(1)?;
         if let Some(message) = farm.next(Instant::now() + Duration::from_millis(20)) {
             break message;
@@ -490,10 +492,7 @@ fn the_first_offer_comes_soon_after_up() -> anyhow::Result<()> {
 #[test]
 fn a_device_gets_its_address_and_is_no_machine() -> anyhow::Result<()> {
     let Some(link) = Link::new("devices")? else { return Ok(()) };
-    let operator = crate::network::released::operator::Operator::new(
-        crate::network::released::NEW,
-        link.lab.directory().join("op"),
-    )?;
+    let operator = testkit::operator::Operator::new(this_program(), link.lab.directory().join("op"))?;
     operator.done("init")?;
     put_image(&operator.path("home"))?;
     let [switch, bmc, machine] = [1, 2, 3].map(|number| netlab::Mac(mac(number)));
@@ -512,6 +511,6 @@ fn a_device_gets_its_address_and_is_no_machine() -> anyhow::Result<()> {
         machines.contains("n1") && !machines.contains("leaf1") && !machines.contains("n1-bmc"),
         "{machines}"
     );
-    assert!(crate::support::parts::refused(&operator.run("explain leaf1")).contains("device"));
+    assert!(testkit::parts::refused(&operator.run("explain leaf1")).contains("device"));
     Ok(())
 }

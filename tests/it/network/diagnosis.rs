@@ -12,9 +12,9 @@ use bootfabric::node::config::NodeConfig;
 use fabric::swarm::NodeKey;
 use netlab::Host;
 
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, each};
-use crate::support::dhcp_lab::{Link, Node, PATIENCE, put_image};
+use testkit::link::{Link, Node, put_image};
+use testkit::operator::{Operator, each};
+use testkit::{TIMEOUT, this_program};
 
 /// The last byte of the address of the operator's computer.
 const LAPTOP: u8 = 2;
@@ -33,7 +33,7 @@ struct Office {
 impl Office {
     fn new(name: &'static str, is_private: bool) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new(name)? else { return Ok(None) };
-        let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+        let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
         let private = if is_private { "--private" } else { "" };
         operator
             .done(&format!("init --subnet 192.168.50.0/24 --pool 192.168.50.200-192.168.50.240 {private}"))?;
@@ -72,7 +72,7 @@ impl Office {
             self.operator.done(&format!("member admit {node} --name {}", host.name()))?;
         }
         let process = self.operator.start_agent(program.as_ref(), host, &config)?;
-        host.events().wait_for_name("node-started", PATIENCE).with_context(|| process.describe())?;
+        host.events().wait_for_name("node-started", TIMEOUT).with_context(|| process.describe())?;
         self.operator.wait("status", |status| {
             let mut machines = each(&status["machines"]);
             machines.any(|it| it["name"] == host.name() && it["online"] == true && it["configured"] != 0)
@@ -82,6 +82,6 @@ impl Office {
 
     /// Returns what a command prints on standard output.
     fn text(&self, words: &str) -> String {
-        String::from_utf8_lossy(&self.operator.bare(words).stdout).into_owned()
+        String::from_utf8_lossy(&self.operator.run(words).stdout).into_owned()
     }
 }

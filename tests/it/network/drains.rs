@@ -7,12 +7,11 @@ mod kubernetes;
 
 use std::fs;
 
-use netlab::wait_until;
 use serde_json::Value;
 
 use crate::repository::manual::block_with;
-use crate::support::built_root::{Machine, Site};
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::built_root::{Machine, Site};
+use testkit::{TIMEOUT, eventually};
 
 /// The exit status of a drain that is to be tried again later.
 const BUSY: i32 = 75;
@@ -56,7 +55,7 @@ fn names(site: &Site, directory: &str) -> Vec<String> {
 fn wait_for_repeat(site: &Site, words: &str) -> anyhow::Result<()> {
     let count = || fs::read_to_string(site.cluster("calls")).unwrap_or_default().matches(words).count();
     let before = count();
-    Ok(wait_until(words, PATIENCE, || (count() >= before + 2).then_some(()))?)
+    Ok(eventually(words, TIMEOUT, || (count() >= before + 2).then_some(()))?)
 }
 
 /// The commands that `rollout start` signs, and a machine that runs them.

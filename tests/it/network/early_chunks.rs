@@ -12,10 +12,11 @@ use bootfabric::home::Home;
 use bootfabric::node::config::NodeConfig;
 use fabric::store::{Store, StoreOptions};
 use machine::lazy_root::{LazyFiles, LazyMode};
-use netlab::{LinkShape, wait_until};
+use netlab::LinkShape;
 
-use crate::cluster::assets::RootKind;
-use crate::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE};
+use testkit::cluster::assets::RootKind;
+use testkit::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE};
+use testkit::{eventually, this_program};
 
 /// Gives an agent its own name, `/etc` and `/run`: after `enter` it configures the system that it sees.
 const APART: [&str; 6] = [
@@ -95,7 +96,7 @@ impl Drop for Agent {
 
 #[test]
 fn a_crowd_can_mount_its_root_with_what_an_earlier_machine_has_read() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "early", RootKind::Debian, Boot::Bios)? else {
         return Ok(());
     };
@@ -111,7 +112,7 @@ fn a_crowd_can_mount_its_root_with_what_an_earlier_machine_has_read() -> anyhow:
     let mut earlier = Agent::start(&cluster, &origin, 2, &reads)?;
     earlier.child.stdin.as_mut().context("no input")?.write_all(b"enter /\n")?;
     let published = LazyFiles::of(&earlier.state).reads_file();
-    wait_until("the boot set", STEP_DEADLINE, || (!published.exists()).then_some(()))?;
+    eventually("the boot set", STEP_DEADLINE, || (!published.exists()).then_some(()))?;
     nix::sys::signal::kill(
         nix::unistd::Pid::from_raw(earlier.child.id().cast_signed()),
         nix::sys::signal::SIGTERM,

@@ -17,10 +17,11 @@ use netlab::Host;
 use crate::commands::wrong_files::{operator, words};
 use crate::network::configuration::operator::{Operator, has, succeeded};
 use crate::network::foreign_images::{path_in, script};
-use crate::network::released::operator::get;
-use crate::network::released::{self, NEW};
-use crate::support::dhcp_lab::{CLIENTS, Link};
-use crate::support::parts::{self, KERNEL};
+use crate::network::released::{self};
+use testkit::link::{CLIENTS, Link};
+use testkit::operator::get;
+use testkit::parts::{self, KERNEL};
+use testkit::this_program;
 
 const BUILD: &str = "image build root --name t --modules virtio --no-shell --fast --program /bin/busybox";
 pub(crate) const SHIM: &str = "usr/lib/shim/shimx64.efi.signed";
@@ -147,7 +148,7 @@ fn a_build_needs_no_program_that_packs() {
     operator.write("root/etc/one", "text");
     fs::hard_link(operator.path("root/etc/one"), operator.path("root/etc/two")).unwrap();
     let path = format!("{}:{}", operator.path("broken").display(), std::env::var("PATH").unwrap());
-    let mut build = operator.command(NEW);
+    let mut build = operator.command(this_program());
     succeeded(build.env("PATH", path).args(words(BUILD)).args(["--kernel", "kernel"]).output().unwrap());
     operator.done(&words("image export t --blob root -o packed"));
     assert_eq!(operator.ask("unsquashfs", &["-cat", "packed", "etc/two"]), "text");
@@ -158,7 +159,7 @@ fn a_build_needs_no_program_that_packs() {
 fn the_loaders_of_enterprise_linux_are_found_and_an_old_ipxe_is_named() {
     let operator = operator();
     // A copy of the program has no loaders beside it.
-    fs::copy(NEW, operator.path("program")).unwrap();
+    fs::copy(this_program(), operator.path("program")).unwrap();
     operator.write("ipxe/undionly.kpxe", "for a BIOS");
     operator.write("ipxe/ipxe-snponly-x86_64.efi", fs::read(old_ipxe()).unwrap());
     operator.write("s.ipxe", "#!ipxe\nshell\n");
@@ -181,7 +182,7 @@ struct Served {
     client: Host,
     node: Ipv4Addr,
     mac: String,
-    _origin: crate::support::dhcp_lab::Node,
+    _origin: testkit::link::Node,
     _link: Link,
 }
 
@@ -189,7 +190,8 @@ impl Served {
     /// Runs the shell script `prepare`, and adds `tool` with these `options`.
     fn new(name: &'static str, prepare: &str, options: &str) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new(name)? else { return Ok(None) };
-        let operator = released::operator::Operator::new(NEW, link.lab.directory().join("operator"))?;
+        let operator =
+            testkit::operator::Operator::new(this_program(), link.lab.directory().join("operator"))?;
         operator.done("init")?;
         parts::make(&operator.path(""));
         fs::create_dir_all(operator.path("root/sbin"))?;

@@ -4,13 +4,14 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{Boot, Cluster, HostNode, Options, STEP_DEADLINE, StartingNode, by_address, parse};
 use anyhow::{Context, ensure};
 use bootfabric::event::Event;
 use fabric::exchange::Route;
 use fabric::store::{Store, StoreOptions};
 use netlab::LinkShape;
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{Boot, Cluster, HostNode, Options, STEP_DEADLINE, StartingNode, by_address, parse};
+use testkit::this_program;
 
 /// Slow enough to change something during a fetch.
 const SLOW_BIT: u64 = 24_000_000;
@@ -19,7 +20,7 @@ fn cluster(name: &'static str) -> anyhow::Result<Option<Cluster>> {
     if !netlab::ready_or_skip()? {
         return Ok(None);
     }
-    let assets = Assets::find(Path::new(env!("CARGO_BIN_EXE_bootfabric")))?;
+    let assets = Assets::find(Path::new(this_program()))?;
     let keep = std::env::var_os("NETLAB_KEEP").map(Into::into);
     let options = Options { name, root: RootKind::Busybox, boot: Boot::Bios, keep };
     Cluster::new(assets, options).map(Some)

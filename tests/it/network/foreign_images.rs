@@ -7,15 +7,15 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, ensure};
-use netlab::{Host, wait_until};
+use netlab::Host;
 use serde_json::{Value, json};
 
 use crate::network::configuration::operator::has;
 use crate::network::page::explain::{IPXE, boot};
-use crate::network::released::NEW;
-use crate::network::released::operator::{ORIGIN, Operator, each, get, release_for};
-use crate::support::dhcp_lab::{CLIENTS, Farm, Link, Node, PATIENCE, put_image, put_version};
-use crate::support::parts::refused;
+use testkit::link::{CLIENTS, Farm, Link, Node, put_image, put_version};
+use testkit::operator::{ORIGIN, Operator, each, get, release_for};
+use testkit::parts::refused;
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// A real EFI program.
 const EFI: &str = "/usr/lib/ipxe/snponly.efi";
@@ -40,7 +40,7 @@ pub(crate) fn add_tool(operator: &Operator) -> anyhow::Result<Vec<u8>> {
 /// Waits until the boot script of a node for the machine `mac` has `text`, and returns it.
 pub(crate) fn script(host: &Host, node: Ipv4Addr, mac: &str, text: &str) -> anyhow::Result<String> {
     let now = || String::from_utf8(get(host, node, &format!("/boot.ipxe?mac={mac}")).ok()?.1).ok();
-    wait_until(text, PATIENCE, || now().filter(|script| script.contains(text)))
+    eventually(text, TIMEOUT, || now().filter(|script| script.contains(text)))
         .with_context(|| format!("{node}: {:?}", now()))
 }
 
@@ -66,21 +66,26 @@ struct Fabric {
 impl Fabric {
     fn new(name: &'static str, machines: u8, private: bool) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new(name)? else { return Ok(None) };
-        let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+        let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
         operator.done(if private { "init --private" } else { "init" })?;
         put_image(&operator.path("home"))?;
         put_version(&operator.path("home"), "2")?;
         let origin = operator.up(&link, "origin", 1)?;
         let start = |number| {
             let host = link.host(&format!("m{number}"), &format!("10.77.0.{number}/22"))?;
-            let node =
-                operator.boot(NEW.as_ref(), &host, number, &release_for(&origin.host, ORIGIN)?, private)?;
+            let node = operator.boot(
+                this_program().as_ref(),
+                &host,
+                number,
+                &release_for(&origin.host, ORIGIN)?,
+                private,
+            )?;
             if private {
                 operator
                     .wait("member ls", |all| each(&all["waiting"]).any(|it| it["name"] == host.name()))?;
                 operator.done(&format!("member admit {}", host.name()))?;
             }
-            host.events().wait_for_name("node-started", PATIENCE)?;
+            host.events().wait_for_name("node-started", TIMEOUT)?;
             Ok(node)
         };
         let machines = (2..2 + machines).map(start).collect::<anyhow::Result<_>>()?;
@@ -90,7 +95,7 @@ impl Fabric {
     /// Returns the machines whose stores have the files of `tool`.
     fn keepers(&self) -> Vec<&Node> {
         let keeps = |node: &&Node| {
-            let status = self.operator.bare(&format!("status --json --state {}.state", node.host.name()));
+            let status = self.operator.run(&format!("status --json --state {}.state", node.host.name()));
             let status: Value = serde_json::from_slice(&status.stdout).unwrap_or_default();
             each(&status["blobs"]).any(|it| it["size"].as_u64() > Some(5_000_000) && it["held"] == it["size"])
         };
@@ -103,9 +108,9 @@ fn every_member_serves_the_files_that_two_keep_after_the_operator_has_left() -> 
     let Some(fabric) = Fabric::new("kept", 4, true)? else { return Ok(()) };
     let root = add_tool(&fabric.operator)?;
     configure(&fabric.operator, &format!("node.n7 = {{mac = '{N7}', image = 'tool'}}"))?;
-    wait_until("a keeper", PATIENCE, || fabric.keepers().pop())?;
+    eventually("a keeper", TIMEOUT, || fabric.keepers().pop())?;
     fabric.origin.process.kill()?;
-    let keepers = wait_until("two keepers", PATIENCE, || Some(fabric.keepers()).filter(|it| it.len() == 2))?;
+    let keepers = eventually("two keepers", TIMEOUT, || Some(fabric.keepers()).filter(|it| it.len() == 2))?;
     let client = fabric.link.host("client", CLIENTS)?;
     let check = |node: &Node| {
         let script = script(&client, node.address, N7, &format!("fetch=http://{}:80/boot/", node.address))?;
@@ -184,20 +189,20 @@ fn an_order_counts_for_one_boot_at_every_node_and_status_follows_it() -> anyhow:
     let mac = machines[0].host.mac().to_string();
     operator.done(&format!("boot once local-disk {mac}"))?;
     script(&n7, nodes[1], &mac, "sanboot")?;
-    has(&refused(&operator.bare("node kexec --load --state m2.state")), &["only through the firmware"]);
+    has(&refused(&operator.run("node kexec --load --state m2.state")), &["only through the firmware"]);
     Ok(())
 }
 
 #[test]
 fn a_fabric_that_has_lost_its_records_does_not_repeat_an_installation() -> anyhow::Result<()> {
     let Some(link) = Link::new("blackout")? else { return Ok(()) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     operator.done("init")?;
     add_tool(&operator)?;
     configure(&operator, &format!("node.n7 = {{mac = '{N7}', image = 'local-disk'}}"))?;
     has(&refused(&operator.run("boot once tool n7")), &["needs a node"]);
     let Node { host, process, .. } = operator.up(&link, "origin", 1)?;
-    let brought = fs::read(std::path::Path::new(NEW).with_file_name("snponly.efi"));
+    let brought = fs::read(std::path::Path::new(this_program()).with_file_name("snponly.efi"));
     assert!(get(&host, ORIGIN, "/snponly.efi")?.1 == brought.or_else(|_| fs::read(EFI))?);
     // A foreign image never becomes the default one.
     script(&host, ORIGIN, "02:bf:00:00:00:09", "the fabric has no image")?;

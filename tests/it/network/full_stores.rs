@@ -14,16 +14,16 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
 use fabric::store::{Store, StoreOptions};
-use netlab::{Event, Host, Process, wait_until};
+use netlab::{Event, Host, Process};
 use operator::home::Home;
 use operator::publish::Fabric;
 
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, PARTS, each};
-use crate::support::dhcp_lab::{Link, PATIENCE};
-use crate::support::first_stage::{kernel_line, with_line};
-use crate::support::parts::run;
-use crate::support::small_disk::small_disk;
+use testkit::first_stage::{kernel_line, with_line};
+use testkit::link::Link;
+use testkit::operator::{Operator, PARTS, each};
+use testkit::parts::run;
+use testkit::small_disk::small_disk;
+use testkit::{TIMEOUT, eventually, this_program};
 
 const ORIGIN: Ipv4Addr = Ipv4Addr::new(172, 19, 8, 1);
 const ROOT_BYTES: usize = 1 << 20;
@@ -70,14 +70,14 @@ fn build(operator: &Operator, version: u8) -> anyhow::Result<Built> {
 
 /// Boots a machine whose store is on a disk, and waits until it has the root of `built`.
 fn boot(operator: &Operator, host: &Host, built: &Built) -> anyhow::Result<Process> {
-    let line = wait_until("the version's boot script", PATIENCE, || {
+    let line = eventually("the version's boot script", TIMEOUT, || {
         kernel_line(host, ORIGIN).ok().filter(|line| line.contains(&built.release))
     })?;
     let config = NodeConfig { volatile: false, ..with_line(operator.config_of(host)?, &line) };
     let events = host.events().from_now();
-    let agent = operator.start_agent(NEW.as_ref(), host, &config)?;
+    let agent = operator.start_agent(this_program().as_ref(), host, &config)?;
     let is_root = |event: &Event| event.is("blob-complete") && event.text("blob") == Some(&built.root);
-    events.wait_for("the root", PATIENCE, is_root).with_context(|| agent.describe())?;
+    events.wait_for("the root", TIMEOUT, is_root).with_context(|| agent.describe())?;
     Ok(agent)
 }
 
@@ -90,7 +90,7 @@ fn a_store_on_a_small_disk_boots_each_version_and_keeps_a_new_image_that_was_bui
     let directory = tempfile::tempdir()?;
     let _disk = small_disk(&directory.path().join("n1.store"), "6m");
     let Some(link) = Link::new("disk-store")? else { return Ok(()) };
-    let operator = Operator::new(NEW, directory.path().to_owned())?;
+    let operator = Operator::new(this_program(), directory.path().to_owned())?;
     init(&operator)?;
     let versions = (1..=6).map(|number| build(&operator, number)).collect::<anyhow::Result<Vec<_>>>()?;
     operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
@@ -99,34 +99,34 @@ fn a_store_on_a_small_disk_boots_each_version_and_keeps_a_new_image_that_was_bui
 
     let mut agent = boot(&operator, &host, &versions[0])?;
     write_root(&operator, 0)?;
-    let draft = operator.bare(&format!("image build {PARTS} --fast --name draft --state n1.state"));
+    let draft = operator.run(&format!("image build {PARTS} --fast --name draft --state n1.state"));
     ensure!(draft.status.success(), "{draft:?}");
     for (number, built) in (2..).zip(&versions[1..]) {
         agent.kill()?;
         operator.done(&format!("image release node@{number}"))?;
         agent = boot(&operator, &host, built)?;
         let head = operator.path(&format!("n1.store/heads/release.{}", built.release));
-        wait_until("the store keeps the version", PATIENCE, || head.exists().then_some(()))?;
+        eventually("the store keeps the version", TIMEOUT, || head.exists().then_some(()))?;
         assert!(has("n1.store", &versions[number - 2]), "the way back from {number} is gone");
     }
-    let draft = operator.bare("image export draft --blob root -o draft --state n1.state");
+    let draft = operator.run("image export draft --blob root -o draft --state n1.state");
     assert!(draft.status.success(), "the draft is gone: {draft:?}");
     assert!(!has("n1.store", &versions[0]), "the oldest version is still there");
     assert!(versions.iter().all(|built| has("home/store", built)), "the operator has lost a version");
 
     operator.done("image rm node@5")?;
-    wait_until("the removed version is gone", PATIENCE, || (!has("n1.store", &versions[4])).then_some(()))?;
+    eventually("the removed version is gone", TIMEOUT, || (!has("n1.store", &versions[4])).then_some(()))?;
     Ok(())
 }
 
 #[test]
 fn a_store_may_have_more_blobs_than_the_shell_allows_open_files() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
-    let operator = Operator::new(NEW, directory.path().to_owned())?;
+    let operator = Operator::new(this_program(), directory.path().to_owned())?;
     init(&operator)?;
     for version in 1..=4 {
         let mut build = Command::new("prlimit");
-        build.args(["--nofile=32:", NEW, "image", "build", "--fast", "--name", "node"]);
+        build.args(["--nofile=32:", this_program(), "image", "build", "--fast", "--name", "node"]);
         build.args(["--fabric", "home", "--state", "state"]).args(PARTS.split_whitespace());
         for number in 0..12 {
             fs::write(operator.path(&format!("file{number}")), format!("{version} {number}"))?;
@@ -142,14 +142,14 @@ fn a_store_may_have_more_blobs_than_the_shell_allows_open_files() -> anyhow::Res
 fn a_keeper_has_the_old_root_until_the_new_one_arrives_and_a_colleague_deletes_what_is_removed()
 -> anyhow::Result<()> {
     let Some(link) = Link::new("successor")? else { return Ok(()) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     init(&operator)?;
     operator.done(&format!("image build {PARTS} --fast --name common"))?;
     let old = build(&operator, 1)?;
     operator.done("image release node@1")?;
     fs::write(operator.path("cluster.toml"), "node.off = {mac = '02:00:00:00:07:01', image = 'node'}\n")?;
     operator.done("config set cluster.toml --yes")?;
-    let colleague = Operator::new(NEW, link.lab.directory().join("colleague"))?;
+    let colleague = Operator::new(this_program(), link.lab.directory().join("colleague"))?;
     let new = build(&operator, 2)?;
     // The colleague has all of the new version but its root.
     run(Command::new("cp").arg("-a").arg(operator.path("home")).arg(&colleague.directory));
@@ -158,19 +158,17 @@ fn a_keeper_has_the_old_root_until_the_new_one_arrives_and_a_colleague_deletes_w
     colleague.up_on(&link.host("colleague", &format!("{ORIGIN}/25"))?)?;
     let host = link.host("keeper", "172.19.8.9/25")?;
     let config = with_line(operator.config_of(&host)?, &kernel_line(&host, ORIGIN)?);
-    operator.start_agent(NEW.as_ref(), &host, &config)?;
+    operator.start_agent(this_program().as_ref(), &host, &config)?;
     let is_kept = |built: &Built| config.store.join("blobs").join(&built.root).exists();
-    wait_until("a copy of the old root", PATIENCE, || is_kept(&old).then_some(()))?;
+    eventually("a copy of the old root", TIMEOUT, || is_kept(&old).then_some(()))?;
     colleague.done("image release node@2")?;
     let has_new = |event: &Event| event.is("image-held") && event.text("release") == Some(&new.release);
-    host.events().wait_for("the new kernel", PATIENCE, has_new)?;
+    host.events().wait_for("the new kernel", TIMEOUT, has_new)?;
     assert!(is_kept(&old));
 
     operator.up_on(&link.host("operator", "172.19.8.2/25")?)?;
-    wait_until("the new root in its place", 3 * PATIENCE, || {
-        (is_kept(&new) && !is_kept(&old)).then_some(())
-    })?;
+    eventually("the new root in its place", 3 * TIMEOUT, || (is_kept(&new) && !is_kept(&old)).then_some(()))?;
     operator.done("image rm node@1")?;
     let copy = colleague.path("home/store/blobs").join(&old.root);
-    Ok(wait_until("the colleague's store to follow", PATIENCE, || (!copy.exists()).then_some(()))?)
+    Ok(eventually("the colleague's store to follow", TIMEOUT, || (!copy.exists()).then_some(()))?)
 }

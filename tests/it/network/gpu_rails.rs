@@ -4,14 +4,13 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use anyhow::{Context, ensure};
-use netlab::wait_until;
 use serde_json::Value;
 
 use crate::network::configuration::operator::{Operator, has};
 use crate::repository::manual::block_with;
-use crate::support::built_root::{Machine, Site};
-use crate::support::dhcp_lab::PATIENCE;
-use crate::support::parts::run;
+use testkit::built_root::{Machine, Site};
+use testkit::parts::run;
+use testkit::{TIMEOUT, eventually};
 
 pub(crate) const PAGE: &str = "docs/guide/gpus.md";
 const NODE: &str = "[node.g01]\nmac = '52:54:00:00:00:11'\naddress = '10.77.0.11'\n";
@@ -46,7 +45,7 @@ fn shell(machine: &Machine, script: &str) -> String {
 }
 
 fn has_settings(machine: &Machine, wanted: &str) -> anyhow::Result<()> {
-    wait_until("the settings", PATIENCE, || (shell(machine, SETTINGS) == wanted).then_some(()))
+    eventually("the settings", TIMEOUT, || (shell(machine, SETTINGS) == wanted).then_some(()))
         .with_context(|| format!("{}\nis not\n{wanted}\n{}", shell(machine, SETTINGS), machine.describe()))
 }
 
@@ -83,7 +82,7 @@ fn a_machine_whose_containers_come_and_go_stays_healthy_and_is_repaired() -> any
     let churn = "for n in $(seq 5000); do ip link add x up type veth peer y; ip link set y up; ip link delete x; done";
     let churn = machine.host.spawn("containers", machine.host.command("sh").args(["-c", churn]))?;
     shell(&machine, "ip link set eth0 mtu 1300");
-    wait_until("the MTU", 2 * PATIENCE, || {
+    eventually("the MTU", 2 * TIMEOUT, || {
         shell(&machine, "ip link show eth0").contains("mtu 1400").then_some(())
     })?;
     churn.kill()?;
@@ -106,7 +105,7 @@ fn the_rails_of_the_guide_come_late_and_return_with_their_driver() -> anyhow::Re
     ensure!(online.is_running(), "{}", online.describe());
 
     load_driver(&site, &machine, "eth")?;
-    ensure!(online.wait(PATIENCE)?.success());
+    ensure!(online.wait(TIMEOUT)?.success());
     site.config_status("done", "")?;
     let configured = shell(&machine, SETTINGS);
     has(
@@ -130,7 +129,7 @@ fn the_rails_of_the_guide_come_late_and_return_with_their_driver() -> anyhow::Re
         fs::write(site.cluster("net/cable1/phys_port_name"), port_name)?;
         site.configure(&format!("{}\n[all]\nfiles.'/etc/motd'.text = '{port_name}'", configuration()))?;
         let motd = machine.root.join("etc/motd");
-        wait_until("the change", PATIENCE, || fs::read_to_string(&motd).ok().filter(|it| it == port_name))?;
+        eventually("the change", TIMEOUT, || fs::read_to_string(&motd).ok().filter(|it| it == port_name))?;
         site.config_status(state, "")?;
         assert_eq!(shell(&machine, SETTINGS), configured);
     }
@@ -142,7 +141,7 @@ fn the_boot_card_returns_with_its_lease_and_a_program_that_keeps_undoing_is_repo
     let Some((site, mut machine)) = boot("boot-card", NODE)? else { return Ok(()) };
     let entry = "network.mgmt = {ports = 'boot', rename = true, address = '10.90.0.0/22', metric = 7, routes.default = '10.90.0.1'}";
     site.configure(&format!("{NODE}{entry}"))?;
-    machine.host.events().wait_for_name("network-set", PATIENCE)?;
+    machine.host.events().wait_for_name("network-set", TIMEOUT)?;
     let configured = shell(&machine, SETTINGS);
     has(&configured, &["mgmt UP 10.77.0.11/21", "default via 10.90.0.1 dev mgmt metric 7"]);
 
@@ -151,12 +150,12 @@ fn the_boot_card_returns_with_its_lease_and_a_program_that_keeps_undoing_is_repo
     let _port = machine.host.connect(&site.link.switch, "new0")?;
     shell(&machine, "ip link set new0 down; ip link set new0 address 52:54:00:00:00:11");
     has_settings(&machine, &configured)?;
-    events.wait_for_name("leased", PATIENCE).with_context(|| machine.describe())?;
-    wait_until("its boot script", PATIENCE, || site.get(machine.address, "/boot.ipxe").ok())?;
+    events.wait_for_name("leased", TIMEOUT).with_context(|| machine.describe())?;
+    eventually("its boot script", TIMEOUT, || site.get(machine.address, "/boot.ipxe").ok())?;
 
     machine.crash_node(|machine| drop(shell(machine, "ip -4 address flush dev mgmt")))?;
     has_settings(&machine, &configured)?;
-    wait_until("its boot script", PATIENCE, || site.get(machine.address, "/boot.ipxe").ok())?;
+    eventually("its boot script", TIMEOUT, || site.get(machine.address, "/boot.ipxe").ok())?;
     machine.restart_node()?;
     shell(&machine, "ip route flush dev mgmt");
     has_settings(&machine, &configured)?;
@@ -240,11 +239,11 @@ fn the_build_and_the_check_name_the_image_s_settings_for_cards_and_too_long_argu
     let Some(site) = Site::new("own-cards", "")? else { return Ok(()) };
     site.put("etc/netplan/50-site.yaml", "network:\n  ethernets:\n    lan: {set-name: lan0}\n")?;
     site.put("etc/netplan/60-plain.yaml", "network:\n  ethernets:\n    other: {dhcp4: true} # mtu: 9000\n")?;
-    let parts = crate::network::released::operator::PARTS;
+    let parts = testkit::operator::PARTS;
     let built =
-        site.operator.bare(&format!("image build --name gpu --fast {parts} --cmdline {}", "i".repeat(400)));
+        site.operator.run(&format!("image build --name gpu --fast {parts} --cmdline {}", "i".repeat(400)));
     site.write("cluster.toml", &format!("{NODE}kernel-args = '{}'", "a".repeat(800)))?;
-    let checked = site.operator.bare("config check configuration");
+    let checked = site.operator.run("config check configuration");
     for output in [built, checked] {
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(

@@ -11,15 +11,16 @@ use fabric::id::NodeId;
 use fabric::swarm::NodeKey;
 use fabric::tls::{TlsClient, pass};
 use netlab::pcap::DhcpKind;
-use netlab::{Host, Namespace, wait_until};
+use netlab::{Host, Namespace};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, sendto, socket};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::network::released::operator::{ORIGIN, Operator, each, get, release_for};
-use crate::network::released::{NEW, last_release};
+use crate::network::released::last_release;
 use crate::repository::manual::block_with;
-use crate::support::dhcp_lab::{CLIENTS, Farm, Link, Node, PATIENCE, PXE_CLIENT, packet, put_image};
+use testkit::link::{CLIENTS, Farm, Link, Node, PXE_CLIENT, packet, put_image};
+use testkit::operator::{ORIGIN, Operator, each, get, release_for};
+use testkit::{TIMEOUT, eventually, this_program};
 
 const SERVERS: &str = "docs/guide/servers.md";
 /// The hardware address of a replacement: that of client 7 of a [`Farm`].
@@ -36,7 +37,7 @@ struct Site {
 impl Site {
     fn start(is_private: bool) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new("hardware")? else { return Ok(None) };
-        let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+        let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
         operator.done(if is_private { "init --private" } else { "init" })?;
         put_image(&operator.path("home"))?;
         let origin = operator.up(&link, "origin", 1)?;
@@ -88,7 +89,7 @@ impl Site {
         let shown = block_with(SERVERS, words);
         let command = shown.trim().strip_prefix("sudo bootfabric ").context("another program")?;
         let command = command.replace("3c:ec:ef:0a:1b:2c", NEW_MAC).replace(" cluster", " cluster --yes");
-        let output = self.operator.bare(&command);
+        let output = self.operator.run(&command);
         ensure!(output.status.success(), "{command}: {output:?}");
         Ok(String::from_utf8(output.stdout)?)
     }
@@ -130,9 +131,11 @@ fn machines_report_their_switch_ports_and_one_that_is_off_is_named() -> anyhow::
     let Some(site) = Site::start(false)? else { return Ok(()) };
     let operator = &site.operator;
     let hosts = [site.host("m1", 2)?, site.host("m2", 3)?];
-    let nodes =
-        [site.join(Path::new(NEW), &hosts[0], 2, "m1")?, site.join(Path::new(NEW), &hosts[1], 3, "m2")?];
-    let all = wait_until("the switch is known", PATIENCE, || {
+    let nodes = [
+        site.join(Path::new(this_program()), &hosts[0], 2, "m1")?,
+        site.join(Path::new(this_program()), &hosts[1], 3, "m2")?,
+    ];
+    let all = eventually("the switch is known", TIMEOUT, || {
         announce(site.link.switch.namespace(), hosts[0].port().interface(), "=cmd|\x1b[2J").unwrap();
         operator.json("hardware").ok().filter(|all| all[0]["hardware"]["ports"][0]["switch_port"] == "1/0/7")
     })?;
@@ -188,7 +191,7 @@ fn in_a_private_fabric_one_command_replaces_a_member_and_only_members_see_hardwa
     let old = site.host("old", 2)?;
     let new = site.host("new", 3)?;
     site.configure(&old.mac().to_string())?;
-    let node = site.join(Path::new(NEW), &old, 2, "n1")?;
+    let node = site.join(Path::new(this_program()), &old, 2, "n1")?;
     let key = NodeKey::load_or_create(&operator.path("old.state/node.key"))?;
     ensure!(operator.json("hardware n1")?[0]["hardware"]["ports"][0]["mac"] == old.mac().to_string());
     ensure!(get(&new, node.address, "/hardware.json")?.0 == "403");
@@ -202,7 +205,7 @@ fn in_a_private_fabric_one_command_replaces_a_member_and_only_members_see_hardwa
     ensure!(operator.done(&replace).is_err_and(|error| error.to_string().contains("switch it off first")));
     node.process.kill()?;
     site.wait_until_offline("n1")?;
-    let _node = site.boot(Path::new(NEW), &new, 3)?;
+    let _node = site.boot(Path::new(this_program()), &new, 3)?;
     let messages = operator.done(&replace)?;
     ensure!(messages.contains("revoked n1") && messages.contains("admitted n1"), "{messages}");
     site.wait_until_running("n1", &new)?;
@@ -246,7 +249,7 @@ fn a_replaced_machine_leaves_the_status_and_its_address_to_the_new_one() -> anyh
     fs::create_dir(site.operator.path("cluster"))?;
     fs::write(site.operator.path("cluster/nodes.toml"), section(&old.mac().to_string()))?;
     site.follow("config set")?;
-    let node = site.join(Path::new(NEW), &old, 7, "n07")?;
+    let node = site.join(Path::new(this_program()), &old, 7, "n07")?;
     ensure!(site.follow("bootfabric status")?.contains("n07"));
     node.process.kill()?;
     old.port().down()?;
@@ -256,9 +259,9 @@ fn a_replaced_machine_leaves_the_status_and_its_address_to_the_new_one() -> anyh
     ensure!(site.listed()? == [format!("{NEW_MAC} n07")], "{:?}", site.listed());
 
     let farm = Farm::new(&site.link.host("clients", CLIENTS)?)?;
-    let offer = wait_until("an offer", PATIENCE, || {
+    let offer = eventually("an offer", TIMEOUT, || {
         farm.socket.send_to(&packet(7, 1, Ipv4Addr::UNSPECIFIED, &PXE_CLIENT), "255.255.255.255:67").unwrap();
-        farm.next(Instant::now() + crate::support::dhcp_lab::RETRY)
+        farm.next(Instant::now() + testkit::link::RETRY)
             .filter(|it| it.kind == DhcpKind::Offer && it.xid & 0xff == 7)
     })?;
     ensure!(offer.yiaddr == Ipv4Addr::new(10, 77, 0, 7), "{}", offer.yiaddr);
@@ -279,7 +282,7 @@ fn a_node_of_the_last_release_is_reported_and_is_no_error() -> anyhow::Result<()
     for is_private in [false, true] {
         let Some(site) = Site::start(is_private)? else { return Ok(()) };
         let _old = site.join(&last_release()?, &site.host("old", 2)?, 2, "old")?;
-        let _new = site.join(Path::new(NEW), &site.host("new", 3)?, 3, "new")?;
+        let _new = site.join(Path::new(this_program()), &site.host("new", 3)?, 3, "new")?;
         let all = site.operator.json("hardware")?;
         let is_too_old = all[1]["state"] == "too-old";
         // Nodes report their hardware from the third edition on.

@@ -4,9 +4,9 @@ use std::fs;
 
 use anyhow::Context;
 use serde_json::json;
+use testkit::built_root::Site;
 
 use crate::repository::manual::block_with;
-use crate::support::built_root::Site;
 
 const PAGE: &str = "docs/guide/health.md";
 const CHECK: &str = "/etc/bootfabric/health.d/10-gpus";

@@ -10,16 +10,15 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
 use netlab::pcap::Trace;
-use netlab::{EventLog, Host, Lab, PortFilter, Process, Switch, wait_until};
+use netlab::{EventLog, Host, Lab, PortFilter, Process, Switch};
 use node::control::{Outcome, Request, ask_node};
 use node::own::next_boot::NextBoot;
 use serde_json::{Value, json};
 
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, PARTS, each, get};
-use crate::support::dhcp_lab::PATIENCE;
-use crate::support::first_stage::with_line;
-use crate::support::site_servers;
+use testkit::first_stage::with_line;
+use testkit::operator::{Operator, PARTS, each, get};
+use testkit::site_servers;
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// The network is 172.20.0.0/16, and shares nothing with the fabric's defaults.
 const SERVER: Ipv4Addr = Ipv4Addr::new(172, 20, 0, 1);
@@ -48,7 +47,7 @@ impl World {
         let switch = lab.switch("sw0")?;
         let site = lab.host_at("site", format!("{SERVER}/16").parse()?, &switch)?;
         let origin = lab.host_at("origin", format!("{ORIGIN}/16").parse()?, &switch)?;
-        let operator = Operator::new(NEW, lab.directory().join("operator"))?;
+        let operator = Operator::new(this_program(), lab.directory().join("operator"))?;
         operator.make_parts()?;
         operator.done(&format!("init {init}"))?;
         operator.done(&format!("image build --name test --version 1 {PARTS}"))?;
@@ -62,7 +61,7 @@ impl World {
         command.args(["--dhcp-range=172.20.8.100,172.20.8.200,2m", "--dhcp-option=option:T1,5"]);
         command.arg(format!("--dhcp-leasefile={}", self.operator.path("leases").display())).args(more);
         let process = self.site.spawn(&format!("dnsmasq{}", more.len()), &mut command)?;
-        process.wait_for_log("IP range", PATIENCE)?;
+        process.wait_for_log("IP range", TIMEOUT)?;
         Ok(process)
     }
 
@@ -106,8 +105,8 @@ impl World {
 
     fn start(&self, host: &Host, config: NodeConfig) -> anyhow::Result<Machine> {
         let events = host.events().from_now();
-        let process = self.operator.start_agent(Path::new(NEW), host, &config)?;
-        events.wait_for_name("node-started", PATIENCE).with_context(|| process.describe())?;
+        let process = self.operator.start_agent(Path::new(this_program()), host, &config)?;
+        events.wait_for_name("node-started", TIMEOUT).with_context(|| process.describe())?;
         Ok(Machine { host: host.clone(), process, config })
     }
 
@@ -141,7 +140,7 @@ impl World {
     fn wait_for_resolver(&self, machine: &Machine, wanted: &str) -> anyhow::Result<()> {
         let read =
             || fs::read_to_string(self.operator.path(&format!("{}.etc/resolv.conf", machine.host.name())));
-        wait_until(wanted, PATIENCE, || read().ok().filter(|text| text == wanted))
+        eventually(wanted, TIMEOUT, || read().ok().filter(|text| text == wanted))
             .with_context(|| format!("it has {:?}; {}", read(), machine.process.describe()))?;
         Ok(())
     }
@@ -183,7 +182,7 @@ impl Machine {
     }
 
     fn wait_for_ip(&self, words: &str, wanted: &str) -> anyhow::Result<()> {
-        wait_until(wanted, PATIENCE, || self.ip(words).contains(wanted).then_some(()))
+        eventually(wanted, TIMEOUT, || self.ip(words).contains(wanted).then_some(()))
             .with_context(|| format!("{}; {}", self.ip(words), self.process.describe()))
     }
 
@@ -195,14 +194,14 @@ impl Machine {
         };
         let has_it = |path| fs::read_to_string(path).unwrap_or_default().lines().any(is_wanted);
         let is_leased = || has_it(self.process.log_path()) || has_it(self.host.events_path());
-        wait_until("a lease", 2 * PATIENCE, || is_leased().then_some(()))
+        eventually("a lease", 2 * TIMEOUT, || is_leased().then_some(()))
             .with_context(|| self.process.describe())
     }
 
     fn wait_for_lease(&self, events: &EventLog, server: Ipv4Addr) -> anyhow::Result<()> {
         let server = server.to_string();
         let is_wanted = |event: &netlab::Event| event.is("leased") && event.text("server") == Some(&server);
-        events.wait_for("a lease", 2 * PATIENCE, is_wanted).with_context(|| self.process.describe())?;
+        events.wait_for("a lease", 2 * TIMEOUT, is_wanted).with_context(|| self.process.describe())?;
         Ok(())
     }
 }
@@ -234,7 +233,7 @@ fn a_machine_takes_its_network_from_dnsmasq_and_moves_when_that_refuses_its_addr
     machine.wait_for_lease(&machine.host.events().from_now(), SERVER)?;
 
     let next: Outcome<NextBoot> =
-        ask_node(&machine.config.state, &Request::NextBoot { image: None }, Some(PATIENCE))?;
+        ask_node(&machine.config.state, &Request::NextBoot { image: None }, Some(TIMEOUT))?;
     let next = next.map_err(anyhow::Error::msg)?;
     let line = model::kernel_line::Parsed::read(&next.line).line;
     ensure!(line.address == format!("{address}/16").parse().ok(), "kexec would use {}", next.line);
@@ -272,9 +271,11 @@ fn a_machine_keeps_its_lease_of_kea_through_a_handover_and_its_address_while_kea
 
     let mut successor = machine.host.command("nsenter");
     successor.args(["--mount", "--uts", "--target", &machine.process.pid().to_string()]);
-    successor.args(["env", "PATH=/run/bin", NEW, "agent", "--take-over"]).arg(&machine.config.state);
+    successor
+        .args(["env", "PATH=/run/bin", this_program(), "agent", "--take-over"])
+        .arg(&machine.config.state);
     let successor = machine.host.spawn("service", &mut successor)?;
-    machine.process.wait(PATIENCE).with_context(|| successor.describe())?;
+    machine.process.wait(TIMEOUT).with_context(|| successor.describe())?;
     let machine = Machine { process: successor, ..machine };
     machine.wait_for_lease(&machine.host.events().from_now(), SERVER)?;
 
@@ -316,7 +317,7 @@ fn behind_snooping_machines_renew_at_the_trusted_node_and_confirm_when_their_lin
         machine.wait_for_lease(events, ORIGIN)?;
     }
     let is_confirmed = |trace: &Trace| trace.dhcp_of(replugged.mac()).next().map(drop);
-    capture.wait_for("a request after the link has returned", PATIENCE, is_confirmed)?;
+    capture.wait_for("a request after the link has returned", TIMEOUT, is_confirmed)?;
     Ok(())
 }
 
@@ -360,7 +361,7 @@ fn a_wider_subnet_and_other_routes_need_a_reboot_and_the_machine_says_so_until_t
     wait_for_state("needs-reboot")?;
     machine.process.kill()?;
     fs::remove_dir_all(&machine.config.state)?;
-    let _agent = world.operator.start_agent(Path::new(NEW), &host, &machine.config)?;
+    let _agent = world.operator.start_agent(Path::new(this_program()), &host, &machine.config)?;
     machine.wait_for_ip("-4 address", &format!("{}/15", machine.address()))?;
     machine.wait_for_ip("route", "default via 172.20.0.251")?;
     wait_for_state("done")

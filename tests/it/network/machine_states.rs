@@ -6,15 +6,17 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::time::Instant;
 
 use anyhow::Context;
+use netlab::Host;
 use netlab::pcap::DhcpKind;
-use netlab::{Host, wait_until};
 use serde_json::Value;
 
-use crate::support::dhcp_lab::*;
+use testkit::TIMEOUT;
+use testkit::eventually;
+use testkit::link::*;
 
 /// Boots client `n` as UEFI firmware until it has an address. Returns the address and the server.
 fn boot(farm: &Farm, n: u8) -> anyhow::Result<Offer> {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     farm.send(n, 1, Ipv4Addr::UNSPECIFIED, &PXE_CLIENT)?;
     loop {
         let message = farm.next(end).context("no answer")?;
@@ -62,7 +64,7 @@ fn all_show(nodes: &[Node], what: &str, is: impl Fn(&Value) -> bool) -> anyhow::
         let same = lists.windows(2).all(|pair| pair[0] == pair[1]);
         Ok(lists[0].iter().find(|machine| same && is(machine)).cloned())
     };
-    let found = wait_until(what, PATIENCE, || shown().ok().flatten());
+    let found = eventually(what, TIMEOUT, || shown().ok().flatten());
     found.with_context(|| format!("{:#?}", nodes.iter().map(machines).collect::<Vec<_>>()))
 }
 

@@ -11,23 +11,23 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use cluster::Cluster;
-use netlab::{Process, wait_until};
+use netlab::Process;
+use testkit::{TIMEOUT, eventually, this_program};
 
-use crate::network::released::{NEW, optimised_last_release};
-use crate::support::dhcp_lab::PATIENCE;
+use crate::network::released::optimised_last_release;
 
 #[test]
 fn forty_nodes_learn_of_deaths_while_others_keep_booting() -> anyhow::Result<()> {
     let Some(cluster) = Cluster::new("deaths", 40)? else { return Ok(()) };
     let mut cluster = cluster.without_multicast()?;
-    (2..=37).try_for_each(|number| cluster.boot(number, NEW))?;
+    (2..=37).try_for_each(|number| cluster.boot(number, this_program()))?;
     cluster.agree(|_| true)?;
     cluster.power_off(2..=5)?;
     // They join before the others have noticed, and one of them has the address of a dead one.
-    [38, 39, 40, 5].into_iter().try_for_each(|number| cluster.boot(number, NEW))?;
+    [38, 39, 40, 5].into_iter().try_for_each(|number| cluster.boot(number, this_program()))?;
     cluster.running.remove(&6).context("no such node")?.terminate()?;
     cluster.agree(|_| true)?;
-    cluster.boot(2, NEW)?;
+    cluster.boot(2, this_program())?;
     cluster.agree(|_| true)?;
     Ok(())
 }
@@ -37,7 +37,7 @@ fn a_machine_that_has_first_peers_does_not_ask_all_nodes_by_mdns() -> anyhow::Re
     let Some(mut cluster) = Cluster::new("mdns", 12)? else { return Ok(()) };
     let capture = cluster.link.switch.capture("mdns", "udp port 5353")?;
     for number in 2..=12 {
-        cluster.boot(number, NEW)?;
+        cluster.boot(number, this_program())?;
         cluster.agree(|_| true)?;
     }
     let packets = capture.stop()?.captured;
@@ -57,9 +57,9 @@ fn a_node_stops_its_mdns_when_it_has_peers_although_nobody_has_answered() -> any
         let of_mdns = table.lines().filter(|line| line.contains(":14E9 "));
         of_mdns.map(|line| line.split_whitespace().nth(9).map(str::to_owned)).collect::<Option<Vec<_>>>()
     };
-    let eager = wait_until("mDNS to start", PATIENCE, || sockets()?.pop())?;
-    cluster.boot(2, NEW)?;
-    wait_until("only the mDNS of a beacon", PATIENCE, || {
+    let eager = eventually("mDNS to start", TIMEOUT, || sockets()?.pop())?;
+    cluster.boot(2, this_program())?;
+    eventually("only the mDNS of a beacon", TIMEOUT, || {
         sockets().filter(|all| all.len() == 1 && !all.contains(&eager))
     })?;
     Ok(())
@@ -73,7 +73,7 @@ fn nodes_of_the_last_release_and_new_ones_list_each_other() -> anyhow::Result<()
     let old = optimised_last_release()?;
     let is_old = |number: u8| number.is_multiple_of(3);
     for number in 2..=60 {
-        if is_old(number) { cluster.boot(number, &old) } else { cluster.boot(number, NEW) }?;
+        if is_old(number) { cluster.boot(number, &old) } else { cluster.boot(number, this_program()) }?;
     }
     cluster.agree(|_| true)?;
     cluster.power_off(2..=7)?;
@@ -159,9 +159,9 @@ fn measure_newcomer(cluster: &mut Cluster, number: u8) -> anyhow::Result<()> {
     let filter = format!("ether multicast and (ether src {} or not arp)", cluster.hosts[&number].mac());
     let capture = cluster.link.switch.capture("to-all", &filter)?;
     let start = Instant::now();
-    cluster.boot(number, NEW)?;
+    cluster.boot(number, this_program())?;
     let knows_all = || (cluster.online(number).ok()?.len() + 1 == cluster.running.len()).then_some(());
-    wait_until("the newcomer to know all", PATIENCE, knows_all)?;
+    eventually("the newcomer to know all", TIMEOUT, knows_all)?;
     println!("newcomer: {:.1?}", start.elapsed());
     sleep(Duration::from_secs(20));
     println!("newcomer: {} broadcast and multicast packets", capture.stop()?.captured);
@@ -177,7 +177,7 @@ fn soak_two_hundred_nodes_agree_after_deaths_a_split_and_a_power_cycle() -> anyh
     let report = |step: &str, start: Instant, end: Instant| println!("{step}: {:.1?}", end - start);
 
     let start = Instant::now();
-    (2..=200).try_for_each(|number| cluster.boot(number, NEW))?;
+    (2..=200).try_for_each(|number| cluster.boot(number, this_program()))?;
     report("cold start", start, cluster.agree(|_| true)?);
     report("asking all nodes once", Instant::now(), cluster.agree(|_| true)?);
     measure_rest(&cluster)?;
@@ -208,7 +208,7 @@ fn soak_two_hundred_nodes_agree_after_deaths_a_split_and_a_power_cycle() -> anyh
     let machines: Vec<u8> = cluster.running.keys().copied().skip(1).collect();
     cluster.power_off(machines.iter().copied())?;
     let start = Instant::now();
-    machines.iter().skip(10).try_for_each(|number| cluster.boot(*number, NEW))?;
+    machines.iter().skip(10).try_for_each(|number| cluster.boot(*number, this_program()))?;
     report("power cycle", start, cluster.agree(|_| true)?);
     Ok(())
 }

@@ -4,9 +4,10 @@ use std::process::Command;
 
 use anyhow::ensure;
 
-use crate::support::dhcp_lab::*;
+use testkit::TIMEOUT;
+use testkit::link::*;
+use testkit::this_program;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_bootfabric");
 /// Shows the kernel's default limits, which a network namespace lacks.
 const WITH_LIMITS: &str = r#"mount -t tmpfs tmpfs /proc/sys/net/ipv4/neigh && cd /proc/sys/net/ipv4/neigh || exit 1
 mkdir default; echo 128 >default/gc_thresh1; echo 512 >default/gc_thresh2; echo 1024 >default/gc_thresh3
@@ -18,14 +19,25 @@ fn up_names_the_settings_that_a_large_pool_needs() -> anyhow::Result<()> {
     let start = |name: &str, address: &str, init: &[&str]| {
         let home = link.lab.directory().join(name);
         let host = link.host(name, address)?;
-        let made = Command::new(PROGRAM).args(["init", "--fabric"]).arg(&home).args(init).output()?;
+        let made = Command::new(this_program()).args(["init", "--fabric"]).arg(&home).args(init).output()?;
         ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
         put_image(&home)?;
         let mut up = host.command("unshare");
-        up.args(["--mount", "sh", "-c", WITH_LIMITS, "sh", PROGRAM, "up", "--dhcp", "off", "--interface"]);
+        up.args([
+            "--mount",
+            "sh",
+            "-c",
+            WITH_LIMITS,
+            "sh",
+            this_program(),
+            "up",
+            "--dhcp",
+            "off",
+            "--interface",
+        ]);
         up.arg(host.interface()).arg("--fabric").arg(&home).arg("--state").arg(home.join("state"));
         let process = host.spawn("up", up.arg("--events").arg(host.events_path()))?;
-        host.events().wait_for_name("node-started", PATIENCE)?;
+        host.events().wait_for_name("node-started", TIMEOUT)?;
         Ok(process)
     };
     let small = start("small", "10.77.0.2/22", &[])?;
@@ -33,7 +45,7 @@ fn up_names_the_settings_that_a_large_pool_needs() -> anyhow::Result<()> {
         start("large", "10.78.0.2/19", &["--subnet", "10.78.0.0/19", "--pool", "10.78.0.10-10.78.15.250"])?;
     let remedy = "`sysctl -w net.ipv4.neigh.default.gc_thresh1=1024 net.ipv4.neigh.default.gc_thresh2=4096 \
                   net.ipv4.neigh.default.gc_thresh3=8192`";
-    large.wait_for_log(remedy, PATIENCE)?;
+    large.wait_for_log(remedy, TIMEOUT)?;
     let log = std::fs::read_to_string(small.log_path())?;
     assert!(!log.contains("neighbour table"), "{log}");
     Ok(())

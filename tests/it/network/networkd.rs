@@ -5,9 +5,11 @@ use std::net::Ipv4Addr;
 use anyhow::{Context, ensure};
 use config::network::links;
 use netlab::pcap::DhcpKind;
-use netlab::{Host, Process, wait_until};
+use netlab::{Host, Process};
 
-use crate::support::dhcp_lab::*;
+use testkit::TIMEOUT;
+use testkit::link::*;
+use testkit::{eventually, this_program};
 
 /// Runs networkd with its own `/run`, which holds the configuration file `$1`.
 /// Because `/sys` is read-only, networkd does not wait for udev.
@@ -35,7 +37,7 @@ fn networkd_gets_an_address_and_the_router_of_its_subnet() -> anyhow::Result<()>
     let file = link.lab.directory().join("machines.toml");
     std::fs::write(&file, "[subnet.'10.77.0.0/22']\nrouters = '10.77.0.1'\n")?;
     let own = link.lab.directory().join("node.own");
-    let mut set = node.host.command(env!("CARGO_BIN_EXE_bootfabric"));
+    let mut set = node.host.command(this_program());
     set.args(["config", "set", "--yes"])
         .arg(file)
         .arg("--fabric")
@@ -43,7 +45,7 @@ fn networkd_gets_an_address_and_the_router_of_its_subnet() -> anyhow::Result<()>
         .arg("--state")
         .arg(own.join("state"));
     ensure!(set.status()?.success(), "`config set` failed");
-    node.host.events().wait_for_name("machines-set", PATIENCE)?;
+    node.host.events().wait_for_name("machines-set", TIMEOUT)?;
 
     let host = link.lab.host("client", &link.switch)?;
     let client = networkd(&host, "[Match]\nName=eth0\n\n[Network]\nDHCP=ipv4\nLinkLocalAddressing=no\n")?;
@@ -51,9 +53,9 @@ fn networkd_gets_an_address_and_the_router_of_its_subnet() -> anyhow::Result<()>
         let trace = link.capture.trace().ok()?;
         trace.dhcp_of(host.mac()).find(|seen| seen.kind == DhcpKind::Ack).map(|seen| seen.yiaddr)
     };
-    let address = wait_until("an ACK", PATIENCE, leased).with_context(|| client.describe())?;
+    let address = eventually("an ACK", TIMEOUT, leased).with_context(|| client.describe())?;
     let shows = |args: &[&str], text: &str| {
-        wait_until(text, PATIENCE, || host.namespace().ip(args).ok()?.contains(text).then_some(()))
+        eventually(text, TIMEOUT, || host.namespace().ip(args).ok()?.contains(text).then_some(()))
             .with_context(|| client.describe())
     };
     shows(&["address", "show", "dev", "eth0"], &format!("inet {address}/22 "))?;
@@ -90,10 +92,10 @@ fn networkd_leaves_address_and_router_of_a_booted_machine_alone() -> anyhow::Res
     };
     let before = looks()?;
     let process = networkd(&host, "[Match]\nName=eth0\n\n[Link]\nUnmanaged=yes\n")?;
-    process.wait_for_log("eth0: State changed: initialized -> unmanaged", PATIENCE)?;
+    process.wait_for_log("eth0: State changed: initialized -> unmanaged", TIMEOUT)?;
     assert_eq!(looks()?, before);
     process.terminate()?;
-    process.wait(PATIENCE)?;
+    process.wait(TIMEOUT)?;
     assert_eq!(looks()?, before, "nothing changes when it ends");
     Ok(())
 }
@@ -114,16 +116,16 @@ fn the_boot_waits_for_interfaces_that_the_image_s_own_files_manage_and_for_no_ot
         let host = link.lab.host(name, &link.switch)?;
         host.namespace().ip(&["link", "add", "own", "type", "veth", "peer", "name", "cable"])?;
         let process = networkd(&host, file)?;
-        process.wait_for_log("Enumeration completed", PATIENCE)?;
+        process.wait_for_log("Enumeration completed", TIMEOUT)?;
         let mut enter = host.command("nsenter");
         enter.arg(format!("--mount=/proc/{}/ns/mnt", process.pid())).args(&words);
         let waiter = host.spawn("wait-online", enter.env("SYSTEMD_LOG_LEVEL", "debug"))?;
         if is_managed {
-            waiter.wait_for_log("own: link is being processed by networkd", PATIENCE)?;
+            waiter.wait_for_log("own: link is being processed by networkd", TIMEOUT)?;
             assert!(waiter.is_running());
             host.namespace().ip(&["link", "set", "cable", "up"])?;
         }
-        ensure!(waiter.wait(PATIENCE)?.success(), "{}", waiter.describe());
+        ensure!(waiter.wait(TIMEOUT)?.success(), "{}", waiter.describe());
     }
     Ok(())
 }

@@ -12,7 +12,9 @@ mod stores;
 
 use anyhow::{Context, ensure};
 
-use crate::network::storm::harness::{Goal, Site, Status, eventually};
+use testkit::eventually;
+use testkit::site::DEADLINE;
+use testkit::site::{Goal, Site, Status};
 
 /// The machines that try a rack of four nodes. Each node is the first server of some of them in 99 runs of 100.
 const VISITORS: usize = 16;
@@ -28,7 +30,7 @@ fn status(site: &Site) -> anyhow::Result<Status> {
 /// Waits until `status` shows exactly these faults for a machine.
 fn wait_for_faults(site: &Site, name: &str, kinds: &[&str]) -> anyhow::Result<()> {
     let mac = site.machines[name].mac;
-    eventually(&format!("{name} has the faults {kinds:?}"), || {
+    eventually(&format!("{name} has the faults {kinds:?}"), DEADLINE, || {
         let status = status(site)?;
         let shown = status.machine(mac).context("it is not listed")?;
         ensure!(status.faults(mac) == kinds, "it is shown as {shown}");
@@ -38,7 +40,7 @@ fn wait_for_faults(site: &Site, name: &str, kinds: &[&str]) -> anyhow::Result<()
 
 /// Waits until a node says that it has stepped back.
 fn wait_until_it_steps_back(site: &Site, name: &str) -> anyhow::Result<()> {
-    eventually(&format!("{name} steps back"), || {
+    eventually(&format!("{name} steps back"), DEADLINE, || {
         ensure!(site.machines[name].status()?.0["serves_boot"] == false, "it serves");
         Ok(())
     })
@@ -49,7 +51,7 @@ fn wait_for_recovery(site: &mut Site, name: &str) -> anyhow::Result<()> {
     wait_for_faults(site, name, &[])?;
     let address = site.machines[name].address();
     let rack = site.machines[name].rack;
-    eventually(&format!("{name} boots a machine"), || {
+    eventually(&format!("{name} boots a machine"), DEADLINE, || {
         let visitor = format!("new{}", site.machines.len());
         site.add(&visitor, rack, Goal::Kernel)?;
         site.boot(&[&visitor])?;

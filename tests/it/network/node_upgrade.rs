@@ -5,11 +5,11 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use crate::cluster::assets::RootKind;
-use crate::cluster::{Boot, Cluster, STEP_DEADLINE};
-use crate::support::parts::run;
 use anyhow::{Context, ensure};
-use netlab::wait_until;
+use testkit::cluster::assets::RootKind;
+use testkit::cluster::{Boot, Cluster, STEP_DEADLINE};
+use testkit::parts::run;
+use testkit::{eventually, this_program};
 
 /// Size of the download: far more than the buffers of a connection hold.
 const DOWNLOAD: usize = 64 << 20;
@@ -18,7 +18,7 @@ const DOWNLOAD_SECONDS: usize = 40;
 
 #[test]
 fn a_running_node_is_upgraded_without_breaking_a_download() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "upgrade", RootKind::Busybox, Boot::Bios)? else {
         return Ok(());
     };
@@ -44,7 +44,7 @@ fn a_running_node_is_upgraded_without_breaking_a_download() -> anyhow::Result<()
     curl.args(["-sS", "--limit-rate", &(DOWNLOAD / DOWNLOAD_SECONDS).to_string(), "-o"]).arg(&file);
     curl.arg(format!("http://{}/large", origin.node.address));
     let curl = client.spawn("curl", &mut curl)?;
-    wait_until("the download has begun", STEP_DEADLINE, || {
+    eventually("the download has begun", STEP_DEADLINE, || {
         std::fs::metadata(&file).ok().filter(|file| file.len() > 0)
     })?;
 
@@ -52,7 +52,7 @@ fn a_running_node_is_upgraded_without_breaking_a_download() -> anyhow::Result<()
     upgrade.args(["node", "upgrade", "--state"]).arg(cluster.lab().directory().join("origin.state"));
     let upgrade = origin.host.spawn("upgrade", &mut upgrade)?;
     // The new program serves while the old one finishes the download.
-    wait_until("the node is served by the new program", STEP_DEADLINE, || {
+    eventually("the node is served by the new program", STEP_DEADLINE, || {
         let taken = origin.host.events().all().iter().any(|event| event.is("took-over"));
         (taken && origin.status().is_ok()).then_some(())
     })?;
@@ -70,7 +70,7 @@ fn a_running_node_is_upgraded_without_breaking_a_download() -> anyhow::Result<()
     ensure!(origin.process.is_running(), "the node's process ended: {}", origin.process.describe());
     let exe = std::fs::read_link(format!("/proc/{}/exe", origin.process.pid()))?;
     ensure!(exe == next, "the process is {}", exe.display());
-    let after = wait_until("the node serves boot files again", STEP_DEADLINE, || {
+    let after = eventually("the node serves boot files again", STEP_DEADLINE, || {
         origin.status().ok().filter(|status| status.serves_boot)
     })?;
     ensure!(after.node == before.node, "the node's identity changed");
@@ -95,7 +95,7 @@ fn a_replaced_program_keeps_its_bridge_and_its_plain_journal() -> anyhow::Result
     let host = lab.host("origin", &lab.switch("switch")?)?;
     let shell = |script: &str| {
         let mut shell = host.command("sh");
-        shell.args(["-ec", script, env!("CARGO_BIN_EXE_bootfabric")]).current_dir(lab.directory());
+        shell.args(["-ec", script, this_program()]).current_dir(lab.directory());
         let path = |name| lab.directory().join(name);
         shell.env("BOOTFABRIC_DIR", path("fabric")).env("BOOTFABRIC_STATE", path("state"));
         shell.env_remove("RUST_LOG").env_remove("NO_COLOR");
@@ -115,7 +115,7 @@ fn a_replaced_program_keeps_its_bridge_and_its_plain_journal() -> anyhow::Result
               exec ./bootfabric up --interface br0 --address 10.77.0.2/22 --peer 10.77.0.3";
     let node = host.spawn("up", &mut shell(up))?;
     let answers = || shell("./bootfabric status").output().ok().filter(|output| output.status.success());
-    wait_until("the node answers", STEP_DEADLINE, answers).with_context(|| node.describe())?;
+    eventually("the node answers", STEP_DEADLINE, answers).with_context(|| node.describe())?;
     ensure!(printed(upgrade)?.is_empty(), "its file is not replaced");
     printed("install $0 bootfabric")?;
     ensure!(printed("$0 node upgrade --if-replaced")?.is_empty(), "another file is replaced");
@@ -148,7 +148,7 @@ fn an_interrupted_upgrade_leaves_the_address() -> anyhow::Result<()> {
 
 /// Stops a node while `node upgrade` waits for a download. With `interrupts`, stops that command first.
 fn stop_during_a_slow_download(interrupts: bool) -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "relieved", RootKind::Busybox, Boot::Bios)? else {
         return Ok(());
     };
@@ -161,20 +161,20 @@ fn stop_during_a_slow_download(interrupts: bool) -> anyhow::Result<()> {
     let mut curl = origin.host.command("curl");
     curl.args(["-sS", "--limit-rate", "64k", "-o"]).arg(cluster.lab().directory().join("downloaded"));
     let curl = origin.host.spawn("curl", curl.arg(format!("http://{}/large", origin.node.address)))?;
-    wait_until("the download has begun", STEP_DEADLINE, || {
+    eventually("the download has begun", STEP_DEADLINE, || {
         std::fs::metadata(cluster.lab().directory().join("downloaded")).ok().filter(|file| file.len() > 0)
     })?;
     let mut upgrade = origin.host.command(program);
     upgrade.args(["node", "upgrade", "--state"]).arg(cluster.lab().directory().join("origin.state"));
     let upgrade = origin.host.spawn("upgrade", &mut upgrade)?;
-    wait_until("the node is served by the new program", STEP_DEADLINE, || {
+    eventually("the node is served by the new program", STEP_DEADLINE, || {
         let taken = origin.host.events().all().iter().any(|event| event.is("took-over"));
         taken.then_some(())
     })?;
     if interrupts {
-        wait_until("the new program answers", STEP_DEADLINE, || origin.status().ok())?;
+        eventually("the new program answers", STEP_DEADLINE, || origin.status().ok())?;
         upgrade.terminate()?;
-        wait_until("the command has stopped serving", STEP_DEADLINE, || {
+        eventually("the command has stopped serving", STEP_DEADLINE, || {
             (!upgrade.is_running()).then_some(())
         })?;
         let addresses = run(origin.host.command("ip").args(["-4", "address"])).stdout;
@@ -192,7 +192,7 @@ fn stop_during_a_slow_download(interrupts: bool) -> anyhow::Result<()> {
 
 #[test]
 fn a_failed_handover_leaves_the_old_node_serving() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "unrelieved", RootKind::Busybox, Boot::Bios)? else {
         return Ok(());
     };
@@ -224,7 +224,7 @@ fn a_failed_handover_leaves_the_old_node_serving() -> anyhow::Result<()> {
         Ok(answer)
     };
     let serves = |failures: usize| -> anyhow::Result<()> {
-        let after = wait_until("the old node serves", STEP_DEADLINE, || {
+        let after = eventually("the old node serves", STEP_DEADLINE, || {
             origin.status().ok().filter(|status| count("handover-failed") == failures && status.serves_boot)
         })?;
         ensure!(after.node == before.node && exe()? == old, "another node serves");
@@ -239,7 +239,7 @@ fn a_failed_handover_leaves_the_old_node_serving() -> anyhow::Result<()> {
     let mut curl = origin.host.command("curl");
     curl.args(["-sS", "--limit-rate", "256k", "-o"]).arg(path("downloaded")).arg(url("large"));
     let curl = origin.host.spawn("curl", &mut curl)?;
-    wait_until("the download has begun", STEP_DEADLINE, || {
+    eventually("the download has begun", STEP_DEADLINE, || {
         std::fs::metadata(path("downloaded")).ok().filter(|file| file.len() > 0)
     })?;
 
@@ -262,7 +262,7 @@ fn a_failed_handover_leaves_the_old_node_serving() -> anyhow::Result<()> {
 
     // The program disappears after the node has checked it.
     let vanishing = upgrade("vanishing")?;
-    wait_until("the new program serves", STEP_DEADLINE, || (count("took-over") > 0).then_some(()))?;
+    eventually("the new program serves", STEP_DEADLINE, || (count("took-over") > 0).then_some(()))?;
     std::fs::remove_file(&next)?;
     nix::sys::signal::kill(
         nix::unistd::Pid::from_raw(curl.pid().try_into()?),
@@ -280,7 +280,7 @@ fn a_failed_handover_leaves_the_old_node_serving() -> anyhow::Result<()> {
 #[test]
 fn a_node_goes_back_to_the_last_release_and_forth_again() -> anyhow::Result<()> {
     let old = &*crate::network::released::last_release()?;
-    let new = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let new = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(new, "downgrade", RootKind::Busybox, Boot::Bios)? else {
         return Ok(());
     };
@@ -293,7 +293,7 @@ fn a_node_goes_back_to_the_last_release_and_forth_again() -> anyhow::Result<()> 
         ensure!(upgrade.wait(STEP_DEADLINE)?.success(), "{}", upgrade.describe());
         let exe = std::fs::read_link(format!("/proc/{}/exe", origin.process.pid()))?;
         ensure!(exe == program, "the process is {}", exe.display());
-        let after = wait_until("the node serves boot files again", STEP_DEADLINE, || {
+        let after = eventually("the node serves boot files again", STEP_DEADLINE, || {
             origin.status().ok().filter(|status| status.serves_boot)
         })?;
         ensure!(after.node == before.node, "the node's identity changed");

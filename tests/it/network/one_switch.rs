@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{Boot, Cluster, HostNode, Options, STEP_DEADLINE};
-use crate::support::dhcp_lab::{CLIENTS, Farm, Link, POOL};
 use anyhow::{Context, ensure};
 use fabric::id::Hash;
 use netlab::pcap::DhcpKind;
-use netlab::wait_until;
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{Boot, Cluster, HostNode, Options, STEP_DEADLINE};
+use testkit::link::{CLIENTS, Farm, Link, POOL};
+use testkit::{eventually, this_program};
 
 /// Longer than any standby waits before it answers.
 const SILENCE: Duration = Duration::from_secs(2);
@@ -18,7 +18,7 @@ fn cluster(name: &'static str) -> anyhow::Result<Option<Cluster>> {
     if !netlab::ready_or_skip()? {
         return Ok(None);
     }
-    let assets = Assets::find(Path::new(env!("CARGO_BIN_EXE_bootfabric")))?;
+    let assets = Assets::find(Path::new(this_program()))?;
     let options = Options { name, root: RootKind::Busybox, boot: Boot::Bios, keep: None };
     Cluster::new(assets, options).map(Some)
 }
@@ -27,7 +27,7 @@ fn two_nodes(cluster: &Cluster) -> anyhow::Result<(HostNode, HostNode)> {
     let one = cluster.start_host("one", cluster.make_home("one")?, &[])?;
     let peer = one.node.address.to_string();
     let two = cluster.start_host("two", cluster.make_home("two")?, &["--peer", &peer])?;
-    wait_until("both nodes see each other", STEP_DEADLINE, || {
+    eventually("both nodes see each other", STEP_DEADLINE, || {
         let sees = |node: &HostNode| {
             node.status().is_ok_and(|status| status.peers.iter().any(|peer| peer.serves_boot))
         };
@@ -60,7 +60,7 @@ fn d7_two_nodes_answer_a_discover_once() -> anyhow::Result<()> {
         cluster.capture().trace().map(|trace| trace.dhcp.iter().filter(|m| m.kind == DhcpKind::Offer).count())
     };
     let before = offers()?;
-    let late = wait_until("a late offer", SILENCE, || offers().ok().filter(|now| *now != before));
+    let late = eventually("a late offer", SILENCE, || offers().ok().filter(|now| *now != before));
     assert!(late.is_err(), "a standby answered late");
     Ok(())
 }
@@ -89,7 +89,7 @@ fn events_ends_when_its_reader_is_gone() -> anyhow::Result<()> {
     let node = link.start("node", 1, &link.make_home("home", POOL)?, &[])?;
     let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
     let mut pipeline = node.host.command("sh");
-    pipeline.args(["-c", r#""$0" events --state "$1" | head -n 1"#, env!("CARGO_BIN_EXE_bootfabric")]);
+    pipeline.args(["-c", r#""$0" events --state "$1" | head -n 1"#, this_program()]);
     let pipeline = node.host.spawn("events", pipeline.arg(link.lab.directory().join("node.own/state")))?;
     for client in 1..=100 {
         farm.lease(&[client].into())?;
@@ -114,7 +114,7 @@ fn a_damaged_store_is_an_error_at_the_start() -> anyhow::Result<()> {
         bootfabric::lab::damage(&blob.path())?;
     }
     let host = cluster.lab().host("origin", cluster.switch())?;
-    let mut up = host.command(env!("CARGO_BIN_EXE_bootfabric"));
+    let mut up = host.command(this_program());
     up.args(["up", "--interface", host.interface(), "--fabric"])
         .arg(&home)
         .arg("--state")

@@ -15,21 +15,21 @@ use anyhow::{Context, ensure};
 use config::configuration::names::fold;
 use serde_json::Value;
 
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, each};
+use testkit::operator::{Operator, each};
+use testkit::{eventually, this_program};
 
 /// The exit status of `status --check` if something needs a person.
 const NEEDS_PERSON: i32 = 3;
 
 /// Returns the program under test. The environment variable `PROGRAM` names another, as in the storm.
 fn program() -> anyhow::Result<PathBuf> {
-    Ok(std::path::absolute(std::env::var_os("PROGRAM").unwrap_or_else(|| NEW.into()))?)
+    Ok(std::path::absolute(std::env::var_os("PROGRAM").unwrap_or_else(|| this_program().into()))?)
 }
 
 /// Runs a command that must fail with the kind `harm` and sign nothing. Returns its message.
 fn refused_as_harm(operator: &Operator, words: &str) -> anyhow::Result<String> {
     let before = operator.json("log")?;
-    let output = operator.bare(&format!("{words} --json"));
+    let output = operator.run(&format!("{words} --json"));
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.code() == Some(1), "`{words}` is not refused ({}): {said}", output.status);
     let json: Value = serde_json::from_slice(&output.stdout).with_context(|| format!("{words}: {said}"))?;
@@ -59,10 +59,8 @@ fn wait_until_running(operator: &Operator, count: usize) -> anyhow::Result<()> {
 
 /// Waits until `status --check` has this exit status.
 fn wait_for_check(operator: &Operator, code: i32) -> anyhow::Result<()> {
-    let check = || operator.bare("status --check");
+    let check = || operator.run("status --check");
     let what = format!("`status --check` exits with {code}");
-    netlab::wait_until(&what, crate::support::dhcp_lab::PATIENCE, || {
-        (check().status.code() == Some(code)).then_some(())
-    })
-    .with_context(|| String::from_utf8_lossy(&check().stdout).into_owned())
+    eventually(&what, testkit::TIMEOUT, || (check().status.code() == Some(code)).then_some(()))
+        .with_context(|| String::from_utf8_lossy(&check().stdout).into_owned())
 }

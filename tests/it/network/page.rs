@@ -12,10 +12,11 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use anyhow::{Context, ensure};
-use netlab::{Host, wait_until};
+use netlab::Host;
 use serde_json::Value;
 
-use crate::support::dhcp_lab::{Node, PATIENCE};
+use testkit::link::Node;
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// An answer over HTTP.
 #[derive(Debug)]
@@ -44,7 +45,7 @@ impl Answer {
 /// Sends a request from the namespace of this thread. Without `fields`, its `Host` is the address.
 fn send(to: SocketAddr, target: &str, fields: Option<&str>) -> anyhow::Result<TcpStream> {
     let mut stream = TcpStream::connect(to)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let fields = fields.map_or_else(|| format!("Host: {to}"), str::to_owned);
     stream.write_all(format!("GET {target} HTTP/1.1\r\n{fields}\r\nConnection: close\r\n\r\n").as_bytes())?;
     Ok(stream)
@@ -67,7 +68,7 @@ fn get(client: &Host, node: &Node, target: &str) -> anyhow::Result<Answer> {
 /// Returns a command of the program for a node.
 fn command(node: &Node, words: &[&str]) -> Command {
     let state = node.process.log_path().with_file_name(format!("{}.own", node.host.name())).join("state");
-    let mut command = node.host.command(env!("CARGO_BIN_EXE_bootfabric"));
+    let mut command = node.host.command(this_program());
     command.args(words).env("BOOTFABRIC_STATE", state);
     command
 }
@@ -82,7 +83,7 @@ fn printed(node: &Node, words: &[&str]) -> anyhow::Result<String> {
 /// Waits until a command prints all `parts`, and returns its output.
 pub(crate) fn prints(node: &Node, words: &[&str], parts: &[&str]) -> anyhow::Result<String> {
     let has_all = |text: &String| parts.iter().all(|part| text.contains(part));
-    let text = wait_until("a command's output", PATIENCE, || printed(node, words).ok().filter(has_all));
+    let text = eventually("a command's output", TIMEOUT, || printed(node, words).ok().filter(has_all));
     text.with_context(|| format!("{words:?} prints no {parts:?}: {:?}", printed(node, words)))
 }
 

@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::cluster::STEP_DEADLINE;
 use anyhow::{Context, ensure};
 use bootfabric::image::versions;
 use bootfabric::node::config::NodeConfig;
@@ -21,8 +20,10 @@ use fabric::store::{Store, StoreOptions};
 use fabric::swarm::{NodeKey, NodePublicKey};
 use fabric::tls::TlsClient;
 use fabric::trust::{Arch, KeyDir, Release, RootFormat, RootMode};
-use netlab::{Capture, CaptureOptions, Host, Lab, Process, Switch, wait_until};
+use netlab::{Capture, CaptureOptions, Host, Lab, Process, Switch};
 use serde_json::Value;
+use testkit::cluster::STEP_DEADLINE;
+use testkit::{eventually, this_program};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The port on which nodes serve blobs to members: the swarm port plus one.
@@ -55,7 +56,7 @@ impl Fabric {
         if !netlab::ready_or_skip()? {
             return Ok(None);
         }
-        let program = PathBuf::from(env!("CARGO_BIN_EXE_bootfabric"));
+        let program = PathBuf::from(this_program());
         let lab = Lab::new(name)?;
         let switch = lab.switch("sw0")?;
         let whole = CaptureOptions { snap_length: 262_144, ..CaptureOptions::default() };
@@ -291,7 +292,7 @@ fn only_admitted_machines_get_blobs_and_the_transfer_is_encrypted() -> anyhow::R
     let bare = key_of(&fabric.state("bare"))?;
     let bare_id = bare.node_id().to_string();
     agent.wait_for_log(&format!("bootfabric member admit {bare_id}"), STEP_DEADLINE)?;
-    wait_until("the machine is listed", STEP_DEADLINE, || {
+    eventually("the machine is listed", STEP_DEADLINE, || {
         fabric.waiting().ok().filter(|ids| *ids == [bare_id.clone()])
     })?;
     assert_eq!(blobs_in(&fabric.store("bare")), 0);
@@ -329,7 +330,7 @@ fn only_admitted_machines_get_blobs_and_the_transfer_is_encrypted() -> anyhow::R
     let _up = outsider.spawn("up", &mut up)?;
     outsider.events().wait_for_name("not-admitted", STEP_DEADLINE)?;
     let outsider_id = key_of(&fabric.state("outsider"))?.node_id().to_string();
-    wait_until("the outsider is listed", STEP_DEADLINE, || {
+    eventually("the outsider is listed", STEP_DEADLINE, || {
         fabric.waiting().ok().filter(|ids| *ids == [outsider_id.clone()])
     })?;
     let bare_address: Ipv4Addr = BARE.split('/').next().context("no address")?.parse()?;
@@ -366,7 +367,7 @@ fn only_admitted_machines_get_blobs_and_the_transfer_is_encrypted() -> anyhow::R
     assert_eq!(blobs_in(&home.join("store")), 0);
     // The search finds unencrypted content, so it would have found an unencrypted root.
     let open = fabric.kernel.get(500..500 + SAMPLE).context("no kernel")?;
-    wait_until("the kernel's first bytes on the wire", STEP_DEADLINE, || {
+    eventually("the kernel's first bytes on the wire", STEP_DEADLINE, || {
         found(fabric.capture.path(), &BTreeSet::from([open])).ok().filter(|found| *found == 1)
     })?;
     assert_eq!(peers(&fabric), std::slice::from_ref(&bare_id));
@@ -374,7 +375,7 @@ fn only_admitted_machines_get_blobs_and_the_transfer_is_encrypted() -> anyhow::R
     // A revoked machine is disconnected. With an empty store it gets nothing until it is admitted again.
     fabric.member(&["revoke", "node-bare"])?;
     agent.wait_for_log(r#""event":"not-admitted""#, STEP_DEADLINE)?;
-    wait_until("the machine is gone", STEP_DEADLINE, || peers(&fabric).is_empty().then_some(()))?;
+    eventually("the machine is gone", STEP_DEADLINE, || peers(&fabric).is_empty().then_some(()))?;
     agent.kill()?;
     std::fs::remove_dir_all(fabric.store("bare"))?;
     let again = fabric.start_bare(&host)?;

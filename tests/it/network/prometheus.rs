@@ -4,12 +4,13 @@
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use netlab::wait_until;
 use serde_json::Value;
 
 use crate::repository::manual::block_with;
-use crate::support::built_root::Site;
-use crate::support::dhcp_lab::*;
+use testkit::TIMEOUT;
+use testkit::built_root::Site;
+use testkit::eventually;
+use testkit::link::*;
 
 const PAGE: &str = "docs/guide/monitor.md";
 
@@ -81,12 +82,12 @@ fn prometheus_finds_all_machines_while_one_source_is_off() -> anyhow::Result<()>
         let answer: Value = serde_json::from_slice(&output.stdout)?;
         Ok(answer["data"]["result"].as_array().context("no result")?.clone())
     };
-    let up = wait_until("all machines are read", PATIENCE, || {
+    let up = eventually("all machines are read", TIMEOUT, || {
         ask("up == 1").ok().filter(|found| found.len() == nodes.len())
     });
     up.with_context(|| format!("{:?} {}", ask("up"), server.describe()))?;
     let query = block_with(PAGE, "promtool query");
-    wait_until("the page's query lists each machine", PATIENCE, || {
+    eventually("the page's query lists each machine", TIMEOUT, || {
         let listed = monitor.command("sh").args(["-c", &query]).output().ok()?;
         (String::from_utf8_lossy(&listed.stdout).matches("=> 1 ").count() == nodes.len()).then_some(())
     })?;
@@ -102,7 +103,7 @@ fn prometheus_finds_all_machines_while_one_source_is_off() -> anyhow::Result<()>
     let check = format!("curl -sS http://{}/metrics | promtool check metrics", nodes[2].address);
     let checked = monitor.command("sh").args(["-c", &check]).output()?;
     ensure!(matches!(checked.status.code(), Some(0 | 3)), "{checked:?}");
-    let own = wait_until("node_exporter is read through the node", PATIENCE, || {
+    let own = eventually("node_exporter is read through the node", TIMEOUT, || {
         ask("node_uname_info").ok().filter(|found| !found.is_empty())
     })?;
     ensure!(own.len() == 1 && own[0]["metric"]["instance"] == nodes[1].host.name(), "{own:?}");
@@ -127,7 +128,7 @@ fn the_unit_of_the_guide_adds_its_metrics_to_those_of_a_machine() -> anyhow::Res
     let unit = machine.unit("raid.service")?;
     let script = format!("cd {} && {}", unit["WorkingDirectory"], unit["ExecStart"]);
     let succeeds = || machine.shell(&script).output().ok().filter(|output| output.status.success());
-    wait_until("the unit succeeds", PATIENCE, succeeds)?;
+    eventually("the unit succeeds", TIMEOUT, succeeds)?;
     let metrics = site.get(machine.address, "/metrics")?;
     ensure!(metrics.lines().any(|line| line == SAMPLE), "{metrics}");
     Ok(())

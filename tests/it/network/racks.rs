@@ -2,19 +2,17 @@
 
 mod cards;
 mod firewalls;
-pub(crate) mod network;
-pub(crate) mod site;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::ensure;
-use netlab::{PortFilter, wait_until};
+use netlab::PortFilter;
 use serde_json::Value;
-use site::{Machine, ORIGIN, Relay, Site, agree};
+use testkit::racks::{Machine, ORIGIN, Relay, Site, agree};
 
-use crate::network::released::operator::each;
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::operator::each;
+use testkit::{TIMEOUT, eventually};
 
 /// Machine 1 has a fixed address in rack 1, to which the relay forwards too.
 const FIXED: &str = "node.m1 = {mac = '02:00:00:00:01:01', address = '10.77.1.5'}\n";
@@ -67,7 +65,7 @@ fn after_a_power_failure_machines_with_disks_keep_their_addresses_and_boot_all_r
     site.remove_origin()?;
     for machine in &before {
         let known = || std::fs::read_to_string(machine.config.store.join("peers.json")).unwrap_or_default();
-        wait_until("it has stored its peers", PATIENCE, || {
+        eventually("it has stored its peers", TIMEOUT, || {
             (known().matches(":7744").count() == 3).then_some(())
         })?;
     }
@@ -102,7 +100,7 @@ fn machines_boot_while_snooping_trusts_one_node() -> anyhow::Result<()> {
 /// Waits until `explain` has this word for a machine.
 fn wait_for_gap(site: &Site, machine: &str, gap: &str) -> anyhow::Result<Value> {
     let explained = || site.operator.json(&format!("explain {machine}"));
-    let found = wait_until(gap, 3 * PATIENCE, || explained().ok().filter(|it| it["gap"] == gap));
+    let found = eventually(gap, 3 * TIMEOUT, || explained().ok().filter(|it| it["gap"] == gap));
     found.map_err(|error| anyhow::anyhow!("{error}: {:?}", explained()))
 }
 
@@ -126,7 +124,7 @@ fn a_node_behind_a_firewall_is_named_and_one_witness_does_not_take_it_out_of_ser
     ensure!(nft("add rule inet f i ip ttl 0 accept")?.success());
     let is_reported =
         |explained: &Value| explained["machine"]["detail"] == "origin cannot reach 7744/tcp, 69/udp";
-    wait_until("the report", 3 * PATIENCE, || site.operator.json("explain m1").ok().filter(is_reported))?;
+    eventually("the report", 3 * TIMEOUT, || site.operator.json("explain m1").ok().filter(is_reported))?;
     let status = String::from_utf8(site.operator.run("status").stdout)?;
     ensure!(status.contains("m1 could not boot others because of a firewall"), "{status}");
     let is_named = |status: &Value| each(&status["machines"]).any(|it| it["faults"][0] == "blocked");
@@ -147,7 +145,7 @@ fn a_node_that_two_others_cannot_reach_steps_back_until_they_can() -> anyhow::Re
     let chain = "add table inet f; add chain inet f i { type filter hook input priority 0; }";
     let rules = "add rule inet f i tcp dport 80 reject with tcp reset; add rule inet f i udp dport 69 drop";
     ensure!(nft(&format!("{chain}; {rules}"))?.success());
-    let event = machine.host.events().wait_for_name("stepped-back", 3 * PATIENCE)?;
+    let event = machine.host.events().wait_for_name("stepped-back", 3 * TIMEOUT)?;
     assert_eq!(event.value["faults"][0], "blocked");
     assert_eq!(event.value["reason"], "m2 and origin cannot reach 80/tcp, 69/udp");
     wait_for_gap(&site, "m1", "firewall")?;
@@ -156,7 +154,7 @@ fn a_node_that_two_others_cannot_reach_steps_back_until_they_can() -> anyhow::Re
     let serving = |status: &Value| each(&status["peers"]).filter(|peer| peer["serves_boot"] == true).count();
     site.operator.wait("status", |status| serving(status) == 1)?;
     ensure!(nft("flush ruleset")?.success());
-    machine.host.events().wait_for_name("serves-again", 3 * PATIENCE)?;
+    machine.host.events().wait_for_name("serves-again", 3 * TIMEOUT)?;
     site.operator.wait("status", |status| serving(status) == 2)?;
     Ok(())
 }
@@ -203,7 +201,7 @@ fn a_larger_mtu_is_undone_if_the_switch_drops_its_frames() -> anyhow::Result<()>
         let machines = on_ports_with_mtu(&site, of_switch)?;
         site.configure("all.network.fabric = {ports = 'boot', mtu = 9000}")?;
         for machine in &machines {
-            let set = machine.host.events().wait_for_name("network-set", PATIENCE)?;
+            let set = machine.host.events().wait_for_name("network-set", TIMEOUT)?;
             assert_eq!(set.value["undone"], is_undone, "{name}");
             let link = machine.host.namespace().ip(&["link", "show", machine.host.interface()])?;
             ensure!(link.contains(&format!("mtu {of_switch} ")), "{link}");

@@ -16,15 +16,14 @@ use std::process::{Command, Output};
 use bootfabric::node::config::NodeConfig;
 use fabric::id::ObjectId;
 use fabric::trust::{KeyDir, TrustRoot};
-use netlab::{Host, Lab, Process, Switch, wait_until};
+use netlab::{Host, Lab, Process, Switch};
 use operator::publish::now;
 use serde_json::Value;
 
-use crate::network::released::operator::is_only_error;
-use crate::support::dhcp_lab::{PATIENCE, put_version};
-use crate::support::parts::{done, refused};
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_bootfabric");
+use testkit::link::put_version;
+use testkit::operator::is_only_error;
+use testkit::parts::{done, refused};
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// A computer with a directory. Its commands run on its host, if it has one.
 struct Computer {
@@ -37,7 +36,7 @@ impl Computer {
     fn alone(parent: &Path, name: &str) -> Self {
         let directory = parent.join(name);
         std::fs::create_dir_all(&directory).unwrap();
-        Self { host: None, directory, program: PROGRAM.into() }
+        Self { host: None, directory, program: this_program().into() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -85,7 +84,7 @@ impl Computer {
     #[track_caller]
     fn wait_for(&self, arguments: &[&str], is: impl Fn(&Value) -> bool) {
         let mut last = Value::Null;
-        let waited = wait_until("the output", PATIENCE, || {
+        let waited = eventually("the output", TIMEOUT, || {
             last = serde_json::from_slice(&self.output(&[arguments, &["--json"]].concat()).stdout).ok()?;
             (!is_only_error(&last) && is(&last)).then_some(())
         });
@@ -139,7 +138,7 @@ impl Computer {
     fn up(&self, peer: &str) -> Process {
         // The time in seconds orders the memberships, and no computer reboots faster than that.
         let stopped = now();
-        wait_until("the next second", PATIENCE, || (now() > stopped).then_some(())).unwrap();
+        eventually("the next second", TIMEOUT, || (now() > stopped).then_some(())).unwrap();
         let _ = std::fs::remove_dir_all(self.path("state"));
         let host = self.host();
         let mut up =
@@ -168,12 +167,12 @@ fn list(value: &Value) -> &[Value] {
 }
 
 fn copy(from: &Path, to: &Path) {
-    crate::support::parts::run(Command::new("cp").arg("-a").arg(from).arg(to));
+    testkit::parts::run(Command::new("cp").arg("-a").arg(from).arg(to));
 }
 
 fn stop(process: &Process) {
     process.terminate().unwrap();
-    process.wait(PATIENCE).unwrap();
+    process.wait(TIMEOUT).unwrap();
 }
 
 /// A switch, and a fabric on the computer `10.77.0.1`.
@@ -239,7 +238,7 @@ impl Site {
     fn boot(&self, number: u8, peer: u8, operator: &Computer) -> Machine {
         let machine = self.power_on(number, peer, operator.release("1"), operator);
         for event in [r#""event":"blob-complete","role":"root""#, r#""event":"node-started""#] {
-            machine.agent.wait_for_log(event, PATIENCE).unwrap();
+            machine.agent.wait_for_log(event, TIMEOUT).unwrap();
         }
         machine
     }

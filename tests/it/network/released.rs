@@ -8,7 +8,6 @@ mod beside;
 mod editions;
 pub(crate) mod interface;
 mod oldest;
-pub(crate) mod operator;
 mod stored;
 mod tour;
 mod version;
@@ -18,9 +17,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-
-/// The program under test.
-pub(crate) const NEW: &str = env!("CARGO_BIN_EXE_bootfabric");
 
 /// Returns the path of `name` in `tests/released`.
 fn data(name: &str) -> PathBuf {
@@ -48,7 +44,7 @@ pub(crate) fn optimised_last_release() -> anyhow::Result<PathBuf> {
 
 /// Builds an earlier release without optimisation, unless the cache has it, and returns its program.
 pub(crate) fn build_release(commit: &str) -> anyhow::Result<PathBuf> {
-    let built = crate::support::parts::run(Command::new(data("build.sh")).args(["--unoptimised", commit]));
+    let built = testkit::parts::run(Command::new(data("build.sh")).args(["--unoptimised", commit]));
     Ok(String::from_utf8(built.stdout)?.trim_end().into())
 }
 
@@ -64,9 +60,7 @@ fn released_program(file: &str) -> anyhow::Result<PathBuf> {
 
 /// Runs `tar` in `directory`.
 fn tar(directory: &Path, action: &str, archive: &Path, names: &[&str]) {
-    crate::support::parts::run(
-        Command::new("tar").current_dir(directory).arg(action).arg(archive).args(names),
-    );
+    testkit::parts::run(Command::new("tar").current_dir(directory).arg(action).arg(archive).args(names));
 }
 
 /// Writes the directory of a release. `tests/released/add.sh` runs this.

@@ -21,9 +21,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
 use fabric::trust::KeyDir;
-use netlab::{Event, Host, Port, Process, Subscription, wait_until};
+use netlab::{Event, Host, Port, Process, Subscription};
 
-use crate::support::dhcp_lab::*;
+use testkit::TIMEOUT;
+use testkit::link::*;
+use testkit::{eventually, this_program};
 
 /// Timeout of the whole rollout.
 const ROLLOUT: Duration = Duration::from_secs(240);
@@ -45,8 +47,6 @@ echo root:x:0: >/etc/group
 mkdir -p /etc/systemd/system
 for store in containers containerd docker; do : >/etc/systemd/system/var-lib-$store.mount; done
 echo "enter /" | setpriv --bounding-set=-sys_boot "$@""#;
-/// The program that is tested.
-const PROGRAM: &str = env!("CARGO_BIN_EXE_bootfabric");
 
 /// A machine whose firmware and kernel take no time.
 pub(crate) struct Machine {
@@ -84,7 +84,7 @@ impl Cluster {
     ) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new(name)? else { return Ok(None) };
         let environment = environment(&link);
-        Self::start(link, count, environment, false, PROGRAM.as_ref()).map(Some)
+        Self::start(link, count, environment, false, this_program().as_ref()).map(Some)
     }
 
     fn start(
@@ -122,7 +122,7 @@ impl Cluster {
             let release = cluster.booted_by(cluster.origin.address, &host)?;
             let agent = cluster.boot(&host, address, &release, vec![cluster.origin.address])?;
             if private {
-                wait_until("the machine to be admitted", PATIENCE, || {
+                eventually("the machine to be admitted", TIMEOUT, || {
                     cluster
                         .operate(&["member", "admit", "--waiting"])
                         .ok()
@@ -140,7 +140,7 @@ impl Cluster {
             };
             Ok(machines.iter().filter(runs).count())
         };
-        wait_until("all machines run version 1", ROLLOUT, || {
+        eventually("all machines run version 1", ROLLOUT, || {
             listed().is_ok_and(|running| running == usize::from(count)).then_some(())
         })
         .with_context(|| format!("{:?} of {count}", listed()))?;
@@ -157,7 +157,7 @@ impl Cluster {
 
     /// Runs a command of the operator.
     pub(crate) fn operate(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        let output = self.command(PROGRAM, arguments).output()?;
+        let output = self.command(this_program(), arguments).output()?;
         ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
@@ -224,7 +224,7 @@ impl Cluster {
         let host = machine.host.clone();
         let address = machine.address;
         // Keep the machine running until a peer knows that it is rebooting.
-        let release = wait_until("others know that it restarts", PATIENCE, || {
+        let release = eventually("others know that it restarts", TIMEOUT, || {
             let neighbours = self.machines.iter().filter(|other| peers.contains(&other.address));
             let notified = neighbours.filter(|other| self.knows_as_restarting(&other.host, name));
             let mut known = notified.filter_map(|other| self.booted_by(other.address, &host).ok());
@@ -233,7 +233,7 @@ impl Cluster {
         machine.agent.kill()?;
         // The control socket accepts connections until the process exits.
         let socket = self.link.lab.directory().join(format!("{name}.state/control.sock"));
-        wait_until("the old node to be gone", PATIENCE, || {
+        eventually("the old node to be gone", TIMEOUT, || {
             UnixStream::connect(&socket).is_err().then_some(())
         })?;
         let agent = self.boot(&host, address, &release, peers)?;
@@ -251,7 +251,7 @@ impl Cluster {
     /// Runs a command on a machine, which has no operator's key.
     fn run_on(&self, host: &Host, arguments: &[&str]) -> std::io::Result<Output> {
         let state = self.link.lab.directory().join(format!("{}.state", host.name()));
-        host.command(env!("CARGO_BIN_EXE_bootfabric")).args(arguments).arg("--state").arg(state).output()
+        host.command(this_program()).args(arguments).arg("--state").arg(state).output()
     }
 
     /// Returns the machines that `rollout status` shows on `host`.
@@ -377,12 +377,12 @@ fn soak_sixty_four_machines_take_their_turns_through_two_splits() -> anyhow::Res
 #[test]
 fn other_nodes_learn_that_a_member_has_paused_a_rollout() -> anyhow::Result<()> {
     let Some(link) = Link::new("paused")? else { return Ok(()) };
-    let cluster = Cluster::start(link, 2, Vec::new(), true, PROGRAM.as_ref())?;
+    let cluster = Cluster::start(link, 2, Vec::new(), true, this_program().as_ref())?;
     let one = &cluster.machines[0].host;
     let other = &cluster.machines[1].host;
     let shows = |host: &Host, field: &str, text: &str| {
         let has = |machine: &serde_json::Value| machine[field].as_str().is_some_and(|all| all.contains(text));
-        wait_until(text, PATIENCE, || cluster.shown_by(host).iter().any(has).then_some(()))
+        eventually(text, TIMEOUT, || cluster.shown_by(host).iter().any(has).then_some(()))
             .with_context(|| format!("{:?}", cluster.shown_by(host)))
     };
     // Nobody restarts the first machine, so no later step wakes the nodes.
@@ -393,7 +393,7 @@ fn other_nodes_learn_that_a_member_has_paused_a_rollout() -> anyhow::Result<()> 
     }
     let timeline = cluster.link.lab.timeline();
     let mut events = timeline.subscribe_from(timeline.next_index());
-    wait_until("the nodes to be idle", PATIENCE, || events.next_within(RETRY).is_none().then_some(()))?;
+    eventually("the nodes to be idle", TIMEOUT, || events.next_within(RETRY).is_none().then_some(()))?;
     let hold = cluster.run_on(one, &["rollout", "hold"])?;
     let is_confirmed = String::from_utf8_lossy(&hold.stderr).contains("The change reached ");
     ensure!(hold.status.success() && is_confirmed, "{hold:?}");
@@ -413,7 +413,7 @@ fn the_exit_status_that_postpones_a_drain_fails_a_health_check() -> anyhow::Resu
     cluster.operate(&[&start[..], &["--health", "exit 75", "--patience", "10"]].concat())?;
     cluster.restart(&next_node(&mut steps, "restarting")?)?;
     loop {
-        let step = steps.next_within(PATIENCE).context("the health check does not end")?;
+        let step = steps.next_within(TIMEOUT).context("the health check does not end")?;
         match step.text("state").filter(|_| step.is("rollout-step")) {
             Some("healthy") => anyhow::bail!("{step}"),
             Some("failed") => return Ok(()),

@@ -9,15 +9,15 @@ use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
 use machine::lazy_root::{LazyFiles, LazyMode};
 use model::kernel_line::Parsed;
-use netlab::{Event, Host, wait_until};
+use netlab::{Event, Host};
 use serde_json::Value;
 
 use self::device::Device;
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, PARTS, each};
 use crate::repository::manual::block_with;
-use crate::support::dhcp_lab::{Link, PATIENCE};
-use crate::support::first_stage::{kernel_line, with_line};
+use testkit::first_stage::{kernel_line, with_line};
+use testkit::link::Link;
+use testkit::operator::{Operator, PARTS, each};
+use testkit::{TIMEOUT, eventually, this_program};
 
 const ORIGIN: Ipv4Addr = Ipv4Addr::new(172, 16, 4, 1);
 /// The smallest cache, and a file that does not fit into it.
@@ -56,8 +56,8 @@ fn boot_with_cache(operator: &Operator, host: &Host) -> anyhow::Result<(NodeConf
     let config = with_line(operator.config_of(host)?, &line);
     let size = Parsed::read(&line).line.root_cache.with_context(|| format!("no cache in {line}"))?;
     LazyFiles::of(&config.state).create(LazyMode::Cache(size.of(0)))?;
-    let agent = operator.start_agent(NEW.as_ref(), host, &config)?;
-    host.events().wait_for_name("root-readable", PATIENCE).with_context(|| agent.describe())?;
+    let agent = operator.start_agent(this_program().as_ref(), host, &config)?;
+    host.events().wait_for_name("root-readable", TIMEOUT).with_context(|| agent.describe())?;
     let device = Device::attach(host, &config.state, agent)?;
     Ok((config, device))
 }
@@ -77,7 +77,7 @@ fn read_all(machine: &NodeConfig, device: &mut Device, root: &[u8]) -> anyhow::R
 
 /// Returns the output of `status --json` on a machine.
 fn status_on(operator: &Operator, host: &Host) -> Value {
-    let output = operator.bare(&format!("status --json --state {}.state", host.name()));
+    let output = operator.run(&format!("status --json --state {}.state", host.name()));
     serde_json::from_slice(&output.stdout).unwrap_or_default()
 }
 
@@ -85,7 +85,7 @@ fn status_on(operator: &Operator, host: &Host) -> Value {
 fn a_machine_reads_a_root_larger_than_its_cache_also_after_another_version_is_released() -> anyhow::Result<()>
 {
     let Some(link) = Link::new("root-cache")? else { return Ok(()) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     operator.done("init --subnet 172.16.4.0/24 --pool 172.16.4.100-172.16.4.199")?;
     let root = build(&operator)?;
     let blob = blake3::hash(&root).to_string();
@@ -96,12 +96,12 @@ fn a_machine_reads_a_root_larger_than_its_cache_also_after_another_version_is_re
     let keepers = [link.host("k1", "172.16.4.2/24")?, link.host("k2", "172.16.4.3/24")?];
     for keeper in &keepers {
         let config = with_line(operator.config_of(keeper)?, &kernel_line(keeper, ORIGIN)?);
-        operator.start_agent(NEW.as_ref(), keeper, &config)?;
+        operator.start_agent(this_program().as_ref(), keeper, &config)?;
     }
     let has_root =
         |status: &Value| each(&status["blobs"]).any(|it| it["blob"] == blob && it["held"] == it["size"]);
     for keeper in &keepers {
-        wait_until("a keeper has the root", PATIENCE, || {
+        eventually("a keeper has the root", TIMEOUT, || {
             has_root(&status_on(&operator, keeper)).then_some(())
         })?;
     }
@@ -112,7 +112,7 @@ fn a_machine_reads_a_root_larger_than_its_cache_also_after_another_version_is_re
     // Nodes keep the root of any machine that is still booting.
     let runs = |it: &Value| it["name"] == "n1" && it["stage"] == "running" && it["online"] == true;
     for keeper in &keepers {
-        wait_until("a keeper knows that the machine runs", PATIENCE, || {
+        eventually("a keeper knows that the machine runs", TIMEOUT, || {
             each(&status_on(&operator, keeper)["machines"]).any(runs).then_some(())
         })?;
     }
@@ -120,7 +120,7 @@ fn a_machine_reads_a_root_larger_than_its_cache_also_after_another_version_is_re
     for keeper in &keepers {
         // A node drops what nobody needs before it fetches a new version.
         let is_new = |event: &Event| event.is("image-held") && event.text("version") == Some("2");
-        keeper.events().wait_for("the new version", PATIENCE, is_new)?;
+        keeper.events().wait_for("the new version", TIMEOUT, is_new)?;
         ensure!(has_root(&status_on(&operator, keeper)), "{} has dropped the root", keeper.name());
     }
     operator.wait("status", |status| each(&status["machines"]).any(runs))?;

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::time::Duration;
 
-use netlab::{Host, Lab, LinkShape, wait_until};
+use netlab::{Host, Lab, LinkShape};
 use serde_json::Value;
+use testkit::{eventually, this_program};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_bootfabric");
 /// Deadline for a crowd on shaped links, on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(120);
 
@@ -61,13 +61,14 @@ fn seed(file: &Path) -> (Running, String) {
 }
 
 fn seed_at(file: &Path, at: &str) -> (Running, String) {
-    let mut seeder = Running::start(Command::new(PROGRAM).arg("seed").arg(file).args(["--listen", at]));
+    let mut seeder =
+        Running::start(Command::new(this_program()).arg("seed").arg(file).args(["--listen", at]));
     let ticket = seeder.lines.next().unwrap().unwrap();
     (seeder, ticket)
 }
 
 fn fetch(ticket: &str, to: &Path, more: &[&str]) -> Output {
-    Command::new(PROGRAM).args(["fetch", ticket, "-o"]).arg(to).args(more).output().unwrap()
+    Command::new(this_program()).args(["fetch", ticket, "-o"]).arg(to).args(more).output().unwrap()
 }
 
 fn same(one: &Path, other: &Path) -> bool {
@@ -109,7 +110,7 @@ fn the_seeder_reports_that_a_single_machine_has_the_whole_file() {
     let dir = tempfile::tempdir().unwrap();
     let source = dir.path().join("source");
     noise(&source, 3_000_001);
-    let mut seeder = Running::start(Command::new(PROGRAM).arg("seed").arg(&source).args([
+    let mut seeder = Running::start(Command::new(this_program()).arg("seed").arg(&source).args([
         "--json",
         "--listen",
         "127.0.0.1",
@@ -188,7 +189,9 @@ fn a_node_that_has_fetched_a_file_serves_it() {
     let (seeder, ticket) = seed(&source);
     let at = format!("127.0.0.1:{}", free_port());
     let mut first = Running::start(
-        Command::new(PROGRAM).args(["fetch", &ticket, "--seed-after", "--listen", &at, "-o"]).arg(&one),
+        Command::new(this_program())
+            .args(["fetch", &ticket, "--seed-after", "--listen", &at, "-o"])
+            .arg(&one),
     );
     assert_eq!(first.lines.next().unwrap().unwrap(), "done");
     assert!(same(&source, &one), "the file is in its place before `done`");
@@ -209,7 +212,9 @@ fn a_node_that_meets_only_fetching_nodes_waits_for_a_seeder() {
     let (seeder, ticket) = seed_at(&source, &seeder_at);
     drop(seeder);
     let fetch = |to: &Path, more: &[&str]| {
-        Running::start(Command::new(PROGRAM).args(["fetch", &ticket, "--json", "-o"]).arg(to).args(more))
+        Running::start(
+            Command::new(this_program()).args(["fetch", &ticket, "--json", "-o"]).arg(to).args(more),
+        )
     };
     let mut first = fetch(&one, &["--listen", &at]);
     let mut second = fetch(&other, &["--listen", "127.0.0.1", "--peer", &at]);
@@ -235,7 +240,7 @@ fn errors_name_the_remedy() {
     drop(seeder);
     assert!(error(&fetch(&ticket, &copy, &["--patience", "1"])).contains("no peer answers"));
     assert!(!copy.exists());
-    let missing = Command::new(PROGRAM).arg("seed").arg(dir.path()).output().unwrap();
+    let missing = Command::new(this_program()).arg("seed").arg(dir.path()).output().unwrap();
     assert!(error(&missing).contains("is not a file"), "{missing:?}");
 }
 
@@ -265,12 +270,12 @@ fn a_crowd_completes_the_file_without_its_seeder() -> anyhow::Result<()> {
     noise(&source, 8 << 20);
     let hosts = hosts(&lab, 6, Some(50_000_000));
     let mut seeder = Running::start(
-        hosts[0].command(PROGRAM).arg("seed").arg(&source).args(["--json", "--listen", "10.9.0.1"]),
+        hosts[0].command(this_program()).arg("seed").arg(&source).args(["--json", "--listen", "10.9.0.1"]),
     );
     let ticket = seeder.event("seeding")["ticket"].as_str().unwrap().to_owned();
     let copy = |number: usize| dir.path().join(format!("copy{number}"));
     let fetch = |number: usize, more: &[&str]| {
-        let mut command = hosts[number].command(PROGRAM);
+        let mut command = hosts[number].command(this_program());
         command.args(["fetch", &ticket, "--json", "--seed-after", "-o"]).arg(copy(number)).args(more);
         Running::start(&mut command)
     };
@@ -302,18 +307,18 @@ fn forty_nodes_of_two_releases_complete_a_file_beside_a_slow_one() -> anyhow::Re
     let hosts = hosts(&lab, 42, Some(20_000_000));
     hosts[41].port().shape(LinkShape::rate(1_000_000))?;
     let mut seeder = Running::start(
-        hosts[0].command(PROGRAM).arg("seed").arg(&source).args(["--json", "--listen", "10.9.0.1"]),
+        hosts[0].command(this_program()).arg("seed").arg(&source).args(["--json", "--listen", "10.9.0.1"]),
     );
     let ticket = seeder.event("seeding")["ticket"].as_str().unwrap().to_owned();
     let copy = |number: usize| dir.path().join(format!("copy{number}"));
     let mut nodes = Vec::new();
     for (number, host) in hosts.iter().enumerate().skip(1) {
-        let program = if number % 3 == 0 { &old } else { Path::new(PROGRAM) };
+        let program = if number % 3 == 0 { &old } else { Path::new(this_program()) };
         let mut command = host.command(program);
         command.args(["fetch", &ticket, "--json", "--seed-after", "-o"]).arg(copy(number));
         nodes.push(Running::start(&mut command));
     }
-    wait_until("forty copies", DEADLINE, || (1..=40).all(|number| copy(number).exists()).then_some(()))?;
+    eventually("forty copies", DEADLINE, || (1..=40).all(|number| copy(number).exists()).then_some(()))?;
     for number in 1..=40 {
         assert!(same(&source, &copy(number)), "node {number}");
     }
@@ -344,13 +349,13 @@ fn a_file_of_12_gb_goes_to_two_machines_at_once() -> anyhow::Result<()> {
     sparse(&source, 12_000_000_000);
     let hosts = hosts(&lab, 3, None);
     let mut seeder = Running::start(
-        hosts[0].command(PROGRAM).arg("seed").arg(&source).args(["--json", "--listen", "10.9.0.1"]),
+        hosts[0].command(this_program()).arg("seed").arg(&source).args(["--json", "--listen", "10.9.0.1"]),
     );
     let ticket = seeder.event("seeding")["ticket"].as_str().unwrap().to_owned();
     let copies = [1, 2].map(|number| dir.path().join(format!("copy{number}")));
     let mut nodes: Vec<Running> = std::iter::zip(&hosts[1..], &copies)
         .map(|(host, copy)| {
-            let mut fetch = host.command(PROGRAM);
+            let mut fetch = host.command(this_program());
             Running::start(fetch.args(["fetch", &ticket, "--json", "--seed-after", "-o"]).arg(copy))
         })
         .collect();
@@ -373,11 +378,12 @@ fn a_killed_fetch_resumes() -> anyhow::Result<()> {
     noise(&source, 16 << 20);
     let hosts = hosts(&lab, 2, Some(50_000_000));
     let mut seeder = Running::start(
-        hosts[0].command(PROGRAM).arg("seed").arg(&source).args(["--json", "--listen", "10.9.0.1"]),
+        hosts[0].command(this_program()).arg("seed").arg(&source).args(["--json", "--listen", "10.9.0.1"]),
     );
     let ticket = seeder.event("seeding")["ticket"].as_str().unwrap().to_owned();
-    let begin =
-        || Running::start(hosts[1].command(PROGRAM).args(["fetch", &ticket, "--json", "-o"]).arg(&copy));
+    let begin = || {
+        Running::start(hosts[1].command(this_program()).args(["fetch", &ticket, "--json", "-o"]).arg(&copy))
+    };
     let mut first = begin();
     let had = std::iter::from_fn(|| first.event("progress")["bytes"].as_u64())
         .find(|&bytes| bytes > 1 << 20)
@@ -387,7 +393,7 @@ fn a_killed_fetch_resumes() -> anyhow::Result<()> {
     let sent = || hosts[0].port().counters().unwrap().from_node.bytes;
     // Bytes that were under way when the fetch was killed do not count.
     let mut last = sent();
-    wait_until("an idle link", DEADLINE, || {
+    eventually("an idle link", DEADLINE, || {
         let before = std::mem::replace(&mut last, sent());
         (before == last).then_some(())
     })?;

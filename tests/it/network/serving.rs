@@ -11,12 +11,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use netlab::{Host, Process, wait_until};
+use netlab::{Host, Process};
 use pxe::ping::{PING, PONG};
 
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, PARTS, release_for};
-use crate::support::dhcp_lab::{CLIENTS, Farm, Link, Node, PATIENCE, PXE_CLIENT};
+use testkit::link::{CLIENTS, Farm, Link, Node, PXE_CLIENT};
+use testkit::operator::{Operator, PARTS, release_for};
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// How long the node may take for each answer to a machine.
 const ANSWER: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ impl Laptop {
     /// Gives the fabric's image a root of about `kib`.
     fn with_root(name: &'static str, kib: usize) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new(name)? else { return Ok(None) };
-        let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+        let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
         operator.make_parts()?;
         let mut noise = vec![0; kib << 10];
         blake3::Hasher::new().finalize_xof().fill(&mut noise);
@@ -59,14 +59,16 @@ impl Laptop {
             "mount -t tmpfs run /run; echo ready; exec sleep infinity",
         ]);
         let mounts = host.spawn("mounts", &mut holder)?;
-        mounts.wait_for_log("ready", PATIENCE)?;
+        mounts.wait_for_log("ready", TIMEOUT)?;
         Ok(Some(Self { link, operator, host, client, mounts }))
     }
 
     /// Prepares a script that runs as root in the operator's directory. `sudo` does nothing more there.
     fn shell(&self, script: &str) -> Command {
-        let script =
-            format!("cd \"$0\"; sudo() {{ \"$@\"; }}; bootfabric() {{ exec {NEW} \"$@\"; }}\n{script}");
+        let script = format!(
+            "cd \"$0\"; sudo() {{ \"$@\"; }}; bootfabric() {{ exec {} \"$@\"; }}\n{script}",
+            this_program()
+        );
         let mut command = self.host.command("nsenter");
         command.args(["--mount", "--uts", "--target", &self.mounts.pid().to_string(), "sh", "-ec", &script]);
         command.arg(&self.operator.directory).env("BOOTFABRIC_DIR", "home").env("BOOTFABRIC_STATE", "state");
@@ -93,7 +95,7 @@ impl Laptop {
     fn up_after(&self, first: &str, options: &str) -> anyhow::Result<Process> {
         let events = self.host.events().from_now();
         let node = self.spawn(first, options)?;
-        events.wait_for_name("node-started", PATIENCE).with_context(|| node.describe())?;
+        events.wait_for_name("node-started", TIMEOUT).with_context(|| node.describe())?;
         Ok(node)
     }
 
@@ -115,7 +117,7 @@ impl Laptop {
         let is_first = |text: &serde_json::Value| text.as_str().is_some_and(|text| text.contains(cause));
         let explained =
             self.operator.wait(&format!("explain {UNSEEN}"), |json| is_first(&json["causes"][0]["cause"]))?;
-        let check = self.operator.bare("status --check");
+        let check = self.operator.run("status --check");
         let said = String::from_utf8(check.stdout)?;
         ensure!(check.status.code() == Some(3) && said.contains(cause), "{}: {said}", check.status);
         Ok(explained["causes"][0]["remedy"].as_str().context("there is no remedy")?.to_owned())
@@ -123,7 +125,7 @@ impl Laptop {
 
     /// Waits until a machine can boot, and no command says otherwise. Returns the node's address.
     fn wait_until_it_serves(&self) -> anyhow::Result<Ipv4Addr> {
-        let served = wait_until("a machine can boot", PATIENCE, || boot(&self.client).ok());
+        let served = eventually("a machine can boot", TIMEOUT, || boot(&self.client).ok());
         let address =
             served.or_else(|_| boot(&self.client)).with_context(|| format!("{:?}", self.fault()))?;
         self.operator.wait("status", |status| status["needs_person"] == false)?;
@@ -134,7 +136,7 @@ impl Laptop {
     /// Starts the node of a machine that has booted from the laptop at 10.77.0.1.
     fn start_machine(&self, host: &Host, number: u8) -> anyhow::Result<Node> {
         let release = release_for(&self.client, Ipv4Addr::new(10, 77, 0, 1))?;
-        self.operator.boot(NEW.as_ref(), host, number, &release, false)
+        self.operator.boot(this_program().as_ref(), host, number, &release, false)
     }
 }
 

@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use netlab::{Host, Process, wait_until};
+use netlab::{Host, Process};
 
 use crate::network::factory_keys::unpacked;
 use crate::network::rollout::Cluster;
-use crate::support::dhcp_lab::{Link, PATIENCE};
+use testkit::link::Link;
+use testkit::{TIMEOUT, eventually};
 
 /// Slurm configuration without a dedicated user or accounting. Ports and directories are those of the lab.
 const CONFIG: &str = "\
@@ -165,7 +166,7 @@ impl Slurm {
         // The time has whole seconds.
         self.run("now=$(date +%s); while [ $(date +%s) = $now ]; do sleep 0.1; done")?;
         self.nodes[0].1 = self.start_node(&self.nodes[0].0)?;
-        wait_until("the node to register", PATIENCE, || started(self).ok().filter(|now| *now != before))?;
+        eventually("the node to register", TIMEOUT, || started(self).ok().filter(|now| *now != before))?;
         Ok(())
     }
 
@@ -194,7 +195,7 @@ impl Slurm {
 
     fn becomes(&self, node: &str, wanted: &str) -> anyhow::Result<()> {
         let is_there = || self.state(node).is_ok_and(|state| state == wanted).then_some(());
-        wait_until(&format!("{node} is {wanted}"), PATIENCE, is_there)
+        eventually(&format!("{node} is {wanted}"), TIMEOUT, is_there)
             .with_context(|| format!("{:?}; {}", self.state(node), self.controller.describe()))
     }
 
@@ -213,7 +214,7 @@ fn reaches(cluster: &Cluster, state: &str) -> anyhow::Result<String> {
         event.is("rollout-step") && event.text("state") == Some(state)
     };
     let reason = || Some(cluster.machines[0].host.events().all().iter().find(is_it)?.text("why")?.to_owned());
-    Ok(wait_until(state, PATIENCE, reason)?)
+    Ok(eventually(state, TIMEOUT, reason)?)
 }
 
 #[test]
@@ -290,7 +291,7 @@ fn a_node_of_slurm_restarts_when_its_job_has_ended_and_a_broken_one_stays_out() 
     let Some((mut cluster, mut slurm)) = Slurm::start("slurm", false)? else { return Ok(()) };
     slurm.start_job()?;
     // The upload limit recognises the job by the parent of its script.
-    let step = wait_until("the job's script", PATIENCE, || slurm.run("cat step").ok()?.parse::<u32>().ok())?;
+    let step = eventually("the job's script", TIMEOUT, || slurm.run("cat step").ok()?.parse::<u32>().ok())?;
     let is_step = || linux::jobs::is_slurm_step(&Path::new("/proc").join(step.to_string()));
     ensure!(is_step(), "{}", slurm.run(&format!("cat /proc/{step}/comm /proc/{step}/cmdline"))?);
     slurm.run("scontrol update nodename=m02 state=down reason='bad DIMM'")?;
@@ -303,10 +304,10 @@ fn a_node_of_slurm_restarts_when_its_job_has_ended_and_a_broken_one_stays_out() 
     slurm.run("touch done")?;
     reaches(&cluster, "restarting")?;
     slurm.reboot()?;
-    progress.follow(&mut cluster, 2, PATIENCE)?;
+    progress.follow(&mut cluster, 2, TIMEOUT)?;
     assert_eq!(progress.healthy.len(), 2, "{:?}", progress.healthy);
     slurm.becomes("m01", "idle none")?;
-    wait_until("the end of the job's step", PATIENCE, || (!is_step()).then_some(()))?;
+    eventually("the end of the job's step", TIMEOUT, || (!is_step()).then_some(()))?;
     slurm.becomes("m02", "drained bad DIMM")
 }
 

@@ -6,7 +6,6 @@
 
 mod actions;
 mod checks;
-pub(crate) mod harness;
 mod last_copies;
 mod plan;
 mod power_failure;
@@ -18,8 +17,8 @@ use anyhow::{Context, ensure};
 
 use self::plan::Plan;
 use self::world::World;
-use crate::network::racks::network::Network;
-use crate::support::random::Dice;
+use testkit::network::Network;
+use testkit::random::Dice;
 
 /// Actions between two checks.
 const ACTIONS_IN_ROUND: u64 = 12;

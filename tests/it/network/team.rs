@@ -21,13 +21,13 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use netlab::{Host, wait_until};
+use netlab::Host;
 use serde_json::Value;
 
-use crate::network::released::NEW;
-use crate::network::released::operator::{ORIGIN, Operator, PARTS, each, is_only_error, release_for};
-use crate::support::dhcp_lab::{Link, Node, PATIENCE};
-use crate::support::parts::run;
+use testkit::link::{Link, Node};
+use testkit::operator::{ORIGIN, Operator, PARTS, each, is_only_error, release_for};
+use testkit::parts::run;
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// Starts a rollout in which a machine that takes its turn waits for a reboot.
 const START: &str = "rollout start --yes --restart external --health true";
@@ -63,7 +63,7 @@ impl Team {
     }
 
     fn with_machines(name: &'static str, count: usize) -> anyhow::Result<Option<Self>> {
-        Self::new(name, &vec![Path::new(NEW); count])
+        Self::new(name, &vec![Path::new(this_program()); count])
     }
 
     /// Starts the node of `bob`, and waits until it sees all machines.
@@ -80,8 +80,8 @@ impl Team {
     fn wait_on(&self, machine: &Node, words: &str, wanted: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
         let state = format!("{}.state", machine.host.name());
         let mut last = Value::Null;
-        let found = wait_until(words, PATIENCE, || {
-            let output = self.ann.bare(&format!("{words} --json --state {state}"));
+        let found = eventually(words, TIMEOUT, || {
+            let output = self.ann.run(&format!("{words} --json --state {state}"));
             last = serde_json::from_slice(&output.stdout).ok()?;
             (!is_only_error(&last) && wanted(&last)).then_some(())
         });
@@ -93,7 +93,7 @@ impl Team {
     fn wait_until_all_give(&self, host: &Host, release: &str) -> anyhow::Result<()> {
         for node in self.machines.iter().chain([&self.origin]) {
             let gives = || release_for(host, node.address).ok().filter(|given| given == release);
-            wait_until(&format!("{} gives {release}", node.host.name()), PATIENCE, gives)?;
+            eventually(&format!("{} gives {release}", node.host.name()), TIMEOUT, gives)?;
         }
         Ok(())
     }
@@ -101,7 +101,7 @@ impl Team {
 
 /// Returns an operator with a new fabric that has `node@1`. `options` are those of `init`.
 fn alone(directory: &Path, options: &str) -> anyhow::Result<Operator> {
-    let operator = Operator::new(NEW, directory.to_owned())?;
+    let operator = Operator::new(this_program(), directory.to_owned())?;
     operator.make_parts()?;
     operator.done(&format!("init {options}"))?;
     build(&operator)?;
@@ -110,7 +110,7 @@ fn alone(directory: &Path, options: &str) -> anyhow::Result<Operator> {
 
 /// Returns an operator with a copy of the directory of `from`.
 fn copy(from: &Operator, name: &str) -> anyhow::Result<Operator> {
-    let copy = Operator::new(NEW, from.directory.with_file_name(name))?;
+    let copy = Operator::new(this_program(), from.directory.with_file_name(name))?;
     copy.make_parts()?;
     run(Command::new("cp").arg("-a").arg(from.path("home")).arg(&copy.directory));
     Ok(copy)
@@ -138,7 +138,7 @@ fn text(value: &Value) -> String {
 
 /// Runs a command with `--json` that must fail with this `kind`, and returns its message.
 fn refused(operator: &Operator, words: &str, kind: &str) -> anyhow::Result<String> {
-    let output = operator.bare(&format!("{words} --json"));
+    let output = operator.run(&format!("{words} --json"));
     let json: Value =
         serde_json::from_slice(&output.stdout).with_context(|| format!("{words}: {output:?}"))?;
     ensure!(!output.status.success() && json["error"]["kind"] == kind, "{words}: {json}");

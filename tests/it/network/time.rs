@@ -10,14 +10,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
-use netlab::wait_until;
 use serde_json::json;
 
-use crate::network::released::operator::ORIGIN;
 use crate::repository::manual::block_with;
-use crate::support::built_root::{Machine, SUBNET, Site};
-use crate::support::dhcp_lab::PATIENCE;
-use crate::support::parts::{done, run};
+use testkit::built_root::{Machine, SUBNET, Site};
+use testkit::operator::ORIGIN;
+use testkit::parts::{done, run};
+use testkit::{TIMEOUT, eventually};
 
 const PAGE: &str = "docs/guide/time.md";
 const HOUR: i64 = 3600;
@@ -131,7 +130,7 @@ fn a_hardened_chrony_serves_its_group_and_one_that_does_not_obey_is_reported() -
         // With `-x`, it leaves the clock alone.
         let start = format!("rm -f /run/chrony/*; exec chronyd -x -d -u root {arguments}");
         let chronyd = machine.host.spawn("chronyd", &mut machine.shell(&start))?;
-        wait_until("chronyd", PATIENCE, || {
+        eventually("chronyd", TIMEOUT, || {
             machine.shell("chronyc -n tracking").output().ok()?.status.success().then_some(())
         })
         .with_context(|| chronyd.describe())?;
@@ -180,7 +179,7 @@ fn a_boot_takes_the_time_of_a_server_or_else_the_later_time_of_its_nodes() -> an
     assert!(!tries_to_set_clock(&machine)?, "it sets the clock back");
     lead.store(HOUR, Ordering::Relaxed);
     // On a busy computer, the mocks may miss the timeout.
-    wait_until("it sets the clock", PATIENCE, || tries_to_set_clock(&machine).unwrap().then_some(()))?;
+    eventually("it sets the clock", TIMEOUT, || tries_to_set_clock(&machine).unwrap().then_some(()))?;
 
     fs::write(site.cluster("server-answers"), "")?;
     assert!(!tries_to_set_clock(&machine)?, "the nodes override a time server");

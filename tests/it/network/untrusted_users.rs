@@ -7,14 +7,14 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use netlab::{Host, Process, wait_until};
+use netlab::{Host, Process};
 use serde_json::{Value, json};
 
-use crate::network::released::NEW;
-use crate::network::released::operator::{ORIGIN, Operator, each};
-use crate::support::built_root::{Machine, Site};
-use crate::support::dhcp_lab::{Farm, PATIENCE, PXE_CLIENT, RETRY, packet};
-use crate::support::parts::run;
+use testkit::built_root::{Machine, Site};
+use testkit::link::{Farm, PXE_CLIENT, RETRY, packet};
+use testkit::operator::{ORIGIN, Operator, each};
+use testkit::parts::run;
+use testkit::{TIMEOUT, eventually, this_program};
 
 const N1: &str = "node.n1.mac = '52:54:00:00:00:11'\n";
 const PERSON: u32 = 1001;
@@ -48,7 +48,7 @@ fn serve(host: &Host, uid: u32, port: u16, text: &str) -> anyhow::Result<Process
     let server = host
         .spawn("user", &mut as_user(host, uid, &["perl", "-MIO::Socket::INET", "-e", SERVER, &port, text]))?;
     let listens = || !run(host.command("ss").args(["-Htln", &format!("sport = {port}")])).stdout.is_empty();
-    wait_until("the user's server", PATIENCE, || listens().then_some(()))
+    eventually("the user's server", TIMEOUT, || listens().then_some(()))
         .with_context(|| server.describe())?;
     Ok(server)
 }
@@ -58,7 +58,7 @@ fn a_dhcp_request_of_a_user_is_ignored() -> anyhow::Result<()> {
     let Some(site) = site("user-dhcp", N1)? else { return Ok(()) };
     let farm = Farm::new(&site.link.host("firmware", "10.77.0.99/21")?)?;
     let user = site.link.host("user", "10.77.0.98/21")?.run_in(|| UdpSocket::bind("0.0.0.0:0"))??;
-    let answered = wait_until("an offer", PATIENCE, || {
+    let answered = eventually("an offer", TIMEOUT, || {
         user.send_to(&packet(1, 1, Ipv4Addr::UNSPECIFIED, &PXE_CLIENT), (ORIGIN, 67)).ok()?;
         farm.send(2, 1, Ipv4Addr::UNSPECIFIED, &PXE_CLIENT).ok()?;
         let clients: Vec<u32> = farm.within(RETRY).map(|reply| reply.xid).collect();
@@ -72,7 +72,7 @@ fn a_dhcp_request_of_a_user_is_ignored() -> anyhow::Result<()> {
 fn applies(site: &Site, machine: &Machine, other: &str, text: &str) -> anyhow::Result<()> {
     site.configure(&format!("{other}all.files.'/etc/motd'.text = '{text}'\n"))?;
     let has_it = || fs::read_to_string(machine.root.join("etc/motd")).ok().filter(|found| found == text);
-    wait_until("the change", PATIENCE, has_it).with_context(|| machine.describe()).map(drop)
+    eventually("the change", TIMEOUT, has_it).with_context(|| machine.describe()).map(drop)
 }
 
 fn status_of(site: &Site, name: &str) -> anyhow::Result<Value> {
@@ -140,7 +140,7 @@ fn no_user_gets_the_port_of_the_swarm_during_a_handover() -> anyhow::Result<()> 
     ensure!(user.wait(std::time::Duration::ZERO).is_err(), "the user has got the port: {}", user.describe());
     // Nothing else has kept the user from it.
     machine.power_off()?;
-    ensure!(user.wait(PATIENCE)?.success());
+    ensure!(user.wait(TIMEOUT)?.success());
     Ok(())
 }
 
@@ -197,7 +197,7 @@ fn the_pause_of_a_revoked_member_ends() -> anyhow::Result<()> {
     let _n2 = site.boot("n2", 12)?;
     site.start_rollout("rollout start node@2")?;
     let hold = format!("{} rollout hold", model::paths::PROGRAM);
-    wait_until("a pause", PATIENCE, || {
+    eventually("a pause", TIMEOUT, || {
         n1.shell(&hold).env("HOME", "/").output().ok().filter(|it| it.status.success())
     })?;
     site.operator.wait("rollout status", |it| it[0]["held_by_member"] == true)?;
@@ -212,12 +212,12 @@ fn revoking_a_key_ends_the_membership_of_its_computer_and_names_the_secrets() ->
     site.write("munge.key", "the old secret")?;
     site.configure(&with_secret)?;
     let machine = site.boot("n1", 11)?;
-    let ci = Operator::new(NEW, site.link.lab.directory().join("ci"))?;
+    let ci = Operator::new(this_program(), site.link.lab.directory().join("ci"))?;
     let public = ci.json("key request")?["key"].as_str().context("no key")?.to_owned();
     let grant = site.run(&format!("key add ci {public}"))?;
     ci.done(&format!("key accept {}", grant.split_whitespace().last().context("no grant")?))?;
     let runner = site.link.host("runner", "10.77.0.3/21")?;
-    let mut restore = runner.command(NEW);
+    let mut restore = runner.command(this_program());
     run(restore
         .args(["restore", "--peer", &ORIGIN.to_string(), "--fabric", "home"])
         .current_dir(&ci.directory));
@@ -251,7 +251,7 @@ fn a_report_lacks_the_words_of_secret_and_of_encrypted_files() -> anyhow::Result
     fs::write(machine.root.join("run/bootfabric/crash.json"), crash.to_string())?;
     machine.restart_node()?;
     let read = || site.run("report n1 --output -").ok().filter(|report| report.contains("app read"));
-    let report = wait_until("a report with the log", PATIENCE, read)?;
+    let report = eventually("a report with the log", TIMEOUT, read)?;
     assert_eq!(report.matches("app read [removed]").count(), report.matches("app read").count(), "{report}");
     Ok(())
 }

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::repository::packages::{SOURCES, cargo_install_line};
-use crate::support::parts::run;
+use testkit::parts::run;
+use testkit::this_program;
 
 /// Copies the sources that git does not ignore to `directory/sources`.
 fn export(directory: &Path) {
@@ -34,7 +35,7 @@ fn check(workspace: &Path) -> Command {
     cargo.args(["check", "--offline", "--profile", "ci", "--package", package, "--bin", "bootfabric"]);
     cargo.args(options.split(' ')).arg("--manifest-path").arg(workspace.join("Cargo.toml"));
     // `target/TARGET/ci/bootfabric`
-    cargo.arg("--target-dir").arg(Path::new(env!("CARGO_BIN_EXE_bootfabric")).ancestors().nth(3).unwrap());
+    cargo.arg("--target-dir").arg(Path::new(this_program()).ancestors().nth(3).unwrap());
     // Build scripts watch the variables that describe the package under test, and would run again.
     for (name, _) in std::env::vars() {
         if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") || name == "OUT_DIR" {

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
+use testkit::parts::run;
+
 use crate::repository::manual::declared;
 use crate::repository::packages::SOURCES;
-use crate::support::parts::run;
 
 /// The kinds that `tests/run.sh` finds by their names.
 const LISTED: [&str; 3] = ["verify", "bench", "archive"];

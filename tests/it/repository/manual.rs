@@ -20,9 +20,9 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::network::released::NEW;
-use crate::support::parts::run;
 pub(crate) use blocks::{block_with, recipe_of_readme};
+use testkit::parts::run;
+use testkit::this_program;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -40,7 +40,7 @@ pub(crate) fn check_generated(name: &str, page: &str) {
 }
 
 fn output(words: &[&str]) -> String {
-    String::from_utf8(run(Command::new(NEW).args(words).env_clear()).stdout).unwrap()
+    String::from_utf8(run(Command::new(this_program()).args(words).env_clear()).stdout).unwrap()
 }
 
 /// The options that many commands have, by the beginning of their descriptions. The page describes them once.

@@ -5,20 +5,20 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::parts::{done, refused, run};
+use testkit::parts::{done, refused, run};
+use testkit::this_program;
 
 pub(crate) const SOURCES: &str = env!("CARGO_MANIFEST_DIR");
-const PROGRAM: &str = env!("CARGO_BIN_EXE_bootfabric");
 
 /// Returns the program to pack: `BOOTFABRIC_PROGRAM` can name a release build.
 pub(crate) fn program() -> PathBuf {
-    std::env::var_os("BOOTFABRIC_PROGRAM").map_or(PROGRAM.into(), PathBuf::from)
+    std::env::var_os("BOOTFABRIC_PROGRAM").map_or(this_program().into(), PathBuf::from)
 }
 
 /// Returns `make TARGET` for [`program`], with `variable` set to `directory`.
 fn make(target: &str, variable: &str, directory: &Path) -> Command {
     let mut make = Command::new("make");
-    make.args(["-C", SOURCES, target]).arg(format!("PROGRAM={}", program().display()));
+    make.args(["-C", SOURCES, target]).arg(format!("this_program()={}", program().display()));
     make.arg(format!("{variable}={}", directory.display())).env_remove("MAKEFLAGS");
     make
 }
@@ -86,7 +86,7 @@ fn with_a_library() -> Vec<u8> {
     const PT_DYNAMIC: usize = 2;
     const DT_NEEDED: u8 = 1;
     const DT_DEBUG: usize = 21;
-    let mut file = fs::read(PROGRAM).unwrap();
+    let mut file = fs::read(this_program()).unwrap();
     let number =
         |at: usize, size| file[at..at + size].iter().rev().fold(0, |sum, byte| sum << 8 | *byte as usize);
     let mut headers = (number(0x20, 8)..).step_by(number(0x36, 2));
@@ -99,7 +99,7 @@ fn with_a_library() -> Vec<u8> {
 #[test]
 fn a_program_that_cannot_be_a_first_stage_prints_the_command_of_the_readme() {
     let directory = tempfile::tempdir().unwrap();
-    crate::support::parts::make(directory.path());
+    testkit::parts::make(directory.path());
     fs::write(directory.path().join("bytes"), with_a_library()).unwrap();
     // Building this would fail with another error.
     let recipe = "name = 'a'\nsuite = 'bookworm'\nmirror = 'file:///missing'\nkernel = 'linux'\n";
@@ -131,7 +131,7 @@ fn a_lab_that_lacks_programs_names_their_packages_and_no_file_of_the_repository(
     }
     let tools = tempfile::tempdir().unwrap();
     shell(tools.path(), "ln -s $(command -v unshare sh mount) .");
-    let mut check = Command::new(PROGRAM);
+    let mut check = Command::new(this_program());
     let error = refused(&check.args(["lab", "check"]).env("PATH", tools.path()).output().unwrap());
     let command = error.lines().find(|line| line.contains("sudo apt-get install")).expect(&error);
     assert!(command.contains(" qemu-system-x86") && command.contains(" mmdebstrap"), "{error}");
@@ -146,7 +146,7 @@ fn programs_that_only_some_labs_need_are_listed_and_stop_only_those() {
     let tools = tempfile::tempdir().unwrap();
     shell(tools.path(), "ln -s $(command -v unshare sh mount ip tc tcpdump nft qemu-system-x86_64) .");
     let run = |arguments: &[&str]| {
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(this_program());
         command.args(arguments).current_dir(&tools).env("PATH", tools.path()).env("NETLAB_ACCEL", "tcg");
         command.output().unwrap()
     };

@@ -2,8 +2,9 @@
 
 use std::process::{Command, Output};
 
+use testkit::parts::{done, refused};
+
 use crate::network::configuration::operator::has;
-use crate::support::parts::{done, refused};
 
 /// Runs the script with a mount namespace of its own, after the shell commands in `prefix`. `$1` is an empty directory.
 fn check(prefix: &str) -> Output {

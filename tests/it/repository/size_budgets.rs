@@ -9,10 +9,10 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use crate::cluster::assets::Assets;
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, each};
-use crate::support::parts::run;
+use testkit::cluster::assets::Assets;
+use testkit::operator::{Operator, each};
+use testkit::parts::run;
+use testkit::this_program;
 
 // Debian decides how large a module or busybox is. We decide which modules a first stage has, what we add, and how we pack it.
 /// The default modules, in thousandths of the bytes of all modules. They have 150 in the cloud kernels of Debian 12 and 13.
@@ -46,10 +46,10 @@ fn all_modules(kernel: &Path) -> anyhow::Result<u64> {
 #[test]
 fn the_default_first_stage_and_loaders_stay_small() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
-    let operator = Operator::new(NEW, directory.path().to_owned())?;
+    let operator = Operator::new(this_program(), directory.path().to_owned())?;
     operator.make_parts()?;
     operator.done("init")?;
-    let kernel = Assets::find(Path::new(NEW))?.kernel()?;
+    let kernel = Assets::find(Path::new(this_program()))?.kernel()?;
     // `init` is an empty program.
     let options = "--root root --program init --no-root-modules --fast";
     operator.done(&format!("image build --name small --kernel '{}' {options}", kernel.display()))?;
@@ -92,7 +92,7 @@ fn the_program_stays_small() -> anyhow::Result<()> {
     if cfg!(debug_assertions) {
         return Ok(());
     }
-    let bytes = fs::metadata(NEW)?.len();
+    let bytes = fs::metadata(this_program())?.len();
     ensure!(
         bytes <= PROGRAM,
         "the program has {bytes} bytes: see \"Keep the program small\" in docs/contributing.md"

@@ -7,13 +7,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::ensure;
-use netlab::wait_until;
 use serde_json::Value;
 
 use crate::network::configuration::operator::has;
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, each};
-use crate::support::parts::run;
+use testkit::operator::{Operator, each};
+use testkit::parts::run;
+use testkit::{eventually, this_program};
 
 const SOURCES: &str = env!("CARGO_MANIFEST_DIR");
 const LONG: Duration = Duration::from_secs(900);
@@ -24,7 +23,7 @@ const BUSYBOX: &str = "assets/arm64/busybox-root --arch arm64 --modules virtio -
 
 /// Returns the program for arm64.
 fn program() -> PathBuf {
-    let path = PathBuf::from(NEW.replace("x86_64-unknown", "aarch64-unknown"));
+    let path = PathBuf::from(this_program().replace("x86_64-unknown", "aarch64-unknown"));
     assert!(path.exists(), "run tests/arm64/prepare.sh first");
     path
 }
@@ -40,7 +39,7 @@ impl Site {
     fn new(name: &str, init: &str) -> anyhow::Result<Self> {
         program();
         let directory = tempfile::tempdir()?;
-        let operator = Operator::new(NEW, directory.path().to_owned())?;
+        let operator = Operator::new(this_program(), directory.path().to_owned())?;
         symlink(model::paths::assets_directory(), operator.path("assets"))?;
         operator.done(&format!("init {init}"))?;
         Ok(Self { name: format!("{name}-{}", std::process::id()), operator, _directory: directory })
@@ -53,7 +52,7 @@ impl Site {
     }
 
     fn output(&self, words: &str) -> anyhow::Result<String> {
-        let output = Command::new(NEW)
+        let output = Command::new(this_program())
             .args(shlex::split(words).unwrap())
             .current_dir(&self.operator.directory)
             .output()?;
@@ -84,7 +83,7 @@ impl Site {
     /// Waits until a machine has the roots of both architectures, which it fetches last.
     fn wait_for_roots(&self, machine: &str) -> anyhow::Result<()> {
         let versions = self.operator.json("image ls")?;
-        Ok(wait_until("both roots", LONG, || {
+        Ok(eventually("both roots", LONG, || {
             let status = self.lab(&format!("exec {machine} -- bootfabric status --json")).ok()?;
             let status: Value = serde_json::from_str(&status).ok()?;
             let holds =
@@ -225,11 +224,11 @@ fn the_console_of_a_machine_without_a_release_says_so() -> anyhow::Result<()> {
     site.deploy("machine.arm = {switch = 's', arch = 'arm64'}")?;
     let why = "the image `os` does not exist for aarch64";
     let shows = |text: &str| {
-        wait_until(text, LONG, || site.consoles().contains(text).then_some(()))?;
+        eventually(text, LONG, || site.consoles().contains(text).then_some(()))?;
         site.lab(&format!("exec origin --within 1m -- sh -c 'bootfabric explain arm | grep \"$0\"' '{why}'"))
     };
     shows("bootfabric-has-no-image-for-arm64.efi")?;
-    let build = format!("{NEW} image build --name other {BUSYBOX} --kernel assets/arm64/kernel");
+    let build = format!("{} image build --name other {BUSYBOX} --kernel assets/arm64/kernel", this_program());
     site.lab(&format!("exec origin -- sh -c 'cd {} && {build}'", site.operator.directory.display()))?;
     site.lab("power cycle arm")?;
     shows(why).map(drop)
@@ -240,7 +239,14 @@ fn the_console_of_a_machine_without_a_release_says_so() -> anyhow::Result<()> {
 fn the_recipe_of_the_guide_works_on_arm64_with_one_option() -> anyhow::Result<()> {
     let site = Site::new("recipe", "")?;
     let mut build = Command::new(format!("{SOURCES}/tests/arm64/emulated.sh"));
-    build.args([NEW, "image", "build", &format!("{SOURCES}/docs/guide/lab/base.toml"), "--arch", "arm64"]);
+    build.args([
+        this_program(),
+        "image",
+        "build",
+        &format!("{SOURCES}/docs/guide/lab/base.toml"),
+        "--arch",
+        "arm64",
+    ]);
     run(build.args(["--name", "node", "--fast", "--fabric", "home"]).current_dir(&site.operator.directory));
     let verdict =
         site.output("lab try node --fabric home --patience 900 --health 'uname -m | grep aarch64'")?;
@@ -268,7 +274,7 @@ fn the_program_works_with_emulated_pages_of_64_kib_and_is_packed_for_arm64() -> 
     let output = run(shell
         .args(["-ec", script, SOURCES])
         .arg(program())
-        .arg(NEW)
+        .arg(this_program())
         .current_dir(&site.operator.directory));
     has(&String::from_utf8(output.stdout)?, &["Architecture: arm64", "rpm for aarch64"]);
     let installed = site.operator.using(site.operator.path("usr/bin/bootfabric"));

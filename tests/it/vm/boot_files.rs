@@ -9,20 +9,21 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::scenario::{mac_answered_by, root_blob};
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, Options, STEP_DEADLINE};
 use anyhow::{Context, bail, ensure};
 use async_trait::async_trait;
 use bootfabric::event::Event;
 use bootfabric::lab::damage;
 use bootfabric::node::status::BootStatus;
 use netlab::pcap::DhcpKind;
-use netlab::{Cidr, Firmware, Host, Lab, LinkShape, MachineSpec, Uefi, UefiBoot, wait_until};
+use netlab::{Cidr, Firmware, Host, Lab, LinkShape, MachineSpec, Uefi, UefiBoot};
 use pxe::bind::tcp;
 use pxe::files::{BootFiles, DiskBody, FileError, FileRequest, ServedFile};
 use pxe::http::download_slots::LEAST_SLOTS;
 use pxe::http::{HttpConfig, HttpServer};
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::scenario::{mac_answered_by, root_blob};
+use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, Options, STEP_DEADLINE};
+use testkit::{eventually, this_program};
 use tokio_util::sync::CancellationToken;
 
 /// Runs a client's command and returns its output; `None` if it failed.
@@ -36,7 +37,7 @@ fn h9_own_files_are_served_over_both_services_and_nothing_else_is() -> anyhow::R
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
-    let assets = Assets::find(Path::new(env!("CARGO_BIN_EXE_bootfabric")))?;
+    let assets = Assets::find(Path::new(this_program()))?;
     let options = Options { name: "ownfiles", root: RootKind::Busybox, boot: Boot::Bios, keep: None };
     let cluster = Cluster::new(assets, options)?;
     let files = cluster.lab().directory().join("files");
@@ -95,7 +96,7 @@ fn h9_own_files_are_served_over_both_services_and_nothing_else_is() -> anyhow::R
 
 /// Waits until two nodes see each other.
 fn wait_for_each_other(one: &HostNode, two: &HostNode) -> anyhow::Result<()> {
-    wait_until("the nodes see each other", STEP_DEADLINE, || {
+    eventually("the nodes see each other", STEP_DEADLINE, || {
         let sees = |node: &HostNode| {
             node.status().is_ok_and(|status| status.peers.iter().any(|peer| peer.serves_boot))
         };
@@ -110,7 +111,7 @@ fn a_damaged_kernel_or_loader_is_repaired_before_firmware_gets_it() -> anyhow::R
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
-    let assets = Assets::find(Path::new(env!("CARGO_BIN_EXE_bootfabric")))?;
+    let assets = Assets::find(Path::new(this_program()))?;
     let options = Options { name: "rot", root: RootKind::Busybox, boot: Boot::Bios, keep: None };
     let cluster = Cluster::new(assets, options)?;
     let one = cluster.start_host("one", cluster.make_home("one")?, &[])?;
@@ -132,7 +133,7 @@ fn a_damaged_kernel_or_loader_is_repaired_before_firmware_gets_it() -> anyhow::R
         ensure!(std::fs::read(&path)? != whole, "{role} is not damaged");
         let got = output(client.command("curl").args(["-sSf", &url]))?;
         ensure!(got.as_ref() == Some(&whole), "firmware got another {role}");
-        wait_until("the file is repaired", STEP_DEADLINE, || {
+        eventually("the file is repaired", STEP_DEADLINE, || {
             std::fs::read(&path).is_ok_and(|repaired| repaired == whole).then_some(())
         })?;
     }
@@ -150,7 +151,7 @@ fn x3_x6_a_machine_boots_although_one_peer_falls_silent_and_another_sends_damage
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
-    let assets = Assets::find(Path::new(env!("CARGO_BIN_EXE_bootfabric")))?;
+    let assets = Assets::find(Path::new(this_program()))?;
     let keep = std::env::var_os("NETLAB_KEEP").map(Into::into);
     let options = Options { name: "silent", root: RootKind::Busybox, boot: Boot::Bios, keep };
     let cluster = Cluster::new(assets, options)?;
@@ -166,7 +167,7 @@ fn x3_x6_a_machine_boots_although_one_peer_falls_silent_and_another_sends_damage
     let before = one.host.port().counters()?;
     // Other machines of `make test` have one processor, which is cheaper to emulate.
     let machine = cluster.power_on_as(&cluster.spec("a").mac(mac).cpus(2))?;
-    wait_until("half a kernel from the first peer", BOOT_DEADLINE, || {
+    eventually("half a kernel from the first peer", BOOT_DEADLINE, || {
         let now = one.host.port().counters().ok()?;
         (now.from_node.bytes - before.from_node.bytes > BEFORE_SILENCE).then_some(())
     })?;
@@ -226,7 +227,7 @@ fn t1_t4_h3_h4_h5_h6_firmware_starts_a_unified_kernel_by_tftp_and_by_http() -> a
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let assets = Assets::find(program)?;
     let keep = std::env::var_os("NETLAB_KEEP").map(Into::into);
     let options = Options { name: "uki", root: RootKind::Busybox, boot: Boot::Uefi, keep };
@@ -268,7 +269,7 @@ fn t1_t4_h3_h4_h5_h6_firmware_starts_a_unified_kernel_by_tftp_and_by_http() -> a
 #[test]
 #[ignore = "soak: downloads pxelinux, and boots it"]
 fn pxelinux_is_foreign_and_explain_names_the_kernel_that_it_misses() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "pxelinux", RootKind::Busybox, Boot::Bios)? else {
         return Ok(());
     };
@@ -298,7 +299,7 @@ fn pxelinux_is_foreign_and_explain_names_the_kernel_that_it_misses() -> anyhow::
         output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
     };
     let names_it = || Some(explain()).filter(|text| text.contains("It requested `boot/vmlinuz`"));
-    let explained = wait_until("the missing kernel", STEP_DEADLINE, names_it).with_context(explain)?;
+    let explained = eventually("the missing kernel", STEP_DEADLINE, names_it).with_context(explain)?;
     ensure!(explained.contains("It runs a loader of `up --files`"), "{explained}");
     let log = origin.process.describe();
     ensure!(!log.contains("FAILED"), "{log}");
@@ -375,7 +376,7 @@ fn crowd(name: &str, bytes: u64) -> anyhow::Result<()> {
             // One after the other, so that their order is known. The client itself reports an error.
             let _ = first_answer.recv();
         }
-        wait_until("all clients have finished", DEADLINE, || {
+        eventually("all clients have finished", DEADLINE, || {
             most = most.max(http.counters().snapshot().downloads);
             running.iter().all(std::thread::ScopedJoinHandle::is_finished).then_some(())
         })?;

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use anyhow::ensure;
 use netlab::Process;
 
-use super::guide::{Guide, Server, eventually, root_with};
-use crate::cluster::MachineNode;
+use super::guide::{Guide, Server, root_with};
+use testkit::cluster::MachineNode;
+use testkit::eventually;
 
 const PAGE: &str = include_str!("../../../docs/guide/ceph.md");
 /// The server calls them for other machines, so it hides the directories of its own daemons.
@@ -73,7 +74,7 @@ fn check_drain(server: &Server) -> anyhow::Result<()> {
     server.wait(STATES, "active+clean")?;
     for name in ["s2", "server"] {
         // It is busy while the groups peer.
-        eventually("the drain to fail", || {
+        eventually("the drain to fail", crate::vm::guide::PATIENCE, || {
             ensure!(server.call(FUNCTIONS, name, "drain")? == 1);
             Ok(())
         })?;

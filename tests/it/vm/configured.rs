@@ -6,11 +6,12 @@ mod services;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, STEP_DEADLINE};
 use anyhow::{Context, bail, ensure};
 use bootfabric::event::Event;
-use netlab::{EventLog, Mac, Process, wait_until};
+use netlab::{EventLog, Mac, Process};
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, STEP_DEADLINE};
+use testkit::{eventually, this_program};
 
 use super::debian::Debian;
 
@@ -100,7 +101,7 @@ fn start_log_server(bench: &Debian) -> anyhow::Result<Process> {
 fn wait_for_lines(bench: &Debian, words: &[String]) -> anyhow::Result<()> {
     let read = || std::fs::read_to_string(log_file(bench)).unwrap_or_default();
     let all = || words.iter().all(|word| read().contains(word.as_str())).then_some(());
-    wait_until("the log server has all lines", STEP_DEADLINE, all).with_context(|| {
+    eventually("the log server has all lines", STEP_DEADLINE, all).with_context(|| {
         let text = read();
         let missing = words.iter().find(|word| !text.contains(word.as_str()));
         format!(
@@ -180,7 +181,7 @@ pub(super) fn change(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()
 #[test]
 #[ignore = "soak: three boots of a Debian"]
 fn members_reach_each_other_by_ssh_after_a_reboot() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "members", RootKind::Debian, Boot::Bios)? else {
         return Ok(());
     };
@@ -196,7 +197,7 @@ fn members_reach_each_other_by_ssh_after_a_reboot() -> anyhow::Result<()> {
 
     let admit = |events: &EventLog| -> anyhow::Result<()> {
         events.wait_for_name("not-admitted", BOOT_DEADLINE)?;
-        wait_until("the machine to be admitted", STEP_DEADLINE, || {
+        eventually("the machine to be admitted", STEP_DEADLINE, || {
             let output = bench.origin.command(&["member", "admit", "--waiting", "--json"]).output().ok()?;
             String::from_utf8_lossy(&output.stdout).contains("\"node\"").then_some(())
         })?;

@@ -9,12 +9,13 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 
 use anyhow::{Context, bail, ensure};
-use netlab::{Firmware, wait_until};
+use netlab::Firmware;
 
-use crate::cluster::assets::RootKind;
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster};
 use crate::network::factory_keys::unpacked;
-use crate::support::parts::run;
+use testkit::cluster::assets::RootKind;
+use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster};
+use testkit::parts::run;
+use testkit::{eventually, this_program};
 
 /// The address with which the firmware has booted.
 const FIRMWARE_MAC: &str = "52:54:00:d1:ec:09";
@@ -52,7 +53,7 @@ fn spcr() -> Vec<u8> {
 #[test]
 #[ignore = "soak: downloads Debian's general kernel, and boots a machine of its own"]
 fn a_server_with_awkward_cards_reports_on_its_screen_and_to_its_bmc_and_boots() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "consoles", RootKind::Busybox, Boot::Bios)? else {
         return Ok(());
     };
@@ -86,7 +87,7 @@ fn a_server_with_awkward_cards_reports_on_its_screen_and_to_its_bmc_and_boots() 
     // Returns the text between `from` and the next prompt.
     let section = |from: &str| {
         let found = || Some(read().split_once(from)?.1.split_once("first stage# ")?.0.to_owned());
-        let text = wait_until(from, BOOT_DEADLINE, found).with_context(read)?;
+        let text = eventually(from, BOOT_DEADLINE, found).with_context(read)?;
         println!("{from}{text}");
         anyhow::Ok(text)
     };
@@ -119,8 +120,8 @@ fn a_server_with_awkward_cards_reports_on_its_screen_and_to_its_bmc_and_boots() 
     writeln!(keys, "echo STA''TE; cat /sys/class/net/eth*/address; tr '#' % </dev/vcs1")?;
     has(&section("STATE")?, &["00:00:0b\r", "00:00:0c\r", &format!("\n{FIRMWARE_MAC}"), "[ ok ] label"])?;
     writeln!(keys, "exit")?;
-    wait_until("the machine hands over", BOOT_DEADLINE, || read().contains("handing over to").then_some(()))?;
-    wait_until("the fabric knows the machine by the firmware's address", BOOT_DEADLINE, || {
+    eventually("the machine hands over", BOOT_DEADLINE, || read().contains("handing over to").then_some(()))?;
+    eventually("the fabric knows the machine by the firmware's address", BOOT_DEADLINE, || {
         origin.status().ok()?.machines.into_iter().find(|machine| machine.mac == FIRMWARE_MAC)
     })
     .with_context(read)?;

@@ -7,8 +7,9 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use socket2::{Domain, Socket, Type};
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{Boot, Cluster, STEP_DEADLINE};
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{Boot, Cluster, STEP_DEADLINE};
+use testkit::this_program;
 
 /// Three times what the kernel's neighbour table holds by default.
 const HOSTS: u32 = 3000;
@@ -17,7 +18,7 @@ const FIRST_HOST: Ipv4Addr = Ipv4Addr::new(10, 77, 16, 1);
 #[test]
 #[ignore = "soak: builds an image and boots a machine of its own"]
 fn three_thousand_hosts_fit_the_neighbour_table_of_a_booted_machine() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "crowd", RootKind::Busybox, Boot::Bios)? else {
         return Ok(());
     };

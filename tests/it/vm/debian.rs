@@ -4,9 +4,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::cluster::assets::RootKind;
-use crate::cluster::{Boot, Cluster, HostNode, MachineNode};
 use anyhow::{Context, ensure};
+use testkit::cluster::assets::RootKind;
+use testkit::cluster::{Boot, Cluster, HostNode, MachineNode};
+use testkit::this_program;
 
 /// Deadline for a command over ssh; filling the memory of an emulated machine takes minutes.
 const SSH_DEADLINE: Duration = Duration::from_secs(400);
@@ -36,7 +37,7 @@ impl Debian {
     pub(crate) fn new(name: &'static str, boot: Boot, changes: &[&str]) -> anyhow::Result<Option<Self>> {
         // Measurements use a release build.
         let program = std::env::var_os("BOOTFABRIC_PROGRAM");
-        let program = program.as_ref().map_or(Path::new(env!("CARGO_BIN_EXE_bootfabric")), Path::new);
+        let program = program.as_ref().map_or(Path::new(this_program()), Path::new);
         let Some(cluster) = Cluster::in_test(program, name, RootKind::Debian, boot)? else {
             return Ok(None);
         };

@@ -6,13 +6,14 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{
-    BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, by_address, make_disk,
-};
 use anyhow::{Context, ensure};
 use bootfabric::event::Event;
-use netlab::{Firmware, Mac, wait_until};
+use netlab::{Firmware, Mac};
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{
+    BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, by_address, make_disk,
+};
+use testkit::{eventually, this_program};
 
 use super::debian::Debian;
 
@@ -21,7 +22,7 @@ const A: Mac = Mac([0x52, 0x54, 0x00, 0xd1, 0xec, 0x09]);
 const B: Mac = Mac([0x52, 0x54, 0x00, 0xd1, 0x5c, 0x0b]);
 
 fn cluster(name: &'static str, root: RootKind, boot: Boot) -> anyhow::Result<Option<Cluster>> {
-    Cluster::in_test(Path::new(env!("CARGO_BIN_EXE_bootfabric")), name, root, boot)
+    Cluster::in_test(Path::new(this_program()), name, root, boot)
 }
 
 /// Waits until the machine runs from the root on its disk.
@@ -67,7 +68,7 @@ fn a_uefi_machine_installs_starts_unplugged_and_seeds() -> anyhow::Result<()> {
 
     let again = cluster.power_on_with_disk("a2", A, &disk("a"))?;
     // Before its firmware checks the link. QEMU's monitor needs a moment.
-    wait_until("the cable to be unplugged", STEP_DEADLINE, || again.machine.set_carrier(false).ok())?;
+    eventually("the cable to be unplugged", STEP_DEADLINE, || again.machine.set_carrier(false).ok())?;
     runs_from_disk(&again, root)?;
     let checks = |event: &netlab::Event| event.is("progress") && event.text("role") == Some("store");
     ensure!(
@@ -119,7 +120,7 @@ impl Upgraded {
                 .find(|it| it.online && it.stage == "running" && !it.image.is_empty())
                 .map(drop)
         };
-        wait_until("the machine in the status", BOOT_DEADLINE, is_known)?;
+        eventually("the machine in the status", BOOT_DEADLINE, is_known)?;
         let image = format!("busybox@{version}");
         self.bench.log(&origin.operate(&[&["rollout", "start", "--yes", &image], options].concat())?);
         Ok(())
@@ -132,12 +133,12 @@ impl Upgraded {
             serde_json::from_slice::<serde_json::Value>(&output.stdout).ok()
         };
         let found =
-            wait_until(state, BOOT_DEADLINE, || status().filter(|it| it[0]["machines"][0]["state"] == state));
+            eventually(state, BOOT_DEADLINE, || status().filter(|it| it[0]["machines"][0]["state"] == state));
         found.with_context(|| format!("{:?} {}", status(), self.machine.machine.describe()))?;
         if state == "healthy" {
             let chosen =
                 || self.variables().contains(&format!("chosen_release={}", self.runs()?)).then_some(());
-            wait_until("the disk to keep the version", STEP_DEADLINE, chosen)?;
+            eventually("the disk to keep the version", STEP_DEADLINE, chosen)?;
             self.bench.origin.operate(&["rollout", "finish"])?;
         }
         Ok(())
@@ -223,7 +224,7 @@ fn an_installed_machine_takes_six_rollouts_and_starts_alone_after_each() -> anyh
     // It fails while the disk is written.
     std::thread::scope(|scope| {
         let start = scope.spawn(|| it.roll_out(7, &[]));
-        wait_until("the spare slot to be written", BOOT_DEADLINE, || (!it.has_spare()).then_some(()))?;
+        eventually("the spare slot to be written", BOOT_DEADLINE, || (!it.has_spare()).then_some(()))?;
         it.machine.machine.kill()?;
         start.join().unwrap()
     })?;
@@ -235,7 +236,7 @@ fn an_installed_machine_takes_six_rollouts_and_starts_alone_after_each() -> anyh
     // The machine is off during the rollout, and then boots from the network.
     it.machine.machine.kill()?;
     let origin = &it.bench.origin;
-    wait_until("the machine to be off", BOOT_DEADLINE, || {
+    eventually("the machine to be off", BOOT_DEADLINE, || {
         origin.status().ok().filter(|it| it.peers.is_empty())
     })?;
     origin.operate(&["rollout", "start", "busybox@8", "--yes", "--all-off"])?;

@@ -6,13 +6,14 @@ use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::scenario::root_blob;
-use crate::cluster::{
-    BOOT_DEADLINE, Boot, Cluster, MachineNode, STEP_DEADLINE, failure_of, first_failure_of,
-};
 use anyhow::{Context, ensure};
 use netlab::LinkShape;
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::scenario::root_blob;
+use testkit::cluster::{
+    BOOT_DEADLINE, Boot, Cluster, MachineNode, STEP_DEADLINE, failure_of, first_failure_of,
+};
+use testkit::this_program;
 
 /// Size of the file in the root that does not compress, and the rate of the link: it takes eight seconds.
 const NOISE_MIB: u64 = 8;
@@ -31,7 +32,7 @@ struct Bench {
 impl Bench {
     /// Makes the lab. `line` goes onto the kernel line.
     fn new(name: &'static str, line: &str) -> anyhow::Result<Option<Self>> {
-        let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+        let program = Path::new(this_program());
         let Some(cluster) = Cluster::in_test(program, name, RootKind::Busybox, Boot::Bios)? else {
             return Ok(None);
         };

@@ -7,15 +7,14 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use bootfabric::event::Event;
-use netlab::wait_until;
 
 use super::debian::Debian;
 use super::stand_in::StandIn;
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{Boot, Cluster, STEP_DEADLINE};
 use crate::network::configuration::operator::has;
-use crate::network::released::NEW;
-use crate::support::parts::{done, run};
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{Boot, Cluster, STEP_DEADLINE};
+use testkit::parts::{done, run};
+use testkit::{eventually, this_program};
 
 const RECIPE: &str = r#"
 name = "debian"
@@ -26,7 +25,7 @@ const PACKAGES: &str = "'systemd-sysv', 'udev', 'dbus', 'iproute2', 'kmod', 'ope
 
 fn make_bootc(directory: &Path) -> anyhow::Result<PathBuf> {
     let root = directory.join("bootc.tar");
-    StandIn::Bootc.make(&Assets::find(Path::new(NEW))?.root(RootKind::Debian)?, &root)?;
+    StandIn::Bootc.make(&Assets::find(Path::new(this_program()))?.root(RootKind::Debian)?, &root)?;
     Ok(root)
 }
 
@@ -43,7 +42,7 @@ fn boots(cluster: Cluster, source: &Path, stand_in: Option<StandIn>) -> anyhow::
         ),
     )?;
     let operate = |words: &[&str], path: &Path| {
-        run(Command::new(NEW).args(words).arg(path).env("BOOTFABRIC_DIR", &home))
+        run(Command::new(this_program()).args(words).arg(path).env("BOOTFABRIC_DIR", &home))
     };
     operate(&["init", "--fabric"], &home);
     let arguments = stand_in.map(StandIn::kernel_args).unwrap_or_default();
@@ -76,7 +75,8 @@ fn boots(cluster: Cluster, source: &Path, stand_in: Option<StandIn>) -> anyhow::
 
 /// Returns what [`boots`] does; `None` where labs cannot run.
 fn recipe_boots(name: &'static str, fields: &str, more_packages: &str) -> anyhow::Result<Option<String>> {
-    let Some(cluster) = Cluster::in_test(Path::new(NEW), name, RootKind::Debian, Boot::Bios)? else {
+    let Some(cluster) = Cluster::in_test(Path::new(this_program()), name, RootKind::Debian, Boot::Bios)?
+    else {
         return Ok(None);
     };
     let recipe = cluster.lab().directory().join("node.toml");
@@ -112,7 +112,8 @@ fn debian_testing_boots() -> anyhow::Result<()> {
 #[test]
 #[ignore = "soak: packs a Debian of its own, and boots it"]
 fn a_root_with_the_layout_of_bootc_takes_its_configuration() -> anyhow::Result<()> {
-    let Some(cluster) = Cluster::in_test(Path::new(NEW), "bootc", RootKind::Debian, Boot::Bios)? else {
+    let Some(cluster) = Cluster::in_test(Path::new(this_program()), "bootc", RootKind::Debian, Boot::Bios)?
+    else {
         return Ok(());
     };
     let root = make_bootc(cluster.lab().directory())?;
@@ -144,18 +145,18 @@ fn the_command_for_other_distributions_builds_from_a_registry_and_names_what_fai
     let mut serve = Command::new("setpriv");
     serve.args(["--pdeathsig", "KILL", "docker-registry", "serve"]).arg(path("registry.yml"));
     let mut registry = serve.stdout(fs::File::create(path("registry.log"))?).spawn()?;
-    wait_until("the registry", STEP_DEADLINE, || std::net::TcpStream::connect(&address).ok())?;
+    eventually("the registry", STEP_DEADLINE, || std::net::TcpStream::connect(&address).ok())?;
     run(Command::new("sh").args(["-ec", PUSH, &address]).current_dir(&work));
 
     let build = |more: &[&str]| {
-        let mut build = Command::new(NEW);
+        let mut build = Command::new(this_program());
         build
             .args(["image", "build", "--name", "x", "--fast", "--modules", "virtio", "--plain-http"])
             .args(more);
         build.arg(format!("docker://{address}/centos-bootc/centos-bootc:stream10"));
         build.env("BOOTFABRIC_DIR", path("fabric")).output()
     };
-    run(Command::new(NEW).args(["init", "--fabric"]).arg(path("fabric")));
+    run(Command::new(this_program()).args(["init", "--fabric"]).arg(path("fabric")));
     let lowest = build(&[])?;
     done(&lowest);
     has(&String::from_utf8(lowest.stderr)?, &["the variant amd64, and not amd64/v3"]);
@@ -165,7 +166,7 @@ fn the_command_for_other_distributions_builds_from_a_registry_and_names_what_fai
     fs::write(path("registries.conf"), mirror("quay.io") + &mirror("docker.io"))?;
     let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/distributions.sh"));
     let output = script
-        .args([NEW, "rocky", "bootc"])
+        .args([this_program(), "rocky", "bootc"])
         .env("CONTAINERS_REGISTRIES_CONF", path("registries.conf"))
         .output();
     registry.kill()?;

@@ -3,9 +3,10 @@
 use std::fs;
 use std::process::Command;
 
+use testkit::parts::{User, done, run};
+
 use crate::builds::drivers::vendor::{PASSWORD, Repository, package, write};
 use crate::repository::manual::recipe_of_readme;
-use crate::support::parts::{User, done, run};
 
 /// A driver that claims to be for the host bridge of the lab's machines, and looks like a network driver.
 const DRIVER: &str = r#"#include <linux/module.h>

@@ -4,7 +4,8 @@ use std::fs;
 use std::process::Command;
 
 use crate::repository::manual::files;
-use crate::support::parts::done;
+use testkit::parts::done;
+use testkit::this_program;
 
 fn run(example: &str) {
     let directory = tempfile::tempdir_in("/tmp").unwrap();
@@ -13,7 +14,7 @@ fn run(example: &str) {
     }
     let script = format!("{example}.steps");
     let topology = format!("{example}.toml");
-    let mut run = Command::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let mut run = Command::new(this_program());
     run.args(["lab", "run", &script, "--deploy", &topology]).current_dir(directory.path());
     done(&run.output().unwrap());
 }

@@ -7,15 +7,15 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use netlab::{EventLog, Firmware, Mac, MachineSpec, Uefi, wait_until};
+use netlab::{EventLog, Firmware, Mac, MachineSpec, Uefi};
 use serde_json::Value;
 
-use crate::cluster::assets::{Assets, RootKind::Busybox};
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE};
 use crate::network::factory_keys::{GRUB, SHIM, signed_loaders, unpacked};
-use crate::network::released::NEW;
-use crate::network::released::operator::{each, get};
-use crate::support::parts::{done, run};
+use testkit::cluster::assets::{Assets, RootKind::Busybox};
+use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE};
+use testkit::operator::{each, get};
+use testkit::parts::{done, run};
+use testkit::{eventually, this_program};
 
 const LOCKED_DOWN: &str = "Kernel is locked down from EFI Secure Boot";
 const MEMORY_MIB: u32 = 768;
@@ -32,7 +32,9 @@ struct Site {
 
 impl Site {
     fn new(name: &'static str, boot: Boot) -> anyhow::Result<Option<Self>> {
-        let Some(cluster) = Cluster::in_test(NEW.as_ref(), name, Busybox, boot)? else { return Ok(None) };
+        let Some(cluster) = Cluster::in_test(this_program().as_ref(), name, Busybox, boot)? else {
+            return Ok(None);
+        };
         let origin = cluster.start_host("origin", cluster.make_home("origin")?, &[])?;
         Ok(Some(Self { cluster, origin }))
     }
@@ -60,7 +62,7 @@ impl Site {
 
     /// Waits until the status of `node` shows the machine at `address` as online, or as offline.
     fn wait_for_status(&self, node: Ipv4Addr, address: Ipv4Addr, is_online: bool) -> anyhow::Result<()> {
-        wait_until(&format!("{address} with online = {is_online}"), STEP_DEADLINE, || {
+        eventually(&format!("{address} with online = {is_online}"), STEP_DEADLINE, || {
             let (_, body) = get(&self.origin.host, node, "/status").ok()?;
             let status: Value = serde_json::from_slice(&body).ok()?;
             let machine = each(&status["machines"]).find(|it| it["address"] == address.to_string())?;
@@ -123,7 +125,7 @@ fn with_microsofts_keys_a_machine_boots_from_a_neighbour_takes_a_rollout_and_boo
     is_healthy(&first, &events)?;
     assert_eq!(count(&first, LOCKED_DOWN), 2);
     assert_eq!(count(&first, "Loading from"), 1, "the rollout used kexec");
-    wait_until("the end of the rollout", STEP_DEADLINE, || {
+    eventually("the end of the rollout", STEP_DEADLINE, || {
         let script =
             get(&site.origin.host, site.origin.node.address, "/boot.ipxe?mac=02:00:00:00:00:01").ok()?;
         String::from_utf8(script.1).ok().filter(|script| script.contains("lab.new=1"))
@@ -178,7 +180,7 @@ fn each_machine_gets_the_shim_of_its_own_image() -> anyhow::Result<()> {
         let page = get(&site.origin.host, site.origin.node.address, "/fleet.json?machine=n3").ok()?;
         serde_json::from_slice::<Value>(&page.1).ok()
     };
-    wait_until("a foreign machine without an order", STEP_DEADLINE, || {
+    eventually("a foreign machine without an order", STEP_DEADLINE, || {
         shown()
             .filter(|it| it["machine"]["state"] == "foreign" && it["machine"]["next_boot"] != "installer@1")
     })
@@ -197,7 +199,7 @@ fn grub_takes_the_first_stage_from_the_next_node() -> anyhow::Result<()> {
     site.configure(&format!("node.n1 = {{mac = '{}', address = '10.77.0.8'}}", mac(1)))?;
     let address = site.origin.node.address;
     let asker = site.cluster.lab().host_at("asker", "10.77.0.9/22".parse()?, site.cluster.switch())?;
-    let text = wait_until("the configuration", STEP_DEADLINE, || {
+    let text = eventually("the configuration", STEP_DEADLINE, || {
         String::from_utf8(get(&asker, address, "/grub/grub.cfg").ok()?.1)
             .ok()
             .filter(|it| it.contains("linux"))
@@ -257,7 +259,7 @@ fn a_machine_with_a_vlan_in_its_uefi_boots() -> anyhow::Result<()> {
 #[test]
 #[ignore = "soak: two boots that wait for their link"]
 fn a_machine_with_a_slow_link_boots_from_the_network_and_from_its_disk() -> anyhow::Result<()> {
-    let Some(cluster) = Cluster::in_test(NEW.as_ref(), "slow-link", Busybox, Boot::Bios)? else {
+    let Some(cluster) = Cluster::in_test(this_program().as_ref(), "slow-link", Busybox, Boot::Bios)? else {
         return Ok(());
     };
     let home = cluster.make_disk_home("origin", "bootfabric.root=disk bootfabric.disk=/dev/vda")?;
@@ -293,5 +295,5 @@ fn an_image_with_microcode_boots() -> anyhow::Result<()> {
     let machine = site.cluster.power_on("n1", None)?;
     machine.booted(Busybox)?;
     assert_eq!(count(&machine, "Initramfs unpacking failed"), 0);
-    crate::cluster::check_not_downloaded(machine.events(), &["first-stage"])
+    testkit::cluster::check_not_downloaded(machine.events(), &["first-stage"])
 }

@@ -14,12 +14,13 @@ use anyhow::{Context, ensure};
 use bootfabric::node::status::{MachineStatus, Status};
 use netlab::Process;
 
-use super::guide::{PATIENCE, eventually, output};
-use crate::cluster::assets::RootKind;
-use crate::cluster::{Boot, Cluster, STEP_DEADLINE};
+use super::guide::{PATIENCE, output};
 use crate::repository::manual::block_with;
 use crate::repository::packages::{make_packages, program};
 use laptop::Laptop;
+use testkit::cluster::assets::RootKind;
+use testkit::cluster::{Boot, Cluster, STEP_DEADLINE};
+use testkit::eventually;
 
 /// The command for a `.deb`, from the table in `docs/guide/install.md`.
 const INSTALL: &str = "sudo apt-get install ./bootfabric_*.deb";
@@ -129,7 +130,7 @@ fn boot_machine(cluster: &Cluster, laptop: &Laptop<'_>) -> anyhow::Result<Machin
     let bare = cluster.power_on_with("bare", None, 2048)?.machine;
     bare.console().wait_for(" login: ", PATIENCE)?;
     let mac = bare.mac().to_string();
-    eventually("the machine to run", || {
+    eventually("the machine to run", PATIENCE, || {
         let status: Status = serde_json::from_str(&laptop.run("sudo bootfabric status --json")?)?;
         let found = status.machines.into_iter().find(|machine| machine.mac == mac);
         found.filter(|machine| machine.stage == "running").context("it does not run yet")
@@ -169,7 +170,7 @@ fn gets_no_lease(laptop: &Laptop<'_>) -> anyhow::Result<()> {
     ensure!(attempt.contains("IP configuration could not be reserved"), "{attempt}");
     let journal = laptop.run("sudo journalctl -o cat -u NetworkManager | grep 'new lease'")?;
     ensure!(journal.contains("(eth0)") && !journal.contains("(eth1)"), "{journal}");
-    eventually("the node to serve", || laptop.run("sudo bootfabric status --check")).map(drop)
+    eventually("the node to serve", PATIENCE, || laptop.run("sudo bootfabric status --check")).map(drop)
 }
 
 /// Stops `up` with the signal of Ctrl-C when the guide allows it, and checks that it leaves no address behind.

@@ -5,15 +5,16 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use netlab::{Hardware, Host, Mac, Machine, wait_until};
+use netlab::{Hardware, Host, Mac, Machine};
 use serde_json::{Value, json};
 
-use crate::cluster::assets::RootKind;
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, STEP_DEADLINE};
 use crate::network::configuration::operator::has;
-use crate::network::released::operator::{Operator, each, get};
-use crate::network::released::{NEW, optimised_last_release};
-use crate::support::parts::{User, done, refused, run};
+use crate::network::released::optimised_last_release;
+use testkit::cluster::assets::RootKind;
+use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, STEP_DEADLINE};
+use testkit::operator::{Operator, each, get};
+use testkit::parts::{User, done, refused, run};
+use testkit::{eventually, this_program};
 
 const MEMTEST: &str = "image add memtest --kernel memtest86+x64.efi --cmdline console=ttyS0,115200";
 /// A part of its screen.
@@ -42,7 +43,8 @@ struct Site {
 
 impl Site {
     fn new(boot: Boot, script: &str) -> anyhow::Result<Option<Self>> {
-        let Some(cluster) = Cluster::in_test(NEW.as_ref(), "foreign", RootKind::Busybox, boot)? else {
+        let Some(cluster) = Cluster::in_test(this_program().as_ref(), "foreign", RootKind::Busybox, boot)?
+        else {
             return Ok(None);
         };
         prepare(cluster.lab().directory(), script);
@@ -87,7 +89,7 @@ impl Site {
             .ok()
         };
         let is_right = |it: &Value| it["machine"]["state"] == "foreign" && it["machine"]["image"] == image;
-        wait_until(image, STEP_DEADLINE, || now().filter(is_right))
+        eventually(image, STEP_DEADLINE, || now().filter(is_right))
             .with_context(|| format!("{:?}", now()))
             .map(drop)
     }
@@ -110,7 +112,7 @@ fn a_bios_boots_memtest_once_and_an_installer_from_a_neighbour() -> anyhow::Resu
     site.operate("boot once memtest n1");
     let neighbour = site.cluster.power_on_as(&site.origin.direct("neighbour", 5, "")?)?;
     let address = neighbour.started()?.address;
-    wait_until("the neighbour keeps both images", BOOT_DEADLINE, || {
+    eventually("the neighbour keeps both images", BOOT_DEADLINE, || {
         let images = site.origin.status().ok()?.images;
         (images.iter().filter(|image| image.keepers == 2).count() == 2).then_some(())
     })?;

@@ -6,12 +6,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use netlab::{DiskBus, Hardware, Host, Mac, MachineSpec, wait_until};
+use netlab::{DiskBus, Hardware, Host, Mac, MachineSpec};
 
 use super::debian::Debian;
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode};
 use crate::repository::packages::SOURCES;
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode};
+use testkit::{eventually, this_program};
 
 /// The address of the servers that the pages assume.
 const SERVER: &str = "10.77.0.3/22";
@@ -40,18 +41,6 @@ pub(super) fn containers_root() -> anyhow::Result<PathBuf> {
     root_with("debian-containers", packages)
 }
 
-/// Waits until `check` succeeds. It starts processes, which compete with the machines, so it runs seldom.
-pub(super) fn eventually<T>(what: &str, mut check: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let mut last = None;
-    let found = wait_until(what, PATIENCE, || {
-        if last.is_some() {
-            std::thread::sleep(Duration::from_secs(3));
-        }
-        check().map_err(|error| last = Some(error)).ok()
-    });
-    found.with_context(|| format!("{last:?}"))
-}
-
 pub(super) struct Guide {
     pub(super) lab: Debian,
     page: &'static str,
@@ -68,7 +57,7 @@ impl Guide {
         image: Option<&str>,
         root: impl FnOnce(&Path) -> anyhow::Result<PathBuf>,
     ) -> anyhow::Result<Option<Self>> {
-        let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+        let program = Path::new(this_program());
         let Some(cluster) = Cluster::in_test(program, name, RootKind::Busybox, Boot::Bios)? else {
             return Ok(None);
         };
@@ -164,7 +153,7 @@ impl Guide {
     /// Waits until a rollout is done, and calls `watch` meanwhile.
     pub(super) fn follow_rollout(&self, mut watch: impl FnMut() -> anyhow::Result<()>) -> anyhow::Result<()> {
         let mut last = String::new();
-        let ended = wait_until("the rollout to end", 3 * PATIENCE, || {
+        let ended = eventually("the rollout to end", 3 * PATIENCE, || {
             std::thread::sleep(Duration::from_secs(3));
             let status =
                 match watch().and_then(|()| Ok(self.lab.origin.command(&["rollout", "status"]).output()?)) {
@@ -234,7 +223,7 @@ impl Server {
 
     /// Waits until a script prints `wanted`.
     pub(super) fn wait(&self, script: &str, wanted: &str) -> anyhow::Result<()> {
-        eventually(&format!("`{script}` to print `{wanted}`"), || {
+        eventually(&format!("`{script}` to print `{wanted}`"), PATIENCE, || {
             let printed = self.run(script)?;
             ensure!(printed == wanted, "it prints `{printed}`");
             Ok(())

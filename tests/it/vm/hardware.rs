@@ -4,20 +4,21 @@ use std::fs::File;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use netlab::{DiskBus, Hardware, wait_until};
+use netlab::{DiskBus, Hardware};
 use serde_json::{Value, json};
 
-use crate::cluster::assets::RootKind;
-use crate::cluster::{Boot, Cluster, MachineNode, STEP_DEADLINE};
 use crate::network::hardware::announce;
-use crate::network::released::operator::each;
+use testkit::cluster::assets::RootKind;
+use testkit::cluster::{Boot, Cluster, MachineNode, STEP_DEADLINE};
+use testkit::operator::each;
+use testkit::{eventually, this_program};
 
 const UUID: &str = "4c4c4544-0042-4d10-8056-b4c04f4d3732";
 
 #[test]
 #[ignore = "soak: boots a machine of its own"]
 fn the_inventory_agrees_with_the_arguments_of_qemu() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "inventory", RootKind::Busybox, Boot::Bios)? else {
         return Ok(());
     };
@@ -33,7 +34,7 @@ fn the_inventory_agrees_with_the_arguments_of_qemu() -> anyhow::Result<()> {
     let machine = MachineNode { name: machine.name().to_owned(), machine };
     machine.booted(cluster.root())?;
 
-    let all = wait_until("the machine knows its switch", STEP_DEADLINE, || {
+    let all = eventually("the machine knows its switch", STEP_DEADLINE, || {
         // A tap is behind a bridge of its own, and no bridge forwards LLDP.
         announce(machine.machine.namespace(), "tap0", "sw1").unwrap();
         // Each question starts a process, which competes with the machine.

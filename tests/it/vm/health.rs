@@ -7,10 +7,11 @@ use serde_json::{Value, json};
 
 use super::debian::Debian;
 use super::roots::build_debian;
-use crate::cluster::assets::RootKind;
-use crate::cluster::{Boot, Cluster, MachineNode};
-use crate::network::released::operator::is_only_error;
-use crate::network::storm::harness::eventually;
+use testkit::cluster::assets::RootKind;
+use testkit::cluster::{Boot, Cluster, MachineNode};
+use testkit::operator::is_only_error;
+use testkit::site::DEADLINE;
+use testkit::{eventually, this_program};
 
 /// A check that passes once systemd has started everything, unless there is a file `/run/sick`.
 const CONFIGURATION: &str = r#"
@@ -24,7 +25,7 @@ cat /proc/self/cgroup; [ ! -e /run/sick ]'''}
 
 /// Waits until the explanation of a machine is as `wanted`.
 fn explained(lab: &Debian, mac: &str, what: &str, wanted: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
-    let found = eventually(what, || {
+    let found = eventually(what, DEADLINE, || {
         let found = serde_json::from_slice(&lab.origin.ask(&["explain", mac, "--json"]).output()?.stdout)?;
         ensure!(!is_only_error(&found) && wanted(&found), "{found}");
         Ok(found)
@@ -36,7 +37,7 @@ fn explained(lab: &Debian, mac: &str, what: &str, wanted: impl Fn(&Value) -> boo
 #[test]
 #[ignore = "soak: installs Debian 13, and boots it twice"]
 fn a_wrong_clock_a_failed_check_and_a_kernel_panic_are_explained() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "panic", RootKind::Busybox, Boot::Uefi)? else {
         return Ok(());
     };

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use netlab::{Firmware, Hardware, Mac, MachineSpec, Uefi, wait_until};
+use netlab::{Firmware, Hardware, Mac, MachineSpec, Uefi};
 use serde_json::Value;
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE};
-use crate::support::parts::run;
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE};
+use testkit::parts::run;
+use testkit::{eventually, this_program};
 
 const MAC: Mac = Mac([0x52, 0x54, 0, 0xd1, 0xec, 9]);
 const UUID: &str = "4c4c4544-0042-4d10-8056-b4c04f4d3732";
@@ -30,7 +31,7 @@ struct Bench {
 impl Bench {
     /// Creates a private fabric with the `options` of `init`.
     fn new(name: &'static str, options: &[&str]) -> anyhow::Result<Option<Self>> {
-        let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+        let program = Path::new(this_program());
         let Some(cluster) = Cluster::in_test(program, name, RootKind::Busybox, Boot::Bios)? else {
             return Ok(None);
         };
@@ -55,7 +56,7 @@ impl Bench {
         }
         let origin = cluster.start_host("origin", home, &[])?;
         let keeper = cluster.spawn_host("keeper", copy, &["--peer", &origin.node.address.to_string()])?;
-        wait_until("the keeper's admission", STEP_DEADLINE, || {
+        eventually("the keeper's admission", STEP_DEADLINE, || {
             origin.operate(&["member", "admit", "keeper"]).ok()
         })?;
         keeper.host.events().wait_for_name("peer-up", STEP_DEADLINE)?;
@@ -78,12 +79,12 @@ impl Bench {
         ensure!(!status.contains("FAILED") && machine.machine.console().contains(note), "{status}");
         let id = machine.wait_for("not-admitted").map(|event| serde_json::json!(event)["node"].clone())?;
         let id = id.as_str().context("no id")?;
-        wait_until("the admission", STEP_DEADLINE, || self.origin.operate(&["member", "admit", id]).ok())?;
+        eventually("the admission", STEP_DEADLINE, || self.origin.operate(&["member", "admit", id]).ok())?;
         Ok(())
     }
 
     fn status_with(&self, is_wanted: impl Fn(&str) -> bool) -> anyhow::Result<String> {
-        Ok(wait_until("the machine in the status", STEP_DEADLINE, || {
+        Ok(eventually("the machine in the status", STEP_DEADLINE, || {
             let mut status = self.origin.host.command(self.cluster.program());
             status.args(["status", "--state"]).arg(self.cluster.lab().directory().join("origin.state"));
             String::from_utf8(status.output().ok()?.stdout).ok().filter(|status| is_wanted(status))
@@ -93,7 +94,7 @@ impl Bench {
     /// Waits until the machine runs with a key from `source`. Returns its node and its SSH host keys.
     fn identity(&self, machine: &MachineNode, source: &str) -> anyhow::Result<(String, String)> {
         machine.machine.console().wait_for(RootKind::Busybox.booted_text(), BOOT_DEADLINE)?;
-        let node = wait_until("the machine in `member ls`", STEP_DEADLINE, || {
+        let node = eventually("the machine in `member ls`", STEP_DEADLINE, || {
             let listed: Value =
                 serde_json::from_str(&self.keeper.operate(&["member", "ls", "--json"]).ok()?).ok()?;
             let is_meant = |member: &&Value| member["live"] == true && member["source"] == source;
@@ -197,7 +198,7 @@ fn set_owner_password(state: &Path) -> anyhow::Result<()> {
     let mut swtpm = swtpm.args(["--server", "type=unixio,path=socket"]).current_dir(state).spawn()?;
     let mut response = [0xff; 10];
     let mut change = || -> anyhow::Result<()> {
-        let mut tpm = wait_until("swtpm", STEP_DEADLINE, || UnixStream::connect(state.join("socket")).ok())?;
+        let mut tpm = eventually("swtpm", STEP_DEADLINE, || UnixStream::connect(state.join("socket")).ok())?;
         tpm.write_all(&hex::decode(COMMAND)?)?;
         Ok(tpm.read_exact(&mut response)?)
     };

@@ -5,14 +5,15 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::scenario::mac_answered_by;
-use crate::cluster::{Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, Started};
 use anyhow::{Context, ensure};
 use bootfabric::event::Event;
 use bootfabric::node::status::Status;
-use netlab::{Firmware, Host, Mac, MachineSpec, Progress, wait_progress, wait_until};
+use netlab::{Firmware, Host, Mac, MachineSpec, Progress, wait_progress};
 use serde_json::Value;
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::scenario::mac_answered_by;
+use testkit::cluster::{Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, Started};
+use testkit::{eventually, this_program};
 
 /// Image of the machines that the configuration does not name.
 const DEFAULT: &str = "busybox";
@@ -30,7 +31,7 @@ struct Fabric {
 
 impl Fabric {
     fn new() -> anyhow::Result<Option<Self>> {
-        let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+        let program = Path::new(this_program());
         let Some(cluster) = Cluster::in_test(program, "images", RootKind::Busybox, Boot::Uefi)? else {
             return Ok(None);
         };
@@ -187,7 +188,7 @@ fn machines_boot_their_images_from_nodes_that_run_others() -> anyhow::Result<()>
         }
     }
     let root = fabric.root_of("blue")?;
-    wait_until("the root of blue at a machine", STEP_DEADLINE, || {
+    eventually("the root of blue at a machine", STEP_DEADLINE, || {
         [&a, &red].into_iter().any(|node| fabric.holds(node, &root).unwrap_or(false)).then_some(())
     })?;
     operator.process.kill()?;

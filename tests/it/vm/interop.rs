@@ -7,13 +7,14 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::cluster::assets::RootKind;
-use crate::cluster::{
-    Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, check_not_downloaded, first_failure_of,
-};
 use anyhow::{Context, ensure};
 use netlab::pcap::DhcpKind;
-use netlab::{Cidr, Firmware, Host, Mac, MachineSpec, Uefi, UefiBoot, wait_until};
+use netlab::{Cidr, Firmware, Host, Mac, MachineSpec, Uefi, UefiBoot};
+use testkit::cluster::assets::RootKind;
+use testkit::cluster::{
+    Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, check_not_downloaded, first_failure_of,
+};
+use testkit::{eventually, this_program};
 
 const SITE: &str = "10.77.3.254/22";
 /// The pool of the other DHCP server, outside of the fabric's pool.
@@ -87,7 +88,7 @@ fn boot(
         );
         println!("{:.1} s: machine{n} has the release", cluster.lab().elapsed().as_secs_f64());
     }
-    wait_until("each machine announces the rack of its group", STEP_DEADLINE, || {
+    eventually("each machine announces the rack of its group", STEP_DEADLINE, || {
         let peers = origin.status().ok()?.peers;
         (peers.iter().filter(|peer| peer.rack == "r7").count() >= machines.len()).then_some(())
     })
@@ -120,7 +121,7 @@ fn uefi(boot: UefiBoot) -> Firmware {
 }
 
 fn cluster(name: &'static str, boot: Boot) -> anyhow::Result<Option<Cluster>> {
-    Cluster::in_test(Path::new(env!("CARGO_BIN_EXE_bootfabric")), name, RootKind::Busybox, boot)
+    Cluster::in_test(Path::new(this_program()), name, RootKind::Busybox, boot)
 }
 
 /// The node finds dnsmasq by itself, and both firmwares take the boot file from its offer. The BIOS machine has too
@@ -169,7 +170,7 @@ fn check_lack_of_memory(origin: &HostNode, small: &MachineNode) -> anyhow::Resul
     let shown = boots.iter().any(|boot| stages.contains(&boot.stage));
     assert!(shown, "the status shows none of {stages:?}: {boots:?}");
     small.machine.kill()?;
-    let explained = wait_until("the node shows the log", STEP_DEADLINE, || {
+    let explained = eventually("the node shows the log", STEP_DEADLINE, || {
         let explained = origin.ask(&["explain", &mac, "--log"]).output().ok()?;
         explained.status.success().then_some(explained.stdout)
     })?;

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use super::trial::{user_with_parts, verdict};
-use crate::cluster::assets::RootKind;
-use crate::support::parts::done;
+use testkit::cluster::assets::RootKind;
+use testkit::parts::done;
 
 /// How much of each console and log a failure prints, and of the timeline, in lines.
 const LOG_LINES: usize = 60;

@@ -7,9 +7,10 @@ use std::process::Command;
 use anyhow::ensure;
 use netlab::Process;
 
-use super::guide::{Guide, Server, containers_root, eventually, output};
+use super::guide::{Guide, Server, containers_root, output};
 use super::roots::make_sleeper;
-use crate::cluster::assets::RootKind;
+use testkit::cluster::assets::RootKind;
+use testkit::eventually;
 
 const PAGE: &str = include_str!("../../../docs/guide/kubernetes.md");
 const FUNCTIONS: &str = include_str!("../../../src/operator/request/kubernetes.sh");
@@ -115,7 +116,7 @@ fn start_control_plane(server: &Server) -> anyhow::Result<Vec<Process>> {
 
 /// Waits until the worker's port 80 leads to a pod. Returns the pod's name.
 fn pod_on_port_80(server: &Server) -> anyhow::Result<String> {
-    eventually("a pod on port 80", || {
+    eventually("a pod on port 80", crate::vm::guide::PATIENCE, || {
         let name = server.run(
             "timeout 20 busybox wget -qO- http://10.77.0.11/hostname || { kubectl describe pods; false; }",
         )?;

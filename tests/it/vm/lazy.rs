@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use bootfabric::event::Event;
-use netlab::{Firmware, Mac, MachineSpec, Uefi, wait_until};
+use netlab::{Firmware, Mac, MachineSpec, Uefi};
 use nix::sys::signal::Signal;
 
 use super::debian::Debian;
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE};
-use crate::support::parts::run;
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE};
+use testkit::parts::run;
+use testkit::{eventually, this_program};
 
 const MIB: usize = 1 << 20;
 /// A file that no boot reads, and no compression changes.
@@ -59,7 +60,7 @@ struct Site {
 
 impl Site {
     fn new(name: &'static str, init: &[&str], filler_mib: usize, line: &str) -> anyhow::Result<Option<Self>> {
-        let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+        let program = Path::new(this_program());
         let Some(cluster) = Cluster::in_test(program, name, RootKind::Debian, Boot::Bios)? else {
             return Ok(None);
         };
@@ -129,7 +130,7 @@ fn start_beside(bench: &Debian, name: &str, home: PathBuf) -> anyhow::Result<Hos
 
 fn status_says(bench: &Debian, text: &str) -> anyhow::Result<()> {
     let mut status = String::new();
-    let says = wait_until(text, STEP_DEADLINE, || {
+    let says = eventually(text, STEP_DEADLINE, || {
         let mut command = bench.origin.host.command(bench.cluster.program());
         command.args(["status", "--state"]).arg(bench.cluster.lab().directory().join("origin.state"));
         status = String::from_utf8(command.output().ok()?.stdout).ok()?;
@@ -268,7 +269,7 @@ fn a_root_that_arrives_survives_faults_and_then_is_an_ordinary_one() -> anyhow::
     ensure!(waits == "inactive", "{waits}");
 
     let _whole = start_beside(&bench, "whole", whole)?;
-    wait_until("the origin's root", STEP_DEADLINE, || root_blob(&bench.origin.home).ok())?;
+    eventually("the origin's root", STEP_DEADLINE, || root_blob(&bench.origin.home).ok())?;
     becomes_whole(&bench, &first)?;
     checked(&bench, &first)?;
     bench.ssh(&first, "until [ -e /sys/class/net/storage ]; do sleep 1; done")?;
@@ -299,7 +300,7 @@ fn a_cached_root_survives_faults_in_a_private_fabric_with_secure_boot() -> anyho
     spec.failures.clear();
     let machine = bench.cluster.power_on_as(&spec)?;
     let Event::NotAdmitted { node, .. } = machine.wait_for("not-admitted")? else { unreachable!() };
-    wait_until("the admission", STEP_DEADLINE, || bench.origin.operate(&["member", "admit", &node]).ok())?;
+    eventually("the admission", STEP_DEADLINE, || bench.origin.operate(&["member", "admit", &node]).ok())?;
     boots(&bench, &machine)?;
     ensure!(machine.machine.console().contains("Kernel is locked down from EFI Secure Boot"));
     status_says(&bench, "fewer than two nodes to read the root from")?;

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use crate::cluster::{MachineNode, parse};
 use anyhow::{Context, ensure};
 use bootfabric::event::Event;
 use netlab::{Firmware, MachineSpec};
+use testkit::cluster::{MachineNode, parse};
 
 use super::debian::Debian;
 

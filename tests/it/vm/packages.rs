@@ -12,10 +12,10 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use netlab::{DirectKernel, Firmware, Host, MachineSpec};
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, STEP_DEADLINE};
 use crate::repository::packages::{SOURCES, make_packages, program};
-use crate::support::parts::run;
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, STEP_DEADLINE};
+use testkit::parts::run;
 
 /// The address of the operator's computer, in the fabric's subnet.
 const ADDRESS: &str = "10.77.0.2";

@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::cluster::assets::{Assets, RootKind};
 use crate::network::configuration::operator::{Operator, has};
 use crate::network::slurm::installed;
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::this_program;
 
 const LAB: &str = "\
 name = 'power'
@@ -113,7 +114,7 @@ fn bmcs_name_and_boot_machines_and_slurm_switches_an_idle_one_off() {
         return;
     }
     let operator = Operator::new();
-    let assets = Assets::find(Path::new(env!("CARGO_BIN_EXE_bootfabric"))).unwrap();
+    let assets = Assets::find(Path::new(this_program())).unwrap();
     let [root, kernel] =
         [assets.root(RootKind::Busybox), assets.kernel()].map(|it| it.unwrap().display().to_string());
     let parts = ["--kernel", &kernel, "--modules", "virtio", "--no-root-modules", "--fast"];

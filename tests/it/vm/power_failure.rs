@@ -6,15 +6,15 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::ensure;
-use netlab::{Mac, wait_until};
+use netlab::Mac;
 use serde_json::json;
 
-use crate::cluster::assets::RootKind;
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster};
-use crate::network::released::NEW;
 use crate::repository::manual::block_with;
-use crate::support::dhcp_lab::is_probe;
-use crate::support::site_servers::{in_pair, kea, radvd};
+use testkit::cluster::assets::RootKind;
+use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster};
+use testkit::link::is_probe;
+use testkit::site_servers::{in_pair, kea, radvd};
+use testkit::{eventually, this_program};
 
 const INSTALLED: Mac = Mac([0x52, 0x54, 0, 0x51, 0x7e, 1]);
 const BARE: Mac = Mac([0x52, 0x54, 0, 0x51, 0x7e, 2]);
@@ -25,7 +25,9 @@ const OUTSIDE: &str = "203.0.113.1";
 #[test]
 #[ignore = "soak: a start from a disk, and a boot by firmware that waits for Kea"]
 fn machines_wait_for_kea_when_an_installed_one_starts_first() -> anyhow::Result<()> {
-    let Some(cluster) = Cluster::in_test(Path::new(NEW), "kea-pair", RootKind::Busybox, Boot::Bios)? else {
+    let Some(cluster) =
+        Cluster::in_test(Path::new(this_program()), "kea-pair", RootKind::Busybox, Boot::Bios)?
+    else {
         return Ok(());
     };
     let home = cluster.make_disk_home("operator", "")?;
@@ -34,7 +36,7 @@ fn machines_wait_for_kea_when_an_installed_one_starts_first() -> anyhow::Result<
         format!("[node.a]\nmac = '{INSTALLED}'\naddress = '10.77.0.11'\n[node.b]\nmac = '{BARE}'\n");
     let file = home.with_file_name("cluster.toml");
     fs::write(&file, of_guide + &machines)?;
-    let mut set = Command::new(NEW);
+    let mut set = Command::new(this_program());
     set.args(["config", "set", "--yes"]).arg(&file).arg("--fabric").arg(&home);
     ensure!(set.arg("--state").arg(home.join("no-node")).status()?.success(), "`config set` has failed");
     let disk = cluster.lab().directory().join("a.disk");
@@ -45,7 +47,7 @@ fn machines_wait_for_kea_when_an_installed_one_starts_first() -> anyhow::Result<
     installed.started()?;
     let bare = cluster.power_on("b", Some(BARE))?;
     let has_boot_offer = || cluster.capture().trace().ok()?.dhcp_of(BARE).find(|it| it.op == 2).map(drop);
-    wait_until("the installed machine offers a boot file", BOOT_DEADLINE, has_boot_offer)?;
+    eventually("the installed machine offers a boot file", BOOT_DEADLINE, has_boot_offer)?;
 
     let subnet = json!({
         "id": 1,
@@ -70,7 +72,7 @@ fn machines_wait_for_kea_when_an_installed_one_starts_first() -> anyhow::Result<
         machine.events().wait_for("a lease of Kea", BOOT_DEADLINE, is_of_site)?;
         let ping = ["ping", "-c", "1", "-W", "1", "-I", OUTSIDE, address];
         let answers = || router.command("busybox").args(ping).output().ok()?.status.success().then_some(());
-        wait_until("an answer through the site's router", BOOT_DEADLINE, answers)?;
+        eventually("an answer through the site's router", BOOT_DEADLINE, answers)?;
     }
     for reply in cluster.capture().trace()?.dhcp.iter().filter(|it| it.op == 2 && !is_probe(it)) {
         let is_of_site = reply.server_id().is_some_and(|server| PAIR.contains(&server));

@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use bootfabric::event::Event;
-use netlab::{Mac, PortFilter, wait_until};
+use netlab::{Mac, PortFilter};
 use serde_json::Value;
 
-use crate::cluster::assets::RootKind::Busybox;
-use crate::cluster::{
+use testkit::cluster::assets::RootKind::Busybox;
+use testkit::cluster::{
     Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, by_address, make_disk, spawn_node,
 };
-use crate::network::racks::site::{ORIGIN, Racks, Relay};
-use crate::network::released::NEW;
-use crate::network::released::operator::{each, get};
+use testkit::operator::{each, get};
+use testkit::racks::{ORIGIN, Racks, Relay};
+use testkit::{eventually, this_program};
 
 const OUTAGE: Duration = Duration::from_secs(300);
 
@@ -29,7 +29,7 @@ fn configure(origin: &HostNode, text: &str) -> anyhow::Result<()> {
 #[test]
 #[ignore = "verify: only firmware shows that it boots through a relay"]
 fn racks_boot_without_the_first_node_without_the_spine_and_after_a_power_failure() -> anyhow::Result<()> {
-    let Some(cluster) = Cluster::in_test(Path::new(NEW), "racks", Busybox, Boot::Bios)? else {
+    let Some(cluster) = Cluster::in_test(Path::new(this_program()), "racks", Busybox, Boot::Bios)? else {
         return Ok(());
     };
     // The lab's images have the subnet 10.77.0.0/22, so the other racks lie above that.
@@ -91,7 +91,7 @@ fn racks_boot_without_the_first_node_without_the_spine_and_after_a_power_failure
         let peers = || {
             Some(each(&serde_json::from_slice::<Value>(&get(&racks.router, address, "/status").ok()?.1).ok()?["peers"]).count())
         };
-        wait_until(&format!("{address} knows all others"), STEP_DEADLINE, || {
+        eventually(&format!("{address} knows all others"), STEP_DEADLINE, || {
             peers().filter(|count| *count == 4)
         })?;
     }
@@ -108,7 +108,7 @@ fn racks_boot_without_the_first_node_without_the_spine_and_after_a_power_failure
 #[test]
 #[ignore = "soak: two more boots"]
 fn the_first_stage_works_on_a_tagged_network() -> anyhow::Result<()> {
-    let Some(cluster) = Cluster::in_test(Path::new(NEW), "tagged", Busybox, Boot::Bios)? else {
+    let Some(cluster) = Cluster::in_test(Path::new(this_program()), "tagged", Busybox, Boot::Bios)? else {
         return Ok(());
     };
     let origin = cluster.start_host("origin", cluster.make_home("origin")?, &[])?;
@@ -141,7 +141,7 @@ fn the_first_stage_works_on_a_tagged_network() -> anyhow::Result<()> {
 #[test]
 #[ignore = "soak: a boot that waits half a minute"]
 fn no_phase_fails_while_the_first_stage_undoes_a_wrong_network() -> anyhow::Result<()> {
-    let Some(cluster) = Cluster::in_test(Path::new(NEW), "misled", Busybox, Boot::Bios)? else {
+    let Some(cluster) = Cluster::in_test(Path::new(this_program()), "misled", Busybox, Boot::Bios)? else {
         return Ok(());
     };
     let origin = cluster.start_host("origin", cluster.make_home("origin")?, &[])?;

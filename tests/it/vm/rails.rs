@@ -5,10 +5,11 @@ use std::fs;
 use anyhow::ensure;
 use netlab::Hardware;
 
-use super::guide::{Guide, PATIENCE, eventually};
-use crate::cluster::MachineNode;
-use crate::cluster::assets::RootKind;
+use super::guide::{Guide, PATIENCE};
 use crate::network::gpu_rails::{configuration, places};
+use testkit::cluster::MachineNode;
+use testkit::cluster::assets::RootKind;
+use testkit::eventually;
 
 /// A router, a name for the boot card, a kernel parameter for one rail, and a unit that stands for a mount of Lustre.
 const MORE: &str = r#"
@@ -78,7 +79,7 @@ fn a_machine_with_eight_rails_keeps_them_when_their_driver_is_loaded_again() -> 
         .lab
         .ssh(&machine, "systemd-run sh -c 'sleep 2; modprobe -r virtio_net; sleep 5; modprobe virtio_net'")?;
     events.wait_for_name("leased", PATIENCE)?;
-    eventually("all settings", || {
+    eventually("all settings", PATIENCE, || {
         ensure!(guide.lab.ssh(&machine, indexes)? != before, "the driver is still the old one");
         guide.expect(&machine, SETTINGS, &configured)
     })?;

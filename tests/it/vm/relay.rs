@@ -1,15 +1,16 @@
 //! The main job on real firmware: machines boot from machines that were themselves booted.
 //!
-//! Each test is one lab with several virtual machines; see `crate::cluster::scenario` for what is expected where.
+//! Each test is one lab with several virtual machines; see `testkit::cluster::scenario` for what is expected where.
 
 use std::path::Path;
 
-use crate::cluster::assets::RootKind;
-use crate::cluster::scenario::{self, Check};
-use crate::cluster::{Boot, Cluster};
+use testkit::cluster::assets::RootKind;
+use testkit::cluster::scenario::{self, Check};
+use testkit::cluster::{Boot, Cluster};
+use testkit::this_program;
 
 fn cluster(name: &'static str, root: RootKind, boot: Boot) -> anyhow::Result<Option<Cluster>> {
-    Cluster::in_test(Path::new(env!("CARGO_BIN_EXE_bootfabric")), name, root, boot)
+    Cluster::in_test(Path::new(this_program()), name, root, boot)
 }
 
 /// Runs `steps` of the main job and counts their checks.

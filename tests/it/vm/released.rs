@@ -6,9 +6,10 @@ use anyhow::{Context, ensure};
 use bootfabric::event::Event;
 use netlab::Mac;
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, spawn_node};
-use crate::network::released::{NEW, optimised_last_release};
+use crate::network::released::optimised_last_release;
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, spawn_node};
+use testkit::this_program;
 
 /// Waits until a machine has booted, and returns the version of its image.
 fn booted(machine: &MachineNode) -> anyhow::Result<String> {
@@ -25,7 +26,7 @@ fn boots_and_replaces(first: &Path, second: &Path) -> anyhow::Result<()> {
         return Ok(());
     };
     let home = cluster.lab().directory().join("origin.home");
-    crate::support::parts::run(std::process::Command::new(first).args(["init", "--fabric"]).arg(&home));
+    testkit::parts::run(std::process::Command::new(first).args(["init", "--fabric"]).arg(&home));
     let root = cluster.assets().root(RootKind::Busybox)?;
     let line = Assets::kernel_line("");
     for (version, program) in [("1", first), ("2", second)] {
@@ -59,11 +60,11 @@ fn boots_and_replaces(first: &Path, second: &Path) -> anyhow::Result<()> {
 #[test]
 #[ignore = "soak: machines boot the last release, and reboot in a rollout"]
 fn the_last_release_boots_this_program_and_rolls_it_out() -> anyhow::Result<()> {
-    boots_and_replaces(&optimised_last_release()?, Path::new(NEW))
+    boots_and_replaces(&optimised_last_release()?, Path::new(this_program()))
 }
 
 #[test]
 #[ignore = "soak: machines boot the last release, and reboot in a rollout"]
 fn this_program_boots_the_last_release_and_rolls_it_out() -> anyhow::Result<()> {
-    boots_and_replaces(Path::new(NEW), &optimised_last_release()?)
+    boots_and_replaces(Path::new(this_program()), &optimised_last_release()?)
 }

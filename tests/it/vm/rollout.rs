@@ -4,11 +4,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{Boot, Cluster, HostNode, MachineNode, check_not_downloaded, parse};
 use anyhow::{Context, ensure};
 use bootfabric::event::Event;
-use netlab::{EventLog, Mac, wait_until};
+use netlab::{EventLog, Mac};
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{Boot, Cluster, HostNode, MachineNode, check_not_downloaded, parse};
+use testkit::{eventually, this_program};
 
 /// Longest time for one machine to restart, with its neighbours emulated beside it.
 const PATIENCE: Duration = Duration::from_secs(200);
@@ -43,7 +44,7 @@ fn start(origin: &HostNode, version: &str) -> anyhow::Result<String> {
 #[test]
 #[ignore = "verify: only a machine reboots into another kernel, and back"]
 fn a_rollout_stops_at_a_bad_version_and_finishes_a_good_one_by_itself() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "rollout", RootKind::Busybox, Boot::Bios)? else {
         return Ok(());
     };
@@ -89,7 +90,7 @@ fn a_rollout_stops_at_a_bad_version_and_finishes_a_good_one_by_itself() -> anyho
     for log in events.iter().skip(1) {
         ensure!(log.all().iter().filter(went).count() == 0, "another machine also started to upgrade");
     }
-    let status = wait_until("somebody is needed", PATIENCE, || {
+    let status = eventually("somebody is needed", PATIENCE, || {
         let status = origin.command(&["rollout", "status"]).output().ok()?;
         (status.status.code() == Some(2)).then_some(status)
     })?;
@@ -121,7 +122,7 @@ fn a_rollout_stops_at_a_bad_version_and_finishes_a_good_one_by_itself() -> anyho
 #[test]
 #[ignore = "soak: five boots"]
 fn a_canary_that_hangs_boots_the_old_version_after_back() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "back", RootKind::Busybox, Boot::Bios)? else {
         return Ok(());
     };
@@ -141,7 +142,7 @@ fn a_canary_that_hangs_boots_the_old_version_after_back() -> anyhow::Result<()> 
     let resume = "echo resumed from $BOOTFABRIC_TO >/dev/console";
     origin.operate(&["rollout", "start", "busybox@2", "--yes", "--drain", "true", "--resume", resume])?;
     let canary = &machines[0].machine;
-    wait_until("the canary to hang", PATIENCE, || {
+    eventually("the canary to hang", PATIENCE, || {
         canary.console().text().contains("Kernel panic").then_some(())
     })?;
     log_step(&cluster, &origin.operate(&["rollout", "back"])?);
@@ -150,7 +151,7 @@ fn a_canary_that_hangs_boots_the_old_version_after_back() -> anyhow::Result<()> 
         let is_shown = |status: &std::process::Output| {
             status.status.code() == Some(code) && String::from_utf8_lossy(&status.stdout).contains(text)
         };
-        wait_until(text, PATIENCE, || status().filter(is_shown)).with_context(|| format!("{:?}", status()))
+        eventually(text, PATIENCE, || status().filter(is_shown)).with_context(|| format!("{:?}", status()))
     };
     shows(1, "down from an earlier rollout")?;
 
@@ -168,7 +169,7 @@ fn a_canary_that_hangs_boots_the_old_version_after_back() -> anyhow::Result<()> 
 #[test]
 #[ignore = "soak: three boots and two partitions"]
 fn a_canary_that_is_cut_off_keeps_its_step_and_rolls_back() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "cut-off", RootKind::Busybox, Boot::Bios)? else {
         return Ok(());
     };
@@ -206,7 +207,7 @@ fn a_canary_that_is_cut_off_keeps_its_step_and_rolls_back() -> anyhow::Result<()
     cluster.switch().heal()?;
     let why = reaches(&canary, &events, "returned")?;
     ensure!(why.contains("not healthy") && console.contains("resumed from 2"), "{why}");
-    wait_until("the failure in the status", PATIENCE, || {
+    eventually("the failure in the status", PATIENCE, || {
         origin.command(&["rollout", "status"]).output().ok().filter(|status| status.status.code() == Some(2))
     })?;
     Ok(())
@@ -218,7 +219,7 @@ fn a_canary_that_is_cut_off_keeps_its_step_and_rolls_back() -> anyhow::Result<()
 fn a_machine_that_hangs_in_a_new_version_is_reset_and_returns() -> anyhow::Result<()> {
     const HANGS: &str =
         "until grep -q ^active /sys/class/watchdog/watchdog0/state; do sleep 1; done; kill -STOP $PPID";
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "watchdog", RootKind::Busybox, Boot::Bios)? else {
         return Ok(());
     };

@@ -9,12 +9,13 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{Boot, Cluster, MachineNode, STEP_DEADLINE, by_address};
 use anyhow::{Context, ensure};
 use bootfabric::event::Event;
 use netlab::{Mac, MachineSpec};
 use socket2::{Domain, Socket, Type};
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{Boot, Cluster, MachineNode, STEP_DEADLINE, by_address};
+use testkit::this_program;
 
 use super::configured;
 use super::debian::Debian;
@@ -201,7 +202,7 @@ fn mounted_from_the_blob(bench: &Debian, machine: &MachineNode) -> anyhow::Resul
 #[test]
 #[ignore = "soak: two more boots of a Debian"]
 fn roots_copied_from_elsewhere_boot_in_the_modes_that_unpack() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "copied", RootKind::Debian, Boot::Uefi)? else {
         return Ok(());
     };
@@ -376,7 +377,7 @@ content = "PermitRootLogin yes\nPermitEmptyPasswords yes\nUseDNS no\n"
 #[test]
 #[ignore = "soak: installs three Debians and boots them, several minutes"]
 fn one_configuration_works_on_debian_with_and_without_systemd() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "recipes", RootKind::Debian, Boot::Bios)? else {
         return Ok(());
     };

@@ -4,11 +4,12 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
-use netlab::{DiskBus, Hardware, wait_until};
+use netlab::{DiskBus, Hardware};
 use serde_json::Value;
 
 use super::debian::Debian;
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode};
+use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode};
+use testkit::eventually;
 
 /// The configuration of the first boot. The unit shows what a job would find when it starts.
 const FIRST: &str = r#"
@@ -75,7 +76,7 @@ fn wait_for(origin: &HostNode, state: &str) -> anyhow::Result<String> {
         serde_json::from_slice::<Value>(&output.unwrap_or_default()).unwrap_or_default()["machines"][0]
             .clone()
     };
-    let found = wait_until(state, BOOT_DEADLINE, || {
+    let found = eventually(state, BOOT_DEADLINE, || {
         // Each question starts a process, which competes with the machine.
         std::thread::sleep(std::time::Duration::from_secs(1));
         Some(shown()).filter(|machine| machine["state"] == state)

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use netlab::{EventLog, Firmware, Hardware, Mac, MachineSpec, Process, Switch, Uefi, UefiBoot, wait_until};
+use netlab::{EventLog, Firmware, Hardware, Mac, MachineSpec, Process, Switch, Uefi, UefiBoot};
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{
     BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, check_not_downloaded,
 };
-use crate::support::parts::run;
+use testkit::parts::run;
+use testkit::{eventually, this_program};
 
 const LOCKED_DOWN: &str = "Kernel is locked down from EFI Secure Boot";
 /// What OVMF prints for a file that it does not start.
@@ -32,7 +33,7 @@ fn mac(number: u8) -> Mac {
 
 impl Site {
     fn new(name: &'static str, more: &str) -> anyhow::Result<Option<Self>> {
-        let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+        let program = Path::new(this_program());
         let Some(cluster) = Cluster::in_test(program, name, RootKind::Busybox, Boot::Uefi)? else {
             return Ok(None);
         };
@@ -202,7 +203,7 @@ fn a_machine_enrols_the_keys_boots_from_another_and_takes_part_in_rollouts() -> 
     first.booted(RootKind::Busybox)?;
     assert_eq!(count(&first, LOCKED_DOWN), 1);
     let is_known = |peer: &bootfabric::node::status::PeerStatus| peer.name == "n1" && peer.rack == "r1";
-    wait_until("its name and rack", STEP_DEADLINE, || {
+    eventually("its name and rack", STEP_DEADLINE, || {
         site.origin.status().ok()?.peers.iter().any(is_known).then_some(())
     })?;
 
@@ -234,7 +235,7 @@ fn a_machine_enrols_the_keys_boots_from_another_and_takes_part_in_rollouts() -> 
 #[test]
 #[ignore = "soak: two boots, each with a kexec"]
 fn a_machine_of_a_private_fabric_is_admitted_once() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "sb-private", RootKind::Busybox, Boot::Uefi)? else {
         return Ok(());
     };
@@ -248,7 +249,7 @@ fn a_machine_of_a_private_fabric_is_admitted_once() -> anyhow::Result<()> {
     let hardware = Hardware::default().tpm(&site.path("tpm"));
     let first = site.power_on("n1", 1, site.enrolled()?, &hardware)?;
     first.wait_for("phase-waiting")?;
-    wait_until("the admission", STEP_DEADLINE, || site.origin.operate(&["member", "admit", "n1"]).ok())?;
+    eventually("the admission", STEP_DEADLINE, || site.origin.operate(&["member", "admit", "n1"]).ok())?;
     first.booted(RootKind::Busybox)?;
     first.machine.kill()?;
     let uefi = Uefi { variables: first.machine.variables().to_owned(), ..Uefi::secure_boot() };
@@ -278,7 +279,7 @@ fn a_machine_that_cannot_enrol_says_why_and_a_bios_machine_boots_as_before() -> 
     }
     let why = "no Secure Boot: the keys are enrolled, but Secure Boot is off";
     ensure!(uefi.machine.console().contains(why) && !bios.machine.console().contains(why));
-    wait_until("the reason in the status", STEP_DEADLINE, || {
+    eventually("the reason in the status", STEP_DEADLINE, || {
         serde_json::to_string(&site.origin.status().ok()?).ok()?.contains(why).then_some(())
     })?;
     Ok(())
@@ -369,7 +370,7 @@ fn nothing_runs_that_a_hostile_host_offers() -> anyhow::Result<()> {
     ] {
         let machine = offer(name, &file)?;
         machine.machine.console().wait_for(NOT_STARTED, BOOT_DEADLINE)?;
-        wait_until(why, STEP_DEADLINE, || (count(&machine, why) > 0).then_some(()))
+        eventually(why, STEP_DEADLINE, || (count(&machine, why) > 0).then_some(()))
             .with_context(|| machine.machine.describe())?;
         ensure!(count(&machine, "Linux version") == 0, "{}", machine.machine.describe());
         machine.machine.delete()?;

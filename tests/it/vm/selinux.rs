@@ -5,13 +5,13 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use bootfabric::event::Event;
-use netlab::wait_until;
 
 use super::debian::Debian;
 use super::stand_in::StandIn;
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, failure_of, make_disk};
-use crate::support::parts::run;
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, failure_of, make_disk};
+use testkit::parts::run;
+use testkit::{eventually, this_program};
 
 /// What is written before init starts.
 const FIRST: &str = r#"
@@ -59,7 +59,7 @@ const UNUSED: [&str; 11] = [
 
 /// Starts a lab whose origin has the image, and the first configuration.
 fn lab(name: &'static str, stand_in: Option<StandIn>) -> anyhow::Result<Option<Debian>> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, name, RootKind::Debian, Boot::Bios)? else {
         return Ok(None);
     };
@@ -149,7 +149,7 @@ fn change_live(bench: &Debian, machine: &MachineNode, stand_in: Option<StandIn>)
     configure(bench, &(FIRST.replace("MaxSessions 7", "MaxSessions 8") + MORE), stand_in)?;
     let status = || bench.origin.operate(&["config", "status"]).unwrap_or_default();
     let applied = || status().contains("1 of 1 machines have").then_some(());
-    wait_until("the change", BOOT_DEADLINE, applied).with_context(status)?;
+    eventually("the change", BOOT_DEADLINE, applied).with_context(status)?;
     let looks =
         bench.ssh(machine, "ls /run/first /run/second /run/tool; cat /proc/sys/vm/vfs_cache_pressure")?;
     ensure!(looks == "/run/first\n/run/second\n/run/tool\n77", "{looks}");

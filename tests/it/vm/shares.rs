@@ -9,8 +9,6 @@ use std::process::{Child, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use crate::cluster::Boot;
-use crate::cluster::assets::Assets;
 use anyhow::{Context, bail, ensure};
 use bootfabric::event::{Event, Record};
 use bootfabric::home::Home;
@@ -18,6 +16,9 @@ use bootfabric::node::config::NodeConfig;
 use bootfabric::stage::{RootOptions, Seed};
 use fabric::trust::RootMode;
 use netlab::Host;
+use testkit::cluster::Boot;
+use testkit::cluster::assets::Assets;
+use testkit::eventually;
 
 use super::debian::Debian;
 
@@ -230,9 +231,7 @@ fn kept(agents: &[Agent]) -> Vec<u64> {
 fn trimmed(agents: &[Agent]) -> anyhow::Result<()> {
     for agent in agents {
         let held = agent.share.as_ref().context("no share")?.held;
-        netlab::wait_until("freed space", PATIENCE, || {
-            agent.used().ok().filter(|used| *used < held + held / 20)
-        })?;
+        eventually("freed space", PATIENCE, || agent.used().ok().filter(|used| *used < held + held / 20))?;
     }
     Ok(())
 }

@@ -8,8 +8,8 @@ use anyhow::ensure;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::network::released::NEW;
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::this_program;
 
 const LAB: &str = include_str!("../../../docs/guide/lab/site.toml");
 const STEPS: &str = include_str!("../../../docs/guide/lab/site.steps");
@@ -29,7 +29,7 @@ struct Evening(TempDir);
 
 impl Evening {
     fn command(&self, words: &[&str]) -> Command {
-        let mut command = Command::new(NEW);
+        let mut command = Command::new(this_program());
         command.arg("lab").args(words).current_dir(self.0.path()).env("TMPDIR", self.0.path());
         command
     }
@@ -87,7 +87,7 @@ fn machines_without_a_serial_console_boot_renew_and_roll_out_in_a_site() -> anyh
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
-    let assets = Assets::find(Path::new(NEW))?;
+    let assets = Assets::find(Path::new(this_program()))?;
     let image = format!(
         "source = '{}'\noptions = ['--kernel', '{}', '--modules', 'virtio', '--no-root-modules', '--fast']",
         assets.root(RootKind::Busybox)?.display(),

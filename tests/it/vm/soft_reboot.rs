@@ -7,12 +7,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use netlab::{DiskBus, EventLog, Hardware, wait_until};
+use netlab::{DiskBus, EventLog, Hardware};
 
 use super::debian::Debian;
 use super::roots::build_debian;
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{Boot, Cluster, MachineNode, check_not_downloaded};
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{Boot, Cluster, MachineNode, check_not_downloaded};
+use testkit::{eventually, this_program};
 
 /// Longest time from the start of a rollout until the end of the machine's trial.
 const PATIENCE: Duration = Duration::from_secs(1200);
@@ -82,7 +83,7 @@ fn check_broken_version(lab: &Debian, machine: &MachineNode) -> anyhow::Result<(
     ensure!(is_explained, "{}", machine.machine.describe());
     let status = || String::from_utf8(lab.origin.command(&["rollout", "status"]).output().ok()?.stdout).ok();
     let failed = || status().filter(|text| text.contains("not healthy after"));
-    let text = wait_until("the status has the reason", PATIENCE, failed)?;
+    let text = eventually("the status has the reason", PATIENCE, failed)?;
     let reason = "mount /srv/multipath and 1 more worked before, and failed";
     ensure!(text.contains("0 of 1 healthy") && text.contains(reason), "{text}");
     Ok(())
@@ -91,7 +92,7 @@ fn check_broken_version(lab: &Debian, machine: &MachineNode) -> anyhow::Result<(
 #[test]
 #[ignore = "soak: installs Debian 13, and starts it four times"]
 fn debian_13_keeps_its_volumes_in_soft_reboots_and_refuses_a_version_that_breaks_one() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "soft", RootKind::Debian, Boot::Bios)? else {
         return Ok(());
     };

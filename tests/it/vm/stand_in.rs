@@ -8,10 +8,10 @@ use std::process::Command;
 use anyhow::Context;
 
 use super::debian::Debian;
-use crate::cluster::MachineNode;
-use crate::cluster::assets::Assets;
-use crate::network::released::NEW;
-use crate::support::parts::run;
+use testkit::cluster::MachineNode;
+use testkit::cluster::assets::Assets;
+use testkit::parts::run;
+use testkit::this_program;
 
 /// A kind of system.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -145,7 +145,7 @@ impl StandIn {
         let mut make = Command::new("sh");
         make.args(["-ec", &script.join("\n")]).arg(debian).arg(out).current_dir(&root);
         run(make
-            .env("KERNEL", Assets::find(Path::new(NEW))?.kernel()?)
+            .env("KERNEL", Assets::find(Path::new(this_program()))?.kernel()?)
             .env("SOURCES", env!("CARGO_MANIFEST_DIR")));
         Ok(())
     }

@@ -3,8 +3,9 @@
 use std::fs;
 
 use anyhow::ensure;
+use testkit::eventually;
 
-use super::guide::{Guide, containers_root, eventually, output};
+use super::guide::{Guide, containers_root, output};
 
 const PAGE: &str = include_str!("../../../docs/guide/state.md");
 const SERIAL: &str = "S4EWNX0R";
@@ -50,7 +51,7 @@ fn etcd_keeps_its_data_and_does_not_start_without_its_disk() -> anyhow::Result<(
     )?;
     fs::rename(&aside, &mirror)?;
     guide.set()?;
-    eventually("the mirror", || {
+    eventually("the mirror", crate::vm::guide::PATIENCE, || {
         guide.expect(&first, "mountpoint -q /srv/data; echo mirrored >/srv/data/file; sync", "")
     })?;
     guide.lab.ssh(&first, "mdadm --wait /dev/md/data; sync")?;
@@ -65,22 +66,26 @@ fn etcd_keeps_its_data_and_does_not_start_without_its_disk() -> anyhow::Result<(
         "systemctl is-system-running --wait || systemctl show -P ActiveState -P AssertResult etcd | sort
         journalctl -q -t etcd; touch /var/lib/etcd/file 2>&1 | grep -o Read-only";
     guide.expect(&second, script, "degraded\ninactive\nno\nRead-only")?;
-    eventually("the reason", || {
+    eventually("the reason", crate::vm::guide::PATIENCE, || {
         let status = output(&mut guide.lab.origin.ask(&["status"]))?;
         ensure!(status.contains(SERIAL) && status.contains("do not start"), "{status}");
         guide.lab.log(&status);
         Ok(())
     })?;
-    eventually("half of the mirror", || guide.expect(&second, "cat /srv/data/file", "mirrored"))?;
+    eventually("half of the mirror", crate::vm::guide::PATIENCE, || {
+        guide.expect(&second, "cat /srv/data/file", "mirrored")
+    })?;
 
     guide.edit(SERIAL, "OTHER")?;
     guide.set()?;
-    eventually("etcd", || guide.expect(&second, "etcdctl get key --print-value-only", "kept"))?;
+    eventually("etcd", crate::vm::guide::PATIENCE, || {
+        guide.expect(&second, "etcdctl get key --print-value-only", "kept")
+    })?;
     guide.expect(
         &second,
         "cat /etc/etcd/site.conf /etc/etcd/own.conf; ls /etc/etcd/conf.d",
         "site = south\nown",
     )?;
-    eventually("no problem", || guide.lab.origin.operate(&["config", "status"]))?;
+    eventually("no problem", crate::vm::guide::PATIENCE, || guide.lab.origin.operate(&["config", "status"]))?;
     guide.lab.sound(&second)
 }

@@ -8,8 +8,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, ensure};
 use netlab::MachineSpec;
 
-use super::guide::{Guide, eventually, root_with};
-use crate::cluster::MachineNode;
+use super::guide::{Guide, root_with};
+use testkit::cluster::MachineNode;
+use testkit::eventually;
 
 const PAGE: &str = include_str!("../../../docs/guide/time.md");
 /// An ordinary service that records when it starts.
@@ -53,7 +54,7 @@ fn lead(guide: &Guide, machine: &MachineNode) -> anyhow::Result<(f64, f64)> {
 
 /// Waits until all clocks are within a second. Returns their lead.
 fn agreement(guide: &Guide, machines: &[&MachineNode]) -> anyhow::Result<f64> {
-    eventually("the clocks to agree", || {
+    eventually("the clocks to agree", crate::vm::guide::PATIENCE, || {
         let leads =
             machines.iter().map(|machine| lead(guide, machine)).collect::<anyhow::Result<Vec<_>>>()?;
         let least = leads.iter().map(|(least, _)| *least).fold(f64::MAX, f64::min);

@@ -5,11 +5,12 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::cluster::assets::{Assets, RootKind};
 use crate::repository::manual::recipe_of_readme;
 
 use crate::commands::lab::Running;
-use crate::support::parts::{User, done, refused, run};
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::parts::{User, done, refused, run};
+use testkit::this_program;
 
 pub(super) fn verdict(output: &Output) -> serde_json::Value {
     let shown = String::from_utf8_lossy(&output.stderr);
@@ -18,7 +19,7 @@ pub(super) fn verdict(output: &Output) -> serde_json::Value {
 
 /// Makes an unprivileged user, with a kernel and `root.tar` in the home directory.
 pub(super) fn user_with_parts(root: RootKind) -> User {
-    let assets = Assets::find(Path::new(env!("CARGO_BIN_EXE_bootfabric"))).unwrap();
+    let assets = Assets::find(Path::new(this_program())).unwrap();
     let user = User::new();
     fs::copy(assets.root(root).unwrap(), user.path("root.tar")).unwrap();
     run(Command::new("cp").arg("-rL").arg(assets.kernel().unwrap()).arg(user.path("kernel")));

@@ -2,8 +2,9 @@
 
 use std::fs;
 
+use testkit::parts::{User, done};
+
 use crate::network::configuration::operator::has;
-use crate::support::parts::{User, done};
 
 #[test]
 #[ignore = "soak: builds a Debian with Slurm, and boots it three times"]

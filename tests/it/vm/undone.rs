@@ -5,9 +5,10 @@ use std::fs;
 use anyhow::ensure;
 use serde_json::Value;
 
-use super::guide::{Guide, eventually, root_with};
-use crate::cluster::{BOOT_DEADLINE, MachineNode};
-use crate::network::released::operator::each;
+use super::guide::{Guide, root_with};
+use testkit::cluster::{BOOT_DEADLINE, MachineNode};
+use testkit::eventually;
+use testkit::operator::each;
 
 const MACHINES: &str = "node.n1.mac = '52:54:00:00:00:11'
 node.n2.mac = '52:54:00:00:00:12'
@@ -47,7 +48,7 @@ fn power_on(guide: &Guide, time: &str) -> anyhow::Result<Vec<MachineNode>> {
 
 /// Waits until all machines say that they have undone the `entry`.
 fn wait_until_undone(guide: &Guide, entry: &str) -> anyhow::Result<()> {
-    eventually(&format!("all machines to undo {entry}"), || {
+    eventually(&format!("all machines to undo {entry}"), crate::vm::guide::PATIENCE, || {
         let output = guide.lab.origin.command(&["config", "status", "--json"]).output()?;
         let status: Value = serde_json::from_slice(&output.stdout)?;
         let problems = each(&status["machines"]).filter_map(|machine| machine["problem"].as_str());
@@ -85,7 +86,9 @@ fn machines_with_systemd_survive_harmful_changes_and_take_a_good_one_in_waves() 
         set(&guide, entries)?;
         wait_until_undone(&guide, name)?;
         for machine in &machines {
-            eventually("the earlier setting", || guide.expect(machine, script, as_before))?;
+            eventually("the earlier setting", crate::vm::guide::PATIENCE, || {
+                guide.expect(machine, script, as_before)
+            })?;
             guide.lab.sound(machine)?;
         }
         if entries == ONLY_SSH {
@@ -103,7 +106,9 @@ fn machines_with_systemd_survive_harmful_changes_and_take_a_good_one_in_waves() 
     // A file that makes its unit fail cuts nobody off. The unit must run again with the earlier file.
     let has_state = |state| {
         let script = "systemctl show --property=ActiveState --value nftables";
-        eventually(state, || machines.iter().try_for_each(|machine| guide.expect(machine, script, state)))
+        eventually(state, crate::vm::guide::PATIENCE, || {
+            machines.iter().try_for_each(|machine| guide.expect(machine, script, state))
+        })
     };
     set(&guide, &ONLY_SSH.replace("policy drop", "polcy drop"))?;
     has_state("failed")?;
@@ -152,7 +157,7 @@ fn count_only_new_failures(guide: &Guide, canary: &MachineNode) -> anyhow::Resul
 fn reboot_without_the_operator(guide: &Guide, machines: &[MachineNode]) -> anyhow::Result<()> {
     let origin = &guide.lab.origin;
     ensure!(set_in_waves(guide, GOOD, &["--no-wait", "--max-down", "2"])?, "the waves do not start");
-    eventually("the canary to begin", || {
+    eventually("the canary to begin", crate::vm::guide::PATIENCE, || {
         let log: Value = serde_json::from_str(&origin.operate(&["rollout", "log", "--json"])?)?;
         ensure!(log[0]["machines"][0]["state"] == "checking", "{log}");
         Ok(())
@@ -160,14 +165,18 @@ fn reboot_without_the_operator(guide: &Guide, machines: &[MachineNode]) -> anyho
     origin.process.kill()?;
     for machine in machines {
         let script = "cat /etc/motd; grep -o 'lab.waves=[0-9]' /proc/cmdline";
-        eventually("the change and its reboot", || guide.expect(machine, script, "in waves\nlab.waves=1"))?;
+        eventually("the change and its reboot", crate::vm::guide::PATIENCE, || {
+            guide.expect(machine, script, "in waves\nlab.waves=1")
+        })?;
     }
-    eventually("the waves to be done", || {
+    eventually("the waves to be done", crate::vm::guide::PATIENCE, || {
         guide.lab.ssh(&machines[0], "/run/bootfabric/bin/bootfabric rollout status")
     })?;
 
     let returned = guide.lab.cluster.start_host("returned", origin.home.clone(), &[])?;
-    eventually("the operator to finish them", || returned.operate(&["rollout", "finish"]))?;
+    eventually("the operator to finish them", crate::vm::guide::PATIENCE, || {
+        returned.operate(&["rollout", "finish"])
+    })?;
     let status = returned.operate(&["config", "status", "--wait"])?;
     ensure!(status.starts_with("3 of 3 machines"), "{status}");
     machines.iter().try_for_each(|machine| guide.lab.sound(machine))

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
-use crate::support::parts::run;
+use testkit::parts::run;
 
 pub(crate) const PASSWORD: &str = "made-up-word";
 /// The header for the user `site` with this password.

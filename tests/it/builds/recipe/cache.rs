@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::Value;
+use testkit::parts::{self, User, done, refused, run};
 
 use crate::builds::drivers::vendor::{self, PASSWORD, Repository, package, write};
-use crate::support::parts::{self, User, done, refused, run};
 
 /// Makes the package `base` with the version `$0`. Its dpkg does nothing: mmdebstrap unpacks essential packages itself.
 pub(super) const BASE: &str = r#"rm -rf base; mkdir -p repo base/DEBIAN base/bin base/sbin base/etc base/dev base/proc base/sys

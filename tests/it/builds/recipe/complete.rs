@@ -5,16 +5,13 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use netlab::wait_until;
-
 use crate::builds::source_formats::operator;
 use crate::network::configuration::operator::has;
-use crate::network::released::NEW;
-use crate::network::released::operator::Operator;
 use crate::repository::manual::block_with;
-use crate::support::dhcp_lab::PATIENCE;
-use crate::support::parts::{done, run};
-use crate::support::small_disk::small_disk;
+use testkit::operator::Operator;
+use testkit::parts::{done, run};
+use testkit::small_disk::small_disk;
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// Makes a repository with the packages `base`, `driver` in two versions, and `pin`. `own.deb` is another `driver` 590.
 const REPOSITORY: &str = r#"chmod 755 .; mkdir repo
@@ -49,7 +46,7 @@ fn write_recipe(operator: &Operator, fields: &str) -> anyhow::Result<()> {
 }
 
 fn driver(operator: &Operator) -> String {
-    let output = operator.bare("image shell x --discard -- cat /etc/driver");
+    let output = operator.run("image shell x --discard -- cat /etc/driver");
     done(&output);
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
@@ -93,7 +90,10 @@ fn a_full_disk_spares_the_caller_and_the_next_build_removes_a_killed_one() -> an
     write_recipe(&operator, "commands = ['echo >/begun; sleep 100']")?;
     let command = |script: &str| {
         let mut shell = Command::new("sh");
-        shell.args(["-c", script, NEW]).env("TMPDIR", operator.path("tmp")).current_dir(&operator.directory);
+        shell
+            .args(["-c", script, this_program()])
+            .env("TMPDIR", operator.path("tmp"))
+            .current_dir(&operator.directory);
         shell.process_group(0);
         shell
     };
@@ -102,7 +102,7 @@ fn a_full_disk_spares_the_caller_and_the_next_build_removes_a_killed_one() -> an
         Command::new("find").arg(operator.path("tmp")).args(["-maxdepth", "3", "-name", name]).output()
     };
     let exists = |name| find(name).is_ok_and(|found| !found.stdout.is_empty());
-    let begun = wait_until("the recipe's command runs", PATIENCE, || exists("begun").then_some(()));
+    let begun = eventually("the recipe's command runs", TIMEOUT, || exists("begun").then_some(()));
     build.kill()?;
     build.wait()?;
     begun?;
@@ -112,7 +112,7 @@ fn a_full_disk_spares_the_caller_and_the_next_build_removes_a_killed_one() -> an
     let is_mounted = || {
         fs::read_dir("/proc").into_iter().flatten().flatten().any(|it| names_tmp(it.path().join("mounts")))
     };
-    wait_until("no process has the mounts of mmdebstrap", PATIENCE, || (!is_mounted()).then_some(()))?;
+    eventually("no process has the mounts of mmdebstrap", TIMEOUT, || (!is_mounted()).then_some(()))?;
     assert!(exists("bootfabric-work-*"));
 
     let builds = operator.path("home/store/builds");

@@ -10,11 +10,11 @@ use std::process::{Command, Output};
 use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
+use testkit::parts::{self, User, done, refused, run};
 
 use super::cache::BASE;
 use crate::builds::drivers::vendor::{self, PASSWORD, package, write};
 use crate::network::configuration::operator::has;
-use crate::support::parts::{self, User, done, refused, run};
 
 /// The header for the user `site` with [`PASSWORD`].
 const AUTHORIZED: &str = "Proxy-Authorization: Basic c2l0ZTptYWRlLXVwLXdvcmQ=";

@@ -2,11 +2,10 @@
 
 use std::fs;
 
-use netlab::wait_until;
 use rustix::fs::{FlockOperation, fcntl_lock};
+use testkit::{TIMEOUT, eventually};
 
 use super::machine::{Machine, printed, put};
-use crate::support::dhcp_lab::PATIENCE;
 
 #[test]
 fn a_change_starts_only_the_units_that_a_boot_would_start() -> anyhow::Result<()> {
@@ -80,7 +79,7 @@ fn a_step_that_hangs_or_fails_blocks_no_other_and_is_retried() -> anyhow::Result
         .set(&format!("{mount}users.ann = {{}}\nfiles.'/etc/motd' = {{text = 'x', restart = 'greeter'}}"))?;
     machine.wait_for("failed", "another program has locked the user database")?;
     let restarted = || machine.read("/run/calls").contains("try-restart -- greeter.service").then_some(());
-    wait_until("the restart", PATIENCE, restarted)?;
+    eventually("the restart", TIMEOUT, restarted)?;
     assert!(machine.read("/etc/motd") == "x" && !machine.read("/etc/passwd").contains("ann"));
     drop(lock);
     machine.wait_for("applying", "waiting for mount /scratch")?;
@@ -106,9 +105,9 @@ fn waiting_outlasts_a_server_that_comes_late() -> anyhow::Result<()> {
     let Some(machine) = Machine::boot("late", &[("/run/scratch.mount.fails", "")])? else { return Ok(()) };
     machine.set("mounts.'/scratch' = {what = '10.77.0.21:/scratch', type = 'nfs'}")?;
     let waiter = machine.host.spawn("status", &mut machine.config(&["status", "--wait"]))?;
-    waiter.wait_for_log("mount /scratch: retrying: ", PATIENCE)?;
+    waiter.wait_for_log("mount /scratch: retrying: ", TIMEOUT)?;
     fs::remove_file(machine.path("/run/scratch.mount.fails"))?;
-    assert!(waiter.wait(PATIENCE)?.success(), "{}", waiter.describe());
+    assert!(waiter.wait(TIMEOUT)?.success(), "{}", waiter.describe());
     Ok(())
 }
 

@@ -1,13 +1,12 @@
 //! `docs/guide/state.md`: `systemd-analyze` judges whether a service may start without its directories.
 
 use anyhow::{Context, ensure};
-use netlab::wait_until;
 use nix::sys::statvfs::{FsFlags, statvfs};
+use testkit::{TIMEOUT, eventually};
 
 use super::machine::{Machine, printed};
 use super::systemd::VENDOR;
 use crate::repository::manual::block_with;
-use crate::support::dhcp_lab::PATIENCE;
 
 const PAGE_MAC: &str = "52:54:00:00:00:11";
 const SERVICE: &str = "[Service]\nExecStart=/bin/true\n";
@@ -60,7 +59,7 @@ fn no_service_starts_without_its_directory() -> anyhow::Result<()> {
     for directory in ["/var/lib/etcd", "/etc/etcd"] {
         let path = machine.mounted(directory);
         let is_read_only = || statvfs(&path).is_ok_and(|found| found.flags().contains(FsFlags::ST_RDONLY));
-        wait_until("a read-only directory", PATIENCE, || is_read_only().then_some(()))
+        eventually("a read-only directory", TIMEOUT, || is_read_only().then_some(()))
             .with_context(|| scratch.describe())?;
     }
     scratch.kill()?;

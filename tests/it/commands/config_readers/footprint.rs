@@ -7,10 +7,9 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use netlab::wait_until;
+use testkit::{TIMEOUT, eventually};
 
 use super::machine::Machine;
-use crate::support::dhcp_lab::PATIENCE;
 
 /// Returns the list of CPUs in the text of a file `status` of `/proc`.
 fn cpus(status: &str) -> Option<String> {
@@ -39,7 +38,7 @@ fn the_node_is_pinned_while_the_configuration_says_so_and_its_commands_are_not()
 
     machine.apply(&format!("agent.cpus = '{first}'\nunits.'a.service'.text = '[Service]'\n"))?;
     runs_on(first)?;
-    assert_eq!(wait_until("a command", PATIENCE, || cpus(&machine.read("/run/child")))?, all);
+    assert_eq!(eventually("a command", TIMEOUT, || cpus(&machine.read("/run/child")))?, all);
 
     machine.apply("agent.cpus = '1023'\n")?;
     machine.wait_for("failed", "agent.cpus: CPU 1023 is not available, so the node is not pinned")?;

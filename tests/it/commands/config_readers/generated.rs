@@ -22,9 +22,9 @@ use config::configuration::{Configuration, one_text};
 use fabric::trust::Settings;
 use linux::root_dir::Node;
 use machine::system::{Root, distribution, plan};
+use testkit::random::{Dice, number};
 
 use super::machine::{IMAGE, put};
-use crate::support::random::{Dice, number};
 
 /// Defines a test and a soak test for each judge, with its number of seeds in the first.
 macro_rules! judges {

@@ -8,13 +8,14 @@ use std::process::{Command, Output};
 use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
 use fabric::trust::KeyDir;
-use netlab::{Host, Process, wait_until};
+use netlab::{Host, Process};
 use serde_json::Value;
 
-use crate::support::dhcp_lab::*;
-use crate::support::first_stage::{kernel_line, with_line};
+use testkit::TIMEOUT;
+use testkit::first_stage::{kernel_line, with_line};
+use testkit::link::*;
+use testkit::{eventually, this_program};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_bootfabric");
 /// Starts the program `$1` in the root `$0`, with its events in the file `$2`. It may not reboot this computer.
 const START: &str = r#"cd "$0" && mkdir -p proc sys dev && : >dev/null && : >bootfabric && : >events && : >>"$2"
 mount -t proc proc proc && mount -t sysfs -o ro sysfs sys && mount --bind /dev/null dev/null
@@ -133,7 +134,7 @@ impl Machine {
     /// Returns a command of the operator.
     pub(super) fn operator(&self, arguments: &[&str]) -> Command {
         let own = self.link.lab.directory().join("origin.own");
-        let mut command = self.origin.host.command(PROGRAM);
+        let mut command = self.origin.host.command(this_program());
         command.args(arguments).arg("--fabric").arg(&own).arg("--state").arg(own.join("state"));
         command
     }
@@ -152,8 +153,8 @@ impl Machine {
         let generation = self.set(all)?;
         let is_it =
             |event: &netlab::Event| event.is("configured") && event.number("generation") == Some(generation);
-        let event = self.host.events().wait_for("configured", PATIENCE, is_it);
-        match crate::cluster::parse(&event.with_context(|| self.agent.describe())?)? {
+        let event = self.host.events().wait_for("configured", TIMEOUT, is_it);
+        match testkit::cluster::parse(&event.with_context(|| self.agent.describe())?)? {
             bootfabric::event::Event::Configured { problems, .. } => Ok(problems),
             other => anyhow::bail!("{other:?}"),
         }
@@ -168,7 +169,7 @@ impl Machine {
         };
         let is_it =
             |it: Value| it["state"] == state && it["problem"].as_str().is_some_and(|it| it.contains(words));
-        wait_until(state, PATIENCE, || is_it(shown()).then_some(()))
+        eventually(state, TIMEOUT, || is_it(shown()).then_some(()))
             .with_context(|| format!("{words:?} in {}: {}", shown(), self.agent.describe()))
     }
 
@@ -191,7 +192,7 @@ impl Machine {
     /// Waits until the operator's node lists the machine as running.
     pub(super) fn wait_until_running(&self) -> anyhow::Result<()> {
         let runs = |it: &Value| it["name"] == "n1" && it["stage"] == "running" && it["online"] == true;
-        Ok(wait_until("the machine runs", PATIENCE, || {
+        Ok(eventually("the machine runs", TIMEOUT, || {
             status(&self.origin).ok()?["machines"].as_array()?.iter().any(runs).then_some(())
         })?)
     }
@@ -228,6 +229,10 @@ pub(super) fn judge(host: &Host, root: &Path, words: &[&str]) -> Command {
 
 fn start(host: &Host, root: &Path) -> anyhow::Result<Process> {
     let mut unshare = host.command("unshare");
-    unshare.args(["--mount", "--uts", "sh", "-ec", START]).arg(root).arg(PROGRAM).arg(host.events_path());
+    unshare
+        .args(["--mount", "--uts", "sh", "-ec", START])
+        .arg(root)
+        .arg(this_program())
+        .arg(host.events_path());
     Ok(host.spawn("agent", &mut unshare)?)
 }

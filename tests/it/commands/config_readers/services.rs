@@ -3,10 +3,9 @@
 use std::path::Path;
 
 use anyhow::Context;
-use netlab::wait_until;
+use testkit::{TIMEOUT, eventually};
 
 use super::machine::{Machine, printed, put};
-use crate::support::dhcp_lab::PATIENCE;
 
 #[test]
 fn chrony_uses_the_configured_server_while_those_of_the_image_are_out_of_reach() -> anyhow::Result<()> {
@@ -80,7 +79,7 @@ fn log_servers_get_every_message_whatever_its_length() -> anyhow::Result<()> {
         let server = machine.host.spawn("log-server", &mut command)?;
         machine.set(&format!("syslog = 'tcp:127.0.0.1:{port}'"))?;
         let read = || Some(machine.read(&format!("/run/{port}"))).filter(|text| text.contains("m5 "));
-        let log = wait_until("the last message", PATIENCE, read).with_context(|| server.describe())?;
+        let log = eventually("the last message", TIMEOUT, read).with_context(|| server.describe())?;
         let lines: Vec<_> = log.lines().map(|line| (line.get(..5), line.ends_with("machine]"))).collect();
         let cut = [false, false, true, true, true, false];
         assert!(lines.iter().map(|line| line.1).eq(cut), "{port}: {lines:?}");

@@ -4,13 +4,13 @@ use std::fs;
 
 use anyhow::{Context, ensure};
 use model::kernel_line::{Parsed, sealed};
-use netlab::{Event, wait_until};
+use netlab::Event;
 use serde_json::Value;
 
 use super::machine::{Machine, printed, put};
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, PARTS};
-use crate::support::dhcp_lab::{Link, PATIENCE};
+use testkit::link::Link;
+use testkit::operator::{Operator, PARTS};
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// Shows that a system has systemd 254 or later.
 const TARGET: (&str, &str) = ("/usr/lib/systemd/system/soft-reboot.target", "");
@@ -22,7 +22,7 @@ const ENTRY_POINT: usize = 24;
 /// Starts a machine with version 1 of an image. Version 2 has another first stage, and these further files.
 fn boot(name: &'static str, new_files: &[(&str, &str)]) -> anyhow::Result<Option<(Operator, Machine)>> {
     let Some(link) = Link::new(name)? else { return Ok(None) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     operator.done("init")?;
     operator.make_parts()?;
     let build = format!("image build {PARTS} --name debian --fast");
@@ -46,7 +46,7 @@ fn roll_out(machine: &Machine) -> anyhow::Result<String> {
 /// Waits until the machine asks systemd for a reboot of any kind, and returns the verb.
 fn requested_reboot(machine: &Machine) -> anyhow::Result<String> {
     let is_reboot = |call: &&str| ["soft-reboot", "reboot", "kexec"].contains(call);
-    wait_until("a reboot", PATIENCE, || machine.read("/run/calls").lines().find(is_reboot).map(str::to_owned))
+    eventually("a reboot", TIMEOUT, || machine.read("/run/calls").lines().find(is_reboot).map(str::to_owned))
         .with_context(|| machine.agent.describe())
 }
 
@@ -88,7 +88,7 @@ fn a_version_with_other_options_of_modules_boots_through_the_firmware() -> anyho
     let is_explained = |event: &Event| {
         event.is("rollout-step") && event.text("why").is_some_and(|why| why.contains("/etc/modprobe.d"))
     };
-    machine.host.events().wait_for("the reason", PATIENCE, is_explained)?;
+    machine.host.events().wait_for("the reason", TIMEOUT, is_explained)?;
     Ok(())
 }
 
@@ -100,7 +100,7 @@ fn the_next_root_goes_if_systemd_refuses_to_reboot() -> anyhow::Result<()> {
     roll_out(&machine)?;
     assert_eq!(requested_reboot(&machine)?, "soft-reboot");
     let has_returned = |event: &Event| event.is("rollout-step") && event.text("state") == Some("returned");
-    machine.host.events().wait_for("the end of its turn", PATIENCE, has_returned)?;
+    machine.host.events().wait_for("the end of its turn", TIMEOUT, has_returned)?;
     ensure!(!machine.mounted("/run/nextroot").exists());
     Ok(())
 }

@@ -9,8 +9,8 @@ use nix::unistd::Pid;
 use serde_json::json;
 
 use super::{PATIENCE, Running, left};
-use crate::network::released::NEW;
-use crate::support::parts::{User, done, refused};
+use testkit::parts::{User, done, refused};
+use testkit::{eventually, this_program};
 
 const RACKS: &str = "\
 router.relay-to = 'one'
@@ -100,8 +100,7 @@ fn each_check_of_a_host_fails_when_it_is_false() {
 
     lab.done("wait healthy two");
     lab.done("exec two -- touch /run/stop");
-    netlab::wait_until("the failure", PATIENCE, || (lab.inspect("two", "state") == "failed").then_some(()))
-        .unwrap();
+    eventually("the failure", PATIENCE, || (lab.inspect("two", "state") == "failed").then_some(())).unwrap();
     lab.fails("wait healthy two", "broken");
     lab.done("power off one");
     lab.fails("wait serving one", "one is off");
@@ -131,10 +130,10 @@ fn a_lab_ends_with_the_script_that_has_deployed_it() {
     for signal in [Signal::SIGHUP, Signal::SIGKILL] {
         let mut run = user.command(&["lab", "run", "steps", "--deploy", "lab.toml"]);
         let mut run = run.process_group(0).stderr(Stdio::null()).spawn().unwrap();
-        netlab::wait_until("the script", PATIENCE, || fs::remove_file(&started).ok()).unwrap();
+        eventually("the script", PATIENCE, || fs::remove_file(&started).ok()).unwrap();
         killpg(Pid::from_raw(run.id().cast_signed()), signal).unwrap();
         run.wait().unwrap();
-        netlab::wait_until("the end of the lab", PATIENCE, || left(&user.path(".")).is_empty().then_some(()))
+        eventually("the end of the lab", PATIENCE, || left(&user.path(".")).is_empty().then_some(()))
             .unwrap();
     }
 }
@@ -163,6 +162,8 @@ exec a -- sh -c '! mount -o remount,rw /proc && ! mknod /tmp/null c 1 3'
     // The namespace stands for the computer.
     let script = "hostname computer && \"$0\" lab run steps --deploy lab.toml && [ $(hostname) = computer ]";
     let mut run = Command::new("unshare");
-    run.args(["--uts", "sh", "-c", script, NEW]).current_dir(&directory).env("TMPDIR", directory.path());
+    run.args(["--uts", "sh", "-c", script, this_program()])
+        .current_dir(&directory)
+        .env("TMPDIR", directory.path());
     done(&run.output().unwrap());
 }

@@ -4,9 +4,10 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
+use testkit::parts::{User, done};
+
 use super::Running;
 use crate::repository::manual::block_with;
-use crate::support::parts::{User, done};
 
 const GUIDE: &str = "docs/guide/lab.md";
 

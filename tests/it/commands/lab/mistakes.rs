@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::parts::{User, done, refused};
+use testkit::parts::{User, done, refused};
 
 const LAB: &str = "\
 #top

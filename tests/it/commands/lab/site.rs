@@ -4,7 +4,8 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::support::parts::{User, done, refused};
+use testkit::eventually;
+use testkit::parts::{User, done, refused};
 
 const LAB: &str = "\
 name = 'guests'
@@ -59,7 +60,7 @@ fn a_site_has_its_own_leases_router_and_spanning_tree_and_reports_a_wrong_offer(
     let no_machine = user.run(&["lab", "site", "--lease-times", "1"]);
     let rogue = user.run(&["lab", "power", "on", "rogue"]);
     let fails = || Some(user.run(&["lab", "site"])).filter(|output| !output.status.success());
-    let wrong = netlab::wait_until("the site reports a wrong offer", super::PATIENCE, fails);
+    let wrong = eventually("the site reports a wrong offer", super::PATIENCE, fails);
     done(&user.run(&["lab", "destroy"]));
 
     let text = String::from_utf8_lossy(&lease.stdout);

@@ -1,9 +1,10 @@
 //! `boot once --cycle`.
 
+use testkit::link::{Link, put_image};
+
 use super::mock::{self, Mock, PASSWORD, Tls, Vendor};
 use super::{PATIENT, configure, store};
 use crate::network::configuration::operator::{Operator, has};
-use crate::support::dhcp_lab::{Link, put_image};
 
 #[test]
 fn a_machine_is_cycled_into_its_one_boot_and_a_failure_says_what_remains() -> anyhow::Result<()> {

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use netlab::wait_until;
+use testkit::{eventually, this_program};
 
 use super::{PATIENT, partly, store};
 use crate::network::configuration::operator::{Operator, has};
@@ -51,7 +51,7 @@ fn an_ipmi_bmc_switches_its_machine_and_shows_its_console() {
     let started =
         operator.command("ipmi_sim").args(["-n", "-c", "lan", "-f", "controller", "-s", "sim"]).spawn();
     let _simulator = Owned(started.expect("ipmi_sim: run tests/setup.sh test"));
-    let (mut serial, _) = wait_until("ipmi_sim starts", PATIENCE, || serial.accept().ok()).unwrap();
+    let (mut serial, _) = eventually("ipmi_sim starts", PATIENCE, || serial.accept().ok()).unwrap();
     serial.set_read_timeout(Some(PATIENCE)).unwrap();
     let hung = UdpSocket::bind("127.0.0.1:0").unwrap();
     let text = format!(
@@ -75,7 +75,7 @@ fn an_ipmi_bmc_switches_its_machine_and_shows_its_console() {
     assert_eq!(operator.done(&["power", "on", "n1", PATIENT]), "n1: already on\n");
     assert_eq!(std::fs::read_to_string(operator.path("did")).unwrap(), "boot pxe\nboot pxe\npower 1\n");
 
-    let mut command = operator.command(env!("CARGO_BIN_EXE_bootfabric"));
+    let mut command = operator.command(this_program());
     command.args(["console", "n1", PATIENT]).stdin(Stdio::piped());
     let mut console =
         Owned(command.stdout(std::fs::File::create(operator.path("shown")).unwrap()).spawn().unwrap());
@@ -87,7 +87,7 @@ fn an_ipmi_bmc_switches_its_machine_and_shows_its_console() {
     serial.write_all(b"login: ").unwrap();
     let is_shown =
         || std::fs::read_to_string(operator.path("shown")).unwrap().contains("login: ").then_some(());
-    wait_until("the console shows the machine's text", PATIENCE, is_shown).unwrap();
+    eventually("the console shows the machine's text", PATIENCE, is_shown).unwrap();
     has(&operator.refused(&["console", "n1", PATIENT]), &["another session", "--force"]);
     keys.write_all(b"\x1d").unwrap();
     assert!(console.0.wait().unwrap().success());

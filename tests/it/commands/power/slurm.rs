@@ -3,10 +3,11 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use testkit::this_program;
+
 use super::mock::{self, Mock, PASSWORD, Tls, Vendor};
 use super::{configure, store};
 use crate::network::configuration::operator::{Operator, failed, succeeded};
-use crate::network::released::NEW;
 use crate::repository::manual::block_with;
 
 const PAGE: &str = "docs/guide/power.md";
@@ -31,7 +32,7 @@ fn the_scripts_of_the_guide_suspend_and_resume_a_list_of_nodes_without_a_questio
     let path = format!(
         "{}:{}:/usr/bin:/bin",
         operator.path("bin").display(),
-        Path::new(NEW).parent().unwrap().display()
+        Path::new(this_program()).parent().unwrap().display()
     );
     let run = |command: &str, machines: &str| {
         operator.write("script", block_with(PAGE, command));

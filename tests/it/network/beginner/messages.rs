@@ -4,14 +4,13 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Context, ensure};
-use netlab::wait_until;
 use nix::sys::signal::Signal;
 
 use super::{Computer, fails};
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, PARTS};
-use crate::support::dhcp_lab::{Link, PATIENCE};
-use crate::support::parts::run;
+use testkit::link::Link;
+use testkit::operator::{Operator, PARTS};
+use testkit::parts::run;
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// Prints what systemd says about a service between two attempts to start it.
 const SYSTEMCTL: &str = r#"#!/bin/sh
@@ -21,7 +20,7 @@ case "$*" in 'show '*' bootfabric-up') printf 'NRestarts=4\nActiveState=activati
 /// Returns a computer on which ann has the parts of an image.
 fn laptop(link: &Link) -> anyhow::Result<Computer> {
     let laptop = Computer::new(&link.host("laptop", "10.77.0.1/22")?, link.lab.directory().join("computer"))?;
-    Operator::new(NEW, laptop.path("run/ann"))?.make_parts()?;
+    Operator::new(this_program(), laptop.path("run/ann"))?.make_parts()?;
     Ok(laptop)
 }
 
@@ -39,7 +38,7 @@ fn up_with_sudo_names_the_fabric_of_the_user_and_leaves_it_usable() -> anyhow::R
     let set = "echo \"all.timezone = 'UTC'\" >/run/c.toml; bootfabric config set --yes /run/c.toml";
     run(&mut laptop.with_sudo(&format!("{set} --fabric .local/share/bootfabric")));
     node.terminate()?;
-    node.wait(PATIENCE)?;
+    node.wait(TIMEOUT)?;
     run(&mut laptop.as_ann(&format!("{}; bootfabric store verify; bootfabric config get got", build())));
 
     // Earlier versions have left such a directory.
@@ -80,7 +79,7 @@ fn status_names_a_process_that_waits_for_a_link_or_is_stopped() -> anyhow::Resul
     laptop.host.namespace().ip(&["link", "add", "eth9", "type", "veth", "peer", "name", "unplugged"])?;
     run(&mut laptop.with_sudo(&format!("bootfabric init; {}", build())));
     let node = laptop.host.spawn("up", &mut laptop.with_sudo("exec bootfabric up --interface eth9"))?;
-    wait_until("the socket", PATIENCE, || laptop.path("run/bootfabric/control.sock").exists().then_some(()))?;
+    eventually("the socket", TIMEOUT, || laptop.path("run/bootfabric/control.sock").exists().then_some(()))?;
     let status = || laptop.with_sudo("bootfabric status");
     fails(status(), &format!("process {} is still starting, and waits for a link on eth9", node.pid()))?;
     node.signal(Signal::SIGSTOP)?;

@@ -7,13 +7,13 @@ use std::process::Command;
 
 use anyhow::ensure;
 use fabric::swarm::NodeKey;
-use netlab::{Process, wait_until};
+use netlab::Process;
 
 use super::{Computer, fails, quietly};
 use crate::repository::manual::block_with;
-use crate::support::built_root::{Machine, Site};
-use crate::support::dhcp_lab::PATIENCE;
-use crate::support::parts::run;
+use testkit::built_root::{Machine, Site};
+use testkit::parts::run;
+use testkit::{TIMEOUT, eventually};
 
 const PAGE: &str = "docs/guide/first-boot.md";
 /// A machine that keeps its name at any address and with any MAC address.
@@ -51,7 +51,7 @@ fn sshd(laptop: &Computer, machine: &Machine, keys: &Path) -> anyhow::Result<Pro
         machine.address
     );
     let process = machine.host.spawn("sshd", &mut server.with_sudo(&script))?;
-    process.wait_for_log("Server listening on 0.0.0.0", PATIENCE)?;
+    process.wait_for_log("Server listening on 0.0.0.0", TIMEOUT)?;
     Ok(process)
 }
 
@@ -63,7 +63,7 @@ fn own_sshd(laptop: &Computer, machine: &Machine) -> anyhow::Result<Process> {
 /// Waits until ann reaches the `machine` with this command, without a question or a warning.
 fn logs_in(laptop: &Computer, ssh: &str, machine: &Machine) -> anyhow::Result<()> {
     let log_in = || quietly(laptop.as_ann(&format!("{ssh} true")));
-    let answer = wait_until(ssh, PATIENCE, || log_in().ok()).or_else(|_| log_in())?;
+    let answer = eventually(ssh, TIMEOUT, || log_in().ok()).or_else(|_| log_in())?;
     ensure!(answer.trim() == machine.address.to_string(), "{ssh}: {answer}");
     Ok(())
 }
@@ -114,7 +114,7 @@ fn after_the_step_of_the_guide_ssh_finds_machines_by_name_across_reboots() -> an
     logs_in(&laptop, "ssh -F /run/own_settings root@n07", &n07)?;
 
     node.terminate()?;
-    node.wait(PATIENCE)?;
+    node.wait(TIMEOUT)?;
     ensure!(settings_of("n07")?.contains("\nhostname n07\n"));
     assert_eq!(settings_of("server.example")?, unrelated);
     Ok(())
@@ -134,6 +134,6 @@ fn in_a_private_fabric_ssh_finds_a_member_by_its_admitted_name_and_its_fixed_add
 
     site.run("member revoke n07")?;
     let keys = || quietly(laptop.as_ann("bootfabric inventory --known-hosts")).ok();
-    wait_until("the key is gone", PATIENCE, || keys().filter(String::is_empty))?;
+    eventually("the key is gone", TIMEOUT, || keys().filter(String::is_empty))?;
     fails(laptop.as_ann("ssh root@10.77.0.11 true"), "Host key verification failed").map(drop)
 }

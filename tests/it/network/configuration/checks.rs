@@ -2,8 +2,9 @@
 
 use std::fmt::Write;
 
+use testkit::parts;
+
 use super::operator::{N1, Operator, has};
-use crate::support::parts;
 
 const CHECK: [&str; 3] = ["config", "check", "cluster"];
 const SET: [&str; 4] = ["config", "set", "--yes", "cluster"];

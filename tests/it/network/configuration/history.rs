@@ -2,11 +2,10 @@
 
 use anyhow::Context;
 use fabric::store::{Store, StoreOptions};
-use netlab::wait_until;
+use testkit::{TIMEOUT, eventually};
 
 use super::set;
 use crate::network::rollout::Cluster;
-use crate::support::dhcp_lab::PATIENCE;
 
 const CHANGES: usize = 24;
 const KEPT: usize = 16;
@@ -20,7 +19,7 @@ fn a_store_in_ram_keeps_the_last_sixteen_configurations() -> anyhow::Result<()> 
     for number in (0..CHANGES).chain([CHANGES - KEPT]) {
         let text = format!("change-{number}-");
         set(link, &cluster.origin, &[], &format!("all.files.'/etc/motd'.text = '{text}'\n"))?;
-        wait_until("the change on the machine", PATIENCE, || {
+        eventually("the change on the machine", TIMEOUT, || {
             machine.read("/etc/motd").starts_with(&text).then_some(())
         })?;
     }
@@ -32,7 +31,7 @@ fn a_store_in_ram_keeps_the_last_sixteen_configurations() -> anyhow::Result<()> 
         Ok((0..CHANGES).filter(is_held).collect())
     };
     let last: Vec<_> = (CHANGES - KEPT..CHANGES).collect();
-    wait_until("only the last configurations", PATIENCE, || held("m01.store").ok().filter(|it| *it == last))
+    eventually("only the last configurations", TIMEOUT, || held("m01.store").ok().filter(|it| *it == last))
         .with_context(|| format!("{:?}", held("m01.store")))?;
     assert_eq!(held("origin.own/store")?.len(), CHANGES);
     Ok(())

@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::operator::{N1, Operator, has};
-use crate::cluster::assets::{Assets, RootKind};
-use crate::support::parts;
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::parts;
+use testkit::this_program;
 
 const CHECK: [&str; 3] = ["config", "check", "cluster"];
 const SET: [&str; 4] = ["config", "set", "--yes", "cluster"];
 
 fn assets() -> Assets {
-    Assets::find(Path::new(env!("CARGO_BIN_EXE_bootfabric"))).unwrap()
+    Assets::find(Path::new(this_program())).unwrap()
 }
 
 impl Operator {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use serde_json::Value;
+use testkit::this_program;
 
 /// The section of a machine `n1`.
 pub const N1: &str = "[node.n1]\nmac = '52:54:00:00:00:01'\n";
@@ -42,7 +43,7 @@ impl Operator {
     }
 
     pub fn run(&self, args: &[&str]) -> Output {
-        self.command(env!("CARGO_BIN_EXE_bootfabric")).args(args).output().unwrap()
+        self.command(this_program()).args(args).output().unwrap()
     }
 
     /// Returns the output of a command that succeeds.

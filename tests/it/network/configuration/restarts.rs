@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::Context;
-use netlab::wait_until;
 use serde_json::{Value, json};
 
 use super::operator::{Operator, has};
-use crate::network::released::operator::each;
-use crate::support::built_root::{EMPTY_PROGRAM, Site};
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::built_root::{EMPTY_PROGRAM, Site};
+use testkit::operator::each;
+use testkit::{TIMEOUT, eventually};
 
 /// Says that every unit runs, and writes each restart to `/run/restarts`.
 const SYSTEMCTL: &str = r#"#!/bin/sh
@@ -61,13 +60,13 @@ fn machines_restart_exactly_the_units_that_the_effect_names() -> anyhow::Result<
             fs::write(machine.root.join("run/restarts"), "")?;
         }
         let effects = site.operator.json("config set --yes configuration")?["effects"].take();
-        site.operator.bare("config status --wait");
+        site.operator.run("config status --wait");
         for ((name, machine), expected) in machines.iter().zip(expected) {
             let expected: BTreeSet<_> = expected.iter().map(|unit| format!("{unit}.service")).collect();
             assert_eq!(predicted(&effects, name), expected, "{name} with {more}");
             let read = || fs::read_to_string(machine.root.join("run/restarts")).unwrap_or_default();
             let is_done = || read().lines().map(str::to_owned).collect::<BTreeSet<_>>() == expected;
-            wait_until("the restarts", PATIENCE, || is_done().then_some(()))
+            eventually("the restarts", TIMEOUT, || is_done().then_some(()))
                 .with_context(|| format!("{name} with {more} has restarted {}", read()))?;
         }
     }

@@ -1,5 +1,7 @@
 //! Configurations, recipes and lab files as people save and type them.
 
+use testkit::this_program;
+
 use super::operator::{N1, Operator, has};
 
 fn utf16(text: &str) -> Vec<u8> {
@@ -107,8 +109,7 @@ fn ansible_reads_both_forms_of_the_inventory() {
     has(&operator.refused(&["config", "check", "one.toml"]), &["group._meta", "group.ungrouped", "Ansible"]);
     operator.done(&["config", "set", "--yes", "one.toml"]);
     operator.write("hosts", operator.done(&["inventory", "--underscores"]));
-    operator
-        .write("script", format!("#!/bin/sh\nexec {} inventory \"$@\"\n", env!("CARGO_BIN_EXE_bootfabric")));
+    operator.write("script", format!("#!/bin/sh\nexec {} inventory \"$@\"\n", this_program()));
     operator.ask("chmod", &["+x", "script"]);
     for (source, groups) in [("hosts", ["gpu_a100", "_2nd"]), ("script", ["gpu-a100", "2nd"])] {
         let output = operator.command("ansible-inventory").args(["-i", source, "--list"]).output().unwrap();

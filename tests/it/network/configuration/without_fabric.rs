@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 
+use testkit::this_program;
+
 use super::operator::{N1, Operator, failed, has, succeeded};
-use crate::network::released::NEW;
 use crate::repository::manual::block_with;
 
 #[test]
@@ -37,7 +38,11 @@ fn the_script_of_the_guide_checks_a_pull_request() {
     let description = fs::read_to_string(ci.path("fabric/fabric.toml")).unwrap();
     ci.write("checkout/.bootfabric.toml", format!("\u{feff}{}", description.replace('\n', "\r\n")));
     fs::remove_dir_all(ci.path("fabric")).unwrap();
-    let path = format!("{}:{}", Path::new(NEW).parent().unwrap().display(), std::env::var("PATH").unwrap());
+    let path = format!(
+        "{}:{}",
+        Path::new(this_program()).parent().unwrap().display(),
+        std::env::var("PATH").unwrap()
+    );
     let shell = |script: &str| {
         let mut command = ci.command("sh");
         command.args(["-ec", script]).current_dir(ci.path("checkout")).env("PATH", &path);

@@ -12,9 +12,9 @@ use netlab::{Host, Mac, Process};
 use serde_json::json;
 
 use crate::network::foreign_images::script;
-use crate::network::released::NEW;
-use crate::network::released::operator::Operator;
-use crate::support::dhcp_lab::{Farm, Link, PATIENCE, PXE_CLIENT, RETRY, packet, put_image};
+use testkit::link::{Farm, Link, PXE_CLIENT, RETRY, packet, put_image};
+use testkit::operator::Operator;
+use testkit::{TIMEOUT, this_program};
 
 const PAGES: &str = concat!(
     include_str!("../../../../docs/guide/move-in.md"),
@@ -96,7 +96,7 @@ impl Machine {
         self.xid += 1;
         let expected: BTreeSet<_> = expected.iter().map(|it| (it.0, it.1, it.2.to_owned())).collect();
         let mut offers = BTreeSet::new();
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         loop {
             for offer in self.ask(DhcpKind::Discover, flags, &[])? {
                 let has_address = !offer.yiaddr.is_unspecified();
@@ -183,7 +183,7 @@ impl Site {
             (command, "DHCP4_STARTED")
         };
         let server = self.old.spawn(&format!("server{}", self.starts), &mut command)?;
-        server.wait_for_log(ready, PATIENCE)?;
+        server.wait_for_log(ready, TIMEOUT)?;
         self.server = Some(server);
         Ok(())
     }
@@ -193,7 +193,7 @@ impl Site {
         let (words, file) = command.split_once(" >").unwrap_or((command, "output"));
         let server = self.file.split(['.', '-']).next().unwrap();
         let words = words.replace(KEA, self.file).replace("server kea", &format!("server {server}"));
-        let output = self.operator.bare(&words.replace("config set", "config set --yes"));
+        let output = self.operator.run(&words.replace("config set", "config set --yes"));
         ensure!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
         fs::write(self.operator.path(file), &output.stdout)?;
         Ok(String::from_utf8(output.stdout)?)
@@ -251,7 +251,7 @@ impl Site {
         ensure!(causes[0]["cause"].to_string().contains(NAMED), "{causes}");
         ensure!(causes[0]["remedy"].to_string().contains("dhcp-boot"), "{causes}");
         ensure!(self.run("status")?.contains(NAMED));
-        up.wait_for_log(NAMED, PATIENCE)?;
+        up.wait_for_log(NAMED, TIMEOUT)?;
 
         self.restart_server(corrected)?;
         self.s1.boot(0, &[OLD_ADDRESS, NODE_FILE])?;
@@ -264,7 +264,7 @@ fn follow_the_page(name: &'static str, file: &'static str) -> anyhow::Result<()>
     let Some(link) = Link::new(name)? else { return Ok(()) };
     let laptop = link.host("laptop", &format!("{NODE}/24"))?;
     let mut site = Site {
-        operator: Operator::new(NEW, link.lab.directory().join("operator"))?,
+        operator: Operator::new(this_program(), link.lab.directory().join("operator"))?,
         file,
         old: link.host("old", &format!("{OLD}/24"))?,
         server: None,
@@ -290,10 +290,10 @@ fn follow_the_page(name: &'static str, file: &'static str) -> anyhow::Result<()>
     let (strangers, of_site) = first.split_at(first.find("[subnet").context("no subnet is imported")?);
     fs::write(site.operator.path("cluster/nodes.toml"), listed)?;
     site.run(set)?;
-    let mut command = laptop.command(NEW);
+    let mut command = laptop.command(this_program());
     command.args(up.split(' ')).env("BOOTFABRIC_DIR", site.operator.path("home"));
     let up = laptop.spawn("up", command.env("BOOTFABRIC_STATE", site.operator.path("state")))?;
-    up.wait_for_log("boots only the 1 machine", PATIENCE)?;
+    up.wait_for_log("boots only the 1 machine", TIMEOUT)?;
 
     site.run(commands("3.")[0])?;
     site.check_old_file_is_named(&up, &moved)?;
@@ -336,7 +336,7 @@ fn follow_the_page(name: &'static str, file: &'static str) -> anyhow::Result<()>
     site.check("s1 has gone back", &[OLD_BOOTS], &[OLD_BOOTS])?;
 
     site.follow("One machine", &[of_site, s1])?;
-    up.wait_for_log("Warning: boots every computer", PATIENCE)?;
+    up.wait_for_log("Warning: boots every computer", TIMEOUT)?;
     site.check("strangers are allowed", &[OLD_BOOTS, NODE_FILE], &[OLD_BOOTS, NODE_FILE])?;
     site.s2.request(BROADCAST)?;
     site.operator.wait(&format!("explain {}", site.s2.mac), |it| it["gap"] == "boot-file")?;

@@ -6,12 +6,14 @@ use std::os::fd::AsRawFd;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use netlab::{Host, wait_until};
+use netlab::Host;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, sendto, socket};
 
 use super::{SITE_OF_ITS_OWN, start_dnsmasq};
-use crate::support::dhcp_lab::*;
+use testkit::TIMEOUT;
+use testkit::eventually;
+use testkit::link::*;
 
 /// Runs `up` on a host with these addresses; returns the node with the address that it chose.
 fn start(link: &Link, addresses: &[&str], more: &[&str]) -> anyhow::Result<Node> {
@@ -21,8 +23,7 @@ fn start(link: &Link, addresses: &[&str], more: &[&str]) -> anyhow::Result<Node>
         host.add_address(address.parse()?)?;
     }
     let process = link.up(&host, &home, more)?;
-    let started =
-        host.events().wait_for_name("node-started", PATIENCE).with_context(|| process.describe())?;
+    let started = host.events().wait_for_name("node-started", TIMEOUT).with_context(|| process.describe())?;
     let address = started.text("address").context("no address")?.parse()?;
     Ok(Node { host, process, address })
 }
@@ -47,11 +48,11 @@ fn a_node_outside_of_the_fabrics_subnet_adds_an_address_inside_until_it_exits() 
     let Some(link) = Link::new("outside")? else { return Ok(()) };
     let node = start(&link, &["192.168.7.5/24"], &[])?;
     assert_eq!(node.address.octets()[..2], [10, 77]);
-    let added = node.host.events().wait_for_name("address-taken", PATIENCE)?;
+    let added = node.host.events().wait_for_name("address-taken", TIMEOUT)?;
     assert!(added.text("reason").is_some_and(|reason| reason.contains("192.168.7.5/24")), "{added:?}");
     check_gives_reachable_addresses(&link, &node)?;
     node.process.terminate()?;
-    node.process.wait(PATIENCE)?;
+    node.process.wait(TIMEOUT)?;
     let left = ip(&node.host, &["-4", "address", "show", "dev", "eth0"])?;
     assert!(left.contains("192.168.7.5/24") && !left.contains(&node.address.to_string()), "{left}");
     Ok(())
@@ -63,8 +64,8 @@ fn a_node_that_fails_to_start_removes_the_address_that_it_added() -> anyhow::Res
     let host = link.lab.host("node", &link.switch)?;
     let _other_server = host.run_in(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, 80)))??;
     let process = link.up(&host, &link.make_home("home", POOL)?, &[])?;
-    host.events().wait_for_name("address-taken", PATIENCE).with_context(|| process.describe())?;
-    process.wait(PATIENCE)?;
+    host.events().wait_for_name("address-taken", TIMEOUT).with_context(|| process.describe())?;
+    process.wait(TIMEOUT)?;
     assert_eq!(ip(&host, &["-4", "address", "show", "dev", "eth0"])?.trim(), "");
     Ok(())
 }
@@ -93,7 +94,7 @@ fn beside_another_dhcp_server_the_address_in_its_subnet_serves_boot_files() -> a
     assert_eq!(node.address, Ipv4Addr::new(192, 168, 7, 5));
     let farm = Farm::new(&link.host("clients", "192.168.7.99/24")?)?;
     farm.send(1, 1, Ipv4Addr::UNSPECIFIED, &PXE_CLIENT)?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let mut servers = BTreeSet::new();
     while servers.len() < 2 {
         let offer = farm.next(deadline).with_context(|| format!("only {servers:?}"))?;
@@ -145,7 +146,7 @@ fn on_a_trunk_port_the_servers_of_other_vlans_do_not_count() -> anyhow::Result<(
     Farm::new(&link.host("clients", CLIENTS)?)?.lease(&BTreeSet::from([1]))?;
     assert!(!reported(), "a server of VLAN 20");
     send_ack_of_other_server(&host, &[])?;
-    wait_until("the same server without a VLAN is reported", PATIENCE, || reported().then_some(()))?;
+    eventually("the same server without a VLAN is reported", TIMEOUT, || reported().then_some(()))?;
     Ok(())
 }
 
@@ -156,10 +157,10 @@ fn a_node_waits_for_its_link_before_it_takes_silence_for_a_free_address() -> any
     let host = link.lab.host("node", &link.switch)?;
     host.port().down()?;
     let process = link.up(&host, &home, &[])?;
-    wait_until("its warning", PATIENCE, || process.describe().contains("has no link").then_some(()))?;
+    eventually("its warning", TIMEOUT, || process.describe().contains("has no link").then_some(()))?;
     ensure!(!ip(&host, &["-4", "address", "show", "dev", "eth0"])?.contains("inet"));
     host.port().up()?;
-    let added = host.events().wait_for_name("address-taken", PATIENCE)?;
+    let added = host.events().wait_for_name("address-taken", TIMEOUT)?;
     assert!(added.text("reason").is_some_and(|reason| !reason.contains("without a link")), "{added:?}");
     Ok(())
 }

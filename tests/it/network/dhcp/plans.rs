@@ -5,10 +5,11 @@ use std::net::Ipv4Addr;
 
 use anyhow::Context;
 use netlab::pcap::DhcpKind;
-use netlab::wait_until;
 
 use crate::network::configuration::operator::Operator;
-use crate::support::dhcp_lab::*;
+use testkit::TIMEOUT;
+use testkit::eventually;
+use testkit::link::*;
 
 const PLAN: &str = "\
 all.ntp = '172.20.8.11'
@@ -31,10 +32,10 @@ fn a_name_server_gets_its_address_on_either_card_and_a_router_gets_its_own() -> 
         let address = Ipv4Addr::new(172, 20, 8, last);
         let host = link.host(&format!("node{last}"), &format!("{address}/23"))?;
         let process = link.up(&host, &home, &["--peer", "172.20.8.1"])?;
-        host.events().wait_for_name("node-started", PATIENCE).with_context(|| process.describe())?;
+        host.events().wait_for_name("node-started", TIMEOUT).with_context(|| process.describe())?;
         nodes.push(Node { host, process, address });
     }
-    wait_until("the nodes know each other as responders", PATIENCE, || {
+    eventually("the nodes know each other as responders", TIMEOUT, || {
         nodes.iter().all(|node| responders(node).is_ok_and(|count| count == 1)).then_some(())
     })?;
     let farm = Farm::new(&link.host("clients", "172.20.9.250/23")?)?;
@@ -42,9 +43,8 @@ fn a_name_server_gets_its_address_on_either_card_and_a_router_gets_its_own() -> 
         let (lease, _) = farm.lease(&BTreeSet::from([client]))?[&client];
         assert_eq!(lease.address, Ipv4Addr::new(172, 20, 8, last), "client {client}");
     }
-    let offer_to = |xid| {
-        farm.within(PATIENCE).find(|it| it.xid == xid && it.kind == DhcpKind::Offer).context("no offer")
-    };
+    let offer_to =
+        |xid| farm.within(TIMEOUT).find(|it| it.xid == xid && it.kind == DhcpKind::Offer).context("no offer");
     // The machine boots again, from its other card.
     farm.send(2, 1, Ipv4Addr::UNSPECIFIED, b"\x3c\x20PXEClient:Arch:00007:UNDI:003016\x5d\x02\x00\x07")?;
     assert_eq!(offer_to(2)?.yiaddr, Ipv4Addr::new(172, 20, 8, 11));

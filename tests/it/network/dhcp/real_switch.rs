@@ -17,17 +17,19 @@ use nix::sys::socket::{
 use nix::sys::time::TimeVal;
 
 use super::{SITE_OF_ITS_OWN, start_dnsmasq};
-use crate::support::dhcp_lab::*;
+use testkit::TIMEOUT;
+use testkit::link::*;
+use testkit::{eventually, this_program};
 
 /// The address of the operator's computer in the site's network.
 const IN_SITE: Ipv4Addr = Ipv4Addr::new(192, 168, 7, 5);
 
 fn make_home(link: &Link) -> anyhow::Result<PathBuf> {
     let home = link.lab.directory().join("home");
-    let mut init = Command::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let mut init = Command::new(this_program());
     init.args(["init", "--name", "home", "--subnet", "172.21.4.0/23", "--fabric"]).arg(&home);
     init.args(["--pool", "172.21.4.10-172.21.5.200"]);
-    crate::support::parts::done(&init.output()?);
+    testkit::parts::done(&init.output()?);
     put_image(&home)?;
     Ok(home)
 }
@@ -43,7 +45,7 @@ fn start_spanning_tree(link: &Link, forward_delay: u32) -> anyhow::Result<()> {
 /// Lets a computer of the site and firmware ask all the time, until the node offers a boot file from its address in the site.
 fn check_is_a_good_guest(clients: &Host, node: &Host) -> anyhow::Result<()> {
     let farm = Farm::new(clients)?;
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     let mut is_proxy = false;
     while !is_proxy {
         ensure!(Instant::now() < end, "the node offers no boot file: {:?}", node.events().all());
@@ -79,11 +81,11 @@ fn a_node_whose_cable_is_moved_into_the_sites_network_offers_no_address_there() 
     let Some(link) = Link::new("replugged")? else { return Ok(()) };
     let node = link.host("node", &format!("{IN_SITE}/24"))?;
     let process = link.up(&node, &make_home(&link)?, &[])?;
-    node.events().wait_for_name("node-started", PATIENCE).with_context(|| process.describe())?;
+    node.events().wait_for_name("node-started", TIMEOUT).with_context(|| process.describe())?;
     let clients = link.host("clients", "192.168.7.99/24")?;
     let farm = Farm::new(&clients)?;
     farm.send(9, 1, Ipv4Addr::UNSPECIFIED, &PXE_CLIENT)?;
-    let first = farm.next(Instant::now() + PATIENCE).context("no offer on the empty switch")?;
+    let first = farm.next(Instant::now() + TIMEOUT).context("no offer on the empty switch")?;
     assert_eq!(first.yiaddr.octets()[..2], [172, 21]);
     drop(farm);
 
@@ -123,12 +125,12 @@ fn beside_proxy_arp_a_node_names_the_router_and_grants_its_first_offers() -> any
         let host = link.lab.host("node", &link.switch)?;
         let process = link.up(&host, &home, &[])?;
         let started =
-            host.events().wait_for_name("node-started", PATIENCE).with_context(|| process.describe())?;
-        process.wait_for_log(&format!("{name} answers ARP for every address"), PATIENCE)?;
+            host.events().wait_for_name("node-started", TIMEOUT).with_context(|| process.describe())?;
+        process.wait_for_log(&format!("{name} answers ARP for every address"), TIMEOUT)?;
         let node = Node { host, process, address: started.text("address").context("no address")?.parse()? };
         let state = link.lab.directory().join("node.own/state");
-        netlab::wait_until("`status` names the router", PATIENCE, || {
-            let mut status = node.host.command(env!("CARGO_BIN_EXE_bootfabric"));
+        eventually("`status` names the router", TIMEOUT, || {
+            let mut status = node.host.command(this_program());
             let output = status.args(["status", "--state"]).arg(&state).output().ok()?;
             let text = String::from_utf8(output.stdout).ok()?;
             (text.contains("proxy ARP") && text.contains(&name)).then_some(())

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use anyhow::ensure;
-use netlab::wait_until;
 
-use crate::network::released::operator::{Operator, each};
-use crate::network::released::{NEW, optimised_last_release};
-use crate::support::dhcp_lab::{CLIENTS, Farm, Link, Node, PATIENCE, PXE_CLIENT, RETRY, mac, put_image};
-use crate::support::parts::{refused, run};
+use crate::network::released::optimised_last_release;
+use testkit::link::{CLIENTS, Farm, Link, Node, PXE_CLIENT, RETRY, mac, put_image};
+use testkit::operator::{Operator, each};
+use testkit::parts::{refused, run};
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// Returns the operator of a new fabric.
 fn operator(link: &Link) -> anyhow::Result<Operator> {
-    let operator = Operator::new(NEW, link.lab.directory().join("first"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("first"))?;
     operator.done("init")?;
     put_image(&operator.path("home"))?;
     Ok(operator)
@@ -20,7 +20,7 @@ fn operator(link: &Link) -> anyhow::Result<Operator> {
 
 /// Returns an operator with a copy of the fabric as it is now.
 fn copy(link: &Link, operator: &Operator, name: &str) -> anyhow::Result<Operator> {
-    let other = Operator::new(NEW, link.lab.directory().join(name))?;
+    let other = Operator::new(this_program(), link.lab.directory().join(name))?;
     run(std::process::Command::new("cp").arg("-a").arg(operator.path("home")).arg(other.path("home")));
     Ok(other)
 }
@@ -39,7 +39,7 @@ fn is_answered(farm: &Farm, client: u8) -> anyhow::Result<bool> {
 }
 
 fn wait_for_stops(node: &Node, count: usize) -> anyhow::Result<()> {
-    Ok(wait_until("the node stops", PATIENCE, || {
+    Ok(eventually("the node stops", TIMEOUT, || {
         (node.host.events().all().iter().filter(|it| it.is("dhcp-stopped")).count() == count).then_some(())
     })?)
 }
@@ -73,7 +73,7 @@ fn no_node_answers_after_a_stop_even_if_it_restarts_or_joins_later() -> anyhow::
     }
 
     other.process.terminate()?;
-    other.process.wait(PATIENCE)?;
+    other.process.wait(TIMEOUT)?;
     other.process = second.up_on(&other.host)?;
     wait_for_stops(&other, 2)?;
     wait_for_stops(&third.up(&link, "late", 3)?, 1)?;
@@ -101,6 +101,6 @@ fn a_stop_fails_and_names_a_node_of_the_last_release() -> anyhow::Result<()> {
     ensure!(String::from_utf8(first.run("status").stdout)?.contains("still answer DHCP: elder."));
 
     elder.process.terminate()?;
-    elder.process.wait(PATIENCE)?;
+    elder.process.wait(TIMEOUT)?;
     first.done("dhcp stop").map(drop)
 }

@@ -4,12 +4,12 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::ensure;
+use netlab::Mac;
 use netlab::pcap::DhcpKind;
-use netlab::{Mac, wait_until};
 
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, each, get};
-use crate::support::dhcp_lab::{Farm, Link, PATIENCE, RETRY, mac, put_image};
+use testkit::link::{Farm, Link, RETRY, mac, put_image};
+use testkit::operator::{Operator, each, get};
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// The options of U-Boot's first exchange, and of the one before it loads a UEFI program: architecture, network
 /// interface, vendor class.
@@ -20,7 +20,7 @@ const BOARD: Ipv4Addr = Ipv4Addr::new(172, 20, 8, 100);
 #[test]
 fn explain_names_u_boot_and_nothing_else() -> anyhow::Result<()> {
     let Some(link) = Link::new("u-boot")? else { return Ok(()) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     operator.done(&format!("init --subnet 172.20.8.0/24 --pool {BOARD}-172.20.8.120"))?;
     put_image(&operator.path("home"))?;
     let board = Mac(mac(1));
@@ -29,10 +29,10 @@ fn explain_names_u_boot_and_nothing_else() -> anyhow::Result<()> {
     fs::create_dir(operator.path("files"))?;
     fs::write(operator.path("files/ipxe-arm64.efi"), "a loader")?;
     let laptop = link.host("laptop", "172.20.8.2/24")?;
-    let mut up = laptop.command(NEW);
+    let mut up = laptop.command(this_program());
     up.args(["up", "-i", laptop.interface(), "--fabric", "home", "--state", "state", "--files", "files"]);
     let up = laptop.spawn("up", up.current_dir(&operator.directory))?;
-    up.wait_for_log("Power them on", PATIENCE)?;
+    up.wait_for_log("Power them on", TIMEOUT)?;
 
     let node = Ipv4Addr::new(172, 20, 8, 2);
     let host = link.lab.host("board", &link.switch)?;
@@ -40,13 +40,13 @@ fn explain_names_u_boot_and_nothing_else() -> anyhow::Result<()> {
     let chosen = [&[54, 4][..], &node.octets(), &[50, 4], &BOARD.octets()].concat();
     for options in [FIRST, AS_UEFI] {
         for (kind, more, answer) in [(1, &[][..], DhcpKind::Offer), (3, &chosen, DhcpKind::Ack)] {
-            wait_until("the node answers", PATIENCE, || {
+            eventually("the node answers", TIMEOUT, || {
                 farm.send(1, kind, Ipv4Addr::UNSPECIFIED, &[more, options].concat()).ok()?;
                 farm.within(RETRY).find(|reply| reply.kind == answer)
             })?;
         }
     }
-    up.wait_for_log("its firmware is U-Boot", PATIENCE)?;
+    up.wait_for_log("its firmware is U-Boot", TIMEOUT)?;
     host.add_address(format!("{BOARD}/24").parse()?)?;
     ensure!(get(&host, node, "/ipxe-arm64.efi")?.0 == "200");
     ensure!(get(&host, node, "/dtb/board.dtb")?.0 == "404");

@@ -5,13 +5,13 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, ensure};
-use netlab::{Mac, wait_until};
+use netlab::Mac;
 use serde_json::Value;
 
 use super::{Office, address};
-use crate::network::released::NEW;
-use crate::network::released::operator::each;
-use crate::support::dhcp_lab::{Farm, PATIENCE, mac};
+use testkit::link::{Farm, mac};
+use testkit::operator::each;
+use testkit::{TIMEOUT, eventually, this_program};
 
 impl Office {
     /// Waits until `status` lists exactly these hosts, each with its reason and its address.
@@ -29,7 +29,7 @@ impl Office {
     /// Waits until a command prints all of `texts`.
     fn wait_for_text(&self, words: &str, texts: &[&str]) -> anyhow::Result<()> {
         let has_all = |shown: String| texts.iter().all(|text| shown.contains(text)).then_some(());
-        wait_until(&format!("{words} says {texts:?}"), PATIENCE, || has_all(self.text(words)))
+        eventually(&format!("{words} says {texts:?}"), TIMEOUT, || has_all(self.text(words)))
             .with_context(|| self.text(words))
     }
 
@@ -43,7 +43,7 @@ impl Office {
             let lines = lines.filter(|line| line.split_whitespace().any(|word| word == name));
             lines.filter_map(|line| line.split_whitespace().next()?.parse().ok()).collect()
         };
-        wait_until(&format!("{name} is {expected:?}"), PATIENCE, || (addresses() == expected).then_some(()))
+        eventually(&format!("{name} is {expected:?}"), TIMEOUT, || (addresses() == expected).then_some(()))
             .with_context(read)
     }
 }
@@ -63,7 +63,7 @@ fn beside_a_sites_server_status_names_each_address_that_differs() -> anyhow::Res
     let s2 = office.host("s2", 12)?;
     dnsmasq.arg(format!("--dhcp-host={},{}", s1.mac(), address(130)));
     dnsmasq.arg(format!("--dhcp-host={},{}", s2.mac(), address(12)));
-    site.spawn("dnsmasq", &mut dnsmasq)?.wait_for_log("DHCP, IP range", PATIENCE)?;
+    site.spawn("dnsmasq", &mut dnsmasq)?.wait_for_log("DHCP, IP range", TIMEOUT)?;
     let configure = |of_s1: Ipv4Addr, of_switch: Ipv4Addr| {
         office.configure(&format!(
             "node.s1 = {{mac = '{}', address = '{of_s1}'}}\nnode.s2 = {{mac = '{}', address = '192.168.50.12'}}\n\
@@ -78,8 +78,8 @@ fn beside_a_sites_server_status_names_each_address_that_differs() -> anyhow::Res
     laptop.wait_for_stage("yielded")?;
     // Alone, this node is the one that writes the record.
     let leased = lease(&Farm::new(&office.link.lab.host("leaf", &office.link.switch)?)?, 1)?;
-    let machine = office.boot(NEW, &s1, 130)?;
-    office.boot(NEW, &s2, 12)?;
+    let machine = office.boot(this_program(), &s1, 130)?;
+    office.boot(this_program(), &s2, 12)?;
 
     office.wait_for_differences(&[
         ("leaf", "other-server", Some(leased)),
@@ -129,8 +129,8 @@ fn with_the_fabrics_leases_status_names_a_bmc_and_a_device() -> anyhow::Result<(
     let pdu = |last| format!("device.pdu = {{mac = '{}', address = '{}'}}\n", Mac(mac(2)), address(last));
     office.configure(&format!("{machines}{bmc}"))?;
     office.up()?;
-    office.boot(NEW, &m1, 201)?;
-    office.boot(NEW, &m2, 202)?;
+    office.boot(this_program(), &m1, 201)?;
+    office.boot(this_program(), &m2, 202)?;
     let farm = Farm::new(&office.link.lab.host("devices", &office.link.switch)?)?;
     let of_bmc = ("m1-bmc", "other-subnet", Some(lease(&farm, 1)?));
     office.wait_for_differences(&[of_bmc])?;

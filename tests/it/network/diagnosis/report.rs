@@ -4,13 +4,14 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, ensure};
-use netlab::{Host, Mac, wait_until};
+use netlab::{Host, Mac};
 
 use super::Office;
-use crate::network::released::operator::get;
-use crate::network::released::{NEW, last_release};
+use crate::network::released::last_release;
 use crate::repository::manual::block_with;
-use crate::support::dhcp_lab::{Farm, PATIENCE, PXE_CLIENT, RETRY, mac};
+use testkit::link::{Farm, PXE_CLIENT, RETRY, mac};
+use testkit::operator::get;
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// Each secret of these tests has this word.
 const SECRET: &str = "hunter";
@@ -25,7 +26,7 @@ const LOG: &str = "the agent has started\n\
 impl Office {
     /// Writes a report on `host`, and returns the file's text.
     fn report(&self, host: &Host, words: &[&str]) -> anyhow::Result<String> {
-        let mut command = host.command(NEW);
+        let mut command = host.command(this_program());
         command.current_dir(&self.operator.directory).arg("report").args(words);
         let output = command.env("BOOTFABRIC_DIR", "home").env("BOOTFABRIC_STATE", "state").output()?;
         let messages = String::from_utf8_lossy(&output.stderr);
@@ -53,7 +54,7 @@ fn a_report_of_a_private_fabric_has_logs_and_no_secret() -> anyhow::Result<()> {
         m1.mac()
     ))?;
     let laptop = office.up()?;
-    let machine = office.boot(NEW, &m1, 201)?;
+    let machine = office.boot(this_program(), &m1, 201)?;
     let key = fs::read_to_string(office.operator.path("home/keys/root.key"))?;
     let digits = key.split_whitespace().last().context("the key is empty")?;
     let more = format!("read the hunter of a secret file\nread hunter-of-the-configuration\n{key}\n");
@@ -87,13 +88,13 @@ fn a_report_has_the_packets_of_a_machine_that_stays_in_its_firmware() -> anyhow:
     let laptop = office.up()?;
     let m1 = office.host("m1", 201)?;
     office.configure(&format!("node.m1.mac = '{}'\nnode.n1.mac = '{}'", m1.mac(), Mac(mac(1))))?;
-    let other = office.boot(NEW, &m1, 201)?;
+    let other = office.boot(this_program(), &m1, 201)?;
 
     let n1 = office.link.lab.host("n1", &office.link.switch)?;
     let farm = Farm::new(&n1)?;
     // iPXE has passwords among its own options.
     let options = [&PXE_CLIENT[..], b"\xaf\x08\xbf\x06hunter"].concat();
-    let offered = wait_until("an offer", PATIENCE, || {
+    let offered = eventually("an offer", TIMEOUT, || {
         farm.send(1, 1, Ipv4Addr::UNSPECIFIED, &options).ok()?;
         Some(farm.within(RETRY).next()?.yiaddr)
     })?;
@@ -112,7 +113,7 @@ fn a_report_has_the_packets_of_a_machine_that_stays_in_its_firmware() -> anyhow:
         "the kernel command line and logs of n1: it runs no node that is online",
     ];
     let report = || check(&office.report(&laptop.host, &["n1", "--output", "n1.txt"])?, &expected);
-    wait_until("the report is complete", PATIENCE, || report().ok()).or_else(|_| report())?;
+    eventually("the report is complete", TIMEOUT, || report().ok()).or_else(|_| report())?;
 
     check(
         &office.report(&laptop.host, &[])?,

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use super::{BUSY, Commands, names, put, remove, rollout_of, set, wait_for_repeat};
 use crate::repository::manual::block_with;
-use crate::support::built_root::{EMPTY_PROGRAM, Machine, Site};
-use crate::support::parts::run;
+use testkit::built_root::{EMPTY_PROGRAM, Machine, Site};
+use testkit::parts::run;
 
 const PAGE: &str = "docs/guide/ceph.md";
 const DAEMONS: &str = concat!(

@@ -3,13 +3,12 @@
 use std::fs;
 
 use anyhow::Context;
-use netlab::wait_until;
 use serde_json::Value;
 
 use super::{BUSY, Commands, names, put, remove, rollout_of, set, wait_for_repeat};
 use crate::repository::manual::block_with;
-use crate::support::built_root::{EMPTY_PROGRAM, Machine, Site};
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::built_root::{EMPTY_PROGRAM, Machine, Site};
+use testkit::{TIMEOUT, eventually};
 
 const PAGE: &str = "docs/guide/kubernetes.md";
 const PODS: [(&str, &str); 3] =
@@ -75,12 +74,12 @@ fn a_worker_is_drained_and_returns_to_service_when_it_is_ready() -> anyhow::Resu
 /// Waits until `rollout status` prints `words`. Returns what it then says about the machine in JSON.
 fn status_with(site: &Site, words: &str) -> anyhow::Result<Value> {
     let mut text = String::new();
-    let shown = wait_until(words, PATIENCE, || {
-        text = String::from_utf8_lossy(&site.operator.bare("rollout status").stdout).into_owned();
+    let shown = eventually(words, TIMEOUT, || {
+        text = String::from_utf8_lossy(&site.operator.run("rollout status").stdout).into_owned();
         text.contains(words).then_some(())
     });
     shown.context(text)?;
-    let mut all: Value = serde_json::from_slice(&site.operator.bare("rollout status --json").stdout)?;
+    let mut all: Value = serde_json::from_slice(&site.operator.run("rollout status --json").stdout)?;
     Ok(all[0]["machines"][0].take())
 }
 

@@ -12,10 +12,10 @@ use super::changes::patched;
 use super::firmware::{Firmware, Linux};
 use super::{GRUB, SHIM, signed_loaders};
 use crate::network::configuration::operator::has;
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, PARTS};
-use crate::support::dhcp_lab::{Link, PATIENCE};
-use crate::support::first_stage::with_line;
+use testkit::first_stage::with_line;
+use testkit::link::Link;
+use testkit::operator::{Operator, PARTS};
+use testkit::{TIMEOUT, eventually, this_program};
 
 const INIT: &str = "init --subnet 172.20.6.0/23 --pool 172.20.7.10-172.20.7.99";
 const ORIGIN: &str = "172.20.6.2/23";
@@ -28,7 +28,7 @@ struct Site {
 impl Site {
     fn new(name: &'static str) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new(name)? else { return Ok(None) };
-        let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+        let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
         operator.done(INIT)?;
         operator.make_parts()?;
         Ok(Some(Self { operator, link }))
@@ -41,7 +41,7 @@ impl Site {
     /// Returns what a command that succeeds says on standard error.
     fn notes(&self, command: &str) -> String {
         let output = self.operator.run(command);
-        crate::support::parts::done(&output);
+        testkit::parts::done(&output);
         String::from_utf8_lossy(&output.stderr).into_owned()
     }
 
@@ -118,17 +118,17 @@ fn a_machine_that_grub_has_started_gives_each_neighbour_the_loaders_of_its_image
     let linux = site.boot(&first, "node.shim", "node.grub", "node")?;
     assert_eq!(first.get("%C2Onboard")?, b"the GRUB of node, with tftp", "shim 15.8 on a Dell");
     let config = with_line(operator.config_of(&first.host)?, &linux.line);
-    let agent = operator.start_agent(NEW.as_ref(), &first.host, &config)?;
+    let agent = operator.start_agent(this_program().as_ref(), &first.host, &config)?;
     let events = first.host.events();
-    events.wait_for_name("node-started", PATIENCE).with_context(|| agent.describe())?;
+    events.wait_for_name("node-started", TIMEOUT).with_context(|| agent.describe())?;
     let has_root = |event: &Event| event.is("blob-complete") && event.text("role") == Some("root");
-    events.wait_for("the root", PATIENCE, has_root).with_context(|| agent.describe())?;
+    events.wait_for("the root", TIMEOUT, has_root).with_context(|| agent.describe())?;
     for name in ["other", "plain"] {
         let is_held = |event: &Event| event.is("image-held") && event.text("name") == Some(name);
-        events.wait_for(name, PATIENCE, is_held).with_context(|| agent.describe())?;
+        events.wait_for(name, TIMEOUT, is_held).with_context(|| agent.describe())?;
     }
     origin.kill()?;
-    events.wait_for_name("peer-down", PATIENCE)?;
+    events.wait_for_name("peer-down", TIMEOUT)?;
 
     let second = Firmware::lease(site.machine("second")?)?;
     assert_eq!(second.server, first.address.addr());
@@ -158,9 +158,7 @@ fn an_installer_with_a_newer_shim_warns_and_starts_only_once() -> anyhow::Result
     for (file, next_shim) in [("grubx64.efi", "boot.efi"), ("grub/grub.cfg", "shim")] {
         let said = site.notes("boot once setup n1");
         has(&said, &["n1 cannot boot node@1 once the firmware has started setup@1", "`shim,1`"]);
-        netlab::wait_until("the installer", PATIENCE, || {
-            machine.get(file).ok().filter(|it| it == b"installer")
-        })?;
+        eventually("the installer", TIMEOUT, || machine.get(file).ok().filter(|it| it == b"installer"))?;
         assert_eq!(machine.get("grub/grub.cfg")?, b"installer");
         assert_eq!(hash(&machine.get(next_shim)?), hash_of(&operator.path("old.shim"))?);
         assert_eq!(machine.run_shim()?, b"tftp");

@@ -5,11 +5,12 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use ipnet::Ipv4Net;
+use netlab::Host;
 use netlab::pcap::{DhcpKind, DhcpMessage};
-use netlab::{Host, wait_until};
 
-use crate::support::dhcp_lab::{Farm, PATIENCE, PXE_CLIENT, RETRY, packet};
-use crate::support::parts;
+use testkit::link::{Farm, PXE_CLIENT, RETRY, packet};
+use testkit::parts;
+use testkit::{TIMEOUT, eventually};
 
 /// The block sizes that the three programs ask for.
 const FIRMWARE_BLOCK: u16 = 1468;
@@ -59,7 +60,7 @@ impl Firmware {
             farm.socket.send_to(&message, "255.255.255.255:67").ok()?;
             farm.within(RETRY).find(|answer| answer.kind == wanted && answer.chaddr == host.mac())
         };
-        let ack = wait_until("a lease", PATIENCE, || {
+        let ack = eventually("a lease", TIMEOUT, || {
             let offer = ask(DhcpKind::Discover, &[], DhcpKind::Offer)?;
             let chosen =
                 [&[54, 4][..], &offer.server_id()?.octets(), &[50, 4], &offer.yiaddr.octets()].concat();

@@ -7,14 +7,14 @@ use serde_json::json;
 
 use super::{EFI, N7, add_tool, configure};
 use crate::network::configuration::operator::has;
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, PARTS};
-use crate::support::parts::{refused, run};
+use testkit::operator::{Operator, PARTS};
+use testkit::parts::{refused, run};
+use testkit::this_program;
 
 /// Returns an operator whose directory has a real kernel, an EFI program, and what `script` makes.
 fn operator(script: &str) -> anyhow::Result<(tempfile::TempDir, Operator)> {
     let directory = tempfile::tempdir()?;
-    let operator = Operator::new(NEW, directory.path().to_owned())?;
+    let operator = Operator::new(this_program(), directory.path().to_owned())?;
     operator.done("init")?;
     operator.make_parts()?;
     let script = format!(
@@ -69,7 +69,7 @@ fn wrong_files_are_refused_when_they_are_added() -> anyhow::Result<()> {
         ("--script loader", "must be #!ipxe"),
         ("--script a.ipxe --file vmlinuz", "a.ipxe:3: `initrd.img` is no file"),
     ] {
-        has(&refused(&operator.bare(&format!("image add x {options}"))), &[words]);
+        has(&refused(&operator.run(&format!("image add x {options}"))), &[words]);
     }
     assert_eq!(operator.json("image ls")?, json!([]));
 
@@ -137,7 +137,7 @@ fn formats_that_are_no_root_are_named() -> anyhow::Result<()> {
         truncate -s 4M a.raw; echo label:gpt | sfdisk a.raw; mkdir lxc; cp -a root lxc/rootfs; tar -C lxc -cf lxc.tar .",
     )?;
     let build = |source: &str| {
-        operator.bare(&format!("image build --name x {}", PARTS.replace("--root root", source)))
+        operator.run(&format!("image build --name x {}", PARTS.replace("--root root", source)))
     };
     for (source, words) in [
         ("a.iso", "is an ISO image: unpack it"),
@@ -156,7 +156,7 @@ fn formats_that_are_no_root_are_named() -> anyhow::Result<()> {
         has(&refused(&build(source)), &[words]);
     }
     fs::write(operator.path("root.tar"), run(Command::new("sqfs2tar").arg(operator.path("a.sqfs"))).stdout)?;
-    crate::support::parts::done(&build("root.tar"));
+    testkit::parts::done(&build("root.tar"));
     Ok(())
 }
 

@@ -5,13 +5,12 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::Context;
-use netlab::wait_until;
 
 use super::{N7, configure};
 use crate::network::page::explain::{IPXE, boot};
-use crate::network::released::NEW;
-use crate::network::released::operator::{ORIGIN, Operator};
-use crate::support::dhcp_lab::{CLIENTS, Farm, Link, PATIENCE, PXE_CLIENT, RETRY, put_image};
+use testkit::link::{CLIENTS, Farm, Link, PXE_CLIENT, RETRY, put_image};
+use testkit::operator::{ORIGIN, Operator};
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// The DHCP options of a BIOS: its class and its architecture.
 const BIOS: &[u8] = b"\x3c\x14PXEClient:Arch:00000\x5d\x02\0\0";
@@ -19,7 +18,7 @@ const BIOS: &[u8] = b"\x3c\x14PXEClient:Arch:00000\x5d\x02\0\0";
 #[test]
 fn a_node_names_the_node_that_has_a_file_and_offers_none_that_nobody_has() -> anyhow::Result<()> {
     let Some(link) = Link::new("own-files")? else { return Ok(()) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     let home = operator.path("home");
     let files = operator.path("files");
     operator.done("init")?;
@@ -40,7 +39,7 @@ fn a_node_names_the_node_that_has_a_file_and_offers_none_that_nobody_has() -> an
             Some(offers())
                 .filter(|all| all.len() == nodes && all.iter().all(|it| it.1 == server && it.2 == file))
         };
-        wait_until(file, PATIENCE, agree).with_context(|| format!("{:?}", offers())).map(drop)
+        eventually(file, TIMEOUT, agree).with_context(|| format!("{:?}", offers())).map(drop)
     };
     expect(IPXE, 2, ORIGIN, "http://10.77.0.1/test.ipxe?a=b")?;
     expect(&PXE_CLIENT, 2, ORIGIN, "test.efi")?;
@@ -53,7 +52,7 @@ fn a_node_names_the_node_that_has_a_file_and_offers_none_that_nobody_has() -> an
 #[test]
 fn a_tree_below_boot_is_served_and_explain_names_the_file_that_it_lacks() -> anyhow::Result<()> {
     let Some(link) = Link::new("own-tree")? else { return Ok(()) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     operator.done("init")?;
     put_image(&operator.path("home"))?;
     let grub = operator.path("files/boot/grub");
@@ -79,11 +78,11 @@ fn a_tree_below_boot_is_served_and_explain_names_the_file_that_it_lacks() -> any
         assert!(load(name).is_empty());
     }
     let explain = || {
-        let output = operator.bare("explain n7 --json --state ../first.own/state");
+        let output = operator.run("explain n7 --json --state ../first.own/state");
         serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap_or_default()
     };
     let names = || Some(explain()).filter(|it| it["causes"].to_string().contains("`boot/grub/vmlinuz`"));
-    let explained = wait_until("the missing file", PATIENCE, names).with_context(explain)?;
+    let explained = eventually("the missing file", TIMEOUT, names).with_context(explain)?;
     assert_eq!(explained["machine"]["state"], "foreign");
     Ok(())
 }

@@ -9,12 +9,12 @@ use fabric::swarm::NodeKey;
 use netlab::Event;
 
 use super::{ORIGIN, ROOT_BYTES, build, init};
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, PARTS, each};
-use crate::support::dhcp_lab::{Link, PATIENCE};
-use crate::support::first_stage::{kernel_line, with_line};
-use crate::support::parts::KERNEL;
-use crate::support::small_disk::small_disk;
+use testkit::first_stage::{kernel_line, with_line};
+use testkit::link::Link;
+use testkit::operator::{Operator, PARTS, each};
+use testkit::parts::KERNEL;
+use testkit::small_disk::small_disk;
+use testkit::{TIMEOUT, this_program};
 
 /// The unit in which a tmpfs gives out space.
 const PAGE: u64 = 4096;
@@ -41,7 +41,7 @@ fn change_on_a_full_disk(name: &'static str, has_node: bool) -> anyhow::Result<(
     let directory = tempfile::tempdir()?;
     let _disk = small_disk(&directory.path().join("home"), "12m");
     let Some(link) = Link::new(name)? else { return Ok(()) };
-    let operator = Operator::new(NEW, directory.path().to_owned())?;
+    let operator = Operator::new(this_program(), directory.path().to_owned())?;
     init(&operator)?;
     let old = build(&operator, 1)?;
     let unused = build(&operator, 2)?;
@@ -54,7 +54,7 @@ fn change_on_a_full_disk(name: &'static str, has_node: bool) -> anyhow::Result<(
 
     for pages in 0.. {
         fill(&operator, pages * PAGE)?;
-        let output = operator.bare("image release node@3");
+        let output = operator.run("image release node@3");
         let said = String::from_utf8_lossy(&output.stderr);
         if output.status.success() || said.contains("the change is in force") {
             ensure!(pages > 0, "the disk was not full");
@@ -86,7 +86,7 @@ fn start_on_a_full_disk(name: &'static str, private: bool) -> anyhow::Result<()>
     let directory = tempfile::tempdir()?;
     let _disk = small_disk(&directory.path().join("home"), "12m");
     let Some(link) = Link::new(name)? else { return Ok(()) };
-    let operator = Operator::new(NEW, directory.path().to_owned())?;
+    let operator = Operator::new(this_program(), directory.path().to_owned())?;
     let options = if private { "--private" } else { "" };
     operator.done(&format!("init --subnet 172.19.8.0/25 --pool 172.19.8.50-172.19.8.99 {options}"))?;
     operator.make_parts()?;
@@ -117,9 +117,9 @@ fn start_on_a_full_disk(name: &'static str, private: bool) -> anyhow::Result<()>
     let line = kernel_line(&unlisted, ORIGIN)?;
     ensure!(line.contains(&usual.release), "{line}");
     let config = NodeConfig { private, ..with_line(config, &kernel_line(&listed, ORIGIN)?) };
-    let agent = operator.start_agent(NEW.as_ref(), &listed, &config)?;
+    let agent = operator.start_agent(this_program().as_ref(), &listed, &config)?;
     let is_root = |event: &Event| event.is("blob-complete") && event.text("blob") == Some(&pinned.root);
-    listed.events().wait_for("the root", PATIENCE, is_root).with_context(|| agent.describe())?;
+    listed.events().wait_for("the root", TIMEOUT, is_root).with_context(|| agent.describe())?;
     let status = operator.json("status")?;
     ensure!(status["serves_boot"] == true && status["release"].is_object(), "{status}");
     Ok(())
@@ -169,7 +169,7 @@ fn each_command_that_fails_on_a_full_disk_has_changed_nothing_or_says_what() -> 
     let directory = tempfile::tempdir()?;
     let _disk = small_disk(&directory.path().join("home"), "4m");
     let Some(link) = Link::new("full-commands")? else { return Ok(()) };
-    let operator = Operator::new(NEW, directory.path().to_owned())?;
+    let operator = Operator::new(this_program(), directory.path().to_owned())?;
     operator.make_parts()?;
     operator.done("init --private --subnet 172.19.8.0/25 --pool 172.19.8.50-172.19.8.99")?;
     fs::create_dir(operator.path("home/out"))?;
@@ -180,7 +180,7 @@ fn each_command_that_fails_on_a_full_disk_has_changed_nothing_or_says_what() -> 
             for pages in 0.. {
                 let before = everything(&operator)?;
                 fill(&operator, pages * PAGE)?;
-                let output = operator.bare(words);
+                let output = operator.run(words);
                 fs::remove_file(operator.path("home/logs"))?;
                 let said = String::from_utf8_lossy(&output.stderr);
                 if output.status.success() || ADMISSIONS.iter().any(|admission| said.contains(admission)) {

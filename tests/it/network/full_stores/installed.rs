@@ -12,14 +12,15 @@ use bootfabric::node::config::NodeConfig;
 use model::kernel_line::Parsed;
 use model::kernel_line::disk::DiskRoot;
 use model::paths::{STATE, STORE};
-use netlab::{Host, Process, wait_until};
+use netlab::{Host, Process};
 
 use super::{ORIGIN, init};
-use crate::network::released::operator::{ETC, Operator, PARTS, each};
-use crate::network::released::{NEW, last_release};
-use crate::support::dhcp_lab::{Link, PATIENCE};
-use crate::support::first_stage::with_line;
-use crate::support::parts::KERNEL;
+use crate::network::released::last_release;
+use testkit::first_stage::with_line;
+use testkit::link::Link;
+use testkit::operator::{ETC, Operator, PARTS, each};
+use testkit::parts::KERNEL;
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// Starts the program `$1` in the root with the UUID `$3` on the disk `$2`, or else in the image's source.
 const START: &str = r#"mkdir -p mounted
@@ -68,7 +69,7 @@ impl Installed {
         bytes: u64,
     ) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new(name)? else { return Ok(None) };
-        let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+        let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
         init(&operator)?;
         let builtin = operator.path(&format!("kernel/lib/modules/{KERNEL}/modules.builtin"));
         fs::write(&builtin, fs::read_to_string(&builtin)? + "kernel/ext4.ko\n")?;
@@ -123,7 +124,7 @@ impl Installed {
         let fits = |lines: &[String; 2]| {
             lines.iter().zip(versions).all(|(line, it)| line.contains(&format!("v={it} ")))
         };
-        wait_until("the versions on the disk", PATIENCE, || lines().filter(fits))
+        eventually("the versions on the disk", TIMEOUT, || lines().filter(fits))
             .with_context(|| format!("{:?}", lines()))
     }
 
@@ -143,7 +144,7 @@ impl Installed {
             _ => String::new(),
         };
         let mut command = self.host.command("unshare");
-        command.args(["--mount", "--uts", "sh", "-ec", START, "sh", NEW, &self.device, &root]);
+        command.args(["--mount", "--uts", "sh", "-ec", START, "sh", this_program(), &self.device, &root]);
         let agent = self.host.spawn("agent", command.current_dir(&self.operator.directory))?;
         let runs = |it: &serde_json::Value| {
             it["online"] == true && it["stage"] == "running" && it["image"] == "node"
@@ -171,7 +172,7 @@ impl Installed {
 
 #[test]
 fn an_installed_machine_starts_a_new_version_once_and_keeps_it_only_if_it_is_healthy() -> anyhow::Result<()> {
-    let Some(site) = Installed::new("two-roots", NEW.as_ref(), "")? else { return Ok(()) };
+    let Some(site) = Installed::new("two-roots", this_program().as_ref(), "")? else { return Ok(()) };
     let [first, _] = site.starts([1, 1])?;
     let mut agent = site.boot(&first)?;
     let local = |agent: &Process| format!("/proc/{}/root/local", agent.pid());
@@ -205,7 +206,9 @@ fn an_installed_machine_starts_a_new_version_once_and_keeps_it_only_if_it_is_hea
 
 #[test]
 fn a_disk_without_a_root_follows_the_release_and_keeps_the_version_that_it_starts() -> anyhow::Result<()> {
-    let Some(site) = Installed::new("two-kernels", NEW.as_ref(), "--no-root")? else { return Ok(()) };
+    let Some(site) = Installed::new("two-kernels", this_program().as_ref(), "--no-root")? else {
+        return Ok(());
+    };
     let first = site.operator.json("image ls")?[0].take();
     let [old_line, _] = site.starts([1, 1])?;
     let agent = site.boot(&old_line)?;
@@ -228,14 +231,16 @@ fn a_disk_without_a_root_follows_the_release_and_keeps_the_version_that_it_start
     let has = |directory: &str, id: &serde_json::Value| {
         Path::new(&format!("/proc/{}/root{STORE}/{directory}{}", agent.pid(), id.as_str().unwrap())).exists()
     };
-    wait_until("the cleaning", PATIENCE, || (!has("heads/release.", &first["id"])).then_some(()))?;
+    eventually("the cleaning", TIMEOUT, || (!has("heads/release.", &first["id"])).then_some(()))?;
     assert!(has("blobs/", &first["release"]["root"]["blob"]));
     Ok(())
 }
 
 #[test]
 fn a_disk_with_one_slot_starts_as_before_and_says_how_it_gets_a_new_version() -> anyhow::Result<()> {
-    let Some(site) = Installed::with_size("one-root", NEW.as_ref(), "", 640 << 20)? else { return Ok(()) };
+    let Some(site) = Installed::with_size("one-root", this_program().as_ref(), "", 640 << 20)? else {
+        return Ok(());
+    };
     let line = site.line_in("2")?;
     let _agent = site.boot(&line)?;
     site.build(2, "--disk")?;

@@ -9,25 +9,26 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
 use fabric::trust::{Head, SignedHead};
-use netlab::{Host, wait_until};
+use netlab::Host;
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
 use nix::sys::time::TimeValLike;
 use operator::home::Home;
 
 use super::{ORIGIN, boot, build, fabric_of, init, labels};
-use crate::network::released::operator::{Operator, PARTS, each};
-use crate::network::released::{NEW, last_release};
-use crate::support::dhcp_lab::{Link, PATIENCE};
-use crate::support::first_stage::{kernel_line, with_line};
-use crate::support::parts::{KERNEL, run};
-use crate::support::small_disk::small_disk;
+use crate::network::released::last_release;
+use testkit::first_stage::{kernel_line, with_line};
+use testkit::link::Link;
+use testkit::operator::{Operator, PARTS, each};
+use testkit::parts::{KERNEL, run};
+use testkit::small_disk::small_disk;
+use testkit::{TIMEOUT, eventually, this_program};
 
 const IMAGES: [&str; 3] = ["node", "gpu", "login"];
 
 /// Returns an operator with Secure Boot and the usual limit of open files, whose images keep `count` versions.
 fn operator(directory: &Path, count: usize) -> anyhow::Result<Operator> {
     setrlimit(Resource::RLIMIT_NOFILE, 1024, getrlimit(Resource::RLIMIT_NOFILE)?.1)?;
-    let operator = Operator::new(NEW, directory.to_owned())?;
+    let operator = Operator::new(this_program(), directory.to_owned())?;
     init(&operator)?;
     make_signable(&operator.path(&format!("kernel/boot/vmlinuz-{KERNEL}")))?;
     operator.done("secure-boot init")?;
@@ -53,14 +54,14 @@ fn make_signable(path: &Path) -> anyhow::Result<()> {
 /// Builds the next version of an image, which must give no warning about old ones.
 fn build_next(operator: &Operator, image: &str) -> anyhow::Result<()> {
     fs::write(operator.path("root/file"), format!("{:?}", std::time::SystemTime::now()))?;
-    let output = operator.bare(&format!("image build {PARTS} --fast --name {image}"));
+    let output = operator.run(&format!("image build {PARTS} --fast --name {image}"));
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success() && !said.contains("no old one") && !said.contains("archived"), "{said}");
     Ok(())
 }
 
 fn copy(operator: &Operator, name: &str) -> anyhow::Result<Operator> {
-    let copy = Operator::new(NEW, operator.path(name))?;
+    let copy = Operator::new(this_program(), operator.path(name))?;
     let files = ["home", "root", "kernel", "init", "loader"].map(|name| operator.path(name));
     run(Command::new("cp").arg("-a").args(files).arg(&copy.directory));
     Ok(copy)
@@ -133,7 +134,7 @@ fn nightly_builds_leave_only_what_is_in_use_and_an_old_disk_brings_nothing_back(
     assert_eq!(kept, in_use);
 
     old_disk.up_on(&link.host("old", "172.19.8.2/25")?)?;
-    wait_until("the old disk to catch up", PATIENCE, || labels(&old_disk).ok().filter(|now| *now == kept))?;
+    eventually("the old disk to catch up", TIMEOUT, || labels(&old_disk).ok().filter(|now| *now == kept))?;
     operator.done("key replace next")?;
     operator.done("key revoke operator --yes")?;
     assert_eq!(labels(&operator)?, kept);
@@ -162,7 +163,7 @@ fn add_removed(operator: &Operator, count: usize) -> anyhow::Result<()> {
 #[test]
 fn a_fabric_whose_names_have_run_out_builds_again() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
-    let operator = Operator::new(NEW, directory.path().to_owned())?;
+    let operator = Operator::new(this_program(), directory.path().to_owned())?;
     init(&operator)?;
     add_removed(&operator, 4096)?;
     build_next(&operator, "old")?;
@@ -176,13 +177,13 @@ fn a_fabric_whose_names_have_run_out_builds_again() -> anyhow::Result<()> {
 #[test]
 fn a_restored_computer_allows_for_old_nodes_until_it_has_met_the_machines() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
-    let operator = Operator::new(NEW, directory.path().to_owned())?;
+    let operator = Operator::new(this_program(), directory.path().to_owned())?;
     init(&operator)?;
     operator.done("backup saved")?;
     let text = "all.users.ann = {uid = 1001, group = 'hpc'}\nall.groups.hpc.gid = 2000\n";
     fs::write(operator.path("cluster.toml"), text)?;
     let notes_old_nodes = || {
-        let output = operator.bare("config set cluster.toml --yes");
+        let output = operator.run("config set cluster.toml --yes");
         let said = String::from_utf8(output.stderr)?;
         ensure!(output.status.success(), "{said}");
         Ok(said.contains("machines with an older bootfabric"))
@@ -200,7 +201,7 @@ fn a_restored_computer_allows_for_old_nodes_until_it_has_met_the_machines() -> a
 #[test]
 fn a_restored_computer_retires_no_version_until_its_node_has_a_peer() -> anyhow::Result<()> {
     let Some(link) = Link::new("restored")? else { return Ok(()) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     init(&operator)?;
     let first = build(&operator, 1)?;
     for _ in 0..3 {
@@ -212,7 +213,7 @@ fn a_restored_computer_retires_no_version_until_its_node_has_a_peer() -> anyhow:
     operator.done("restore saved")?;
 
     let is_refused = |remedy: &str| {
-        let said = String::from_utf8(operator.bare("image keep 1 --yes").stderr)?;
+        let said = String::from_utf8(operator.run("image keep 1 --yes").stderr)?;
         ensure!(said.contains(&format!("knows which versions machines run: {remedy}")), "{said}");
         ensure!(labels(&operator)? == versions);
         Ok(())
@@ -220,7 +221,7 @@ fn a_restored_computer_retires_no_version_until_its_node_has_a_peer() -> anyhow:
     is_refused("run `bootfabric up`")?;
     operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
     is_refused("check this computer's link")?;
-    let status = String::from_utf8(operator.bare("status").stdout)?;
+    let status = String::from_utf8(operator.run("status").stdout)?;
     ensure!(status.contains("has not found its earlier peers"), "{status}");
 
     boot(&operator, &link.host("n1", "172.19.8.9/25")?, &first)?;
@@ -234,7 +235,7 @@ fn a_restored_computer_retires_no_version_until_its_node_has_a_peer() -> anyhow:
 fn names_are_archived_beside_the_last_release_which_still_boots_afterwards() -> anyhow::Result<()> {
     let old = last_release()?;
     let Some(link) = Link::new("old-archive")? else { return Ok(()) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     init(&operator)?;
     let built = build(&operator, 1)?;
     add_removed(&operator, 300)?;
@@ -260,7 +261,7 @@ fn names_are_archived_beside_the_last_release_which_still_boots_afterwards() -> 
 #[test]
 fn the_rule_asks_first_and_removes_the_rollout_of_a_group_that_is_gone() -> anyhow::Result<()> {
     let Some(link) = Link::new("keep-rule")? else { return Ok(()) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     init(&operator)?;
     for image in ["node", "node", "node", "node", "tools", "tools"] {
         build_next(&operator, image)?;
@@ -289,7 +290,7 @@ fn the_rule_asks_first_and_removes_the_rollout_of_a_group_that_is_gone() -> anyh
     }
     build_next(&operator, "node")?;
     assert_eq!(labels(&operator)?, ["node@6", "node@1", "tools@2", "tools@1"]);
-    wait_until("the node forgets the rollout", PATIENCE, || operator.json("rollout status").err())?;
+    eventually("the node forgets the rollout", TIMEOUT, || operator.json("rollout status").err())?;
     Ok(())
 }
 
@@ -328,9 +329,9 @@ fn measure(operator: &Operator) -> anyhow::Result<Vec<f64>> {
     let up = operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
     let host = link.host("n1", "172.19.8.9/25")?;
     let config = with_line(operator.config_of(&host)?, &kernel_line(&host, ORIGIN)?);
-    operator.start_agent(NEW.as_ref(), &host, &config)?;
+    operator.start_agent(this_program().as_ref(), &host, &config)?;
     let is_root = |event: &netlab::Event| event.is("blob-complete") && event.text("role") == Some("root");
-    host.events().wait_for("the root", PATIENCE, is_root)?;
+    host.events().wait_for("the root", TIMEOUT, is_root)?;
     kernel_line(&link.host("n2", "172.19.8.10/25")?, [172, 19, 8, 9].into())?;
     let agent = node::control::served_by(&node::control::socket_path(&config.state))?;
     let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(agent))?;
@@ -342,7 +343,7 @@ fn measure(operator: &Operator) -> anyhow::Result<Vec<f64>> {
     for words in
         ["image ls", "status", "config set cluster.toml --yes", "mark repair n9", "image release node"]
     {
-        row.push(cpu_time(|| operator.bare(words).status.success().then_some(()).context(words))?);
+        row.push(cpu_time(|| operator.run(words).status.success().then_some(()).context(words))?);
     }
     row.push(cpu_time(|| build_next(operator, "node"))?);
     row.extend(nodes);
@@ -372,7 +373,7 @@ fn soak_five_thousand_builds() -> anyhow::Result<()> {
     }
     let mut means = [[0.0; 2]; ROWS.len()];
     for (side, number) in samples.iter().flat_map(|pair| pair.iter().enumerate()) {
-        let row = measure(&Operator::new(NEW, operator.path(&number.to_string()))?)?;
+        let row = measure(&Operator::new(this_program(), operator.path(&number.to_string()))?)?;
         for (mean, value) in means.iter_mut().zip(row) {
             mean[side] += value / 5.0;
         }

@@ -7,11 +7,11 @@ use std::process::Command;
 use anyhow::ensure;
 
 use super::{ORIGIN, fabric_of, init};
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, PARTS};
 use crate::repository::manual::block_with;
-use crate::support::dhcp_lab::Link;
-use crate::support::parts::run;
+use testkit::link::Link;
+use testkit::operator::{Operator, PARTS};
+use testkit::parts::run;
+use testkit::this_program;
 
 /// Writes a root whose services have these ids.
 fn write_services(operator: &Operator, services: &[(&str, u32)]) -> anyhow::Result<()> {
@@ -33,7 +33,7 @@ fn write_services(operator: &Operator, services: &[(&str, u32)]) -> anyhow::Resu
 #[test]
 fn a_version_that_changes_the_owner_of_kept_data_is_refused_and_the_remedy_works() -> anyhow::Result<()> {
     let Some(link) = Link::new("owners")? else { return Ok(()) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     init(&operator)?;
     let build = format!("image build {PARTS} --fast --name node");
     write_services(&operator, &[("etcd", 101)])?;

@@ -3,19 +3,19 @@
 use std::fs;
 
 use anyhow::ensure;
-use netlab::wait_until;
 
 use super::{ORIGIN, boot, build, fabric_of, init};
-use crate::network::released::operator::Operator;
-use crate::network::released::{NEW, last_release};
-use crate::support::dhcp_lab::{Link, PATIENCE};
-use crate::support::first_stage::kernel_line;
+use crate::network::released::last_release;
+use testkit::first_stage::kernel_line;
+use testkit::link::Link;
+use testkit::operator::Operator;
+use testkit::{TIMEOUT, eventually, this_program};
 
 #[test]
 fn the_first_subnet_is_widened_and_then_left_and_the_last_release_reads_both() -> anyhow::Result<()> {
     let old = last_release()?;
     let Some(link) = Link::new("subnet-grows")? else { return Ok(()) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     init(&operator)?;
     let built = build(&operator, 1)?;
     let set = |text: &str, options: &str| {
@@ -52,7 +52,7 @@ fn the_first_subnet_is_widened_and_then_left_and_the_last_release_reads_both() -
     let is_new = |event: &&std::sync::Arc<netlab::Event>| {
         event.is("address-taken") && event.text("address").is_some_and(|it| it.starts_with("192.168.70."))
     };
-    Ok(wait_until("an address in the new subnet", PATIENCE, || {
+    Ok(eventually("an address in the new subnet", TIMEOUT, || {
         origin.events().all().iter().find(is_new).map(drop)
     })?)
 }

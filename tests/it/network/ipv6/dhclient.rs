@@ -6,10 +6,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use anyhow::Context;
-use netlab::{Cidr, Host, Process, wait_until};
+use netlab::{Cidr, Host, Process};
 
-use crate::network::racks::network::add_address;
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::network::add_address;
+use testkit::{TIMEOUT, eventually};
 
 /// The options 16 and 61 of x86-64 UEFI, which asks for option 59.
 const FIRMWARE: &str = r#"
@@ -76,7 +76,7 @@ impl Dhclient {
 pub(super) fn lease(host: &Host, class: Class) -> anyhow::Result<Lease> {
     let client = Dhclient::start(host, class)?;
     let read = || fs::read_to_string(&client.lease_file).ok().filter(|text| text.ends_with('\n'));
-    let text = wait_until("a DHCPv6 lease", PATIENCE, read).with_context(|| client.process.describe())?;
+    let text = eventually("a DHCPv6 lease", TIMEOUT, read).with_context(|| client.process.describe())?;
     client.process.kill()?;
     let (address, url) = text.split_once(' ').context("the script has written no lease")?;
     let address: Ipv6Addr = address.parse()?;
@@ -87,7 +87,7 @@ pub(super) fn lease(host: &Host, class: Class) -> anyhow::Result<Lease> {
 /// Waits until the kernel has tested the host's link-local address. Until then no program can bind it.
 pub(super) fn wait_for_link_local(host: &Host) -> anyhow::Result<()> {
     let show = ["-6", "address", "show", "dev", host.interface(), "scope", "link", "-tentative"];
-    wait_until("a link-local address", PATIENCE, || {
+    eventually("a link-local address", TIMEOUT, || {
         host.namespace().ip(&show).ok().filter(|shown| shown.contains("fe80:"))
     })?;
     Ok(())

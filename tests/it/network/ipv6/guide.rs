@@ -3,13 +3,13 @@
 use anyhow::ensure;
 use model::families::{Families, Prefix};
 use netlab::{Cidr, Host};
+use testkit::site::DEADLINE;
+use testkit::{TIMEOUT, eventually};
 
 use super::dhclient::{self, Class};
 use super::frames::Frames;
 use super::site::{Site, addresses, download, script};
-use crate::network::storm::harness::eventually;
 use crate::repository::manual::block_with;
-use crate::support::dhcp_lab::PATIENCE;
 
 #[test]
 fn the_guides_prefix_makes_a_running_node_boot_machines_over_ipv6() -> anyhow::Result<()> {
@@ -18,7 +18,7 @@ fn the_guides_prefix_makes_a_running_node_boot_machines_over_ipv6() -> anyhow::R
     let client = site.host("client")?;
     let later = node.host.events().from_now();
     site.set(&block_with("docs/guide/ipv6.md", "ipv6 = \"fd77::/64\""))?;
-    later.wait_for_name("node-started", PATIENCE)?;
+    later.wait_for_name("node-started", TIMEOUT)?;
     site.wait_for_peers(0)?;
     let prefix: Prefix = "fd77::/64".parse()?;
     let server = prefix.address(node.address);
@@ -68,7 +68,7 @@ fn the_guides_prefix_makes_a_running_node_boot_machines_over_ipv6() -> anyhow::R
         .some(&format!("{advertisement} && icmpv6.nd.ra.flag.m == 1 && icmpv6.nd.ra.router_lifetime == 0"))?;
 
     node.process.terminate()?;
-    node.process.wait(PATIENCE)?;
+    node.process.wait(TIMEOUT)?;
     assert!(addresses(&node.host)?.is_empty(), "`up` has left an address");
     Ok(())
 }
@@ -78,7 +78,7 @@ fn check_linux_gets_the_prefix_but_no_router(host: &Host, prefix: Prefix) -> any
     for state in ["down", "up"] {
         host.namespace().ip(&["link", "set", host.interface(), state])?;
     }
-    let routes = eventually("the machine knows its link", || {
+    let routes = eventually("the machine knows its link", DEADLINE, || {
         let routes = host.namespace().ip(&["-6", "route"])?;
         ensure!(routes.contains(&prefix.to_string()), "it has {routes}");
         Ok(routes)

@@ -6,9 +6,10 @@ use netlab::{Event, Host, Process};
 use super::dhclient::{self, Class, Dhclient};
 use super::frames::Frames;
 use super::site::{Site, addresses};
-use crate::network::racks::network::{Network, add_address};
-use crate::support::dhcp_lab::{Node, PATIENCE};
-use crate::support::parts::run;
+use testkit::TIMEOUT;
+use testkit::link::Node;
+use testkit::network::{Network, add_address};
+use testkit::parts::run;
 
 #[test]
 fn a_host_that_does_not_boot_gets_no_address_route_or_router() -> anyhow::Result<()> {
@@ -18,7 +19,7 @@ fn a_host_that_does_not_boot_gets_no_address_route_or_router() -> anyhow::Result
     let node = site.up(site.host("origin")?)?;
     let bystander = site.host("bystander")?;
     let client = Dhclient::start(&bystander, Class::Plain)?;
-    client.process.wait_for_log("XMT: Solicit", PATIENCE)?;
+    client.process.wait_for_log("XMT: Solicit", TIMEOUT)?;
     // The node answers this later client, so it has heard the first. What it advertises now must reach no other host.
     dhclient::lease(&machine, Class::Firmware)?;
 
@@ -69,7 +70,7 @@ fn dnsmasq(host: &Host, range: &str) -> anyhow::Result<Process> {
     command.args(["-d", "-C", "/dev/null", "--port=0"]).arg(format!("--dhcp-range={range}"));
     command.arg(format!("--dhcp-leasefile={}", leases.display()));
     let process = host.spawn("dnsmasq", &mut command)?;
-    process.wait_for_log("fd5b::", PATIENCE)?;
+    process.wait_for_log("fd5b::", TIMEOUT)?;
     Ok(process)
 }
 
@@ -82,6 +83,6 @@ fn wait_for_reason(node: &Node, stage: &str, host: &Host, words: &str) -> anyhow
             && event.text("mac") == Some(mac.as_str())
             && event.text("reason").is_some_and(|reason| reason.contains(words))
     };
-    node.host.events().wait_for(words, PATIENCE, is_meant).with_context(|| node.process.describe())?;
+    node.host.events().wait_for(words, TIMEOUT, is_meant).with_context(|| node.process.describe())?;
     Ok(())
 }

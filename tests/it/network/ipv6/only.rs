@@ -6,17 +6,17 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use ipnet::Ipv4Net;
-use netlab::{Event, wait_until};
+use netlab::Event;
 use serde_json::Value;
 
 use super::frames::Frames;
 use super::site::{SUBNET, Site, addresses, configuration, download, prefix, url_at};
-use crate::network::racks::network::Network;
-use crate::network::released::NEW;
-use crate::network::released::operator::each;
-use crate::network::storm::harness::eventually;
-use crate::support::dhcp_lab::{Node, PATIENCE};
-use crate::support::parts::refused;
+use testkit::link::Node;
+use testkit::network::Network;
+use testkit::operator::each;
+use testkit::parts::refused;
+use testkit::site::DEADLINE;
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// The shortest lease that a configuration may have.
 const SHORT_LEASE: &str = "all.lease = 30\n";
@@ -25,7 +25,7 @@ const SHORT_LEASE: &str = "all.lease = 30\n";
 fn an_open_fabric_runs_and_renews_its_leases_without_any_ipv4_frame() -> anyhow::Result<()> {
     let Some(site) = Site::new("v6-open", Network::Ipv6, "")? else { return Ok(()) };
     let machines = run_fabric(&site, false)?;
-    wait_until("a machine renews its lease", PATIENCE, || {
+    eventually("a machine renews its lease", TIMEOUT, || {
         let events = machines[0].host.events().all();
         (events.iter().filter(|event| event.is("leased-ipv6")).count() > 1).then_some(())
     })?;
@@ -63,19 +63,19 @@ fn run_fabric(site: &Site, private: bool) -> anyhow::Result<Vec<Node>> {
         let address = prefix().address(machine.address).to_string();
         let events = machine.host.events();
         let is_root = |event: &Event| event.is("blob-complete") && event.text("role") == Some("root");
-        events.wait_for("the root", PATIENCE, is_root)?;
-        assert_eq!(events.wait_for_name("leased-ipv6", PATIENCE)?.value["address"], address);
+        events.wait_for("the root", TIMEOUT, is_root)?;
+        assert_eq!(events.wait_for_name("leased-ipv6", TIMEOUT)?.value["address"], address);
 
         let mac = machine.host.mac().to_string();
         let has_address = |shown: &Value| shown["ipv6"] == address && shown["ipv6_only"] == true;
         let is_shown =
             |shown: &Value| shown["mac"] == mac && shown["stage"] == "running" && has_address(shown);
         operator.wait("status", |status| each(&status["machines"]).any(is_shown))?;
-        let inventory = String::from_utf8(operator.bare("inventory").stdout)?;
+        let inventory = String::from_utf8(operator.run("inventory").stdout)?;
         ensure!(inventory.contains(&format!(" ansible_host={address}\n")), "{address}: {inventory}");
         let listed = download(&origin.host, &targets)?;
         ensure!(listed.contains(&format!("\"[{address}]:80\"")), "{address}: {listed}");
-        eventually("/etc/hosts names the other machine", || {
+        eventually("/etc/hosts names the other machine", DEADLINE, || {
             let hosts = fs::read_to_string(operator.path(&format!("{}.etc/hosts", other.host.name())))?;
             let has = |wanted: &str| hosts.split_whitespace().any(|word| word == wanted);
             ensure!(has(&address) && !has(&machine.address.to_string()), "it is:\n{hosts}");
@@ -91,7 +91,7 @@ fn a_running_fabric_leaves_ipv4_and_returns_only_by_way_of_both_families() -> an
     let origin = site.up(site.host("origin")?)?;
     let host = site.fixed_host("m1", 1, Network::Ipv4)?;
     let config = site.options(&host, &url_at(origin.address, "boot.ipxe"))?;
-    let nodes = [origin, site.start(Path::new(NEW), host, &config)?];
+    let nodes = [origin, site.start(Path::new(this_program()), host, &config)?];
     let before = site.wait_for_peers(1)?;
 
     for goal in [Network::Ipv6, Network::Ipv4] {
@@ -120,10 +120,10 @@ fn a_node_that_has_lost_its_peers_answers_commands_and_relays_while_it_changes_i
     drop(predecessor);
     let host = site.fixed_host("m1", 1, Network::Ipv4)?;
     let config = site.options(&host, &url_at(origin.address, "boot.ipxe"))?;
-    let peer = site.start(Path::new(NEW), host, &config)?;
+    let peer = site.start(Path::new(this_program()), host, &config)?;
     site.wait_for_peers(1)?;
     let known = site.operator.path("home/store/peers.json");
-    wait_until("the node remembers its peer", PATIENCE, || known.exists().then_some(()))?;
+    eventually("the node remembers its peer", TIMEOUT, || known.exists().then_some(()))?;
     peer.process.terminate()?;
     site.wait_for_peers(0)?;
 
@@ -133,8 +133,8 @@ fn a_node_that_has_lost_its_peers_answers_commands_and_relays_while_it_changes_i
         let output = site.try_set(&configuration(network, "alone"))?;
         let said = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success() && said.contains("the node has no peers"), "{said}");
-        later.wait_for_name("node-started", PATIENCE)?;
-        wait_until("the node listens for relays", PATIENCE, || {
+        later.wait_for_name("node-started", TIMEOUT)?;
+        eventually("the node listens for relays", TIMEOUT, || {
             let sockets = origin.host.command("ss").args(["-Hlun", "sport = 547"]).output().ok()?;
             (!sockets.stdout.is_empty()).then_some(())
         })?;
@@ -146,9 +146,11 @@ fn a_node_that_has_lost_its_peers_answers_commands_and_relays_while_it_changes_i
 fn change(site: &Site, nodes: &[Node], network: Network) -> anyhow::Result<()> {
     let later: Vec<_> = nodes.iter().map(|node| node.host.events().from_now()).collect();
     // The operator's node may not know yet that its peer has taken the last step.
-    eventually("`config set` takes the next step", || site.set(&configuration(network, "changing")))?;
+    eventually("`config set` takes the next step", DEADLINE, || {
+        site.set(&configuration(network, "changing"))
+    })?;
     for (node, events) in nodes.iter().zip(later) {
-        events.wait_for_name("node-started", PATIENCE).with_context(|| node.process.describe())?;
+        events.wait_for_name("node-started", TIMEOUT).with_context(|| node.process.describe())?;
         let wanted = network.families(SUBNET).on_link(Ipv4Net::new(node.address, SUBNET.prefix_len())?);
         let found = addresses(&node.host)?;
         ensure!(found == wanted, "{} has {found:?} instead of {wanted:?}", node.host.name());

@@ -7,9 +7,10 @@ use netlab::{Event, Host, Process};
 use super::dhclient::{self, Class};
 use super::frames::Frames;
 use super::site::{SUBNET, Site, download, prefix};
-use crate::network::racks::network::{Network, prefix_of};
-use crate::network::racks::site::{Racks, Relay};
-use crate::support::dhcp_lab::{Node, PATIENCE};
+use testkit::TIMEOUT;
+use testkit::link::Node;
+use testkit::network::{Network, prefix_of};
+use testkit::racks::{Racks, Relay};
 
 /// The router's addresses in the node's rack and in the clients'.
 const ROUTER: [&str; 2] = ["10.61.4.1/22", "10.61.8.1/22"];
@@ -43,7 +44,7 @@ fn dhcrelay(router: &Host, node: &Node) -> anyhow::Result<Process> {
     let mut command = router.command("dhcrelay");
     command.args(["-6", "-d", "--no-pid", "-l", "eth1", "-u", &upper]);
     let process = router.spawn("dhcrelay", &mut command)?;
-    process.wait_for_log("Socket/eth1", PATIENCE)?;
+    process.wait_for_log("Socket/eth1", TIMEOUT)?;
     Ok(process)
 }
 
@@ -56,7 +57,7 @@ fn check_boot(node: &Node, client: &Host) -> anyhow::Result<()> {
     let mac = client.mac().to_string();
     let is_ack =
         |event: &Event| event.text("stage") == Some("ack") && event.text("mac") == Some(mac.as_str());
-    let ack = node.host.events().wait_for("the lease", PATIENCE, is_ack)?;
+    let ack = node.host.events().wait_for("the lease", TIMEOUT, is_ack)?;
     ensure!(ack.value["address"] == number.to_string(), "{lease:?}: {}", ack.value);
     Network::Ipv6.configure(client, Ipv4Net::new(number, rack.prefix_len())?)?;
     ensure!(download(client, &lease.url)? == "loader", "{} is not the loader", lease.url);

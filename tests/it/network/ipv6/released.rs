@@ -5,9 +5,10 @@ use std::path::Path;
 use anyhow::ensure;
 
 use super::site::{Site, configuration, prefix, script, url_at};
-use crate::network::racks::network::Network;
-use crate::network::released::{NEW, last_release};
-use crate::network::storm::harness::eventually;
+use crate::network::released::last_release;
+use testkit::network::Network;
+use testkit::site::DEADLINE;
+use testkit::{eventually, this_program};
 
 #[test]
 fn a_node_of_the_last_release_serves_both_families_and_leaves_ipv4_with_the_fabric() -> anyhow::Result<()> {
@@ -16,7 +17,9 @@ fn a_node_of_the_last_release_serves_both_families_and_leaves_ipv4_with_the_fabr
     let over_ipv4 = url_at(origin.address, "boot.ipxe");
     let over_ipv6 = url_at(prefix().address(origin.address), "boot.ipxe");
     let mut machines = Vec::new();
-    for (number, name, program) in [(1, "veteran", &*last_release()?), (2, "recruit", Path::new(NEW))] {
+    for (number, name, program) in
+        [(1, "veteran", &*last_release()?), (2, "recruit", Path::new(this_program()))]
+    {
         let host = site.fixed_host(name, number, Network::Ipv4)?;
         let config = site.options(&host, &over_ipv4)?;
         machines.push(site.start(program, host, &config)?);
@@ -28,7 +31,7 @@ fn a_node_of_the_last_release_serves_both_families_and_leaves_ipv4_with_the_fabr
     let old = machines[0].address;
     let client = site.fixed_host("client", 3, Network::Both)?;
     for (url, peer) in [(&over_ipv4, url_at(old, "")), (&over_ipv6, url_at(prefix().address(old), ""))] {
-        eventually("a script names the peer", || {
+        eventually("a script names the peer", DEADLINE, || {
             let text = script(&client, url)?;
             ensure!(text.contains(&peer), "it lacks {peer}:\n{text}");
             Ok(())
@@ -36,6 +39,6 @@ fn a_node_of_the_last_release_serves_both_families_and_leaves_ipv4_with_the_fabr
     }
 
     // The command refuses until each node has reported its IPv6 address.
-    eventually("the fabric gives up IPv4", || site.set(&configuration(Network::Ipv6, "third")))?;
+    eventually("the fabric gives up IPv4", DEADLINE, || site.set(&configuration(Network::Ipv6, "third")))?;
     site.wait_for_motd(&machines, "third")
 }

@@ -8,10 +8,10 @@ use netlab::Host;
 use super::dhclient::{self, Class};
 use super::frames::Frames;
 use super::site::{Site, addresses, prefix, url_at};
-use crate::network::racks::network::Network;
-use crate::network::released::NEW;
-use crate::network::storm::harness::eventually;
-use crate::support::site_servers::radvd;
+use testkit::network::Network;
+use testkit::site::DEADLINE;
+use testkit::site_servers::radvd;
+use testkit::{eventually, this_program};
 
 /// Restarts the link of a host. Linux then forgets its addresses and routes, and solicits routers.
 fn restart_link(host: &Host) -> anyhow::Result<()> {
@@ -22,7 +22,7 @@ fn restart_link(host: &Host) -> anyhow::Result<()> {
 }
 
 fn wait_for_route(host: &Host, wanted: &str) -> anyhow::Result<()> {
-    eventually(wanted, || {
+    eventually(wanted, DEADLINE, || {
         let routes = host.namespace().ip(&["-6", "route"])?;
         ensure!(routes.contains(wanted), "it has {routes}");
         Ok(())
@@ -35,11 +35,11 @@ fn a_node_on_the_routers_computer_leaves_its_route_and_its_addresses_to_machines
     let origin = site.up(site.host("origin")?)?;
     let host = site.fixed_host("m1", 1, Network::Ipv4)?;
     let config = site.options(&host, &url_at(origin.address, "boot.ipxe"))?;
-    let machine = site.start(Path::new(NEW), host, &config)?;
+    let machine = site.start(Path::new(this_program()), host, &config)?;
     site.wait_for_motd(std::slice::from_ref(&machine), "first")?;
 
     let router = radvd(&origin.host, "2001:db8:1::/64")?;
-    eventually("the machine has an address from the router", || {
+    eventually("the machine has an address from the router", DEADLINE, || {
         let all = addresses(&machine.host)?;
         ensure!(all.iter().any(|address| address.to_string().starts_with("2001:db8:1:")), "it has {all:?}");
         Ok(())
@@ -66,7 +66,7 @@ fn a_switch_with_mld_snooping_learns_that_a_node_wants_solicitations() -> anyhow
     let bridge = bridges.split_whitespace().next().unwrap_or_default();
     switch.ip(&["link", "set", "dev", bridge, "type", "bridge", "mcast_snooping", "1"])?;
     let _node = site.up(site.host("origin")?)?;
-    eventually("the switch knows the group of all routers", || {
+    eventually("the switch knows the group of all routers", DEADLINE, || {
         let groups = String::from_utf8(switch.command("bridge").args(["mdb", "show"]).output()?.stdout)?;
         ensure!(groups.contains("grp ff02::2 "), "it knows {groups}");
         Ok(())

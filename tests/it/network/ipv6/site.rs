@@ -14,11 +14,11 @@ use netlab::{Capture, CaptureOptions, Cidr, Host, Lab, Switch};
 use serde_json::Value;
 
 use super::dhclient::{self, Class};
-use crate::network::racks::network::{Network, add_address, prefix_of};
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, PARTS, each};
-use crate::network::storm::harness::eventually;
-use crate::support::dhcp_lab::{Node, PATIENCE};
+use testkit::link::Node;
+use testkit::network::{Network, add_address, prefix_of};
+use testkit::operator::{Operator, PARTS, each};
+use testkit::site::DEADLINE;
+use testkit::{TIMEOUT, eventually, this_program};
 
 pub(super) const SUBNET: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 61, 4, 0), 22);
 const POOL: &str = "10.61.4.16-10.61.4.250";
@@ -47,7 +47,7 @@ impl Site {
         let switch = lab.switch("sw0")?;
         let options = CaptureOptions { snap_length: WHOLE_FRAMES, ..CaptureOptions::default() };
         let capture = switch.capture_with("switch", &options)?;
-        let operator = Operator::new(NEW, lab.directory().join("operator"))?;
+        let operator = Operator::new(this_program(), lab.directory().join("operator"))?;
         operator.make_parts()?;
         operator.done(&format!("init {arguments}"))?;
         operator.done(&format!("image build --name test --version 1 --fast {PARTS}"))?;
@@ -66,7 +66,7 @@ impl Site {
     /// Runs `config set` with this text.
     pub(super) fn try_set(&self, text: &str) -> anyhow::Result<Output> {
         fs::write(self.operator.path("cluster.toml"), text)?;
-        Ok(self.operator.bare("config set --yes cluster.toml"))
+        Ok(self.operator.run("config set --yes cluster.toml"))
     }
 
     /// The same, if it must succeed.
@@ -94,7 +94,7 @@ impl Site {
     /// Runs `up` on a host without an address, until it boots machines.
     pub(super) fn up(&self, host: Host) -> anyhow::Result<Node> {
         let process = self.operator.up_on(&host)?;
-        let started = host.events().wait_for_name("node-started", PATIENCE)?;
+        let started = host.events().wait_for_name("node-started", TIMEOUT)?;
         let address = started.text("address").context("the node has no number")?.parse()?;
         self.wait_for_peers(0)?;
         Ok(Node { host, process, address })
@@ -105,7 +105,7 @@ impl Site {
         let host = self.host(name)?;
         let lease = dhclient::lease(&host, Class::Ipxe)?;
         let config = NodeConfig { private, ..self.options(&host, &lease.url)? };
-        self.start(Path::new(NEW), host, &config)
+        self.start(Path::new(this_program()), host, &config)
     }
 
     /// Returns the options that the first stage makes of the boot script at `url`.
@@ -167,7 +167,7 @@ pub(super) fn download(host: &Host, url: &str) -> anyhow::Result<String> {
 
 /// Requests the host's boot script from `url` until it loads a kernel.
 pub(super) fn script(host: &Host, url: &str) -> anyhow::Result<String> {
-    eventually("a boot script loads a kernel", || {
+    eventually("a boot script loads a kernel", DEADLINE, || {
         let script = download(host, &format!("{url}?mac={}", host.mac()))?;
         ensure!(script.contains("\nkernel "), "it does not:\n{script}");
         Ok(script)

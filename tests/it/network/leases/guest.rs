@@ -3,13 +3,13 @@
 use std::fs;
 
 use anyhow::{Context, ensure};
-use netlab::{Host, Process, wait_until};
+use netlab::{Host, Process};
 use serde_json::{Value, json};
 
 use super::{ORIGIN, SERVER, World};
-use crate::network::released::operator::get;
-use crate::support::dhcp_lab::PATIENCE;
-use crate::support::site_servers::{kea, kea_leases};
+use testkit::operator::get;
+use testkit::site_servers::{kea, kea_leases};
+use testkit::{TIMEOUT, eventually};
 
 const SAME_SUBNET: &str = "--subnet 172.20.0.0/16 --pool 172.20.8.100-172.20.8.200";
 
@@ -50,7 +50,7 @@ fn a_machine_leaves_the_sites_pool_for_boot_loaders_even_before_it_gets_another_
     let machine = world.network_boot(&world.lab.host("m1", &world.switch)?, true)?;
     assert_eq!(machine.address(), "172.20.7.1");
     let has_left = || (!machine.ip("-4 address").contains("172.20.7.1")).then_some(());
-    wait_until("the machine gives the address up", PATIENCE, has_left)?;
+    eventually("the machine gives the address up", TIMEOUT, has_left)?;
 
     server.kill()?;
     let _server = start(&pools)?;

@@ -6,13 +6,14 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
-use netlab::{Capture, Host, Process, wait_until};
+use netlab::{Capture, Host, Process};
 use serde_json::{Value, json};
 
 use super::{Machine, SERVER, World};
 use crate::repository::manual::block_with;
-use crate::support::dhcp_lab::{Farm, PATIENCE, RETRY, is_probe, mac};
-use crate::support::site_servers::{in_pair, kea, radvd};
+use testkit::link::{Farm, RETRY, is_probe, mac};
+use testkit::site_servers::{in_pair, kea, radvd};
+use testkit::{TIMEOUT, eventually};
 
 const STANDBY: Ipv4Addr = Ipv4Addr::new(172, 20, 0, 3);
 const ROUTER: &str = "172.20.0.254";
@@ -71,7 +72,7 @@ impl Site {
         let one = world.lab.host("m1", &world.switch)?;
         let two = world.lab.host("m2", &world.switch)?;
         let servers = start_servers(&world, &standby, &one)?;
-        servers[0].wait_for_log("HA_LEASE_UPDATES_ENABLED", PATIENCE)?;
+        servers[0].wait_for_log("HA_LEASE_UPDATES_ENABLED", TIMEOUT)?;
         let machines = format!(
             "[node.m1]\nmac = '{}'\naddress = '{RESERVED}'\n[node.m2]\nmac = '{}'\n",
             one.mac(),
@@ -162,7 +163,7 @@ impl Site {
             (output.status.code() == Some(3) && text.contains("wait for the site's DHCP server"))
                 .then_some(())
         };
-        Ok(wait_until("`status` says that machines wait", PATIENCE, says_so)?)
+        Ok(eventually("`status` says that machines wait", TIMEOUT, says_so)?)
     }
 
     /// Checks that both machines have the site's network, and that no node has ever given an address.

@@ -3,15 +3,15 @@
 use super::cluster::{Cluster, address};
 use crate::builds::arm64::{ARM, id_of, make_parts};
 use crate::network::foreign_images::script;
-use crate::network::released::NEW;
-use crate::network::released::operator::get;
+use testkit::operator::get;
+use testkit::this_program;
 
 #[test]
 #[ignore = "soak: forty nodes"]
 fn each_of_forty_nodes_serves_a_later_release_for_arm64_without_the_first_node() -> anyhow::Result<()> {
     let Some(cluster) = Cluster::new("arm64", 40)? else { return Ok(()) };
     let mut cluster = cluster.without_multicast()?;
-    (2..=40).try_for_each(|number| cluster.boot(number, NEW))?;
+    (2..=40).try_for_each(|number| cluster.boot(number, this_program()))?;
     make_parts(&cluster.operator)?;
     cluster.operator.done(&format!("image build --name test {ARM}"))?;
     let release = id_of(&cluster.operator, "test/arm64")?;

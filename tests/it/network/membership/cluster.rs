@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 
-use netlab::{Host, Process, wait_until};
+use netlab::{Host, Process};
 use node::control::{Request, ask_node};
 use serde_json::Value;
 
-use crate::network::released::NEW;
-use crate::network::released::operator::{ORIGIN, Operator, PARTS, each, get, release_for};
-use crate::support::dhcp_lab::{Link, Node, PATIENCE};
+use testkit::link::{Link, Node};
+use testkit::operator::{ORIGIN, Operator, PARTS, each, get, release_for};
+use testkit::{TIMEOUT, eventually, this_program};
 
 const MDNS: u16 = 5353;
 /// Timeout until all agree. Hundreds of nodes share this computer.
@@ -38,7 +38,7 @@ impl Cluster {
     /// Starts the operator's node, and cables the machines up to the number `last`.
     pub(super) fn new(name: &'static str, last: u8) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new(name)? else { return Ok(None) };
-        let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+        let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
         operator.make_parts()?;
         operator.done("init --subnet 10.77.0.0/22 --pool 10.77.1.0-10.77.3.250")?;
         operator.done(&format!("image build --name test --version 1 {PARTS}"))?;
@@ -88,7 +88,7 @@ impl Cluster {
         let node = self.operator.boot(program.as_ref(), host, number, &self.release, false)?;
         self.running.insert(number, node.process);
         // Each boot takes some milliseconds of every node, and they all share this computer.
-        wait_until("the node to start", AGREEMENT, || self.named_by(number))?;
+        eventually("the node to start", AGREEMENT, || self.named_by(number))?;
         Ok(())
     }
 
@@ -103,7 +103,7 @@ impl Cluster {
 
     pub(super) fn status(&self, number: u8) -> anyhow::Result<Value> {
         let state = if number == 1 { "state".into() } else { format!("m{number}.state") };
-        ask_node(&self.operator.path(&state), &Request::Status, Some(PATIENCE))
+        ask_node(&self.operator.path(&state), &Request::Status, Some(TIMEOUT))
     }
 
     /// Returns the machines that `status` on a node shows as online.
@@ -126,13 +126,13 @@ impl Cluster {
         let wrong = |number| Ok::<_, anyhow::Error>(&self.online(number)? ^ &truth);
         for &number in asked {
             let is_right = || wrong(number).is_ok_and(|all| all.is_empty()).then_some(());
-            wait_until(&format!("node {number} to know who runs"), AGREEMENT, is_right).with_context(
+            eventually(&format!("node {number} to know who runs"), AGREEMENT, is_right).with_context(
                 || format!("it is wrong about {:?}; {}", wrong(number), self.running[&number].describe()),
             )?;
         }
         let agreed = Instant::now();
         for &number in asked {
-            let named = wait_until("a boot script", AGREEMENT, || self.named_by(number))?;
+            let named = eventually("a boot script", AGREEMENT, || self.named_by(number))?;
             ensure!(named.is_subset(nodes), "the script of node {number} names {:?}", &named - nodes);
         }
         Ok(agreed)

@@ -1,13 +1,11 @@
 //! Foreign images in a fabric whose nodes are not all peers.
 
 use anyhow::ensure;
-use netlab::wait_until;
 
 use super::cluster::{Cluster, address};
 use crate::network::foreign_images::{add_tool, path_in, script};
-use crate::network::released::NEW;
-use crate::network::released::operator::{each, get};
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::operator::{each, get};
+use testkit::{TIMEOUT, eventually, this_program};
 
 #[test]
 #[ignore = "soak: seventy nodes"]
@@ -18,7 +16,7 @@ fn a_foreign_image_outlasts_its_keepers_and_boots_once_from_any_of_seventy_nodes
     let root = add_tool(&cluster.operator)?;
     std::fs::write(cluster.operator.path("cluster.toml"), format!("node.n7.mac = '{MAC}'"))?;
     cluster.operator.done("config set --yes cluster.toml")?;
-    (2..=70).try_for_each(|number| cluster.boot(number, NEW))?;
+    (2..=70).try_for_each(|number| cluster.boot(number, this_program()))?;
     cluster.operator.done("boot once tool n7")?;
     let mut leaves = 1;
     for _ in 0..6 {
@@ -28,7 +26,7 @@ fn a_foreign_image_outlasts_its_keepers_and_boots_once_from_any_of_seventy_nodes
             each(&status["blobs"]).any(|it| it["size"].as_u64() > Some(5_000_000) && it["held"] == it["size"])
         };
         let keepers = || cluster.running.keys().copied().filter(keeps).collect::<Vec<_>>();
-        leaves = wait_until("two keepers", 2 * PATIENCE, || Some(keepers()).filter(|it| it.len() == 2))?[0];
+        leaves = eventually("two keepers", 2 * TIMEOUT, || Some(keepers()).filter(|it| it.len() == 2))?[0];
     }
     let client = &cluster.hosts[&1];
     let mut last = String::new();

@@ -3,7 +3,8 @@
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use crate::network::storm::harness::{COMMON, DEADLINE, Goal, Listing, Options, Site, Sizes, eventually};
+use testkit::eventually;
+use testkit::site::{COMMON, DEADLINE, Goal, Listing, Options, Site, Sizes};
 
 #[test]
 fn a_rollout_waits_for_a_dead_canary_until_the_operator_skips_it() -> anyhow::Result<()> {
@@ -14,7 +15,7 @@ fn a_rollout_waits_for_a_dead_canary_until_the_operator_skips_it() -> anyhow::Re
     let next = site.home.build(COMMON, Sizes::SMALL)?;
     site.operator_arrives()?;
     site.boot(&names)?;
-    eventually("the operator sees both machines run", || {
+    eventually("the operator sees both machines run", DEADLINE, || {
         let status = site.home.status()?;
         for name in &names {
             let shown = status.machine(site.machines[name].mac).context("one is not listed")?;
@@ -25,7 +26,7 @@ fn a_rollout_waits_for_a_dead_canary_until_the_operator_skips_it() -> anyhow::Re
 
     site.power_off(&["m1"])?;
     site.home.run(&format!("rollout start {next} --yes --restart external"))?;
-    eventually("the rollout needs the operator", || {
+    eventually("the rollout needs the operator", DEADLINE, || {
         let rollouts: Value = serde_json::from_slice(&site.home.run("rollout log --json")?)?;
         let known = &rollouts[0];
         let canary = &known["machines"][0];

@@ -3,7 +3,8 @@
 use anyhow::ensure;
 
 use super::{VISITORS, status, wait_for_recovery, wait_until_it_steps_back};
-use crate::network::storm::harness::{DEADLINE, Goal, Options, Sickness, Site, check_traffic, eventually};
+use testkit::eventually;
+use testkit::site::{DEADLINE, Goal, Options, Sickness, Site, check_traffic};
 
 #[test]
 #[ignore = "soak: measures traffic at rest"]
@@ -30,7 +31,7 @@ fn cloned(lab: &str, sickness: Sickness, rack: usize) -> anyhow::Result<()> {
     if matches!(sickness, Sickness::SameKey) {
         wait_until_it_steps_back(&site, "m1")?;
     }
-    eventually("the other nodes rest", || check_traffic(&site))?;
+    eventually("the other nodes rest", DEADLINE, || check_traffic(&site))?;
     site.visit(rack, VISITORS)?;
     site.heal("m1")?;
     wait_for_recovery(&mut site, "m1")
@@ -46,7 +47,7 @@ fn with_clone(lab: &str, sickness: Sickness, rack: usize) -> anyhow::Result<Opti
     site.boot(&["m1", "other"])?;
     site.make_sick("m1", sickness)?;
     let twins = ["m1", "m1-clone"].map(|name| site.machines[name].mac);
-    eventually("one of the two is named", || {
+    eventually("one of the two is named", DEADLINE, || {
         let status = status(&site)?;
         // A DHCP server may also refuse the address of a second machine with the same hardware address.
         let mut faults = twins.map(|mac| status.faults(mac)).concat();

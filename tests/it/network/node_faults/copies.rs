@@ -3,10 +3,12 @@
 use anyhow::{Context, ensure};
 use netlab::LinkShape;
 
-use crate::network::racks::site::ORIGIN;
-use crate::network::released::operator::each;
-use crate::network::storm::harness::{Goal, Listing, Options, Site, Sizes, Version, eventually};
-use crate::support::parts::run;
+use testkit::eventually;
+use testkit::operator::each;
+use testkit::parts::run;
+use testkit::racks::ORIGIN;
+use testkit::site::DEADLINE;
+use testkit::site::{Goal, Listing, Options, Site, Sizes, Version};
 
 /// A root whose copy takes two seconds.
 const LARGE: Sizes = Sizes::root(4 << 10);
@@ -42,7 +44,9 @@ fn a_machine_finds_a_root_that_none_of_its_neighbours_has() -> anyhow::Result<()
     let (operator, _) = site.home.node().context("the operator is away")?;
     run(operator.command("nft").arg(rules));
     let rare = add_rare(&mut site, LARGE, 0)?;
-    eventually("the neighbour knows the image", || site.machines["m1"].status()?.image(&rare).map(drop))?;
+    eventually("the neighbour knows the image", DEADLINE, || {
+        site.machines["m1"].status()?.image(&rare).map(drop)
+    })?;
 
     site.boot(&["own"])?;
     assert_eq!(holders(&site, &rare), ["own"]);
@@ -58,13 +62,13 @@ fn a_machine_finds_a_root_that_none_of_its_neighbours_has() -> anyhow::Result<()
 fn keepers_delete_their_copies_only_when_two_new_keepers_have_the_root() -> anyhow::Result<()> {
     let Some(mut site) = Site::running("new-keepers", &Options::default(), 2)? else { return Ok(()) };
     let rare = add_rare(&mut site, LARGE, 0)?;
-    eventually("both machines keep the root", || {
+    eventually("both machines keep the root", DEADLINE, || {
         ensure!(holders(&site, &rare) == ["m1", "m2"], "they do not");
         Ok(())
     })?;
     site.home.stop()?;
     let wait_for_holders = |site: &Site, expected: &[&str]| {
-        let found = eventually(&format!("{expected:?} have the root"), || {
+        let found = eventually(&format!("{expected:?} have the root"), DEADLINE, || {
             // The old keepers are read first, so a copy that moves meanwhile is counted.
             let found = holders(site, &rare);
             // Waiting does not mend a loss.
@@ -93,7 +97,7 @@ fn status_counts_only_whole_copies() -> anyhow::Result<()> {
     site.home.node().context("no node")?.0.port().shape(LinkShape::rate(150_000))?;
     let rare = add_rare(&mut site, Sizes { kernel: 1, root: 5 << 10 }, 0)?;
     let wait_for = |site: &Site, copies: u64, only_operator: bool| {
-        eventually(&format!("status counts {copies} copies"), || {
+        eventually(&format!("status counts {copies} copies"), DEADLINE, || {
             let status = site.machines["m1"].status()?;
             let image = status.image(&rare)?;
             ensure!(image["copies"] == copies && image["only_operator"] == only_operator, "it shows {image}");
@@ -107,7 +111,7 @@ fn status_counts_only_whole_copies() -> anyhow::Result<()> {
     ensure!(site.holders(&rare).is_empty());
 
     site.operator_arrives()?;
-    eventually("status counts the copies of machines", || {
+    eventually("status counts the copies of machines", DEADLINE, || {
         let holders = site.holders(&rare).len() as u64;
         let status = site.machines["m1"].status()?;
         let image = status.image(&rare)?;
@@ -125,7 +129,7 @@ fn an_installer_keeps_its_files_when_the_next_version_is_released() -> anyhow::R
     site.home.listed.extend(names.iter().map(|name| (name.clone(), Listing::of("installer"))));
     site.home.configure()?;
     let wait_for = |site: &Site, version: &Version| {
-        eventually(&format!("the machines know {version}"), || {
+        eventually(&format!("the machines know {version}"), DEADLINE, || {
             ["m1", "m2"].iter().try_for_each(|name| site.machines[*name].status()?.image(version).map(drop))
         })
     };
@@ -160,7 +164,7 @@ fn an_installer_that_has_not_used_dhcp_keeps_its_files_too() -> anyhow::Result<(
     let node = site.machines["m1"].address().context("m1 has no address")?;
     let script = format!("http://{node}/boot.ipxe?mac={}&arch=x86_64", site.machines["n"].mac);
     let mut answers = String::new();
-    eventually("the node serves the installer", || {
+    eventually("the node serves the installer", DEADLINE, || {
         let script = String::from_utf8(site.home.get(&script)?)?;
         let url =
             script.split_whitespace().find(|word| word.starts_with("http://") && word.ends_with("/answers"));
@@ -174,7 +178,7 @@ fn an_installer_that_has_not_used_dhcp_keeps_its_files_too() -> anyhow::Result<(
     for _ in 0..2 {
         let next = site.home.add_foreign("installer", 32)?;
         site.home.release(&next)?;
-        eventually("the node knows the next version", || {
+        eventually("the node knows the next version", DEADLINE, || {
             site.machines["m1"].status()?.image(&next).map(drop)
         })?;
     }

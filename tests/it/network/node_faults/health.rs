@@ -5,7 +5,9 @@ use std::fs;
 use anyhow::ensure;
 
 use super::wait_for_faults;
-use crate::network::storm::harness::{Options, Site, eventually};
+use testkit::eventually;
+use testkit::site::DEADLINE;
+use testkit::site::{Options, Site};
 
 /// The check counts its runs in the file `runs`, and fails until there is a file `cured`.
 const CONFIGURATION: &str = r#"
@@ -28,7 +30,7 @@ fn a_failed_health_check_needs_a_person_until_it_passes() -> anyhow::Result<()> 
     site.home.run(&format!("config set --yes {}", configuration.display()))?;
     wait_for_faults(&site, "m1", &["health-check"])?;
 
-    eventually("the check has run again", || {
+    eventually("the check has run again", DEADLINE, || {
         ensure!(fs::read(directory.join("runs"))?.len() > 1, "it has run once");
         Ok(())
     })?;

@@ -5,9 +5,11 @@ use std::fs;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use crate::network::racks::site::ORIGIN;
-use crate::network::released::operator::each;
-use crate::network::storm::harness::{Goal, Listing, Options, Site, eventually};
+use testkit::eventually;
+use testkit::operator::each;
+use testkit::racks::ORIGIN;
+use testkit::site::DEADLINE;
+use testkit::site::{Goal, Listing, Options, Site};
 
 /// Makes a site whose machines `ended` and `stays` are marked as off. `ended` and `other` can be powered on.
 fn marked(lab: &str) -> anyhow::Result<Option<Site>> {
@@ -25,7 +27,7 @@ fn marked(lab: &str) -> anyhow::Result<Option<Site>> {
 
 /// Waits until the node of a machine, or the operator's, shows exactly these machines as marked.
 fn wait_for_marks(site: &Site, asked: Option<&str>, expected: &[&str]) -> anyhow::Result<()> {
-    eventually(&format!("{asked:?} shows marks for {expected:?}"), || {
+    eventually(&format!("{asked:?} shows marks for {expected:?}"), DEADLINE, || {
         let (host, _) = site.home.node().context("the operator is away")?;
         let address = match asked {
             Some(name) => site.machines[name].address().context("it has no address")?,
@@ -47,7 +49,7 @@ fn a_power_failure_keeps_the_marks_that_have_not_ended_and_no_others() -> anyhow
     let Some(mut site) = marked("marks")? else { return Ok(()) };
     site.boot(&["ended"])?;
     let file = site.home.store().join("marks.json");
-    eventually("the operator's node has saved the end", || {
+    eventually("the operator's node has saved the end", DEADLINE, || {
         ensure!(fs::read_to_string(&file)?.contains(r#""ended":{"ended""#), "it has not");
         Ok(())
     })?;
@@ -66,7 +68,7 @@ fn a_power_failure_keeps_the_marks_that_have_not_ended_and_no_others() -> anyhow
 fn a_mark_that_has_ended_in_the_absence_of_the_operator_does_not_return() -> anyhow::Result<()> {
     let Some(mut site) = marked("unwatched")? else { return Ok(()) };
     site.boot(&["other"])?;
-    eventually("the operator's node knows where to return", || {
+    eventually("the operator's node knows where to return", DEADLINE, || {
         Ok(fs::metadata(site.home.store().join("peers.json"))?)
     })?;
     site.home.stop()?;

@@ -3,9 +3,9 @@
 use anyhow::ensure;
 
 use super::{VISITORS, status, wait_for_faults, wait_for_recovery, wait_until_it_steps_back};
-use crate::network::storm::harness::{
-    COMMON, Goal, Listing, Machine, Options, Sickness, Site, Sizes, eventually,
-};
+use testkit::eventually;
+use testkit::site::DEADLINE;
+use testkit::site::{COMMON, Goal, Listing, Machine, Options, Sickness, Site, Sizes};
 
 #[test]
 fn a_node_whose_port_80_is_taken_answers_no_machine() -> anyhow::Result<()> {
@@ -44,7 +44,7 @@ fn a_slow_node_is_named_and_is_no_first_source() -> anyhow::Result<()> {
         anyhow::Ok(site.machines[&name].progress().source)
     };
     let mac = site.machines["m1"].mac;
-    eventually("the node is named", || {
+    eventually("the node is named", DEADLINE, || {
         boot_one(&mut site)?;
         ensure!(status(&site)?.faults(mac) == ["slow"], "it is not");
         Ok(())
@@ -67,7 +67,7 @@ fn a_revoked_node_boots_no_machine_until_it_is_admitted_again() -> anyhow::Resul
     site.home.configure()?;
     let ordered = &names[..VISITORS / 2];
     site.home.order(ordered, "installer")?;
-    let keeper = eventually("a machine keeps the installer", || {
+    let keeper = eventually("a machine keeps the installer", DEADLINE, || {
         let holders = site.holders(&installer);
         ensure!(!holders.is_empty(), "none does");
         Ok(holders[0].name.clone())
@@ -80,7 +80,7 @@ fn a_revoked_node_boots_no_machine_until_it_is_admitted_again() -> anyhow::Resul
     let next = site.home.build(COMMON, Sizes::SMALL)?;
     site.home.release(&next)?;
     for name in site.names(Machine::is_healthy) {
-        eventually("a member has the next version", || {
+        eventually("a member has the next version", DEADLINE, || {
             site.machines[&name].status()?.image(&next).map(drop)
         })?;
     }
@@ -96,7 +96,7 @@ fn a_cable_to_another_fabric_is_named_and_ends_no_dhcp() -> anyhow::Result<()> {
     let Some(mut site) = Site::running("two-fabrics", &Options::default(), 3)? else { return Ok(()) };
     site.join_other_fabric()?;
     let wait_until_shown = |site: &Site, is_shown: bool| {
-        eventually(&format!("it is {is_shown} that status names another fabric"), || {
+        eventually(&format!("it is {is_shown} that status names another fabric"), DEADLINE, || {
             ensure!(status(site)?.shows("other-fabric") == is_shown, "it is not");
             Ok(())
         })

@@ -3,14 +3,14 @@
 use std::net::{Ipv4Addr, TcpListener};
 
 use anyhow::{Context, ensure};
-use netlab::wait_until;
 
 use crate::network::page::explain::IPXE;
-use crate::network::racks::site::ORIGIN;
-use crate::network::released::NEW;
-use crate::network::released::operator::Operator;
-use crate::network::storm::harness::{Goal, Options, Site, eventually};
-use crate::support::dhcp_lab::{CLIENTS, Farm, Link, PATIENCE, RETRY, put_image};
+use testkit::link::{CLIENTS, Farm, Link, RETRY, put_image};
+use testkit::operator::Operator;
+use testkit::racks::ORIGIN;
+use testkit::site::DEADLINE;
+use testkit::site::{Goal, Options, Site};
+use testkit::{TIMEOUT, eventually, this_program};
 
 const PORT: u16 = 7780;
 
@@ -44,22 +44,24 @@ fn machines_boot_while_the_port_changes() -> anyhow::Result<()> {
     set_port(&mut site, Some(PORT))?;
     for name in &booting {
         let machine = &site.machines[name];
-        eventually("a machine has booted", || machine.check_booted())?;
+        eventually("a machine has booted", DEADLINE, || machine.check_booted())?;
         ensure!(machine.progress().failures == 0, "{}", machine.describe());
-        eventually("it has the new port", || serves(&site, machine.address().context("no address")?, PORT))?;
+        eventually("it has the new port", DEADLINE, || {
+            serves(&site, machine.address().context("no address")?, PORT)
+        })?;
     }
     for address in [ORIGIN, free] {
-        eventually("a node has the new port", || serves(&site, address, PORT))?;
+        eventually("a node has the new port", DEADLINE, || serves(&site, address, PORT))?;
         serves(&site, address, 80)?;
     }
     serves(&site, taken, 80)?;
     drop(other_server);
-    eventually("the last node has the new port", || serves(&site, taken, PORT))?;
+    eventually("the last node has the new port", DEADLINE, || serves(&site, taken, PORT))?;
     boots_with(&mut site, "new", PORT)?;
 
     set_port(&mut site, None)?;
     let address = site.machines["new"].address().context("no address")?;
-    eventually("a node returns to port 80", || serves(&site, address, 80))?;
+    eventually("a node returns to port 80", DEADLINE, || serves(&site, address, 80))?;
 
     for (port, why) in [(7744, "swarm"), (22, "ssh"), (0, "not a port")] {
         let refusal = set_port(&mut site, Some(port)).err().context("it was accepted")?.to_string();
@@ -71,7 +73,7 @@ fn machines_boot_while_the_port_changes() -> anyhow::Result<()> {
 #[test]
 fn a_fabric_that_begins_on_another_port_leaves_port_80_alone() -> anyhow::Result<()> {
     let Some(link) = Link::new("init-port")? else { return Ok(()) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     let refusal = operator.done("init --http-port 7744").err().context("it was accepted")?.to_string();
     ensure!(refusal.contains("swarm"), "{refusal}");
     operator.done(&format!("init --http-port {PORT}"))?;
@@ -85,7 +87,7 @@ fn a_fabric_that_begins_on_another_port_leaves_port_80_alone() -> anyhow::Result
         farm.send(1, 1, Ipv4Addr::UNSPECIFIED, IPXE).unwrap();
         farm.within(RETRY / 2).map(|offer| offer.file).find(|file| !file.is_empty())
     };
-    let url = wait_until("an offer with a script", PATIENCE, offered)?;
+    let url = eventually("an offer with a script", TIMEOUT, offered)?;
     ensure!(url.starts_with(&format!("http://10.77.0.1:{PORT}/")), "{url}");
     host.run_in(|| std::net::TcpStream::connect(("10.77.0.1", PORT)))??;
     Ok(())

@@ -3,14 +3,16 @@
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use crate::network::storm::harness::{Options, Site, eventually};
+use testkit::eventually;
+use testkit::site::DEADLINE;
+use testkit::site::{Options, Site};
 
 /// Waits until the node of `asked` knows when `m2` has booted, and returns its note about that machine.
 fn note(site: &Site, asked: &str) -> anyhow::Result<Value> {
     let machine = &site.machines[asked];
     let address = machine.address().context("it has no address")?;
     let url = format!("http://{address}/fleet.json?machine={}", site.machines["m2"].mac);
-    eventually(&format!("{asked} knows when m2 has booted"), || {
+    eventually(&format!("{asked} knows when m2 has booted"), DEADLINE, || {
         let explained: Value = serde_json::from_slice(&machine.get(&url)?)?;
         ensure!(explained["machine"]["booted"].is_i64(), "it shows {explained}");
         Ok(explained["machine"]["note"].clone())
@@ -30,7 +32,7 @@ fn a_machine_that_reboots_again_and_again_is_named() -> anyhow::Result<()> {
         reboots += 1;
     }
     ensure!(reboots >= 3, "it is named after {reboots} reboots");
-    eventually("another node names it", || {
+    eventually("another node names it", DEADLINE, || {
         ensure!(note(&site, "m1")? == NOTE, "it does not");
         Ok(())
     })?;

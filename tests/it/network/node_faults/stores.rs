@@ -3,7 +3,9 @@
 use anyhow::ensure;
 
 use super::{VISITORS, status, wait_for_faults, wait_for_recovery, wait_until_it_steps_back};
-use crate::network::storm::harness::{COMMON, Goal, Options, Sickness, Site, Sizes, eventually};
+use testkit::eventually;
+use testkit::site::DEADLINE;
+use testkit::site::{COMMON, Goal, Options, Sickness, Site, Sizes};
 
 #[test]
 fn a_node_with_a_full_store_holds_no_machine_back() -> anyhow::Result<()> {
@@ -39,7 +41,7 @@ fn two_damaged_roots_boot_a_machine_and_are_repaired() -> anyhow::Result<()> {
 
     // The machine has asked for some of the twelve damaged chunks, but perhaps at only one of the nodes.
     let version = site.home.released(COMMON);
-    eventually("a node has repaired its root, and is named", || {
+    eventually("a node has repaired its root, and is named", DEADLINE, || {
         let status = status(&site)?;
         let holders = site.holders(&version);
         ensure!(holders.len() > 1, "both roots are damaged");
@@ -53,7 +55,7 @@ fn a_node_that_finds_one_root_damaged_stops_claiming_its_other_damaged_roots() -
     let Some(mut site) = Site::running("all-damaged", &Options::default(), 1)? else { return Ok(()) };
     let rare = super::copies::add_rare(&mut site, Sizes::SMALL, 0)?;
     let wait_for_copies = |site: &Site, count: usize| {
-        eventually(&format!("status counts {count} copies"), || {
+        eventually(&format!("status counts {count} copies"), DEADLINE, || {
             let status = site.machines["m1"].status()?;
             ensure!(status.image(&rare)?["copies"] == count, "it shows {}", status.image(&rare)?);
             Ok(())

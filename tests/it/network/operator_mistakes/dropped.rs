@@ -4,16 +4,15 @@ use std::fmt::Write;
 use std::fs;
 
 use anyhow::{Context, ensure};
-use netlab::wait_until;
 use serde_json::Value;
 
 use super::office::SET;
 use super::site::operator_of;
 use super::{NEEDS_PERSON, refused_for_losing, wait_for_check, wait_until_running, warns_of};
-use crate::network::racks::site::ORIGIN;
-use crate::network::released::operator::each;
-use crate::network::storm::harness::{Goal, Options, Site};
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::operator::each;
+use testkit::racks::ORIGIN;
+use testkit::site::{Goal, Options, Site};
+use testkit::{TIMEOUT, eventually};
 
 /// Writes the file that [`SET`] reads, with the first `count` machines.
 fn write_list(site: &Site, count: usize) -> anyhow::Result<()> {
@@ -28,7 +27,7 @@ fn write_list(site: &Site, count: usize) -> anyhow::Result<()> {
 fn wait_for_metric(site: &Site, count: usize) -> anyhow::Result<()> {
     let wanted = format!("bootfabric_unbootable_machines {count}");
     let metrics = || String::from_utf8(site.home.get(&format!("http://{ORIGIN}/metrics")).ok()?).ok();
-    wait_until(&wanted, PATIENCE, || metrics().filter(|text| text.lines().any(|line| line == wanted)))
+    eventually(&wanted, TIMEOUT, || metrics().filter(|text| text.lines().any(|line| line == wanted)))
         .map(drop)
         .with_context(|| metrics().unwrap_or_default())
 }
@@ -46,7 +45,7 @@ fn check_reported(site: &Site) -> anyhow::Result<()> {
     let section = text.split("\n\n").find(|section| section.starts_with("after a power failure"));
     ensure!(section.is_some_and(|section| section.contains("m3")), "{text}");
     for (machine, code) in [("m1", 0), ("m3", NEEDS_PERSON)] {
-        let output = operator.bare(&format!("status --check {machine}"));
+        let output = operator.run(&format!("status --check {machine}"));
         ensure!(output.status.code() == Some(code), "{machine}: {output:?}");
     }
     wait_for_metric(site, 1)?;

@@ -10,12 +10,12 @@ use linux::mac::Mac;
 use machine::identity::{client, save};
 use model::identity::claim::Answer;
 use model::identity::{Identity, KeySource};
-use netlab::{Host, wait_until};
+use netlab::Host;
 
 use super::office::{FIRST, Office, SET};
 use super::{refused_for_losing, wait_until_running};
-use crate::network::released::operator::{ORIGIN, each, release_for};
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::operator::{ORIGIN, each, release_for};
+use testkit::{TIMEOUT, eventually};
 
 const ADMIT: &str = "admit = 'listed'\n";
 const NAMES: [&str; 3] = ["m1", "m2", "m3"];
@@ -41,7 +41,7 @@ fn claim_key(office: &Office, place: u8, host: &Host) -> anyhow::Result<NodeKey>
     let peers = [SocketAddr::from((ORIGIN, 80))];
     let mac = Mac(host.mac().0);
     let uuid = uuid_of(place).parse().ok();
-    let key = wait_until("a key from the list", PATIENCE, || {
+    let key = eventually("a key from the list", TIMEOUT, || {
         match host.run_in(|| client::claim(&peers, config.trust_root, mac, uuid)).ok()?? {
             Answer::Key(key) => Some(key),
             _ => None,

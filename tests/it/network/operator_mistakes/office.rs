@@ -5,8 +5,8 @@ use std::fs;
 use netlab::Host;
 
 use super::{program, wait_until_running};
-use crate::network::released::operator::{ORIGIN, Operator, PARTS, release_for};
-use crate::support::dhcp_lab::{Link, Node};
+use testkit::link::{Link, Node};
+use testkit::operator::{ORIGIN, Operator, PARTS, release_for};
 
 /// How a job with a key sets the configuration.
 pub(super) const SET: &str = "config set cluster.toml --yes --no-undo";

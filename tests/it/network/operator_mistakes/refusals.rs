@@ -5,10 +5,10 @@ use std::io::{Read, Write};
 use std::process::Command;
 
 use anyhow::ensure;
+use testkit::operator::Operator;
 
 use super::office::{Office, SET};
 use super::{NEEDS_PERSON, refused_as_harm, wait_for_check};
-use crate::network::released::operator::Operator;
 
 const QUESTION: &str = "[y/N]";
 

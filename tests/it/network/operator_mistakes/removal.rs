@@ -9,10 +9,11 @@ use super::site::{
     MACHINE, boots, operator_of, power_fails, running, take_turn, update, wait_for_step, with_machine,
 };
 use super::{wait_until_running, warns_of};
-use crate::network::released::operator::each;
-use crate::network::storm::harness::{COMMON, Colleague, Goal, Listing, Sizes, eventually};
-use crate::support::dhcp_lab::PATIENCE;
-use crate::support::first_stage::with_line;
+use testkit::first_stage::with_line;
+use testkit::operator::each;
+use testkit::site::DEADLINE;
+use testkit::site::{COMMON, Colleague, Goal, Listing, Sizes};
+use testkit::{TIMEOUT, eventually};
 
 #[test]
 fn the_cluster_starts_after_the_old_version_of_a_rollout_is_removed() -> anyhow::Result<()> {
@@ -31,7 +32,7 @@ fn a_colleagues_removal_does_not_defeat_the_way_back() -> anyhow::Result<()> {
     let operator = operator_of(&site)?;
     let first = site.home.released(COMMON);
     update(&mut site)?;
-    eventually("the operator's node has saved its peers", || {
+    eventually("the operator's node has saved its peers", DEADLINE, || {
         Ok(fs::metadata(site.home.store().join("peers.json"))?)
     })?;
     let mut colleague = Colleague::copy(&site, "bob")?;
@@ -59,7 +60,7 @@ fn a_version_is_not_removed_while_a_machine_boots_it() -> anyhow::Result<()> {
     })?;
 
     operator.done("image release node@1")?;
-    let output = operator.bare("image rm node@2");
+    let output = operator.run("image rm node@2");
     let messages = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.code() == Some(1), "`image rm` is not refused ({}): {messages}", output.status);
     ensure!(messages.contains(MACHINE) && messages.contains("--force"), "{messages}");
@@ -70,6 +71,6 @@ fn a_version_is_not_removed_while_a_machine_boots_it() -> anyhow::Result<()> {
     let config = NodeConfig { mac: machine.mac.to_string(), ..operator.config_of(host)? };
     operator.start_agent(&operator.program, host, &with_line(config, &machine.progress().line))?;
     let has_root = |event: &netlab::Event| event.is("blob-complete") && event.text("role") == Some("root");
-    host.events().wait_for("its root", PATIENCE, has_root)?;
+    host.events().wait_for("its root", TIMEOUT, has_root)?;
     wait_until_running(&operator, 1)
 }

@@ -4,8 +4,8 @@ use anyhow::ensure;
 use serde_json::json;
 
 use super::site::{boots, list, operator_of, power_fails, running, update, with_machine};
-use crate::network::released::operator::each;
-use crate::network::storm::harness::{COMMON, Goal, Listing, Sizes};
+use testkit::operator::each;
+use testkit::site::{COMMON, Goal, Listing, Sizes};
 
 #[test]
 fn the_first_version_retires_after_two_rollouts_although_it_is_released() -> anyhow::Result<()> {

@@ -3,8 +3,10 @@
 use anyhow::{Context, ensure};
 
 use super::{program, wait_until_running};
-use crate::network::released::operator::Operator;
-use crate::network::storm::harness::{COMMON, Goal, Listing, Options, Site, Sizes, Version, eventually};
+use testkit::eventually;
+use testkit::operator::Operator;
+use testkit::site::DEADLINE;
+use testkit::site::{COMMON, Goal, Listing, Options, Site, Sizes, Version};
 
 /// The machine of [`with_machine`].
 pub(super) const MACHINE: &str = "m1";
@@ -66,14 +68,14 @@ pub(super) fn wait_for_step(site: &Site, version: &Version, state: &str) -> anyh
 
 /// Powers the [`MACHINE`] on as soon as the operator's node gives it `version`, and checks that it boots this one.
 pub(super) fn boots(site: &mut Site, version: &Version) -> anyhow::Result<()> {
-    eventually(&format!("the boot script has {version}"), || {
+    eventually(&format!("the boot script has {version}"), DEADLINE, || {
         let scripted = site.home.scripted(MACHINE)?;
         ensure!(scripted == version, "it has {scripted}");
         Ok(())
     })?;
     site.power_on(&[MACHINE])?;
     let machine = &site.machines[MACHINE];
-    eventually("the machine has booted", || machine.check_booted())?;
+    eventually("the machine has booted", DEADLINE, || machine.check_booted())?;
     ensure!(machine.version().as_ref() == Some(version), "not {version}:\n{}", machine.describe());
     Ok(())
 }

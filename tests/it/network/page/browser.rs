@@ -9,10 +9,9 @@ use std::sync::mpsc::{Receiver, channel};
 
 use anyhow::{Context, ensure};
 use base64::Engine as _;
-use netlab::{Host, wait_until};
+use netlab::Host;
 use serde_json::{Value, json};
-
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::{TIMEOUT, eventually};
 
 /// Functions that tests call in the page.
 const PROBES: &str = include_str!("../../../page/probes.js");
@@ -67,7 +66,7 @@ impl Browser {
         loop {
             let log = || std::fs::read_to_string(self.home.path().join("log")).unwrap_or_default();
             let mut message =
-                self.messages.recv_timeout(PATIENCE).with_context(|| format!("{method}: {}", log()))?;
+                self.messages.recv_timeout(TIMEOUT).with_context(|| format!("{method}: {}", log()))?;
             if message["id"] == self.last_id {
                 ensure!(message["error"].is_null(), "{request}: {message}");
                 return Ok(message["result"].take());
@@ -86,7 +85,7 @@ impl Browser {
 
     pub(super) fn open(&mut self, url: &str) -> anyhow::Result<()> {
         // Chromium ends its requests when a new interface gets its IPv6 address.
-        let loaded = wait_until("the page to load", PATIENCE, || {
+        let loaded = eventually("the page to load", TIMEOUT, || {
             self.call("Page.navigate", json!({ "url": url }))
                 .ok()
                 .filter(|result| result["errorText"].is_null())
@@ -105,7 +104,7 @@ impl Browser {
     /// Waits until an expression is true.
     pub(super) fn until(&mut self, expression: &str) -> anyhow::Result<()> {
         let found =
-            wait_until(expression, PATIENCE, || self.value(expression).ok().filter(|value| *value == true));
+            eventually(expression, TIMEOUT, || self.value(expression).ok().filter(|value| *value == true));
         found.map(drop).with_context(|| {
             let shown = self.value("document.body.innerText.slice(0, 3000)");
             format!("{:?} {shown:?}", self.errors())
@@ -162,7 +161,7 @@ impl Drop for Browser {
     fn drop(&mut self) {
         // Chromium ends with all its processes when its pipe closes.
         drop(self.process.stdin.take());
-        if wait_until("Chromium to end", PATIENCE, || self.process.try_wait().ok().flatten()).is_err() {
+        if eventually("Chromium to end", TIMEOUT, || self.process.try_wait().ok().flatten()).is_err() {
             let _ = self.process.kill();
             let _ = self.process.wait();
         }

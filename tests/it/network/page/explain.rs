@@ -4,14 +4,16 @@ use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
+use netlab::Host;
 use netlab::pcap::DhcpKind;
-use netlab::{Host, wait_until};
 use serde_json::Value;
 
 use super::{get_with, printed, prints};
-use crate::cluster::assets::RootKind;
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster};
-use crate::support::dhcp_lab::*;
+use testkit::TIMEOUT;
+use testkit::cluster::assets::RootKind;
+use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster};
+use testkit::link::*;
+use testkit::{eventually, this_program};
 
 /// The options of iPXE on a BIOS: vendor class, architecture, user class, and that it can use HTTP.
 pub(crate) const IPXE: &[u8] =
@@ -19,7 +21,7 @@ pub(crate) const IPXE: &[u8] =
 
 /// Lets client `n` ask for an address. It takes the offer only if it `requests`.
 fn dhcp(farm: &Farm, n: u8, options: &[u8], requests: bool) -> anyhow::Result<Offer> {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     farm.send(n, 1, Ipv4Addr::UNSPECIFIED, options)?;
     loop {
         let message = farm.next(end).context("no answer")?;
@@ -54,7 +56,7 @@ fn every_node_explains_where_a_machine_has_stopped() -> anyhow::Result<()> {
     std::fs::write(files.join("snponly.efi"), "a loader")?;
     let more = ["--peer", "10.77.0.1", "--files", files.to_str().context("a path")?];
     let nodes = [link.start("node1", 1, &home, &more)?, link.start("node2", 2, &home, &more)?];
-    wait_until("the nodes know each other", PATIENCE, || {
+    eventually("the nodes know each other", TIMEOUT, || {
         nodes.iter().all(|node| responders(node).is_ok_and(|count| count == 1)).then_some(())
     })?;
     let release = status(&nodes[0])?["release"]["id"].as_str().context("no release")?.to_owned();
@@ -106,14 +108,14 @@ fn every_node_explains_where_a_machine_has_stopped() -> anyhow::Result<()> {
 #[test]
 #[ignore = "soak: boots a virtual machine"]
 fn a_real_machine_is_followed_through_its_boot_and_names_its_sources() -> anyhow::Result<()> {
-    let program = env!("CARGO_BIN_EXE_bootfabric").as_ref();
+    let program = this_program().as_ref();
     let Some(cluster) = Cluster::in_test(program, "followed", RootKind::Busybox, Boot::Bios)? else {
         return Ok(());
     };
     let origin = cluster.start_host("origin", cluster.make_home("origin")?, &[])?;
     let _machine = cluster.power_on_with("a", Some(netlab::Mac([0x52, 0x54, 0, 0, 0, 0x0a])), 800)?;
     let mut gaps = Vec::new();
-    let explained = wait_until("the machine runs", BOOT_DEADLINE, || {
+    let explained = eventually("the machine runs", BOOT_DEADLINE, || {
         let target = "/fleet.json?machine=52:54:00:00:00:0a";
         let explained = get_with(&origin.host, (origin.node.address, 80), target, None).ok()?.json().ok()?;
         let now = format!("{} {}", explained["machine"]["state"], explained["gap"]).replace('"', "");

@@ -1,10 +1,10 @@
 //! The page of real nodes in a real browser.
 
 use anyhow::ensure;
+use testkit::link::*;
 
 use super::browser::Browser;
 use super::explain::boot;
-use crate::support::dhcp_lab::*;
 
 /// A reason for a failure that would run if it were markup.
 const HOSTILE: &str = "<img src=x onerror=\"document.title='hacked'\">";

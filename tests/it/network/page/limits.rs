@@ -9,8 +9,10 @@ use anyhow::{Context, ensure};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::{Answer, Running, command, get, get_with, send};
-use crate::support::dhcp_lab::*;
-use crate::support::parts::{User, done, refused, run};
+use testkit::TIMEOUT;
+use testkit::eventually;
+use testkit::link::*;
+use testkit::parts::{User, done, refused, run};
 
 #[test]
 fn foreign_and_malformed_requests_are_refused_and_a_thousand_pages_leave_room_for_firmware()
@@ -117,7 +119,7 @@ fn a_user_opens_the_page_of_a_lab() -> anyhow::Result<()> {
     let fleet = || Answer::read(send(at, &format!("{secret}fleet.json"), None)?);
     ensure!(fleet()?.json()?["overview"]["fabric"] == "rehearsal");
     done(&user.run(&["lab", "power", "off", "origin"]));
-    netlab::wait_until("the node is gone", PATIENCE, || fleet().ok().filter(|answer| answer.status == 503))?;
+    eventually("the node is gone", TIMEOUT, || fleet().ok().filter(|answer| answer.status == 503))?;
     ensure!(refused(&user.run(&["lab", "page", "--no-open"])).contains("none is running"));
     Ok(())
 }

@@ -13,10 +13,10 @@ use node::control::fleet::{LiveFleet, Observer};
 use node::control::page::local::LocalPage;
 use rollout::status::{RolloutMachine, RolloutStatus};
 use rollout::{Rollout, State as Step};
+use testkit::link::Link;
 use tokio::runtime::Runtime;
 
 use super::browser::Browser;
-use crate::support::dhcp_lab::Link;
 
 #[derive(Clone)]
 struct Simulated(Arc<Mutex<Facts>>);

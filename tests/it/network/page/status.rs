@@ -4,13 +4,12 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use netlab::wait_until;
 use serde_json::Value;
 
 use super::{Running, command, get, get_with, printed, prints};
 use crate::network::rollout::Cluster;
-use crate::support::dhcp_lab::PATIENCE;
-use crate::support::parts::done;
+use testkit::parts::done;
+use testkit::{TIMEOUT, eventually};
 
 const RULES: &str = include_str!("../../../../docs/guide/alerts.yml");
 
@@ -84,7 +83,7 @@ fn status_route_and_metrics_follow_the_machines() -> anyhow::Result<()> {
     ensure!(first["full"] == true && first["machines"].as_array().map(Vec::len) == Some(4), "{first}");
     machines[1].agent.kill()?;
     let mut cursor = first["cursor"].clone();
-    let changes = wait_until("the change arrives", PATIENCE, || {
+    let changes = eventually("the change arrives", TIMEOUT, || {
         let target = format!("/fleet.json?wait=5&since={}", cursor.as_str()?);
         let changes = get(client, origin, &target).ok()?.json().ok()?;
         cursor = changes["cursor"].clone();

@@ -11,16 +11,17 @@ use netlab::Host;
 
 use super::key_of;
 use crate::network::configuration::operator::{self as offline, N1, has};
-use crate::network::released::NEW;
-use crate::network::released::operator::{ORIGIN, Operator, each, release_for};
 use crate::repository::manual::block_with;
-use crate::support::dhcp_lab::{Link, Node, PATIENCE, put_image};
+use testkit::link::{Link, Node, put_image};
+use testkit::operator::{ORIGIN, Operator, each, release_for};
+use testkit::{TIMEOUT, this_program};
 
 const KEYTAB: &str = "the keytab of n1";
 
 /// Boots a machine with a new key, and admits it. Also returns the messages of that command.
 fn join(operator: &Operator, origin: &Node, host: &Host, number: u8) -> anyhow::Result<(Node, String)> {
-    let node = operator.boot(NEW.as_ref(), host, number, &release_for(&origin.host, ORIGIN)?, true)?;
+    let node =
+        operator.boot(this_program().as_ref(), host, number, &release_for(&origin.host, ORIGIN)?, true)?;
     operator.wait("member ls", |all| each(&all["waiting"]).any(|it| it["name"] == host.name()))?;
     let messages = operator.done(&format!("member admit {} --replace", host.name()))?;
     let is_known = |it: &serde_json::Value| it["name"] == host.name() && it["identity"]["mac"].is_string();
@@ -38,7 +39,7 @@ fn stored_keytabs(store: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
 #[test]
 fn only_the_named_machine_reads_its_secret_and_an_admission_gives_it_to_a_new_key() -> anyhow::Result<()> {
     let Some(link) = Link::new("encrypted")? else { return Ok(()) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     operator.done("init --private")?;
     put_image(&operator.path("home"))?;
     let origin = operator.up(&link, "origin", 1)?;
@@ -75,7 +76,7 @@ fn only_the_named_machine_reads_its_secret_and_an_admission_gives_it_to_a_new_ke
     ensure!(reads(key_of(&operator.path("n1.state"))?) && !reads(key_of(&operator.path("n2.state"))?));
 
     n1.process.terminate()?;
-    n1.process.wait(PATIENCE)?;
+    n1.process.wait(TIMEOUT)?;
     for part in ["state", "store", "etc"] {
         fs::remove_dir_all(operator.path(&format!("n1.{part}")))?;
     }
@@ -94,7 +95,7 @@ fn only_the_named_machine_reads_its_secret_and_an_admission_gives_it_to_a_new_ke
     fs::write(operator.path("copy/cluster.toml"), text.replace("text = '2'", "text = '3'"))?;
     operator.done("config set --yes copy --waves --no-wait")?;
     n1.process.terminate()?;
-    n1.process.wait(PATIENCE)?;
+    n1.process.wait(TIMEOUT)?;
     for part in ["state", "store", "etc"] {
         fs::remove_dir_all(operator.path(&format!("n1.{part}")))?;
     }

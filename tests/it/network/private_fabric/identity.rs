@@ -9,12 +9,13 @@ use linux::mac::Mac;
 use machine::identity::{client, save};
 use model::identity::claim::Answer;
 use model::identity::{Identity, KeySource};
-use netlab::{Host, Process, wait_until};
+use netlab::{Host, Process};
 use serde_json::Value;
 
 use super::{Fabric, key_of, trust_root};
-use crate::cluster::STEP_DEADLINE;
 use crate::network::released::last_release;
+use testkit::cluster::STEP_DEADLINE;
+use testkit::eventually;
 
 const UUID: &str = "4c4c4544-0042-4d10-8056-b4c04f4d3732";
 const HAS_ROOT: &str = r#""event":"blob-complete","role":"root""#;
@@ -46,7 +47,7 @@ impl Fabric {
     fn start_keeper(&self, program: &Path) -> anyhow::Result<Process> {
         let host = self.host("keeper", KEEPER)?;
         let keeper = self.start_agent(program, &host, "keeper", &format!("{KEEPER}/22"), self.address)?;
-        wait_until("the keeper's admission", STEP_DEADLINE, || self.member(&["admit", "keeper"]).ok())?;
+        eventually("the keeper's admission", STEP_DEADLINE, || self.member(&["admit", "keeper"]).ok())?;
         keeper.wait_for_log(HAS_ROOT, STEP_DEADLINE)?;
         Ok(keeper)
     }
@@ -73,14 +74,14 @@ impl Fabric {
         let trust_root = trust_root(&self.home)?.parse()?;
         let mac = Mac(host.mac().0);
         let uuid = uuid.parse().ok();
-        Ok(wait_until("the answer to a claim", STEP_DEADLINE, || {
+        Ok(eventually("the answer to a claim", STEP_DEADLINE, || {
             wanted(host.run_in(|| client::claim(&peers, trust_root, mac, uuid)).ok()??)
         })?)
     }
 
     /// Waits until `member ls` has an entry of which `is_wanted` holds.
     fn listed(&self, table: &str, is_wanted: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
-        Ok(wait_until("an entry in `member ls`", STEP_DEADLINE, || {
+        Ok(eventually("an entry in `member ls`", STEP_DEADLINE, || {
             self.member(&["ls"]).ok()?[table].as_array()?.iter().find(|entry| is_wanted(entry)).cloned()
         })?)
     }
@@ -182,7 +183,7 @@ fn the_operator_sees_where_keys_come_from_and_why_one_has_changed() -> anyhow::R
     let command: Vec<_> = known["command"].as_str().context("no command")?.split(' ').collect();
     let ["bootfabric", "member", arguments @ ..] = command.as_slice() else { bail!("{command:?}") };
     assert_eq!(fabric.member(arguments)?[0]["node"], key_of(&fabric.state("n1"))?.node_id().to_string());
-    wait_until("the problem in the status", STEP_DEADLINE, || {
+    eventually("the problem in the status", STEP_DEADLINE, || {
         let mut status = fabric.one.command(&fabric.program);
         let output = status.args(["status", "--state"]).arg(fabric.state("one")).output().ok()?;
         String::from_utf8_lossy(&output.stdout).contains(problem).then_some(())

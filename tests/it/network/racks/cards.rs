@@ -4,10 +4,11 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use netlab::{Host, wait_until};
+use netlab::Host;
 
-use super::site::{ORIGIN, Site};
-use crate::support::dhcp_lab::{PATIENCE, PXE_CLIENT, packet};
+use testkit::link::{PXE_CLIENT, packet};
+use testkit::racks::{ORIGIN, Site};
+use testkit::{TIMEOUT, eventually};
 
 const SECOND_CARD: &str = "02:00:00:00:ff:01";
 const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 253);
@@ -30,12 +31,12 @@ fn check_second_card(site: &Site, node: &Host, address: Ipv4Addr, setup: &str) -
     socket.set_read_timeout(Some(Duration::from_millis(500)))?;
     run(&client, &format!("ip neighbour replace {address} lladdr {SECOND_CARD} dev eth0 nud permanent"))?;
     for (port, request) in [(4011, asks_for_file), (67, asks_for_options)] {
-        wait_until(&format!("port {port} answers"), PATIENCE, || {
+        eventually(&format!("port {port} answers"), TIMEOUT, || {
             socket.send_to(&request, (address, port)).ok()?;
             socket.recv_from(&mut [0; 1500]).ok().filter(|(_, from)| from.port() == port)
         })?;
     }
-    wait_until("a file arrives by TFTP", PATIENCE, || {
+    eventually("a file arrives by TFTP", TIMEOUT, || {
         let mut tftp = client.command("busybox");
         tftp.args(["tftp", "-g", "-b", "64", "-l", "-", "-r", "boot.ipxe", &address.to_string()]);
         tftp.output().ok().filter(|output| output.status.success() && output.stdout.starts_with(b"#!ipxe"))
@@ -87,13 +88,13 @@ fn a_correct_mtu_stays_although_spanning_tree_blocks_the_port_after_it() -> anyh
     site.configure("all.network.fabric = {ports = 'boot', mtu = 9000}")?;
     let has_changed =
         || host.namespace().ip(&["link", "show", host.interface()]).is_ok_and(|it| it.contains("mtu 9000 "));
-    wait_until("the MTU changes", PATIENCE, || has_changed().then_some(()))?;
+    eventually("the MTU changes", TIMEOUT, || has_changed().then_some(()))?;
     host.port().down()?;
     run(host, "nft flush ruleset; sleep 2")?;
     host.port().up()?;
     let set = host
         .events()
-        .wait_for_name("network-set", 2 * PATIENCE)
+        .wait_for_name("network-set", 2 * TIMEOUT)
         .with_context(|| machine.process.describe())?;
     ensure!(set.value["undone"] == false && has_changed(), "{set:?}");
     Ok(())

@@ -15,11 +15,11 @@ use fabric::trust::Settings;
 use linux::root_dir::Node;
 use machine::system::Root;
 use machine::system::plan::preview;
-use netlab::{Host, wait_until};
+use netlab::Host;
 
-use crate::network::released::NEW;
-use crate::network::released::operator::{Operator, PARTS};
-use crate::support::dhcp_lab::{Link, PATIENCE};
+use testkit::link::Link;
+use testkit::operator::{Operator, PARTS};
+use testkit::{TIMEOUT, eventually, this_program};
 
 const OPEN: &str = "all.agent.open-ports = true";
 const PREFIX: &str = "subnet.'10.77.0.0/22'.ipv6 = 'fd09::/64'";
@@ -73,13 +73,13 @@ fn judge(
     let addresses = configuration.addresses_at([10, 77, 0, 2].into());
     let is_closed =
         |address: IpAddr| (passes(&client, &host, address, 81, 68).ok()? == [false; 2]).then_some(());
-    wait_until("other ports are closed", PATIENCE, || is_closed(addresses[0]))
+    eventually("other ports are closed", TIMEOUT, || is_closed(addresses[0]))
         .map_err(|_| anyhow::anyhow!(firewall.describe()))?;
     for address in addresses {
         let dhcp = if address.is_ipv4() { 67 } else { 547 };
         for (tcp, udp) in [(80, dhcp), (7744, 69), (80, 4011)] {
             let is_open = || (passes(&client, &host, address, tcp, udp).ok()? == [true; 2]).then_some(());
-            wait_until("the node's ports are open", PATIENCE, is_open)
+            eventually("the node's ports are open", TIMEOUT, is_open)
                 .map_err(|_| anyhow::anyhow!(firewall.describe()))?;
         }
         ensure!(is_closed(address).is_some(), "all ports of {address} are open");
@@ -159,7 +159,7 @@ fn image_build_and_config_check_notice_a_firewall_until_the_ports_are_open() -> 
         ("nftables", "/etc/nftables.conf", NFT_RULES),
     ] {
         let directory = tempfile::tempdir()?;
-        let operator = Operator::new(NEW, directory.path().to_owned())?;
+        let operator = Operator::new(this_program(), directory.path().to_owned())?;
         operator.make_parts()?;
         operator.done("init")?;
         let root = operator.path("root");

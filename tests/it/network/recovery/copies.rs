@@ -5,10 +5,10 @@ use std::io::{Read, Write};
 use std::process::{Child, Stdio};
 
 use serde_json::json;
+use testkit::parts::done;
 
 use super::directory::computers;
 use super::{Computer, copy};
-use crate::support::parts::done;
 
 const FIRST: &str = "[all]\ntimezone = 'UTC'\n";
 const BOBS: &str = "users.eve.uid = 1003\n";

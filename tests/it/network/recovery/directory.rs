@@ -8,9 +8,9 @@ use std::process::Command;
 
 use fabric::store::{Store, StoreOptions};
 use serde_json::{Value, json};
+use testkit::parts::run;
 
 use super::{Computer, copy, list};
-use crate::support::parts::run;
 
 /// Returns a computer with a fabric, and two empty ones.
 pub(super) fn computers(parent: &Path) -> [Computer; 3] {

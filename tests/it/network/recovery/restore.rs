@@ -2,12 +2,11 @@
 
 use std::fs;
 
-use netlab::wait_until;
 use serde_json::{Value, json};
+use testkit::{TIMEOUT, eventually};
 
 use super::{Computer, Site, copy, list, stop};
 use crate::repository::manual::block_with;
-use crate::support::dhcp_lab::PATIENCE;
 
 const MACHINE: &str = "10.77.0.11";
 const POWER_FAILURE: &str = "docs/guide/power-failure.md";
@@ -108,7 +107,7 @@ fn a_backup_boots_machines_after_all_were_off() {
     site.boot(12, 1, &ann).computer.wait_configured("first");
     let status = block_with(POWER_FAILURE, "bootfabric status");
     let is_listed = || enter(&ann, &status).contains("n12").then_some(());
-    wait_until("the status lists the machine", PATIENCE, is_listed).unwrap();
+    eventually("the status lists the machine", TIMEOUT, is_listed).unwrap();
 }
 
 #[test]

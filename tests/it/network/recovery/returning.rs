@@ -4,8 +4,9 @@ use netlab::Process;
 use serde_json::json;
 
 use super::{Computer, Machine, Site, copy, list, stop};
-use crate::support::dhcp_lab::{CLIENTS, Farm, PATIENCE};
-use crate::support::parts::done;
+use testkit::link::{CLIENTS, Farm};
+use testkit::parts::done;
+use testkit::{TIMEOUT, eventually};
 
 const MDNS: u16 = 5353;
 const NONE: &str = "Warning: the change reached no machine: ";
@@ -42,7 +43,7 @@ impl Computer {
 
     fn wait_remembered(&self, address: &str) {
         let has = || std::fs::read_to_string(self.peers_file()).ok().filter(|text| text.contains(address));
-        netlab::wait_until("the node remembers its peer", PATIENCE, has).unwrap();
+        eventually("the node remembers its peer", TIMEOUT, has).unwrap();
     }
 }
 
@@ -50,7 +51,7 @@ impl Machine {
     /// Restarts the agent with a new key. It knows only the first peer of its last boot.
     fn reboot(&mut self) {
         self.agent.kill().unwrap();
-        self.agent.wait(PATIENCE).unwrap();
+        self.agent.wait(TIMEOUT).unwrap();
         std::fs::remove_dir_all(self.computer.path("state")).unwrap();
         let mut agent = self.computer.command(&["agent", "--first-stage", "stage.json"]);
         self.computer.host().port().silence(&[MDNS]).unwrap();
@@ -119,7 +120,7 @@ fn a_node_with_a_damaged_list_finds_a_fixed_address_among_dead_ones() {
 
     let ann = ann.moved(&site, 2);
     let node = ann.up_alone("off");
-    node.wait_for_log("peers.json", PATIENCE).unwrap();
+    node.wait_for_log("peers.json", TIMEOUT).unwrap();
     ann.wait_peers(1);
     ann.wait_remembered("10.77.0.13:7744");
 }

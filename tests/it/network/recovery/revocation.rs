@@ -7,8 +7,9 @@ use fabric::id::Hash;
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Head, KeyDir, SignedHead};
 use serde_json::Value;
+use testkit::TIMEOUT;
 
-use super::{Computer, PATIENCE, Site, list, put_version, stop};
+use super::{Computer, Site, list, put_version, stop};
 
 /// Signs heads with the last generation, as no command does. The node of `thief` must not run.
 fn sign_for_ever(thief: &Computer, heads: &[(&str, Option<Hash>)]) {
@@ -79,10 +80,10 @@ fn a_revocation_undoes_what_the_key_signs_in_a_partition(name: &str, private: bo
         site.boot(12, 1, &ann);
     } else {
         let machine = site.power_on(12, 2, approved, &ann);
-        machine.agent.wait_for_log(r#""event":"blob-complete","role":"root""#, PATIENCE).unwrap();
+        machine.agent.wait_for_log(r#""event":"blob-complete","role":"root""#, TIMEOUT).unwrap();
         site.power_on(13, 2, stolen, &ann)
             .agent
-            .wait_for_log("is signed by the revoked key `bob`", PATIENCE)
+            .wait_for_log("is signed by the revoked key `bob`", TIMEOUT)
             .unwrap();
     }
     assert!(!fs::read_to_string(far.agent.log_path()).unwrap().contains("peer-banned"));
@@ -127,7 +128,7 @@ fn a_backup_from_before_a_theft_undoes_what_the_thief_signed() {
 fn nodes_of_the_last_release_pass_on_a_revocation_and_serve_a_restore() {
     // The last release that knows no revocations.
     let build = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/build.sh");
-    let built = crate::support::parts::run(std::process::Command::new(build).arg("2c3bb0f")).stdout;
+    let built = testkit::parts::run(std::process::Command::new(build).arg("2c3bb0f")).stdout;
     let program = std::path::PathBuf::from(String::from_utf8(built).unwrap().trim());
     for private in [false, true] {
         let Some((site, ann)) = Site::new("mixed", private) else { return };

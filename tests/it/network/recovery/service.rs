@@ -2,8 +2,10 @@
 
 use std::fs;
 
-use super::{Computer, PROGRAM, Site};
-use crate::support::parts::done;
+use testkit::parts::done;
+use testkit::this_program;
+
+use super::{Computer, Site};
 
 #[test]
 fn commands_follow_the_settings_of_the_service_and_notice_another_fabric() {
@@ -16,7 +18,7 @@ fn commands_follow_the_settings_of_the_service_and_notice_another_fabric() {
     }
     let program = prefix.path("bin/bootfabric");
     let settings = prefix.path("settings");
-    crate::support::parts::run(std::process::Command::new("install").arg(PROGRAM).arg(&program));
+    testkit::parts::run(std::process::Command::new("install").arg(this_program()).arg(&program));
     let unit = include_str!("../../../../packaging/bootfabric-up.service")
         .replace("@SETTINGS@", settings.to_str().unwrap());
     fs::write(prefix.path("lib/systemd/system/bootfabric-up.service"), unit).unwrap();

@@ -6,10 +6,11 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use super::operator::{ORIGIN, Operator, PARTS, each, release_for};
-use super::{NEW, data, last_release};
-use crate::support::dhcp_lab::{Link, Node};
-use crate::support::parts::run;
+use super::{data, last_release};
+use testkit::link::{Link, Node};
+use testkit::operator::{ORIGIN, Operator, PARTS, each, release_for};
+use testkit::parts::run;
+use testkit::{eventually, this_program};
 
 /// An operator's node, and the machines `old` and `new` with the two programs.
 pub(super) struct Mixed {
@@ -31,7 +32,7 @@ impl Mixed {
         }
         let origin = operator.up(&link, "origin", 1)?;
         let mut machines = Vec::new();
-        for (number, name, program) in [(2, "old", old), (3, "new", Path::new(NEW))] {
+        for (number, name, program) in [(2, "old", old), (3, "new", Path::new(this_program()))] {
             let host = link.host(name, &format!("10.77.0.{number}/22"))?;
             machines.push(operator.boot(program, &host, number, &release_for(&host, ORIGIN)?, private)?);
             if private {
@@ -76,7 +77,7 @@ impl Mixed {
 #[test]
 fn configurations_and_rollouts_pass_between_the_last_release_and_this_program() -> anyhow::Result<()> {
     let old = &*last_release()?;
-    let new = Path::new(NEW);
+    let new = Path::new(this_program());
     for (first, second, private) in [(old, new, false), (new, old, true)] {
         let Some(mixed) = Mixed::start(first, old, private)? else { return Ok(()) };
         // A released node may be unable to ask for confirmation, but it gives one.
@@ -110,7 +111,7 @@ fn thousand_machines() -> String {
 
 #[test]
 fn the_last_release_takes_a_thousand_machines_from_this_program() -> anyhow::Result<()> {
-    let new = Path::new(NEW);
+    let new = Path::new(this_program());
     let Some(mixed) = Mixed::start(new, &last_release()?, false)? else { return Ok(()) };
     mixed.configure(new, "first", &thousand_machines())?;
     mixed.configure(new, "second", &thousand_machines())?;
@@ -121,7 +122,7 @@ fn the_last_release_takes_a_thousand_machines_from_this_program() -> anyhow::Res
 
 #[test]
 fn among_new_nodes_a_machine_receives_only_what_has_changed() -> anyhow::Result<()> {
-    let new = Path::new(NEW);
+    let new = Path::new(this_program());
     let Some(mixed) = Mixed::start(new, new, false)? else { return Ok(()) };
     let machine = &mixed.machines[0];
     // A node that doubts its speed has the machine download a sample over HTTP, which is no part of a change.
@@ -153,7 +154,7 @@ fn an_upgraded_node_shows_all_versions_and_the_last_release_applies_what_it_know
 
 /// Upgrades the operator's node from the program `old`, and sets fields of later editions while one machine is old.
 pub(super) fn upgrade_and_use_later_fields(old: &Path) -> anyhow::Result<()> {
-    let new = Path::new(NEW);
+    let new = Path::new(this_program());
     let Some(mixed) = Mixed::start(old, old, false)? else { return Ok(()) };
     let operator = mixed.operator.using(new);
     let before = operator.json("status")?;
@@ -183,9 +184,7 @@ pub(super) fn upgrade_and_use_later_fields(old: &Path) -> anyhow::Result<()> {
     ensure!(warning.is_some_and(|line| line.ends_with(": old")) == is_too_old, "{messages}");
     for (name, has_group) in [("old", !is_too_old), ("new", true)] {
         let users = || fs::read_to_string(operator.path(&format!("{name}.etc/passwd"))).ok();
-        let users = netlab::wait_until("ann", crate::support::dhcp_lab::PATIENCE, || {
-            users().filter(|all| all.contains("ann:"))
-        })?;
+        let users = eventually("ann", testkit::TIMEOUT, || users().filter(|all| all.contains("ann:")))?;
         ensure!(users.contains(":1001:2000:") == has_group, "{name}: {users}");
     }
     // Without `disks`, the entry can touch none of this computer.
@@ -198,7 +197,7 @@ pub(super) fn upgrade_and_use_later_fields(old: &Path) -> anyhow::Result<()> {
     let messages = mixed.configure(new, "fourth", &fourth)?;
     let warning = messages.lines().find(|line| line.contains("too old"));
     ensure!(warning.is_some_and(|line| line.ends_with(": old")) == (edition < 4), "{messages}");
-    netlab::wait_until("bob on the old machine", crate::support::dhcp_lab::PATIENCE, || {
+    eventually("bob on the old machine", testkit::TIMEOUT, || {
         fs::read_to_string(operator.path("old.etc/passwd")).ok().filter(|all| all.contains("bob:"))
     })?;
     Ok(())
@@ -208,7 +207,7 @@ pub(super) fn upgrade_and_use_later_fields(old: &Path) -> anyhow::Result<()> {
 #[test]
 fn the_last_release_accepts_a_configuration_with_all_later_fields() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
-    let new = Operator::new(NEW, directory.path().to_owned())?;
+    let new = Operator::new(this_program(), directory.path().to_owned())?;
     let old = new.using(last_release()?);
     old.done("init")?;
     fs::copy(data("inputs/later.toml"), new.path("later.toml"))?;

@@ -4,8 +4,9 @@ use std::fs;
 
 use anyhow::ensure;
 
-use super::operator::Operator;
-use super::{NEW, data, last_release};
+use super::{data, last_release};
+use testkit::operator::Operator;
+use testkit::this_program;
 
 /// Fields of each edition, from the first to the fourth.
 const FIELDS: [&str; 4] = [
@@ -18,7 +19,7 @@ const FIELDS: [&str; 4] = [
 #[test]
 fn the_last_release_gets_exactly_the_fields_that_it_knows() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
-    let new = Operator::new(NEW, directory.path().to_owned())?;
+    let new = Operator::new(this_program(), directory.path().to_owned())?;
     let old = new.using(last_release()?);
     old.done("init")?;
     let schema = serde_json::from_slice::<serde_json::Value>(&old.run("config schema").stdout)?;
@@ -49,7 +50,7 @@ fn the_last_release_gets_exactly_the_fields_that_it_knows() -> anyhow::Result<()
 #[test]
 fn the_last_release_reads_shared_addresses_and_servers_that_are_machines() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
-    let new = Operator::new(NEW, directory.path().to_owned())?;
+    let new = Operator::new(this_program(), directory.path().to_owned())?;
     let old = new.using(last_release()?);
     old.done("init --subnet 172.20.8.0/23 --pool 172.20.9.100-172.20.9.200")?;
     let text = "subnet.'172.20.8.0/23' = {routers = '172.20.8.1', dns = ['172.20.8.11', '192.0.2.1']}\n\

@@ -18,8 +18,9 @@ use anyhow::{Context, bail, ensure};
 use bootfabric::event::Event;
 use serde_json::{Value, json};
 
-use super::operator::{Operator, each};
-use super::{NEW, data, releases, tour};
+use super::{data, releases, tour};
+use testkit::operator::{Operator, each};
+use testkit::this_program;
 
 pub(crate) type Lines = BTreeSet<String>;
 
@@ -41,7 +42,7 @@ const UNLISTED_FLAGS: [&str; 3] = ["image build --root=VALUE", "inventory --list
 
 #[test]
 fn everything_that_was_released_is_still_there() -> anyhow::Result<()> {
-    let program = Path::new(NEW);
+    let program = Path::new(this_program());
     let (open, private) = std::thread::scope(|scope| {
         let private = scope.spawn(|| tour::run(program, true));
         (tour::run(program, false), private.join().unwrap())
@@ -195,7 +196,7 @@ fn fields(operator: &Operator) -> Lines {
             walk(root, &schema["additionalProperties"], &format!("{path}*."), all);
         }
     }
-    let schema = serde_json::from_slice(&operator.bare("config schema").stdout).unwrap_or_default();
+    let schema = serde_json::from_slice(&operator.run("config schema").stdout).unwrap_or_default();
     let mut all = Lines::new();
     walk(&schema, &schema, "", &mut all);
     all

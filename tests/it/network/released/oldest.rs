@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 
 use super::beside::{Mixed, upgrade_and_use_later_fields};
-use super::operator::{ORIGIN, each, get, release_for};
-use super::{NEW, build_release};
-use crate::support::dhcp_lab::{CLIENTS, Node, PATIENCE};
+use super::build_release;
+use testkit::link::{CLIENTS, Node};
+use testkit::operator::{ORIGIN, each, get, release_for};
+use testkit::{TIMEOUT, this_program};
 
 /// Builds the oldest release whose nodes can still join, unless the cache has it, and returns its program.
 fn oldest_release() -> anyhow::Result<PathBuf> {
@@ -23,7 +24,7 @@ fn oldest_release() -> anyhow::Result<PathBuf> {
 /// Waits until a machine has its root, and returns the addresses of the nodes that have sent it.
 fn sources_of_root(machine: &Node) -> anyhow::Result<Vec<String>> {
     let is_root = |event: &netlab::Event| event.is("blob-complete") && event.text("role") == Some("root");
-    let event = machine.host.events().wait_for("the root", PATIENCE, is_root)?;
+    let event = machine.host.events().wait_for("the root", TIMEOUT, is_root)?;
     let sources = each(event.field("sources").context("no sources")?);
     Ok(sources.filter_map(|source| source["address"].as_str()).map(str::to_owned).collect())
 }
@@ -57,9 +58,9 @@ fn share_a_fabric(first: &Path, old: &Path, private: bool) -> anyhow::Result<()>
     }
 
     mixed.configure(first, "first", "")?;
-    mixed.configure(Path::new(NEW), "second", "")?;
-    mixed.start_rollout(Path::new(NEW))?;
-    mixed.wait_for_first_restart(Path::new(NEW))
+    mixed.configure(Path::new(this_program()), "second", "")?;
+    mixed.start_rollout(Path::new(this_program()))?;
+    mixed.wait_for_first_restart(Path::new(this_program()))
 }
 
 #[test]
@@ -67,7 +68,7 @@ fn share_a_fabric(first: &Path, old: &Path, private: bool) -> anyhow::Result<()>
 fn soak_the_oldest_release_shares_images_configurations_and_rollouts() -> anyhow::Result<()> {
     let old = &*oldest_release()?;
     for private in [false, true] {
-        for first in [Path::new(NEW), old] {
+        for first in [Path::new(this_program()), old] {
             share_a_fabric(first, old, private)
                 .with_context(|| format!("the operator runs {}, private: {private}", first.display()))?;
         }

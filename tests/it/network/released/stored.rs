@@ -12,10 +12,11 @@ use model::decision::Decision;
 use rollout::Rollout;
 use serde_json::{Value, json};
 
-use super::operator::{ETC, ORIGIN, Operator, PARTS, each, get, release_for};
 use super::tour::MEMBER;
-use super::{NEW, data, releases, tar};
-use crate::support::dhcp_lab::Link;
+use super::{data, releases, tar};
+use testkit::link::Link;
+use testkit::operator::{ETC, ORIGIN, Operator, PARTS, each, get, release_for};
+use testkit::this_program;
 
 /// What an archive has of a tour: the fabric, its configuration as it was written, and the machine's `/etc` if any.
 pub(super) const KEPT: [&str; 6] =
@@ -62,7 +63,7 @@ fn the_heads_and_rollouts_of_all_releases_are_written_as_they_were_read() -> any
 
 fn opens_whole(commit: &str, private: bool) -> anyhow::Result<()> {
     let Some(link) = Link::new("stored")? else { return Ok(()) };
-    let operator = Operator::new(NEW, link.lab.directory().join("operator"))?;
+    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
     let archive = data(&format!("{commit}/{}.tar.gz", if private { "private" } else { "open" }));
     tar(&operator.directory, "-xzf", &archive, &[]);
     operator.make_parts()?;
@@ -96,7 +97,7 @@ fn opens_whole(commit: &str, private: bool) -> anyhow::Result<()> {
     let _origin = operator.up(&link, "origin", 1)?;
     let host = link.host("m1", "10.77.0.2/22")?;
     let release = release_for(&host, ORIGIN)?;
-    let kernel = fs::read(operator.path(&format!("kernel/boot/vmlinuz-{}", crate::support::parts::KERNEL)))?;
+    let kernel = fs::read(operator.path(&format!("kernel/boot/vmlinuz-{}", testkit::parts::KERNEL)))?;
     ensure!(get(&host, ORIGIN, &format!("/boot/{release}/kernel"))?.1 == kernel, "the kernel differs");
     ensure!(operator.json("status")?["private"] == private, "the kind of the fabric has changed");
     if had_machine {
@@ -122,7 +123,7 @@ fn originals_come_back(operator: &Operator, host: &netlab::Host, release: &str) 
         read("motd")? == "hello m1\n" && read("passwd")?.contains("ann:"),
         "the machine was not configured"
     );
-    let machine = operator.boot(Path::new(NEW), host, 2, release, false)?;
+    let machine = operator.boot(Path::new(this_program()), host, 2, release, false)?;
     operator.done("config set written/machines.toml --yes")?;
     for (name, original) in ETC {
         operator.wait_for_file(&machine, name, Some(original))?;

@@ -15,9 +15,9 @@ use serde_json::Value;
 
 use super::data;
 use super::interface::Lines;
-use super::operator::{ORIGIN, Operator, PARTS, each, get, release_for};
-use crate::support::dhcp_lab::{CLIENTS, Farm, Link, Node, PXE_CLIENT};
-use crate::support::parts;
+use testkit::link::{CLIENTS, Farm, Link, Node, PXE_CLIENT};
+use testkit::operator::{ORIGIN, Operator, PARTS, each, get, release_for};
+use testkit::parts;
 
 /// The id of a member that never runs.
 pub(super) const MEMBER: &str = "abababababababababababababababababababababababababababababababab";
@@ -50,7 +50,7 @@ pub(super) fn run(program: &Path, private: bool) -> anyhow::Result<Option<Tour>>
     }
     for node in machine.into_iter().chain([origin]) {
         node.process.kill()?;
-        node.process.wait(crate::support::dhcp_lab::PATIENCE)?;
+        node.process.wait(testkit::TIMEOUT)?;
     }
     Ok(Some(tour))
 }

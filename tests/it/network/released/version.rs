@@ -3,11 +3,12 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::parts::run;
+use testkit::parts::run;
+use testkit::this_program;
 
 #[test]
 fn the_version_names_a_commit_of_this_repository() {
-    let text = String::from_utf8(run(Command::new(super::NEW).arg("--version")).stdout).unwrap();
+    let text = String::from_utf8(run(Command::new(this_program()).arg("--version")).stdout).unwrap();
     let rest = text.trim_end().strip_prefix(concat!("bootfabric ", env!("CARGO_PKG_VERSION"))).expect(&text);
     let source = Path::new(env!("CARGO_MANIFEST_DIR"));
     let git_knows = |commit: &str| {

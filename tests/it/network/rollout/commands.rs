@@ -3,10 +3,10 @@
 use std::fs;
 
 use anyhow::{Context, ensure};
-use netlab::{Process, wait_until};
+use netlab::Process;
+use testkit::{TIMEOUT, eventually};
 
 use super::trial::Trial;
-use crate::support::dhcp_lab::PATIENCE;
 
 /// Text that systemd or a shell might change. The command compares it with what its shell got.
 const TRICKY: &str = r#"$(: %n 100%% \x41 \\ ;); d=job1; echo "/scratch/${d} $d" '$$ é  "	' >DIR/expanded
@@ -36,7 +36,7 @@ struct Systemd(Process);
 
 impl Drop for Systemd {
     fn drop(&mut self) {
-        let _ = self.0.terminate().and_then(|()| self.0.wait(PATIENCE));
+        let _ = self.0.terminate().and_then(|()| self.0.wait(TIMEOUT));
     }
 }
 
@@ -46,7 +46,7 @@ fn start_systemd(trial: &Trial, name: &str) -> anyhow::Result<Systemd> {
     command.args(["unshare", "--mount", "sh", "-ec", SYSTEMD, "sh", &group]);
     let systemd = Systemd(trial.machine(name).host.spawn("systemd", &mut command)?);
     let runs = || trial.shell(name, "/run/bin/systemctl is-system-running; ! test -e /run/dbus").ok();
-    wait_until("systemd to run", PATIENCE, runs).with_context(|| systemd.0.describe())?;
+    eventually("systemd to run", TIMEOUT, runs).with_context(|| systemd.0.describe())?;
     Ok(systemd)
 }
 

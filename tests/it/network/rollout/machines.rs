@@ -1,13 +1,15 @@
 //! Machines that relapse, are busy, die, lack kexec, or lack memory.
 
 use anyhow::ensure;
-use netlab::{LinkShape, wait_until};
+use netlab::LinkShape;
 
 use super::trial::Trial;
-use super::{Cluster, Machine, PROGRAM, ROLLOUT};
+use super::{Cluster, Machine, ROLLOUT};
 use crate::network::page::prints;
-use crate::network::released::operator::each;
-use crate::support::dhcp_lab::{Link, PATIENCE, POOL, put_root};
+use testkit::link::{Link, POOL, put_root};
+use testkit::operator::each;
+use testkit::this_program;
+use testkit::{TIMEOUT, eventually};
 
 /// Makes a machine see no free memory.
 const NO_MEMORY: &str = "printf 'MemTotal: 9000000 kB\\nMemAvailable: 0 kB\\n' >/run/meminfo; mount --bind /run/meminfo /proc/meminfo";
@@ -64,7 +66,7 @@ fn a_mount_that_worked_before_the_reboot_must_work_after_it() -> anyhow::Result<
     std::fs::write(trial.path("mounts.toml"), text)?;
     trial.cluster.operate(&["config", "set", "--yes", &trial.path("mounts.toml").to_string_lossy()])?;
     // A mount counts as working once the node has seen `mount` end, which is later than the kernel shows it.
-    wait_until("the node knows the result of both mounts", PATIENCE, || {
+    eventually("the node knows the result of both mounts", TIMEOUT, || {
         let status = trial.cluster.operate(&["config", "status"]).ok()?;
         (status.contains("mount /etc/never: ") && !status.contains("/etc/data")).then_some(())
     })?;
@@ -76,7 +78,7 @@ fn a_mount_that_worked_before_the_reboot_must_work_after_it() -> anyhow::Result<
     trial.reboot("m01")?;
     let why = trial.reaches("m01", "failed")?;
     ensure!(why == "not healthy after 10 s: mount /etc/data worked before, and failed", "{why}");
-    wait_until("the status has the reason", PATIENCE, || trial.status().1.contains(&why).then_some(()))?;
+    eventually("the status has the reason", TIMEOUT, || trial.status().1.contains(&why).then_some(()))?;
     Ok(())
 }
 
@@ -87,11 +89,11 @@ fn a_slow_download_shows_its_progress() -> anyhow::Result<()> {
     let mut root = vec![0; 4 << 20];
     blake3::Hasher::new().finalize_xof().fill(&mut root);
     put_root(&home, "2", &root)?;
-    let cluster = Cluster::start_from(home, link, 1, Vec::new(), false, PROGRAM.as_ref())?;
+    let cluster = Cluster::start_from(home, link, 1, Vec::new(), false, this_program().as_ref())?;
     cluster.machines[0].host.port().shape(LinkShape::rate(2_000_000))?;
     cluster.start_rollout(1, &[])?;
     let percent = || cluster.shown_by(&cluster.machines[0].host).first()?["downloaded_percent"].as_u64();
-    wait_until("a part has arrived", PATIENCE, || percent().filter(|percent| (10..100).contains(percent)))?;
+    eventually("a part has arrived", TIMEOUT, || percent().filter(|percent| (10..100).contains(percent)))?;
     Ok(())
 }
 
@@ -152,20 +154,20 @@ fn the_last_holder_of_an_image_waits_until_a_machine_that_stays_has_it() -> anyh
     trial.reaches("m01", "checking")?;
     trial.shell("m01", NO_MEMORY)?;
     let are_kept = || (holds(&trial, "m02", "3") && holds(&trial, "m03", "3")).then_some(());
-    wait_until("the two other machines keep the rare image", PATIENCE, are_kept)?;
+    eventually("the two other machines keep the rare image", TIMEOUT, are_kept)?;
     // This change of the members also makes the canary measure its memory.
     trial.cluster.origin.process.terminate()?;
-    wait_until("the canary has no copy", PATIENCE, || (!holds(&trial, "m01", "3")).then_some(()))?;
+    eventually("the canary has no copy", TIMEOUT, || (!holds(&trial, "m01", "3")).then_some(()))?;
     let sees_operator = |name| {
         let status = trial.cluster.run_on(&trial.machine(name).host, &["status", "--json"]).unwrap();
         let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
         each(&status["peers"]).count() > 2
     };
-    wait_until("the operator has left", PATIENCE, || (!sees_operator("m03")).then_some(()))?;
+    eventually("the operator has left", TIMEOUT, || (!sees_operator("m03")).then_some(()))?;
 
     trial.set("sick", false)?;
     trial.reaches("m02", "restarting")?;
-    wait_until("the last holder says why it waits", PATIENCE, || {
+    eventually("the last holder says why it waits", TIMEOUT, || {
         let machines = trial.cluster.shown_by(&trial.machine("m01").host);
         let why = machines.iter().find(|machine| machine["name"] == "m03")?["why"].as_str()?;
         // It has the last copy of the old version too.
@@ -187,7 +189,7 @@ fn a_node_without_memory_for_a_new_image_drops_the_old_ones() -> anyhow::Result<
     ensure!(holds(&trial, "m01", "2"));
     trial.shell("m01", NO_MEMORY)?;
     trial.start("test@3", &[])?;
-    wait_until("the unused root to be dropped", PATIENCE, || (!holds(&trial, "m01", "2")).then_some(()))?;
+    eventually("the unused root to be dropped", TIMEOUT, || (!holds(&trial, "m01", "2")).then_some(()))?;
     Ok(())
 }
 
@@ -195,7 +197,7 @@ fn a_node_without_memory_for_a_new_image_drops_the_old_ones() -> anyhow::Result<
 fn marked_machines_hold_up_no_rollout_and_need_no_person() -> anyhow::Result<()> {
     let Some(mut cluster) = Cluster::new("marked", 4, |_| Vec::new())? else { return Ok(()) };
     let shows = |cluster: &Cluster, name: &str, state: &str| {
-        wait_until(&format!("{name} is {state}"), ROLLOUT, || {
+        eventually(&format!("{name} is {state}"), ROLLOUT, || {
             let output = cluster.run_on(&cluster.machines[0].host, &["status", name]).ok()?;
             let text = String::from_utf8(output.stdout).ok()?;
             (text.contains(state) && !text.contains("needs a person")).then_some(())
@@ -206,18 +208,18 @@ fn marked_machines_hold_up_no_rollout_and_need_no_person() -> anyhow::Result<()>
     ensure!(cluster.operate(&["mark", "off", "m04"]).is_err_and(|it| it.to_string().contains("mark clear")));
     // The first machine stays in its turn until the test reboots it, so the third one waits.
     let mut progress = cluster.start_rollout(1, &[])?;
-    wait_until("the node knows the rollout", PATIENCE, || {
+    eventually("the node knows the rollout", TIMEOUT, || {
         (cluster.shown_by(&cluster.machines[0].host).len() == 3).then_some(())
     })?;
     cluster.operate(&["mark", "off", "m03", "--reason", "idle"])?;
     cluster.machines[2].agent.kill()?;
     shows(&cluster, "m03", "off, idle")?;
     progress.follow(&mut cluster, 2, ROLLOUT)?;
-    wait_until("the rollout is done", ROLLOUT, || cluster.operate(&["rollout", "status"]).ok())?;
+    eventually("the rollout is done", ROLLOUT, || cluster.operate(&["rollout", "status"]).ok())?;
 
     // Its next boot ends the mark, so that a crash is no longer excused.
     let explains = |what: &str, is_so: fn(&serde_json::Value) -> bool| {
-        wait_until(&format!("m03 {what}"), PATIENCE, || {
+        eventually(&format!("m03 {what}"), TIMEOUT, || {
             let output = cluster.run_on(&cluster.machines[0].host, &["explain", "m03", "--json"]).ok()?;
             is_so(&serde_json::from_slice::<serde_json::Value>(&output.stdout).ok()?["machine"]).then_some(())
         })

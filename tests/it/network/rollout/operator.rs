@@ -4,11 +4,10 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::ensure;
-use netlab::wait_until;
+use testkit::this_program;
+use testkit::{TIMEOUT, eventually};
 
-use super::PROGRAM;
 use super::trial::Trial;
-use crate::support::dhcp_lab::PATIENCE;
 
 #[test]
 fn after_back_a_canary_that_hangs_gets_the_old_version_and_is_resumed() -> anyhow::Result<()> {
@@ -25,7 +24,7 @@ fn after_back_a_canary_that_hangs_gets_the_old_version_and_is_resumed() -> anyho
     let canary = &trial.machine("m01").host;
     for node in [cluster.origin.address, cluster.machines[1].address, cluster.machines[2].address] {
         let is_old = || cluster.booted_by(node, canary).ok().filter(|release| *release == trial.first);
-        wait_until("the old version to be offered", PATIENCE, is_old)?;
+        eventually("the old version to be offered", TIMEOUT, is_old)?;
     }
     // A second `back` does not go forward again.
     ensure!(trial.rollout("back")?.contains("return to test 1"));
@@ -60,7 +59,7 @@ fn each_drain_is_followed_by_its_resume() -> anyhow::Result<()> {
     // A resume command that fails is shown, and runs again.
     trial.set("down", true)?;
     trial.reboot("m01")?;
-    wait_until("a second attempt", PATIENCE, || (trial.log().len() > 4).then_some(()))?;
+    eventually("a second attempt", TIMEOUT, || (trial.log().len() > 4).then_some(()))?;
     ensure!(trial.log()[3..].iter().all(|line| line == "uncordon"), "{:?}", trial.log());
     trial.set("down", false)?;
     trial.reaches("m01", "healthy")?;
@@ -96,9 +95,9 @@ fn a_skipped_machine_ends_its_drain_before_the_next_begins_and_is_idle_after_fin
     let canary = &trial.machine("m01").host;
     let knows = || trial.cluster.run_on(canary, &["rollout", "status"]).ok();
     let knows = || knows().filter(|output| String::from_utf8_lossy(&output.stdout).contains("finished"));
-    wait_until("the skipped machine to learn of it", PATIENCE, knows)?;
+    eventually("the skipped machine to learn of it", TIMEOUT, knows)?;
     let node = node_process(&trial, "m01")?;
-    wait_until("half a second in which the node sleeps", PATIENCE, || {
+    eventually("half a second in which the node sleeps", TIMEOUT, || {
         let before = ticks(node).unwrap();
         std::thread::sleep(Duration::from_millis(500));
         (ticks(node).unwrap() == before).then_some(())
@@ -124,7 +123,8 @@ fn finish_warns_about_an_unproven_version_and_asks_on_a_terminal() -> anyhow::Re
     let terminal = nix::pty::openpty(None, None)?;
     let mut keyboard = std::fs::File::from(terminal.master);
     keyboard.write_all(b"n\n")?;
-    let asked = trial.cluster.command(PROGRAM, &["rollout", "finish"]).stdin(terminal.slave).output()?;
+    let asked =
+        trial.cluster.command(this_program(), &["rollout", "finish"]).stdin(terminal.slave).output()?;
     let text = String::from_utf8_lossy(&asked.stderr);
     ensure!(
         !asked.status.success() && text.contains("Warning: no machine is healthy") && text.contains("[y/N]"),
@@ -132,7 +132,7 @@ fn finish_warns_about_an_unproven_version_and_asks_on_a_terminal() -> anyhow::Re
     );
     ensure!(trial.offered("m02")? == trial.first);
 
-    let script = trial.cluster.command(PROGRAM, &["rollout", "finish", "--yes", "--json"]).output()?;
+    let script = trial.cluster.command(this_program(), &["rollout", "finish", "--yes", "--json"]).output()?;
     ensure!(String::from_utf8_lossy(&script.stderr).contains("Warning: no machine is healthy"), "{script:?}");
     let signed: serde_json::Value = serde_json::from_slice(&script.stdout)?;
     ensure!(signed["rollout"]["soak"] == 300 && signed["rollout"]["patience"] == 7200, "{signed}");

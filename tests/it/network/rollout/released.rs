@@ -1,8 +1,8 @@
 //! A rollout that the last release has begun.
 
 use anyhow::ensure;
+use testkit::this_program;
 
-use super::PROGRAM;
 use super::trial::Trial;
 
 #[test]
@@ -18,7 +18,7 @@ fn new_nodes_complete_a_rollout_that_the_last_release_has_half_done() -> anyhow:
     trial.shows(1, "m02  drained, waiting for its reboot")?;
 
     // One machine is healthy, one is drained, and one waits.
-    trial.cluster.program = PROGRAM.into();
+    trial.cluster.program = this_program().into();
     for name in ["m01", "m02", "m03"] {
         trial.restart_node(name)?;
     }

@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use netlab::{Process, Subscription, wait_until};
+use netlab::{Process, Subscription};
 use serde_json::Value;
 
-use super::{Cluster, Machine, PROGRAM};
-use crate::support::dhcp_lab::{Link, PATIENCE};
+use super::{Cluster, Machine};
+use testkit::link::Link;
+use testkit::this_program;
+use testkit::{TIMEOUT, eventually};
 
 /// Commands that write to the file `log`. While the file `busy` exists, the drain waits. While `sick` exists, the health
 /// check fails.
@@ -29,7 +31,7 @@ pub(super) struct Trial {
 
 impl Trial {
     pub(super) fn new(name: &'static str, count: u8) -> anyhow::Result<Option<Self>> {
-        Self::with_program(name, count, PROGRAM.as_ref())
+        Self::with_program(name, count, this_program().as_ref())
     }
 
     pub(super) fn with_program(
@@ -63,7 +65,7 @@ impl Trial {
 
     /// Waits until the commands have written exactly these lines.
     pub(super) fn logs(&self, lines: &[&str]) -> anyhow::Result<()> {
-        let written = wait_until("the commands to run", PATIENCE, || (self.log() == lines).then_some(()));
+        let written = eventually("the commands to run", TIMEOUT, || (self.log() == lines).then_some(()));
         written.with_context(|| format!("{:?} instead of {lines:?}", self.log()))
     }
 
@@ -89,7 +91,7 @@ impl Trial {
     /// Waits for the next time that a machine reports this state, and returns its reason.
     pub(super) fn reaches(&mut self, name: &str, state: &str) -> anyhow::Result<String> {
         loop {
-            let event = self.events.next_within(PATIENCE);
+            let event = self.events.next_within(TIMEOUT);
             let event = event.with_context(|| format!("{name} is not {state}: {:?}", self.status()))?;
             if event.is("rollout-step") && event.node == name && event.text("state") == Some(state) {
                 return Ok(event.text("why").unwrap_or_default().to_owned());
@@ -99,20 +101,20 @@ impl Trial {
 
     /// Returns the exit status and the text of `rollout status`.
     pub(super) fn status(&self) -> (Option<i32>, String) {
-        let output = self.cluster.command(PROGRAM, &["rollout", "status"]).output().unwrap();
+        let output = self.cluster.command(this_program(), &["rollout", "status"]).output().unwrap();
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
     /// Waits until `rollout status` has this exit status and contains `text`.
     pub(super) fn shows(&self, code: i32, text: &str) -> anyhow::Result<()> {
         let is_shown = |status: (Option<i32>, String)| status.0 == Some(code) && status.1.contains(text);
-        wait_until(text, PATIENCE, || is_shown(self.status()).then_some(()))
+        eventually(text, TIMEOUT, || is_shown(self.status()).then_some(()))
             .with_context(|| format!("{:?}", self.status()))
     }
 
     /// Returns what `status --json` says about a machine.
     pub(super) fn state_of(&self, name: &str) -> anyhow::Result<Value> {
-        let status = crate::support::dhcp_lab::status(&self.cluster.origin)?;
+        let status = testkit::link::status(&self.cluster.origin)?;
         let mut machines = status["machines"].as_array().context("no machines")?.iter();
         machines.find(|machine| machine["name"] == name).cloned().context("no such machine")
     }
@@ -133,7 +135,7 @@ impl Trial {
         let is_gone = || {
             UnixStream::connect(&socket).is_err() && self.state_of(name).is_ok_and(|it| it["online"] == false)
         };
-        Ok(wait_until("the node to be gone", PATIENCE, || is_gone().then_some(()))?)
+        Ok(eventually("the node to be gone", TIMEOUT, || is_gone().then_some(()))?)
     }
 
     /// Boots a machine that hangs from the operator's node.
@@ -156,9 +158,9 @@ impl Trial {
     pub(super) fn reboot(&mut self, name: &str) -> anyhow::Result<()> {
         self.reaches(name, "restarting")?;
         let knows = || self.cluster.knows_as_restarting(&self.machine(name).host, name).then_some(());
-        wait_until("the step to be signed", PATIENCE, knows)?;
+        eventually("the step to be signed", TIMEOUT, knows)?;
         let is_other = || self.offered(name).ok().filter(|release| *release != self.machine(name).release);
-        wait_until("another version to be offered", PATIENCE, is_other)?;
+        eventually("another version to be offered", TIMEOUT, is_other)?;
         self.hang(name)?;
         self.reset(name)
     }
@@ -182,10 +184,10 @@ impl Trial {
     /// Lets a new process of this program take over a machine's node.
     pub(super) fn restart_node(&mut self, name: &str) -> anyhow::Result<()> {
         let mut command = self.inside(name);
-        command.args([PROGRAM, "agent", "--take-over"]).arg(self.path(&format!("{name}.state")));
+        command.args([this_program(), "agent", "--take-over"]).arg(self.path(&format!("{name}.state")));
         let machine = self.cluster.machines.iter_mut().find(|machine| machine.host.name() == name).unwrap();
         let successor: Process = machine.host.spawn("successor", &mut command)?;
-        machine.agent.wait(PATIENCE).with_context(|| successor.describe())?;
+        machine.agent.wait(TIMEOUT).with_context(|| successor.describe())?;
         machine.agent = successor;
         Ok(())
     }

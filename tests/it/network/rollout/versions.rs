@@ -3,19 +3,19 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use netlab::wait_until;
 use serde_json::{Value, json};
 
-use super::PROGRAM;
 use super::trial::Trial;
-use crate::network::released::operator::each;
-use crate::network::storm::harness::{COMMON, Listing, Options, Site, Sizes, eventually};
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::operator::each;
+use testkit::site::DEADLINE;
+use testkit::site::{COMMON, Listing, Options, Site, Sizes};
+use testkit::this_program;
+use testkit::{TIMEOUT, eventually};
 
 impl Trial {
     /// Runs a command of the operator. Returns whether it has succeeded, and all that it has printed.
     fn attempt(&self, words: &str) -> anyhow::Result<(bool, String)> {
-        let output = self.cluster.command(PROGRAM, &words.split(' ').collect::<Vec<_>>()).output()?;
+        let output = self.cluster.command(this_program(), &words.split(' ').collect::<Vec<_>>()).output()?;
         Ok((output.status.success(), String::from_utf8([output.stdout, output.stderr].concat())?))
     }
 
@@ -27,8 +27,11 @@ impl Trial {
     }
 
     fn json(&self, words: &str) -> anyhow::Result<Value> {
-        let output =
-            self.cluster.command(PROGRAM, &words.split(' ').collect::<Vec<_>>()).arg("--json").output()?;
+        let output = self
+            .cluster
+            .command(this_program(), &words.split(' ').collect::<Vec<_>>())
+            .arg("--json")
+            .output()?;
         serde_json::from_slice(&output.stdout).with_context(|| format!("{words}: {output:?}"))
     }
 
@@ -45,7 +48,7 @@ impl Trial {
             let is_offered = || {
                 self.cluster.booted_by(node, &self.machine(name).host).ok().filter(|id| shown["id"] == *id)
             };
-            wait_until(&format!("{node} to give {label} to {name}"), PATIENCE, is_offered)?;
+            eventually(&format!("{node} to give {label} to {name}"), TIMEOUT, is_offered)?;
         }
         Ok(())
     }
@@ -73,7 +76,7 @@ fn after_a_finished_rollout_both_commands_give_machines_that_are_off_another_ver
     trial.says("image release test@3", true, &[holds, "bootfabric image release test@3 --all"])?;
     trial.says("image rm test@2", false, &["bootfabric image release test@VERSION --all"])?;
     trial.offers("m01", "test@2")?;
-    let mut explain = trial.cluster.origin.host.command(PROGRAM);
+    let mut explain = trial.cluster.origin.host.command(this_program());
     explain.args(["explain", "m01", "--json", "--state"]).arg(trial.path("origin.own/state"));
     let boots = serde_json::from_slice::<Value>(&explain.output()?.stdout)?["boots"].clone();
     ensure!(boots["image"] == "test@2" && boots["reason"] == "rollout" && boots["group"] == "all", "{boots}");
@@ -101,7 +104,7 @@ fn commands_name_the_version_of_a_finished_rollout_even_without_a_released_one()
     home.configure()?;
     let version = home.build(COMMON, Sizes::SMALL)?;
     home.tell(&format!("rollout start {version} --yes"))?;
-    eventually("the node knows the rollout", || {
+    eventually("the node knows the rollout", DEADLINE, || {
         ensure!(*home.scripted("never-seen")? == version);
         Ok(())
     })?;
@@ -154,7 +157,7 @@ fn release_for_all(name: &'static str, program: &Path) -> anyhow::Result<()> {
 
 #[test]
 fn a_release_for_all_returns_machines_to_service_and_names_the_pinned_ones() -> anyhow::Result<()> {
-    release_for_all("all", PROGRAM.as_ref())
+    release_for_all("all", this_program().as_ref())
 }
 
 #[test]
@@ -172,7 +175,7 @@ fn a_cancelled_order_returns_a_machine_to_its_rollout() -> anyhow::Result<()> {
             let machines = each(&rollouts[0]["machines"]).filter(|it| it["skipped"] == false);
             machines.map(|it| it["name"].as_str().unwrap()).eq(names.iter().copied()).then_some(())
         };
-        wait_until("the list of the rollout", PATIENCE, is_so)
+        eventually("the list of the rollout", TIMEOUT, is_so)
             .with_context(|| format!("{names:?}: {:?}", trial.status()))
     };
     trial.says("boot once local-disk m02", true, &[])?;
@@ -209,14 +212,14 @@ fn a_failed_order_leaves_a_machine_in_its_rollout() -> anyhow::Result<()> {
 
     let version = site.home.build(COMMON, Sizes::SMALL)?;
     let start = format!("rollout start {version} --yes --restart external");
-    eventually("both machines take part", || {
+    eventually("both machines take part", DEADLINE, || {
         site.home.tell(&format!("{start} --dry-run"))?;
         ensure!(site.home.said.contains("on 2 machines"), "{}", site.home.said);
         Ok(())
     })?;
     site.home.tell(&start)?;
     let is_skipped = |site: &Site, expected: bool| {
-        eventually("the rollout has changed", || {
+        eventually("the rollout has changed", DEADLINE, || {
             let rollouts: Value = serde_json::from_slice(&site.home.run("rollout log --json")?)?;
             let mut machines = rollouts[0]["machines"].as_array().into_iter().flatten();
             ensure!(

@@ -7,14 +7,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use netlab::wait_until;
 use nix::errno::Errno;
 use nix::libc::{self, seccomp_data, sock_filter, sock_fprog};
 use nix::sys::stat::Mode;
+use testkit::{TIMEOUT, eventually};
 
 use super::Cluster;
 use super::trial::Trial;
-use crate::support::dhcp_lab::PATIENCE;
 
 /// `WDIOC_SETTIMEOUT` (linux/watchdog.h).
 const SET_TIMEOUT: u32 = 0xc004_5706;
@@ -42,7 +41,7 @@ impl Watchdog {
     }
 
     fn wait(&mut self, what: &str, wanted: impl Fn(bool, &[u8]) -> bool) -> anyhow::Result<()> {
-        wait_until(what, PATIENCE, || wanted(self.is_open(), &self.written).then_some(()))
+        eventually(what, TIMEOUT, || wanted(self.is_open(), &self.written).then_some(()))
             .with_context(|| format!("it got {:?}", String::from_utf8_lossy(&self.written)))
     }
 }
@@ -82,14 +81,14 @@ fn the_watchdog_is_fed_during_a_trial_and_stopped_when_the_machine_is_healthy() 
     trial.set("sick", true)?;
     trial.start("test@2", &[])?;
     let is_restarting = || trial.cluster.knows_as_restarting(&trial.cluster.machines[0].host, "m01");
-    wait_until("the machine waits for its reboot", PATIENCE, || is_restarting().then_some(()))?;
+    eventually("the machine waits for its reboot", TIMEOUT, || is_restarting().then_some(()))?;
     ensure!(!watchdog.is_open() && watchdog.written.is_empty(), "it has run on the old version");
 
     trial.reboot("m01")?;
     trial.reaches("m01", "checking")?;
     // Each change of the step feeds it too, so the count begins when the last one is published.
     let is_checking = |machine: &serde_json::Value| machine["state"] == "checking";
-    wait_until("the step is published", PATIENCE, || {
+    eventually("the step is published", TIMEOUT, || {
         trial.cluster.shown_by(&trial.machine("m01").host).iter().any(is_checking).then_some(())
     })?;
     watchdog.wait("the watchdog runs", |is_open, _| is_open)?;

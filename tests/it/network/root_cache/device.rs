@@ -13,9 +13,7 @@ use machine::nbd::Nbd;
 use netlab::{Host, Process};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-
-use crate::network::released::NEW;
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::{TIMEOUT, this_program};
 
 const REQUEST_MAGIC: u32 = 0x2560_9513;
 const REPLY_MAGIC: u32 = 0x6744_6698;
@@ -40,9 +38,12 @@ impl Device {
         let devices = Devices { nbd: Nbd(u32::MAX), loop_device: "/dev/null".into() };
         LazyFiles::of(state).set_devices(&devices)?;
         let (socket, readers) = UnixStream::pair()?;
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         let mut command = host.command("unshare");
-        command.args(["--mount", "bash", "-c", START, NEW, READER]).current_dir(state).process_group(0);
+        command
+            .args(["--mount", "bash", "-c", START, this_program(), READER])
+            .current_dir(state)
+            .process_group(0);
         let reader = command.stdin(OwnedFd::from(readers)).stdout(Stdio::piped()).spawn()?;
         let mut device = Self { socket, reader, agent };
         let output = device.reader.stdout.as_mut().context("no output")?;

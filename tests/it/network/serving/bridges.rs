@@ -1,11 +1,10 @@
 //! Another program moves the NIC of a booted machine into a bridge, as libvirt and OVN-Kubernetes do.
 
 use anyhow::{Context, ensure};
-use netlab::wait_until;
 
-use crate::network::released::operator::each;
 use crate::network::serving::{Laptop, boot, output};
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::operator::each;
+use testkit::{TIMEOUT, eventually};
 
 #[test]
 fn a_machine_follows_its_address_to_a_bridge_and_boots_others_there() -> anyhow::Result<()> {
@@ -19,17 +18,17 @@ fn a_machine_follows_its_address_to_a_bridge_and_boots_others_there() -> anyhow:
     };
     run("ip route add default via 10.77.0.1")?;
     let machine = laptop.start_machine(&host, 11)?;
-    laptop.host.events().wait_for_name("not-needed", PATIENCE).with_context(|| machine.process.describe())?;
+    laptop.host.events().wait_for_name("not-needed", TIMEOUT).with_context(|| machine.process.describe())?;
 
     // The node restores the address between two steps of the other program.
     run("ip -4 address flush dev eth0")?;
     let has_route = |words: &str| run("ip route").ok().filter(|routes| routes.contains(words));
-    wait_until("the node restores its route", PATIENCE, || has_route("default via 10.77.0.1 dev eth0"))?;
+    eventually("the node restores its route", TIMEOUT, || has_route("default via 10.77.0.1 dev eth0"))?;
     run(&format!("ip link add br0 address {} up type bridge; ip link set eth0 master br0", host.mac()))?;
-    let reported = host.events().wait_for_name("cannot-serve", PATIENCE)?;
+    let reported = host.events().wait_for_name("cannot-serve", TIMEOUT)?;
     assert_eq!(reported.text("cause"), Some("the interface eth0 is a port of br0"));
     run("ip address add 10.77.0.11/22 dev br0")?;
-    let routes = wait_until("the routes move", PATIENCE, || has_route("default via 10.77.0.1 dev br0"))
+    let routes = eventually("the routes move", TIMEOUT, || has_route("default via 10.77.0.1 dev br0"))
         .with_context(|| machine.process.describe())?;
     ensure!(!routes.contains("eth0"), "{routes}");
 
@@ -38,8 +37,8 @@ fn a_machine_follows_its_address_to_a_bridge_and_boots_others_there() -> anyhow:
         each(&status["machines"]).any(is_fine) && status["needs_person"] == false
     })?;
     node.terminate()?;
-    node.wait(PATIENCE)?;
-    let server = wait_until("the machine boots others", PATIENCE, || boot(&laptop.client).ok())?;
+    node.wait(TIMEOUT)?;
+    let server = eventually("the machine boots others", TIMEOUT, || boot(&laptop.client).ok())?;
     assert_eq!(server, machine.address);
     Ok(())
 }

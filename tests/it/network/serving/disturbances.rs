@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use netlab::{Port, wait_until};
+use netlab::Port;
 
 use crate::network::serving::{Laptop, boot};
-use crate::support::random::{Dice, number};
+use testkit::eventually;
+use testkit::random::{Dice, number};
 
 /// The time within which the node must serve, or name the cause.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -157,12 +158,12 @@ impl Disturbed {
         let laptop = &self.laptop;
         if causes.is_empty() {
             let serves = || boot(&laptop.client).ok().filter(|_| laptop.fault().is_none());
-            wait_until("the node serves", LIMIT, serves).with_context(|| format!("{:?}", laptop.fault()))?;
+            eventually("the node serves", LIMIT, serves).with_context(|| format!("{:?}", laptop.fault()))?;
             return laptop.wait_until_it_serves().map(drop);
         }
         let named =
             || causes.iter().find(|cause| laptop.fault().is_some_and(|fault| fault.contains(**cause)));
-        wait_until("the node names the cause", LIMIT, named)
+        eventually("the node names the cause", LIMIT, named)
             .with_context(|| format!("{:?} is none of {causes:?}", laptop.fault()))?;
         // Of two causes, the node may go on to name the other.
         if let [only] = causes[..] {

@@ -1,9 +1,9 @@
 //! Real firewalls block the node, and judge the command that it prints.
 
 use anyhow::{Context, ensure};
+use testkit::{TIMEOUT, eventually};
 
 use crate::network::serving::{BUS, Laptop, boot, install};
-use crate::support::dhcp_lab::PATIENCE;
 
 /// Starts the node behind a firewall, and runs the command that the node prints.
 fn follow_the_remedy(laptop: &Laptop, program: &str) -> anyhow::Result<()> {
@@ -13,11 +13,11 @@ fn follow_the_remedy(laptop: &Laptop, program: &str) -> anyhow::Result<()> {
     ensure!(boot(&laptop.client).is_err(), "the firewall blocks nothing");
     let command = remedy.split('`').nth(1).context("there is no command")?;
     ensure!(command.starts_with(&format!("sudo {program} ")), "{remedy}");
-    node.wait_for_log(command, PATIENCE)?;
+    node.wait_for_log(command, TIMEOUT)?;
     ensure!(!node.log_tail().contains("Power them on"), "{}", node.describe());
 
     laptop.run(&format!("PATH=/usr/sbin:/usr/bin:$PATH; {command}"))?;
-    node.wait_for_log("Power them on", PATIENCE)?;
+    node.wait_for_log("Power them on", TIMEOUT)?;
     laptop.wait_until_it_serves().map(drop)
 }
 
@@ -36,7 +36,7 @@ fn the_command_that_up_prints_opens_firewalld() -> anyhow::Result<()> {
     laptop.run(&format!("{}\n{BUS}", install("firewalld")))?;
     let daemon = "exec /usr/bin/python3 /usr/sbin/firewalld --nofork --nopid --log-target console";
     let firewalld = laptop.host.spawn("firewalld", &mut laptop.shell(daemon))?;
-    netlab::wait_until("firewalld runs", PATIENCE, || laptop.run("/usr/bin/firewall-cmd --state").ok())
+    eventually("firewalld runs", TIMEOUT, || laptop.run("/usr/bin/firewall-cmd --state").ok())
         .with_context(|| firewalld.describe())?;
     follow_the_remedy(&laptop, "firewall-cmd")
 }
@@ -66,6 +66,6 @@ fn a_machine_that_gets_through_refutes_a_rule_that_drops_only_probes() -> anyhow
     let node = laptop.up("")?;
     laptop.wait_until_explained("firewall blocks 69/udp")?;
     boot(&laptop.client)?;
-    node.wait_for_log("Power them on", PATIENCE)?;
+    node.wait_for_log("Power them on", TIMEOUT)?;
     laptop.wait_until_it_serves().map(drop)
 }

@@ -5,19 +5,19 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use anyhow::{Context, ensure};
 use ipnet::Ipv4Net;
 use netlab::pcap::DhcpKind;
-use netlab::wait_until;
 use nix::sys::signal::Signal;
 
 use crate::network::serving::{ANSWER, BUS, Laptop, install, output};
 use crate::repository::manual::block_with;
-use crate::support::dhcp_lab::{CLIENTS, PATIENCE};
+use testkit::link::CLIENTS;
+use testkit::{TIMEOUT, eventually, this_program};
 
 const PAGE: &str = "docs/guide/your-network.md";
 
 /// Runs `up`, which must refuse to start, and returns its message.
 fn refusal(laptop: &Laptop, first: &str) -> anyhow::Result<String> {
     let node = laptop.spawn(first, "")?;
-    ensure!(node.wait(PATIENCE)?.code() == Some(1), "{}", node.describe());
+    ensure!(node.wait(TIMEOUT)?.code() == Some(1), "{}", node.describe());
     ensure!(laptop.addresses()?.is_empty(), "it has left an address");
     Ok(node.log_tail())
 }
@@ -37,10 +37,8 @@ fn up_refuses_a_port_of_a_bridge_and_an_address_that_would_hide_the_site() -> an
 #[test]
 fn up_names_the_capability_that_it_lacks() -> anyhow::Result<()> {
     let Some(laptop) = Laptop::new("capability")? else { return Ok(()) };
-    let without = format!(
-        "bootfabric() {{ exec setpriv --bounding-set=-net_admin {} \"$@\"; }}",
-        crate::network::released::NEW
-    );
+    let without =
+        format!("bootfabric() {{ exec setpriv --bounding-set=-net_admin {} \"$@\"; }}", this_program());
     let said = refusal(&laptop, &without)?;
     ensure!(said.contains("CAP_NET_ADMIN"), "{said}");
     Ok(())
@@ -59,10 +57,10 @@ fn the_node_restores_the_address_that_network_manager_removes() -> anyhow::Resul
         mount -t tmpfs state /var/lib; mkdir /var/lib/NetworkManager; mount -t sysfs -o ro sys /sys";
     laptop.run(&format!("{}\n{BUS}\n{set_up}", install("network-manager")))?;
     let manager = laptop.host.spawn("manager", &mut laptop.shell("exec /usr/sbin/NetworkManager --debug"))?;
-    manager.wait_for_log("(eth0)", PATIENCE)?;
+    manager.wait_for_log("(eth0)", TIMEOUT)?;
     // At its own start it would leave an interface alone that has an address.
     let _ = laptop.run("/usr/bin/nm-online -s -q; /usr/bin/nmcli connection up wired ifname eth0");
-    node.wait_for_log("has added it again", PATIENCE).with_context(|| manager.describe())?;
+    node.wait_for_log("has added it again", TIMEOUT).with_context(|| manager.describe())?;
     laptop.wait_until_it_serves().map(drop)
 }
 
@@ -71,19 +69,19 @@ fn machines_give_the_computer_no_lease_while_its_node_has_added_an_address() -> 
     let Some(laptop) = Laptop::new("no-lease")? else { return Ok(()) };
     let node = laptop.up("--address 10.77.0.1/22")?;
     let machine = laptop.start_machine(&laptop.link.host("m1", "10.77.0.11/22")?, 11)?;
-    laptop.host.events().wait_for_name("not-needed", PATIENCE).with_context(|| machine.process.describe())?;
+    laptop.host.events().wait_for_name("not-needed", TIMEOUT).with_context(|| machine.process.describe())?;
     let client = "exec busybox udhcpc -f -i eth0 -s /bin/true -T 1 -t 0";
     let _client = laptop.host.spawn("udhcpc", &mut laptop.shell(client))?;
     let count = |kind| {
         let trace = laptop.link.capture.trace().ok()?;
-        let own = trace.dhcp_of(laptop.host.mac()).filter(|seen| !crate::support::dhcp_lab::is_probe(seen));
+        let own = trace.dhcp_of(laptop.host.mac()).filter(|seen| !testkit::link::is_probe(seen));
         Some(own.filter(|seen| seen.kind == kind).count())
     };
-    wait_until("the client repeats", PATIENCE, || count(DhcpKind::Discover).filter(|count| *count >= 4))?;
+    eventually("the client repeats", TIMEOUT, || count(DhcpKind::Discover).filter(|count| *count >= 4))?;
     assert_eq!(count(DhcpKind::Offer), Some(0));
 
     node.terminate()?;
-    wait_until("it gets a lease", PATIENCE, || count(DhcpKind::Ack).filter(|count| *count > 0))?;
+    eventually("it gets a lease", TIMEOUT, || count(DhcpKind::Ack).filter(|count| *count > 0))?;
     Ok(())
 }
 
@@ -93,10 +91,10 @@ fn the_node_keeps_an_address_of_the_pool_whose_lease_ends() -> anyhow::Result<()
     let node = laptop.up_after("ip address add 10.77.1.7/22 dev eth0", "")?;
     let events = laptop.host.events().from_now();
     laptop.run("ip address change 10.77.1.7/22 dev eth0 valid_lft 1 preferred_lft 1")?;
-    events.wait_for_name("node-started", PATIENCE).with_context(|| node.describe())?;
+    events.wait_for_name("node-started", TIMEOUT).with_context(|| node.describe())?;
     assert_eq!(laptop.wait_until_it_serves()?, Ipv4Addr::new(10, 77, 1, 7));
     node.terminate()?;
-    node.wait(PATIENCE)?;
+    node.wait(TIMEOUT)?;
     assert_eq!(laptop.addresses()?, [""; 0]);
     Ok(())
 }
@@ -109,7 +107,7 @@ fn the_dnsmasq_of_libvirt_starts_after_the_node() -> anyhow::Result<()> {
         exec dnsmasq -d -C /dev/null --except-interface=lo --bind-dynamic --interface=virbr0 --enable-tftp \
         --dhcp-range=192.168.122.2,192.168.122.254 --dhcp-leasefile=/run/leases";
     let dnsmasq = laptop.host.spawn("dnsmasq", &mut laptop.shell(server))?;
-    dnsmasq.wait_for_log("sockets bound exclusively to interface virbr0", PATIENCE)?;
+    dnsmasq.wait_for_log("sockets bound exclusively to interface virbr0", TIMEOUT)?;
     laptop.wait_until_it_serves()?;
     ensure!(dnsmasq.is_running() && !dnsmasq.log_tail().contains("in use"), "{}", dnsmasq.describe());
     Ok(())
@@ -127,7 +125,7 @@ fn however_up_ends_its_address_does_not_stay_and_those_of_the_operator_do() -> a
         "echo 0 | tee /proc/sys/net/ipv4/conf/*/promote_secondaries; ip address add 10.77.0.2/22 dev eth0",
     )?;
     node.signal(Signal::SIGHUP)?;
-    ensure!(node.wait(PATIENCE)?.success(), "{}", node.describe());
+    ensure!(node.wait(TIMEOUT)?.success(), "{}", node.describe());
     assert_eq!(laptop.addresses()?, ["10.77.0.2/22"]);
 
     // As under `nohup`.
@@ -136,7 +134,7 @@ fn however_up_ends_its_address_does_not_stay_and_those_of_the_operator_do() -> a
     laptop.wait_until_it_serves()?;
     ensure!(node.is_running(), "{}", node.describe());
     node.terminate()?;
-    node.wait(PATIENCE)?;
+    node.wait(TIMEOUT)?;
     assert_eq!(laptop.addresses()?, ["10.77.0.2/22", "10.77.0.1/22"]);
     Ok(())
 }
@@ -151,23 +149,23 @@ fn a_silent_router_is_noted_and_the_guide_makes_the_first_node_that_router() -> 
     std::fs::write(laptop.operator.path("cluster.toml"), block_with(PAGE, "routers = "))?;
     laptop.operator.done("config set --yes cluster.toml")?;
     let is_noted =
-        || String::from_utf8_lossy(&laptop.operator.bare("status").stdout).contains("router 10.77.0.1");
+        || String::from_utf8_lossy(&laptop.operator.run("status").stdout).contains("router 10.77.0.1");
 
     let node = laptop.up("")?;
-    node.wait_for_log("no host answers for the router 10.77.0.1", PATIENCE)?;
-    wait_until("status notes it", PATIENCE, || is_noted().then_some(()))?;
+    node.wait_for_log("no host answers for the router 10.77.0.1", TIMEOUT)?;
+    eventually("status notes it", TIMEOUT, || is_noted().then_some(()))?;
     laptop.wait_until_it_serves()?;
     node.terminate()?;
-    node.wait(PATIENCE)?;
+    node.wait(TIMEOUT)?;
 
     let steps = block_with(PAGE, "masquerade").replace("eth1", "eth0");
     let node = laptop.host.spawn("up", &mut laptop.shell(&steps))?;
-    node.wait_for_log("Power them on", PATIENCE)?;
+    node.wait_for_log("Power them on", TIMEOUT)?;
     let mut route = laptop.client.command("ip");
     route.args(["route", "add", "default", "via", "10.77.0.1"]);
     output(route)?;
     let listener = server.run_in(|| TcpListener::bind("192.0.2.1:443"))??;
-    laptop.client.run_in(|| TcpStream::connect_timeout(&listener.local_addr()?, PATIENCE))??;
+    laptop.client.run_in(|| TcpStream::connect_timeout(&listener.local_addr()?, TIMEOUT))??;
     assert_eq!(listener.accept()?.1.ip().to_string(), "192.0.2.5");
     // The way in stays closed.
     server.namespace().ip(&["route", "add", "10.77.0.0/22", "via", "192.0.2.5"])?;

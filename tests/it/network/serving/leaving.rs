@@ -3,9 +3,9 @@
 use anyhow::{Context, ensure};
 use netlab::LinkShape;
 use nix::sys::signal::Signal;
+use testkit::{TIMEOUT, eventually};
 
 use crate::network::serving::{Laptop, boot};
-use crate::support::dhcp_lab::PATIENCE;
 
 #[test]
 fn up_warns_at_its_end_until_a_machine_has_all_of_the_image() -> anyhow::Result<()> {
@@ -16,19 +16,19 @@ fn up_warns_at_its_end_until_a_machine_has_all_of_the_image() -> anyhow::Result<
     host.port().shape(LinkShape::rate(500_000))?;
     let machine = laptop.start_machine(&host, 11)?;
     let reason = "only this computer has all of the image base 1";
-    node.wait_for_log(&format!("keep this node running: {reason}"), PATIENCE)?;
+    node.wait_for_log(&format!("keep this node running: {reason}"), TIMEOUT)?;
     node.signal(Signal::SIGINT)?;
-    ensure!(node.wait(PATIENCE)?.success());
+    ensure!(node.wait(TIMEOUT)?.success());
     ensure!(node.log_tail().contains(&format!("still needs this node: {reason}")), "{}", node.describe());
 
     host.port().unshape()?;
     let node = laptop.up("--address 10.77.0.1/22")?;
-    node.wait_for_log("no longer needs this node", 2 * PATIENCE)
+    node.wait_for_log("no longer needs this node", 2 * TIMEOUT)
         .with_context(|| machine.process.describe())?;
     node.signal(Signal::SIGINT)?;
-    node.wait(PATIENCE)?;
+    node.wait(TIMEOUT)?;
     ensure!(!node.log_tail().contains("still needs"), "{}", node.describe());
-    let server = netlab::wait_until("the machine boots others", PATIENCE, || boot(&laptop.client).ok())?;
+    let server = eventually("the machine boots others", TIMEOUT, || boot(&laptop.client).ok())?;
     assert_eq!(server, machine.address);
     Ok(())
 }

@@ -12,7 +12,8 @@ mod waves;
 
 pub(super) use sicknesses::{end_jobs, keep_memory_scarce};
 
-use super::harness::{FIRST_GUEST, Machine, Sickness};
+use testkit::site::{FIRST_GUEST, Machine, Sickness};
+
 use super::world::World;
 
 pub(super) struct Action {

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
-
-use super::harness::Version;
+use testkit::site::Version;
 
 /// A node may delete its copy while this many others have one.
 const SUCCESSORS: usize = 2;

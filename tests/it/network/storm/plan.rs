@@ -6,8 +6,8 @@ use anyhow::{Context, bail};
 
 use super::actions::{ACTIONS, Action};
 use super::checks::{CHECKS, Check};
-use crate::network::racks::network::Network;
-use crate::support::random::number;
+use testkit::network::Network;
+use testkit::random::number;
 
 /// More agents than a node has neighbours.
 const AGENTS: u64 = 48;

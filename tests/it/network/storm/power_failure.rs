@@ -2,8 +2,10 @@
 
 use anyhow::ensure;
 
-use super::harness::{FIRST_GUEST, Machine, Sickness, eventually};
 use super::world::World;
+use testkit::eventually;
+use testkit::site::DEADLINE;
+use testkit::site::{FIRST_GUEST, Machine, Sickness};
 
 /// Cuts all power. Afterwards each machine must boot the version that was chosen for it.
 pub(super) fn run(world: &mut World) -> anyhow::Result<()> {
@@ -31,7 +33,7 @@ pub(super) fn run(world: &mut World) -> anyhow::Result<()> {
     world.note(format!("{names:?} are powered on"));
     world.site.boot(&names)?;
 
-    eventually("`status` shows that all machines are up", || {
+    eventually("`status` shows that all machines are up", DEADLINE, || {
         let status = world.site.home.status()?;
         for name in &world.workers {
             let shown = status.machine(world.site.machines[name].mac);

@@ -6,12 +6,12 @@ use std::time::SystemTime;
 use anyhow::ensure;
 
 use super::checks::versions::check_said;
-use super::harness::{
-    COMMON, FIRST_GUEST, Goal, Listing, Machine, Options, Sickness, Site, Sizes, Version, eventually,
-};
 use super::last_copies::{Holder, Holders, LastCopies};
 use super::plan::Plan;
-use crate::support::random::Dice;
+use testkit::eventually;
+use testkit::random::Dice;
+use testkit::site::DEADLINE;
+use testkit::site::{COMMON, FIRST_GUEST, Goal, Listing, Machine, Options, Sickness, Site, Sizes, Version};
 
 /// The racks that run from the beginning, and those that come later.
 pub(super) const FIRST_RACKS: usize = 4;
@@ -161,7 +161,7 @@ impl World {
 
     /// Waits until a machine has a copy of each image.
     fn wait_for_a_copy(&self) -> anyhow::Result<()> {
-        eventually("a machine keeps each image", || {
+        eventually("a machine keeps each image", DEADLINE, || {
             for version in self.site.home.in_use() {
                 ensure!(!self.site.holders(&version).is_empty(), "none has {version}");
             }

@@ -7,8 +7,9 @@ use anyhow::ensure;
 use serde_json::Value;
 
 use super::{START, Team, build, change_by, colleague, refused, text, the_conflict};
-use crate::network::released::operator::{Operator, each};
-use crate::network::released::{NEW, last_release};
+use crate::network::released::last_release;
+use testkit::operator::{Operator, each};
+use testkit::this_program;
 
 fn versions(operator: &Operator) -> anyhow::Result<Vec<String>> {
     let mut versions: Vec<String> =
@@ -20,7 +21,7 @@ fn versions(operator: &Operator) -> anyhow::Result<Vec<String>> {
 #[test]
 fn a_colleagues_build_replaces_no_version_in_use_beside_the_last_release() -> anyhow::Result<()> {
     let old = last_release()?;
-    let Some(team) = Team::new("second-build", &[&old, Path::new(NEW)])? else { return Ok(()) };
+    let Some(team) = Team::new("second-build", &[&old, Path::new(this_program())])? else { return Ok(()) };
     let bob = colleague(&team.ann, "bob")?;
     let rolled_out = build(&team.ann)?;
     team.ann.done(&format!("{START} node@2"))?;
@@ -35,7 +36,7 @@ fn a_colleagues_build_replaces_no_version_in_use_beside_the_last_release() -> an
     assert_eq!(conflict["subject"], "the version node@2");
     team.wait_on(&team.machines[1], "status", |status| status["conflicts"][0]["lost"] == conflict["lost"])?;
     team.wait_until_all_give(&team.machines[0].host, &rolled_out)?;
-    assert_eq!(team.ann.bare("status --check").status.code(), Some(3));
+    assert_eq!(team.ann.run("status --check").status.code(), Some(3));
     refused(&bob, "image release node@2", "conflict")?;
 
     team.ann.done(&format!("conflict keep {}", change_by(&conflict, "operator")?))?;
@@ -115,9 +116,9 @@ fn a_rollout_in_conflict_waits_until_an_operator_keeps_one_change() -> anyhow::R
     };
     team.wait_on(machine, "rollout status", waits)?;
     fs::write(may_go, "")?;
-    assert_eq!(team.ann.bare("rollout status").status.code(), Some(2));
+    assert_eq!(team.ann.run("rollout status").status.code(), Some(2));
     refused(&team.ann, "rollout finish --yes", "conflict")?;
-    let shown = String::from_utf8(team.ann.bare("status").stdout)?;
+    let shown = String::from_utf8(team.ann.run("status").stdout)?;
     let remedy = format!("conflict keep {}", change_by(&conflict, "bob")?);
     ensure!(shown.contains("needs a person (1)") && shown.contains(&remedy), "{shown}");
     team.wait_on(machine, "rollout status", waits)?;

@@ -2,9 +2,9 @@
 
 use anyhow::ensure;
 use serde_json::Value;
+use testkit::operator::each;
 
 use super::{START, Team, build, colleague, refused, text};
-use crate::network::released::operator::each;
 
 #[test]
 fn marks_on_a_node_that_is_cut_off_do_not_undo_the_way_back() -> anyhow::Result<()> {

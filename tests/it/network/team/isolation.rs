@@ -4,13 +4,12 @@ use std::fs;
 use std::process::Output;
 
 use anyhow::ensure;
-use netlab::wait_until;
 use serde_json::Value;
 
-use crate::network::released::operator::{ORIGIN, PARTS, each};
 use crate::repository::manual::block_with;
-use crate::support::built_root::Site;
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::built_root::Site;
+use testkit::operator::{ORIGIN, PARTS, each};
+use testkit::{TIMEOUT, eventually};
 
 const CLUSTER: &str = "group.gpu.image = 'gpu'\ngroup.compute = {}\n\
     node.n1 = {mac = '52:54:00:00:00:11', group = ['gpu', 'compute']}\nnode.n2.mac = '52:54:00:00:00:12'\n";
@@ -27,7 +26,7 @@ fn site(name: &'static str, page: &str) -> anyhow::Result<Option<Site>> {
 
 fn propose(site: &Site, words: &str) -> anyhow::Result<Output> {
     site.run(&format!("{words} --propose proposal"))?;
-    Ok(site.operator.bare("approve proposal --policy policy.toml"))
+    Ok(site.operator.run("approve proposal --policy policy.toml"))
 }
 
 /// Proposes a command, and checks its exit status and its messages.
@@ -58,7 +57,7 @@ fn a_machine_gets_no_loader_of_another_image() -> anyhow::Result<()> {
             host.command("curl").args(["-s", "-m", "10", &format!("tftp://{ORIGIN}/{name}")]).output();
         output.unwrap().stdout
     };
-    wait_until("the group's own loader", PATIENCE, || {
+    eventually("the group's own loader", TIMEOUT, || {
         (get(&member, "autoexec.ipxe") == b"the team's program").then_some(())
     })?;
     let common = fs::read(site.operator.path("loader"))?;
@@ -81,7 +80,7 @@ fn a_file_that_a_template_includes_by_a_computed_name_goes_in_waves() -> anyhow:
     ensure!(site.run("config diff configuration")?.contains("1 machine changes: n1"));
     expect(&site, "config set configuration --no-wait", 0, "waves on n1")?;
     let read = || fs::read_to_string(machine.root.join("etc/app.conf")).ok();
-    wait_until("the change", PATIENCE, || read().filter(|text| text == "new\n"))?;
+    eventually("the change", TIMEOUT, || read().filter(|text| text == "new\n"))?;
     Ok(())
 }
 
@@ -106,6 +105,6 @@ fn a_proposers_mark_does_not_resume_waves_that_have_failed() -> anyhow::Result<(
     site.run("rollout skip n1")?;
     let has_group =
         || fs::read_to_string(other.root.join("etc/group")).ok().filter(|text| text.contains(":2000:"));
-    wait_until("the turn of n2", PATIENCE, has_group)?;
+    eventually("the turn of n2", TIMEOUT, has_group)?;
     Ok(())
 }

@@ -3,15 +3,14 @@
 use std::fs;
 
 use anyhow::ensure;
-use netlab::wait_until;
 use operator::publish::now;
 use serde_json::Value;
 
 use super::{Team, alone, copy};
-use crate::network::released::NEW;
-use crate::network::released::operator::{ORIGIN, Operator, each, release_for};
-use crate::support::dhcp_lab::{Link, PATIENCE};
-use crate::support::parts::KERNEL;
+use testkit::link::Link;
+use testkit::operator::{ORIGIN, Operator, each, release_for};
+use testkit::parts::KERNEL;
+use testkit::{TIMEOUT, eventually, this_program};
 
 fn has_peer(status: &Value) -> bool {
     each(&status["peers"]).any(|peer| peer["connected"] == true)
@@ -23,7 +22,7 @@ fn an_old_copy_of_the_directory_joins_a_private_fabric() -> anyhow::Result<()> {
     let ann = alone(&link.lab.directory().join("ann"), "--private")?;
     let origin = ann.up(&link, "laptop", 1)?;
     let host = link.host("m1", "10.77.0.11/22")?;
-    let _machine = ann.boot(NEW.as_ref(), &host, 11, &release_for(&host, ORIGIN)?, true)?;
+    let _machine = ann.boot(this_program().as_ref(), &host, 11, &release_for(&host, ORIGIN)?, true)?;
     ann.wait("member ls", |all| each(&all["waiting"]).count() == 1)?;
     ann.done("member admit m1")?;
     ann.wait("status", has_peer)?;
@@ -34,7 +33,7 @@ fn an_old_copy_of_the_directory_joins_a_private_fabric() -> anyhow::Result<()> {
         process.kill()?;
         // The time in seconds orders the memberships, and no computer reboots faster than that.
         let stopped = now();
-        wait_until("the next second", PATIENCE, || (now() > stopped).then_some(()))?;
+        eventually("the next second", TIMEOUT, || (now() > stopped).then_some(()))?;
         // A reboot empties the state directory, so the node gets a new key.
         let _ = fs::remove_dir_all(operator.path("state"));
         process = operator.up_on(&origin.host)?;

@@ -6,13 +6,11 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::ensure;
-use netlab::wait_until;
 
 use super::text;
-use crate::network::released::NEW;
-use crate::network::released::operator::{PARTS, each};
-use crate::support::built_root::{Machine, Site};
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::built_root::{Machine, Site};
+use testkit::operator::{PARTS, each};
+use testkit::{TIMEOUT, eventually, this_program};
 
 const CLUSTER: &str = "[node.n1]\nmac = '52:54:00:00:00:11'\nfiles.'/etc/token'.encrypted = 'token'\n";
 const SECRET: &str = "the secret cluster/token\n";
@@ -35,7 +33,7 @@ fn site(name: &'static str) -> anyhow::Result<Option<(Site, Machine)>> {
     let machine = site.boot("n1", 11)?;
     let operator = &site.operator;
     fs::create_dir(operator.path("bin"))?;
-    symlink(NEW, operator.path("bin/bootfabric"))?;
+    symlink(this_program(), operator.path("bin/bootfabric"))?;
     write_program(&operator.path("bin/pass"), PASS)?;
     fs::create_dir(operator.path("cluster"))?;
     fs::write(operator.path("cluster/cluster.toml"), CLUSTER)?;
@@ -85,7 +83,7 @@ fn push(site: &Site, subject: &str) -> anyhow::Result<String> {
 
 fn wait_for_secret(machine: &Machine) -> anyhow::Result<()> {
     let read = || fs::read_to_string(machine.root.join("etc/token")).ok().filter(|text| text == SECRET);
-    Ok(wait_until("the secret is on the machine", PATIENCE, read).map(drop)?)
+    Ok(eventually("the secret is on the machine", TIMEOUT, read).map(drop)?)
 }
 
 #[test]
@@ -101,7 +99,7 @@ fn the_script_with_a_key_deploys_a_commit() -> anyhow::Result<()> {
         let machine = machine.wait_for_shutdown().and_then(|()| site.reboot(machine));
         if machine.is_err() {
             // Otherwise the job would follow the rollout for ten minutes.
-            site.operator.bare("rollout hold");
+            site.operator.run("rollout hold");
         }
         (deploy.join().unwrap(), machine)
     });

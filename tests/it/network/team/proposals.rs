@@ -9,8 +9,9 @@ use operator::proposal::Proposal;
 use tempfile::TempDir;
 
 use super::{alone, refused};
-use crate::network::released::operator::{Operator, PARTS, each};
-use crate::network::released::{NEW, last_release};
+use crate::network::released::last_release;
+use testkit::operator::{Operator, PARTS, each};
+use testkit::this_program;
 
 const CLUSTER: &str = "\
 all.files.'/etc/shared'.secret = 'shared'
@@ -43,7 +44,7 @@ fn approver() -> anyhow::Result<(TempDir, Operator)> {
 
 /// Runs a command with `--propose proposal` as somebody without a fabric.
 fn try_to_propose(ann: &Operator, words: &str) -> Output {
-    let mut command = Command::new(NEW);
+    let mut command = Command::new(this_program());
     command.args(shlex::split(words).unwrap()).args(["--propose", "proposal"]).current_dir(&ann.directory);
     command.env("BOOTFABRIC_DIR", "none").env("USER", "bob").env_remove("SUDO_USER").output().unwrap()
 }
@@ -77,12 +78,12 @@ fn a_person_approves_what_a_computer_without_a_fabric_has_proposed() -> anyhow::
     let (_directory, ann) = approver()?;
     fs::write(ann.path("proposed/motd"), format!("{MOTD}Welcome\n"))?;
     propose_text(&ann, &format!("{CLUSTER}all.files.'/etc/rc'.text = \"fine\\n\\u001b[2Krm -r /\"\n"))?;
-    let unanswered = String::from_utf8(ann.bare("approve proposal").stderr)?;
+    let unanswered = String::from_utf8(ann.run("approve proposal").stderr)?;
     for shown in ["they are bob@", "rm -r /", "+ Welcome", "2 machines change", "add --yes"] {
         ensure!(unanswered.contains(shown) && !unanswered.contains('\x1b'), "{shown}: {unanswered}");
     }
     propose(&ann, "config set proposed --json")?;
-    let unanswered = String::from_utf8(ann.bare("approve proposal").stderr)?;
+    let unanswered = String::from_utf8(ann.run("approve proposal").stderr)?;
     ensure!(unanswered.contains("rm -r /"), "the proposer's --json hides the change: {unanswered}");
     is_refused(&ann, "", "needs-confirmation", "--yes")?;
     ann.done("approve proposal --yes")?;
@@ -102,7 +103,7 @@ fn a_person_approves_what_a_computer_without_a_fabric_has_proposed() -> anyhow::
     }
     let versions = ann.json("image ls")?;
     ensure!(each(&versions).all(|it| it["version"] == "2" && it["complete"] == true), "{versions}");
-    let log = String::from_utf8(ann.bare("log").stdout)?;
+    let log = String::from_utf8(ann.run("log").stdout)?;
     assert_eq!(log.matches(" for bob@").count(), 6, "{log}");
     ensure!(log.contains("g1 marked repair (a b) \"Why\""), "{log}");
     Ok(())
@@ -219,7 +220,7 @@ fn a_shell_that_reads_a_proposal_runs_none_of_it() -> anyhow::Result<()> {
 #[test]
 fn a_proposal_of_the_last_release_is_approved() -> anyhow::Result<()> {
     let (_directory, ann) = approver()?;
-    ensure!(ann.using(last_release()?).bare("mark repair g1 --propose proposal").status.success());
+    ensure!(ann.using(last_release()?).run("mark repair g1 --propose proposal").status.success());
     ann.done("approve proposal --yes")?;
     propose(&ann, "mark clear g1")
 }
@@ -243,14 +244,14 @@ fn refusals_are_logged_and_no_proposer_pushes_out_the_entries_of_another() -> an
         };
         ensure!(each(&refusals).any(is_it), "{refusals}");
     }
-    let listed = String::from_utf8(ann.bare("log --refused").stdout)?;
+    let listed = String::from_utf8(ann.run("log --refused").stdout)?;
     ensure!(listed.contains("mark repair \"Not mine\"") && listed.contains("do not have d1"), "{listed}");
 
     propose(&ann, "mark repair g1 -m Earliest")?;
     ann.done("approve proposal --policy first")?;
     propose(&ann, "mark repair g1")?;
     for _ in 0..70 {
-        ensure!(ann.bare("approve proposal --policy second").status.success());
+        ensure!(ann.run("approve proposal --policy second").status.success());
     }
     let log = ann.json("log")?;
     ensure!(each(&log).any(|entry| entry["proposer"] == "first" && entry["message"] == "Earliest"), "{log}");
@@ -264,7 +265,7 @@ fn a_policy_is_checked_without_a_proposal() -> anyhow::Result<()> {
     let (_directory, ann) = approver()?;
     let check = |text: &str| {
         fs::write(ann.path("policy.toml"), text).unwrap();
-        let output = ann.bare("approve --policy policy.toml --check");
+        let output = ann.run("approve --policy policy.toml --check");
         (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     };
     let (status, said) = check(&format!("{POLICY}drain = 'slurm'\nsecrets = ['d*', 'gpu/*']"));
@@ -288,7 +289,7 @@ fn soak_a_sender_that_stalls_is_cut_off() -> anyhow::Result<()> {
     let (_directory, ann) = approver()?;
     propose(&ann, "config set proposed")?;
     let whole = fs::read(ann.path("proposal"))?;
-    let mut approve = Command::new(NEW);
+    let mut approve = Command::new(this_program());
     approve.args(["approve", "--policy", "policy.toml", "--fabric", "home"]).current_dir(&ann.directory);
     let mut child = approve.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let mut input = child.stdin.take().unwrap();

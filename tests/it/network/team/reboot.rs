@@ -8,10 +8,11 @@ use anyhow::ensure;
 use serde_json::{Value, json};
 
 use super::{START, Team, build, refused, text};
-use crate::network::released::operator::{PARTS, each};
-use crate::network::released::{NEW, last_release};
+use crate::network::released::last_release;
 use crate::repository::manual::block_with;
-use crate::support::built_root::{Machine, Site};
+use testkit::built_root::{Machine, Site};
+use testkit::operator::{PARTS, each};
+use testkit::this_program;
 
 const MACHINES: &str = "node.n1.mac = '52:54:00:00:00:11'\nnode.n2.mac = '52:54:00:00:00:12'\nnode.n3.mac = '52:54:00:00:00:13'\n";
 const COMMANDS: &str = "--drain 'echo drain $BOOTFABRIC_NODE >>/cluster/log' --resume 'echo resume $BOOTFABRIC_NODE >>/cluster/log'";
@@ -26,7 +27,7 @@ fn follow_update(site: &Site, words: &str) -> anyhow::Result<String> {
         .replace("rollout start", "rollout start --yes")
         .replace("image keep", "image keep --yes");
     let mut shell = Command::new("sh");
-    shell.args(["-ec", &script, NEW]).current_dir(&site.operator.directory);
+    shell.args(["-ec", &script, this_program()]).current_dir(&site.operator.directory);
     let output = shell.env("BOOTFABRIC_DIR", "home").env("BOOTFABRIC_STATE", "state").output()?;
     ensure!(output.status.success(), "{script}: {output:?}");
     Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
@@ -47,7 +48,7 @@ fn the_monthly_update_is_rolled_out_and_taken_back_and_old_versions_are_removed(
 
     let built = build_version(2)?;
     ensure!(built.trim_end().ends_with("bootfabric rollout start base@2"), "{built}");
-    let changes = String::from_utf8(site.operator.bare("image diff base@1 base@2").stdout)?;
+    let changes = String::from_utf8(site.operator.run("image diff base@1 base@2").stdout)?;
     ensure!(changes.contains("DOWNLOAD") && changes.contains("package openssl: 3.1 → 3.2"), "{changes}");
 
     let follow_with_reboot = |words: &'static str, machine: Machine| {
@@ -56,7 +57,7 @@ fn the_monthly_update_is_rolled_out_and_taken_back_and_old_versions_are_removed(
             let machine = machine.wait_for_shutdown().and_then(|()| site.reboot(machine));
             if machine.is_err() {
                 // Otherwise the shell would follow the rollout for ten minutes.
-                site.operator.bare("rollout hold");
+                site.operator.run("rollout hold");
             }
             anyhow::Ok((shell.join().unwrap()?, machine?))
         })
@@ -97,7 +98,7 @@ fn named_machines_drain_and_reboot_one_after_the_other() -> anyhow::Result<()> {
 
     let (output, rebooted) = std::thread::scope(|scope| {
         let reboot =
-            scope.spawn(|| site.operator.bare(&format!("reboot 'n[1-2]' --yes --patience 60s {COMMANDS}")));
+            scope.spawn(|| site.operator.run(&format!("reboot 'n[1-2]' --yes --patience 60s {COMMANDS}")));
         let rebooted = [first, second].map(|machine| site.reboot_when_asked(machine));
         (reboot.join().unwrap(), rebooted)
     });
@@ -136,7 +137,7 @@ fn a_machine_stays_drained_until_it_is_healthy() -> anyhow::Result<()> {
     let _machine = site.reboot_when_asked(machine)?;
     let why = |all: &Value| text(&all[0]["machines"][0]["why"]);
     site.operator.wait("rollout status", |all| why(all).starts_with("not healthy"))?;
-    assert_eq!(site.operator.bare("rollout status").status.code(), Some(2));
+    assert_eq!(site.operator.run("rollout status").status.code(), Some(2));
     assert_eq!(fs::read_to_string(site.cluster("log"))?, "drain n1\n");
 
     fs::write(site.cluster("mended"), "")?;
@@ -160,7 +161,9 @@ fn a_rollout_takes_its_machines_out_of_a_reboot_for_good() -> anyhow::Result<()>
 fn a_reboot_accepts_the_last_release_and_refuses_machines_that_are_off_or_in_a_rollout() -> anyhow::Result<()>
 {
     let old = last_release()?;
-    let Some(team) = Team::new("reboot-refused", &[&old, Path::new(NEW), Path::new(NEW)])? else {
+    let Some(team) =
+        Team::new("reboot-refused", &[&old, Path::new(this_program()), Path::new(this_program())])?
+    else {
         return Ok(());
     };
     let ann = &team.ann;

@@ -9,10 +9,11 @@ use netlab::{Host, Process, Switch};
 
 use super::{Team, alone, build, colleague, refused};
 use crate::network::configuration::operator::has;
-use crate::network::released::operator::{Operator, each};
 use crate::repository::manual::block_with;
-use crate::support::dhcp_lab::{Farm, Link, PATIENCE, PXE_CLIENT, RETRY};
-use crate::support::parts::run;
+use testkit::link::{Farm, Link, PXE_CLIENT, RETRY};
+use testkit::operator::{Operator, each};
+use testkit::parts::run;
+use testkit::{TIMEOUT, eventually};
 
 /// The machine that the guide names, and the one that the tests have.
 const PEERS: (&str, &str) = ("10.77.0.23", "10.77.0.11");
@@ -42,7 +43,7 @@ fn up(operator: &Operator, host: &Host, options: &str) -> anyhow::Result<Process
     command.arg("up").args(options.split_whitespace()).current_dir(&operator.directory);
     command.args(["--name", host.name(), "--fabric", "home", "--state", "state"]);
     let process = host.spawn("up", command.arg("--events").arg(host.events_path()))?;
-    events.wait_for_name("node-started", PATIENCE).with_context(|| process.describe())?;
+    events.wait_for_name("node-started", TIMEOUT).with_context(|| process.describe())?;
     Ok(process)
 }
 
@@ -75,7 +76,7 @@ impl House {
             ip(host, "link set tun0 mtu 1420 up")?;
             let mut end = host.command("python3");
             host.spawn("tunnel", end.args(["-c", include_str!("tunnel.py"), other]))?
-                .wait_for_log("ready", PATIENCE)?;
+                .wait_for_log("ready", TIMEOUT)?;
         }
         ip(&self.laptop, "route add 10.77.0.0/22 via 172.30.0.1").map(drop)
     }
@@ -107,10 +108,9 @@ fn an_operator_behind_a_tunnel_and_nat_commands_the_fabric() -> anyhow::Result<(
     team.ann.wait_for_file(&team.machines[0], "motd", Some("from afar"))?;
     let release = build(bob)?;
     bob.done("image release node@2")?;
-    let farm = Farm::new(&team.link.host("clients", crate::support::dhcp_lab::CLIENTS)?)?;
-    let gives =
-        || crate::network::released::operator::release_for(&house.gateway, team.machines[0].address).ok();
-    netlab::wait_until("the machine boots others with the new version", PATIENCE, || {
+    let farm = Farm::new(&team.link.host("clients", testkit::link::CLIENTS)?)?;
+    let gives = || testkit::operator::release_for(&house.gateway, team.machines[0].address).ok();
+    eventually("the machine boots others with the new version", TIMEOUT, || {
         gives().filter(|given| *given == release)
     })?;
 
@@ -137,9 +137,9 @@ fn up_boots_nobody_on_a_foreign_link_unless_no_machine_answers() -> anyhow::Resu
         let node = up(bob, laptop, &format!("--interface eth0 {peer}"))?;
         house.wait_for_machine()?;
         ensure!(!is_answered(&farm, client)? && !ip(laptop, "-4 address")?.contains("10.77."));
-        node.wait_for_log("answers no DHCP, as with", PATIENCE)?;
+        node.wait_for_log("answers no DHCP, as with", TIMEOUT)?;
         let known = || fs::read_to_string(bob.path("home/store/peers.json")).unwrap_or_default();
-        netlab::wait_until("a known peer", PATIENCE, || known().contains(PEERS.1).then_some(()))?;
+        eventually("a known peer", TIMEOUT, || known().contains(PEERS.1).then_some(()))?;
         node.kill()?;
     }
 
@@ -149,7 +149,7 @@ fn up_boots_nobody_on_a_foreign_link_unless_no_machine_answers() -> anyhow::Resu
     let node = up(bob, laptop, "--interface eth1")?;
     has(&ip(laptop, "-4 address show eth1")?, &["10.77."]);
     node.terminate()?;
-    node.wait(PATIENCE)?;
+    node.wait(TIMEOUT)?;
 
     team.machines[0].process.kill()?;
     let _node = up(bob, laptop, &format!("--interface eth0 --peer {}", PEERS.1))?;

@@ -3,8 +3,8 @@
 use anyhow::ensure;
 use serde_json::Value;
 
-use crate::network::released::operator::each;
-use crate::support::built_root::Site;
+use testkit::built_root::Site;
+use testkit::operator::each;
 
 const OLD: &str = "52:54:00:00:00:12";
 const NEW: &str = "52:54:00:00:00:22";

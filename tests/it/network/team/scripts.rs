@@ -7,9 +7,9 @@ use anyhow::ensure;
 use serde_json::json;
 
 use super::{START, Team, alone, build, refused, text};
-use crate::network::released::operator::{Operator, each};
 use crate::repository::manual::block_with;
-use crate::support::parts::run;
+use testkit::operator::{Operator, each};
+use testkit::parts::run;
 
 const MACHINES: &str = "node.n1.mac = '02:00:00:00:09:01'\nnode.n2.mac = '02:00:00:00:09:02'\nnode.n3.mac = '02:00:00:00:09:03'\n";
 
@@ -31,7 +31,7 @@ fn race(operator: &Operator) -> anyhow::Result<()> {
         let job = |number: usize| {
             let file = format!("job{number}.toml");
             fs::write(operator.path(&file), format!("all.vars.job = '{round} {number}'\n")).unwrap();
-            let output = operator.bare(&format!("config set {file} --yes --parent {parent} --json"));
+            let output = operator.run(&format!("config set {file} --yes --parent {parent} --json"));
             serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()
         };
         let results = std::thread::scope(|scope| {
@@ -101,7 +101,7 @@ fn a_change_names_the_machines_whose_version_address_or_secrets_it_changes() -> 
         effects["versions"],
         json!([{ "machines": ["m1"], "unlisted": false, "old": ["node@2"], "new": ["node@1"] }])
     );
-    let unconfirmed = ann.bare("config set cluster.toml");
+    let unconfirmed = ann.run("config set cluster.toml");
     let said = String::from_utf8(unconfirmed.stderr)?;
     for line in [
         "next boot of m1: node@1 (was node@2)",
@@ -111,7 +111,7 @@ fn a_change_names_the_machines_whose_version_address_or_secrets_it_changes() -> 
         ensure!(said.contains(line) && !unconfirmed.status.success(), "{said}");
     }
     fs::write(ann.path("cluster.toml"), cluster("compute", 1).replace("09:01", "09:02"))?;
-    let said = String::from_utf8(ann.bare("config set cluster.toml").stderr)?;
+    let said = String::from_utf8(ann.run("config set cluster.toml").stderr)?;
     ensure!(said.contains("1 machine changes: m1"), "a new NIC is a change of its machine: {said}");
 
     let (_directory, private) = fabric("--private")?;
@@ -167,19 +167,19 @@ fn failures_have_kinds_and_an_unproven_rollout_is_finished_only_with_yes() -> an
     refused(&without_node, "rollout status", "no-node")?;
     refused(&without_node, "rollout status --invented", "usage")?;
     let check = block_with("docs/guide/monitor.md", "--check").replace("sudo bootfabric ", "");
-    assert_eq!(without_node.bare(&check).status.code(), Some(1));
+    assert_eq!(without_node.run(&check).status.code(), Some(1));
 
     let Some(team) = Team::with_machines("kinds", 1)? else { return Ok(()) };
     let ann = &team.ann;
     refused(ann, "rollout status", "no-rollout")?;
-    assert_eq!(ann.bare(&check).status.code(), Some(0));
+    assert_eq!(ann.run(&check).status.code(), Some(0));
     build(ann)?;
     refused(ann, "rollout start node@2", "needs-confirmation")?;
     ann.done(&format!("{START} node@2 --drain false"))?;
     ann.wait("status", |status| {
         status["needs_person"] == true && status.to_string().contains(r#""state":"failed""#)
     })?;
-    assert_eq!(ann.bare(&check).status.code(), Some(3));
+    assert_eq!(ann.run(&check).status.code(), Some(3));
     refused(ann, "rollout finish", "needs-confirmation")?;
     assert_eq!(ann.json("rollout status")?[0]["rollout"]["action"], "go");
     ann.done("rollout finish --yes").map(drop)
@@ -197,7 +197,7 @@ fn the_log_has_the_last_commands_and_all_that_is_in_force() -> anyhow::Result<()
 
     for number in 0..70 {
         let words = format!("mark repair n3 --message '{number} {}'", "é".repeat(200));
-        ensure!(operator.bare(&words).status.success(), "{words}");
+        ensure!(operator.run(&words).status.success(), "{words}");
     }
     let log = operator.json("log")?;
     let numbers = each(&log).filter_map(|it| text(&it["message"]).split(' ').next()?.parse().ok());

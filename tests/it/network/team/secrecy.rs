@@ -11,9 +11,9 @@ use operator::home::Home;
 use operator::proposal::{Attachment, Proposal};
 use operator::publish::{Fabric, now};
 use regex_lite::Regex;
+use testkit::built_root::Site;
 
 use crate::repository::manual::block_with;
-use crate::support::built_root::Site;
 
 const CLUSTER: &str = "\
 group.gpu.image = 'gpu'
@@ -117,7 +117,7 @@ impl Attempt {
         let mut bytes = Vec::new();
         proposal.write(&mut bytes)?;
         fs::write(site.operator.path("proposal"), [&bytes[..], &encoded].concat())?;
-        let output = site.operator.bare("approve proposal --policy policy.toml");
+        let output = site.operator.run("approve proposal --policy policy.toml");
         Ok((output.status.code(), String::from_utf8([output.stdout, output.stderr].concat())?))
     }
 }

@@ -14,8 +14,7 @@ use fabric::id::ObjectId;
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Arch, ChangeId, DatedHead, Head, Operator, OperatorKey, RootKey, Settings};
 use operator::publish::{Fabric, Publication, Refusal, Signer, add_content};
-
-use crate::support::random::{Dice, number};
+use testkit::random::{Dice, number};
 
 const OPERATORS: [&str; 3] = ["ann", "bob", "ci"];
 /// The machines. The first two are in the group `some`.

@@ -5,17 +5,16 @@ use std::os::unix::fs::symlink;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::ensure;
-use netlab::{Host, Process, wait_until};
+use netlab::{Host, Process};
 use serde_json::Value;
 
 use super::pipeline::{DEPLOY, PASS, write_program};
 use super::text;
-use crate::network::released::NEW;
-use crate::network::released::operator::{ORIGIN, PARTS, each};
 use crate::repository::manual::block_with;
-use crate::support::built_root::Site;
-use crate::support::dhcp_lab::PATIENCE;
-use crate::support::parts::run;
+use testkit::built_root::Site;
+use testkit::operator::{ORIGIN, PARTS, each};
+use testkit::parts::run;
+use testkit::{TIMEOUT, eventually, this_program};
 
 const DEPLOY_PAGE: &str = "docs/guide/deploy.md";
 const PROPOSALS_PAGE: &str = "docs/guide/proposals.md";
@@ -38,8 +37,8 @@ impl<'a> Proposer<'a> {
         for directory in ["bin", "etc/bootfabric", "runner/bin"] {
             fs::create_dir_all(at(directory))?;
         }
-        symlink(NEW, at("bin/bootfabric"))?;
-        symlink(NEW, at("runner/bin/bootfabric"))?;
+        symlink(this_program(), at("bin/bootfabric"))?;
+        symlink(this_program(), at("runner/bin/bootfabric"))?;
         write_program(&at("bin/pass"), PASS)?;
         for key in ["host-key", "runner/key"] {
             run(Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(at(key)));
@@ -78,7 +77,7 @@ impl<'a> Proposer<'a> {
         write_program(&at("runner/bin/ssh"), &ssh)?;
         let proposer = Self { site, host: site.link.host("runner", "10.77.0.3/21")?, sshd };
         // The client's own command is ignored.
-        wait_until("sshd answers", PATIENCE, || proposer.refused("ssh root@head id", "is empty").ok())
+        eventually("sshd answers", TIMEOUT, || proposer.refused("ssh root@head id", "is empty").ok())
             .map_err(|error| {
                 anyhow::anyhow!("{error}: {:?} {}", proposer.job("ssh root@head"), proposer.sshd.describe())
             })?;
@@ -162,13 +161,13 @@ fn the_script_of_the_guide_deploys_through_sshd_without_a_key() -> anyhow::Resul
     let commit = job.push(&with_token, "Add a token")?;
     let (output, machine) = std::thread::scope(|scope| {
         let deploy = scope.spawn(|| job.job(&deploy));
-        wait_until("a shutdown", 3 * PATIENCE, || {
+        eventually("a shutdown", 3 * TIMEOUT, || {
             (machine.is_shutting_down() || deploy.is_finished()).then_some(())
         })
         .ok();
         let machine = if machine.is_shutting_down() { site.reboot(machine) } else { Ok(machine) };
         if machine.is_err() {
-            site.operator.bare("rollout hold");
+            site.operator.run("rollout hold");
         }
         (deploy.join().unwrap(), machine)
     });
@@ -190,8 +189,8 @@ fn the_script_of_the_guide_deploys_through_sshd_without_a_key() -> anyhow::Resul
          until grep -q interrupt said; do kill -0 $!; sleep 0.05; done; kill $!",
     )?;
     let has_ended = |log: &Value| each(log).filter(|it| it["proposer"] == "ci").count() == 7;
-    wait_until("the end of the waves", 3 * PATIENCE, || site.operator.json("log").ok().filter(has_ended))?;
-    wait_until("the token is gone", PATIENCE, || (!machine.root.join("etc/token").exists()).then_some(()))?;
+    eventually("the end of the waves", 3 * TIMEOUT, || site.operator.json("log").ok().filter(has_ended))?;
+    eventually("the token is gone", TIMEOUT, || (!machine.root.join("etc/token").exists()).then_some(()))?;
     Ok(())
 }
 
@@ -263,7 +262,7 @@ fn the_person_on_call_of_the_guide_marks_and_reboots() -> anyhow::Result<()> {
         let reboot = scope.spawn(|| person.done(&reboot.replace("n08", "n1")));
         let machine = site.reboot_when_asked(machine);
         if machine.is_err() {
-            site.operator.bare("rollout hold");
+            site.operator.run("rollout hold");
         }
         (reboot.join().unwrap(), machine)
     });

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::{Team, alone, build, colleague, refused};
 use crate::network::configuration::operator::has;
-use crate::network::released::NEW;
-use crate::network::released::operator::Operator;
+use testkit::operator::Operator;
+use testkit::this_program;
 
 const N1: &str = "node.n1.mac = '02:00:00:00:09:01'\n";
 
@@ -75,7 +75,7 @@ fn an_undo_finds_the_last_change_and_has_the_guards_of_config_set() -> anyhow::R
     let pinned = set(&ann, &format!("{N1}node.n1.image = 'node@2'"))?["generation"].take();
     refused(&ann, &format!("config undo --yes --parent {listed}"), "outdated")?;
     has(&ann.done("config undo --yes")?, &["next boot of n1: node@1 (was node@2)"]);
-    has(&String::from_utf8(ann.bare("config set cluster.toml").stderr)?, &["cluster.toml undoes what"]);
+    has(&String::from_utf8(ann.run("config set cluster.toml").stderr)?, &["cluster.toml undoes what"]);
     ann.done("image rm node@2")?;
     has(&refused(&ann, &format!("config undo --to {pinned} --yes"), "invalid-configuration")?, &["node@2"]);
     assert_eq!(active(&ann)?, N1);
@@ -92,7 +92,7 @@ fn an_undo_restores_the_subnet_and_an_encrypted_file() -> anyhow::Result<()> {
     fs::write(ann.path("token"), "the second token")?;
     set(&ann, &format!("{text}[subnet.'10.0.0.0/8']"))?;
     // The same files for another reader are no change.
-    let request = Operator::new(NEW, ann.path("bob"))?.json("key request")?;
+    let request = Operator::new(this_program(), ann.path("bob"))?.json("key request")?;
     ann.done(&format!("key add bob {}", request["key"]))?;
     assert_eq!(ann.json("config set cluster.toml --yes")?["set"], true);
     fs::remove_file(ann.path("token"))?;

@@ -6,13 +6,12 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::ensure;
-use netlab::wait_until;
 use serde_json::{Value, json};
 
 use super::{START, Team, build, colleague, refused};
-use crate::network::released::operator::{Operator, each};
-use crate::network::released::{NEW, build_release, last_release};
-use crate::support::dhcp_lab::PATIENCE;
+use crate::network::released::{build_release, last_release};
+use testkit::operator::{Operator, each};
+use testkit::{TIMEOUT, eventually, this_program};
 
 const WAVES: &str = "config set cluster.toml --yes --health true";
 /// The last release that knows no waves.
@@ -32,7 +31,7 @@ fn wait_for_groups(team: &Team, groups: &[&str]) -> anyhow::Result<()> {
         line.split(':').next().unwrap_or_default().to_owned()
     };
     let found = || (1..=groups.len()).map(group_of).collect::<Vec<_>>();
-    let waited = wait_until("the groups", PATIENCE, || (found() == groups).then_some(()));
+    let waited = eventually("the groups", TIMEOUT, || (found() == groups).then_some(()));
     ensure!(waited.is_ok(), "machines have {:?} in place of {groups:?}", found());
     Ok(())
 }
@@ -54,7 +53,10 @@ fn a_colleague_finishes_waves_and_a_release_without_them_follows_at_the_end() ->
 
 /// Sends waves to three machines, of which the first runs the program `old`.
 fn finish_waves_beside(old: &Path, takes_turn: bool) -> anyhow::Result<()> {
-    let Some(team) = Team::new("waves-old", &[old, Path::new(NEW), Path::new(NEW)])? else { return Ok(()) };
+    let Some(team) = Team::new("waves-old", &[old, Path::new(this_program()), Path::new(this_program())])?
+    else {
+        return Ok(());
+    };
     let ann = &team.ann;
     let bob = colleague(ann, "bob")?;
     write(&team, ann, "first")?;
@@ -108,7 +110,7 @@ fn waves_are_taken_back_or_replaced_and_the_last_release_ends_them_too() -> anyh
     ensure!(refused(ann, "config undo --yes", "outdated")?.contains("taken back already"));
     // The job that has sent the change runs again.
     std::fs::write(ann.path("ci.toml"), "name = 'ci'\nchanges = 'config'\ngroups = 'all'\n")?;
-    ensure!(ann.bare("config set cluster.toml --propose again").status.success());
+    ensure!(ann.run("config set cluster.toml --propose again").status.success());
     ensure!(
         refused(ann, "approve again --policy ci.toml", "outdated")?.contains("has taken this change back")
     );

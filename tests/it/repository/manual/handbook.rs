@@ -2,12 +2,12 @@
 
 use std::fs;
 
+use testkit::parts::{self, KERNEL};
 use toml::Table;
 
 use super::blocks::{Block, Kind, Page, assert_none, pages, with_values};
 use super::examples::{Reader, values_of};
 use super::root;
-use crate::support::parts::{self, KERNEL};
 
 /// The files of Debian's packages that `config check` looks for. Every recipe installs the first row.
 const FILES: [(&str, &str); 6] = [

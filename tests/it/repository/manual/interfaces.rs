@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use machine::disk::scratch::Listed;
+use testkit::this_program;
 
 use super::block_with;
 use super::blocks::{assert_none, pages};
 use crate::network::configuration::operator::{Operator, succeeded};
-use crate::network::released::NEW;
 
 #[test]
 fn the_first_stage_knows_every_kernel_argument_of_the_manual() {
@@ -59,7 +59,11 @@ fn clustershell_finds_the_groups_with_the_file_of_the_guide() {
     operator.done(&["config", "set", "--yes", "cluster.toml"]);
     let source = block_with("docs/guide/ansible.md", "map:");
     operator.write("clustershell/groups.conf", format!("[Main]\ndefault: bootfabric\n{source}"));
-    let path = format!("{}:{}", Path::new(NEW).parent().unwrap().display(), std::env::var("PATH").unwrap());
+    let path = format!(
+        "{}:{}",
+        Path::new(this_program()).parent().unwrap().display(),
+        std::env::var("PATH").unwrap()
+    );
     let nodeset = |arguments: &[&str]| {
         let mut command = operator.command("nodeset");
         command.args(arguments).env("XDG_CONFIG_HOME", operator.path("")).env("PATH", &path);

@@ -4,8 +4,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
 
+use testkit::parts::run;
+
 use super::root;
-use crate::support::parts::run;
 
 const PAGE: &str = "docs/benchmarks.md";
 /// The only section that runs nothing but the program.

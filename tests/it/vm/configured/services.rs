@@ -4,12 +4,12 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use netlab::wait_until;
 
 use super::set;
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{BOOT_DEADLINE, Boot, Cluster};
 use crate::vm::debian::Debian;
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster};
+use testkit::{eventually, this_program};
 
 /// The machine is its own NFS server, because this computer may have none in its kernel.
 const FIRST: &str = r#"
@@ -47,7 +47,7 @@ weekly.text = "[Service]\nType=oneshot\nExecStart=/bin/touch /run/weekly\n"
 #[test]
 #[ignore = "soak: a Debian of its own, which waits for a mount"]
 fn a_machine_is_not_degraded_once_its_nfs_server_has_come() -> anyhow::Result<()> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bootfabric"));
+    let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "services", RootKind::Debian, Boot::Bios)? else {
         return Ok(());
     };
@@ -73,7 +73,7 @@ fn a_machine_is_not_degraded_once_its_nfs_server_has_come() -> anyhow::Result<()
     machine.booted(RootKind::Debian)?;
     let status = || bench.origin.operate(&["config", "status"]).unwrap_or_default();
     let shows = |words: &str| {
-        wait_until(words, BOOT_DEADLINE, || status().contains(words).then_some(())).with_context(status)
+        eventually(words, BOOT_DEADLINE, || status().contains(words).then_some(())).with_context(status)
     };
     shows("2 problems, the first: mount /scratch: ")?;
     let before = bench

@@ -13,10 +13,10 @@ use bootfabric::image::recipe::{self, Recipe};
 use netlab::{DirectKernel, Firmware, Host, Machine, MachineSpec, Process};
 use serde_json::json;
 
-use crate::cluster::assets::{Assets, RootKind};
-use crate::cluster::{BOOT_DEADLINE, Cluster, STEP_DEADLINE, make_disk};
 use crate::vm::debian::SSH_OPTIONS;
 use crate::vm::guide::output;
+use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::{BOOT_DEADLINE, Cluster, STEP_DEADLINE, make_disk};
 
 /// The router and name server of the uplink.
 const ROUTER: &str = "192.168.1.1";

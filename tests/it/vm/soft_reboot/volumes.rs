@@ -3,11 +3,12 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use netlab::{DiskBus, Hardware, wait_until};
+use netlab::{DiskBus, Hardware};
 
 use super::PATIENCE;
-use crate::cluster::MachineNode;
 use crate::vm::debian::Debian;
+use testkit::cluster::MachineNode;
+use testkit::eventually;
 
 /// The packages of their programs, as in a recipe.
 pub(super) const PACKAGES: &str =
@@ -99,7 +100,7 @@ pub(super) fn create(lab: &Debian, machine: &MachineNode) -> anyhow::Result<()> 
 /// Waits until the service has started for the first time.
 pub(super) fn wait_for_service(lab: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
     let runs = || lab.ssh(machine, "mountpoint /srv/idle && test -s /srv/multipath/log").ok();
-    wait_until("the service starts", PATIENCE, runs).map(drop).with_context(|| machine.machine.describe())
+    eventually("the service starts", PATIENCE, runs).map(drop).with_context(|| machine.machine.describe())
 }
 
 /// Checks the volumes after a soft reboot. The service has then started `starts` times.

@@ -1,11 +1,11 @@
 //! Generated configurations of chrony, judged by the sources that a running `chronyd` lists.
 
 use anyhow::Context;
-use netlab::wait_until;
 
 use super::{Dice, Image, Seeds};
 use crate::commands::config_readers::machine::{judge, printed};
-use crate::support::dhcp_lab::{Link, PATIENCE};
+use testkit::link::Link;
+use testkit::{TIMEOUT, eventually};
 
 const CONFIG: &str = "/etc/chrony/chrony.conf";
 const DIRECTIVES: [(&str, &str); 9] = [
@@ -60,9 +60,9 @@ pub(super) fn run(seeds: Seeds) -> anyhow::Result<()> {
         let mut chronyd = judge(&host, image.root(), &["chronyd", "-x", "-d", "-u", "root", "-f", CONFIG]);
         let server = host.spawn("chronyd", &mut chronyd)?;
         let ask = || printed(host.command(&chronyc).args(["-n", "-c", "-h", "127.0.0.1", "sources"])).ok();
-        let listed = wait_until("chrony's sources", PATIENCE, ask).with_context(|| server.describe());
+        let listed = eventually("chrony's sources", TIMEOUT, ask).with_context(|| server.describe());
         server.terminate()?;
-        server.wait(PATIENCE)?;
+        server.wait(TIMEOUT)?;
         let listed = listed?;
         let works = servers.iter().all(|server| listed.contains(&format!(",{server},")));
         assert_eq!(works, problems.is_empty(), "{listed}{problems:?}");

@@ -1,10 +1,10 @@
 //! Files of metrics, valid and damaged: `promtool` must read all that a node serves.
 
 use anyhow::ensure;
+use testkit::link::{Link, POOL};
 
 use super::{Dice, Seeds};
 use crate::commands::config_readers::machine::printed;
-use crate::support::dhcp_lab::{Link, POOL};
 
 const FILES: usize = 60;
 

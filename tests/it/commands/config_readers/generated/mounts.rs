@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Context;
+use testkit::link::Link;
 
 use super::{Dice, Image, Seeds};
 use crate::commands::config_readers::machine::{judge, printed};
-use crate::support::dhcp_lab::Link;
 
 /// Sources with their types, and whether each needs the network.
 const SOURCES: [(&str, &str, bool); 11] = [

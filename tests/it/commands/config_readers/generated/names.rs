@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use config::configuration::names::expand;
 use serde_json::Value;
+use testkit::this_program;
 
 use super::{Dice, Seeds};
 use crate::network::configuration::operator::Operator;
@@ -66,8 +67,7 @@ pub(super) fn host_lists(seeds: Seeds) -> anyhow::Result<()> {
 pub(super) fn inventories(seeds: Seeds) -> anyhow::Result<()> {
     const GROUPS: [&str; 8] = ["compute", "gpu-a100", "2nd", "_x", "Login", "vars", "hosts", "children"];
     let operator = Operator::new();
-    operator
-        .write("script", format!("#!/bin/sh\nexec {} inventory \"$@\"\n", env!("CARGO_BIN_EXE_bootfabric")));
+    operator.write("script", format!("#!/bin/sh\nexec {} inventory \"$@\"\n", this_program()));
     operator.ask("chmod", &["+x", "script"]);
     seeds.each(|dice| {
         let mut text: String = GROUPS.iter().map(|group| format!("[group.{group}]\n")).collect();

@@ -2,9 +2,10 @@
 
 use std::process::Command;
 
+use testkit::link::Link;
+
 use super::{Dice, Image, Seeds};
 use crate::commands::config_readers::machine::{judge, printed};
-use crate::support::dhcp_lab::Link;
 
 const OURS: &str = "/etc/ssh/authorized_keys.d/%u";
 const INCLUDES: [&str; 4] = [

@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use super::{Imported, import, import_with};
 use crate::network::configuration::operator::{Operator, has};
-use crate::support::dhcp_lab::{Farm, Link, PATIENCE, mac};
+use testkit::TIMEOUT;
+use testkit::link::{Farm, Link, mac};
 
 const DHCPD: &str = include_str!("dhcpd.conf");
 const DNSMASQ: &str = include_str!("dnsmasq.conf");
@@ -128,7 +129,7 @@ fn machines_get_the_addresses_that_dnsmasq_gives_them() -> anyhow::Result<()> {
     let mut dnsmasq = server.command("dnsmasq");
     dnsmasq.args(["--keep-in-foreground", "--log-facility=-", "--pid-file=", "--no-ping", "--leasefile-ro"]);
     dnsmasq.arg(format!("--conf-file={}", operator.path("site.conf").display()));
-    server.spawn("dnsmasq", &mut dnsmasq)?.wait_for_log("DHCP, IP range", PATIENCE)?;
+    server.spawn("dnsmasq", &mut dnsmasq)?.wait_for_log("DHCP, IP range", TIMEOUT)?;
     let farm = Farm::new(&link.host("clients", "172.20.9.250/23")?)?;
     for n in 1..=5 {
         let given = farm.lease(&BTreeSet::from([n]))?[&n].0.address;

@@ -5,9 +5,10 @@ use anyhow::{Context, ensure};
 use super::power::cycle;
 use super::victim;
 use crate::network::storm::checks::versions::check_said;
-use crate::network::storm::harness::{COMMON, Machine, eventually};
 use crate::network::storm::world::{FOREIGN, PLAIN, RARE, SPARE, TRIAL, World};
-use crate::support::dhcp_lab::PATIENCE;
+use testkit::site::DEADLINE;
+use testkit::site::{COMMON, Machine};
+use testkit::{TIMEOUT, eventually};
 
 const IMAGES: [&str; 5] = [COMMON, RARE[0], RARE[1], SPARE, FOREIGN];
 
@@ -135,13 +136,13 @@ pub(super) fn harmful_change(world: &mut World) -> anyhow::Result<bool> {
         if is_harmful && has_neighbour {
             world.site.machine(&name).configures_first = true;
             cycle(world, std::slice::from_ref(&name))?;
-            eventually(&format!("{name} runs again"), || {
+            eventually(&format!("{name} runs again"), DEADLINE, || {
                 ensure!(world.site.machines[&name].is_running(), "it does not");
                 Ok(())
             })?;
             // Its state may still be that of the last boot.
             let events = world.site.machines[&name].host()?.events().from_now();
-            events.wait_for_name("config-undone", 3 * PATIENCE).context("its boot is not undone")?;
+            events.wait_for_name("config-undone", 3 * TIMEOUT).context("its boot is not undone")?;
         }
     }
     Ok(true)
@@ -149,7 +150,7 @@ pub(super) fn harmful_change(world: &mut World) -> anyhow::Result<bool> {
 
 fn wait_for_undo(world: &World, name: &str, is_undone: bool) -> anyhow::Result<()> {
     let machine = &world.site.machines[name];
-    eventually(&format!("{name} reports an undone change: {is_undone}"), || {
+    eventually(&format!("{name} reports an undone change: {is_undone}"), DEADLINE, || {
         let status = machine.status()?;
         let problem = status.machine(machine.mac).context("no state")?["config_problem"].to_string();
         ensure!(problem.contains("was undone") == is_undone, "its problem is {problem}");
@@ -179,7 +180,7 @@ pub(super) fn leave(world: &mut World) -> anyhow::Result<bool> {
         return Ok(false);
     }
     for name in world.one_of_each_rack() {
-        eventually(&format!("{name} knows the chosen versions"), || {
+        eventually(&format!("{name} knows the chosen versions"), DEADLINE, || {
             let status = world.site.machines[&name].status()?;
             world.site.home.in_use().iter().try_for_each(|version| status.image(version).map(drop))
         })?;

@@ -2,8 +2,10 @@
 
 use anyhow::{Context, ensure};
 
-use crate::network::storm::harness::{Machine, eventually};
 use crate::network::storm::world::{FIRST_RACKS, World};
+use testkit::eventually;
+use testkit::site::DEADLINE;
+use testkit::site::Machine;
 
 /// Cuts a rack off from the router.
 pub(super) fn partition(world: &mut World) -> anyhow::Result<bool> {
@@ -29,7 +31,7 @@ pub(super) fn wrong_cable(world: &mut World) -> anyhow::Result<bool> {
     let Some(name) = names.first() else { return Ok(false) };
     world.note("a cable joins rack 0 to another fabric");
     world.site.join_other_fabric()?;
-    eventually(&format!("status on {name} names the other fabric"), || {
+    eventually(&format!("status on {name} names the other fabric"), DEADLINE, || {
         ensure!(world.site.machines[name].status()?.shows("other-fabric"), "it does not");
         Ok(())
     })?;
@@ -51,7 +53,7 @@ pub(super) fn card_down(world: &mut World) -> anyhow::Result<bool> {
     let before = settings()?;
     host.namespace().ip(&["link", "set", host.interface(), "down"])?;
     host.namespace().ip(&["-4", "address", "flush", "dev", host.interface()])?;
-    eventually(&format!("{name} has its network again"), || {
+    eventually(&format!("{name} has its network again"), DEADLINE, || {
         ensure!(settings()? == before, "{:?} is not {before:?}", settings()?);
         Ok(())
     })?;

@@ -1,7 +1,8 @@
 //! Machines that die, boot or stand still.
 
+use testkit::site::{FIRST_GUEST, Machine};
+
 use super::victim;
-use crate::network::storm::harness::{FIRST_GUEST, Machine};
 use crate::network::storm::world::{RACKS, World};
 
 /// Most machines that one action strikes, unless it strikes a rack.

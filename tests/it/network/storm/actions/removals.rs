@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use crate::network::released::operator::each;
 use crate::network::storm::checks::versions::check_listings;
-use crate::network::storm::harness::{COMMON, Home, Version};
 use crate::network::storm::world::World;
+use testkit::operator::each;
+use testkit::site::{COMMON, Home, Version};
 
 /// Returns the versions that a machine must boot next.
 fn needed(home: &Home) -> BTreeSet<Version> {

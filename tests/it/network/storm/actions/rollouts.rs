@@ -6,10 +6,12 @@
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use crate::network::released::operator::each;
 use crate::network::storm::checks::versions::{check_listings, check_said};
-use crate::network::storm::harness::{COMMON, Version, eventually};
 use crate::network::storm::world::{FOREIGN, GROUP, MEMBERS, World};
+use testkit::eventually;
+use testkit::operator::each;
+use testkit::site::DEADLINE;
+use testkit::site::{COMMON, Version};
 
 pub(super) fn roll_out(world: &mut World) -> anyhow::Result<bool> {
     if !world.site.home.is_here() {
@@ -63,7 +65,7 @@ fn disturb(world: &mut World) -> anyhow::Result<()> {
 
 /// Returns the version that the rollout of `new` leaves.
 fn old_version(world: &World, new: &Version) -> anyhow::Result<Version> {
-    eventually("the operator's node knows the rollout", || {
+    eventually("the operator's node knows the rollout", DEADLINE, || {
         let rollouts: Value = serde_json::from_slice(&world.site.home.run("rollout log --json")?)?;
         let to = new.number.to_string();
         let known = each(&rollouts).find(|known| known["rollout"]["to"] == to).context("it does not")?;

@@ -1,8 +1,9 @@
 //! Machines that become sick, and recover.
 
+use testkit::site::{COMMON, Machine, PLENTY_MIB, Sickness};
+
 use super::commands::release_next;
 use super::victim;
-use crate::network::storm::harness::{COMMON, Machine, PLENTY_MIB, Sickness};
 use crate::network::storm::world::{SPARE, World};
 
 /// At most one worker in this many is sick, so that each rack keeps healthy ones.

@@ -7,10 +7,12 @@ use std::fs;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use crate::network::released::operator::each;
 use crate::network::storm::checks::versions::check_listings;
-use crate::network::storm::harness::{COMMON, Colleague, eventually};
 use crate::network::storm::world::{MEMBERS, World};
+use testkit::eventually;
+use testkit::operator::each;
+use testkit::site::DEADLINE;
+use testkit::site::{COMMON, Colleague};
 
 /// Returns a new computer that knows what the operator knows now; `None` while the operator is away.
 fn copy(world: &mut World, role: &str) -> anyhow::Result<Option<Colleague>> {
@@ -29,7 +31,7 @@ fn json(world: &World, words: &str) -> anyhow::Result<Value> {
 /// Waits until the operator and a machine of their rack know of one conflict, and returns it.
 fn reported(world: &World) -> anyhow::Result<Value> {
     let witness = world.workers_that(|machine| machine.rack == 0 && machine.is_healthy());
-    eventually("the conflict is reported", || {
+    eventually("the conflict is reported", DEADLINE, || {
         let conflicts = json(world, "conflict ls")?;
         ensure!(each(&conflicts).count() == 1, "the operator has {conflicts}");
         if let Some(name) = witness.first() {
@@ -97,7 +99,7 @@ pub(super) fn same_moment(world: &mut World) -> anyhow::Result<bool> {
     let active = || anyhow::Ok(json(world, "config check cluster.toml")?["id"].clone());
     job.wait("config check work", |checked| active().is_ok_and(|id| id == checked["id"]))?;
     job.leave()?;
-    eventually("the operator's configuration is in force", || {
+    eventually("the operator's configuration is in force", DEADLINE, || {
         for conflict in each(&json(world, "conflict ls")?) {
             keep_own(world, conflict)?;
         }
@@ -132,7 +134,7 @@ pub(super) fn mark_meanwhile(
     }
     let last = colleague.operator.json("log --number 1")?[0]["id"].to_string();
     colleague.set_connected(true)?;
-    eventually("the colleague's marks arrive", || {
+    eventually("the colleague's marks arrive", DEADLINE, || {
         ensure!(json(world, "log")?.to_string().contains(&last), "they have not");
         Ok(())
     })?;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::ensure;
 use netlab::pcap::DhcpKind;
 
-use crate::network::storm::harness::Machine;
 use crate::network::storm::world::{PLAIN, World};
-use crate::support::dhcp_lab::{Farm, Offer};
+use testkit::link::{Farm, Offer};
+use testkit::site::Machine;
 
 /// Visitors that ask at the same moment. In all they are more than a pool has addresses.
 const AT_ONCE: usize = 32;

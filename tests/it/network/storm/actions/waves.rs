@@ -8,9 +8,11 @@ use serde_json::Value;
 use super::power::cycle;
 use super::victim;
 use crate::network::released::last_release;
-use crate::network::released::operator::each;
-use crate::network::storm::harness::{Machine, eventually};
 use crate::network::storm::world::World;
+use testkit::eventually;
+use testkit::operator::each;
+use testkit::site::DEADLINE;
+use testkit::site::Machine;
 
 pub(super) fn send(world: &mut World) -> anyhow::Result<bool> {
     let has_pause = !world.site.names(|machine| machine.is_paused).is_empty();
@@ -71,7 +73,7 @@ fn configured(machine: &Machine) -> anyhow::Result<u64> {
 
 fn wait_for(world: &World, name: &str, generation: u64) -> anyhow::Result<()> {
     let machine = &world.site.machines[name];
-    eventually(&format!("{name} has configuration {generation}"), || {
+    eventually(&format!("{name} has configuration {generation}"), DEADLINE, || {
         let own = configured(machine)?;
         ensure!(machine.is_running() && own == generation, "it has {own}");
         Ok(())
@@ -80,7 +82,7 @@ fn wait_for(world: &World, name: &str, generation: u64) -> anyhow::Result<()> {
 
 /// Waits until a machine has ended its turn. A harmful change must end with the first machine that it cuts off.
 fn wait_for_canary(world: &World, is_harmful: bool) -> anyhow::Result<()> {
-    eventually("the canary ends its turn", || {
+    eventually("the canary ends its turn", DEADLINE, || {
         let log: Value = serde_json::from_slice(&world.site.home.run("rollout log --group @config --json")?)?;
         let state = if is_harmful { "returned" } else { "healthy" };
         ensure!(each(&log[0]["machines"]).any(|machine| machine["state"] == state), "{log}");

@@ -1,8 +1,10 @@
 //! Machines get an address of their own, the chosen version and its whole root, if a healthy computer has that.
 
 use crate::network::storm::actions::{end_jobs, keep_memory_scarce};
-use crate::network::storm::harness::{Machine, eventually};
 use crate::network::storm::world::{FIRST_RACKS, World};
+use testkit::eventually;
+use testkit::site::DEADLINE;
+use testkit::site::Machine;
 
 /// Machines that try a rack with a sick node. Among 13 nodes, that one is the first server of some in four checks of five.
 const VISITORS: usize = 20;
@@ -11,7 +13,7 @@ const LONE_BOOTS: usize = 6;
 
 /// The machines that were powered on during the faults finish their boots.
 pub(super) fn begun(world: &mut World) -> anyhow::Result<()> {
-    eventually("all machines have booted", || {
+    eventually("all machines have booted", DEADLINE, || {
         let booting = world.workers_that(|machine| machine.is_on() && !machine.is_running());
         for name in &booting {
             end_hopeless_boot(world, name)?;

@@ -2,8 +2,10 @@
 
 use anyhow::ensure;
 
-use crate::network::storm::harness::{Machine, PLENTY_MIB, Sickness, Version, eventually};
 use crate::network::storm::world::World;
+use testkit::eventually;
+use testkit::site::DEADLINE;
+use testkit::site::{Machine, PLENTY_MIB, Sickness, Version};
 
 /// The nodes that keep an image beside the machines that run it.
 const KEEPERS: usize = 2;
@@ -11,7 +13,7 @@ const KEEPERS: usize = 2;
 pub(super) fn check(world: &mut World) -> anyhow::Result<()> {
     world.watch_copies()?;
     for version in world.site.home.in_use() {
-        eventually(&format!("{version} has its keepers"), || has_keepers(world, &version))?;
+        eventually(&format!("{version} has its keepers"), DEADLINE, || has_keepers(world, &version))?;
     }
     world.watch_copies()
 }

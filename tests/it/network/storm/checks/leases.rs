@@ -4,8 +4,10 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::ensure;
 
-use crate::network::storm::harness::{FIRST_GUEST, LEASE_SECONDS, eventually};
 use crate::network::storm::world::{GUEST_RACK, World};
+use testkit::eventually;
+use testkit::site::DEADLINE;
+use testkit::site::{FIRST_GUEST, LEASE_SECONDS};
 
 /// The pause before a second look at the leases: dnsmasq rewrites their file in place.
 const SECOND_LOOK: Duration = Duration::from_secs(1);
@@ -18,7 +20,7 @@ pub(super) fn check(world: &mut World) -> anyhow::Result<()> {
         std::thread::sleep(SECOND_LOOK);
         site.check_lease(first)?;
     }
-    eventually(&format!("{FIRST_GUEST} has renewed its lease"), || {
+    eventually(&format!("{FIRST_GUEST} has renewed its lease"), DEADLINE, || {
         let end = site.check_lease(first)?;
         let booted = world.first_guest_booted.duration_since(SystemTime::UNIX_EPOCH)?.as_secs();
         // Its node may confirm the lease a little after its start. A renewal is due after half of the lease.
@@ -27,7 +29,7 @@ pub(super) fn check(world: &mut World) -> anyhow::Result<()> {
     })?;
     // The lease of another may have ended while it stood still.
     for name in world.workers_that(|machine| machine.rack == GUEST_RACK && machine.is_running()) {
-        eventually(&format!("{name} has its lease"), || site.check_lease(&site.machines[&name]))?;
+        eventually(&format!("{name} has its lease"), DEADLINE, || site.check_lease(&site.machines[&name]))?;
     }
     Ok(())
 }

@@ -2,15 +2,17 @@
 
 use anyhow::{bail, ensure};
 
-use crate::network::storm::harness::{Site, check_traffic, eventually};
 use crate::network::storm::world::World;
+use testkit::eventually;
+use testkit::site::DEADLINE;
+use testkit::site::{Site, check_traffic};
 
 /// The budget of a node at rest in bytes.
 const MEMORY: u64 = 25_000_000;
 
 pub(super) fn check(world: &mut World) -> anyhow::Result<()> {
     no_node_has_failed(&world.site)?;
-    let figures = eventually("the nodes rest", || {
+    let figures = eventually("the nodes rest", DEADLINE, || {
         measure(&world.site).inspect_err(|error| world.note(format!("no rest yet: {error:#}")))
     })?;
     world.note(figures);

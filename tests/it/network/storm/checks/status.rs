@@ -4,20 +4,24 @@ use anyhow::{Context, ensure};
 use netlab::Mac;
 use serde_json::Value;
 
-use crate::network::storm::harness::{Machine, Sickness, Site, Status, Version, eventually};
 use crate::network::storm::world::World;
+use testkit::eventually;
+use testkit::site::DEADLINE;
+use testkit::site::{Machine, Sickness, Site, Status, Version};
 
 pub(super) fn check(world: &mut World) -> anyhow::Result<()> {
     let names = world.one_of_each_rack();
     let site = &world.site;
     for name in names {
-        eventually(&format!("status on {name} is true"), || is_true(site, &site.machines[&name].status()?))?;
+        eventually(&format!("status on {name} is true"), DEADLINE, || {
+            is_true(site, &site.machines[&name].status()?)
+        })?;
     }
     if site.home.is_here() {
-        eventually("the operator's status is true", || is_true(site, &site.home.status()?))?;
+        eventually("the operator's status is true", DEADLINE, || is_true(site, &site.home.status()?))?;
     }
     for machine in site.machines.values().filter(|machine| must_step_back(site, machine)) {
-        eventually(&format!("{} steps back", machine.name), || {
+        eventually(&format!("{} steps back", machine.name), DEADLINE, || {
             ensure!(machine.status()?.0["serves_boot"] == false, "its status says that it serves");
             Ok(())
         })?;

@@ -4,9 +4,11 @@ use anyhow::{Context, ensure};
 use config::configuration::names;
 use serde_json::Value;
 
-use crate::network::released::operator::each;
-use crate::network::storm::harness::{COMMON, Home, eventually};
 use crate::network::storm::world::{MEMBERS, PLAIN, World};
+use testkit::eventually;
+use testkit::operator::each;
+use testkit::site::DEADLINE;
+use testkit::site::{COMMON, Home};
 
 /// A machine that the configuration does not list.
 const UNLISTED: &str = "stranger";
@@ -48,7 +50,7 @@ pub(in crate::network::storm) fn check_listings(world: &World) -> anyhow::Result
     // The entry of a machine with a twin may describe either of the two.
     let member = Some(MEMBERS[0]).filter(|name| world.site.machines[*name].is_healthy());
     for name in world.bare.iter().map(String::as_str).chain(member) {
-        eventually("`explain` is true", || {
+        eventually("`explain` is true", DEADLINE, || {
             let explained: Value = serde_json::from_slice(&home.run(&format!("explain {name} --json"))?)?;
             let version = home.scripted(name)?.to_string();
             ensure!(explained["boots"]["image"] == version, "{name} gets {version}: {}", explained["boots"]);
@@ -73,7 +75,7 @@ pub(in crate::network::storm) fn check_said(world: &World) -> anyhow::Result<()>
 }
 
 fn is_true(home: &Home, claim: &Claim) -> anyhow::Result<()> {
-    eventually(&format!("{claim:?} is true"), || {
+    eventually(&format!("{claim:?} is true"), DEADLINE, || {
         // An order is for one boot, and only `explain` tells of it.
         for name in claim.machines.iter().filter(|name| !home.orders.contains_key(*name)) {
             let version = home.scripted(name)?.to_string();

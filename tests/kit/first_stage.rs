@@ -1,0 +1,38 @@
+//! What a machine's loader and first stage make of the kernel line, for tests that start an agent without a kernel.
+
+use std::net::Ipv4Addr;
+
+use bootfabric::node::config::NodeConfig;
+use model::kernel_line::Parsed;
+use netlab::Host;
+
+use crate::operator::get;
+use crate::{TIMEOUT, eventually};
+
+/// Returns the kernel line in the boot script that `node` gives the machine `host`.
+pub fn kernel_line(host: &Host, node: Ipv4Addr) -> anyhow::Result<String> {
+    let mac = host.mac().to_string();
+    let line = eventually("a boot script with a kernel", TIMEOUT, || {
+        let (_, script) = get(host, node, &format!("/boot.ipxe?mac={mac}&uuid=")).ok()?;
+        let script = String::from_utf8(script).ok()?;
+        let (_, rest) = script.split_once(" initrd=first-stage ")?;
+        rest.split_once(" || ").map(|(line, _)| line.to_owned())
+    })?;
+    // The other two settings are empty unless a site's DHCP server gives the lease.
+    Ok(line.replace("${netX/mac}", &mac).replace("${via}", "").replace("${net}", ""))
+}
+
+/// Adds what the kernel `line` says to the options of a node.
+pub fn with_line(config: NodeConfig, line: &str) -> NodeConfig {
+    let line = Parsed::read(line).line;
+    NodeConfig {
+        name: line.name.unwrap_or(config.name),
+        address: line.address,
+        first_peers: line.peers,
+        release: line.release,
+        epoch: line.epoch,
+        http_port: Some(line.http_port),
+        swarm_port: Some(line.swarm_port),
+        ..config
+    }
+}
