@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # Outside of this repository, whose settings are for static programs.
-command -v mdbook >/dev/null || (cd / && env -u CARGO_BUILD_TARGET cargo install --locked --debug mdbook@0.5.2)
+command -v mdbook >/dev/null || (cd / && env -u CARGO_BUILD_TARGET cargo install --locked --debug mdbook@0.5.4)
 
 book=target/book
 rm -rf "$book"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs missing dependencies and prints why each is needed. The Rust toolchain must already be installed.
 #
-#   tests/setup.sh [build|cross|check|fuzz|packages|demo|distributions|test|soak|bench|requirements|in-debian]     cross, check, fuzz and demo include build, test includes demo, soak and bench include test
+#   tests/setup.sh [build|cross|check|fuzz|quick|packages|demo|distributions|test|soak|bench|requirements|in-debian]     cross, check, fuzz, quick and demo include build, test includes demo, soak and bench include test
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 cache=${BOOTFABRIC_ASSETS:-${XDG_CACHE_HOME:-$HOME/.cache}/bootfabric}
@@ -18,8 +18,6 @@ $other-linux-gnu-gcc                   gcc-${other/_/-}-linux-gnu the linker and
 /usr/share/keyrings/debian-archive-keyring.gpg debian-archive-keyring verifying the package with the C headers
 "
 check='
-node                                   nodejs            checking the script of the page
-npm                                    npm               the tools for that: tsc and eslint
 shellcheck                             shellcheck        checking shell scripts
 python3                                python3           checking that each let binds one value
 pyflakes3                              pyflakes3         checking Python scripts
@@ -171,7 +169,7 @@ in.tftpd                               tftpd-hpa         a TFTP server to compar
 '
 
 case ${1:-build} in
-    build) needs=$build servers= ;;
+    build | quick) needs=$build servers= ;;
     cross) needs=$build$cross servers= ;;
     check) needs=$build$check servers= ;;
     fuzz) needs=$build$fuzz servers= ;;
@@ -300,6 +298,17 @@ if [ "${1:-build}" = soak ] && [ ! -x "$cache/servers/kubernetes/bin/kubelet" ];
     micromamba create -q -y -p "$cache/servers/kubernetes" -c conda-forge kubernetes-{server,node,client}=1.34 >&2
 fi
 
+# Succeeds if the version $1 is $2 or a later one.
+is_at_least() {
+    printf '%s\n' "$2" "$1" | sort --check=quiet --version-sort
+}
+
+# Debian's Node.js is too old.
+if [ "${1:-build}" = check ] && ! is_at_least "$(node --version 2>/dev/null)" v26; then
+    echo "Checking the script of the page needs Node.js 26 or newer: install it from https://nodejs.org, then run this again." >&2
+    exit 1
+fi
+
 # The copy of the lock file is written last, and marks the tools as complete.
 page=$(dirname "$0")/page tools=$cache/page-tools
 if [ "${1:-build}" = check ] && ! cmp -s "$page/package-lock.json" "$tools/installed.json"; then
@@ -314,6 +323,11 @@ if ! command -v cargo >/dev/null; then
     echo "No Rust toolchain: install one first, see https://www.rust-lang.org/tools/install" >&2
     exit 1
 fi
+rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$(dirname "$0")/../Cargo.toml")
+if ! is_at_least "$(rustc --version)" "rustc $rust"; then
+    echo "bootfabric needs Rust $rust or newer, and this is $(rustc --version): run 'rustup update', then run this again." >&2
+    exit 1
+fi
 target="$(uname -m)-unknown-linux-musl"
 [ "${1:-build}" != cross ] || target=$other-unknown-linux-musl
 if [ ! -d "$(rustc --print sysroot)/lib/rustlib/$target" ]; then
@@ -324,7 +338,7 @@ if [ ! -d "$(rustc --print sysroot)/lib/rustlib/$target" ]; then
     fi
 fi
 case ${1:-build} in
-    test | soak | bench)
+    quick | test | soak | bench)
         if ! cargo nextest --version >/dev/null 2>&1; then
             echo "Installing cargo-nextest, which runs the tests (some minutes)" >&2
             # Outside of this repository, whose settings are for static programs; a debug build takes half the time.
@@ -334,15 +348,15 @@ case ${1:-build} in
 esac
 
 # Debian 12 has no package of it. The build of conda-forge saves compiling it.
-if [ "${1:-build}" = check ] && ! command -v cargo-deny >/dev/null && [ ! -x "$cache/servers/bin/cargo-deny" ]; then
-    deny_version=0.19.0
+deny_version=0.22.3
+if [ "${1:-build}" = check ] &&
+    ! is_at_least "$(PATH=$cache/servers/bin:$PATH cargo-deny --version 2>/dev/null)" "cargo-deny $deny_version"; then
     echo "Installing cargo-deny into $cache/servers: checking the licences and sources of libraries" >&2
-    if command -v micromamba >/dev/null; then
-        micromamba create -q -y -p "$cache/servers/cargo-deny" -c conda-forge "cargo-deny=$deny_version" >&2
-    else
-        # Outside of this repository, whose settings are for static programs.
-        (cd / && env -u CARGO_BUILD_TARGET cargo install --locked --debug --root "$cache/servers/cargo-deny" "cargo-deny@$deny_version")
-    fi
+    deny=$cache/servers/cargo-deny
+    rm -rf "$deny"
+    # Cargo runs outside of this repository, whose settings are for static programs.
+    micromamba create -q -y -p "$deny" -c conda-forge "cargo-deny=$deny_version" >/dev/null 2>&1 ||
+        (cd / && env -u CARGO_BUILD_TARGET cargo install --locked --debug --root "$deny" "cargo-deny@$deny_version")
     mkdir -p "$cache/servers/bin"
-    ln -sfn "$cache/servers/cargo-deny/bin/cargo-deny" "$cache/servers/bin/cargo-deny"
+    ln -sfn "$deny/bin/cargo-deny" "$cache/servers/bin/cargo-deny"
 fi

@@ -20,12 +20,12 @@ jobs:
       # Without the host's /dev, the partitions of a new loop device would not appear.
       options: --privileged --init -v /dev:/dev
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # The tests build the last release from the history.
           fetch-depth: 0
-      - uses: actions/cache@v4
+      - uses: actions/cache@v6
         with:
           path: ~/.cache/bootfabric/released
           key: released-${{ hashFiles('tests/released/releases.txt') }}
@@ -34,6 +34,9 @@ jobs:
       # The runner's Ubuntu forbids that, also in a privileged container. Some tests run as the user `nobody`.
       - name: Let ordinary users make user namespaces
         run: sysctl --ignore kernel.apparmor_restrict_unprivileged_userns=0
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - run: rustup component add clippy rustfmt
       # Keeps the compiled libraries and cargo-nextest, but not the crates of this workspace.
       - uses: Swatinem/rust-cache@v2

@@ -18,14 +18,14 @@ jobs:
     # tests/setup.sh installs Debian's packages. The version of Rust is `rust-version` in Cargo.toml.
     container: rust:1.100-bookworm
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Compare the tag with Cargo.toml
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: make packages ARCH=${{ matrix.arch }} PACKAGES=target/upload
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.arch }}
           path: target/upload
@@ -37,7 +37,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
       - name: Check the packages, and join their checksums
         run: |
           for arch in amd64 arm64; do (cd "$arch" && sha256sum --check SHA256SUMS); done

@@ -43,7 +43,7 @@ jobs:
       image: rust:1.100-bookworm
       options: --privileged --init -v /dev:/dev
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # The oldest release is built from the history.
