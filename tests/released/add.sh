@@ -12,7 +12,7 @@ if [ $# != 1 ]; then
 fi
 here=$(dirname "$0")
 commit=$(git -C "$here" rev-parse --verify --short=7 "$1^{commit}")
-program=$("$here/build.sh" "$commit")
+program=$("$here/build.sh" --unoptimised "$commit")
 cd "$here/../.."
 PATH=$PATH:/usr/sbin:/sbin
 
@@ -20,6 +20,6 @@ source=$(mktemp -d)
 trap 'rm -rf "$source"' EXIT
 git archive "$commit" | tar -x -C "$source"
 BOOTFABRIC_RELEASED=$program BOOTFABRIC_RELEASED_SOURCE=$source BOOTFABRIC_RELEASED_COMMIT=$commit \
-    cargo nextest run --cargo-profile ci --workspace --run-ignored only -E 'test(=network::released::record)'
+    cargo nextest run --workspace --run-ignored only -E 'test(=network::released::record)'
 grep -qx "$commit" tests/released/releases.txt || echo "$commit" >>tests/released/releases.txt
 echo "Added $commit. Commit tests/released, and list the release as docs/contributing.md describes."

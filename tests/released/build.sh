@@ -8,7 +8,7 @@
 # The exit status is 3 if the history lacks the commit.
 set -euo pipefail
 file=bootfabric
-profile=ci
+profile=release
 options=()
 if [ "${1:-}" = --unoptimised ]; then
     shift
