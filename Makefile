@@ -23,8 +23,6 @@ endif
 # Each Rust release formats and lints a little differently. The code follows this one.
 RUST := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 TIME := 60
-# The tests boot with the iPXE that `make build` brings.
-LOADERS := packaging/boot-parts.sh $(HOST) target/$(TARGET)/ci
 PACKAGES := target/packages$(if $(CROSS),-$(MACHINE))
 # Root's PATH may lack the directories of ip, tcpdump and depmod.
 # An unpacked server comes before an installed one, which AppArmor may confine.
@@ -32,7 +30,7 @@ export PATH := $(BOOTFABRIC_ASSETS)/servers/bin:$(PATH):/usr/sbin:/sbin
 # Some scripts pass commands to other shells in single quotes, on purpose (SC2016).
 SHELLCHECK := shellcheck --exclude=SC2016 $(wildcard src/*/*/*.sh tests/*.sh tests/*/*.sh tests/it/*/*/*.sh packaging/*.sh packaging/debian/p*)
 
-.PHONY: help build install packages demo distributions test check verify soak debian-archive requirements long-setup fuzz docs bench clean setup assets
+.PHONY: help build install packages demo distributions quick test check verify soak debian-archive requirements long-setup fuzz docs bench clean setup assets
 
 help: ## print this text
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -75,17 +73,23 @@ check: ## check formatting, lints, links in comments, and the licences of librar
 	@[[ $$(rustc -V) == "rustc $(RUST)."* ]] || echo "Note: the code follows the lints of Rust $(RUST): set RUSTUP_TOOLCHAIN=$(RUST)."
 	cargo fmt --all -- --check
 	tests/one-binding.py fabric netlab pxe src tests
-	cargo clippy --workspace --all-targets --profile ci -- -D warnings
-	RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --document-private-items --profile ci
+	cargo clippy --workspace --all-targets -- -D warnings
+	RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --document-private-items
 	cargo deny --locked check licenses bans sources
 	@$(SHELLCHECK)
 	tests/page/lint.sh
 	pyflakes3 tests/*.py tests/bench/*.py tests/it/*/*/*.py
 
-# Installing packages and making the roots leaves a processor idle, so the tests are compiled meanwhile.
-test: requirements ## run the tests for every day: core, simulation, loopback, namespaces, machines
-	@{ tests/setup.sh test && $(LOADERS) && tests/assets.sh kernel debian busybox >/dev/null; } & setup=$$!; \
-	cargo test --no-run --workspace --profile ci; built=$$?; wait $$setup && exit $$built
+quick: ## run the tests that need no root: cores, simulations and commands
+	@tests/setup.sh quick
+	@tests/run.sh --quick
+
+# Installing packages and making the roots leaves a processor idle, so the program and the tests are compiled meanwhile.
+test: requirements ## run the tests for every day: those of `quick`, namespaces and machines
+	@{ tests/setup.sh test && tests/assets.sh kernel debian busybox >/dev/null; } & setup=$$!; \
+	cargo test --no-run --workspace & tests=$$!; \
+	$(MAKE) --no-print-directory build ARCH=$(HOST); built=$$?; \
+	wait $$tests || built=$$?; wait $$setup && exit $$built
 	@tests/run.sh
 
 verify: long-setup ## prove what only an emulated machine or a crowd can prove, in about an hour
@@ -97,7 +101,6 @@ soak: long-setup ## run the other long tests, for hours (PART=2/4, CONTINUE=1)
 
 debian-archive: requirements ## boot what today's Debian testing and backports contain
 	@tests/setup.sh test
-	@$(LOADERS)
 	@tests/run.sh --archive
 
 requirements:
@@ -106,7 +109,6 @@ requirements:
 
 long-setup: requirements
 	@tests/setup.sh soak
-	@$(LOADERS)
 	@tests/assets.sh kernel debian busybox foreign >/dev/null
 	@tests/arm64/prepare.sh
 	@tests/released/build.sh --unoptimised >/dev/null
@@ -120,7 +122,6 @@ docs: ## build the manual as a website in target/book/html
 
 bench: build ## measure the program of the packages, and write the tables of docs/benchmarks.md (ONLY='login swarm')
 	@tests/setup.sh bench
-	@$(LOADERS)
 	@tests/assets.sh kernel debian busybox >/dev/null
 	@tests/bench/run.sh $(PROGRAM) $(ONLY)
 

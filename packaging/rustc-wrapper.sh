@@ -19,9 +19,4 @@ case "$* " in
     *"-linux-musl "*" strip=symbols "*) set -- "$@" -C relro-level=partial -C force-unwind-tables=no ;;
 esac
 
-# Optimising test programs takes minutes and saves seconds. The unit tests of `fabric` and `pxe` stay optimised, because
-# they run long simulations.
-case "${CARGO_CRATE_NAME:-}: $* " in
-    bootfabric*:*" --test "* | netlab:*" --test "* | it:*" --test "*) exec "$@" -C opt-level=0 -C codegen-units=16 ;;
-    *) exec "$@" ;;
-esac
+exec "$@"

@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
 # Runs all tests, then lists the ten slowest, the ten with the most CPU time, those that needed a retry, and how many passed.
 #
-#   tests/run.sh [--soak|--verify|--bench|--archive|--rest] [--continue] [ARGUMENT...]
+#   tests/run.sh [--quick|--soak|--verify|--bench|--archive|--rest] [--continue] [ARGUMENT...]
 #
+# The tests run the program of `make build`, or else BOOTFABRIC_PROGRAM. --quick runs only those that need no root, with a
+# program that is not optimised.
 # Long tests are marked `ignored`. --soak runs all of them. --verify, --bench and --archive run those of one kind (see
 # tests/long.sh), and --rest the others.
 # --continue leaves out the long tests that have passed on the same sources.
@@ -12,7 +14,7 @@ cd "$(dirname "$0")/.."
 PATH=${BOOTFABRIC_ASSETS:-${XDG_CACHE_HOME:-$HOME/.cache}/bootfabric}/servers/bin:$PATH:/usr/sbin:/sbin
 
 # The tests with virtual machines together. A new one has to replace or join another, or to become a soak test.
-machine_minutes=30
+machine_minutes=10
 
 # Prints a filter for the long tests of some kinds.
 of_kinds() { echo "test(/(^|::)($(tests/long.sh "$@" | paste -sd '|'))\$/)"; }
@@ -20,7 +22,10 @@ of_kinds() { echo "test(/(^|::)($(tests/long.sh "$@" | paste -sd '|'))\$/)"; }
 profile=default
 selection=()
 filter=
-if [[ ${1:-} =~ ^--(soak|verify|bench|archive|rest)$ ]]; then
+if [ "${1:-}" = --quick ]; then
+    profile=quick
+    shift
+elif [[ ${1:-} =~ ^--(soak|verify|bench|archive|rest)$ ]]; then
     profile=soak
     selection=(--run-ignored only)
     machine_minutes=240
@@ -52,9 +57,16 @@ if [ "${1:-}" = --continue ]; then
     fi
 fi
 [ -z "$filter" ] || selection+=(-E "$filter")
-if [ "$(id -u)" != 0 ]; then
-    echo "The tests make network namespaces and need root: run 'sudo -E make test'." >&2
-    exit 1
+host=$(uname -m)
+if [ $profile != quick ]; then
+    if [ "$(id -u)" != 0 ]; then
+        echo "The tests make network namespaces and need root: run 'sudo -E make test', or 'make quick'." >&2
+        exit 1
+    fi
+    if [ -z "${BOOTFABRIC_PROGRAM:-}" ]; then
+        make --no-print-directory build
+        export BOOTFABRIC_PROGRAM=$PWD/target/$host-unknown-linux-musl/release/bootfabric
+    fi
 fi
 
 # A copy of the sources, or a shallow clone, cannot build the last release.
@@ -84,11 +96,10 @@ rm -f "$report"
 export CPU_TIMES=$PWD/target/nextest/$profile-times.txt
 mkdir -p target/nextest
 : >"$CPU_TIMES"
-host=$(uname -m)
 # The path is relative, because nextest splits it at spaces.
 export "CARGO_TARGET_${host^^}_UNKNOWN_LINUX_MUSL_RUNNER=tests/timed.sh"
 code=0
-run=(cargo nextest run --profile "$profile" --cargo-profile ci --workspace "${selection[@]}" "$@" "${skipped[@]}")
+run=(cargo nextest run --profile "$profile" --workspace "${selection[@]}" "$@" "${skipped[@]}")
 if [ $profile = soak ]; then
     CARGO_TERM_COLOR=never "${run[@]}" 2>&1 | tee -ia "$log" || code=$?
 else

@@ -55,5 +55,5 @@ if [ ! -d busybox-root ]; then
 fi
 
 cd "$here/../.."
-packaging/cargo-for.sh aarch64 build --profile ci
-packaging/boot-parts.sh aarch64 target/aarch64-unknown-linux-musl/ci
+packaging/cargo-for.sh aarch64 build --release
+packaging/boot-parts.sh aarch64 target/aarch64-unknown-linux-musl/release

@@ -24,11 +24,10 @@ for section in "$@"; do
     fi
 done
 
-# The benchmarks only drive the program, so they share their libraries with the tests.
 bench() {
     local name=$1
     shift
-    cargo bench --quiet --profile ci --workspace --bench "$name" -- "$@"
+    cargo bench --quiet --profile harness --workspace --bench "$name" -- "$@"
 }
 
 # Prints a row for the arguments of `lab sim --cold-start`.
@@ -83,7 +82,6 @@ kind_of_build() {
     local kind='a program'
     case $BOOTFABRIC_PROGRAM in
         */release/bootfabric) kind="a release build${CARGO_PROFILE_RELEASE_LTO:+ (\`lto = $CARGO_PROFILE_RELEASE_LTO\`)}" ;;
-        */ci/bootfabric) kind='a build for tests' ;;
         */debug/bootfabric) kind='a debug build' ;;
     esac
     echo "$kind of $((($(stat -c %s "$BOOTFABRIC_PROGRAM") + 500000) / 1000000)) MB"

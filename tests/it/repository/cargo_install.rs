@@ -10,7 +10,6 @@ use std::process::Command;
 
 use crate::repository::packages::{SOURCES, cargo_install_line};
 use testkit::parts::run;
-use testkit::this_program;
 
 /// Copies the sources that git does not ignore to `directory/sources`.
 fn export(directory: &Path) {
@@ -32,10 +31,10 @@ fn check(workspace: &Path) -> Command {
     let (options, package) = line.strip_prefix("cargo install ").unwrap().split_once(" --git URL ").unwrap();
     let options = options.replace("x86_64", std::env::consts::ARCH);
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["check", "--offline", "--profile", "ci", "--package", package, "--bin", "bootfabric"]);
+    cargo.args(["check", "--offline", "--package", package, "--bin", "bootfabric"]);
     cargo.args(options.split(' ')).arg("--manifest-path").arg(workspace.join("Cargo.toml"));
-    // `target/TARGET/ci/bootfabric`
-    cargo.arg("--target-dir").arg(Path::new(this_program()).ancestors().nth(3).unwrap());
+    // `target/TARGET/debug/bootfabric`
+    cargo.arg("--target-dir").arg(Path::new(env!("CARGO_BIN_EXE_bootfabric")).ancestors().nth(3).unwrap());
     // Build scripts watch the variables that describe the package under test, and would run again.
     for (name, _) in std::env::vars() {
         if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") || name == "OUT_DIR" {

@@ -10,9 +10,9 @@ use testkit::this_program;
 
 pub(crate) const SOURCES: &str = env!("CARGO_MANIFEST_DIR");
 
-/// Returns the program to pack: `BOOTFABRIC_PROGRAM` can name a release build.
+/// Returns the program to pack.
 pub(crate) fn program() -> PathBuf {
-    std::env::var_os("BOOTFABRIC_PROGRAM").map_or(this_program().into(), PathBuf::from)
+    this_program().into()
 }
 
 /// Returns `make TARGET` for [`program`], with `variable` set to `directory`.

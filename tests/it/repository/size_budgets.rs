@@ -23,7 +23,7 @@ const OWN_FILES: u64 = 50_000;
 const PACKED_PER_MILLE: u64 = 280;
 /// The default loaders together. They have 0.39 MB.
 const LOADERS: u64 = 500_000;
-/// The program in the profile `ci`, before compression. It has 33.0 MB.
+/// The program of `make build`, before compression. It has 33.0 MB.
 const PROGRAM: u64 = 35_000_000;
 
 fn size(blob: &Value) -> anyhow::Result<u64> {
@@ -88,10 +88,6 @@ fn the_default_first_stage_and_loaders_stay_small() -> anyhow::Result<()> {
 
 #[test]
 fn the_program_stays_small() -> anyhow::Result<()> {
-    // Without optimisation its size says nothing.
-    if cfg!(debug_assertions) {
-        return Ok(());
-    }
     let bytes = fs::metadata(this_program())?.len();
     ensure!(
         bytes <= PROGRAM,

@@ -146,6 +146,7 @@ const BEFORE_SILENCE: u64 = 3_000_000;
 /// The first peer stops answering in the middle of the kernel, without closing the connection. Then another peer
 /// sends damaged chunks of the root.
 #[test]
+#[ignore = "verify: only iPXE shows how it leaves a silent peer"]
 fn x3_x6_a_machine_boots_although_one_peer_falls_silent_and_another_sends_damaged_chunks()
 -> anyhow::Result<()> {
     if !netlab::ready_or_skip()? {
@@ -223,6 +224,7 @@ fn small_initrd(directory: &Path) -> anyhow::Result<std::path::PathBuf> {
 
 /// The firmware of two machines starts kernel and initramfs without a loader, from the operator's own files.
 #[test]
+#[ignore = "verify: only firmware starts a unified kernel"]
 fn t1_t4_h3_h4_h5_h6_firmware_starts_a_unified_kernel_by_tftp_and_by_http() -> anyhow::Result<()> {
     if !netlab::ready_or_skip()? {
         return Ok(());

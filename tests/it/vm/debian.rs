@@ -35,9 +35,7 @@ pub(crate) struct Debian {
 impl Debian {
     /// Starts the lab. `changes` are arguments of `bootfabric image set`. Returns `None` where labs cannot run.
     pub(crate) fn new(name: &'static str, boot: Boot, changes: &[&str]) -> anyhow::Result<Option<Self>> {
-        // Measurements use a release build.
-        let program = std::env::var_os("BOOTFABRIC_PROGRAM");
-        let program = program.as_ref().map_or(Path::new(this_program()), Path::new);
+        let program = Path::new(this_program());
         let Some(cluster) = Cluster::in_test(program, name, RootKind::Debian, boot)? else {
             return Ok(None);
         };

@@ -306,6 +306,7 @@ fn an_image_larger_than_memory_is_installed_after_a_power_cut() -> anyhow::Resul
 
 /// The whole cluster lost power. The first machine that comes back has a store on its disk, and seeds the next.
 #[test]
+#[ignore = "verify: only a machine starts from its disk"]
 fn after_a_blackout_the_first_machine_with_a_store_seeds_the_rest() -> anyhow::Result<()> {
     let Some(cluster) = cluster("blackout", RootKind::Busybox, Boot::Bios)? else { return Ok(()) };
     let home = cluster.make_disk_home("operator", "")?;

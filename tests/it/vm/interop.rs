@@ -181,6 +181,7 @@ fn check_lack_of_memory(origin: &HostNode, small: &MachineNode) -> anyhow::Resul
 
 /// The node makes UEFI firmware ask port 4011. The BIOS machine has hardly enough memory for its root.
 #[test]
+#[ignore = "verify: only firmware asks port 4011"]
 fn d1_d4_d5_x7_bios_and_uefi_boot_beside_kea_by_port_4011() -> anyhow::Result<()> {
     let Some(cluster) = cluster("kea", Boot::Bios)? else { return Ok(()) };
     let site = start_kea(&cluster)?;

@@ -38,7 +38,7 @@ fn whole_job(cluster: &Cluster, report: scenario::Report<'_>) -> anyhow::Result<
     scenario::dying_seeder(cluster, &b, &c, report)
 }
 
-/// [`secure_boot`](super::secure_boot) boots a UEFI machine in each run, and [`roots`](super::roots) boots Debian.
+/// [`secure_boot`](super::secure_boot) boots a UEFI machine in each run, and `make verify` boots Debian.
 #[test]
 fn bios_machines_boot_from_each_other() -> anyhow::Result<()> {
     job("bios", RootKind::Busybox, Boot::Bios, 7, scenario::short_relay)

@@ -42,6 +42,25 @@ fn start(origin: &HostNode, version: &str) -> anyhow::Result<String> {
 }
 
 #[test]
+fn a_machine_reboots_into_the_version_of_a_rollout() -> anyhow::Result<()> {
+    let program = Path::new(this_program());
+    let Some(cluster) = Cluster::in_test(program, "reboot", RootKind::Busybox, Boot::Bios)? else {
+        return Ok(());
+    };
+    let home = cluster.make_home("origin")?;
+    cluster.assets().image(&home, &["set", "busybox", "--cmdline", &Assets::kernel_line("lab.release=2")])?;
+    let origin = cluster.start_host("origin", home, &[])?;
+    let machine = cluster.power_on_as(&cluster.spec("a").reboots())?;
+    machine.booted(RootKind::Busybox)?;
+    let events = machine.later_events();
+    // The check passes only under the kernel command line of version 2.
+    let health = "grep -q lab.release=2 /proc/cmdline";
+    origin.operate(&["rollout", "start", "busybox@2", "--yes", "--health", health, "--wait"])?;
+    reaches(&machine, &events, "healthy")?;
+    check_not_downloaded(&events, &["root", "kernel", "first-stage"])
+}
+
+#[test]
 #[ignore = "verify: only a machine reboots into another kernel, and back"]
 fn a_rollout_stops_at_a_bad_version_and_finishes_a_good_one_by_itself() -> anyhow::Result<()> {
     let program = Path::new(this_program());

@@ -115,6 +115,7 @@ fn boots(bench: &Debian, machine: &MachineNode) -> anyhow::Result<String> {
 /// Tests the life cycle of one machine: a first boot that does not wait for the whole root, an upgrade of its node,
 /// another configuration, a kexec into a newer release.
 #[test]
+#[ignore = "verify: only a machine runs Debian through a kexec"]
 fn an_overlay_root_survives_upgrades_and_a_kexec() -> anyhow::Result<()> {
     let line = Assets::kernel_line("bootfabric.hash=no bootfabric.lazy=yes");
     let Some(bench) = Debian::new("overlay", Boot::Bios, &["--cmdline", &line])? else { return Ok(()) };

@@ -126,8 +126,13 @@ fn check(sequences: u64, steps: usize) {
 
 #[test]
 fn after_any_commands_the_cluster_still_starts() {
-    // Without optimisation a sequence takes several times as long.
-    check(if cfg!(debug_assertions) { 1000 } else { 10_000 }, 6);
+    check(1000, 6);
+}
+
+#[test]
+#[ignore = "verify: rare faults need many sequences"]
+fn after_ten_thousand_sequences_the_cluster_still_starts() {
+    check(10_000, 6);
 }
 
 /// This seed gives the last name of an unlisted machine to one of the policy's, and then marks that name.

@@ -124,7 +124,7 @@ fn of_language(language: &str) -> Kind {
         "csv" => Kind::Csv,
         "ini" => Kind::Ini,
         "yaml" => Kind::Yaml,
-        "text" | "diff" | "dockerfile" | "json" => Kind::Text,
+        "text" | "diff" | "dockerfile" | "json" | "rust" => Kind::Text,
         _ => Kind::Unknown,
     }
 }

@@ -23,8 +23,9 @@ fn the_readme_and_each_guide_have_their_promises_listed() {
 }
 
 #[test]
-fn each_promise_has_tests_that_make_test_runs() {
-    let tests = declared::tests();
+fn each_promise_has_tests_that_make_test_or_make_verify_runs() {
+    let mut tests = declared::tests();
+    tests.retain(|test| test.ignored.as_ref().is_none_or(|reason| reason.starts_with("verify: ")));
     let list = list();
     let lines: Vec<_> = list.lines().filter(|line| !line.is_empty() && !line.starts_with("# ")).collect();
     let mut mistakes = Vec::new();
@@ -36,8 +37,8 @@ fn each_promise_has_tests_that_make_test_runs() {
             }
         } else if line.starts_with(' ') {
             for name in line.split_whitespace().map(|word| word.trim_start_matches('*')) {
-                if !tests.iter().any(|test| test.name == name && test.ignored.is_none()) {
-                    mistakes.push(format!("`make test` runs no test `{name}`"));
+                if !tests.iter().any(|test| test.name == name) {
+                    mistakes.push(format!("neither `make test` nor `make verify` runs `{name}`"));
                 }
             }
         } else if !next.starts_with(' ') {
