@@ -16,6 +16,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, anyhow, ensure};
 use config::configuration::bmc::{Bmc, is_fingerprint};
+use model::encoding;
 use operator::home::Home;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
@@ -50,9 +51,9 @@ impl Password {
 impl TryFrom<String> for Password {
     type Error = &'static str;
 
-    /// Takes one line. Its line ending and a byte order mark are no part of it, but spaces are.
+    /// Takes one line. Its line ending is no part of it, but spaces are.
     fn try_from(line: String) -> Result<Self, Self::Error> {
-        match line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
+        match line.trim_end_matches(['\r', '\n']) {
             "" => Err("the password is empty"),
             text if text.contains(char::is_control) => {
                 Err("the password must be one line without control characters")
@@ -92,7 +93,9 @@ pub(crate) fn ask(command: &str) -> anyhow::Result<Password> {
     let output =
         Command::new("sh").args(["-c", command]).stdin(Stdio::null()).stderr(Stdio::inherit()).output()?;
     ensure!(output.status.success(), "the password command failed ({}): {REMEDY}", output.status);
-    let line = String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or_default().to_owned();
+    // Further lines may be notes in any encoding.
+    let line = encoding::decode_lossy(&output.stdout).lines().next().unwrap_or_default().to_owned();
+    ensure!(!encoding::is_damaged(&line), "the password command printed a line that is not UTF-8: {REMEDY}");
     Password::try_from(line)
         .map_err(|why| anyhow!("the password command printed no valid password ({why}): {REMEDY}"))
 }
@@ -126,9 +129,11 @@ impl Vault {
             "other users have access to the passwords of the BMCs: run `chmod 600 {}`",
             path.display()
         );
-        let mut text = String::new();
-        file.read_to_string(&mut text).with_context(cannot)?;
-        serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes).with_context(cannot)?;
+        let text = encoding::decode(&bytes)
+            .map_err(|error| anyhow!("{}:{}: {error}", path.display(), error.line))?;
+        serde_json::from_str(&text).map_err(|error| {
             // Unless the error is about the syntax, the parser's own message may quote a password.
             let why = if error.is_data() {
                 "no valid `password` or `command`".to_owned()
@@ -227,12 +232,18 @@ mod tests {
 
     #[test]
     fn a_password_is_one_line_as_any_editor_saves_it() {
-        for line in [" a\"b ", " a\"b \n", "\u{feff} a\"b \r\n"] {
+        for line in [" a\"b ", " a\"b \n", " a\"b \r\n"] {
             assert_eq!(Password::try_from(line.to_owned()).unwrap().expose(), " a\"b ");
         }
         for wrong in ["", "\n", "a\nb", "a\0", &"a".repeat(256)] {
             assert!(Password::try_from(wrong.to_owned()).is_err(), "{wrong:?}");
         }
+    }
+
+    #[test]
+    fn the_first_line_of_a_password_command_must_be_text() {
+        assert_eq!(ask(r"printf '\357\273\277a\r\n\344'").unwrap().expose(), "a");
+        assert!(ask(r"printf '\344'").is_err_and(|error| error.to_string().contains("not UTF-8")));
     }
 
     #[test]

@@ -3,7 +3,6 @@
 mod password_list;
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
@@ -15,6 +14,7 @@ use clap::Subcommand;
 use config::configuration::bmc::Protocol;
 use config::configuration::directory::Directory;
 use config::configuration::names::{fold, typed};
+use model::encoding;
 use model::text::Table;
 use serde_json::json;
 
@@ -175,11 +175,10 @@ fn password(args: &PasswordArgs) -> anyhow::Result<()> {
 }
 
 fn store_list(args: &PasswordArgs, file: &Path, vault: &Vault, directory: &Directory) -> anyhow::Result<()> {
-    let mut text = String::new();
     let place = file.display();
-    let length = File::open(file).and_then(|file| file.take(MAX_LIST).read_to_string(&mut text));
-    let length = length.with_context(|| format!("cannot read {place} as UTF-8 text"))?;
-    ensure!((length as u64) < MAX_LIST, "{place} is longer than 16 MiB: split it");
+    let bytes = linux::file_head::read(file, MAX_LIST).with_context(|| format!("cannot read {place}"))?;
+    ensure!((bytes.len() as u64) < MAX_LIST, "{place} is longer than 16 MiB: split it");
+    let text = encoding::decode(&bytes).map_err(|error| anyhow!("{place}:{}: {error}", error.line))?;
     let list =
         password_list::parse(&text, directory).map_err(|(line, why)| anyhow!("{place}:{line}: {why}"))?;
     ensure!(
@@ -241,8 +240,13 @@ fn read_password(list: &str) -> anyhow::Result<Password> {
         eprint!("Again: ");
         stdin.read_line(&mut again)?;
         ensure!(line == again, "the two passwords differ: nothing was changed");
-    } else if stdin.take(MAX_INPUT).read_to_string(&mut line).is_err() {
-        bail!("cannot read the password: it must be UTF-8 text");
+    } else {
+        let mut bytes = Vec::new();
+        stdin.take(MAX_INPUT).read_to_end(&mut bytes).context("cannot read the password")?;
+        line = encoding::decode(&bytes)
+            .ok()
+            .context("cannot read the password: it must be UTF-8 text")?
+            .into_owned();
     }
     Password::try_from(line).map_err(anyhow::Error::msg)
 }

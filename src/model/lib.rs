@@ -10,6 +10,7 @@
 //! | [`crowd`] | how many machines boot at once: the peers of a boot script, and what a machine downloads first |
 //! | [`decision`] | what a signed head decides |
 //! | [`disk_name`] | the names that operators use for disks |
+//! | [`encoding`] | bytes as text |
 //! | [`event`] | events of a node, for programs and for people |
 //! | [`families`] | the kinds of addresses that a machine has |
 //! | [`foreign`] | images that run no node, and orders to boot one once |
@@ -40,6 +41,7 @@ pub mod calendar;
 pub mod crowd;
 pub mod decision;
 pub mod disk_name;
+pub mod encoding;
 pub mod event;
 pub mod families;
 pub mod foreign;

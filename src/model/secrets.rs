@@ -6,6 +6,7 @@ mod redact;
 
 use memchr::memmem;
 
+use crate::encoding::decode_lossy;
 pub use compressed::unpack;
 pub use redact::{REMOVED, Redactor, is_harmless};
 
@@ -89,8 +90,8 @@ pub fn find(path: &str, content: &[u8]) -> Option<Found> {
 
 /// As [`find`], but also reads UTF-16, and what a compressed file contains. That can start a program.
 pub fn find_unpacked(path: &str, content: &[u8]) -> Option<Found> {
-    if let Some(text) = from_utf16(content) {
-        return find(path, text.as_bytes());
+    if is_utf16(content) {
+        return find(path, decode_lossy(content).as_bytes());
     }
     match unpack(content) {
         Some(unpacked) => Some(Found { line: 1, ..find(path, &unpacked)? }),
@@ -113,8 +114,7 @@ pub fn find_key(content: &[u8]) -> Option<Found> {
 
 /// Whether `content` is text, as opposed to a program or an archive.
 pub fn is_text(content: &[u8]) -> bool {
-    matches!(content, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
-        || !content.iter().take(TEXT_HEAD).any(|byte| *byte == 0)
+    is_utf16(content) || !content.iter().take(TEXT_HEAD).any(|byte| *byte == 0)
 }
 
 /// Whether a file or directory of this name belongs to version control.
@@ -122,15 +122,9 @@ pub fn is_history(name: &str) -> bool {
     HISTORIES.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
-/// Decodes a text that begins with the byte order mark of UTF-16, as Windows saves it.
-fn from_utf16(content: &[u8]) -> Option<String> {
-    let (unit, rest): (fn([u8; 2]) -> u16, _) = match content {
-        [0xff, 0xfe, rest @ ..] => (u16::from_le_bytes, rest),
-        [0xfe, 0xff, rest @ ..] => (u16::from_be_bytes, rest),
-        _ => return None,
-    };
-    let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
-    Some(String::from_utf16_lossy(&units))
+/// Whether `content` begins with the byte order mark of UTF-16, as Windows saves it.
+fn is_utf16(content: &[u8]) -> bool {
+    matches!(content, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
 }
 
 /// Returns the line of the first mark that a key follows.

@@ -45,7 +45,8 @@ impl Response {
                 continue;
             }
             let field = |name| head.field(name).map(str::to_owned);
-            let body: Value = serde_json::from_str(body.trim_start_matches('\u{feff}')).unwrap_or_default();
+            let body: Value =
+                serde_json::from_str(&model::encoding::decode_lossy(body.as_bytes())).unwrap_or_default();
             return Some(Self {
                 status,
                 etag: field("etag"),

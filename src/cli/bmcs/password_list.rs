@@ -11,7 +11,7 @@ pub(super) fn parse(
     directory: &Directory,
 ) -> Result<BTreeMap<String, Password>, (usize, &'static str)> {
     let mut passwords = BTreeMap::new();
-    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim_start)) {
+    for (number, line) in (1..).zip(text.lines().map(str::trim_start)) {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use config::configuration::folder::Folder;
-use config::configuration::{Configuration, Problem, Problems, Subnet, compat, one_text, saved};
+use config::configuration::{Configuration, Problem, Problems, Subnet, compat, one_text};
 use config::import::files::Disk;
 use config::import::subnets::Subnets;
 use config::import::{format, list};
@@ -21,8 +21,6 @@ use crate::cli::target::TargetArgs;
 
 /// Largest file in MiB. A nodes.conf of 10,000 machines has about 4.
 const MAX_FILE: u64 = 16;
-/// The characters 0x80 to 0x9f of Windows-1252. The others are those of Latin-1.
-const WINDOWS: &str = "€?‚ƒ„…†‡ˆ‰Š‹Œ?Ž??‘’“”•–—˜™š›œ?žŸ";
 
 /// Options of `config import`.
 #[derive(Debug, clap::Args)]
@@ -180,7 +178,7 @@ impl Disk for OwnDisk {
     }
 }
 
-/// Reads the file in any encoding that spreadsheets use.
+/// Reads the text of a file to import.
 fn read(path: &Path) -> anyhow::Result<String> {
     let name = path.display().to_string();
     let bytes =
@@ -189,18 +187,5 @@ fn read(path: &Path) -> anyhow::Result<String> {
     if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\xd0\xcf\x11\xe0") {
         bail!("{name} is a workbook: save its sheet as CSV");
     }
-    let windows = |byte: u8| {
-        let special = byte.checked_sub(0x80).and_then(|at| WINDOWS.chars().nth(at.into()));
-        special.unwrap_or(char::from(byte))
-    };
-    let text = saved::decode(&name, &bytes).or_else(|_| {
-        let bytes = bytes.trim_prefix(b"\xef\xbb\xbf");
-        saved::decode(&name, bytes.iter().copied().map(windows).collect::<String>().as_bytes())
-    });
-    let text = text
-        .ok()
-        .filter(|text| !text.contains('\0'))
-        .with_context(|| format!("{name} is not a text file"))?;
-    // DOS programs end a file with Ctrl-Z.
-    Ok(text.trim_end_matches('\u{1a}').to_owned())
+    format::decode(&name, &bytes)
 }

@@ -447,7 +447,7 @@ fn normalized(path: &str) -> Option<String> {
 
 /// Whether a file is a script whose first line the kernel or cloud-init would misread.
 fn is_windows_script(content: &[u8]) -> bool {
-    let plain = content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(content);
+    let plain = content.trim_prefix("\u{feff}".as_bytes());
     let first = plain.split(|byte| *byte == b'\n').next().unwrap_or_default();
     (first.starts_with(b"#!") || first.starts_with(b"#cloud-config"))
         && (first.ends_with(b"\r") || plain.len() < content.len())

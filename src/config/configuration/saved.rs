@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use model::encoding;
 
 use super::{Problem, Problems};
 
@@ -23,34 +24,21 @@ pub fn read(path: &Path) -> anyhow::Result<String> {
     Ok(decode(&name.to_string(), &bytes).map_err(|problem| Problems(vec![problem]))?)
 }
 
-/// Returns the `bytes` of the file `name` as Linux would have saved them.
+/// Returns the `bytes` of the file `name` as text with Linux line ends.
 ///
 /// # Errors
-/// If they are neither UTF-8 nor UTF-16.
+/// If they are neither UTF-8 nor UTF-16 with a byte order mark, or if the line ends are neither LF nor CRLF.
 pub fn decode(name: &str, bytes: &[u8]) -> Result<String, Problem> {
-    let problem =
-        |line| Problem::of_file(name, line, "this is not UTF-8: save the file in that encoding".into());
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let (units, rest) = bytes.as_chunks();
-        let text = char::decode_utf16(units.iter().copied().map(unit)).collect::<Result<String, _>>();
-        text.ok().filter(|_| rest.is_empty()).ok_or_else(|| problem(1))
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] | [1..0x80, 0, 1..0x80, 0, ..] => utf16(u16::from_le_bytes)?,
-        [0xfe, 0xff, ..] | [0, 1..0x80, 0, 1..0x80, ..] => utf16(u16::from_be_bytes)?,
-        _ => String::from_utf8(bytes.to_vec()).map_err(|error| {
-            let valid = bytes.iter().take(error.utf8_error().valid_up_to());
-            problem(1 + valid.filter(|byte| **byte == b'\n').count())
-        })?,
-    };
-    // Files that were joined have a mark at the start of each part.
-    let text = text.trim_start_matches('\u{feff}').replace("\n\u{feff}", "\n");
-    Ok(if text.contains('\n') {
-        // A file that was converted twice has two carriage returns.
-        text.replace("\r\r\n", "\n").replace("\r\n", "\n")
-    } else {
-        text.replace('\r', "\n")
-    })
+    let text =
+        encoding::decode(bytes).map_err(|error| Problem::of_file(name, error.line, error.to_string()))?;
+    let text = text.replace("\r\n", "\n");
+    // These carriage returns would reach the machines' files, or turn a whole script into one comment.
+    let line_end = if text.contains('\n') { "\r\n" } else { "\r" };
+    if let Some((before, _)) = text.split_once(line_end) {
+        let why = "this line ends in a stray carriage return: save the file with LF or CRLF line ends";
+        return Err(Problem::of_file(name, 1 + before.matches('\n').count(), why.to_owned()));
+    }
+    Ok(text)
 }
 
 /// Returns the message of a TOML error in `text`. Names a character in its line that only looks right.
@@ -86,16 +74,21 @@ mod tests {
             |text: &str, unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<_>>();
         for saved in [
             windows.clone().into_bytes(),
-            clean.replace('\n', "\r").into_bytes(),
-            clean.replace('\n', "\r\r\n").into_bytes(),
             format!("\u{feff}{windows}").into_bytes(),
             utf16(&format!("\u{feff}{windows}"), u16::to_le_bytes),
             utf16(&format!("\u{feff}{windows}"), u16::to_be_bytes),
-            utf16(clean, u16::to_le_bytes),
         ] {
             assert_eq!(decode("a", &saved).as_deref(), Ok(clean), "{saved:?}");
         }
         assert_eq!(decode("a", b"\n\n# \xe4").unwrap_err().line, 3);
+    }
+
+    #[test]
+    fn other_line_ends_are_refused() {
+        for (text, line) in [("# a\rb\r", 1), ("a\r\nb\r\r\n", 2)] {
+            assert_eq!(decode("a", text.as_bytes()).unwrap_err().line, line);
+        }
+        assert_eq!(decode("a", b"printf 'a\rb'\n").as_deref(), Ok("printf 'a\rb'\n"));
     }
 
     #[test]

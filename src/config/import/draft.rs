@@ -8,13 +8,14 @@ use std::net::Ipv4Addr;
 
 use anyhow::bail;
 use linux::mac::Mac;
+use model::encoding::is_damaged;
 use serde::Serialize;
 
 use super::files::Lines;
 use super::mended::Mended;
 use super::site;
 use super::subnets::Subnets;
-use super::values::{read_address, read_mac, read_name};
+use super::values::{NOT_UTF8, read_address, read_mac, read_name};
 use crate::configuration::Problem;
 use crate::configuration::file::field;
 use crate::configuration::names::{fold, sorted};
@@ -225,7 +226,9 @@ impl Draft {
     /// Adds `entries` to a group, which may be new. Returns its name in the configuration.
     pub(super) fn group(&mut self, line: usize, given: &str, entries: Vec<Entry>) -> String {
         let name = self.group_names.group(given);
-        if name != given {
+        if is_damaged(given) {
+            self.remarks.error(line, "name", &name, &format!("the name of this group {NOT_UTF8}"));
+        } else if name != given {
             self.remarks.note(line, "name", given, &format!("a group cannot have it: it is called `{name}`"));
         }
         if !self.groups.contains_key(&name)
@@ -240,6 +243,10 @@ impl Draft {
 
     /// Returns the entry for a rack.
     pub(super) fn rack(&mut self, line: usize, given: &str) -> Entry {
+        // Correcting the name would hide the damage, and could merge two racks.
+        if is_damaged(given) {
+            return Entry::text("rack", given, line);
+        }
         let name = self.rack_names.rack(given);
         if name != given {
             self.remarks.note(line, "name", given, &format!("a rack cannot have it: it is called `{name}`"));
@@ -250,6 +257,11 @@ impl Draft {
     /// Adds a machine, or reports why it is left out.
     pub(super) fn add(&mut self, listed: Listed) {
         let Listed { line, name: given, macs, address, groups, mut entries } = listed;
+        let mut texts = [&given, &address].into_iter().chain(&macs).chain(&groups);
+        if texts.any(|text| is_damaged(text)) {
+            let why = format!("a name or an address in line {} {NOT_UTF8}", self.lines.label(line));
+            return self.remarks.error(line, "machine", "", &format!("{why}. The machine is left out"));
+        }
         let macs: Result<Vec<Option<Mac>>, String> = macs.iter().map(|mac| read_mac(mac)).collect();
         let checked = match (read_name(&given), macs, read_address(&address)) {
             (Err(why), ..) => Err(("name", why)),
@@ -420,6 +432,16 @@ impl Draft {
         sections
     }
 
+    /// Leaves out the entries that had bytes which could not be decoded.
+    fn remove_damaged(&mut self, sections: &mut [Section]) {
+        let why = format!("its value {NOT_UTF8}. It is left out");
+        for Section { owner, entries, .. } in sections {
+            for entry in entries.extract_if(.., |entry| is_damaged(&entry.key) || is_damaged(&entry.value)) {
+                self.remarks.error(entry.line, &entry.key, owner, &why);
+            }
+        }
+    }
+
     /// Returns a text in which `check` finds no problem.
     pub fn finish(
         mut self,
@@ -430,6 +452,7 @@ impl Draft {
         self.remove_unserved_bmcs(subnets);
         self.remove_shared_bmcs();
         let mut sections = self.sections(subnets);
+        self.remove_damaged(&mut sections);
         if sections.iter().flat_map(|section| &section.entries).any(|entry| entry.key.starts_with("vars.")) {
             self.notes
                 .push("tags are written as `vars`, which have an effect only in your own templates".into());

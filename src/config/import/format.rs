@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{anyhow, bail, ensure};
+use model::encoding;
 
 use super::draft::{Draft, Unreadable};
 use super::files::{Disk, Files};
@@ -112,6 +113,20 @@ fn unsupported(text: &str, known: Option<Format>, extension: Option<&str>) -> Op
         }
         None => Some("in an unknown format"),
     }
+}
+
+/// Returns the `bytes` of the file `name` as text with Linux line ends.
+///
+/// Invalid bytes become U+FFFD, because they do no harm in comments and in columns that are not read. [`Draft`] refuses
+/// the values that have one.
+///
+/// # Errors
+/// If the file is binary, or UTF-16 without a byte order mark.
+pub fn decode(name: &str, bytes: &[u8]) -> anyhow::Result<String> {
+    let text = encoding::decode_lossy(bytes);
+    encoding::refuse_nul(&text).map_err(|error| anyhow!("{name}:{}: {error}", error.line))?;
+    // A row of CSV may also end in a carriage return alone.
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Reads a file of any format.

@@ -10,7 +10,6 @@ use super::files::Disk;
 use super::format::{self, Input};
 use super::list;
 use super::subnets::Subnets;
-use crate::configuration::saved;
 
 const SUBNET: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 77, 0, 0), 16);
 const SUBNETS: Subnets<'_> = Subnets { own: SUBNET, routed: &[] };
@@ -47,12 +46,13 @@ pub fn csv(bytes: &[u8]) -> Option<()> {
 }
 
 fn text(bytes: &[u8]) -> Option<String> {
-    saved::decode("input", bytes).ok().filter(|text| !text.contains('\0'))
+    format::decode("input", bytes).ok()
 }
 
 fn finish(draft: Draft) -> Option<()> {
     let imported = draft.finish(SUBNETS, |_| Ok(Vec::new())).ok()?;
     let error = toml::from_str::<toml::Table>(&imported.configuration).err();
     assert_eq!(error.map(|error| error.to_string()), None, "{}", imported.configuration);
+    assert!(!model::encoding::is_damaged(&imported.configuration), "{}", imported.configuration);
     (imported.machines > 0).then_some(())
 }

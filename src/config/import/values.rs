@@ -10,6 +10,8 @@ use super::draft::{Entry, Remarks};
 
 /// What people write instead of the address of a BMC. Each would pass for a host name.
 const NO_HOSTS: [&str; 9] = ["dhcp", "static", "yes", "no", "true", "false", "none", "tbd", "x"];
+/// What to do about a value with bytes that could not be decoded.
+pub(super) const NOT_UTF8: &str = "is not UTF-8: save the file as UTF-8, in a spreadsheet as \"CSV UTF-8\"";
 /// What to do about a password.
 pub(super) const PASSWORD: &str =
     "all nodes can read the configuration: store a BMC's password with `bootfabric bmc password all`";

@@ -261,7 +261,7 @@ impl<'a> Script<'a> {
             return Self::Binary;
         }
         let Some(rest) = content.strip_prefix(b"#!") else {
-            let visible = content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(content).trim_ascii_start();
+            let visible = content.trim_prefix("\u{feff}".as_bytes()).trim_ascii_start();
             let why = "the script cannot start: remove everything in front of its #!";
             return if visible.starts_with(b"#!") { Self::Broken(why) } else { Self::Unmarked };
         };

@@ -42,7 +42,7 @@ fn own_section(unit: &str) -> Option<&'static str> {
 
 /// Whether a text has the section `[Install]`.
 pub(super) fn has_install(text: &str) -> bool {
-    text.lines().any(|line| line.trim().trim_start_matches('\u{feff}') == "[Install]")
+    model::encoding::decode_lossy(text.as_bytes()).lines().any(|line| line.trim() == "[Install]")
 }
 
 /// Returns what systemd would skip in the text of `unit`.
@@ -51,8 +51,9 @@ pub(super) fn check(unit: &str, text: &str) -> Vec<Remark> {
     let mut remarks = Vec::new();
     let mut section = None;
     let mut is_continued = false;
-    let lines = text.trim_start_matches('\u{feff}').lines();
-    for line in lines.filter(|line| !line.trim_start().starts_with(['#', ';'])) {
+    // systemd skips a byte order mark.
+    let text = model::encoding::decode_lossy(text.as_bytes());
+    for line in text.lines().filter(|line| !line.trim_start().starts_with(['#', ';'])) {
         let backslashes = line.bytes().rev().take_while(|byte| *byte == b'\\').count();
         let line = line.trim();
         if std::mem::replace(&mut is_continued, backslashes % 2 == 1) || line.is_empty() {

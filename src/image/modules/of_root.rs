@@ -91,7 +91,7 @@ impl OfRoot {
 /// Returns the rules in the file `path`. Ubuntu's kernel packages blacklist all watchdogs, which rollouts rely on, so
 /// only the administrator's files in `/etc` can blacklist those.
 fn rules_of(path: &str, text: &str) -> Rules {
-    let mut rules = Rules::parse(text);
+    let mut rules = Rules::parse(&model::encoding::decode_lossy(text.as_bytes()));
     if !path.starts_with("etc/") {
         rules.blacklist.retain(|name| !WATCHDOGS.members.contains(&name.as_str()));
     }

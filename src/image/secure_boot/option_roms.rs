@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use linux::efi::signatures::Entry;
 use linux::file_head;
+use model::encoding;
 
 use super::keys::convert;
 
@@ -24,9 +25,8 @@ pub fn read(path: &Path) -> anyhow::Result<Vec<Entry>> {
         "{} is larger than the {MAX_FILE} bytes that firmware can store",
         path.display()
     );
-    // Hashes are ASCII. This also drops byte order marks, and the upper bytes of UTF-16.
-    let text: String =
-        bytes.iter().filter(|byte| (1..0x80).contains(*byte)).map(|byte| char::from(*byte)).collect();
+    // Hashes are ASCII, so the encoding of comments does not matter.
+    let text = encoding::decode_lossy(&bytes);
     ensure!(
         text.matches(PEM).count() < 2,
         "{} has several certificates: give each in a file of its own",
@@ -35,6 +35,7 @@ pub fn read(path: &Path) -> anyhow::Result<Vec<Entry>> {
     if text.contains(PEM) || bytes.starts_with(&[0x30, 0x82]) {
         return Ok(vec![Entry::Certificate(convert(path, "DER")?)]);
     }
+    encoding::refuse_nul(&text).map_err(|error| anyhow!("{}:{}: {error}", path.display(), error.line))?;
     hashes(&text).with_context(|| path.display().to_string())
 }
 
@@ -42,9 +43,9 @@ fn hashes(text: &str) -> anyhow::Result<Vec<Entry>> {
     let mut entries = Vec::new();
     for (number, line) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
         // The last word, so that lines can be copied from a machine's console.
-        let Some(word) = line.split('#').next().and_then(|line| line.split_whitespace().next_back()) else {
-            continue;
-        };
+        let content = line.split('#').next().unwrap_or_default();
+        let mut words = content.split(|letter: char| !letter.is_ascii_graphic());
+        let Some(word) = words.rfind(|word| !word.is_empty()) else { continue };
         let hash = hex::decode(word).ok().and_then(|hash| hash.try_into().ok());
         let entry = Entry::Hash(hash.with_context(|| {
             format!(
@@ -86,6 +87,7 @@ mod tests {
     #[test]
     fn mistakes_are_named() {
         assert!(entries(b"# cards\r\nabcd\r\n").unwrap_err().contains("line 2"));
+        assert!(entries(b"a\0b\0").unwrap_err().contains("UTF-16 without"));
         assert!(entries(b"").unwrap_err().contains("--option-roms none"));
         assert!(entries(PEM.as_bytes()).unwrap_err().contains("no X.509 certificate"));
         assert!(entries(PEM.repeat(2).as_bytes()).unwrap_err().contains("several"));

@@ -28,7 +28,7 @@ impl Rules {
     /// counts as a blacklist entry. Skips all other lines.
     pub fn parse(text: &str) -> Self {
         let mut rules = Self::default();
-        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace("\\\n", "");
+        let text = text.replace("\r\n", "\n").replace("\\\n", "");
         for line in text.lines() {
             let (command, rest) = first_word(line);
             let (name, rest) = first_word(rest);
@@ -112,6 +112,6 @@ mod tests {
     #[test]
     fn a_file_from_windows_means_the_same() {
         let text = format!("blacklist first\n{TEXT}");
-        assert_eq!(Rules::parse(&format!("\u{feff}{}", text.replace('\n', "\r\n"))), Rules::parse(&text));
+        assert_eq!(Rules::parse(&text.replace('\n', "\r\n")), Rules::parse(&text));
     }
 }

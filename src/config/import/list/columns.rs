@@ -6,10 +6,11 @@ use std::net::Ipv4Addr;
 use clap::ValueEnum;
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
+use model::encoding::is_damaged;
 
 use super::Row;
 use crate::import::draft::{Draft, Unreadable};
-use crate::import::values::{PASSWORD, is_secret};
+use crate::import::values::{NOT_UTF8, PASSWORD, is_secret};
 
 /// What titles call a BMC.
 const BMCS: &str = "bmc ipmi idrac ilo";
@@ -278,7 +279,12 @@ impl Columns {
         for choice in choices {
             let named: Vec<_> = all.iter().filter(|it| choice.names(it.index, it.title)).collect();
             if named.is_empty() && !choice.title.is_empty() {
-                let why = format!("there is no column `{}`: give --column a title or a number", choice.title);
+                let title = &choice.title;
+                let why = if !title.is_ascii() && header.cells.iter().any(|cell| is_damaged(cell)) {
+                    format!("there is no column `{title}`, and the header {NOT_UTF8}")
+                } else {
+                    format!("there is no column `{title}`: give --column a title or a number")
+                };
                 return Err((header.line, why));
             }
             found.entry(choice.column).or_default().extend(named);

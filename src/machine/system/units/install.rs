@@ -46,7 +46,9 @@ pub(super) struct Install {
 impl Install {
     /// Adds the settings in the text of a unit file or a drop-in (systemd.syntax(7)).
     pub(super) fn read(&mut self, text: &str) {
-        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+        // systemd skips a byte order mark.
+        let text = model::encoding::decode_lossy(text.as_bytes());
+        let lines = text.lines().map(str::trim);
         let lines: Vec<&str> = lines.filter(|line| !line.starts_with(['#', ';'])).collect();
         let mut is_inside = false;
         for line in lines.join("\n").replace("\\\n", " ").lines() {
