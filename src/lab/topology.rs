@@ -495,12 +495,8 @@ fn similar_field(before: &str) -> &'static str {
 /// Returns whether `name` matches `pattern`, where `*` is a wildcard.
 #[must_use]
 pub fn matches(pattern: &str, name: &str) -> bool {
-    match pattern.split_once('*') {
-        None => pattern == name,
-        Some((start, rest)) => name.strip_prefix(start).is_some_and(|left| {
-            (0..=left.len()).any(|skipped| left.get(skipped..).is_some_and(|left| matches(rest, left)))
-        }),
-    }
+    // `n[10-12]` is a range of machines elsewhere. As a set of characters it would match other names.
+    !pattern.contains(['?', '[']) && linux::wildcard::matches(pattern, name)
 }
 
 #[cfg(test)]
@@ -520,6 +516,7 @@ mod tests {
             ("a*b*", "axxbc", true),
             ("a*", "b1", false),
             ("a", "a1", false),
+            ("a[10-12]", "a1", false),
         ] {
             assert_eq!(matches(pattern, name), expected, "{pattern} {name}");
         }

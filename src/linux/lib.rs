@@ -25,6 +25,7 @@
 //! | [`squashfs`] | writing a root, and reading it without a mount, also during its download |
 //! | [`tool`] | running the programs that build images and disks |
 //! | [`uptime`] | since when the kernel runs |
+//! | [`wildcard`] | patterns with `*`, `?` and `[…]` |
 //! | [`work_dir`] | directories that do not outlast a killed command for long |
 
 pub mod archive;
@@ -50,4 +51,5 @@ pub mod selinux;
 pub mod squashfs;
 pub mod tool;
 pub mod uptime;
+pub mod wildcard;
 pub mod work_dir;

@@ -8,6 +8,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use linux::root_dir::{RootDir, real_path};
+use linux::wildcard;
 
 /// Directories that `ldconfig` searches without being told.
 const TRUSTED: [&str; 4] = ["/lib", "/usr/lib", "/lib64", "/usr/lib64"];
@@ -72,14 +73,13 @@ fn configured(root: &RootDir, file: &str, depth: u8, directories: &mut Vec<Strin
             ["include", pattern] => {
                 let pattern = Path::new(file).parent()?.join(pattern);
                 let directory = pattern.parent()?.to_str()?;
-                let suffix = pattern.file_name()?.to_str()?.strip_prefix('*')?;
-                if [directory, suffix].iter().any(|part| part.contains(['*', '?', '['])) {
+                let pattern = pattern.file_name()?.to_str()?;
+                if directory.contains(['*', '?', '[']) {
                     return None;
                 }
                 let names = root.names(directory).unwrap_or_default();
-                for name in
-                    names.iter().filter_map(|name| name.to_str()).filter(|name| name.ends_with(suffix))
-                {
+                let names = names.iter().filter_map(|name| name.to_str());
+                for name in names.filter(|name| wildcard::matches_file(pattern, name)) {
                     configured(root, &format!("{directory}/{name}"), depth.checked_sub(1)?, directories)?;
                 }
             }

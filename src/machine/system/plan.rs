@@ -27,7 +27,7 @@ use super::present::{self, HOSTS};
 use super::{Backup, Root, accounts, units};
 use crate::RUN_UNITS;
 pub(super) use mounts::{is_of_init, mount_line, mount_point};
-pub(super) use sources::{link_target, matches};
+pub(super) use sources::link_target;
 
 /// Default owner and mode of a file outside of home directories.
 const ROOT: Owner = Owner { mode: 0o644, uid: 0, gid: 0 };

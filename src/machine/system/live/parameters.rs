@@ -3,12 +3,12 @@
 //! Init sets the parameters of the boot before the node can look, so their values in the image stay unknown.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
+use linux::wildcard;
 use serde::{Deserialize, Serialize};
 
 use super::action::parameter_file;
-use crate::system::plan::matches;
 
 /// Files of which only one is in effect. Writing either sets the other to 0 (the kernel's admin-guide/sysctl/vm.rst).
 const PAIRS: [[&str; 2]; 3] = [
@@ -42,8 +42,8 @@ impl EarlierValues {
         let known: BTreeMap<PathBuf, String> =
             self.0.values().flat_map(|parameter| parameter.values.clone()).collect();
         let mut has_found = false;
-        for (name, earlier) in self.0.iter_mut().filter(|(_, it)| it.values.is_empty()) {
-            for file in expand(&parameter_file(name)).into_iter().map(in_effect) {
+        for (name, earlier) in self.0.iter_mut().filter(|(_, earlier)| earlier.values.is_empty()) {
+            for file in wildcard::paths(&parameter_file(name).to_string_lossy()).into_iter().map(in_effect) {
                 if let Some(value) = known.get(&file).cloned().or_else(|| std::fs::read_to_string(&file).ok())
                 {
                     earlier.values.insert(file, value);
@@ -88,23 +88,10 @@ fn in_effect(file: PathBuf) -> PathBuf {
     set.unwrap_or(file)
 }
 
-/// Returns the paths that match a `pattern` with wildcards.
-fn expand(pattern: &Path) -> Vec<PathBuf> {
-    let mut found = vec![PathBuf::new()];
-    for part in pattern {
-        let Some(part) = part.to_str().filter(|part| part.contains('*')) else {
-            found.iter_mut().for_each(|path| path.push(part));
-            continue;
-        };
-        let entries = found.iter().flat_map(std::fs::read_dir).flatten().flatten();
-        let matching = entries.filter(|entry| matches(part, &entry.file_name().to_string_lossy()));
-        found = matching.map(|entry| entry.path()).collect();
-    }
-    found
-}
-
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
 
     #[test]

@@ -5,6 +5,7 @@ use std::path::{Component, Path, PathBuf};
 
 use config::configuration::system::Content;
 use linux::root_dir::Node;
+use linux::wildcard;
 
 use super::{Planner, ROOT};
 
@@ -31,7 +32,7 @@ impl Planner<'_> {
         for _ in 0..MAX_LINKS {
             match self.given(&path) {
                 Node::File { content, .. } => {
-                    return Some((path, String::from_utf8_lossy(&content).into_owned()));
+                    return Some((path, String::from_utf8_lossy_owned(content)));
                 }
                 Node::Link(target) => path = link_target(&path, &target),
                 _ => break,
@@ -58,8 +59,7 @@ impl Planner<'_> {
     pub(in crate::system) fn matching(&self, pattern: &str) -> Vec<String> {
         let Some((directory, pattern)) = pattern.rsplit_once('/') else { return Vec::new() };
         let names = self.names_in(directory).into_iter();
-        let names =
-            names.filter(|name| matches(pattern, name) && name.starts_with('.') == pattern.starts_with('.'));
+        let names = names.filter(|name| wildcard::matches_file(pattern, name));
         names.map(|name| format!("{directory}/{name}")).collect()
     }
 }
@@ -78,67 +78,12 @@ pub(in crate::system) fn link_target(link: &str, target: &str) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// Whether `text` matches a pattern with the wildcards `*`, `?` and `[…]` (glob(7)).
-pub(in crate::system) fn matches(pattern: &str, text: &str) -> bool {
-    // For each prefix of the text, whether it matches the part of the pattern that has been read.
-    let mut prefixes: Vec<bool> = (0..=text.len()).map(|length| length == 0).collect();
-    let mut rest = pattern.as_bytes();
-    while let Some((&wanted, after)) = rest.split_first() {
-        let class = (wanted == b'[').then(|| split_class(after)).flatten();
-        rest = class.map_or(after, |(_, rest)| rest);
-        prefixes = if wanted == b'*' {
-            let first = prefixes.iter().position(|is_match| *is_match);
-            (0..=text.len()).map(|length| first.is_some_and(|first| length >= first)).collect()
-        } else {
-            let fits = |byte| class.map_or(wanted == b'?' || wanted == byte, |(class, _)| is_in(class, byte));
-            let longer = prefixes.iter().zip(text.bytes()).map(|(is_match, byte)| *is_match && fits(byte));
-            std::iter::once(false).chain(longer).collect()
-        };
-    }
-    prefixes.last() == Some(&true)
-}
-
-/// Splits the pattern behind a `[` at the `]` that ends it. The first character may be one itself.
-fn split_class(pattern: &[u8]) -> Option<(&[u8], &[u8])> {
-    let first = 1 + usize::from(matches!(pattern, [b'!' | b'^', ..]));
-    let end = first + pattern.get(first..)?.iter().position(|byte| *byte == b']')?;
-    Some((pattern.get(..end)?, pattern.get(end + 1..)?))
-}
-
-/// Whether `byte` is in a class such as `0-9a` or `!.`.
-fn is_in(class: &[u8], byte: u8) -> bool {
-    let (mut rest, is_negated) = match class {
-        [b'!' | b'^', rest @ ..] => (rest, true),
-        all => (all, false),
-    };
-    loop {
-        rest = match rest {
-            [first, b'-', last, ..] if (*first..=*last).contains(&byte) => return !is_negated,
-            [_, b'-', _, rest @ ..] => rest,
-            [one, ..] if *one == byte => return !is_negated,
-            [_, rest @ ..] => rest,
-            [] => return is_negated,
-        };
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn wildcards_and_relative_links_are_resolved() {
-        for (pattern, text) in [("*.conf", "a.conf"), ("*", ""), ("a?c*c", "abcbc"), ("ann", "ann")] {
-            assert!(matches(pattern, text), "{pattern} {text}");
-        }
-        for (pattern, text) in [("*.conf", "a.conf.old"), ("?", ""), ("ann", "anna"), ("", "a")] {
-            assert!(!matches(pattern, text), "{pattern} {text}");
-        }
-        for (pattern, text, other) in
-            [("[0-9]*", "50-a", "a"), ("[!a-c.]", "d", "."), ("[]a]", "]", "b"), ("[a", "[a", "a")]
-        {
-            assert!(matches(pattern, text) && !matches(pattern, other), "{pattern}");
-        }
+    fn relative_links_are_resolved() {
         assert_eq!(link_target("/etc/a/b", "../c/./d"), "/etc/c/d");
         assert_eq!(link_target("/etc/a/b", "/usr/d"), "/usr/d");
     }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use config::configuration::file::field;
 use linux::root_dir::{Node, Owner};
+use linux::wildcard::matches;
 
-use super::sources::matches;
 use super::{Planner, SSHD, Wanted};
 use crate::system::accounts;
 

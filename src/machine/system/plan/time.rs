@@ -1,8 +1,8 @@
 //! The part of the plan that concerns the time zone and the time servers (chrony.conf(5), timesyncd.conf(5)).
 
 use linux::root_dir::Node;
+use linux::wildcard::matches;
 
-use super::sources::matches;
 use super::{Planner, TIMESYNCD, Wanted};
 use crate::system::inquiry::Question;
 
