@@ -3,14 +3,8 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use model::units::{parse_binary_size, parse_duration};
 use serde::Deserialize;
-
-/// Splits a text into a number and its unit.
-fn split(text: &str) -> Option<(f64, &str)> {
-    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(end);
-    Some((number.parse().ok().filter(|number: &f64| number.is_finite())?, unit.trim()))
-}
 
 /// Defines a newtype that implements `FromStr` and deserialises from a string.
 macro_rules! unit {
@@ -24,9 +18,8 @@ macro_rules! unit {
             type Err = String;
 
             fn from_str(text: &str) -> Result<Self, String> {
-                let parse: fn(f64, &str) -> Option<$inner> = $parse;
-                let value = split(text).and_then(|(number, unit)| parse(number, unit));
-                value.map(Self).ok_or_else(|| format!("`{text}` is not {}", $example))
+                let parse: fn(&str) -> Option<$inner> = $parse;
+                parse(text.trim_end()).map(Self).ok_or_else(|| format!("`{text}` is not {}", $example))
             }
         }
 
@@ -44,16 +37,11 @@ unit!(
     /// An amount of memory or disk space in MiB.
     Mebibytes(u32),
     "a size like 640M or 4G",
-    |number, unit| {
-        let factor = match unit {
-            "M" | "MiB" => 1.0,
-            "G" | "GiB" => 1024.0,
-            "T" | "TiB" => 1024.0 * 1024.0,
-            _ => return None,
-        };
-        let size = number * factor;
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked just before")]
-        (1.0..=f64::from(u32::MAX)).contains(&size).then_some(size as u32)
+    |text| {
+        // Other programs disagree about what `4GB` and a number without a unit mean for memory.
+        let is_binary = text.trim_suffix("iB").ends_with(['M', 'G', 'T']);
+        let size = u32::try_from(parse_binary_size(text)? >> 20).ok()?;
+        (is_binary && size > 0).then_some(size)
     }
 );
 
@@ -61,24 +49,17 @@ unit!(
     /// A duration.
     Time(Duration),
     "a time like 5ms, 30s or 10m",
-    |number, unit| {
-        let factor = match unit {
-            "ms" => 0.001,
-            "s" => 1.0,
-            "m" | "min" => 60.0,
-            "h" => 3600.0,
-            "d" => 86_400.0,
-            _ => return None,
-        };
-        Duration::try_from_secs_f64(number * factor).ok().filter(|time| time.as_secs() < 1 << 32)
-    }
+    |text| parse_duration(text).filter(|time| time.as_secs() < 1 << 32)
 );
 
 unit!(
     /// A fraction from 0 to 1.
     Fraction(f64),
     "a percentage like 1% or 0.5%",
-    |number, unit| (unit == "%" && number <= 100.0).then_some(number / 100.0)
+    |text| {
+        let percent: f64 = text.strip_suffix('%')?.trim_end().parse().ok()?;
+        (0.0..=100.0).contains(&percent).then_some(percent / 100.0)
+    }
 );
 
 #[cfg(test)]
@@ -98,10 +79,10 @@ mod tests {
 
     #[test]
     fn other_text_is_refused() {
-        for text in ["", "M", "640", "-1M", "0M", "1e9G", "9999999T", "1..5G", "640 Q"] {
+        for text in ["", "M", "640", "-1M", "0M", "1e9G", "9999999T", "1..5G", "640 Q", "4GB"] {
             assert!(text.parse::<Mebibytes>().is_err(), "{text}");
         }
-        for text in ["", "5", "s", "-5s", "99999999999999999999h", "5 parsecs"] {
+        for text in ["", "5", "s", "-5s", "99999999999999999999h", "5 parsecs", "5M"] {
             assert!(text.parse::<Time>().is_err(), "{text}");
         }
         for text in ["", "1", "101%", "-1%", "%"] {
