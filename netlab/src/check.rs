@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use crate::machine::QEMU;
 use crate::missing::Missing;
@@ -63,7 +63,7 @@ pub fn missing_for_machines() -> Vec<Missing> {
 /// Returns which of these programs are not in `PATH`. Each entry is a name, a purpose and a Debian package.
 #[must_use]
 pub fn missing(programs: &[(&str, &str, &str)]) -> Vec<Missing> {
-    let missing = programs.iter().filter(|(program, ..)| find_program(program).is_none());
+    let missing = programs.iter().filter(|(program, ..)| which::which(program).is_err());
     let describe = |(program, needed_for, package): &(&str, &str, &str)| Missing {
         what: format!("the program {program}"),
         needed_for: (*needed_for).into(),
@@ -104,19 +104,14 @@ fn has_capabilities() -> bool {
     [CAP_NET_ADMIN, CAP_SYS_ADMIN].iter().all(|bit| effective >> bit & 1 == 1)
 }
 
-fn find_program(name: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|directory| directory.join(name)).find(|file| file.is_file())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn programs_are_found_in_the_path() {
-        assert!(find_program("sh").is_some());
-        assert_eq!(find_program("no-such-program-here"), None);
+        assert!(missing(&[("sh", "dash", "a test")]).is_empty());
+        assert_eq!(missing(&[("no-such-program-here", "none", "a test")]).len(), 1);
     }
 
     #[test]

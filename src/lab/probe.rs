@@ -1,5 +1,7 @@
 //! What the lab adds to its machines to watch them: kernel arguments, a shell, and a health check.
 
+use linux::command::quoted;
+
 /// How long the health command may fail after the system has started, in seconds.
 pub(crate) const HEALTH_LIMIT: u64 = 60;
 /// Maximum encoded command length, limited by the serial port's input buffer.
@@ -15,11 +17,10 @@ pub(crate) const KERNEL_ARGS: &str =
 /// healthy machine; if it is empty, only the system state is checked. The system may take `patience` seconds to boot.
 #[must_use]
 pub(crate) fn health_files(command: &str, patience: u64) -> [(&'static str, String); 3] {
-    let command = command.replace('\'', r"'\''");
     let script = HEALTH_SCRIPT
         .replace("PATIENCE", &patience.to_string())
         .replace("LIMIT", &HEALTH_LIMIT.to_string())
-        .replace("COMMAND", &command);
+        .replace("COMMAND", &quoted(command));
     let timeout = patience + 2 * HEALTH_LIMIT;
     let text = format!(
         "[all.packages]\n00-lab = {{ run = \"lab-shell.sh\" }}\nlab-health = {{ run = \"lab-health.sh\", timeout = {timeout} }}\n"
@@ -31,13 +32,12 @@ pub(crate) fn health_files(command: &str, patience: u64) -> [(&'static str, Stri
 
 /// Returns the shell command that checks a booted machine once. It prints only why the machine is not healthy.
 pub(crate) fn health_command(command: &str) -> String {
-    let command = command.replace('\'', r"'\''");
-    HEALTH_COMMAND.replace("COMMAND", &command)
+    HEALTH_COMMAND.replace("COMMAND", &quoted(command))
 }
 
 const HEALTH_COMMAND: &str = r#"if [ -d /run/systemd/system ] && ! state=$(systemctl is-system-running); then
 echo "the system is $state" $(systemctl --failed --plain --no-legend | cut -d' ' -f1); exit 1; fi
-command='COMMAND'
+command=COMMAND
 why=$(sh -c "$command" 2>&1) || { echo "\`$command\` fails${why:+: $why}"; exit 1; }"#;
 
 /// Whether a machine can receive this command.
@@ -104,7 +104,7 @@ if [ -d /run/systemd/system ]; then
     [ -z "$failed" ] || say no "these units fail: $failed"
     [ "$state" = running ] || say no "the system has not started after PATIENCE s: $(systemctl list-jobs --no-legend)"
 fi
-command='COMMAND'
+command=COMMAND
 [ -n "$command" ] || say yes
 end=$(($(date +%s) + LIMIT))
 while :; do

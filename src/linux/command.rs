@@ -6,6 +6,7 @@
 //! program. systemd expands variables in a unit's arguments, and `systemd-run --wait` needs D-Bus. So the unit runs a
 //! script file, which reports the exit status through a FIFO.
 
+use std::ffi::{OsStr, OsString};
 use std::fmt::Write as _;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -154,15 +155,36 @@ pub async fn output_despite(
         ended.judge(all_lines)?;
     }
     read.map_err(|_| Failed { code: None, why: timed_out(limit) })??;
-    Ok(String::from_utf8_lossy(&printed).into_owned())
+    Ok(String::from_utf8_lossy_owned(printed))
 }
 
 /// Whether [`execute`] finds a program.
 pub fn is_installed(program: &str) -> bool {
-    std::env::split_paths(&search_path()).any(|directory| directory.join(program).is_file())
+    find_in(&search_path(), program).is_some()
 }
 
-fn search_path() -> std::ffi::OsString {
+/// Finds an executable file in `directories`, which are written like `PATH`.
+pub fn find_in(directories: &OsStr, program: &str) -> Option<PathBuf> {
+    which::which_in_global(program, Some(directories)).ok()?.next()
+}
+
+/// Returns `PATH` with more directories at its end.
+pub fn path_with(directories: &str) -> OsString {
+    let mut path = std::env::var_os("PATH").unwrap_or_default();
+    // An empty entry would stand for the working directory.
+    if !path.is_empty() {
+        path.push(":");
+    }
+    path.push(directories);
+    path
+}
+
+/// Quotes `text` as one word for a shell. A NUL stays in it, so that starting the shell fails.
+pub fn quoted(text: &str) -> String {
+    shlex::Quoter::new().allow_nul(true).quote(text).unwrap_or_default().into_owned()
+}
+
+fn search_path() -> OsString {
     std::env::var_os("PATH").unwrap_or_else(|| PATH.into())
 }
 

@@ -6,7 +6,7 @@ use std::ffi::{CString, c_long};
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -17,6 +17,8 @@ use nix::libc;
 use nix::sys::reboot::{RebootMode, reboot};
 use nix::sys::signal::{SigHandler, Signal, kill, signal};
 use nix::unistd::Pid;
+
+use crate::command::{find_in, path_with};
 
 /// Number of `kexec_file_load(2)`; the C library does not define it for every architecture.
 const KEXEC_FILE_LOAD: c_long = if cfg!(target_arch = "x86_64") { 320 } else { 294 };
@@ -157,11 +159,8 @@ pub fn soft_reboot() -> anyhow::Result<()> {
 
 /// Runs a program that asks init for a shutdown.
 fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
     // An ssh session may lack the directories of an administrator's programs.
-    let directories =
-        std::env::split_paths(&path).chain(["/usr/sbin", "/sbin", "/usr/bin", "/bin"].map(PathBuf::from));
-    let found = directories.map(|directory| directory.join(program)).find(|path| path.is_file());
+    let found = find_in(&path_with("/usr/sbin:/sbin:/usr/bin:/bin"), program);
     let found = found.with_context(|| {
         format!("this machine has no program `{program}`: reboot it in another way, or use --force")
     })?;

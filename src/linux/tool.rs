@@ -9,11 +9,13 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
+use crate::command::{find_in, path_with};
+
 /// How much of a failed program's messages an error repeats, in bytes: the last lines say why.
 const MAX_STDERR: u64 = 2048;
 
 /// Directories of administrators' programs, which `PATH` may lack.
-const ADMIN_DIRS: [&str; 2] = ["/usr/sbin", "/sbin"];
+const ADMIN_DIRS: &str = "/usr/sbin:/sbin";
 
 /// A program and its Debian package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -159,11 +161,7 @@ impl Tool {
 
     /// Finds the program.
     pub fn find(self) -> Result<PathBuf, ToolError> {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        std::env::split_paths(&path)
-            .chain(ADMIN_DIRS.iter().map(PathBuf::from))
-            .map(|dir| dir.join(self.name))
-            .find(|candidate| candidate.is_file())
+        find_in(&path_with(ADMIN_DIRS), self.name)
             .ok_or(ToolError::Missing { name: self.name, package: self.package })
     }
 

@@ -1,25 +1,24 @@
 //! Runs the programs of the machine's own system.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, ensure};
 
 /// Where programs are. The first stage starts the node without a `PATH`.
-const DIRECTORIES: [&str; 6] =
-    ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+const DIRECTORIES: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// How much of a program's messages an error repeats, in characters.
 const MAX_MESSAGE: usize = 200;
 
 /// Returns the path of a program, if the system has it.
 pub(crate) fn find(program: &str) -> Option<PathBuf> {
-    DIRECTORIES.iter().map(|directory| Path::new(directory).join(program)).find(|path| path.is_file())
+    linux::command::find_in(DIRECTORIES.as_ref(), program)
 }
 
 /// Runs a program of the system, whatever its exit status is.
 pub(crate) fn output(program: &str, arguments: &[&str]) -> anyhow::Result<Output> {
     let mut command = Command::new(find(program).with_context(|| format!("there is no {program}"))?);
-    command.args(arguments).env("PATH", DIRECTORIES.join(":")).env("LC_ALL", "C").stdin(Stdio::null());
+    command.args(arguments).env("PATH", DIRECTORIES).env("LC_ALL", "C").stdin(Stdio::null());
     command.output().with_context(|| format!("cannot run {program}"))
 }
 

@@ -10,6 +10,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use linux::command::quoted;
 
 use super::keys::ROOT;
 use super::{Content, PlacedFile, Recipe, credentials};
@@ -202,11 +203,6 @@ fn placing(files: &[PlacedFile]) -> String {
     script
 }
 
-/// Quotes `text` as one word for a shell.
-pub(super) fn quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
-
 fn write_files(files: &[PlacedFile], archive: &Path) -> anyhow::Result<()> {
     let temporary = || cannot_write(archive);
     let mut out = io::BufWriter::new(File::create(archive).with_context(temporary)?);
@@ -275,8 +271,8 @@ mod tests {
         assert_eq!(hooks.len(), 8, "{hooks:?}");
         assert!(hooks[0].starts_with("upload "), "{hooks:?}");
         assert!(hooks[1].find("chown").unwrap() < hooks[1].find("chmod -- 4755").unwrap(), "{hooks:?}");
-        assert_eq!(hooks[2], "chroot \"$1\" /bin/sh -euc 'one' </dev/null");
-        assert_eq!(hooks[3], r#"chroot "$1" /bin/sh -euc 'it'\''s two' </dev/null"#);
+        assert_eq!(hooks[2], "chroot \"$1\" /bin/sh -euc one </dev/null");
+        assert_eq!(hooks[3], r#"chroot "$1" /bin/sh -euc "it's two" </dev/null"#);
         let listed = Command::new("tar").arg("-tf").arg(dir.path().join(FILES)).output().unwrap();
         assert_eq!(String::from_utf8(listed.stdout).unwrap().trim(), "a'b");
     }

@@ -98,17 +98,14 @@ impl Feature {
 
 /// Returns the search path for programs. A user's own may lack the directories of `tc` and `tcpdump`.
 pub fn search_path() -> OsString {
-    let mut path = std::env::var_os("PATH").unwrap_or_default();
-    path.push(":/usr/sbin:/sbin");
-    path
+    linux::command::path_with("/usr/sbin:/sbin")
 }
 
 /// Like [`missing`], for programs that run inside a lab, whose search path also has the directories of root's programs.
 fn missing_in_lab(programs: &[(&str, &str, &str)]) -> Vec<Missing> {
     let path = search_path();
     let mut programs = programs.to_vec();
-    programs
-        .retain(|(name, ..)| !std::env::split_paths(&path).any(|directory| directory.join(name).is_file()));
+    programs.retain(|(name, ..)| linux::command::find_in(&path, name).is_none());
     missing(&programs)
 }
 

@@ -129,8 +129,8 @@ impl Table {
         bytes.extend(table.to_le_bytes());
         bytes.extend((ENTRIES as u32).to_le_bytes());
         bytes.extend((ENTRY as u32).to_le_bytes());
-        bytes.extend(crc32(entries).to_le_bytes());
-        let sum = crc32(&bytes);
+        bytes.extend(crc32fast::hash(entries).to_le_bytes());
+        let sum = crc32fast::hash(&bytes);
         put(&mut bytes, 16, &sum.to_le_bytes());
         bytes.resize(usize::try_from(block).unwrap_or(HEADER), 0);
         bytes
@@ -146,13 +146,13 @@ impl Table {
         }
         let mut summed = header.to_vec();
         put(&mut summed, 16, &[0; 4]);
-        if u32_at(header, 16)? != crc32(&summed) {
+        if u32_at(header, 16)? != crc32fast::hash(&summed) {
             return None;
         }
         let usual = u32_at(header, 80)? as usize == ENTRIES && u32_at(header, 84)? as usize == ENTRY;
         let table = usize::try_from(u64_at(header, 72)?.checked_mul(block)?).ok()?;
         let entries = disk.get(table..table.checked_add(ENTRIES * ENTRY)?)?;
-        if !usual || crc32(entries) != u32_at(header, 88)? {
+        if !usual || crc32fast::hash(entries) != u32_at(header, 88)? {
             return None;
         }
         let partitions =
@@ -195,17 +195,13 @@ pub(super) fn is_part_of_table(head: &[u8], tail: &[u8], block: u64, name: &str)
 fn partition(entry: &[u8], block: u64) -> Option<Partition> {
     let first = u64_at(entry, 32)?;
     let last = u64_at(entry, 40)?;
-    let units = entry
-        .get(56..)?
-        .chunks_exact(2)
-        .map(|pair| pair.iter().rev().fold(0, |unit, byte| unit << 8 | u16::from(*byte)));
-    let name: Vec<u16> = units.take_while(|unit| *unit != 0).collect();
+    let name = String::from_utf16le_lossy(entry.get(56..)?);
     Some(Partition {
         kind: guid_at(entry, 0)?,
         id: guid_at(entry, 16)?,
         start: first.checked_mul(block)?,
         length: last.checked_sub(first)?.checked_add(1)?.checked_mul(block)?,
-        name: String::from_utf16_lossy(&name),
+        name: name.split('\0').next()?.to_owned(),
     })
 }
 
@@ -229,12 +225,6 @@ fn put(bytes: &mut [u8], at: usize, content: &[u8]) {
 
 fn guid_at(bytes: &[u8], at: usize) -> Option<Uuid> {
     Some(Uuid::from_bytes_le(*bytes.get(at..)?.first_chunk()?))
-}
-
-/// Computes the CRC-32 of Ethernet and gzip, bit by bit: the input has a few KiB.
-fn crc32(bytes: &[u8]) -> u32 {
-    let step = |sum: u32, _| if sum & 1 == 1 { sum >> 1 ^ 0xedb8_8320 } else { sum >> 1 };
-    !bytes.iter().fold(!0, |sum, byte| (0..8).fold(sum ^ u32::from(*byte), step))
 }
 
 #[cfg(test)]
@@ -274,11 +264,6 @@ mod tests {
             assert_eq!(Table::read(&disk, 512 + 4096 - block), None);
             assert_eq!((disk[439], disk[440], disk[450]), (0x90, 0, 0xee));
         }
-    }
-
-    #[test]
-    fn the_checksum_matches_its_test_vector() {
-        assert_eq!(crc32(b"123456789"), 0xcbf4_3926);
     }
 
     /// `sfdisk --verify` reads and compares both copies.
