@@ -15,9 +15,12 @@ use serde_json::{Value, json};
 
 use super::excused::Excused;
 use super::target::TargetArgs;
+use super::time;
 
 /// Default of `--timeout`, in seconds.
 pub(super) const TIMEOUT: u64 = 10;
+/// Longest `--timeout`, in seconds.
+const MAX_TIMEOUT: u32 = 3600;
 /// Default of `--limit`. Each BMC takes a thread, and a dead one keeps it for the whole timeout.
 const LIMIT: u16 = 128;
 /// Highest `--limit`: each BMC takes up to six of the usual 1,024 file descriptors at first, and then two.
@@ -30,8 +33,13 @@ pub(super) struct PaceArgs {
     #[arg(long, value_name = "N", default_value_t = LIMIT, value_parser = clap::value_parser!(u16).range(1..=MAX_LIMIT))]
     limit: u16,
     /// Timeout for each answer of a BMC
-    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, value_name = "TIME", default_value_t = TIMEOUT, value_parser = parse_timeout)]
     timeout: u64,
+}
+
+/// Parses the timeout for a BMC, and returns seconds.
+pub(super) fn parse_timeout(text: &str) -> Result<u64, String> {
+    time::seconds_in(text, 1..=MAX_TIMEOUT).map(u64::from)
 }
 
 impl From<&PaceArgs> for BmcPace {

@@ -10,7 +10,7 @@ use bmc::ipmitool::ConsoleOptions;
 use config::configuration::bmc::Bmc;
 
 use super::args::{FabricArgs, NodeArgs};
-use super::bmc_target::{Bmcs, TIMEOUT};
+use super::bmc_target::{Bmcs, TIMEOUT, parse_timeout};
 use super::target::TargetArgs;
 use super::terminal::{LEAVE, Mode};
 
@@ -31,7 +31,7 @@ pub(crate) struct Args {
     #[arg(long)]
     force: bool,
     /// Timeout for the login
-    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, value_name = "TIME", default_value_t = TIMEOUT, value_parser = parse_timeout)]
     timeout: u64,
     /// The fabric's directory [default: see `init --help`]
     #[arg(long, value_name = "DIR")]

@@ -14,6 +14,7 @@ use node::distribute::node::Setup;
 use operator::home::secret_files::refuse_as_output;
 
 use super::output::print_line;
+use super::time;
 use super::transfer_bar::TransferBar;
 
 #[derive(Debug, clap::Args)]
@@ -45,8 +46,8 @@ pub(crate) struct Args {
     #[arg(long)]
     seed_after: bool,
     /// Timeout without data
-    #[arg(long, alias = "patience", value_name = "SECONDS", default_value_t = 60)]
-    timeout: u64,
+    #[arg(long, alias = "patience", value_name = "TIME", default_value = "1m", value_parser = time::seconds)]
+    timeout: u32,
     /// Rack of this machine
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true, value_parser = super::rack)]
     rack: String,
@@ -79,7 +80,7 @@ async fn run_async(args: Args) -> anyhow::Result<()> {
         },
         ticket: args.ticket,
         output: args.output,
-        timeout: Duration::from_secs(args.timeout.max(1)),
+        timeout: Duration::from_secs(args.timeout.max(1).into()),
     };
     let arrived = fetch(&plan, &events, &|progress| bar.update(progress)).await?;
     drop(bar);

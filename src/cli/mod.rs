@@ -59,6 +59,7 @@ mod store_0_1_0;
 mod switching;
 mod target;
 mod terminal;
+mod time;
 mod transfer_bar;
 mod up;
 

@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use config::configuration::layer::Restart;
-use lab::units::Time;
 use operator::request::{Pace, Request, StartRollout};
 use rollout::ALL;
 use rollout::operator::Amount;
@@ -31,6 +30,7 @@ use super::owners::OwnerArgs;
 use super::propose;
 use super::session::Session;
 use super::target::TargetArgs;
+use super::time;
 
 /// Polling interval of `--follow`.
 const POLL: Duration = Duration::from_secs(1);
@@ -136,7 +136,7 @@ pub(super) struct PaceArgs {
     #[arg(long, value_name = "N|N%", default_value = "1")]
     max_down: Amount,
     /// How long each wave must stay healthy [default: 0]
-    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    #[arg(long, value_name = "TIME", value_parser = time::seconds)]
     soak: Option<u32>,
 }
 
@@ -302,20 +302,8 @@ impl GroupArgs {
     }
 }
 
-/// Parses a time in whole seconds: `90`, `90s`, `5m` or `1.5h`.
-pub(super) fn seconds(text: &str) -> Result<u32, String> {
-    const EXPECTED: &str = "use seconds, or a time such as 90s, 5m, 2h or 3d";
-    let text = text.trim();
-    if let Ok(seconds) = text.parse() {
-        return Ok(seconds);
-    }
-    let Ok(Time(time)) = text.parse() else { return Err(EXPECTED.into()) };
-    u32::try_from(time.as_millis().div_ceil(1000)).map_err(|_| EXPECTED.into())
-}
-
 fn patience(text: &str) -> Result<u32, String> {
-    let seconds = seconds(text)?;
-    if seconds < LEAST_PATIENCE { Err(format!("use at least {LEAST_PATIENCE} seconds")) } else { Ok(seconds) }
+    time::seconds_in(text, LEAST_PATIENCE..=u32::MAX)
 }
 
 fn status(args: &StatusArgs) -> anyhow::Result<()> {
@@ -351,14 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_seconds_or_have_a_unit() {
-        assert_eq!(
-            ["0", "600", "90s", "5m", "5 min", "1.5h"].map(seconds),
-            [0, 600, 90, 300, 300, 5400].map(Ok)
-        );
-        for wrong in ["", "-1", "1.5", "5M", "m", "soon", "99999999999"] {
-            assert!(seconds(wrong).is_err(), "{wrong}");
-        }
+    fn a_timeout_has_a_minimum() {
         assert!(patience("9s").is_err() && patience("10") == Ok(10));
     }
 }

@@ -1,7 +1,7 @@
 //! `bootfabric lab sim`.
 
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use fabric::exchange::sim::{Fault, Loss, Sample, Scenario};
@@ -11,6 +11,7 @@ use lab::units::Mebibytes;
 use model::limits::Rate;
 
 use super::output::{print_json, print_line};
+use super::time;
 use super::transfer_bar::TransferBar;
 
 /// Bytes of headers in a full segment on Ethernet: Ethernet, IPv4, TCP with timestamps.
@@ -94,8 +95,8 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 0, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(0..=100))]
     churn: u32,
     /// Time until they are back
-    #[arg(long, default_value_t = 2, value_name = "SECONDS")]
-    down: u64,
+    #[arg(long, default_value = "2s", value_name = "TIME", value_parser = time::duration)]
+    down: Duration,
     /// Nodes that crash for good
     #[arg(long, default_value_t = 0, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(0..=100))]
     leave: u32,
@@ -103,17 +104,17 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 0, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(0..=100))]
     late: u32,
     /// Time to detect a dead node
-    #[arg(long, default_value_t = 1000, value_name = "MS")]
-    notice: u64,
+    #[arg(long, default_value = "1000", value_name = "MS", value_parser = time::short_duration)]
+    notice: Duration,
     /// Nodes that send wrong chunks
     #[arg(long, default_value_t = 0, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(0..=90))]
     liars: u32,
     /// Time to start a node
-    #[arg(long, default_value_t = 350, value_name = "MS")]
-    start: u64,
+    #[arg(long, default_value = "350", value_name = "MS", value_parser = time::short_duration)]
+    start: Duration,
     /// Queueing delay of busy links
-    #[arg(long, default_value_t = 26, default_value_if("cold_start", "true", "1"), value_name = "MS")]
-    queue: u64,
+    #[arg(long, default_value = "26", default_value_if("cold_start", "true", "1"), value_name = "MS", value_parser = time::short_duration)]
+    queue: Duration,
     /// Kill the origin after its first copy
     #[arg(long)]
     kill_origin: bool,
@@ -121,8 +122,8 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with_all = FAULTS)]
     cold_start: bool,
     /// Time until the boot script
-    #[arg(long, requires = "cold_start", default_value_t = 60, value_name = "SECONDS")]
-    firmware_time: u16,
+    #[arg(long, requires = "cold_start", default_value = "60s", value_name = "TIME", value_parser = boot_time)]
+    firmware_time: u32,
     /// Download rate of firmware
     #[arg(long, requires = "cold_start", default_value = "500mbit", value_name = "RATE")]
     firmware_rate: Rate,
@@ -130,8 +131,8 @@ pub(crate) struct Args {
     #[arg(long, requires = "cold_start", default_value_t = 24, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=4096))]
     boot_size: u64,
     /// Time until the agent starts
-    #[arg(long, requires = "cold_start", default_value_t = 5, value_name = "SECONDS")]
-    kernel_time: u16,
+    #[arg(long, requires = "cold_start", default_value = "5s", value_name = "TIME", value_parser = boot_time)]
+    kernel_time: u32,
     /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -207,9 +208,9 @@ fn scenario(args: &Args) -> Scenario {
         spread: args.spread,
         headers: HEADERS,
         loss: Loss { segments: per_million(args.loss), resets: per_million(args.resets) },
-        notice: args.notice.saturating_mul(1000),
-        start: args.start.saturating_mul(1000),
-        queue: args.queue.saturating_mul(1000),
+        notice: micros(args.notice),
+        start: micros(args.start),
+        queue: micros(args.queue),
         ..crowd
     };
     if args.racks > 1 {
@@ -221,7 +222,7 @@ fn scenario(args: &Args) -> Scenario {
         scenario.racks.origin_apart = args.origin_apart;
     }
     if args.churn > 0 {
-        scenario = scenario.with_churn(args.churn, Some(args.down.saturating_mul(1_000_000)));
+        scenario = scenario.with_churn(args.churn, Some(micros(args.down)));
     }
     if args.leave > 0 {
         scenario = scenario.with_churn(args.leave, None);
@@ -266,6 +267,16 @@ fn percentage(text: &str) -> Result<f64, String> {
         .ok()
         .filter(|value| (0.0..=100.0).contains(value))
         .ok_or_else(|| "a number from 0 to 100 is expected".into())
+}
+
+/// Parses the time of a phase of the boot, and returns seconds.
+fn boot_time(text: &str) -> Result<u32, String> {
+    time::seconds_in(text, 0..=u16::MAX.into())
+}
+
+/// Converts a time to the simulation's microseconds.
+fn micros(time: Duration) -> u64 {
+    time.as_micros().try_into().unwrap_or(u64::MAX)
 }
 
 /// Parses a size in MiB, or with a unit as in a topology file.

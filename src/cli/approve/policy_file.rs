@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error};
 
 use crate::cli::rollout::commands::check_syntax;
-use crate::cli::rollout::seconds;
+use crate::cli::time::seconds;
 
 /// The file as it is written. Field names are an interface.
 #[derive(Deserialize)]

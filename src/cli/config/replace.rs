@@ -28,6 +28,7 @@ use crate::cli::member::{record_revoked, secrets};
 use crate::cli::no_node;
 use crate::cli::session::Session;
 use crate::cli::target::TargetArgs;
+use crate::cli::time;
 
 /// Interval between polls of the machines that wait to be admitted.
 const POLL: Duration = Duration::from_millis(500);
@@ -56,8 +57,8 @@ pub(super) struct Args {
     #[command(flatten)]
     set: SetArgs,
     /// Timeout for the new machine
-    #[arg(long, value_name = "SECONDS", default_value_t = 900)]
-    timeout: u64,
+    #[arg(long, value_name = "TIME", default_value = "15m", value_parser = time::duration)]
+    timeout: Duration,
 }
 
 pub(super) fn run(args: &Args) -> anyhow::Result<()> {
@@ -284,7 +285,7 @@ fn move_membership(
     if matches!(renewed, Planned::AdmittedByList) {
         return Ok(());
     }
-    let node = wait_for(&session.target, macs, Duration::from_secs(args.timeout))?;
+    let node = wait_for(&session.target, macs, args.timeout)?;
     session
         .sign(Request::AdmitSuccessor { machine, node })
         .with_context(|| format!("{name} was not admitted"))?;

@@ -27,6 +27,7 @@ use serde_json::Value;
 use crate::cli::excused::Excused;
 use crate::cli::output::{print_json, print_line};
 use crate::cli::target::TargetArgs;
+use crate::cli::time;
 
 /// How often `--wait` asks the node.
 const POLL: Duration = Duration::from_millis(500);
@@ -48,11 +49,11 @@ pub(super) struct Args {
     #[arg(long, requires = "wait")]
     ignore_offline: bool,
     /// Timeout
-    #[arg(long, value_name = "SECONDS", default_value_t = 900, requires = "wait")]
-    timeout: u64,
+    #[arg(long, value_name = "TIME", default_value = "15m", value_parser = time::duration, requires = "wait")]
+    timeout: Duration,
     /// Timeout for a machine that retries a step
-    #[arg(long, value_name = "SECONDS", default_value_t = 180, requires = "wait")]
-    retry_timeout: u64,
+    #[arg(long, value_name = "TIME", default_value = "3m", value_parser = time::duration, requires = "wait")]
+    retry_timeout: Duration,
     #[command(flatten)]
     target: TargetArgs,
 }
@@ -292,7 +293,11 @@ impl Summary {
         let failed = self.count(&[State::Failed]);
         ensure!(failed == 0, "{failed} of {all} machines could not apply configuration {generation}");
         let busy = self.count(&[State::Applying, State::Booting]);
-        ensure!(busy == 0, "{busy} of {all} machines are not done after {} s: raise --timeout", args.timeout);
+        ensure!(
+            busy == 0,
+            "{busy} of {all} machines are not done after {} s: raise --timeout",
+            args.timeout.as_secs_f64()
+        );
         let offline = self.count(&[State::Offline]);
         ensure!(
             offline == 0 || args.ignore_offline,
@@ -379,12 +384,11 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         summary.reboot_reasons = reboot_reasons(&json);
         // An operator may mark a machine while the command waits for it.
         summary.excused = within(patience, || Excused::ask(&args.target.node))?;
-        let may_succeed =
-            retries.may_succeed(&summary, Instant::now(), Duration::from_secs(args.retry_timeout));
+        let may_succeed = retries.may_succeed(&summary, Instant::now(), args.retry_timeout);
         let may_rejoin =
             args.wait && summary.count(&[State::Offline]) > 0 && began.elapsed() < REJOIN && *restarts_nodes;
         let is_busy = may_succeed || may_rejoin || summary.count(&[State::Applying, State::Booting]) > 0;
-        if !args.wait || !is_busy || began.elapsed().as_secs() >= args.timeout {
+        if !args.wait || !is_busy || began.elapsed() >= args.timeout {
             break summary;
         }
         let mut headline = summary.headline();

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use lab::daemon::request::{Executed, NodeStatus, Request};
 use lab::topology::matches;
-use lab::units::Time;
 
 use super::client::Client;
 
@@ -22,7 +21,7 @@ const AT_ONCE: usize = 128;
 struct Job<'a> {
     lab: &'a Client,
     command: &'a [String],
-    within: Option<Time>,
+    within: Option<Duration>,
 }
 
 /// Runs a command on the nodes that match `pattern`; on hosts only if no machine does. Returns the highest exit status.
@@ -30,7 +29,7 @@ pub(super) fn run(
     lab: &Client,
     pattern: &str,
     command: &[String],
-    within: Option<Time>,
+    within: Option<Duration>,
 ) -> anyhow::Result<i32> {
     let job = Job { lab, command, within };
     if !pattern.contains('*') {
@@ -88,7 +87,7 @@ impl Job<'_> {
     fn repeat(&self, node: &NodeStatus, output: &mut Option<CapturedOutput>) -> anyhow::Result<i32> {
         let began = Instant::now();
         loop {
-            let left = self.within.map(|time| time.0.saturating_sub(began.elapsed()));
+            let left = self.within.map(|time| time.saturating_sub(began.elapsed()));
             let done = if node.kind == "machine" {
                 self.run_in_machine(&node.name, left, output.as_ref())
             } else {

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use lab::daemon::request::Request;
-use lab::units::Time;
 
 use super::client::Client;
 use crate::cli::output::print_line;
+use crate::cli::time;
 
 /// Polling interval for the screen. Each look stops the machine for a moment.
 const POLL: Duration = Duration::from_secs(1);
@@ -24,8 +24,8 @@ pub(super) struct Args {
     #[arg(long, value_name = "TEXT")]
     until: Option<String>,
     /// Timeout
-    #[arg(long, value_name = "TIME", default_value = "10m", requires = "until")]
-    within: Time,
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = time::duration, requires = "until")]
+    within: Duration,
     /// Include the lines that have scrolled off the top
     #[arg(long)]
     scrollback: bool,
@@ -37,7 +37,7 @@ pub(super) fn run(lab: &Client, Args { node, until, within, scrollback }: &Args)
     let began = Instant::now();
     let mut last_read = began;
     let text = loop {
-        let is_late = began.elapsed() >= within.0;
+        let is_late = began.elapsed() >= *within;
         match lab.ask::<String>(&request) {
             Ok(text) if text.contains(wanted) || is_late => break text,
             Ok(_) => last_read = Instant::now(),
@@ -50,7 +50,7 @@ pub(super) fn run(lab: &Client, Args { node, until, within, scrollback }: &Args)
     ensure!(
         text.contains(wanted),
         "the screen of {node} does not show {wanted:?} after {} s",
-        within.0.as_secs()
+        within.as_secs_f64()
     );
     Ok(())
 }

@@ -3,17 +3,19 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::str::FromStr;
+use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use clap::ValueEnum;
 use lab::daemon::request::{LinkChange, Measure, Power, Request, Service, State};
 use lab::topology::site::SERVER as SITE_SERVER;
 use lab::topology::{TOP, matches};
-use lab::units::{Fraction, Time};
+use lab::units::Fraction;
 use model::limits::Rate;
 
 use super::client::Client;
 use super::{exec, screen, site};
+use crate::cli::time;
 
 #[derive(Debug, Clone, clap::Subcommand)]
 pub(super) enum Step {
@@ -36,8 +38,8 @@ pub(super) enum Step {
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
         /// Timeout
-        #[arg(long, value_name = "TIME", default_value = "10m")]
-        within: Time,
+        #[arg(long, value_name = "TIME", default_value = "10m", value_parser = time::seconds)]
+        within: u32,
     },
     /// Run a command on hosts or machines, even if their network is down
     Exec {
@@ -45,8 +47,8 @@ pub(super) enum Step {
         #[arg(value_name = "NODE")]
         node: String,
         /// Retry until it succeeds or this timeout expires
-        #[arg(long, value_name = "TIME")]
-        within: Option<Time>,
+        #[arg(long, value_name = "TIME", value_parser = time::duration)]
+        within: Option<Duration>,
         #[arg(required = true, last = true, value_name = "COMMAND")]
         command: Vec<String>,
     },
@@ -136,11 +138,11 @@ pub(super) struct LinkArgs {
     #[arg(long, value_name = "PART")]
     reorder: Option<Fraction>,
     /// Added latency, such as 5ms
-    #[arg(long, value_name = "TIME")]
-    delay: Option<Time>,
+    #[arg(long, value_name = "TIME", value_parser = time::duration)]
+    delay: Option<Duration>,
     /// Maximum variation of the delay
-    #[arg(long, value_name = "TIME")]
-    jitter: Option<Time>,
+    #[arg(long, value_name = "TIME", value_parser = time::duration)]
+    jitter: Option<Duration>,
     /// Remove earlier faults first, except the rate
     #[arg(long)]
     clear: bool,
@@ -170,8 +172,8 @@ impl LinkArgs {
             duplicate: part(self.duplicate),
             corrupt: part(self.corrupt),
             reorder: part(self.reorder),
-            delay: self.delay.map(|time| time.0),
-            jitter: self.jitter.map(|time| time.0),
+            delay: self.delay,
+            jitter: self.jitter,
         }
     }
 }
@@ -190,7 +192,7 @@ impl Step {
                 Fault::Corrupt { nodes } => Request::Corrupt(nodes.clone()),
             },
             Self::Wait { state, nodes, within } => {
-                lab.ask::<()>(&Request::Wait(*state, nodes.clone(), within.0.as_secs()))?;
+                lab.ask::<()>(&Request::Wait(*state, nodes.clone(), u64::from(*within)))?;
                 eprintln!("{}: {}", nodes.join(" "), format!("{state:?}").to_lowercase());
                 return Ok(0);
             }

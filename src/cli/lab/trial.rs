@@ -37,6 +37,7 @@ use operator::publish::Fabric;
 use super::client::{NAME, SOCKET};
 use super::{prepare, site};
 use crate::cli::output::{print_json, print_line};
+use crate::cli::time;
 use crate::cli::{runtime, until_stopped};
 
 /// The fabric's directory in the working directory.
@@ -116,8 +117,8 @@ pub(super) struct Args {
     #[arg(long, value_name = "KIND", value_enum, default_value_t, hide_possible_values = true)]
     network: Network,
     /// Timeout for becoming healthy
-    #[arg(long, value_name = "SECONDS", default_value = "600")]
-    patience: u64,
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = time::seconds)]
+    patience: u32,
     /// Write a JUnit report
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
@@ -288,8 +289,15 @@ fn prepare_and_run(args: &Args) -> anyhow::Result<i32> {
     // A rollout changes only machines that are not pinned to a version.
     let booted = if args.from.is_some() { &version.name } else { &image };
     let file = work.path().join(TOPOLOGY);
-    let mut text =
-        topology(booted, release.arch, memory_mib, args.card, &args.disks, &args.health, args.patience);
+    let mut text = topology(
+        booted,
+        release.arch,
+        memory_mib,
+        args.card,
+        &args.disks,
+        &args.health,
+        args.patience.into(),
+    );
     text.insert_str(0, network_lines(args.network));
     if version.is_foreign() {
         text.push_str(WITH_DISPLAY);
@@ -414,7 +422,7 @@ fn rehearse(args: &Args, work: &Path) -> anyhow::Result<()> {
     let rehearsal = Rehearsal {
         arch: release.arch,
         rollout: rollout.as_deref(),
-        patience: Duration::from_secs(args.patience),
+        patience: Duration::from_secs(args.patience.into()),
         private,
     };
     let attempts = match &args.expect {

@@ -10,7 +10,6 @@ use bmc::identify::{Hardware, Identifier};
 use bmc::power::{Action, Boot, State, apply};
 use config::configuration::Configuration;
 use config::configuration::names::fold;
-use lab::units::Time;
 use node::control::status::Status;
 use node::control::{Request, ask_node};
 
@@ -18,6 +17,7 @@ use super::{POLL, Waiting};
 use crate::cli::bmc_target::{Bmcs, PaceArgs, excuses, lines, note_pins, verdict};
 use crate::cli::output::print_line;
 use crate::cli::target::TargetArgs;
+use crate::cli::time;
 
 #[derive(Debug, clap::Args)]
 #[group(id = "by_bmc")]
@@ -32,8 +32,8 @@ pub(super) struct Args {
     #[arg(long, requires = "power_on")]
     bios: bool,
     /// Timeout for each machine
-    #[arg(long, value_name = "TIME", default_value = "10m", requires = "power_on")]
-    within: Time,
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = time::duration, requires = "power_on")]
+    within: Duration,
     #[command(flatten)]
     pace: PaceArgs,
 }
@@ -149,7 +149,7 @@ fn power_on_each(
             Ok(outcome) if outcome.before != State::Off => {
                 bail!("somebody else has switched {name} on: try again")
             }
-            Ok(_) => watch.wait(since, args.within.0),
+            Ok(_) => watch.wait(since, args.within),
             Err(failure) => Ok(Err(failure)),
         };
         let off = fleet.with(name, |bmc| apply(bmc, Action::Off));
