@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
+use model::encoding::is_damaged;
 
 use super::draft::{Draft, Entry, Listed, Remarks};
 use super::list::{self, Column, is_bmc};
@@ -23,6 +24,8 @@ pub(super) fn add_client_id(host: &mut Listed, id: &[u8], remarks: &mut Remarks)
     }
     let text = match std::str::from_utf8(id) {
         Ok(text) if id.iter().all(u8::is_ascii_graphic) && !text.starts_with("hex:") => text.to_owned(),
+        // Hexadecimal digits would hide the damage from the draft, which refuses it.
+        Ok(text) if is_damaged(text) => text.to_owned(),
         _ => format!("hex:{}", hex::encode(id)),
     };
     host.entries.push(Entry::text("client-id", &text, host.line));
