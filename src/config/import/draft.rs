@@ -257,7 +257,8 @@ impl Draft {
     /// Adds a machine, or reports why it is left out.
     pub(super) fn add(&mut self, listed: Listed) {
         let Listed { line, name: given, macs, address, groups, mut entries } = listed;
-        let mut texts = [&given, &address].into_iter().chain(&macs).chain(&groups);
+        let client_ids = entries.iter().filter(|entry| entry.key == "client-id").map(|entry| &entry.value);
+        let mut texts = [&given, &address].into_iter().chain(&macs).chain(&groups).chain(client_ids);
         if texts.any(|text| is_damaged(text)) {
             let why = format!("a name or an address in line {} {NOT_UTF8}", self.lines.label(line));
             return self.remarks.error(line, "machine", "", &format!("{why}. The machine is left out"));
