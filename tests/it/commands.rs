@@ -3,6 +3,7 @@
 pub(crate) mod cold_start;
 pub(crate) mod command_line;
 pub(crate) mod config_readers;
+pub(crate) mod encodings;
 pub(crate) mod lab;
 pub(crate) mod large_site;
 pub(crate) mod power;
