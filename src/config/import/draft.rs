@@ -260,7 +260,7 @@ impl Draft {
         let client_ids = entries.iter().filter(|entry| entry.key == "client-id").map(|entry| &entry.value);
         let mut texts = [&given, &address].into_iter().chain(&macs).chain(&groups).chain(client_ids);
         if texts.any(|text| is_damaged(text)) {
-            let why = format!("a name or an address in line {} {NOT_UTF8}", self.lines.label(line));
+            let why = format!("a name or an address of `{given}` {NOT_UTF8}");
             return self.remarks.error(line, "machine", "", &format!("{why}. The machine is left out"));
         }
         let macs: Result<Vec<Option<Mac>>, String> = macs.iter().map(|mac| read_mac(mac)).collect();
