@@ -257,9 +257,9 @@ impl Draft {
     /// Adds a machine, or reports why it is left out.
     pub(super) fn add(&mut self, listed: Listed) {
         let Listed { line, name: given, macs, address, groups, mut entries } = listed;
-        let client_ids = entries.iter().filter(|entry| entry.key == "client-id").map(|entry| &entry.value);
-        let mut texts = [&given, &address].into_iter().chain(&macs).chain(&groups).chain(client_ids);
-        if texts.any(|text| is_damaged(text)) {
+        let mut texts = [&given, &address].into_iter().chain(&macs).chain(&groups);
+        let is_damaged_id = |entry: &Entry| entry.key == "client-id" && is_damaged(&entry.value);
+        if texts.any(|text| is_damaged(text)) || entries.iter().any(is_damaged_id) {
             let why = format!("a name or an address of `{given}` {NOT_UTF8}");
             return self.remarks.error(line, "machine", "", &format!("{why}. The machine is left out"));
         }
