@@ -167,8 +167,11 @@ mod tests {
 
     const ICMPV6: u8 = 58;
 
+    /// Computes the checksum of RFC 8200 §8.1. The result is zero if `body` contains its checksum.
     fn checksum(source: Ipv6Addr, target: Ipv6Addr, body: &[u8]) -> u16 {
-        packet::checksum(source, target, ICMPV6, body)
+        let length = u16::try_from(body.len()).unwrap().to_be_bytes();
+        let bytes = [&source.octets()[..], &target.octets(), &length, &[0, ICMPV6], body].concat();
+        etherparse::checksum::Sum16BitWords::new().add_slice(&bytes).ones_complement().to_be()
     }
 
     /// Returns the solicitation of iPXE 1.0.0 in QEMU: no options, from its link-local address.

@@ -7,6 +7,7 @@ use std::io;
 use std::mem::size_of;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
+use etherparse::{Ipv4HeaderSlice, UdpSlice};
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::{LinkAddr, MsgFlags, SockaddrLike, bind, recvfrom, sendto, setsockopt, sockopt};
@@ -331,12 +332,13 @@ fn join(socket: &Socket, index: u32, [a, b, c, d, e, f]: [u8; 6]) -> io::Result<
 }
 
 /// Returns the UDP payload of an IPv4 packet without link header; `None` if the packet is truncated.
+///
+/// No checksum is checked: between virtual NICs that of UDP is not computed.
 pub(crate) fn udp_payload(packet: &[u8]) -> Option<&[u8]> {
-    let (&first, _) = packet.split_first()?;
-    let header = usize::from(first & 0x0f) * 4;
-    let (&[length_high, length_low], _) = packet.get(header + 4..)?.split_first_chunk::<2>()?;
-    let length = usize::from(u16::from_be_bytes([length_high, length_low]));
-    packet.get(header + 8..header.checked_add(length)?)
+    let header = Ipv4HeaderSlice::from_slice(packet).ok()?;
+    let udp = UdpSlice::from_slice(packet.get(header.slice().len()..)?).ok()?;
+    // etherparse takes a length of zero for that of a jumbogram.
+    (udp.length() != 0).then(|| udp.payload())
 }
 
 #[cfg(test)]

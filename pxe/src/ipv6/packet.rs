@@ -2,10 +2,10 @@
 
 use std::net::Ipv6Addr;
 
-const HEADER: usize = 40;
-const UDP_HEADER: usize = 8;
-const UDP: u8 = 17;
-const ICMP: u8 = 58;
+use etherparse::{
+    Icmpv6Slice, Icmpv6Type, IpNumber, Ipv6Header, Ipv6HeaderSlice, UdpHeader, UdpHeaderSlice, UdpSlice,
+};
+
 /// Routers lower the hop limit, so a packet that still has this one comes from the link (RFC 4861 §3.1).
 const ON_LINK: u8 = 255;
 
@@ -38,7 +38,7 @@ impl Target {
 pub(crate) struct Packet<'a> {
     pub(crate) source: Ipv6Addr,
     target: Ipv6Addr,
-    protocol: u8,
+    protocol: IpNumber,
     hop_limit: u8,
     body: &'a [u8],
 }
@@ -46,38 +46,42 @@ pub(crate) struct Packet<'a> {
 impl<'a> Packet<'a> {
     /// Decodes a packet without its Ethernet header; `None` if it is truncated.
     pub(crate) fn parse(bytes: &'a [u8]) -> Option<Self> {
-        let (header, rest) = bytes.split_first_chunk::<HEADER>()?;
-        let [first, _, _, _, length_high, length_low, protocol, hop_limit, ..] = *header;
-        let body = rest.get(..usize::from(u16::from_be_bytes([length_high, length_low])))?;
-        let source = address_at(header, 8)?;
-        let target = address_at(header, 24)?;
-        (first >> 4 == 6).then_some(Self { source, target, protocol, hop_limit, body })
+        let header = Ipv6HeaderSlice::from_slice(bytes).ok()?;
+        Some(Self {
+            source: header.source_addr(),
+            target: header.destination_addr(),
+            protocol: header.next_header(),
+            hop_limit: header.hop_limit(),
+            body: bytes.get(Ipv6Header::LEN..)?.get(..usize::from(header.payload_length()))?,
+        })
     }
 
     /// Returns its message of neighbour discovery, if that is valid, of this `kind`, and has at least `length` bytes.
     pub(crate) fn discovery(&self, kind: u8, length: usize) -> Option<&'a [u8]> {
-        let is_valid = self.protocol == ICMP
+        let message = Icmpv6Slice::from_slice(self.body).ok()?;
+        let is_valid = self.protocol == IpNumber::IPV6_ICMP
             && self.hop_limit == ON_LINK
-            && self.body.starts_with(&[kind, 0])
+            && message.type_u8() == kind
+            && message.code_u8() == 0
             && self.body.len() >= length
-            && checksum(self.source, self.target, ICMP, self.body) == 0;
+            && message.is_checksum_valid(self.source.octets(), self.target.octets());
         is_valid.then_some(self.body)
     }
 
     /// Returns the port of the sender, if it has a UDP datagram.
     pub(crate) fn source_port(&self) -> Option<u16> {
-        self.body.first_chunk().filter(|_| self.protocol == UDP).copied().map(u16::from_be_bytes)
+        let header = UdpHeaderSlice::from_slice(self.body).ok()?;
+        (self.protocol == IpNumber::UDP).then(|| header.source_port())
     }
 
     /// Returns the content of its UDP datagram, if that is for `port`.
     ///
-    /// The checksum is not checked: between virtual cards it is not computed.
+    /// The checksum is not checked: between virtual NICs it is not computed.
     pub(crate) fn datagram(&self, port: u16) -> Option<&'a [u8]> {
-        let [_, _, port_high, port_low, length_high, length_low, ..] = *self.body else { return None };
-        if self.protocol != UDP || u16::from_be_bytes([port_high, port_low]) != port {
-            return None;
-        }
-        self.body.get(UDP_HEADER..usize::from(u16::from_be_bytes([length_high, length_low])))
+        let udp = UdpSlice::from_slice(self.body).ok()?;
+        // etherparse takes a length of zero for that of a jumbogram.
+        let is_valid = self.protocol == IpNumber::UDP && udp.destination_port() == port && udp.length() != 0;
+        is_valid.then(|| udp.payload())
     }
 }
 
@@ -103,37 +107,39 @@ pub(crate) fn discovery(own: [u8; 6], to: Target, message: Vec<u8>) -> Frame {
     discovery_from(link_local(own), to, message)
 }
 
-/// The same from any `source`.
-pub(crate) fn discovery_from(source: Ipv6Addr, to: Target, message: Vec<u8>) -> Frame {
-    encode(source, to, ICMP, message)
+/// Encodes a `message` of neighbour discovery from any `source`, and fills in its checksum.
+pub(crate) fn discovery_from(source: Ipv6Addr, to: Target, mut message: Vec<u8>) -> Frame {
+    if let [kind, code, sum_high, sum_low, a, b, c, d, rest @ ..] = message.as_mut_slice() {
+        let header = Icmpv6Type::Unknown { type_u8: *kind, code_u8: *code, bytes5to8: [*a, *b, *c, *d] };
+        // Only a message of 4 GiB has no checksum.
+        let sum = header.calc_checksum(source.octets(), to.address.octets(), rest).unwrap_or_default();
+        [*sum_high, *sum_low] = sum.to_be_bytes();
+    }
+    encode(source, to, IpNumber::IPV6_ICMP, &message)
 }
 
 /// Encodes a UDP datagram from the link-local address of `own`. `ports` are those of sender and receiver.
 pub(crate) fn datagram(own: [u8; 6], to: Target, ports: [u16; 2], content: &[u8]) -> Frame {
-    let [from_port, to_port] = ports;
-    let header = [from_port, to_port, length_field(UDP_HEADER + content.len()), 0];
-    let mut body: Vec<u8> = header.into_iter().flat_map(u16::to_be_bytes).collect();
-    body.extend_from_slice(content);
-    encode(link_local(own), to, UDP, body)
+    let source = link_local(own);
+    let [source_port, destination_port] = ports;
+    let length = length_field(UdpHeader::LEN + content.len());
+    let mut header = UdpHeader { source_port, destination_port, length, checksum: 0 };
+    // Only a datagram of 4 GiB has no checksum.
+    header.checksum =
+        header.calc_checksum_ipv6_raw(source.octets(), to.address.octets(), content).unwrap_or_default();
+    encode(source, to, IpNumber::UDP, &[&header.to_bytes(), content].concat())
 }
 
-fn encode(source: Ipv6Addr, to: Target, protocol: u8, mut body: Vec<u8>) -> Frame {
-    let sum = match checksum(source, to.address, protocol, &body) {
-        // In UDP, zero would mean that there is none.
-        0 => u16::MAX,
-        sum => sum,
+fn encode(source: Ipv6Addr, to: Target, protocol: IpNumber, body: &[u8]) -> Frame {
+    let header = Ipv6Header {
+        payload_length: length_field(body.len()),
+        next_header: protocol,
+        hop_limit: ON_LINK,
+        source: source.octets(),
+        destination: to.address.octets(),
+        ..Ipv6Header::default()
     };
-    let start = if protocol == UDP { 6 } else { 2 };
-    if let Some(field) = body.get_mut(start..start + 2) {
-        field.copy_from_slice(&sum.to_be_bytes());
-    }
-    let mut packet = vec![0x60, 0, 0, 0];
-    packet.extend_from_slice(&length_field(body.len()).to_be_bytes());
-    packet.extend_from_slice(&[protocol, ON_LINK]);
-    packet.extend_from_slice(&source.octets());
-    packet.extend_from_slice(&to.address.octets());
-    packet.extend_from_slice(&body);
-    Frame { packet, to: to.mac }
+    Frame { packet: [&header.to_bytes(), body].concat(), to: to.mac }
 }
 
 /// Returns a length as a field of 16 bits. No link takes a packet that is too long for it.
@@ -141,18 +147,27 @@ pub(crate) fn length_field(length: usize) -> u16 {
     u16::try_from(length).unwrap_or(u16::MAX)
 }
 
-/// Computes the checksum over the pseudo-header and the message (RFC 8200 §8.1).
-/// It is zero if the message contains its checksum.
-pub(crate) fn checksum(source: Ipv6Addr, target: Ipv6Addr, protocol: u8, body: &[u8]) -> u16 {
-    let words = |bytes: &[u8]| -> u64 {
-        let (pairs, odd) = bytes.as_chunks::<2>();
-        let last = odd.first().map_or(0, |&byte| u64::from(byte) << 8);
-        pairs.iter().map(|&pair| u64::from(u16::from_be_bytes(pair))).sum::<u64>() + last
-    };
-    let mut sum = words(&source.octets()) + words(&target.octets()) + words(body);
-    sum += body.len() as u64 + u64::from(protocol);
-    while sum > 0xffff {
-        sum = (sum & 0xffff) + (sum >> 16);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_datagram_needs_a_right_length_but_no_checksum() {
+        let sent = datagram([2; 6], Target::group(Ipv6Addr::LOCALHOST), [546, 547], b"abc").packet;
+        let is_accepted = |index: usize, byte| {
+            let mut packet = sent.clone();
+            packet[index] = byte;
+            Packet::parse(&packet).and_then(|packet| packet.datagram(547)) == Some(b"abc")
+        };
+        assert!(is_accepted(47, !sent[47]), "checksum");
+        for (what, index, byte) in [
+            ("version", 0, 0x40),
+            ("IP length", 5, 12),
+            ("port", 43, 0),
+            ("length", 45, 12),
+            ("no length", 45, 0),
+        ] {
+            assert!(!is_accepted(index, byte), "{what}");
+        }
     }
-    !u16::try_from(sum).unwrap_or(u16::MAX)
 }

@@ -6,6 +6,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use etherparse::{IpNumber, Ipv4Header, UdpHeader};
 use socket2::{Domain, Socket, Type};
 
 use super::Outgoing;
@@ -13,9 +14,8 @@ use crate::dhcp::interface::Interface;
 use crate::dhcp::packet::{CLIENT_PORT, MAX_PACKET, SERVER_PORT};
 use crate::dhcp::packet_socket::{Frames, PacketSocket, udp_payload};
 
-/// Lengths of the headers (RFC 791, RFC 768).
-const IP_HEADER: u16 = 20;
-const UDP_HEADER: u16 = 8;
+/// The time to live that Linux gives its own packets.
+const HOPS: u8 = 64;
 
 /// The sockets of one exchange.
 #[derive(Debug)]
@@ -76,21 +76,24 @@ impl ClientSocket {
 
 /// Returns the IP packet that broadcasts `payload`. The checksum of UDP is optional, and left out.
 fn datagram(from: Ipv4Addr, payload: &[u8]) -> io::Result<Vec<u8>> {
-    let udp_length = u16::try_from(payload.len()).map_err(io::Error::other)? + UDP_HEADER;
-    let [from_high, from_low] = [from.to_bits() >> 16, from.to_bits() & 0xffff].map(|half| half as u16);
-    // Version 4 without options, no fragments, 64 hops, UDP.
-    let mut header = [0x4500, IP_HEADER + udp_length, 0, 0, 0x4011, 0, from_high, from_low, 0xffff, 0xffff];
-    header[5] = checksum(&header);
-    let words = header.into_iter().chain([CLIENT_PORT, SERVER_PORT, udp_length, 0]);
-    Ok(words.flat_map(u16::to_be_bytes).chain(payload.iter().copied()).collect())
+    let udp = UdpHeader::without_ipv4_checksum(CLIENT_PORT, SERVER_PORT, payload.len())
+        .map_err(io::Error::other)?;
+    let mut ip =
+        Ipv4Header::new(udp.length, HOPS, IpNumber::UDP, from.octets(), Ipv4Addr::BROADCAST.octets())
+            .map_err(io::Error::other)?;
+    ip.dont_fragment = false;
+    ip.header_checksum = ip.calc_header_checksum();
+    Ok([&ip.to_bytes()[..], &udp.to_bytes(), payload].concat())
 }
 
-/// Returns the Internet checksum (RFC 1071).
-fn checksum(words: &[u16]) -> u16 {
-    let mut sum = 0_u16;
-    for word in words {
-        let (added, carry) = sum.overflowing_add(*word);
-        sum = added + u16::from(carry);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broadcast_has_no_flags_and_only_the_checksum_of_ip() {
+        let ip = [0x45, 0, 0, 29, 0, 0, 0, 0, 64, 17, 0x7a, 0xd1, 0, 0, 0, 0, 255, 255, 255, 255];
+        let udp = [0, 68, 0, 67, 0, 9, 0, 0, 7];
+        assert_eq!(datagram(Ipv4Addr::UNSPECIFIED, &[7]).unwrap(), [&ip[..], &udp].concat());
     }
-    !sum
 }
