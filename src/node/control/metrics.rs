@@ -2,7 +2,7 @@
 //!
 //! Contains no names or addresses of clients. Names of metrics are an interface: add, never rename.
 
-use std::fmt::Write as _;
+use std::fmt;
 use std::net::SocketAddr;
 
 use fleet::State;
@@ -10,53 +10,84 @@ use fleet::facts::{BootStage, FaultKind, MachineFacts};
 use fleet::images::Risk;
 use fleet::overview::Overview;
 use fleet::rollouts::RolloutState;
+use prometheus_client::collector::Collector;
+pub(crate) use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, prometheus_text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
 use pxe::dhcp::event::ServiceState;
 use pxe::http::HttpStats;
 use pxe::tftp::TftpStats;
 
 use crate::subjects::{Fault, Role, Services};
 
-/// The format's media type.
-pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
-
 /// Most peers at which every node reports the metrics of the whole fabric.
 const SMALL_FABRIC: usize = 100;
 /// How many machines of a larger fabric report them. Each reads the states of all machines for that.
 const REPORTERS: usize = 5;
 
-/// A metric with its samples, each with the value of its label.
-struct Family<'a> {
-    name: &'a str,
-    kind: &'a str,
-    help: &'a str,
-    /// Name of the label; empty for a single value without one.
-    label: &'a str,
-    samples: Vec<(&'a str, u64)>,
+/// The names and values of the labels of one sample.
+type Labels = Vec<(&'static str, String)>;
+
+/// A metric with its present samples. Unlike the library's `Family`, it keeps their order.
+#[derive(Debug)]
+struct Family {
+    /// Without `bootfabric_`, and without the `_total` of a counter.
+    name: &'static str,
+    kind: MetricType,
+    help: &'static str,
+    samples: Vec<(Labels, u64)>,
 }
 
-impl Family<'_> {
-    fn write(&self, text: &mut String) {
-        let Self { name, kind, help, label, samples } = self;
-        let _ = writeln!(text, "# HELP bootfabric_{name} {help}\n# TYPE bootfabric_{name} {kind}");
-        for (value, count) in samples {
-            let _ = match *label {
-                "" => writeln!(text, "bootfabric_{name} {count}"),
-                label => writeln!(text, "bootfabric_{name}{{{label}=\"{value}\"}} {count}"),
-            };
+impl Collector for Family {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut family = encoder.encode_descriptor(self.name, self.help, None, self.kind)?;
+        for (labels, value) in &self.samples {
+            let sample = family.encode_family(labels)?;
+            match self.kind {
+                MetricType::Counter => ConstCounter::new(*value).encode(sample)?,
+                _ => ConstGauge::new(*value).encode(sample)?,
+            }
         }
+        Ok(())
     }
 }
 
-fn counter<'a>(name: &'a str, help: &'a str, value: u64) -> Family<'a> {
-    Family { kind: "counter", ..gauge(name, help, value) }
+fn encode(families: Vec<Family>) -> String {
+    let mut registry = Registry::with_prefix("bootfabric");
+    for family in families {
+        registry.register_collector(Box::new(family));
+    }
+    let mut text = String::new();
+    // Writing to a string cannot fail.
+    let _ = prometheus_text::encode(&mut text, &registry);
+    text
 }
 
-fn counter_by<'a>(name: &'a str, help: &'a str, label: &'a str, samples: &[(&'a str, u64)]) -> Family<'a> {
-    Family { name, kind: "counter", help, label, samples: samples.to_vec() }
+fn gauge(name: &'static str, help: &'static str, value: u64) -> Family {
+    Family { name, kind: MetricType::Gauge, help, samples: vec![(Labels::new(), value)] }
 }
 
-fn gauge<'a>(name: &'a str, help: &'a str, value: u64) -> Family<'a> {
-    Family { name, kind: "gauge", help, label: "", samples: vec![("", value)] }
+/// Returns a gauge with one sample for each value of its `label`.
+fn gauge_by(name: &'static str, help: &'static str, label: &'static str, samples: &[(&str, u64)]) -> Family {
+    let samples = samples.iter().map(|&(value, count)| (vec![(label, value.to_owned())], count)).collect();
+    Family { name, kind: MetricType::Gauge, help, samples }
+}
+
+fn counter(name: &'static str, help: &'static str, value: u64) -> Family {
+    Family { kind: MetricType::Counter, ..gauge(name, help, value) }
+}
+
+/// Returns a counter with one sample for each value of its `label`.
+fn counter_by(
+    name: &'static str,
+    help: &'static str,
+    label: &'static str,
+    samples: &[(&str, u64)],
+) -> Family {
+    Family { kind: MetricType::Counter, ..gauge_by(name, help, label, samples) }
 }
 
 /// Returns the counters of a node that sees this many `peers`.
@@ -71,30 +102,22 @@ pub(crate) async fn of(services: &Services, peers: usize, serves_boot: bool) -> 
     families.extend(http.map(http_families).into_iter().flatten());
     families.extend(tftp.map(tftp_families).into_iter().flatten());
     families.extend(dhcp.map(dhcp_families).into_iter().flatten());
-    let mut text = String::new();
-    for family in families {
-        family.write(&mut text);
-    }
-    text
+    encode(families)
 }
 
 /// Returns the metric of this machine's failing health check. It has no sample while all pass.
 ///
 /// Everybody can read the metrics, so those of a private fabric lack the check's line.
 pub(crate) fn of_health_check(faults: &[Fault], is_private: bool) -> String {
-    const NAME: &str = "bootfabric_health_check_failed";
-    // The texts have no line breaks.
-    let escaped = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"");
-    let mut text =
-        format!("# HELP {NAME} The health check that fails on this machine.\n# TYPE {NAME} gauge\n");
+    let mut samples = Vec::new();
     for fault in faults {
         if let Fault::HealthCheck { check, line } = fault {
-            let check = escaped(check);
-            let line = if is_private { String::new() } else { escaped(line) };
-            let _ = writeln!(text, "{NAME}{{check=\"{check}\",line=\"{line}\"}} 1");
+            let line = if is_private { String::new() } else { line.clone() };
+            samples.push((vec![("check", check.clone()), ("line", line)], 1));
         }
     }
-    text
+    let help = "The health check that fails on this machine.";
+    encode(vec![Family { name: "health_check_failed", kind: MetricType::Gauge, help, samples }])
 }
 
 /// Whether a node reports the metrics of the whole fabric. `before` of its `peers` have a lower id.
@@ -104,36 +127,34 @@ pub(crate) fn reports_fabric(role: Role, peers: usize, before: usize) -> bool {
 
 /// Returns the metrics of the whole fabric.
 pub(crate) fn of_fabric(overview: &Overview) -> String {
-    let mut text = String::new();
-    fabric_families(overview).iter().for_each(|family| family.write(&mut text));
-    text
+    encode(fabric_families(overview))
 }
 
-fn fabric_families(overview: &Overview) -> Vec<Family<'static>> {
-    let by_state = |name, help, samples| Family { name, kind: "gauge", help, label: "state", samples };
+fn fabric_families(overview: &Overview) -> Vec<Family> {
     let states = State::ALL.into_iter().filter(|state| *state != State::Operator);
     let machines =
         states.map(|state| (state.name(), overview.counts.get(&state).copied().unwrap_or(0) as u64));
-    let rollouts = RolloutState::ALL
-        .map(|state| (state.name(), overview.rollouts.iter().filter(|it| it.state == state).count() as u64));
-    let at_risk = Risk::ALL
-        .map(|risk| (risk.name(), overview.images.iter().filter(|it| it.risk == Some(risk)).count() as u64));
+    let rollouts = RolloutState::ALL.map(|state| {
+        (state.name(), overview.rollouts.iter().filter(|rollout| rollout.state == state).count() as u64)
+    });
+    let at_risk = Risk::ALL.map(|risk| {
+        (risk.name(), overview.images.iter().filter(|image| image.risk == Some(risk)).count() as u64)
+    });
     let faults = FaultKind::ALL
         .map(|kind| (kind.name(), overview.faults.get(kind.name()).copied().unwrap_or(0) as u64));
     vec![
-        by_state("machines", "Machines of the fabric by state.", machines.collect()),
+        gauge_by("machines", "Machines of the fabric by state.", "state", &machines.collect::<Vec<_>>()),
         gauge(
             "machines_with_config_errors",
             "Running machines that could not apply a part of the configuration.",
             overview.config_errors as u64,
         ),
-        Family {
-            name: "faults",
-            kind: "gauge",
-            help: "Machines and operators' computers that have a fault, by its kind.",
-            label: "kind",
-            samples: faults.to_vec(),
-        },
+        gauge_by(
+            "faults",
+            "Machines and operators' computers that have a fault, by its kind.",
+            "kind",
+            &faults,
+        ),
         gauge(
             "conflicts",
             "Pairs of changes that operators made without knowing of each other.",
@@ -144,14 +165,8 @@ fn fabric_families(overview: &Overview) -> Vec<Family<'static>> {
             "Machines that would not boot after a power failure.",
             overview.unbootable_count as u64,
         ),
-        by_state("rollouts", "Rollouts that are not over, by state.", rollouts.to_vec()),
-        Family {
-            name: "images_at_risk",
-            kind: "gauge",
-            help: "Images in use that have too few copies.",
-            label: "risk",
-            samples: at_risk.to_vec(),
-        },
+        gauge_by("rollouts", "Rollouts that are not over, by state.", "state", &rollouts),
+        gauge_by("images_at_risk", "Images in use that have too few copies.", "risk", &at_risk),
     ]
 }
 
@@ -165,14 +180,14 @@ pub(crate) fn targets(machines: Vec<MachineFacts>, port: u16) -> serde_json::Val
     machines.into_iter().filter_map(target).collect()
 }
 
-fn node_families(peers: usize, serves_boot: bool) -> Vec<Family<'static>> {
+fn node_families(peers: usize, serves_boot: bool) -> Vec<Family> {
     vec![
         gauge("peers", "Other nodes that are online.", peers as u64),
         gauge("serves_boot", "Whether this node boots others.", serves_boot.into()),
     ]
 }
 
-fn http_families(stats: HttpStats) -> Vec<Family<'static>> {
+fn http_families(stats: HttpStats) -> Vec<Family> {
     let answers = [
         ("ok", stats.ok),
         ("not_modified", stats.not_modified),
@@ -184,22 +199,18 @@ fn http_families(stats: HttpStats) -> Vec<Family<'static>> {
     let outcomes =
         [("complete", stats.complete), ("client_left", stats.client_left), ("failed", stats.failed)];
     vec![
-        counter("http_connections_total", "HTTP connections accepted.", stats.connections),
-        counter(
-            "http_connections_refused_total",
-            "HTTP connections above a bound.",
-            stats.connections_refused,
-        ),
-        counter_by("http_answers_total", "HTTP answers by status.", "status", &answers),
-        counter_by("http_outcomes_total", "HTTP answers by how they ended.", "outcome", &outcomes),
-        counter("http_sent_bytes_total", "Content bytes of files sent over HTTP.", stats.bytes),
+        counter("http_connections", "HTTP connections accepted.", stats.connections),
+        counter("http_connections_refused", "HTTP connections above a bound.", stats.connections_refused),
+        counter_by("http_answers", "HTTP answers by status.", "status", &answers),
+        counter_by("http_outcomes", "HTTP answers by how they ended.", "outcome", &outcomes),
+        counter("http_sent_bytes", "Content bytes of files sent over HTTP.", stats.bytes),
         gauge("http_connections", "HTTP connections open.", stats.connections_open),
         gauge("http_downloads", "Large downloads under way.", stats.downloads),
         gauge("http_waiting", "Clients waiting for their turn to download.", stats.waiting),
     ]
 }
 
-fn tftp_families(stats: TftpStats) -> Vec<Family<'static>> {
+fn tftp_families(stats: TftpStats) -> Vec<Family> {
     let outcomes = [
         ("complete", stats.complete),
         ("probe", stats.probes),
@@ -210,15 +221,15 @@ fn tftp_families(stats: TftpStats) -> Vec<Family<'static>> {
     let unserved =
         [("repeated", stats.repeated), ("over_bound", stats.over_bound), ("malformed", stats.malformed)];
     vec![
-        counter("tftp_requests_total", "TFTP requests received.", stats.requests),
-        counter_by("tftp_transfers_total", "TFTP transfers by how they ended.", "outcome", &outcomes),
-        counter_by("tftp_unserved_total", "TFTP datagrams that began no transfer.", "reason", &unserved),
-        counter("tftp_sent_bytes_total", "Bytes of files that TFTP clients acknowledged.", stats.bytes),
+        counter("tftp_requests", "TFTP requests received.", stats.requests),
+        counter_by("tftp_transfers", "TFTP transfers by how they ended.", "outcome", &outcomes),
+        counter_by("tftp_unserved", "TFTP datagrams that began no transfer.", "reason", &unserved),
+        counter("tftp_sent_bytes", "Bytes of files that TFTP clients acknowledged.", stats.bytes),
         gauge("tftp_transfers", "TFTP transfers under way.", stats.active),
     ]
 }
 
-fn dhcp_families(state: ServiceState) -> Vec<Family<'static>> {
+fn dhcp_families(state: ServiceState) -> Vec<Family> {
     let counters = state.counters;
     let received = [
         ("discover", counters.discovers),
@@ -232,30 +243,26 @@ fn dhcp_families(state: ServiceState) -> Vec<Family<'static>> {
     let ignored =
         [("unknown_client", counters.ignored_unknown), ("standby_queue_full", counters.dropped_standbys)];
     vec![
-        counter_by("dhcp_received_total", "DHCP packets received by type.", "type", &received),
-        counter_by("dhcp_sent_total", "DHCP packets sent by type.", "type", &sent),
+        counter_by("dhcp_received", "DHCP packets received by type.", "type", &received),
+        counter_by("dhcp_sent", "DHCP packets sent by type.", "type", &sent),
         counter(
-            "dhcp_standby_answers_total",
+            "dhcp_standby_answers",
             "Answers given for a node that was silent.",
             counters.standby_answers,
         ),
+        counter("dhcp_unanswered", "Clients left without an answer by their own node.", counters.unanswered),
         counter(
-            "dhcp_unanswered_total",
-            "Clients left without an answer by their own node.",
-            counters.unanswered,
-        ),
-        counter(
-            "dhcp_pool_full_total",
+            "dhcp_pool_full",
             "DHCP requests without an answer because every address was held.",
             counters.pool_full,
         ),
-        counter_by("dhcp_ignored_total", "DHCP requests left to other servers.", "reason", &ignored),
+        counter_by("dhcp_ignored", "DHCP requests left to other servers.", "reason", &ignored),
         counter(
-            "dhcp_reclaimed_offers_total",
+            "dhcp_reclaimed_offers",
             "Offers withdrawn because the pool was full.",
             counters.reclaimed_offers,
         ),
-        counter("dhcp_conflicts_total", "Addresses found with two holders.", counters.conflicts),
+        counter("dhcp_conflicts", "Addresses found with two holders.", counters.conflicts),
         gauge("dhcp_pool_addresses", "Addresses in the pool.", state.pool_size.into()),
         gauge("dhcp_pool_held", "Addresses of the pool that are held.", state.pool_held.into()),
     ]
@@ -323,9 +330,12 @@ mod tests {
             tftp_families(TftpStats::default()),
             dhcp,
         ];
-        let row = |Family { name, label, samples, .. }| {
-            let values: Vec<_> = samples.iter().map(|(value, _)| *value).collect();
-            format!("bootfabric_{name} {label} {}", values.join(" ")).trim_end().to_owned()
+        let row = |Family { name, kind, samples, .. }| {
+            let suffix = if matches!(kind, MetricType::Counter) { "_total" } else { "" };
+            let labels: Labels = samples.into_iter().flat_map(|(labels, _)| labels).collect();
+            let label = labels.first().map_or_default(|(label, _)| *label);
+            let values: Vec<_> = labels.into_iter().map(|(_, value)| value).collect();
+            format!("bootfabric_{name}{suffix} {label} {}", values.join(" ")).trim_end().to_owned()
         };
         let mut real: Vec<String> = all.into_iter().flatten().map(row).collect();
         // The test of the exporters checks this name.
@@ -358,11 +368,8 @@ mod tests {
             pool_held: 7,
             counters,
         };
-        let mut text = String::new();
-        for family in [http_families(http), tftp_families(tftp), dhcp_families(dhcp)].into_iter().flatten() {
-            family.write(&mut text);
-        }
-        let samples = parse(&text);
+        let families = [http_families(http), tftp_families(tftp), dhcp_families(dhcp)];
+        let samples = parse(&encode(families.into_iter().flatten().collect()));
         assert_eq!(samples["bootfabric_http_answers_total{status=\"ok\"}"], 3);
         assert_eq!(samples["bootfabric_http_sent_bytes_total"], u64::MAX);
         assert_eq!(samples["bootfabric_http_waiting"], 2);
@@ -371,6 +378,18 @@ mod tests {
         assert_eq!(samples["bootfabric_dhcp_pool_full_total"], 6);
         assert_eq!(samples["bootfabric_dhcp_pool_held"], 7);
         assert_eq!(samples["bootfabric_dhcp_ignored_total{reason=\"standby_queue_full\"}"], 8);
+    }
+
+    #[test]
+    fn the_line_of_a_health_check_is_escaped_and_not_public_in_a_private_fabric() {
+        let faults = [Fault::HealthCheck { check: "disk".into(), line: r#"no "a\b""#.into() }];
+        let head = "# HELP bootfabric_health_check_failed The health check that fails on this machine.\n\
+                    # TYPE bootfabric_health_check_failed gauge\n";
+        let text =
+            |line| format!("{head}bootfabric_health_check_failed{{check=\"disk\",line=\"{line}\"}} 1\n");
+        assert_eq!(of_health_check(&faults, false), text(r#"no \"a\\b\""#));
+        assert_eq!(of_health_check(&faults, true), text(""));
+        assert_eq!(of_health_check(&[], false), head);
     }
 
     #[test]
