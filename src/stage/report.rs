@@ -12,6 +12,7 @@ use machine::http::Get;
 use model::boot_log;
 use model::event::REPORT;
 use model::identity::WAITING;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Timeout of the whole request.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -58,10 +59,7 @@ fn target(phase: &str, error: &str) -> String {
     // Nodes refuse names with control characters, backslashes or `..`.
     let text = error.replace(|c: char| c.is_control() || c == '\\', " ").replace("..", ".");
     let text = text.get(..text.floor_char_boundary(MAX_ERROR)).unwrap_or_default();
-    let encoded = text.bytes().map(|byte| {
-        if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("%{byte:02x}") }
-    });
-    format!("/{REPORT}{phase}/{}", encoded.collect::<String>())
+    format!("/{REPORT}{phase}/{}", utf8_percent_encode(text, NON_ALPHANUMERIC))
 }
 
 #[cfg(test)]
@@ -70,7 +68,7 @@ mod tests {
 
     #[test]
     fn an_error_is_one_path_component() {
-        assert_eq!(target("link", "no link/../é"), "/report/link/no%20link%2f%2e%2f%c3%a9");
+        assert_eq!(target("link", "no link/../é"), "/report/link/no%20link%2F%2E%2F%C3%A9");
         assert!(target("link", &"é".repeat(1000)).len() < 3000);
     }
 }

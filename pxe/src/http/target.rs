@@ -1,5 +1,7 @@
 //! Parses request targets (RFC 9112 section 3.2).
 
+use percent_encoding::percent_decode_str;
+
 use crate::files::{NameError, boot_file_name};
 
 /// Why a target is refused.
@@ -8,9 +10,6 @@ pub enum TargetError {
     /// Neither `/path` nor `http://host/path`.
     #[error("the request target is not a path")]
     NotAPath,
-    /// A `%` without two hexadecimal digits behind it.
-    #[error("the request target has a bad percent escape")]
-    BadEscape,
     /// The decoded name is not served.
     #[error(transparent)]
     Name(#[from] NameError),
@@ -24,8 +23,22 @@ pub fn parse(target: &str) -> Result<(String, String), TargetError> {
     let path = origin_form(target).ok_or(TargetError::NotAPath)?;
     let path = path.split('#').next().unwrap_or(path);
     let (path, query) = path.split_once('?').unwrap_or((path, ""));
-    let name = boot_file_name(&percent_decode(path).ok_or(TargetError::BadEscape)?)?;
+    let name = boot_file_name(&percent_decode_str(path).collect::<Vec<_>>())?;
     Ok((name, query.to_owned()))
+}
+
+/// Returns the decoded names and values of a query.
+///
+/// A `+` is no space here: iPXE and firmware send values without escaping them.
+#[must_use]
+pub fn fields(query: &str) -> Vec<(String, String)> {
+    form_urlencoded::parse(query.replace('+', "%2B").as_bytes()).into_owned().collect()
+}
+
+/// Returns the decoded value of the first field of a query that has this `name`.
+#[must_use]
+pub fn field(query: &str, name: &str) -> Option<String> {
+    fields(query).into_iter().find_map(|(key, value)| (key == name).then_some(value))
 }
 
 /// Returns `/path?query` of a target in origin form or absolute form: servers must accept both.
@@ -38,26 +51,6 @@ fn origin_form(target: &str) -> Option<&str> {
         return None;
     }
     Some(rest.find(['/', '?']).and_then(|path| rest.get(path..)).unwrap_or("/"))
-}
-
-fn percent_decode(path: &str) -> Option<Vec<u8>> {
-    let mut decoded = Vec::with_capacity(path.len());
-    let mut bytes = path.bytes();
-    while let Some(byte) = bytes.next() {
-        decoded.push(match byte {
-            b'%' => {
-                let high = hex(bytes.next()?)?;
-                let low = hex(bytes.next()?)?;
-                high << 4 | low
-            }
-            byte => byte,
-        });
-    }
-    Some(decoded)
-}
-
-fn hex(digit: u8) -> Option<u8> {
-    char::from(digit).to_digit(16).and_then(|digit| u8::try_from(digit).ok())
 }
 
 #[cfg(test)]
@@ -78,14 +71,22 @@ mod tests {
         assert_eq!(parse("HTTP://host"), ok("", ""));
         assert_eq!(parse("http://host?q"), ok("", "q"));
         assert_eq!(parse("/"), ok("", ""));
+        assert_eq!(parse("/a%zz%2"), ok("a%zz%2", ""));
+        assert_eq!(parse("/%252e%252e/x"), ok("%2e%2e/x", ""));
+    }
+
+    #[test]
+    fn a_field_is_decoded_but_keeps_its_plus() {
+        let value = |name| field("xmac=0&mac=52%3A54%3a00:01&version=1+ab12&uuid=&mac=2", name);
+        assert_eq!(value("mac").unwrap(), "52:54:00:01");
+        assert_eq!(value("version").unwrap(), "1+ab12");
+        assert_eq!([value("uuid"), value("arch")], [Some(String::new()), None]);
     }
 
     #[test]
     fn invalid_targets_are_refused() {
         assert_eq!(parse("*"), Err(TargetError::NotAPath));
         assert_eq!(parse("ftp://host/a"), Err(TargetError::NotAPath));
-        assert_eq!(parse("/a%2"), Err(TargetError::BadEscape));
-        assert_eq!(parse("/a%zz"), Err(TargetError::BadEscape));
         for target in ["/../x", "/a/%2e%2E/x", "/a%00", "/a%5cb", "/a%0d%0aX: y", "/..%2fx"] {
             assert_eq!(parse(target), Err(TargetError::Name(NameError::Unsafe)), "{target}");
         }

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use percent_encoding::percent_decode_str;
+
 use super::Manifest;
 
 /// What stands for any text in a pattern.
@@ -24,7 +26,8 @@ impl Manifest {
 
     /// Whether the `path` of a URL can be a file or a directory. Placeholders in it stand for any text.
     pub fn may_have(&self, path: &str) -> bool {
-        let pattern = self.resolve(&decoded(&with_placeholders(path))).to_ascii_lowercase();
+        let path = with_placeholders(path);
+        let pattern = self.resolve(&percent_decode_str(&path).decode_utf8_lossy()).to_ascii_lowercase();
         let fits = |file: &String| {
             let file = file.to_ascii_lowercase();
             let directories = file.match_indices('/').filter_map(|(at, _)| file.get(..at));
@@ -58,19 +61,6 @@ fn with_placeholders(path: &str) -> String {
         path = format!("{before}{ANY}{after}");
     }
     path
-}
-
-/// Replaces each `%XX` of a URL by its byte.
-fn decoded(path: &str) -> String {
-    let mut parts = path.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        match part.split_at_checked(2).and_then(|(digits, rest)| Some((hex::decode(digits).ok()?, rest))) {
-            Some((byte, rest)) => bytes.extend(byte.into_iter().chain(rest.bytes())),
-            None => bytes.extend(format!("%{part}").bytes()),
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// Whether `name` fits a `pattern`, in which the text from the first to the last placeholder stands for any.

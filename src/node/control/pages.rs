@@ -9,6 +9,7 @@ use pxe::dhcp::Standing;
 use pxe::files::{BootFiles, FileError, FileRequest, ServedFile, Service};
 use pxe::http::RETRY_AFTER;
 use pxe::http::status::Status;
+use pxe::http::target::field;
 use pxe::pages::{self, PageRequest};
 use tokio::sync::Notify;
 
@@ -87,7 +88,7 @@ impl BootFiles for Pages {
             Route::Script => Ok(ServedFile::memory("text/plain", self.files.script(service, request).await)),
             // The script tries other nodes next. If it comes back, it offers to wait.
             Route::Boot(_)
-                if request.query.split('&').any(|it| it == "wait=0")
+                if field(&request.query, "wait").as_deref() == Some("0")
                     && (self.files.slowness.applies() || self.jobs.applies().await) =>
             {
                 Err(FileError::Busy { retry_after: RETRY_AFTER })
@@ -181,7 +182,7 @@ impl Pages {
         let address = self.status.options.address.addr();
         let first = host.split('.').next().unwrap_or_default();
         let name = configuration.names().find(|name| name.eq_ignore_ascii_case(first));
-        let names = name.map(|name| configuration.host_names(name, address)).unwrap_or_default();
+        let names = name.map_or_default(|name| configuration.host_names(name, address));
         names.iter().any(|name| name.eq_ignore_ascii_case(host))
     }
 
@@ -193,7 +194,7 @@ impl Pages {
         if !metrics::reports_fabric(options.role, members.len(), before) {
             return String::new();
         }
-        self.fleet.overview().await.map(|overview| metrics::of_fabric(&overview)).unwrap_or_default()
+        self.fleet.overview().await.map_or_default(|overview| metrics::of_fabric(&overview))
     }
 
     /// Returns the metric of this machine's failing health check. A machine in repair raises no alert.

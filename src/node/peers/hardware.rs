@@ -14,6 +14,7 @@ use futures::future::{join_all, select_ok};
 use linux::mac::Mac;
 use machine::hardware::{Detail, Hardware, Line, name_cards};
 use model::version::Version;
+use pxe::http::target::field;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
@@ -130,10 +131,10 @@ impl Inventory {
 
     /// Answers an HTTP request about the machine `mac=…` in its `query`, or else about this one.
     pub(crate) async fn page(&self, query: &str) -> String {
-        let Some(mac) = query.split('&').find_map(|pair| pair.strip_prefix("mac=")) else {
+        let Some(mac) = field(query, "mac") else {
             return self.local.page().await;
         };
-        let Ok(mac) = mac.to_ascii_lowercase().replace("%3a", ":").parse::<Mac>() else {
+        let Ok(mac) = mac.to_ascii_lowercase().parse::<Mac>() else {
             return page(Report::without("", State::Failed, "`mac` is not a MAC address"));
         };
         let macs = [mac.to_string()];

@@ -16,9 +16,10 @@ use operator::cold_start::loaders::loader_names;
 use operator::waves::object_id;
 use pxe::dhcp::ClientKey;
 use pxe::files::{FileRequest, Service};
+use pxe::http::target::field;
 use tokio::time::timeout;
 
-use super::files::{LOADER_TIMEOUT, NodeFiles, field};
+use super::files::{LOADER_TIMEOUT, NodeFiles};
 use super::hosts::{Host, host_at, number_of};
 use super::route::Route;
 use crate::content::choice::{BootingMachine, Choice};

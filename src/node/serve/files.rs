@@ -21,6 +21,7 @@ use model::identity::KeepIdentity;
 use model::kernel_line::with_epoch;
 use model::secure_boot::{self, SHIM};
 use pxe::files::{FileError, FileRequest, ServedFile, Service};
+use pxe::http::target::field;
 
 use super::boot_blob::BootBlob;
 use super::client::{BootClient, KnownBy};
@@ -267,10 +268,4 @@ impl NodeFiles {
         let blob = self.store.blob(&reference.blob).ok_or(FileError::NotHeld)?;
         Ok(served(&blob, Arc::new(BootBlob { blob: Arc::clone(&blob) })))
     }
-}
-
-/// Returns a field of a query.
-pub(super) fn field(query: &str, name: &str) -> Option<String> {
-    let value = query.split('&').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))?;
-    Some(value.replace("%3A", ":"))
 }

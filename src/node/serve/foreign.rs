@@ -13,10 +13,11 @@ use model::foreign::arguments::Values;
 use model::foreign::{self, once};
 use operator::choice::Boot;
 use pxe::files::{FileBody, FileError, FileRequest, ServedFile, Slice};
+use pxe::http::target::field;
 
 use self::script::Script;
 use super::client::BootClient;
-use super::files::{NodeFiles, field};
+use super::files::NodeFiles;
 use super::hosts::number_of;
 use super::route::Foreign;
 use crate::content::foreign::servable;

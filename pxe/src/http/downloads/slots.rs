@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 pub use super::window::Sent;
 use super::window::Window;
 use crate::http::head::Agent;
+use crate::http::target::field;
 
 /// Longest wait for a slot, shorter than [`NO_PROGRESS`](crate::http::NO_PROGRESS).
 pub const LONGEST_WAIT: Duration = Duration::from_secs(25);
@@ -49,16 +50,16 @@ impl DownloadRequest {
     /// Reads from the `query` how long the client waits, and which file of a boot it requests.
     #[must_use]
     pub fn new(client: IpAddr, agent: Agent, query: &str) -> Self {
-        let asked = query.split('&').find_map(|field| field.strip_prefix("wait=")?.parse().ok());
+        let asked = field(query, "wait").and_then(|seconds| seconds.parse().ok());
         let max_wait = match agent {
             Agent::Firmware => FIRMWARE_WAIT,
             Agent::Ipxe | Agent::Other => Duration::from_secs(asked.unwrap_or(0)).min(LONGEST_WAIT),
         };
-        let part = query.split('&').find_map(|field| match field {
-            "part=1" => Some(Part::Kernel),
-            "part=2" => Some(Part::FirstStage),
+        let part = match field(query, "part").as_deref() {
+            Some("1") => Some(Part::Kernel),
+            Some("2") => Some(Part::FirstStage),
             _ => None,
-        });
+        };
         Self { client, agent, max_wait, part }
     }
 }

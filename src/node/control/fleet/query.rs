@@ -2,6 +2,8 @@
 
 use fleet::feed::Cursor;
 use linux::mac::Mac;
+use pxe::files::boot_file_name;
+use pxe::http::target;
 use serde::{Deserialize, Serialize};
 
 /// Longest wait for a change, in seconds: shorter than the timeouts of proxies.
@@ -41,10 +43,9 @@ impl Query {
         let mut wait = None;
         let mut machine = None;
         let mut hardware = None;
-        let fields: Vec<_> = query.split('&').filter(|field| !field.is_empty()).collect();
-        for field in &fields {
-            let (key, value) = field.split_once('=').unwrap_or((field, ""));
-            let place = match key {
+        let fields = target::fields(query);
+        for (key, value) in &fields {
+            let place = match key.as_str() {
                 "since" => &mut since,
                 "wait" => &mut wait,
                 "machine" => &mut machine,
@@ -55,21 +56,20 @@ impl Query {
                     );
                 }
             };
-            if place.replace(value).is_some() {
+            if place.replace(value.as_str()).is_some() {
                 return Err(format!("the query has `{key}` twice"));
             }
         }
         if machine.or(hardware).is_some() && fields.len() > 1 {
             return Err("`machine` and `hardware` must stand alone".to_owned());
         }
-        let decoded = |value: &str| pxe::http::target::parse(&format!("/{value}")).ok().map(|(text, _)| text);
         if let Some(machine) = machine {
-            let name = decoded(machine).filter(|name| (1..=MAX_NAME).contains(&name.len()));
+            let name = boot_file_name(machine.as_bytes()).ok().filter(|name| is_name(name));
             return Ok(Self::Machine { name: name.ok_or("`machine` must be a name or an address")? });
         }
         if let Some(hardware) = hardware {
-            let mac = decoded(hardware).and_then(|mac| mac.parse().ok());
-            return Ok(Self::Hardware { mac: mac.ok_or("`hardware` must be a MAC address")? });
+            let mac = hardware.parse().map_err(|_| "`hardware` must be a MAC address")?;
+            return Ok(Self::Hardware { mac });
         }
         let wait = wait.map_or(Some(0), |wait| wait.parse().ok()).filter(|wait| *wait <= LONGEST_WAIT);
         Ok(Self::Changes {
@@ -78,6 +78,11 @@ impl Query {
             wait: wait.ok_or_else(|| format!("`wait` must be 0 to {LONGEST_WAIT} seconds"))?,
         })
     }
+}
+
+/// Whether a decoded value may name a machine. Bad escapes and invalid UTF-8 leave their marks in it.
+fn is_name(value: &str) -> bool {
+    (1..=MAX_NAME).contains(&value.len()) && !value.contains(['%', char::REPLACEMENT_CHARACTER])
 }
 
 #[cfg(test)]
@@ -104,6 +109,7 @@ mod tests {
             ("machine=", "a name"),
             ("machine=%0a", "a name"),
             ("machine=%", "a name"),
+            ("machine=%ff", "a name"),
             ("machine=n1&wait=1", "alone"),
             ("hardware=n1", "MAC address"),
             ("Since=a-1", "may have"),

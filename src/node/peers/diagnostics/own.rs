@@ -17,6 +17,7 @@ use model::secrets::Redactor;
 use model::text::Printable;
 use pxe::dhcp::ClientKey;
 use pxe::files::{FileError, ServedFile};
+use pxe::http::target::field;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
@@ -110,7 +111,7 @@ fn agent_log(state: &Path) -> io::Result<String> {
     file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(READ)))?;
     let mut bytes = Vec::new();
     file.take(READ).read_to_end(&mut bytes)?;
-    let text = Printable::lines(&String::from_utf8_lossy(&bytes)).to_string();
+    let text = Printable::lines(&String::from_utf8_lossy_owned(bytes)).to_string();
     Ok(last_lines(&text, LOG_BYTES).to_owned())
 }
 
@@ -176,11 +177,11 @@ impl Own {
 
     /// Answers another node: about the machine `mac=…` in the `query`, or else about this one.
     pub(crate) async fn file(&self, query: &str) -> Result<ServedFile, FileError> {
-        let field = |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name));
-        let json = match field("mac=") {
+        let json = match field(query, "mac") {
             Some(mac) => {
                 let mac = mac.parse().map_err(|_| FileError::NotFound)?;
-                serde_json::to_string(&self.seen(mac, field("address=").and_then(|it| it.parse().ok())).await)
+                let address = field(query, "address").and_then(|address| address.parse().ok());
+                serde_json::to_string(&self.seen(mac, address).await)
             }
             None => serde_json::to_string(&self.diagnostics().await.unwrap_or_else(|error| Diagnostics {
                 missing: vec![("its logs".to_owned(), format!("{error:#}"))],
