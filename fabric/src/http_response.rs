@@ -1,4 +1,4 @@
-//! Parses the head of an HTTP/1 response, for all HTTP clients of the program. Has no I/O.
+//! Parses the head of an HTTP/1 response, for the client for chunks and for the output of curl. Has no I/O.
 //!
 //! It accepts the sloppy whitespace and the invalid lines that the web servers of BMCs send.
 
@@ -19,8 +19,6 @@ pub struct ResponseHead<'a> {
     pub length: usize,
     /// The status code.
     pub status: u16,
-    /// The text after the status code.
-    pub reason: &'a str,
     is_version_1_1: bool,
     fields: Vec<Header<'a>>,
 }
@@ -42,7 +40,6 @@ impl<'a> ResponseHead<'a> {
         Ok(Some(Self {
             length,
             status: response.code.unwrap_or_default(),
-            reason: response.reason.unwrap_or_default(),
             is_version_1_1: response.version == Some(1),
             fields: response.headers.to_vec(),
         }))
@@ -56,8 +53,7 @@ impl<'a> ResponseHead<'a> {
     }
 
     /// Whether the field `name` lists `word`.
-    #[must_use]
-    pub fn lists(&self, name: &str, word: &str) -> bool {
+    fn lists(&self, name: &str, word: &str) -> bool {
         let mut words = self.field(name).unwrap_or_default().split(',');
         words.any(|listed| listed.trim().eq_ignore_ascii_case(word))
     }
@@ -80,7 +76,7 @@ mod tests {
             "HTTP/1.1  200  OK\nno field\nconnection : close\netag:7 \n\nbody",
         ] {
             let head = ResponseHead::parse(text.as_bytes()).unwrap().unwrap();
-            assert_eq!((head.status, head.reason, head.field("etag")), (200, "OK", Some("7")));
+            assert_eq!((head.status, head.field("etag")), (200, Some("7")));
             assert_eq!(&text[head.length..], "body");
             assert!(!head.stays_open());
         }

@@ -6,7 +6,8 @@
 //! |---|---|
 //! | [`id`], [`codec`], [`bitfield`] | hashes and names, the wire encoding, sets and runs of chunks |
 //! | [`whole_file`] | writing files that a crash cannot leave half-written |
-//! | [`http_response`] | the head of an HTTP response |
+//! | [`http_client`] | small HTTP requests, over any stream |
+//! | [`http_response`] | the head of an HTTP response that hyper does not read |
 //! | [`content`] | cutting blobs into chunks, the index of a blob |
 //! | [`trust`] | keys, signatures, releases |
 //! | [`heads`] | the table of heads that operators have signed |
@@ -22,6 +23,7 @@ pub mod content;
 mod digests;
 pub mod exchange;
 pub mod heads;
+pub mod http_client;
 pub mod http_response;
 pub mod id;
 pub mod peering;

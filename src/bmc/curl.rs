@@ -1,4 +1,4 @@
-//! Carries a Redfish request with `curl`, for BMCs whose TLS this program lacks.
+//! Carries a Redfish request with `curl`, for BMCs whose TLS this program lacks, or whose HTTP hyper refuses.
 //!
 //! curl compares the key after the handshake, before it sends anything.
 
@@ -65,7 +65,7 @@ pub(crate) fn exchange(
         ("user", login.to_owned()),
         ("request", request.method.to_owned()),
     ];
-    options.extend(request.fields().into_iter().map(|field| ("header", field)));
+    options.extend(request.fields().into_iter().map(|(name, value)| ("header", format!("{name}: {value}"))));
     options.extend(request.body.map(|body| ("data-raw", body.to_string())));
     let line = |(name, value): &(&str, String)| {
         format!("{name} = \"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\""))

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use config::configuration::bmc::Bmc;
+use fabric::http_client::{self, Error};
 
 use crate::curl;
 use crate::failure::Failure;
@@ -49,18 +50,33 @@ impl<'a> Transport<'a> {
     fn exchange(&mut self, fingerprint: &str, login: &str, request: Request<'_>) -> Result<String, Failure> {
         let is_reused = self.open.is_some();
         // A BMC with several keys may show the pinned one only to curl, which compares it too.
-        let Some(mut connection) = self.connection()?.filter(|it| it.fingerprint == fingerprint) else {
+        let Some(mut connection) = self.connection()?.filter(|open| open.fingerprint == fingerprint) else {
             self.needs_curl = true;
             return curl::exchange(self.bmc, fingerprint, login, request, self.timeout);
         };
-        match connection.exchange(&request.encode(&self.bmc.authority(), login), self.timeout) {
-            Ok((response, stays_open)) => {
-                self.open = stays_open.then_some(connection);
+        let authority = self.bmc.authority();
+        match http_client::block_on(self.timeout, request.send(&mut connection.http, &authority, login)) {
+            Ok(response) => {
+                self.open = Some(connection);
                 Ok(response)
             }
-            // BMCs close idle connections. Each request names the state that it wants, so it can be sent twice.
-            Err(failure) if is_reused && !failure.is_timeout() => self.exchange(fingerprint, login, request),
-            Err(failure) => Err(failure),
+            Err(Error::Timeout) => Err(Failure::timeout(self.timeout)),
+            Err(Error::TooLong(_)) => Err(Failure::not_a_bmc()),
+            Err(error) => {
+                // A BMC may serve only one connection at a time.
+                drop(connection);
+                match error {
+                    // BMCs close idle connections. Each request names the state that it wants, so it can be sent twice.
+                    _ if is_reused => self.exchange(fingerprint, login, request),
+                    // curl accepts more deviations from HTTP than hyper, such as chunks that end in a bare LF.
+                    Error::InvalidRequest(_) | Error::InvalidResponse(_) => {
+                        let response = curl::exchange(self.bmc, fingerprint, login, request, self.timeout);
+                        self.needs_curl = response.is_ok();
+                        response.map_err(|_| Failure::not_a_bmc())
+                    }
+                    _ => Err(Failure::NoAnswer("the connection broke".to_owned())),
+                }
+            }
         }
     }
 }

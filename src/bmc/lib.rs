@@ -7,8 +7,7 @@
 //! | [`identify`] | core: which of a machine's addresses goes into the configuration |
 //! | [`last_resort`] | core: which machines of a rollout hang |
 //! | [`failure`] | what can go wrong, with its remedy |
-//! | `http` | core: HTTP messages |
-//! | `https`, `tls` | drivers: the connection to a Redfish BMC, and its pinned key |
+//! | `http`, `https`, `tls` | drivers: requests to a Redfish BMC, the connection, and its pinned key |
 //! | `curl`, [`ipmitool`], `child` | drivers: the programs that carry all other requests |
 //! | [`vault`] | the operator's files: passwords, pinned keys, past resets |
 //! | [`fleet`] | many BMCs at once |

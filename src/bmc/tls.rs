@@ -4,66 +4,32 @@
 
 mod config;
 
-use std::io::{self, BufReader, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use fabric::http_client::{self, Error};
 use ring::digest::{SHA256, digest};
+use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::server::ParsedCertificate;
-use tokio_rustls::rustls::{ClientConnection, StreamOwned};
 
 use crate::failure::Failure;
-use crate::http;
 use ::config::configuration::bmc::{Bmc, FINGERPRINT};
-
-/// A socket whose reads and writes end at a deadline.
-struct Socket {
-    stream: TcpStream,
-    deadline: Instant,
-}
-
-impl Socket {
-    fn in_time<T>(&self, work: impl FnOnce(&TcpStream) -> io::Result<T>) -> io::Result<T> {
-        let left = self.deadline.checked_duration_since(Instant::now()).filter(|left| !left.is_zero());
-        let left = Some(left.ok_or(ErrorKind::TimedOut)?);
-        self.stream.set_read_timeout(left)?;
-        self.stream.set_write_timeout(left)?;
-        work(&self.stream).map_err(|error| {
-            if error.kind() == ErrorKind::WouldBlock { ErrorKind::TimedOut.into() } else { error }
-        })
-    }
-}
-
-impl Read for Socket {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.in_time(|mut stream| stream.read(buffer))
-    }
-}
-
-impl Write for Socket {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.in_time(|mut stream| stream.write(bytes))
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
 
 /// A connection whose handshake is complete.
 pub(crate) struct Connection {
-    stream: BufReader<StreamOwned<ClientConnection, Socket>>,
+    pub(crate) http: http_client::Connection,
     pub(crate) fingerprint: String,
 }
 
 impl Connection {
     /// Connects to a BMC. Returns `None` if curl may still succeed: it knows more kinds of TLS, and of name services.
     pub(crate) fn open(bmc: &Bmc, timeout: Duration) -> Result<Option<Self>, Failure> {
-        let deadline = Instant::now() + timeout;
+        let began = Instant::now();
         let (Ok(name), Ok(addresses)) =
             (ServerName::try_from(bmc.address.clone()), bmc.authority().to_socket_addrs())
         else {
@@ -74,37 +40,26 @@ impl Connection {
                 ErrorKind::TimedOut => Failure::timeout(timeout),
                 _ => Failure::NoAnswer("no connection".to_owned()),
             })?;
-        match Self::shake_hands(name, Socket { stream, deadline }) {
-            Err(error) if error.kind() == ErrorKind::TimedOut => Err(Failure::timeout(timeout)),
+        match http_client::block_on(timeout.saturating_sub(began.elapsed()), Self::shake_hands(name, stream))
+        {
+            Err(Error::Timeout) => Err(Failure::timeout(timeout)),
             connection => Ok(connection.ok()),
         }
     }
 
-    fn shake_hands(name: ServerName<'static>, mut socket: Socket) -> io::Result<Self> {
-        socket.stream.set_nodelay(true)?;
-        let tls = config::config().and_then(|config| ClientConnection::new(Arc::new(config), name));
-        let mut tls = tls.map_err(io::Error::other)?;
+    async fn shake_hands(name: ServerName<'static>, stream: TcpStream) -> Result<Self, Error> {
+        stream.set_nodelay(true)?;
+        stream.set_nonblocking(true)?;
+        let connector = TlsConnector::from(Arc::new(config::config().map_err(io::Error::other)?));
         // The certificate proves nothing until the handshake is complete.
-        while tls.is_handshaking() {
-            tls.complete_io(&mut socket)?;
-        }
-        let certificate = tls.peer_certificates().and_then(<[_]>::first).ok_or(ErrorKind::InvalidData)?;
+        let stream = connector.connect(name, tokio::net::TcpStream::from_std(stream)?).await?;
+        let (_, tls) = stream.get_ref();
+        let certificate = tls.peer_certificates().and_then(<[_]>::first);
+        let certificate = certificate.ok_or(io::Error::from(ErrorKind::InvalidData))?;
         let key =
             ParsedCertificate::try_from(certificate).map_err(io::Error::other)?.subject_public_key_info();
         let fingerprint = format!("{FINGERPRINT}{}", STANDARD.encode(digest(&SHA256, &key)));
-        Ok(Self { stream: BufReader::new(StreamOwned::new(tls, socket)), fingerprint })
-    }
-
-    /// Sends a request. Returns the response, and whether the connection stays open.
-    pub(crate) fn exchange(&mut self, request: &str, timeout: Duration) -> Result<(String, bool), Failure> {
-        let tls = self.stream.get_mut();
-        tls.sock.deadline = Instant::now() + timeout;
-        let sent = tls.write_all(request.as_bytes()).and_then(|()| tls.flush());
-        sent.and_then(|()| http::read(&mut self.stream)).map_err(|error| match error.kind() {
-            ErrorKind::TimedOut => Failure::timeout(timeout),
-            ErrorKind::FileTooLarge | ErrorKind::InvalidData => Failure::not_a_bmc(),
-            _ => Failure::NoAnswer("the connection broke".to_owned()),
-        })
+        Ok(Self { http: http_client::Connection::new(stream).await?, fingerprint })
     }
 }
 

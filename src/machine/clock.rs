@@ -20,7 +20,7 @@ use crate::programs;
 const SERVER_TIMEOUT: &str = "4";
 /// How long the boot waits for the nodes, which are asked at the same time.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest answer of a node in bytes, with its head.
+/// Longest answer of a node in bytes.
 const MAX_ANSWER: u64 = 1024;
 /// Seconds by which the clock must be behind the nodes. Their answers have whole seconds.
 const TOLERANCE: u64 = 5;

@@ -1,19 +1,15 @@
 //! The HTTP client of a machine's iPXE.
 
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use fabric::http_response::ResponseHead;
+use fabric::http_client::{Connection, block_on, get_once};
 use netlab::Host;
 
 /// Longest wait for a connection, also in a command without a timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Limits of the head of a response.
-const MAX_HEAD: u64 = 16 << 10;
-/// Bytes that are read at once.
-const BUFFER: usize = 256 << 10;
 
 /// Returns the file at `url`.
 ///
@@ -31,36 +27,22 @@ pub fn get(host: &Host, url: &str, timeout: Duration) -> anyhow::Result<Vec<u8>>
 /// Unless the server sends the whole file.
 pub fn download(host: &Host, url: &str, timeout: Duration, output: &mut dyn Write) -> anyhow::Result<u64> {
     let (server, path) = split(url)?;
-    let mut stream = host.run_in(|| TcpStream::connect_timeout(&server, timeout.min(CONNECT_TIMEOUT)))??;
-    stream.set_read_timeout(Some(timeout))?;
-    let request = format!(
-        "GET /{path} HTTP/1.1\r\nHost: {server}\r\nUser-Agent: iPXE/1.21.1\r\nConnection: close\r\n\r\n"
-    );
-    stream.write_all(request.as_bytes())?;
-    let mut answer = BufReader::with_capacity(BUFFER, stream);
-    let length = body_length(&read_head(&mut answer).map_err(explain)?)?;
-    let received = io::copy(&mut answer.take(length), output).map_err(explain)?;
-    ensure!(received == length, "cut short after {received} bytes");
-    Ok(length)
-}
-
-fn explain(error: io::Error) -> anyhow::Error {
-    if error.kind() == ErrorKind::WouldBlock { anyhow::anyhow!("timeout") } else { error.into() }
-}
-
-/// Reads up to the empty line, or as far as the answer goes.
-fn read_head(answer: &mut impl BufRead) -> io::Result<Vec<u8>> {
-    let mut limited = answer.take(MAX_HEAD);
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") && limited.read_until(b'\n', &mut head)? > 0 {}
-    Ok(head)
-}
-
-/// Returns the length of the file that follows a `head`.
-fn body_length(head: &[u8]) -> anyhow::Result<u64> {
-    let head = ResponseHead::parse(head)?.context("there is no answer")?;
-    ensure!(head.status == 200, "status {}", head.status);
-    Ok(head.field("content-length").context("the answer has no length")?.parse()?)
+    let stream = host.run_in(|| TcpStream::connect_timeout(&server, timeout.min(CONNECT_TIMEOUT)))??;
+    stream.set_nonblocking(true)?;
+    let mut connection =
+        block_on(timeout, async { Connection::new(tokio::net::TcpStream::from_std(stream)?).await })?;
+    let request = get_once(&server.to_string(), &format!("/{path}")).header("User-Agent", "iPXE/1.21.1");
+    let mut response = block_on(timeout, connection.send(request, String::new()))?;
+    ensure!(response.status() == 200, "status {}", response.status());
+    let mut received = 0;
+    loop {
+        let next = block_on(timeout, response.next_bytes());
+        let Some(bytes) = next.with_context(|| format!("cut short after {received} bytes"))? else {
+            return Ok(received);
+        };
+        output.write_all(&bytes)?;
+        received += bytes.len() as u64;
+    }
 }
 
 /// Returns the server of a URL, and the path without its first slash.

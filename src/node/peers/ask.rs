@@ -13,7 +13,7 @@ use crate::transfer::service::service_for_members;
 /// Longest answer in bytes. The hardware of a server with 500 disks needs 100 kB.
 const MAX_ANSWER: u64 = 256 << 10;
 
-/// Returns the file `name` of a member, which may be cut short; `None` if it has no such file.
+/// Returns the file `name` of a member; `None` if it has no such file.
 pub(super) async fn get(
     swarm: &SwarmHandle,
     key: &NodeKey,

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use fabric::http_response::ResponseHead;
+use fabric::http_client::{Connection, Error, get_once, within};
 use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use pxe::ping::{PING, PONG};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,10 +20,8 @@ const IPV4_HEADERS: u32 = 52;
 /// The same with IPv6, whose header is 20 bytes longer.
 const IPV6_HEADERS: u32 = 72;
 
-/// A request that a node of every release refuses with a short text, and without an event.
-const NO_BLOB: &[u8] = b"GET /blob/none HTTP/1.1\r\nHost: bootfabric\r\nConnection: close\r\n\r\n";
-/// Most bytes of the answer that are read. A node's is shorter.
-const MAX_ANSWER: u64 = 1024;
+/// A target that a node of every release refuses with a short text, and without an event.
+const NO_BLOB: &str = "/blob/none";
 
 async fn connect(to: SocketAddr) -> Option<TcpStream> {
     timeout(ANSWER_TIMEOUT, TcpStream::connect(to)).await.ok()?.ok()
@@ -36,22 +34,26 @@ pub(crate) async fn accepts(to: SocketAddr) -> bool {
 
 /// Whether a server that is no node answers on an HTTP port. No answer proves nothing: the node may be busy.
 pub(super) async fn is_other_server(to: SocketAddr) -> bool {
-    let Some(mut stream) = connect(to).await else { return false };
-    let mut answer = Vec::new();
-    let ask = async {
-        stream.write_all(NO_BLOB).await?;
-        stream.take(MAX_ANSWER).read_to_end(&mut answer).await
+    let Some(stream) = connect(to).await else { return false };
+    let Ok(mut connection) = Connection::new(stream).await else { return false };
+    let ask = connection.send(get_once("bootfabric", NO_BLOB), String::new());
+    let mut response = match within(ANSWER_TIMEOUT, ask).await {
+        Ok(response) => response,
+        Err(error) => return matches!(error, Error::InvalidResponse(_)),
+    };
+    // The text of a node's refusal begins with its status: `404 Not Found: no file …`.
+    let refusal = format!("{} {}: ", response.status(), response.reason());
+    let mut text = Vec::new();
+    let read = async {
+        while text.len() < refusal.len()
+            && let Ok(Some(bytes)) = response.next_bytes().await
+        {
+            text.extend_from_slice(&bytes);
+        }
     };
     // Another server may keep the connection open, or reset it. What it has sent by then decides.
-    let _ = timeout(ANSWER_TIMEOUT, ask).await;
-    !answer.is_empty() && !is_refusal_of_node(&answer)
-}
-
-/// Whether `answer` is a node's refusal, whose text begins with its status: `404 Not Found: no file …`.
-fn is_refusal_of_node(answer: &[u8]) -> bool {
-    let Ok(Some(head)) = ResponseHead::parse(answer) else { return false };
-    let status = format!("{} {}: ", head.status, head.reason);
-    answer.get(head.length..).is_some_and(|text| text.starts_with(status.as_bytes()))
+    let _ = timeout(ANSWER_TIMEOUT, read).await;
+    !text.starts_with(refusal.as_bytes())
 }
 
 /// Whether a UDP port answers a [ping](pxe::ping).
@@ -111,7 +113,7 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let serve = async {
                 let (mut stream, _) = listener.accept().await.unwrap();
-                stream.read_exact(&mut [0; NO_BLOB.len()]).await.unwrap();
+                assert_ne!(stream.read(&mut [0; 1024]).await.unwrap(), 0);
                 stream.write_all(answer.as_bytes()).await.unwrap();
             };
             let (found, ()) = tokio::join!(is_other_server(listener.local_addr().unwrap()), serve);

@@ -6,13 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fabric::http_response::ResponseHead;
+use fabric::http_client::{Connection, Error, get_once, within};
 use pxe::files::{FileError, ServedFile};
 use pxe::http::RETRY_AFTER;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
 
 use super::mates;
 use super::rules::{FAST_ENOUGH, Measured, is_far_slower};
@@ -21,8 +19,6 @@ use crate::subjects::{Member, Options, Reader};
 
 /// Bytes of a sample: several times what the queue of an idle link accepts at once.
 const SAMPLE: usize = 512 * 1024;
-/// Longest head of the response with a sample.
-const MAX_HEAD: usize = 1024;
 /// Longest download of a sample. What has arrived by then gives the rate.
 const SAMPLE_TIME: Duration = Duration::from_secs(2);
 /// Longest wait for the asker's first byte. A slow link that is in use holds each packet in its queue for seconds.
@@ -83,33 +79,30 @@ async fn compare(asker: SocketAddr, others: &[SocketAddr]) -> Option<Measured> {
     Some(measured)
 }
 
-/// Downloads a node's sample, which must begin within `wait`. Returns the bytes per second; `None` if it sends none,
-/// as a node of 0.2.0 does.
+/// Downloads a node's sample, which must begin within `wait`. Returns the bytes per second; `None` if it sends none.
 async fn rate_of(node: SocketAddr, wait: Duration) -> Option<u64> {
     let began = Instant::now();
-    let (mut stream, mut bytes) = timeout(wait, request_sample(node)).await.ok()??;
-    let download = async {
-        let mut buffer = vec![0; 64 * 1024];
-        while bytes < SAMPLE {
-            bytes += stream.read(&mut buffer).await.ok().filter(|read| *read > 0)?;
+    let connect = async { Connection::new(TcpStream::connect(node).await?).await };
+    let mut connection = within(wait, connect).await.ok()?;
+    let request = get_once(&node.to_string(), &format!("/{SPEED_SAMPLE}"));
+    let ask = connection.send(request, String::new());
+    let mut response = within(wait.saturating_sub(began.elapsed()), ask).await.ok()?;
+    if response.status() != 200 {
+        return None;
+    }
+    let mut bytes = 0;
+    while bytes < SAMPLE {
+        // Bytes that have arrived count, even if no time is left.
+        match within(SAMPLE_TIME.saturating_sub(began.elapsed()), response.next_bytes()).await {
+            Ok(Some(next)) => bytes += next.len(),
+            Err(Error::Timeout) => break,
+            Ok(None) | Err(_) => return None,
         }
-        Some(())
-    };
-    let has_failed = timeout(SAMPLE_TIME.saturating_sub(began.elapsed()), download).await == Ok(None);
-    (!has_failed && bytes > 0).then(|| super::per_second(bytes as u64, began.elapsed()))
-}
-
-/// Returns the connection on which `node` has begun to send its sample, and the bytes of it that are read already.
-async fn request_sample(node: SocketAddr) -> Option<(TcpStream, usize)> {
-    let mut stream = TcpStream::connect(node).await.ok()?;
-    stream.write_all(format!("GET /{SPEED_SAMPLE} HTTP/1.0\r\n\r\n").as_bytes()).await.ok()?;
-    let mut start = Vec::with_capacity(MAX_HEAD);
-    while start.len() < MAX_HEAD && stream.read_buf(&mut start).await.ok()? > 0 {
-        if let Some(head) = ResponseHead::parse(&start).ok()? {
-            return (head.status == 200).then_some((stream, start.len() - head.length));
+        if began.elapsed() >= SAMPLE_TIME {
+            break;
         }
     }
-    None
+    (bytes > 0).then(|| super::per_second(bytes as u64, began.elapsed()))
 }
 
 #[cfg(test)]
@@ -119,6 +112,7 @@ mod tests {
     use async_trait::async_trait;
     use pxe::files::{BootFiles, FileRequest};
     use pxe::http::{HttpConfig, HttpServer, UploadLimit};
+    use tokio::io::AsyncWriteExt;
     use tokio_util::sync::CancellationToken;
 
     use super::*;
@@ -154,7 +148,7 @@ mod tests {
             stream
         };
         let (measured, _stream) = tokio::join!(compare(asker, &[]), answer);
-        assert!(measured.is_some_and(|it| it.asker < FAST_ENOUGH), "{measured:?}");
+        assert!(measured.is_some_and(|measured| measured.asker < FAST_ENOUGH), "{measured:?}");
     }
 
     #[tokio::test]
