@@ -66,14 +66,14 @@ impl<'a> Transport<'a> {
                 // A BMC may serve only one connection at a time.
                 drop(connection);
                 match error {
-                    // BMCs close idle connections. Each request names the state that it wants, so it can be sent twice.
-                    _ if is_reused => self.exchange(fingerprint, login, request),
                     // curl accepts more deviations from HTTP than hyper, such as chunks that end in a bare LF.
                     Error::InvalidRequest(_) | Error::InvalidResponse(_) => {
                         let response = curl::exchange(self.bmc, fingerprint, login, request, self.timeout);
                         self.needs_curl = response.is_ok();
                         response.map_err(|_| Failure::not_a_bmc())
                     }
+                    // BMCs close idle connections. Each request names the state that it wants, so it can be sent twice.
+                    _ if is_reused => self.exchange(fingerprint, login, request),
                     _ => Err(Failure::NoAnswer("the connection broke".to_owned())),
                 }
             }
