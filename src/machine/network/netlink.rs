@@ -96,8 +96,6 @@ impl NetlinkError {
     }
 }
 
-/// Receive buffer size, larger than any reply to these requests.
-const ANSWER: usize = 32 << 10;
 /// Directly before the main table. Without a priority, a new rule would precede those of all other programs.
 const RULE_PRIORITY: u32 = 32_765;
 /// Link monitoring interval of a bond, in milliseconds.
@@ -430,8 +428,7 @@ where
     M: NetlinkMessagePayload + NetlinkDeserializable,
 {
     let socket = send(protocol, message, flags)?;
-    let mut answer = Vec::with_capacity(ANSWER);
-    socket.recv(&mut answer, 0)?;
+    let (answer, _) = socket.recv_from_full()?;
     match NetlinkMessage::<M>::deserialize(&answer)?.payload {
         NetlinkPayload::Error(error) if !error.is_ack() => {
             Err(NetlinkError::Refused { what, source: error.to_io() })
