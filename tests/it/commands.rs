@@ -1,10 +1,9 @@
-//! Tests of commands that need files, mocks and other programs. A few start a node, but none needs a network of several.
+//! Tests of commands that need only files and mocks. `make quick` runs them, without root.
 
 pub(crate) mod cold_start;
 pub(crate) mod command_line;
-pub(crate) mod config_readers;
+pub(crate) mod configuration;
 pub(crate) mod encodings;
-pub(crate) mod lab;
 pub(crate) mod large_site;
 pub(crate) mod power;
 pub(crate) mod templates;

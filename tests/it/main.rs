@@ -3,7 +3,8 @@
 //! | module | its tests need |
 //! |---|---|
 //! | `repository` | this checkout and the program |
-//! | `commands` | files, mocks and other programs |
+//! | `commands` | files and mocks, but no root |
+//! | `programs` | real programs that judge our output; root and the set-up of `make test` |
 //! | `builds` | Debian's tools for building images |
 //! | `network` | real nodes in network namespaces |
 //! | `vm` | QEMU |
@@ -23,5 +24,6 @@
 mod builds;
 mod commands;
 mod network;
+mod programs;
 mod repository;
 mod vm;

@@ -72,6 +72,13 @@ impl Operator {
         Self { program: this_program().into(), directory, _temporary: Some(Arc::new(temporary)) }
     }
 
+    /// Returns a [temporary](Operator::temporary) operator who has run `init` with these `options`.
+    pub fn with_fabric(options: &str) -> Self {
+        let operator = Self::temporary();
+        operator.done(&format!("init {options}")).unwrap();
+        operator
+    }
+
     /// Returns the same operator with another program.
     pub fn using(&self, program: impl AsRef<Path>) -> Self {
         Self { program: program.as_ref().to_owned(), ..self.clone() }
@@ -109,6 +116,11 @@ impl Operator {
         fs::write(path, content).unwrap();
     }
 
+    /// Returns the text of a file of the working directory.
+    pub fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+    }
+
     /// Returns the command `bootfabric WORDS` on this fabric and its node. `words` are split as a shell does it.
     pub fn command(&self, words: &str) -> Command {
         let mut command = self.other(&self.program);
@@ -121,6 +133,20 @@ impl Operator {
         let mut command = Command::new(program);
         command.current_dir(&self.directory).env("BOOTFABRIC_DIR", "home").env("BOOTFABRIC_STATE", "state");
         command
+    }
+
+    /// Returns a command like [`Operator::other`], for a program that reads `HOME` or the locale, or changes its directory.
+    pub fn tool(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = self.other(program);
+        command.env("HOME", &self.directory).env("LC_ALL", "C.UTF-8");
+        command.env("BOOTFABRIC_DIR", self.path("home")).env("BOOTFABRIC_STATE", self.path("state"));
+        command
+    }
+
+    /// Runs a shell script that must succeed, and returns what it prints on standard output.
+    #[track_caller]
+    pub fn shell(&self, script: &str) -> String {
+        parts::succeeded(&self.tool("sh").args(["-euc", script]).output().unwrap())
     }
 
     /// Runs a command, whatever its exit status is.
@@ -168,6 +194,11 @@ impl Operator {
             serde_json::from_slice(&output.stdout).with_context(|| format!("{words}: {output:?}"))?;
         ensure!(!is_only_error(&json), "{words}: {json}");
         Ok(json)
+    }
+
+    /// Runs a command that must succeed, and returns its JSON.
+    pub fn done_json(&self, words: &str) -> anyhow::Result<Value> {
+        Ok(serde_json::from_str(&self.printed(&format!("{words} --json"))?)?)
     }
 
     /// Repeats a command until its JSON is as `wanted`.

@@ -1,4 +1,4 @@
-//! Test helpers: a minimal kernel and loader for building images, and an unprivileged user.
+//! Test helpers: a minimal kernel and loader for building images, an unprivileged user, and checks of outputs.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -62,6 +62,17 @@ impl User {
         self.0.path().join(name)
     }
 
+    /// Writes a file in the directory, as root.
+    pub fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+        write(&self.path(name), content.as_ref());
+    }
+
+    /// Runs a shell script in the directory, as root. Returns what it prints on standard output.
+    #[track_caller]
+    pub fn shell(&self, script: &str) -> String {
+        succeeded(&Command::new("sh").args(["-euc", script]).current_dir(self.0.path()).output().unwrap())
+    }
+
     /// Returns a command of the program as this user types it.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = self.other(&self.path("bootfabric"));
@@ -120,4 +131,32 @@ pub fn done(output: &Output) {
 pub fn refused(output: &Output) -> String {
     assert!(!output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// Checks that a command succeeded, and returns what it printed on standard output.
+#[track_caller]
+pub fn succeeded(output: &Output) -> String {
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Checks that a command failed with the exit status 1, and returns what it printed on standard error.
+#[track_caller]
+pub fn failed(output: &Output) -> String {
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// Checks that a command succeeded, and returns its JSON.
+#[track_caller]
+pub fn json_of(output: &Output) -> serde_json::Value {
+    serde_json::from_str(&succeeded(output)).unwrap()
+}
+
+/// Asserts that `text` has all `words`.
+#[track_caller]
+pub fn has(text: &str, words: &[&str]) {
+    for word in words {
+        assert!(text.contains(word), "no `{word}` in:\n{text}");
+    }
 }

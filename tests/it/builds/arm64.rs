@@ -5,15 +5,15 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 use std::time::Instant;
 
+use insta::assert_snapshot;
 use serde_json::{Value, json};
-
-use crate::network::configuration::operator::has;
-use crate::network::foreign_images::script;
-use crate::network::page::explain::boot;
 use testkit::link::{CLIENTS, Farm, Link, RETRY};
 use testkit::operator::{ORIGIN, Operator, PARTS, each, get};
-use testkit::parts::{KERNEL, refused, run};
+use testkit::parts::{KERNEL, has, refused, run};
 use testkit::{TIMEOUT, eventually, this_program};
+
+use crate::network::foreign_images::script;
+use crate::network::page::explain::boot;
 
 /// The options of `image build` for the files of [`make_parts`].
 pub(crate) const ARM: &str = "--arch arm64 --root arm/root --kernel arm/kernel --modules virtio_net --program arm/init \
@@ -24,11 +24,11 @@ const HTTP: &[u8] = b"\x3c\x21HTTPClient:Arch:00019:UNDI:003000\x5d\x02\x00\x13"
 const N7: &str = "02:bf:00:00:00:07";
 
 /// Returns an operator with a new fabric, and with parts for both architectures.
-fn operator(directory: &std::path::Path) -> anyhow::Result<Operator> {
-    let operator = Operator::new(this_program(), directory.join("operator"))?;
+fn operator() -> anyhow::Result<Operator> {
+    let operator = Operator::with_fabric("");
     operator.make_parts()?;
     make_parts(&operator)?;
-    operator.done("init")?;
+
     Ok(operator)
 }
 
@@ -55,8 +55,7 @@ pub(crate) fn id_of(operator: &Operator, image: &str) -> anyhow::Result<String> 
 
 #[test]
 fn a_part_for_the_other_architecture_is_refused_with_its_name() -> anyhow::Result<()> {
-    let directory = tempfile::tempdir()?;
-    let operator = operator(directory.path())?;
+    let operator = operator()?;
     let files = format!(
         "cp -r arm/root driver; install -D init driver/lib/modules/{KERNEL}/extra/gpu.ko; xz driver/lib/*/*/*/gpu.ko
          cp -r arm/kernel mixed; cp init mixed/lib/modules/{KERNEL}/kernel/virtio_net.ko
@@ -65,39 +64,35 @@ fn a_part_for_the_other_architecture_is_refused_with_its_name() -> anyhow::Resul
          printf 'suite = \"bookworm\"\\narch = \"arm\"' >typo.toml
          printf 'suite = \"bookworm\"\\narch = \"arm64\"' >arm.toml; ln -s /bin/false arch-test"
     );
-    run(Command::new("sh").args(["-ec", &files]).current_dir(&operator.directory));
+    operator.shell(&files);
     let cases = [
-        (ARM, "arm/root", "root", "`sbin/init`, `root` is a root for 64-bit x86"),
-        (ARM, "arm/kernel", "kernel", "-amd64` in kernel is a kernel for 64-bit x86"),
-        (ARM, "arm/init", "init", "`init` is a program for 64-bit x86"),
-        (ARM, "arm/root", "driver", "extra/gpu.ko.xz` is a module for 64-bit x86"),
-        (ARM, "arm/kernel", "mixed", "virtio_net.ko` is a module for 64-bit x86"),
-        (ARM, "--no-shell", "--tool /bin/sh", "`/bin/sh` is a program for 64-bit x86"),
-        (ARM, "=loader", "=/usr/lib/ipxe/snponly.efi", "snponly.efi` is for another architecture"),
-        (ARM, "arm/root", "deb.toml", "`a.deb` is a package for amd64"),
-        (ARM, "arm/root", "typo.toml", "line 2: `arm` is not an architecture"),
-        (ARM, "--no-shell", "--disk", "installation on a disk is not supported on aarch64"),
-        (ARM, "--no-shell", "--cmdline bootfabric.disk=serial:A", "remove `bootfabric.disk`"),
-        (PARTS, " root", " arm/root", "or build with --arch arm64"),
-        (PARTS, " kernel", " arm/kernel", "in arm/kernel is a kernel for 64-bit ARM"),
-        (PARTS, " init", " arm/init", "`arm/init` is a program for 64-bit ARM"),
+        (ARM, "arm/root", "root"),
+        (ARM, "arm/kernel", "kernel"),
+        (ARM, "arm/init", "init"),
+        (ARM, "arm/root", "driver"),
+        (ARM, "arm/kernel", "mixed"),
+        (ARM, "--no-shell", "--tool /bin/sh"),
+        (ARM, "=loader", "=/usr/lib/ipxe/snponly.efi"),
+        (ARM, "arm/root", "deb.toml"),
+        (ARM, "arm/root", "typo.toml"),
+        (ARM, "--no-shell", "--disk"),
+        (ARM, "--no-shell", "--cmdline bootfabric.disk=serial:A"),
+        (PARTS, " root", " arm/root"),
+        (PARTS, " kernel", " arm/kernel"),
+        (PARTS, " init", " arm/init"),
     ];
-    for (options, old, new, why) in cases {
-        has(&refused(&operator.run(&format!("image build --name os {}", options.replace(old, new)))), &[why]);
-    }
+    let error = |(options, old, new): (&str, &str, &str)| {
+        let output = operator.run(&format!("image build --name os {}", options.replace(old, new)));
+        format!("# {new}\n{}\n", refused(&output))
+    };
+    assert_snapshot!(cases.map(error).concat());
     // A computer that has neither the program nor the emulator.
     let bare = |options: &str| {
         let line = format!(
             "for d in /usr/lib/bootfabric /usr/local/lib/bootfabric; do [ ! -d $d ] || mount -t tmpfs none $d; done
              cp $0 program; PATH=$PWD:$PATH ./program image build arm.toml --fabric home --name os {options}"
         );
-        refused(
-            &Command::new("unshare")
-                .args(["-m", "sh", "-c", &line, this_program()])
-                .current_dir(&operator.directory)
-                .output()
-                .unwrap(),
-        )
+        refused(&operator.other("unshare").args(["-m", "sh", "-c", &line, this_program()]).output().unwrap())
     };
     has(&bare(""), &["make build ARCH=arm64 && sudo make install ARCH=arm64"]);
     has(&bare("--program arm/init --loader ipxe-arm64.efi=loader"), &["apt-get install qemu-user-static"]);
@@ -121,15 +116,13 @@ pub(crate) fn refuses_a_cut_kernel(operator: &Operator, assets: &str, options: &
 
 #[test]
 fn a_kernel_that_is_cut_off_is_refused() -> anyhow::Result<()> {
-    let directory = tempfile::tempdir()?;
-    refuses_a_cut_kernel(&operator(directory.path())?, "kernel/current", "root");
+    refuses_a_cut_kernel(&operator()?, "kernel/current", "root");
     Ok(())
 }
 
 #[test]
 fn both_architectures_share_the_versions_of_an_image() -> anyhow::Result<()> {
-    let directory = tempfile::tempdir()?;
-    let operator = operator(directory.path())?;
+    let operator = operator()?;
     let released = || {
         let all = operator.json("image ls").unwrap();
         each(&all)
@@ -141,7 +134,7 @@ fn both_architectures_share_the_versions_of_an_image() -> anyhow::Result<()> {
     build(&operator, PARTS)?;
     has(&build(&operator, ARM)?, &["joins that for x86_64 in os@1"]);
     assert_eq!(released(), json!([["1", "aarch64"], ["1", "x86_64"]]));
-    has(&refused(&operator.run("secure-boot init")), &["Secure Boot is not supported on aarch64"]);
+    has(&operator.refused("secure-boot init")?, &["Secure Boot is not supported on aarch64"]);
     has(&operator.done("image show os/amd64")?, &["image show os@1/aarch64"]);
     // Each small file takes a page.
     let line = &operator.json("image show os/arm64")?["release"]["cmdline"];
@@ -171,52 +164,45 @@ fn both_architectures_share_the_versions_of_an_image() -> anyhow::Result<()> {
 
 #[test]
 fn a_configuration_is_checked_against_both_releases() -> anyhow::Result<()> {
-    let directory = tempfile::tempdir()?;
-    let operator = operator(directory.path())?;
+    let operator = operator()?;
     for (root, user) in [("root", "pc"), ("arm/root", "arm")] {
-        fs::create_dir(operator.path(&format!("{root}/etc")))?;
-        fs::write(
-            operator.path(&format!("{root}/etc/passwd")),
+        operator.write(
+            &format!("{root}/etc/passwd"),
             format!("root:x:0:0::/:/bin/sh\n{user}:x:9:0::/:/bin/sh\n"),
-        )?;
-        fs::write(operator.path(&format!("{root}/etc/group")), "root:x:0:\n")?;
+        );
+        operator.write(&format!("{root}/etc/group"), "root:x:0:\n");
     }
     build(&operator, PARTS)?;
     build(&operator, ARM)?;
     let check = |owner: &str| {
-        fs::write(
-            operator.path("c.toml"),
-            format!("all.files.'/etc/a' = {{text = 'a', owner = '{owner}'}}"),
-        )?;
-        operator.done("config check c.toml")
+        operator.write("c.toml", format!("all.files.'/etc/a' = {{text = 'a', owner = '{owner}'}}"));
+        operator.transcript("config check c.toml")
     };
-    has(&check("pc")?, &["fails on aarch64"]);
-    has(&check("arm")?, &["fails on x86_64"]);
-    has(&check("neither").unwrap_err().to_string(), &["neither"]);
+    assert_snapshot!(["pc", "arm", "neither"].map(check).concat());
     Ok(())
 }
 
 #[test]
 fn kernel_arguments_that_install_an_arm64_machine_are_refused() -> anyhow::Result<()> {
-    let directory = tempfile::tempdir()?;
-    let operator = operator(directory.path())?;
-    let why = "installation on a disk is not supported on aarch64";
+    let operator = operator()?;
+    let mut shown = String::new();
     build(&operator, ARM)?;
     for argument in ["bootfabric.root=disk", "bootfabric.disk=serial:A"] {
-        has(&refused(&operator.run(&format!("image set os --cmdline {argument}"))), &[why]);
+        shown += &operator.transcript(&format!("image set os --cmdline {argument}"));
     }
-    fs::write(operator.path("c.toml"), "all.kernel-args = 'bootfabric.root=disk bootfabric.disk=serial:A'")?;
-    has(&operator.done("config check c.toml").unwrap_err().to_string(), &["kernel-args", why]);
-    has(&operator.done("config set --yes c.toml")?, &[why]);
+    operator.write("c.toml", "all.kernel-args = 'bootfabric.root=disk bootfabric.disk=serial:A'");
+    shown += &operator.transcript("config check c.toml");
+    shown += &operator.transcript("config set --yes c.toml");
     build(&operator, PARTS)?;
-    has(&operator.done("config check c.toml")?, &[&format!("fails on aarch64: {why}")]);
+    shown += &operator.transcript("config check c.toml");
+    assert_snapshot!(shown);
     Ok(())
 }
 
 #[test]
 fn a_machine_is_told_that_it_has_no_release_and_then_gets_its_own_from_every_node() -> anyhow::Result<()> {
+    let operator = operator()?;
     let Some(link) = Link::new("arches")? else { return Ok(()) };
-    let operator = operator(link.lab.directory())?;
     build(&operator, PARTS)?;
     let origin = operator.up(&link, "origin", 1)?;
     let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
@@ -257,8 +243,8 @@ fn a_machine_is_told_that_it_has_no_release_and_then_gets_its_own_from_every_nod
 
 #[test]
 fn a_rollout_of_a_mixed_group_names_the_missing_release() -> anyhow::Result<()> {
+    let operator = operator()?;
     let Some(link) = Link::new("mixed")? else { return Ok(()) };
-    let operator = operator(link.lab.directory())?;
     [PARTS, ARM, PARTS].iter().try_for_each(|parts| build(&operator, parts).map(drop))?;
     let origin = operator.up(&link, "origin", 1)?;
     let pc = link.host("pc", "10.77.0.2/22")?;
@@ -270,23 +256,20 @@ fn a_rollout_of_a_mixed_group_names_the_missing_release() -> anyhow::Result<()> 
     operator.wait("explain pc", |it| it["machine"]["state"] == "running")?;
     has(&String::from_utf8(operator.run("status").stdout)?, &["running, os 1 x86_64"]);
 
-    let why = refused(&operator.run("rollout start os@2 --yes"));
+    let why = operator.refused("rollout start os@2 --yes")?;
     has(&why, &["os@2 does not exist for aarch64", N7, "--arch arm64 --version 2"]);
     for (image, warns) in [("os@2", true), ("os", false)] {
-        fs::write(operator.path("c.toml"), format!("all.image = '{image}'"))?;
+        operator.write("c.toml", format!("all.image = '{image}'"));
         assert_eq!(
             operator.done("config set --yes c.toml")?.contains(&format!("{N7} would find no version")),
             warns
         );
     }
     operator.done("image add tool --efi /usr/lib/ipxe/snponly.efi")?;
-    has(&refused(&operator.run(&format!("boot once tool {N7}"))), &["tool@1 does not exist for aarch64"]);
+    has(&operator.refused(&format!("boot once tool {N7}"))?, &["tool@1 does not exist for aarch64"]);
     build(&operator, ARM)?;
     operator.done("rollout start os@2 --dry-run")?;
     operator.done("image rm os@1/arm64 --force")?;
-    has(
-        &refused(&operator.run("rollout start os@2 --yes")),
-        &["roll back", "os@1 does not exist for aarch64"],
-    );
+    has(&operator.refused("rollout start os@2 --yes")?, &["roll back", "os@1 does not exist for aarch64"]);
     Ok(())
 }

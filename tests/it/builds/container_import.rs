@@ -3,107 +3,44 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-use testkit::parts::run;
-use testkit::this_program;
+use serde_json::{Value, json};
+use testkit::operator::Operator;
+use testkit::parts::{self, User, done, has, json_of, refused};
 
-/// A fabric, and the parts of an image beside its root.
-struct Bench {
-    dir: tempfile::TempDir,
+use super::{leftovers, listing, with_parts};
+
+/// Returns the command that builds an image from `source`, with a small static program.
+fn build(source: &str) -> String {
+    format!(
+        "image build {source} --fast --name test --modules virtio --no-root-modules --no-shell \
+         --loader snponly.efi=loader --kernel kernel --program /bin/busybox"
+    )
 }
 
-impl Bench {
-    fn new() -> Self {
-        let bench = Self { dir: tempfile::tempdir().unwrap() };
-        testkit::parts::make(bench.dir.path());
-        run(&mut bench.bootfabric(&["init"]));
-        bench
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    fn bootfabric(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(this_program());
-        command.args(args).arg("--json").arg("--fabric").arg(self.path("fabric"));
-        command
-    }
-
-    fn build(&self, source: &str) -> Command {
-        let mut command = self.bootfabric(&["image", "build", source, "--fast", "--name", "test"]);
-        command.args(["--modules", "virtio", "--no-root-modules", "--no-shell"]);
-        command.arg("--loader").arg(format!("snponly.efi={}", self.path("loader").display()));
-        // A small static program.
-        command.arg("--kernel").arg(self.path("kernel")).args(["--program", "/bin/busybox"]);
-        command
-    }
-
-    /// Builds an image from `source`. Returns the id of the root's blob.
-    fn built(&self, source: &str) -> String {
-        let output = run(self.build(source).arg("--plain-http"));
-        let built: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-        built["release"]["root"]["blob"].as_str().unwrap().to_owned()
-    }
-
-    /// Returns the error for `source`, which must leave no image and no temporary files in the store.
-    fn refused(&self, source: &str) -> String {
-        let output = self.build(source).output().unwrap();
-        assert_eq!(output.status.code(), Some(1), "{output:?}");
-        let images = run(&mut self.bootfabric(&["image", "ls"]));
-        assert_eq!(String::from_utf8_lossy(&images.stdout).trim(), "[]");
-        assert_eq!(fs::read_dir(self.path("fabric/store/builds")).unwrap().count(), 0);
-        String::from_utf8(output.stderr).unwrap()
-    }
-
-    /// Lists the root `blob` with unsquashfs.
-    fn listing(&self, blob: &str) -> String {
-        let store = self.path("fabric/store");
-        let store =
-            fabric::store::Store::open_reader(&store, fabric::store::StoreOptions::default()).unwrap();
-        let path = store.blob(&blob.parse().unwrap()).unwrap().path();
-        let output = run(Command::new("unsquashfs").args(["-UTC", "-lln"]).arg(path));
-        String::from_utf8(output.stdout).unwrap()
-    }
-
-    /// Makes a container image of two layers with umoci; the second removes and replaces files.
-    fn layout(&self) -> String {
-        let layout = self.path("layout");
-        let image = format!("{}:test", layout.display());
-        let umoci = |args: &[&str]| drop(run(Command::new("umoci").args(args)));
-        umoci(&["init", "--layout", layout.to_str().unwrap()]);
-        umoci(&["new", "--image", &image]);
-        let first = self.path("first");
-        let second = self.path("second");
-        umoci(&["unpack", "--image", &image, first.to_str().unwrap()]);
-        let root = first.join("rootfs");
-        for dir in ["sbin", "etc", "old/deep", "usr/lib", "srv"] {
-            fs::create_dir_all(root.join(dir)).unwrap();
-        }
-        for file in ["sbin/init", "etc/kept", "etc/removed", "old/deep/file", "usr/lib/a", "srv/owned"] {
-            fs::write(root.join(file), file).unwrap();
-        }
-        fs::hard_link(root.join("usr/lib/a"), root.join("usr/lib/b")).unwrap();
-        std::os::unix::fs::chown(root.join("srv/owned"), Some(1000), Some(50)).unwrap();
-        run(Command::new("mknod").arg(root.join("srv/device")).args(["c", "1", "3"]));
-        umoci(&["repack", "--image", &image, first.to_str().unwrap()]);
-
-        umoci(&["unpack", "--image", &image, second.to_str().unwrap()]);
-        let root = second.join("rootfs");
-        fs::remove_file(root.join("etc/removed")).unwrap();
-        fs::remove_dir_all(root.join("old")).unwrap();
-        fs::write(root.join("old"), "a file now").unwrap();
-        fs::write(root.join("usr/lib/a"), "content that only one name has").unwrap();
-        umoci(&["repack", "--image", &image, second.to_str().unwrap()]);
-        format!("oci:{image}")
-    }
+/// Builds an image from `source`, and returns the command's JSON.
+fn built(operator: &Operator, source: &str) -> Value {
+    operator.done_json(&format!("{} --plain-http", build(source))).unwrap()
 }
 
-fn skopeo(from: &str, to: &str, more: &[&str]) {
-    run(Command::new("skopeo").args(["--insecure-policy", "copy", "-q"]).args(more).args([from, to]));
+/// Returns the error for `source`, which must leave no image and no temporary files in the store.
+fn error_of(operator: &Operator, source: &str) -> String {
+    let error = operator.refused(&build(source)).unwrap();
+    assert_eq!((operator.done_json("image ls").unwrap(), leftovers(operator)), (json!([]), 0));
+    error
 }
+
+/// Makes the container image `oci:layout:test` of two layers. The second removes and replaces files.
+const LAYOUT: &str = "umoci init --layout layout; umoci new --image layout:test
+umoci unpack --image layout:test first; cd first/rootfs; mkdir -p sbin etc old/deep usr/lib srv
+for file in sbin/init etc/kept etc/removed old/deep/file usr/lib/a srv/owned; do printf $file >$file; done
+ln usr/lib/a usr/lib/b; chown 1000:50 srv/owned; mknod srv/device c 1 3
+cd ../..; umoci repack --image layout:test first
+umoci unpack --image layout:test second; cd second/rootfs; rm -r etc/removed old
+printf 'a file now' >old; printf 'content that only one name has' >usr/lib/a
+cd ../..; umoci repack --image layout:test second";
 
 /// Serves the image layout `layout` as the repository `some/test` of a registry (OCI distribution specification,
 /// "Pull").
@@ -156,29 +93,32 @@ fn all_sources_of_a_container_image_give_the_same_root() {
     if !netlab::ready_or_skip().unwrap() {
         return;
     }
-    let bench = Bench::new();
-    let layout = bench.layout();
-    let root = bench.built(&layout);
-    let listing = bench.listing(&root);
+    let operator = with_parts();
+    operator.shell(LAYOUT);
+    let first = built(&operator, "oci:layout:test");
+    let listing = listing(&operator, &first);
     for removed in ["etc/removed", "old/deep", ".wh."] {
         assert!(!listing.contains(removed), "{removed} in {listing}");
     }
-    for present in ["etc/kept", "/old\n", "1000/50", "/srv/device"] {
-        assert!(listing.contains(present), "{present} not in {listing}");
-    }
-    let port = registry(&bench.path("layout"));
-    assert_eq!(bench.built(&format!("docker://127.0.0.1:{port}/some/test:1")), root);
+    has(&listing, &["etc/kept", "/old\n", "1000/50", "/srv/device"]);
+    let port = registry(&operator.path("layout"));
     for kind in ["oci-archive", "docker-archive"] {
-        let archive = format!("{kind}:{}", bench.path(kind).display());
-        skopeo(&layout, &format!("{archive}:a:test"), &[]);
-        assert_eq!(bench.built(&archive), root, "{kind}");
+        operator.shell(&format!("skopeo --insecure-policy copy -q oci:layout:test {kind}:{kind}:a:test"));
+    }
+    for source in [
+        &format!("docker://127.0.0.1:{port}/some/test:1"),
+        "oci-archive:oci-archive",
+        "docker-archive:docker-archive",
+    ] {
+        assert_eq!(
+            built(&operator, source)["release"]["root"]["blob"],
+            first["release"]["root"]["blob"],
+            "{source}"
+        );
     }
     // The old command syntax.
-    let mut import = bench.bootfabric(&["image", "import", &layout, "--name", "test"]);
-    let mut old = bench.bootfabric(&["image", "build", "--fast", "--root", &layout, "--name", "test"]);
-    for command in [&mut import, &mut old] {
-        let output = command.output().unwrap();
-        assert!(String::from_utf8_lossy(&output.stderr).contains("no kernel"), "{output:?}");
+    for words in ["image import", "image build --fast --root"] {
+        has(&operator.refused(&format!("{words} oci:layout:test --name test")).unwrap(), &["no kernel"]);
     }
 }
 
@@ -188,22 +128,15 @@ fn unusable_sources_are_refused_and_leave_nothing() {
     if !netlab::ready_or_skip().unwrap() {
         return;
     }
-    let bench = Bench::new();
-    bench.layout();
-    let other = bench.path("arm");
-    run(Command::new("cp").arg("-a").arg(bench.path("layout")).arg(&other));
-    let image = format!("{}:test", other.display());
-    run(Command::new("umoci").args(["config", "--architecture", "arm64", "--image", &image]));
-    let arm = bench.refused(&format!("oci:{image}"));
-    assert!(arm.contains("no variant for linux/amd64") && arm.contains("linux/arm64"), "{arm}");
-    let source = bench.build("htp://x/y").output().unwrap();
-    assert!(String::from_utf8_lossy(&source.stderr).contains("is not a source"), "{source:?}");
-    let port = registry(&bench.path("layout"));
-    let plain = bench.refused(&format!("docker://127.0.0.1:{port}/some/test:1"));
-    assert!(plain.contains("`skopeo` failed") && plain.contains("--plain-http"), "{plain}");
-    fs::create_dir(bench.path("programs")).unwrap();
-    let without = bench.build("docker://127.0.0.1:1/x").env("PATH", bench.path("programs")).output().unwrap();
-    assert!(String::from_utf8_lossy(&without.stderr).contains("apt install skopeo"), "{without:?}");
+    let operator = with_parts();
+    operator.shell(LAYOUT);
+    operator.shell("cp -a layout arm; umoci config --architecture arm64 --image arm:test; mkdir programs");
+    has(&error_of(&operator, "oci:arm:test"), &["no variant for linux/amd64", "linux/arm64"]);
+    has(&refused(&operator.run(&build("htp://x/y"))), &["is not a source"]);
+    let source = format!("docker://127.0.0.1:{}/some/test:1", registry(&operator.path("layout")));
+    has(&error_of(&operator, &source), &["`skopeo` failed", "--plain-http"]);
+    let without = operator.command(&build(&source)).env("PATH", operator.path("programs")).output().unwrap();
+    has(&refused(&without), &["apt install skopeo"]);
 }
 
 /// Names of programs that tools run when they build an image or install a kernel.
@@ -232,16 +165,11 @@ fn a_build_runs_no_program_of_a_container_image_or_tar() {
     if !netlab::ready_or_skip().unwrap() {
         return;
     }
-    let bench = Bench::new();
-    let container = bench.path("container");
-    let image = format!("{}:test", bench.path("hostile").display());
-    let umoci = |args: &[&str]| drop(run(Command::new("umoci").args(args)));
-    umoci(&["init", "--layout", bench.path("hostile").to_str().unwrap()]);
-    umoci(&["new", "--image", &image]);
-    umoci(&["unpack", "--image", &image, container.to_str().unwrap()]);
-    let root = container.join("rootfs");
+    let operator = with_parts();
+    operator.shell("umoci init --layout hostile; umoci new --image hostile:test; umoci unpack --image hostile:test container");
+    let root = operator.path("container/rootfs");
     // The build finds kernel and modules in the root, as with the image of a whole system.
-    run(Command::new("cp").arg("-a").arg(bench.path("kernel/.")).arg(&root));
+    operator.shell("cp -a kernel/. container/rootfs");
     // Each program kills its caller. They need only busybox, so that they work in a chroot too.
     let deadly = b"#!/bin/busybox sh\nkill -9 $PPID\n";
     for program in PROGRAMS {
@@ -257,13 +185,11 @@ fn a_build_runs_no_program_of_a_container_image_or_tar() {
         let status = caller.status().unwrap();
         assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(9), "{program} does no harm");
     }
-    umoci(&["repack", "--image", &image, container.to_str().unwrap()]);
-    let tar = bench.path("hostile.tar");
-    run(Command::new("tar").arg("-cf").arg(&tar).arg("-C").arg(&root).arg("."));
-    for source in [format!("oci:{image}"), tar.display().to_string()] {
-        let mut build = bench.bootfabric(&["image", "build", &source, "--fast", "--name", "test"]);
-        build.arg("--loader").arg(format!("snponly.efi={}", bench.path("loader").display()));
-        run(&mut build);
+    operator.shell("umoci repack --image hostile:test container; tar -cf hostile.tar -C container/rootfs .");
+    for source in ["oci:hostile:test", "hostile.tar"] {
+        operator
+            .done(&format!("image build {source} --fast --name test --loader snponly.efi=loader"))
+            .unwrap();
     }
 }
 
@@ -273,66 +199,31 @@ fn an_image_is_the_same_for_any_user() {
     if !netlab::ready_or_skip().unwrap() {
         return;
     }
-    let bench = Bench::new();
-    let tree = bench.path("tree");
-    for dir in ["sbin", "srv/deep"] {
-        fs::create_dir_all(tree.join(dir)).unwrap();
-    }
-    fs::write(tree.join("sbin/init"), "init").unwrap();
-    std::os::unix::fs::chown(tree.join("srv/deep"), Some(1000), Some(50)).unwrap();
-    run(Command::new("mknod").arg(tree.join("srv/device")).args(["c", "1", "3"]));
-    let tar = bench.path("root.tar");
-    run(Command::new("tar").arg("-cf").arg(&tar).arg("-C").arg(&tree).args(["sbin", "srv"]));
-    let ours = bench.built(tar.to_str().unwrap());
-    assert!(bench.listing(&ours).contains("drwxr-xr-x 0/0"));
+    let operator = with_parts();
+    operator.shell(
+        "mkdir -p tree/sbin tree/srv/deep; cd tree; printf init >sbin/init
+        chown 1000:50 srv/deep; mknod srv/device c 1 3; tar -cf ../root.tar sbin srv",
+    );
+    let ours = built(&operator, "root.tar");
+    has(&listing(&operator, &ours), &["drwxr-xr-x 0/0"]);
 
-    // A program that other users can run, and a directory for them.
-    let program = bench.path("bootfabric");
-    fs::copy(this_program(), &program).unwrap();
-    let home = bench.path("nobody");
-    fs::create_dir(&home).unwrap();
-    std::os::unix::fs::chown(&home, Some(65534), Some(65534)).unwrap();
-    fs::set_permissions(bench.dir.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    let fabric = home.join("fabric");
-    let nobody = |args: &[&str]| {
-        let mut command = Command::new("setpriv");
-        command.args(["--reuid=65534", "--regid=65534", "--clear-groups"]).arg(&program).args(args);
-        command.arg("--fabric").arg(&fabric).env("TMPDIR", &home);
-        command
-    };
-    run(&mut nobody(&["init"]));
-    let mut import =
-        nobody(&["image", "build", tar.to_str().unwrap(), "--fast", "--name", "test", "--version", "1"]);
-    import.args(["--modules", "virtio", "--no-root-modules", "--no-shell", "--program", "/bin/busybox"]);
-    import.arg("--loader").arg(format!("snponly.efi={}", bench.path("loader").display()));
-    let output = run(import.arg("--kernel").arg(bench.path("kernel")).arg("--json"));
-    let built: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(built["release"]["root"]["blob"].as_str().unwrap(), ours);
+    let user = User::new();
+    parts::make(&user.path(""));
+    fs::copy(operator.path("root.tar"), user.path("root.tar")).unwrap();
+    done(&user.run(&["init"]));
+    let theirs = json_of(&user.run(&build("root.tar --version 1 --json").split(' ').collect::<Vec<_>>()));
+    assert_eq!(theirs["release"]["root"]["blob"], ours["release"]["root"]["blob"]);
 }
 
 #[test]
 fn the_records_of_dockers_aufs_driver_stay_out_of_the_root() {
-    let bench = Bench::new();
-    let image = format!("{}:test", bench.path("layout").display());
-    let umoci = |args: &[&str]| drop(run(Command::new("umoci").current_dir(bench.path("")).args(args)));
-    let layer = bench.path("layer");
+    let operator = with_parts();
     for file in ["sbin/init", ".wh..wh.aufs", ".wh..wh.plnk/12.34"] {
-        fs::create_dir_all(layer.join(file).parent().unwrap()).unwrap();
-        fs::write(layer.join(file), "content").unwrap();
+        operator.write(&format!("layer/{file}"), "content");
     }
-    fs::hard_link(layer.join(".wh..wh.plnk/12.34"), layer.join("sbin/linked")).unwrap();
-    run(Command::new("tar").current_dir(bench.path("")).args([
-        "--sort=name",
-        "-C",
-        "layer",
-        "-cf",
-        "layer.tar",
-        ".",
-    ]));
-    umoci(&["init", "--layout", "layout"]);
-    umoci(&["new", "--image", &image]);
-    umoci(&["raw", "add-layer", "--image", &image, "layer.tar"]);
-    let listing = bench.listing(&bench.built(&format!("oci:{image}")));
+    operator.shell("ln layer/.wh..wh.plnk/12.34 layer/sbin/linked; tar --sort=name -C layer -cf layer.tar .
+        umoci init --layout layout; umoci new --image layout:test; umoci raw add-layer --image layout:test layer.tar");
+    let listing = listing(&operator, &built(&operator, "oci:layout:test"));
     let linked = listing.lines().find(|line| line.ends_with("sbin/linked"));
     assert!(!listing.contains(".wh.") && linked.is_some_and(|line| line.contains(" 7 ")), "{listing}");
 }

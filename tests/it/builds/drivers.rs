@@ -2,66 +2,42 @@
 
 pub(crate) mod vendor;
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::path::Path;
+use std::process::Output;
 
 use testkit::cluster::assets::Assets;
-use testkit::parts::{self, KERNEL, done, refused, run};
+use testkit::operator::Operator;
+use testkit::parts::{KERNEL, done, refused};
 use testkit::this_program;
-use vendor::{PASSWORD, Repository, package, write};
 
-/// A directory with a fabric, a small `kernel` and a small `root`.
-struct Bench(tempfile::TempDir);
+use super::{leftovers, with_parts};
+use vendor::{PASSWORD, Repository, package};
 
-impl Bench {
-    fn new() -> Self {
-        let bench = Self(tempfile::tempdir().unwrap());
-        parts::make(bench.0.path());
-        write(&bench.path("root/sbin/init"), "#!/bin/sh\n");
-        done(&bench.run(&["init"]));
-        bench
-    }
+/// Runs `image build` for the image `a`.
+fn build(operator: &Operator, words: &str) -> Output {
+    let words = format!("image build {words} --name a --no-shell --program /bin/busybox --fast");
+    operator.command(&words).env("no_proxy", "127.0.0.1").output().unwrap()
+}
 
-    fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
-    }
+/// Unpacks the newest image into `seen-root` and `seen-stage`.
+fn unpack(operator: &Operator) {
+    operator.shell("rm -rf seen-*; mkdir seen-stage");
+    operator.done("image export a --blob root -o seen-root.squashfs").unwrap();
+    operator.done("image export a --blob first-stage -o seen-stage.zst").unwrap();
+    operator.shell("unsquashfs -q -n -d seen-root seen-root.squashfs; zstd -dc seen-stage.zst | cpio -idD seen-stage 'lib/*' 'etc/*'");
+}
 
-    fn run(&self, arguments: &[&str]) -> Output {
-        let mut command = Command::new(this_program());
-        command.args(arguments).args(["--fabric", "fabric"]).env("no_proxy", "127.0.0.1");
-        command.current_dir(self.0.path()).output().unwrap()
-    }
+/// Returns the file that modprobe would load for `module` in the unpacked root.
+fn file_of(operator: &Operator, module: &str) -> String {
+    let shown = operator
+        .shell(&format!("/sbin/modprobe -C /dev/null -d seen-root -S {KERNEL} --show-depends {module}"));
+    shown.trim().rsplit_once(&format!("{KERNEL}/")).unwrap().1.to_owned()
+}
 
-    fn build(&self, arguments: &[&str]) -> Output {
-        let small = ["--name", "a", "--no-shell", "--program", "/bin/busybox", "--fast"];
-        self.run(&[&["image", "build"], arguments, &small].concat())
-    }
-
-    fn shell(&self, script: &str) -> String {
-        let output = run(Command::new("sh").args(["-euc", script]).current_dir(self.0.path()));
-        String::from_utf8(output.stdout).unwrap()
-    }
-
-    /// Unpacks the newest image into `seen-root` and `seen-stage`.
-    fn unpack(&self) {
-        self.shell("rm -rf seen-*; mkdir seen-stage");
-        done(&self.run(&["image", "export", "a", "--blob", "root", "-o", "seen-root.squashfs"]));
-        done(&self.run(&["image", "export", "a", "--blob", "first-stage", "-o", "seen-stage.zst"]));
-        self.shell("unsquashfs -q -n -d seen-root seen-root.squashfs; zstd -dc seen-stage.zst | cpio -idD seen-stage 'lib/*' 'etc/*'");
-    }
-
-    /// Returns the file that modprobe would load for `module` in the unpacked root.
-    fn file_of(&self, module: &str) -> String {
-        let shown = self
-            .shell(&format!("/sbin/modprobe -C /dev/null -d seen-root -S {KERNEL} --show-depends {module}"));
-        shown.trim().rsplit_once(&format!("{KERNEL}/")).unwrap().1.to_owned()
-    }
-
-    /// Gives the kernel real modules, and the root a vendor's: a new network driver, one that is none, and a replacement.
-    fn add_real_modules(&self) {
-        let real = Assets::find(Path::new(this_program())).unwrap().kernel().unwrap();
-        self.shell(&format!(
+/// Gives the kernel real modules, and the root a vendor's: a new network driver, one that is none, and a replacement.
+fn add_real_modules(operator: &Operator) {
+    let real = Assets::find(Path::new(this_program())).unwrap().kernel().unwrap();
+    operator.shell(&format!(
             "mkdir -p real; real() {{ xz -dcf $(find {}/lib/modules/ -name $1.ko -o -name $1.ko.xz) >real/$1.ko; echo real/$1.ko; }}
              tree=kernel/lib/modules/{KERNEL} own=root/lib/modules/{KERNEL}/updates/dkms
              rm $tree/modules.dep; mkdir -p $own
@@ -69,36 +45,35 @@ impl Bench {
              cp $(real ena) $own/vendor_card.ko; cp $(real virtio_pci) $own/vendor_tool.ko; cp $(real virtio_net) $own",
             real.display()
         ));
-    }
 }
 
 #[test]
 fn the_module_index_lists_the_modules_of_kernel_and_root() {
-    let bench = Bench::new();
-    bench.add_real_modules();
+    let operator = with_parts();
+    add_real_modules(&operator);
     // As DKMS leaves a root that has no kernel.
-    bench.shell(&format!("/sbin/depmod -b root {KERNEL}; tar -C root -cf root.tar ."));
+    operator.shell(&format!("/sbin/depmod -b root {KERNEL}; tar -C root -cf root.tar ."));
     for source in ["root", "root.tar"] {
-        done(&bench.build(&[source, "--kernel", "kernel"]));
-        bench.unpack();
-        let files = ["bonding", "vendor_tool", "virtio_net"].map(|module| bench.file_of(module));
+        done(&build(&operator, &format!("{source} --kernel kernel")));
+        unpack(&operator);
+        let files = ["bonding", "vendor_tool", "virtio_net"].map(|module| file_of(&operator, module));
         assert_eq!(files, ["kernel/bonding.ko", "updates/dkms/vendor_tool.ko", "updates/dkms/virtio_net.ko"]);
         let in_stage =
-            bench.shell(&format!("cd seen-stage/lib/modules/{KERNEL}; find * -name '*.ko' | sort"));
+            operator.shell(&format!("cd seen-stage/lib/modules/{KERNEL}; find * -name '*.ko' | sort"));
         assert_eq!(in_stage, "kernel/bonding.ko\nupdates/dkms/vendor_card.ko\nupdates/dkms/virtio_net.ko\n");
     }
 }
 
 #[test]
 fn a_root_with_its_own_kernel_gets_a_new_index_if_it_needs_one() {
-    let bench = Bench::new();
-    bench.add_real_modules();
+    let operator = with_parts();
+    add_real_modules(&operator);
     // First without an index, then with one from before the vendor's modules.
     for prepare in ["true", &format!("/sbin/depmod -b kernel {KERNEL}")] {
-        bench.shell(&format!("{prepare}; cp -r kernel/* root; tar -C root -cf root.tar ."));
-        done(&bench.build(&["root.tar"]));
-        bench.unpack();
-        let files = ["dummy", "vendor_card"].map(|module| bench.file_of(module));
+        operator.shell(&format!("{prepare}; cp -r kernel/* root; tar -C root -cf root.tar ."));
+        done(&build(&operator, "root.tar"));
+        unpack(&operator);
+        let files = ["dummy", "vendor_card"].map(|module| file_of(&operator, module));
         assert_eq!(files, ["kernel/dummy.ko", "updates/dkms/vendor_card.ko"]);
     }
 }
@@ -106,58 +81,61 @@ fn a_root_with_its_own_kernel_gets_a_new_index_if_it_needs_one() {
 /// Debian's depmod does not read gzip, which Alpine uses.
 #[test]
 fn an_index_is_never_replaced_by_one_that_lacks_modules() {
-    let bench = Bench::new();
-    bench.add_real_modules();
-    bench.shell(&format!(
+    let operator = with_parts();
+    add_real_modules(&operator);
+    operator.shell(&format!(
         "/sbin/depmod -b kernel {KERNEL}; cp -r kernel/* root; cd root/lib/modules/{KERNEL}
          gzip kernel/dummy.ko; sed -i 's/dummy.ko/&.gz/' modules.dep"
     ));
-    let output = bench.build(&["root"]);
+    let output = build(&operator, "root");
     done(&output);
-    bench.unpack();
-    let index = bench.shell(&format!("cat seen-root/lib/modules/{KERNEL}/modules.dep"));
+    unpack(&operator);
+    let index = operator.shell(&format!("cat seen-root/lib/modules/{KERNEL}/modules.dep"));
     let is_reported = String::from_utf8_lossy(&output.stderr).contains("depmod cannot read");
     assert!(index.contains("dummy.ko.gz") && index.contains("vendor_card") != is_reported, "{index}");
 }
 
 #[test]
 fn the_first_stage_gets_the_rules_of_the_root() {
-    let bench = Bench::new();
-    write(&bench.path("root/usr/lib/modprobe.d/a.conf"), "options igb a=1\n");
-    write(&bench.path("root/usr/lib/modprobe.d/hidden.conf"), "blacklist hidden\n");
-    write(&bench.path("root/etc/vendor/rules"), "options igb b=2\nblacklist r8169\n");
-    write(&bench.path("root/etc/modprobe.d/c.conf.old"), "blacklist old\n");
-    bench.shell("cd root/etc/modprobe.d; ln -s /etc/vendor/rules b.conf; ln -s /dev/null hidden.conf");
-    bench.shell("tar -C root -cf root.tar .");
+    let operator = with_parts();
+    operator.write("root/usr/lib/modprobe.d/a.conf", "options igb a=1\n");
+    operator.write("root/usr/lib/modprobe.d/hidden.conf", "blacklist hidden\n");
+    operator.write("root/etc/vendor/rules", "options igb b=2\nblacklist r8169\n");
+    operator.write("root/etc/modprobe.d/c.conf.old", "blacklist old\n");
+    operator.shell("cd root/etc/modprobe.d; ln -s /etc/vendor/rules b.conf; ln -s /dev/null hidden.conf");
+    operator.shell("tar -C root -cf root.tar .");
     for source in ["root", "root.tar"] {
-        done(&bench.build(&[source, "--kernel", "kernel"]));
-        bench.unpack();
-        assert_eq!(bench.shell("cat seen-stage/etc/modprobe.d/*"), "options igb a=1 b=2\nblacklist r8169\n");
+        done(&build(&operator, &format!("{source} --kernel kernel")));
+        unpack(&operator);
+        assert_eq!(
+            operator.shell("cat seen-stage/etc/modprobe.d/*"),
+            "options igb a=1 b=2\nblacklist r8169\n"
+        );
     }
 }
 
 #[test]
 fn the_build_names_missing_firmware_and_its_package() {
-    let bench = Bench::new();
-    bench.add_real_modules();
+    let operator = with_parts();
+    add_real_modules(&operator);
     // Both texts have the same length, so the module stays intact.
-    bench.shell(&format!(
+    operator.shell(&format!(
         "rm -r root/lib; cd kernel/lib/modules/{KERNEL}/kernel
          sed -i 's|description=Virtio network driver|firmware=bnx2x/bnx2x-e2-7.13.1.fw|' virtio_net.ko"
     ));
-    let build = |more: &[&str]| {
-        let output = bench.build(&[&["root", "--kernel", "kernel"], more].concat());
+    let build = |more: &str| {
+        let output = build(&operator, &format!("root --kernel kernel {more}"));
         done(&output);
         output
     };
-    let said = String::from_utf8(build(&[]).stderr).unwrap();
+    let said = String::from_utf8(build("").stderr).unwrap();
     let row = ["firmware-bnx2x", "bnx2x/bnx2x-e2-7.13.1.fw"];
     assert!(said.lines().any(|line| line.split_whitespace().eq(row)), "{said}");
     assert!(said.contains("linux-firmware"), "{said}");
-    let shown: serde_json::Value = serde_json::from_slice(&build(&["--json"]).stdout).unwrap();
+    let shown: serde_json::Value = serde_json::from_slice(&build("--json").stdout).unwrap();
     assert_eq!(shown["firmware"]["debian_packages"], serde_json::json!(["firmware-bnx2x"]));
-    write(&bench.path("root/lib/firmware/bnx2x/bnx2x-e2-7.13.1.fw"), "firmware");
-    let said = String::from_utf8(build(&[]).stderr).unwrap();
+    operator.write("root/lib/firmware/bnx2x/bnx2x-e2-7.13.1.fw", "firmware");
+    let said = String::from_utf8(build("").stderr).unwrap();
     assert!(!said.contains("bnx2x-e2"), "{said}");
 }
 
@@ -189,20 +167,18 @@ fn the_recipes_for_real_machines_install_the_firmware_that_the_guide_lists() {
 
 #[test]
 fn the_build_names_passwords_of_repositories_and_drivers_that_were_not_built() {
-    let bench = Bench::new();
-    write(
-        &bench.path("root/etc/apt/sources.list"),
-        &format!("deb https://site:{PASSWORD}@repo.example/ x main\n"),
+    let operator = with_parts();
+    operator
+        .write("root/etc/apt/sources.list", format!("deb https://site:{PASSWORD}@repo.example/ x main\n"));
+    operator.write(
+        "root/etc/apt/auth.conf.d/v.conf",
+        format!("machine repo.example login site password {PASSWORD}\n"),
     );
-    write(
-        &bench.path("root/etc/apt/auth.conf.d/v.conf"),
-        &format!("machine repo.example login site password {PASSWORD}\n"),
-    );
-    bench.shell(&format!(
+    operator.shell(&format!(
         "mkdir -p root/var/lib/dkms; cd root/var/lib/dkms; mkdir -p good/1 late/1; ln -s /usr/src good/1/source
          ln -s /usr/src late/1/source; ln -s 1 good/kernel-{KERNEL}-x86_64; ln -s 1 late/kernel-5.10-x86_64"
     ));
-    let output = bench.build(&["root", "--kernel", "kernel"]);
+    let output = build(&operator, "root --kernel kernel");
     done(&output);
     let said = String::from_utf8(output.stderr).unwrap();
     for expected in ["/etc/apt/sources.list", "/etc/apt/auth.conf.d/v.conf", "cannot load them: late."] {
@@ -217,21 +193,19 @@ fn apt_gets_the_keys_and_passwords_of_a_recipe_and_errors_show_no_password() {
     if !netlab::ready_or_skip().unwrap() {
         return;
     }
-    let bench = Bench::new();
-    package(&bench.path("repo"), "tool", "libc6", &[]);
-    let repository = Repository::publish(bench.0.path());
+    let operator = with_parts();
+    package(&operator.path("repo"), "tool", "libc6", &[]);
+    let repository = Repository::publish(&operator.directory);
     let host = &repository.host;
-    write(
-        &bench.path("auth.conf"),
-        &format!("\u{feff}machine http://{host}\r\nlogin site\r\npassword {PASSWORD}\r\n"),
+    operator.write(
+        "auth.conf",
+        format!("\u{feff}machine http://{host}\r\nlogin site\r\npassword {PASSWORD}\r\n"),
     );
     let build = |key: &str, login: &str, more: &str| {
         let mirror = format!("deb [signed-by={key}] http://{login}{host}/ /");
-        write(
-            &bench.path("a.toml"),
-            &format!("suite = 'bookworm'\ndate = 2020-01-01\nmirror = '{mirror}'\n{more}"),
-        );
-        let said = refused(&bench.build(&["a.toml"]));
+        operator
+            .write("a.toml", format!("suite = 'bookworm'\ndate = 2020-01-01\nmirror = '{mirror}'\n{more}"));
+        let said = refused(&build(&operator, "a.toml"));
         assert!(!said.contains(PASSWORD) && !said.contains("move-keys"), "{said}");
         (repository.was_trusted(), said)
     };
@@ -247,5 +221,5 @@ fn apt_gets_the_keys_and_passwords_of_a_recipe_and_errors_show_no_password() {
     assert!(!trusted && said.contains("[signed-by=FILE]"), "{said}");
     let (trusted, said) = build("vendor.gpg", &format!("other:{PASSWORD}@"), "");
     assert!(!trusted && said.contains("check the user name and password"), "{said}");
-    assert_eq!(fs::read_dir(bench.path("fabric/store/builds")).unwrap().count(), 0);
+    assert_eq!(leftovers(&operator), 0);
 }

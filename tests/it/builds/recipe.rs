@@ -5,12 +5,13 @@ mod complete;
 mod own_apt;
 
 use std::fs;
-use std::path::PathBuf;
-use std::process::{Command, Output};
 
-use crate::repository::manual::block_with;
+use insta::assert_snapshot;
 use testkit::operator::{Operator, PARTS};
-use testkit::this_program;
+use testkit::parts::{has, json_of};
+
+use super::{leftovers, listing};
+use crate::repository::manual::block_with;
 
 /// A small system that uses all fields.
 const RECIPE: &str = r#"
@@ -46,69 +47,24 @@ source = "tool"
 mode = "0755"
 "#;
 
-struct Bench {
-    dir: tempfile::TempDir,
+const BUILD: &str = "image build --fast small.toml --modules virtio --no-shell --program /bin/busybox --loader snponly.efi=loader";
+
+/// Returns an operator who has this `recipe`, and the files that [`RECIPE`] and [`BUILD`] name.
+fn with_recipe(recipe: &str) -> Operator {
+    let operator = Operator::with_fabric("");
+    operator.write("small.toml", recipe);
+    operator.write("tool", "#!/bin/sh\n");
+    operator.write("loader", "loader");
+    operator
 }
 
-impl Bench {
-    fn new(recipe: &str) -> Self {
-        let bench = Self { dir: tempfile::tempdir().unwrap() };
-        fs::write(bench.path("small.toml"), recipe).unwrap();
-        fs::write(bench.path("tool"), "#!/bin/sh\n").unwrap();
-        fs::write(bench.path("loader"), "loader").unwrap();
-        let init = Command::new(this_program())
-            .args(["init", "--fabric"])
-            .arg(bench.path("fabric"))
-            .output()
-            .unwrap();
-        assert!(init.status.success(), "{init:?}");
-        bench
-    }
-
-    /// Returns a bench with [`RECIPE`], and an earlier version in which its user has another id.
-    fn after_first_version() -> Self {
-        let bench = Self::new(RECIPE);
-        let operator = Operator::new(this_program(), bench.path("")).unwrap();
-        operator.make_parts().unwrap();
-        fs::create_dir_all(bench.path("root/etc")).unwrap();
-        fs::write(bench.path("root/etc/passwd"), "worker:x:1234:1234::/home/worker:/bin/sh\n").unwrap();
-        let output = operator.run(&format!("image build {PARTS} --name small --version 0 --fabric fabric"));
-        assert!(output.status.success(), "{output:?}");
-        bench
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    fn build(&self, more: &[&str]) -> Output {
-        let mut command = Command::new(this_program());
-        command.args(["image", "build", "--fast"]).arg(self.path("small.toml")).args(more);
-        command.args([
-            "--json",
-            "--modules",
-            "virtio",
-            "--no-shell",
-            "--program",
-            "/bin/busybox",
-            "--fabric",
-        ]);
-        command.arg(self.path("fabric"));
-        command.arg("--loader").arg(format!("snponly.efi={}", self.path("loader").display()));
-        command.output().unwrap()
-    }
-
-    /// Lists the root of the image in `output` with unsquashfs.
-    fn root(&self, output: &Output, how: &[&str]) -> String {
-        let built: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-        let store = self.path("fabric/store");
-        let store =
-            fabric::store::Store::open_reader(&store, fabric::store::StoreOptions::default()).unwrap();
-        let blob = built["release"]["root"]["blob"].as_str().unwrap().parse().unwrap();
-        let path = store.blob(&blob).unwrap().path();
-        let listed = Command::new("unsquashfs").args(how).arg(path).output().unwrap();
-        String::from_utf8_lossy(&listed.stdout).into_owned()
-    }
+/// Returns an operator with [`RECIPE`], and an earlier version in which its user has another id.
+fn after_first_version() -> Operator {
+    let operator = with_recipe(RECIPE);
+    operator.make_parts().unwrap();
+    operator.write("root/etc/passwd", "worker:x:1234:1234::/home/worker:/bin/sh\n");
+    operator.done(&format!("image build {PARTS} --name small --version 0")).unwrap();
+    operator
 }
 
 #[test]
@@ -117,18 +73,17 @@ fn a_recipe_is_built() {
     if !netlab::ready_or_skip().unwrap() {
         return;
     }
-    let bench = Bench::after_first_version();
-    let output = bench.build(&["--version", "1"]);
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{errors}");
-    for step in ["fetching packages", "installing packages", "placing files", "packing the root"] {
-        assert!(errors.contains(step), "{errors}");
-    }
-    let built: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let operator = after_first_version();
+    let output = operator.run(&format!("{BUILD} --version 1 --json"));
+    let built = json_of(&output);
+    has(
+        &String::from_utf8_lossy(&output.stderr),
+        &["fetching packages", "installing packages", "placing files", "packing the root"],
+    );
     assert_eq!((&built["release"]["name"], &built["release"]["version"]), (&"small".into(), &"1".into()));
     let kernel = built["release"]["kernel_version"].as_str().unwrap();
     assert!(kernel.contains("cloud"), "{kernel}");
-    let listing = bench.root(&output, &["-lln"]);
+    let listing = listing(&operator, &built);
     let line = |name: &str| listing.lines().find(|line| line.ends_with(name)).unwrap_or_default();
     assert!(line("squashfs-root/usr/local/bin/tool").starts_with("-rwsr-x--- 5/2000"), "{listing}");
     assert!(line("squashfs-root/etc/bootfabric/health.d/10-tool").starts_with("-rwxr-xr-x"), "{listing}");
@@ -140,7 +95,7 @@ fn a_recipe_is_built() {
         assert!(!listing.contains(gone), "{gone}");
     }
     assert!(line("squashfs-root/srv/seen").contains(" 14 "), "wrong size of /srv/seen: {listing}");
-    assert_eq!(fs::read_dir(bench.path("fabric/store/builds")).unwrap().count(), 0);
+    assert_eq!(leftovers(&operator), 0);
 }
 
 #[test]
@@ -149,16 +104,12 @@ fn a_real_debian_is_the_same_with_and_without_the_cache() {
     if !netlab::ready_or_skip().unwrap() {
         return;
     }
-    let bench = Bench::after_first_version();
-    let build = |more: &[&str]| {
-        let output = bench.build(more);
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()
-    };
-    let built = build(&["--version=1"]);
-    fs::write(bench.path("tool"), "#!/bin/sh\nexit 0\n").unwrap();
-    let reused = build(&["--version=2"]);
-    let fresh = build(&["--version=3", "--no-cache"]);
+    let operator = after_first_version();
+    let build = |more: &str| operator.done_json(&format!("{BUILD} {more}")).unwrap();
+    let built = build("--version=1");
+    operator.write("tool", "#!/bin/sh\nexit 0\n");
+    let reused = build("--version=2");
+    let fresh = build("--version=3 --no-cache");
     assert_eq!(
         [&built, &reused, &fresh].map(|it| it["reused_system"].as_bool().unwrap()),
         [false, true, false]
@@ -172,26 +123,24 @@ fn a_real_debian_is_the_same_with_and_without_the_cache() {
 
 #[test]
 fn mistakes_are_reported_before_anything_is_fetched() {
-    let refused = |recipe: &str, more: &[&str]| {
-        let bench = Bench::new(recipe);
-        let output = bench.build(more);
-        assert_eq!(output.status.code(), Some(1), "{output:?}");
-        let left = fs::read_dir(bench.path("fabric/store/builds")).map_or(0, Iterator::count);
+    let refused = |recipe: &str| {
+        let operator = with_recipe(recipe);
+        let errors = operator.refused(BUILD).unwrap();
+        let left = fs::read_dir(operator.path("home/store/builds")).map_or(0, Iterator::count);
         assert_eq!(left, 0);
-        let errors = String::from_utf8(output.stderr).unwrap();
         assert!(!errors.contains("fetching"), "{errors}");
         errors
     };
-    let unknown = refused("suite = 'bookworm'\npakages = []", &[]);
-    assert!(unknown.contains("small.toml has errors:\n  line 2: unknown field `pakages`"), "{unknown}");
-    let unnamed = refused("suite = 'bookworm'", &[]);
-    assert!(unnamed.contains("--name"), "{unnamed}");
-    let name = refused("suite = 'bookworm'\nname = 'NO!'\nversion = '1'", &[]);
-    assert!(name.contains("name"), "{name}");
+    let recipes = [
+        "suite = 'bookworm'\npakages = []",
+        "suite = 'bookworm'",
+        "suite = 'bookworm'\nname = 'NO!'\nversion = '1'",
+    ];
+    assert_snapshot!(recipes.map(refused).concat());
     for page in ["README.md", "docs/guide/first-boot.md"] {
         let recipe = block_with(page, "suite = ");
         let line = 1 + recipe.lines().position(|line| line.contains("AAAA…")).unwrap();
-        let key = refused(&recipe, &[]);
+        let key = refused(&recipe);
         assert!(key.contains(&format!("line {line}: `/root/.ssh/authorized_keys`")), "{key}");
         assert!(key.contains("is a placeholder") && key.contains(".pub file"), "{key}");
     }
@@ -204,12 +153,10 @@ fn errors_of_mmdebstrap_are_reported() {
     }
     let empty = tempfile::tempdir().unwrap();
     let mirror = empty.path().display();
-    let bench =
-        Bench::new(&format!("suite = 'nosuite'\nmirror = 'copy://{mirror}'\nname = 'x'\nversion = '1'\n"));
-    let output = bench.build(&[]);
-    let errors = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(1));
+    let operator =
+        with_recipe(&format!("suite = 'nosuite'\nmirror = 'copy://{mirror}'\nname = 'x'\nversion = '1'\n"));
+    let errors = operator.refused(BUILD).unwrap();
     assert!(errors.contains("`mmdebstrap` failed") && errors.contains("nosuite"), "{errors}");
     assert!(!errors.contains("set -eu"), "{errors}");
-    assert_eq!(fs::read_dir(bench.path("fabric/store/builds")).unwrap().count(), 0);
+    assert_eq!(leftovers(&operator), 0);
 }

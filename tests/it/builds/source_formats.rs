@@ -2,11 +2,10 @@
 
 use std::process::Command;
 
+use insta::assert_snapshot;
 use serde_json::Value;
-
-use crate::network::configuration::operator::has;
 use testkit::operator::Operator;
-use testkit::parts::{KERNEL, done, refused, run};
+use testkit::parts::{KERNEL, has, run};
 use testkit::small_disk::small_disk;
 use testkit::this_program;
 
@@ -14,13 +13,11 @@ pub(crate) const OPTIONS: &str = "--name x --modules virtio_net --program init -
     --loader undionly.kpxe=loader --loader snponly.efi=loader";
 
 /// Returns an operator whose directory has a `root`, a `kernel` of the version `$V`, and what `script` makes.
-pub(crate) fn operator(script: &str) -> anyhow::Result<(tempfile::TempDir, Operator)> {
-    let directory = tempfile::tempdir()?;
-    let operator = Operator::new(this_program(), directory.path().to_owned())?;
-    operator.done("init")?;
+pub(crate) fn operator(script: &str) -> anyhow::Result<Operator> {
+    let operator = Operator::with_fabric("");
     operator.make_parts()?;
-    run(Command::new("sh").args(["-ec", script]).env("V", KERNEL).current_dir(&directory));
-    Ok((directory, operator))
+    operator.shell(&format!("V={KERNEL}; {script}"));
+    Ok(operator)
 }
 
 fn build(operator: &Operator, source: &str) -> anyhow::Result<Value> {
@@ -31,14 +28,12 @@ fn build(operator: &Operator, source: &str) -> anyhow::Result<Value> {
 pub(crate) fn listing(operator: &Operator) -> anyhow::Result<String> {
     let _ = std::fs::remove_file(operator.path("root.squashfs"));
     operator.done("image export x --blob root -o root.squashfs")?;
-    Ok(String::from_utf8(
-        run(Command::new("unsquashfs").arg("-ll").arg(operator.path("root.squashfs"))).stdout,
-    )?)
+    Ok(operator.shell("unsquashfs -ll root.squashfs"))
 }
 
 #[test]
 fn a_bootc_root_gives_its_kernel_and_secrets_through_hard_links_and_gets_its_homes() -> anyhow::Result<()> {
-    let (_directory, operator) = operator(
+    let operator = operator(
         r"cd root; mkdir -p usr etc/systemd/system sysroot/ostree/repo/objects; mkdir -m 750 etc/site
         cp -a ../kernel/lib usr; cp ../kernel/boot/vmlinuz-$V usr/lib/modules/$V/vmlinuz; echo token: 1 >etc/site/login
         cp -al usr etc sbin sysroot/ostree/repo/objects; ln -s /dev/null etc/systemd/system/getty.target
@@ -78,7 +73,7 @@ fn each_source_keeps_the_health_checks_and_loses_the_state_of_a_machine() -> any
     let put = format!(
         "for file in {files}; do busybox mkdir -p ${{file%/*}}; : >$file; busybox chmod 755 $file; done"
     );
-    let (_directory, operator) = operator(&format!(
+    let operator = operator(&format!(
         "mkdir root/bin root/etc; cp /bin/busybox root/bin; cp -a root plain; (cd root; {put})
         tar -C root -cf root.tar .
         umoci init --layout layout; umoci new --image layout:x; umoci insert --image layout:x root /"
@@ -100,10 +95,10 @@ fn each_source_keeps_the_health_checks_and_loses_the_state_of_a_machine() -> any
         check(source)?;
     }
     build(&operator, "plain --kernel kernel")?;
-    done(&operator.run(&format!("image shell x -- busybox sh -ec '{put}'")));
+    operator.done(&format!("image shell x -- busybox sh -ec '{put}'"))?;
     check("image shell")?;
     // A change of nothing but a check makes a version too.
-    done(&operator.run(&format!("image shell x -- busybox rm {}", KEPT[0])));
+    operator.done(&format!("image shell x -- busybox rm {}", KEPT[0]))?;
     assert!(!listing(&operator)?.contains(KEPT[0]));
     Ok(())
 }
@@ -113,7 +108,7 @@ fn a_shell_cannot_change_the_name_servers_of_its_computer() -> anyhow::Result<()
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
-    let (_directory, operator) =
+    let operator =
         operator("mkdir etc root/bin root/etc; cp /bin/busybox root/bin; echo '# ours' >etc/resolv.conf")?;
     build(&operator, "root --kernel kernel")?;
     let mut shell = Command::new("unshare");
@@ -121,24 +116,18 @@ fn a_shell_cannot_change_the_name_servers_of_its_computer() -> anyhow::Result<()
     shell.args(["image", "shell", "x", "--fabric", "home", "--state", "state", "--", "busybox", "sh", "-ec"]);
     shell.arg("busybox cat /etc/resolv.conf; echo '# theirs' >/etc/resolv.conf");
     let output = shell.current_dir(&operator.directory).output()?;
-    assert_eq!(std::fs::read_to_string(operator.path("etc/resolv.conf"))?, "# ours\n");
+    assert_eq!(operator.read("etc/resolv.conf"), "# ours\n");
     assert!(!output.status.success() && output.stdout == b"# ours\n", "{output:?}");
     Ok(())
 }
 
 #[test]
 fn a_tar_that_is_cut_between_members_or_continues_behind_its_end_is_refused() -> anyhow::Result<()> {
-    let (_directory, operator) = operator(
+    let operator = operator(
         "tar -C root -cf root.tar sbin/init; head -c 1024 root.tar >cut.tar; cat root.tar root.tar >twice.tar",
     )?;
-    for (source, why) in [("cut.tar", "cut off after `sbin/init`"), ("twice.tar", "tar --concatenate")] {
-        has(
-            &testkit::parts::refused(
-                &operator.run(&format!("image build {source} --kernel kernel {OPTIONS}")),
-            ),
-            &[why],
-        );
-    }
+    let error = |source| operator.refused(&format!("image build {source} --kernel kernel {OPTIONS}"));
+    assert_snapshot!(error("cut.tar")? + &error("twice.tar")?);
     assert_eq!(operator.json("image ls")?, Value::Array(Vec::new()));
     Ok(())
 }
@@ -148,7 +137,7 @@ fn what_a_root_cannot_hold_is_named_and_widens_no_access() -> anyhow::Result<()>
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
-    let (_directory, operator) = operator("mv root plain")?;
+    let operator = operator("mv root plain")?;
     // The temporary directory may lie on an overlay, which refuses to hold the marks of another one.
     let _disk = small_disk(&operator.path("root"), "16m");
     // The list is that of `setfacl -m u:33:rw` on a file with mode 0600.
@@ -157,7 +146,7 @@ fn what_a_root_cannot_hold_is_named_and_widens_no_access() -> anyhow::Result<()>
 os.setxattr("var/layer/replaced", "trusted.overlay.opaque", b"y")
 os.setxattr("key", "system.posix_acl_access", struct.pack("<I" + "HHi" * 5, 2, 1,6,-1, 2,6,33, 4,0,-1, 16,6,-1, 32,0,-1))'
         tar --acls -cf ../acls.tar .; tar --xattrs -cf ../xattrs.tar ."#;
-    run(Command::new("sh").args(["-ec", script]).current_dir(&operator.directory));
+    operator.shell(script);
     for source in ["acls.tar", "xattrs.tar", "root"] {
         let notes = build(&operator, &format!("{source} --kernel kernel"))?["notes"].to_string();
         has(
@@ -172,21 +161,9 @@ os.setxattr("key", "system.posix_acl_access", struct.pack("<I" + "HHi" * 5, 2, 1
             "{listing}"
         );
     }
-    let mut shell = Command::new("sh");
-    shell.args([
-        "-c",
-        r#"umask 077; exec "$@""#,
-        "sh",
-        this_program(),
-        "image",
-        "shell",
-        "x",
-        "--fabric",
-        "home",
-        "--json",
-    ]);
-    let saved = run(shell.args(["--", "busybox", "touch", "/new"]).current_dir(&operator.directory));
-    has(&String::from_utf8(saved.stdout)?, &["/var/layer/removed", "belongs to user 1000"]);
+    let saved =
+        operator.shell(&format!("umask 077; {} image shell x --json -- busybox touch /new", this_program()));
+    has(&saved, &["/var/layer/removed", "belongs to user 1000"]);
     assert!(
         listing(&operator)?.lines().any(|line| line.starts_with("-rw-r--r-- ") && line.ends_with("/new"))
     );
@@ -195,7 +172,7 @@ os.setxattr("key", "system.posix_acl_access", struct.pack("<I" + "HHi" * 5, 2, 1
 
 #[test]
 fn holes_are_no_memory_and_pzstd_is_zstd() -> anyhow::Result<()> {
-    let (_directory, operator) = operator(
+    let operator = operator(
         "mkdir -p root/var/log; truncate -s 1200G root/var/log/lastlog; truncate -s 64M root/holes
         tar --sparse -C root -cf - . | pzstd -q >root.tar.zst",
     )?;
@@ -211,7 +188,7 @@ fn holes_are_no_memory_and_pzstd_is_zstd() -> anyhow::Result<()> {
 
 #[test]
 fn a_kernel_may_come_in_several_packages_and_under_other_names() -> anyhow::Result<()> {
-    let (_directory, operator) = operator(
+    let operator = operator(
         r#"mkdir -p packages image binary/lib/modules/$V modules; cp -a kernel/lib modules
         cp kernel/boot/vmlinuz-$V binary/lib/modules/$V/vmlinuz
         for name in image binary modules; do
@@ -228,14 +205,16 @@ fn a_kernel_may_come_in_several_packages_and_under_other_names() -> anyhow::Resu
             KERNEL
         );
     }
-    for (kernel, words) in [
-        ("packages/image.deb", "give each of these with --kernel"),
-        ("packages/binary.deb", "give each of these with --kernel"),
-        ("packages/binary.deb --kernel own", "`own` is no Debian package"),
-        ("kernel --arch amd64/v2", "only container images have variants"),
+    let mut shown = String::new();
+    for kernel in [
+        "packages/image.deb",
+        "packages/binary.deb",
+        "packages/binary.deb --kernel own",
+        "kernel --arch amd64/v2",
     ] {
-        has(&refused(&operator.run(&format!("image build root --kernel {kernel} {OPTIONS}"))), &[words]);
+        shown += &operator.refused(&format!("image build root --kernel {kernel} {OPTIONS}"))?;
     }
+    assert_snapshot!(shown);
     Ok(())
 }
 

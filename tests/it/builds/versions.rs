@@ -2,15 +2,13 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use serde_json::{Value, json};
+use serde_json::json;
+use testkit::operator::Operator;
+use testkit::parts::{KERNEL, done, has, json_of, refused};
 
 use crate::builds::source_formats::{OPTIONS, listing, operator};
-use crate::network::configuration::operator::has;
-use testkit::operator::Operator;
-use testkit::parts::{KERNEL, done, refused, run};
-use testkit::this_program;
 
 const WITH_SHELL: &str = "mkdir root/bin root/etc; cp /bin/busybox root/bin";
 /// The options that no version passes on.
@@ -24,13 +22,13 @@ fn printed(operator: &Operator, words: &str) -> String {
 
 #[test]
 fn the_next_version_keeps_the_options_of_the_last_until_they_are_dropped() -> anyhow::Result<()> {
-    let (_directory, operator) = operator(
+    let operator = operator(
         "mkdir -p firmware/intel-ucode; echo own >firmware/intel-ucode/06-8f-08; echo kernel/ext4.ko >>kernel/lib/modules/$V/modules.builtin",
     )?;
     let options = "--cmdline 'console=ttyS1 iommu=pt' --disk --root-mode tmpfs --modules virtio_net --no-shell \
                    --no-root-modules --firmware firmware --tool /bin/busybox --loader ipxe.efi=loader";
     let first = operator.json(&format!("image build root {ALWAYS} {options}"))?;
-    run(Command::new("rm").args(["-r", "firmware", "loader"]).current_dir(&operator.directory));
+    operator.shell("rm -r firmware loader");
 
     let said = printed(&operator, &format!("image build root {ALWAYS}"));
     has(
@@ -42,9 +40,8 @@ fn the_next_version_keeps_the_options_of_the_last_until_they_are_dropped() -> an
         assert_eq!(third["release"][part], first["release"][part], "{part}");
     }
 
-    fs::create_dir_all(operator.path("root/lib/firmware/intel-ucode"))?;
     for name in ["06-8f-08", "06-cf-02"] {
-        fs::write(operator.path("root/lib/firmware/intel-ucode").join(name), format!("the root's {name}"))?;
+        operator.write(&format!("root/lib/firmware/intel-ucode/{name}"), format!("the root's {name}"));
     }
     operator.done(&format!("image build root {ALWAYS}"))?;
     operator.done("image export x --blob first-stage -o first-stage")?;
@@ -67,12 +64,12 @@ fn the_next_version_keeps_the_options_of_the_last_until_they_are_dropped() -> an
 
 #[test]
 fn a_build_repeats_no_warning_of_the_last_version_unless_asked() -> anyhow::Result<()> {
-    let (_directory, operator) = operator("mkdir root/tmp; echo x >root/tmp/old")?;
+    let operator = operator("mkdir root/tmp; echo x >root/tmp/old")?;
     let build =
         |more: &str| printed(&operator, &format!("image build root --kernel kernel {OPTIONS} {more}"));
     has(&build(""), &["/tmp/old"]);
-    fs::create_dir(operator.path("root/run"))?;
-    fs::write(operator.path("root/run/new"), "x")?;
+
+    operator.write("root/run/new", "x");
     let second = build("");
     assert!(second.contains("/run/new") && !second.contains("/tmp/old") && second.contains("-v"), "{second}");
     has(&build("-v"), &["/run/new", "/tmp/old", "index of the modules"]);
@@ -95,7 +92,7 @@ fn a_change_in_a_shell_gives_the_first_stage_and_the_notes_of_the_same_change_in
         ("cp -a kernel/lib root", "--kernel kernel"),
         ("", "--kernel kernel --no-root-modules"),
     ] {
-        let (_directory, operator) = operator(&format!("{WITH_SHELL}; {setup}"))?;
+        let operator = operator(&format!("{WITH_SHELL}; {setup}"))?;
         let build =
             format!("image build root {} {kernel}", OPTIONS.replace("--no-firmware", "--tool /bin/busybox"));
         let first = operator.json(&build)?;
@@ -105,10 +102,8 @@ fn a_change_in_a_shell_gives_the_first_stage_and_the_notes_of_the_same_change_in
         } else {
             change.split("; cd lib").next().unwrap_or_default()
         };
-        let saved = operator.run(&format!("image shell x --json -- busybox sh -ec '{change}'"));
-        done(&saved);
-        let by_shell: Value = serde_json::from_slice(&saved.stdout)?;
-        run(Command::new("sh").args(["-ec", change]).current_dir(operator.path("root")));
+        let by_shell = json_of(&operator.run(&format!("image shell x --json -- busybox sh -ec '{change}'")));
+        operator.shell(&format!("cd root; {change}"));
         let by_build = operator.json(&build)?;
 
         assert_ne!(by_shell["release"]["first_stage"], first["release"]["first_stage"], "{kernel}");
@@ -128,11 +123,10 @@ fn a_shell_does_not_hide_a_colleagues_version_and_keeps_its_own_work() -> anyhow
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
-    let (_directory, operator) = operator(WITH_SHELL)?;
+    let operator = operator(WITH_SHELL)?;
     operator.done(&format!("image build root --kernel kernel {OPTIONS}"))?;
-    let mut slow = Command::new(this_program());
-    slow.args("image shell x --fabric home --state state --version slow -- busybox sh -ec".split(' '));
-    slow.arg("echo >/etc/slow; echo ready; read line").current_dir(&operator.directory);
+    let mut slow = operator
+        .command("image shell x --version slow -- busybox sh -ec 'echo >/etc/slow; echo ready; read line'");
     let mut slow = slow.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     slow.stdout.as_mut().unwrap().read_exact(&mut [0; 6])?;
     let quick = operator.run("image shell x --version quick -- busybox touch /etc/quick");
@@ -143,9 +137,7 @@ fn a_shell_does_not_hide_a_colleagues_version_and_keeps_its_own_work() -> anyhow
     assert!(listing(&operator)?.contains("etc/quick"));
 
     let again = message.rsplit("bootfabric ").next().unwrap_or_default().trim();
-    let saved = operator.run(&format!("{again} -- busybox true"));
-    done(&saved);
-    has(&String::from_utf8_lossy(&saved.stderr), &["Warning: x@quick has appeared"]);
+    has(&operator.done(&format!("{again} -- busybox true"))?, &["Warning: x@quick has appeared"]);
     assert!(listing(&operator)?.contains("etc/slow"));
     Ok(())
 }
@@ -155,7 +147,7 @@ fn the_difference_names_the_packages_of_dpkg_and_of_the_images_own_rpm() -> anyh
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
-    let (_directory, operator) = operator(
+    let operator = operator(
         r#"for version in 1 2; do
             cp -a root deb$version; mkdir -p deb$version/var/lib/dpkg
             printf 'Package: ssl\nStatus: install ok installed\nVersion: %s\n' $version >deb$version/var/lib/dpkg/status

@@ -1,8 +1,6 @@
-//! `power`, `console`, `bmc` and `config name --bmc`, against mocks and `ipmi_sim` on loopback. `vm::power` boots machines.
+//! `power`, `console`, `bmc` and `config name --bmc`, against mocks on loopback. `vm::power` boots machines.
 
-mod boot_once;
-mod ipmi;
-mod mock;
+pub(crate) mod mock;
 mod reset;
 mod slurm;
 mod vendors;
@@ -15,62 +13,61 @@ use std::process::{Output, Stdio};
 
 use operator::marks::{self, Kind};
 use serde_json::{Value, json};
+use testkit::operator::Operator;
+use testkit::parts::{failed, has, succeeded};
 
-use crate::network::configuration::operator::{Operator, failed, has, succeeded};
 use mock::{Mock, PASSWORD, Tls, Vendor};
-use testkit::this_program;
 
 /// Long enough for any BMC that answers, on a busy computer.
-const PATIENT: &str = "--timeout=120";
+pub(crate) const PATIENT: &str = "--timeout=120";
 
 /// Gives the machines `n1`, `n2` and so on the BMCs at these `ports` of loopback.
-fn configure(operator: &Operator, ports: impl IntoIterator<Item = u16>, more: &str) {
+pub(crate) fn configure(operator: &Operator, ports: impl IntoIterator<Item = u16>, more: &str) {
     let node = |(number, port)| {
         format!("node.n{number}.bmc.address = '127.0.0.1'\nnode.n{number}.bmc.port = {port}\n")
     };
     let nodes: String = (1..).zip(ports).map(node).collect();
     operator.write("cluster.toml", format!("all.bmc.user = 'admin'\n{nodes}{more}"));
-    operator.done(&["config", "set", "--yes", "cluster.toml"]);
+    operator.done("config set --yes cluster.toml").unwrap();
 }
 
-fn store(operator: &Operator, range: &str, password: &str) {
-    let mut command = operator.command(this_program());
-    command.args(["bmc", "password", range]).stdin(Stdio::piped()).stdout(Stdio::piped());
+pub(crate) fn store(operator: &Operator, range: &str, password: &str) {
+    let mut command = operator.command(&format!("bmc password {range}"));
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.spawn().unwrap();
     write!(child.stdin.take().unwrap(), "{password}\r\n").unwrap();
-    succeeded(child.wait_with_output().unwrap());
+    succeeded(&child.wait_with_output().unwrap());
 }
 
 /// Returns the standard output of a command that fails for some machines.
-fn partly(output: Output) -> String {
+pub(crate) fn partly(output: Output) -> String {
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-    has(&failed(output), &["machines failed"]);
+    has(&failed(&output), &["machines failed"]);
     printed
 }
 
 #[test]
 fn the_machines_of_all_vendors_are_cycled_into_a_network_boot() {
-    let operator = Operator::new();
+    let operator = Operator::with_fabric("");
     let (key, _) = mock::key(&operator, Tls::Usual);
     let vendors = [Vendor::Plain, Vendor::Hpe, Vendor::Ami, Vendor::Dell, Vendor::Blades];
     let mocks = vendors.map(|vendor| Mock::start(vendor, &key, vendor != Vendor::Plain));
     let more = "node.n5.bmc.system = 'own'\ngroup.g = {}\nnode.'n[3-5]'.group = 'g'\n";
     configure(&operator, mocks.iter().map(|mock| mock.port), more);
     store(&operator, "all", PASSWORD);
-    assert_eq!(operator.done(&["power", "status", "all", PATIENT]), "n1: off\nn[2-5]: on\n");
+    assert_eq!(operator.printed(&format!("power status all {PATIENT}")).unwrap(), "n1: off\nn[2-5]: on\n");
 
     for action in ["off", "cycle"] {
-        has(&operator.refused(&["power", action, "all"]), &["5 machines: n[1-5]", "--yes"]);
+        has(&operator.refused(&format!("power {action} all")).unwrap(), &["5 machines: n[1-5]", "--yes"]);
     }
-    has(&operator.refused(&["power", "off", "n[5-6]"]), &["no machine or group `n6`"]);
-    let cycled = operator.done(&["power", "cycle", "n[1-2]", "@g", "--network-boot", "--yes", PATIENT]);
+    has(&operator.refused("power off n[5-6]").unwrap(), &["no machine or group `n6`"]);
+    let cycled = operator.printed(&format!("power cycle n[1-2] @g --network-boot --yes {PATIENT}")).unwrap();
     assert_eq!(cycled, "n[2-5]: switched off and on\nn1: switched on\n");
-    let off: Value =
-        serde_json::from_str(&operator.done(&["power", "off", "n1", "--json", PATIENT])).unwrap();
+    let off = operator.done_json(&format!("power off n1 {PATIENT}")).unwrap();
     let n1 = json!({ "name": "n1", "bmc": "127.0.0.1", "before": "on", "power": "off", "error": null });
     assert_eq!(off, json!({ "machines": [n1] }));
     assert_eq!(mocks[0].state().did, ["on:pxe", "off"]);
-    let home = bootfabric::home::Home::at(Some(&operator.path("fabric"))).unwrap();
+    let home = bootfabric::home::Home::at(Some(&operator.path("home"))).unwrap();
     let fabric = bootfabric::publish::Fabric::of(home.store().unwrap(), home.trust_root().unwrap()).unwrap();
     assert_eq!(["n1", "n2"].map(|name| marks::kind(&fabric.heads, name)), [Some(Kind::Off), Some(Kind::On)]);
     for mock in &mocks[1..] {
@@ -80,7 +77,7 @@ fn the_machines_of_all_vendors_are_cycled_into_a_network_boot() {
 
 #[test]
 fn each_fault_is_named_and_the_other_machines_are_served() {
-    let operator = Operator::new();
+    let operator = Operator::with_fabric("");
     let (key, _) = mock::key(&operator, Tls::Usual);
     let vendors = [Vendor::Plain, Vendor::Plain, Vendor::Blades, Vendor::Talkative, Vendor::Plain];
     let mocks = vendors.map(|vendor| Mock::start(vendor, &key, false));
@@ -93,7 +90,7 @@ fn each_fault_is_named_and_the_other_machines_are_served() {
     );
     store(&operator, "n[1,3-4]", PASSWORD);
     store(&operator, "n2,n6", "wrong");
-    let printed = partly(operator.run(&["power", "on", "all", PATIENT]));
+    let printed = partly(operator.run(&format!("power on all {PATIENT}")));
     has(
         &printed,
         &[
@@ -106,33 +103,33 @@ fn each_fault_is_named_and_the_other_machines_are_served() {
         ],
     );
     assert_eq!(mocks[1].state().wrong, 1);
-    has(&operator.refused(&["console", "n6"]), &["shares its BMC"]);
+    has(&operator.refused("console n6").unwrap(), &["shares its BMC"]);
 }
 
 #[test]
 fn a_machine_in_repair_fails_only_a_command_that_means_no_other() {
-    let operator = Operator::new();
+    let operator = Operator::with_fabric("");
     let (key, _) = mock::key(&operator, Tls::Usual);
     let mock = Mock::start(Vendor::Plain, &key, false);
     configure(&operator, [mock.port], "node.n2.mac = '52:54:00:00:00:02'\n");
     store(&operator, "n1", PASSWORD);
-    partly(operator.run(&["power", "status", "all", PATIENT]));
-    operator.done(&["mark", "repair", "n2"]);
+    partly(operator.run(&format!("power status all {PATIENT}")));
+    operator.done("mark repair n2").unwrap();
     for action in ["status", "on", "off"] {
-        has(&operator.done(&["power", action, "all", PATIENT]), &["n2: FAILED: no BMC"]);
+        has(&operator.printed(&format!("power {action} all {PATIENT}")).unwrap(), &["n2: FAILED: no BMC"]);
     }
-    operator.done(&["bmc", "trust", "all", PATIENT]);
-    partly(operator.run(&["power", "on", "n2", PATIENT]));
+    operator.done(&format!("bmc trust all {PATIENT}")).unwrap();
+    partly(operator.run(&format!("power on n2 {PATIENT}")));
 }
 
 #[test]
 fn silent_bmcs_and_old_tls_get_their_own_advice() {
-    let operator = Operator::new();
+    let operator = Operator::with_fabric("");
     // The first two accept connections, and say nothing.
     let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     configure(&operator, listeners.iter().map(|it| it.local_addr().unwrap().port()), "");
     store(&operator, "all", PASSWORD);
-    let output = operator.run(&["power", "status", "n[1-2]", "--timeout=1", "--json"]);
+    let output = operator.run("power status n[1-2] --timeout=1 --json");
     has(&String::from_utf8_lossy(&output.stderr), &["2 BMCs timed out", "lower --limit"]);
     let printed: Value = serde_json::from_str(&partly(output)).unwrap();
     assert_eq!(printed["machines"][0]["error"]["kind"], "no-answer", "{printed}");
@@ -145,7 +142,7 @@ fn silent_bmcs_and_old_tls_get_their_own_advice() {
             let _ = std::io::copy(&mut stream, &mut std::io::sink());
         }
     });
-    let printed = partly(operator.run(&["power", "status", "n3", PATIENT]));
+    let printed = partly(operator.run(&format!("power status n3 {PATIENT}")));
     has(&printed, &["the TLS handshake failed (curl: (35) ", "bmc.protocol = \"ipmi\""]);
 }
 
@@ -157,22 +154,22 @@ fn only_a_pinned_key_gets_the_password() {
 }
 
 fn check_pinning(kind: Tls) {
-    let operator = Operator::new();
+    let operator = Operator::with_fabric("");
     let (old, old_print) = mock::key(&operator, kind);
     fs::rename(operator.path("certificate"), operator.path("old")).unwrap();
     let (new, new_print) = mock::key(&operator, kind);
     let mock = Mock::start(Vendor::Plain, &old, true);
     configure(&operator, [mock.port], "");
     store(&operator, "all", PASSWORD);
-    let status = || operator.run(&["power", "status", "n1", PATIENT]);
+    let status = || operator.run(&format!("power status n1 {PATIENT}"));
 
     // A key that cannot be stored is not pinned.
-    std::os::unix::fs::symlink("nowhere", operator.path("fabric/bmc/keys")).unwrap();
+    std::os::unix::fs::symlink("nowhere", operator.path("home/bmc/keys")).unwrap();
     has(&partly(status()), &["cannot pin"]);
-    fs::remove_file(operator.path("fabric/bmc/keys")).unwrap();
+    fs::remove_file(operator.path("home/bmc/keys")).unwrap();
     assert_eq!(mock.state().requests, 0);
     has(&String::from_utf8_lossy(&status().stderr), &["pinned the certificates of n1"]);
-    has(&operator.done(&["bmc", "list"]), &[&old_print]);
+    has(&operator.printed("bmc list").unwrap(), &[&old_print]);
     // curl needs a connection for each request.
     assert_eq!(mock.state().connections, if kind == Tls::Outdated { 2 } else { 1 }, "{kind:?}");
 
@@ -183,18 +180,18 @@ fn check_pinning(kind: Tls) {
 
     mock.state().key = new;
     has(&partly(status()), &["the certificate has changed", "bootfabric bmc trust"]);
-    has(&operator.refused(&["bmc", "trust", "n1", PATIENT]), &[&old_print, &new_print, "--yes"]);
+    has(&operator.refused(&format!("bmc trust n1 {PATIENT}")).unwrap(), &[&old_print, &new_print, "--yes"]);
     partly(status());
-    assert_eq!(operator.done(&["bmc", "trust", "n1", "--yes", PATIENT]), "n1: pinned\n");
+    assert_eq!(operator.printed(&format!("bmc trust n1 --yes {PATIENT}")).unwrap(), "n1: pinned\n");
     assert_eq!(mock.state().requests, requests);
-    assert_eq!(succeeded(status()), "n1: on\n");
+    assert_eq!(succeeded(&status()), "n1: on\n");
 
     // Later commands know the path of the machine, and find it again if it is wrong.
     let requests = mock.state().requests;
-    succeeded(status());
+    succeeded(&status());
     assert_eq!(mock.state().requests, requests + 1);
-    operator.write(&format!("fabric/bmc/systems/127.0.0.1:{},", mock.port), format!("{new_print} /gone"));
-    assert_eq!(succeeded(status()), "n1: on\n");
+    operator.write(&format!("home/bmc/systems/127.0.0.1:{},", mock.port), format!("{new_print} /gone"));
+    assert_eq!(succeeded(&status()), "n1: on\n");
 
     configure(&operator, [mock.port], &format!("node.n1.bmc.fingerprint = '{old_print}'"));
     let requests = mock.state().requests;
@@ -204,67 +201,66 @@ fn check_pinning(kind: Tls) {
 
 #[test]
 fn a_password_is_in_no_argument_log_or_backup() {
-    let operator = Operator::new();
+    let operator = Operator::with_fabric("");
     let mock = Mock::start(Vendor::Plain, &mock::key(&operator, Tls::Outdated).0, true);
     configure(&operator, [mock.port], "");
     store(&operator, "all", PASSWORD);
-    let file = operator.path("fabric/bmc/passwords");
+    let file = operator.path("home/bmc/passwords");
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-    operator.done(&["backup", "backup"]);
+    operator.done("backup backup").unwrap();
 
-    let curl = operator.ask("sh", &["-c", "command -v curl"]);
+    let curl = operator.shell("command -v curl");
     operator.write("bin/curl", format!("#!/bin/sh\necho \"$@\" >>arguments\nexec {} \"$@\"\n", curl.trim()));
     fs::set_permissions(operator.path("bin/curl"), fs::Permissions::from_mode(0o755)).unwrap();
-    let mut command = operator.command(this_program());
-    let status = command.args(["-vv", "power", "status", "n1", PATIENT]).env("PATH", operator.path("bin"));
-    let status = status.output().unwrap();
+    let mut command = operator.command(&format!("-vv power status n1 {PATIENT}"));
+    let status = command.env("PATH", operator.path("bin")).output().unwrap();
     assert!(status.status.success(), "{status:?}");
     let [backup, arguments] = ["backup", "arguments"].map(|name| fs::read(operator.path(name)).unwrap());
-    let listed = operator.run(&["bmc", "list", "--json"]).stdout;
-    let mistaken = operator.refused(&["bmc", "password", "all", PASSWORD]).into_bytes();
+    let listed = operator.run("bmc list --json").stdout;
+    let mistaken = failed(&operator.command("bmc password all").arg(PASSWORD).output().unwrap()).into_bytes();
     for text in [backup, arguments, status.stdout, status.stderr, listed, mistaken] {
         assert!(!String::from_utf8_lossy(&text).contains("e#t$"));
     }
 
     operator.write("secret-of-n1", format!("{PASSWORD}\nsecond line\n"));
     store(&operator, "all", "wrong");
-    operator.done(&["bmc", "password", "n1", "--command", "cat secret-of-{name}"]);
-    operator.done(&["power", "status", "n1", PATIENT]);
-    operator.done(&["bmc", "password", "n1", "--remove"]);
-    has(&partly(operator.run(&["power", "status", "n1", PATIENT])), &["wrong user or password"]);
+    operator.done("bmc password n1 --command 'cat secret-of-{name}'").unwrap();
+    operator.done(&format!("power status n1 {PATIENT}")).unwrap();
+    operator.done("bmc password n1 --remove").unwrap();
+    has(&partly(operator.run(&format!("power status n1 {PATIENT}"))), &["wrong user or password"]);
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
-    has(&operator.refused(&["power", "status", "n1"]), &["chmod 600"]);
+    has(&operator.refused("power status n1").unwrap(), &["chmod 600"]);
 }
 
 #[test]
 fn a_list_of_passwords_is_stored_whole_or_not_at_all() {
-    let operator = Operator::new();
+    let operator = Operator::with_fabric("");
     configure(&operator, [1, 2, 3], "");
-    let file = operator.path("fabric/bmc/passwords");
-    let command = ["bmc", "password", "--list", "list"];
+    let file = operator.path("home/bmc/passwords");
+    let command = "bmc password --list list";
     for wrong in ["n2,secret", "secret n2", "n1 secret", "n2 \t"] {
         operator.write("list", format!("n1 a\n{wrong}\n"));
-        let errors = operator.refused(&command);
+        let errors = operator.refused(command).unwrap();
         assert!(errors.contains("list:2: ") && !errors.contains("secret") && !file.exists(), "{errors}");
     }
     operator.write("list", "\u{feff}# delivery\r\nn1\t#a b\r\n\r\nN2  b \r\nn3 c");
-    let output = operator.run(&command);
+    let output = operator.run(command);
     has(
         &String::from_utf8_lossy(&output.stderr),
         &["of n2 begins or ends with a space", "of n1 has several words"],
     );
-    has(&succeeded(output), &["stored the password of n[1-3]"]);
+    has(&succeeded(&output), &["stored the password of n[1-3]"]);
     let stored: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
     assert_eq!(
         ["n1", "n2", "n3"].map(|name| stored[name]["password"].as_str().unwrap()),
         ["#a b", "b ", "c"]
     );
     store(&operator, "N3", "d");
-    has(&operator.done(&["bmc", "password", "n3", "--remove"]), &["removed the password of n3"]);
+    has(&operator.printed("bmc password n3 --remove").unwrap(), &["removed the password of n3"]);
 
     for (entry, expected) in [(r#"{"password": "secret"},"#, "trailing comma"), (r#""secret""#, "no valid")] {
         fs::write(&file, format!("{{\n\"n1\": {entry}}}")).unwrap();
-        let errors = operator.refused(&["bmc", "list"]);
+        let errors = operator.refused("bmc list").unwrap();
         has(&errors, &["passwords:2: ", expected, "correct this JSON file"]);
         assert!(!errors.contains("secret"), "{errors}");
     }
@@ -272,7 +268,7 @@ fn a_list_of_passwords_is_stored_whole_or_not_at_all() {
 
 #[test]
 fn machines_get_their_names_from_their_bmcs() {
-    let operator = Operator::new();
+    let operator = Operator::with_fabric("");
     let (key, _) = mock::key(&operator, Tls::Usual);
     let machines = [
         (Vendor::Plain, vec!["0C:C4:7A:00:00:01", "BE:3A:F2:00:00:00"]),
@@ -291,8 +287,8 @@ fn machines_get_their_names_from_their_bmcs() {
     configure(&operator, ports, known);
     store(&operator, "all", PASSWORD);
     mocks[2].state().is_on = true;
-    has(&operator.refused(&["config", "name", "all", "--power-on", PATIENT]), &["power off 'n3'"]);
-    let output = operator.run(&["config", "name", "all", "--bmc", PATIENT]);
+    has(&operator.refused(&format!("config name all --power-on {PATIENT}")).unwrap(), &["power off 'n3'"]);
+    let output = operator.run(&format!("config name all --bmc {PATIENT}"));
     has(
         &String::from_utf8_lossy(&output.stderr),
         &["n4: FAILED: 0c:c4:7a:00:00:09 belongs to known already"],
@@ -303,8 +299,8 @@ fn machines_get_their_names_from_their_bmcs() {
     assert_eq!(named, expected);
     operator.write("cluster/nodes.toml", named);
     fs::rename(operator.path("cluster.toml"), operator.path("cluster/cluster.toml")).unwrap();
-    operator.done(&["config", "set", "--yes", "cluster"]);
-    has(&operator.refused(&["config", "name", "n[1-3]", "--bmc"]), &["already"]);
+    operator.done("config set --yes cluster").unwrap();
+    has(&operator.refused("config name n[1-3] --bmc").unwrap(), &["already"]);
 }
 
 /// Also prints how long `power status` takes.
@@ -314,7 +310,7 @@ fn soak_a_thousand_bmcs_of_which_fifty_are_dead() {
     use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, most.min(8192), most).unwrap();
-    let operator = Operator::new();
+    let operator = Operator::with_fabric("");
     let (key, _) = mock::key(&operator, Tls::Usual);
     let mut dead = Vec::new();
     let port = |number| {
@@ -331,7 +327,7 @@ fn soak_a_thousand_bmcs_of_which_fifty_are_dead() {
             || getrusage(UsageWho::RUSAGE_CHILDREN).map(|it| it.user_time() + it.system_time()).unwrap();
         let began = std::time::Instant::now();
         let before = used();
-        let printed = partly(operator.run(&["power", "status", "all", "--json"]));
+        let printed = partly(operator.run("power status all --json"));
         println!("{run}: {:.1?}; CPU time of the command: {}", began.elapsed(), used() - before);
         let printed: Value = serde_json::from_str(&printed).unwrap();
         for (number, machine) in (1..).zip(printed["machines"].as_array().unwrap()) {

@@ -18,12 +18,12 @@ const PASSWD: &str = "root:*:0:0::/:/bin/sh\nann:*:1001:1001::/run/ann:/bin/sh\n
 const AS_ANN: [&str; 4] = ["setpriv", "--reuid=1001", "--regid=1001", "--clear-groups"];
 
 /// A host with the users root and ann.
-struct Computer {
+struct HostWithUsers {
     host: Host,
     directory: PathBuf,
 }
 
-impl Computer {
+impl HostWithUsers {
     fn new(host: &Host, directory: PathBuf) -> anyhow::Result<Self> {
         for name in ["etc/ssh/ssh_config.d", "lib", "run/ann", "run/bin", "run/sshd"] {
             fs::create_dir_all(directory.join(name))?;

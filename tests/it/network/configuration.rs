@@ -1,56 +1,42 @@
 //! The configuration: set on one node, applied by all nodes, also by those that start later.
 
-mod checks;
 mod history;
-mod image_checks;
-mod import;
-pub(crate) mod operator;
 mod restarts;
-mod text;
-mod without_fabric;
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
-use std::path::PathBuf;
 use std::process::Stdio;
 
 use anyhow::{Context, ensure};
+use insta::assert_snapshot;
 use netlab::Host;
 use serde_json::Value;
+use testkit::link::*;
+use testkit::operator::Operator;
+use testkit::{TIMEOUT, eventually, this_program};
 
 use crate::network::rollout::Cluster;
-use testkit::TIMEOUT;
-use testkit::link::*;
-use testkit::{eventually, this_program};
 
-/// Runs `bootfabric config …` on the host of a node and returns its JSON output.
-fn machines(link: &Link, node: &Node, args: &[&str]) -> anyhow::Result<Value> {
-    let own = link.lab.directory().join(format!("{}.own", node.host.name()));
-    let mut command = node.host.command(this_program());
-    command
-        .arg("config")
-        .args(args)
-        .arg("--json")
-        .arg("--fabric")
-        .arg(&own)
-        .arg("--state")
-        .arg(own.join("state"));
-    let output = command.output()?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Ok(serde_json::from_slice(&output.stdout)?)
+/// Returns an operator in the directory of the lab.
+fn operator(link: &Link) -> anyhow::Result<Operator> {
+    Operator::new(this_program(), link.lab.directory().to_owned())
 }
 
-fn file(link: &Link, text: &str) -> anyhow::Result<PathBuf> {
-    let path = link.lab.directory().join("machines.toml");
-    std::fs::write(&path, text)?;
-    Ok(path)
+/// Returns the options that give a command the fabric and the state of `node`.
+fn options_of(node: &Node) -> String {
+    format!("--fabric {0}.own --state {0}.own/state", node.host.name())
+}
+
+/// Runs `bootfabric config WORDS` for a node, and returns its JSON.
+fn config(link: &Link, node: &Node, words: &str) -> anyhow::Result<Value> {
+    operator(link)?.done_json(&format!("config {words} {}", options_of(node)))
 }
 
 /// Sets a file on the node `at` and waits until all `nodes` apply it.
 fn set(link: &Link, at: &Node, nodes: &[Node], text: &str) -> anyhow::Result<u64> {
-    let path = file(link, text)?;
-    let done = machines(link, at, &["set", "--yes", path.to_str().context("a path")?])?;
+    operator(link)?.write("machines.toml", text);
+    let done = config(link, at, "set --yes machines.toml")?;
     let generation = done["generation"].as_u64().context("no generation")?;
     for node in nodes {
         let applied = |event: &netlab::Event| {
@@ -126,7 +112,7 @@ fn all_nodes_apply_the_machines_file_that_one_node_got() -> anyhow::Result<()> {
     // A node that starts later with the old settings gets the new ones.
     let late = link.start("late", 9, &home, &["--peer", "10.77.0.1"])?;
     late.host.events().wait_for_name("machines-set", TIMEOUT)?;
-    let shown = machines(&link, &late, &["show"])?;
+    let shown = config(&link, &late, "show")?;
     assert_eq!(shown["generation"].as_u64(), Some(first));
     assert_eq!(shown["files"]["machines.toml"].as_str(), Some(text.as_str()));
 
@@ -174,13 +160,11 @@ fn a_machine_that_is_booting_is_neither_done_nor_offline() -> anyhow::Result<()>
     let Some(link) = Link::new("booting")? else { return Ok(()) };
     let nodes = link.nodes(&link.make_home("booting", POOL)?, 1)?;
     set(&link, &nodes[0], &nodes, "node.n1.mac = '02:bf:00:00:00:01'")?;
-    let state =
-        || machines(&link, &nodes[0], &["status"]).map(|status| status["machines"][0]["state"].clone());
+    let state = || config(&link, &nodes[0], "status").map(|status| status["machines"][0]["state"].clone());
     assert_eq!(state()?, "offline");
     Farm::new(&link.host("clients", CLIENTS)?)?.send(1, 1, Ipv4Addr::UNSPECIFIED, &PXE_CLIENT)?;
     eventually("the state `booting`", TIMEOUT, || state().ok().filter(|state| state == "booting"))?;
-    let error =
-        machines(&link, &nodes[0], &["status", "--wait", "--ignore-offline", "--timeout=1"]).unwrap_err();
+    let error = config(&link, &nodes[0], "status --wait --ignore-offline --timeout=1").unwrap_err();
     assert!(error.to_string().contains("1 of 1 machines are not done"), "{error}");
     Ok(())
 }
@@ -190,24 +174,15 @@ fn a_file_with_mistakes_changes_nothing_and_all_are_reported() -> anyhow::Result
     let Some(link) = Link::new("mistakes")? else { return Ok(()) };
     let home = link.make_home("mistakes", POOL)?;
     let nodes = link.nodes(&home, 1)?;
-    let before = machines(&link, &nodes[0], &["show"])?;
-    let path = file(&link, "[node.n1]\naddress = '10.1.2.3'\n\n[all]\nlease = 1\n")?;
-    for verb in [&["check"][..], &["set", "--yes"]] {
-        let path = path.to_str().context("a path")?;
-        let error = machines(&link, &nodes[0], &[verb, &[path]].concat()).unwrap_err().to_string();
-        for part in [
-            "machines.toml has errors",
-            "machines.toml:1: node.n1: ",
-            "machines.toml:2: node.n1.address: ",
-            "machines.toml:5: all.lease: ",
-        ] {
-            assert!(error.contains(part), "{error}");
-        }
-    }
-    let valid = file(&link, "all.timezone = 'Etc/UTC'\n")?;
-    let unconfirmed = machines(&link, &nodes[0], &["set", valid.to_str().context("a path")?]).unwrap_err();
-    assert!(unconfirmed.to_string().contains("add --yes"), "{unconfirmed}");
-    assert_eq!(machines(&link, &nodes[0], &["show"])?, before);
+    let before = config(&link, &nodes[0], "show")?;
+    let operator = operator(&link)?;
+    let transcript =
+        |words| operator.transcript(&format!("config {words} machines.toml {}", options_of(&nodes[0])));
+    operator.write("machines.toml", "[node.n1]\naddress = '10.1.2.3'\n\n[all]\nlease = 1\n");
+    let mistakes = ["check", "set --yes"].map(transcript).concat();
+    operator.write("machines.toml", "all.timezone = 'Etc/UTC'\n");
+    assert_snapshot!(mistakes + &transcript("set"));
+    assert_eq!(config(&link, &nodes[0], "show")?, before);
     Ok(())
 }
 
@@ -217,7 +192,7 @@ fn after_a_split_all_nodes_agree_and_the_losing_change_can_be_restored() -> anyh
     let home = link.make_home("config-split", POOL)?;
     let nodes = link.nodes(&home, 4)?;
     let shown = |node: &Node| -> anyhow::Result<String> {
-        let shown = machines(&link, node, &["show"])?;
+        let shown = config(&link, node, "show")?;
         Ok(shown["files"]["machines.toml"].as_str().context("no file")?.to_owned())
     };
     link.switch.split(&[nodes[2].host.port(), nodes[3].host.port()])?;
@@ -233,14 +208,14 @@ fn after_a_split_all_nodes_agree_and_the_losing_change_can_be_restored() -> anyh
 
     // A node on the losing side lists the lost configuration and can set it again.
     let node = nodes.get(1 + 2 * lost).context("a node")?;
-    let log = machines(&link, node, &["log"])?;
+    let log = config(&link, node, "log")?;
     let entry = log.as_array().and_then(|log| log.iter().find(|entry| entry["lost"] == true));
     let entry = entry.with_context(|| format!("nothing lost in {log}"))?;
     assert_eq!(entry["generation"], first);
-    let folder = link.lab.directory().join("lost");
+
     let id = entry["id"].as_str().context("no id")?;
-    machines(&link, node, &["get", "--at", id, folder.to_str().context("a path")?])?;
-    assert_eq!(std::fs::read_to_string(folder.join("machines.toml"))?, texts[lost]);
+    config(&link, node, &format!("get --at {id} lost"))?;
+    assert_eq!(operator(&link)?.read("lost/machines.toml"), texts[lost]);
     assert_eq!(set(&link, node, &nodes, texts[lost])?, first + 1);
     Ok(())
 }
@@ -265,7 +240,7 @@ fn change_systems(name: &'static str, count: u8) -> anyhow::Result<()> {
     origin.process.kill()?;
     let other = link.start("other", 251, home, &["--peer", "10.77.0.1"])?;
     eventually("the other node has the configuration", TIMEOUT, || {
-        machines(link, &other, &["show"]).ok().filter(|shown| shown["generation"] == named)
+        config(link, &other, "show").ok().filter(|shown| shown["generation"] == named)
     })?;
     for round in 1..=5 {
         let began = std::time::Instant::now();
@@ -278,7 +253,7 @@ fn change_systems(name: &'static str, count: u8) -> anyhow::Result<()> {
         }
         println!("{count} systems changed {:.2?} after `config set` began", began.elapsed());
         eventually("`config status` shows all as done", TIMEOUT, || {
-            machines(link, &other, &["status"]).ok().filter(|status| status["done"] == count)
+            config(link, &other, "status").ok().filter(|status| status["done"] == count)
         })?;
     }
 

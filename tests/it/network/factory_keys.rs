@@ -14,13 +14,14 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use netlab::Host;
 
-use crate::commands::wrong_files::{operator, words};
-use crate::network::configuration::operator::{Operator, has, succeeded};
+use crate::builds::with_parts;
 use crate::network::foreign_images::{path_in, script};
 use crate::network::released::{self};
 use testkit::link::{CLIENTS, Link};
+use testkit::operator::Operator;
 use testkit::operator::get;
 use testkit::parts::{self, KERNEL};
+use testkit::parts::{has, succeeded};
 use testkit::this_program;
 
 const BUILD: &str = "image build root --name t --modules virtio --no-shell --fast --program /bin/busybox";
@@ -51,39 +52,39 @@ pub(crate) fn signed_loaders(suite: &str) -> PathBuf {
 
 /// Returns what a command that succeeds says on standard error.
 fn notes(operator: &Operator, command: &str) -> String {
-    let output = operator.run(&words(command));
+    let output = operator.run(command);
     parts::done(&output);
     String::from_utf8(output.stderr).unwrap()
 }
 
 fn exported(operator: &Operator, blob: &str) -> Vec<u8> {
     let _ = fs::remove_file(operator.path(blob));
-    operator.done(&["image", "export", "t", "--blob", blob, "-o", blob]);
+    operator.done(&format!("image export t --blob {blob} -o {blob}")).unwrap();
     fs::read(operator.path(blob)).unwrap()
 }
 
 #[test]
 fn a_shim_is_taken_from_the_root_and_must_accept_grub_and_kernel() {
-    let operator = operator();
+    let operator = with_parts();
     let signed = signed_loaders("bookworm");
     let kernel = bootfabric::lab::assets_directory().join("kernel/current");
     let build = format!("{BUILD} --no-root-modules --shim --kernel");
     let with_signed = format!("{build} {}", kernel.display());
-    has(&operator.refused(&words(&with_signed)), &["no signed shim", "shim-x64", "--loader shim=PATH"]);
+    has(&operator.refused(&with_signed).unwrap(), &["no signed shim", "shim-x64", "--loader shim=PATH"]);
     operator.write("root/boot/efi/EFI/rocky/shimx64.efi", fs::read(signed.join(SHIM)).unwrap());
-    has(&operator.refused(&words(&with_signed)), &["no signed grub"]);
+    has(&operator.refused(&with_signed).unwrap(), &["no signed grub"]);
     operator.write("root/boot/efi/EFI/rocky/grubx64.efi", fs::read(old_ipxe()).unwrap());
-    has(&operator.refused(&words(&with_signed)), &["has not signed GRUB"]);
+    has(&operator.refused(&with_signed).unwrap(), &["has not signed GRUB"]);
     let grub = fs::read(signed.join(GRUB)).unwrap();
     let mut revoked = grub.clone();
     let generation = grub.windows(6).rposition(|it| it == b"\ngrub,").unwrap() + 6;
     revoked[generation] = b'1';
     operator.write("root/boot/efi/EFI/rocky/grubx64.efi", revoked);
-    has(&operator.refused(&words(&with_signed)), &["has revoked"]);
+    has(&operator.refused(&with_signed).unwrap(), &["has revoked"]);
     operator.write("root/boot/efi/EFI/rocky/grubx64.efi", &grub);
-    has(&operator.refused(&words(&format!("{build} kernel"))), &["has not signed the kernel"]);
+    has(&operator.refused(&format!("{build} kernel")).unwrap(), &["has not signed the kernel"]);
 
-    operator.ask("tar", &["-C", "root", "-cf", "root.tar", "."]);
+    operator.shell("tar -C root -cf root.tar .");
     has(&notes(&operator, &with_signed.replace("build root", "build root.tar")), &["stops no attacker"]);
     assert!(exported(&operator, "grub") == grub);
 
@@ -99,14 +100,14 @@ fn a_shim_is_taken_from_the_root_and_must_accept_grub_and_kernel() {
     let unsigned = unpacked("bookworm", &["shim-unsigned"]).join("usr/lib/shim/shimx64.efi");
     operator.write("root/boot/efi/EFI/rocky/shimx64.efi", fs::read(unsigned).unwrap());
     has(
-        &operator.refused(&words(&format!("{with_signed} --defaults"))),
+        &operator.refused(&format!("{with_signed} --defaults")).unwrap(),
         &["Microsoft has not signed the shim"],
     );
 }
 
 #[test]
 fn microcode_comes_first_and_uncompressed() {
-    let operator = operator();
+    let operator = with_parts();
     operator.write("root/usr/lib/firmware/intel-ucode/06-8f-08", "of intel");
     operator.write("root/usr/lib/firmware/intel-ucode/06-8f-07", "of intel");
     let caveats = "root/usr/share/microcode_ctl/ucode_with_caveats";
@@ -123,24 +124,24 @@ fn microcode_comes_first_and_uncompressed() {
     operator.write("root/etc/microcode_ctl/ucode_with_caveats/disallow-intel-06-2d-07", "");
     let intel = "old 06-2d-07, old 06-4e-03, new 06-55-04, of intel";
     operator.write("root/usr/lib/firmware/amd-ucode/microcode_amd_fam19h.bin", "of amd");
-    operator.ask("tar", &["-C", "root", "-cf", "root.tar", "."]);
+    operator.shell("tar -C root -cf root.tar .");
     for source in ["root", "root.tar"] {
         let build = format!("{BUILD} -v --kernel kernel").replace("build root", &format!("build {source}"));
-        has(&operator.done(&words(&build)), &["microcode"]);
+        has(&operator.printed(&build).unwrap(), &["microcode"]);
         exported(&operator, "first-stage");
         for (file, content) in [("GenuineIntel", intel), ("AuthenticAMD", "of amd")] {
             let path = format!("kernel/x86/microcode/{file}.bin");
-            assert_eq!(operator.ask("cpio", &["-i", "--to-stdout", "-F", "first-stage", &path]), content);
+            assert_eq!(operator.shell(&format!("cpio -i --to-stdout -F first-stage {path}")), content);
         }
-        has(&operator.done(&words("image show t")), &["microcode", "program"]);
+        has(&operator.printed("image show t").unwrap(), &["microcode", "program"]);
     }
-    operator.done(&words(&format!("{BUILD} --kernel kernel --no-firmware")));
+    operator.done(&format!("{BUILD} --kernel kernel --no-firmware")).unwrap();
     assert!(!exported(&operator, "first-stage").starts_with(b"070701"));
 }
 
 #[test]
 fn a_build_needs_no_program_that_packs() {
-    let operator = operator();
+    let operator = with_parts();
     for name in ["broken/mksquashfs", "broken/tar2sqfs"] {
         operator.write(name, "#!/bin/sh\nexit 1\n");
         fs::set_permissions(operator.path(name), fs::Permissions::from_mode(0o755)).unwrap();
@@ -148,16 +149,16 @@ fn a_build_needs_no_program_that_packs() {
     operator.write("root/etc/one", "text");
     fs::hard_link(operator.path("root/etc/one"), operator.path("root/etc/two")).unwrap();
     let path = format!("{}:{}", operator.path("broken").display(), std::env::var("PATH").unwrap());
-    let mut build = operator.command(this_program());
-    succeeded(build.env("PATH", path).args(words(BUILD)).args(["--kernel", "kernel"]).output().unwrap());
-    operator.done(&words("image export t --blob root -o packed"));
-    assert_eq!(operator.ask("unsquashfs", &["-cat", "packed", "etc/two"]), "text");
-    has(&operator.ask("unsquashfs", &["-l", "packed"]), &[&format!("{KERNEL}/kernel/virtio_net.ko")]);
+    let mut build = operator.tool(this_program());
+    succeeded(&build.env("PATH", path).args(BUILD.split(' ')).args(["--kernel", "kernel"]).output().unwrap());
+    operator.done("image export t --blob root -o packed").unwrap();
+    assert_eq!(operator.shell("unsquashfs -cat packed etc/two"), "text");
+    has(&operator.shell("unsquashfs -l packed"), &[&format!("{KERNEL}/kernel/virtio_net.ko")]);
 }
 
 #[test]
 fn the_loaders_of_enterprise_linux_are_found_and_an_old_ipxe_is_named() {
-    let operator = operator();
+    let operator = with_parts();
     // A copy of the program has no loaders beside it.
     fs::copy(this_program(), operator.path("program")).unwrap();
     operator.write("ipxe/undionly.kpxe", "for a BIOS");
@@ -166,9 +167,11 @@ fn the_loaders_of_enterprise_linux_are_found_and_an_old_ipxe_is_named() {
     let script = "mount -t tmpfs none /usr/share; cp -r ipxe /usr/share; mount -t tmpfs none /usr/lib/ipxe
                   for own in /usr/lib/bootfabric /usr/local/lib/bootfabric; do [ ! -d $own ] || mount -t tmpfs none $own; done
                   ./program image add t --script s.ipxe 2>&1";
-    has(&operator.ask("unshare", &["-rm", "sh", "-ec", script]), &["from before 2023", "VLAN", "initrd"]);
-    let shown: serde_json::Value =
-        serde_json::from_str(&operator.done(&words("image show t --json"))).unwrap();
+    has(
+        &succeeded(&operator.tool("unshare").args(["-rm", "sh", "-ec", script]).output().unwrap()),
+        &["from before 2023", "VLAN", "initrd"],
+    );
+    let shown: serde_json::Value = operator.done_json("image show t").unwrap();
     assert_eq!(shown["release"]["loaders"][0]["blob"]["size"], "for a BIOS".len());
 
     let recent = unpacked("trixie", &["ipxe"]).join("usr/lib/ipxe/snponly.efi");
@@ -257,7 +260,7 @@ fn a_foreign_shim_finds_the_files_of_its_image_at_the_top() -> anyhow::Result<()
     assert_eq!(served.get("/grub/grub.cfg")?, b"menu");
     assert!(served.get("/grub/other.cfg").is_err());
 
-    let alone = notes(&Operator::new(), &format!("image add t --efi {}", shim.display()));
+    let alone = notes(&Operator::with_fabric(""), &format!("image add t --efi {}", shim.display()));
     has(&alone, &["is a shim", "--file grubx64.efi=PATH"]);
     Ok(())
 }

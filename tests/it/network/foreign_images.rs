@@ -10,10 +10,10 @@ use anyhow::{Context, ensure};
 use netlab::Host;
 use serde_json::{Value, json};
 
-use crate::network::configuration::operator::has;
 use crate::network::page::explain::{IPXE, boot};
 use testkit::link::{CLIENTS, Farm, Link, Node, put_image, put_version};
 use testkit::operator::{ORIGIN, Operator, each, get, release_for};
+use testkit::parts::has;
 use testkit::parts::refused;
 use testkit::{TIMEOUT, eventually, this_program};
 

@@ -6,9 +6,10 @@ use std::os::unix::fs::symlink;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use crate::network::configuration::operator::{Operator, has};
 use crate::repository::manual::block_with;
 use testkit::built_root::{Machine, Site};
+use testkit::operator::Operator;
+use testkit::parts::has;
 use testkit::parts::run;
 use testkit::{TIMEOUT, eventually};
 
@@ -170,7 +171,7 @@ fn the_boot_card_returns_with_its_lease_and_a_program_that_keeps_undoing_is_repo
 
 #[test]
 fn plans_for_rails_that_cannot_work_are_refused() {
-    let operator = Operator::new();
+    let operator = Operator::with_fabric("");
     for ([one, two], words) in [
         (
             ["address = '10.80.0.0/16', table = 1", "address = '10.80.0.0/16', table = 2"],
@@ -195,8 +196,15 @@ fn plans_for_rails_that_cannot_work_are_refused() {
              all.network.rail2 = {{ports = 'pci:0000:02:00.0', {two}}}"
         );
         operator.write("cluster.toml", text);
-        let check = ["config", "check", "cluster.toml"];
-        has(&if words.is_empty() { operator.done(&check) } else { operator.refused(&check) }, &[words]);
+        let check = "config check cluster.toml";
+        has(
+            &if words.is_empty() {
+                operator.printed(check).unwrap()
+            } else {
+                operator.refused(check).unwrap()
+            },
+            &[words],
+        );
     }
     let shared = |more: [&str; 2]| {
         let rail = |n: usize| {
@@ -206,7 +214,7 @@ fn plans_for_rails_that_cannot_work_are_refused() {
             )
         };
         operator.write("cluster.toml", format!("{NODE}{}{}", rail(0), rail(1)));
-        operator.run(&["config", "check", "cluster.toml"])
+        operator.run("config check cluster.toml")
     };
     has(&String::from_utf8_lossy(&shared(["", ""]).stderr), &["same subnet", "its own `table`"]);
     assert!(shared([", table = 1", ", table = 2"]).status.success());

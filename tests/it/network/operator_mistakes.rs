@@ -3,7 +3,7 @@
 mod dropped;
 mod loaders;
 mod members;
-mod office;
+mod one_switch;
 mod refusals;
 mod removal;
 mod retention;

@@ -4,7 +4,7 @@ use std::process::{Command, Output};
 
 use testkit::parts::{done, refused};
 
-use crate::network::configuration::operator::has;
+use testkit::parts::has;
 
 /// Runs the script with a mount namespace of its own, after the shell commands in `prefix`. `$1` is an empty directory.
 fn check(prefix: &str) -> Output {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::ensure;
 use serde_json::Value;
 
-use crate::network::configuration::operator::has;
 use testkit::operator::{Operator, each};
+use testkit::parts::has;
 use testkit::parts::run;
 use testkit::{eventually, this_program};
 

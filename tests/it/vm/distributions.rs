@@ -10,9 +10,9 @@ use bootfabric::event::Event;
 
 use super::debian::Debian;
 use super::stand_in::StandIn;
-use crate::network::configuration::operator::has;
 use testkit::cluster::assets::{Assets, RootKind};
 use testkit::cluster::{Boot, Cluster, STEP_DEADLINE};
+use testkit::parts::has;
 use testkit::parts::{done, run};
 use testkit::{eventually, this_program};
 

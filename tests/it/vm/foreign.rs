@@ -8,11 +8,11 @@ use anyhow::{Context, ensure};
 use netlab::{Hardware, Host, Mac, Machine};
 use serde_json::{Value, json};
 
-use crate::network::configuration::operator::has;
 use crate::network::released::optimised_last_release;
 use testkit::cluster::assets::RootKind;
 use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, STEP_DEADLINE};
 use testkit::operator::{Operator, each, get};
+use testkit::parts::has;
 use testkit::parts::{User, done, refused, run};
 use testkit::{eventually, this_program};
 

@@ -2,14 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::network::configuration::operator::{Operator, has};
 use crate::network::slurm::installed;
 use testkit::cluster::assets::{Assets, RootKind};
+use testkit::operator::Operator;
+use testkit::parts::has;
 use testkit::this_program;
 
 const LAB: &str = "\
 name = 'power'
-fabric = 'fabric'
+fabric = 'home'
 config = 'cluster'
 defaults.memory = '640M'
 switch.s = {}
@@ -113,12 +114,12 @@ fn bmcs_name_and_boot_machines_and_slurm_switches_an_idle_one_off() {
     if !netlab::ready_or_skip().unwrap() {
         return;
     }
-    let operator = Operator::new();
+    let operator = Operator::with_fabric("");
     let assets = Assets::find(Path::new(this_program())).unwrap();
     let [root, kernel] =
         [assets.root(RootKind::Busybox), assets.kernel()].map(|it| it.unwrap().display().to_string());
     let parts = ["--kernel", &kernel, "--modules", "virtio", "--no-root-modules", "--fast"];
-    operator.done(&[&["image", "build", &root, "--name", "small"][..], &parts].concat());
+    testkit::parts::run(operator.command("image build --name small").arg(&root).args(parts));
     let (steps, plugins) = installed("slurmstepd").unwrap();
     let places = [("DIR", operator.path(".")), ("STEPS", steps), ("PLUGINS", plugins)];
     for (name, text) in [
@@ -137,9 +138,9 @@ fn bmcs_name_and_boot_machines_and_slurm_switches_an_idle_one_off() {
     let mut programs = include_str!("../../../docs/guide/power.md").split("```sh\n").skip(1);
     for name in ["suspend-nodes", "resume-nodes"] {
         operator.write(name, programs.next().unwrap().split_once("```").unwrap().0);
-        operator.ask("chmod", &["+x", name]);
+        operator.shell(&format!("chmod +x {name}"));
     }
-    operator.done(&["lab", "run", "steps", "--deploy", "lab.toml"]);
+    operator.done("lab run steps --deploy lab.toml").unwrap();
     let read =
         |name: &str| String::from_utf8_lossy(&std::fs::read(operator.path(name)).unwrap()).into_owned();
     let named = "[node.b]\nmac = \"52:54:00:00:00:0b\"\n[node.a]\nmac = \"52:54:00:00:00:0a\"\n";

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 
 use crate::repository::manual::recipe_of_readme;
 
-use crate::commands::lab::Running;
+use crate::programs::lab::Running;
 use testkit::cluster::assets::{Assets, RootKind};
 use testkit::parts::{User, done, refused, run};
 use testkit::this_program;

@@ -4,7 +4,7 @@ use std::fs;
 
 use testkit::parts::{User, done};
 
-use crate::network::configuration::operator::has;
+use testkit::parts::has;
 
 #[test]
 #[ignore = "soak: builds a Debian with Slurm, and boots it three times"]

@@ -3,27 +3,27 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::process::Command;
 
 use serde_json::Value;
-use testkit::parts::{self, User, done, refused, run};
+use testkit::parts::{self, User, done, json_of, refused};
 
-use crate::builds::drivers::vendor::{self, PASSWORD, Repository, package, write};
+use crate::builds::drivers::vendor::{self, PASSWORD, Repository, package};
 
-/// Makes the package `base` with the version `$0`. Its dpkg does nothing: mmdebstrap unpacks essential packages itself.
+/// Makes the package `base` with the version `$V`. Its dpkg does nothing: mmdebstrap unpacks essential packages itself.
 pub(super) const BASE: &str = r#"rm -rf base; mkdir -p repo base/DEBIAN base/bin base/sbin base/etc base/dev base/proc base/sys
 cp /bin/busybox base/bin
 for name in sh cat chmod grep rm sed tar; do ln -s busybox base/bin/$name; done
 for name in bin/dpkg sbin/init; do echo '#!/bin/sh' >base/$name; chmod 755 base/$name; done
-echo "base $0" >base/etc/base
-printf 'Package: base\nVersion: %s\nArchitecture: all\nEssential: yes\nDepends: extra\nMaintainer: x\nDescription: x\n' $0 >base/DEBIAN/control
+echo "base $V" >base/etc/base
+printf 'Package: base\nVersion: %s\nArchitecture: all\nEssential: yes\nDepends: extra\nMaintainer: x\nDescription: x\n' $V >base/DEBIAN/control
 dpkg-deb -Znone --root-owner-group -b base repo/base.deb"#;
 
 /// Lists the package `extra` in a repository that has no release file.
 const LIST_EXTRA: &str = r#"cd flat; dpkg-deb -f extra.deb >Packages
 printf 'Filename: extra.deb\nSize: %s\nSHA256: %s\n' $(wc -c <extra.deb) $(sha256sum <extra.deb | cut -c-64) >>Packages"#;
 
-struct Site {
+/// A user with a recipe, and the repositories of its distribution.
+struct Distribution {
     user: User,
     repository: Repository,
 }
@@ -34,32 +34,27 @@ struct Built {
     messages: String,
 }
 
-impl Site {
+impl Distribution {
     fn new() -> Self {
         let user = User::new();
         parts::make(&user.path(""));
         done(&user.run(&["init"]));
-        let site = Self { repository: Repository::publish(&user.path("")), user };
-        site.publish_base("1");
-        site.publish_extra("extra 1\n");
-        write(&site.user.path("auth.conf"), &format!("machine example.org login site password {PASSWORD}\n"));
-        site.write_recipe("one");
-        site
-    }
-
-    fn shell(&self, script: &str, argument: &str) -> String {
-        let output = run(Command::new("sh").args(["-euc", script, argument]).current_dir(self.user.path("")));
-        String::from_utf8(output.stdout).unwrap()
+        let distribution = Self { repository: Repository::publish(&user.path("")), user };
+        distribution.publish_base("1");
+        distribution.publish_extra("extra 1\n");
+        distribution.user.write("auth.conf", format!("machine example.org login site password {PASSWORD}\n"));
+        distribution.write_recipe("one");
+        distribution
     }
 
     fn publish_base(&self, version: &str) {
-        self.shell(BASE, version);
+        self.user.shell(&format!("V={version}; {BASE}"));
         vendor::sign(&self.user.path(""));
     }
 
     fn publish_extra(&self, text: &str) {
         package(&self.user.path("flat"), "extra", "base", &[("etc/extra", text)]);
-        self.shell(LIST_EXTRA, "sh");
+        self.user.shell(LIST_EXTRA);
     }
 
     /// Writes a recipe with a fixed date, whose commands need both kinds of passwords.
@@ -74,7 +69,7 @@ impl Site {
             self.repository.host,
             self.user.path("flat").display()
         );
-        write(&self.user.path("a.toml"), &recipe);
+        self.user.write("a.toml", recipe);
     }
 
     fn try_build(&self) -> std::process::Output {
@@ -85,8 +80,7 @@ impl Site {
 
     fn build(&self) -> Built {
         let output = self.try_build();
-        done(&output);
-        let built: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let built = json_of(&output);
         Built {
             reused: built["reused_system"].as_bool().unwrap(),
             root: built["release"]["root"]["blob"].as_str().unwrap().to_owned(),
@@ -97,13 +91,11 @@ impl Site {
     /// Returns what the commands have seen in the newest version.
     fn seen(&self) -> String {
         done(&self.user.run(&["image", "export", "a", "-o", "root.tar"]));
-        self.shell("tar -xOf root.tar --no-anchored seen; rm root.tar", "sh")
+        self.user.shell("tar -xOf root.tar --no-anchored seen; rm root.tar")
     }
 
     fn cache(&self, verb: &str) -> Value {
-        let output = self.user.run(&["image", "cache", verb, "--json"]);
-        done(&output);
-        serde_json::from_slice(&output.stdout).unwrap()
+        json_of(&self.user.run(&["image", "cache", verb, "--json"]))
     }
 
     /// Returns the file of the only cached system.
@@ -119,40 +111,40 @@ fn a_recipe_installs_again_only_when_its_packages_can_have_changed() {
     if !netlab::ready_or_skip().unwrap() {
         return;
     }
-    let site = Site::new();
-    assert!(!site.build().reused);
-    let system = site.system();
+    let distribution = Distribution::new();
+    assert!(!distribution.build().reused);
+    let system = distribution.system();
     assert!(!String::from_utf8_lossy(&fs::read(&system).unwrap()).contains(PASSWORD));
 
-    site.write_recipe("two");
-    let second = site.build();
+    distribution.write_recipe("two");
+    let second = distribution.build();
     assert!(second.reused && !second.messages.contains("installing packages"), "{}", second.messages);
-    assert_eq!(site.seen(), "base 1\nextra 1\ntwo");
+    assert_eq!(distribution.seen(), "base 1\nextra 1\ntwo");
 
     let file = fs::File::options().write(true).open(&system).unwrap();
     file.write_all_at(b"damage", file.metadata().unwrap().len() / 2).unwrap();
-    let repaired = site.build();
+    let repaired = distribution.build();
     assert!(!repaired.reused && repaired.messages.contains("is damaged"), "{}", repaired.messages);
     assert_eq!(repaired.root, second.root);
 
-    site.publish_base("2");
-    assert!(!site.build().reused);
-    assert_eq!(site.seen(), "base 2\nextra 1\ntwo");
-    site.publish_extra("extra 2\n");
-    assert!(!site.build().reused);
-    assert_eq!(site.seen(), "base 2\nextra 2\ntwo");
+    distribution.publish_base("2");
+    assert!(!distribution.build().reused);
+    assert_eq!(distribution.seen(), "base 2\nextra 1\ntwo");
+    distribution.publish_extra("extra 2\n");
+    assert!(!distribution.build().reused);
+    assert_eq!(distribution.seen(), "base 2\nextra 2\ntwo");
 
     // The cache does not stand in for a repository that is gone.
-    fs::rename(site.user.path("repo"), site.user.path("gone")).unwrap();
-    assert!(refused(&site.try_build()).contains("404"));
-    fs::rename(site.user.path("gone"), site.user.path("repo")).unwrap();
+    fs::rename(distribution.user.path("repo"), distribution.user.path("gone")).unwrap();
+    assert!(refused(&distribution.try_build()).contains("404"));
+    fs::rename(distribution.user.path("gone"), distribution.user.path("repo")).unwrap();
 
-    let bytes = fs::metadata(site.system()).unwrap().len();
-    assert_eq!(site.cache("clear"), serde_json::json!({ "removed": 1, "freed": bytes }));
-    let empty = site.cache("ls");
+    let bytes = fs::metadata(distribution.system()).unwrap().len();
+    assert_eq!(distribution.cache("clear"), serde_json::json!({ "removed": 1, "freed": bytes }));
+    let empty = distribution.cache("ls");
     assert_eq!(empty["bytes"], 0);
 
-    site.shell("rm -r \"$0\"; touch \"$0\"", empty["path"].as_str().unwrap());
-    let unkept = site.build();
+    distribution.user.shell(&format!("rm -r {0}; touch {0}", empty["path"]));
+    let unkept = distribution.build();
     assert!(unkept.messages.contains("cannot keep the installed system"), "{}", unkept.messages);
 }

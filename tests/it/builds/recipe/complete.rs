@@ -5,18 +5,18 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::builds::source_formats::operator;
-use crate::network::configuration::operator::has;
-use crate::repository::manual::block_with;
 use testkit::operator::Operator;
-use testkit::parts::{done, run};
+use testkit::parts::{has, run};
 use testkit::small_disk::small_disk;
 use testkit::{TIMEOUT, eventually, this_program};
+
+use crate::builds::source_formats::operator;
+use crate::repository::manual::block_with;
 
 /// Makes a repository with the packages `base`, `driver` in two versions, and `pin`. `own.deb` is another `driver` 590.
 const REPOSITORY: &str = r#"chmod 755 .; mkdir repo
 package() {
-    mkdir p/DEBIAN; printf 'Package: %s\nVersion: %s\nArchitecture: all\nMaintainer: x\n%bDescription: x\n' "$1" "$2" "$4" >p/DEBIAN/control
+    mkdir p/DEBIAN; printf 'Package: %s\nVersion: %s\nArchitecture: all\nMaintainer: x\n%bDescription: x\n' "$1" "$2" "${4-}" >p/DEBIAN/control
     dpkg-deb -Znone -b p "$3"; rm -r p
 }
 mkdir -p p/bin p/sbin p/etc p/tmp p/usr/bin p/var/log; cd p; cp /bin/busybox bin; cp /bin/dash bin/sh; ln -s ../bin/sh sbin/init
@@ -35,20 +35,18 @@ done >Packages
 printf 'Codename: small\nDate: %s\nSHA256:\n %s %s Packages\n' "$(date -Ru)" $(sha256sum <Packages | cut -c-64) $(wc -c <Packages) >Release"#;
 
 /// Writes `x.toml`, with all options for the small parts and these further `fields`.
-fn write_recipe(operator: &Operator, fields: &str) -> anyhow::Result<()> {
+fn write_recipe(operator: &Operator, fields: &str) {
     let recipe = format!(
         "name = 'x'\nsuite = 'small'\nvariant = 'essential'\nmirror = 'deb [trusted=yes] copy://{} ./'
         kernel-paths = ['kernel']\nprogram = 'init'\nmodules = ['virtio_net']\nshell = false\nfirmware = false\nfast = true
         loaders = {{'undionly.kpxe' = 'loader', 'snponly.efi' = 'loader'}}\n{fields}",
         operator.path("repo").display()
     );
-    Ok(fs::write(operator.path("x.toml"), recipe)?)
+    operator.write("x.toml", recipe);
 }
 
 fn driver(operator: &Operator) -> String {
-    let output = operator.run("image shell x --discard -- cat /etc/driver");
-    done(&output);
-    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    operator.printed("image shell x --discard -- cat /etc/driver").unwrap().trim().to_owned()
 }
 
 #[test]
@@ -56,26 +54,26 @@ fn a_recipe_has_all_options_and_its_pins_and_local_packages_count() -> anyhow::R
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
-    let (_directory, operator) = operator(REPOSITORY)?;
+    let operator = operator(REPOSITORY)?;
     let pin = block_with("docs/guide/drivers.md", "Pin-Priority")
         .replace("src:nvidia-* nvidia-* libnvidia-* libcuda*", "driver")
         .replace("595", "580");
     write_recipe(
         &operator,
         &format!("packages = ['driver']\ncmdline = 'iommu=pt'\nroot-mode = 'tmpfs'\n{pin}"),
-    )?;
+    );
     let release = &operator.json("image build x.toml")?["release"];
     assert!(release["cmdline"].as_str().is_some_and(|line| line.starts_with("iommu=pt ")), "{release}");
     assert_eq!((&release["root_mode"], driver(&operator)), (&"tmpfs".into(), "580".into()));
 
-    write_recipe(&operator, "packages = ['driver', 'pin']")?;
+    write_recipe(&operator, "packages = ['driver', 'pin']");
     has(
         &operator.done("image build x.toml")?,
         &["lacks what x@1 was built with: --cmdline 'iommu=pt', --root-mode tmpfs"],
     );
     assert_eq!(driver(&operator), "580");
 
-    write_recipe(&operator, "packages = ['own.deb']")?;
+    write_recipe(&operator, "packages = ['own.deb']");
     operator.done("image build x.toml")?;
     assert_eq!(driver(&operator), "own");
     Ok(())
@@ -86,8 +84,8 @@ fn a_full_disk_spares_the_caller_and_the_next_build_removes_a_killed_one() -> an
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
-    let (_directory, operator) = operator(&format!("{REPOSITORY}; mkdir ../tmp"))?;
-    write_recipe(&operator, "commands = ['echo >/begun; sleep 100']")?;
+    let operator = operator(&format!("{REPOSITORY}; mkdir ../tmp"))?;
+    write_recipe(&operator, "commands = ['echo >/begun; sleep 100']");
     let command = |script: &str| {
         let mut shell = Command::new("sh");
         shell

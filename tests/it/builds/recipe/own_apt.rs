@@ -10,11 +10,10 @@ use std::process::{Command, Output};
 use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
-use testkit::parts::{self, User, done, refused, run};
+use testkit::parts::{self, User, done, has, json_of, refused};
 
 use super::cache::BASE;
-use crate::builds::drivers::vendor::{self, PASSWORD, package, write};
-use crate::network::configuration::operator::has;
+use crate::builds::drivers::vendor::{self, PASSWORD, package};
 
 /// The header for the user `site` with [`PASSWORD`].
 const AUTHORIZED: &str = "Proxy-Authorization: Basic c2l0ZTptYWRlLXVwLXdvcmQ=";
@@ -69,33 +68,29 @@ fn answer(mut stream: &TcpStream, files: &Path, targets: &Mutex<Vec<String>>) {
     let _ = stream.write_all(&[head.as_bytes(), &body].concat());
 }
 
-struct Computer {
+/// A computer whose `/etc/apt` a test writes, and the server of its distribution.
+struct AptClient {
     user: User,
     server: Server,
 }
 
-impl Computer {
+impl AptClient {
     fn new() -> Self {
         let user = User::new();
         parts::make(&user.path(""));
         let computer = Self { server: Server::new(user.path("repo")), user };
-        computer.shell(BASE);
+        computer.user.shell(&format!("V=1; {BASE}"));
         package(&computer.user.path("repo"), "extra", "base", &[]);
         vendor::sign(&computer.user.path(""));
-        computer.shell(ARCHIVE);
-        computer.shell("mkdir -p apt/trusted.gpg.d tmp; cp vendor.gpg apt/trusted.gpg.d");
+        computer.user.shell(ARCHIVE);
+        computer.user.shell("mkdir -p apt/trusted.gpg.d tmp; cp vendor.gpg apt/trusted.gpg.d");
         done(&computer.run("true", "init"));
         computer
     }
 
-    fn shell(&self, script: &str) -> String {
-        let output = run(Command::new("sh").args(["-euc", script, "1"]).current_dir(self.user.path("")));
-        String::from_utf8(output.stdout).unwrap()
-    }
-
     /// Writes the file `name` of `/etc/apt`.
     fn set(&self, name: &str, text: &str) {
-        write(&self.user.path("apt").join(name), text);
+        self.user.write(&format!("apt/{name}"), text);
     }
 
     fn set_proxy(&self, password: &str) {
@@ -114,7 +109,7 @@ impl Computer {
 
     /// Builds [`RECIPE`] with `more` lines.
     fn build_after(&self, first: &str, more: &str) -> Output {
-        write(&self.user.path("a.toml"), &format!("{RECIPE}{more}"));
+        self.user.write("a.toml", format!("{RECIPE}{more}"));
         let words = "image build a.toml --json --fast --kernel kernel --modules virtio_net --no-shell --no-firmware \
                      --program /bin/busybox --loader undionly.kpxe=loader --loader snponly.efi=loader";
         let output = self.run(first, words);
@@ -123,16 +118,14 @@ impl Computer {
     }
 
     fn build(&self, more: &str) -> Value {
-        let output = self.build_after("true", more);
-        done(&output);
-        serde_json::from_slice(&output.stdout).unwrap()
+        json_of(&self.build_after("true", more))
     }
 
     /// Unpacks the newest version into `root`, and checks that neither it nor the cache has the password.
     fn unpack(&self) {
         done(&self.run("true", "image export a -o root.tar"));
-        assert_eq!(self.shell(&format!("grep -rl {PASSWORD} root.tar fabric || true")), "");
-        self.shell("rm -rf root; mkdir root; tar -xf root.tar -C root; rm root.tar");
+        assert_eq!(self.user.shell(&format!("grep -rl {PASSWORD} root.tar fabric || true")), "");
+        self.user.shell("rm -rf root; mkdir root; tar -xf root.tar -C root; rm root.tar");
     }
 }
 
@@ -141,7 +134,7 @@ fn a_build_uses_the_proxies_of_apt_and_keeps_them_to_itself() {
     if !netlab::ready_or_skip().unwrap() {
         return;
     }
-    let computer = Computer::new();
+    let computer = AptClient::new();
     computer.set("sources.list", "deb http://archive.invalid vendor main\n");
     computer.set_proxy(PASSWORD);
     let direct = format!("repositories = ['deb http://{}/ /']\n", computer.server.host);
@@ -150,7 +143,7 @@ fn a_build_uses_the_proxies_of_apt_and_keeps_them_to_itself() {
     has(&targets, &["http://archive.invalid/dists/vendor/InRelease", "http://archive.invalid/base.deb"]);
     assert!(targets.lines().any(|target| target == "/InRelease"), "{targets}");
     computer.unpack();
-    assert_eq!(computer.shell("grep -rli proxy root/etc || true"), "");
+    assert_eq!(computer.user.shell("grep -rli proxy root/etc || true"), "");
 
     let login = format!("http://site:{PASSWORD}@{}", computer.server.host);
     computer.set("apt.conf.d/90proxy", &format!("Acquire::http::Proxy::archive.invalid \"{login}\";\n"));
@@ -165,7 +158,7 @@ fn the_image_gets_the_mirror_list_of_this_computer() {
     if !netlab::ready_or_skip().unwrap() {
         return;
     }
-    let computer = Computer::new();
+    let computer = AptClient::new();
     let host = &computer.server.host;
     let sources =
         "Types: deb\nURIs: mirror+file:///etc/apt/mirrors/debian.list\nSuites: vendor\nComponents: main\n";
@@ -181,7 +174,7 @@ fn the_image_gets_the_mirror_list_of_this_computer() {
         mount --bind root/etc/apt /etc/apt; unset http_proxy
         apt-get update --error-on=any -o Dir::State::Lists=$PWD/lists -o Dir::Cache=$PWD/lists -o APT::Sandbox::User=root'";
     computer.server.take_targets();
-    computer.shell(update);
+    computer.user.shell(update);
     has(&computer.server.take_targets(), &["/gone/dists/vendor/InRelease", "\n/dists/vendor/main/"]);
 }
 
@@ -190,14 +183,14 @@ fn a_build_names_the_setting_of_this_computer_that_stops_it() {
     if !netlab::ready_or_skip().unwrap() {
         return;
     }
-    let computer = Computer::new();
+    let computer = AptClient::new();
     let host = &computer.server.host;
     computer.set("sources.list", &format!("deb http://{host} vendor main\n"));
     let noexec = refused(&computer.build_after("mount -t tmpfs -o noexec tmp tmp", ""));
     has(&noexec, &["`noexec`", "TMPDIR", computer.user.path("tmp").to_str().unwrap()]);
     assert_eq!(computer.server.take_targets(), "");
 
-    computer.shell("cp /usr/share/keyrings/debian-archive-keyring.gpg apt/trusted.gpg.d/vendor.gpg");
+    computer.user.shell("cp /usr/share/keyrings/debian-archive-keyring.gpg apt/trusted.gpg.d/vendor.gpg");
     has(&refused(&computer.build_after("true", "")), &["keyring is too old for `vendor`"]);
 
     // The proxy gets the requests for Debian's own servers, and has none of their files.

@@ -5,11 +5,10 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use serde_json::{Value, json};
+use testkit::operator::Operator;
 use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{self, ServerConfig, ServerConnection, StreamOwned};
-
-use crate::network::configuration::operator::Operator;
 
 /// The password, with all that could break a file or a shell.
 pub const PASSWORD: &str = r#"s3 "c\r:e#t$'"#;
@@ -93,7 +92,7 @@ pub fn key(operator: &Operator, tls: Tls) -> (Arc<ServerConfig>, String) {
          openssl pkcs8 -topk8 -nocrypt -in key.pem -outform DER -out key && \
          openssl pkey -in key.pem -pubout -outform DER | openssl dgst -sha256 -binary | base64"
     );
-    let fingerprint = format!("sha256//{}", operator.ask("sh", &["-c", &script]).trim());
+    let fingerprint = format!("sha256//{}", operator.shell(&script).trim());
     (server(operator, "certificate", tls), fingerprint)
 }
 

@@ -8,10 +8,11 @@ use bootfabric::home::Home;
 use rollout::status::{RolloutMachine, RolloutStatus};
 use rollout::{Action, Rollout, State};
 use serde_json::json;
+use testkit::operator::Operator;
+use testkit::parts::has;
 
 use super::mock::{self, Mock, PASSWORD, Vendor};
 use super::{configure, store};
-use crate::network::configuration::operator::{Operator, has};
 
 fn machine(number: u8, state: State, online: bool, seconds: u64) -> RolloutMachine {
     let mac = format!("52:54:00:00:00:0{number}");
@@ -57,7 +58,7 @@ fn only_a_silent_machine_on_trial_hangs() {
 
 #[test]
 fn a_machine_that_hangs_is_reset_once() {
-    let operator = Operator::new();
+    let operator = Operator::with_fabric("");
     let (key, _) = mock::key(&operator, mock::Tls::Usual);
     // n1 hangs, a person has switched n2 off, and another machine calls itself n3.
     let mocks = Arc::new([true, false, true].map(|is_on| Mock::start(Vendor::Plain, &key, is_on)));
@@ -65,7 +66,7 @@ fn a_machine_that_hangs_is_reset_once() {
     configure(&operator, mocks.iter().map(|mock| mock.port), macs);
     store(&operator, "all", PASSWORD);
 
-    let home = Home::at(Some(&operator.path("fabric"))).unwrap();
+    let home = Home::at(Some(&operator.path("home"))).unwrap();
     let fabric = json!({ "trust_root": home.trust_root().unwrap(), "store": home.store_path() });
     operator.write("state/empty", "");
     let node = UnixListener::bind(operator.path("state/control.sock")).unwrap();
@@ -89,18 +90,18 @@ fn a_machine_that_hangs_is_reset_once() {
             let _ = writeln!(client, "{}", json!({ "Ok": answer }));
         }
     });
-    let follow = |more: &[&str]| {
-        let output = operator.run(&[&["rollout", "status", "--follow"], more].concat());
+    let follow = |more: &str| {
+        let output = operator.run(&format!("rollout status --follow {more}"));
         assert_eq!(output.status.code(), Some(2), "{output:?}");
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
-    follow(&[]);
+    follow("");
     assert_eq!(mocks[0].state().requests, 0);
     has(
-        &follow(&["--reset-hung"]),
+        &follow("--reset-hung"),
         &["cannot be reset: n4", "switched it off and on", "it is off", "neither the"],
     );
-    operator.write("fabric/again", "");
-    has(&follow(&["--reset-hung"]), &["once already"]);
+    operator.write("home/again", "");
+    has(&follow("--reset-hung"), &["once already"]);
     assert_eq!(mocks.each_ref().map(|mock| mock.state().did.join(" ")), ["off on", "", ""]);
 }

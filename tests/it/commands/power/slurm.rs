@@ -3,18 +3,19 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use testkit::operator::Operator;
+use testkit::parts::{failed, succeeded};
 use testkit::this_program;
 
 use super::mock::{self, Mock, PASSWORD, Tls, Vendor};
 use super::{configure, store};
-use crate::network::configuration::operator::{Operator, failed, succeeded};
 use crate::repository::manual::block_with;
 
 const PAGE: &str = "docs/guide/power.md";
 
 #[test]
 fn the_scripts_of_the_guide_suspend_and_resume_a_list_of_nodes_without_a_question() {
-    let operator = Operator::new();
+    let operator = Operator::with_fabric("");
     let (key, _) = mock::key(&operator, Tls::Usual);
     // For more than three machines, the commands would ask.
     let mocks = [(); 5].map(|()| Mock::start(Vendor::Plain, &key, true));
@@ -26,8 +27,7 @@ fn the_scripts_of_the_guide_suspend_and_resume_a_list_of_nodes_without_a_questio
     store(&operator, "all", PASSWORD);
     operator.write("slurm.toml", block_with(PAGE, "changes = "));
     // `team/through_ssh.rs` has the real sshd.
-    operator
-        .write("bin/ssh", "#!/bin/sh\nBOOTFABRIC_DIR=fabric exec bootfabric approve --policy slurm.toml\n");
+    operator.write("bin/ssh", "#!/bin/sh\nBOOTFABRIC_DIR=home exec bootfabric approve --policy slurm.toml\n");
     std::fs::set_permissions(operator.path("bin/ssh"), PermissionsExt::from_mode(0o755)).unwrap();
     let path = format!(
         "{}:{}:/usr/bin:/bin",
@@ -36,17 +36,17 @@ fn the_scripts_of_the_guide_suspend_and_resume_a_list_of_nodes_without_a_questio
     );
     let run = |command: &str, machines: &str| {
         operator.write("script", block_with(PAGE, command));
-        let mut script = operator.command("sh");
+        let mut script = operator.tool("sh");
         script.args(["script", machines]).env("PATH", &path).env("BOOTFABRIC_DIR", "none").output().unwrap()
     };
     let did = || mocks.each_ref().map(|mock| mock.state().did.join(" "));
 
-    assert!(failed(run("--reason idle", "n[3-4]")).contains("do not have n4"));
+    assert!(failed(&run("--reason idle", "n[3-4]")).contains("do not have n4"));
     assert_eq!(did(), [""; 5]);
-    assert_eq!(succeeded(run("--reason idle", "n[1-3,5]")), "n[1-3,5]: switched off\n");
+    assert_eq!(succeeded(&run("--reason idle", "n[1-3,5]")), "n[1-3,5]: switched off\n");
     assert_eq!(did(), ["off", "off", "off", "", "off"]);
-    assert!(operator.done(&["log"]).contains("marked off (for slurm: idle)"));
-    succeeded(run("power cycle --propose", "n[1-3,5]"));
+    assert!(operator.printed("log").unwrap().contains("marked off (for slurm: idle)"));
+    succeeded(&run("power cycle --propose", "n[1-3,5]"));
     assert_eq!(did(), ["off on", "off on", "off on", "", "off on"]);
-    assert!(operator.done(&["log"]).contains("marked on (for slurm)"));
+    assert!(operator.printed("log").unwrap().contains("marked on (for slurm)"));
 }

@@ -1,14 +1,15 @@
 //! BMCs that are busy, ignore a request, or describe their machines in a vendor's own way.
 
 use serde_json::{Value, json};
+use testkit::operator::Operator;
+use testkit::parts::has;
 
 use super::mock::{self, Mock, PASSWORD, Vendor};
 use super::{PATIENT, configure, partly, store};
-use crate::network::configuration::operator::{Operator, has};
 
 /// Returns an operator whose machines `n1`, `n2` and so on are on, and have the BMCs of these vendors.
 fn cluster<const N: usize>(vendors: [Vendor; N]) -> (Operator, [Mock; N]) {
-    let operator = Operator::new();
+    let operator = Operator::with_fabric("");
     let (key, _) = mock::key(&operator, mock::Tls::Usual);
     let mocks = vendors.map(|vendor| Mock::start(vendor, &key, true));
     configure(&operator, mocks.iter().map(|mock| mock.port), "");
@@ -22,7 +23,7 @@ fn a_cycle_outlasts_a_busy_bmc_but_does_not_lock_the_account() {
     for (mock, troubles) in mocks.iter().zip([vec![503; 6], vec![500, 401, 400], vec![401; 5]]) {
         mock.state().troubles = troubles;
     }
-    let printed = partly(operator.run(&["power", "cycle", "all", PATIENT]));
+    let printed = partly(operator.run(&format!("power cycle all {PATIENT}")));
     has(&printed, &["n[1-2]: switched off and on\n", "n3: FAILED: the cycle stopped halfway"]);
     assert_eq!(mocks.each_ref().map(|mock| mock.state().did.join(" ")), ["off on", "off on", "off"]);
     assert_eq!(mocks.each_ref().map(|mock| mock.state().troubles.len()), [0, 0, 3]);
@@ -32,7 +33,7 @@ fn a_cycle_outlasts_a_busy_bmc_but_does_not_lock_the_account() {
 fn a_new_bmc_asks_for_another_password() {
     let (operator, _mocks) = cluster([Vendor::Unpacked]);
     has(
-        &partly(operator.run(&["power", "status", "n1", PATIENT])),
+        &partly(operator.run(&format!("power status n1 {PATIENT}"))),
         &["(HTTP 403, too old): change the password"],
     );
 }
@@ -41,7 +42,7 @@ fn a_new_bmc_asks_for_another_password() {
 fn a_network_boot_that_the_bmc_ignores_leaves_the_machine_as_it_is() {
     let (operator, mocks) = cluster([Vendor::Forgetful, Vendor::Forgetful, Vendor::Lenovo]);
     mocks[1].state().is_on = false;
-    let printed = partly(operator.run(&["power", "cycle", "all", "--network-boot", PATIENT]));
+    let printed = partly(operator.run(&format!("power cycle all --network-boot {PATIENT}")));
     has(&printed, &["n[1-2]: FAILED: the BMC accepts the network boot, but does not set it"]);
     assert_eq!(mocks.each_ref().map(|mock| mock.state().did.join(" ")), ["", "", "off on:pxe"]);
 }
@@ -53,9 +54,9 @@ fn a_network_boot_is_uefi_by_default_and_changes_no_lasting_mode() {
         mock.state().boot[mock::MODE] = "Legacy".into();
     }
     let modes = || mocks.each_ref().map(|mock| std::mem::take(&mut mock.state().modes).join(" "));
-    operator.done(&["power", "cycle", "all", "--network-boot", "--yes", PATIENT]);
+    operator.done(&format!("power cycle all --network-boot --yes {PATIENT}")).unwrap();
     assert_eq!(modes(), ["UEFI", "", "", ""]);
-    operator.done(&["power", "cycle", "all", "--network-boot", "--bios", "--yes", PATIENT]);
+    operator.done(&format!("power cycle all --network-boot --bios --yes {PATIENT}")).unwrap();
     assert_eq!(modes(), ["Legacy", "Legacy", "", ""]);
     assert_eq!(mocks.each_ref().map(|mock| mock.state().did.join(" ")), ["off on:pxe off on:pxe"; 4]);
 }
@@ -64,7 +65,7 @@ fn a_network_boot_is_uefi_by_default_and_changes_no_lasting_mode() {
 fn a_gpu_board_is_not_mistaken_for_the_machine() {
     let (operator, [mock]) = cluster([Vendor::Gpu]);
     assert_eq!(
-        operator.done(&["power", "cycle", "n1", "--network-boot", PATIENT]),
+        operator.printed(&format!("power cycle n1 --network-boot {PATIENT}")).unwrap(),
         "n1: switched off and on\n"
     );
     assert_eq!(mock.state().did, ["off", "on:pxe"]);
@@ -109,7 +110,7 @@ fn only_a_real_card_with_a_known_link_names_a_machine() {
     ] {
         mock.state().cards = cards;
         mock.state().ports = ports;
-        let named = operator.done(&["config", "name", "n1", "--bmc", PATIENT]);
+        let named = operator.printed(&format!("config name n1 --bmc {PATIENT}")).unwrap();
         assert!(named.contains(if is_known { MAC } else { "uuid = " }), "{shape}: {named}");
     }
 }

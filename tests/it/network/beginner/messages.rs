@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
 
-use super::{Computer, fails};
+use super::{HostWithUsers, fails};
 use testkit::link::Link;
 use testkit::operator::{Operator, PARTS};
 use testkit::parts::run;
@@ -18,8 +18,9 @@ case "$*" in 'show '*' bootfabric-up') printf 'NRestarts=4\nActiveState=activati
 "#;
 
 /// Returns a computer on which ann has the parts of an image.
-fn laptop(link: &Link) -> anyhow::Result<Computer> {
-    let laptop = Computer::new(&link.host("laptop", "10.77.0.1/22")?, link.lab.directory().join("computer"))?;
+fn laptop(link: &Link) -> anyhow::Result<HostWithUsers> {
+    let laptop =
+        HostWithUsers::new(&link.host("laptop", "10.77.0.1/22")?, link.lab.directory().join("computer"))?;
     Operator::new(this_program(), laptop.path("run/ann"))?.make_parts()?;
     Ok(laptop)
 }

@@ -9,7 +9,7 @@ use anyhow::ensure;
 use fabric::swarm::NodeKey;
 use netlab::Process;
 
-use super::{Computer, fails, quietly};
+use super::{HostWithUsers, fails, quietly};
 use crate::repository::manual::block_with;
 use testkit::built_root::{Machine, Site};
 use testkit::parts::run;
@@ -22,10 +22,10 @@ const N07: &str = "node.n07.uuid = '6f2a7c11-52c0-4f63-9f0b-1f3bb2f5a007'\n";
 const SSH_CONFIG: &str = "Include /etc/ssh/ssh_config.d/*.conf\nBatchMode yes\nConnectTimeout 10\n";
 
 /// Returns the laptop, on which ann has an SSH key. Its node is that of the `site`.
-fn laptop(site: &Site) -> anyhow::Result<Computer> {
+fn laptop(site: &Site) -> anyhow::Result<HostWithUsers> {
     site.put("etc/ssh/sshd_config", "")?;
     site.build("node")?;
-    let laptop = Computer::new(&site.computer, site.operator.path("laptop"))?;
+    let laptop = HostWithUsers::new(&site.computer, site.operator.path("laptop"))?;
     fs::rename(site.operator.path("home"), laptop.path("lib/bootfabric"))?;
     symlink(laptop.path("lib/bootfabric"), site.operator.path("home"))?;
     symlink(laptop.path("run/bootfabric"), site.operator.path("state"))?;
@@ -35,15 +35,15 @@ fn laptop(site: &Site) -> anyhow::Result<Computer> {
 }
 
 /// Starts the laptop's node with a path to its store that the commands of the `site` can open too.
-fn up(site: &Site, laptop: &Computer) -> anyhow::Result<Process> {
+fn up(site: &Site, laptop: &HostWithUsers) -> anyhow::Result<Process> {
     laptop.up(&format!("--store {}", site.operator.path("home/store").display()))
 }
 
 /// Starts sshd on a `machine`, with a new host key in `keys`. It answers each login with its address.
-fn sshd(laptop: &Computer, machine: &Machine, keys: &Path) -> anyhow::Result<Process> {
+fn sshd(laptop: &HostWithUsers, machine: &Machine, keys: &Path) -> anyhow::Result<Process> {
     let key = keys.join("ssh_host_ed25519_key");
     run(Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(&key));
-    let server = Computer { host: machine.host.clone(), directory: laptop.directory.clone() };
+    let server = HostWithUsers { host: machine.host.clone(), directory: laptop.directory.clone() };
     let script = format!(
         "exec $(command -v sshd) -D -e -f /dev/null -h {} -o PidFile=none -o StrictModes=no \
          -o AuthorizedKeysFile=/run/ann/.ssh/id_ed25519.pub -o 'ForceCommand=echo {}'",
@@ -56,12 +56,12 @@ fn sshd(laptop: &Computer, machine: &Machine, keys: &Path) -> anyhow::Result<Pro
 }
 
 /// Starts sshd with the key that the machine's node publishes.
-fn own_sshd(laptop: &Computer, machine: &Machine) -> anyhow::Result<Process> {
+fn own_sshd(laptop: &HostWithUsers, machine: &Machine) -> anyhow::Result<Process> {
     sshd(laptop, machine, &machine.root.join("etc/ssh"))
 }
 
 /// Waits until ann reaches the `machine` with this command, without a question or a warning.
-fn logs_in(laptop: &Computer, ssh: &str, machine: &Machine) -> anyhow::Result<()> {
+fn logs_in(laptop: &HostWithUsers, ssh: &str, machine: &Machine) -> anyhow::Result<()> {
     let log_in = || quietly(laptop.as_ann(&format!("{ssh} true")));
     let answer = eventually(ssh, TIMEOUT, || log_in().ok()).or_else(|_| log_in())?;
     ensure!(answer.trim() == machine.address.to_string(), "{ssh}: {answer}");

@@ -31,8 +31,10 @@ fn a_store_in_ram_keeps_the_last_sixteen_configurations() -> anyhow::Result<()> 
         Ok((0..CHANGES).filter(is_held).collect())
     };
     let last: Vec<_> = (CHANGES - KEPT..CHANGES).collect();
-    eventually("only the last configurations", TIMEOUT, || held("m01.store").ok().filter(|it| *it == last))
-        .with_context(|| format!("{:?}", held("m01.store")))?;
+    eventually("only the last configurations", TIMEOUT, || {
+        held("m01.store").ok().filter(|held| *held == last)
+    })
+    .with_context(|| format!("{:?}", held("m01.store")))?;
     assert_eq!(held("origin.own/store")?.len(), CHANGES);
     Ok(())
 }

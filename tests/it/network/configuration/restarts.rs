@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::Context;
-use serde_json::{Value, json};
-
-use super::operator::{Operator, has};
+use serde_json::Value;
 use testkit::built_root::{EMPTY_PROGRAM, Site};
 use testkit::operator::each;
 use testkit::{TIMEOUT, eventually};
@@ -27,8 +25,9 @@ group.compute.files.'/etc/slurm.conf' = {template = 'slurm.conf', restart = 'slu
 
 /// Returns the units that the `effects` name for `machine`.
 fn predicted(effects: &Value, machine: &str) -> BTreeSet<String> {
-    let own = each(&effects["restarts"]).filter(|it| each(&it["machines"]).any(|name| name == machine));
-    own.map(|it| it["unit"].as_str().unwrap().to_owned()).collect()
+    let own =
+        each(&effects["restarts"]).filter(|restart| each(&restart["machines"]).any(|name| name == machine));
+    own.map(|restart| restart["unit"].as_str().unwrap().to_owned()).collect()
 }
 
 #[test]
@@ -71,34 +70,4 @@ fn machines_restart_exactly_the_units_that_the_effect_names() -> anyhow::Result<
         }
     }
     Ok(())
-}
-
-#[test]
-fn the_effect_says_when_a_whole_group_restarts_a_unit_at_once() {
-    let operator = Operator::new();
-    let machine = |name, number, group| {
-        format!("node.{name} = {{mac = '02:00:00:00:09:0{number}', group = '{group}'}}\n")
-    };
-    let machines = [machine("s1", 1, "storage"), machine("s2", 2, "storage"), machine("login", 3, "login")];
-    operator.write("cluster/machines.toml", machines.concat() + "[group.storage]\n[group.login]\n");
-    let write = |layer: &str, text: &str| {
-        let file = format!("{layer}.files.'/etc/ceph.conf' = {{text = '{text}', restart = 'ceph.target'}}");
-        operator.write("cluster/ceph.toml", file);
-    };
-    write("group.storage", "first");
-    operator.done(&["config", "set", "--yes", "cluster"]);
-    for (layer, line) in [
-        ("group.storage", "on 2 machines: s[1-2] (the whole group storage at once)\n"),
-        ("all", "(all machines at once)\n"),
-    ] {
-        write(layer, "second");
-        has(&operator.done(&["config", "diff", "cluster"]), &["restart of ceph.target on ", line]);
-        has(&operator.refused(&["config", "set", "cluster"]), &[line]);
-    }
-    write("node.s1", "first");
-    // A new unit starts, which is no restart.
-    operator.write("cluster/unit.toml", "all.units.new.text = '[Service]'");
-    let json: Value = serde_json::from_str(&operator.done(&["config", "diff", "cluster", "--json"])).unwrap();
-    let expected = json!([{ "unit": "ceph.target", "machines": ["s2"], "unlisted": false, "groups": [] }]);
-    assert_eq!(json["effects"]["restarts"], expected);
 }

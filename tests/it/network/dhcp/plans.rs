@@ -6,10 +6,11 @@ use std::net::Ipv4Addr;
 use anyhow::Context;
 use netlab::pcap::DhcpKind;
 
-use crate::network::configuration::operator::Operator;
+use crate::commands::configuration::rendered;
 use testkit::TIMEOUT;
 use testkit::eventually;
 use testkit::link::*;
+use testkit::operator::Operator;
 
 const PLAN: &str = "\
 all.ntp = '172.20.8.11'
@@ -21,11 +22,11 @@ node.n1 = {mac = ['02:bf:00:00:00:01', '02:bf:00:00:00:02'], address = '172.20.8
 #[test]
 fn a_name_server_gets_its_address_on_either_card_and_a_router_gets_its_own() -> anyhow::Result<()> {
     let Some(link) = Link::new("plans")? else { return Ok(()) };
-    let operator = Operator::with(&["--subnet", "172.20.8.0/23", "--pool", "172.20.9.100-172.20.9.200"]);
+    let operator = Operator::with_fabric("--subnet 172.20.8.0/23 --pool 172.20.9.100-172.20.9.200");
     operator.write("plan.toml", PLAN);
-    operator.done(&["config", "set", "--yes", "plan.toml"]);
-    assert!(operator.rendered("plan.toml", "/etc/resolv.conf").contains("nameserver 172.20.8.11\n"));
-    let home = operator.path("fabric");
+    operator.done("config set --yes plan.toml").unwrap();
+    assert!(rendered(&operator, "plan.toml", "/etc/resolv.conf").contains("nameserver 172.20.8.11\n"));
+    let home = operator.path("home");
     put_image(&home)?;
     let mut nodes = Vec::new();
     for last in [1, 2] {
@@ -57,10 +58,10 @@ fn a_name_server_gets_its_address_on_either_card_and_a_router_gets_its_own() -> 
 
 #[test]
 fn a_change_that_lets_strangers_boot_is_named() {
-    let operator = Operator::with(&[]);
+    let operator = Operator::with_fabric("");
     let warns = |text: &str| {
         operator.write("plan.toml", text);
-        let output = operator.run(&["config", "set", "--yes", "plan.toml"]);
+        let output = operator.run("config set --yes plan.toml");
         assert!(output.status.success(), "{output:?}");
         String::from_utf8_lossy(&output.stderr).contains("nodes boot every computer")
     };

@@ -11,10 +11,10 @@ use netlab::{Event, Host, Process};
 use super::changes::patched;
 use super::firmware::{Firmware, Linux};
 use super::{GRUB, SHIM, signed_loaders};
-use crate::network::configuration::operator::has;
 use testkit::first_stage::with_line;
 use testkit::link::Link;
 use testkit::operator::{Operator, PARTS};
+use testkit::parts::has;
 use testkit::{TIMEOUT, eventually, this_program};
 
 const INIT: &str = "init --subnet 172.20.6.0/23 --pool 172.20.7.10-172.20.7.99";

@@ -3,8 +3,10 @@
 use std::fs;
 
 use super::{BUILD, GRUB, SHIM, notes, signed_loaders};
-use crate::commands::wrong_files::operator;
-use crate::network::configuration::operator::{N1, Operator, has};
+use crate::builds::with_parts;
+use crate::commands::configuration::N1;
+use testkit::operator::Operator;
+use testkit::parts::has;
 
 const WARNING: &str = "Warning: with the factory's";
 const REVOKED: &str = "cannot boot t@1 once the firmware has started t@2, whose shim revokes `grub,1`";
@@ -45,7 +47,7 @@ fn warns_once(said: &str, text: &str) {
 
 #[test]
 fn each_way_to_a_revoked_grub_warns() {
-    let operator = operator();
+    let operator = with_parts();
     assert!(!build(&operator, "1", "1").contains(WARNING));
     assert!(!configure(&operator, "t").contains(WARNING));
     warns_once(&build(&operator, "2", "2"), REVOKED);
@@ -67,11 +69,11 @@ fn each_way_to_a_revoked_grub_warns() {
 
 #[test]
 fn a_version_that_loses_an_authority_or_its_shim_warns() {
-    let operator = operator();
+    let operator = with_parts();
     operator.write("grub", "a GRUB with tftp");
     operator.write("shim", fs::read(signed_loaders("bookworm").join(SHIM)).unwrap());
     let authority = "Microsoft UEFI CA 2023";
-    has(&operator.ask("sbverify", &["--list", "shim"]), &[authority]);
+    has(&operator.shell("sbverify --list shim"), &[authority]);
     has(&build_again(&operator), &["Firmware must trust", authority]);
 
     operator.write("shim", patched(SHIM, "Microsoft UEFI CA ", "none"));

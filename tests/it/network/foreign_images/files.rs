@@ -6,8 +6,8 @@ use std::process::Command;
 use serde_json::json;
 
 use super::{EFI, N7, add_tool, configure};
-use crate::network::configuration::operator::has;
 use testkit::operator::{Operator, PARTS};
+use testkit::parts::has;
 use testkit::parts::{refused, run};
 use testkit::this_program;
 

@@ -1,18 +1,17 @@
 //! A truncated file drops running machines from a fabric that answers no strangers.
 
 use std::fmt::Write;
-use std::fs;
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
-
-use super::office::SET;
-use super::site::operator_of;
-use super::{NEEDS_PERSON, refused_for_losing, wait_for_check, wait_until_running, warns_of};
 use testkit::operator::each;
 use testkit::racks::ORIGIN;
 use testkit::site::{Goal, Options, Site};
 use testkit::{TIMEOUT, eventually};
+
+use super::one_switch::SET;
+use super::site::operator_of;
+use super::{NEEDS_PERSON, refused_for_losing, wait_for_check, wait_until_running, warns_of};
 
 /// Writes the file that [`SET`] reads, with the first `count` machines.
 fn write_list(site: &Site, count: usize) -> anyhow::Result<()> {
@@ -20,7 +19,8 @@ fn write_list(site: &Site, count: usize) -> anyhow::Result<()> {
     for machine in site.machines.values().take(count) {
         writeln!(text, "node.{}.mac = '{}'", machine.name, machine.mac)?;
     }
-    Ok(fs::write(operator_of(site)?.path("cluster.toml"), text)?)
+    operator_of(site)?.write("cluster.toml", text);
+    Ok(())
 }
 
 /// Waits until the operator's node counts this many machines that would not boot after a power failure.

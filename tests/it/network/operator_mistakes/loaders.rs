@@ -1,10 +1,8 @@
 //! The configuration names a loader that no node has.
 
-use std::fs;
-
 use anyhow::ensure;
 
-use super::office::SET;
+use super::one_switch::SET;
 use super::site::{MACHINE, operator_of, power_fails, running};
 use super::{NEEDS_PERSON, refused_as_harm, wait_for_check};
 
@@ -16,7 +14,7 @@ fn a_mistyped_loader_is_refused_reported_and_explained() -> anyhow::Result<()> {
     let loaders = "all.loaders = {bios-ipxe = 'http:mistyped.ipxe', uefi-ipxe = 'http:mistyped.ipxe'}";
     let mac = site.machines[MACHINE].mac;
     let text = format!("{loaders}\n{}node.{MACHINE}.mac = '{mac}'", site.racks.sections());
-    fs::write(operator.path("cluster.toml"), text)?;
+    operator.write("cluster.toml", text);
     let message = refused_as_harm(&operator, SET)?;
     ensure!(message.contains("no node has the loader `mistyped.ipxe`"), "{message}");
 

@@ -12,7 +12,7 @@ use model::identity::claim::Answer;
 use model::identity::{Identity, KeySource};
 use netlab::Host;
 
-use super::office::{FIRST, Office, SET};
+use super::one_switch::{FIRST, OneSwitch, SET};
 use super::{refused_for_losing, wait_until_running};
 use testkit::operator::{ORIGIN, each, release_for};
 use testkit::{TIMEOUT, eventually};
@@ -25,19 +25,19 @@ fn uuid_of(place: u8) -> String {
 }
 
 /// Sets the files that list all machines, with this text for `/etc/motd`.
-fn set_right_files(office: &Office, motd: &str) -> anyhow::Result<()> {
-    let mut text = format!("{ADMIT}all.files.'/etc/motd'.text = '{motd}'\n{}", office.listing());
+fn set_right_files(switch: &OneSwitch, motd: &str) -> anyhow::Result<()> {
+    let mut text = format!("{ADMIT}all.files.'/etc/motd'.text = '{motd}'\n{}", switch.listing());
     for (place, name) in (0..).zip(NAMES) {
         writeln!(text, "node.{name}.uuid = '{}'", uuid_of(place))?;
         writeln!(text, "node.{name}.address = '10.77.0.{}'", FIRST + place)?;
     }
-    office.write(&text)?;
-    office.operator.done(SET).map(drop)
+    switch.write(&text);
+    switch.operator.done(SET).map(drop)
 }
 
 /// Does what the first stage does: claims the machine's key from the list, and leaves it for the node.
-fn claim_key(office: &Office, place: u8, host: &Host) -> anyhow::Result<NodeKey> {
-    let config = office.operator.config_of(host)?;
+fn claim_key(switch: &OneSwitch, place: u8, host: &Host) -> anyhow::Result<NodeKey> {
+    let config = switch.operator.config_of(host)?;
     let peers = [SocketAddr::from((ORIGIN, 80))];
     let mac = Mac(host.mac().0);
     let uuid = uuid_of(place).parse().ok();
@@ -54,8 +54,8 @@ fn claim_key(office: &Office, place: u8, host: &Host) -> anyhow::Result<NodeKey>
 }
 
 /// Returns how many of the `keys` are those of members.
-fn members_among(office: &Office, keys: &[NodeKey]) -> anyhow::Result<usize> {
-    let listed = office.operator.json("member ls")?;
+fn members_among(switch: &OneSwitch, keys: &[NodeKey]) -> anyhow::Result<usize> {
+    let listed = switch.operator.json("member ls")?;
     let is_member =
         |key: &&NodeKey| each(&listed["members"]).any(|it| it["node"] == key.node_id().to_string());
     Ok(keys.iter().filter(is_member).count())
@@ -63,31 +63,31 @@ fn members_among(office: &Office, keys: &[NodeKey]) -> anyhow::Result<usize> {
 
 #[test]
 fn files_without_hosts_are_refused_and_the_right_ones_bring_expelled_machines_back() -> anyhow::Result<()> {
-    let Some(office) = Office::new("expelled", "--private", 3)? else { return Ok(()) };
-    let operator = &office.operator;
-    set_right_files(&office, "first")?;
+    let Some(switch) = OneSwitch::new("expelled", "--private", 3)? else { return Ok(()) };
+    let operator = &switch.operator;
+    set_right_files(&switch, "first")?;
     let mut keys = Vec::new();
     let mut machines = Vec::new();
-    for (place, host) in (0..).zip(&office.hosts) {
-        keys.push(claim_key(&office, place, host)?);
-        machines.push(office.start(place, &release_for(host, ORIGIN)?, true)?);
+    for (place, host) in (0..).zip(&switch.hosts) {
+        keys.push(claim_key(&switch, place, host)?);
+        machines.push(switch.start(place, &release_for(host, ORIGIN)?, true)?);
     }
     wait_until_running(operator, NAMES.len())?;
 
     for (mistake, wrong) in [("an empty list", ADMIT), ("an empty file", "")] {
-        office.write(wrong)?;
+        switch.write(wrong);
         refused_for_losing(operator, SET, &NAMES)?;
         ensure!(
-            members_among(&office, &keys)? == NAMES.len(),
+            members_among(&switch, &keys)? == NAMES.len(),
             "the refusal of {mistake} has expelled machines"
         );
 
         operator.done(&format!("{SET} --allow losing-machines"))?;
-        ensure!(members_among(&office, &keys)? == 0, "machines stay members after {mistake}");
+        ensure!(members_among(&switch, &keys)? == 0, "machines stay members after {mistake}");
         wait_until_running(operator, 0)?;
 
-        set_right_files(&office, mistake)?;
-        ensure!(members_among(&office, &keys)? == NAMES.len(), "the old keys do not return after {mistake}");
+        set_right_files(&switch, mistake)?;
+        ensure!(members_among(&switch, &keys)? == NAMES.len(), "the old keys do not return after {mistake}");
         for machine in &machines {
             operator.wait_for_file(machine, "motd", Some(mistake))?;
         }

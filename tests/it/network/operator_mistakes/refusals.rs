@@ -2,40 +2,39 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
-use std::process::Command;
 
 use anyhow::ensure;
 use testkit::operator::Operator;
 
-use super::office::{Office, SET};
+use super::one_switch::{OneSwitch, SET};
 use super::{NEEDS_PERSON, refused_as_harm, wait_for_check};
 
 const QUESTION: &str = "[y/N]";
 
 #[test]
 fn a_configuration_that_cannot_boot_is_signed_only_if_the_harm_is_named() -> anyhow::Result<()> {
-    let Some(office) = Office::running("no-init")? else { return Ok(()) };
-    let operator = &office.operator;
+    let Some(switch) = OneSwitch::running("no-init")? else { return Ok(()) };
+    let operator = &switch.operator;
     for (entry, words) in [
         ("kernel-args = 'rdinit=/nope'", "replaces the first stage"),
         ("files.'/sbin/init'.text = 'hello'", "/sbin/init cannot run"),
         ("kernel-args = 'init=/nope'", "there is no /nope"),
     ] {
-        office.write(&format!("all.{entry}\n{}", office.listing()))?;
+        switch.write(&format!("all.{entry}\n{}", switch.listing()));
         let message = refused_as_harm(operator, SET)?;
         ensure!(message.contains(words) && message.contains("--allow unbootable"), "{message}");
     }
     let allowed = operator.json(&format!("{SET} --allow unbootable"))?;
     ensure!(allowed["set"] == true, "{allowed}");
 
-    office.write(&office.listing())?;
+    switch.write(&switch.listing());
     operator.done(SET).map(drop)
 }
 
 #[test]
 fn a_forgotten_stop_of_dhcp_needs_a_person_and_no_machine_reboots_into_it() -> anyhow::Result<()> {
-    let Some(office) = Office::running("dhcp-forgotten")? else { return Ok(()) };
-    let operator = &office.operator;
+    let Some(switch) = OneSwitch::running("dhcp-forgotten")? else { return Ok(()) };
+    let operator = &switch.operator;
     wait_for_check(operator, 0)?;
     operator.done("dhcp stop")?;
     wait_for_check(operator, NEEDS_PERSON)?;
@@ -50,14 +49,8 @@ fn answer_no(operator: &Operator, words: &str) -> anyhow::Result<(bool, String)>
     let terminal = nix::pty::openpty(None, None)?;
     let mut screen = File::from(terminal.master);
     screen.write_all(b"n\n")?;
-    let output = Command::new(&operator.program)
-        .args(words.split(' '))
-        .current_dir(&operator.directory)
-        .env("BOOTFABRIC_DIR", "home")
-        .env("BOOTFABRIC_STATE", "state")
-        .stdin(terminal.slave.try_clone()?)
-        .stderr(terminal.slave)
-        .output()?;
+    let output =
+        operator.command(words).stdin(terminal.slave.try_clone()?).stderr(terminal.slave).output()?;
     let mut shown = Vec::new();
     // A terminal that no process has open ends with an error.
     let _ = screen.read_to_end(&mut shown);
@@ -66,8 +59,8 @@ fn answer_no(operator: &Operator, words: &str) -> anyhow::Result<(bool, String)>
 
 #[test]
 fn the_way_back_asks_only_at_a_terminal_and_without_yes() -> anyhow::Result<()> {
-    let Some(office) = Office::running("back-asks")? else { return Ok(()) };
-    let operator = &office.operator;
+    let Some(switch) = OneSwitch::running("back-asks")? else { return Ok(()) };
+    let operator = &switch.operator;
     operator.done("rollout start node@2 --yes --restart external --drain 'exit 75'")?;
     let before = operator.json("log")?;
     let (has_succeeded, shown) = answer_no(operator, "rollout back")?;

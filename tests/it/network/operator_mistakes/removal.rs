@@ -4,16 +4,16 @@ use std::fs;
 
 use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
+use testkit::first_stage::with_line;
+use testkit::operator::each;
+use testkit::parts::has;
+use testkit::site::{COMMON, Colleague, DEADLINE, Goal, Listing, Sizes};
+use testkit::{TIMEOUT, eventually};
 
 use super::site::{
     MACHINE, boots, operator_of, power_fails, running, take_turn, update, wait_for_step, with_machine,
 };
 use super::{wait_until_running, warns_of};
-use testkit::first_stage::with_line;
-use testkit::operator::each;
-use testkit::site::DEADLINE;
-use testkit::site::{COMMON, Colleague, Goal, Listing, Sizes};
-use testkit::{TIMEOUT, eventually};
 
 #[test]
 fn the_cluster_starts_after_the_old_version_of_a_rollout_is_removed() -> anyhow::Result<()> {
@@ -60,10 +60,7 @@ fn a_version_is_not_removed_while_a_machine_boots_it() -> anyhow::Result<()> {
     })?;
 
     operator.done("image release node@1")?;
-    let output = operator.run("image rm node@2");
-    let messages = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.code() == Some(1), "`image rm` is not refused ({}): {messages}", output.status);
-    ensure!(messages.contains(MACHINE) && messages.contains("--force"), "{messages}");
+    has(&operator.refused("image rm node@2")?, &[MACHINE, "--force"]);
 
     // The kernel that it has loaded starts.
     let machine = &site.machines[MACHINE];

@@ -10,10 +10,11 @@ use fabric::trust::{Encrypted, decode_configuration};
 use netlab::Host;
 
 use super::key_of;
-use crate::network::configuration::operator::{self as offline, N1, has};
+use crate::commands::configuration::N1;
 use crate::repository::manual::block_with;
 use testkit::link::{Link, Node, put_image};
 use testkit::operator::{ORIGIN, Operator, each, release_for};
+use testkit::parts::has;
 use testkit::{TIMEOUT, this_program};
 
 const KEYTAB: &str = "the keytab of n1";
@@ -109,58 +110,58 @@ fn only_the_named_machine_reads_its_secret_and_an_admission_gives_it_to_a_new_ke
 #[test]
 fn the_computer_remembers_the_command_of_the_guide_that_prints_secrets() -> anyhow::Result<()> {
     const GUIDE: &str = "docs/guide/your-configuration.md";
-    let operator = offline::Operator::with(&["--private"]);
-    let set = ["config", "set", "--yes", "cluster"];
+    let operator = Operator::with_fabric("--private");
+    let set = "config set --yes cluster";
     operator.write("cluster/cluster.toml", format!("{}{N1}", block_with(GUIDE, "munge.key")));
-    has(&operator.refused(&set), &["no file `munge.key`", "--secret-command", "out of git"]);
+    has(&operator.refused(set).unwrap(), &["no file `munge.key`", "--secret-command", "out of git"]);
 
     operator.write("vault/cluster/munge.key", "first");
     let line = block_with(GUIDE, "--secret-command").replace("pass show ", "cat vault/");
     let words = shlex::split(&line).context("no command")?;
-    operator.done(&words.iter().skip(2).map(String::as_str).chain(["--yes"]).collect::<Vec<_>>());
-    assert_eq!(
-        fs::metadata(operator.path("fabric/secret-command.json"))?.permissions().mode() & 0o777,
-        0o600
-    );
+    testkit::parts::run(operator.command("").args(&words[2..]).arg("--yes"));
+    assert_eq!(fs::metadata(operator.path("home/secret-command.json"))?.permissions().mode() & 0o777, 0o600);
 
     let signed = |copy: &str| {
-        operator.done(&["config", "get", copy]);
+        operator.done(&format!("config get {copy}")).unwrap();
         fs::read_to_string(operator.path(&format!("{copy}/munge.key"))).unwrap()
     };
     operator.write("vault/cluster/munge.key", "second");
-    operator.done(&["config", "check", "cluster"]);
-    operator.done(&set);
+    operator.done("config check cluster").unwrap();
+    operator.done(set).unwrap();
     assert_eq!(signed("one"), "second");
     operator.write("cluster/munge.key", "on the disk");
-    has(&String::from_utf8_lossy(&operator.run(&set).stderr), &["munge.key now comes from a file"]);
+    has(&String::from_utf8_lossy(&operator.run(set).stderr), &["munge.key now comes from a file"]);
     assert_eq!(signed("two"), "on the disk");
     fs::remove_file(operator.path("cluster/munge.key"))?;
     fs::remove_file(operator.path("vault/cluster/munge.key"))?;
-    has(&operator.refused(&set), &["no file `munge.key`", "secret-command.json", "nothing was changed"]);
+    has(
+        &operator.refused(set).unwrap(),
+        &["no file `munge.key`", "secret-command.json", "nothing was changed"],
+    );
     Ok(())
 }
 
 #[test]
 fn no_mistake_publishes_an_encrypted_file() -> anyhow::Result<()> {
     let entry = format!("{N1}files.'/etc/krb5.keytab'.encrypted = 'n1.keytab'\n");
-    let set = ["config", "set", "--yes", "cluster"];
-    let open = offline::Operator::new();
-    let operator = offline::Operator::with(&["--private"]);
+    let set = "config set --yes cluster";
+    let open = Operator::with_fabric("");
+    let operator = Operator::with_fabric("--private");
     for operator in [&open, &operator] {
         operator.write("cluster/cluster.toml", &entry);
         operator.write("cluster/n1.keytab", KEYTAB);
     }
-    has(&open.refused(&set), &["cluster.toml:3", "init --private"]);
-    operator.done(&set);
+    has(&open.refused(set).unwrap(), &["cluster.toml:3", "init --private"]);
+    operator.done(set).unwrap();
     for command in [&["config", "show"][..], &["config", "render", "n1"], &["config", "show", "n1"]] {
-        assert!(!operator.done(command).contains(KEYTAB), "{command:?}");
+        assert!(!operator.printed(&command.join(" ")).unwrap().contains(KEYTAB), "{command:?}");
     }
-    assert!(!operator.done(&["config", "diff", "cluster"]).contains("n1.keytab"));
+    assert!(!operator.printed("config diff cluster").unwrap().contains("n1.keytab"));
     operator.write("cluster/cluster.toml", entry.replace("encrypted", "secret"));
-    has(&operator.refused(&set), &["all members would get n1.keytab"]);
+    has(&operator.refused(set).unwrap(), &["all members would get n1.keytab"]);
     operator.write("cluster/cluster.toml", format!("{entry}files.'/a'.source = 'copy'"));
     operator.write("cluster/copy", KEYTAB);
-    has(&operator.refused(&set), &["all members would get copy"]);
+    has(&operator.refused(set).unwrap(), &["all members would get copy"]);
     fs::remove_file(operator.path("cluster/copy"))?;
     operator.write("cluster/motd.in", "{% include 'n1.keytab' %}");
     for (text, expected) in [
@@ -170,16 +171,13 @@ fn no_mistake_publishes_an_encrypted_file() -> anyhow::Result<()> {
         (N1.to_owned(), "would get unencrypted: motd.in, n1.keytab"),
     ] {
         operator.write("cluster/cluster.toml", text);
-        has(&operator.refused(&set), &[expected]);
-        has(&operator.refused(&["config", "check", "cluster"]), &[expected]);
+        has(&operator.refused(set).unwrap(), &[expected]);
+        has(&operator.refused("config check cluster").unwrap(), &[expected]);
     }
     operator.write("cluster/cluster.toml", &entry);
     operator.write("cluster/n1.keytab.old", KEYTAB);
-    has(
-        &operator.refused(&["config", "check", "--private", "cluster"]),
-        &["n1.keytab.old:1", "no field names"],
-    );
-    let stored = stored_keytabs(&operator.path("fabric/store"))?;
+    has(&operator.refused("config check --private cluster").unwrap(), &["n1.keytab.old:1", "no field names"]);
+    let stored = stored_keytabs(&operator.path("home/store"))?;
     ensure!(stored.len() == 1 && Encrypted::is_marked(&stored[0]));
     Ok(())
 }

@@ -8,10 +8,10 @@ use anyhow::{Context, ensure};
 use netlab::{Host, Process, Switch};
 
 use super::{Team, alone, build, colleague, refused};
-use crate::network::configuration::operator::has;
 use crate::repository::manual::block_with;
 use testkit::link::{Farm, Link, PXE_CLIENT, RETRY};
 use testkit::operator::{Operator, each};
+use testkit::parts::has;
 use testkit::parts::run;
 use testkit::{TIMEOUT, eventually};
 

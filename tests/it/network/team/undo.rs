@@ -6,8 +6,8 @@ use anyhow::ensure;
 use serde_json::{Value, json};
 
 use super::{Team, alone, build, colleague, refused};
-use crate::network::configuration::operator::has;
 use testkit::operator::Operator;
+use testkit::parts::has;
 use testkit::this_program;
 
 const N1: &str = "node.n1.mac = '02:00:00:00:09:01'\n";

@@ -13,7 +13,7 @@ use toml::{Table, Value};
 use super::blocks::{Block, Kind, Page, assert_none, pages, with_values};
 use super::commands::calls;
 use super::{files, root};
-use crate::network::configuration::operator::Operator;
+use testkit::operator::Operator;
 
 /// Top-level keys that only a recipe has, and those that only a lab file has. All other TOML must be a configuration.
 const OF_RECIPES: [&str; 7] =
@@ -47,7 +47,9 @@ pub(super) struct Reader {
 
 impl Reader {
     pub(super) fn new(init: &[String]) -> Self {
-        let operator = Operator::with(&init.iter().map(String::as_str).collect::<Vec<_>>());
+        let operator = Operator::with_fabric(&shlex::try_join(init.iter().map(String::as_str)).unwrap());
+        // The tutorial's lab names this directory.
+        operator.shell("ln -s home fabric");
         Self { operator, init: init.to_vec(), context: context() }
     }
 
@@ -85,7 +87,7 @@ impl Reader {
     /// `approve` reads its policy before its proposal.
     fn check_policy(&self, text: &str) -> Result<(), String> {
         self.save("", "policy.toml", text);
-        let said = self.operator.refused(&["approve", "--policy", "policy.toml", "/dev/null"]);
+        let said = self.operator.refused("approve --policy policy.toml /dev/null").unwrap();
         if said.contains("the proposal is empty") { Ok(()) } else { Err(said) }
     }
 
@@ -96,7 +98,7 @@ impl Reader {
 
     /// Runs `lab validate`. Its last step compares the lab with this computer, which may lack an emulator or memory.
     fn validate(&self, files: &[&str]) -> Result<(), String> {
-        let output = self.operator.run(&[&["lab", "validate"], files].concat());
+        let output = self.operator.command("lab validate").args(files).output().unwrap();
         let is_about_computer = ["bootfabric: this computer lacks ", "bootfabric: the machines need "];
         match verdict(&output) {
             Err(why) if is_about_computer.iter().any(|start| why.starts_with(start)) => Ok(()),
@@ -133,21 +135,19 @@ impl Reader {
         if has_secrets || self.init.iter().any(|word| word == "--private") {
             words.push("--private");
         }
-        verdict(&self.operator.run(&words))
+        verdict(&self.operator.command("").args(words).output().unwrap())
     }
 
     /// Imports a list of machines. The import fails if `config check` would refuse a row.
     fn check_csv(&self, text: &str) -> Result<(), String> {
         self.operator.write("list.csv", text);
-        verdict(&self.operator.run(&["config", "import", "list.csv", "--bmc-user", "admin"]))
+        verdict(&self.operator.run("config import list.csv --bmc-user admin"))
     }
 
     fn check_prometheus(&self, text: &str) -> Result<(), String> {
         self.operator.write("prometheus.yml", text);
         fs::copy(root().join("docs/guide/alerts.yml"), self.operator.path("alerts.yml")).unwrap();
-        verdict(
-            &self.operator.command("promtool").args(["check", "config", "prometheus.yml"]).output().unwrap(),
-        )
+        verdict(&self.operator.tool("promtool").args(["check", "config", "prometheus.yml"]).output().unwrap())
     }
 }
 

@@ -60,7 +60,7 @@ fn with_imitation(recipe: &str) -> Reader {
     operator.write(&format!("kernel/lib/modules/{KERNEL}/modules.builtin"), built_in);
     let build = "image build root --kernel kernel --modules virtio_net --fast --no-shell --program /bin/busybox \
                  --loader undionly.kpxe=loader --loader snponly.efi=loader --name";
-    operator.done(&build.split_whitespace().chain(recipe["name"].as_str()).collect::<Vec<_>>());
+    operator.done(&format!("{build} {}", recipe["name"].as_str().unwrap())).unwrap();
     reader
 }
 
@@ -68,7 +68,7 @@ fn with_imitation(recipe: &str) -> Reader {
 fn with_debian(recipe: &str) -> Reader {
     let reader = Reader::new(&["--private".to_owned()]);
     reader.operator.write("recipe.toml", with_values(recipe));
-    reader.operator.done(&["image", "build", "recipe.toml", "--fast"]);
+    reader.operator.done("image build recipe.toml --fast").unwrap();
     reader
 }
 
@@ -86,7 +86,7 @@ fn failures(reader: &Reader, configurations: &[Block]) -> Vec<String> {
             continue;
         }
         reader.write_configuration(&text, &table, None).unwrap();
-        let output = reader.operator.run(&["config", "check", "cluster"]);
+        let output = reader.operator.run("config check cluster");
         let said = String::from_utf8_lossy(&output.stderr);
         if !output.status.success() || said.contains("there is no ") || said.contains("not checked") {
             failures.push(format!("{}: {said}", block.place));

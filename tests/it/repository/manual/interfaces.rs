@@ -7,7 +7,8 @@ use testkit::this_program;
 
 use super::block_with;
 use super::blocks::{assert_none, pages};
-use crate::network::configuration::operator::{Operator, succeeded};
+use testkit::operator::Operator;
+use testkit::parts::succeeded;
 
 #[test]
 fn the_first_stage_knows_every_kernel_argument_of_the_manual() {
@@ -53,10 +54,10 @@ fn the_filter_for_erase_codes_reads_fields_that_disks_have() {
 
 #[test]
 fn clustershell_finds_the_groups_with_the_file_of_the_guide() {
-    let operator = Operator::new();
+    let operator = Operator::with_fabric("");
     let nodes = "'n[01-03]'.group = 'compute'\n'login[1-2]'.group = 'login'";
     operator.write("cluster.toml", format!("[group.compute]\n[group.login]\n[node]\n{nodes}"));
-    operator.done(&["config", "set", "--yes", "cluster.toml"]);
+    operator.done("config set --yes cluster.toml").unwrap();
     let source = block_with("docs/guide/ansible.md", "map:");
     operator.write("clustershell/groups.conf", format!("[Main]\ndefault: bootfabric\n{source}"));
     let path = format!(
@@ -65,9 +66,9 @@ fn clustershell_finds_the_groups_with_the_file_of_the_guide() {
         std::env::var("PATH").unwrap()
     );
     let nodeset = |arguments: &[&str]| {
-        let mut command = operator.command("nodeset");
+        let mut command = operator.tool("nodeset");
         command.args(arguments).env("XDG_CONFIG_HOME", operator.path("")).env("PATH", &path);
-        succeeded(command.output().unwrap())
+        succeeded(&command.output().unwrap())
     };
 
     assert_eq!(nodeset(&["--fold", "@compute"]), "n[01-03]\n");
