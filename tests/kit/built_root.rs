@@ -11,7 +11,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use netlab::Host;
 use serde_json::Value;
 
@@ -19,7 +19,7 @@ pub use self::machine::Machine;
 use crate::link::Link;
 use crate::operator::{ETC, ORIGIN, Operator, PARTS, get};
 use crate::parts::run;
-use crate::{TIMEOUT, eventually, this_program};
+use crate::{TIMEOUT, eventually};
 
 /// It contains the addresses that the guides use.
 pub const SUBNET: &str = "10.77.0.0/21";
@@ -54,7 +54,7 @@ impl Site {
     /// Makes a fabric with these `options` of `init`, and the source of an image. Returns `None` where labs cannot run.
     pub fn new(name: &'static str, options: &str) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new(name)? else { return Ok(None) };
-        let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
+        let operator = link.operator("operator")?;
         let computer = link.host("laptop", &format!("{ORIGIN}/21"))?;
         let site = Self {
             operator,
@@ -157,9 +157,7 @@ echo "$file"; ldd "$file""#;
 
     /// Runs a command that must succeed, and returns what it prints on standard output.
     pub fn run(&self, words: &str) -> anyhow::Result<String> {
-        let output = self.operator.run(words);
-        ensure!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
-        Ok(String::from_utf8(output.stdout)?)
+        self.operator.printed(words)
     }
 
     /// Returns the path of a file that machines see in `/cluster`.

@@ -2,11 +2,13 @@
 
 use std::net::Ipv4Addr;
 
+use anyhow::ensure;
 use bootfabric::node::config::NodeConfig;
+use fabric::swarm::NodeKey;
 use model::kernel_line::Parsed;
-use netlab::Host;
+use netlab::{Host, Process};
 
-use crate::operator::get;
+use crate::operator::{Operator, get};
 use crate::{TIMEOUT, eventually};
 
 /// Returns the kernel line in the boot script that `node` gives the machine `host`.
@@ -34,5 +36,24 @@ pub fn with_line(config: NodeConfig, line: &str) -> NodeConfig {
         http_port: Some(line.http_port),
         swarm_port: Some(line.swarm_port),
         ..config
+    }
+}
+
+impl Operator {
+    /// Starts an agent that is never told to enter its root. It prints its events to its log.
+    pub fn start_agent_before_root(&self, host: &Host, config: &NodeConfig) -> anyhow::Result<Process> {
+        ensure!(!config.configures, "this agent sees the /etc of this computer");
+        let file = self.path(&format!("{}.stage", host.name()));
+        config.write(&file)?;
+        // The agent's input stays open, as that from a first stage does.
+        let script = r#"sleep infinity | "$0" agent --first-stage "$1""#;
+        Ok(host.spawn("agent", host.command("sh").args(["-c", script]).arg(&self.program).arg(file))?)
+    }
+
+    /// Makes the key of a machine's node, and admits it to a private fabric before it boots.
+    pub fn admit_in_advance(&self, config: &NodeConfig) -> anyhow::Result<()> {
+        std::fs::create_dir_all(&config.state)?;
+        let node = NodeKey::load_or_create(&config.state.join("node.key"))?.node_id();
+        self.done(&format!("member admit {node} --name {}", config.name)).map(drop)
     }
 }

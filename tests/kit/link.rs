@@ -14,6 +14,8 @@ use fabric::trust::{Arch, KeyDir, Release, RootFormat, RootMode};
 use netlab::pcap::{DhcpKind, DhcpMessage};
 use netlab::{Capture, Host, Lab, Process, Switch};
 
+use crate::operator::{Operator, each};
+use crate::parts::run;
 use crate::{TIMEOUT, eventually, this_program};
 
 /// A client's first retry; iPXE, OVMF and udhcpc wait longer.
@@ -44,6 +46,39 @@ impl Link {
 
     pub fn host(&self, name: &str, address: &str) -> anyhow::Result<Host> {
         Ok(self.lab.host_at(name, address.parse()?, &self.switch)?)
+    }
+
+    /// Adds a host without an address.
+    pub fn bare_host(&self, name: &str) -> anyhow::Result<Host> {
+        Ok(self.lab.host(name, &self.switch)?)
+    }
+
+    /// Returns an operator whose working directory is `name` in the lab's directory.
+    pub fn operator(&self, name: &str) -> anyhow::Result<Operator> {
+        Operator::new(this_program(), self.lab.directory().join(name))
+    }
+
+    /// Returns the operator of a new fabric with the release of [`put_image`]. `options` are those of `init`.
+    pub fn operator_with_image(&self, options: &str) -> anyhow::Result<Operator> {
+        let operator = self.operator("operator")?;
+        operator.done(&format!("init {options}"))?;
+        put_image(&operator.path("home"))?;
+        Ok(operator)
+    }
+
+    /// Returns the operator of a new fabric, with the files of [`Operator::make_parts`] and no image.
+    pub fn operator_with_parts(&self, options: &str) -> anyhow::Result<Operator> {
+        let operator = self.operator("operator")?;
+        operator.done(&format!("init {options}"))?;
+        operator.make_parts()?;
+        Ok(operator)
+    }
+
+    /// Returns another operator, with a copy of the fabric of `first` as it is now.
+    pub fn colleague_of(&self, first: &Operator, name: &str) -> anyhow::Result<Operator> {
+        let colleague = self.operator(name)?;
+        run(Command::new("cp").arg("-a").arg(first.path("home")).arg(colleague.path("home")));
+        Ok(colleague)
     }
 
     /// Makes the operator's directory of a new fabric, with a small release.
@@ -114,7 +149,80 @@ pub fn is_probe(message: &DhcpMessage) -> bool {
     message.options.get(&60).is_some_and(|class| class == b"bootfabric")
 }
 
+impl Operator {
+    /// Writes `cluster.toml`, and sets it as the configuration. Returns the command's messages.
+    pub fn set_configuration(&self, text: &str) -> anyhow::Result<String> {
+        self.write("cluster.toml", text);
+        self.done("config set --yes cluster.toml")
+    }
+
+    /// Returns the command `bootfabric WORDS` in the network of `host`.
+    pub fn command_on(&self, host: &Host, words: &str) -> Command {
+        let local = self.command(words);
+        let mut command = host.command(&self.program);
+        command.args(local.get_args()).current_dir(&self.directory);
+        command.envs(local.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        command
+    }
+
+    /// Returns what a command prints on standard output, whatever its exit status is.
+    pub fn shown(&self, words: &str) -> String {
+        String::from_utf8_lossy_owned(self.run(words).stdout)
+    }
+
+    /// Repeats a command until it prints all of `texts` on standard output.
+    pub fn wait_until_shown(&self, words: &str, texts: &[&str]) -> anyhow::Result<()> {
+        eventually(&format!("`{words}` prints {texts:?}"), TIMEOUT, || {
+            let shown = self.shown(words);
+            ensure!(texts.iter().all(|text| shown.contains(text)), "it prints:\n{shown}");
+            Ok(())
+        })
+    }
+
+    /// Waits until `status` lists a machine that has all `fields` of this JSON object.
+    pub fn wait_until_listed(&self, fields: serde_json::Value) -> anyhow::Result<()> {
+        let fields = fields.as_object().context("the fields are no object")?;
+        let has_fields =
+            |machine: &serde_json::Value| fields.iter().all(|(name, value)| machine[name] == *value);
+        self.wait("status", |status| each(&status["machines"]).any(has_fields)).map(drop)
+    }
+
+    /// Waits until the machine `name` asks to join a private fabric, and admits it.
+    pub fn admit_when_waiting(&self, name: &str) -> anyhow::Result<()> {
+        self.wait("member ls", |members| each(&members["waiting"]).any(|machine| machine["name"] == name))?;
+        self.done(&format!("member admit {name}")).map(drop)
+    }
+}
+
+/// Returns how many events with this name the node of `host` has written.
+pub fn count_events(host: &Host, name: &str) -> usize {
+    host.events().all().iter().filter(|event| event.is(name)).count()
+}
+
+/// Gets a lease with busybox's client, which configures nothing. Returns the address.
+pub fn udhcpc(host: &Host) -> anyhow::Result<Ipv4Addr> {
+    let mut udhcpc = host.command("busybox");
+    let output = udhcpc.args(["udhcpc", "-nqf", "-s", "/bin/true", "-i", host.interface()]).output()?;
+    let messages = String::from_utf8_lossy_owned(output.stderr);
+    ensure!(output.status.success(), "{} got no address: {messages}", host.name());
+    let (_, rest) = messages.split_once("lease of ").with_context(|| format!("no lease in: {messages}"))?;
+    Ok(rest.split(' ').next().unwrap_or_default().parse()?)
+}
+
 impl Node {
+    /// Waits until the `process` on `host` has started its node, with an address of its own choice.
+    pub fn started(host: Host, process: Process) -> anyhow::Result<Self> {
+        let started =
+            host.events().wait_for_name("node-started", TIMEOUT).with_context(|| process.describe())?;
+        let address = started.text("address").context("the node has no address")?.parse()?;
+        Ok(Self { host, process, address })
+    }
+
+    /// Whether the node has written an event with this stage.
+    pub fn has_reached(&self, stage: &str) -> bool {
+        self.host.events().all().iter().any(|event| event.text("stage") == Some(stage))
+    }
+
     pub fn wait_for_stage(&self, stage: &str) -> anyhow::Result<()> {
         let is = |event: &netlab::Event| event.is("dhcp") && event.text("stage") == Some(stage);
         self.host.events().wait_for(stage, TIMEOUT, is).with_context(|| self.process.describe())?;

@@ -42,12 +42,6 @@ fn boot(site: &Site, configuration: &str) -> anyhow::Result<Machine> {
     site.boot("n1", 11)
 }
 
-/// Returns the messages of `config check`, and whether it succeeds.
-fn check(site: &Site) -> (String, bool) {
-    let output = site.operator.run("config check configuration");
-    (String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(), output.status.success())
-}
-
 fn getent(machine: &Machine, words: &str) -> String {
     let printed = machine.shell(&format!("getent {words}")).output().unwrap().stdout;
     String::from_utf8_lossy(&printed).split_whitespace().collect::<Vec<_>>().join(" ")
@@ -64,8 +58,7 @@ fn users_of_a_directory_get_no_local_twin_and_own_files() -> anyhow::Result<()> 
     site.put("etc/sssd/sssd.conf", "[domain/site]\nid_provider = ldap\n")?;
     let example = block_with(PAGE, "[all.users.rescue]");
     let machine = boot(&site, &format!("{example}\n[all.files.'/home/ann/.plan']\ntext = ''"))?;
-    let (said, is_valid) = check(&site);
-    assert!(is_valid && said.contains("the user ann must come from the directory service"), "{said}");
+    insta::assert_snapshot!("user_from_directory", site.operator.transcript("config check configuration"));
 
     site.config_status("failed", "is down, or has no user ann")?;
     assert_eq!(getent(&machine, "passwd ann"), "");
@@ -155,17 +148,16 @@ fn the_accounts_of_a_bootc_image_keep_their_ids() -> anyhow::Result<()> {
         "[all]\nusers = {ann.groups = 'video', munge.shell = '/bin/sh'}\n\
          files.'/etc/munge/settings' = {text = '', owner = 'munge', group = 'munge'}",
     )?;
-    assert!(check(&site).1, "{}", check(&site).0);
+    site.operator.done("config check configuration")?;
     site.config_status("done", "")?;
     assert_eq!(getent(&machine, "initgroups ann"), "ann 39");
     assert_eq!(getent(&machine, "passwd munge"), "munge:x:991:990::/run/munge:/bin/sh");
     assert_eq!(owner(&machine, "etc/munge/settings"), (991, 990));
 
     site.write("cluster.toml", "all.users = {slurm.uid = 991, bob.groups = 'gone'}")?;
-    let (said, is_valid) = check(&site);
-    assert!(
-        !is_valid && said.contains("`munge` already has the ID 991") && said.contains("no group gone"),
-        "{said}"
+    insta::assert_snapshot!(
+        "accounts_of_bootc_image",
+        site.operator.transcript("config check configuration")
     );
 
     site.configure(NODE)?;

@@ -2,7 +2,6 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
@@ -15,9 +14,10 @@ use fabric::swarm::{
     SwarmHandle,
 };
 use fabric::trust::{Head, KeyDir, SignedHead};
-use netlab::{Cidr, Host, Progress, wait_progress};
+use netlab::{Cidr, Host};
 use testkit::cluster::assets::{Assets, RootKind};
 use testkit::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE};
+use testkit::operator::get;
 use testkit::{eventually, this_program};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
@@ -127,10 +127,9 @@ fn forged(heads: &Heads) -> anyhow::Result<Heads> {
 
 /// Returns the image that a node hands out to machines.
 fn handed_out(node: &HostNode) -> anyhow::Result<String> {
-    let url = format!("http://{}/boot.ipxe", node.node.address);
-    let output = node.host.command("curl").args(["-sSf", &url]).output()?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let script = String::from_utf8(output.stdout)?;
+    let (status, script) = get(&node.host, node.node.address, "/boot.ipxe")?;
+    ensure!(status == "200", "the status is {status}");
+    let script = String::from_utf8(script)?;
     let title = script.lines().find_map(|line| line.strip_prefix("# bootfabric: ")).unwrap_or(&script);
     Ok(title.to_owned())
 }
@@ -162,14 +161,9 @@ fn strangers_cannot_mislead_delay_or_exhaust_the_nodes_of_an_open_fabric() -> an
     let forger = host("forger", 3)?;
     let root = Home::at(Some(&one.home))?.trust_root()?;
     let old = Stranger::start(&replayer, fabric, &Heads::new(root), &peers)?.learnt()?;
-    let state = cluster.lab().directory().join("one.state");
     let line = Assets::kernel_line("lab.release=2");
-    for arguments in [["set", "busybox", "--cmdline", &line].as_slice(), &["release", "busybox@2"]] {
-        let mut image = Command::new(cluster.program());
-        image.arg("image").args(arguments).arg("--fabric").arg(&one.home).arg("--state").arg(&state);
-        let output = image.output()?;
-        ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-    }
+    one.operate(&["image", "set", "busybox", "--cmdline", &line])?;
+    one.operate(&["image", "release", "busybox@2"])?;
 
     let before = [resident_mib(&one)?, resident_mib(&two)?];
     let strangers = [
@@ -182,12 +176,10 @@ fn strangers_cannot_mislead_delay_or_exhaust_the_nodes_of_an_open_fabric() -> an
     let known = ["--peer", "10.77.0.2", "--peer", "10.77.0.3", "--peer", &first];
     let three = cluster.start_host("three", home, &known)?;
     for node in [&one, &two, &three] {
-        wait_progress("version 2", STEP_DEADLINE, || {
-            let title = handed_out(node).unwrap_or_else(|error| error.to_string());
-            Ok(match title.starts_with("busybox 2 ") {
-                true => Progress::Done(()),
-                false => Progress::Pending(format!("{}: {title}", node.host.name())),
-            })
+        eventually("version 2", STEP_DEADLINE, || {
+            let title = handed_out(node)?;
+            ensure!(title.starts_with("busybox 2 "), "{}: {title}", node.host.name());
+            Ok(())
         })?;
     }
     for (node, before) in [&one, &two].into_iter().zip(before) {

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::net::{TcpListener, TcpStream};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,9 +12,10 @@ use serde_json::{Value, json};
 use crate::network::released::last_release;
 use testkit::built_root::{Machine, Site};
 use testkit::link::Link;
-use testkit::operator::{ORIGIN, Operator, PARTS, each, release_for};
+use testkit::link::count_events;
+use testkit::operator::{ORIGIN, PARTS, each, release_for};
 use testkit::parts::run;
-use testkit::{TIMEOUT, eventually, this_program};
+use testkit::{TIMEOUT, eventually};
 
 /// Restarts nftables as its unit does, and logs that. All other units run.
 const SYSTEMCTL: &str = r#"#!/bin/sh
@@ -111,6 +111,7 @@ fn report(site: &Site, problems: &[&str]) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "soak: waits for the 45 s of a trial, as the test of each kind of change does"]
 fn a_firewall_that_cuts_all_machines_off_is_undone_and_its_correction_arrives() -> anyhow::Result<()> {
     let Some((site, machines)) = boot("all-cut-off", &[""; 3])? else { return Ok(()) };
     site.write("cluster.toml", &configuration(&[firewall(ONLY_SSH).as_str(); 3]))?;
@@ -142,11 +143,8 @@ fn is_at_rest(machine: &Machine) -> anyhow::Result<()> {
     eventually("the end of the trial", 3 * TIMEOUT, is_over).with_context(|| machine.describe())
 }
 
-fn has_undone_nothing(machine: &Machine) -> bool {
-    !machine.host.events().all().iter().any(|event| event.is("config-undone"))
-}
-
 #[test]
+#[ignore = "soak: waits for the trial of a boot, whose rules have a test without a clock"]
 fn a_boot_undoes_the_entries_that_cut_it_off_unless_the_machine_is_alone() -> anyhow::Result<()> {
     let motd = "files.'/etc/motd'.text = 'hello'\n";
     let rules = |rules: &str| firewall(rules).replace("restart = 'nftables', ", "") + motd;
@@ -166,7 +164,7 @@ fn a_boot_undoes_the_entries_that_cut_it_off_unless_the_machine_is_alone() -> an
     undone(no_ports)?;
     shows(no_ports, "echo \"<$(cat /proc/sys/net/ipv4/ip_local_reserved_ports)>\"", "<>")?;
     is_at_rest(alone)?;
-    ensure!(has_undone_nothing(alone));
+    assert_eq!(count_events(&alone.host, "config-undone"), 0);
     alone.host.port().forward(true)?;
     report(&site, &["was undone", "was undone", "", "was undone"])?;
 
@@ -190,7 +188,7 @@ fn a_user_who_holds_all_local_ports_undoes_nothing() -> anyhow::Result<()> {
     site.configure(&configuration(&["files.'/etc/motd'.text = 'hello'"]))?;
     shows(machine, "cat /etc/motd", "hello")?;
     is_at_rest(machine)?;
-    ensure!(has_undone_nothing(machine));
+    assert_eq!(count_events(&machine.host, "config-undone"), 0);
     Ok(())
 }
 
@@ -284,7 +282,7 @@ fn each_kind_of_change_is_undone_only_if_it_is_at_fault_and_until_it_changes() -
     site.configure(&configuration(&[""; 5]))?;
     report(&site, &[""; 5])?;
     shows(stateful, "echo \"<$(nft list ruleset)>\"", "<>")?;
-    assert_eq!(stateful.host.events().all().iter().filter(|it| it.is("config-undone")).count(), 1);
+    assert_eq!(count_events(&stateful.host, "config-undone"), 1);
     Ok(())
 }
 
@@ -292,9 +290,7 @@ fn each_kind_of_change_is_undone_only_if_it_is_at_fault_and_until_it_changes() -
 fn an_upgrade_continues_the_trial_and_the_refusal_of_the_last_release() -> anyhow::Result<()> {
     let old = last_release()?;
     let Some(link) = Link::new("old-trial")? else { return Ok(()) };
-    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
-    operator.make_parts()?;
-    operator.done("init")?;
+    let operator = link.operator_with_parts("")?;
     operator.done(&format!("image build --name test --version 1 {PARTS}"))?;
     let _origin = operator.up(&link, "origin", 1)?;
     let mut machines = Vec::new();
@@ -304,16 +300,12 @@ fn an_upgrade_continues_the_trial_and_the_refusal_of_the_last_release() -> anyho
         machines.push(operator.boot(&old, &host, number, &release_for(&host, ORIGIN)?, false)?);
     }
     operator.wait("config status", |status| status["done"] == 2)?;
-    let set = |more: &str| {
-        std::fs::write(operator.path("cluster.toml"), format!("[all]\n{SMALL_MTU}{more}"))?;
-        operator.done("config set --yes cluster.toml")
-    };
+    let set = |more: &str| operator.set_configuration(&format!("[all]\n{SMALL_MTU}{more}"));
     let has_mtu = |host: &Host, mtu: &str| {
         host.namespace().ip(&["link", "show", host.interface()]).is_ok_and(|link| link.contains(mtu))
     };
     let upgrade = |host: &Host| {
-        let state = operator.path(&format!("{}.state", host.name()));
-        run(host.command(Path::new(this_program())).args(["node", "upgrade", "--state"]).arg(state));
+        run(&mut operator.command_on(host, &format!("node upgrade --state {}.state", host.name())))
     };
     let is_undone = |host: &Host| -> anyhow::Result<bool> {
         let set = host.events().wait_for_name("network-set", TIMEOUT + Duration::from_secs(30))?;
@@ -336,7 +328,7 @@ fn an_upgrade_continues_the_trial_and_the_refusal_of_the_last_release() -> anyho
     for machine in &machines {
         operator.wait_for_file(machine, "motd", Some("unrelated"))?;
         ensure!(has_mtu(&machine.host, "mtu 1500 "));
-        assert_eq!(machine.host.events().all().iter().filter(|it| it.is("network-set")).count(), 1);
+        assert_eq!(count_events(&machine.host, "network-set"), 1);
     }
     let says = |machine: &&Value| machine["problem"].as_str().is_some_and(|it| it.contains("was undone"));
     operator.wait("config status", |status| each(&status["machines"]).filter(says).count() == 2).map(drop)

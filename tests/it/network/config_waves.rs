@@ -64,14 +64,6 @@ fn log(site: &Site) -> String {
     fs::read_to_string(site.cluster("log")).unwrap_or_default()
 }
 
-/// Runs a command that must fail, and returns its messages.
-fn fails(site: &Site, words: &str) -> anyhow::Result<String> {
-    let output = site.operator.run(words);
-    let said = String::from_utf8(output.stderr)?;
-    ensure!(!output.status.success(), "{words}: {said}");
-    Ok(said)
-}
-
 fn states(status: &Value) -> Value {
     each(&status["machines"]).map(|machine| machine["state"].clone()).collect()
 }
@@ -82,7 +74,9 @@ fn a_failing_change_stops_at_one_machine_and_its_correction_reaches_all() -> any
     let active = site.operator.json("config status")?["generation"].clone();
     site.write("cluster.toml", &slurm("typo"))?;
     ensure!(site.run("config diff configuration")?.contains("config set --waves"));
-    let said = fails(&site, &format!("{} {COMMANDS}", command_of_guide("--patience").replace("2m", "10s")))?;
+    let output =
+        site.operator.run(&format!("{} {COMMANDS}", command_of_guide("--patience").replace("2m", "10s")));
+    let said = testkit::parts::refused(&output);
     ensure!(said.contains(&format!("FAILED, back on configuration {active}")), "{said}");
     ensure!(said.contains("slurmd.service has failed"), "{said}");
     assert_eq!(log(&site), "drain n1\nresume n1\n");
@@ -93,7 +87,7 @@ fn a_failing_change_stops_at_one_machine_and_its_correction_reaches_all() -> any
     site.write("cluster.toml", &slurm("new"))?;
     // A unit that has failed before is no fault of the change.
     fs::write(machines[1].root.join("run/failed"), "")?;
-    let at_once = fails(&site, "config set configuration")?;
+    let at_once = site.operator.refused("config set configuration")?;
     ensure!(at_once.contains("has failed on n1"), "{at_once}");
     let said = site.operator.done(&format!("{} {COMMANDS}", command_of_guide("--no-wait")))?;
     ensure!(said.contains("had --health, and these have none"), "{said}");
@@ -102,7 +96,7 @@ fn a_failing_change_stops_at_one_machine_and_its_correction_reaches_all() -> any
     // The canary is on trial for a minute.
     machines[0].restart_node()?;
     ensure!(!has_new(&machines[1]) && !has_new(&machines[2]));
-    ensure!(fails(&site, "config status --wait")?.contains("goes in waves"));
+    ensure!(site.operator.refused("config status --wait")?.contains("goes in waves"));
     site.run(&command_of_guide("--follow"))?;
     assert_eq!(
         log(&site),
@@ -115,11 +109,8 @@ fn a_failing_change_stops_at_one_machine_and_its_correction_reaches_all() -> any
     ensure!(read(&rebooted, "etc/slurm.conf").starts_with("old"), "it boots with what is not active");
     site.operator
         .wait("config status", |status| states(status) == json!(["in-waves", "in-waves", "done"]))?;
-    eventually("the reboot is noticed", TIMEOUT, || {
-        let status = site.operator.run("rollout status");
-        String::from_utf8_lossy(&status.stdout).contains("it has rebooted").then_some(())
-    })?;
-    ensure!(fails(&site, &command_of_guide("finish"))?.contains("only 2 of 3"));
+    site.operator.wait_until_shown("rollout status", &["it has rebooted"])?;
+    ensure!(site.operator.refused(&command_of_guide("finish"))?.contains("only 2 of 3"));
     site.run(&format!("{} --yes", command_of_guide("finish")))?;
     site.run("config status --wait --timeout 60")?;
     ensure!(has_new(&rebooted));

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use testkit::first_stage::{kernel_line, with_line};
 use testkit::link::Link;
-use testkit::operator::{Operator, PARTS};
+use testkit::operator::PARTS;
 use testkit::this_program;
 
 /// The records of a panic in the pstore. Part 1 has the last messages.
@@ -30,9 +30,7 @@ const DOWNTIME: Duration = Duration::from_secs(3600);
 #[test]
 fn explain_shows_the_log_that_a_crashed_kernel_has_left() -> anyhow::Result<()> {
     let Some(link) = Link::new("crash")? else { return Ok(()) };
-    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
-    operator.done("init --subnet 192.168.8.0/21 --pool 192.168.9.1-192.168.9.99")?;
-    operator.make_parts()?;
+    let operator = link.operator_with_parts("--subnet 192.168.8.0/21 --pool 192.168.9.1-192.168.9.99")?;
     operator.done(&format!("image build {PARTS} --name node --fast"))?;
     operator.up_on(&link.host("origin", "192.168.8.1/21")?)?;
     let host = link.host("n07", "192.168.8.7/21")?;
@@ -59,9 +57,8 @@ fn explain_shows_the_log_that_a_crashed_kernel_has_left() -> anyhow::Result<()> 
     let at = found["log"]["at"].as_u64().context("no time")?;
     let error = at.abs_diff(crashed.duration_since(SystemTime::UNIX_EPOCH)?.as_secs());
     ensure!(error < DOWNTIME.as_secs() / 10, "the time of the crash is wrong by {error} s");
-    let printed = |words| String::from_utf8(operator.run(words).stdout);
-    assert_eq!(Vec::from_iter(printed("explain n07 --log")?.lines()), LOG);
-    let text = printed("explain n07")?;
+    assert_eq!(Vec::from_iter(operator.shown("explain n07 --log").lines()), LOG);
+    let text = operator.shown("explain n07");
     ensure!(text.contains("Kernel panic - not syncing"), "{text}");
     Ok(())
 }

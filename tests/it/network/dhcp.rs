@@ -13,13 +13,15 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use netlab::Host;
 use netlab::pcap::{DhcpKind, DhcpMessage};
-use netlab::{Host, Process};
 use nix::sys::signal::Signal;
 use pxe::dhcp::core::LISTEN_TIME;
+use serde_json::json;
 
 use testkit::TIMEOUT;
 use testkit::link::*;
+use testkit::site_servers::kea;
 use testkit::{eventually, this_program};
 
 #[test]
@@ -141,35 +143,25 @@ fn after_a_split_one_of_two_clients_with_the_same_address_is_refused() -> anyhow
 
 /// Another DHCP server, at its address and with its pool. It knows nothing of booting.
 #[derive(Clone, Copy)]
-struct Site {
+struct OtherServer {
     address: &'static str,
     pool: [&'static str; 2],
 }
 
 /// In the fabric's subnet, with addresses outside of the fabric's pool.
-const SITE: Site = Site { address: "10.77.3.254/22", pool: ["10.77.3.241", "10.77.3.249"] };
+const SITE: OtherServer = OtherServer { address: "10.77.3.254/22", pool: ["10.77.3.241", "10.77.3.249"] };
 /// In a subnet of its own.
-const SITE_OF_ITS_OWN: Site = Site { address: "192.168.7.1/24", pool: ["192.168.7.100", "192.168.7.110"] };
+const SITE_OF_ITS_OWN: OtherServer =
+    OtherServer { address: "192.168.7.1/24", pool: ["192.168.7.100", "192.168.7.110"] };
 
-fn start_kea(link: &Link, site: Site) -> anyhow::Result<Host> {
+fn start_kea(link: &Link, site: OtherServer) -> anyhow::Result<Host> {
     let host = link.host("site", site.address)?;
-    let directory = link.lab.directory();
-    let [first, last] = site.pool;
-    let config = directory.join("kea.json");
-    let text = format!(
-        r#"{{"Dhcp4": {{"interfaces-config": {{"interfaces": ["{}"]}}, "lease-database": {{"type": "memfile", "persist": false}},
-        "subnet4": [{{"id": 1, "subnet": "10.77.0.0/22", "pools": [{{"pool": "{first}-{last}"}}]}}],
-        "loggers": [{{"name": "kea-dhcp4", "severity": "INFO", "output_options": [{{"output": "stderr"}}]}}]}}}}"#,
-        host.interface()
-    );
-    std::fs::write(&config, text)?;
-    let mut command = host.command("kea-dhcp4");
-    command.env("KEA_PIDFILE_DIR", directory).env("KEA_LOCKFILE_DIR", "none").arg("-c").arg(config);
-    host.spawn("kea", &mut command)?.wait_for_log("DHCP4_STARTED", TIMEOUT)?;
+    let subnet = json!({"id": 1, "subnet": "10.77.0.0/22", "pools": [{"pool": site.pool.join("-")}]});
+    kea(&host, json!({"subnet4": [subnet]}))?;
     Ok(host)
 }
 
-fn start_dnsmasq(link: &Link, site: Site) -> anyhow::Result<Host> {
+fn start_dnsmasq(link: &Link, site: OtherServer) -> anyhow::Result<Host> {
     let host = link.host("site", site.address)?;
     let mut command = host.command("dnsmasq");
     command.args([
@@ -207,10 +199,8 @@ fn check_beside_a_site(link: &Link, node: &Node, site: Ipv4Addr) -> anyhow::Resu
     assert_eq!((file.file.as_str(), file.siaddr), ("snponly.efi", node.address));
     assert_eq!(file.options.get(&60).map(Vec::as_slice), Some(&b"PXEClient"[..]));
     // Only the other server answers an operating system.
-    let client = link.lab.host("udhcpc", &link.switch)?;
-    let mut udhcpc = client.command("busybox");
-    udhcpc.args(["udhcpc", "-i", client.interface(), "-n", "-q", "-f", "-s", "/bin/true"]);
-    ensure!(client.spawn("udhcpc", &mut udhcpc)?.wait(TIMEOUT)?.success());
+    let client = link.bare_host("udhcpc")?;
+    udhcpc(&client)?;
     let trace = link.capture.trace()?;
     assert!(trace.dhcp_of(client.mac()).filter_map(|seen| seen.server_id()).all(|server| server == site));
     // Firmware that got no file in an offer asks port 4011.
@@ -258,16 +248,8 @@ fn all_nodes_yield_when_kea_answers_a_shared_probe() -> anyhow::Result<()> {
     start_kea(&link, SITE)?;
     // Kea sends each offer to its client's hardware address, so the nodes hear only a REQUEST name it.
     let chosen = Offer { address: SITE.pool[0].parse()?, server: Ipv4Addr::new(10, 77, 3, 254) };
-    let has_yielded =
-        |node: &Node| node.host.events().all().iter().any(|it| it.text("stage") == Some("yielded"));
-    let mut asked = None;
-    eventually("all nodes yield", TIMEOUT, || {
-        if asked.is_none_or(|at: Instant| at.elapsed() > RETRY) {
-            farm.request(78, chosen).ok()?;
-            asked = Some(Instant::now());
-        }
-        nodes.iter().all(has_yielded).then_some(())
-    })?;
+    let have_yielded = || nodes.iter().all(|node| node.has_reached("yielded"));
+    repeat_until("all nodes yield", || farm.request(78, chosen), have_yielded)?;
     let says_yielded =
         |seen: &DhcpMessage| seen.options.get(&77).is_some_and(|class| class == b"\x07yielded");
     eventually("the prober says that it has yielded", TIMEOUT, || {
@@ -284,16 +266,7 @@ fn a_node_yields_to_a_dhcp_server_that_starts_later() -> anyhow::Result<()> {
     farm.lease(&BTreeSet::from([77]))?;
     start_dnsmasq(&link, SITE)?;
     // The node sees the server's OFFER to any client.
-    let yielded = || node.host.events().all().iter().any(|event| event.text("stage") == Some("yielded"));
-    let mut asked = None;
-    eventually("the node yields", TIMEOUT, || {
-        // No more often than a client: a flooded server does not answer.
-        if asked.is_none_or(|at: Instant| at.elapsed() > RETRY) {
-            farm.discover(78).ok()?;
-            asked = Some(Instant::now());
-        }
-        yielded().then_some(())
-    })?;
+    repeat_until("the node yields", || farm.discover(78), || node.has_reached("yielded"))?;
     check_beside_a_site(&link, &node, Ipv4Addr::new(10, 77, 3, 254))
 }
 
@@ -340,9 +313,7 @@ fn two_fabrics_on_one_switch_report_each_other() -> anyhow::Result<()> {
     let two = link.start("two", 2, &link.make_home("two", "10.77.2.16-10.77.3.239")?, &[])?;
     one.wait_for_stage("other-fabric")?;
     two.wait_for_stage("other-fabric")?;
-    let yielded =
-        |node: &Node| node.host.events().all().iter().any(|event| event.text("stage") == Some("yielded"));
-    assert!(!yielded(&one) && !yielded(&two), "neither is another DHCP server");
+    assert!(!one.has_reached("yielded") && !two.has_reached("yielded"), "neither is another DHCP server");
     Ok(())
 }
 
@@ -365,25 +336,23 @@ fn no_node_offers_an_address_that_an_unknown_host_uses() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Signals a client until it reacts: it ignores signals while it sets its address.
-fn signal_until(
+/// Repeats `act` until `has_reacted`, but no more often than a client does: a flooded server does not answer.
+fn repeat_until(
     what: &str,
-    client: &Process,
-    signal: Signal,
-    reacted: impl Fn() -> bool,
+    act: impl Fn() -> anyhow::Result<()>,
+    has_reacted: impl Fn() -> bool,
 ) -> anyhow::Result<()> {
-    let mut sent = None;
+    let mut last = None;
     eventually(what, TIMEOUT, || {
-        if reacted() {
+        if has_reacted() {
             return Some(());
         }
-        if sent.is_none_or(|at: Instant| at.elapsed() > RETRY) {
-            client.signal(signal).ok()?;
-            sent = Some(Instant::now());
+        if last.is_none_or(|at: Instant| at.elapsed() > RETRY) {
+            act().ok()?;
+            last = Some(Instant::now());
         }
         None
-    })?;
-    Ok(())
+    })
 }
 
 #[test]
@@ -406,19 +375,20 @@ fn real_clients_get_renew_and_release_their_addresses() -> anyhow::Result<()> {
     )?;
     std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
 
-    let host = link.lab.host("udhcpc", &link.switch)?;
+    let host = link.bare_host("udhcpc")?;
     let mut command = host.command("busybox");
     let udhcpc =
         host.spawn("udhcpc", command.args(["udhcpc", "-f", "-R", "-i", "eth0", "-s"]).arg(&script))?;
     let logged = |text| std::fs::read_to_string(udhcpc.log_path()).unwrap_or_default().matches(text).count();
     // A signal also ends the script, and without its address the client could not send a release.
     eventually("udhcpc has its address", TIMEOUT, || (logged("configured") == 1).then_some(()))?;
-    signal_until("udhcpc renews", &udhcpc, Signal::SIGUSR1, || logged(" obtained ") >= 2)?;
+    // A client ignores signals while it sets its address.
+    repeat_until("udhcpc renews", || Ok(udhcpc.signal(Signal::SIGUSR1)?), || logged(" obtained ") >= 2)?;
     wait(&host, DhcpKind::Ack, 2)?;
     udhcpc.terminate()?;
     wait(&host, DhcpKind::Release, 1)?;
 
-    let host = link.lab.host("dhclient", &link.switch)?;
+    let host = link.bare_host("dhclient")?;
     let file = |name: &str| link.lab.directory().join(name);
     let dhclient = |more: &[&str]| -> anyhow::Result<()> {
         let mut command = host.command("dhclient");
@@ -450,7 +420,7 @@ fn real_clients_get_renew_and_release_their_addresses() -> anyhow::Result<()> {
     dhclient(&["-r"])?;
     wait(&host, DhcpKind::Release, 1)?;
 
-    let host = link.lab.host("dhcpcd", &link.switch)?;
+    let host = link.bare_host("dhcpcd")?;
     let mut command = host.command("unshare");
     // dhcpcd stores leases and sockets by interface name, so it needs directories of its own.
     let script = "mount -t tmpfs none /var/lib/dhcpcd && mount -t tmpfs none /run && \
@@ -459,7 +429,11 @@ fn real_clients_get_renew_and_release_their_addresses() -> anyhow::Result<()> {
     let log = || std::fs::read_to_string(dhcpcd.log_path()).unwrap_or_default();
     // dhcpcd releases nothing until it has logged the lease, even if the node has sent the ACK.
     eventually("dhcpcd has its lease", TIMEOUT, || log().contains(": leased ").then_some(()))?;
-    signal_until("dhcpcd gives it back", &dhcpcd, Signal::SIGALRM, || log().contains("received SIGALRM"))?;
+    repeat_until(
+        "dhcpcd gives it back",
+        || Ok(dhcpcd.signal(Signal::SIGALRM)?),
+        || log().contains("received SIGALRM"),
+    )?;
     wait(&host, DhcpKind::Release, 1).with_context(log)?;
     Ok(())
 }
@@ -468,14 +442,11 @@ fn real_clients_get_renew_and_release_their_addresses() -> anyhow::Result<()> {
 #[test]
 fn the_first_offer_comes_soon_after_up() -> anyhow::Result<()> {
     let Some(link) = Link::new("soon")? else { return Ok(()) };
-    let home = link.make_home("soon", POOL)?;
+    let operator = link.operator_with_image("")?;
     let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
     let host = link.host("node", "10.77.0.1/22")?;
-    let mut up = host.command(this_program());
-    up.args(["up", "--interface", host.interface(), "--name", "node", "--fabric"]).arg(&home);
-    up.arg("--state").arg(home.join("state")).arg("--events").arg(host.events_path());
     let began = Instant::now();
-    let process = host.spawn("up", &mut up)?;
+    let process = host.spawn("up", &mut operator.command_on(&host, "up --interface eth0"))?;
     let offer = loop {
         ensure!(began.elapsed() < TIMEOUT, "no offer: {}", process.describe());
         farm.discover(1)?;
@@ -492,16 +463,13 @@ fn the_first_offer_comes_soon_after_up() -> anyhow::Result<()> {
 #[test]
 fn a_device_gets_its_address_and_is_no_machine() -> anyhow::Result<()> {
     let Some(link) = Link::new("devices")? else { return Ok(()) };
-    let operator = testkit::operator::Operator::new(this_program(), link.lab.directory().join("op"))?;
-    operator.done("init")?;
-    put_image(&operator.path("home"))?;
+    let operator = link.operator_with_image("")?;
     let [switch, bmc, machine] = [1, 2, 3].map(|number| netlab::Mac(mac(number)));
     let text = format!(
         "device.leaf1 = {{mac = '{switch}', address = '10.77.0.20'}}\n\
          node.n1 = {{mac = '{machine}', bmc = {{mac = '{bmc}', address = '10.77.0.21', user = 'admin'}}}}\n"
     );
-    std::fs::write(operator.path("c.toml"), text)?;
-    operator.done("config set --yes c.toml")?;
+    operator.set_configuration(&text)?;
     let _origin = operator.up(&link, "origin", 1)?;
     let leases = Farm::new(&link.host("clients", CLIENTS)?)?.lease(&[1, 2].into())?;
     let addresses: Vec<_> = leases.values().map(|(offer, _)| offer.address.to_string()).collect();
@@ -511,6 +479,6 @@ fn a_device_gets_its_address_and_is_no_machine() -> anyhow::Result<()> {
         machines.contains("n1") && !machines.contains("leaf1") && !machines.contains("n1-bmc"),
         "{machines}"
     );
-    assert!(testkit::parts::refused(&operator.run("explain leaf1")).contains("device"));
+    insta::assert_snapshot!("explain_device", operator.transcript("explain leaf1"));
     Ok(())
 }

@@ -6,20 +6,17 @@ mod changes;
 mod firmware;
 
 use std::fs;
-use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use netlab::Host;
 
 use crate::builds::with_parts;
 use crate::network::foreign_images::{path_in, script};
-use crate::network::released::{self};
-use testkit::link::{CLIENTS, Link};
-use testkit::operator::Operator;
-use testkit::operator::get;
+use testkit::link::{CLIENTS, Link, udhcpc};
+use testkit::operator::{ORIGIN, Operator, PARTS, get};
 use testkit::parts::{self, KERNEL};
 use testkit::parts::{has, succeeded};
 use testkit::this_program;
@@ -180,58 +177,23 @@ fn the_loaders_of_enterprise_linux_are_found_and_an_old_ipxe_is_named() {
     assert!(!said.contains("2023"), "{said}");
 }
 
-/// A node with the image `t`, and a client that the configuration lists with the image `tool`.
-struct Served {
-    client: Host,
-    node: Ipv4Addr,
-    mac: String,
-    _origin: testkit::link::Node,
-    _link: Link,
+/// Starts a node with the image `t`, and returns a client that the configuration lists with the image `tool`.
+/// The shell script `prepare` makes the files for the `options` of `image add`.
+fn client_of_tool(link: &Link, prepare: &str, options: &str) -> anyhow::Result<Host> {
+    let operator = link.operator_with_parts("")?;
+    operator.done(&format!("image build --name t --fast {PARTS}"))?;
+    parts::run(operator.other("sh").args(["-ec", prepare]));
+    operator.done(&format!("image add tool {options}"))?;
+    let client = link.host("client", CLIENTS)?;
+    operator.set_configuration(&format!("node.n1 = {{mac = '{}', image = 'tool'}}", client.mac()))?;
+    operator.up(link, "origin", 1)?;
+    Ok(client)
 }
 
-impl Served {
-    /// Runs the shell script `prepare`, and adds `tool` with these `options`.
-    fn new(name: &'static str, prepare: &str, options: &str) -> anyhow::Result<Option<Self>> {
-        let Some(link) = Link::new(name)? else { return Ok(None) };
-        let operator =
-            testkit::operator::Operator::new(this_program(), link.lab.directory().join("operator"))?;
-        operator.done("init")?;
-        parts::make(&operator.path(""));
-        fs::create_dir_all(operator.path("root/sbin"))?;
-        fs::write(operator.path("root/sbin/init"), "#!/bin/sh\n")?;
-        operator.done(&format!(
-            "{BUILD} --kernel kernel --loader undionly.kpxe=loader --loader snponly.efi=loader"
-        ))?;
-        parts::run(Command::new("sh").args(["-ec", prepare]).current_dir(operator.path("")));
-        operator.done(&format!("image add tool {options}"))?;
-        let client = link.host("client", CLIENTS)?;
-        let mac = client.mac().to_string();
-        fs::write(operator.path("c.toml"), format!("node.n1 = {{mac = '{mac}', image = 'tool'}}"))?;
-        operator.done("config set --yes c.toml")?;
-        let origin = operator.up(&link, "origin", 1)?;
-        Ok(Some(Self { client, node: origin.address, mac, _origin: origin, _link: link }))
-    }
-
-    fn get(&self, path: &str) -> anyhow::Result<Vec<u8>> {
-        let (code, body) = get(&self.client, self.node, path)?;
-        ensure!(code == "200", "{path}: {code}");
-        Ok(body)
-    }
-
-    /// Replaces the client's address by one that the node leases to it.
-    fn lease(&self) -> anyhow::Result<()> {
-        let interface = self.client.interface();
-        let mut udhcpc = self.client.command("busybox");
-        let output =
-            udhcpc.args(["udhcpc", "-i", interface, "-n", "-q", "-f", "-s", "/bin/true"]).output()?;
-        parts::done(&output);
-        let said = String::from_utf8(output.stderr)?;
-        let address = said.split("lease of ").nth(1).and_then(|rest| rest.split(' ').next());
-        let address = address.with_context(|| format!("no lease in: {said}"))?;
-        self.client.namespace().ip(&["-4", "address", "flush", "dev", interface])?;
-        self.client.add_address(format!("{address}/22").parse()?)?;
-        Ok(())
-    }
+fn download(client: &Host, path: &str) -> anyhow::Result<Vec<u8>> {
+    let (code, body) = get(client, ORIGIN, path)?;
+    ensure!(code == "200", "{path}: {code}");
+    Ok(body)
 }
 
 #[test]
@@ -239,12 +201,13 @@ fn a_foreign_image_has_its_own_loader_and_initrds_that_a_kernel_can_join() -> an
     let prepare = "printf '070701 odd.' >one; printf 070701second >two; printf special >own";
     let options =
         format!("--kernel kernel/boot/vmlinuz-{KERNEL} --initrd one --initrd two --loader undionly.kpxe=own");
-    let Some(served) = Served::new("initrds", prepare, &options)? else { return Ok(()) };
-    let script = script(&served.client, served.node, &served.mac, "initrd2")?;
-    assert_eq!(served.get(path_in(&script, "files/initrd1"))?, b"070701 odd.\0");
-    assert_eq!(served.get(path_in(&script, "files/initrd2"))?, b"070701second");
-    assert_eq!(served.get("/undionly.kpxe")?, b"special");
-    assert_eq!(served.get("/snponly.efi")?, b"loader", "only a named loader replaces the fabric's");
+    let Some(link) = Link::new("initrds")? else { return Ok(()) };
+    let client = client_of_tool(&link, prepare, &options)?;
+    let script = script(&client, ORIGIN, &client.mac().to_string(), "initrd2")?;
+    assert_eq!(download(&client, path_in(&script, "files/initrd1"))?, b"070701 odd.\0");
+    assert_eq!(download(&client, path_in(&script, "files/initrd2"))?, b"070701second");
+    assert_eq!(download(&client, "/undionly.kpxe")?, b"special");
+    assert_eq!(download(&client, "/snponly.efi")?, b"loader", "only a named loader replaces the fabric's");
     Ok(())
 }
 
@@ -253,12 +216,13 @@ fn a_foreign_shim_finds_the_files_of_its_image_at_the_top() -> anyhow::Result<()
     let shim = signed_loaders("bookworm").join(SHIM);
     let prepare = "mkdir -p tree/grub; printf second >tree/grubx64.efi; printf menu >tree/grub/grub.cfg";
     let options = format!("--efi {} --file .=tree", shim.display());
-    let Some(served) = Served::new("top", prepare, &options)? else { return Ok(()) };
-    script(&served.client, served.node, &served.mac, "program.efi")?;
-    assert!(served.get("/shimx64.efi")? == fs::read(&shim)?);
-    assert_eq!(served.get("/grubx64.efi")?, b"second");
-    assert_eq!(served.get("/grub/grub.cfg")?, b"menu");
-    assert!(served.get("/grub/other.cfg").is_err());
+    let Some(link) = Link::new("top")? else { return Ok(()) };
+    let client = client_of_tool(&link, prepare, &options)?;
+    script(&client, ORIGIN, &client.mac().to_string(), "program.efi")?;
+    assert!(download(&client, "/shimx64.efi")? == fs::read(&shim)?);
+    assert_eq!(download(&client, "/grubx64.efi")?, b"second");
+    assert_eq!(download(&client, "/grub/grub.cfg")?, b"menu");
+    assert!(download(&client, "/grub/other.cfg").is_err());
 
     let alone = notes(&Operator::with_fabric(""), &format!("image add t --efi {}", shim.display()));
     has(&alone, &["is a shim", "--file grubx64.efi=PATH"]);
@@ -271,17 +235,20 @@ fn only_firmware_that_has_a_lease_and_asks_by_tftp_gets_the_shim() -> anyhow::Re
     let path = signed_loaders("bookworm").join(SHIM);
     let shim = fs::read(&path)?;
     let options = format!("--efi {} --file grubx64.efi=second", path.display());
-    let Some(served) = Served::new("shim", "printf second >second", &options)? else { return Ok(()) };
-    script(&served.client, served.node, &served.mac, "program.efi")?;
+    let Some(link) = Link::new("shim")? else { return Ok(()) };
+    let client = client_of_tool(&link, "printf second >second", &options)?;
+    script(&client, ORIGIN, &client.mac().to_string(), "program.efi")?;
     let boot_file = |protocol: &str| {
-        let url = format!("{protocol}://{}/boot.efi", served.node);
-        let output = served.client.command("curl").args(["-sSf", "--max-time", "20", &url]).output()?;
+        let url = format!("{protocol}://{ORIGIN}/boot.efi");
+        let output = client.command("curl").args(["-sSf", "--max-time", "20", &url]).output()?;
         parts::done(&output);
         anyhow::Ok(output.stdout)
     };
     assert!(boot_file("tftp")? == b"loader", "a machine without a lease gets iPXE");
 
-    served.lease()?;
+    let address = udhcpc(&client)?;
+    client.namespace().ip(&["-4", "address", "flush", "dev", client.interface()])?;
+    client.add_address(format!("{address}/22").parse()?)?;
     assert!(boot_file("tftp")? == shim);
     assert!(boot_file("http")? == b"loader");
     Ok(())

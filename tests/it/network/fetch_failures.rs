@@ -9,21 +9,16 @@ use bootfabric::event::Event;
 use fabric::exchange::Route;
 use fabric::store::{Store, StoreOptions};
 use netlab::LinkShape;
-use testkit::cluster::assets::{Assets, RootKind};
-use testkit::cluster::{Boot, Cluster, HostNode, Options, STEP_DEADLINE, StartingNode, by_address, parse};
+use testkit::cluster::assets::RootKind;
+use testkit::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE, StartingNode, by_address, parse};
+use testkit::parts::run;
 use testkit::this_program;
 
 /// Slow enough to change something during a fetch.
 const SLOW_BIT: u64 = 24_000_000;
 
 fn cluster(name: &'static str) -> anyhow::Result<Option<Cluster>> {
-    if !netlab::ready_or_skip()? {
-        return Ok(None);
-    }
-    let assets = Assets::find(Path::new(this_program()))?;
-    let keep = std::env::var_os("NETLAB_KEEP").map(Into::into);
-    let options = Options { name, root: RootKind::Busybox, boot: Boot::Bios, keep };
-    Cluster::new(assets, options).map(Some)
+    Cluster::in_test(Path::new(this_program()), name, RootKind::Busybox, Boot::Bios)
 }
 
 /// Creates an operator's directory of the same fabric without an image in its store.
@@ -47,23 +42,13 @@ fn fetcher(cluster: &Cluster, name: &str, from: &[Ipv4Addr]) -> anyhow::Result<S
     cluster.spawn_host(name, home, &more)
 }
 
-fn nft(node: &HostNode, rules: &str) -> anyhow::Result<()> {
-    let output = node.host.command("nft").arg(rules).output().context("cannot run nft")?;
-    ensure!(output.status.success(), "nft failed: {}", String::from_utf8_lossy(&output.stderr).trim());
-    Ok(())
-}
-
 /// Blocks the HTTP port of `node` with a verdict of nftables: `drop` or `reject with tcp reset`.
-fn block_http(node: &HostNode, verdict: &str) -> anyhow::Result<()> {
+fn block_http(node: &HostNode, verdict: &str) {
     let rules = format!(
         "add table inet planes; add chain inet planes in {{ type filter hook input priority 0; }}; \
          add rule inet planes in tcp dport 80 {verdict}"
     );
-    nft(node, &rules)
-}
-
-fn open_http(node: &HostNode) -> anyhow::Result<()> {
-    nft(node, "delete table inet planes")
+    run(node.host.command("nft").arg(rules));
 }
 
 fn wait_for_route(node: &StartingNode, wanted: &str) -> anyhow::Result<()> {
@@ -110,7 +95,7 @@ fn came_from(node: &StartingNode, address: Ipv4Addr) -> anyhow::Result<()> {
 fn blocked_from_the_start(name: &'static str, verdict: &str) -> anyhow::Result<()> {
     let Some(cluster) = cluster(name)? else { return Ok(()) };
     let one = cluster.start_host("one", cluster.make_home("one")?, &[])?;
-    block_http(&one, verdict)?;
+    block_http(&one, verdict);
     let two = fetcher(&cluster, "two", &[one.node.address])?;
     wait_for_route(&two, "swarm")?;
     came_from(&two, one.node.address)?;
@@ -137,9 +122,9 @@ fn requests_leave_http_while_the_port_is_blocked_and_return_later() -> anyhow::R
     one.host.port().shape(LinkShape::rate(SLOW_BIT))?;
     let two = fetcher(&cluster, "two", &[one.node.address])?;
     wait_for_a_part(&two)?;
-    block_http(&one, "drop")?;
+    block_http(&one, "drop");
     wait_for_route(&two, "swarm")?;
-    open_http(&one)?;
+    run(one.host.command("nft").arg("delete table inet planes"));
     wait_for_route(&two, "http")?;
     one.host.port().unshape()?;
     came_from(&two, one.node.address)?;
@@ -211,7 +196,7 @@ fn a_peer_that_sends_bad_chunks_is_disconnected_and_listed_with_proof() -> anyho
         "add table ip lies; add chain ip lies in {{ type nat hook prerouting priority -100; }}; \
          add rule ip lies in tcp dport 80 redirect to :{LIARS_PORT}"
     );
-    ensure!(liar.host.command("nft").arg(redirect).status()?.success(), "nft failed");
+    run(liar.host.command("nft").arg(redirect));
     // The honest node is slow, so that the peer with bad chunks gets many requests.
     one.host.port().shape(LinkShape::rate(SLOW_BIT))?;
     let two = fetcher(&cluster, "two", &[address, one.node.address])?;

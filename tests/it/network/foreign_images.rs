@@ -11,10 +11,9 @@ use netlab::Host;
 use serde_json::{Value, json};
 
 use crate::network::page::explain::{IPXE, boot};
-use testkit::link::{CLIENTS, Farm, Link, Node, put_image, put_version};
+use testkit::link::{CLIENTS, Farm, Link, Node, put_version};
 use testkit::operator::{ORIGIN, Operator, each, get, release_for};
 use testkit::parts::has;
-use testkit::parts::refused;
 use testkit::{TIMEOUT, eventually, this_program};
 
 /// A real EFI program.
@@ -25,9 +24,8 @@ const N7: &str = "02:bf:00:00:00:07";
 pub(crate) fn add_tool(operator: &Operator) -> anyhow::Result<Vec<u8>> {
     let mut root = vec![0; 5_000_001];
     blake3::Hasher::new().finalize_xof().fill(&mut root);
-    fs::create_dir_all(operator.path("live"))?;
-    fs::write(operator.path("live/root"), &root)?;
-    fs::write(operator.path("live/empty"), "")?;
+    operator.write("live/root", &root);
+    operator.write("live/empty", "");
     if !operator.path("live/debian").exists() {
         std::os::unix::fs::symlink(".", operator.path("live/debian"))?;
     }
@@ -50,68 +48,45 @@ pub(crate) fn path_in<'a>(script: &'a str, part: &str) -> &'a str {
     &url[url.find("/boot/").unwrap()..]
 }
 
-fn configure(operator: &Operator, text: &str) -> anyhow::Result<String> {
-    fs::write(operator.path("cluster.toml"), text)?;
-    operator.done("config set --yes cluster.toml")
+/// Starts the operator's node, and `count` machines that run the image `test`.
+fn start_fabric(link: &Link, count: u8, private: bool) -> anyhow::Result<(Operator, Node, Vec<Node>)> {
+    let operator = link.operator_with_image(if private { "--private" } else { "" })?;
+    put_version(&operator.path("home"), "2")?;
+    let origin = operator.up(link, "origin", 1)?;
+    let release = release_for(&origin.host, ORIGIN)?;
+    let mut machines = Vec::new();
+    for number in 2..2 + count {
+        let host = link.host(&format!("m{number}"), &format!("10.77.0.{number}/22"))?;
+        machines.push(operator.boot(&operator.program, &host, number, &release, private)?);
+        if private {
+            operator.admit_when_waiting(host.name())?;
+        }
+        host.events().wait_for_name("node-started", TIMEOUT)?;
+    }
+    Ok((operator, origin, machines))
 }
 
-/// An operator's node, and machines that run the image `test`.
-struct Fabric {
-    operator: Operator,
-    origin: Node,
-    machines: Vec<Node>,
-    link: Link,
-}
-
-impl Fabric {
-    fn new(name: &'static str, machines: u8, private: bool) -> anyhow::Result<Option<Self>> {
-        let Some(link) = Link::new(name)? else { return Ok(None) };
-        let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
-        operator.done(if private { "init --private" } else { "init" })?;
-        put_image(&operator.path("home"))?;
-        put_version(&operator.path("home"), "2")?;
-        let origin = operator.up(&link, "origin", 1)?;
-        let start = |number| {
-            let host = link.host(&format!("m{number}"), &format!("10.77.0.{number}/22"))?;
-            let node = operator.boot(
-                this_program().as_ref(),
-                &host,
-                number,
-                &release_for(&origin.host, ORIGIN)?,
-                private,
-            )?;
-            if private {
-                operator
-                    .wait("member ls", |all| each(&all["waiting"]).any(|it| it["name"] == host.name()))?;
-                operator.done(&format!("member admit {}", host.name()))?;
-            }
-            host.events().wait_for_name("node-started", TIMEOUT)?;
-            Ok(node)
-        };
-        let machines = (2..2 + machines).map(start).collect::<anyhow::Result<_>>()?;
-        Ok(Some(Self { operator, origin, machines, link }))
-    }
-
-    /// Returns the machines whose stores have the files of `tool`.
-    fn keepers(&self) -> Vec<&Node> {
-        let keeps = |node: &&Node| {
-            let status = self.operator.run(&format!("status --json --state {}.state", node.host.name()));
-            let status: Value = serde_json::from_slice(&status.stdout).unwrap_or_default();
-            each(&status["blobs"]).any(|it| it["size"].as_u64() > Some(5_000_000) && it["held"] == it["size"])
-        };
-        self.machines.iter().filter(keeps).collect()
-    }
+/// Whether a node's `status` shows that its store has the files of [`add_tool`].
+pub(crate) fn has_tool(status: &Value) -> bool {
+    each(&status["blobs"]).any(|blob| blob["size"].as_u64() > Some(5_000_000) && blob["held"] == blob["size"])
 }
 
 #[test]
 fn every_member_serves_the_files_that_two_keep_after_the_operator_has_left() -> anyhow::Result<()> {
-    let Some(fabric) = Fabric::new("kept", 4, true)? else { return Ok(()) };
-    let root = add_tool(&fabric.operator)?;
-    configure(&fabric.operator, &format!("node.n7 = {{mac = '{N7}', image = 'tool'}}"))?;
-    eventually("a keeper", TIMEOUT, || fabric.keepers().pop())?;
-    fabric.origin.process.kill()?;
-    let keepers = eventually("two keepers", TIMEOUT, || Some(fabric.keepers()).filter(|it| it.len() == 2))?;
-    let client = fabric.link.host("client", CLIENTS)?;
+    let Some(link) = Link::new("kept")? else { return Ok(()) };
+    let (operator, origin, machines) = start_fabric(&link, 4, true)?;
+    let keeps = |node: &&Node| {
+        operator
+            .json(&format!("status --state {}.state", node.host.name()))
+            .is_ok_and(|status| has_tool(&status))
+    };
+    let keepers = || machines.iter().filter(keeps).collect::<Vec<_>>();
+    let root = add_tool(&operator)?;
+    operator.set_configuration(&format!("node.n7 = {{mac = '{N7}', image = 'tool'}}"))?;
+    eventually("a keeper", TIMEOUT, || keepers().pop())?;
+    origin.process.kill()?;
+    let keepers = eventually("two keepers", TIMEOUT, || Some(keepers()).filter(|it| it.len() == 2))?;
+    let client = link.host("client", CLIENTS)?;
     let check = |node: &Node| {
         let script = script(&client, node.address, N7, &format!("fetch=http://{}:80/boot/", node.address))?;
         let path = path_in(&script, "fetch=");
@@ -126,39 +101,39 @@ fn every_member_serves_the_files_that_two_keep_after_the_operator_has_left() -> 
         assert_eq!(get(&client, node.address, &path.replace("root", "none"))?.0, "404");
         Ok(())
     };
-    fabric.machines.iter().try_for_each(check)?;
+    machines.iter().try_for_each(check)?;
 
     // One keeper sends wrong bytes to the nodes that relay them.
-    let id = fabric.operator.json("image show tool")?["release"]["root"]["blob"].as_str().unwrap().to_owned();
-    bootfabric::lab::damage(&fabric.operator.path(&format!("{}.store/blobs/{id}", keepers[0].host.name())))?;
-    fabric.machines.iter().filter(|node| node.address != keepers[0].address).try_for_each(check)
+    let id = operator.json("image show tool")?["release"]["root"]["blob"].as_str().unwrap().to_owned();
+    bootfabric::lab::damage(&operator.path(&format!("{}.store/blobs/{id}", keepers[0].host.name())))?;
+    machines.iter().filter(|node| node.address != keepers[0].address).try_for_each(check)
 }
 
 #[test]
 fn an_order_counts_for_one_boot_at_every_node_and_status_follows_it() -> anyhow::Result<()> {
-    let Some(Fabric { operator, machines, link, origin: _origin }) = Fabric::new("once", 2, false)? else {
-        return Ok(());
-    };
+    let Some(link) = Link::new("once")? else { return Ok(()) };
+    let (operator, _origin, machines) = start_fabric(&link, 2, false)?;
     let nodes: Vec<_> = machines.iter().map(|node| node.address).chain([ORIGIN]).collect();
     add_tool(&operator)?;
-    configure(
-        &operator,
-        &format!("node.n7.mac = '{N7}'\nnode.n8 = {{mac = '02:bf:00:00:00:08', image = 'local-disk'}}"),
-    )?;
+    operator.set_configuration(&format!(
+        "node.n7.mac = '{N7}'\nnode.n8 = {{mac = '02:bf:00:00:00:08', image = 'local-disk'}}"
+    ))?;
     let n7 = boot(&link, &Farm::new(&link.host("clients", CLIENTS)?)?, 7, IPXE, &[])?;
     let everywhere = |text| nodes.iter().try_for_each(|node| script(&n7, *node, N7, text).map(drop));
     let state = |name: &str, state: &str| {
         operator.wait(&format!("explain {name}"), |it| it["machine"]["state"] == state)
     };
-    has(&refused(&operator.run("boot once test n7")), &["not a foreign image"]);
-    has(&refused(&operator.run("boot once tool n7 --cycle")), &["no BMC for n7"]);
-    has(&refused(&operator.run("boot once tool n9")), &["no machine or group `n9`"]);
+    let refused = ["boot once test n7", "boot once tool n7 --cycle", "boot once tool n9"];
+    insta::assert_snapshot!(
+        "refused_one_time_boots",
+        refused.map(|words| operator.transcript(words)).concat()
+    );
 
     // Loading the script does not use an order up, and a cancelled one starts nothing.
     operator.done("boot once tool N7")?;
     everywhere("host=n7")?;
     assert_eq!(operator.json("boot ls")?, json!([{ "name": "n7", "image": "tool@1" }]));
-    has(&refused(&operator.run("image rm tool")), &["next boot of n7"]);
+    has(&operator.refused("image rm tool")?, &["next boot of n7"]);
     let cancelled = script(&n7, ORIGIN, N7, "host=n7")?;
     operator.done("boot cancel n7")?;
     assert_eq!(operator.json("boot ls")?, json!([]));
@@ -189,18 +164,18 @@ fn an_order_counts_for_one_boot_at_every_node_and_status_follows_it() -> anyhow:
     let mac = machines[0].host.mac().to_string();
     operator.done(&format!("boot once local-disk {mac}"))?;
     script(&n7, nodes[1], &mac, "sanboot")?;
-    has(&refused(&operator.run("node kexec --load --state m2.state")), &["only through the firmware"]);
+    has(&operator.refused("node kexec --load --state m2.state")?, &["only through the firmware"]);
     Ok(())
 }
 
 #[test]
 fn a_fabric_that_has_lost_its_records_does_not_repeat_an_installation() -> anyhow::Result<()> {
     let Some(link) = Link::new("blackout")? else { return Ok(()) };
-    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
+    let operator = link.operator("operator")?;
     operator.done("init")?;
     add_tool(&operator)?;
-    configure(&operator, &format!("node.n7 = {{mac = '{N7}', image = 'local-disk'}}"))?;
-    has(&refused(&operator.run("boot once tool n7")), &["needs a node"]);
+    operator.set_configuration(&format!("node.n7 = {{mac = '{N7}', image = 'local-disk'}}"))?;
+    has(&operator.refused("boot once tool n7")?, &["needs a node"]);
     let Node { host, process, .. } = operator.up(&link, "origin", 1)?;
     let brought = fs::read(std::path::Path::new(this_program()).with_file_name("snponly.efi"));
     assert!(get(&host, ORIGIN, "/snponly.efi")?.1 == brought.or_else(|_| fs::read(EFI))?);

@@ -7,11 +7,9 @@ mod owners;
 mod subnet;
 
 use std::fs;
-use std::io;
 use std::net::Ipv4Addr;
-use std::process::Command;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use bootfabric::node::config::NodeConfig;
 use fabric::store::{Store, StoreOptions};
 use netlab::{Event, Host, Process};
@@ -26,6 +24,8 @@ use testkit::small_disk::small_disk;
 use testkit::{TIMEOUT, eventually, this_program};
 
 const ORIGIN: Ipv4Addr = Ipv4Addr::new(172, 19, 8, 1);
+/// The options of `init`.
+const NETWORK: &str = "--subnet 172.19.8.0/25 --pool 172.19.8.50-172.19.8.99";
 const ROOT_BYTES: usize = 1 << 20;
 
 /// A version of the image `node`.
@@ -35,7 +35,7 @@ struct Built {
 }
 
 fn init(operator: &Operator) -> anyhow::Result<()> {
-    operator.done("init --subnet 172.19.8.0/25 --pool 172.19.8.50-172.19.8.99")?;
+    operator.done(&format!("init {NETWORK}"))?;
     operator.make_parts()
 }
 
@@ -51,14 +51,14 @@ fn labels(operator: &Operator) -> anyhow::Result<Vec<String>> {
 }
 
 /// Gives the root a content that it shares with no other version.
-fn write_root(operator: &Operator, version: u8) -> io::Result<()> {
+fn write_root(operator: &Operator, version: u8) {
     let mut noise = vec![0; ROOT_BYTES];
     blake3::Hasher::new().update(&[version]).finalize_xof().fill(&mut noise);
-    fs::write(operator.path("root/file"), noise)
+    operator.write("root/file", noise);
 }
 
 fn build(operator: &Operator, version: u8) -> anyhow::Result<Built> {
-    write_root(operator, version)?;
+    write_root(operator, version);
     operator.done(&format!("image build {PARTS} --fast --name node --version {version}"))?;
     let versions = operator.json("image ls")?;
     let newest = each(&versions).find(|it| it["name"] == "node").context("no version")?;
@@ -87,10 +87,10 @@ fn a_store_on_a_small_disk_boots_each_version_and_keeps_a_new_image_that_was_bui
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
-    let directory = tempfile::tempdir()?;
-    let _disk = small_disk(&directory.path().join("n1.store"), "6m");
+    let operator = Operator::temporary();
+    let _disk = small_disk(&operator.path("n1.store"), "6m");
     let Some(link) = Link::new("disk-store")? else { return Ok(()) };
-    let operator = Operator::new(this_program(), directory.path().to_owned())?;
+
     init(&operator)?;
     let versions = (1..=6).map(|number| build(&operator, number)).collect::<anyhow::Result<Vec<_>>>()?;
     operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
@@ -98,9 +98,8 @@ fn a_store_on_a_small_disk_boots_each_version_and_keeps_a_new_image_that_was_bui
     let has = |store: &str, built: &Built| operator.path(store).join("blobs").join(&built.root).exists();
 
     let mut agent = boot(&operator, &host, &versions[0])?;
-    write_root(&operator, 0)?;
-    let draft = operator.run(&format!("image build {PARTS} --fast --name draft --state n1.state"));
-    ensure!(draft.status.success(), "{draft:?}");
+    write_root(&operator, 0);
+    operator.done(&format!("image build {PARTS} --fast --name draft --state n1.state"))?;
     for (number, built) in (2..).zip(&versions[1..]) {
         agent.kill()?;
         operator.done(&format!("image release node@{number}"))?;
@@ -109,8 +108,7 @@ fn a_store_on_a_small_disk_boots_each_version_and_keeps_a_new_image_that_was_bui
         eventually("the store keeps the version", TIMEOUT, || head.exists().then_some(()))?;
         assert!(has("n1.store", &versions[number - 2]), "the way back from {number} is gone");
     }
-    let draft = operator.run("image export draft --blob root -o draft --state n1.state");
-    assert!(draft.status.success(), "the draft is gone: {draft:?}");
+    operator.done("image export draft --blob root -o draft --state n1.state").context("the draft is gone")?;
     assert!(!has("n1.store", &versions[0]), "the oldest version is still there");
     assert!(versions.iter().all(|built| has("home/store", built)), "the operator has lost a version");
 
@@ -121,18 +119,17 @@ fn a_store_on_a_small_disk_boots_each_version_and_keeps_a_new_image_that_was_bui
 
 #[test]
 fn a_store_may_have_more_blobs_than_the_shell_allows_open_files() -> anyhow::Result<()> {
-    let directory = tempfile::tempdir()?;
-    let operator = Operator::new(this_program(), directory.path().to_owned())?;
+    let operator = Operator::temporary();
     init(&operator)?;
     for version in 1..=4 {
-        let mut build = Command::new("prlimit");
+        let mut build = operator.other("prlimit");
         build.args(["--nofile=32:", this_program(), "image", "build", "--fast", "--name", "node"]);
-        build.args(["--fabric", "home", "--state", "state"]).args(PARTS.split_whitespace());
+        build.args(PARTS.split_whitespace());
         for number in 0..12 {
-            fs::write(operator.path(&format!("file{number}")), format!("{version} {number}"))?;
+            operator.write(&format!("file{number}"), format!("{version} {number}"));
             build.arg(format!("--loader=file{number}=file{number}"));
         }
-        run(build.current_dir(&operator.directory));
+        run(&mut build);
     }
     assert_eq!(each(&operator.json("image ls")?).filter(|it| it["complete"] == true).count(), 4);
     Ok(())
@@ -142,17 +139,14 @@ fn a_store_may_have_more_blobs_than_the_shell_allows_open_files() -> anyhow::Res
 fn a_keeper_has_the_old_root_until_the_new_one_arrives_and_a_colleague_deletes_what_is_removed()
 -> anyhow::Result<()> {
     let Some(link) = Link::new("successor")? else { return Ok(()) };
-    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
-    init(&operator)?;
+    let operator = link.operator_with_parts(NETWORK)?;
     operator.done(&format!("image build {PARTS} --fast --name common"))?;
     let old = build(&operator, 1)?;
     operator.done("image release node@1")?;
-    fs::write(operator.path("cluster.toml"), "node.off = {mac = '02:00:00:00:07:01', image = 'node'}\n")?;
-    operator.done("config set cluster.toml --yes")?;
-    let colleague = Operator::new(this_program(), link.lab.directory().join("colleague"))?;
+    operator.set_configuration("node.off = {mac = '02:00:00:00:07:01', image = 'node'}\n")?;
     let new = build(&operator, 2)?;
     // The colleague has all of the new version but its root.
-    run(Command::new("cp").arg("-a").arg(operator.path("home")).arg(&colleague.directory));
+    let colleague = link.colleague_of(&operator, "colleague")?;
     fs::remove_file(colleague.path("home/store/blobs").join(&new.root))?;
 
     colleague.up_on(&link.host("colleague", &format!("{ORIGIN}/25"))?)?;

@@ -85,8 +85,7 @@ fn a_check_without_a_mode_is_reported_and_one_from_windows_runs() -> anyhow::Res
     let entry = format!("{NODE}health-checks = 5\n[all.files.'{CHECK}']\nsource = 'check'\n");
     site.write("check", "\u{feff}if true; then\r\necho it runs\r\nfi\r\nexit 1\r\n")?;
     site.configure(&entry)?;
-    let refusal = site.run("config check configuration").unwrap_err().to_string();
-    assert!(refusal.contains("this health check cannot run"), "{refusal}");
+    insta::assert_snapshot!("check_without_mode", site.operator.transcript("config check configuration"));
     site.up()?;
     site.boot("g1", 11)?;
     site.explains("g1", |it| it["detail"].as_str().is_some_and(|it| it.contains("is not executable")))?;

@@ -8,4 +8,4 @@ mod only;
 mod relays;
 mod released;
 mod routers;
-mod site;
+mod switch;

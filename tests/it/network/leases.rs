@@ -10,12 +10,13 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
 use netlab::pcap::Trace;
-use netlab::{EventLog, Host, Lab, PortFilter, Process, Switch};
+use netlab::{EventLog, Host, PortFilter, Process};
 use node::control::{Outcome, Request, ask_node};
 use node::own::next_boot::NextBoot;
 use serde_json::{Value, json};
 
 use testkit::first_stage::with_line;
+use testkit::link::Link;
 use testkit::operator::{Operator, PARTS, each, get};
 use testkit::site_servers;
 use testkit::{TIMEOUT, eventually, this_program};
@@ -24,34 +25,29 @@ use testkit::{TIMEOUT, eventually, this_program};
 const SERVER: Ipv4Addr = Ipv4Addr::new(172, 20, 0, 1);
 const ORIGIN: Ipv4Addr = Ipv4Addr::new(172, 20, 0, 2);
 
-struct World {
+/// A switch with a host for the site's DHCP server, and one for the operator's node.
+struct GuestNetwork {
     operator: Operator,
     site: Host,
     origin: Host,
-    switch: Switch,
-    lab: Lab,
+    link: Link,
 }
 
-struct Machine {
+/// A machine whose node runs, with the options of its boot.
+struct LeaseHolder {
     host: Host,
     process: Process,
     config: NodeConfig,
 }
 
-impl World {
-    fn new(name: &str, init: &str) -> anyhow::Result<Option<Self>> {
-        if !netlab::ready_or_skip()? {
-            return Ok(None);
-        }
-        let lab = Lab::new(name)?;
-        let switch = lab.switch("sw0")?;
-        let site = lab.host_at("site", format!("{SERVER}/16").parse()?, &switch)?;
-        let origin = lab.host_at("origin", format!("{ORIGIN}/16").parse()?, &switch)?;
-        let operator = Operator::new(this_program(), lab.directory().join("operator"))?;
-        operator.make_parts()?;
-        operator.done(&format!("init {init}"))?;
+impl GuestNetwork {
+    fn new(name: &'static str, init: &str) -> anyhow::Result<Option<Self>> {
+        let Some(link) = Link::new(name)? else { return Ok(None) };
+        let site = link.host("site", &format!("{SERVER}/16"))?;
+        let origin = link.host("origin", &format!("{ORIGIN}/16"))?;
+        let operator = link.operator_with_parts(init)?;
         operator.done(&format!("image build --name test --version 1 {PARTS}"))?;
-        Ok(Some(Self { operator, site, origin, switch, lab }))
+        Ok(Some(Self { operator, site, origin, link }))
     }
 
     /// Starts dnsmasq, which lets its clients renew every five seconds.
@@ -74,13 +70,8 @@ impl World {
         site_servers::kea(&self.site, json!({"valid-lifetime": 12, "subnet4": [subnet]}))
     }
 
-    fn set(&self, text: &str) -> anyhow::Result<String> {
-        fs::write(self.operator.path("cluster.toml"), text)?;
-        self.operator.done("config set --yes cluster.toml")
-    }
-
     /// Boots a machine as iPXE does, with the boot file of any server. `None` if it gets no address within 15 s.
-    fn try_network_boot(&self, host: &Host, volatile: bool) -> anyhow::Result<Option<Machine>> {
+    fn try_network_boot(&self, host: &Host, volatile: bool) -> anyhow::Result<Option<LeaseHolder>> {
         let Some(lease) = lab::light::dhcp::lease(host)? else { return Ok(None) };
         let server = lease.file.split('/').nth(2).context("the boot file is no URL")?.parse()?;
         let script = String::from_utf8(get(host, server, &format!("/boot.ipxe?mac={}", host.mac()))?.1)?;
@@ -94,7 +85,7 @@ impl World {
     }
 
     /// The same, for as long as it takes.
-    fn network_boot(&self, host: &Host, volatile: bool) -> anyhow::Result<Machine> {
+    fn network_boot(&self, host: &Host, volatile: bool) -> anyhow::Result<LeaseHolder> {
         for _ in 0..4 {
             if let Some(machine) = self.try_network_boot(host, volatile)? {
                 return Ok(machine);
@@ -103,15 +94,15 @@ impl World {
         anyhow::bail!("{} gets no address and boot file", host.name())
     }
 
-    fn start(&self, host: &Host, config: NodeConfig) -> anyhow::Result<Machine> {
+    fn start(&self, host: &Host, config: NodeConfig) -> anyhow::Result<LeaseHolder> {
         let events = host.events().from_now();
         let process = self.operator.start_agent(Path::new(this_program()), host, &config)?;
         events.wait_for_name("node-started", TIMEOUT).with_context(|| process.describe())?;
-        Ok(Machine { host: host.clone(), process, config })
+        Ok(LeaseHolder { host: host.clone(), process, config })
     }
 
     /// Gets a lease as a boot loader does, and starts the agent. Linux gets `prefix`, whatever the lease says.
-    fn boot(&self, host: &Host, prefix: u8) -> anyhow::Result<Machine> {
+    fn boot(&self, host: &Host, prefix: u8) -> anyhow::Result<LeaseHolder> {
         let mut loader = host.command("busybox");
         loader.args(["udhcpc", "-nqfB", "-t", "30", "-T", "1", "-s", "/bin/true", "-i", host.interface()]);
         let said = String::from_utf8(loader.output()?.stderr)?;
@@ -137,7 +128,7 @@ impl World {
         self.start(host, config)
     }
 
-    fn wait_for_resolver(&self, machine: &Machine, wanted: &str) -> anyhow::Result<()> {
+    fn wait_for_resolver(&self, machine: &LeaseHolder, wanted: &str) -> anyhow::Result<()> {
         let read =
             || fs::read_to_string(self.operator.path(&format!("{}.etc/resolv.conf", machine.host.name())));
         eventually(wanted, TIMEOUT, || read().ok().filter(|text| text == wanted))
@@ -159,7 +150,7 @@ impl World {
     }
 }
 
-impl Machine {
+impl LeaseHolder {
     fn address(&self) -> String {
         self.config.address.unwrap().addr().to_string()
     }
@@ -208,28 +199,28 @@ impl Machine {
 
 #[test]
 fn a_machine_takes_its_network_from_dnsmasq_and_moves_when_that_refuses_its_address() -> anyhow::Result<()> {
-    let Some(world) = World::new("lease-dnsmasq", "")? else { return Ok(()) };
-    let first = world.dnsmasq(&[
+    let Some(network) = GuestNetwork::new("lease-dnsmasq", "")? else { return Ok(()) };
+    let first = network.dnsmasq(&[
         "--dhcp-option=option:dns-server,172.20.0.53,172.20.0.54",
         "--dhcp-option=option:domain-search,lab.example,campus.example",
         "--dhcp-option=option:mtu,1450",
         "--dhcp-option=option:ntp-server,172.20.0.123",
         "--dhcp-option=option:classless-static-route,0.0.0.0/0,172.20.0.254,192.0.2.0/24,172.20.0.7",
     ])?;
-    let _up = world.operator.up_on(&world.origin)?;
-    let machine = world.boot(&world.lab.host("m1", &world.switch)?, 22)?;
+    let _up = network.operator.up_on(&network.origin)?;
+    let machine = network.boot(&network.link.bare_host("m1")?, 22)?;
     let address = machine.address();
     machine.wait_for_ip("-4 address", &format!("{address}/16"))?;
     machine.wait_for_ip("route", "192.0.2.0/24 via 172.20.0.7")?;
     machine.wait_for_ip("route", "default via 172.20.0.254")?;
     ensure!(!machine.ip("-4 address").contains("/22"));
     machine.wait_for_ip("link show eth0", "mtu 1450")?;
-    let leases = fs::read_to_string(world.operator.path("leases"))?;
+    let leases = fs::read_to_string(network.operator.path("leases"))?;
     ensure!(leases.contains(" m1 "), "dnsmasq does not know its name: {leases}");
     let lease = fs::read_to_string(machine.config.state.join("lease.json"))?;
     ensure!(lease.contains("172.20.0.123"), "it has no time server: {lease}");
     let servers = "nameserver 172.20.0.53\nnameserver 172.20.0.54\n";
-    world.wait_for_resolver(&machine, &format!("search lab.example campus.example\n{servers}"))?;
+    network.wait_for_resolver(&machine, &format!("search lab.example campus.example\n{servers}"))?;
     machine.wait_for_lease(&machine.host.events().from_now(), SERVER)?;
 
     let next: Outcome<NextBoot> =
@@ -240,8 +231,8 @@ fn a_machine_takes_its_network_from_dnsmasq_and_moves_when_that_refuses_its_addr
     ensure!(line.gateway == Some([172, 20, 0, 254].into()), "kexec would use {}", next.line);
 
     first.kill()?;
-    fs::remove_file(world.operator.path("leases"))?;
-    let forgetful = world.dnsmasq(&[])?;
+    fs::remove_file(network.operator.path("leases"))?;
+    let forgetful = network.dnsmasq(&[])?;
     machine.wait_for_lease(&machine.host.events().from_now(), SERVER)?;
     machine.wait_for_ip("-4 address", &format!("{address}/16"))?;
 
@@ -249,13 +240,13 @@ fn a_machine_takes_its_network_from_dnsmasq_and_moves_when_that_refuses_its_addr
 
     forgetful.kill()?;
     let reserved = format!("--dhcp-host={},172.20.9.9", machine.host.mac());
-    let _second = world.dnsmasq(&[&reserved, "--dhcp-option=option:dns-server,172.20.0.55"])?;
+    let _second = network.dnsmasq(&[&reserved, "--dhcp-option=option:dns-server,172.20.0.55"])?;
     machine.wait_for_ip("-4 address", "172.20.9.9/16")?;
     machine.wait_for_ip("route", &format!("default via {SERVER}"))?;
     ensure!(!machine.ip("-4 address").contains(&address) && !machine.ip("route").contains("192.0.2.0"));
-    world.wait_for_resolver(&machine, "nameserver 172.20.0.55\n")?;
-    world.wait_for_status("172.20.9.9", &[]).with_context(|| machine.process.describe())?;
-    let (_, script) = get(&world.site, [172, 20, 9, 9].into(), "/boot.ipxe?mac=02:00:00:00:00:09")?;
+    network.wait_for_resolver(&machine, "nameserver 172.20.0.55\n")?;
+    network.wait_for_status("172.20.9.9", &[]).with_context(|| machine.process.describe())?;
+    let (_, script) = get(&network.site, [172, 20, 9, 9].into(), "/boot.ipxe?mac=02:00:00:00:00:09")?;
     ensure!(script.starts_with(b"#!ipxe"), "it does not serve at its new address");
     Ok(())
 }
@@ -263,10 +254,10 @@ fn a_machine_takes_its_network_from_dnsmasq_and_moves_when_that_refuses_its_addr
 #[test]
 fn a_machine_keeps_its_lease_of_kea_through_a_handover_and_its_address_while_kea_is_away()
 -> anyhow::Result<()> {
-    let Some(world) = World::new("lease-kea", "")? else { return Ok(()) };
-    let kea = world.kea()?;
-    let _up = world.operator.up_on(&world.origin)?;
-    let machine = world.boot(&world.lab.host("m1", &world.switch)?, 16)?;
+    let Some(network) = GuestNetwork::new("lease-kea", "")? else { return Ok(()) };
+    let kea = network.kea()?;
+    let _up = network.operator.up_on(&network.origin)?;
+    let machine = network.boot(&network.link.bare_host("m1")?, 16)?;
     machine.wait_for_any_lease(SERVER)?;
 
     let mut successor = machine.host.command("nsenter");
@@ -276,41 +267,44 @@ fn a_machine_keeps_its_lease_of_kea_through_a_handover_and_its_address_while_kea
         .arg(&machine.config.state);
     let successor = machine.host.spawn("service", &mut successor)?;
     machine.process.wait(TIMEOUT).with_context(|| successor.describe())?;
-    let machine = Machine { process: successor, ..machine };
+    let machine = LeaseHolder { process: successor, ..machine };
     machine.wait_for_lease(&machine.host.events().from_now(), SERVER)?;
 
     kea.kill()?;
-    world.wait_for_status(&machine.address(), &["lease"])?;
-    let _kea = world.kea()?;
+    network.wait_for_status(&machine.address(), &["lease"])?;
+    let _kea = network.kea()?;
     machine.wait_for_lease(&machine.host.events().from_now(), SERVER)?;
-    world.wait_for_status(&machine.address(), &[])
+    network.wait_for_status(&machine.address(), &[])
 }
 
 #[test]
 fn behind_snooping_machines_renew_at_the_trusted_node_and_confirm_when_their_link_returns()
 -> anyhow::Result<()> {
-    let Some(world) = World::new("lease-own", "--subnet 172.20.0.0/16 --pool 172.20.8.1-172.20.8.99")? else {
+    let Some(network) =
+        GuestNetwork::new("lease-own", "--subnet 172.20.0.0/16 --pool 172.20.8.1-172.20.8.99")?
+    else {
         return Ok(());
     };
     let text = "all.lease = 60\nall.options.domain-search = ['lab.example', 'campus.example']\n\
         subnet.'172.20.0.0/16' = {dns = '172.20.0.53', domain = 'lab.example'}\n";
-    world.set(text)?;
-    let _up = world.operator.up_on(&world.origin)?;
+    network.operator.set_configuration(text)?;
+    let _up = network.operator.up_on(&network.origin)?;
     let mut machines = Vec::new();
     for name in ["m1", "m2", "m3"] {
-        let host = world.lab.host(name, &world.switch)?;
+        let host = network.link.bare_host(name)?;
         host.port().filter(PortFilter { multicast: false, dhcp_replies: true })?;
-        machines.push(world.boot(&host, 16)?);
+        machines.push(network.boot(&host, 16)?);
     }
     let mut later = Vec::new();
     for machine in &machines {
         machine.wait_for_any_lease(ORIGIN)?;
         later.push(machine.host.events().from_now());
     }
-    world.wait_for_resolver(&machines[0], "search lab.example campus.example\nnameserver 172.20.0.53\n")?;
+    network.wait_for_resolver(&machines[0], "search lab.example campus.example\nnameserver 172.20.0.53\n")?;
 
     let replugged = &machines[0].host;
-    let capture = world.origin.port().capture("confirmations", "udp and src host 0.0.0.0 and dst port 67")?;
+    let capture =
+        network.origin.port().capture("confirmations", "udp and src host 0.0.0.0 and dst port 67")?;
     replugged.port().down()?;
     replugged.port().up()?;
     for (machine, events) in machines.iter().zip(&later) {
@@ -323,26 +317,27 @@ fn behind_snooping_machines_renew_at_the_trusted_node_and_confirm_when_their_lin
 
 #[test]
 fn a_wider_subnet_and_other_routes_need_a_reboot_and_the_machine_says_so_until_then() -> anyhow::Result<()> {
-    let Some(world) = World::new("lease-wider", "--subnet 172.20.0.0/16 --pool 172.20.8.1-172.20.8.99")?
+    let Some(network) =
+        GuestNetwork::new("lease-wider", "--subnet 172.20.0.0/16 --pool 172.20.8.1-172.20.8.99")?
     else {
         return Ok(());
     };
-    let host = world.lab.host("m1", &world.switch)?;
+    let host = network.link.bare_host("m1")?;
     let set = |prefix: u8, router: u8, more: &str| {
         let subnet = format!("subnet.'172.20.0.0/{prefix}'.routers = '172.20.0.{router}'");
         let text = format!("{subnet}\nnode.m1.mac = '{}'\n{more}", host.mac());
-        world.set(&text)
+        network.operator.set_configuration(&text)
     };
     let wait_for_state = |state: &str| {
-        let status = world.operator.wait("config status", |status| {
+        let status = network.operator.wait("config status", |status| {
             let machine = &status["machines"][0];
             machine["configured"] == status["generation"] && machine["state"] == state
         });
         status.map(drop)
     };
     set(16, 250, "")?;
-    let up = world.operator.up_on(&world.origin)?;
-    let machine = world.boot(&host, 16)?;
+    let up = network.operator.up_on(&network.origin)?;
+    let machine = network.boot(&host, 16)?;
     machine.wait_for_ip("route", "default via 172.20.0.250")?;
     wait_for_state("done")?;
 
@@ -351,17 +346,17 @@ fn a_wider_subnet_and_other_routes_need_a_reboot_and_the_machine_says_so_until_t
         let said = set(prefix, router, more)?;
         ensure!(said.contains("need a reboot: m1"), "{said}");
         wait_for_state("needs-reboot")?;
-        world.operator.done("config undo --yes")?;
+        network.operator.done("config undo --yes")?;
         wait_for_state("done")?;
     }
 
     set(15, 250, routes)?;
     up.kill()?;
-    let _up = world.operator.up_on(&world.origin)?;
+    let _up = network.operator.up_on(&network.origin)?;
     wait_for_state("needs-reboot")?;
     machine.process.kill()?;
     fs::remove_dir_all(&machine.config.state)?;
-    let _agent = world.operator.start_agent(Path::new(this_program()), &host, &machine.config)?;
+    let _agent = network.operator.start_agent(Path::new(this_program()), &host, &machine.config)?;
     machine.wait_for_ip("-4 address", &format!("{}/15", machine.address()))?;
     machine.wait_for_ip("route", "default via 172.20.0.251")?;
     wait_for_state("done")

@@ -1,8 +1,7 @@
 //! The states of machines: the node that boots a machine writes them, all nodes show them.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use anyhow::Context;
@@ -13,6 +12,7 @@ use serde_json::Value;
 use testkit::TIMEOUT;
 use testkit::eventually;
 use testkit::link::*;
+use testkit::operator::get;
 
 /// Boots client `n` as UEFI firmware until it has an address. Returns the address and the server.
 fn boot(farm: &Farm, n: u8) -> anyhow::Result<Offer> {
@@ -33,14 +33,6 @@ fn boot(farm: &Farm, n: u8) -> anyhow::Result<Offer> {
             _ => {}
         }
     }
-}
-
-fn get(client: &Host, server: Ipv4Addr, path: &str) -> anyhow::Result<String> {
-    let mut stream = client.run_in(|| TcpStream::connect((server, 80)))??;
-    write!(stream, "GET /{path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text)?;
-    Ok(text)
 }
 
 /// Makes a host with the address of a lease.
@@ -93,8 +85,8 @@ fn all_nodes_show_a_machine_that_one_of_them_boots_and_why_another_one_fails() -
     let (leased, _) = farm.lease(&BTreeSet::from([3]))?[&3];
     let scanner = at(&link, "scanner", leased)?;
     for node in &nodes {
-        for path in ["api/v1.0", "boot.ipxe", "report/index.html"] {
-            get(&scanner, node.address, path)?;
+        for path in ["/api/v1.0", "/boot.ipxe", "/report/index.html"] {
+            assert_ne!(get(&scanner, node.address, path)?.0, "000", "no answer");
         }
     }
 
@@ -103,8 +95,8 @@ fn all_nodes_show_a_machine_that_one_of_them_boots_and_why_another_one_fails() -
     let loading = at(&link, "loading", boots)?;
     let failing = at(&link, "failing", fails)?;
     let other = nodes.iter().find(|node| node.address != boots.server).context("no other node")?;
-    get(&loading, other.address, &format!("boot/{release}/kernel"))?;
-    get(&failing, fails.server, "report/root/no%20peer%20answers")?;
+    get(&loading, other.address, &format!("/boot/{release}/kernel"))?;
+    get(&failing, fails.server, "/report/root/no%20peer%20answers")?;
     let loads = all_show(&nodes, "a machine that loads its kernel", of(1, "stage", "kernel"))?;
     assert_eq!(
         (&loads["image"], &loads["version"], &loads["behind"]),

@@ -1,8 +1,8 @@
 //! Real nodes know who runs. `fabric::swarm::sim` has the bounds on times and traffic.
 
 mod arm64;
-mod cluster;
 mod foreign;
+mod members;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +10,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use cluster::Cluster;
+use members::Members;
 use netlab::Process;
 use testkit::{TIMEOUT, eventually, this_program};
 
@@ -18,7 +18,7 @@ use crate::network::released::optimised_last_release;
 
 #[test]
 fn forty_nodes_learn_of_deaths_while_others_keep_booting() -> anyhow::Result<()> {
-    let Some(cluster) = Cluster::new("deaths", 40)? else { return Ok(()) };
+    let Some(cluster) = Members::new("deaths", 40)? else { return Ok(()) };
     let mut cluster = cluster.without_multicast()?;
     (2..=37).try_for_each(|number| cluster.boot(number, this_program()))?;
     cluster.agree(|_| true)?;
@@ -34,7 +34,7 @@ fn forty_nodes_learn_of_deaths_while_others_keep_booting() -> anyhow::Result<()>
 
 #[test]
 fn a_machine_that_has_first_peers_does_not_ask_all_nodes_by_mdns() -> anyhow::Result<()> {
-    let Some(mut cluster) = Cluster::new("mdns", 12)? else { return Ok(()) };
+    let Some(mut cluster) = Members::new("mdns", 12)? else { return Ok(()) };
     let capture = cluster.link.switch.capture("mdns", "udp port 5353")?;
     for number in 2..=12 {
         cluster.boot(number, this_program())?;
@@ -48,7 +48,7 @@ fn a_machine_that_has_first_peers_does_not_ask_all_nodes_by_mdns() -> anyhow::Re
 
 #[test]
 fn a_node_stops_its_mdns_when_it_has_peers_although_nobody_has_answered() -> anyhow::Result<()> {
-    let Some(cluster) = Cluster::new("leak", 2)? else { return Ok(()) };
+    let Some(cluster) = Members::new("leak", 2)? else { return Ok(()) };
     let mut cluster = cluster.without_multicast()?;
     let first = cluster.hosts[&1].clone();
     // The inodes of its UDP sockets at port 5353.
@@ -68,7 +68,7 @@ fn a_node_stops_its_mdns_when_it_has_peers_although_nobody_has_answered() -> any
 #[test]
 #[ignore = "soak: sixty nodes"]
 fn nodes_of_the_last_release_and_new_ones_list_each_other() -> anyhow::Result<()> {
-    let Some(cluster) = Cluster::new("mixed-members", 60)? else { return Ok(()) };
+    let Some(cluster) = Members::new("mixed-members", 60)? else { return Ok(()) };
     let mut cluster = cluster.without_multicast()?;
     let old = optimised_last_release()?;
     let is_old = |number: u8| number.is_multiple_of(3);
@@ -100,7 +100,7 @@ fn wake_ups(pid: u32) -> u64 {
 }
 
 /// Returns the CPU seconds that the running nodes have used so far.
-fn cpu_seconds(cluster: &Cluster) -> anyhow::Result<f64> {
+fn cpu_seconds(cluster: &Members) -> anyhow::Result<f64> {
     let mut ticks = 0;
     for process in cluster.running.values() {
         ticks += cpu_ticks(process.pid())?;
@@ -124,7 +124,7 @@ fn cpu_ticks(pid: u32) -> anyhow::Result<u64> {
 }
 
 /// Prints what the median node costs at rest.
-fn measure_rest(cluster: &Cluster) -> anyhow::Result<()> {
+fn measure_rest(cluster: &Members) -> anyhow::Result<()> {
     const WINDOW: Duration = Duration::from_secs(120);
     let counts = |(number, process): (&u8, &Process)| {
         let cable = cluster.hosts[number].port().counters()?;
@@ -154,7 +154,7 @@ fn measure_rest(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// Boots one more machine, and prints how soon it knows all, and how many packets went to all meanwhile.
-fn measure_newcomer(cluster: &mut Cluster, number: u8) -> anyhow::Result<()> {
+fn measure_newcomer(cluster: &mut Members, number: u8) -> anyhow::Result<()> {
     cluster.cable(number)?;
     let filter = format!("ether multicast and (ether src {} or not arp)", cluster.hosts[&number].mac());
     let capture = cluster.link.switch.capture("to-all", &filter)?;
@@ -172,7 +172,7 @@ fn measure_newcomer(cluster: &mut Cluster, number: u8) -> anyhow::Result<()> {
 #[test]
 #[ignore = "bench: how soon 200 nodes agree; takes 25 minutes"]
 fn soak_two_hundred_nodes_agree_after_deaths_a_split_and_a_power_cycle() -> anyhow::Result<()> {
-    let Some(cluster) = Cluster::new("members", 200)? else { return Ok(()) };
+    let Some(cluster) = Members::new("members", 200)? else { return Ok(()) };
     let mut cluster = cluster.without_multicast()?;
     let report = |step: &str, start: Instant, end: Instant| println!("{step}: {:.1?}", end - start);
 

@@ -8,8 +8,8 @@ use netlab::pcap::DhcpKind;
 use netlab::{Host, Process};
 
 use testkit::TIMEOUT;
+use testkit::eventually;
 use testkit::link::*;
-use testkit::{eventually, this_program};
 
 /// Runs networkd with its own `/run`, which holds the configuration file `$1`.
 /// Because `/sys` is read-only, networkd does not wait for udev.
@@ -32,22 +32,12 @@ fn networkd(host: &Host, file: &str) -> anyhow::Result<Process> {
 #[test]
 fn networkd_gets_an_address_and_the_router_of_its_subnet() -> anyhow::Result<()> {
     let Some(link) = Link::new("networkd")? else { return Ok(()) };
-    let home = link.make_home("networkd", POOL)?;
-    let node = link.start("node", 1, &home, &[])?;
-    let file = link.lab.directory().join("machines.toml");
-    std::fs::write(&file, "[subnet.'10.77.0.0/22']\nrouters = '10.77.0.1'\n")?;
-    let own = link.lab.directory().join("node.own");
-    let mut set = node.host.command(this_program());
-    set.args(["config", "set", "--yes"])
-        .arg(file)
-        .arg("--fabric")
-        .arg(&own)
-        .arg("--state")
-        .arg(own.join("state"));
-    ensure!(set.status()?.success(), "`config set` failed");
+    let operator = link.operator_with_image("")?;
+    let node = operator.up(&link, "node", 1)?;
+    operator.set_configuration("[subnet.'10.77.0.0/22']\nrouters = '10.77.0.1'\n")?;
     node.host.events().wait_for_name("machines-set", TIMEOUT)?;
 
-    let host = link.lab.host("client", &link.switch)?;
+    let host = link.bare_host("client")?;
     let client = networkd(&host, "[Match]\nName=eth0\n\n[Network]\nDHCP=ipv4\nLinkLocalAddressing=no\n")?;
     let leased = || {
         let trace = link.capture.trace().ok()?;
@@ -72,18 +62,8 @@ fn networkd_leaves_address_and_router_of_a_booted_machine_alone() -> anyhow::Res
     let Some(link) = Link::new("unmanaged")? else { return Ok(()) };
     let host = link.host("machine", "10.88.0.9/24")?;
     // The first stage sets this route.
-    host.namespace().ip(&[
-        "route",
-        "add",
-        "default",
-        "via",
-        "10.88.0.1",
-        "dev",
-        "eth0",
-        "proto",
-        "boot",
-        "onlink",
-    ])?;
+    host.namespace()
+        .ip(&Vec::from_iter("route add default via 10.88.0.1 dev eth0 proto boot onlink".split(' ')))?;
     let looks = || -> anyhow::Result<_> {
         Ok((
             host.namespace().ip(&["-4", "address", "show", "dev", "eth0"])?,
@@ -113,7 +93,7 @@ fn the_boot_waits_for_interfaces_that_the_image_s_own_files_manage_and_for_no_ot
         ("plain", "[Match]\nName=eth0\n[Link]\nUnmanaged=yes\n", false),
         ("own", "[Match]\nName=own\n[Network]\nAddress=192.0.2.1/24\nLinkLocalAddressing=no\n", true),
     ] {
-        let host = link.lab.host(name, &link.switch)?;
+        let host = link.bare_host(name)?;
         host.namespace().ip(&["link", "add", "own", "type", "veth", "peer", "name", "cable"])?;
         let process = networkd(&host, file)?;
         process.wait_for_log("Enumeration completed", TIMEOUT)?;

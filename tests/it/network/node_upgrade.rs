@@ -6,8 +6,11 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use netlab::{Host, Process};
+use nix::sys::signal::Signal;
 use testkit::cluster::assets::RootKind;
-use testkit::cluster::{Boot, Cluster, STEP_DEADLINE};
+use testkit::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE};
+use testkit::link::{count_events, udhcpc};
 use testkit::parts::run;
 use testkit::{eventually, this_program};
 
@@ -16,21 +19,56 @@ const DOWNLOAD: usize = 64 << 20;
 /// Duration of the download: longer than the upgrade, and longer than a node that stops waits for transfers.
 const DOWNLOAD_SECONDS: usize = 40;
 
+fn cluster(name: &'static str) -> anyhow::Result<Option<Cluster>> {
+    Cluster::in_test(Path::new(this_program()), name, RootKind::Busybox, Boot::Bios)
+}
+
+/// Starts a node that serves the directory `files`, whose file `large` has this `content`.
+fn start_origin(cluster: &Cluster, content: &[u8]) -> anyhow::Result<HostNode> {
+    let files = cluster.lab().directory().join("files");
+    std::fs::create_dir(&files)?;
+    std::fs::write(files.join("large"), content)?;
+    let files = files.to_str().context("an odd directory")?;
+    cluster.start_host("origin", cluster.make_home("origin")?, &["--files", files])
+}
+
+/// Begins to download `large` to the file `downloaded`, with `rate` bytes per second.
+fn begin_download(
+    cluster: &Cluster,
+    client: &Host,
+    origin: &HostNode,
+    rate: usize,
+) -> anyhow::Result<Process> {
+    let file = cluster.lab().directory().join("downloaded");
+    let mut curl = client.command("curl");
+    curl.args(["-sS", "--limit-rate", &rate.to_string(), "-o"]).arg(&file);
+    let curl = client.spawn("curl", curl.arg(format!("http://{}/large", origin.node.address)))?;
+    eventually("the download has begun", STEP_DEADLINE, || {
+        std::fs::metadata(&file).ok().filter(|file| file.len() > 0)
+    })?;
+    Ok(curl)
+}
+
+/// Starts `node upgrade` of `program`, as a process with this `name`.
+fn start_upgrade(
+    cluster: &Cluster,
+    origin: &HostNode,
+    name: &str,
+    program: &Path,
+) -> anyhow::Result<Process> {
+    let mut upgrade = origin.host.command(program);
+    upgrade.args(["node", "upgrade", "--state"]).arg(cluster.lab().directory().join("origin.state"));
+    Ok(origin.host.spawn(name, &mut upgrade)?)
+}
+
 #[test]
 fn a_running_node_is_upgraded_without_breaking_a_download() -> anyhow::Result<()> {
     let program = Path::new(this_program());
-    let Some(cluster) = Cluster::in_test(program, "upgrade", RootKind::Busybox, Boot::Bios)? else {
-        return Ok(());
-    };
-    let home = cluster.make_home("origin")?;
-    let files = cluster.lab().directory().join("files");
-    std::fs::create_dir(&files)?;
+    let Some(cluster) = cluster("upgrade")? else { return Ok(()) };
     let content: Vec<u8> = (0..DOWNLOAD).map(|at| (at * 7 + at / 4096) as u8).collect();
-    std::fs::write(files.join("large"), &content)?;
     let next = cluster.lab().directory().join("bootfabric-next");
     std::fs::copy(program, &next)?;
-    let files = files.to_str().context("an odd directory")?;
-    let origin = cluster.start_host("origin", home, &["--files", files])?;
+    let origin = start_origin(&cluster, &content)?;
     let client = cluster.lab().host("client", cluster.switch())?;
     let mut udhcpc = client.command("busybox");
     // The client really uses the leased address, so the node must keep the lease.
@@ -40,20 +78,12 @@ fn a_running_node_is_upgraded_without_breaking_a_download() -> anyhow::Result<()
 
     let before = origin.status()?;
     let file = cluster.lab().directory().join("downloaded");
-    let mut curl = client.command("curl");
-    curl.args(["-sS", "--limit-rate", &(DOWNLOAD / DOWNLOAD_SECONDS).to_string(), "-o"]).arg(&file);
-    curl.arg(format!("http://{}/large", origin.node.address));
-    let curl = client.spawn("curl", &mut curl)?;
-    eventually("the download has begun", STEP_DEADLINE, || {
-        std::fs::metadata(&file).ok().filter(|file| file.len() > 0)
-    })?;
+    let curl = begin_download(&cluster, &client, &origin, DOWNLOAD / DOWNLOAD_SECONDS)?;
 
-    let mut upgrade = origin.host.command(&next);
-    upgrade.args(["node", "upgrade", "--state"]).arg(cluster.lab().directory().join("origin.state"));
-    let upgrade = origin.host.spawn("upgrade", &mut upgrade)?;
+    let upgrade = start_upgrade(&cluster, &origin, "upgrade", &next)?;
     // The new program serves while the old one finishes the download.
     eventually("the node is served by the new program", STEP_DEADLINE, || {
-        let taken = origin.host.events().all().iter().any(|event| event.is("took-over"));
+        let taken = count_events(&origin.host, "took-over") > 0;
         (taken && origin.status().is_ok()).then_some(())
     })?;
     ensure!(curl.is_running(), "the download ended before the upgrade");
@@ -149,28 +179,11 @@ fn an_interrupted_upgrade_leaves_the_address() -> anyhow::Result<()> {
 /// Stops a node while `node upgrade` waits for a download. With `interrupts`, stops that command first.
 fn stop_during_a_slow_download(interrupts: bool) -> anyhow::Result<()> {
     let program = Path::new(this_program());
-    let Some(cluster) = Cluster::in_test(program, "relieved", RootKind::Busybox, Boot::Bios)? else {
-        return Ok(());
-    };
-    let home = cluster.make_home("origin")?;
-    let files = cluster.lab().directory().join("files");
-    std::fs::create_dir(&files)?;
-    std::fs::write(files.join("large"), vec![1; DOWNLOAD])?;
-    let origin =
-        cluster.start_host("origin", home, &["--files", files.to_str().context("an odd directory")?])?;
-    let mut curl = origin.host.command("curl");
-    curl.args(["-sS", "--limit-rate", "64k", "-o"]).arg(cluster.lab().directory().join("downloaded"));
-    let curl = origin.host.spawn("curl", curl.arg(format!("http://{}/large", origin.node.address)))?;
-    eventually("the download has begun", STEP_DEADLINE, || {
-        std::fs::metadata(cluster.lab().directory().join("downloaded")).ok().filter(|file| file.len() > 0)
-    })?;
-    let mut upgrade = origin.host.command(program);
-    upgrade.args(["node", "upgrade", "--state"]).arg(cluster.lab().directory().join("origin.state"));
-    let upgrade = origin.host.spawn("upgrade", &mut upgrade)?;
-    eventually("the node is served by the new program", STEP_DEADLINE, || {
-        let taken = origin.host.events().all().iter().any(|event| event.is("took-over"));
-        taken.then_some(())
-    })?;
+    let Some(cluster) = cluster("relieved")? else { return Ok(()) };
+    let origin = start_origin(&cluster, &vec![1; DOWNLOAD])?;
+    let curl = begin_download(&cluster, &origin.host, &origin, 64 << 10)?;
+    let upgrade = start_upgrade(&cluster, &origin, "upgrade", program)?;
+    origin.host.events().wait_for_name("took-over", STEP_DEADLINE)?;
     if interrupts {
         eventually("the new program answers", STEP_DEADLINE, || origin.status().ok())?;
         upgrade.terminate()?;
@@ -184,8 +197,7 @@ fn stop_during_a_slow_download(interrupts: bool) -> anyhow::Result<()> {
         );
     }
     ensure!(curl.is_running() && origin.process.is_running(), "the download had ended already");
-    let pid = nix::unistd::Pid::from_raw(i32::try_from(origin.process.pid())?);
-    nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM)?;
+    origin.process.signal(Signal::SIGTERM)?;
     origin.process.wait(STEP_DEADLINE)?;
     Ok(())
 }
@@ -193,29 +205,21 @@ fn stop_during_a_slow_download(interrupts: bool) -> anyhow::Result<()> {
 #[test]
 fn a_failed_handover_leaves_the_old_node_serving() -> anyhow::Result<()> {
     let program = Path::new(this_program());
-    let Some(cluster) = Cluster::in_test(program, "unrelieved", RootKind::Busybox, Boot::Bios)? else {
-        return Ok(());
-    };
-    let home = cluster.make_home("origin")?;
+    let Some(cluster) = cluster("unrelieved")? else { return Ok(()) };
     let path = |name: &str| cluster.lab().directory().join(name);
     let files = path("files");
     let next = path("bootfabric-next");
     let state = path("origin.state");
-    std::fs::create_dir(&files)?;
+    let origin = start_origin(&cluster, &vec![1; DOWNLOAD])?;
     std::fs::write(files.join("small"), "content")?;
-    std::fs::write(files.join("large"), vec![1; DOWNLOAD])?;
     std::fs::copy(program, &next)?;
-    let origin =
-        cluster.start_host("origin", home, &["--files", files.to_str().context("an odd directory")?])?;
     let client = cluster.lab().host("client", cluster.switch())?;
     let before = origin.status()?;
     let exe = || std::fs::read_link(format!("/proc/{}/exe", origin.process.pid()));
     let old = exe()?;
     let url = |name: &str| format!("http://{}/{name}", origin.node.address);
-    let count = |name: &str| origin.host.events().all().iter().filter(|event| event.is(name)).count();
-    let upgrade = |name: &str| {
-        origin.host.spawn(name, origin.host.command(&next).args(["node", "upgrade", "--state"]).arg(&state))
-    };
+    let count = |name: &str| count_events(&origin.host, name);
+    let upgrade = |name: &str| start_upgrade(&cluster, &origin, name, &next);
     let hand_over = |then: Option<&Path>| -> anyhow::Result<String> {
         let mut node = UnixStream::connect(state.join("control.sock"))?;
         let mut answer = String::new();
@@ -230,18 +234,10 @@ fn a_failed_handover_leaves_the_old_node_serving() -> anyhow::Result<()> {
         ensure!(after.node == before.node && exe()? == old, "another node serves");
         let file = origin.host.command("curl").args(["-sSf", &url("small")]).output()?;
         ensure!(file.stdout == b"content", "no file: {}", String::from_utf8_lossy(&file.stderr));
-        let mut udhcpc = client.command("busybox");
-        udhcpc.args(["udhcpc", "-i", client.interface(), "-n", "-q", "-f", "-s", "/bin/true"]);
-        ensure!(udhcpc.output()?.status.success(), "the client got no address");
-        Ok(())
+        udhcpc(&client).map(drop)
     };
     // A slow download goes on through all failures, and keeps the old process from executing the new program.
-    let mut curl = origin.host.command("curl");
-    curl.args(["-sS", "--limit-rate", "256k", "-o"]).arg(path("downloaded")).arg(url("large"));
-    let curl = origin.host.spawn("curl", &mut curl)?;
-    eventually("the download has begun", STEP_DEADLINE, || {
-        std::fs::metadata(path("downloaded")).ok().filter(|file| file.len() > 0)
-    })?;
+    let curl = begin_download(&cluster, &origin.host, &origin, 256 << 10)?;
 
     // The program cannot be executed: the node hands nothing over.
     let answer = hand_over(Some(&files.join("small")))?;
@@ -264,10 +260,7 @@ fn a_failed_handover_leaves_the_old_node_serving() -> anyhow::Result<()> {
     let vanishing = upgrade("vanishing")?;
     eventually("the new program serves", STEP_DEADLINE, || (count("took-over") > 0).then_some(()))?;
     std::fs::remove_file(&next)?;
-    nix::sys::signal::kill(
-        nix::unistd::Pid::from_raw(curl.pid().try_into()?),
-        nix::sys::signal::Signal::SIGTERM,
-    )?;
+    curl.signal(Signal::SIGTERM)?;
     ensure!(!vanishing.wait(STEP_DEADLINE)?.success(), "{}", vanishing.describe());
     serves(3)?;
 
@@ -281,15 +274,11 @@ fn a_failed_handover_leaves_the_old_node_serving() -> anyhow::Result<()> {
 fn a_node_goes_back_to_the_last_release_and_forth_again() -> anyhow::Result<()> {
     let old = &*crate::network::released::last_release()?;
     let new = Path::new(this_program());
-    let Some(cluster) = Cluster::in_test(new, "downgrade", RootKind::Busybox, Boot::Bios)? else {
-        return Ok(());
-    };
+    let Some(cluster) = cluster("downgrade")? else { return Ok(()) };
     let origin = cluster.start_host("origin", cluster.make_home("origin")?, &[])?;
     let before = origin.status()?;
     for (name, program) in [("back", old), ("forth", new)] {
-        let mut upgrade = origin.host.command(program);
-        upgrade.args(["node", "upgrade", "--state"]).arg(cluster.lab().directory().join("origin.state"));
-        let upgrade = origin.host.spawn(name, &mut upgrade)?;
+        let upgrade = start_upgrade(&cluster, &origin, name, program)?;
         ensure!(upgrade.wait(STEP_DEADLINE)?.success(), "{}", upgrade.describe());
         let exe = std::fs::read_link(format!("/proc/{}/exe", origin.process.pid()))?;
         ensure!(exe == program, "the process is {}", exe.display());
@@ -298,7 +287,7 @@ fn a_node_goes_back_to_the_last_release_and_forth_again() -> anyhow::Result<()> 
         })?;
         ensure!(after.node == before.node, "the node's identity changed");
     }
-    ensure!(!origin.host.events().all().iter().any(|event| event.is("handover-failed")), "a handover failed");
+    ensure!(count_events(&origin.host, "handover-failed") == 0, "a handover failed");
     Ok(())
 }
 

@@ -6,21 +6,16 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use fabric::id::Hash;
 use netlab::pcap::DhcpKind;
-use testkit::cluster::assets::{Assets, RootKind};
-use testkit::cluster::{Boot, Cluster, HostNode, Options, STEP_DEADLINE};
-use testkit::link::{CLIENTS, Farm, Link, POOL};
+use testkit::cluster::assets::RootKind;
+use testkit::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE};
+use testkit::link::{CLIENTS, Farm, Link, POOL, udhcpc};
 use testkit::{eventually, this_program};
 
 /// Longer than any standby waits before it answers.
 const SILENCE: Duration = Duration::from_secs(2);
 
 fn cluster(name: &'static str) -> anyhow::Result<Option<Cluster>> {
-    if !netlab::ready_or_skip()? {
-        return Ok(None);
-    }
-    let assets = Assets::find(Path::new(this_program()))?;
-    let options = Options { name, root: RootKind::Busybox, boot: Boot::Bios, keep: None };
-    Cluster::new(assets, options).map(Some)
+    Cluster::in_test(Path::new(this_program()), name, RootKind::Busybox, Boot::Bios)
 }
 
 fn two_nodes(cluster: &Cluster) -> anyhow::Result<(HostNode, HostNode)> {
@@ -45,10 +40,7 @@ fn d7_two_nodes_answer_a_discover_once() -> anyhow::Result<()> {
     // Enough clients for each node to be the responder of some.
     for number in 0..6 {
         let client = cluster.lab().host(&format!("client{number}"), cluster.switch())?;
-        let mut udhcpc = client.command("busybox");
-        udhcpc.args(["udhcpc", "-i", client.interface(), "-n", "-q", "-f", "-s", "/bin/true"]);
-        let done = client.spawn("udhcpc", &mut udhcpc)?.wait(STEP_DEADLINE)?;
-        assert!(done.success(), "client {number} got no address");
+        udhcpc(&client)?;
         let count = |kind| -> anyhow::Result<usize> {
             let trace = cluster.capture().trace()?;
             Ok(trace.dhcp_of(client.mac()).filter(|message| message.kind == kind).count())
@@ -73,9 +65,7 @@ fn a_standby_answers_the_clients_of_a_dead_node() -> anyhow::Result<()> {
     one.host.delete()?;
     for number in 0..4 {
         let client = cluster.lab().host(&format!("client{number}"), cluster.switch())?;
-        let mut udhcpc = client.command("busybox");
-        udhcpc.args(["udhcpc", "-i", client.interface(), "-n", "-q", "-f", "-s", "/bin/true"]);
-        assert!(client.spawn("udhcpc", &mut udhcpc)?.wait(STEP_DEADLINE)?.success());
+        udhcpc(&client)?;
         let trace = cluster.capture().trace()?;
         let servers: Vec<_> = trace.dhcp_of(client.mac()).filter_map(|message| message.server_id()).collect();
         assert!(servers.iter().all(|server| *server == two.node.address), "{servers:?}");
@@ -109,19 +99,12 @@ fn events_ends_when_its_reader_is_gone() -> anyhow::Result<()> {
 fn a_damaged_store_is_an_error_at_the_start() -> anyhow::Result<()> {
     let Some(cluster) = cluster("rotten")? else { return Ok(()) };
     let home = cluster.make_home("origin")?;
-    let blobs = std::fs::read_dir(home.join("store/blobs"))?.collect::<Result<Vec<_>, _>>()?;
-    for blob in blobs {
-        bootfabric::lab::damage(&blob.path())?;
+    for blob in std::fs::read_dir(home.join("store/blobs"))? {
+        bootfabric::lab::damage(&blob?.path())?;
     }
-    let host = cluster.lab().host("origin", cluster.switch())?;
-    let mut up = host.command(this_program());
-    up.args(["up", "--interface", host.interface(), "--fabric"])
-        .arg(&home)
-        .arg("--state")
-        .arg(home.join("state"));
-    let output = up.output()?;
-    let text = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1));
+    let up = cluster.spawn_host("origin", home, &[])?.process;
+    assert_eq!(up.wait(STEP_DEADLINE)?.code(), Some(1));
+    let text = std::fs::read_to_string(up.log_path())?;
     assert!(text.contains("damaged") && text.contains("--peer"), "{text}");
     Ok(())
 }

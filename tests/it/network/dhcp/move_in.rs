@@ -12,9 +12,9 @@ use netlab::{Host, Mac, Process};
 use serde_json::json;
 
 use crate::network::foreign_images::script;
+use testkit::TIMEOUT;
 use testkit::link::{Farm, Link, PXE_CLIENT, RETRY, packet, put_image};
 use testkit::operator::Operator;
-use testkit::{TIMEOUT, this_program};
 
 const PAGES: &str = concat!(
     include_str!("../../../../docs/guide/move-in.md"),
@@ -63,14 +63,14 @@ fn without(sign: char, diff: &str) -> String {
 }
 
 /// UEFI firmware. Its host has its address already, so that replies to it alone arrive.
-struct Machine {
+struct Firmware {
     farm: Farm,
     mac: Mac,
     address: Ipv4Addr,
     xid: u8,
 }
 
-impl Machine {
+impl Firmware {
     fn new(link: &Link, name: &str, last: u8) -> anyhow::Result<Self> {
         let address = Ipv4Addr::new(192, 168, 50, last);
         let mac = Mac([0x52, 0x54, 0, 0, 0, last + 6]);
@@ -123,7 +123,8 @@ impl Machine {
     }
 }
 
-struct Site {
+/// The move of two machines from an old DHCP server to the fabric, and back.
+struct Migration {
     link: Link,
     operator: Operator,
     /// The name of the old server's file.
@@ -131,11 +132,11 @@ struct Site {
     old: Host,
     server: Option<Process>,
     starts: usize,
-    s1: Machine,
-    s2: Machine,
+    s1: Firmware,
+    s2: Firmware,
 }
 
-impl Site {
+impl Migration {
     fn stop_server(&mut self) -> anyhow::Result<()> {
         if let Some(server) = self.server.take() {
             server.kill()?;
@@ -193,26 +194,25 @@ impl Site {
         let (words, file) = command.split_once(" >").unwrap_or((command, "output"));
         let server = self.file.split(['.', '-']).next().unwrap();
         let words = words.replace(KEA, self.file).replace("server kea", &format!("server {server}"));
-        let output = self.operator.run(&words.replace("config set", "config set --yes"));
-        ensure!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
-        fs::write(self.operator.path(file), &output.stdout)?;
-        Ok(String::from_utf8(output.stdout)?)
+        let printed = self.operator.printed(&words.replace("config set", "config set --yes"))?;
+        self.operator.write(file, &printed);
+        Ok(printed)
     }
 
     /// Writes the configuration where each page has it, and runs the commands of a section.
     fn follow(&self, title: &str, cluster: &[&str]) -> anyhow::Result<()> {
         for file in ["cluster.toml", "cluster/nodes.toml"] {
-            fs::write(self.operator.path(file), cluster.concat())?;
+            self.operator.write(file, cluster.concat());
         }
         commands(title).into_iter().try_for_each(|command| self.run(command).map(drop))
     }
 
     /// Checks that a further machine needs no edit of the server's file, and that `explain` finds its mistyped address.
     fn add_machine(&mut self, listed: &str, server_file: &str) -> anyhow::Result<()> {
-        let mut s3 = Machine::new(&self.link, "s3", 13)?;
+        let mut s3 = Firmware::new(&self.link, "s3", 13)?;
         let list = |mac: &str| {
             let section = format!("[node.s3]\nmac = '{mac}'\naddress = '192.168.50.13'\n");
-            fs::write(self.operator.path("cluster/nodes.toml"), [listed, &section].concat())?;
+            self.operator.write("cluster/nodes.toml", [listed, &section].concat());
             self.run("config set cluster")
         };
         list("52:54:00:00:00:31")?;
@@ -263,85 +263,81 @@ impl Site {
 fn follow_the_page(name: &'static str, file: &'static str) -> anyhow::Result<()> {
     let Some(link) = Link::new(name)? else { return Ok(()) };
     let laptop = link.host("laptop", &format!("{NODE}/24"))?;
-    let mut site = Site {
-        operator: Operator::new(this_program(), link.lab.directory().join("operator"))?,
+    let mut migration = Migration {
+        operator: link.operator("operator")?,
         file,
         old: link.host("old", &format!("{OLD}/24"))?,
         server: None,
         starts: 0,
-        s1: Machine::new(&link, "s1", 11)?,
-        s2: Machine::new(&link, "s2", 12)?,
+        s1: Firmware::new(&link, "s1", 11)?,
+        s2: Firmware::new(&link, "s2", 12)?,
         link,
     };
     let diff = block_of(file, "3.", "diff");
     let original = &without('+', diff);
     let moved = without('-', diff);
     let subnet = blocks("4.", "toml")[0];
-    site.restart_server(original)?;
+    migration.restart_server(original)?;
 
-    fs::create_dir(site.operator.path("cluster"))?;
-    site.follow("1.", &[])?;
-    put_image(&site.operator.path("home"))?;
+    migration.follow("1.", &[])?;
+    put_image(&migration.operator.path("home"))?;
     let [import, set, up] = commands("2.")[..] else { anyhow::bail!("step 2 has other commands") };
-    fs::write(site.operator.path(file), original)?;
-    let imported = site.run(import)?;
+    migration.operator.write(file, original);
+    let imported = migration.run(import)?;
     let (listed, _) = imported.split_once("[node.s2]").context("s2 is not imported")?;
     let (first, s1) = listed.split_at(listed.find("[node.s1]").context("s1 is not imported")?);
     let (strangers, of_site) = first.split_at(first.find("[subnet").context("no subnet is imported")?);
-    fs::write(site.operator.path("cluster/nodes.toml"), listed)?;
-    site.run(set)?;
-    let mut command = laptop.command(this_program());
-    command.args(up.split(' ')).env("BOOTFABRIC_DIR", site.operator.path("home"));
-    let up = laptop.spawn("up", command.env("BOOTFABRIC_STATE", site.operator.path("state")))?;
+    migration.operator.write("cluster/nodes.toml", listed);
+    migration.run(set)?;
+    let up = laptop.spawn("up", &mut migration.operator.command_on(&laptop, up))?;
     up.wait_for_log("boots only the 1 machine", TIMEOUT)?;
 
-    site.run(commands("3.")[0])?;
-    site.check_old_file_is_named(&up, &moved)?;
-    site.check("s1 has moved", &[OLD_ADDRESS, NODE_FILE], &[OLD_BOOTS])?;
-    site.add_machine(listed, &moved)?;
-    fs::write(
-        site.operator.path(file),
-        moved.replace("/etc/kea/", "").replace("/etc/dhcp/", "").replace("/etc/", ""),
-    )?;
-    let again = site.run(import)?;
+    migration.run(commands("3.")[0])?;
+    migration.check_old_file_is_named(&up, &moved)?;
+    migration.check("s1 has moved", &[OLD_ADDRESS, NODE_FILE], &[OLD_BOOTS])?;
+    migration.add_machine(listed, &moved)?;
+    migration
+        .operator
+        .write(file, moved.replace("/etc/kea/", "").replace("/etc/dhcp/", "").replace("/etc/", ""));
+    let again = migration.run(import)?;
     ensure!(again.starts_with(first) && again.contains("[node.s3]") && !again.contains("group"), "{again}");
     if file == DHCPD {
         // The rest concerns only the nodes.
         return Ok(());
     }
 
-    site.stop_server()?;
-    site.check("the old server is away", &[NODE_FILE], &[])?;
-    let refused = site.run("dhcp resume").unwrap_err().to_string();
+    migration.stop_server()?;
+    migration.check("the old server is away", &[NODE_FILE], &[])?;
+    let refused = migration.run("dhcp resume").unwrap_err().to_string();
     ensure!(refused.contains("dhcp = \"fabric\""), "{refused}");
-    site.follow("4.", &[strangers, s1, subnet])?;
-    site.check("DHCP is taken over", &[NODE_BOOTS], &[])?;
+    migration.follow("4.", &[strangers, s1, subnet])?;
+    migration.check("DHCP is taken over", &[NODE_BOOTS], &[])?;
 
     let disks = blocks("Boot from the disks", "toml")[0];
-    site.follow("Boot from the disks", &[strangers, s1, subnet, disks])?;
-    script(&site.old, NODE, &site.s1.mac.to_string(), "sanboot")?;
-    site.follow("Boot from the disks", &[strangers, s1, subnet])?;
+    migration.follow("Boot from the disks", &[strangers, s1, subnet, disks])?;
+    script(&migration.old, NODE, &migration.s1.mac.to_string(), "sanboot")?;
+    migration.follow("Boot from the disks", &[strangers, s1, subnet])?;
 
     ensure!(
         blocks("Give DHCP to a server", "toml")
             == [format!("{}\n", of_site.trim_end().replace("192.168.50.0/24", "10.77.0.0/22"))]
     );
-    site.follow("Give DHCP to a server", &[first, s1])?;
-    site.restart_server(&moved)?;
-    site.wait_for_proxy()?;
-    site.check("DHCP is given back", &[OLD_ADDRESS, NODE_FILE], &[OLD_BOOTS])?;
+    migration.follow("Give DHCP to a server", &[first, s1])?;
+    migration.restart_server(&moved)?;
+    migration.wait_for_proxy()?;
+    migration.check("DHCP is given back", &[OLD_ADDRESS, NODE_FILE], &[OLD_BOOTS])?;
 
-    site.restart_server(original)?;
-    site.follow("One machine", &[first])?;
-    site.check("s1 has gone back", &[OLD_BOOTS], &[OLD_BOOTS])?;
+    migration.restart_server(original)?;
+    migration.follow("One machine", &[first])?;
+    migration.check("s1 has gone back", &[OLD_BOOTS], &[OLD_BOOTS])?;
 
-    site.follow("One machine", &[of_site, s1])?;
+    migration.follow("One machine", &[of_site, s1])?;
     up.wait_for_log("Warning: boots every computer", TIMEOUT)?;
-    site.check("strangers are allowed", &[OLD_BOOTS, NODE_FILE], &[OLD_BOOTS, NODE_FILE])?;
-    site.s2.request(BROADCAST)?;
-    site.operator.wait(&format!("explain {}", site.s2.mac), |it| it["gap"] == "boot-file")?;
-    site.follow("All machines", &[s1])?;
-    site.check("all have gone back", &[OLD_BOOTS], &[OLD_BOOTS])
+    migration.check("strangers are allowed", &[OLD_BOOTS, NODE_FILE], &[OLD_BOOTS, NODE_FILE])?;
+    migration.s2.request(BROADCAST)?;
+    migration.operator.wait(&format!("explain {}", migration.s2.mac), |it| it["gap"] == "boot-file")?;
+    migration.follow("All machines", &[s1])?;
+    migration.check("all have gone back", &[OLD_BOOTS], &[OLD_BOOTS])
 }
 
 /// All servers at once, because most of the time is spent waiting.

@@ -18,14 +18,12 @@ use testkit::link::*;
 /// Runs `up` on a host with these addresses; returns the node with the address that it chose.
 fn start(link: &Link, addresses: &[&str], more: &[&str]) -> anyhow::Result<Node> {
     let home = link.make_home("home", POOL)?;
-    let host = link.lab.host("node", &link.switch)?;
+    let host = link.bare_host("node")?;
     for address in addresses {
         host.add_address(address.parse()?)?;
     }
     let process = link.up(&host, &home, more)?;
-    let started = host.events().wait_for_name("node-started", TIMEOUT).with_context(|| process.describe())?;
-    let address = started.text("address").context("no address")?.parse()?;
-    Ok(Node { host, process, address })
+    Node::started(host, process)
 }
 
 fn ip(host: &Host, arguments: &[&str]) -> anyhow::Result<String> {
@@ -61,7 +59,7 @@ fn a_node_outside_of_the_fabrics_subnet_adds_an_address_inside_until_it_exits() 
 #[test]
 fn a_node_that_fails_to_start_removes_the_address_that_it_added() -> anyhow::Result<()> {
     let Some(link) = Link::new("failing")? else { return Ok(()) };
-    let host = link.lab.host("node", &link.switch)?;
+    let host = link.bare_host("node")?;
     let _other_server = host.run_in(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, 80)))??;
     let process = link.up(&host, &link.make_home("home", POOL)?, &[])?;
     host.events().wait_for_name("address-taken", TIMEOUT).with_context(|| process.describe())?;
@@ -139,8 +137,7 @@ fn on_a_trunk_port_the_servers_of_other_vlans_do_not_count() -> anyhow::Result<(
     let Some(link) = Link::new("trunk")? else { return Ok(()) };
     let node = start(&link, &["10.77.0.1/22"], &[])?;
     let host = link.host("other", "10.77.3.252/22")?;
-    let reported =
-        || node.host.events().all().iter().any(|event| event.text("stage") == Some("other-server"));
+    let reported = || node.has_reached("other-server");
     send_ack_of_other_server(&host, VLAN_20)?;
     // The node reads the client's requests after the frame of the VLAN.
     Farm::new(&link.host("clients", CLIENTS)?)?.lease(&BTreeSet::from([1]))?;
@@ -154,7 +151,7 @@ fn on_a_trunk_port_the_servers_of_other_vlans_do_not_count() -> anyhow::Result<(
 fn a_node_waits_for_its_link_before_it_takes_silence_for_a_free_address() -> anyhow::Result<()> {
     let Some(link) = Link::new("slow-link")? else { return Ok(()) };
     let home = link.make_home("home", POOL)?;
-    let host = link.lab.host("node", &link.switch)?;
+    let host = link.bare_host("node")?;
     host.port().down()?;
     let process = link.up(&host, &home, &[])?;
     eventually("its warning", TIMEOUT, || process.describe().contains("has no link").then_some(()))?;

@@ -30,11 +30,9 @@ fn a_name_server_gets_its_address_on_either_card_and_a_router_gets_its_own() -> 
     put_image(&home)?;
     let mut nodes = Vec::new();
     for last in [1, 2] {
-        let address = Ipv4Addr::new(172, 20, 8, last);
-        let host = link.host(&format!("node{last}"), &format!("{address}/23"))?;
+        let host = link.host(&format!("node{last}"), &format!("172.20.8.{last}/23"))?;
         let process = link.up(&host, &home, &["--peer", "172.20.8.1"])?;
-        host.events().wait_for_name("node-started", TIMEOUT).with_context(|| process.describe())?;
-        nodes.push(Node { host, process, address });
+        nodes.push(Node::started(host, process)?);
     }
     eventually("the nodes know each other as responders", TIMEOUT, || {
         nodes.iter().all(|node| responders(node).is_ok_and(|count| count == 1)).then_some(())

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -19,19 +18,12 @@ use nix::sys::time::TimeVal;
 use super::{SITE_OF_ITS_OWN, start_dnsmasq};
 use testkit::TIMEOUT;
 use testkit::link::*;
-use testkit::{eventually, this_program};
 
 /// The address of the operator's computer in the site's network.
 const IN_SITE: Ipv4Addr = Ipv4Addr::new(192, 168, 7, 5);
 
 fn make_home(link: &Link) -> anyhow::Result<PathBuf> {
-    let home = link.lab.directory().join("home");
-    let mut init = Command::new(this_program());
-    init.args(["init", "--name", "home", "--subnet", "172.21.4.0/23", "--fabric"]).arg(&home);
-    init.args(["--pool", "172.21.4.10-172.21.5.200"]);
-    testkit::parts::done(&init.output()?);
-    put_image(&home)?;
-    Ok(home)
+    Ok(link.operator_with_image("--subnet 172.21.4.0/23 --pool 172.21.4.10-172.21.5.200")?.path("home"))
 }
 
 /// Makes the switch block each port that comes up from now on, for twice this many seconds.
@@ -119,22 +111,14 @@ fn answer_all_probes(router: &Host, is_done: impl Fn() -> bool) -> anyhow::Resul
 fn beside_proxy_arp_a_node_names_the_router_and_grants_its_first_offers() -> anyhow::Result<()> {
     let Some(link) = Link::new("proxy-arp")? else { return Ok(()) };
     let home = make_home(&link)?;
-    let router = link.lab.host("router", &link.switch)?;
+    let router = link.bare_host("router")?;
     let name = router.mac().to_string();
     let check = || {
-        let host = link.lab.host("node", &link.switch)?;
+        let host = link.bare_host("node")?;
         let process = link.up(&host, &home, &[])?;
-        let started =
-            host.events().wait_for_name("node-started", TIMEOUT).with_context(|| process.describe())?;
-        process.wait_for_log(&format!("{name} answers ARP for every address"), TIMEOUT)?;
-        let node = Node { host, process, address: started.text("address").context("no address")?.parse()? };
-        let state = link.lab.directory().join("node.own/state");
-        eventually("`status` names the router", TIMEOUT, || {
-            let mut status = node.host.command(this_program());
-            let output = status.args(["status", "--state"]).arg(&state).output().ok()?;
-            let text = String::from_utf8(output.stdout).ok()?;
-            (text.contains("proxy ARP") && text.contains(&name)).then_some(())
-        })?;
+        let node = Node::started(host, process)?;
+        node.process.wait_for_log(&format!("{name} answers ARP for every address"), TIMEOUT)?;
+        link.operator("node.own")?.wait_until_shown("status", &["proxy ARP", &name])?;
         Farm::new(&link.host("clients", "172.21.5.254/23")?)?.lease(&(1..=8).collect::<BTreeSet<_>>())?;
         ensure!(link.count(DhcpKind::Nak)? == 0, "an offer was withdrawn");
         ensure!(status(&node)?["dhcp"]["pool_held"] == 9, "{}", status(&node)?["leases"]);

@@ -5,25 +5,10 @@ use std::collections::BTreeSet;
 use anyhow::ensure;
 
 use crate::network::released::optimised_last_release;
-use testkit::link::{CLIENTS, Farm, Link, Node, PXE_CLIENT, RETRY, mac, put_image};
+use testkit::link::count_events;
+use testkit::link::{CLIENTS, Farm, Link, Node, PXE_CLIENT, RETRY, mac};
 use testkit::operator::{Operator, each};
-use testkit::parts::{refused, run};
-use testkit::{TIMEOUT, eventually, this_program};
-
-/// Returns the operator of a new fabric.
-fn operator(link: &Link) -> anyhow::Result<Operator> {
-    let operator = Operator::new(this_program(), link.lab.directory().join("first"))?;
-    operator.done("init")?;
-    put_image(&operator.path("home"))?;
-    Ok(operator)
-}
-
-/// Returns an operator with a copy of the fabric as it is now.
-fn copy(link: &Link, operator: &Operator, name: &str) -> anyhow::Result<Operator> {
-    let other = Operator::new(this_program(), link.lab.directory().join(name))?;
-    run(std::process::Command::new("cp").arg("-a").arg(operator.path("home")).arg(other.path("home")));
-    Ok(other)
-}
+use testkit::{TIMEOUT, eventually};
 
 fn wait_for_responders(operator: &Operator, count: usize) -> anyhow::Result<()> {
     let responders =
@@ -40,17 +25,17 @@ fn is_answered(farm: &Farm, client: u8) -> anyhow::Result<bool> {
 
 fn wait_for_stops(node: &Node, count: usize) -> anyhow::Result<()> {
     Ok(eventually("the node stops", TIMEOUT, || {
-        (node.host.events().all().iter().filter(|it| it.is("dhcp-stopped")).count() == count).then_some(())
+        (count_events(&node.host, "dhcp-stopped") == count).then_some(())
     })?)
 }
 
 #[test]
 fn no_node_answers_after_a_stop_even_if_it_restarts_or_joins_later() -> anyhow::Result<()> {
     let Some(link) = Link::new("stop")? else { return Ok(()) };
-    let first = operator(&link)?;
-    ensure!(refused(&first.run("dhcp stop")).contains("bootfabric up"), "no node shows the effect");
-    let second = copy(&link, &first, "second")?;
-    let third = copy(&link, &first, "third")?;
+    let first = link.operator_with_image("")?;
+    insta::assert_snapshot!("stop_without_node", first.transcript("dhcp stop"));
+    let second = link.colleague_of(&first, "second")?;
+    let third = link.colleague_of(&first, "third")?;
     let _origin = first.up(&link, "origin", 1)?;
     let mut other = second.up(&link, "other", 2)?;
     wait_for_responders(&first, 1)?;
@@ -66,7 +51,7 @@ fn no_node_answers_after_a_stop_even_if_it_restarts_or_joins_later() -> anyhow::
     ensure!(!is_answered(&farm, 2)?);
     let status = second.json("status")?;
     ensure!(status["dhcp_stopped"] == true && status["serves_boot"] == false, "{status}");
-    ensure!(String::from_utf8(second.run("status").stdout)?.contains("DHCP is stopped for all nodes"));
+    ensure!(second.shown("status").contains("DHCP is stopped for all nodes"));
     for explain in ["explain 02:00:00:00:00:99", &explain_booting] {
         let causes = first.json(explain)?["causes"].take();
         ensure!(causes[0]["remedy"].to_string().contains("dhcp resume"), "{causes}");
@@ -88,17 +73,17 @@ fn no_node_answers_after_a_stop_even_if_it_restarts_or_joins_later() -> anyhow::
 #[ignore = "soak: waits until the command gives up"]
 fn a_stop_fails_and_names_a_node_of_the_last_release() -> anyhow::Result<()> {
     let Some(link) = Link::new("stop-old")? else { return Ok(()) };
-    let first = operator(&link)?;
-    let old = copy(&link, &first, "second")?.using(optimised_last_release()?);
+    let first = link.operator_with_image("")?;
+    let old = link.colleague_of(&first, "second")?.using(optimised_last_release()?);
     let _origin = first.up(&link, "origin", 1)?;
     let elder = old.up(&link, "elder", 2)?;
     wait_for_responders(&first, 1)?;
     if old.help("dhcp stop").is_some() {
         return first.done("dhcp stop").map(drop);
     }
-    let refusal = refused(&first.run("dhcp stop"));
+    let refusal = first.refused("dhcp stop")?;
     ensure!(refusal.contains("still answer DHCP: elder."), "{refusal}");
-    ensure!(String::from_utf8(first.run("status").stdout)?.contains("still answer DHCP: elder."));
+    ensure!(first.shown("status").contains("still answer DHCP: elder."));
 
     elder.process.terminate()?;
     elder.process.wait(TIMEOUT)?;

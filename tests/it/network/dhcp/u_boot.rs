@@ -1,15 +1,14 @@
 //! An imitation of U-Boot, which loads iPXE and then falls silent.
 
-use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::ensure;
 use netlab::Mac;
 use netlab::pcap::DhcpKind;
 
-use testkit::link::{Farm, Link, RETRY, mac, put_image};
-use testkit::operator::{Operator, each, get};
-use testkit::{TIMEOUT, eventually, this_program};
+use testkit::link::{Farm, Link, RETRY, mac};
+use testkit::operator::{each, get};
+use testkit::{TIMEOUT, eventually};
 
 /// The options of U-Boot's first exchange, and of the one before it loads a UEFI program: architecture, network
 /// interface, vendor class.
@@ -20,22 +19,17 @@ const BOARD: Ipv4Addr = Ipv4Addr::new(172, 20, 8, 100);
 #[test]
 fn explain_names_u_boot_and_nothing_else() -> anyhow::Result<()> {
     let Some(link) = Link::new("u-boot")? else { return Ok(()) };
-    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
-    operator.done(&format!("init --subnet 172.20.8.0/24 --pool {BOARD}-172.20.8.120"))?;
-    put_image(&operator.path("home"))?;
+    let operator =
+        link.operator_with_image(&format!("--subnet 172.20.8.0/24 --pool {BOARD}-172.20.8.120"))?;
     let board = Mac(mac(1));
-    fs::write(operator.path("c.toml"), format!("node.board = {{mac = '{board}', address = '{BOARD}'}}"))?;
-    operator.done("config set --yes c.toml")?;
-    fs::create_dir(operator.path("files"))?;
-    fs::write(operator.path("files/ipxe-arm64.efi"), "a loader")?;
+    operator.set_configuration(&format!("node.board = {{mac = '{board}', address = '{BOARD}'}}"))?;
+    operator.write("files/ipxe-arm64.efi", "a loader");
     let laptop = link.host("laptop", "172.20.8.2/24")?;
-    let mut up = laptop.command(this_program());
-    up.args(["up", "-i", laptop.interface(), "--fabric", "home", "--state", "state", "--files", "files"]);
-    let up = laptop.spawn("up", up.current_dir(&operator.directory))?;
+    let up = laptop.spawn("up", &mut operator.command_on(&laptop, "up -i eth0 --files files"))?;
     up.wait_for_log("Power them on", TIMEOUT)?;
 
     let node = Ipv4Addr::new(172, 20, 8, 2);
-    let host = link.lab.host("board", &link.switch)?;
+    let host = link.bare_host("board")?;
     let farm = Farm::new(&host)?;
     let chosen = [&[54, 4][..], &node.octets(), &[50, 4], &BOARD.octets()].concat();
     for options in [FIRST, AS_UEFI] {

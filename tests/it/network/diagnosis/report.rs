@@ -6,12 +6,14 @@ use std::net::Ipv4Addr;
 use anyhow::{Context, ensure};
 use netlab::{Host, Mac};
 
-use super::Office;
+use super::{NETWORK, boot, host, up};
 use crate::network::released::last_release;
 use crate::repository::manual::block_with;
+use testkit::link::Link;
 use testkit::link::{Farm, PXE_CLIENT, RETRY, mac};
+use testkit::operator::Operator;
 use testkit::operator::get;
-use testkit::{TIMEOUT, eventually, this_program};
+use testkit::{TIMEOUT, eventually};
 
 /// Each secret of these tests has this word.
 const SECRET: &str = "hunter";
@@ -23,16 +25,12 @@ const LOG: &str = "the agent has started\n\
     -----BEGIN OPENSSH PRIVATE KEY-----\nhunter5\n-----END OPENSSH PRIVATE KEY-----\n\
     the agent goes on\n";
 
-impl Office {
-    /// Writes a report on `host`, and returns the file's text.
-    fn report(&self, host: &Host, words: &[&str]) -> anyhow::Result<String> {
-        let mut command = host.command(this_program());
-        command.current_dir(&self.operator.directory).arg("report").args(words);
-        let output = command.env("BOOTFABRIC_DIR", "home").env("BOOTFABRIC_STATE", "state").output()?;
-        let messages = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success() && !messages.contains(SECRET), "{messages}");
-        Ok(fs::read_to_string(self.operator.path(String::from_utf8(output.stdout)?.trim()))?)
-    }
+/// Writes a report on `host`, and returns the file's text.
+fn write_report(operator: &Operator, host: &Host, words: &[&str]) -> anyhow::Result<String> {
+    let output = operator.command_on(host, "report").args(words).output()?;
+    let messages = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success() && !messages.contains(SECRET), "{messages}");
+    Ok(fs::read_to_string(operator.path(String::from_utf8(output.stdout)?.trim()))?)
 }
 
 fn check(report: &str, texts: &[&str]) -> anyhow::Result<()> {
@@ -45,28 +43,29 @@ fn check(report: &str, texts: &[&str]) -> anyhow::Result<()> {
 
 #[test]
 fn a_report_of_a_private_fabric_has_logs_and_no_secret() -> anyhow::Result<()> {
-    let Some(office) = Office::new("report-private", true)? else { return Ok(()) };
-    let m1 = office.host("m1", 201)?;
-    fs::write(office.operator.path("phrase"), "the hunter of a secret file\n")?;
-    office.configure(&format!(
+    let Some(link) = Link::new("report-private")? else { return Ok(()) };
+    let operator = link.operator_with_image(&format!("{NETWORK} --private"))?;
+    let m1 = host(&link, "m1", 201)?;
+    operator.write("phrase", "the hunter of a secret file\n");
+    operator.set_configuration(&format!(
         "[node.m1]\nmac = '{}'\nkernel-args = 'site.later=hunter-of-the-configuration'\n\
          files.'/etc/phrase' = {{secret = 'phrase'}}",
         m1.mac()
     ))?;
-    let laptop = office.up()?;
-    let machine = office.boot(this_program(), &m1, 201)?;
-    let key = fs::read_to_string(office.operator.path("home/keys/root.key"))?;
+    let laptop = up(&link, &operator)?;
+    let machine = boot(&operator, &m1, 201, true)?;
+    let key = fs::read_to_string(operator.path("home/keys/root.key"))?;
     let digits = key.split_whitespace().last().context("the key is empty")?;
     let more = format!("read the hunter of a secret file\nread hunter-of-the-configuration\n{key}\n");
-    fs::write(office.operator.path("m1.state/agent.log"), format!("{LOG}{more}"))?;
+    operator.write("m1.state/agent.log", format!("{LOG}{more}"));
     let line = "console=ttyS1,115200 bootfabric.release=x site.join=hunter-of-the-kernel-line";
-    fs::write(office.operator.path("m1.state/kernel-line"), line)?;
+    operator.write("m1.state/kernel-line", line);
 
     let logs = ["console=ttyS1,115200", "site.join=[removed]", "the agent has started", "the agent goes on"];
     let session = block_with("docs/guide/report.md", "bootfabric report").replace("n40", "m1");
     let typed = session.lines().find_map(|line| line.strip_prefix("$ sudo bootfabric report "));
     let words: Vec<&str> = typed.context("the page has no command")?.split(' ').collect();
-    let report = office.report(&laptop.host, &words)?;
+    let report = write_report(&operator, &laptop.host, &words)?;
     check(&report, &logs)?;
     check(&report, &["== m1: hardware", "Linux version", "node-started", "== bootfabric image show test@1"])?;
     ensure!(!report.contains(&digits[..8]), "it has the root key:\n{report}");
@@ -75,22 +74,23 @@ fn a_report_of_a_private_fabric_has_logs_and_no_secret() -> anyhow::Result<()> {
 
     // A machine has no directory of an operator.
     let on_machine = ["--state", "m1.state", "--fabric", "none"];
-    check(&office.report(&m1, &on_machine)?, &[&logs[..], &["== m1: state"]].concat())?;
+    check(&write_report(&operator, &m1, &on_machine)?, &[&logs[..], &["== m1: state"]].concat())?;
     machine.process.kill()?;
     // Without its node, the operator's directory says what is secret.
-    let report = office.report(&m1, &["--state", "m1.state"])?;
+    let report = write_report(&operator, &m1, &["--state", "m1.state"])?;
     check(&report, &[&logs[..], &["== not collected", "no node answers"]].concat())
 }
 
 #[test]
 fn a_report_has_the_packets_of_a_machine_that_stays_in_its_firmware() -> anyhow::Result<()> {
-    let Some(office) = Office::new("report-firmware", false)? else { return Ok(()) };
-    let laptop = office.up()?;
-    let m1 = office.host("m1", 201)?;
-    office.configure(&format!("node.m1.mac = '{}'\nnode.n1.mac = '{}'", m1.mac(), Mac(mac(1))))?;
-    let other = office.boot(this_program(), &m1, 201)?;
+    let Some(link) = Link::new("report-firmware")? else { return Ok(()) };
+    let operator = link.operator_with_image(NETWORK)?;
+    let laptop = up(&link, &operator)?;
+    let m1 = host(&link, "m1", 201)?;
+    operator.set_configuration(&format!("node.m1.mac = '{}'\nnode.n1.mac = '{}'", m1.mac(), Mac(mac(1))))?;
+    let other = boot(&operator, &m1, 201, false)?;
 
-    let n1 = office.link.lab.host("n1", &office.link.switch)?;
+    let n1 = link.bare_host("n1")?;
     let farm = Farm::new(&n1)?;
     // iPXE has passwords among its own options.
     let options = [&PXE_CLIENT[..], b"\xaf\x08\xbf\x06hunter"].concat();
@@ -99,7 +99,7 @@ fn a_report_has_the_packets_of_a_machine_that_stays_in_its_firmware() -> anyhow:
         Some(farm.within(RETRY).next()?.yiaddr)
     })?;
     n1.add_address(format!("{offered}/24").parse()?)?;
-    office.operator.wait("explain n1", |it| it["machine"]["address"] == offered.to_string())?;
+    operator.wait("explain n1", |it| it["machine"]["address"] == offered.to_string())?;
     get(&n1, other.address, "/missing.efi?token=hunter")?;
 
     let expected = [
@@ -112,32 +112,34 @@ fn a_report_has_the_packets_of_a_machine_that_stays_in_its_firmware() -> anyhow:
         "/missing.efi",
         "the kernel command line and logs of n1: it runs no node that is online",
     ];
-    let report = || check(&office.report(&laptop.host, &["n1", "--output", "n1.txt"])?, &expected);
+    let report = || check(&write_report(&operator, &laptop.host, &["n1", "--output", "n1.txt"])?, &expected);
     eventually("the report is complete", TIMEOUT, || report().ok()).or_else(|_| report())?;
 
     check(
-        &office.report(&laptop.host, &[])?,
+        &write_report(&operator, &laptop.host, &[])?,
         &["== bootfabric status --long", "== bootfabric config status"],
     )?;
-    check(&office.report(&laptop.host, &["02:00:00:00:09:09"])?, &["no node remembers any"])?;
-    let error = office.report(&laptop.host, &["n9"]).unwrap_err().to_string();
+    check(&write_report(&operator, &laptop.host, &["02:00:00:00:09:09"])?, &["no node remembers any"])?;
+    let error = write_report(&operator, &laptop.host, &["n9"]).unwrap_err().to_string();
     ensure!(error.contains("no machine is called `n9`"), "{error}");
-    let error = office.report(&laptop.host, &["m1", "--output", "none/m1.txt"]).unwrap_err().to_string();
+    let error =
+        write_report(&operator, &laptop.host, &["m1", "--output", "none/m1.txt"]).unwrap_err().to_string();
     ensure!(error.contains("cannot write none/m1.txt"), "{error}");
     Ok(())
 }
 
 #[test]
 fn a_report_has_what_nodes_of_the_last_release_can_give() -> anyhow::Result<()> {
-    let Some(office) = Office::new("report-released", false)? else { return Ok(()) };
-    let m1 = office.host("m1", 201)?;
-    office.configure(&format!("node.m1.mac = '{}'", m1.mac()))?;
-    let laptop = office.up()?;
-    let machine = office.boot(last_release()?, &m1, 201)?;
+    let Some(link) = Link::new("report-released")? else { return Ok(()) };
+    let operator = link.operator_with_image(NETWORK)?;
+    let m1 = host(&link, "m1", 201)?;
+    operator.set_configuration(&format!("node.m1.mac = '{}'", m1.mac()))?;
+    let laptop = up(&link, &operator)?;
+    let machine = boot(&operator.using(last_release()?), &m1, 201, false)?;
     let expected = ["== m1: state", "== m1: hardware", "== bootfabric image show test@1"];
-    let report = office.report(&laptop.host, &["m1"])?;
+    let report = write_report(&operator, &laptop.host, &["m1"])?;
     check(&report, &expected)?;
     let (status, _) = get(&laptop.host, machine.address, "/diagnostics.json")?;
     ensure!(report.contains("is too old for that") == (status == "404"), "{status}: {report}");
-    check(&office.report(&m1, &["--state", "m1.state"])?, &expected)
+    check(&write_report(&operator, &m1, &["--state", "m1.state"])?, &expected)
 }

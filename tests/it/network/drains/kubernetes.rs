@@ -8,7 +8,6 @@ use serde_json::Value;
 use super::{BUSY, Commands, names, put, remove, rollout_of, set, wait_for_repeat};
 use crate::repository::manual::block_with;
 use testkit::built_root::{EMPTY_PROGRAM, Machine, Site};
-use testkit::{TIMEOUT, eventually};
 
 const PAGE: &str = "docs/guide/kubernetes.md";
 const PODS: [(&str, &str); 3] =
@@ -73,13 +72,8 @@ fn a_worker_is_drained_and_returns_to_service_when_it_is_ready() -> anyhow::Resu
 
 /// Waits until `rollout status` prints `words`. Returns what it then says about the machine in JSON.
 fn status_with(site: &Site, words: &str) -> anyhow::Result<Value> {
-    let mut text = String::new();
-    let shown = eventually(words, TIMEOUT, || {
-        text = String::from_utf8_lossy(&site.operator.run("rollout status").stdout).into_owned();
-        text.contains(words).then_some(())
-    });
-    shown.context(text)?;
-    let mut all: Value = serde_json::from_slice(&site.operator.run("rollout status --json").stdout)?;
+    site.operator.wait_until_shown("rollout status", &[words])?;
+    let mut all = site.operator.json("rollout status")?;
     Ok(all[0]["machines"][0].take())
 }
 

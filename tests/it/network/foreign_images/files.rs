@@ -1,20 +1,17 @@
 //! What `image add`, `image build` and `config set` accept and refuse.
 
 use std::fs;
-use std::process::Command;
 
 use serde_json::json;
 
-use super::{EFI, N7, add_tool, configure};
+use super::{EFI, N7, add_tool};
 use testkit::operator::{Operator, PARTS};
+use testkit::parts::run;
 use testkit::parts::has;
-use testkit::parts::{refused, run};
-use testkit::this_program;
 
 /// Returns an operator whose directory has a real kernel, an EFI program, and what `script` makes.
-fn operator(script: &str) -> anyhow::Result<(tempfile::TempDir, Operator)> {
-    let directory = tempfile::tempdir()?;
-    let operator = Operator::new(this_program(), directory.path().to_owned())?;
+fn operator(script: &str) -> anyhow::Result<Operator> {
+    let operator = Operator::temporary();
     operator.done("init")?;
     operator.make_parts()?;
     let script = format!(
@@ -22,55 +19,50 @@ fn operator(script: &str) -> anyhow::Result<(tempfile::TempDir, Operator)> {
         put() {{ printf "$3" | dd of="$1" bs=1 seek="$2" conv=notrunc; }}
         {script}"#
     );
-    run(Command::new("sh")
-        .args(["-ec", &script])
-        .arg(bootfabric::lab::assets_directory())
-        .current_dir(&directory));
-    Ok((directory, operator))
+    run(operator.other("sh").args(["-ec", &script]).arg(bootfabric::lab::assets_directory()));
+    Ok(operator)
 }
 
 #[test]
 fn wrong_files_are_refused_when_they_are_added() -> anyhow::Result<()> {
-    let (_directory, operator) = operator(
+    let operator = operator(
         r"head -c 1000000 vmlinuz >cut; : >empty; mkfifo pipe; mkdir out; ln -s /etc/passwd out/link; put a.iso 32769 CD001
         head -c 40 initrd.gz >cut.gz; printf '#!ipxe\nchain ${bootfabric_url}/a\n' >typo.ipxe; xz <init >>initrd.gz
         cp a.efi arm.efi; put arm.efi $(($(od -An -tu4 -j60 -N4 a.efi) + 4)) '\144\252'
         printf '#!ipxe\nkernel -n k vmlinuz\ninitrd --timeout 5 initrd.img\nboot\n' >a.ipxe",
     )?;
     operator.done("image uki --kernel vmlinuz --initrd initrd.gz -o uki.efi")?;
-    for (options, words) in [
-        ("--efi uki.efi", "repeat them in --cmdline"),
-        ("--kernel loader", "is not a kernel"),
-        ("--kernel empty", "is not a kernel"),
-        ("--kernel vmlinuz --initrd cut.gz", "is cut off"),
-        ("--script typo.ipxe", "typo.ipxe:2: there is no setting"),
-        ("--efi a.efi --cmdline http://{url}/", "leave that out"),
-        ("--kernel cut", "is cut off"),
-        ("--kernel pipe", "not a regular file"),
-        ("--kernel a.efi", "use --efi"),
-        ("--kernel a.iso", "is an ISO image"),
-        ("--kernel a.ipxe", "use --script"),
-        ("--kernel initrd.gz --initrd vmlinuz", "swapped"),
-        ("--kernel vmlinuz --initrd vmlinuz", "check --initrd"),
-        ("--kernel vmlinuz --cmdline initrd=initrd.gz", "add it with --initrd"),
-        ("--kernel vmlinuz --file kernel=loader", "two files have the name `kernel`"),
-        ("--kernel arm.efi", "a program for aarch64"),
-        ("--efi arm.efi", "a program for aarch64"),
-        ("--efi init", "not an EFI program"),
-        (
-            "--efi a.efi --file loader --cmdline url={url}/laoder",
-            "{url}/laoder, which is no file of the image",
-        ),
-        ("--efi a.efi --cmdline {host}", "is no placeholder"),
-        ("--efi a.efi --cmdline 'a || shell'", "iPXE would interpret"),
-        ("--efi a.efi --file home/keys", "key of a fabric"),
-        ("--efi a.efi --file out", "leads out of its directory"),
-        ("--efi a.efi --file ../x=loader", "cannot be the name"),
-        ("--script loader", "must be #!ipxe"),
-        ("--script a.ipxe --file vmlinuz", "a.ipxe:3: `initrd.img` is no file"),
-    ] {
-        has(&refused(&operator.run(&format!("image add x {options}"))), &[words]);
-    }
+    let wrong = [
+        "--efi uki.efi",
+        "--kernel loader",
+        "--kernel empty",
+        "--kernel vmlinuz --initrd cut.gz",
+        "--script typo.ipxe",
+        "--efi a.efi --cmdline http://{url}/",
+        "--kernel cut",
+        "--kernel pipe",
+        "--kernel a.efi",
+        "--kernel a.iso",
+        "--kernel a.ipxe",
+        "--kernel initrd.gz --initrd vmlinuz",
+        "--kernel vmlinuz --initrd vmlinuz",
+        "--kernel vmlinuz --cmdline initrd=initrd.gz",
+        "--kernel vmlinuz --file kernel=loader",
+        "--kernel arm.efi",
+        "--efi arm.efi",
+        "--efi init",
+        "--efi a.efi --file loader --cmdline url={url}/laoder",
+        "--efi a.efi --cmdline {host}",
+        "--efi a.efi --cmdline 'a || shell'",
+        "--efi a.efi --file home/keys",
+        "--efi a.efi --file out",
+        "--efi a.efi --file ../x=loader",
+        "--script loader",
+        "--script a.ipxe --file vmlinuz",
+    ];
+    insta::assert_snapshot!(
+        wrong.map(|options| operator.transcript(&format!("image add x {options}"))).concat()
+    );
     assert_eq!(operator.json("image ls")?, json!([]));
 
     let added = operator
@@ -90,14 +82,15 @@ fn wrong_files_are_refused_when_they_are_added() -> anyhow::Result<()> {
 
 #[test]
 fn no_secret_is_published_without_a_word() -> anyhow::Result<()> {
-    let (_directory, operator) = operator(
+    let operator = operator(
         r"openssl req -x509 -newkey ed25519 -nodes -subj /CN=test -keyout key -out certificate; cat certificate key >both.pem
         { printf '#cloud-config\nkey: |\n'; sed 's/^/  /' key; } >user-data; echo key | cpio -oH newc | gzip >keys.gz
         mkdir -p site/.git; echo token >site/.git/config; : >site/.treeinfo; ln -s .git/config site/link; echo rootpw --plaintext x >site/ks.cfg
         { echo '#!ipxe'; sed 's/^/# /' key; } >key.ipxe",
     )?;
+    // The line's number depends on the certificate that this computer's OpenSSL makes.
     for options in ["--efi a.efi --file both.pem", "--efi a.efi --file user-data", "--script key.ipxe"] {
-        has(&refused(&operator.run(&format!("image add x {options}"))), &["has a private key in line"]);
+        has(&operator.refused(&format!("image add x {options}"))?, &["has a private key in line"]);
     }
     let warnings = operator.done(
         "image add x --kernel vmlinuz --initrd keys.gz --file .=site --file both.pem --allow-private-keys",
@@ -113,7 +106,7 @@ fn no_secret_is_published_without_a_word() -> anyhow::Result<()> {
 
 #[test]
 fn what_can_boot_is_accepted_and_doubts_are_named() -> anyhow::Result<()> {
-    let (_directory, operator) = operator(
+    let operator = operator(
         r"mkdir -p seed menus; : >seed/meta-data; ln -s gone seed/dangling; echo 'late={url}/late.sh' >seed/user-data
         printf '#!ipxe\nchain site.ipxe ||\nchain menus/one.ipxe\n' >a.ipxe; printf '#!ipxe\nkernel vmlinuz\n' >menus/one.ipxe",
     )?;
@@ -131,71 +124,59 @@ fn what_can_boot_is_accepted_and_doubts_are_named() -> anyhow::Result<()> {
 
 #[test]
 fn formats_that_are_no_root_are_named() -> anyhow::Result<()> {
-    let (_directory, operator) = operator(
+    let operator = operator(
         r"put a.iso 32769 CD001; put a.iso 510 '\125\252'; put plain.iso 32769 CD001; put a.qcow2 0 'QFI\373'; xz -k a.qcow2
         put a.sif 32 SIF_MAGIC; mksquashfs root a.sqfs; mke2fs -t ext4 -d root a.ext4 4M
         truncate -s 4M a.raw; echo label:gpt | sfdisk a.raw; mkdir lxc; cp -a root lxc/rootfs; tar -C lxc -cf lxc.tar .",
     )?;
-    let build = |source: &str| {
-        operator.run(&format!("image build --name x {}", PARTS.replace("--root root", source)))
-    };
-    for (source, words) in [
-        ("a.iso", "is an ISO image: unpack it"),
-        ("plain.iso", "is an ISO image"),
-        ("a.qcow2", "is a qcow2"),
-        ("a.qcow2.xz", "is a qcow2"),
-        ("a.sif", "apptainer build --sandbox"),
-        ("a.sqfs", "sqfs2tar FILE"),
-        ("a.ext4", "is an ext4 image"),
-        ("a.raw", "is a disk image"),
-        ("initrd.gz", "is an initrd"),
-        ("vmlinuz", "is a kernel"),
-        ("lxc", "name `lxc/rootfs`"),
-        ("lxc.tar", "in its directory `rootfs/`"),
-    ] {
-        has(&refused(&build(source)), &[words]);
+    let build = |source: &str| format!("image build --name x {}", PARTS.replace("--root root", source));
+    let mut refusals = String::new();
+    for source in "a.iso plain.iso a.qcow2 a.qcow2.xz a.sif a.sqfs a.ext4 a.raw initrd.gz vmlinuz lxc lxc.tar"
+        .split(' ')
+    {
+        refusals +=
+            &operator.transcript(&build(source)).replace(&build(source), &format!("image build {source} …"));
     }
-    fs::write(operator.path("root.tar"), run(Command::new("sqfs2tar").arg(operator.path("a.sqfs"))).stdout)?;
-    testkit::parts::done(&build("root.tar"));
+    insta::assert_snapshot!(refusals);
+    operator.write("root.tar", run(operator.other("sqfs2tar").arg("a.sqfs")).stdout);
+    operator.done(&build("root.tar"))?;
     Ok(())
 }
 
 #[test]
 fn an_image_is_assigned_only_to_machines_that_can_boot_it() -> anyhow::Result<()> {
-    let (_directory, operator) = operator(":")?;
+    let operator = operator(":")?;
     let add = |name| {
         operator.done(&format!(
             "image add os --efi a.efi --file {name}.yaml=loader --cmdline {{url}}/{{name}}.yaml"
         ))
     };
     let assign = |name: &str, more: &str| {
-        configure(&operator, &format!("[node.{name}]\nmac = '{N7}'\nimage = 'os'\n{more}"))
+        operator.set_configuration(&format!("[node.{name}]\nmac = '{N7}'\nimage = 'os'\n{more}"))
     };
     add("n1")?;
     has(&assign("n2", "").unwrap_err().to_string(), &["cluster.toml:3", "lacks the file", "for n2"]);
     assign("n1", "")?;
     add("n2")?;
-    has(&refused(&operator.run("image release os@2")), &["n1 cannot boot os@2"]);
+    has(&operator.refused("image release os@2")?, &["n1 cannot boot os@2"]);
 
     has(&operator.done("secure-boot init")?, &["needs Secure Boot off"]);
     has(&assign("n1", "\n").unwrap_err().to_string(), &["cluster.toml:3", "not signed"]);
     assign("n1", "loaders.uefi-pxe-7 = 'tftp:snponly.efi'")?;
     add("n1")?;
-    has(&refused(&operator.run("secure-boot sign os")), &["is a foreign image"]);
+    has(&operator.refused("secure-boot sign os")?, &["is a foreign image"]);
     assert_eq!(operator.json("secure-boot status")?["signed"], json!([]));
     Ok(())
 }
 
 #[test]
 fn a_foreign_image_is_backed_up_and_never_taken_for_a_built_one() -> anyhow::Result<()> {
-    let (_directory, operator) = operator(":")?;
+    let operator = operator(":")?;
     add_tool(&operator)?;
     let build = format!("image build --name tool {PARTS}");
-    for command in
-        [&build, "image set tool --cmdline x", "image export tool -o x.tar", "rollout start tool@1"]
-    {
-        has(&refused(&operator.run(command)), &["is a foreign image"]);
-    }
+    let commands =
+        [&build, "image set tool --cmdline x", "image export tool -o x.tar", "rollout start tool@1"];
+    insta::assert_snapshot!(commands.map(|words| operator.transcript(words)).concat());
     let before = operator.json("image show tool")?;
     operator.done("store gc")?;
     operator.done("backup saved")?;
@@ -211,7 +192,7 @@ fn a_foreign_image_is_backed_up_and_never_taken_for_a_built_one() -> anyhow::Res
 
 #[test]
 fn the_last_release_lists_and_keeps_a_foreign_image() -> anyhow::Result<()> {
-    let (_directory, operator) = operator(":")?;
+    let operator = operator(":")?;
     add_tool(&operator)?;
     let old = operator.using(crate::network::released::last_release()?);
     old.done(&format!("image build --name test {PARTS}"))?;

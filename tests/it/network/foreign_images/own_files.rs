@@ -5,12 +5,13 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::Context;
+use serde_json::Value;
 
-use super::{N7, configure};
+use super::N7;
 use crate::network::page::explain::{IPXE, boot};
-use testkit::link::{CLIENTS, Farm, Link, PXE_CLIENT, RETRY, put_image};
-use testkit::operator::{ORIGIN, Operator};
-use testkit::{TIMEOUT, eventually, this_program};
+use testkit::link::{CLIENTS, Farm, Link, PXE_CLIENT, RETRY};
+use testkit::operator::ORIGIN;
+use testkit::{TIMEOUT, eventually};
 
 /// The DHCP options of a BIOS: its class and its architecture.
 const BIOS: &[u8] = b"\x3c\x14PXEClient:Arch:00000\x5d\x02\0\0";
@@ -18,12 +19,12 @@ const BIOS: &[u8] = b"\x3c\x14PXEClient:Arch:00000\x5d\x02\0\0";
 #[test]
 fn a_node_names_the_node_that_has_a_file_and_offers_none_that_nobody_has() -> anyhow::Result<()> {
     let Some(link) = Link::new("own-files")? else { return Ok(()) };
-    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
+    let operator = link.operator_with_image("")?;
     let home = operator.path("home");
     let files = operator.path("files");
-    operator.done("init")?;
-    put_image(&home)?;
-    configure(&operator, "all.loaders = {bios-ipxe = 'http:test.ipxe?a=b', uefi-pxe-7 = 'tftp:test.efi'}")?;
+    operator.set_configuration(
+        "all.loaders = {bios-ipxe = 'http:test.ipxe?a=b', uefi-pxe-7 = 'tftp:test.efi'}",
+    )?;
     fs::create_dir(&files)?;
     ["test.ipxe", "test.efi"].iter().try_for_each(|name| fs::write(files.join(name), name))?;
     let first = link.start("first", 1, &home, &["--files", files.to_str().unwrap()])?;
@@ -52,18 +53,15 @@ fn a_node_names_the_node_that_has_a_file_and_offers_none_that_nobody_has() -> an
 #[test]
 fn a_tree_below_boot_is_served_and_explain_names_the_file_that_it_lacks() -> anyhow::Result<()> {
     let Some(link) = Link::new("own-tree")? else { return Ok(()) };
-    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
-    operator.done("init")?;
-    put_image(&operator.path("home"))?;
+    let operator = link.operator_with_image("")?;
     let grub = operator.path("files/boot/grub");
     fs::create_dir_all(grub.join("i386-pc"))?;
     for name in ["i386-pc/core.0", "i386-pc/normal.mod", "grub.cfg"] {
         fs::write(grub.join(name), name)?;
     }
-    configure(
-        &operator,
-        &format!("node.n7.mac = '{N7}'\nall.loaders.bios-pxe = 'tftp:boot/grub/i386-pc/core.0'"),
-    )?;
+    operator.set_configuration(&format!(
+        "node.n7.mac = '{N7}'\nall.loaders.bios-pxe = 'tftp:boot/grub/i386-pc/core.0'"
+    ))?;
     let files = operator.path("files").display().to_string();
     let _node = link.start("first", 1, &operator.path("home"), &["--files", &files])?;
     let n7 = boot(&link, &Farm::new(&link.host("clients", CLIENTS)?)?, 7, BIOS, &[])?;
@@ -77,12 +75,8 @@ fn a_tree_below_boot_is_served_and_explain_names_the_file_that_it_lacks() -> any
     for name in ["vmlinuz", "i386-pc/command.lst", "grub.cfg-01-02-bf-00-00-00-07"] {
         assert!(load(name).is_empty());
     }
-    let explain = || {
-        let output = operator.run("explain n7 --json --state ../first.own/state");
-        serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap_or_default()
-    };
-    let names = || Some(explain()).filter(|it| it["causes"].to_string().contains("`boot/grub/vmlinuz`"));
-    let explained = eventually("the missing file", TIMEOUT, names).with_context(explain)?;
+    let names_file = |explained: &Value| explained["causes"].to_string().contains("`boot/grub/vmlinuz`");
+    let explained = link.operator("first.own")?.wait("explain n7", names_file)?;
     assert_eq!(explained["machine"]["state"], "foreign");
     Ok(())
 }

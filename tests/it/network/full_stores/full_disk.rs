@@ -5,10 +5,9 @@ use std::io;
 
 use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
-use fabric::swarm::NodeKey;
 use netlab::Event;
 
-use super::{ORIGIN, ROOT_BYTES, build, init};
+use super::{NETWORK, ORIGIN, ROOT_BYTES, build, init};
 use testkit::first_stage::{kernel_line, with_line};
 use testkit::link::Link;
 use testkit::operator::{Operator, PARTS, each};
@@ -38,10 +37,10 @@ fn change_on_a_full_disk(name: &'static str, has_node: bool) -> anyhow::Result<(
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
-    let directory = tempfile::tempdir()?;
-    let _disk = small_disk(&directory.path().join("home"), "12m");
+    let operator = Operator::temporary();
+    let _disk = small_disk(&operator.path("home"), "12m");
     let Some(link) = Link::new(name)? else { return Ok(()) };
-    let operator = Operator::new(this_program(), directory.path().to_owned())?;
+
     init(&operator)?;
     let old = build(&operator, 1)?;
     let unused = build(&operator, 2)?;
@@ -83,27 +82,21 @@ fn start_on_a_full_disk(name: &'static str, private: bool) -> anyhow::Result<()>
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
-    let directory = tempfile::tempdir()?;
-    let _disk = small_disk(&directory.path().join("home"), "12m");
+    let operator = Operator::temporary();
+    let _disk = small_disk(&operator.path("home"), "12m");
     let Some(link) = Link::new(name)? else { return Ok(()) };
-    let operator = Operator::new(this_program(), directory.path().to_owned())?;
+
     let options = if private { "--private" } else { "" };
-    operator.done(&format!("init --subnet 172.19.8.0/25 --pool 172.19.8.50-172.19.8.99 {options}"))?;
+    operator.done(&format!("init {NETWORK} {options}"))?;
     operator.make_parts()?;
     let usual = build(&operator, 1)?;
     let pinned = build(&operator, 2)?;
     let unlisted = link.host("n1", "172.19.8.9/25")?;
     let listed = link.host("n2", "172.19.8.10/25")?;
-    fs::write(
-        operator.path("cluster.toml"),
-        format!("node.n2 = {{mac = '{}', image = 'node@2'}}", listed.mac()),
-    )?;
-    operator.done("config set cluster.toml --yes")?;
+    operator.set_configuration(&format!("node.n2 = {{mac = '{}', image = 'node@2'}}", listed.mac()))?;
     let config = operator.config_of(&listed)?;
     if private {
-        fs::create_dir(&config.state)?;
-        let node = NodeKey::load_or_create(&config.state.join("node.key"))?.node_id();
-        operator.done(&format!("member admit {node} --name n2"))?;
+        operator.admit_in_advance(&config)?;
     }
     let origin = link.host("origin", &format!("{ORIGIN}/25"))?;
     let first = operator.up_on(&origin)?;
@@ -166,14 +159,14 @@ fn each_command_that_fails_on_a_full_disk_has_changed_nothing_or_says_what() -> 
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
-    let directory = tempfile::tempdir()?;
-    let _disk = small_disk(&directory.path().join("home"), "4m");
+    let operator = Operator::temporary();
+    let _disk = small_disk(&operator.path("home"), "4m");
     let Some(link) = Link::new("full-commands")? else { return Ok(()) };
-    let operator = Operator::new(this_program(), directory.path().to_owned())?;
+
     operator.make_parts()?;
-    operator.done("init --private --subnet 172.19.8.0/25 --pool 172.19.8.50-172.19.8.99")?;
+    operator.done(&format!("init --private {NETWORK}"))?;
     fs::create_dir(operator.path("home/out"))?;
-    fs::write(operator.path("cluster.toml"), "node.n1.mac = '02:00:00:00:07:01'\n")?;
+    operator.write("cluster.toml", "node.n1.mac = '02:00:00:00:07:01'\n");
     let mut faults = Vec::new();
     let mut try_all = |commands: &[&str]| {
         for words in commands {

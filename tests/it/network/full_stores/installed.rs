@@ -13,12 +13,13 @@ use model::kernel_line::Parsed;
 use model::kernel_line::disk::DiskRoot;
 use model::paths::{STATE, STORE};
 use netlab::{Host, Process};
+use serde_json::json;
 
-use super::{ORIGIN, init};
+use super::{NETWORK, ORIGIN};
 use crate::network::released::last_release;
 use testkit::first_stage::with_line;
 use testkit::link::Link;
-use testkit::operator::{ETC, Operator, PARTS, each};
+use testkit::operator::{ETC, Operator, PARTS};
 use testkit::parts::KERNEL;
 use testkit::{TIMEOUT, eventually, this_program};
 
@@ -41,21 +42,21 @@ fn output(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
 }
 
 /// An operator, and a machine with an installed disk.
-struct Installed {
+struct InstalledDisk {
     operator: Operator,
     host: Host,
     device: String,
     _link: Link,
 }
 
-impl Drop for Installed {
+impl Drop for InstalledDisk {
     fn drop(&mut self) {
         // It waits until the last partition is unmounted.
         let _ = output("losetup", &["--detach", &self.device]);
     }
 }
 
-impl Installed {
+impl InstalledDisk {
     /// Lets `installer` put `node@1` on the disk, with these `options`.
     fn new(name: &'static str, installer: &Path, options: &str) -> anyhow::Result<Option<Self>> {
         Self::with_size(name, installer, options, 1 << 30)
@@ -69,8 +70,7 @@ impl Installed {
         bytes: u64,
     ) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new(name)? else { return Ok(None) };
-        let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
-        init(&operator)?;
+        let operator = link.operator_with_parts(NETWORK)?;
         let builtin = operator.path(&format!("kernel/lib/modules/{KERNEL}/modules.builtin"));
         fs::write(&builtin, fs::read_to_string(&builtin)? + "kernel/ext4.ko\n")?;
         for directory in ["root/bin", "root/etc"] {
@@ -84,18 +84,18 @@ impl Installed {
         File::create(path("disk"))?.set_len(bytes)?;
         let device = output("losetup", &["--find", "--show", "--partscan", &path("disk")])?;
         let origin = link.host("origin", &format!("{ORIGIN}/25"))?;
-        let site = Self { operator, host: link.host("n1", "172.19.8.9/25")?, device, _link: link };
-        site.build(1, "--disk")?;
-        let install = format!("image install node --disk {} --cmdline typed=1 {options}", site.device);
-        site.operator.using(installer).done(&install)?;
+        let disk = Self { operator, host: link.host("n1", "172.19.8.9/25")?, device, _link: link };
+        disk.build(1, "--disk")?;
+        let install = format!("image install node --disk {} --cmdline typed=1 {options}", disk.device);
+        disk.operator.using(installer).done(&install)?;
         // The kernel of this computer may not read such tables.
-        output("partx", &["--update", &site.device])?;
-        site.operator.up_on(&origin)?;
-        Ok(Some(site))
+        output("partx", &["--update", &disk.device])?;
+        disk.operator.up_on(&origin)?;
+        Ok(Some(disk))
     }
 
     fn build(&self, version: u8, options: &str) -> anyhow::Result<()> {
-        fs::write(self.operator.path("root/version"), format!("{version}\n"))?;
+        self.operator.write("root/version", format!("{version}\n"));
         // The last release cannot install two equal loaders.
         let parts = PARTS.replace("efi=loader", "efi=init");
         self.operator
@@ -138,7 +138,7 @@ impl Installed {
             ..with_line(self.operator.config_of(&self.host)?, line)
         };
         config.write(&self.operator.path("stage.json"))?;
-        fs::write(self.operator.path("line"), line)?;
+        self.operator.write("line", line);
         let root = match Parsed::read(line).line.disk.root {
             Some(DiskRoot::Existing(uuid)) => uuid,
             _ => String::new(),
@@ -146,11 +146,8 @@ impl Installed {
         let mut command = self.host.command("unshare");
         command.args(["--mount", "--uts", "sh", "-ec", START, "sh", this_program(), &self.device, &root]);
         let agent = self.host.spawn("agent", command.current_dir(&self.operator.directory))?;
-        let runs = |it: &serde_json::Value| {
-            it["online"] == true && it["stage"] == "running" && it["image"] == "node"
-        };
         self.operator
-            .wait("status", |status| each(&status["machines"]).any(runs))
+            .wait_until_listed(json!({"online": true, "stage": "running", "image": "node"}))
             .with_context(|| agent.describe())?;
         Ok(agent)
     }
@@ -172,62 +169,62 @@ impl Installed {
 
 #[test]
 fn an_installed_machine_starts_a_new_version_once_and_keeps_it_only_if_it_is_healthy() -> anyhow::Result<()> {
-    let Some(site) = Installed::new("two-roots", this_program().as_ref(), "")? else { return Ok(()) };
-    let [first, _] = site.starts([1, 1])?;
-    let mut agent = site.boot(&first)?;
+    let Some(disk) = InstalledDisk::new("two-roots", this_program().as_ref(), "")? else { return Ok(()) };
+    let [first, _] = disk.starts([1, 1])?;
+    let mut agent = disk.boot(&first)?;
     let local = |agent: &Process| format!("/proc/{}/root/local", agent.pid());
     fs::write(local(&agent), "")?;
     output("chattr", &["+i", &local(&agent)])?;
 
-    site.build(2, "--disk")?;
-    site.roll_out(2, "restarting")?;
-    let [_, after_panic] = site.starts([2, 1])?;
+    disk.build(2, "--disk")?;
+    disk.roll_out(2, "restarting")?;
+    let [_, after_panic] = disk.starts([2, 1])?;
     agent.kill()?;
-    agent = site.boot(&after_panic)?;
-    site.reaches("returned")?;
-    site.starts([1, 1])?;
+    agent = disk.boot(&after_panic)?;
+    disk.reaches("returned")?;
+    disk.starts([1, 1])?;
     assert!(fs::exists(local(&agent))?);
 
     for (version, before) in [(3, 1), (4, 3)] {
-        site.build(version, "--disk")?;
-        site.roll_out(version, "restarting")?;
-        let [line, _] = site.starts([version, before])?;
+        disk.build(version, "--disk")?;
+        disk.roll_out(version, "restarting")?;
+        let [line, _] = disk.starts([version, before])?;
         assert_eq!(line.matches("typed=1").count(), 1, "{line}");
         agent.kill()?;
-        agent = site.boot(&line)?;
-        site.reaches("healthy")?;
-        site.starts([version, version])?;
-        site.operator.done("rollout finish")?;
+        agent = disk.boot(&line)?;
+        disk.reaches("healthy")?;
+        disk.starts([version, version])?;
+        disk.operator.done("rollout finish")?;
     }
-    site.build(5, "--defaults")?;
-    assert!(site.roll_out(5, "unable")?.contains("--disk"));
-    site.starts([4, 4]).map(drop)
+    disk.build(5, "--defaults")?;
+    assert!(disk.roll_out(5, "unable")?.contains("--disk"));
+    disk.starts([4, 4]).map(drop)
 }
 
 #[test]
 fn a_disk_without_a_root_follows_the_release_and_keeps_the_version_that_it_starts() -> anyhow::Result<()> {
-    let Some(site) = Installed::new("two-kernels", this_program().as_ref(), "--no-root")? else {
+    let Some(disk) = InstalledDisk::new("two-kernels", this_program().as_ref(), "--no-root")? else {
         return Ok(());
     };
-    let first = site.operator.json("image ls")?[0].take();
-    let [old_line, _] = site.starts([1, 1])?;
-    let agent = site.boot(&old_line)?;
-    site.build(2, "--disk")?;
-    site.operator.done("image release node")?;
-    let [line, _] = site.starts([2, 1])?;
+    let first = disk.operator.json("image ls")?[0].take();
+    let [old_line, _] = disk.starts([1, 1])?;
+    let agent = disk.boot(&old_line)?;
+    disk.build(2, "--disk")?;
+    disk.operator.done("image release node")?;
+    let [line, _] = disk.starts([2, 1])?;
     agent.kill()?;
-    let agent = site.boot(&line)?;
+    let agent = disk.boot(&line)?;
     // Its probation lasts longer than this test waits.
-    site.starts([1, 1])?;
+    disk.starts([1, 1])?;
     agent.kill()?;
-    let agent = site.boot(&old_line)?;
-    site.operator.wait("config status", |status| status.to_string().contains("node@2 has started once"))?;
-    site.starts([1, 1])?;
+    let agent = disk.boot(&old_line)?;
+    disk.operator.wait("config status", |status| status.to_string().contains("node@2 has started once"))?;
+    disk.starts([1, 1])?;
 
     agent.kill()?;
-    let agent = site.boot(&line)?;
-    site.operator.wait("status", |status| each(&status["machines"]).any(|it| it["version"] == "2"))?;
-    site.operator.done("image rm node@1")?;
+    let agent = disk.boot(&line)?;
+    disk.operator.wait_until_listed(json!({"version": "2"}))?;
+    disk.operator.done("image rm node@1")?;
     let has = |directory: &str, id: &serde_json::Value| {
         Path::new(&format!("/proc/{}/root{STORE}/{directory}{}", agent.pid(), id.as_str().unwrap())).exists()
     };
@@ -238,23 +235,23 @@ fn a_disk_without_a_root_follows_the_release_and_keeps_the_version_that_it_start
 
 #[test]
 fn a_disk_with_one_slot_starts_as_before_and_says_how_it_gets_a_new_version() -> anyhow::Result<()> {
-    let Some(site) = Installed::with_size("one-root", this_program().as_ref(), "", 640 << 20)? else {
+    let Some(disk) = InstalledDisk::with_size("one-root", this_program().as_ref(), "", 640 << 20)? else {
         return Ok(());
     };
-    let line = site.line_in("2")?;
-    let _agent = site.boot(&line)?;
-    site.build(2, "--disk")?;
-    assert!(site.roll_out(2, "unable")?.contains("disk-wipe"));
-    assert_eq!(site.line_in("2")?, line);
+    let line = disk.line_in("2")?;
+    let _agent = disk.boot(&line)?;
+    disk.build(2, "--disk")?;
+    assert!(disk.roll_out(2, "unable")?.contains("disk-wipe"));
+    assert_eq!(disk.line_in("2")?, line);
     Ok(())
 }
 
 #[test]
 fn a_disk_of_the_last_release_starts_as_before_and_takes_a_new_version() -> anyhow::Result<()> {
-    let Some(site) = Installed::new("old-roots", &last_release()?, "")? else { return Ok(()) };
-    let [line, _] = site.starts([1, 1])?;
-    let _agent = site.boot(&line)?;
-    site.build(2, "--disk")?;
-    site.roll_out(2, "restarting")?;
-    site.starts([2, 1]).map(drop)
+    let Some(disk) = InstalledDisk::new("old-roots", &last_release()?, "")? else { return Ok(()) };
+    let [line, _] = disk.starts([1, 1])?;
+    let _agent = disk.boot(&line)?;
+    disk.build(2, "--disk")?;
+    disk.roll_out(2, "restarting")?;
+    disk.starts([2, 1]).map(drop)
 }

@@ -13,8 +13,9 @@ use netlab::Host;
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
 use nix::sys::time::TimeValLike;
 use operator::home::Home;
+use serde_json::json;
 
-use super::{ORIGIN, boot, build, fabric_of, init, labels};
+use super::{NETWORK, ORIGIN, boot, build, fabric_of, init, labels};
 use crate::network::released::last_release;
 use testkit::first_stage::{kernel_line, with_line};
 use testkit::link::Link;
@@ -26,9 +27,9 @@ use testkit::{TIMEOUT, eventually, this_program};
 const IMAGES: [&str; 3] = ["node", "gpu", "login"];
 
 /// Returns an operator with Secure Boot and the usual limit of open files, whose images keep `count` versions.
-fn operator(directory: &Path, count: usize) -> anyhow::Result<Operator> {
+fn signing_operator(count: usize) -> anyhow::Result<Operator> {
     setrlimit(Resource::RLIMIT_NOFILE, 1024, getrlimit(Resource::RLIMIT_NOFILE)?.1)?;
-    let operator = Operator::new(this_program(), directory.to_owned())?;
+    let operator = Operator::temporary();
     init(&operator)?;
     make_signable(&operator.path(&format!("kernel/boot/vmlinuz-{KERNEL}")))?;
     operator.done("secure-boot init")?;
@@ -53,10 +54,9 @@ fn make_signable(path: &Path) -> anyhow::Result<()> {
 
 /// Builds the next version of an image, which must give no warning about old ones.
 fn build_next(operator: &Operator, image: &str) -> anyhow::Result<()> {
-    fs::write(operator.path("root/file"), format!("{:?}", std::time::SystemTime::now()))?;
-    let output = operator.run(&format!("image build {PARTS} --fast --name {image}"));
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success() && !said.contains("no old one") && !said.contains("archived"), "{said}");
+    operator.write("root/file", format!("{:?}", std::time::SystemTime::now()));
+    let said = operator.done(&format!("image build {PARTS} --fast --name {image}"))?;
+    ensure!(!said.contains("no old one") && !said.contains("archived"), "{said}");
     Ok(())
 }
 
@@ -70,8 +70,7 @@ fn copy(operator: &Operator, name: &str) -> anyhow::Result<Operator> {
 fn list_machine(operator: &Operator, host: &Host) -> anyhow::Result<()> {
     let others = "node.g1 = {mac = '02:00:00:00:07:01', image = 'gpu'}\n\
                   node.l1 = {mac = '02:00:00:00:07:02', image = 'login@2'}\n";
-    fs::write(operator.path("cluster.toml"), format!("node.n1.mac = '{}'\n{others}", host.mac()))?;
-    operator.done("config set cluster.toml --yes").map(drop)
+    operator.set_configuration(&format!("node.n1.mac = '{}'\n{others}", host.mac())).map(drop)
 }
 
 fn archives(operator: &Operator) -> anyhow::Result<usize> {
@@ -83,11 +82,9 @@ fn nightly_builds_leave_only_what_is_in_use_and_an_old_disk_brings_nothing_back(
     if !netlab::ready_or_skip()? {
         return Ok(());
     }
-    let directory = tempfile::tempdir()?;
-    let _disks =
-        ["n1", "spare"].map(|name| small_disk(&directory.path().join(format!("{name}.store")), "6m"));
+    let operator = signing_operator(2)?;
+    let _disks = ["n1.store", "spare.store"].map(|name| small_disk(&operator.path(name), "6m"));
     let Some(link) = Link::new("nightly")? else { return Ok(()) };
-    let operator = operator(directory.path(), 2)?;
     let night = || IMAGES.iter().try_for_each(|image| build_next(&operator, image));
     let mut host = link.host("n1", "172.19.8.9/25")?;
     (1..=2).try_for_each(|_| night())?;
@@ -101,15 +98,10 @@ fn nightly_builds_leave_only_what_is_in_use_and_an_old_disk_brings_nothing_back(
     operator.done("image release node")?;
     operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
     let mut agent = boot(&operator, &host, &first)?;
-    let runs = |version: u8| {
-        let version = version.to_string();
-        operator.wait("status", |status| {
-            each(&status["machines"])
-                .any(|it| it["online"] == true && it["stage"] == "running" && it["version"] == version)
-        })
-    };
     for version in 29..=34 {
-        runs(version - 1)?;
+        operator.wait_until_listed(
+            json!({"online": true, "stage": "running", "version": (version - 1).to_string()}),
+        )?;
         IMAGES[1..].iter().try_for_each(|image| build_next(&operator, image))?;
         operator.done("image release gpu")?;
         let built = build(&operator, version)?;
@@ -162,8 +154,7 @@ fn add_removed(operator: &Operator, count: usize) -> anyhow::Result<()> {
 
 #[test]
 fn a_fabric_whose_names_have_run_out_builds_again() -> anyhow::Result<()> {
-    let directory = tempfile::tempdir()?;
-    let operator = Operator::new(this_program(), directory.path().to_owned())?;
+    let operator = Operator::temporary();
     init(&operator)?;
     add_removed(&operator, 4096)?;
     build_next(&operator, "old")?;
@@ -176,18 +167,12 @@ fn a_fabric_whose_names_have_run_out_builds_again() -> anyhow::Result<()> {
 
 #[test]
 fn a_restored_computer_allows_for_old_nodes_until_it_has_met_the_machines() -> anyhow::Result<()> {
-    let directory = tempfile::tempdir()?;
-    let operator = Operator::new(this_program(), directory.path().to_owned())?;
+    let operator = Operator::temporary();
     init(&operator)?;
     operator.done("backup saved")?;
     let text = "all.users.ann = {uid = 1001, group = 'hpc'}\nall.groups.hpc.gid = 2000\n";
-    fs::write(operator.path("cluster.toml"), text)?;
-    let notes_old_nodes = || {
-        let output = operator.run("config set cluster.toml --yes");
-        let said = String::from_utf8(output.stderr)?;
-        ensure!(output.status.success(), "{said}");
-        Ok(said.contains("machines with an older bootfabric"))
-    };
+    let notes_old_nodes =
+        || anyhow::Ok(operator.set_configuration(text)?.contains("machines with an older bootfabric"));
     assert!(!notes_old_nodes()?, "a new fabric has no old nodes");
 
     fs::remove_dir_all(operator.path("home"))?;
@@ -201,8 +186,7 @@ fn a_restored_computer_allows_for_old_nodes_until_it_has_met_the_machines() -> a
 #[test]
 fn a_restored_computer_retires_no_version_until_its_node_has_a_peer() -> anyhow::Result<()> {
     let Some(link) = Link::new("restored")? else { return Ok(()) };
-    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
-    init(&operator)?;
+    let operator = link.operator_with_parts(NETWORK)?;
     let first = build(&operator, 1)?;
     for _ in 0..3 {
         build_next(&operator, "node")?;
@@ -221,7 +205,7 @@ fn a_restored_computer_retires_no_version_until_its_node_has_a_peer() -> anyhow:
     is_refused("run `bootfabric up`")?;
     operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
     is_refused("check this computer's link")?;
-    let status = String::from_utf8(operator.run("status").stdout)?;
+    let status = operator.shown("status");
     ensure!(status.contains("has not found its earlier peers"), "{status}");
 
     boot(&operator, &link.host("n1", "172.19.8.9/25")?, &first)?;
@@ -235,8 +219,7 @@ fn a_restored_computer_retires_no_version_until_its_node_has_a_peer() -> anyhow:
 fn names_are_archived_beside_the_last_release_which_still_boots_afterwards() -> anyhow::Result<()> {
     let old = last_release()?;
     let Some(link) = Link::new("old-archive")? else { return Ok(()) };
-    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
-    init(&operator)?;
+    let operator = link.operator_with_parts(NETWORK)?;
     let built = build(&operator, 1)?;
     add_removed(&operator, 300)?;
     operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
@@ -261,8 +244,7 @@ fn names_are_archived_beside_the_last_release_which_still_boots_afterwards() -> 
 #[test]
 fn the_rule_asks_first_and_removes_the_rollout_of_a_group_that_is_gone() -> anyhow::Result<()> {
     let Some(link) = Link::new("keep-rule")? else { return Ok(()) };
-    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
-    init(&operator)?;
+    let operator = link.operator_with_parts(NETWORK)?;
     for image in ["node", "node", "node", "node", "tools", "tools"] {
         build_next(&operator, image)?;
     }
@@ -271,8 +253,7 @@ fn the_rule_asks_first_and_removes_the_rollout_of_a_group_that_is_gone() -> anyh
         // With the same machine, a later group would be the first one under a new name, and keep its rollout.
         let member = if name == "compute" { "group = 'compute'" } else { "" };
         let text = format!("[group.{name}]\n[node.n1]\nmac = '02:00:00:00:07:01'\n{member}\n");
-        fs::write(operator.path("cluster.toml"), text)?;
-        operator.done("config set cluster.toml --yes")
+        operator.set_configuration(&text)
     };
     name_group("compute")?;
     operator.done("rollout start node@2 --group compute --yes")?;
@@ -280,7 +261,7 @@ fn the_rule_asks_first_and_removes_the_rollout_of_a_group_that_is_gone() -> anyh
     for refused in ["1", "0 --yes", "1 --yes --image typo"] {
         ensure!(operator.done(&format!("image keep {refused}")).is_err() && labels(&operator)?.len() == 6);
     }
-    assert_eq!(operator.json("image keep 1 --yes")?["removed"], serde_json::json!(["node@3"]));
+    assert_eq!(operator.json("image keep 1 --yes")?["removed"], json!(["node@3"]));
     name_group("cpu")?;
     build_next(&operator, "node")?;
     // `config restore` can bring the group back until its configuration has left the log.
@@ -338,7 +319,7 @@ fn measure(operator: &Operator) -> anyhow::Result<Vec<f64>> {
     let nodes =
         [Duration::from(clock.now()?).as_secs_f64() * 1e3, memory(agent.unsigned_abs())?, memory(up.pid())?];
 
-    fs::write(operator.path("cluster.toml"), "node.n9.mac = '02:00:00:00:07:01'\n")?;
+    operator.write("cluster.toml", "node.n9.mac = '02:00:00:00:07:01'\n");
     let mut row = Vec::new();
     for words in
         ["image ls", "status", "config set cluster.toml --yes", "mark repair n9", "image release node"]
@@ -359,8 +340,7 @@ fn soak_five_thousand_builds() -> anyhow::Result<()> {
         return Ok(());
     }
     let ages = [100, std::env::var("BUILDS").map_or(Ok(5000), |builds| builds.parse())?];
-    let directory = tempfile::tempdir()?;
-    let operator = operator(directory.path(), 10)?;
+    let operator = signing_operator(10)?;
     let samples = AROUND.map(|offset| ages.map(|age| age + offset - AROUND[2]));
     for number in 1..=ages[1] + AROUND[2] {
         build_next(&operator, IMAGES[(number - 1) % IMAGES.len()])?;

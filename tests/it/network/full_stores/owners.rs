@@ -6,12 +6,11 @@ use std::process::Command;
 
 use anyhow::ensure;
 
-use super::{ORIGIN, fabric_of, init};
+use super::{NETWORK, ORIGIN, fabric_of};
 use crate::repository::manual::block_with;
 use testkit::link::Link;
 use testkit::operator::{Operator, PARTS};
 use testkit::parts::run;
-use testkit::this_program;
 
 /// Writes a root whose services have these ids.
 fn write_services(operator: &Operator, services: &[(&str, u32)]) -> anyhow::Result<()> {
@@ -25,36 +24,28 @@ fn write_services(operator: &Operator, services: &[(&str, u32)]) -> anyhow::Resu
         chown(&directory, Some(*id), Some(id + 10))?;
         fs::set_permissions(directory, fs::Permissions::from_mode(0o2750))?;
     }
-    fs::create_dir_all(operator.path("root/etc"))?;
-    fs::write(operator.path("root/etc/passwd"), users)?;
+    operator.write("root/etc/passwd", users);
     Ok(fs::write(operator.path("root/etc/group"), groups)?)
 }
 
 #[test]
 fn a_version_that_changes_the_owner_of_kept_data_is_refused_and_the_remedy_works() -> anyhow::Result<()> {
     let Some(link) = Link::new("owners")? else { return Ok(()) };
-    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
-    init(&operator)?;
+    let operator = link.operator_with_parts(NETWORK)?;
     let build = format!("image build {PARTS} --fast --name node");
     write_services(&operator, &[("etcd", 101)])?;
     operator.done(&build)?;
-    fs::write(operator.path("cluster.toml"), block_with("docs/guide/state.md", "[node.db1.scratch.state]"))?;
-    operator.done("config set cluster.toml --yes")?;
+    operator.set_configuration(&block_with("docs/guide/state.md", "[node.db1.scratch.state]"))?;
     operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
 
     write_services(&operator, &[("chrony", 101), ("etcd", 1002)])?;
     operator.done(&build)?;
-    for words in ["image release node@2", "rollout start node@2 --yes", "rollout start node@2 --dry-run"] {
-        let why = operator.done(words).unwrap_err().to_string();
-        ensure!(why.contains("/var/lib/etcd on db1: user etcd from 101 to 1002"), "{why}");
-        ensure!(why.contains("--ids-from node@1"), "{why}");
-    }
+    let commands = ["image release node@2", "rollout start node@2 --yes", "rollout start node@2 --dry-run"];
+    insta::assert_snapshot!("other_owner", commands.map(|words| operator.transcript(words)).concat());
 
     // In a bootc image, the content comes under another name.
     fs::hard_link(operator.path("root/etc/passwd"), operator.path("root/a-object"))?;
-    run(Command::new("tar")
-        .args(["--sort=name", "-cf", "root.tar", "-C", "root", "."])
-        .current_dir(&operator.directory));
+    run(operator.other("tar").args(["--sort=name", "-cf", "root.tar", "-C", "root", "."]));
     for source in ["root", "root.tar"] {
         operator.done(&format!(
             "{} --ids-from node@1",
@@ -79,7 +70,7 @@ fn a_version_that_changes_the_owner_of_kept_data_is_refused_and_the_remedy_works
     }
     write_services(&operator, &[("chrony", 101)])?;
     operator.done(&build)?;
-    let why = operator.done("image release node").unwrap_err().to_string();
+    let why = operator.refused("image release node")?;
     ensure!(why.contains("user 101 from etcd to chrony"), "{why}");
     operator.done("image release node@2 --new-ids")?;
 
@@ -87,9 +78,8 @@ fn a_version_that_changes_the_owner_of_kept_data_is_refused_and_the_remedy_works
     let (_, release) = image::versions::find_built(&fabric_of(&operator)?, "node@2")?;
     let blob = operator.path(&format!("home/store/blobs/{}", release.root.blob));
     fs::File::options().write(true).open(blob)?.write_all_at(b"torn", 0)?;
-    let why = operator.done("image release node@1").unwrap_err().to_string();
+    let why = operator.refused("image release node@1")?;
     ensure!(why.contains("--new-ids skips that"), "{why}");
     let text = fs::read_to_string(operator.path("cluster.toml"))?;
-    fs::write(operator.path("cluster.toml"), format!("all.image = 'node@1'\n{text}"))?;
-    operator.done("config set cluster.toml --yes").map(drop)
+    operator.set_configuration(&format!("all.image = 'node@1'\n{text}")).map(drop)
 }

@@ -8,16 +8,16 @@ use testkit::{TIMEOUT, eventually};
 
 use super::dhclient::{self, Class};
 use super::frames::Frames;
-use super::site::{Site, addresses, download, script};
+use super::switch::{Ipv6Switch, addresses, download, script};
 use crate::repository::manual::block_with;
 
 #[test]
 fn the_guides_prefix_makes_a_running_node_boot_machines_over_ipv6() -> anyhow::Result<()> {
-    let Some(site) = Site::with_init("v6-guide", "")? else { return Ok(()) };
+    let Some(site) = Ipv6Switch::with_init("v6-guide", "")? else { return Ok(()) };
     let node = site.up(site.host("origin")?)?;
     let client = site.host("client")?;
     let later = node.host.events().from_now();
-    site.set(&block_with("docs/guide/ipv6.md", "ipv6 = \"fd77::/64\""))?;
+    site.operator.set_configuration(&block_with("docs/guide/ipv6.md", "ipv6 = \"fd77::/64\""))?;
     later.wait_for_name("node-started", TIMEOUT)?;
     site.wait_for_peers(0)?;
     let prefix: Prefix = "fd77::/64".parse()?;

@@ -5,7 +5,7 @@ use netlab::{Event, Host, Process};
 
 use super::dhclient::{self, Class, Dhclient};
 use super::frames::Frames;
-use super::site::{Site, addresses};
+use super::switch::{Ipv6Switch, addresses};
 use testkit::TIMEOUT;
 use testkit::link::Node;
 use testkit::network::{Network, add_address};
@@ -14,7 +14,7 @@ use testkit::parts::run;
 #[test]
 fn a_host_that_does_not_boot_gets_no_address_route_or_router() -> anyhow::Result<()> {
     // Without IPv4 a node answers more kinds of clients.
-    let Some(site) = Site::new("v6-harm", Network::Ipv6, "")? else { return Ok(()) };
+    let Some(site) = Ipv6Switch::new("v6-harm", Network::Ipv6, "")? else { return Ok(()) };
     let machine = site.host("machine")?;
     let node = site.up(site.host("origin")?)?;
     let bystander = site.host("bystander")?;
@@ -37,7 +37,7 @@ fn a_host_that_does_not_boot_gets_no_address_route_or_router() -> anyhow::Result
 
 #[test]
 fn up_names_a_router_without_the_flag_m_and_a_server_that_takes_boot_clients() -> anyhow::Result<()> {
-    let Some(site) = Site::new("v6-rivals", Network::Both, "")? else { return Ok(()) };
+    let Some(site) = Ipv6Switch::new("v6-rivals", Network::Both, "")? else { return Ok(()) };
     let machine = site.host("machine")?;
     let router = site.host("router")?;
     add_address(&router, router.interface(), "fd5b::1/64".parse()?)?;

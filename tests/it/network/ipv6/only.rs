@@ -2,19 +2,16 @@
 
 use std::fs;
 use std::net::UdpSocket;
-use std::path::Path;
 
 use anyhow::{Context, ensure};
 use ipnet::Ipv4Net;
 use netlab::Event;
-use serde_json::Value;
+use serde_json::json;
 
 use super::frames::Frames;
-use super::site::{SUBNET, Site, addresses, configuration, download, prefix, url_at};
-use testkit::link::Node;
+use super::switch::{Ipv6Switch, SUBNET, addresses, configuration, download, prefix, url_at};
+use testkit::link::{Node, count_events};
 use testkit::network::Network;
-use testkit::operator::each;
-use testkit::parts::refused;
 use testkit::site::DEADLINE;
 use testkit::{TIMEOUT, eventually, this_program};
 
@@ -23,11 +20,10 @@ const SHORT_LEASE: &str = "all.lease = 30\n";
 
 #[test]
 fn an_open_fabric_runs_and_renews_its_leases_without_any_ipv4_frame() -> anyhow::Result<()> {
-    let Some(site) = Site::new("v6-open", Network::Ipv6, "")? else { return Ok(()) };
+    let Some(site) = Ipv6Switch::new("v6-open", Network::Ipv6, "")? else { return Ok(()) };
     let machines = run_fabric(&site, false)?;
     eventually("a machine renews its lease", TIMEOUT, || {
-        let events = machines[0].host.events().all();
-        (events.iter().filter(|event| event.is("leased-ipv6")).count() > 1).then_some(())
+        (count_events(&machines[0].host, "leased-ipv6") > 1).then_some(())
     })?;
     let frames = Frames::of(&site.capture)?;
     frames.some(&format!("eth.src == {} && dhcpv6.msgtype == 5", machines[0].host.mac()))?;
@@ -36,26 +32,25 @@ fn an_open_fabric_runs_and_renews_its_leases_without_any_ipv4_frame() -> anyhow:
 
 #[test]
 fn a_private_fabric_runs_without_any_ipv4_frame() -> anyhow::Result<()> {
-    let Some(site) = Site::new("v6-private", Network::Ipv6, "--private")? else { return Ok(()) };
+    let Some(site) = Ipv6Switch::new("v6-private", Network::Ipv6, "--private")? else { return Ok(()) };
     run_fabric(&site, true)?;
     Frames::of(&site.capture)?.none("ip || arp")
 }
 
 /// Boots two machines, changes their configuration, and checks each place that gives their addresses to other programs.
-fn run_fabric(site: &Site, private: bool) -> anyhow::Result<Vec<Node>> {
+fn run_fabric(site: &Ipv6Switch, private: bool) -> anyhow::Result<Vec<Node>> {
     let operator = &site.operator;
-    site.set(&(configuration(Network::Ipv6, "first") + SHORT_LEASE))?;
+    site.operator.set_configuration(&(configuration(Network::Ipv6, "first") + SHORT_LEASE))?;
     let origin = site.up(site.host("origin")?)?;
     let mut machines = Vec::new();
     for name in ["m1", "m2"] {
         machines.push(site.boot(name, private)?);
         if private {
-            operator.wait("member ls", |all| each(&all["waiting"]).any(|one| one["name"] == name))?;
-            operator.done(&format!("member admit {name}"))?;
+            operator.admit_when_waiting(name)?;
         }
     }
     site.wait_for_peers(machines.len())?;
-    site.set(&(configuration(Network::Ipv6, "second") + SHORT_LEASE))?;
+    site.operator.set_configuration(&(configuration(Network::Ipv6, "second") + SHORT_LEASE))?;
     site.wait_for_motd(&machines, "second")?;
 
     let targets = url_at(prefix().address(origin.address), "targets.json");
@@ -67,11 +62,9 @@ fn run_fabric(site: &Site, private: bool) -> anyhow::Result<Vec<Node>> {
         assert_eq!(events.wait_for_name("leased-ipv6", TIMEOUT)?.value["address"], address);
 
         let mac = machine.host.mac().to_string();
-        let has_address = |shown: &Value| shown["ipv6"] == address && shown["ipv6_only"] == true;
-        let is_shown =
-            |shown: &Value| shown["mac"] == mac && shown["stage"] == "running" && has_address(shown);
-        operator.wait("status", |status| each(&status["machines"]).any(is_shown))?;
-        let inventory = String::from_utf8(operator.run("inventory").stdout)?;
+        operator
+            .wait_until_listed(json!({"mac": mac, "stage": "running", "ipv6": address, "ipv6_only": true}))?;
+        let inventory = operator.shown("inventory");
         ensure!(inventory.contains(&format!(" ansible_host={address}\n")), "{address}: {inventory}");
         let listed = download(&origin.host, &targets)?;
         ensure!(listed.contains(&format!("\"[{address}]:80\"")), "{address}: {listed}");
@@ -87,21 +80,21 @@ fn run_fabric(site: &Site, private: bool) -> anyhow::Result<Vec<Node>> {
 
 #[test]
 fn a_running_fabric_leaves_ipv4_and_returns_only_by_way_of_both_families() -> anyhow::Result<()> {
-    let Some(site) = Site::new("v6-change", Network::Ipv4, "")? else { return Ok(()) };
+    let Some(site) = Ipv6Switch::new("v6-change", Network::Ipv4, "")? else { return Ok(()) };
     let origin = site.up(site.host("origin")?)?;
-    let host = site.fixed_host("m1", 1, Network::Ipv4)?;
-    let config = site.options(&host, &url_at(origin.address, "boot.ipxe"))?;
-    let nodes = [origin, site.start(Path::new(this_program()), host, &config)?];
+    let machine = site.boot_over_ipv4(this_program(), "m1", 1, &origin)?;
+    let nodes = [origin, machine];
     let before = site.wait_for_peers(1)?;
 
     for goal in [Network::Ipv6, Network::Ipv4] {
-        let why = refused(&site.try_set(&configuration(goal, "skipped"))?);
+        site.operator.write("cluster.toml", configuration(goal, "skipped"));
+        let why = site.operator.refused("config set --yes cluster.toml")?;
         assert!(why.to_lowercase().contains("ipv4"), "{why}");
         for network in [Network::Both, goal] {
             change(&site, &nodes, network).with_context(|| format!("{network:?}, on the way to {goal:?}"))?;
         }
     }
-    site.set(&configuration(Network::Ipv4, "last"))?;
+    site.operator.set_configuration(&configuration(Network::Ipv4, "last"))?;
     site.wait_for_motd(&nodes[1..], "last")?;
     let after = site.wait_for_peers(1)?;
     assert_eq!(after["node"], before["node"]);
@@ -112,15 +105,13 @@ fn a_running_fabric_leaves_ipv4_and_returns_only_by_way_of_both_families() -> an
 #[test]
 fn a_node_that_has_lost_its_peers_answers_commands_and_relays_while_it_changes_its_families()
 -> anyhow::Result<()> {
-    let Some(site) = Site::new("v6-alone", Network::Both, "")? else { return Ok(()) };
+    let Some(site) = Ipv6Switch::new("v6-alone", Network::Both, "")? else { return Ok(()) };
     let host = site.host("origin")?;
     // Its predecessor may still have this port.
     let predecessor = host.run_in(|| UdpSocket::bind("[::]:547"))??;
     let origin = site.up(host)?;
     drop(predecessor);
-    let host = site.fixed_host("m1", 1, Network::Ipv4)?;
-    let config = site.options(&host, &url_at(origin.address, "boot.ipxe"))?;
-    let peer = site.start(Path::new(this_program()), host, &config)?;
+    let peer = site.boot_over_ipv4(this_program(), "m1", 1, &origin)?;
     site.wait_for_peers(1)?;
     let known = site.operator.path("home/store/peers.json");
     eventually("the node remembers its peer", TIMEOUT, || known.exists().then_some(()))?;
@@ -130,9 +121,8 @@ fn a_node_that_has_lost_its_peers_answers_commands_and_relays_while_it_changes_i
     // Each publication now waits for a peer as long as the node waits before it restarts.
     for network in [Network::Ipv6, Network::Both] {
         let later = origin.host.events().from_now();
-        let output = site.try_set(&configuration(network, "alone"))?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success() && said.contains("the node has no peers"), "{said}");
+        let said = site.operator.set_configuration(&configuration(network, "alone"))?;
+        ensure!(said.contains("the node has no peers"), "{said}");
         later.wait_for_name("node-started", TIMEOUT)?;
         eventually("the node listens for relays", TIMEOUT, || {
             let sockets = origin.host.command("ss").args(["-Hlun", "sport = 547"]).output().ok()?;
@@ -143,11 +133,11 @@ fn a_node_that_has_lost_its_peers_answers_commands_and_relays_while_it_changes_i
 }
 
 /// Sets another network, and waits until the same processes run in it and have found each other again.
-fn change(site: &Site, nodes: &[Node], network: Network) -> anyhow::Result<()> {
+fn change(site: &Ipv6Switch, nodes: &[Node], network: Network) -> anyhow::Result<()> {
     let later: Vec<_> = nodes.iter().map(|node| node.host.events().from_now()).collect();
     // The operator's node may not know yet that its peer has taken the last step.
     eventually("`config set` takes the next step", DEADLINE, || {
-        site.set(&configuration(network, "changing"))
+        site.operator.set_configuration(&configuration(network, "changing"))
     })?;
     for (node, events) in nodes.iter().zip(later) {
         events.wait_for_name("node-started", TIMEOUT).with_context(|| node.process.describe())?;

@@ -6,7 +6,7 @@ use netlab::{Event, Host, Process};
 
 use super::dhclient::{self, Class};
 use super::frames::Frames;
-use super::site::{SUBNET, Site, download, prefix};
+use super::switch::{Ipv6Switch, SUBNET, download, prefix};
 use testkit::TIMEOUT;
 use testkit::link::Node;
 use testkit::network::{Network, prefix_of};
@@ -17,12 +17,12 @@ const ROUTER: [&str; 2] = ["10.61.4.1/22", "10.61.8.1/22"];
 
 #[test]
 fn machines_boot_behind_relays_with_and_without_option_79() -> anyhow::Result<()> {
-    let Some(site) = Site::new("v6-relays", Network::Ipv6, "")? else { return Ok(()) };
+    let Some(site) = Ipv6Switch::new("v6-relays", Network::Ipv6, "")? else { return Ok(()) };
     let racks = Racks::with_network(&site.lab, &ROUTER, Network::Ipv6)?;
     let capture = racks.switches[0].capture("relayed", "udp port 547")?;
     let first = site.lab.host("first", &racks.switches[1])?;
     let second = site.lab.host("second", &racks.switches[1])?;
-    site.set(&racks.sections())?;
+    site.operator.set_configuration(&racks.sections())?;
     let node = site.up(site.lab.host("origin", &racks.switches[0])?)?;
     Network::Ipv6.configure(&node.host, Ipv4Net::new(node.address, SUBNET.prefix_len())?)?;
 
@@ -66,7 +66,7 @@ fn check_boot(node: &Node, client: &Host) -> anyhow::Result<()> {
 
 #[test]
 fn a_standby_answers_when_the_first_node_is_killed() -> anyhow::Result<()> {
-    let Some(site) = Site::new("v6-standby", Network::Ipv6, "")? else { return Ok(()) };
+    let Some(site) = Ipv6Switch::new("v6-standby", Network::Ipv6, "")? else { return Ok(()) };
     let client = site.host("client")?;
     let nodes = [site.up(site.host("origin")?)?, site.boot("m1", false)?];
     site.wait_for_peers(1)?;

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::ensure;
 
-use super::site::{Site, configuration, prefix, script, url_at};
+use super::switch::{Ipv6Switch, configuration, prefix, script, url_at};
 use crate::network::released::last_release;
 use testkit::network::Network;
 use testkit::site::DEADLINE;
@@ -12,7 +12,7 @@ use testkit::{eventually, this_program};
 
 #[test]
 fn a_node_of_the_last_release_serves_both_families_and_leaves_ipv4_with_the_fabric() -> anyhow::Result<()> {
-    let Some(site) = Site::new("v6-mixed", Network::Both, "")? else { return Ok(()) };
+    let Some(site) = Ipv6Switch::new("v6-mixed", Network::Both, "")? else { return Ok(()) };
     let origin = site.up(site.host("origin")?)?;
     let over_ipv4 = url_at(origin.address, "boot.ipxe");
     let over_ipv6 = url_at(prefix().address(origin.address), "boot.ipxe");
@@ -20,12 +20,10 @@ fn a_node_of_the_last_release_serves_both_families_and_leaves_ipv4_with_the_fabr
     for (number, name, program) in
         [(1, "veteran", &*last_release()?), (2, "recruit", Path::new(this_program()))]
     {
-        let host = site.fixed_host(name, number, Network::Ipv4)?;
-        let config = site.options(&host, &over_ipv4)?;
-        machines.push(site.start(program, host, &config)?);
+        machines.push(site.boot_over_ipv4(program, name, number, &origin)?);
     }
     site.wait_for_peers(machines.len())?;
-    site.set(&configuration(Network::Both, "second"))?;
+    site.operator.set_configuration(&configuration(Network::Both, "second"))?;
     site.wait_for_motd(&machines, "second")?;
 
     let old = machines[0].address;
@@ -39,6 +37,8 @@ fn a_node_of_the_last_release_serves_both_families_and_leaves_ipv4_with_the_fabr
     }
 
     // The command refuses until each node has reported its IPv6 address.
-    eventually("the fabric gives up IPv4", DEADLINE, || site.set(&configuration(Network::Ipv6, "third")))?;
+    eventually("the fabric gives up IPv4", DEADLINE, || {
+        site.operator.set_configuration(&configuration(Network::Ipv6, "third"))
+    })?;
     site.wait_for_motd(&machines, "third")
 }

@@ -1,13 +1,11 @@
 //! A real radvd beside the nodes, and a switch with MLD snooping.
 
-use std::path::Path;
-
 use anyhow::ensure;
 use netlab::Host;
 
 use super::dhclient::{self, Class};
 use super::frames::Frames;
-use super::site::{Site, addresses, prefix, url_at};
+use super::switch::{Ipv6Switch, addresses, prefix};
 use testkit::network::Network;
 use testkit::site::DEADLINE;
 use testkit::site_servers::radvd;
@@ -31,11 +29,9 @@ fn wait_for_route(host: &Host, wanted: &str) -> anyhow::Result<()> {
 
 #[test]
 fn a_node_on_the_routers_computer_leaves_its_route_and_its_addresses_to_machines() -> anyhow::Result<()> {
-    let Some(site) = Site::new("v6-radvd", Network::Both, "")? else { return Ok(()) };
+    let Some(site) = Ipv6Switch::new("v6-radvd", Network::Both, "")? else { return Ok(()) };
     let origin = site.up(site.host("origin")?)?;
-    let host = site.fixed_host("m1", 1, Network::Ipv4)?;
-    let config = site.options(&host, &url_at(origin.address, "boot.ipxe"))?;
-    let machine = site.start(Path::new(this_program()), host, &config)?;
+    let machine = site.boot_over_ipv4(this_program(), "m1", 1, &origin)?;
     site.wait_for_motd(std::slice::from_ref(&machine), "first")?;
 
     let router = radvd(&origin.host, "2001:db8:1::/64")?;
@@ -60,7 +56,7 @@ fn a_node_on_the_routers_computer_leaves_its_route_and_its_addresses_to_machines
 
 #[test]
 fn a_switch_with_mld_snooping_learns_that_a_node_wants_solicitations() -> anyhow::Result<()> {
-    let Some(site) = Site::new("v6-mld", Network::Ipv6, "")? else { return Ok(()) };
+    let Some(site) = Ipv6Switch::new("v6-mld", Network::Ipv6, "")? else { return Ok(()) };
     let switch = site.switch.namespace();
     let bridges = switch.ip(&["-brief", "link", "show", "type", "bridge"])?;
     let bridge = bridges.split_whitespace().next().unwrap_or_default();

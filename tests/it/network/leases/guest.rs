@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use netlab::{Host, Process};
 use serde_json::{Value, json};
 
-use super::{ORIGIN, SERVER, World};
+use super::{GuestNetwork, ORIGIN, SERVER};
 use testkit::operator::get;
 use testkit::site_servers::{kea, kea_leases};
 use testkit::{TIMEOUT, eventually};
@@ -30,8 +30,8 @@ fn settings(more: &Value) -> Value {
 #[test]
 fn a_machine_leaves_the_sites_pool_for_boot_loaders_even_before_it_gets_another_address() -> anyhow::Result<()>
 {
-    let Some(world) = World::new("lease-pxe-pool", SAME_SUBNET)? else { return Ok(()) };
-    world.set("subnet.'172.20.0.0/16'.dhcp = 'site'")?;
+    let Some(network) = GuestNetwork::new("lease-pxe-pool", SAME_SUBNET)? else { return Ok(()) };
+    network.operator.set_configuration("subnet.'172.20.0.0/16'.dhcp = 'site'")?;
     let pools = [
         json!({"pool": "172.20.7.1-172.20.7.1", "client-class": "pxe"}),
         json!({"pool": "172.20.8.1-172.20.8.1", "client-class": "others"}),
@@ -43,82 +43,88 @@ fn a_machine_leaves_the_sites_pool_for_boot_loaders_even_before_it_gets_another_
             {"name": "pxe", "test": "substring(option[60].hex,0,9) == 'PXEClient'"},
             {"name": "others", "test": "not member('pxe')"},
         ]);
-        kea(&world.site, settings)
+        kea(&network.site, settings)
     };
     let server = start(&pools[..1])?;
-    let _up = world.operator.up_on(&world.origin)?;
-    let machine = world.network_boot(&world.lab.host("m1", &world.switch)?, true)?;
+    let _up = network.operator.up_on(&network.origin)?;
+    let machine = network.network_boot(&network.link.bare_host("m1")?, true)?;
     assert_eq!(machine.address(), "172.20.7.1");
     let has_left = || (!machine.ip("-4 address").contains("172.20.7.1")).then_some(());
     eventually("the machine gives the address up", TIMEOUT, has_left)?;
 
     server.kill()?;
     let _server = start(&pools)?;
-    world.wait_for_status("172.20.8.1", &[]).with_context(|| machine.process.describe())?;
-    world.wait_for_resolver(&machine, "nameserver 172.20.0.53\n")
+    network.wait_for_status("172.20.8.1", &[]).with_context(|| machine.process.describe())?;
+    network.wait_for_resolver(&machine, "nameserver 172.20.0.53\n")
 }
 
 /// Boots a machine from nodes that have this `subnet` section. Then starts Kea, which the next machine finds.
-fn with_late_kea(name: &str, subnet: &str) -> anyhow::Result<Option<(super::Machine, [Process; 2], World)>> {
-    let Some(world) = World::new(name, SAME_SUBNET)? else { return Ok(None) };
-    world.set(&format!("[subnet.'172.20.0.0/16']\n{subnet}"))?;
-    let up = world.operator.up_on(&world.origin)?;
-    let machine = world.network_boot(&world.lab.host("m1", &world.switch)?, true)?;
+fn with_late_kea(
+    name: &'static str,
+    subnet: &str,
+) -> anyhow::Result<Option<(super::LeaseHolder, [Process; 2], GuestNetwork)>> {
+    let Some(network) = GuestNetwork::new(name, SAME_SUBNET)? else { return Ok(None) };
+    network.operator.set_configuration(&format!("[subnet.'172.20.0.0/16']\n{subnet}"))?;
+    let up = network.operator.up_on(&network.origin)?;
+    let machine = network.network_boot(&network.link.bare_host("m1")?, true)?;
     machine.wait_for_any_lease(ORIGIN)?;
-    let server = kea(&world.site, settings(&json!({})))?;
+    let server = kea(&network.site, settings(&json!({})))?;
     // The node of the machine looks for servers when its link returns.
     machine.host.port().down()?;
     machine.host.port().up()?;
-    Ok(Some((machine, [up, server], world)))
+    Ok(Some((machine, [up, server], network)))
 }
 
 #[test]
 fn when_the_nodes_yield_their_machines_get_the_sites_router_at_once() -> anyhow::Result<()> {
-    let Some((machine, _running, world)) = with_late_kea("lease-yield", "")? else { return Ok(()) };
+    let Some((machine, _running, network)) = with_late_kea("lease-yield", "")? else { return Ok(()) };
     machine.wait_for_ip("route", "default via 172.20.0.254")?;
-    world.wait_for_resolver(&machine, "nameserver 172.20.0.53\n")
+    network.wait_for_resolver(&machine, "nameserver 172.20.0.53\n")
 }
 
 #[test]
 fn another_server_changes_no_route_or_name_server_in_a_subnet_with_routers() -> anyhow::Result<()> {
-    let Some((machine, _running, world)) = with_late_kea("lease-routers", "routers = '172.20.0.250'")? else {
+    let Some((machine, _running, network)) = with_late_kea("lease-routers", "routers = '172.20.0.250'")?
+    else {
         return Ok(());
     };
     machine.wait_for_any_lease(SERVER)?;
     // The machine applies a lease before a later configuration.
-    world.set("subnet.'172.20.0.0/16'.routers = '172.20.0.250'\nall.files.'/etc/motd'.text = 'later'")?;
-    world.operator.done("config status --wait")?;
+    network.operator.set_configuration(
+        "subnet.'172.20.0.0/16'.routers = '172.20.0.250'\nall.files.'/etc/motd'.text = 'later'",
+    )?;
+    network.operator.done("config status --wait")?;
     let routes = machine.ip("route");
     ensure!(routes.contains("default via 172.20.0.250") && !routes.contains("172.20.0.254"), "{routes}");
-    let resolver = fs::read_to_string(world.operator.path("m1.etc/resolv.conf")).unwrap_or_default();
+    let resolver = fs::read_to_string(network.operator.path("m1.etc/resolv.conf")).unwrap_or_default();
     ensure!(!resolver.contains("172.20.0.53"), "{resolver}");
     Ok(())
 }
 
 #[test]
 fn a_spare_boots_as_itself_and_the_operator_learns_of_the_old_lease() -> anyhow::Result<()> {
-    let Some(world) = World::new("lease-spare", SAME_SUBNET)? else { return Ok(()) };
-    let old = world.lab.host("old", &world.switch)?;
-    let spare = world.lab.host("spare", &world.switch)?;
+    let Some(network) = GuestNetwork::new("lease-spare", SAME_SUBNET)? else { return Ok(()) };
+    let old = network.link.bare_host("old")?;
+    let spare = network.link.bare_host("spare")?;
     let reserve = |host: &Host| {
         let reservation = json!({"hw-address": host.mac().to_string(), "ip-address": "172.20.0.11"});
-        kea(&world.site, settings(&json!({"reservations": [reservation]})))
+        kea(&network.site, settings(&json!({"reservations": [reservation]})))
     };
-    world.set(&format!(
+    network.operator.set_configuration(&format!(
         "subnet.'172.20.0.0/16'.dhcp = 'site'\n[node.s1]\nmac = '{}'\naddress = '172.20.0.11'\n",
         old.mac()
     ))?;
     let server = reserve(&old)?;
-    let _up = world.operator.up_on(&world.origin)?;
-    let machine = world.network_boot(&old, true)?;
-    world.wait_for_status("172.20.0.11", &[])?;
+    let _up = network.operator.up_on(&network.origin)?;
+    let machine = network.network_boot(&old, true)?;
+    network.wait_for_status("172.20.0.11", &[])?;
     machine.power_off()?;
-    world.operator.wait("status", |status| status["peers"] == json!([]))?;
+    network.operator.wait("status", |status| status["peers"] == json!([]))?;
 
-    let said = world.operator.done(&format!("config replace s1 {} cluster.toml --yes", spare.mac()))?;
+    let said = network.operator.done(&format!("config replace s1 {} cluster.toml --yes", spare.mac()))?;
     ensure!(said.contains(&format!("holds 172.20.0.11 for {}", old.mac())), "{said}");
     server.kill()?;
-    fs::remove_file(kea_leases(&world.site)?)?;
+    fs::remove_file(kea_leases(&network.site)?)?;
     let _server = reserve(&spare)?;
     let lease = lab::light::dhcp::lease(&spare)?.context("the spare gets no address")?;
     assert_eq!(lease.address.to_string(), "172.20.0.11/16");

@@ -6,10 +6,10 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
-use netlab::{Capture, Host, Process};
+use netlab::{Host, Process};
 use serde_json::{Value, json};
 
-use super::{Machine, SERVER, World};
+use super::{GuestNetwork, LeaseHolder, SERVER};
 use crate::repository::manual::block_with;
 use testkit::link::{Farm, RETRY, is_probe, mac};
 use testkit::site_servers::{in_pair, kea, radvd};
@@ -31,16 +31,16 @@ enum Order {
     OnlyStandby,
 }
 
-struct Site {
+/// The parts of a site that lose their power together.
+struct PoweredParts {
     standby: Host,
     /// The site's programs that run, and the operator's node. The primary Kea is the first of them that starts.
     servers: Vec<Process>,
     node: Option<Process>,
-    installed: Machine,
-    diskless: Machine,
+    installed: LeaseHolder,
+    diskless: LeaseHolder,
     stranger: Farm,
-    capture: Capture,
-    world: World,
+    network: GuestNetwork,
 }
 
 /// Returns the settings of a Kea server in this `role`.
@@ -56,35 +56,34 @@ fn settings(role: &str, installed: &Host) -> anyhow::Result<Value> {
 }
 
 /// Starts both Kea servers and the router.
-fn start_servers(world: &World, standby: &Host, installed: &Host) -> anyhow::Result<Vec<Process>> {
-    let primary = kea(&world.site, settings("primary", installed)?)?;
+fn start_servers(network: &GuestNetwork, standby: &Host, installed: &Host) -> anyhow::Result<Vec<Process>> {
+    let primary = kea(&network.site, settings("primary", installed)?)?;
     Ok(vec![primary, kea(standby, settings("standby", installed)?)?, radvd(standby, "2001:db8:1::/64")?])
 }
 
-impl Site {
+impl PoweredParts {
     /// Moves two machines in. `first_step` is the start of the configuration.
-    fn new(name: &str, first_step: &str) -> anyhow::Result<Option<Self>> {
+    fn new(name: &'static str, first_step: &str) -> anyhow::Result<Option<Self>> {
         let init = "--subnet 172.20.0.0/16 --pool 172.20.8.100-172.20.8.200";
-        let Some(world) = World::new(name, init)? else { return Ok(None) };
-        let capture = world.switch.capture("dhcp", "udp port 67 or udp port 68")?;
-        let standby = world.lab.host_at("standby", format!("{STANDBY}/16").parse()?, &world.switch)?;
-        let stranger = world.lab.host_at("stranger", "172.20.0.77/16".parse()?, &world.switch)?;
-        let one = world.lab.host("m1", &world.switch)?;
-        let two = world.lab.host("m2", &world.switch)?;
-        let servers = start_servers(&world, &standby, &one)?;
+        let Some(network) = GuestNetwork::new(name, init)? else { return Ok(None) };
+        let standby = network.link.host("standby", &format!("{STANDBY}/16"))?;
+        let stranger = network.link.host("stranger", "172.20.0.77/16")?;
+        let one = network.link.bare_host("m1")?;
+        let two = network.link.bare_host("m2")?;
+        let servers = start_servers(&network, &standby, &one)?;
         servers[0].wait_for_log("HA_LEASE_UPDATES_ENABLED", TIMEOUT)?;
         let machines = format!(
             "[node.m1]\nmac = '{}'\naddress = '{RESERVED}'\n[node.m2]\nmac = '{}'\n",
             one.mac(),
             two.mac()
         );
-        world.set(&format!("{first_step}{machines}"))?;
-        let node = Some(world.operator.up_on(&world.origin)?);
-        world.operator.wait("status", |status| status["dhcp"]["gives_addresses"] == false)?;
-        let installed = world.network_boot(&one, false)?;
-        let diskless = world.network_boot(&two, true)?;
+        network.operator.set_configuration(&format!("{first_step}{machines}"))?;
+        let node = Some(network.operator.up_on(&network.origin)?);
+        network.operator.wait("status", |status| status["dhcp"]["gives_addresses"] == false)?;
+        let installed = network.network_boot(&one, false)?;
+        let diskless = network.network_boot(&two, true)?;
         let stranger = Farm::new(&stranger)?;
-        let site = Self { standby, servers, node, installed, diskless, stranger, capture, world };
+        let site = Self { standby, servers, node, installed, diskless, stranger, network };
         site.check_machines()?;
         Ok(Some(site))
     }
@@ -95,23 +94,23 @@ impl Site {
         for process in self.node.take().into_iter().chain(self.servers.drain(..)) {
             process.kill()?;
         }
-        Ok(fs::remove_dir_all(self.world.operator.path("state"))?)
+        Ok(fs::remove_dir_all(self.network.operator.path("state"))?)
     }
 
     fn start_node(&mut self) -> anyhow::Result<()> {
-        self.node = Some(self.world.operator.up_on(&self.world.origin)?);
+        self.node = Some(self.network.operator.up_on(&self.network.origin)?);
         Ok(())
     }
 
     fn start_installed(&mut self) -> anyhow::Result<()> {
-        let Machine { host, config, .. } = &self.installed;
+        let LeaseHolder { host, config, .. } = &self.installed;
         let config = NodeConfig { address: None, first_peers: Vec::new(), release: None, ..config.clone() };
-        self.installed = self.world.start(host, config)?;
+        self.installed = self.network.start(host, config)?;
         Ok(())
     }
 
     fn start_site(&mut self) -> anyhow::Result<()> {
-        self.servers = start_servers(&self.world, &self.standby, &self.installed.host)?;
+        self.servers = start_servers(&self.network, &self.standby, &self.installed.host)?;
         Ok(())
     }
 
@@ -133,7 +132,7 @@ impl Site {
             }
             Order::InstalledFirst => {
                 self.start_installed()?;
-                ensure!(self.world.try_network_boot(&self.diskless.host, true)?.is_none(), "it has booted");
+                ensure!(self.network.try_network_boot(&self.diskless.host, true)?.is_none(), "it has booted");
                 self.start_node()?;
                 self.start_site()?;
             }
@@ -149,16 +148,16 @@ impl Site {
             }
         }
         self.stranger.discover(STRANGER)?;
-        self.diskless = self.world.network_boot(&self.diskless.host, true)?;
+        self.diskless = self.network.network_boot(&self.diskless.host, true)?;
         self.check_machines()
     }
 
     fn check_that_machines_wait(&self) -> anyhow::Result<()> {
         self.stranger.discover(STRANGER)?;
         ensure!(self.stranger.within(RETRY).all(|reply| reply.chaddr.0 != mac(STRANGER)), "a node answers");
-        ensure!(self.world.try_network_boot(&self.diskless.host, true)?.is_none(), "it has booted");
+        ensure!(self.network.try_network_boot(&self.diskless.host, true)?.is_none(), "it has booted");
         let says_so = || {
-            let output = self.world.operator.run("status --check");
+            let output = self.network.operator.run("status --check");
             let text = String::from_utf8_lossy(&output.stdout);
             (output.status.code() == Some(3) && text.contains("wait for the site's DHCP server"))
                 .then_some(())
@@ -169,17 +168,17 @@ impl Site {
     /// Checks that both machines have the site's network, and that no node has ever given an address.
     fn check_machines(&self) -> anyhow::Result<()> {
         for machine in [&self.installed, &self.diskless] {
-            self.world.wait_for_resolver(machine, &format!("nameserver {NAME_SERVER}\n"))?;
+            self.network.wait_for_resolver(machine, &format!("nameserver {NAME_SERVER}\n"))?;
             machine.wait_for_ip("route", &format!("default via {ROUTER}"))?;
             machine.wait_for_ip("-6 address", "2001:db8:1:")?;
             machine.wait_for_ip("-6 route", "default via fe80:")?;
         }
         self.installed.wait_for_ip("-4 address", &format!("inet {RESERVED}/16"))?;
         self.diskless.wait_for_ip("-4 address", "inet 172.20.8.")?;
-        self.world.wait_for_status(RESERVED, &[])?;
-        self.world.operator.wait("status", |status| status["dhcp"]["waiting_for_site"] == false)?;
+        self.network.wait_for_status(RESERVED, &[])?;
+        self.network.operator.wait("status", |status| status["dhcp"]["waiting_for_site"] == false)?;
 
-        let trace = self.capture.trace()?;
+        let trace = self.network.link.capture.trace()?;
         let is_of_site = |server| [Some(SERVER), Some(STANDBY)].contains(&server);
         let ours = trace.dhcp.iter().filter(|it| it.op == 2 && !is_of_site(it.server_id()) && !is_probe(it));
         let machines = BTreeSet::from([self.installed.host.mac(), self.diskless.host.mac()]);
@@ -201,7 +200,7 @@ fn configuration_of_guide() -> String {
 
 #[test]
 fn after_a_power_failure_machines_get_the_sites_network_whatever_returns_first() -> anyhow::Result<()> {
-    let Some(mut site) = Site::new("site-orders", &configuration_of_guide())? else { return Ok(()) };
+    let Some(mut site) = PoweredParts::new("site-orders", &configuration_of_guide())? else { return Ok(()) };
     for order in [Order::NodeFirst, Order::InstalledFirst, Order::OnlyStandby, Order::SiteFirst] {
         site.come_back(order).with_context(|| format!("{order:?}"))?;
     }
@@ -216,7 +215,7 @@ fn after_a_power_failure_machines_get_the_sites_network_whatever_returns_first()
 
 #[test]
 fn without_the_setting_a_node_remembers_the_sites_server_over_a_power_failure() -> anyhow::Result<()> {
-    let Some(mut site) = Site::new("site-memory", "strangers = 'no'\n")? else { return Ok(()) };
+    let Some(mut site) = PoweredParts::new("site-memory", "strangers = 'no'\n")? else { return Ok(()) };
     for order in [Order::NodeFirst, Order::InstalledFirst] {
         site.come_back(order).with_context(|| format!("{order:?}"))?;
     }

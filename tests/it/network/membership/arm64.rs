@@ -1,6 +1,6 @@
 //! A second architecture in a fabric whose nodes are not all peers.
 
-use super::cluster::{Cluster, address};
+use super::members::{Members, address};
 use crate::builds::arm64::{ARM, id_of, make_parts};
 use crate::network::foreign_images::script;
 use testkit::operator::get;
@@ -9,7 +9,7 @@ use testkit::this_program;
 #[test]
 #[ignore = "soak: forty nodes"]
 fn each_of_forty_nodes_serves_a_later_release_for_arm64_without_the_first_node() -> anyhow::Result<()> {
-    let Some(cluster) = Cluster::new("arm64", 40)? else { return Ok(()) };
+    let Some(cluster) = Members::new("arm64", 40)? else { return Ok(()) };
     let mut cluster = cluster.without_multicast()?;
     (2..=40).try_for_each(|number| cluster.boot(number, this_program()))?;
     make_parts(&cluster.operator)?;
@@ -23,7 +23,7 @@ fn each_of_forty_nodes_serves_a_later_release_for_arm64_without_the_first_node()
         anyhow::Ok(())
     };
     serves(address(2))?;
-    let status = String::from_utf8(cluster.operator.run("status --long").stdout)?;
+    let status = cluster.operator.shown("status --long");
     let images = status.split_once("\nimages (2)").map_or("", |(_, images)| images);
     assert!(images.contains("test 1 aarch64") && images.contains("test 1 x86_64"), "{status}");
     cluster.running.remove(&1).unwrap().kill()?;

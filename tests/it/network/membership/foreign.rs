@@ -2,29 +2,25 @@
 
 use anyhow::ensure;
 
-use super::cluster::{Cluster, address};
-use crate::network::foreign_images::{add_tool, path_in, script};
-use testkit::operator::{each, get};
+use super::members::{Members, address};
+use crate::network::foreign_images::{add_tool, has_tool, path_in, script};
+use testkit::operator::get;
 use testkit::{TIMEOUT, eventually, this_program};
 
 #[test]
 #[ignore = "soak: seventy nodes"]
 fn a_foreign_image_outlasts_its_keepers_and_boots_once_from_any_of_seventy_nodes() -> anyhow::Result<()> {
     const MAC: &str = "02:bf:00:00:00:07";
-    let Some(cluster) = Cluster::new("foreign", 70)? else { return Ok(()) };
+    let Some(cluster) = Members::new("foreign", 70)? else { return Ok(()) };
     let mut cluster = cluster.without_multicast()?;
     let root = add_tool(&cluster.operator)?;
-    std::fs::write(cluster.operator.path("cluster.toml"), format!("node.n7.mac = '{MAC}'"))?;
-    cluster.operator.done("config set --yes cluster.toml")?;
+    cluster.operator.set_configuration(&format!("node.n7.mac = '{MAC}'"))?;
     (2..=70).try_for_each(|number| cluster.boot(number, this_program()))?;
     cluster.operator.done("boot once tool n7")?;
     let mut leaves = 1;
     for _ in 0..6 {
         cluster.running.remove(&leaves).unwrap().kill()?;
-        let keeps = |number: &u8| {
-            let status = cluster.status(*number).unwrap_or_default();
-            each(&status["blobs"]).any(|it| it["size"].as_u64() > Some(5_000_000) && it["held"] == it["size"])
-        };
+        let keeps = |number: &u8| cluster.status(*number).is_ok_and(|status| has_tool(&status));
         let keepers = || cluster.running.keys().copied().filter(keeps).collect::<Vec<_>>();
         leaves = eventually("two keepers", 2 * TIMEOUT, || Some(keepers()).filter(|it| it.len() == 2))?[0];
     }

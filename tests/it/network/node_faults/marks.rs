@@ -28,14 +28,11 @@ fn marked(lab: &str) -> anyhow::Result<Option<Site>> {
 /// Waits until the node of a machine, or the operator's, shows exactly these machines as marked.
 fn wait_for_marks(site: &Site, asked: Option<&str>, expected: &[&str]) -> anyhow::Result<()> {
     eventually(&format!("{asked:?} shows marks for {expected:?}"), DEADLINE, || {
-        let (host, _) = site.home.node().context("the operator is away")?;
         let address = match asked {
             Some(name) => site.machines[name].address().context("it has no address")?,
             None => ORIGIN,
         };
-        let url = format!("http://{address}/fleet.json");
-        let output = host.command("curl").args(["-sS", "--noproxy", "*", "-m", "20", &url]).output()?;
-        let fleet: Value = serde_json::from_slice(&output.stdout)?;
+        let fleet: Value = serde_json::from_slice(&site.home.get(&format!("http://{address}/fleet.json"))?)?;
         let marked = each(&fleet["machines"]).filter(|machine| !machine["mark"].is_null());
         let mut marked: Vec<&str> = marked.filter_map(|machine| machine["name"].as_str()).collect();
         marked.sort_unstable();

@@ -6,11 +6,10 @@ use anyhow::{Context, ensure};
 
 use crate::network::page::explain::IPXE;
 use testkit::link::{CLIENTS, Farm, Link, RETRY, put_image};
-use testkit::operator::Operator;
 use testkit::racks::ORIGIN;
 use testkit::site::DEADLINE;
 use testkit::site::{Goal, Options, Site};
-use testkit::{TIMEOUT, eventually, this_program};
+use testkit::{TIMEOUT, eventually};
 
 const PORT: u16 = 7780;
 
@@ -73,9 +72,8 @@ fn machines_boot_while_the_port_changes() -> anyhow::Result<()> {
 #[test]
 fn a_fabric_that_begins_on_another_port_leaves_port_80_alone() -> anyhow::Result<()> {
     let Some(link) = Link::new("init-port")? else { return Ok(()) };
-    let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
-    let refusal = operator.done("init --http-port 7744").err().context("it was accepted")?.to_string();
-    ensure!(refusal.contains("swarm"), "{refusal}");
+    let operator = link.operator("operator")?;
+    insta::assert_snapshot!("port_of_swarm", operator.transcript("init --http-port 7744"));
     operator.done(&format!("init --http-port {PORT}"))?;
     put_image(&operator.path("home"))?;
     let host = link.host("origin", "10.77.0.1/22")?;

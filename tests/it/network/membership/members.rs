@@ -15,14 +15,14 @@ use serde_json::Value;
 
 use testkit::link::{Link, Node};
 use testkit::operator::{ORIGIN, Operator, PARTS, each, get, release_for};
-use testkit::{TIMEOUT, eventually, this_program};
+use testkit::{TIMEOUT, eventually};
 
 const MDNS: u16 = 5353;
 /// Timeout until all agree. Hundreds of nodes share this computer.
 const AGREEMENT: Duration = Duration::from_secs(300);
 
 /// Nodes by the last byte of their address. Number 1 is the operator's.
-pub(super) struct Cluster {
+pub(super) struct Members {
     pub(super) operator: Operator,
     release: String,
     pub(super) hosts: BTreeMap<u8, Host>,
@@ -34,13 +34,11 @@ pub(super) fn address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, number)
 }
 
-impl Cluster {
+impl Members {
     /// Starts the operator's node, and cables the machines up to the number `last`.
     pub(super) fn new(name: &'static str, last: u8) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new(name)? else { return Ok(None) };
-        let operator = Operator::new(this_program(), link.lab.directory().join("operator"))?;
-        operator.make_parts()?;
-        operator.done("init --subnet 10.77.0.0/22 --pool 10.77.1.0-10.77.3.250")?;
+        let operator = link.operator_with_parts("--subnet 10.77.0.0/22 --pool 10.77.1.0-10.77.3.250")?;
         operator.done(&format!("image build --name test --version 1 {PARTS}"))?;
         let Node { host, process, .. } = operator.up(&link, "origin", 1)?;
         let release = release_for(&host, ORIGIN)?;

@@ -1,9 +1,7 @@
 //! One switch, an operator with a small image, and machines that follow their boot script and run the real agent.
 
-use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::process::Output;
 
 use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
@@ -18,14 +16,15 @@ use testkit::link::Node;
 use testkit::network::{Network, add_address, prefix_of};
 use testkit::operator::{Operator, PARTS, each};
 use testkit::site::DEADLINE;
-use testkit::{TIMEOUT, eventually, this_program};
+use testkit::{eventually, this_program};
 
 pub(super) const SUBNET: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 61, 4, 0), 22);
 const POOL: &str = "10.61.4.16-10.61.4.250";
 /// Bytes kept of each frame: all of them, because tshark cannot judge a part.
 const WHOLE_FRAMES: u32 = 1 << 17;
 
-pub(super) struct Site {
+/// A switch whose capture has whole frames, and the operator of its fabric.
+pub(super) struct Ipv6Switch {
     pub(super) operator: Operator,
     pub(super) switch: Switch,
     pub(super) capture: Capture,
@@ -37,7 +36,7 @@ pub(super) fn prefix() -> Prefix {
     prefix_of(SUBNET)
 }
 
-impl Site {
+impl Ipv6Switch {
     /// Makes a fabric whose node does not run yet. `arguments` are those of `init`.
     pub(super) fn with_init(name: &str, arguments: &str) -> anyhow::Result<Option<Self>> {
         if !netlab::ready_or_skip()? {
@@ -59,21 +58,8 @@ impl Site {
         let Some(site) = Self::with_init(name, &format!("--subnet {SUBNET} --pool {POOL} {more}"))? else {
             return Ok(None);
         };
-        site.set(&configuration(network, "first"))?;
+        site.operator.set_configuration(&configuration(network, "first"))?;
         Ok(Some(site))
-    }
-
-    /// Runs `config set` with this text.
-    pub(super) fn try_set(&self, text: &str) -> anyhow::Result<Output> {
-        fs::write(self.operator.path("cluster.toml"), text)?;
-        Ok(self.operator.run("config set --yes cluster.toml"))
-    }
-
-    /// The same, if it must succeed.
-    pub(super) fn set(&self, text: &str) -> anyhow::Result<()> {
-        let output = self.try_set(text)?;
-        ensure!(output.status.success(), "{text}: {}", String::from_utf8_lossy(&output.stderr));
-        Ok(())
     }
 
     /// Adds a host without an address.
@@ -94,10 +80,9 @@ impl Site {
     /// Runs `up` on a host without an address, until it boots machines.
     pub(super) fn up(&self, host: Host) -> anyhow::Result<Node> {
         let process = self.operator.up_on(&host)?;
-        let started = host.events().wait_for_name("node-started", TIMEOUT)?;
-        let address = started.text("address").context("the node has no number")?.parse()?;
+        let node = Node::started(host, process)?;
         self.wait_for_peers(0)?;
-        Ok(Node { host, process, address })
+        Ok(node)
     }
 
     /// Boots a machine over IPv6, up to the start of its agent.
@@ -123,7 +108,20 @@ impl Site {
         })
     }
 
-    pub(super) fn start(&self, program: &Path, host: Host, config: &NodeConfig) -> anyhow::Result<Node> {
+    /// Boots `program` over IPv4 from the node `origin`, on a [`Self::fixed_host`].
+    pub(super) fn boot_over_ipv4(
+        &self,
+        program: impl AsRef<Path>,
+        name: &str,
+        last: u8,
+        origin: &Node,
+    ) -> anyhow::Result<Node> {
+        let host = self.fixed_host(name, last, Network::Ipv4)?;
+        let config = self.options(&host, &url_at(origin.address, "boot.ipxe"))?;
+        self.start(program.as_ref(), host, &config)
+    }
+
+    fn start(&self, program: &Path, host: Host, config: &NodeConfig) -> anyhow::Result<Node> {
         let address = config.address.context("the script has given no number")?.addr();
         Ok(Node { process: self.operator.start_agent(program, &host, config)?, host, address })
     }
