@@ -25,6 +25,7 @@ pub mod link;
 pub mod network;
 pub mod operator;
 pub mod parts;
+pub mod processes;
 pub mod racks;
 pub mod random;
 pub mod site;

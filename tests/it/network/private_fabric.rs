@@ -4,12 +4,9 @@ mod encrypted;
 mod identity;
 
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
+use std::path::Path;
 
 use anyhow::{Context, ensure};
 use bootfabric::image::versions;
@@ -20,29 +17,26 @@ use fabric::store::{Store, StoreOptions};
 use fabric::swarm::{NodeKey, NodePublicKey};
 use fabric::tls::TlsClient;
 use fabric::trust::{Arch, KeyDir, Release, RootFormat, RootMode};
-use netlab::{Capture, CaptureOptions, Host, Lab, Process, Switch};
-use serde_json::Value;
-use testkit::cluster::STEP_DEADLINE;
-use testkit::{eventually, this_program};
+use netlab::{Capture, CaptureOptions, Host, Process};
+use testkit::link::Link;
+use testkit::operator::{Operator, each};
+use testkit::{TIMEOUT, eventually, this_program};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The port on which nodes serve blobs to members: the swarm port plus one.
 const BULK: u16 = 7745;
 /// Address of the bare machine, in the fabric's pool.
 const BARE: &str = "10.77.3.200/22";
-/// Timeout of any answer.
-const PATIENCE: Duration = Duration::from_secs(30);
 /// Samples of the root that must not appear on the wire.
 const SAMPLES: usize = 64;
 /// Bytes of each sample: too many for a coincidence.
 const SAMPLE: usize = 32;
 
-struct Fabric {
-    lab: Lab,
-    switch: Switch,
+/// The first member of a private fabric with an image, on a switch of which every byte is recorded.
+struct Recorded {
+    link: Link,
     capture: Capture,
-    program: PathBuf,
-    home: PathBuf,
+    operator: Operator,
     one: Host,
     address: Ipv4Addr,
     release: ObjectId,
@@ -50,71 +44,25 @@ struct Fabric {
     root: Vec<u8>,
 }
 
-impl Fabric {
-    /// A member with an image, on a switch of which every byte is recorded.
+impl Recorded {
     fn new(name: &'static str) -> anyhow::Result<Option<Self>> {
-        if !netlab::ready_or_skip()? {
-            return Ok(None);
-        }
-        let program = PathBuf::from(this_program());
-        let lab = Lab::new(name)?;
-        let switch = lab.switch("sw0")?;
+        let Some(link) = Link::new(name)? else { return Ok(None) };
         let whole = CaptureOptions { snap_length: 262_144, ..CaptureOptions::default() };
-        let capture = switch.capture_with("whole", &whole)?;
-        let home = lab.directory().join("one.home");
-        let made = Command::new(&program).args(["init", "--private", "--fabric"]).arg(&home).status()?;
-        ensure!(made.success(), "no fabric was made");
+        let capture = link.switch.capture_with("whole", &whole)?;
+        let one = link.lab.host("one", &link.switch)?;
+        let operator =
+            Operator::new(this_program(), link.lab.directory().join("operator"))?.working_at(&one)?;
+        operator.done("init --private")?;
         let kernel = noise(1, 100_000);
         let root = noise(2, 5_000_000);
-        let release = put_image(&home, &kernel, &root)?;
-        let one = lab.host("one", &switch)?;
-        let mut up = one.command(&program);
-        up.args(["up", "--interface", "eth0", "--name", "one", "--fabric"]).arg(&home);
-        up.arg("--state").arg(lab.directory().join("one.state")).arg("--events").arg(one.events_path());
-        one.spawn("up", &mut up)?;
-        let started = one.events().wait_for_name("node-started", STEP_DEADLINE)?;
+        let release = put_image(&operator.path("home"), &kernel, &root)?;
+        operator.up_on(&one)?;
+        let started = one.events().wait_for_name("node-started", TIMEOUT)?;
         let address = started.text("address").context("no address")?.parse()?;
-        Ok(Some(Self { lab, switch, capture, program, home, one, address, release, kernel, root }))
+        Ok(Some(Self { link, capture, operator, one, address, release, kernel, root }))
     }
 
-    /// Runs `bootfabric member …` on the first node's machine.
-    fn member(&self, args: &[&str]) -> anyhow::Result<Value> {
-        let fabric = ["--fabric".as_ref(), self.home.as_os_str()];
-        self.ask(&[&["member"], args].concat(), &fabric)
-    }
-
-    /// The status of the first node.
-    fn status(&self) -> anyhow::Result<Value> {
-        self.ask(&["status"], &[])
-    }
-
-    fn ask(&self, args: &[&str], more: &[&OsStr]) -> anyhow::Result<Value> {
-        let mut command = self.one.command(&self.program);
-        let output =
-            command.args(args).arg("--json").args(more).arg("--state").arg(self.state("one")).output()?;
-        ensure!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
-        Ok(serde_json::from_slice(&output.stdout)?)
-    }
-
-    fn waiting(&self) -> anyhow::Result<Vec<String>> {
-        let listed = self.member(&["ls", "--waiting"])?;
-        let waiting = listed["waiting"].as_array().context("no list")?.iter();
-        Ok(waiting.filter_map(|machine| machine["node"].as_str().map(str::to_owned)).collect())
-    }
-
-    fn state(&self, name: &str) -> PathBuf {
-        self.lab.directory().join(format!("{name}.state"))
-    }
-
-    fn store(&self, name: &str) -> PathBuf {
-        self.lab.directory().join(format!("{name}.store"))
-    }
-
-    /// Starts the agent of a machine that has just booted into its first stage.
-    fn start_bare(&self, host: &Host) -> anyhow::Result<Process> {
-        self.start_agent(&self.program, host, "node-bare", BARE, self.address)
-    }
-
+    /// Starts the agent of the machine `name`, which has just booted into its first stage.
     fn start_agent(
         &self,
         program: &Path,
@@ -123,29 +71,23 @@ impl Fabric {
         address: &str,
         peer: Ipv4Addr,
     ) -> anyhow::Result<Process> {
-        let stage = NodeConfig {
+        let config = NodeConfig {
+            name: name.into(),
             address: Some(address.parse()?),
             first_peers: vec![peer],
             release: Some(self.release),
-            http_port: Some(80),
-            swarm_port: Some(7744),
-            store: self.store(host.name()),
-            state: self.state(host.name()),
             private: true,
-            configures: false,
-            ..NodeConfig::booted(
-                name,
-                host.interface(),
-                host.mac().to_string(),
-                trust_root(&self.home)?.parse()?,
-            )
+            ..self.operator.config_of(host)?
         };
-        let file = self.lab.directory().join(format!("{}.json", host.name()));
-        stage.write(&file)?;
-        let mut agent = host.command(program);
-        agent.args(["agent", "--first-stage"]).arg(&file);
-        Ok(host.spawn("agent", &mut agent)?)
+        self.operator.start_first_stage(program, host, config)
     }
+}
+
+/// Waits until the node with this `id` is the only one that waits for admission.
+fn waits_alone(operator: &Operator, id: &str) -> anyhow::Result<()> {
+    operator
+        .wait("member ls --waiting", |all| each(&all["waiting"]).map(|machine| &machine["node"]).eq([id]))
+        .map(drop)
 }
 
 /// Bytes that are found nowhere else.
@@ -181,11 +123,6 @@ fn put_image(home: &Path, kernel: &[u8], root: &[u8]) -> anyhow::Result<ObjectId
     Ok(id)
 }
 
-/// The key in the form in which the kernel's first stage carries it.
-fn trust_root(home: &Path) -> anyhow::Result<String> {
-    Ok(KeyDir::new(home.join("keys")).trust_root()?.to_string())
-}
-
 fn key_of(state: &Path) -> anyhow::Result<NodeKey> {
     Ok(NodeKey::load_or_create(&state.join("node.key"))?)
 }
@@ -205,8 +142,8 @@ fn outsider_home(from: &Path, to: &Path) -> anyhow::Result<()> {
 
 /// Returns the plain HTTP response from `at`, including the status line.
 fn get(at: SocketAddr, target: &str) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&at, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&at, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let request =
         format!("GET {target} HTTP/1.1\r\nHost: h\r\nRange: bytes=0-999\r\nConnection: close\r\n\r\n");
     let mut answer = Vec::new();
@@ -234,13 +171,13 @@ fn get_secure(
         Ok(String::from_utf8_lossy(&answer).into_owned())
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async { tokio::time::timeout(PATIENCE, ask).await? })
+    runtime.block_on(async { tokio::time::timeout(TIMEOUT, ask).await? })
 }
 
 /// The error code with which TFTP refuses a file.
 fn tftp_refusal(at: Ipv4Addr, name: &str) -> anyhow::Result<u16> {
     let socket = UdpSocket::bind("0.0.0.0:0")?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     socket.send_to(format!("\0\x01{name}\0octet\0").as_bytes(), (at, 69))?;
     let mut answer = [0; 600];
     let length = socket.recv(&mut answer)?;
@@ -270,37 +207,29 @@ fn found(path: &Path, samples: &BTreeSet<&[u8]>) -> anyhow::Result<usize> {
     Ok(windows.filter(|window| samples.contains(window)).collect::<BTreeSet<_>>().len())
 }
 
-/// The nodes that the first one sees.
-fn peers(fabric: &Fabric) -> Vec<String> {
-    let status = fabric.status().unwrap_or_default();
-    let peers = status["peers"].as_array().cloned().unwrap_or_default();
-    peers.iter().filter_map(|peer| peer["node"].as_str().map(str::to_owned)).collect()
-}
-
 #[test]
 fn only_admitted_machines_get_blobs_and_the_transfer_is_encrypted() -> anyhow::Result<()> {
-    let Some(fabric) = Fabric::new("private")? else { return Ok(()) };
-    let lab = &fabric.lab;
+    let Some(fabric) = Recorded::new("private")? else { return Ok(()) };
+    let Recorded { link, operator, .. } = &fabric;
+    let store = operator.path("bare.store");
     let release = fabric.release;
     let root = Hash::of(&fabric.root);
 
     // A bare machine waits until the operator sees and admits it, then fetches its root.
-    let host = lab.host("bare", &fabric.switch)?;
-    host.add_address(BARE.parse()?)?;
-    let agent = fabric.start_bare(&host)?;
-    agent.wait_for_log("waits to be admitted", STEP_DEADLINE)?;
-    let bare = key_of(&fabric.state("bare"))?;
+    let host = link.host("bare", BARE)?;
+    let start_bare = || fabric.start_agent(this_program().as_ref(), &host, "node-bare", BARE, fabric.address);
+    let agent = start_bare()?;
+    agent.wait_for_log("waits to be admitted", TIMEOUT)?;
+    let bare = key_of(&operator.path("bare.state"))?;
     let bare_id = bare.node_id().to_string();
-    agent.wait_for_log(&format!("bootfabric member admit {bare_id}"), STEP_DEADLINE)?;
-    eventually("the machine is listed", STEP_DEADLINE, || {
-        fabric.waiting().ok().filter(|ids| *ids == [bare_id.clone()])
-    })?;
-    assert_eq!(blobs_in(&fabric.store("bare")), 0);
-    let admitted = fabric.member(&["admit", "--waiting"])?;
+    agent.wait_for_log(&format!("bootfabric member admit {bare_id}"), TIMEOUT)?;
+    waits_alone(operator, &bare_id)?;
+    assert_eq!(blobs_in(&store), 0);
+    let admitted = operator.done_json("member admit --waiting")?;
     assert_eq!((&admitted[0]["name"], &admitted[0]["node"]), (&"node-bare".into(), &bare_id.clone().into()));
-    agent.wait_for_log(r#""event":"blob-complete","role":"root""#, STEP_DEADLINE)?;
-    agent.wait_for_log(r#""event":"node-started""#, STEP_DEADLINE)?;
-    let copy = std::fs::read(fabric.store("bare").join("blobs").join(root.to_string()))?;
+    agent.wait_for_log(r#""event":"blob-complete","role":"root""#, TIMEOUT)?;
+    agent.wait_for_log(r#""event":"node-started""#, TIMEOUT)?;
+    let copy = std::fs::read(store.join("blobs").join(root.to_string()))?;
     assert!(copy == fabric.root, "the copy differs");
 
     // The whole root crossed the network, and none of it in plain text.
@@ -309,32 +238,18 @@ fn only_admitted_machines_get_blobs_and_the_transfer_is_encrypted() -> anyhow::R
     assert_eq!(found(fabric.capture.path(), &samples(&copy))?, 0, "the root was seen on the wire");
 
     // An outsider on the switch who knows the fabric and has the program.
-    let home = lab.directory().join("outsider.home");
-    outsider_home(&fabric.home, &home)?;
-    let outsider = lab.host("outsider", &fabric.switch)?;
-    let peer = fabric.address.to_string();
-    let mut up = outsider.command(&fabric.program);
-    up.args([
-        "up",
-        "--interface",
-        "eth0",
-        "--name",
-        "outsider",
-        "--dhcp",
-        "off",
-        "--peer",
-        &peer,
-        "--fabric",
-    ]);
-    up.arg(&home).arg("--state").arg(fabric.state("outsider")).arg("--events").arg(outsider.events_path());
+    let other = Operator::new(this_program(), link.lab.directory().join("outsider"))?;
+    let home = other.path("home");
+    outsider_home(&operator.path("home"), &home)?;
+    let outsider = link.lab.host("outsider", &link.switch)?;
+    let mut up = other.command_at(&outsider, "up --interface eth0 --name outsider --dhcp off");
+    up.args(["--peer", &fabric.address.to_string(), "--events"]).arg(outsider.events_path());
     let _up = outsider.spawn("up", &mut up)?;
-    outsider.events().wait_for_name("not-admitted", STEP_DEADLINE)?;
-    let outsider_id = key_of(&fabric.state("outsider"))?.node_id().to_string();
-    eventually("the outsider is listed", STEP_DEADLINE, || {
-        fabric.waiting().ok().filter(|ids| *ids == [outsider_id.clone()])
-    })?;
+    outsider.events().wait_for_name("not-admitted", TIMEOUT)?;
+    let outsider_id = key_of(&other.path("state"))?.node_id().to_string();
+    waits_alone(operator, &outsider_id)?;
     let bare_address: Ipv4Addr = BARE.split('/').next().context("no address")?.parse()?;
-    let one_key = key_of(&fabric.state("one"))?.public();
+    let one_key = key_of(&operator.path("state"))?.public();
     for (address, key) in [(fabric.address, one_key), (bare_address, bare.public())] {
         let public: SocketAddr = (address, 80).into();
         let bulk: SocketAddr = (address, BULK).into();
@@ -367,21 +282,22 @@ fn only_admitted_machines_get_blobs_and_the_transfer_is_encrypted() -> anyhow::R
     assert_eq!(blobs_in(&home.join("store")), 0);
     // The search finds unencrypted content, so it would have found an unencrypted root.
     let open = fabric.kernel.get(500..500 + SAMPLE).context("no kernel")?;
-    eventually("the kernel's first bytes on the wire", STEP_DEADLINE, || {
+    eventually("the kernel's first bytes on the wire", TIMEOUT, || {
         found(fabric.capture.path(), &BTreeSet::from([open])).ok().filter(|found| *found == 1)
     })?;
-    assert_eq!(peers(&fabric), std::slice::from_ref(&bare_id));
+    let status = operator.done_json("status")?;
+    assert_eq!(Vec::from_iter(each(&status["peers"]).map(|peer| &peer["node"])), [&bare_id]);
 
     // A revoked machine is disconnected. With an empty store it gets nothing until it is admitted again.
-    fabric.member(&["revoke", "node-bare"])?;
-    agent.wait_for_log(r#""event":"not-admitted""#, STEP_DEADLINE)?;
-    eventually("the machine is gone", STEP_DEADLINE, || peers(&fabric).is_empty().then_some(()))?;
+    operator.done_json("member revoke node-bare")?;
+    agent.wait_for_log(r#""event":"not-admitted""#, TIMEOUT)?;
+    operator.wait("status", |status| each(&status["peers"]).count() == 0)?;
     agent.kill()?;
-    std::fs::remove_dir_all(fabric.store("bare"))?;
-    let again = fabric.start_bare(&host)?;
-    again.wait_for_log(r#""event":"not-admitted""#, STEP_DEADLINE)?;
-    assert_eq!(blobs_in(&fabric.store("bare")), 0);
-    fabric.member(&["admit", &bare_id, "--name", "node-bare"])?;
-    again.wait_for_log(r#""event":"blob-complete","role":"root""#, STEP_DEADLINE)?;
+    std::fs::remove_dir_all(&store)?;
+    let again = start_bare()?;
+    again.wait_for_log(r#""event":"not-admitted""#, TIMEOUT)?;
+    assert_eq!(blobs_in(&store), 0);
+    operator.done_json(&format!("member admit {bare_id} --name node-bare"))?;
+    again.wait_for_log(r#""event":"blob-complete","role":"root""#, TIMEOUT)?;
     Ok(())
 }

@@ -99,9 +99,11 @@ fn machines_boot_while_snooping_trusts_one_node() -> anyhow::Result<()> {
 
 /// Waits until `explain` has this word for a machine.
 fn wait_for_gap(site: &Site, machine: &str, gap: &str) -> anyhow::Result<Value> {
-    let explained = || site.operator.json(&format!("explain {machine}"));
-    let found = eventually(gap, 3 * TIMEOUT, || explained().ok().filter(|it| it["gap"] == gap));
-    found.map_err(|error| anyhow::anyhow!("{error}: {:?}", explained()))
+    eventually(gap, 3 * TIMEOUT, || {
+        let explained = site.operator.json(&format!("explain {machine}"))?;
+        ensure!(explained["gap"] == gap, "{explained}");
+        Ok(explained)
+    })
 }
 
 #[test]
@@ -228,19 +230,17 @@ fn a_port_that_drops_full_frames_is_named() -> anyhow::Result<()> {
 #[test]
 fn mistakes_in_subnets_are_named_with_their_remedies() -> anyhow::Result<()> {
     let Some(site) = Site::new("subnets", 2, "")? else { return Ok(()) };
-    for (text, remedy) in [
-        ("subnet.'10.77.0.0/25'.pools = '10.77.0.20-10.77.0.29'", "overlaps with 10.77.0.0/24"),
-        (
-            "subnet.'10.88.0.0/24'.pools = '10.88.0.9-10.88.0.99'",
-            "has no router, so its machines cannot reach",
-        ),
-        ("subnet.'10.77.0.0/24'.routers = '10.78.0.1'", "lies outside of this subnet"),
-        ("node.a = {mac = '02:00:00:00:00:01', address = '10.99.0.1'}", "[subnet"),
-    ] {
-        std::fs::write(site.operator.path("wrong.toml"), text)?;
-        let said = String::from_utf8(site.operator.run("config check wrong.toml").stderr)?;
-        ensure!(said.contains("wrong.toml:1") && said.contains(remedy), "{said}");
-    }
+    let mistakes = [
+        "subnet.'10.77.0.0/25'.pools = '10.77.0.20-10.77.0.29'",
+        "subnet.'10.88.0.0/24'.pools = '10.88.0.9-10.88.0.99'",
+        "subnet.'10.77.0.0/24'.routers = '10.78.0.1'",
+        "node.a = {mac = '02:00:00:00:00:01', address = '10.99.0.1'}",
+    ];
+    let checks = mistakes.map(|text| {
+        site.operator.write("wrong.toml", text);
+        site.operator.transcript("config check wrong.toml")
+    });
+    insta::assert_snapshot!(checks.concat());
     std::fs::write(site.operator.path("cluster.toml"), "subnet.'10.77.0.0/24'.routers = '10.77.0.1'")?;
     site.operator.done("config set --yes cluster.toml")?;
     site.racks.relay(Relay::Dnsmasq, &[ORIGIN])?;

@@ -10,156 +10,90 @@ mod revocation;
 mod service;
 
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::path::Path;
+use std::process::Command;
 
+use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
 use fabric::id::ObjectId;
-use fabric::trust::{KeyDir, TrustRoot};
-use netlab::{Host, Lab, Process, Switch};
+use netlab::{Host, Process};
 use operator::publish::now;
 use serde_json::Value;
 
-use testkit::link::put_version;
-use testkit::operator::is_only_error;
-use testkit::parts::{done, refused};
+use testkit::link::{Link, Node, put_version};
+use testkit::operator::{Operator, each};
 use testkit::{TIMEOUT, eventually, this_program};
 
-/// A computer with a directory. Its commands run on its host, if it has one.
-struct Computer {
-    host: Option<Host>,
-    directory: PathBuf,
-    program: PathBuf,
+/// Creates a fabric with the versions 1, which is released, and 2 of the image `test`.
+fn init(operator: &Operator, private: bool) -> anyhow::Result<()> {
+    operator.done(if private { "init --private" } else { "init" })?;
+    put_version(&operator.path("home"), "1")?;
+    put_version(&operator.path("home"), "2")
 }
 
-impl Computer {
-    fn alone(parent: &Path, name: &str) -> Self {
-        let directory = parent.join(name);
-        std::fs::create_dir_all(&directory).unwrap();
-        Self { host: None, directory, program: this_program().into() }
-    }
+/// Returns a switch, and `ann` with a new fabric on her host `10.77.0.1`.
+fn start(name: &'static str, private: bool) -> anyhow::Result<Option<(Link, Operator, Host)>> {
+    let Some(link) = Link::new(name)? else { return Ok(None) };
+    let (ann, host) = computer(&link, "ann", 1)?;
+    init(&ann, private)?;
+    Ok(Some((link, ann, host)))
+}
 
-    fn path(&self, name: &str) -> PathBuf {
-        self.directory.join(name)
-    }
+/// Adds an operator with an empty directory, who works at a host with the address `10.77.0.NUMBER`.
+fn computer(link: &Link, name: &str, number: u8) -> anyhow::Result<(Operator, Host)> {
+    let host = link.host(name, &format!("10.77.0.{number}/22"))?;
+    Ok((Operator::new(this_program(), link.lab.directory().join(name))?.working_at(&host)?, host))
+}
 
-    /// The fabric's directory.
-    fn home(&self) -> PathBuf {
-        self.path("fabric")
-    }
+/// Checks that a command fails with an error that contains `phrase`.
+fn refuses(operator: &Operator, words: &str, phrase: &str) -> anyhow::Result<()> {
+    let error = operator.refused(words)?;
+    ensure!(error.contains(phrase), "{words}: {error}");
+    Ok(())
+}
 
-    fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = self
-            .host
-            .as_ref()
-            .map_or_else(|| Command::new(&self.program), |host| host.command(&self.program));
-        command.args(arguments).current_dir(&self.directory);
-        command.env("BOOTFABRIC_DIR", self.home()).env("BOOTFABRIC_STATE", self.path("state"));
-        command
-    }
+fn release(operator: &Operator, version: &str) -> anyhow::Result<ObjectId> {
+    let versions = operator.done_json("image ls")?;
+    let found =
+        each(&versions).find(|listed| listed["version"] == version).and_then(|listed| listed["id"].as_str());
+    Ok(found.context("no such version")?.parse()?)
+}
 
-    fn output(&self, arguments: &[&str]) -> Output {
-        self.command(arguments).output().unwrap()
-    }
+/// Signs a configuration that contains `word`, and returns the last message.
+fn configure(operator: &Operator, word: &str) -> anyhow::Result<String> {
+    operator.write("cluster.toml", format!("all.files.\"/etc/motd\".text = \"{word}\"\n"));
+    Ok(operator.done("config set --yes cluster.toml")?.lines().last().unwrap_or_default().to_owned())
+}
 
-    /// Runs a command that must succeed, and returns its standard output.
-    fn run(&self, arguments: &[&str]) -> String {
-        let output = self.output(arguments);
-        done(&output);
-        String::from_utf8(output.stdout).unwrap()
-    }
+fn wait_configured(operator: &Operator, word: &str) -> anyhow::Result<()> {
+    operator.wait("config show", |shown| shown.to_string().contains(word)).map(drop)
+}
 
-    fn json(&self, arguments: &[&str]) -> Value {
-        serde_json::from_str(&self.run(&[arguments, &["--json"]].concat())).unwrap()
-    }
+/// Gives `other` the key `name`, as the guide describes.
+fn add_operator(first: &Operator, other: &Operator, name: &str) -> anyhow::Result<()> {
+    let words = |printed: String| printed.replace("NAME", name).replacen("bootfabric", "", 1);
+    let grant = first.printed(&words(other.printed("key request")?))?;
+    other.done(&words(grant)).map(drop)
+}
 
-    /// Checks that a command fails with an error that contains `words`.
-    #[track_caller]
-    fn refuses(&self, arguments: &[&str], words: &str) {
-        let error = refused(&self.output(arguments));
-        assert!(error.contains(words), "{arguments:?}: {error}");
-    }
+/// Starts a node with a new key, as after a reboot.
+fn up(operator: &Operator, host: &Host, peer: &str) -> anyhow::Result<Process> {
+    // The time in seconds orders the memberships, and no computer reboots faster than that.
+    let stopped = now();
+    eventually("the next second", TIMEOUT, || (now() > stopped).then_some(()))?;
+    let _ = std::fs::remove_dir_all(operator.path("state"));
+    operator.up_with_options(host, &format!("--interface eth0 --dhcp off --peer {peer}"))
+}
 
-    /// Waits until the JSON output of a command satisfies `is`.
-    #[track_caller]
-    fn wait_for(&self, arguments: &[&str], is: impl Fn(&Value) -> bool) {
-        let mut last = Value::Null;
-        let waited = eventually("the output", TIMEOUT, || {
-            last = serde_json::from_slice(&self.output(&[arguments, &["--json"]].concat()).stdout).ok()?;
-            (!is_only_error(&last) && is(&last)).then_some(())
-        });
-        assert!(waited.is_ok(), "{arguments:?} in {}: {last:#}", self.directory.display());
-    }
+fn wait_peers(operator: &Operator, count: usize) -> anyhow::Result<()> {
+    operator.wait("status", |status| list(&status["peers"]).len() == count).map(drop)
+}
 
-    /// Creates a fabric with the versions 1, which is released, and 2 of the image `test`.
-    fn init(&self, private: bool) {
-        self.run(if private { &["init", "--private"] } else { &["init"] });
-        for version in ["1", "2"] {
-            put_version(&self.home(), version).unwrap();
-        }
-    }
-
-    fn trust_root(&self) -> TrustRoot {
-        KeyDir::new(self.home().join("keys")).trust_root().unwrap()
-    }
-
-    fn release(&self, version: &str) -> ObjectId {
-        let versions = self.json(&["image", "ls"]);
-        let found = list(&versions).iter().find(|it| it["version"] == version).unwrap();
-        found["id"].as_str().unwrap().parse().unwrap()
-    }
-
-    /// Signs a configuration that contains `word`.
-    fn configure(&self, word: &str) {
-        std::fs::write(self.path("cluster.toml"), format!("all.files.\"/etc/motd\".text = \"{word}\"\n"))
-            .unwrap();
-        self.run(&["config", "set", "--yes", "cluster.toml"]);
-    }
-
-    #[track_caller]
-    fn wait_configured(&self, word: &str) {
-        self.wait_for(&["config", "show"], |shown| shown.to_string().contains(word));
-    }
-
-    /// Gives `other` the key `name`, as the guide describes.
-    fn add_operator(&self, other: &Computer, name: &str) {
-        let typed = |printed: String, computer: &Computer| {
-            let printed = printed.replace("NAME", name);
-            computer.run(&printed.split_whitespace().skip(1).collect::<Vec<_>>())
-        };
-        typed(typed(other.run(&["key", "request"]), self), other);
-    }
-
-    fn host(&self) -> &Host {
-        self.host.as_ref().unwrap()
-    }
-
-    /// Starts a node with a new key, as after a reboot.
-    fn up(&self, peer: &str) -> Process {
-        // The time in seconds orders the memberships, and no computer reboots faster than that.
-        let stopped = now();
-        eventually("the next second", TIMEOUT, || (now() > stopped).then_some(())).unwrap();
-        let _ = std::fs::remove_dir_all(self.path("state"));
-        let host = self.host();
-        let mut up =
-            self.command(&["up", "--interface", host.interface(), "--name", host.name(), "--dhcp", "off"]);
-        let process = host.spawn("up", up.args(["--peer", peer])).unwrap();
-        self.wait_for(&["status"], |_| true);
-        process
-    }
-
-    #[track_caller]
-    fn wait_peers(&self, count: usize) {
-        self.wait_for(&["status"], |status| list(&status["peers"]).len() == count);
-    }
-
-    /// As [`Self::wait_peers`], before a split: a node that was never connected stays listed until its entry expires.
-    #[track_caller]
-    fn wait_connected(&self, count: usize) {
-        let connected =
-            |status: &Value| list(&status["peers"]).iter().filter(|peer| peer["connected"] == true).count();
-        self.wait_for(&["status"], |status| connected(status) == count);
-    }
+/// As [`wait_peers`], before a split: a node that was never connected stays listed until its entry expires.
+fn wait_connected(operator: &Operator, count: usize) -> anyhow::Result<()> {
+    let connected =
+        |status: &Value| list(&status["peers"]).iter().filter(|peer| peer["connected"] == true).count();
+    operator.wait("status", |status| connected(status) == count).map(drop)
 }
 
 fn list(value: &Value) -> &[Value] {
@@ -175,71 +109,41 @@ fn stop(process: &Process) {
     process.wait(TIMEOUT).unwrap();
 }
 
-/// A switch, and a fabric on the computer `10.77.0.1`.
-struct Site {
-    lab: Lab,
-    switch: Switch,
-    private: bool,
+/// Starts a machine whose boot script names `release` and the node `10.77.0.PEER`. The `operator` admits it.
+fn power_on(
+    link: &Link,
+    number: u8,
+    peer: u8,
+    release: ObjectId,
+    operator: &Operator,
+) -> anyhow::Result<Node> {
+    let name = format!("n{number}");
+    let address = Ipv4Addr::new(10, 77, 0, number);
+    let host = link.host(&name, &format!("{address}/22"))?;
+    let private = operator.wait("status", |_| true)?["private"] == true;
+    let config = NodeConfig {
+        address: Some(format!("{address}/22").parse()?),
+        first_peers: vec![Ipv4Addr::new(10, 77, 0, peer)],
+        release: Some(release),
+        private,
+        ..operator.config_of(&host)?
+    };
+    let process = operator.start_first_stage(this_program().as_ref(), &host, config)?;
+    if private {
+        operator.wait("member ls", |all| each(&all["waiting"]).any(|machine| machine["name"] == *name))?;
+        let admitted = operator.done_json(&format!("member admit {name}"))?;
+        assert_ne!(admitted[0]["reach"]["confirmed"], 0, "even the first admission reaches a machine");
+    }
+    Ok(Node { host, process, address })
 }
 
-/// A machine that runs the node of the first stage.
-struct Machine {
-    computer: Computer,
-    agent: Process,
-}
-
-impl Site {
-    fn new(name: &str, private: bool) -> Option<(Self, Computer)> {
-        if !netlab::ready_or_skip().unwrap() {
-            return None;
-        }
-        let lab = Lab::new(name).unwrap();
-        let site = Self { switch: lab.switch("sw0").unwrap(), lab, private };
-        let ann = site.computer("ann", 1);
-        ann.init(private);
-        Some((site, ann))
+/// Boots a machine into version 1, from the node of the `operator` at `10.77.0.PEER`.
+///
+/// Returns somebody who types commands on the machine, and its node.
+fn boot(link: &Link, number: u8, peer: u8, operator: &Operator) -> anyhow::Result<(Operator, Node)> {
+    let node = power_on(link, number, peer, release(operator, "1")?, operator)?;
+    for event in [r#""event":"blob-complete","role":"root""#, r#""event":"node-started""#] {
+        node.process.wait_for_log(event, TIMEOUT)?;
     }
-
-    /// Adds a computer with the address `10.77.0.NUMBER`.
-    fn computer(&self, name: &str, number: u8) -> Computer {
-        let host =
-            self.lab.host_at(name, format!("10.77.0.{number}/22").parse().unwrap(), &self.switch).unwrap();
-        Computer { host: Some(host), ..Computer::alone(self.lab.directory(), name) }
-    }
-
-    /// Starts a machine whose boot script names `release` and the node `10.77.0.PEER`. The `operator` admits it.
-    fn power_on(&self, number: u8, peer: u8, release: ObjectId, operator: &Computer) -> Machine {
-        let name = format!("n{number}");
-        let computer = self.computer(&name, number);
-        let host = computer.host();
-        let stage = NodeConfig {
-            address: Some(format!("10.77.0.{number}/22").parse().unwrap()),
-            first_peers: vec![Ipv4Addr::new(10, 77, 0, peer)],
-            release: Some(release),
-            store: computer.path("store"),
-            state: computer.path("state"),
-            private: self.private,
-            configures: false,
-            ..NodeConfig::booted(&name, host.interface(), host.mac().to_string(), operator.trust_root())
-        };
-        stage.write(&computer.path("stage.json")).unwrap();
-        let agent =
-            host.spawn("agent", &mut computer.command(&["agent", "--first-stage", "stage.json"])).unwrap();
-        if self.private {
-            operator
-                .wait_for(&["member", "ls"], |it| list(&it["waiting"]).iter().any(|it| it["name"] == *name));
-            let admitted = operator.json(&["member", "admit", &name]);
-            assert_ne!(admitted[0]["reach"]["confirmed"], 0, "even the first admission reaches a machine");
-        }
-        Machine { computer, agent }
-    }
-
-    /// Boots a machine into version 1, from the node of the `operator` at `10.77.0.PEER`.
-    fn boot(&self, number: u8, peer: u8, operator: &Computer) -> Machine {
-        let machine = self.power_on(number, peer, operator.release("1"), operator);
-        for event in [r#""event":"blob-complete","role":"root""#, r#""event":"node-started""#] {
-            machine.agent.wait_for_log(event, TIMEOUT).unwrap();
-        }
-        machine
-    }
+    Ok((operator.on_machine(&node.host), node))
 }

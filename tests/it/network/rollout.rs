@@ -12,21 +12,23 @@ mod watchdog;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
+use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use bootfabric::node::config::NodeConfig;
-use fabric::trust::KeyDir;
 use netlab::{Event, Host, Port, Process, Subscription};
 
 use testkit::TIMEOUT;
 use testkit::link::*;
+use testkit::operator::{Operator, each};
 use testkit::{eventually, this_program};
 
+/// Starts a rollout in which the test reboots the machines.
+const START: &str = "rollout start test@2 --yes --restart external";
 /// Timeout of the whole rollout.
 const ROLLOUT: Duration = Duration::from_secs(240);
 /// Longer than a machine takes to see that it is its turn.
@@ -34,6 +36,8 @@ const SILENCE: Duration = Duration::from_secs(7);
 /// Starts a node as if this were a machine that the fabric has booted. Its system is this one, without `/etc` and `/run`.
 /// It can neither reboot this computer nor start its watchdog. Empty files mask the mounts for this computer's
 /// container runtimes, whose units would say that systemd runs. The variable `WATCHDOG` may name a file that is its watchdog.
+///
+/// Unlike the machine of [`Operator::start_agent`], this one has programs for a rollout's commands, and no mock of systemd.
 const BOOTED: &str = r#"mount -t tmpfs tmpfs /run && mount -t tmpfs tmpfs /etc && mount --bind "$1" /proc/cmdline || exit 1
 [ ! -e /dev/watchdog ] || mount --bind /dev/null /dev/watchdog || exit 1
 if [ -n "$WATCHDOG" ]; then
@@ -68,6 +72,8 @@ pub(crate) struct Cluster {
     pub(crate) link: Link,
     pub(crate) home: PathBuf,
     pub(crate) origin: Node,
+    /// Works in the lab's directory.
+    pub(crate) operator: Operator,
     pub(crate) machines: Vec<Machine>,
     /// Environment variables for commands on the machines.
     environment: Vec<(&'static str, PathBuf)>,
@@ -112,62 +118,46 @@ impl Cluster {
         program: &Path,
     ) -> anyhow::Result<Self> {
         let origin = link.start("origin", 250, &home, &[])?;
+        let operator =
+            Operator::new(this_program(), link.lab.directory().to_owned())?.working_at(&origin.host)?;
+        symlink("origin.own", operator.path("home"))?;
+        symlink("origin.own/state", operator.path("state"))?;
+        operator.done("image release test@1")?;
         let machines = Vec::new();
         let program = program.to_owned();
-        let mut cluster = Self { link, home, origin, machines, environment, private, program };
-        cluster.operate(&["image", "release", "test@1"])?;
+        let mut cluster = Self { link, home, origin, operator, machines, environment, private, program };
         for number in 1..=count {
             let address = Ipv4Addr::new(10, 77, 0, number);
             let host = cluster.link.host(&format!("m{number:02}"), &format!("{address}/22"))?;
             let release = cluster.booted_by(cluster.origin.address, &host)?;
             let agent = cluster.boot(&host, address, &release, vec![cluster.origin.address])?;
             if private {
-                eventually("the machine to be admitted", TIMEOUT, || {
-                    cluster
-                        .operate(&["member", "admit", "--waiting"])
-                        .ok()
-                        .filter(|admitted| admitted.contains(host.name()))
-                })?;
+                cluster.operator.wait_for_text("member admit --waiting", &[host.name()])?;
             }
             cluster.machines.push(Machine { host, address, agent, release });
         }
-        let listed = || -> anyhow::Result<usize> {
-            let status = status(&cluster.origin)?;
-            let machines = status["machines"].as_array().context("no machines")?;
-            // A rollout excludes machines that are offline when it starts.
-            let runs = |machine: &&serde_json::Value| {
-                machine["version"] == "1" && machine["stage"] == "running" && machine["online"] == true
-            };
-            Ok(machines.iter().filter(runs).count())
+        // A rollout excludes machines that are offline when it starts.
+        let runs = |machine: &&serde_json::Value| {
+            machine["version"] == "1" && machine["stage"] == "running" && machine["online"] == true
         };
         eventually("all machines run version 1", ROLLOUT, || {
-            listed().is_ok_and(|running| running == usize::from(count)).then_some(())
-        })
-        .with_context(|| format!("{:?} of {count}", listed()))?;
+            let running = each(&cluster.operator.done_json("status")?["machines"]).filter(runs).count();
+            ensure!(running == usize::from(count), "{running} of {count} do");
+            Ok(())
+        })?;
         Ok(cluster)
-    }
-
-    /// Returns a command of the operator.
-    fn command(&self, program: impl AsRef<Path>, arguments: &[&str]) -> Command {
-        let own = self.link.lab.directory().join("origin.own");
-        let mut command = self.origin.host.command(program.as_ref());
-        command.args(arguments).arg("--fabric").arg(&own).arg("--state").arg(own.join("state"));
-        command
     }
 
     /// Runs a command of the operator.
     pub(crate) fn operate(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        let output = self.command(this_program(), arguments).output()?;
-        ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        self.operator.printed(&arguments.join(" "))
     }
 
     /// Starts a rollout of version 2 and returns a tracker of its progress.
-    pub(crate) fn start_rollout(&self, max_down: usize, more: &[&str]) -> anyhow::Result<Progress> {
+    pub(crate) fn start_rollout(&self, max_down: usize, more: &str) -> anyhow::Result<Progress> {
         let timeline = self.link.lab.timeline();
         let events = timeline.subscribe_from(timeline.next_index());
-        let start = ["rollout", "start", "test@2", "--yes", "--restart", "external", "--health", "true"];
-        self.operate(&[&start[..], &["--max-down", &max_down.to_string()], more].concat())?;
+        self.operator.done(&format!("{START} --health true --max-down {max_down} {more}"))?;
         Ok(Progress { max_down, events, down: BTreeSet::new(), healthy: BTreeSet::new() })
     }
 
@@ -191,18 +181,12 @@ impl Cluster {
         peers: Vec<Ipv4Addr>,
     ) -> anyhow::Result<Process> {
         let file = |name: &str| self.link.lab.directory().join(format!("{}.{name}", host.name()));
-        let trust_root = KeyDir::new(self.home.join("keys")).trust_root()?;
         let stage = NodeConfig {
             address: Some(format!("{address}/22").parse()?),
             first_peers: peers,
             release: Some(release.parse()?),
-            http_port: Some(80),
-            swarm_port: Some(7744),
-            store: file("store"),
-            state: file("state"),
-            events: Some(host.events_path().into()),
             private: self.private,
-            ..NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root)
+            ..self.operator.config_of(host)?
         };
         stage.write(&file("stage"))?;
         std::fs::write(file("cmdline"), "quiet bootfabric.release=x\n")?;
@@ -248,17 +232,9 @@ impl Cluster {
         self.shown_by(host).iter().any(|machine| machine["name"] == name && machine["state"] == "restarting")
     }
 
-    /// Runs a command on a machine, which has no operator's key.
-    fn run_on(&self, host: &Host, arguments: &[&str]) -> std::io::Result<Output> {
-        let state = self.link.lab.directory().join(format!("{}.state", host.name()));
-        host.command(this_program()).args(arguments).arg("--state").arg(state).output()
-    }
-
     /// Returns the machines that `rollout status` shows on `host`.
     fn shown_by(&self, host: &Host) -> Vec<serde_json::Value> {
-        let output = self.run_on(host, &["rollout", "status", "--json"]);
-        let text = output.map(|output| output.stdout).unwrap_or_default();
-        let rollouts: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
+        let rollouts = self.operator.on_machine(host).json("rollout status").unwrap_or_default();
         rollouts[0]["machines"].as_array().cloned().unwrap_or_default()
     }
 
@@ -334,7 +310,7 @@ fn through_two_splits(name: &'static str, count: u8) -> anyhow::Result<()> {
     let timeline = cluster.link.lab.timeline().clone();
     // All machines fetch the version, but the drain command postpones their reboot.
     let mut steps = timeline.subscribe_from(timeline.next_index());
-    cluster.start_rollout(1, &["--drain", "exit 75"])?;
+    cluster.start_rollout(1, "--drain 'exit 75'")?;
     let mut staged = BTreeSet::new();
     while staged.len() < count {
         staged.insert(next_node(&mut steps, "staged")?);
@@ -342,7 +318,7 @@ fn through_two_splits(name: &'static str, count: u8) -> anyhow::Result<()> {
     let began = Instant::now();
     let mut steps = timeline.subscribe_from(timeline.next_index());
     // Allow few machines down at once, so that the nodes detect a split before the rollout ends.
-    let mut progress = cluster.start_rollout(count / 16, &["--wave", "50%", "--patience", "60"])?;
+    let mut progress = cluster.start_rollout(count / 16, "--wave 50% --patience 60")?;
     let first = next_node(&mut steps, "restarting")?;
     println!("{first} restarts {:.2} s after `rollout start`", began.elapsed().as_secs_f64());
     cluster.origin.process.kill()?;
@@ -386,7 +362,7 @@ fn other_nodes_learn_that_a_member_has_paused_a_rollout() -> anyhow::Result<()> 
             .with_context(|| format!("{:?}", cluster.shown_by(host)))
     };
     // Nobody restarts the first machine, so no later step wakes the nodes.
-    cluster.start_rollout(1, &[])?;
+    cluster.start_rollout(1, "")?;
     for host in [one, other] {
         shows(host, "state", "restarting")?;
         shows(host, "state", "staged")?;
@@ -394,11 +370,10 @@ fn other_nodes_learn_that_a_member_has_paused_a_rollout() -> anyhow::Result<()> 
     let timeline = cluster.link.lab.timeline();
     let mut events = timeline.subscribe_from(timeline.next_index());
     eventually("the nodes to be idle", TIMEOUT, || events.next_within(RETRY).is_none().then_some(()))?;
-    let hold = cluster.run_on(one, &["rollout", "hold"])?;
-    let is_confirmed = String::from_utf8_lossy(&hold.stderr).contains("The change reached ");
-    ensure!(hold.status.success() && is_confirmed, "{hold:?}");
+    let hold = cluster.operator.on_machine(one).done("rollout hold")?;
+    ensure!(hold.contains("The change reached "), "{hold}");
     shows(other, "why", "until the rollout is resumed")?;
-    let status = cluster.run_on(other, &["rollout", "status"])?;
+    let status = cluster.operator.on_machine(other).run("rollout status");
     let is_shown = String::from_utf8_lossy(&status.stdout).contains("ON HOLD");
     ensure!(is_shown && status.status.code() == Some(2), "{status:?}");
     Ok(())
@@ -409,8 +384,7 @@ fn the_exit_status_that_postpones_a_drain_fails_a_health_check() -> anyhow::Resu
     let Some(mut cluster) = Cluster::new("unhealthy", 3, |_| Vec::new())? else { return Ok(()) };
     let timeline = cluster.link.lab.timeline();
     let mut steps = timeline.subscribe_from(timeline.next_index());
-    let start = ["rollout", "start", "test@2", "--yes", "--restart", "external"];
-    cluster.operate(&[&start[..], &["--health", "exit 75", "--patience", "10"]].concat())?;
+    cluster.operator.done(&format!("{START} --health 'exit 75' --patience 10"))?;
     cluster.restart(&next_node(&mut steps, "restarting")?)?;
     loop {
         let step = steps.next_within(TIMEOUT).context("the health check does not end")?;

@@ -17,7 +17,7 @@ use crate::repository::manual::block_with;
 use testkit::first_stage::{kernel_line, with_line};
 use testkit::link::Link;
 use testkit::operator::{Operator, PARTS, each};
-use testkit::{TIMEOUT, eventually, this_program};
+use testkit::{TIMEOUT, this_program};
 
 const ORIGIN: Ipv4Addr = Ipv4Addr::new(172, 16, 4, 1);
 /// The smallest cache, and a file that does not fit into it.
@@ -75,12 +75,6 @@ fn read_all(machine: &NodeConfig, device: &mut Device, root: &[u8]) -> anyhow::R
     Ok(())
 }
 
-/// Returns the output of `status --json` on a machine.
-fn status_on(operator: &Operator, host: &Host) -> Value {
-    let output = operator.run(&format!("status --json --state {}.state", host.name()));
-    serde_json::from_slice(&output.stdout).unwrap_or_default()
-}
-
 #[test]
 fn a_machine_reads_a_root_larger_than_its_cache_also_after_another_version_is_released() -> anyhow::Result<()>
 {
@@ -101,9 +95,7 @@ fn a_machine_reads_a_root_larger_than_its_cache_also_after_another_version_is_re
     let has_root =
         |status: &Value| each(&status["blobs"]).any(|it| it["blob"] == blob && it["held"] == it["size"]);
     for keeper in &keepers {
-        eventually("a keeper has the root", TIMEOUT, || {
-            has_root(&status_on(&operator, keeper)).then_some(())
-        })?;
+        operator.on_machine(keeper).wait("status", has_root)?;
     }
 
     let (machine, mut device) = boot_with_cache(&operator, &small)?;
@@ -112,23 +104,25 @@ fn a_machine_reads_a_root_larger_than_its_cache_also_after_another_version_is_re
     // Nodes keep the root of any machine that is still booting.
     let runs = |it: &Value| it["name"] == "n1" && it["stage"] == "running" && it["online"] == true;
     for keeper in &keepers {
-        eventually("a keeper knows that the machine runs", TIMEOUT, || {
-            each(&status_on(&operator, keeper)["machines"]).any(runs).then_some(())
-        })?;
+        operator.on_machine(keeper).wait("status", |status| each(&status["machines"]).any(runs))?;
     }
     operator.done("image release big@2")?;
     for keeper in &keepers {
         // A node drops what nobody needs before it fetches a new version.
         let is_new = |event: &Event| event.is("image-held") && event.text("version") == Some("2");
         keeper.events().wait_for("the new version", TIMEOUT, is_new)?;
-        ensure!(has_root(&status_on(&operator, keeper)), "{} has dropped the root", keeper.name());
+        ensure!(
+            has_root(&operator.on_machine(keeper).json("status")?),
+            "{} has dropped the root",
+            keeper.name()
+        );
     }
     operator.wait("status", |status| each(&status["machines"]).any(runs))?;
-    let refusal = operator.done("image rm big@1").err().context("the root is removed")?.to_string();
+    let refusal = operator.refused("image rm big@1")?;
     ensure!(refusal.contains("would hang without it: n1."), refusal);
     origin.kill()?;
     read_all(&machine, &mut device, &root)?;
-    let status = status_on(&operator, &small);
+    let status = operator.on_machine(&small).json("status")?;
     let is_downloaded = each(&status["blobs"]).any(|it| it["blob"] == blob);
     ensure!(status["blobs"].is_array() && !is_downloaded, "the machine downloads its root: {status}");
     Ok(())

@@ -76,7 +76,9 @@ impl Laptop {
     }
 
     fn run(&self, script: &str) -> anyhow::Result<String> {
-        output(self.shell(script))
+        let output = self.shell(script).output()?;
+        ensure!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(String::from_utf8(output.stdout)?)
     }
 
     /// Runs `up` on `eth0` with these `options`, after the shell's commands `first`. Does not wait for it.
@@ -125,9 +127,8 @@ impl Laptop {
 
     /// Waits until a machine can boot, and no command says otherwise. Returns the node's address.
     fn wait_until_it_serves(&self) -> anyhow::Result<Ipv4Addr> {
-        let served = eventually("a machine can boot", TIMEOUT, || boot(&self.client).ok());
-        let address =
-            served.or_else(|_| boot(&self.client)).with_context(|| format!("{:?}", self.fault()))?;
+        let address = eventually("a machine can boot", TIMEOUT, || boot(&self.client))
+            .with_context(|| format!("{:?}", self.fault()))?;
         self.operator.wait("status", |status| status["needs_person"] == false)?;
         ensure!(self.fault().is_none(), "it still reports {:?}", self.fault());
         Ok(address)
@@ -138,13 +139,6 @@ impl Laptop {
         let release = release_for(&self.client, Ipv4Addr::new(10, 77, 0, 1))?;
         self.operator.boot(this_program().as_ref(), host, number, &release, false)
     }
-}
-
-/// Runs a command that must succeed, and returns what it prints.
-fn output(mut command: Command) -> anyhow::Result<String> {
-    let output = command.output()?;
-    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Asks once for an offer, and tries TFTP, HTTP and the swarm of the node that makes it. Returns that node's address.

@@ -214,7 +214,7 @@ fn reaches(cluster: &Cluster, state: &str) -> anyhow::Result<String> {
         event.is("rollout-step") && event.text("state") == Some(state)
     };
     let reason = || Some(cluster.machines[0].host.events().all().iter().find(is_it)?.text("why")?.to_owned());
-    Ok(eventually(state, TIMEOUT, reason)?)
+    eventually(state, TIMEOUT, reason)
 }
 
 #[test]
@@ -222,17 +222,16 @@ fn a_version_without_gpus_stops_at_the_first_machine_that_slurm_refuses() -> any
     let Some((mut cluster, mut slurm)) = Slurm::start("slurm-gpus", true)? else { return Ok(()) };
     let comment = "rack 4, \"top\" $x\nsecond line";
     slurm.run(&format!("scontrol update nodename=m01 comment={}", shlex::try_quote(comment)?))?;
-    let options = ["--drain", "slurm", "--patience", "10", "--health", "true"];
+    let options = "--drain slurm --patience 10";
     let plan =
-        cluster.operate(&[&["rollout", "start", "test@2", "--dry-run", "--json"], &options[..]].concat())?;
-    let plan: serde_json::Value = serde_json::from_str(&plan)?;
+        cluster.operator.done_json(&format!("rollout start test@2 --dry-run {options} --health true"))?;
     let says = |slurm: &Slurm, command: &str, words: &str| {
         let output = slurm.shell("m01", plan["rollout"][command].as_str().unwrap()).unwrap();
         let is_said = String::from_utf8_lossy(&output.stdout).contains(words);
         assert!(is_said && output.status.success() == words.is_empty(), "{command}: {output:?}");
     };
 
-    cluster.start_rollout(1, &options[..4])?;
+    cluster.start_rollout(1, options)?;
     reaches(&cluster, "restarting")?;
     says(&slurm, "health", "slurmd has not registered");
     std::fs::write(slurm.directory.join("gres.conf"), "")?;
@@ -275,7 +274,7 @@ fn a_version_without_gpus_stops_at_the_first_machine_that_slurm_refuses() -> any
 #[test]
 fn a_version_that_fails_the_health_check_of_slurm_stops_at_the_first_machine() -> anyhow::Result<()> {
     let Some((mut cluster, mut slurm)) = Slurm::start("slurm-nhc", false)? else { return Ok(()) };
-    cluster.start_rollout(1, &["--drain", "slurm", "--patience", "10"])?;
+    cluster.start_rollout(1, "--drain slurm --patience 10")?;
     reaches(&cluster, "restarting")?;
     slurm.reboot()?;
     std::fs::write(slurm.directory.join("slurm/check.m01"), "")?;
@@ -296,7 +295,7 @@ fn a_node_of_slurm_restarts_when_its_job_has_ended_and_a_broken_one_stays_out() 
     ensure!(is_step(), "{}", slurm.run(&format!("cat /proc/{step}/comm /proc/{step}/cmdline"))?);
     slurm.run("scontrol update nodename=m02 state=down reason='bad DIMM'")?;
 
-    let mut progress = cluster.start_rollout(1, &["--drain", "slurm"])?;
+    let mut progress = cluster.start_rollout(1, "--drain slurm")?;
     slurm.becomes("m01", "draining bootfabric rollout")?;
     let restarts = |event: &netlab::Event| event.text("state") == Some("restarting");
     let has_gone = cluster.link.lab.timeline().events().iter().any(|event| restarts(event));
@@ -314,8 +313,7 @@ fn a_node_of_slurm_restarts_when_its_job_has_ended_and_a_broken_one_stays_out() 
 #[test]
 fn the_commands_for_slurm_keep_what_an_administrator_has_decided() -> anyhow::Result<()> {
     let Some((cluster, mut slurm)) = Slurm::start("slurm-states", false)? else { return Ok(()) };
-    let plan = ["rollout", "start", "test@2", "--drain", "slurm", "--patience", "10", "--dry-run", "--json"];
-    let plan: serde_json::Value = serde_json::from_str(&cluster.operate(&plan)?)?;
+    let plan = cluster.operator.done_json("rollout start test@2 --drain slurm --patience 10 --dry-run")?;
     let drain = plan["rollout"]["drain"].as_str().unwrap();
     let resume = plan["rollout"]["resume"].as_str().unwrap();
     let ends = |slurm: &Slurm, node: &str, script: &str, code: i32| {

@@ -25,7 +25,7 @@ use netlab::Host;
 use serde_json::Value;
 
 use testkit::link::{Link, Node};
-use testkit::operator::{ORIGIN, Operator, PARTS, each, is_only_error, release_for};
+use testkit::operator::{ORIGIN, Operator, PARTS, each, release_for};
 use testkit::parts::run;
 use testkit::{TIMEOUT, eventually, this_program};
 
@@ -78,15 +78,7 @@ impl Team {
 
     /// Waits until the JSON of a command on a machine is as `wanted`.
     fn wait_on(&self, machine: &Node, words: &str, wanted: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
-        let state = format!("{}.state", machine.host.name());
-        let mut last = Value::Null;
-        let found = eventually(words, TIMEOUT, || {
-            let output = self.ann.run(&format!("{words} --json --state {state}"));
-            last = serde_json::from_slice(&output.stdout).ok()?;
-            (!is_only_error(&last) && wanted(&last)).then_some(())
-        });
-        found.with_context(|| format!("{}: {last}", machine.host.name()))?;
-        Ok(last)
+        self.ann.on_machine(&machine.host).wait(words, wanted).with_context(|| machine.host.name().to_owned())
     }
 
     /// Waits until every node gives `host` the `release`.

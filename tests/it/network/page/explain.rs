@@ -8,11 +8,12 @@ use netlab::Host;
 use netlab::pcap::DhcpKind;
 use serde_json::Value;
 
-use super::{get_with, printed, prints};
+use super::get_with;
 use testkit::TIMEOUT;
 use testkit::cluster::assets::RootKind;
 use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster};
 use testkit::link::*;
+use testkit::operator::Operator;
 use testkit::{eventually, this_program};
 
 /// The options of iPXE on a BIOS: vendor class, architecture, user class, and that it can use HTTP.
@@ -88,20 +89,20 @@ fn every_node_explains_where_a_machine_has_stopped() -> anyhow::Result<()> {
         boot(&link, &farm, n, options, files)?;
         expected.push((n, gap, text));
     }
+    let users = [Operator::beside(&nodes[0])?, Operator::beside(&nodes[1])?];
     for (n, gap, text) in expected {
         let mac = format!("02-BF-00-00-00-{n:02X}");
-        for node in &nodes {
-            prints(node, &["explain", &mac, "--json"], &[&format!("\"gap\": \"{gap}\"")])?;
-            let said = prints(node, &["explain", &mac], &[text])?;
+        for user in &users {
+            user.wait(&format!("explain {mac}"), |explained| explained["gap"] == gap)?;
+            let said = user.wait_for_text(&format!("explain {mac}"), &[text])?;
             ensure!(n == 1 || said.contains("Its last step was "), "{said}");
         }
     }
-    for node in &nodes {
-        ensure!(printed(node, &["explain", "02:bf:00:00:00:0d", "--log"])? == log.join("\n") + "\n");
-        ensure!(printed(node, &["explain", "02:bf:00:00:00:0a", "--log"]).is_err());
+    for user in &users {
+        ensure!(user.printed("explain 02:bf:00:00:00:0d --log")? == log.join("\n") + "\n");
+        ensure!(user.printed("explain 02:bf:00:00:00:0a --log").is_err());
     }
-    let error = printed(&nodes[0], &["explain", "nobody"]).unwrap_err().to_string();
-    ensure!(error.contains("no machine is called `nobody`"), "{error}");
+    insta::assert_snapshot!("unknown_machine", users[0].transcript("explain nobody"));
     Ok(())
 }
 

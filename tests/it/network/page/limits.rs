@@ -8,11 +8,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use super::{Answer, Running, command, get, get_with, send};
+use super::{Answer, get, get_with, send, served_by};
 use testkit::TIMEOUT;
 use testkit::eventually;
 use testkit::link::*;
+use testkit::operator::Operator;
 use testkit::parts::{User, done, refused, run};
+use testkit::processes::Background;
 
 #[test]
 fn foreign_and_malformed_requests_are_refused_and_a_thousand_pages_leave_room_for_firmware()
@@ -77,8 +79,8 @@ fn a_private_fabric_shows_the_page_only_at_the_operators_secret_address() -> any
             ensure!(answer.status == 403 && answer.content.contains("bootfabric page"), "{answer:?}");
         }
     }
-    let mut page = Running::start(command(&node, &["page"]))?;
-    let (at, secret) = page.page()?;
+    let mut page = Background::start(&mut Operator::beside(&node)?.command_at(&node.host, "page"))?;
+    let (at, secret) = served_by(&mut page)?;
     ensure!(at.ip().is_loopback() && secret.len() > 32, "{at}{secret}");
     let fleet = get_with(&node.host, at, &format!("{secret}fleet.json"), None)?.json()?;
     ensure!(fleet["overview"]["fabric"] == "secret" && fleet["overview"]["others"][0].is_null(), "{fleet}");
@@ -114,8 +116,8 @@ fn a_user_opens_the_page_of_a_lab() -> anyhow::Result<()> {
     )?;
     done(&user.run(&["lab", "deploy"]));
     done(&user.run(&["lab", "exec", "origin", "--within", "60s", "--", "bootfabric", "status"]));
-    let mut page = Running::start(user.command(&["lab", "page", "--no-open"]))?;
-    let (at, secret) = page.page()?;
+    let mut page = Background::start(&mut user.command(&["lab", "page", "--no-open"]))?;
+    let (at, secret) = served_by(&mut page)?;
     let fleet = || Answer::read(send(at, &format!("{secret}fleet.json"), None)?);
     ensure!(fleet()?.json()?["overview"]["fabric"] == "rehearsal");
     done(&user.run(&["lab", "power", "off", "origin"]));

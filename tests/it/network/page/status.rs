@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, ensure};
-use serde_json::Value;
+use anyhow::ensure;
 
-use super::{Running, command, get, get_with, printed, prints};
+use super::{get, get_with};
 use crate::network::rollout::Cluster;
 use testkit::parts::done;
+use testkit::processes::Background;
 use testkit::{TIMEOUT, eventually};
 
 const RULES: &str = include_str!("../../../../docs/guide/alerts.yml");
@@ -17,6 +17,7 @@ const RULES: &str = include_str!("../../../../docs/guide/alerts.yml");
 fn status_route_and_metrics_follow_the_machines() -> anyhow::Result<()> {
     let Some(cluster) = Cluster::new("summary", 3, |_| Vec::new())? else { return Ok(()) };
     let origin = &cluster.origin;
+    let operator = &cluster.operator;
     let machines = &cluster.machines;
     let set = |more: &str| {
         let node = |number: usize, group: &str| {
@@ -30,48 +31,40 @@ fn status_route_and_metrics_follow_the_machines() -> anyhow::Result<()> {
             &node(2, "gpu"),
             more,
         ];
-        let file = cluster.link.lab.directory().join("cluster.toml");
-        std::fs::write(&file, text.concat())?;
-        cluster.operate(&["config", "set", "--yes", file.to_str().context("a path")?])
+        operator.write("cluster.toml", text.concat());
+        operator.done("config set --yes cluster.toml")
     };
     set("")?;
-    prints(origin, &["status"], &["All 3 machines are up.\n", "  m[01-03]  running, test 1", "DHCP: "])?;
-    let summary = printed(origin, &["status"])?;
+    operator
+        .wait_for_text("status", &["All 3 machines are up.\n", "  m[01-03]  running, test 1", "DHCP: "])?;
+    let summary = operator.printed("status")?;
     assert!(!summary.contains("started with") && !summary.contains("images ("), "{summary}");
-    prints(origin, &["status", "--group", "cpu"], &["All 2 selected machines are up", "m[01-02]  running"])?;
-    prints(origin, &["status", "@gpu,m01"], &["m[01,03]  running"])?;
+    operator.wait_for_text("status --group cpu", &["All 2 selected machines are up", "m[01-02]  running"])?;
+    operator.wait_for_text("status @gpu,m01", &["m[01,03]  running"])?;
     let mac = machines[0].host.mac().to_string().to_uppercase();
     let address = "10.77.0.1";
     for typed in ["M01", "m01,", "m01.Lab.example", &mac, address] {
-        prints(origin, &["status", typed], &["m01 is up", "  NAME ", "  m01 "])?;
-        prints(origin, &["explain", typed, "m02"], &["m01 (", "\n\nm02 ("])?;
-        let listed: Value = serde_json::from_str(&cluster.operate(&["hardware", typed, "m02", "--json"])?)?;
+        operator.wait_for_text(&format!("status {typed}"), &["m01 is up", "  NAME ", "  m01 "])?;
+        operator.wait_for_text(&format!("explain {typed} m02"), &["m01 (", "\n\nm02 ("])?;
+        let listed = operator.done_json(&format!("hardware {typed} m02"))?;
         ensure!(listed[0]["name"] == "m01" && listed[1]["name"] == "m02", "{listed}");
     }
-    prints(origin, &["status", "--rack", "r1", "m[02-03]"], &[" is up.\n", "10.77.0.2"])?;
-    prints(origin, &["status", "--only", "attention"], &["No machine matches."])?;
-    prints(origin, &["status", "--long"], &["\npeers (3)", "\nleases ("])?;
-    prints(origin, &["explain", "m01", "--json"], &["\"origin\",", "100"])?;
-    let selected: Value = serde_json::from_str(&printed(origin, &["status", "--json", "m[01-02]"])?)?;
+    operator.wait_for_text("status --rack r1 m[02-03]", &[" is up.\n", "10.77.0.2"])?;
+    operator.wait_for_text("status --only attention", &["No machine matches."])?;
+    operator.wait_for_text("status --long", &["\npeers (3)", "\nleases ("])?;
+    operator.wait_for_text("explain m01 --json", &["\"origin\",", "100"])?;
+    let selected = operator.done_json("status m[01-02]")?;
     ensure!(selected["machines"].as_array().map(Vec::len) == Some(2) && selected["peers"][2].is_object());
-    for (words, message) in [
-        (&["m[08-09]"][..], "no machine is called m[08-09]"),
-        (&["m1"], "did you mean `m01`?"),
-        (&["m[1"], "not a list of names"),
-        (&["--group", "cpus"], "groups: all,cpu,gpu"),
-        (&["--only", "dead"], "expected attention, failed"),
-        (&["--state", "down"], "write --only down"),
-    ] {
-        let error = printed(origin, &[&["status"], words].concat()).unwrap_err().to_string();
-        ensure!(error.contains(message), "{error}");
-    }
+    let wrong = ["m[08-09]", "m1", "m[1", "--group cpus", "--only dead", "--state down"];
+    let refusals = wrong.map(|words| operator.transcript(&format!("status {words}")));
+    insta::assert_snapshot!("wrong_selections", refusals.concat());
 
-    let mut watch = Running::start(command(origin, &["status", "--watch", "--only", "down"]))?;
-    watch.line("No machine matches.")?;
+    let mut watch = Background::start(&mut operator.command("status --watch --only down"))?;
+    watch.line_with("No machine matches.")?;
     // A file cannot be below another file.
     set("files.'/etc/passwd/below'.text = 'x'\n")?;
-    prints(origin, &["status"], &["m03 could not apply the configuration", "needs a person (1)"])?;
-    prints(origin, &["explain", "m03"], &["/etc/passwd/below", "config show m03 --why"])?;
+    operator.wait_for_text("status", &["m03 could not apply the configuration", "needs a person (1)"])?;
+    operator.wait_for_text("explain m03", &["/etc/passwd/below", "config show m03 --why"])?;
 
     let client = &machines[0].host;
     let hardware = get(client, origin, &format!("/fleet.json?hardware={}", client.mac()))?.json()?;
@@ -91,8 +84,8 @@ fn status_route_and_metrics_follow_the_machines() -> anyhow::Result<()> {
     })?;
     let mut names = changes["machines"].as_array().into_iter().flatten().map(|machine| &machine["name"]);
     ensure!(changes["full"] == false && names.all(|name| name != "origin"), "{changes}");
-    watch.line("m02 went down")?;
-    prints(origin, &["status", "--only", "down"], &["m02  went down ", " s ago"])?;
+    watch.line_with("m02 went down")?;
+    operator.wait_for_text("status --only down", &["m02  went down ", " s ago"])?;
     ensure!(
         get(client, origin, "/fleet.txt")?
             .content

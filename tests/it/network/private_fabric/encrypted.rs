@@ -44,6 +44,7 @@ fn only_the_named_machine_reads_its_secret_and_an_admission_gives_it_to_a_new_ke
     operator.done("init --private")?;
     put_image(&operator.path("home"))?;
     let origin = operator.up(&link, "origin", 1)?;
+    let operator = operator.working_at(&origin.host)?;
     let first = link.host("n1", "10.77.0.2/22")?;
     let second = link.host("n2", "10.77.0.3/22")?;
     let configure = |motd: &str| {

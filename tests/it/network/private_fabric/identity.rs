@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use fabric::swarm::NodeKey;
 use linux::mac::Mac;
 use machine::identity::{client, save};
@@ -12,21 +12,17 @@ use model::identity::{Identity, KeySource};
 use netlab::{Host, Process};
 use serde_json::Value;
 
-use super::{Fabric, key_of, trust_root};
+use super::{Recorded, key_of};
 use crate::network::released::last_release;
-use testkit::cluster::STEP_DEADLINE;
-use testkit::eventually;
+use testkit::operator::{each, get};
+use testkit::{TIMEOUT, eventually, this_program};
 
 const UUID: &str = "4c4c4544-0042-4d10-8056-b4c04f4d3732";
 const HAS_ROOT: &str = r#""event":"blob-complete","role":"root""#;
 const KEEPER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 8);
 const MACHINE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 9);
 
-impl Fabric {
-    fn host(&self, name: &str, address: Ipv4Addr) -> anyhow::Result<Host> {
-        Ok(self.lab.host_at(name, format!("{address}/22").parse()?, &self.switch)?)
-    }
-
+impl Recorded {
     /// Starts the agent of the machine `n1` with a key, as after a reboot.
     fn boot(
         &self,
@@ -35,31 +31,32 @@ impl Fabric {
         identity: &Identity,
         key: &NodeKey,
     ) -> anyhow::Result<Process> {
-        for directory in [self.state(host.name()), self.store(host.name())] {
+        for directory in [self.operator.path("n1.state"), self.operator.path("n1.store")] {
             let _ = std::fs::remove_dir_all(&directory);
             std::fs::create_dir(directory)?;
         }
-        save(&self.state(host.name()), identity, Some(key))?;
-        self.start_agent(&self.program, host, "n1", &format!("{MACHINE}/22"), peer)
+        save(&self.operator.path("n1.state"), identity, Some(key))?;
+        self.start_agent(this_program().as_ref(), host, "n1", &format!("{MACHINE}/22"), peer)
     }
 
     /// Starts and admits a member that has no operator key.
     fn start_keeper(&self, program: &Path) -> anyhow::Result<Process> {
-        let host = self.host("keeper", KEEPER)?;
+        let host = self.link.host("keeper", &format!("{KEEPER}/22"))?;
         let keeper = self.start_agent(program, &host, "keeper", &format!("{KEEPER}/22"), self.address)?;
-        eventually("the keeper's admission", STEP_DEADLINE, || self.member(&["admit", "keeper"]).ok())?;
-        keeper.wait_for_log(HAS_ROOT, STEP_DEADLINE)?;
+        eventually("the keeper's admission", TIMEOUT, || {
+            self.operator.done_json("member admit keeper").ok()
+        })?;
+        keeper.wait_for_log(HAS_ROOT, TIMEOUT)?;
         Ok(keeper)
     }
 
     fn list(&self, host: &Host, more: &str) -> anyhow::Result<Value> {
-        let file = self.lab.directory().join("cluster.toml");
         let mac = host.mac();
         let text = format!(
             "admit = 'listed'\nnode.n1 = {{mac = '{mac}', uuid = '{UUID}', address = '{MACHINE}'}}\n"
         );
-        std::fs::write(&file, text + more)?;
-        self.ask(&["config", "set", "--yes"], &[file.as_os_str(), "--fabric".as_ref(), self.home.as_os_str()])
+        self.operator.write("cluster.toml", text + more);
+        self.operator.done_json("config set --yes cluster.toml")
     }
 
     /// Claims the key of `host` until `wanted` accepts an answer.
@@ -71,19 +68,18 @@ impl Fabric {
         wanted: impl Fn(Answer<NodeKey>) -> Option<T>,
     ) -> anyhow::Result<T> {
         let peers: Vec<SocketAddr> = peers.iter().map(|peer| (*peer, 80).into()).collect();
-        let trust_root = trust_root(&self.home)?.parse()?;
+        let trust_root = self.operator.config_of(host)?.trust_root;
         let mac = Mac(host.mac().0);
         let uuid = uuid.parse().ok();
-        Ok(eventually("the answer to a claim", STEP_DEADLINE, || {
+        eventually("the answer to a claim", TIMEOUT, || {
             wanted(host.run_in(|| client::claim(&peers, trust_root, mac, uuid)).ok()??)
-        })?)
+        })
     }
 
     /// Waits until `member ls` has an entry of which `is_wanted` holds.
     fn listed(&self, table: &str, is_wanted: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
-        Ok(eventually("an entry in `member ls`", STEP_DEADLINE, || {
-            self.member(&["ls"]).ok()?[table].as_array()?.iter().find(|entry| is_wanted(entry)).cloned()
-        })?)
+        let all = self.operator.wait("member ls", |all| each(&all[table]).any(&is_wanted))?;
+        each(&all[table]).find(|entry| is_wanted(entry)).cloned().context("no entry")
     }
 }
 
@@ -102,9 +98,9 @@ fn by_list() -> Identity {
 #[test]
 fn a_member_admits_a_listed_machine_without_the_operator_but_no_second_or_revoked_one() -> anyhow::Result<()>
 {
-    let Some(fabric) = Fabric::new("listed")? else { return Ok(()) };
-    let host = fabric.host("n1", MACHINE)?;
-    let keeper = fabric.start_keeper(&fabric.program)?;
+    let Some(fabric) = Recorded::new("listed")? else { return Ok(()) };
+    let host = fabric.link.host("n1", &format!("{MACHINE}/22"))?;
+    let keeper = fabric.start_keeper(this_program().as_ref())?;
     fabric.claim(&host, &[KEEPER], UUID, |answer| matches!(answer, Answer::NoList).then_some(()))?;
     fabric.list(&host, "")?;
     assert_eq!(fabric.list(&host, "")?["set"], false);
@@ -112,10 +108,10 @@ fn a_member_admits_a_listed_machine_without_the_operator_but_no_second_or_revoke
     assert!(fabric.claim(&host, &[KEEPER], &UUID.replace('3', "4"), refusal)?.contains("UUID"));
 
     // Neither the list nor a later configuration lets a revoked machine back in. The operator does, once.
-    fabric.member(&["revoke", "n1"])?;
+    fabric.operator.done_json("member revoke n1")?;
     fabric.list(&host, "all.timezone = 'UTC'")?;
     fabric.claim(&host, &[KEEPER], UUID, |answer| refusal(answer).filter(|why| why == "n1 was revoked"))?;
-    fabric.member(&["admit", &NodeKey::generate().node_id().to_string(), "--name", "n1"])?;
+    fabric.operator.done(&format!("member admit {} --name n1", NodeKey::generate().node_id()))?;
     let second = fabric.claim(&host, &[KEEPER], UUID, key)?;
     assert_ne!(second.node_id(), first.node_id());
     let listed = fabric.listed("members", |member| member["name"] == "n1.listed")?;
@@ -124,9 +120,9 @@ fn a_member_admits_a_listed_machine_without_the_operator_but_no_second_or_revoke
     fabric.one.delete()?;
     let again = fabric.claim(&host, &[KEEPER], UUID, key)?;
     assert_eq!(again.node_id(), second.node_id());
-    keeper.wait_for_log(r#""event":"member-claimed""#, STEP_DEADLINE)?;
+    keeper.wait_for_log(r#""event":"member-claimed""#, TIMEOUT)?;
     let agent = fabric.boot(&host, KEEPER, &by_list(), &again)?;
-    agent.wait_for_log(HAS_ROOT, STEP_DEADLINE)?;
+    agent.wait_for_log(HAS_ROOT, TIMEOUT)?;
     fabric.claim(&host, &[KEEPER], UUID, |answer| matches!(answer, Answer::Online(_)).then_some(()))?;
     agent.terminate()?;
     assert_eq!(fabric.claim(&host, &[KEEPER], UUID, key)?.node_id(), second.node_id());
@@ -137,56 +133,49 @@ fn a_member_admits_a_listed_machine_without_the_operator_but_no_second_or_revoke
 
 #[test]
 fn a_node_of_the_last_release_serves_a_listed_machine() -> anyhow::Result<()> {
-    let Some(fabric) = Fabric::new("listed-old")? else { return Ok(()) };
-    let host = fabric.host("n1", MACHINE)?;
+    let Some(fabric) = Recorded::new("listed-old")? else { return Ok(()) };
+    let host = fabric.link.host("n1", &format!("{MACHINE}/22"))?;
     fabric.list(&host, "")?;
     let old = fabric.start_keeper(&last_release()?)?;
-    old.wait_for_log(r#""event":"machines-set""#, STEP_DEADLINE)?;
+    old.wait_for_log(r#""event":"machines-set""#, TIMEOUT)?;
     let key = fabric.claim(&host, &[KEEPER, fabric.address], UUID, key)?;
     fabric.one.delete()?;
-    fabric.boot(&host, KEEPER, &by_list(), &key)?.wait_for_log(HAS_ROOT, STEP_DEADLINE)?;
+    fabric.boot(&host, KEEPER, &by_list(), &key)?.wait_for_log(HAS_ROOT, TIMEOUT)?;
     assert!(!std::fs::read_to_string(old.log_path())?.contains("machines-refused"));
     Ok(())
 }
 
 #[test]
 fn the_operator_sees_where_keys_come_from_and_why_one_has_changed() -> anyhow::Result<()> {
-    let Some(fabric) = Fabric::new("sources")? else { return Ok(()) };
-    let host = fabric.host("n1", MACHINE)?;
-    let script = || -> anyhow::Result<String> {
-        let url = format!("http://{}/boot.ipxe", fabric.address);
-        Ok(String::from_utf8(host.command("curl").args(["-s", "--noproxy", "*", &url]).output()?.stdout)?)
-    };
+    let Some(fabric) = Recorded::new("sources")? else { return Ok(()) };
+    let host = fabric.link.host("n1", &format!("{MACHINE}/22"))?;
+    let script = || anyhow::Ok(String::from_utf8(get(&host, fabric.address, "/boot.ipxe")?.1)?);
     assert!(!script()?.contains("keep-identity"));
-    assert_eq!(fabric.member(&["keep-identity", "always"])?["set"], true);
-    assert_eq!(fabric.member(&["keep-identity"])?["keep_identity"], "always");
+    assert_eq!(fabric.operator.done_json("member keep-identity always")?["set"], true);
+    assert_eq!(fabric.operator.done_json("member keep-identity")?["keep_identity"], "always");
     assert!(script()?.contains(" bootfabric.keep-identity=always "));
 
     let before = Identity { source: KeySource::Tpm, keeps: true, ..Identity::default() };
     let agent = fabric.boot(&host, fabric.address, &before, &NodeKey::generate())?;
-    agent.wait_for_log(r#""event":"phase-waiting""#, STEP_DEADLINE)?;
+    agent.wait_for_log(r#""event":"phase-waiting""#, TIMEOUT)?;
     let new = fabric.listed("waiting", |machine| machine["source"] == "tpm")?;
     assert_eq!((&new["known_as"], &new["why"]), (&Value::Null, &Value::Null));
-    fabric.member(&["admit", "n1"])?;
+    fabric.operator.done_json("member admit n1")?;
     fabric.listed("members", |member| {
         member["name"] == "n1" && member["live"] == true && member["source"] == "tpm"
     })?;
     fabric.listed("members", |member| member["name"] == "one" && member["source"] == "operator")?;
     agent.terminate()?;
-    agent.wait(STEP_DEADLINE)?;
+    agent.wait(TIMEOUT)?;
 
     let problem = "the TPM has an owner password";
     let failed = Identity { source: KeySource::Memory, problem: problem.into(), ..before };
     let _agent = fabric.boot(&host, fabric.address, &failed, &NodeKey::generate())?;
     let known = fabric.listed("waiting", |it| it["source"] == "memory" && it["command"].is_string())?;
     assert_eq!(known["why"], format!("n1 has another key: {problem}"));
-    let command: Vec<_> = known["command"].as_str().context("no command")?.split(' ').collect();
-    let ["bootfabric", "member", arguments @ ..] = command.as_slice() else { bail!("{command:?}") };
-    assert_eq!(fabric.member(arguments)?[0]["node"], key_of(&fabric.state("n1"))?.node_id().to_string());
-    eventually("the problem in the status", STEP_DEADLINE, || {
-        let mut status = fabric.one.command(&fabric.program);
-        let output = status.args(["status", "--state"]).arg(fabric.state("one")).output().ok()?;
-        String::from_utf8_lossy(&output.stdout).contains(problem).then_some(())
-    })?;
+    let command = known["command"].as_str().and_then(|command| command.strip_prefix("bootfabric member "));
+    let admitted = fabric.operator.done_json(&format!("member {}", command.context("no command")?))?;
+    assert_eq!(admitted[0]["node"], key_of(&fabric.operator.path("n1.state"))?.node_id().to_string());
+    fabric.operator.wait_for_text("status", &[problem])?;
     Ok(())
 }

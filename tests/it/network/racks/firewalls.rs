@@ -19,7 +19,7 @@ use netlab::Host;
 
 use testkit::link::Link;
 use testkit::operator::{Operator, PARTS};
-use testkit::{TIMEOUT, eventually, this_program};
+use testkit::{TIMEOUT, eventually};
 
 const OPEN: &str = "all.agent.open-ports = true";
 const PREFIX: &str = "subnet.'10.77.0.0/22'.ipv6 = 'fd09::/64'";
@@ -158,8 +158,7 @@ fn image_build_and_config_check_notice_a_firewall_until_the_ports_are_open() -> 
         ("ufw", "/etc/ufw/ufw.conf", "ENABLED=yes\n"),
         ("nftables", "/etc/nftables.conf", NFT_RULES),
     ] {
-        let directory = tempfile::tempdir()?;
-        let operator = Operator::new(this_program(), directory.path().to_owned())?;
+        let operator = Operator::temporary();
         operator.make_parts()?;
         operator.done("init")?;
         let root = operator.path("root");

@@ -5,39 +5,38 @@ use std::io::{Read, Write};
 use std::process::{Child, Stdio};
 
 use serde_json::json;
-use testkit::parts::done;
 
 use super::directory::computers;
-use super::{Computer, copy};
+use super::{add_operator, copy, refuses, wait_configured};
+use testkit::operator::Operator;
 
 const FIRST: &str = "[all]\ntimezone = 'UTC'\n";
 const BOBS: &str = "users.eve.uid = 1003\n";
 const ANNS: &str = "ntp = '10.77.0.1'\n";
 
 /// Returns Ann, and Bob with a key of his own and the same store. Ann has set `FIRST` from `git.toml`.
-fn colleagues(parent: &std::path::Path) -> (Computer, Computer) {
-    let [ann, bob, _] = computers(parent);
-    ann.add_operator(&bob, "bob");
-    std::os::unix::fs::symlink(ann.home().join("store"), bob.home().join("store")).unwrap();
+fn colleagues(parent: &std::path::Path) -> anyhow::Result<(Operator, Operator)> {
+    let [ann, bob, _] = computers(parent)?;
+    add_operator(&ann, &bob, "bob")?;
+    std::os::unix::fs::symlink(ann.path("home/store"), bob.path("home/store")).unwrap();
     assert_eq!(set(&ann, "git.toml", &[FIRST]), None);
-    (ann, bob)
+    Ok((ann, bob))
 }
 
 /// Sets the `lines` from `file`, and returns the warning about undone changes.
-fn set(operator: &Computer, file: &str, lines: &[&str]) -> Option<String> {
+fn set(operator: &Operator, file: &str, lines: &[&str]) -> Option<String> {
     fs::write(operator.path(file), lines.concat()).unwrap();
-    let output = operator.output(&["config", "set", "--yes", file.split('/').next().unwrap()]);
-    done(&output);
-    Some(String::from_utf8(output.stderr).unwrap().split_once(" undoes ")?.1.to_owned())
+    let messages = operator.done(&format!("config set --yes {}", file.split('/').next().unwrap())).unwrap();
+    Some(messages.split_once(" undoes ")?.1.to_owned())
 }
 
 #[test]
-fn an_older_copy_names_the_operator_and_the_lines_and_a_current_one_is_quiet() {
+fn an_older_copy_names_the_operator_and_the_lines_and_a_current_one_is_quiet() -> anyhow::Result<()> {
     // Set before, written by `config get`, and never seen.
     for file in ["git.toml", "got/git.toml", "clone.toml"] {
         let parent = tempfile::tempdir().unwrap();
-        let (ann, bob) = colleagues(parent.path());
-        ann.run(&["config", "get", "got"]);
+        let (ann, bob) = colleagues(parent.path())?;
+        ann.done("config get got")?;
         assert_eq!(set(&bob, "bob.toml", &[FIRST, BOBS]), None);
         let warning = set(&ann, file, &[FIRST, ANNS]).unwrap();
         assert!(warning.contains("`bob`") && warning.contains("- all.users.eve.uid = 1003"), "{warning}");
@@ -47,38 +46,41 @@ fn an_older_copy_names_the_operator_and_the_lines_and_a_current_one_is_quiet() {
         assert_eq!(set(&bob, "bob.toml", &[FIRST, ANNS]), None);
         assert_eq!(set(&bob, "bob.toml", &[FIRST, ANNS, BOBS]), None);
         assert_eq!(set(&ann, file, &[FIRST, ANNS, BOBS, "users.joe.uid = 1004\n"]), None);
-        bob.run(&["config", "get", "new"]);
+        bob.done("config get new")?;
         let name = fs::read_dir(bob.path("new")).unwrap().next().unwrap().unwrap().file_name();
         assert_eq!(set(&bob, &format!("new/{}", name.display()), &[FIRST, ANNS, BOBS]), None);
     }
+    Ok(())
 }
 
 #[test]
-fn a_script_names_the_parent_that_it_expects() {
+fn a_script_names_the_parent_that_it_expects() -> anyhow::Result<()> {
     let parent = tempfile::tempdir().unwrap();
-    let (ann, bob) = colleagues(parent.path());
-    let got = ann.json(&["config", "get", "got"]);
+    let (ann, bob) = colleagues(parent.path())?;
+    let got = ann.done_json("config get got")?;
     set(&bob, "bob.toml", &[FIRST, BOBS]);
-    let log = ann.json(&["config", "log"]);
+    let log = ann.done_json("config log")?;
     for expected in [got["id"].as_str().unwrap(), &got["generation"].to_string()] {
-        ann.refuses(&["config", "set", "--yes", "got", "--parent", expected], "by `bob`");
+        refuses(&ann, &format!("config set --yes got --parent {expected}"), "by `bob`")?;
     }
     for unknown in ["", "99"] {
-        ann.refuses(&["config", "set", "--yes", "got", "--parent", unknown], "is not the active");
+        refuses(&ann, &format!("config set --yes got --parent '{unknown}'"), "is not the active")?;
     }
-    assert_eq!(ann.json(&["config", "log"]), log);
+    assert_eq!(ann.done_json("config log")?, log);
     copy(&ann.path("got"), &ann.path("second"));
-    let undone = ann.json(&["config", "set", "--yes", "second"]);
+    let undone = ann.done_json("config set --yes second")?;
     assert_eq!(undone["undone"][0]["operator"], "bob");
     assert_eq!(undone["undone"][0]["lines"], json!(["- all.users.eve.uid = 1003"]));
     let id = undone["id"].as_str().unwrap();
-    assert_eq!(ann.json(&["config", "set", "--yes", "../bob/bob.toml", "--parent", id])["set"], true);
+    assert_eq!(ann.done_json(&format!("config set --yes ../bob/bob.toml --parent {id}"))?["set"], true);
+    Ok(())
 }
 
 /// Starts `config set` on a terminal, and returns it with the terminal and its output once it asks.
-fn asking(operator: &Computer, arguments: &[&str]) -> (Child, File, String) {
+fn asking(operator: &Operator, arguments: &str) -> (Child, File, String) {
     let pty = nix::pty::openpty(None, None).unwrap();
-    let child = (operator.command(&["config", "set"]).args(arguments))
+    let child = operator
+        .command(&format!("config set {arguments}"))
         .stdin(pty.slave.try_clone().unwrap())
         .stderr(pty.slave)
         .stdout(Stdio::null())
@@ -101,22 +103,22 @@ fn read_until(terminal: &mut File, end: &str) -> String {
 }
 
 #[test]
-fn a_terminal_is_asked_and_a_change_during_the_question_stays() {
+fn a_terminal_is_asked_and_a_change_during_the_question_stays() -> anyhow::Result<()> {
     let parent = tempfile::tempdir().unwrap();
-    let (ann, bob) = colleagues(parent.path());
+    let (ann, bob) = colleagues(parent.path())?;
     fs::write(ann.path("git.toml"), [FIRST, ANNS].concat()).unwrap();
-    let (mut child, mut terminal, said) = asking(&ann, &["git.toml"]);
+    let (mut child, mut terminal, said) = asking(&ann, "git.toml");
     assert!(said.ends_with("Sign it? [y/N] "), "{said}");
     set(&bob, "bob.toml", &[FIRST, BOBS]);
     terminal.write_all(b"y\n").unwrap();
     read_until(&mut terminal, "`bob` changed `config`");
     assert_eq!(child.wait().unwrap().code(), Some(1));
 
-    for arguments in [&["git.toml"][..], &["git.toml", "--yes"]] {
+    for arguments in ["git.toml", "git.toml --yes"] {
         let (mut child, mut terminal, said) = asking(&ann, arguments);
         assert!(said.contains("`bob`") && said.contains("Undo these changes"), "{said}");
         terminal.write_all(b"\n").unwrap();
         assert_eq!(child.wait().unwrap().code(), Some(1));
     }
-    ann.wait_configured("eve");
+    wait_configured(&ann, "eve")
 }

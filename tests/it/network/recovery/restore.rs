@@ -5,120 +5,123 @@ use std::fs;
 use serde_json::{Value, json};
 use testkit::{TIMEOUT, eventually};
 
-use super::{Computer, Site, copy, list, stop};
+use super::{boot, computer, configure, copy, init, list, refuses, start, stop, up, wait_configured};
 use crate::repository::manual::block_with;
+use testkit::operator::Operator;
 
 const MACHINE: &str = "10.77.0.11";
 const POWER_FAILURE: &str = "docs/guide/power-failure.md";
 
 /// Runs a line of a guide, and returns its output. The computer's own directory stands for `/mnt/usb`.
-fn enter(computer: &Computer, line: &str) -> String {
+fn enter(operator: &Operator, line: &str) -> String {
     let (command, _comment) = line.split_once('#').unwrap_or((line, ""));
     let (_, arguments) = command.split_once("bootfabric ").unwrap();
     let arguments = arguments.replace("/mnt/usb/", "").replace("10.77.0.23", MACHINE);
-    computer.run(&arguments.split_whitespace().collect::<Vec<_>>())
+    operator.printed(&arguments).unwrap()
 }
 
-fn keys_and_a_machine_restore_the_fabric(name: &str, private: bool) {
-    let Some((site, ann)) = Site::new(name, private) else { return };
-    ann.configure("first");
-    ann.configure("second");
-    let node = ann.up(MACHINE);
-    let machine = site.boot(11, 1, &ann).computer;
-    let log = ann.json(&["config", "log"]);
-    machine.wait_for(&["config", "log"], |theirs| *theirs == log);
+fn keys_and_a_machine_restore_the_fabric(name: &'static str, private: bool) -> anyhow::Result<()> {
+    let Some((link, ann, ann_host)) = start(name, private)? else { return Ok(()) };
+    configure(&ann, "first")?;
+    configure(&ann, "second")?;
+    let node = up(&ann, &ann_host, MACHINE)?;
+    let (machine, _) = boot(&link, 11, 1, &ann)?;
+    let log = ann.done_json("config log")?;
+    machine.wait("config log", |theirs| *theirs == log)?;
     stop(&node);
-    copy(&ann.home().join("keys"), &ann.path("keys"));
-    fs::remove_dir_all(ann.home()).unwrap();
+    copy(&ann.path("home/keys"), &ann.path("keys"));
+    fs::remove_dir_all(ann.path("home")).unwrap();
 
     // The machine has not kept version 2, which no machine boots.
-    let restore = block_with(POWER_FAILURE, "restore --keys") + " --json";
-    let restored: Value = serde_json::from_str(&enter(&ann, &restore)).unwrap();
+    let line = block_with(POWER_FAILURE, "restore --keys") + " --json";
+    let restored: Value = serde_json::from_str(&enter(&ann, &line)).unwrap();
     assert_eq!((&restored["versions"], &restored["missing"]), (&json!(["test@1"]), &json!(["test@2"])));
     assert_eq!(restored["settings"]["private"], private);
-    assert_eq!(ann.json(&["config", "log"]), log);
-    assert!(ann.run(&["config", "diff", "3"]).contains("first"));
-    ann.run(&["store", "verify"]);
+    assert_eq!(ann.done_json("config log")?, log);
+    assert!(ann.printed("config diff 3")?.contains("first"));
+    ann.done("store verify")?;
     if private {
         let visitor = |member: &Value| member["name"].as_str().unwrap().starts_with("restore-");
-        machine.wait_for(&["member", "ls"], |it| {
+        machine.wait("member ls", |it| {
             list(&it["members"]).iter().any(|member| visitor(member) && member["node"].is_null())
-        });
+        })?;
     }
 
-    let _node = ann.up(MACHINE);
-    ann.configure("third");
-    machine.wait_configured("third");
-    site.boot(12, 1, &ann).computer.wait_configured("third");
+    let _node = up(&ann, &ann_host, MACHINE)?;
+    configure(&ann, "third")?;
+    wait_configured(&machine, "third")?;
+    wait_configured(&boot(&link, 12, 1, &ann)?.0, "third")
 }
 
 #[test]
-fn keys_and_a_machine_restore_an_open_fabric() {
-    keys_and_a_machine_restore_the_fabric("restore-open", false);
+fn keys_and_a_machine_restore_an_open_fabric() -> anyhow::Result<()> {
+    keys_and_a_machine_restore_the_fabric("restore-open", false)
 }
 
 #[test]
-fn keys_and_a_machine_restore_a_private_fabric() {
-    keys_and_a_machine_restore_the_fabric("restore-private", true);
+fn keys_and_a_machine_restore_a_private_fabric() -> anyhow::Result<()> {
+    keys_and_a_machine_restore_the_fabric("restore-private", true)
 }
 
 #[test]
-fn an_old_backup_joins_a_private_fabric_and_undoes_nothing() {
-    let Some((site, ann)) = Site::new("backup", true) else { return };
-    ann.configure("first");
-    let mut node = ann.up(MACHINE);
-    let machine = site.boot(11, 1, &ann).computer;
-    ann.run(&["backup", "old.backup"]);
+fn an_old_backup_joins_a_private_fabric_and_undoes_nothing() -> anyhow::Result<()> {
+    let Some((link, ann, ann_host)) = start("backup", true)? else { return Ok(()) };
+    configure(&ann, "first")?;
+    let mut node = up(&ann, &ann_host, MACHINE)?;
+    let (machine, _) = boot(&link, 11, 1, &ann)?;
+    ann.done("backup old.backup")?;
     // Each start gives the node's name another generation, which the backup lacks.
     for _ in 0..2 {
         stop(&node);
-        node = ann.up(MACHINE);
+        node = up(&ann, &ann_host, MACHINE)?;
     }
-    ann.configure("second");
-    machine.wait_configured("second");
+    configure(&ann, "second")?;
+    wait_configured(&machine, "second")?;
     stop(&node);
-    fs::remove_dir_all(ann.home()).unwrap();
+    fs::remove_dir_all(ann.path("home")).unwrap();
 
-    assert_eq!(ann.json(&["restore", "old.backup"])["versions"], json!(["test@2", "test@1"]));
-    ann.wait_configured("first");
-    let _node = ann.up(MACHINE);
-    ann.wait_configured("second");
-    site.boot(12, 1, &ann).computer.wait_configured("second");
-    machine.wait_configured("second");
+    assert_eq!(ann.done_json("restore old.backup")?["versions"], json!(["test@2", "test@1"]));
+    wait_configured(&ann, "first")?;
+    let _node = up(&ann, &ann_host, MACHINE)?;
+    wait_configured(&ann, "second")?;
+    wait_configured(&boot(&link, 12, 1, &ann)?.0, "second")?;
+    wait_configured(&machine, "second")?;
 
-    let spare = site.computer("spare", 2);
-    spare.run(&["restore", "../ann/old.backup", "--peer", MACHINE]);
-    assert_eq!(spare.json(&["config", "log"]), ann.json(&["config", "log"]));
+    let (spare, _) = computer(&link, "spare", 2)?;
+    spare.done("restore ../ann/old.backup --peer 10.77.0.11")?;
+    assert_eq!(spare.done_json("config log")?, ann.done_json("config log")?);
+    Ok(())
 }
 
 #[test]
-fn a_backup_boots_machines_after_all_were_off() {
-    let Some((site, ann)) = Site::new("all-off", true) else { return };
-    ann.configure("first");
-    let node = ann.up(MACHINE);
-    let machine = site.boot(11, 1, &ann);
-    ann.run(&["backup", "lab.backup"]);
+fn a_backup_boots_machines_after_all_were_off() -> anyhow::Result<()> {
+    let Some((link, ann, ann_host)) = start("all-off", true)? else { return Ok(()) };
+    configure(&ann, "first")?;
+    let node = up(&ann, &ann_host, MACHINE)?;
+    let (_, machine_node) = boot(&link, 11, 1, &ann)?;
+    ann.done("backup lab.backup")?;
     node.kill().unwrap();
-    machine.agent.kill().unwrap();
-    fs::remove_dir_all(ann.home()).unwrap();
+    machine_node.process.kill().unwrap();
+    fs::remove_dir_all(ann.path("home")).unwrap();
 
     enter(&ann, &block_with(POWER_FAILURE, "lab.backup"));
-    let _node = ann.up(MACHINE);
-    site.boot(12, 1, &ann).computer.wait_configured("first");
+    let _node = up(&ann, &ann_host, MACHINE)?;
+    wait_configured(&boot(&link, 12, 1, &ann)?.0, "first")?;
     let status = block_with(POWER_FAILURE, "bootfabric status");
     let is_listed = || enter(&ann, &status).contains("n12").then_some(());
     eventually("the status lists the machine", TIMEOUT, is_listed).unwrap();
+    Ok(())
 }
 
 #[test]
-fn a_job_gets_a_key_and_signs_under_its_name() {
-    let Some((site, ann)) = Site::new("job-key", false) else { return };
-    ann.configure("first");
-    let _node = ann.up(MACHINE);
-    let machine = site.boot(11, 1, &ann).computer;
-    machine.wait_configured("first");
-    fs::rename(ann.home().join("keys/root.key"), ann.path("root.key")).unwrap();
-    let ci = site.computer("ci", 2);
+fn a_job_gets_a_key_and_signs_under_its_name() -> anyhow::Result<()> {
+    let Some((link, ann, ann_host)) = start("job-key", false)? else { return Ok(()) };
+    configure(&ann, "first")?;
+    let _node = up(&ann, &ann_host, MACHINE)?;
+    let (machine, _) = boot(&link, 11, 1, &ann)?;
+    wait_configured(&machine, "first")?;
+    fs::rename(ann.path("home/keys/root.key"), ann.path("root.key")).unwrap();
+    let (ci, ci_host) = computer(&link, "ci", 2)?;
     let block = block_with("docs/guide/deploy.md", "key request");
     let lines: Vec<&str> = block.lines().collect();
 
@@ -126,23 +129,22 @@ fn a_job_gets_a_key_and_signs_under_its_name() {
     let grant = enter(&ann, &lines[1].replace("5c1f…", request.split_whitespace().last().unwrap()));
     enter(&ci, &lines[2].replace("9e02…", grant.split_whitespace().last().unwrap()));
     enter(&ci, lines[3]);
-    let _job = ci.up(MACHINE);
-    ci.configure("second");
-    machine.wait_configured("second");
-    ann.wait_for(&["log"], |log| list(log).iter().any(|it| it["operator"] == "ci"));
+    let _job = up(&ci, &ci_host, MACHINE)?;
+    configure(&ci, "second")?;
+    wait_configured(&machine, "second")?;
+    ann.wait("log", |log| list(log).iter().any(|it| it["operator"] == "ci"))?;
+    Ok(())
 }
 
 #[test]
-fn keys_of_another_fabric_restore_nothing() {
-    let Some((site, ann)) = Site::new("foreign", false) else { return };
-    let _node = ann.up(MACHINE);
-    let other = site.computer("other", 2);
-    let new = site.computer("new", 3);
-    other.init(false);
-    new.refuses(
-        &["restore", "--keys", "../other/fabric/keys", "--peer", "10.77.0.1"],
-        "belongs to another fabric",
-    );
-    new.refuses(&["restore", "--keys", "../ann/fabric/keys", "--peer", "10.77.0.2"], "no node answers");
-    assert!(!new.home().exists());
+fn keys_of_another_fabric_restore_nothing() -> anyhow::Result<()> {
+    let Some((link, ann, ann_host)) = start("foreign", false)? else { return Ok(()) };
+    let _node = up(&ann, &ann_host, MACHINE)?;
+    let (other, _) = computer(&link, "other", 2)?;
+    let (new, _) = computer(&link, "new", 3)?;
+    init(&other, false)?;
+    refuses(&new, "restore --keys ../other/home/keys --peer 10.77.0.1", "belongs to another fabric")?;
+    refuses(&new, "restore --keys ../ann/home/keys --peer 10.77.0.2", "no node answers")?;
+    assert!(!new.path("home").exists());
+    Ok(())
 }

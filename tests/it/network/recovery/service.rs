@@ -5,14 +5,15 @@ use std::fs;
 use testkit::parts::done;
 use testkit::this_program;
 
-use super::{Computer, Site};
+use super::{init, start, up, wait_configured};
+use testkit::operator::Operator;
 
 #[test]
-fn commands_follow_the_settings_of_the_service_and_notice_another_fabric() {
-    let Some((site, ann)) = Site::new("service", false) else { return };
-    let _node = ann.up("10.77.0.11");
+fn commands_follow_the_settings_of_the_service_and_notice_another_fabric() -> anyhow::Result<()> {
+    let Some((link, ann, ann_host)) = start("service", false)? else { return Ok(()) };
+    let _node = up(&ann, &ann_host, "10.77.0.11")?;
     // An installation with a prefix of its own.
-    let prefix = Computer::alone(site.lab.directory(), "prefix");
+    let prefix = Operator::new(this_program(), link.lab.directory().join("prefix"))?;
     for directory in ["bin", "lib/systemd/system"] {
         fs::create_dir_all(prefix.path(directory)).unwrap();
     }
@@ -22,7 +23,7 @@ fn commands_follow_the_settings_of_the_service_and_notice_another_fabric() {
     let unit = include_str!("../../../../packaging/bootfabric-up.service")
         .replace("@SETTINGS@", settings.to_str().unwrap());
     fs::write(prefix.path("lib/systemd/system/bootfabric-up.service"), unit).unwrap();
-    let home = ann.home();
+    let home = ann.path("home");
     let state = ann.path("state");
     fs::write(
         settings,
@@ -30,26 +31,22 @@ fn commands_follow_the_settings_of_the_service_and_notice_another_fabric() {
     )
     .unwrap();
     fs::write(prefix.path("a.toml"), "all.timezone = 'Europe/Berlin'").unwrap();
-    let installed = Computer { program, ..prefix };
-    let set = ["config", "set", "--yes", "a.toml"];
+    let installed = prefix.using(program);
+    let set = "config set --yes a.toml";
     done(
-        &installed
-            .command(&set)
-            .env_remove("BOOTFABRIC_DIR")
-            .env_remove("BOOTFABRIC_STATE")
-            .output()
-            .unwrap(),
+        &installed.command(set).env_remove("BOOTFABRIC_DIR").env_remove("BOOTFABRIC_STATE").output().unwrap(),
     );
-    ann.wait_configured("Berlin");
+    wait_configured(&ann, "Berlin")?;
 
     // The environment takes precedence.
-    installed.init(false);
-    let beside = |arguments: &[&str]| {
+    init(&installed, false)?;
+    let beside = |arguments: &str| {
         let output = installed.command(arguments).env_remove("BOOTFABRIC_STATE").output().unwrap();
         assert!(String::from_utf8_lossy(&output.stderr).contains("runs another fabric"), "{output:?}");
         output.status.success()
     };
-    assert!(beside(&set));
-    assert!(!beside(&["config", "status", "--wait"]));
-    assert!(!beside(&["rollout", "start", "test@2", "--yes"]));
+    assert!(beside(set));
+    assert!(!beside("config status --wait"));
+    assert!(!beside("rollout start test@2 --yes"));
+    Ok(())
 }

@@ -1,11 +1,10 @@
 //! Machines that relapse, are busy, die, lack kexec, or lack memory.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use netlab::LinkShape;
 
 use super::trial::Trial;
 use super::{Cluster, Machine, ROLLOUT};
-use crate::network::page::prints;
 use testkit::link::{Link, POOL, put_root};
 use testkit::operator::each;
 use testkit::this_program;
@@ -25,16 +24,12 @@ fn a_failure_during_the_soak_time_stops_the_rollout_until_it_is_resumed() -> any
     let why = trial.reaches("m01", "failed")?;
     ensure!(why.starts_with("during the soak time"), "{why}");
     trial.shows(2, "STOPPED")?;
-    prints(
-        &trial.cluster.origin,
-        &["status"],
-        &["m01 failed the health check; the rollout of all is stuck."],
-    )?;
+    trial.operator.wait_for_text("status", &["m01 failed the health check; the rollout of all is stuck."])?;
     ensure!(trial.offered("m02")? == trial.first, "a machine that boots gets the version that fails");
     trial.logs(&["drain m01", "resume m01"])?;
 
     trial.set("cured", true)?;
-    trial.rollout("resume")?;
+    trial.operator.printed("rollout resume")?;
     trial.reaches("m01", "settled")?;
     trial.reaches("m02", "restarting")?;
     trial.logs(&["drain m01", "resume m01", "drain m02"])
@@ -63,11 +58,11 @@ fn a_mount_that_worked_before_the_reboot_must_work_after_it() -> anyhow::Result<
             &format!("all.mounts.'/etc/{name}' = {{ what = '{what}', type = 'none', options = 'bind' }}\n");
     }
     std::fs::create_dir(trial.path("data"))?;
-    std::fs::write(trial.path("mounts.toml"), text)?;
-    trial.cluster.operate(&["config", "set", "--yes", &trial.path("mounts.toml").to_string_lossy()])?;
+    trial.operator.write("mounts.toml", text);
+    trial.operator.done("config set --yes mounts.toml")?;
     // A mount counts as working once the node has seen `mount` end, which is later than the kernel shows it.
     eventually("the node knows the result of both mounts", TIMEOUT, || {
-        let status = trial.cluster.operate(&["config", "status"]).ok()?;
+        let status = trial.operator.printed("config status").ok()?;
         (status.contains("mount /etc/never: ") && !status.contains("/etc/data")).then_some(())
     })?;
     trial.shell("m01", "mountpoint /etc/data")?;
@@ -91,7 +86,7 @@ fn a_slow_download_shows_its_progress() -> anyhow::Result<()> {
     put_root(&home, "2", &root)?;
     let cluster = Cluster::start_from(home, link, 1, Vec::new(), false, this_program().as_ref())?;
     cluster.machines[0].host.port().shape(LinkShape::rate(2_000_000))?;
-    cluster.start_rollout(1, &[])?;
+    cluster.start_rollout(1, "")?;
     let percent = || cluster.shown_by(&cluster.machines[0].host).first()?["downloaded_percent"].as_u64();
     eventually("a part has arrived", TIMEOUT, || percent().filter(|percent| (10..100).contains(percent)))?;
     Ok(())
@@ -118,7 +113,7 @@ fn a_machine_that_dies_does_not_hold_up_the_canary() -> anyhow::Result<()> {
     trial.hang("m03")?;
     trial.reboot("m01")?;
     trial.shows(2, "`bootfabric rollout skip m03`")?;
-    trial.rollout("skip m03")?;
+    trial.operator.printed("rollout skip m03")?;
     trial.reaches("m02", "restarting").map(drop)
 }
 
@@ -137,8 +132,7 @@ fn a_machine_that_cannot_use_kexec_reboots_through_its_firmware() -> anyhow::Res
 /// Whether a machine has the root of a version.
 fn holds(trial: &Trial, name: &str, version: &str) -> bool {
     let root = blake3::hash(format!("root {version}").as_bytes()).to_string();
-    let status = trial.cluster.run_on(&trial.machine(name).host, &["status", "--json"]).unwrap();
-    let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap_or_default();
+    let status = trial.on(name).json("status").unwrap_or_default();
     each(&status["blobs"]).any(|blob| blob["blob"] == root && blob["held"] == blob["size"])
 }
 
@@ -147,9 +141,8 @@ fn the_last_holder_of_an_image_waits_until_a_machine_that_stays_has_it() -> anyh
     let Some(mut trial) = Trial::new("last-copy", 3)? else { return Ok(()) };
     trial.set("sick", true)?;
     trial.start("test@2", &[("--max-down", "2")])?;
-    let file = trial.path("rare.toml");
-    std::fs::write(&file, "node.rare = { mac = '02:00:00:00:00:99', image = 'test@3' }")?;
-    trial.cluster.operate(&["config", "set", "--yes", &file.to_string_lossy()])?;
+    trial.operator.write("rare.toml", "node.rare = { mac = '02:00:00:00:00:99', image = 'test@3' }");
+    trial.operator.done("config set --yes rare.toml")?;
     trial.reboot("m01")?;
     trial.reaches("m01", "checking")?;
     trial.shell("m01", NO_MEMORY)?;
@@ -158,12 +151,7 @@ fn the_last_holder_of_an_image_waits_until_a_machine_that_stays_has_it() -> anyh
     // This change of the members also makes the canary measure its memory.
     trial.cluster.origin.process.terminate()?;
     eventually("the canary has no copy", TIMEOUT, || (!holds(&trial, "m01", "3")).then_some(()))?;
-    let sees_operator = |name| {
-        let status = trial.cluster.run_on(&trial.machine(name).host, &["status", "--json"]).unwrap();
-        let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
-        each(&status["peers"]).count() > 2
-    };
-    eventually("the operator has left", TIMEOUT, || (!sees_operator("m03")).then_some(()))?;
+    trial.on("m03").wait("status", |status| each(&status["peers"]).count() <= 2)?;
 
     trial.set("sick", false)?;
     trial.reaches("m02", "restarting")?;
@@ -196,33 +184,32 @@ fn a_node_without_memory_for_a_new_image_drops_the_old_ones() -> anyhow::Result<
 #[test]
 fn marked_machines_hold_up_no_rollout_and_need_no_person() -> anyhow::Result<()> {
     let Some(mut cluster) = Cluster::new("marked", 4, |_| Vec::new())? else { return Ok(()) };
-    let shows = |cluster: &Cluster, name: &str, state: &str| {
+    let operator = cluster.operator.clone();
+    let user = operator.on_machine(&cluster.machines[0].host);
+    let shows = |name: &str, state: &str| {
         eventually(&format!("{name} is {state}"), ROLLOUT, || {
-            let output = cluster.run_on(&cluster.machines[0].host, &["status", name]).ok()?;
-            let text = String::from_utf8(output.stdout).ok()?;
+            let text = String::from_utf8(user.run(&format!("status {name}")).stdout).ok()?;
             (text.contains(state) && !text.contains("needs a person")).then_some(())
         })
     };
-    cluster.operate(&["mark", "repair", "M04", "--reason", "a fan"])?;
-    shows(&cluster, "m04", "repair, a fan")?;
-    ensure!(cluster.operate(&["mark", "off", "m04"]).is_err_and(|it| it.to_string().contains("mark clear")));
+    operator.done("mark repair M04 --reason 'a fan'")?;
+    shows("m04", "repair, a fan")?;
+    ensure!(operator.refused("mark off m04")?.contains("mark clear"));
     // The first machine stays in its turn until the test reboots it, so the third one waits.
-    let mut progress = cluster.start_rollout(1, &[])?;
+    let mut progress = cluster.start_rollout(1, "")?;
     eventually("the node knows the rollout", TIMEOUT, || {
         (cluster.shown_by(&cluster.machines[0].host).len() == 3).then_some(())
     })?;
-    cluster.operate(&["mark", "off", "m03", "--reason", "idle"])?;
+    operator.done("mark off m03 --reason idle")?;
     cluster.machines[2].agent.kill()?;
-    shows(&cluster, "m03", "off, idle")?;
+    shows("m03", "off, idle")?;
     progress.follow(&mut cluster, 2, ROLLOUT)?;
-    eventually("the rollout is done", ROLLOUT, || cluster.operate(&["rollout", "status"]).ok())?;
+    eventually("the rollout is done", ROLLOUT, || operator.done("rollout status").ok())?;
 
     // Its next boot ends the mark, so that a crash is no longer excused.
     let explains = |what: &str, is_so: fn(&serde_json::Value) -> bool| {
-        eventually(&format!("m03 {what}"), TIMEOUT, || {
-            let output = cluster.run_on(&cluster.machines[0].host, &["explain", "m03", "--json"]).ok()?;
-            is_so(&serde_json::from_slice::<serde_json::Value>(&output.stdout).ok()?["machine"]).then_some(())
-        })
+        user.wait("explain m03", |explained| is_so(&explained["machine"]))
+            .with_context(|| format!("m03 {what}"))
     };
     // Without DHCP, a request counts as a boot only while the machine's node is offline.
     explains("is offline", |machine| machine["up"] != true)?;
@@ -231,7 +218,7 @@ fn marked_machines_hold_up_no_rollout_and_need_no_person() -> anyhow::Result<()>
     explains("boots", |machine| machine["mark"].is_null())?;
     let _agent = cluster.boot(host, *address, &release, vec![cluster.origin.address])?;
     explains("runs unmarked", |machine| machine["state"] == "running" && machine["mark"].is_null())?;
-    cluster.operate(&["mark", "clear", "m04"])?;
-    shows(&cluster, "m04", "running, test 1")?;
+    operator.done("mark clear m04")?;
+    shows("m04", "running, test 1")?;
     Ok(())
 }

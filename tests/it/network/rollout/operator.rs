@@ -4,9 +4,9 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::ensure;
-use testkit::this_program;
 use testkit::{TIMEOUT, eventually};
 
+use super::START;
 use super::trial::Trial;
 
 #[test]
@@ -18,7 +18,7 @@ fn after_back_a_canary_that_hangs_gets_the_old_version_and_is_resumed() -> anyho
     trial.reboot("m01")?;
     trial.shows(1, "checking health")?;
     trial.hang("m01")?;
-    trial.rollout("back")?;
+    trial.operator.printed("rollout back")?;
     trial.shows(1, "m01  down from an earlier rollout")?;
     let cluster = &trial.cluster;
     let canary = &trial.machine("m01").host;
@@ -27,7 +27,7 @@ fn after_back_a_canary_that_hangs_gets_the_old_version_and_is_resumed() -> anyho
         eventually("the old version to be offered", TIMEOUT, is_old)?;
     }
     // A second `back` does not go forward again.
-    ensure!(trial.rollout("back")?.contains("return to test 1"));
+    ensure!(trial.operator.printed("rollout back")?.contains("return to test 1"));
     trial.reset("m01")?;
     ensure!(trial.machine("m01").release == trial.first);
     trial.logs(&["drain m01", "resume m01"])?;
@@ -42,7 +42,7 @@ fn each_drain_is_followed_by_its_resume() -> anyhow::Result<()> {
     let Some(mut trial) = Trial::new("resume", 2)? else { return Ok(()) };
     trial.start("test@2", &[])?;
     trial.reaches("m01", "restarting")?;
-    trial.rollout("back")?;
+    trial.operator.printed("rollout back")?;
     trial.shows(0, "2 of 2 healthy")?;
     trial.logs(&["drain m01", "resume m01"])?;
 
@@ -86,15 +86,17 @@ fn a_skipped_machine_ends_its_drain_before_the_next_begins_and_is_idle_after_fin
     trial.set("busy", true)?;
     trial.start("test@2", &[])?;
     trial.logs(&["drain m01"])?;
-    trial.rollout("skip m01")?;
+    trial.operator.printed("rollout skip m01")?;
     trial.logs(&["drain m01", "resume m01", "drain m02"])?;
     trial.set("busy", false)?;
     trial.reboot("m02")?;
     trial.shows(0, "1 of 2 healthy")?;
-    trial.rollout("finish --yes")?;
-    let canary = &trial.machine("m01").host;
-    let knows = || trial.cluster.run_on(canary, &["rollout", "status"]).ok();
-    let knows = || knows().filter(|output| String::from_utf8_lossy(&output.stdout).contains("finished"));
+    trial.operator.printed("rollout finish --yes")?;
+    let knows = || {
+        String::from_utf8_lossy(&trial.on("m01").run("rollout status").stdout)
+            .contains("finished")
+            .then_some(())
+    };
     eventually("the skipped machine to learn of it", TIMEOUT, knows)?;
     let node = node_process(&trial, "m01")?;
     eventually("half a second in which the node sleeps", TIMEOUT, || {
@@ -108,14 +110,12 @@ fn a_skipped_machine_ends_its_drain_before_the_next_begins_and_is_idle_after_fin
 #[test]
 fn finish_warns_about_an_unproven_version_and_asks_on_a_terminal() -> anyhow::Result<()> {
     let Some(mut trial) = Trial::new("finish", 2)? else { return Ok(()) };
-    for (option, wrong, words) in [
-        ("--drain", "if true; then", "--drain is not a valid shell command"),
-        ("--soak", "5 parsecs", "such as 90s, 5m, 2h or 3d"),
-        ("--max-down", "0%", "a percentage such as 10%"),
-    ] {
-        let why = trial.start("test@2", &[(option, wrong)]).unwrap_err().to_string();
-        ensure!(why.contains(words), "{why}");
-    }
+    // The rest of this message is the shell's.
+    let why = trial.operator.refused(&format!("{START} --drain 'if true; then'"))?;
+    ensure!(why.contains("--drain is not a valid shell command"), "{why}");
+    let wrong = ["--soak '5 parsecs'", "--max-down 0%"];
+    let refusals = wrong.map(|option| trial.operator.transcript(&format!("{START} {option}")));
+    insta::assert_snapshot!("wrong_options", refusals.concat());
     let plan = trial.start("test@2", &[("--soak", "5m"), ("--patience", "2h"), ("--max-down", "60%")])?;
     ensure!(plan.contains("at most 1 is down"), "{plan}");
     trial.reaches("m01", "restarting")?;
@@ -123,8 +123,7 @@ fn finish_warns_about_an_unproven_version_and_asks_on_a_terminal() -> anyhow::Re
     let terminal = nix::pty::openpty(None, None)?;
     let mut keyboard = std::fs::File::from(terminal.master);
     keyboard.write_all(b"n\n")?;
-    let asked =
-        trial.cluster.command(this_program(), &["rollout", "finish"]).stdin(terminal.slave).output()?;
+    let asked = trial.operator.command("rollout finish").stdin(terminal.slave).output()?;
     let text = String::from_utf8_lossy(&asked.stderr);
     ensure!(
         !asked.status.success() && text.contains("Warning: no machine is healthy") && text.contains("[y/N]"),
@@ -132,7 +131,7 @@ fn finish_warns_about_an_unproven_version_and_asks_on_a_terminal() -> anyhow::Re
     );
     ensure!(trial.offered("m02")? == trial.first);
 
-    let script = trial.cluster.command(this_program(), &["rollout", "finish", "--yes", "--json"]).output()?;
+    let script = trial.operator.run("rollout finish --yes --json");
     ensure!(String::from_utf8_lossy(&script.stderr).contains("Warning: no machine is healthy"), "{script:?}");
     let signed: serde_json::Value = serde_json::from_slice(&script.stdout)?;
     ensure!(signed["rollout"]["soak"] == 300 && signed["rollout"]["patience"] == 7200, "{signed}");

@@ -1,6 +1,5 @@
 //! A rollout that the last release has begun.
 
-use anyhow::ensure;
 use testkit::this_program;
 
 use super::trial::Trial;
@@ -9,10 +8,7 @@ use super::trial::Trial;
 fn new_nodes_complete_a_rollout_that_the_last_release_has_half_done() -> anyhow::Result<()> {
     let old = crate::network::released::last_release()?;
     let Some(mut trial) = Trial::with_program("half", 3, &old)? else { return Ok(()) };
-    let words = trial.words("test@2", &[]);
-    let signed =
-        trial.cluster.command(&old, &words.iter().map(String::as_str).collect::<Vec<_>>()).output()?;
-    ensure!(signed.status.success(), "{signed:?}");
+    trial.operator.using(&old).done(&trial.words("test@2", &[]))?;
     trial.reboot("m01")?;
     trial.reaches("m02", "restarting")?;
     trial.shows(1, "m02  drained, waiting for its reboot")?;

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::{Cluster, Machine};
 use testkit::link::Link;
+use testkit::operator::{Operator, each};
 use testkit::this_program;
 use testkit::{TIMEOUT, eventually};
 
@@ -24,6 +25,7 @@ const HOOKS: [(&str, &str); 3] = [
 
 pub(super) struct Trial {
     pub(super) cluster: Cluster,
+    pub(super) operator: Operator,
     events: Subscription,
     /// The release that machines run at first.
     pub(super) first: String,
@@ -46,11 +48,11 @@ impl Trial {
     pub(super) fn of(cluster: Cluster) -> Self {
         let events = cluster.link.lab.timeline().subscribe_from(0);
         let first = cluster.machines[0].release.clone();
-        Self { cluster, events, first }
+        Self { operator: cluster.operator.clone(), cluster, events, first }
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
-        self.cluster.link.lab.directory().join(name)
+        self.operator.path(name)
     }
 
     /// Creates or removes a file that the commands look for.
@@ -70,22 +72,27 @@ impl Trial {
     }
 
     /// Returns the words that start a rollout. `options` replace the defaults, and `DIR` in them is the lab's directory.
-    pub(super) fn words(&self, version: &str, options: &[(&str, &str)]) -> Vec<String> {
+    pub(super) fn words(&self, version: &str, options: &[(&str, &str)]) -> String {
         let is_replaced = |name: &&str| options.iter().any(|(other, _)| other == name);
         let defaults =
             HOOKS.into_iter().chain([("--restart", "external")]).filter(|(name, _)| !is_replaced(name));
         let directory = self.cluster.link.lab.directory().to_string_lossy();
         let options = defaults.chain(options.iter().copied());
         let options = options.map(|(name, value)| format!("{name}={}", value.replace("DIR", &directory)));
-        ["rollout", "start", version, "--yes"].map(str::to_owned).into_iter().chain(options).collect()
+        let options: Vec<String> = options.collect();
+        format!(
+            "rollout start {version} --yes {}",
+            shlex::try_join(options.iter().map(String::as_str)).unwrap()
+        )
     }
 
     pub(super) fn start(&self, version: &str, options: &[(&str, &str)]) -> anyhow::Result<String> {
-        self.cluster.operate(&self.words(version, options).iter().map(String::as_str).collect::<Vec<_>>())
+        self.operator.printed(&self.words(version, options))
     }
 
-    pub(super) fn rollout(&self, words: &str) -> anyhow::Result<String> {
-        self.cluster.operate(&["rollout"].into_iter().chain(words.split(' ')).collect::<Vec<_>>())
+    /// Returns somebody who types commands on a machine.
+    pub(super) fn on(&self, name: &str) -> Operator {
+        self.operator.on_machine(&self.machine(name).host)
     }
 
     /// Waits for the next time that a machine reports this state, and returns its reason.
@@ -101,7 +108,7 @@ impl Trial {
 
     /// Returns the exit status and the text of `rollout status`.
     pub(super) fn status(&self) -> (Option<i32>, String) {
-        let output = self.cluster.command(this_program(), &["rollout", "status"]).output().unwrap();
+        let output = self.operator.run("rollout status");
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
@@ -114,9 +121,8 @@ impl Trial {
 
     /// Returns what `status --json` says about a machine.
     pub(super) fn state_of(&self, name: &str) -> anyhow::Result<Value> {
-        let status = testkit::link::status(&self.cluster.origin)?;
-        let mut machines = status["machines"].as_array().context("no machines")?.iter();
-        machines.find(|machine| machine["name"] == name).cloned().context("no such machine")
+        let status = self.operator.done_json("status")?;
+        each(&status["machines"]).find(|machine| machine["name"] == name).cloned().context("no such machine")
     }
 
     pub(super) fn machine(&self, name: &str) -> &Machine {
@@ -135,7 +141,7 @@ impl Trial {
         let is_gone = || {
             UnixStream::connect(&socket).is_err() && self.state_of(name).is_ok_and(|it| it["online"] == false)
         };
-        Ok(eventually("the node to be gone", TIMEOUT, || is_gone().then_some(()))?)
+        eventually("the node to be gone", TIMEOUT, || is_gone().then_some(()))
     }
 
     /// Boots a machine that hangs from the operator's node.

@@ -13,31 +13,18 @@ use testkit::this_program;
 use testkit::{TIMEOUT, eventually};
 
 impl Trial {
-    /// Runs a command of the operator. Returns whether it has succeeded, and all that it has printed.
-    fn attempt(&self, words: &str) -> anyhow::Result<(bool, String)> {
-        let output = self.cluster.command(this_program(), &words.split(' ').collect::<Vec<_>>()).output()?;
-        Ok((output.status.success(), String::from_utf8([output.stdout, output.stderr].concat())?))
-    }
-
     /// Runs a command that must end as `succeeds` says, and print each of the `parts`.
     fn says(&self, words: &str, succeeds: bool, parts: &[&str]) -> anyhow::Result<()> {
-        let (has_succeeded, text) = self.attempt(words)?;
+        let output = self.operator.run(words);
+        let has_succeeded = output.status.success();
+        let text = String::from_utf8([output.stdout, output.stderr].concat())?;
         ensure!(has_succeeded == succeeds && parts.iter().all(|part| text.contains(part)), "{words}: {text}");
         Ok(())
     }
 
-    fn json(&self, words: &str) -> anyhow::Result<Value> {
-        let output = self
-            .cluster
-            .command(this_program(), &words.split(' ').collect::<Vec<_>>())
-            .arg("--json")
-            .output()?;
-        serde_json::from_slice(&output.stdout).with_context(|| format!("{words}: {output:?}"))
-    }
-
     /// Waits until the node at each of the other machines, and the operator's, gives `label` to a machine.
     fn offers(&self, name: &str, label: &str) -> anyhow::Result<()> {
-        let shown = self.json(&format!("image show {label}"))?;
+        let shown = self.operator.json(&format!("image show {label}"))?;
         let mut nodes = vec![self.cluster.origin.address];
         for other in self.cluster.machines.iter().filter(|other| other.host.name() != name) {
             if self.state_of(other.host.name())?["online"] == true {
@@ -61,8 +48,8 @@ impl Trial {
             let more = fields.iter().find(|(other, _)| *other == name).map_or("", |(_, more)| more);
             text += &format!("[node.{name}]\nmac = '{}'\n{more}\n", machine.host.mac());
         }
-        std::fs::write(self.path("cluster.toml"), text)?;
-        self.says(&format!("config set --yes {}", self.path("cluster.toml").display()), true, &[])
+        self.operator.write("cluster.toml", text);
+        self.operator.done("config set --yes cluster.toml").map(drop)
     }
 }
 
@@ -76,9 +63,7 @@ fn after_a_finished_rollout_both_commands_give_machines_that_are_off_another_ver
     trial.says("image release test@3", true, &[holds, "bootfabric image release test@3 --all"])?;
     trial.says("image rm test@2", false, &["bootfabric image release test@VERSION --all"])?;
     trial.offers("m01", "test@2")?;
-    let mut explain = trial.cluster.origin.host.command(this_program());
-    explain.args(["explain", "m01", "--json", "--state"]).arg(trial.path("origin.own/state"));
-    let boots = serde_json::from_slice::<Value>(&explain.output()?.stdout)?["boots"].clone();
+    let boots = trial.operator.json("explain m01")?["boots"].take();
     ensure!(boots["image"] == "test@2" && boots["reason"] == "rollout" && boots["group"] == "all", "{boots}");
 
     trial.says("rollout start test@1 --yes", false, &["--all-off"])?;
@@ -126,7 +111,7 @@ fn release_for_all(name: &'static str, program: &Path) -> anyhow::Result<()> {
     let Some(mut trial) = Trial::with_program(name, 3, program)? else { return Ok(()) };
     trial.configure(&[("m02", "group = 'some'"), ("m03", "image = 'test@1'")])?;
     trial.set("sick", true)?;
-    let plan = trial.json("rollout start test@2 --dry-run")?;
+    let plan = trial.operator.json("rollout start test@2 --dry-run")?;
     ensure!(plan["left_out"] == json!({ "pinned": ["m03"] }), "{plan}");
     ensure!(plan["differences"]["x86_64"]["packages"] == json!({}), "{plan}");
     trial.start("test@2", &[])?;
@@ -170,15 +155,13 @@ fn a_cancelled_order_returns_a_machine_to_its_rollout() -> anyhow::Result<()> {
     let Some(mut trial) = Trial::new("cancel", 3)? else { return Ok(()) };
     trial.configure(&[])?;
     let taking_part = |trial: &Trial, names: &[&str]| {
-        let is_so = || {
-            let rollouts = trial.json("rollout status").ok()?;
-            let machines = each(&rollouts[0]["machines"]).filter(|it| it["skipped"] == false);
-            machines.map(|it| it["name"].as_str().unwrap()).eq(names.iter().copied()).then_some(())
+        let is_so = |rollouts: &Value| {
+            let machines = each(&rollouts[0]["machines"]).filter(|machine| machine["skipped"] == false);
+            machines.map(|machine| machine["name"].as_str().unwrap()).eq(names.iter().copied())
         };
-        eventually("the list of the rollout", TIMEOUT, is_so)
-            .with_context(|| format!("{names:?}: {:?}", trial.status()))
+        trial.operator.wait("rollout status", is_so).map(drop)
     };
-    trial.says("boot once local-disk m02", true, &[])?;
+    trial.operator.done("boot once local-disk m02")?;
     trial.start("test@2", &[])?;
     taking_part(&trial, &["m01", "m03"])?;
     trial.says("boot once local-disk m03", true, &["continues without m03"])?;
@@ -188,9 +171,9 @@ fn a_cancelled_order_returns_a_machine_to_its_rollout() -> anyhow::Result<()> {
     taking_part(&trial, &["m01", "m03", "m02"])?;
 
     // Cancelling an order does not undo the operator's own `skip`.
-    trial.rollout("skip m03")?;
-    trial.says("boot once local-disk m03", true, &[])?;
-    trial.says("boot cancel m03", true, &[])?;
+    trial.operator.printed("rollout skip m03")?;
+    trial.operator.done("boot once local-disk m03")?;
+    trial.operator.done("boot cancel m03")?;
     trial.reboot("m01")?;
     trial.reaches("m02", "restarting")?;
     taking_part(&trial, &["m01", "m02"])

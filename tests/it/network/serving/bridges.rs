@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 
-use crate::network::serving::{Laptop, boot, output};
+use crate::network::serving::{Laptop, boot};
 use testkit::operator::each;
 use testkit::{TIMEOUT, eventually};
 
@@ -11,23 +11,20 @@ fn a_machine_follows_its_address_to_a_bridge_and_boots_others_there() -> anyhow:
     let Some(laptop) = Laptop::new("bridged")? else { return Ok(()) };
     let node = laptop.up("--address 10.77.0.1/22")?;
     let host = laptop.link.host("m1", "10.77.0.11/22")?;
-    let run = |script: &str| {
-        let mut shell = host.command("sh");
-        shell.args(["-ec", script]);
-        output(shell)
-    };
-    run("ip route add default via 10.77.0.1")?;
+    let ip = |words: &str| host.namespace().ip(&Vec::from_iter(words.split(' ')));
+    ip("route add default via 10.77.0.1")?;
     let machine = laptop.start_machine(&host, 11)?;
     laptop.host.events().wait_for_name("not-needed", TIMEOUT).with_context(|| machine.process.describe())?;
 
     // The node restores the address between two steps of the other program.
-    run("ip -4 address flush dev eth0")?;
-    let has_route = |words: &str| run("ip route").ok().filter(|routes| routes.contains(words));
+    ip("-4 address flush dev eth0")?;
+    let has_route = |words: &str| ip("route").ok().filter(|routes| routes.contains(words));
     eventually("the node restores its route", TIMEOUT, || has_route("default via 10.77.0.1 dev eth0"))?;
-    run(&format!("ip link add br0 address {} up type bridge; ip link set eth0 master br0", host.mac()))?;
+    ip(&format!("link add br0 address {} up type bridge", host.mac()))?;
+    ip("link set eth0 master br0")?;
     let reported = host.events().wait_for_name("cannot-serve", TIMEOUT)?;
     assert_eq!(reported.text("cause"), Some("the interface eth0 is a port of br0"));
-    run("ip address add 10.77.0.11/22 dev br0")?;
+    ip("address add 10.77.0.11/22 dev br0")?;
     let routes = eventually("the routes move", TIMEOUT, || has_route("default via 10.77.0.1 dev br0"))
         .with_context(|| machine.process.describe())?;
     ensure!(!routes.contains("eth0"), "{routes}");

@@ -7,7 +7,7 @@ use ipnet::Ipv4Net;
 use netlab::pcap::DhcpKind;
 use nix::sys::signal::Signal;
 
-use crate::network::serving::{ANSWER, BUS, Laptop, install, output};
+use crate::network::serving::{ANSWER, BUS, Laptop, install};
 use crate::repository::manual::block_with;
 use testkit::link::CLIENTS;
 use testkit::{TIMEOUT, eventually, this_program};
@@ -161,9 +161,7 @@ fn a_silent_router_is_noted_and_the_guide_makes_the_first_node_that_router() -> 
     let steps = block_with(PAGE, "masquerade").replace("eth1", "eth0");
     let node = laptop.host.spawn("up", &mut laptop.shell(&steps))?;
     node.wait_for_log("Power them on", TIMEOUT)?;
-    let mut route = laptop.client.command("ip");
-    route.args(["route", "add", "default", "via", "10.77.0.1"]);
-    output(route)?;
+    laptop.client.namespace().ip(&["route", "add", "default", "via", "10.77.0.1"])?;
     let listener = server.run_in(|| TcpListener::bind("192.0.2.1:443"))??;
     laptop.client.run_in(|| TcpStream::connect_timeout(&listener.local_addr()?, TIMEOUT))??;
     assert_eq!(listener.accept()?.1.ip().to_string(), "192.0.2.5");

@@ -23,8 +23,9 @@ fn an_old_copy_of_the_directory_joins_a_private_fabric() -> anyhow::Result<()> {
     let origin = ann.up(&link, "laptop", 1)?;
     let host = link.host("m1", "10.77.0.11/22")?;
     let _machine = ann.boot(this_program().as_ref(), &host, 11, &release_for(&host, ORIGIN)?, true)?;
-    ann.wait("member ls", |all| each(&all["waiting"]).count() == 1)?;
-    ann.done("member admit m1")?;
+    let at_laptop = ann.working_at(&origin.host)?;
+    at_laptop.wait("member ls", |all| each(&all["waiting"]).count() == 1)?;
+    at_laptop.done("member admit m1")?;
     ann.wait("status", has_peer)?;
     let snapshot = copy(&ann, "snapshot")?;
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
 use anyhow::ensure;
 
@@ -55,9 +55,7 @@ fn add_machine_in_repair(site: &Site) -> anyhow::Result<()> {
 /// Runs a shell command as a CI job does: without a terminal.
 fn job(site: &Site, line: &str) -> Output {
     let path = format!("{}:{}", site.operator.path("bin").display(), std::env::var("PATH").unwrap());
-    let mut shell = Command::new("sh");
-    shell.args(["-c", line]).current_dir(&site.operator.directory).stdin(Stdio::null()).env("PATH", path);
-    shell.env("BOOTFABRIC_DIR", "home").env("BOOTFABRIC_STATE", "state").output().unwrap()
+    site.operator.other("sh").args(["-c", line]).stdin(Stdio::null()).env("PATH", path).output().unwrap()
 }
 
 /// Runs a shell command that must succeed, and returns its output.

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::Write;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
 use anyhow::ensure;
 use operator::proposal::Proposal;
@@ -11,7 +11,6 @@ use tempfile::TempDir;
 use super::{alone, refused};
 use crate::network::released::last_release;
 use testkit::operator::{Operator, PARTS, each};
-use testkit::this_program;
 
 const CLUSTER: &str = "\
 all.files.'/etc/shared'.secret = 'shared'
@@ -31,9 +30,8 @@ fn approver() -> anyhow::Result<(TempDir, Operator)> {
     let directory = tempfile::tempdir()?;
     let ann = alone(directory.path(), "--private")?;
     for folder in ["cluster", "proposed"] {
-        fs::create_dir(ann.path(folder))?;
-        fs::write(ann.path(folder).join("cluster.toml"), CLUSTER)?;
-        fs::write(ann.path(folder).join("motd"), MOTD)?;
+        ann.write(&format!("{folder}/cluster.toml"), CLUSTER);
+        ann.write(&format!("{folder}/motd"), MOTD);
     }
     fs::write(ann.path("cluster/shared"), "walnutgarden")?;
     fs::write(ann.path("cluster/db"), "chestnutmeadow")?;
@@ -44,8 +42,7 @@ fn approver() -> anyhow::Result<(TempDir, Operator)> {
 
 /// Runs a command with `--propose proposal` as somebody without a fabric.
 fn try_to_propose(ann: &Operator, words: &str) -> Output {
-    let mut command = Command::new(this_program());
-    command.args(shlex::split(words).unwrap()).args(["--propose", "proposal"]).current_dir(&ann.directory);
+    let mut command = ann.command(&format!("{words} --propose proposal"));
     command.env("BOOTFABRIC_DIR", "none").env("USER", "bob").env_remove("SUDO_USER").output().unwrap()
 }
 
@@ -103,7 +100,7 @@ fn a_person_approves_what_a_computer_without_a_fabric_has_proposed() -> anyhow::
     }
     let versions = ann.json("image ls")?;
     ensure!(each(&versions).all(|it| it["version"] == "2" && it["complete"] == true), "{versions}");
-    let log = String::from_utf8(ann.run("log").stdout)?;
+    let log = ann.printed("log")?;
     assert_eq!(log.matches(" for bob@").count(), 6, "{log}");
     ensure!(log.contains("g1 marked repair (a b) \"Why\""), "{log}");
     Ok(())
@@ -206,8 +203,8 @@ fn a_shell_that_reads_a_proposal_runs_none_of_it() -> anyhow::Result<()> {
     propose(&ann, "config set proposed --message 'Call `touch ran` $(touch ran)'")?;
     for shell in ["sh", "bash", "busybox sh"] {
         let mut words = shell.split(' ');
-        let mut command = Command::new(words.next().unwrap());
-        command.args(words).stdin(fs::File::open(ann.path("proposal"))?).current_dir(&ann.directory);
+        let mut command = ann.other(words.next().unwrap());
+        command.args(words).stdin(fs::File::open(ann.path("proposal"))?);
         let output = command.output()?;
         ensure!(output.status.code() == Some(64) && output.stderr.is_empty(), "{shell}: {output:?}");
         ensure!(
@@ -220,7 +217,7 @@ fn a_shell_that_reads_a_proposal_runs_none_of_it() -> anyhow::Result<()> {
 #[test]
 fn a_proposal_of_the_last_release_is_approved() -> anyhow::Result<()> {
     let (_directory, ann) = approver()?;
-    ensure!(ann.using(last_release()?).run("mark repair g1 --propose proposal").status.success());
+    ann.using(last_release()?).done("mark repair g1 --propose proposal")?;
     ann.done("approve proposal --yes")?;
     propose(&ann, "mark clear g1")
 }
@@ -244,14 +241,14 @@ fn refusals_are_logged_and_no_proposer_pushes_out_the_entries_of_another() -> an
         };
         ensure!(each(&refusals).any(is_it), "{refusals}");
     }
-    let listed = String::from_utf8(ann.run("log --refused").stdout)?;
+    let listed = ann.printed("log --refused")?;
     ensure!(listed.contains("mark repair \"Not mine\"") && listed.contains("do not have d1"), "{listed}");
 
     propose(&ann, "mark repair g1 -m Earliest")?;
     ann.done("approve proposal --policy first")?;
     propose(&ann, "mark repair g1")?;
     for _ in 0..70 {
-        ensure!(ann.run("approve proposal --policy second").status.success());
+        ann.done("approve proposal --policy second")?;
     }
     let log = ann.json("log")?;
     ensure!(each(&log).any(|entry| entry["proposer"] == "first" && entry["message"] == "Earliest"), "{log}");
@@ -263,23 +260,18 @@ fn refusals_are_logged_and_no_proposer_pushes_out_the_entries_of_another() -> an
 #[test]
 fn a_policy_is_checked_without_a_proposal() -> anyhow::Result<()> {
     let (_directory, ann) = approver()?;
-    let check = |text: &str| {
-        fs::write(ann.path("policy.toml"), text).unwrap();
-        let output = ann.run("approve --policy policy.toml --check");
-        (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
-    };
-    let (status, said) = check(&format!("{POLICY}drain = 'slurm'\nsecrets = ['d*', 'gpu/*']"));
-    ensure!(status == Some(0) && said.contains("machines  g1") && said.contains("secrets   db"), "{said}");
-    ensure!(said.contains("no secret `gpu/*` yet"), "{said}");
-    for (text, words) in [
-        (POLICY.replace("'gpu'", "'gpus'"), "no group `gpus`: did you mean `gpu`?"),
-        (POLICY.replace("'build', ", "").replace("'node'", "'nodr'"), "did you mean `node`?"),
-        (format!("{POLICY}drain = 'slrum'"), "did you mean `slurm`?"),
-        (format!("{POLICY}secrets = '*/token'"), "only at its end"),
-    ] {
-        let (status, said) = check(&text);
-        ensure!(status == Some(1) && said.contains(words), "{said}");
-    }
+    let policies = [
+        format!("{POLICY}drain = 'slurm'\nsecrets = ['d*', 'gpu/*']"),
+        POLICY.replace("'gpu'", "'gpus'"),
+        POLICY.replace("'build', ", "").replace("'node'", "'nodr'"),
+        format!("{POLICY}drain = 'slrum'"),
+        format!("{POLICY}secrets = '*/token'"),
+    ];
+    let checks = policies.map(|policy| {
+        ann.write("policy.toml", policy);
+        ann.transcript("approve --policy policy.toml --check")
+    });
+    insta::assert_snapshot!(checks.concat());
     Ok(())
 }
 
@@ -289,8 +281,7 @@ fn soak_a_sender_that_stalls_is_cut_off() -> anyhow::Result<()> {
     let (_directory, ann) = approver()?;
     propose(&ann, "config set proposed")?;
     let whole = fs::read(ann.path("proposal"))?;
-    let mut approve = Command::new(this_program());
-    approve.args(["approve", "--policy", "policy.toml", "--fabric", "home"]).current_dir(&ann.directory);
+    let mut approve = ann.command("approve --policy policy.toml");
     let mut child = approve.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let mut input = child.stdin.take().unwrap();
     input.write_all(&whole[..whole.len() - 1])?;

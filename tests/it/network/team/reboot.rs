@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::ensure;
 use serde_json::{Value, json};
@@ -26,9 +25,8 @@ fn follow_update(site: &Site, words: &str) -> anyhow::Result<String> {
         .replace("base.toml", &format!("--name base --fast {PARTS}"))
         .replace("rollout start", "rollout start --yes")
         .replace("image keep", "image keep --yes");
-    let mut shell = Command::new("sh");
-    shell.args(["-ec", &script, this_program()]).current_dir(&site.operator.directory);
-    let output = shell.env("BOOTFABRIC_DIR", "home").env("BOOTFABRIC_STATE", "state").output()?;
+    let mut shell = site.operator.other("sh");
+    let output = shell.args(["-ec", &script, this_program()]).output()?;
     ensure!(output.status.success(), "{script}: {output:?}");
     Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
 }
@@ -48,7 +46,7 @@ fn the_monthly_update_is_rolled_out_and_taken_back_and_old_versions_are_removed(
 
     let built = build_version(2)?;
     ensure!(built.trim_end().ends_with("bootfabric rollout start base@2"), "{built}");
-    let changes = String::from_utf8(site.operator.run("image diff base@1 base@2").stdout)?;
+    let changes = site.operator.printed("image diff base@1 base@2")?;
     ensure!(changes.contains("DOWNLOAD") && changes.contains("package openssl: 3.1 → 3.2"), "{changes}");
 
     let follow_with_reboot = |words: &'static str, machine: Machine| {

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use netlab::{Host, Process, Switch};
+use netlab::{Host, Switch};
 
 use super::{Team, alone, build, colleague, refused};
 use crate::repository::manual::block_with;
@@ -34,17 +34,6 @@ struct House {
 
 fn ip(host: &Host, words: &str) -> anyhow::Result<String> {
     Ok(host.namespace().ip(&Vec::from_iter(words.split(' ')))?)
-}
-
-/// Runs `up` with these `options`, in the operator's directory and with relative paths.
-fn up(operator: &Operator, host: &Host, options: &str) -> anyhow::Result<Process> {
-    let events = host.events().from_now();
-    let mut command = host.command(&operator.program);
-    command.arg("up").args(options.split_whitespace()).current_dir(&operator.directory);
-    command.args(["--name", host.name(), "--fabric", "home", "--state", "state"]);
-    let process = host.spawn("up", command.arg("--events").arg(host.events_path()))?;
-    events.wait_for_name("node-started", TIMEOUT).with_context(|| process.describe())?;
-    Ok(process)
 }
 
 /// Whether a node answers the firmware of a computer.
@@ -92,13 +81,16 @@ fn an_operator_behind_a_tunnel_and_nat_commands_the_fabric() -> anyhow::Result<(
     let Some(house) = House::new("tunnel")? else { return Ok(()) };
     let House { bob, laptop, team, .. } = &house;
     house.start_tunnel()?;
-    let mut plain = laptop.command(&bob.program);
-    let refusal = plain.args(["up", "--interface", "tun0", "--fabric"]).arg(bob.path("home")).output()?;
-    has(&String::from_utf8(refusal.stderr)?, &["no Ethernet address", "`--dhcp off`"]);
+    let refusal = bob.command_at(laptop, "up --interface tun0").output()?;
+    insta::assert_snapshot!(
+        "tunnel",
+        testkit::transcript::of("up --interface tun0", &refusal, &bob.directory)
+    );
 
     let line = block_with("docs/guide/remote.md", "--dhcp off").replace(PEERS.0, PEERS.1);
     let (_, options) = line.split_once("bootfabric up ").context("the guide has no `up`")?;
-    let _node = up(bob, laptop, &options.lines().next().unwrap_or_default().replace("wg0", "tun0"))?;
+    let _node =
+        bob.up_with_options(laptop, &options.lines().next().unwrap_or_default().replace("wg0", "tun0"))?;
     house.wait_for_machine()?;
 
     let machines = fs::read_to_string(team.ann.path("machines.toml"))?;
@@ -134,7 +126,7 @@ fn up_boots_nobody_on_a_foreign_link_unless_no_machine_answers() -> anyhow::Resu
     let farm = Farm::new(&neighbour)?;
     // The second start knows the machine from the first.
     for (client, peer) in [(1, format!("--peer {}", PEERS.1)), (2, String::new())] {
-        let node = up(bob, laptop, &format!("--interface eth0 {peer}"))?;
+        let node = bob.up_with_options(laptop, &format!("--interface eth0 {peer}"))?;
         house.wait_for_machine()?;
         ensure!(!is_answered(&farm, client)? && !ip(laptop, "-4 address")?.contains("10.77."));
         node.wait_for_log("answers no DHCP, as with", TIMEOUT)?;
@@ -146,13 +138,13 @@ fn up_boots_nobody_on_a_foreign_link_unless_no_machine_answers() -> anyhow::Resu
     // Two cards: the machine answers through the router, but it is also on the link of the named one.
     laptop.connect(&team.link.switch, "eth1")?;
     ip(laptop, "address add 172.16.0.9/24 dev eth1")?;
-    let node = up(bob, laptop, "--interface eth1")?;
+    let node = bob.up_with_options(laptop, "--interface eth1")?;
     has(&ip(laptop, "-4 address show eth1")?, &["10.77."]);
     node.terminate()?;
     node.wait(TIMEOUT)?;
 
     team.machines[0].process.kill()?;
-    let _node = up(bob, laptop, &format!("--interface eth0 --peer {}", PEERS.1))?;
+    let _node = bob.up_with_options(laptop, &format!("--interface eth0 --peer {}", PEERS.1))?;
     farm.lease(&[3].into()).map(drop)
 }
 
@@ -161,7 +153,7 @@ fn commands_in_another_directory_reach_a_node_with_a_relative_fabric() -> anyhow
     let Some(link) = Link::new("relative")? else { return Ok(()) };
     let ann = alone(&link.lab.directory().join("ann"), "")?;
     let host = link.host("ann", "10.77.0.1/22")?;
-    let _node = up(&ann, &host, "--interface eth0")?;
+    let _node = ann.up_with_options(&host, "--interface eth0")?;
     let checkout = ann.path("checkout");
     fs::create_dir(&checkout)?;
     fs::write(checkout.join("cluster.toml"), "all.files.'/etc/motd'.text = 'x'")?;
