@@ -81,8 +81,8 @@ fi
 # It would let tests pass that have not run.
 unset BOOTFABRIC_SKIP_LAB
 
-# Tests often wait, so one more runs than there are processors. Most take two threads each: see .config/nextest.toml.
-export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((2 * ($(nproc) + 1)))}
+# Tests often wait, so one more runs than there are processors. Most take four threads each: see .config/nextest.toml.
+export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((4 * ($(nproc) + 1) + 3))}
 
 # Prints what an agent would change if a test let it configure this computer.
 system() {

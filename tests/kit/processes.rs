@@ -43,18 +43,10 @@ impl Operator {
         Ok(self.using(program))
     }
 
-    /// Returns [`Operator::command`] in the network of `host`.
-    pub fn command_at(&self, host: &Host, words: &str) -> Command {
-        let mut command = host.command(&self.program);
-        command.args(shlex::split(words).unwrap()).current_dir(&self.directory);
-        command.env("BOOTFABRIC_DIR", "home").env("BOOTFABRIC_STATE", "state");
-        command
-    }
-
     /// Runs `up` with these `options` on `host`, and waits until the node has started.
     pub fn up_with_options(&self, host: &Host, options: &str) -> anyhow::Result<Process> {
         let events = host.events().from_now();
-        let mut up = self.command_at(host, &format!("up --name {} {options}", host.name()));
+        let mut up = self.command_on(host, &format!("up --name {} {options}", host.name()));
         let process = host.spawn("up", up.arg("--events").arg(host.events_path()))?;
         events.wait_for_name("node-started", TIMEOUT).with_context(|| process.describe())?;
         Ok(process)
@@ -70,11 +62,6 @@ impl Operator {
         let file = self.path(&format!("{}.stage", host.name()));
         NodeConfig { configures: false, events: None, ..config }.write(&file)?;
         Ok(host.spawn("agent", host.command(program).args(["agent", "--first-stage"]).arg(file))?)
-    }
-
-    /// Returns the JSON of a command that must succeed.
-    pub fn done_json(&self, words: &str) -> anyhow::Result<Value> {
-        Ok(serde_json::from_str(&self.printed(&format!("{words} --json"))?)?)
     }
 
     /// Repeats a command until it succeeds and prints all `parts`. Returns what it has printed.

@@ -111,7 +111,7 @@ fn report(site: &Site, problems: &[&str]) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "soak: waits for the 45 s of a trial, as the test of each kind of change does"]
+#[ignore = "verify: waits for the 45 s of a trial, as the test of each kind of change does"]
 fn a_firewall_that_cuts_all_machines_off_is_undone_and_its_correction_arrives() -> anyhow::Result<()> {
     let Some((site, machines)) = boot("all-cut-off", &[""; 3])? else { return Ok(()) };
     site.write("cluster.toml", &configuration(&[firewall(ONLY_SSH).as_str(); 3]))?;
@@ -144,7 +144,7 @@ fn is_at_rest(machine: &Machine) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "soak: waits for the trial of a boot, whose rules have a test without a clock"]
+#[ignore = "verify: waits for the trial of a boot, whose rules have a test without a clock"]
 fn a_boot_undoes_the_entries_that_cut_it_off_unless_the_machine_is_alone() -> anyhow::Result<()> {
     let motd = "files.'/etc/motd'.text = 'hello'\n";
     let rules = |rules: &str| firewall(rules).replace("restart = 'nftables', ", "") + motd;

@@ -242,7 +242,7 @@ fn only_admitted_machines_get_blobs_and_the_transfer_is_encrypted() -> anyhow::R
     let home = other.path("home");
     outsider_home(&operator.path("home"), &home)?;
     let outsider = link.lab.host("outsider", &link.switch)?;
-    let mut up = other.command_at(&outsider, "up --interface eth0 --name outsider --dhcp off");
+    let mut up = other.command_on(&outsider, "up --interface eth0 --name outsider --dhcp off");
     up.args(["--peer", &fabric.address.to_string(), "--events"]).arg(outsider.events_path());
     let _up = outsider.spawn("up", &mut up)?;
     outsider.events().wait_for_name("not-admitted", TIMEOUT)?;

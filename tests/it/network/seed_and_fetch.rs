@@ -28,7 +28,7 @@ fn with_source(len: usize) -> Operator {
 /// Starts a command on a `host`, or on this computer. The temporary files that it leaves behind are in `tmp`.
 fn start(user: &Operator, host: Option<&Host>, words: &str) -> anyhow::Result<Background> {
     std::fs::create_dir_all(user.path("tmp"))?;
-    let mut command = host.map_or_else(|| user.command(words), |host| user.command_at(host, words));
+    let mut command = host.map_or_else(|| user.command(words), |host| user.command_on(host, words));
     Background::start(command.env("TMPDIR", user.path("tmp")).stderr(Stdio::null()))
 }
 

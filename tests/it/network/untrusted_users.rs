@@ -217,7 +217,7 @@ fn revoking_a_key_ends_the_membership_of_its_computer_and_names_the_secrets() ->
     let grant = site.run(&format!("key add ci {public}"))?;
     ci.done(&format!("key accept {}", grant.split_whitespace().last().context("no grant")?))?;
     let runner = site.link.host("runner", "10.77.0.3/21")?;
-    run(&mut ci.command_at(&runner, &format!("restore --peer {ORIGIN}")));
+    run(&mut ci.command_on(&runner, &format!("restore --peer {ORIGIN}")));
     let _node = ci.up_on(&runner)?;
     let is_member = |it: &Value| each(&it["members"]).any(|it| it["name"] == "runner" && it["live"] == true);
     site.operator.wait("member ls", is_member)?;

@@ -6,8 +6,8 @@ use serde_json::json;
 
 use super::{EFI, N7, add_tool};
 use testkit::operator::{Operator, PARTS};
-use testkit::parts::run;
 use testkit::parts::has;
+use testkit::parts::run;
 
 /// Returns an operator whose directory has a real kernel, an EFI program, and what `script` makes.
 fn operator(script: &str) -> anyhow::Result<Operator> {

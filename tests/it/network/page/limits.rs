@@ -79,7 +79,7 @@ fn a_private_fabric_shows_the_page_only_at_the_operators_secret_address() -> any
             ensure!(answer.status == 403 && answer.content.contains("bootfabric page"), "{answer:?}");
         }
     }
-    let mut page = Background::start(&mut Operator::beside(&node)?.command_at(&node.host, "page"))?;
+    let mut page = Background::start(&mut Operator::beside(&node)?.command_on(&node.host, "page"))?;
     let (at, secret) = served_by(&mut page)?;
     ensure!(at.ip().is_loopback() && secret.len() > 32, "{at}{secret}");
     let fleet = get_with(&node.host, at, &format!("{secret}fleet.json"), None)?.json()?;

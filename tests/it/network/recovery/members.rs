@@ -13,7 +13,7 @@ fn wait_as(name: &str, (machine, host): &(Operator, Host), ann: &Operator) -> an
     std::fs::remove_dir_all(&store)?;
     copy(&machine.path("first-store"), &store);
     let up = format!("up --interface eth0 --name {name} --dhcp off --peer 10.77.0.1");
-    let process = host.spawn(name, &mut machine.command_at(host, &up))?;
+    let process = host.spawn(name, &mut machine.command_on(host, &up))?;
     ann.wait("member ls", |all| list(&all["waiting"]).iter().any(|machine| machine["name"] == name))?;
     Ok(process)
 }

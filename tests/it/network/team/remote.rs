@@ -81,7 +81,7 @@ fn an_operator_behind_a_tunnel_and_nat_commands_the_fabric() -> anyhow::Result<(
     let Some(house) = House::new("tunnel")? else { return Ok(()) };
     let House { bob, laptop, team, .. } = &house;
     house.start_tunnel()?;
-    let refusal = bob.command_at(laptop, "up --interface tun0").output()?;
+    let refusal = bob.command_on(laptop, "up --interface tun0").output()?;
     insta::assert_snapshot!(
         "tunnel",
         testkit::transcript::of("up --interface tun0", &refusal, &bob.directory)

@@ -133,7 +133,7 @@ fn the_import_of_any_nodes_conf_passes_the_check() {
             }
             file[section][format!("{letter}{number}")] = entry;
         }
-        // JSON is YAML.
-        check(operator, "nodes.conf", &format!("{file:#}"), layers.len() - 2);
+        // JSON is YAML, but a program that writes YAML also escapes DEL.
+        check(operator, "nodes.conf", &format!("{file:#}").replace('\x7f', r"\x7f"), layers.len() - 2);
     });
 }
