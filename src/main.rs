@@ -10,6 +10,8 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    // mimalloc's `no_thp` turns off huge pages with a flag that all children inherit. As PID 1, that would be the whole system.
+    let _ = nix::sys::prctl::set_thp_disable(false);
     bootfabric::isolate_templates();
     let called_as = std::env::args_os().next().map(std::path::PathBuf::from);
     let called_as = called_as.as_deref().and_then(|path| path.file_name()).and_then(|name| name.to_str());

@@ -53,8 +53,8 @@ fn a_machine_reboots_into_the_version_of_a_rollout() -> anyhow::Result<()> {
     let machine = cluster.power_on_as(&cluster.spec("a").reboots())?;
     machine.booted(RootKind::Busybox)?;
     let events = machine.later_events();
-    // The check passes only under the kernel command line of version 2.
-    let health = "grep -q lab.release=2 /proc/cmdline";
+    // The check passes only under the kernel command line of version 2, and if init may use transparent huge pages.
+    let health = "grep -q lab.release=2 /proc/cmdline && grep -q THP_enabled:.1 /proc/1/status";
     origin.operate(&["rollout", "start", "busybox@2", "--yes", "--health", health, "--wait"])?;
     reaches(&machine, &events, "healthy")?;
     check_not_downloaded(&events, &["root", "kernel", "first-stage"])
