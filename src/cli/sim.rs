@@ -32,8 +32,7 @@ const FAULTS: [&str; 12] = [
     "kill_origin",
 ];
 /// The error if the simulation ends before all nodes are complete.
-const UNFINISHED: &str =
-    "some nodes did not finish within the simulated time: use fewer faults or a larger --degree";
+const UNFINISHED: &str = "some nodes did not finish within the simulated time: use fewer faults, shorter times or a larger --degree";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

@@ -10,7 +10,7 @@ const MAX_SECONDS: u32 = u32::MAX;
 
 /// Parses a time. A number without a unit means seconds.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    parse(text, Duration::from_secs, "use seconds, or a time such as 90s, 5m, 2h or 3d")
+    parse(text, Duration::from_secs, "use whole seconds, or a time such as 90s, 5m, 2h or 3d")
 }
 
 /// Parses a time. A number without a unit means milliseconds.

@@ -260,7 +260,7 @@ impl Draft {
         let mut texts = [&given, &address].into_iter().chain(&macs).chain(&groups);
         let is_damaged_id = |entry: &Entry| entry.key == "client-id" && is_damaged(&entry.value);
         if texts.any(|text| is_damaged(text)) || entries.iter().any(is_damaged_id) {
-            let why = format!("a name or an address of `{given}` {NOT_UTF8}");
+            let why = format!("the name, an address or a group of `{given}` {NOT_UTF8}");
             return self.remarks.error(line, "machine", "", &format!("{why}. The machine is left out"));
         }
         let macs: Result<Vec<Option<Mac>>, String> = macs.iter().map(|mac| read_mac(mac)).collect();

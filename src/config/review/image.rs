@@ -261,6 +261,9 @@ impl<'a> Script<'a> {
             return Self::Binary;
         }
         let Some(rest) = content.strip_prefix(b"#!") else {
+            if content.starts_with(b"\xff\xfe#\0!\0") || content.starts_with(b"\xfe\xff\0#\0!") {
+                return Self::Broken("the script cannot start in UTF-16: save it as UTF-8");
+            }
             let visible = content.trim_prefix("\u{feff}".as_bytes()).trim_ascii_start();
             let why = "the script cannot start: remove everything in front of its #!";
             return if visible.starts_with(b"#!") { Self::Broken(why) } else { Self::Unmarked };

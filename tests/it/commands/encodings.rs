@@ -78,3 +78,12 @@ fn files_that_cannot_be_decoded_are_refused_with_the_remedy() {
     ];
     insta::assert_snapshot!(commands.map(|command| operator.transcript(command)).join("\n"));
 }
+
+#[test]
+fn a_script_in_utf16_fails_the_check() {
+    let operator = operator();
+    operator.write("cluster/start.sh", utf16("\u{feff}#!/bin/sh\r\ntrue\r\n"));
+    operator
+        .write("cluster/all.toml", "all.files.'/usr/local/bin/start' = {source = 'start.sh', mode = '0755'}");
+    insta::assert_snapshot!(operator.transcript("config check cluster"));
+}
