@@ -77,7 +77,7 @@ impl Interface {
         self.ioctl(&mut names)?;
         // Blocks of 32 features: which of them are to change, and their new values.
         let mut blocks = vec![[0_u32; 2]; (count as usize).div_ceil(32)];
-        for (number, name) in names.split_off(header).chunks_exact(NAME).enumerate() {
+        for (number, name) in names.split_off(header).as_chunks::<NAME>().0.iter().enumerate() {
             let name = String::from_utf8_lossy(name);
             if let Some(on) = offloads.wants(name.trim_end_matches('\0'))
                 && let Some([change, value]) = blocks.get_mut(number / 32)

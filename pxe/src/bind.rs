@@ -77,11 +77,11 @@ pub enum BindError {
 }
 
 fn owner_text(owner: Option<&PortOwner>) -> String {
-    owner.map(|owner| format!(" by {owner}")).unwrap_or_default()
+    owner.map_or_default(|owner| format!(" by {owner}"))
 }
 
 fn device_text(device: Option<&str>) -> String {
-    device.map(|device| format!(" on interface {device}")).unwrap_or_default()
+    device.map_or_default(|device| format!(" on interface {device}"))
 }
 
 impl BindError {

@@ -65,7 +65,7 @@ pub(crate) fn failure(messages: &str) -> Failure {
     } else if has(&["Unable to establish", "No response", "no response"]) {
         Failure::NoAnswer("no IPMI session".to_owned())
     } else {
-        let last = messages.lines().rfind(|line| !line.trim().is_empty()).map(quoted).unwrap_or_default();
+        let last = messages.lines().rfind(|line| !line.trim().is_empty()).map_or_default(quoted);
         refused(&format!("ipmitool failed ({last}): check the event log of the BMC"))
     }
 }

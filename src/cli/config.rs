@@ -398,7 +398,7 @@ fn show(args: &ShowArgs) -> anyhow::Result<()> {
     let Some(node) = &args.node else {
         return print::files(&args.target, settings.generation, &files);
     };
-    let os = args.os.as_deref().map(Os::named).unwrap_or_default();
+    let os = args.os.as_deref().map_or_default(Os::named);
     let values = |name: &str| explain(&files, name, &os).map_err(|problem| anyhow::anyhow!("{problem}"));
     // Reading the whole configuration takes seconds for thousands of machines.
     let (node, mut explained) = if let Some(explained) = values(node)? {

@@ -36,7 +36,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     }
     let mut table = Table::titled(&["DEVICE", "SIZE", "RULE", "ERASE", "NAMES; CONTENT"]).right(&[1]);
     for Listed { device, size, rule, names, holds, obstacle, erase, .. } in disks {
-        let obstacle = obstacle.map(|obstacle| format!(", {obstacle}")).unwrap_or_default();
+        let obstacle = obstacle.map_or_default(|obstacle| format!(", {obstacle}"));
         let content = format!("{}; holds {holds}{obstacle}", names.join(" ").escape_debug());
         let rule = rule.unwrap_or("-");
         let erase = erase.as_deref().unwrap_or("-");

@@ -115,7 +115,7 @@ fn choose(
         let rows = by_name.get(name).map_or(&[][..], Vec::as_slice);
         let mut macs: Vec<String> = rows.iter().filter(|row| row.online).map(|row| row.mac.clone()).collect();
         if macs.is_empty() {
-            macs.push(rows.first().map(|row| row.mac.clone()).unwrap_or_default());
+            macs.push(rows.first().map_or_default(|row| row.mac.clone()));
         }
         chosen.extend(macs.into_iter().map(|mac| (name.to_owned(), mac)));
     }

@@ -35,7 +35,7 @@ pub(super) fn begin(mut matches: &ArgMatches) {
     let command = words.join(" ");
     let message = matches.try_get_one::<String>(MESSAGE).ok().flatten();
     CURRENT.get_or_init(|| Invocation {
-        message: message.map(|text| operator::decisions::message(text)).unwrap_or_default(),
+        message: message.map_or_default(|text| operator::decisions::message(text)),
         wants_json: matches!(matches.try_get_one("json"), Ok(Some(true))),
         command,
     });

@@ -191,7 +191,6 @@ enum Command {
 }
 
 /// Runs the command.
-#[must_use]
 pub fn main() -> ExitCode {
     announce_commit();
     let (cli, matches) = parse().unwrap_or_else(|error| {

@@ -14,7 +14,7 @@ use super::target::open_node;
 
 /// Returns the listed machines and those that a node has `seen`.
 pub(super) fn with_seen(configuration: Option<&Configuration>, seen: &[MachineStatus]) -> Directory {
-    let mut directory = configuration.map(Directory::of).unwrap_or_default();
+    let mut directory = configuration.map_or_default(Directory::of);
     // Online machines come first: the address of an offline one may have gone to another machine.
     for is_online in [true, false] {
         for machine in seen.iter().filter(|machine| machine.online == is_online) {

@@ -77,7 +77,7 @@ mod tests {
     /// Whether the name of an option or of its value suggests a time.
     fn takes_time(option: &Arg) -> bool {
         let words = "time timeout duration interval delay patience within ttl age ms sec secs seconds minutes hours days";
-        let values = option.get_value_names().unwrap_or_default().iter().map(|name| name.as_str());
+        let values = option.get_value_names().unwrap_or_default().iter().map(clap::builder::Str::as_str);
         let mut parts = values.chain(option.get_long()).flat_map(|name| name.split(['-', '_']));
         option.get_action().takes_values()
             && parts.any(|part| words.split(' ').any(|word| word.eq_ignore_ascii_case(part)))

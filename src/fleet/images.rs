@@ -77,7 +77,7 @@ impl Count {
 impl ImageCopies {
     /// Describes the copies of `image`. `holder` is the name of a node that has one.
     pub fn new(image: String, count: Count, holder: &str) -> Self {
-        let note = count.risk().map(|risk| risk.note(holder)).unwrap_or_default();
+        let note = count.risk().map_or_default(|risk| risk.note(holder));
         Self { image, copies: count.copies, risk: count.risk(), note }
     }
 }

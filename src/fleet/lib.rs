@@ -241,7 +241,7 @@ impl Machine {
             mark: facts.mark.clone(),
             next_boot: facts.next_boot.clone(),
             faults: facts.faults.iter().map(|fault| fault.kind.name().to_owned()).collect(),
-            cold_start: facts.boot_obstacles.first().map(cold_start::note).unwrap_or_default(),
+            cold_start: facts.boot_obstacles.first().map_or_default(cold_start::note),
         }
     }
 

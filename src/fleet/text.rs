@@ -170,7 +170,7 @@ pub fn table(machines: &[&Machine], now: Time) -> Vec<String> {
     let mut table = Table::indented();
     table.row(&[&"NAME", &"MAC", &"ADDRESS", &"IMAGE", &"STATE"]);
     for machine in machines {
-        let address = machine.main_address().map(|address| address.to_string()).unwrap_or_default();
+        let address = machine.main_address().map_or_default(|address| address.to_string());
         let name = machine.label();
         let id = if machine.id.contains(':') { machine.id.as_str() } else { "" };
         table.row(&[&name, &id, &address, &system(machine), &situation(machine, now)]);
@@ -188,7 +188,7 @@ fn excerpt(log: &Log) -> impl Iterator<Item = &String> {
 /// Returns the lines of an explanation, with only a part of its log.
 pub fn explanation(explanation: &Explanation) -> Vec<String> {
     let Explanation { now, machine, reached, reached_at, causes, commands, log, .. } = explanation;
-    let address = machine.main_address().map(|address| address.to_string()).unwrap_or_default();
+    let address = machine.main_address().map_or_default(|address| address.to_string());
     let known = [
         if machine.name.is_empty() || machine.name == machine.id { "" } else { &machine.id },
         &address,

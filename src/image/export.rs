@@ -49,7 +49,7 @@ pub fn export_root(
     out: &Path,
     progress: &dyn Progress,
 ) -> anyhow::Result<u64> {
-    let name = out.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+    let name = out.file_name().map_or_default(|name| name.to_string_lossy().into_owned());
     let Some((_, compressor)) = ENDINGS.iter().rfind(|(ending, _)| name.ends_with(ending)) else {
         bail!(
             "the name `{}` must end in .tar, .tar.zst, .tar.gz or .tar.xz (--blob root writes the squashfs)",

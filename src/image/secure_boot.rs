@@ -73,8 +73,7 @@ pub fn sign(
     }
     set_memory_needed(release);
     let sha256 = firmware_hash(&work.join(SIGNED_IMAGE))?;
-    let blob =
-        secure_boot::loader(release, SIGNED_IMAGE).map(|image| image.blob.0.short()).unwrap_or_default();
+    let blob = secure_boot::loader(release, SIGNED_IMAGE).map_or_default(|image| image.blob.0.short());
     Ok(Some(SignedImage {
         name: release.name.clone(),
         version: release.version.clone(),

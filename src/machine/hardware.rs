@@ -196,7 +196,7 @@ impl Hardware {
             vendor: firmware(&VENDOR),
             model: firmware(&MODEL),
             serial: dmi::serial(&id),
-            uuid: crate::identity::uuid().map(|uuid| uuid.to_string()).unwrap_or_default(),
+            uuid: crate::identity::uuid().map_or_default(|uuid| uuid.to_string()),
             firmware: firmware(&["bios_version"]),
             firmware_date: firmware(&["bios_date"]),
             firmware_type: if Path::new(efi::FIRMWARE).exists() { "UEFI" } else { "BIOS" }.to_owned(),

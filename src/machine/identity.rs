@@ -125,7 +125,7 @@ impl<D: Read + Write, F: FnOnce() -> Option<Result<Tpm<D>, TpmError>>> Sources<F
             mac: self.mac,
             secure_boot,
             keeps,
-            board: self.uuid.map(|uuid| Hash::of(&uuid.0).short()).unwrap_or_default(),
+            board: self.uuid.map_or_default(|uuid| Hash::of(&uuid.0).short()),
             ..Identity::default()
         };
         let mut tpm = keeps.then(self.open_tpm).flatten();

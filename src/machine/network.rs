@@ -163,7 +163,7 @@ impl State {
     pub fn change(&mut self, mut next: Links) -> Result<Vec<String>, NetlinkError> {
         self.rename_cards(&next)?;
         for (name, link) in next.iter_mut().filter(|(_, link)| link.tuning != Tuning::default()) {
-            let known = self.links.get(name).map(|link| link.original.clone()).unwrap_or_default();
+            let known = self.links.get(name).map_or_default(|link| link.original.clone());
             let current = LinkIndex::of(name).and_then(|index| ethtool::current(index, &link.tuning));
             link.original = current.map_or(known.clone(), |current| current.overridden_by(&known));
         }

@@ -137,7 +137,7 @@ impl Record {
     fn in_table(heads: &Heads) -> impl Iterator<Item = Self> {
         heads.below(SIGNED).filter_map(|known| {
             let sha256 = known.head.target?;
-            let signer = heads.object(&format!("{SIGNER}{sha256}")).map(|id| short(id.0)).unwrap_or_default();
+            let signer = heads.object(&format!("{SIGNER}{sha256}")).map_or_default(|id| short(id.0));
             Some(Self { head: known.head.name.clone(), sha256, signer })
         })
     }

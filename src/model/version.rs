@@ -50,7 +50,7 @@ impl Version {
 
     /// Returns the form that a node announces: `0.1.0+e2.1a2b3c4`. The commit is cut where the field ends.
     pub fn announced(&self) -> String {
-        let commit = self.commit.as_ref().map(|commit| format!(".{commit}")).unwrap_or_default();
+        let commit = self.commit.as_ref().map_or_default(|commit| format!(".{commit}"));
         let text = format!("{}+e{}{commit}", self.number, self.edition);
         text.chars().filter(char::is_ascii_graphic).take(fabric::swarm::MAX_VERSION).collect()
     }

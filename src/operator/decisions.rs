@@ -105,13 +105,13 @@ pub(crate) fn record(
     let Some(change) = publication.change(&fabric.heads) else { return Ok(()) };
     let operator = author.key()?;
     let Author { command, message, .. } = author;
-    let proposer = author.proposer().map(|name| format!("\n{name}")).unwrap_or_default();
+    let proposer = author.proposer().map_or_default(|name| format!("\n{name}"));
     let what =
         Printable::line(&describe(publication, fabric)).within(MAX_WHAT.saturating_sub(proposer.len()));
 
     let key = operator.grant().operator().fingerprint();
     let by_policy = author.proposer().filter(|_| author.policy().is_some());
-    let party = by_policy.map(|name| format!("-{}", Hash::of(name.as_bytes()).short())).unwrap_or_default();
+    let party = by_policy.map_or_default(|name| format!("-{}", Hash::of(name.as_bytes()).short()));
     let mut slots: Vec<String> = (0..SLOTS).map(|slot| format!("{ENTRY}{slot}{party}/{key}")).collect();
     slots.sort_by_key(|name| fabric.heads.get(name).map(|known| known.basis.number));
     let name = slots.swap_remove(change.to_string().bytes().map(usize::from).sum::<usize>() % CHOICES);

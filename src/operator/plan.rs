@@ -410,7 +410,7 @@ fn decides_boots(decision: Decision<'_>) -> bool {
 /// The removal then loses and is reported as a conflict, whichever command has brought the version into use.
 fn claim_versions(view: &View<'_>, after: &Choices<'_>, signer: &mut Signer<'_>) -> anyhow::Result<()> {
     let now = view.moment.seconds;
-    let before = view.choices().map(|before| ColdStart::of(before).needs(now)).unwrap_or_default();
+    let before = view.choices().map_or_default(|before| ColdStart::of(before).needs(now));
     let mut needs = ColdStart::of(after).needs(now);
     needs.retain(|need| need.why.is_use() && !before.iter().any(|known| known.is_same_choice(need)));
     let claimed: BTreeSet<ObjectId> = needs.iter().map(|need| need.release).collect();

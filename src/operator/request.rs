@@ -183,9 +183,7 @@ impl Request {
     #[must_use]
     pub fn commands(&self) -> Commands {
         match self {
-            Self::SetConfig(set) => {
-                set.waves.as_ref().map(|waves| waves.turn.commands.clone()).unwrap_or_default()
-            }
+            Self::SetConfig(set) => set.waves.as_ref().map_or_default(|waves| waves.turn.commands.clone()),
             Self::StartRollout(start) => start.turn.commands.clone(),
             Self::Reboot(reboot) => reboot.turn.commands.clone(),
             Self::TakeBack { health: Some(health), .. } => {

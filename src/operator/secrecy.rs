@@ -54,7 +54,7 @@ impl Access<'_> {
     }
 
     fn withheld_names(self, written: &ConfigurationFiles) -> BTreeSet<String> {
-        let mut names = self.policy.map(|_| secret_names(written)).unwrap_or_default();
+        let mut names = self.policy.map_or_default(|_| secret_names(written));
         names.retain(|name| !self.allows(name));
         names
     }

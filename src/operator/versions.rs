@@ -94,7 +94,7 @@ pub fn list(fabric: &Fabric) -> anyhow::Result<Vec<Version>> {
 
 /// As [`list`], for a caller that has read the `choices` of the fabric.
 pub(crate) fn list_with(fabric: &Fabric, choices: Option<&Choices<'_>>) -> anyhow::Result<Vec<Version>> {
-    let mut booted = choices.map(booted).unwrap_or_default();
+    let mut booted = choices.map_or_default(booted);
     let mut versions = Vec::new();
     for (known, id, version) in builds::below(&fabric.heads, "version/") {
         let Some((name, _, arch)) = version_of(&known.head) else { continue };

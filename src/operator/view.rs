@@ -158,11 +158,11 @@ impl<'a> View<'a> {
 
     /// Returns the listed machines, and the `seen` ones.
     pub(crate) fn directory<'b>(&self, seen: impl Iterator<Item = &'b Machine>) -> Directory {
-        let mut directory = self.configuration().map(Directory::of).unwrap_or_default();
+        let mut directory = self.configuration().map_or_default(Directory::of);
         // Online machines come first: the address of an offline one may have gone to another machine.
         let (online, offline): (Vec<_>, Vec<_>) = seen.partition(|machine| machine.is_online);
         for machine in online.into_iter().chain(offline) {
-            let mac = machine.mac.map(|mac| mac.to_string()).unwrap_or_default();
+            let mac = machine.mac.map_or_default(|mac| mac.to_string());
             directory.add_seen(&machine.name, &mac, machine.address);
         }
         directory

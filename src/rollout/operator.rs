@@ -282,7 +282,7 @@ impl Situation<'_> {
     #[must_use]
     pub fn abandoned(&self, image: &str) -> Vec<String> {
         let newest = self.newest(|rollout| rollout.image == image);
-        newest.map(|known| known.rollout.abandoned.clone()).unwrap_or_default()
+        newest.map_or_default(|known| known.rollout.abandoned.clone())
     }
 
     fn newest(&self, is_meant: impl Fn(&Rollout) -> bool) -> Option<&RolloutStatus> {

@@ -116,7 +116,7 @@ impl Rollout {
         reports: &Reports,
         is_proven: impl FnOnce() -> bool,
     ) -> &str {
-        let step = mac.and_then(|mac| reports.get(&mac)).map(|report| report.step).unwrap_or_default();
+        let step = mac.and_then(|mac| reports.get(&mac)).map_or_default(|report| report.step);
         let step = if from_firmware { step.after_firmware() } else { step };
         let is_new = match step.state {
             _ if step.rollout != self.id => !step.is_down() && is_proven(),

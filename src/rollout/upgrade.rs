@@ -479,7 +479,7 @@ impl Upgrade {
     /// Reboots. Continues only if that fails, with the reason.
     fn reboot(&mut self, how: Reboot) -> Flow<String> {
         let failure = self.run(Task::Reboot(how))?.err();
-        Continue(format!("it cannot reboot: {}", failure.map(|it| it.to_string()).unwrap_or_default()))
+        Continue(format!("it cannot reboot: {}", failure.map_or_default(|it| it.to_string())))
     }
 
     fn roll_back(&mut self, rollout: &Rollout) -> Flow {

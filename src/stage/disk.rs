@@ -106,7 +106,7 @@ fn find_installation(
     deadline: Duration,
 ) -> Result<Option<(Option<String>, String)>, PhaseError> {
     let name: DiskName = name.parse()?;
-    let release = boot.line.release.as_ref().map(ToString::to_string).unwrap_or_default();
+    let release = boot.line.release.as_ref().map_or_default(ToString::to_string);
     let wipe = boot.line.disk.may_wipe();
     let root = boot.line.disk.root.is_some();
     let uevents = Uevents::open();

@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 pub(crate) fn identity(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
     let state = Path::new(STATE);
     let trust_root = trust_root::read()?;
-    let mac = boot.nic.as_ref().map(|nic| nic.mac.to_string()).unwrap_or_default();
+    let mac = boot.nic.as_ref().map_or_default(|nic| nic.mac.to_string());
     let keep = match boot.line.keep_identity {
         // An open fabric needs no admission, so by default it leaves the TPM to others.
         KeepIdentity::Auto if !agent_phases::is_private() => KeepIdentity::Never,

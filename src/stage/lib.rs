@@ -73,7 +73,7 @@ pub fn main() -> ! {
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
     std::panic::set_hook(Box::new(|info| {
         // The failed phase prints the message; this adds the source location.
-        let place = info.location().map(ToString::to_string).unwrap_or_default();
+        let place = info.location().map_or_default(ToString::to_string);
         console::print_through_kernel(&format!("panic at {place}"));
     }));
     loop {

@@ -70,7 +70,7 @@ pub(crate) fn link(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseE
             }
             use_only(boot, nic)?;
             stand_in::end(boot);
-            let tag = boot.line.vlan.map(|id| format!("  VLAN {id}")).unwrap_or_default();
+            let tag = boot.line.vlan.map_or_default(|id| format!("  VLAN {id}"));
             return Ok(format!("{}  {}{tag}", nic.name, nic.mac));
         }
         // A root on a disk needs no link, but the check that the address is free does.

@@ -149,7 +149,7 @@ fn run_in(arena: &Arena) -> Run {
     }
     drop(sampling);
     let cpu = busy.seconds();
-    let traced = perf.map(Perf::finish).unwrap_or_default();
+    let traced = perf.map_or_default(Perf::finish);
     let all = nodes.iter().map(|node| (&node.host, &node.child)).chain([(&hosts[0], &seeder)]);
     let counts = all.flat_map(|(host, child)| counts::of_node(host, child.id(), PORT)).chain(traced);
     let took: Vec<Duration> =

@@ -6,8 +6,6 @@
 //!
 //! To add a target, add a row to `TARGETS` and a valid input to `seeds/NAME/`.
 
-#![expect(clippy::unwrap_used, clippy::expect_used, reason = "a panic reports a finding")]
-
 mod claims;
 mod dhcp;
 mod dhcpv6;

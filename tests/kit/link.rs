@@ -180,7 +180,7 @@ impl Operator {
     }
 
     /// Waits until `status` lists a machine that has all `fields` of this JSON object.
-    pub fn wait_until_listed(&self, fields: serde_json::Value) -> anyhow::Result<()> {
+    pub fn wait_until_listed(&self, fields: &serde_json::Value) -> anyhow::Result<()> {
         let fields = fields.as_object().context("the fields are no object")?;
         let has_fields =
             |machine: &serde_json::Value| fields.iter().all(|(name, value)| machine[name] == *value);

@@ -32,7 +32,7 @@ impl Network {
 
     /// Returns the field `ipv6` as the end of the inline table of a `subnet`, if that needs it.
     pub fn prefix_field(self, subnet: Ipv4Net) -> String {
-        self.families(subnet).prefix().map(|prefix| format!(", ipv6 = '{prefix}'")).unwrap_or_default()
+        self.families(subnet).prefix().map_or_default(|prefix| format!(", ipv6 = '{prefix}'"))
     }
 
     /// Returns the filter of a rack's ports. It drops multicast, unless IPv6 needs that.

@@ -296,11 +296,11 @@ pub fn get(host: &Host, address: Ipv4Addr, path: &str) -> anyhow::Result<(String
 
 /// Returns the release that the node at `address` lets the machine `host` boot.
 pub fn release_for(host: &Host, address: Ipv4Addr) -> anyhow::Result<String> {
-    Ok(eventually("a boot script names a release", TIMEOUT, || {
+    eventually("a boot script names a release", TIMEOUT, || {
         let (_, script) = get(host, address, &format!("/boot.ipxe?mac={}", host.mac())).ok()?;
         let script = String::from_utf8(script).ok()?;
         script.split_whitespace().find_map(|word| word.strip_prefix("bootfabric.release=")).map(str::to_owned)
-    })?)
+    })
 }
 
 /// Whether a command has printed this in place of its result.
@@ -310,5 +310,5 @@ pub fn is_only_error(json: &Value) -> bool {
 
 /// Returns the elements of a JSON list; none for another value.
 pub fn each(list: &Value) -> std::slice::Iter<'_, Value> {
-    list.as_array().map(|list| list.iter()).unwrap_or_default()
+    list.as_array().map_or_default(|list| list.iter())
 }

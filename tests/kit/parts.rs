@@ -121,6 +121,12 @@ impl User {
     }
 }
 
+impl Default for User {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 /// Checks that a command succeeded.
 pub fn done(output: &Output) {
     let printed = [&output.stdout[..], &output.stderr].concat();

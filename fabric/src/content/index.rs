@@ -217,7 +217,7 @@ impl BlobIndex {
             let expected = HEADER as u64 + count as u64 * ENTRY as u64;
             return Err(IndexError::Length { expected, actual: bytes.len() });
         }
-        let entries = entries.chunks_exact(ENTRY).filter_map(|entry| {
+        let entries = entries.as_chunks::<ENTRY>().0.iter().filter_map(|entry| {
             let (id, rest) = entry.split_first_chunk::<32>()?;
             let len = u32::from_le_bytes(*rest.first_chunk()?);
             Some(ChunkEntry { id: ChunkId(Hash::from_bytes(*id)), len })

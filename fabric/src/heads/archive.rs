@@ -167,7 +167,7 @@ impl Heads {
     }
 
     fn entries_of(&self, archive: &str) -> Vec<Entry> {
-        self.decode::<(Index, Vec<Entry>)>(archive).map(|(_, entries)| entries).unwrap_or_default()
+        self.decode::<(Index, Vec<Entry>)>(archive).map_or_default(|(_, entries)| entries)
     }
 
     /// Decodes the beginning of an archive.

@@ -400,7 +400,7 @@ impl SwarmHandle {
     /// Returns the machines that ask to be admitted, by name.
     #[must_use]
     pub fn waiting(&self) -> Vec<Waiting> {
-        self.shared.admission.as_ref().map(|admission| admission.waiting(Instant::now())).unwrap_or_default()
+        self.shared.admission.as_ref().map_or_default(|admission| admission.waiting(Instant::now()))
     }
 
     /// Whether this node is a member, as far as it knows; always true in an open fabric.

@@ -102,7 +102,7 @@ impl NodeKey {
     /// Returns the public key.
     #[must_use]
     pub fn public(&self) -> NodePublicKey {
-        NodePublicKey(self.0.public().try_into_ed25519().map(|key| key.to_bytes()).unwrap_or_default())
+        NodePublicKey(self.0.public().try_into_ed25519().map_or_default(|key| key.to_bytes()))
     }
 
     pub(crate) fn keypair(&self) -> &Keypair {

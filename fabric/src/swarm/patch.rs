@@ -81,8 +81,8 @@ impl Base {
 
 /// Returns the patch that makes `object` of the base with these `fingerprints`.
 pub(crate) fn make(object: &[u8], fingerprints: &[u8]) -> Option<Vec<u8>> {
-    let in_order: Vec<&[u8]> = fingerprints.chunks_exact(FINGERPRINT).collect();
-    let indexes: HashMap<&[u8], usize> = in_order.iter().copied().zip(0..).collect();
+    let (in_order, _) = fingerprints.as_chunks::<FINGERPRINT>();
+    let indexes: HashMap<_, usize> = in_order.iter().zip(0..).collect();
     let mut parts = Vec::new();
     for chunk in cut(object) {
         let own = fingerprint(chunk);
@@ -90,7 +90,7 @@ pub(crate) fn make(object: &[u8], fingerprints: &[u8]) -> Option<Vec<u8>> {
             && in_order.get(run.end).is_some_and(|next| *next == own)
         {
             run.end += 1;
-        } else if let Some(&index) = indexes.get(own.as_slice()) {
+        } else if let Some(&index) = indexes.get(&own) {
             parts.push(Part::Known(index..index + 1));
         } else {
             parts.push(Part::New(chunk.to_vec()));

@@ -438,7 +438,7 @@ impl<T: Replicated> Replica<T> {
     /// Returns the timeout that suits an answer from the neighbour `from` which arrives `now`.
     fn timeout_after_answer(&self, from: NodeId, now: Instant) -> Duration {
         let asked = self.neighbours.get(&from).and_then(|neighbour| neighbour.last_pull);
-        let taken = asked.map(|asked| now.saturating_duration_since(asked)).unwrap_or_default();
+        let taken = asked.map_or_default(|asked| now.saturating_duration_since(asked));
         (2 * taken).clamp(PULL_TIMEOUT, LONGEST_PULL_TIMEOUT)
     }
 

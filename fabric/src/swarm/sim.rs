@@ -219,7 +219,7 @@ impl Network {
     /// Returns the peers of a machine.
     #[must_use]
     pub fn peers(&self, machine: usize) -> Vec<usize> {
-        self.node(machine).map(|node| node.peers().collect()).unwrap_or_default()
+        self.node(machine).map_or_default(|node| node.peers().collect())
     }
 
     /// Returns the machines that `machine` lists as live, itself included. One that is listed under two keys is there twice.
@@ -261,7 +261,7 @@ impl Network {
     /// Returns the records of a topic that a machine holds.
     #[must_use]
     pub fn topic(&self, machine: usize, topic: u8) -> Vec<Record> {
-        self.node(machine).map(|node| node.records.table.topic(topic, self.instant())).unwrap_or_default()
+        self.node(machine).map_or_default(|node| node.records.table.topic(topic, self.instant()))
     }
 
     /// Returns the descriptions of the nodes that a machine lists as live.
@@ -325,7 +325,7 @@ impl Network {
             http_port: 80,
             swarm_port: PORT,
             mac: Some([2, 0, a, b, c, d]),
-            rack: machine.checked_div(self.rack_size).map(|rack| format!("r{rack}")).unwrap_or_default(),
+            rack: machine.checked_div(self.rack_size).map_or_default(|rack| format!("r{rack}")),
             release: Some(crate::id::ObjectId(Hash::of(b"release"))),
             ..MemberInfo::new(format!("node{machine}"), address(machine))
         };

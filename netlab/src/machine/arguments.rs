@@ -196,7 +196,7 @@ fn arm64_devices(args: &mut Arguments, hardware: &Hardware) {
 
 /// Adds a virtio disk whose serial number is the beginning of its file's name.
 fn disk(args: &mut Arguments, number: usize, path: &Path, place: &str) {
-    let stem = path.file_stem().map(|stem| stem.to_string_lossy().replace(',', "")).unwrap_or_default();
+    let stem = path.file_stem().map_or_default(|stem| stem.to_string_lossy().replace(',', ""));
     let serial: String = stem.chars().take(Hardware::MAX_SERIAL).collect();
     drive(args, number, path);
     args.add("-device", &format!("virtio-blk-pci,drive=disk{number},serial={serial}{place}"));

@@ -152,7 +152,7 @@ impl Ranking {
     /// Returns the rank of a member in a bucket, at most [`MAX_RANKED`].
     #[must_use]
     pub fn rank_of(&self, bucket: Bucket, member: MemberId) -> usize {
-        let first = self.0.get(usize::from(bucket.0)).map(Vec::as_slice).unwrap_or_default();
+        let first = self.0.get(usize::from(bucket.0)).map_or_default(Vec::as_slice);
         first.iter().position(|(_, other)| *other == member).unwrap_or(first.len())
     }
 }

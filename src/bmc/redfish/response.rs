@@ -85,7 +85,7 @@ impl Response {
             404 | 405 | 501 => "update its firmware, or set bmc.protocol = \"ipmi\"",
             _ => "try again, or check the event log of the BMC",
         };
-        let message = self.message.map(|message| format!(", {}", quoted(&message))).unwrap_or_default();
+        let message = self.message.map_or_default(|message| format!(", {}", quoted(&message)));
         Err(Failure::Refused(format!("the BMC refuses to {what} (HTTP {}{message}): {remedy}", self.status)))
     }
 

@@ -92,7 +92,7 @@ pub(super) fn commit(pending: &Pending<'_>, configured: Configured) -> anyhow::R
         id: Some(id),
         set: replaced.is_some() && waves.as_ref().is_none_or(|waves| waves.done),
         nodes: config.configuration.len(),
-        undone: replaced.map(|replaced| replaced.undone).unwrap_or_default(),
+        undone: replaced.map_or_default(|replaced| replaced.undone),
         effects,
         restored,
         waves,

@@ -196,11 +196,8 @@ impl Summary {
     fn notes(&self, machine: &MachineStatus, state: State) -> String {
         let is_running = machine.stage == RUNNING;
         let is_behind = (1..self.generation).contains(&machine.configured);
-        let reason = self
-            .reboot_reasons
-            .get(&machine.mac)
-            .map(|changes| format!(" for {changes}"))
-            .unwrap_or_default();
+        let reason =
+            self.reboot_reasons.get(&machine.mac).map_or_default(|changes| format!(" for {changes}"));
         let mut notes = match state {
             State::Offline if machine.seconds.is_none() => vec!["offline; never seen".to_owned()],
             State::Offline => {

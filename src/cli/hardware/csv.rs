@@ -43,7 +43,7 @@ fn row(Machine { name, report }: &Machine) -> String {
         labelled(&["accelerator", "display", "network", "storage"]),
         labelled(&["disk"]),
         labelled(&["port"]),
-        it.bmc.map(|address| address.to_string()).unwrap_or_default(),
+        it.bmc.map_or_default(|address| address.to_string()),
         joined(connected().map(|port| port.switch.as_str()).collect()),
         joined(connected().map(|port| port.switch_port.as_str()).collect()),
         text(&report.problem),

@@ -86,7 +86,7 @@ fn table(machines: &[(&str, &Hardware)]) -> Vec<String> {
     for (name, hardware) in machines {
         let ports = hardware.ports.iter().filter(|port| !port.switch.is_empty());
         let ports: Vec<String> = ports.map(|port| format!("{} {}", port.switch, port.switch_port)).collect();
-        let bmc = hardware.bmc.map(|address| address.to_string()).unwrap_or_default();
+        let bmc = hardware.bmc.map_or_default(|address| address.to_string());
         let or_dash = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
         table.row(&[name, &or_dash(hardware.serial.clone()), &or_dash(bmc), &or_dash(ports.join(", "))]);
     }

@@ -80,8 +80,7 @@ pub(in crate::cli) fn present(pending: &Pending<'_>, released: &[Version]) -> an
             eprintln!("{line}");
         }
         for old in left_behind(&all, new) {
-            let sentences =
-                outlook(&fabric, old).map(|outlook| outlook.sentences("still ")).unwrap_or_default();
+            let sentences = outlook(&fabric, old).map_or_default(|outlook| outlook.sentences("still "));
             eprintln!("Warning: this version does not exist for {}. {}", old.arch, sentences.join(" "));
         }
         print_orders(target, &fabric)?;

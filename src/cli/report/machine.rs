@@ -60,7 +60,7 @@ pub(super) fn add(document: &mut Document, target: &TargetArgs, explanation: &Ex
     let running = machine.image.split_once(' ').map(|(image, version)| format!("{image}@{version}"));
     let next = explanation.boots.as_ref().map(|boots| boots.image.clone());
     if let Some(image) = running.or(next).filter(|image| image.contains('@') && !image.starts_with('-')) {
-        let arch = machine.arch.map(|arch| format!("/{arch}")).unwrap_or_default();
+        let arch = machine.arch.map_or_default(|arch| format!("/{arch}"));
         add_commands(document, target, &[&["image", "show", &format!("{image}{arch}")]]);
     }
 }

@@ -143,7 +143,7 @@ pub(super) fn lines(
     fleet: Option<&Changes>,
 ) -> Vec<String> {
     let mut lines = about_node(status, versions, main);
-    let notes = fleet.map(notes).unwrap_or_default();
+    let notes = fleet.map_or_default(notes);
     lines.extend(section("machines", &status.machines, |table, machine| {
         add_machine(table, machine, main, notes.get(machine.mac.as_str()).map_or("", String::as_str));
     }));
@@ -205,7 +205,7 @@ fn notes(fleet: &Changes) -> BTreeMap<&str, String> {
 /// Describes a machine: what it runs, how far it has booted, and its `note`.
 fn add_machine(table: &mut Table, machine: &MachineStatus, main: &MainAddresses, note: &str) {
     let name = if machine.name.is_empty() { &machine.mac } else { &machine.name };
-    let address = machine.address.map(|number| main.of(number).to_string()).unwrap_or_default();
+    let address = machine.address.map_or_default(|number| main.of(number).to_string());
     let image = format!("{} {}", machine.image, machine.version);
     let ago = human_seconds(machine.seconds.unwrap_or_default());
     let mut state = match machine.stage.as_str() {

@@ -320,7 +320,7 @@ impl Bmcs {
 
     fn resolve(&mut self, name: &str, position: usize, fields: Fields) -> Result<Bmc, String> {
         let Fields { address, protocol, port, user, cipher, system, fingerprint, .. } = fields;
-        let texts = address.map(|address| address.texts).unwrap_or_default();
+        let texts = address.map_or_default(|address| address.texts);
         let text = texts.get(position).or(texts.first()).map_or("", String::as_str);
         let protocol = protocol.unwrap_or_default();
         let user =

@@ -151,7 +151,7 @@ impl<'a> Checker<'a> {
 
     fn configuration(&mut self, written: Written, mut base: Configuration) -> Configuration {
         base.strangers = written.strangers.is_none_or(|written| written.0);
-        base.admit = written.admit.map(Spanned::into_inner).unwrap_or_default();
+        base.admit = written.admit.map_or_default(Spanned::into_inner);
         if let Some(port) = written.http_port
             && let Some(port) = self.take(port.span(), "http-port", base.ports.check_http(*port.get_ref()))
         {
@@ -232,7 +232,7 @@ impl<'a> Checker<'a> {
         for (path, file) in &system.files {
             let Entry::Is(file) = file else { continue };
             let place = field(&field(place, "files"), path);
-            let at = file.contents().next().map(|(_, at)| at).unwrap_or_default();
+            let at = file.contents().next().map_or_default(|(_, at)| at);
             if let Some((_, instead)) = SHARED_FILES.iter().find(|(file, _)| **path == **file) {
                 let why = format!("other programs write this file as well: use `{instead}`");
                 self.problem(at, place, why);

@@ -128,7 +128,7 @@ pub fn shared(files: &ConfigurationFiles) -> BTreeSet<String> {
     let mut shared = named_by(files, &[".template", ".source", ".secret", ".run", ".unpack", ".user-data"]);
     let mut templates = Vec::from_iter(named_by(files, &[".template"]));
     while let Some(name) = templates.pop() {
-        let text = files.get(&name).map(|text| String::from_utf8_lossy(text)).unwrap_or_default();
+        let text = files.get(&name).map_or_default(|text| String::from_utf8_lossy(text));
         let is_quoted =
             |other: &str| ['"', '\''].iter().any(|quote| text.contains(&format!("{quote}{other}{quote}")));
         templates.extend(

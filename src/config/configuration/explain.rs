@@ -94,7 +94,7 @@ pub fn explain(
         explained.layer(section(&whole, "os", name), &field("os", name), place);
     }
     let groups = sections.iter().rev().find_map(|name| section(&whole, "node", name)?.get("group"));
-    for name in groups.map(|groups| texts_of(groups.get_ref())).unwrap_or_default() {
+    for name in groups.map_or_default(|groups| texts_of(groups.get_ref())) {
         explained.layer(section(&whole, "group", &name), &field("group", &name), place);
     }
     for name in &sections {

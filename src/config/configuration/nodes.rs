@@ -76,7 +76,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
                 continue;
             }
             let is_single = matches!(names.as_slice(), [name] if name == pattern.get_ref());
-            let count = Some(names.len()).filter(|_| !is_single);
+            let count = (!is_single).then_some(names.len());
             let bmc = bmc::Fields::check(self.checker, &place, node.layer.boot.bmc.take(), count);
             let mut section = self.section(place, at, node);
             section.layer.bmc = bmc;

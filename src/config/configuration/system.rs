@@ -406,7 +406,7 @@ impl Configuration {
         } else if let Some(target) = file.link {
             Content::Link(target.into_inner().0)
         } else {
-            Content::Bytes(file.text.map(toml::Spanned::into_inner).unwrap_or_default().into_bytes())
+            Content::Bytes(file.text.map_or_default(toml::Spanned::into_inner).into_bytes())
         };
         Ok(File {
             content,

@@ -275,7 +275,7 @@ fn convert(
     if let Some(address) = value(Column::Address) {
         address.clone_into(&mut listed.address);
     }
-    listed.macs = fields.get(&Column::Mac).map(|it| it.values.clone()).unwrap_or_default();
+    listed.macs = fields.get(&Column::Mac).map_or_default(|it| it.values.clone());
     listed.entries.extend(value(Column::Rack).map(|rack| draft.rack(line, rack)));
     listed.entries.extend(list::bmc(line, value, bmc_user, &mut draft.remarks));
     listed

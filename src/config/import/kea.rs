@@ -141,7 +141,7 @@ impl Reader<'_> {
             }
         }
         // After the inner scopes, whose options take precedence.
-        for option in get(scope, "option-data").map(elements).unwrap_or_default() {
+        for option in get(scope, "option-data").map_or_default(elements) {
             if !(has_subnet && self.take_option(option)) {
                 self.report_option(option, owner);
             }
@@ -174,7 +174,7 @@ impl Reader<'_> {
 
     fn host(&mut self, reservation: &Node) {
         let line = reservation.line;
-        let options = get(reservation, "option-data").map(elements).unwrap_or_default();
+        let options = get(reservation, "option-data").map_or_default(elements);
         let is_name =
             |option: &&Node| text_of(option, "name") == "host-name" || text_of(option, "code") == "12";
         let name = match text_of(reservation, "hostname") {
@@ -182,7 +182,7 @@ impl Reader<'_> {
             name => name,
         };
         let owner = if name.is_empty() { text_of(reservation, "hw-address") } else { name };
-        let classes = get(reservation, "client-classes").map(elements).unwrap_or_default();
+        let classes = get(reservation, "client-classes").map_or_default(elements);
         let groups: Vec<String> = classes.iter().map(|class| text(class).to_owned()).collect();
         if groups.iter().any(|class| class == DROP) {
             return self.remarks.note(line, "reservation", name, REFUSED);

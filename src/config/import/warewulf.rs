@@ -213,7 +213,7 @@ fn expand(
 ) {
     for name in names {
         if seen.insert(name.clone()) {
-            expand(profiles.get(&name).map(Layer::profiles).unwrap_or_default(), profiles, seen, all);
+            expand(profiles.get(&name).map_or_default(Layer::profiles), profiles, seen, all);
             all.push(name);
         }
     }

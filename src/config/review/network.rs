@@ -176,7 +176,7 @@ fn conflicts(base: &Base, links: &Links) -> Vec<Mistake> {
             let same =
                 link.routes.iter().find(|route| other.routes.iter().any(|it| it.place() == route.place()));
             let why = if let Some(route) = same.filter(|_| is_later) {
-                let table = route.table.map(|table| format!(" in table {table}")).unwrap_or_default();
+                let table = route.table.map_or_default(|table| format!(" in table {table}"));
                 format!(
                     "{other_name} has a route to {}{table} too, and only one would remain: give each its own `table` to use \
                      both, or its own `metric` to prefer one",

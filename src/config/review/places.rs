@@ -57,7 +57,7 @@ impl<'a> Places<'a> {
         let (whole, _) = self.texts.parse();
         let sections = whole.get(kind).and_then(|all| all.get_ref().as_table());
         let at = sections.and_then(|all| all.get_key_value(name).or_else(|| all.iter().next()));
-        Problem::new(self.texts, &at.map(|(key, _)| key.span()).unwrap_or_default(), field(kind, name), why)
+        Problem::new(self.texts, &at.map_or_default(|(key, _)| key.span()), field(kind, name), why)
     }
 
     /// Describes an error in a subnet.

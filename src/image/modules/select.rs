@@ -150,8 +150,7 @@ impl Choice<'_> {
     fn close(&mut self) -> anyhow::Result<()> {
         let mut open: Vec<ModuleName> = self.selection.modules.iter().cloned().collect();
         while let Some(name) = open.pop() {
-            let needs =
-                self.index.modules.get(&name).map(|module| module.needs.as_slice()).unwrap_or_default();
+            let needs = self.index.modules.get(&name).map_or_default(|module| module.needs.as_slice());
             if let Some(lost) = needs.iter().find(|needed| !self.index.modules.contains_key(needed)) {
                 bail!(
                     "module `{name}` needs `{lost}`, which is not in modules.dep: the kernel package is incomplete"

@@ -19,7 +19,7 @@ pub(super) fn note<'a>(modules: impl Iterator<Item = (&'a str, &'a Path)>) -> an
     }
     let mut refused = Vec::new();
     for (path, file) in added {
-        let name = ModuleName::of_path(path).map(|name| name.to_string()).unwrap_or_default();
+        let name = ModuleName::of_path(path).map_or_default(|name| name.to_string());
         let signer = signer(file)?;
         if signer.is_empty() {
             refused.push(format!("{name} (not signed)"));

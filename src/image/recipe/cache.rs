@@ -237,7 +237,7 @@ impl Cache {
             if key != INCOMPLETE && blake3::Hash::from_hex(&key).is_err() {
                 continue;
             }
-            let label = read_manifest(&item.path()).map(|manifest| manifest.label).unwrap_or_default();
+            let label = read_manifest(&item.path()).map_or_default(|manifest| manifest.label);
             let size = |name| fs::metadata(item.path().join(name)).map_or(0, |file| file.len());
             let touched = item.metadata()?.modified()?;
             entries.push(Entry {

@@ -132,7 +132,7 @@ pub(super) fn install(recipe: &Recipe, scratch: &Path) -> Vec<String> {
         hooks.push(format!("sh -c {} install-packages \"$1\"", quoted(INSTALL_PACKAGES)));
     }
     if recipe.has_downloads() {
-        let kernel = recipe.kernel.as_deref().map(|name| recipe.package(name)).unwrap_or_default();
+        let kernel = recipe.kernel.as_deref().map_or_default(|name| recipe.package(name));
         let shim = if recipe.shim { crate::shim::PACKAGES.join(" ") } else { String::new() };
         hooks.push(format!("sh -c {} fetch-kernel \"$1\" {} {shim}", quoted(FETCH_KERNEL), quoted(&kernel)));
         hooks.push(format!("copy-out /{KERNEL} {}", quoted(&scratch.display().to_string())));

@@ -59,7 +59,7 @@ fn add_request(hasher: &mut Hasher, recipe: &Recipe) -> anyhow::Result<()> {
     for lines in [&recipe.mirrors, &recipe.repositories] {
         hasher.add(credentials::hidden(&lines.join("\n")));
     }
-    hasher.add(recipe.date.map(|date| date.to_string()).unwrap_or_default());
+    hasher.add(recipe.date.map_or_default(|date| date.to_string()));
     Ok(())
 }
 

@@ -42,10 +42,9 @@ impl Map {
         } else {
             (extended.sparse_numbers.clone(), 0)
         };
-        let pairs = numbers.chunks_exact(2);
-        let whole = pairs.remainder().is_empty();
-        let pieces = pairs.filter_map(|pair| Some((*pair.first()?, *pair.get(1)?))).collect();
-        whole.then_some((Self { pieces, size }, taken))
+        let (pairs, rest) = numbers.as_chunks();
+        let pieces = pairs.iter().map(|&[offset, length]| (offset, length)).collect();
+        rest.is_empty().then_some((Self { pieces, size }, taken))
     }
 
     /// Whether the pieces are in order, within the file, and `stored` bytes together.

@@ -83,7 +83,7 @@ impl Daemon {
         match self.uplinks.get(name) {
             Some(port) => Ok(vec![port.clone()]),
             None if self.switches.contains_key(name) => bail!("the switch {name} has no uplink"),
-            None => Ok(self.node(name)?.on.map(|on| on.ports()).unwrap_or_default()),
+            None => Ok(self.node(name)?.on.map_or_default(|on| on.ports())),
         }
     }
 

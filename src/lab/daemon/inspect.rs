@@ -149,7 +149,7 @@ impl Daemon {
                 boot.phase().clone_into(&mut status.state);
             }
             boot.address().clone_into(&mut status.address);
-            status.problem = boot.problem().map(|failure| failure.why.clone()).unwrap_or_default();
+            status.problem = boot.problem().map_or_default(|failure| failure.why.clone());
             let (namespace, interface) = machine.interface();
             status.namespace = namespace.name().to_owned();
             status.interface = interface.to_owned();

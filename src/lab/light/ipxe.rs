@@ -84,7 +84,7 @@ pub fn run(machine: &dyn Firmware, lease: &Lease) -> anyhow::Result<Option<Start
         settings.extend([
             ("netX/ip", lease.address.addr().to_string()),
             ("netX/netmask", lease.address.netmask().to_string()),
-            ("netX/gateway", lease.router.map(|router| router.to_string()).unwrap_or_default()),
+            ("netX/gateway", lease.router.map_or_default(|router| router.to_string())),
         ]);
     }
     let settings = settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();

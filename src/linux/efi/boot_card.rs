@@ -58,7 +58,7 @@ fn card_of(option: &[u8]) -> Option<Mac> {
 fn node_of(option: &[u8], kind: [u8; 2]) -> Option<&[u8]> {
     let length = usize::from(u16_at(option, 4)?);
     let text = option.get(6..)?;
-    let letters = text.chunks_exact(2).position(|letter| letter == [0, 0])?;
+    let letters = text.as_chunks::<2>().0.iter().position(|letter| *letter == [0, 0])?;
     let mut path = text.get(2 * (letters + 1)..)?.get(..length)?;
     loop {
         let (node, rest) =

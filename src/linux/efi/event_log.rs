@@ -22,9 +22,9 @@ pub fn option_roms(log: &[u8]) -> Option<Vec<[u8; 32]>> {
     if !first.starts_with(b"Spec ID Event03") {
         return None;
     }
-    let sizes = first.get(28..)?.chunks_exact(4).take(u32_at(first, 24)? as usize);
+    let sizes = first.get(28..)?.as_chunks::<4>().0.iter().take(u32_at(first, 24)? as usize);
     let size_of = |algorithm| {
-        sizes.clone().find(|pair| u16_at(pair, 0) == Some(algorithm)).and_then(|pair| u16_at(pair, 2))
+        sizes.clone().find(|&pair| u16_at(pair, 0) == Some(algorithm)).and_then(|pair| u16_at(pair, 2))
     };
     size_of(SHA256)?;
     let mut roms = Vec::new();

@@ -136,7 +136,7 @@ impl Tree {
         reader.add(PathBuf::new(), superblock.root.into(), top)?;
         let mut next = 0;
         while let Some(&(block, offset, length)) = reader.listings.get(next) {
-            let path = reader.tree.directories.get(next).map(|entry| entry.path.clone()).unwrap_or_default();
+            let path = reader.tree.directories.get(next).map_or_default(|entry| entry.path.clone());
             reader.list(&path, Reference { block: block.into(), offset }, length)?;
             next += 1;
         }

@@ -30,7 +30,7 @@ impl Installed {
     /// Returns the kernel arguments that name root and store. UUIDs stay the same when the disk is moved to another port.
     #[must_use]
     pub fn arguments(&self) -> String {
-        let root = self.root.as_ref().map(|uuid| format!("bootfabric.root=disk:{uuid} ")).unwrap_or_default();
+        let root = self.root.as_ref().map_or_default(|uuid| format!("bootfabric.root=disk:{uuid} "));
         format!("{root}bootfabric.store={}", self.store)
     }
 }

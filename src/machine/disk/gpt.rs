@@ -155,8 +155,11 @@ impl Table {
         if !usual || crc32fast::hash(entries) != u32_at(header, 88)? {
             return None;
         }
-        let partitions =
-            entries.chunks_exact(ENTRY).filter(|entry| entry.iter().take(16).any(|byte| *byte != 0));
+        let partitions = entries
+            .as_chunks::<ENTRY>()
+            .0
+            .iter()
+            .filter(|entry| entry.iter().take(16).any(|byte| *byte != 0));
         Some(Self {
             id: guid_at(header, 56)?,
             partitions: partitions.map(|entry| partition(entry, block)).collect::<Option<_>>()?,

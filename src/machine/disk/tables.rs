@@ -67,11 +67,11 @@ fn mbr(disk: &File, size: u64, block: u64) -> io::Result<Vec<Extent>> {
             continue;
         };
         // The boot sector of a filesystem has code or text in this place.
-        if records.chunks_exact(16).any(|record| !matches!(record.first(), Some(0 | 0x80))) {
+        if records.as_chunks::<16>().0.iter().any(|record| !matches!(record.first(), Some(0 | 0x80))) {
             continue;
         }
         let outer = extended;
-        for record in records.chunks_exact(16) {
+        for record in records.as_chunks::<16>().0 {
             let bytes = |at| u64::from(u32_at(record, at).unwrap_or(0)) * block;
             match record.get(4) {
                 Some(&PROTECTIVE) => {}

@@ -123,7 +123,7 @@ impl Memory {
 
 impl Module {
     fn text(&self) -> String {
-        let speed = self.speed.map(|speed| format!("{speed} MT/s")).unwrap_or_default();
+        let speed = self.speed.map_or_default(|speed| format!("{speed} MT/s"));
         join(" ", &[&memory_size(self.size), &self.kind, &speed])
     }
 }

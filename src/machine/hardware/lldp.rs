@@ -243,7 +243,7 @@ mod tests {
         }
         let ports = [0, 119, 120].map(|seconds| {
             socket.read(&["02:00:00:00:00:01".into()], start + Duration::from_secs(seconds));
-            socket.senders.switch().map(|found| found.port.clone()).unwrap_or_default()
+            socket.senders.switch().map_or_default(|found| found.port.clone())
         });
         assert_eq!(ports, ["Eth7", "Eth7", ""]);
     }

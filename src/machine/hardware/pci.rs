@@ -44,8 +44,8 @@ fn card(sys: &Path) -> Option<Card> {
         kind: kind.to_owned(),
         id: format!("{vendor}:{}", number("device")),
         name: String::new(),
-        driver: fs::read_link(sys.join("driver")).map(|driver| file_name(&driver)).unwrap_or_default(),
-        pcie_speed: speed.split_once(" GT/s").map(|(speed, _)| format!("{speed} GT/s")).unwrap_or_default(),
+        driver: fs::read_link(sys.join("driver")).map_or_default(|driver| file_name(&driver)),
+        pcie_speed: speed.split_once(" GT/s").map_or_default(|(speed, _)| format!("{speed} GT/s")),
         pcie_lanes: lanes("current_link_width"),
         pcie_max_lanes: lanes("max_link_width"),
     })

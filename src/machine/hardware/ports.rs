@@ -25,7 +25,7 @@ pub(super) fn ethernet(boot: &str) -> Vec<(LinkAddr, Port)> {
             "off"
         };
         let sys = Path::new("/sys/class/net").join(&interface.interface_name);
-        let mac = link.addr().map(|mac| Mac(mac).to_string()).unwrap_or_default();
+        let mac = link.addr().map_or_default(|mac| Mac(mac).to_string());
         let mut port = Port { name: interface.interface_name, mac, state: state.into(), ..Port::default() };
         // `/sys` shows the interfaces of the namespace in which it was mounted.
         if text(&sys, "address") == port.mac && sys.join("device").exists() {

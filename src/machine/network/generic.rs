@@ -83,5 +83,5 @@ pub(crate) fn send(
     let family = known.and_then(|known| find(&known.attributes, FAMILY_ID));
     let family = family.and_then(|id| id.first_chunk().map(|id| u16::from_ne_bytes(*id))).unwrap_or_default();
     let answer = ask(NETLINK_GENERIC, what, Generic { family, command, attributes }, flags)?;
-    Ok(answer.map(|answer| answer.attributes).unwrap_or_default())
+    Ok(answer.map_or_default(|answer| answer.attributes))
 }

@@ -84,7 +84,7 @@ fn the_next_state_has_the_blobs_without_a_copy_and_a_new_line_and_id() {
 #[test]
 fn only_arguments_of_the_kernel_must_stay() {
     let old = "initrd=first-stage retain_initrd quiet console=tty0 console=ttyS0 bootfabric.release=ab\n";
-    let why = |new| check_lines(old, new).err().map(|error| error.to_string()).unwrap_or_default();
+    let why = |new| check_lines(old, new).err().map_or_default(|error| error.to_string());
     assert_eq!(why("quiet console=tty0 console=ttyS0 bootfabric.release=cd bootfabric.root=zram"), "");
     assert!(why("console=tty0 console=ttyS0").contains("`quiet`"));
     assert!(why("quiet console=tty0 console=ttyS0 iommu=pt").contains("`iommu=pt`"));
@@ -121,8 +121,7 @@ fn roots_may_differ_in_all_but_what_the_kernel_has_loaded() {
         ("rm usr/lib/firmware/b", "firmware/b differs"),
         (": >etc/apparmor.d/new", "/etc/apparmor.d/new differs"),
     ] {
-        let why =
-            check_roots(&old, &pack(change, "16K")).err().map(|error| error.to_string()).unwrap_or_default();
+        let why = check_roots(&old, &pack(change, "16K")).err().map_or_default(|error| error.to_string());
         assert!(why.ends_with(expected) && why.is_empty() == expected.is_empty(), "{change}: {why}");
     }
     assert!(

@@ -256,8 +256,8 @@ impl Allocator<'_> {
         // Keep the members that somebody else has added since.
         let written = self.earlier.1.written(name);
         let [_, groups, _] = self.texts.now;
-        let ours = written.map(members).unwrap_or_default();
-        let now = written.and(find(groups, name)).map(members).unwrap_or_default();
+        let ours = written.map_or_default(members);
+        let now = written.and(find(groups, name)).map_or_default(members);
         let others: Vec<String> =
             now.into_iter().filter(|member| !ours.contains(member)).map(str::to_owned).collect();
         lines.group.insert(name.to_owned(), format!("{name}:x:{gid}:{}", others.join(",")));

@@ -315,14 +315,14 @@ impl Planner<'_> {
         // The link points to a file of systemd-resolved, which then queries these servers.
         let resolver = "/etc/resolv.conf";
         if matches!(self.before(resolver), Node::Link(target) if target.contains("systemd/resolve")) {
-            let domain = domain.as_ref().map(|domain| format!("Domains={domain}\n")).unwrap_or_default();
+            let domain = domain.as_ref().map_or_default(|domain| format!("Domains={domain}\n"));
             let text = format!("[Resolve]\nDNS={}\n{domain}", servers.join(" "));
             self.want(RESOLVED, Wanted::text(text));
             if !self.system.files.contains_key(resolver) {
                 self.ask(Question::Resolver);
             }
         } else {
-            let domain = domain.as_ref().map(|domain| format!("search {domain}\n")).unwrap_or_default();
+            let domain = domain.as_ref().map_or_default(|domain| format!("search {domain}\n"));
             let servers = servers.iter().map(|server| format!("nameserver {server}\n")).collect::<String>();
             self.want(resolver, Wanted::text(domain + &servers));
             if self.has_program("NetworkManager") {

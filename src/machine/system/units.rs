@@ -159,7 +159,7 @@ fn create_link(plan: &mut Planner<'_>, link: &str, unit: &Found) {
 
 /// Removes all links that start a unit, or the units in its `Also=`.
 fn disable(plan: &mut Planner<'_>, name: &str) {
-    let units = find(plan, name).map(|unit| with_also(plan, unit)).unwrap_or_default();
+    let units = find(plan, name).map_or_default(|unit| with_also(plan, unit));
     let names: Vec<&str> = units.iter().map(|unit| unit.name.as_str()).chain([name]).collect();
     let mut links = Vec::new();
     for entry in plan.names_in(OWN) {

@@ -198,7 +198,7 @@ fn describe(event: &Event) -> Option<(String, String)> {
         Event::Dhcp { mac, class, stage, address: Some(address), reason }
             if stage == "ack" && !matches!(class.as_str(), "" | "plain") =>
         {
-            let how = reason.as_ref().map(|how| format!(" {how}")).unwrap_or_default();
+            let how = reason.as_ref().map_or_default(|how| format!(" {how}"));
             machine(mac, format!("DHCP: gets {address}{how} ({class})"))
         }
         Event::Dhcp { stage, reason: Some(reason), .. } if stage == "yielded" || stage == "resumed" => {

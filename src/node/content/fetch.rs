@@ -326,7 +326,7 @@ impl Fetcher {
             let member = members.iter().find(|member| member.info.node == *node);
             let address = member.map(|member| member.info.address);
             sent.push((address, *bytes));
-            let address = address.map(|address| address.to_string()).unwrap_or_default();
+            let address = address.map_or_default(|address| address.to_string());
             sources.push(Source { node: node.to_string(), address, bytes: *bytes });
         }
         let total = reference.size;

@@ -146,7 +146,7 @@ impl From<&MachineFacts> for MachineStatus {
             version: machine.version.clone(),
             release: machine.release,
             stage: machine.stage_name().to_owned(),
-            failure: failure.map(ToString::to_string).unwrap_or_default(),
+            failure: failure.map_or_default(ToString::to_string),
             online: machine.online,
             behind: machine.behind,
             spare_mib: machine.spare_mib,

@@ -194,7 +194,7 @@ impl OwnDisk {
             }
             fetcher.events.emit(Event::DiskVersions {
                 chosen: state.chosen_release.to_string(),
-                spare: state.spare_release.map(|id| id.to_string()).unwrap_or_default(),
+                spare: state.spare_release.map_or_default(|id| id.to_string()),
                 trial: state.trial == SpareStart::Due,
             });
             *shown = Some(state);

@@ -26,7 +26,7 @@ impl Task for NeighbourTable {
         loop {
             let active = self.settings.get();
             let machines = active.as_ref().map_or(0, |active| most_machines(&active.configuration));
-            let tables = active.map(|active| tables(&active.configuration)).unwrap_or_default();
+            let tables = active.map_or_default(|active| tables(&active.configuration));
             let found: Vec<_> =
                 tables.into_iter().filter_map(|table| shortage(Path::new(table), machines)).collect();
             for Shortage { size, settings } in found.iter().filter(|it| !reported.contains(it)) {

@@ -65,7 +65,7 @@ impl Task for RootSources {
 impl RootSources {
     /// Returns the bytes that each neighbour has sent. A few of them belong to the boot blobs.
     async fn sent(&self) -> Vec<(Option<Ipv4Addr>, u64)> {
-        let peers = self.exchange.report().await.map(|report| report.peers).unwrap_or_default();
+        let peers = self.exchange.report().await.map_or_default(|report| report.peers);
         let members = self.members.get();
         let address = |node| Some(members.iter().find(|member| member.info.node == node)?.info.address);
         peers.into_iter().map(|(node, bytes)| (address(node), bytes)).collect()

@@ -385,7 +385,7 @@ impl OwnSystem {
         let expects_them = self.options.role.stores_in_memory() || settings.id != active.id;
         let is_new = expects_them && !machine::disk::grub::has_arguments(&line, arguments);
         let boots_with = if is_new { String::new() } else { boots_with(settings, active) };
-        let fixed = self.fixed_address(active).map(|address| address.to_string()).unwrap_or_default();
+        let fixed = self.fixed_address(active).map_or_default(|address| address.to_string());
         replace_file(&self.options.state.join(BOOTED_FOR), fixed.as_bytes())?;
         replace_file(&self.options.state.join(BOOTED_WITH), boots_with.as_bytes())
     }

@@ -120,7 +120,7 @@ impl Upgrader {
         self.catalog.settings.until(Option::is_some).await;
         machine_states::caught_up(&self.catalog.swarm).await;
         let known = self.states.of(mac).await;
-        let state = known.map(|known| known.state).unwrap_or_default();
+        let state = known.map_or_default(|known| known.state);
         let why = state.rollout_failure().unwrap_or_default().to_owned();
         // No neighbour has seen it load the kernel from its disk.
         let is_from_disk = self.options.first_peers.is_empty()
@@ -290,7 +290,7 @@ impl Upgrader {
             downloaded: if is_downloading { self.tasks.downloaded.get() } else { 0 },
         });
         for (step, why) in upgrade.take_steps() {
-            let group = assignment.map(|it| it.group.clone()).unwrap_or_default();
+            let group = assignment.map_or_default(|it| it.group.clone());
             self.events.emit(Event::RolloutStep { group, state: state_name(step.state), why });
         }
     }

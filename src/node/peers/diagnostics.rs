@@ -111,7 +111,7 @@ impl Collector {
         if member.node == self.swarm.node() {
             return Ok(self.own.seen(mac, address).await);
         }
-        let address = address.map(|address| format!("&address={address}")).unwrap_or_default();
+        let address = address.map_or_default(|address| format!("&address={address}"));
         self.ask(member, &format!("{DIAGNOSTICS}?mac={mac}{address}")).await
     }
 

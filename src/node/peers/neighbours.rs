@@ -73,7 +73,7 @@ impl Neighbours {
     fn address_of(&self, peer: NodeId) -> String {
         let members = self.write.members.get();
         let member = members.iter().find(|member| member.info.node == peer);
-        member.map(|member| member.info.address.to_string()).unwrap_or_default()
+        member.map_or_default(|member| member.info.address.to_string())
     }
 
     async fn on_records(&self, records: &[Record]) {

@@ -68,7 +68,7 @@ impl Step {
         Some(match self {
             Self::Dhcp(dhcp) => Event::Dhcp {
                 mac: dhcp.client.to_string(),
-                class: dhcp.class.map(|class| class.to_string()).unwrap_or_default(),
+                class: dhcp.class.map_or_default(|class| class.to_string()),
                 stage: stage_name(dhcp.stage).to_owned(),
                 address: dhcp.address,
                 reason: dhcp.reason.clone(),

@@ -232,7 +232,7 @@ impl Node {
     /// Stops accepting requests for files. Returns the servers, which finish their transfers.
     fn stop_files(&mut self) -> (Vec<HttpServer>, Option<TftpServer>) {
         self.stop.http.cancel();
-        let mut servers = self.http.take().map(HttpService::into_servers).unwrap_or_default();
+        let mut servers = self.http.take().map_or_default(HttpService::into_servers);
         servers.extend(self.bulk.take());
         (servers, self.boot.stop_tftp())
     }

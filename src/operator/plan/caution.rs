@@ -31,7 +31,7 @@ pub(super) fn compare(view: &View<'_>, after: &Choices<'_>, publication: &Public
     let mut cautions = Vec::new();
     // The command that switches Secure Boot on lists all flaws itself.
     if certificate(&view.fabric.heads).is_some() {
-        let known = old.as_ref().map(|old| old.secure_boot_flaws(&release)).unwrap_or_default();
+        let known = old.as_ref().map_or_default(|old| old.secure_boot_flaws(&release));
         let flaws = new.secure_boot_flaws(&release).into_iter().filter(|flaw| !known.contains(flaw));
         cautions.extend(flaws.map(Caution::OwnKeys));
     }

@@ -246,8 +246,7 @@ fn carried_over(
 
 /// Refuses the versions that no machine could boot `after` the change, unless that is so already. Nothing allows them.
 pub(super) fn refuse_versions(view: &View<'_>, after: &Choices<'_>) -> anyhow::Result<()> {
-    let known =
-        view.choices().map(|before| ColdStart::of(before).versions_without_ipv6()).unwrap_or_default();
+    let known = view.choices().map_or_default(|before| ColdStart::of(before).versions_without_ipv6());
     let mut lacking = ColdStart::of(after).versions_without_ipv6();
     lacking.retain(|version| !known.contains(version));
     ensure!(

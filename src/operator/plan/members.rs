@@ -161,7 +161,7 @@ fn sign_admissions(planner: &Planner<'_>, chosen: &[(String, NodeId)]) -> anyhow
 
 /// Returns the names of those `admitted` machines that have encrypted files.
 fn with_encrypted_files(view: &View<'_>, admitted: &[(String, NodeId)]) -> Vec<String> {
-    let readers = view.configuration().map(Configuration::readers).unwrap_or_default();
+    let readers = view.configuration().map_or_default(Configuration::readers);
     let readers: BTreeSet<String> = readers.into_values().flatten().map(str::to_ascii_lowercase).collect();
     admitted.iter().map(|(name, _)| name).filter(|name| readers.contains(*name)).cloned().collect()
 }
@@ -174,7 +174,7 @@ fn waiting_name(view: &View<'_>, typed: &str, members: &Members) -> String {
     }
     let name = directory.name(typed);
     let waiting = members.waiting.iter().find(|waiting| waiting.name.eq_ignore_ascii_case(name));
-    waiting.map(|waiting| waiting.name.clone()).unwrap_or_default()
+    waiting.map_or_default(|waiting| waiting.name.clone())
 }
 
 /// Takes the revoked machines out of those that wait, and names them.

@@ -70,7 +70,7 @@ mod tests {
         let choice = of_machine(root.path(), line);
         assert_eq!(choice.main, active.split_whitespace().last().map(|it| root.path().join("dev").join(it)));
         let show = |device: &Device| {
-            let baud = device.baud.map(|baud| format!(",{baud}")).unwrap_or_default();
+            let baud = device.baud.map_or_default(|baud| format!(",{baud}"));
             format!("{}{baud}", device.path.file_name().unwrap().display())
         };
         choice.devices.iter().map(show).collect::<Vec<_>>().join(" ")

@@ -105,7 +105,7 @@ pub(super) mod tests {
     }
 
     fn found(sys: &Path) -> String {
-        find(sys).map(|port| format!("{},{}", port.name, port.baud)).unwrap_or_default()
+        find(sys).map_or_default(|port| format!("{},{}", port.name, port.baud))
     }
 
     #[test]

@@ -8,7 +8,6 @@ use super::load::Modules;
 /// Loads the modules in `args` (names or aliases) with their dependencies.
 /// Accepts the usual options of `modprobe`, of which only `-q` has an effect; refuses options that unload or list
 /// modules. Returns failure if a module cannot be loaded.
-#[must_use]
 pub fn modprobe_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args = args.into_iter().map(|arg| arg.to_string_lossy().into_owned());
     let request = match Request::read(args) {

@@ -35,7 +35,7 @@ pub(super) fn mount(boot: &mut Boot, memory: u64) -> anyhow::Result<String> {
         "tmpfs".to_owned()
     } else {
         zram::mount(boot, Empty::Xfs, size, Path::new(UPPER))?;
-        let compression = boot.zram.as_ref().map(Zram::compression).unwrap_or_default();
+        let compression = boot.zram.as_ref().map_or_default(Zram::compression);
         format!("zram ({compression}, {})", Empty::Xfs.name())
     };
     let data = Path::new(WRITTEN);

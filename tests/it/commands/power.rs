@@ -40,9 +40,9 @@ pub(crate) fn store(operator: &Operator, range: &str, password: &str) {
 }
 
 /// Returns the standard output of a command that fails for some machines.
-pub(crate) fn partly(output: Output) -> String {
+pub(crate) fn partly(output: &Output) -> String {
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-    has(&failed(&output), &["machines failed"]);
+    has(&failed(output), &["machines failed"]);
     printed
 }
 
@@ -90,7 +90,7 @@ fn each_fault_is_named_and_the_other_machines_are_served() {
     );
     store(&operator, "n[1,3-4]", PASSWORD);
     store(&operator, "n2,n6", "wrong");
-    let printed = partly(operator.run(&format!("power on all {PATIENT}")));
+    let printed = partly(&operator.run(&format!("power on all {PATIENT}")));
     has(
         &printed,
         &[
@@ -113,13 +113,13 @@ fn a_machine_in_repair_fails_only_a_command_that_means_no_other() {
     let mock = Mock::start(Vendor::Plain, &key, false);
     configure(&operator, [mock.port], "node.n2.mac = '52:54:00:00:00:02'\n");
     store(&operator, "n1", PASSWORD);
-    partly(operator.run(&format!("power status all {PATIENT}")));
+    partly(&operator.run(&format!("power status all {PATIENT}")));
     operator.done("mark repair n2").unwrap();
     for action in ["status", "on", "off"] {
         has(&operator.printed(&format!("power {action} all {PATIENT}")).unwrap(), &["n2: FAILED: no BMC"]);
     }
     operator.done(&format!("bmc trust all {PATIENT}")).unwrap();
-    partly(operator.run(&format!("power on n2 {PATIENT}")));
+    partly(&operator.run(&format!("power on n2 {PATIENT}")));
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn silent_bmcs_and_old_tls_get_their_own_advice() {
     store(&operator, "all", PASSWORD);
     let output = operator.run("power status n[1-2] --timeout=1 --json");
     has(&String::from_utf8_lossy(&output.stderr), &["2 BMCs timed out", "lower --limit"]);
-    let printed: Value = serde_json::from_str(&partly(output)).unwrap();
+    let printed: Value = serde_json::from_str(&partly(&output)).unwrap();
     assert_eq!(printed["machines"][0]["error"]["kind"], "no-answer", "{printed}");
 
     let [_, _, old] = listeners;
@@ -142,7 +142,7 @@ fn silent_bmcs_and_old_tls_get_their_own_advice() {
             let _ = std::io::copy(&mut stream, &mut std::io::sink());
         }
     });
-    let printed = partly(operator.run(&format!("power status n3 {PATIENT}")));
+    let printed = partly(&operator.run(&format!("power status n3 {PATIENT}")));
     has(&printed, &["the TLS handshake failed (curl: (35) ", "bmc.protocol = \"ipmi\""]);
 }
 
@@ -165,7 +165,7 @@ fn check_pinning(kind: Tls) {
 
     // A key that cannot be stored is not pinned.
     std::os::unix::fs::symlink("nowhere", operator.path("home/bmc/keys")).unwrap();
-    has(&partly(status()), &["cannot pin"]);
+    has(&partly(&status()), &["cannot pin"]);
     fs::remove_file(operator.path("home/bmc/keys")).unwrap();
     assert_eq!(mock.state().requests, 0);
     has(&String::from_utf8_lossy(&status().stderr), &["pinned the certificates of n1"]);
@@ -176,12 +176,12 @@ fn check_pinning(kind: Tls) {
     // The pinned certificate is public, so it counts only with its key.
     let requests = mock.state().requests;
     mock.state().key = mock::server(&operator, "old", kind);
-    has(&partly(status()), &["the TLS handshake failed"]);
+    has(&partly(&status()), &["the TLS handshake failed"]);
 
     mock.state().key = new;
-    has(&partly(status()), &["the certificate has changed", "bootfabric bmc trust"]);
+    has(&partly(&status()), &["the certificate has changed", "bootfabric bmc trust"]);
     has(&operator.refused(&format!("bmc trust n1 {PATIENT}")).unwrap(), &[&old_print, &new_print, "--yes"]);
-    partly(status());
+    partly(&status());
     assert_eq!(operator.printed(&format!("bmc trust n1 --yes {PATIENT}")).unwrap(), "n1: pinned\n");
     assert_eq!(mock.state().requests, requests);
     assert_eq!(succeeded(&status()), "n1: on\n");
@@ -195,7 +195,7 @@ fn check_pinning(kind: Tls) {
 
     configure(&operator, [mock.port], &format!("node.n1.bmc.fingerprint = '{old_print}'"));
     let requests = mock.state().requests;
-    has(&partly(status()), &["does not match bmc.fingerprint"]);
+    has(&partly(&status()), &["does not match bmc.fingerprint"]);
     assert_eq!(mock.state().requests, requests);
 }
 
@@ -227,7 +227,7 @@ fn a_password_is_in_no_argument_log_or_backup() {
     operator.done("bmc password n1 --command 'cat secret-of-{name}'").unwrap();
     operator.done(&format!("power status n1 {PATIENT}")).unwrap();
     operator.done("bmc password n1 --remove").unwrap();
-    has(&partly(operator.run(&format!("power status n1 {PATIENT}"))), &["wrong user or password"]);
+    has(&partly(&operator.run(&format!("power status n1 {PATIENT}"))), &["wrong user or password"]);
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
     has(&operator.refused("power status n1").unwrap(), &["chmod 600"]);
 }
@@ -293,7 +293,7 @@ fn machines_get_their_names_from_their_bmcs() {
         &String::from_utf8_lossy(&output.stderr),
         &["n4: FAILED: 0c:c4:7a:00:00:09 belongs to known already"],
     );
-    let named = partly(output);
+    let named = partly(&output);
     let expected = "[node.n1]\nmac = \"0c:c4:7a:00:00:01\"\n[node.n2]\nmac = \"0c:c4:7a:00:00:02\"\n\
                     [node.n3]\nuuid = \"4c4c4544-0042-4d10-8056-000000000001\"\n";
     assert_eq!(named, expected);
@@ -327,7 +327,7 @@ fn soak_a_thousand_bmcs_of_which_fifty_are_dead() {
             || getrusage(UsageWho::RUSAGE_CHILDREN).map(|it| it.user_time() + it.system_time()).unwrap();
         let began = std::time::Instant::now();
         let before = used();
-        let printed = partly(operator.run("power status all --json"));
+        let printed = partly(&operator.run("power status all --json"));
         println!("{run}: {:.1?}; CPU time of the command: {}", began.elapsed(), used() - before);
         let printed: Value = serde_json::from_str(&printed).unwrap();
         for (number, machine) in (1..).zip(printed["machines"].as_array().unwrap()) {

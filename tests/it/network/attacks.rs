@@ -107,9 +107,9 @@ impl Stranger {
     /// Returns the signed heads that it has learnt.
     fn learnt(&self) -> anyhow::Result<Heads> {
         let swarm = self.swarms.first().context("no identity")?;
-        Ok(eventually("the signed heads", STEP_DEADLINE, || {
+        eventually("the signed heads", STEP_DEADLINE, || {
             swarm.heads(|heads| heads.signed().next().is_some().then(|| heads.clone()))
-        })?)
+        })
     }
 }
 

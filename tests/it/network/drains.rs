@@ -55,7 +55,7 @@ fn names(site: &Site, directory: &str) -> Vec<String> {
 fn wait_for_repeat(site: &Site, words: &str) -> anyhow::Result<()> {
     let count = || fs::read_to_string(site.cluster("calls")).unwrap_or_default().matches(words).count();
     let before = count();
-    Ok(eventually(words, TIMEOUT, || (count() >= before + 2).then_some(()))?)
+    eventually(words, TIMEOUT, || (count() >= before + 2).then_some(()))
 }
 
 /// The commands that `rollout start` signs, and a machine that runs them.

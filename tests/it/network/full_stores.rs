@@ -164,5 +164,5 @@ fn a_keeper_has_the_old_root_until_the_new_one_arrives_and_a_colleague_deletes_w
     eventually("the new root in its place", 3 * TIMEOUT, || (is_kept(&new) && !is_kept(&old)).then_some(()))?;
     operator.done("image rm node@1")?;
     let copy = colleague.path("home/store/blobs").join(&old.root);
-    Ok(eventually("the colleague's store to follow", TIMEOUT, || (!copy.exists()).then_some(()))?)
+    eventually("the colleague's store to follow", TIMEOUT, || (!copy.exists()).then_some(()))
 }

@@ -46,7 +46,7 @@ fn join(operator: &Operator, host: &Host, number: u8, name: &str, private: bool)
 
 fn wait_until_running(operator: &Operator, name: &str, host: &Host) -> anyhow::Result<()> {
     operator.wait_until_listed(
-        json!({"name": name, "mac": host.mac().to_string(), "stage": "running", "online": true}),
+        &json!({"name": name, "mac": host.mac().to_string(), "stage": "running", "online": true}),
     )
 }
 
@@ -119,7 +119,7 @@ fn machines_report_their_switch_ports_and_one_that_is_off_is_named() -> anyhow::
     );
 
     configure(&operator, "52:54:00:00:00:99")?;
-    operator.wait_until_listed(json!({"name": "n1"}))?;
+    operator.wait_until_listed(&json!({"name": "n1"}))?;
     let output = operator.run("hardware");
     let text = String::from_utf8(output.stdout)?;
     let errors = String::from_utf8(output.stderr)?;
@@ -168,7 +168,7 @@ fn in_a_private_fabric_one_command_replaces_a_member_and_only_members_see_hardwa
         format!("config replace n1 {} cluster --yes", new.mac().to_string().to_uppercase().replace(':', "-"));
     ensure!(operator.refused(&replace)?.contains("switch it off first"));
     node.process.kill()?;
-    operator.wait_until_listed(json!({"name": "n1", "online": false}))?;
+    operator.wait_until_listed(&json!({"name": "n1", "online": false}))?;
     let _node = operator.boot(&operator.program, &new, 3, &release_for(&origin.host, ORIGIN)?, true)?;
     let messages = operator.done(&replace)?;
     ensure!(messages.contains("revoked n1") && messages.contains("admitted n1"), "{messages}");
@@ -219,9 +219,9 @@ fn a_replaced_machine_leaves_the_status_and_its_address_to_the_new_one() -> anyh
     ensure!(follow(&operator, "bootfabric status")?.contains("n07"));
     node.process.kill()?;
     old.port().down()?;
-    operator.wait_until_listed(json!({"name": "n07", "online": false}))?;
+    operator.wait_until_listed(&json!({"name": "n07", "online": false}))?;
     follow(&operator, "config replace")?;
-    operator.wait_until_listed(json!({"mac": NEW_MAC}))?;
+    operator.wait_until_listed(&json!({"mac": NEW_MAC}))?;
     assert_eq!(listed(&operator)?, json!([[NEW_MAC, "n07"]]));
 
     let farm = Farm::new(&link.host("clients", CLIENTS)?)?;

@@ -159,7 +159,7 @@ fn get_secure(
     target: &str,
     token: Option<&str>,
 ) -> anyhow::Result<String> {
-    let shown = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
+    let shown = token.map_or_default(|token| format!("Authorization: Bearer {token}\r\n"));
     let request =
         format!("GET {target} HTTP/1.1\r\nHost: h\r\n{shown}Range: bytes=0-999\r\nConnection: close\r\n\r\n");
     let ask = async {

@@ -62,13 +62,13 @@ fn an_ipmi_bmc_switches_its_machine_and_shows_its_console() {
     operator.done("config set --yes cluster.toml").unwrap();
 
     store(&operator, "all", "wrong");
-    has(&partly(operator.run(&format!("power on n1 {PATIENT}"))), &["n1: FAILED: wrong user or password"]);
+    has(&partly(&operator.run(&format!("power on n1 {PATIENT}"))), &["n1: FAILED: wrong user or password"]);
     has(&operator.refused(&format!("console n1 {PATIENT}")).unwrap(), &["n1: wrong user or password"]);
     store(&operator, "all", "s3cret");
-    has(&partly(operator.run("power status hung --timeout=1")), &["the BMC does not answer"]);
+    has(&partly(&operator.run("power status hung --timeout=1")), &["the BMC does not answer"]);
     // At first the BMC ignores the boot device.
     operator.write("boot", "default");
-    has(&partly(operator.run(&format!("power on n1 --network-boot {PATIENT}"))), &["does not set it"]);
+    has(&partly(&operator.run(&format!("power on n1 --network-boot {PATIENT}"))), &["does not set it"]);
     operator.write("boot", "pxe");
     assert_eq!(
         operator.printed(&format!("power on n1 --network-boot {PATIENT}")).unwrap(),

@@ -180,8 +180,7 @@ fn the_reference_of_configuration_fields_is_up_to_date() {
     for (name, definition) in schema["definitions"].as_object().unwrap() {
         let base =
             [("node", "layer"), ("layer", "system")].into_iter().find(|it| it.0 == name).map(|it| it.1);
-        let more =
-            base.map(|base| format!("It also has all fields of [{base}](#{base}).\n\n")).unwrap_or_default();
+        let more = base.map_or_default(|base| format!("It also has all fields of [{base}](#{base}).\n\n"));
         page += &format!(
             "\n## {name}\n\n{more}{}",
             fields(definition, &schema["definitions"][base.unwrap_or_default()])

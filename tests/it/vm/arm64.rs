@@ -83,13 +83,13 @@ impl Site {
     /// Waits until a machine has the roots of both architectures, which it fetches last.
     fn wait_for_roots(&self, machine: &str) -> anyhow::Result<()> {
         let versions = self.operator.json("image ls")?;
-        Ok(eventually("both roots", LONG, || {
+        eventually("both roots", LONG, || {
             let status = self.lab(&format!("exec {machine} -- bootfabric status --json")).ok()?;
             let status: Value = serde_json::from_str(&status).ok()?;
             let holds =
                 |size: &Value| each(&status["blobs"]).any(|it| it["size"] == *size && it["held"] == *size);
             each(&versions).all(|version| holds(&version["release"]["root"]["size"])).then_some(())
-        })?)
+        })
     }
 
     fn configure(&self, text: &str) -> anyhow::Result<()> {

@@ -298,7 +298,7 @@ fn pxelinux_is_foreign_and_explain_names_the_kernel_that_it_misses() -> anyhow::
     let machine = cluster.lab().machine(&MachineSpec::new("a", Firmware::Bios), cluster.switch())?;
     let explain = || {
         let output = origin.ask(&["explain", &machine.mac().to_string()]).output();
-        output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
+        output.map_or_default(|output| String::from_utf8_lossy(&output.stdout).into_owned())
     };
     let names_it = || Some(explain()).filter(|text| text.contains("It requested `boot/vmlinuz`"));
     let explained = eventually("the missing kernel", STEP_DEADLINE, names_it).with_context(explain)?;

@@ -34,7 +34,7 @@ fn make_bootc(directory: &Path) -> anyhow::Result<PathBuf> {
 fn boots(cluster: Cluster, source: &Path, stand_in: Option<StandIn>) -> anyhow::Result<String> {
     let home = cluster.lab().directory().join("origin.home");
     let text = cluster.lab().directory().join("all.toml");
-    let fields = stand_in.map(StandIn::fields).unwrap_or_default();
+    let fields = stand_in.map_or_default(StandIn::fields);
     fs::write(
         &text,
         format!(
@@ -45,7 +45,7 @@ fn boots(cluster: Cluster, source: &Path, stand_in: Option<StandIn>) -> anyhow::
         run(Command::new(this_program()).args(words).arg(path).env("BOOTFABRIC_DIR", &home))
     };
     operate(&["init", "--fabric"], &home);
-    let arguments = stand_in.map(StandIn::kernel_args).unwrap_or_default();
+    let arguments = stand_in.map_or_default(StandIn::kernel_args);
     let line = Assets::kernel_line(&format!("{arguments} bootfabric.hash=no"));
     operate(
         &["image", "build", "--name", "debian", "--fast", "--modules", "virtio", "--cmdline", &line],

@@ -84,11 +84,11 @@ impl Bench {
     }
 
     fn status_with(&self, is_wanted: impl Fn(&str) -> bool) -> anyhow::Result<String> {
-        Ok(eventually("the machine in the status", STEP_DEADLINE, || {
+        eventually("the machine in the status", STEP_DEADLINE, || {
             let mut status = self.origin.host.command(self.cluster.program());
             status.args(["status", "--state"]).arg(self.cluster.lab().directory().join("origin.state"));
             String::from_utf8(status.output().ok()?.stdout).ok().filter(|status| is_wanted(status))
-        })?)
+        })
     }
 
     /// Waits until the machine runs with a key from `source`. Returns its node and its SSH host keys.

@@ -76,7 +76,7 @@ fn lab(name: &'static str, stand_in: Option<StandIn>) -> anyhow::Result<Option<D
     }
     let home = cluster.lab().directory().join("origin.home");
     run(Command::new(program).args(["init", "--fabric"]).arg(&home));
-    let arguments = stand_in.map(StandIn::kernel_args).unwrap_or_default();
+    let arguments = stand_in.map_or_default(StandIn::kernel_args);
     // Denials are audit messages.
     let line = Assets::kernel_line(&format!(
         "{arguments} security=selinux enforcing=1 bootfabric.zram=lz4 bootfabric.hash=no"
@@ -97,7 +97,7 @@ fn key(bench: &Debian) -> PathBuf {
 }
 
 fn configure(bench: &Debian, text: &str, stand_in: Option<StandIn>) -> anyhow::Result<()> {
-    let text = text.to_owned() + &stand_in.map(StandIn::fields).unwrap_or_default();
+    let text = text.to_owned() + &stand_in.map_or_default(StandIn::fields);
     let folder = tempfile::tempdir()?;
     let public = std::fs::read_to_string(key(bench).with_extension("pub"))?;
     std::fs::write(folder.path().join("all.toml"), text.replace("KEY", public.trim()))?;

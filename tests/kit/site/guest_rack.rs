@@ -52,7 +52,7 @@ impl GuestRack {
 }
 
 fn start_server(host: &Host, name: &str, leases: &Path, http_port: Option<u16>) -> anyhow::Result<Process> {
-    let port = http_port.map(|port| format!(":{port}")).unwrap_or_default();
+    let port = http_port.map_or_default(|port| format!(":{port}"));
     let mut dnsmasq = host.command("dnsmasq");
     dnsmasq.args(["-d", "-C", "/dev/null", "--port=0", "--no-ping", "--dhcp-authoritative"]).args([
         format!("--dhcp-leasefile={}", leases.display()),

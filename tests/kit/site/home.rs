@@ -238,7 +238,7 @@ impl Home {
     /// The same with these `options` of `config set`.
     pub fn configure_with(&mut self, options: &str) -> anyhow::Result<()> {
         self.changes += 1;
-        let mut text = self.http_port.map(|port| format!("http-port = {port}\n")).unwrap_or_default();
+        let mut text = self.http_port.map_or_default(|port| format!("http-port = {port}\n"));
         writeln!(text, "{}all.vars.change = {}", self.subnets, self.changes)?;
         for group in
             self.listed.values().filter_map(|listing| listing.group.as_ref()).collect::<BTreeSet<_>>()

@@ -185,7 +185,7 @@ impl Machine {
     }
 
     pub fn progress(&self) -> Progress {
-        self.boot.as_ref().map(|boot| boot.machine.progress()).unwrap_or_default()
+        self.boot.as_ref().map_or_default(|boot| boot.machine.progress())
     }
 
     /// Returns the version whose kernel it has started.

@@ -160,7 +160,7 @@ impl Governor {
 
     /// Ends governing and returns the neighbours that were governed.
     pub(crate) fn stop(&mut self) -> Vec<NeighbourId> {
-        self.active.take().map(|active| active.load.into_keys().collect()).unwrap_or_default()
+        self.active.take().map_or_default(|active| active.load.into_keys().collect())
     }
 
     /// Records that `neighbour` in the crowd holds `cell`.

@@ -26,7 +26,7 @@ pub(super) struct RequestHead(String);
 impl RequestHead {
     /// Creates the lines for requests to `host`, with `token` if there is one.
     pub(super) fn new(host: SocketAddr, token: Option<&str>) -> Self {
-        let shown = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
+        let shown = token.map_or_default(|token| format!("Authorization: Bearer {token}\r\n"));
         Self(format!("Host: {host}\r\n{shown}"))
     }
 

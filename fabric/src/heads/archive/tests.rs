@@ -16,7 +16,7 @@ fn table() -> Heads {
 fn decide(table: &mut Heads, name: &str, target: Option<&str>) -> Bytes {
     let target = target.map(|text| Hash::of(text.as_bytes()));
     let head = Head { name: name.into(), generation: table.next_generation(name), target };
-    let mut basis = table.get(name).map(|known| known.basis.clone()).unwrap_or_default();
+    let mut basis = table.get(name).map_or_default(|known| known.basis.clone());
     if table.is_archived(name) {
         basis.history = History::empty_since(head.generation);
     }

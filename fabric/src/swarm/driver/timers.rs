@@ -24,7 +24,7 @@ const LEAST_SUSPEND: Duration = Duration::from_secs(1);
 
 /// Returns for how long this computer has been suspended since it booted (clock_gettime(2)).
 pub(super) fn suspended() -> Duration {
-    let read = |clock: ClockId| clock.now().map(Duration::from).unwrap_or_default();
+    let read = |clock: ClockId| clock.now().map_or_default(Duration::from);
     read(ClockId::CLOCK_BOOTTIME).saturating_sub(read(ClockId::CLOCK_MONOTONIC))
 }
 
@@ -93,7 +93,7 @@ impl Driver {
             self.timers.publish_at,
             self.timers.mdns_at,
             silent,
-            Some(self.timers.members_at).filter(|_| self.discovery.members.is_changed()),
+            self.discovery.members.is_changed().then_some(self.timers.members_at),
             Some(self.timers.refresh_at),
         ]
         .into_iter()

@@ -57,7 +57,7 @@ impl Recent {
     /// Keeps a packet. Once the queue is full, this allocates nothing.
     pub(super) fn add(&mut self, now: Time, bytes: &[u8]) {
         let oldest = if self.0.len() < MAX_PACKETS { None } else { self.0.pop_front() };
-        let mut buffer = oldest.map(|(_, buffer)| buffer).unwrap_or_default();
+        let mut buffer = oldest.map_or_default(|(_, buffer)| buffer);
         buffer.clear();
         buffer.extend_from_slice(bytes.get(..MAX_BYTES).unwrap_or(bytes));
         self.0.push_back((now, buffer));

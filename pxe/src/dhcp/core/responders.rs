@@ -125,7 +125,7 @@ impl Core {
     pub(super) fn rank_members(&mut self) {
         let mut old = std::mem::take(&mut self.responders.subnets);
         for ServedSubnet { subnet, pool } in &self.settings.subnets {
-            let targets = old.remove(&subnet.network).map(|old| old.targets).unwrap_or_default();
+            let targets = old.remove(&subnet.network).map_or_default(|old| old.targets);
             let ranking = Ranking::new(pool.buckets(), &[]);
             let empty = OfSubnet { local: Vec::new(), has_answering: false, ranking, targets };
             self.responders.subnets.insert(subnet.network, empty);

@@ -46,7 +46,7 @@ pub(in crate::dhcp) fn write(
     message.extend_from_slice(&request.transaction);
     push(&mut message, OptionCode::ClientId, &request.client_id);
     push(&mut message, OptionCode::ServerId, &server_id(fabric));
-    let id = request.association.map(|association| association.id).unwrap_or_default();
+    let id = request.association.map_or_default(|association| association.id);
     match answer {
         Answer::Lease { address, lifetime, url, name_servers } => {
             push(

@@ -90,7 +90,7 @@ impl Engine {
         let chain =
             std::iter::successors(Some(error), |error| std::error::Error::source(*error)?.downcast_ref());
         let error = chain.filter(|error| error.line().is_some()).last().unwrap_or(error);
-        let detail = error.detail().map(|detail| format!(": {detail}")).unwrap_or_default();
+        let detail = error.detail().map_or_default(|detail| format!(": {detail}"));
         let detail: String = detail.chars().take(MAX_WHY).collect();
         let why = match error.kind() {
             ErrorKind::OutOfFuel => {

@@ -75,7 +75,7 @@ fn json(value: &Value, indent: Option<usize>, depth: usize) -> Result<String, Er
     };
     let (open, close) = brackets(value);
     let entry = |(key, value): &Child| {
-        let key = key.as_ref().map(|key| quoted(key) + ": ").unwrap_or_default();
+        let key = key.as_ref().map_or_default(|key| quoted(key) + ": ");
         Ok(key + &json(value, indent, depth + 1)?)
     };
     let entries = children.iter().map(entry).collect::<Result<Vec<_>, Error>>()?;
@@ -137,8 +137,7 @@ fn yaml(value: &Value, indent: usize, is_compact: bool) -> Result<Yaml, Error> {
     let is_scalar = |value: &Value| value.as_object().is_none() && !value.is_undefined();
     if entries.is_empty() || is_compact && entries.iter().all(|(_, value)| is_scalar(value)) {
         let entry = |(key, value): &Child| {
-            key.as_ref().map(|key| yaml_scalar(key, true) + ": ").unwrap_or_default()
-                + &yaml_scalar(value, true)
+            key.as_ref().map_or_default(|key| yaml_scalar(key, true) + ": ") + &yaml_scalar(value, true)
         };
         let (open, close) = brackets(value);
         return Ok(Yaml::Inline(format!(

@@ -151,7 +151,7 @@ mod tests {
             ]);
             let configuration =
                 Configuration::read(&files, &Settings::default_for_bare_switch("test")).unwrap();
-            configuration.later_templates().pop().map(|later| later.needs).unwrap_or_default()
+            configuration.later_templates().pop().map_or_default(|later| later.needs)
         };
         for (template, expected) in [
             ("a | basename {{ node.vars.port | default(1) | upper }} {{ os.id is not defined }}", ""),

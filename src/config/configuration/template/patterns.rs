@@ -108,7 +108,7 @@ fn replace(
     let mut result = String::new();
     let mut done = 0;
     for found in matches(&regex, &text).take(count) {
-        let whole = found.get(0).map(|whole| whole.range()).unwrap_or_default();
+        let whole = found.get(0).map_or_default(|whole| whole.range());
         result.push_str(text.get(done..whole.start).unwrap_or_default());
         expand(replacement.as_deref().unwrap_or_default(), &regex, &found, &mut result)?;
         done = whole.end;

@@ -140,7 +140,7 @@ impl<'a> Tokens<'a> {
     }
 
     fn span(&self, at: usize) -> Range<usize> {
-        self.all.get(at).map(|(_, span)| span.clone()).unwrap_or_default()
+        self.all.get(at).map_or_default(|(_, span)| span.clone())
     }
 
     /// Returns the empty range in front of a token.

@@ -107,7 +107,7 @@ impl View {
 
     /// Returns what a template has read about this machine.
     pub(super) fn inputs(&self) -> BTreeSet<Input> {
-        self.own.as_ref().map(|own| own.inputs.lock().keys().cloned().collect()).unwrap_or_default()
+        self.own.as_ref().map_or_default(|own| own.inputs.lock().keys().cloned().collect())
     }
 
     /// Whether a template has read `nodes`, `hostvars` or `groups`.

@@ -29,7 +29,7 @@ pub(super) fn take(host: &mut Node, subnet: Ipv4Net, owner: &str, remarks: &mut 
     };
     let is_in_subnet = |it: &&&Node| text(it, "ip4").is_some_and(|address| is_inside(address, subnet));
     let boot = interfaces.iter().find(is_in_subnet).or(interfaces.iter().min_by_key(|it| it.line));
-    let addresses = boot.map(|interface| plain(interface, OF_INTERFACE)).unwrap_or_default();
+    let addresses = boot.map_or_default(|interface| plain(interface, OF_INTERFACE));
     if !addresses.is_empty() {
         if interfaces.len() > 1 {
             let why = "the machine boots from the one in the fabric's subnet: the others belong in `network`";

@@ -60,7 +60,7 @@ pub(in crate::import) fn is_bmc(word: &str) -> bool {
 impl Column {
     /// Returns its name in `--column`.
     pub(super) fn name(self) -> String {
-        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+        self.to_possible_value().map_or_default(|value| value.get_name().to_owned())
     }
 
     /// Returns the column with this title, whatever its case and punctuation.

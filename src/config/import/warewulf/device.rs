@@ -139,7 +139,7 @@ impl Device {
     /// For InfiniBand, Warewulf also takes the last 6 bytes of an address. They lack a part of the port's GUID.
     pub(super) fn card(&self) -> Option<String> {
         match self.mac.parse::<Mac>() {
-            Ok(mac) => Some(mac.to_string()).filter(|_| !self.is_infiniband()),
+            Ok(mac) => (!self.is_infiniband()).then(|| mac.to_string()),
             Err(_) => Some(self.mac.to_lowercase()).filter(|mac| !mac.is_empty()),
         }
     }

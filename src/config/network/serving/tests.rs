@@ -40,7 +40,7 @@ fn needs(is_added: bool) -> Needs {
 fn result(is_added: bool, interfaces: &[Seen]) -> (String, Vec<Step>, Option<Problem>) {
     let observed = kernel(interfaces);
     let Comparison { interface, steps, problem } = compare(&needs(is_added), &observed, &[]);
-    (interface.map(|seen| seen.name.clone()).unwrap_or_default(), steps, problem)
+    (interface.map_or_default(|seen| seen.name.clone()), steps, problem)
 }
 
 #[test]

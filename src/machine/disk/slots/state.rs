@@ -77,7 +77,7 @@ impl State {
 
     pub(super) fn encode(self) -> String {
         let Self { chosen: Slot(chosen), spare: Slot(spare), chosen_release, .. } = self;
-        let spare_release = self.spare_release.map(|id| id.to_string()).unwrap_or_default();
+        let spare_release = self.spare_release.map_or_default(|id| id.to_string());
         let trial = match self.trial {
             SpareStart::No => "no",
             SpareStart::Due => "yes",

@@ -54,7 +54,7 @@ impl Senders {
     /// Returns the latest bridge, or else the latest sender; `None` if several take turns.
     pub(super) fn switch(&self) -> Option<&Announcement> {
         let best = self.0.iter().max_by_key(|sender| is_bridge(&sender.announcement))?;
-        Some(&best.announcement).filter(|_| !best.has_rival)
+        (!best.has_rival).then_some(&best.announcement)
     }
 }
 
@@ -77,7 +77,7 @@ mod tests {
             };
             senders.add(new, &["own".into()], Instant::now());
         }
-        senders.switch().map(|it| it.switch.clone()).unwrap_or_default()
+        senders.switch().map_or_default(|it| it.switch.clone())
     }
 
     #[test]

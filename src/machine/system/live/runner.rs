@@ -114,8 +114,8 @@ impl Runner {
         {
             wait_for_init(has_systemd).await;
         }
-        let parameters = record.as_ref().map(|record| record.parameters.clone()).unwrap_or_default();
-        let before_init = record.as_ref().map(|record| record.before_init.clone()).unwrap_or_default();
+        let parameters = record.as_ref().map_or_default(|record| record.parameters.clone());
+        let before_init = record.as_ref().map_or_default(|record| record.before_init.clone());
         let (units, actions) = record.map(|record| (record.units, record.actions)).unzip();
         let mut queue = Queue::default();
         actions.into_iter().flatten().for_each(|action| queue.add(action, Instant::now()));

@@ -48,8 +48,8 @@ fn program_of(command: &str) -> Option<&str> {
     let program = command.trim_start_matches(['@', ':', '+', '!']).split_whitespace().next()?;
     let is_plain = program.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._+-".contains(&byte));
     // A command with the prefix `-` may fail. The first stage provides the node's own program.
-    Some(program)
-        .filter(|_| is_plain && !program.starts_with('-') && program.rsplit('/').next() != Some("bootfabric"))
+    (is_plain && !program.starts_with('-') && program.rsplit('/').next() != Some("bootfabric"))
+        .then_some(program)
 }
 
 impl ConfiguredImage<'_> {

@@ -93,7 +93,7 @@ fn sample(line: &str) -> Option<String> {
     let time = words.next();
     let is_time = |time: &str| time.starts_with(|c: char| c.is_ascii_digit()) && time.parse::<i64>().is_ok();
     let is_valid = time.is_none_or(is_time) && words.next().is_none();
-    let time = time.map(|time| format!(" {time}")).unwrap_or_default();
+    let time = time.map_or_default(|time| format!(" {time}"));
     is_valid.then(|| format!("{name}{labels} {value}{time}\n"))
 }
 

@@ -179,12 +179,10 @@ impl FleetReader {
                 machine.has_last_copy = last_holders.contains(&node.node);
                 machine.is_not_serving = !node.boots && !dhcp.is_stopped;
                 machine.obstacle = obstacles.get(&node.node).map(|it| (it.obstacle.clone(), it.describe()));
-                machine.key_problem =
-                    identities.get(&node.node).map(|it| it.problem.clone()).unwrap_or_default();
+                machine.key_problem = identities.get(&node.node).map_or_default(|it| it.problem.clone());
             }
             let author = mac.and_then(|mac| mac_of_node.get(&states.get(&mac)?.author));
-            machine.seen_by =
-                author.filter(|other| Some(**other) != mac).map(Mac::to_string).unwrap_or_default();
+            machine.seen_by = author.filter(|other| Some(**other) != mac).map_or_default(Mac::to_string);
             let is_scarce = machine.release.is_some_and(|id| scarce.contains(&id));
             machine.is_image_lost = machine.release.is_some_and(|id| lost.contains(&id));
             machine.lacks_holders = machine.lazy.is_cached && is_scarce;
@@ -213,7 +211,7 @@ impl FleetReader {
         let own_name = settings.as_ref().and_then(|settings| settings.own_name.clone());
         Facts {
             now: self.started.1.saturating_add_unsigned(self.started.0.elapsed().as_secs()),
-            fabric: settings.as_ref().map(|settings| settings.signed.name.clone()).unwrap_or_default(),
+            fabric: settings.as_ref().map_or_default(|settings| settings.signed.name.clone()),
             node: own_name.unwrap_or_else(|| options.name.clone()),
             others: if options.private { Vec::new() } else { self.others(&nodes) },
             generation: settings.as_ref().map_or(0, |settings| settings.signed.generation),
@@ -441,7 +439,7 @@ fn add_waiting(machines: &mut Vec<MachineFacts>, waiting: Vec<Waiting>) {
             IpAddr::V6(address) => Families::Ipv6(Prefix::of(address)),
         };
         let number = number_in(address.ip());
-        let address = Some(number).filter(|_| families.main(number) == address.ip());
+        let address = (families.main(number) == address.ip()).then_some(number);
         let name = if is_free { name } else { String::new() };
         machines.push(MachineFacts {
             id: id.clone(),

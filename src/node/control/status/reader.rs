@@ -204,7 +204,7 @@ impl StatusReader {
         let report = self.exchange.report().await;
         let images = self.images();
         let (fetched, bans, routes) =
-            report.map(|report| (report.peers, report.bans, report.routes)).unwrap_or_default();
+            report.map_or_default(|report| (report.peers, report.bans, report.routes));
         let (records, dhcp) = match &services.dhcp {
             Some(dhcp) => (dhcp.handle.leases().await.unwrap_or_default(), dhcp.handle.state().await.ok()),
             None => Default::default(),
@@ -314,7 +314,7 @@ impl StatusReader {
                 if configuration.lists(&state.name)
                     && claims::is_false(heads, configuration, info.node, &state.name)
                 {
-                    state.name = heads.name_of(info.node).map(machine_name).unwrap_or_default().to_owned();
+                    state.name = heads.name_of(info.node).map_or_default(machine_name).to_owned();
                 }
             }
         });
@@ -353,9 +353,9 @@ impl StatusReader {
         let families_at = self.families();
         let mut machines = Vec::new();
         for mac in macs {
-            let mut machine = states.get(&mac).map(facts).unwrap_or_default();
+            let mut machine = states.get(&mac).map_or_default(facts);
             machine.id = mac.to_string();
-            machine.families = machine.address.map(&families_at).unwrap_or_default();
+            machine.families = machine.address.map_or_default(&families_at);
             machine.behind = behind.contains(&mac);
             machine.online = online.contains(&mac);
             if machine.name.is_empty() {

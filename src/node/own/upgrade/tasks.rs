@@ -104,7 +104,7 @@ impl Tasks {
         current: Option<Assignment>,
         cancel: CancellationToken,
     ) -> Outcome {
-        let group = current.as_ref().map(|it| it.group.as_str()).unwrap_or_default();
+        let group = current.as_ref().map_or_default(|it| it.group.as_str());
         let assigned = || current.as_ref().ok_or_else(|| Failure::Error("there is no rollout".to_owned()));
         match task {
             Task::Download(_) => {

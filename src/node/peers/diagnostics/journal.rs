@@ -153,8 +153,8 @@ fn is_own(event: &Event) -> bool {
 fn describe(event: &Event) -> Option<(Client, Option<Ipv4Addr>, String)> {
     match event {
         Event::Dhcp { mac, class, stage, address, reason } => {
-            let shown = address.map(|address| format!(" {address}")).unwrap_or_default();
-            let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+            let shown = address.map_or_default(|address| format!(" {address}"));
+            let reason = reason.as_ref().map_or_default(|reason| format!(": {reason}"));
             Some((Client::Mac(mac.parse().ok()?), *address, format!("dhcp {stage}{shown} ({class}){reason}")))
         }
         Event::FileServed { service, name, client, bytes, status, millis } => {

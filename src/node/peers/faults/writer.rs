@@ -79,7 +79,7 @@ impl FaultWriter {
         if report == published {
             return Ok(true);
         }
-        let key = self.options.mac.map(|mac| mac.0.to_vec()).unwrap_or_default();
+        let key = self.options.mac.map_or_default(|mac| mac.0.to_vec());
         let record = if report == Report::default() {
             NewRecord { topic: FAULTS, key, value: Vec::new(), lifetime: Some(MAX_AGE) }
         } else {

@@ -21,7 +21,7 @@ pub fn machine_states(values: &[&[u8]]) -> Option<()> {
     let records: Vec<_> = values.iter().filter(|value| value.len() <= MAX_VALUE).map(record).collect();
     let (mac, known) = newest(&records).into_iter().next()?;
     let MachineState { name, image, version, failure, config, boot, .. } = &known.state;
-    let failure = failure.as_ref().map(ToString::to_string).unwrap_or_default();
+    let failure = failure.as_ref().map_or_default(ToString::to_string);
     for text in [name, image, version, &failure, &config.text(), &boot.class, &boot.missing] {
         assert!(!text.contains(char::is_control), "{:?}", known.state);
     }

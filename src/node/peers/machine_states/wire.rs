@@ -153,7 +153,7 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
         needs_reboot: state.needs_reboot,
         step: state.step,
         class: state.boot.class,
-        last: state.boot.last.map(LastStep::name).unwrap_or_default().to_owned(),
+        last: state.boot.last.map_or_default(LastStep::name).to_owned(),
         booting_seconds: state.boot.seconds,
         fetched: state.fetched,
         lazy: state.lazy,

@@ -89,7 +89,7 @@ impl Script<'_> {
     /// Renders the report that the machine starts. A kernel would get the answer as an initrd, so it is freed.
     /// A BIOS may never send the last character to its serial port, so dots follow the text that the lab waits for.
     fn report(&self) -> String {
-        let order = self.order.map(|order| format!("?order={order}")).unwrap_or_default();
+        let order = self.order.map_or_default(|order| format!("?order={order}"));
         format!(
             "imgfetch {} --name report {}/started{order} || goto again\nimgfree report\necho {STARTING}...\n",
             timeout(),

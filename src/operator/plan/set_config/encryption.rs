@@ -102,7 +102,7 @@ pub(super) fn encrypt(planner: &mut Planner<'_>, next: &LoadedConfig) -> anyhow:
             planner.note(Note::Unreadable(name.clone()));
         }
         if before != Some(&encrypted) {
-            let had = before.map(Encrypted::readers).unwrap_or_default();
+            let had = before.map_or_default(Encrypted::readers);
             let has = encrypted.readers();
             let is_new = |key: Key| has.contains(&key) && !had.contains(&key);
             new_readers

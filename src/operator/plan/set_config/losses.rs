@@ -63,7 +63,7 @@ pub(super) fn expect_parent(view: &View<'_>, parent: &str) -> anyhow::Result<()>
     }
     let chain = history.leading_to(fabric.settings_id()?);
     let same = chain.iter().take_while(|(_, known)| known.statement.configuration == active.configuration);
-    let by = same.last().map(|(_, known)| format!(" by `{}`", known.operator_name)).unwrap_or_default();
+    let by = same.last().map_or_default(|(_, known)| format!(" by `{}`", known.operator_name));
     bail!(Refused::Outdated(format!(
         "the active configuration is {}{by}, not {parent}, so nothing was changed: `bootfabric config diff {parent}` \
          shows what your files need",
@@ -231,7 +231,7 @@ impl fmt::Display for Losses {
         let name = &self.name;
         let mut text = Vec::new();
         for Loss { generation, signature, proposer, lines, .. } in &self.undone {
-            let time = signature.signed_at.as_ref().map(|time| format!(", {time}")).unwrap_or_default();
+            let time = signature.signed_at.as_ref().map_or_default(|time| format!(", {time}"));
             let author = author(&signature.operator, proposer.as_deref());
             text.push(format!(
                 "Warning: {name} undoes what `{author}` changed in configuration {generation}{time}:"

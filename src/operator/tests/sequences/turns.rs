@@ -77,7 +77,7 @@ impl Site {
     }
 
     fn step_of(&self, machine: &Mac) -> Step {
-        self.reports.get(machine).map(|report| report.step).unwrap_or_default()
+        self.reports.get(machine).map_or_default(|report| report.step)
     }
 
     fn down(&self) -> Vec<Mac> {

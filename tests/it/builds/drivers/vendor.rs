@@ -81,7 +81,7 @@ impl Repository {
 fn answer(mut stream: &TcpStream, files: &Path, served: &Mutex<Vec<String>>) {
     let head: Vec<String> =
         BufReader::new(stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
-    let path = head.first().and_then(|line| line.split(' ').nth(1)).map(PathBuf::from).unwrap_or_default();
+    let path = head.first().and_then(|line| line.split(' ').nth(1)).map_or_default(PathBuf::from);
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let (status, body) = match fs::read(files.join(&name)) {
         _ if !head.iter().any(|line| line == AUTHORIZED) => ("401 Unauthorized", Vec::new()),

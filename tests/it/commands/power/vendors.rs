@@ -23,7 +23,7 @@ fn a_cycle_outlasts_a_busy_bmc_but_does_not_lock_the_account() {
     for (mock, troubles) in mocks.iter().zip([vec![503; 6], vec![500, 401, 400], vec![401; 5]]) {
         mock.state().troubles = troubles;
     }
-    let printed = partly(operator.run(&format!("power cycle all {PATIENT}")));
+    let printed = partly(&operator.run(&format!("power cycle all {PATIENT}")));
     has(&printed, &["n[1-2]: switched off and on\n", "n3: FAILED: the cycle stopped halfway"]);
     assert_eq!(mocks.each_ref().map(|mock| mock.state().did.join(" ")), ["off on", "off on", "off"]);
     assert_eq!(mocks.each_ref().map(|mock| mock.state().troubles.len()), [0, 0, 3]);
@@ -33,7 +33,7 @@ fn a_cycle_outlasts_a_busy_bmc_but_does_not_lock_the_account() {
 fn a_new_bmc_asks_for_another_password() {
     let (operator, _mocks) = cluster([Vendor::Unpacked]);
     has(
-        &partly(operator.run(&format!("power status n1 {PATIENT}"))),
+        &partly(&operator.run(&format!("power status n1 {PATIENT}"))),
         &["(HTTP 403, too old): change the password"],
     );
 }
@@ -42,7 +42,7 @@ fn a_new_bmc_asks_for_another_password() {
 fn a_network_boot_that_the_bmc_ignores_leaves_the_machine_as_it_is() {
     let (operator, mocks) = cluster([Vendor::Forgetful, Vendor::Forgetful, Vendor::Lenovo]);
     mocks[1].state().is_on = false;
-    let printed = partly(operator.run(&format!("power cycle all --network-boot {PATIENT}")));
+    let printed = partly(&operator.run(&format!("power cycle all --network-boot {PATIENT}")));
     has(&printed, &["n[1-2]: FAILED: the BMC accepts the network boot, but does not set it"]);
     assert_eq!(mocks.each_ref().map(|mock| mock.state().did.join(" ")), ["", "", "off on:pxe"]);
 }

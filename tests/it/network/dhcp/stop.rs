@@ -24,9 +24,9 @@ fn is_answered(farm: &Farm, client: u8) -> anyhow::Result<bool> {
 }
 
 fn wait_for_stops(node: &Node, count: usize) -> anyhow::Result<()> {
-    Ok(eventually("the node stops", TIMEOUT, || {
+    eventually("the node stops", TIMEOUT, || {
         (count_events(&node.host, "dhcp-stopped") == count).then_some(())
-    })?)
+    })
 }
 
 #[test]

@@ -147,7 +147,7 @@ impl InstalledDisk {
         command.args(["--mount", "--uts", "sh", "-ec", START, "sh", this_program(), &self.device, &root]);
         let agent = self.host.spawn("agent", command.current_dir(&self.operator.directory))?;
         self.operator
-            .wait_until_listed(json!({"online": true, "stage": "running", "image": "node"}))
+            .wait_until_listed(&json!({"online": true, "stage": "running", "image": "node"}))
             .with_context(|| agent.describe())?;
         Ok(agent)
     }
@@ -223,7 +223,7 @@ fn a_disk_without_a_root_follows_the_release_and_keeps_the_version_that_it_start
 
     agent.kill()?;
     let agent = disk.boot(&line)?;
-    disk.operator.wait_until_listed(json!({"version": "2"}))?;
+    disk.operator.wait_until_listed(&json!({"version": "2"}))?;
     disk.operator.done("image rm node@1")?;
     let has = |directory: &str, id: &serde_json::Value| {
         Path::new(&format!("/proc/{}/root{STORE}/{directory}{}", agent.pid(), id.as_str().unwrap())).exists()

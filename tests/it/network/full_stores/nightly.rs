@@ -100,7 +100,7 @@ fn nightly_builds_leave_only_what_is_in_use_and_an_old_disk_brings_nothing_back(
     let mut agent = boot(&operator, &host, &first)?;
     for version in 29..=34 {
         operator.wait_until_listed(
-            json!({"online": true, "stage": "running", "version": (version - 1).to_string()}),
+            &json!({"online": true, "stage": "running", "version": (version - 1).to_string()}),
         )?;
         IMAGES[1..].iter().try_for_each(|image| build_next(&operator, image))?;
         operator.done("image release gpu")?;

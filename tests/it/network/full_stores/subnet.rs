@@ -48,7 +48,7 @@ fn the_first_subnet_is_widened_and_then_left_and_the_last_release_reads_both() -
     let is_new = |event: &&std::sync::Arc<netlab::Event>| {
         event.is("address-taken") && event.text("address").is_some_and(|it| it.starts_with("192.168.70."))
     };
-    Ok(eventually("an address in the new subnet", TIMEOUT, || {
+    eventually("an address in the new subnet", TIMEOUT, || {
         origin.events().all().iter().find(is_new).map(drop)
-    })?)
+    })
 }

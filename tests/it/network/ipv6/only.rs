@@ -62,8 +62,9 @@ fn run_fabric(site: &Ipv6Switch, private: bool) -> anyhow::Result<Vec<Node>> {
         assert_eq!(events.wait_for_name("leased-ipv6", TIMEOUT)?.value["address"], address);
 
         let mac = machine.host.mac().to_string();
-        operator
-            .wait_until_listed(json!({"mac": mac, "stage": "running", "ipv6": address, "ipv6_only": true}))?;
+        operator.wait_until_listed(
+            &json!({"mac": mac, "stage": "running", "ipv6": address, "ipv6_only": true}),
+        )?;
         let inventory = operator.shown("inventory");
         ensure!(inventory.contains(&format!(" ansible_host={address}\n")), "{address}: {inventory}");
         let listed = download(&origin.host, &targets)?;

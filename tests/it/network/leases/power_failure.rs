@@ -162,7 +162,7 @@ impl PoweredParts {
             (output.status.code() == Some(3) && text.contains("wait for the site's DHCP server"))
                 .then_some(())
         };
-        Ok(eventually("`status` says that machines wait", TIMEOUT, says_so)?)
+        eventually("`status` says that machines wait", TIMEOUT, says_so)
     }
 
     /// Checks that both machines have the site's network, and that no node has ever given an address.

@@ -90,7 +90,7 @@ impl Browser {
                 .ok()
                 .filter(|result| result["errorText"].is_null())
         });
-        Ok(loaded.map(drop)?)
+        loaded.map(drop)
     }
 
     /// Returns the value of a JavaScript expression.

@@ -81,7 +81,7 @@ fn push(site: &Site, subject: &str) -> anyhow::Result<String> {
 
 fn wait_for_secret(machine: &Machine) -> anyhow::Result<()> {
     let read = || fs::read_to_string(machine.root.join("etc/token")).ok().filter(|text| text == SECRET);
-    Ok(eventually("the secret is on the machine", TIMEOUT, read).map(drop)?)
+    eventually("the secret is on the machine", TIMEOUT, read).map(drop)
 }
 
 #[test]

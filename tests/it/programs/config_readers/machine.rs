@@ -192,9 +192,9 @@ impl Machine {
     /// Waits until the operator's node lists the machine as running.
     pub(super) fn wait_until_running(&self) -> anyhow::Result<()> {
         let runs = |it: &Value| it["name"] == "n1" && it["stage"] == "running" && it["online"] == true;
-        Ok(eventually("the machine runs", TIMEOUT, || {
+        eventually("the machine runs", TIMEOUT, || {
             status(&self.origin).ok()?["machines"].as_array()?.iter().any(runs).then_some(())
-        })?)
+        })
     }
 
     /// Reads a file; empty if there is none.

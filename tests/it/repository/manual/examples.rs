@@ -205,7 +205,7 @@ fn options_of_init(blocks: &[Block]) -> Vec<String> {
     let scripts = blocks.iter().filter(|block| block.kind == Kind::Shell);
     let mut lines = scripts.flat_map(|block| calls(&block.text, "bootfabric"));
     let init = lines.find(|words| words.first().is_some_and(|word| word == "init"));
-    init.map(|words| words[1..].to_vec()).unwrap_or_default()
+    init.map_or_default(|words| words[1..].to_vec())
 }
 
 /// Returns the examples that fail their check, each with the reason.

@@ -97,8 +97,7 @@ fn statuses(signer: &Signer<'_>) -> Vec<RolloutStatus> {
 fn participants(world: &mut World, signer: &Signer<'_>, group: &str) -> Vec<Participant> {
     let mut all = Vec::new();
     for (number, machine) in (0..).zip(members(group)) {
-        let label =
-            world.boots(signer.fabric, machine).first().map(|(_, label)| label.clone()).unwrap_or_default();
+        let label = world.boots(signer.fabric, machine).first().map_or_default(|(_, label)| label.clone());
         all.push(Participant {
             mac: [2, 0, 0, 0, 0, number],
             version: label.replace("node@", ""),
