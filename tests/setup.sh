@@ -22,6 +22,10 @@ shellcheck                             shellcheck        checking shell scripts
 python3                                python3           checking that each let binds one value
 pyflakes3                              pyflakes3         checking Python scripts
 '
+quick='
+curl                                   curl              an HTTP client, also for old BMCs
+openssl                                openssl           the certificates of mock BMCs
+'
 fuzz='
 c++                                    g++               libFuzzer
 '
@@ -169,7 +173,8 @@ in.tftpd                               tftpd-hpa         a TFTP server to compar
 '
 
 case ${1:-build} in
-    build | quick) needs=$build servers= ;;
+    build) needs=$build servers= ;;
+    quick) needs=$build$quick servers= ;;
     cross) needs=$build$cross servers= ;;
     check) needs=$build$check servers= ;;
     fuzz) needs=$build$fuzz servers= ;;
