@@ -12,12 +12,15 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     // mimalloc's `no_thp` turns off huge pages with a flag that all children inherit. As PID 1, that would be the whole system.
     let _ = nix::sys::prctl::set_thp_disable(false);
-    bootfabric::isolate_templates();
+    config::configuration::isolate_templates();
     let called_as = std::env::args_os().next().map(std::path::PathBuf::from);
     let called_as = called_as.as_deref().and_then(|path| path.file_name()).and_then(|name| name.to_str());
     match called_as {
-        Some("init") if std::process::id() == 1 => bootfabric::stage::main(),
-        Some("modprobe") => bootfabric::stage::modprobe_main(std::env::args_os().skip(1)),
+        Some("init") if std::process::id() == 1 => {
+            bootfabric::cli::announce_commit();
+            stage::main()
+        }
+        Some("modprobe") => stage::modprobe_main(std::env::args_os().skip(1)),
         Some(machine::lazy_root::READER) => node::root_reader::main(),
         Some(machine::lazy_root::WAITER) => node::root_reader::wait_main(),
         Some(machine::network::online::WAITER) => machine::network::online::wait_main(),

@@ -6,7 +6,7 @@ TIMEFORMAT="%R %U %S ${NEXTEST_BINARY_ID:-} $3"
 # Some commands connect to the lab's addresses themselves, such as `member ls`. They must not reach this computer's network.
 # Only the tests that download loaders or build an earlier release need that.
 case $3 in
-    network::factory_keys::* | network::released::oldest::* | network::team::waves::*_a_release_without_them_*) ;;
+    network::factory_keys::*) ;;
     network::*) set -- unshare --net sh -ec 'ip link set lo up; exec "$@"' sh "$@" ;;
 esac
 { time "$@" 2>&3 3>&-; } 3>&2 2>>"$CPU_TIMES"

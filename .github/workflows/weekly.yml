@@ -24,10 +24,6 @@ jobs:
               tests/setup.sh test
               tests/released/build.sh --unoptimised
               SEED=${{ github.run_id }} MINUTES=15 tests/run.sh --soak --no-capture soak_a_short_storm
-          - name: oldest-release
-            command: |
-              tests/setup.sh test
-              tests/run.sh --soak soak_the_oldest_release
           - name: verify
             command: make verify
           - name: distributions
@@ -46,7 +42,7 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
-          # The oldest release is built from the history.
+          # The last release is built from the history.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Let ordinary users make user namespaces

@@ -334,7 +334,7 @@ fn parse() -> Result<(Cli, clap::ArgMatches), clap::Error> {
 }
 
 /// Tells the layers below which commit the program was built from: see `build.rs`.
-pub(crate) fn announce_commit() {
+pub fn announce_commit() {
     model::version::set_commit(env!("BOOTFABRIC_COMMIT"));
 }
 

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use bootfabric::event::{Event, Record};
-use bootfabric::node::config::NodeConfig;
+use model::event::{Event, Record};
+use model::node_options::NodeConfig;
 use netlab::{Host, wait_until};
 
 /// Longest time for one step of all machines.

@@ -31,8 +31,8 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use assets::Assets;
-use bootfabric::image::{Effort, squashfs_options};
 use cost::Cost;
+use image::{Effort, squashfs_options};
 use measure::succeed;
 use table::figure_of;
 use testkit::cluster::assets;

@@ -31,12 +31,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use bootfabric::image::versions;
-use bootfabric::node::config::NodeConfig;
-use bootfabric::publish::{Fabric, Signer, publish};
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Arch, KeyDir, Release, RootFormat, RootMode};
+use image::versions;
+use model::node_options::NodeConfig;
 use netlab::{Cidr, Host, Lab};
+use operator::publish::{Fabric, Signer, publish};
 
 use crate::booted::{DEADLINE, Machine, program, setting};
 use crate::measure::write_noise;

@@ -7,10 +7,10 @@ use std::process::Command;
 use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 
-use bootfabric::event::{Event, Record};
-use bootfabric::home::Home;
-use bootfabric::node::config::NodeConfig;
+use model::event::{Event, Record};
+use model::node_options::NodeConfig;
 use netlab::{Cidr, Host, Lab, LinkShape};
+use operator::home::Home;
 
 use crate::arena::{Case, Crowd};
 use crate::cluster::assets::Assets;

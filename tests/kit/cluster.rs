@@ -13,16 +13,16 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use assets::{Assets, RootKind};
-use bootfabric::event::{Event, Source};
-use bootfabric::home::Home;
-use bootfabric::image::versions;
-use bootfabric::lab::spawn_up;
-use bootfabric::node::status::Status;
-use bootfabric::publish::Fabric;
 use fabric::store::{Store, StoreOptions};
+use image::versions;
+use lab::spawn_up;
+use model::event::{Event, Source};
 use netlab::{
     Capture, DirectKernel, EventLog, Firmware, Host, Lab, Mac, Machine, MachineSpec, Process, Switch,
 };
+use node::control::status::Status;
+use operator::home::Home;
+use operator::publish::Fabric;
 
 /// Timeout of a machine's boot, under emulation on a busy machine.
 pub const BOOT_DEADLINE: Duration = Duration::from_secs(420);

@@ -3,9 +3,9 @@
 use std::net::Ipv4Addr;
 
 use anyhow::ensure;
-use bootfabric::node::config::NodeConfig;
 use fabric::swarm::NodeKey;
 use model::kernel_line::Parsed;
+use model::node_options::NodeConfig;
 use netlab::{Host, Process};
 
 use crate::operator::{Operator, get};

@@ -7,12 +7,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use bootfabric::image::versions;
-use bootfabric::publish::{Fabric, Signer, publish};
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Arch, KeyDir, Release, RootFormat, RootMode};
+use image::versions;
 use netlab::pcap::{DhcpKind, DhcpMessage};
 use netlab::{Capture, Host, Lab, Process, Switch};
+use operator::publish::{Fabric, Signer, publish};
 
 use crate::operator::{Operator, each};
 use crate::parts::run;

@@ -9,8 +9,8 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
 use fabric::trust::KeyDir;
+use model::node_options::NodeConfig;
 use netlab::{Host, Process};
 use serde_json::Value;
 use tempfile::TempDir;

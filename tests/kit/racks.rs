@@ -6,9 +6,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
 use ipnet::Ipv4Net;
 use model::families::Families;
+use model::node_options::NodeConfig;
 use netlab::{Host, Lab, Port, PortFilter, Process, Switch};
 use node::control::{Request, ask_node};
 use serde_json::Value;

@@ -5,11 +5,11 @@
 use std::io::Write;
 use std::process::Child;
 
-use bootfabric::home::Home;
 use machine::lazy_root::{LazyFiles, LazyMode};
 use netlab::wait_until;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use operator::home::Home;
 
 use crate::field::{PATIENCE, Setup};
 

@@ -48,13 +48,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use assets::{Assets, RootKind};
-use bootfabric::home::Home;
-use bootfabric::image::versions;
-use bootfabric::lab::plot::{Mark, Plot, Series, Style};
-use bootfabric::publish::Fabric;
 use fabric::id::ObjectId;
 use fabric::trust::Release;
 use field::{Run, Setup};
+use image::versions;
+use lab::plot::{Mark, Plot, Series, Style};
+use operator::home::Home;
+use operator::publish::Fabric;
 use table::figure_of;
 use testkit::cluster::assets;
 

@@ -7,13 +7,13 @@ use std::sync::Mutex;
 use std::sync::mpsc::channel;
 use std::time::Instant;
 
-use bootfabric::event::{Event, Record};
-use bootfabric::home::Home;
-use bootfabric::lab::spawn_up;
-use bootfabric::node::config::NodeConfig;
+use lab::spawn_up;
 use machine::lazy_root::{LazyFiles, LazyMode};
+use model::event::{Event, Record};
 use model::kernel_line::Parsed;
+use model::node_options::NodeConfig;
 use netlab::Host;
+use operator::home::Home;
 
 use crate::field::{Field, Machine, PATIENCE, Run, SERVER, Setup};
 use crate::{boot_set, racks};

@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use bootfabric::image::versions;
-use bootfabric::publish::{Fabric, Signer, publish};
 use fabric::id::ObjectId;
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Arch, KeyDir, Release, RootFormat, RootMode};
+use image::versions;
 use netlab::{Capture, CaptureOptions, Host, Lab, Process, Switch};
+use operator::publish::{Fabric, Signer, publish};
 
 use crate::measure::usage;
 

@@ -5,12 +5,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use bootfabric::home::Home;
-use bootfabric::image::{Effort, versions};
-use bootfabric::lab::spawn_up;
-use bootfabric::publish::Fabric;
+use image::{Effort, versions};
+use lab::spawn_up;
 use machine::lazy_root::LazyFiles;
 use model::paths::STATE;
+use operator::home::Home;
+use operator::publish::Fabric;
 
 use crate::Scenario;
 use crate::assets::{Assets, RootKind};

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use bootfabric::image::squashfs_options;
+use image::squashfs_options;
 
 use crate::room::{MAC, Room, kernel_line};
 use crate::{Scenario, boot_server};

@@ -36,8 +36,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use assets::{Assets, RootKind};
-use bootfabric::image::Effort;
 use fabric_side::{Boot, FabricSide};
+use image::Effort;
 use live_boot::LiveBoot;
 use table::{figure, figure_of, median};
 use testkit::cluster::assets;

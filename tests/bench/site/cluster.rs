@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
 use fabric::trust::KeyDir;
+use model::node_options::NodeConfig;
 use netlab::{Host, Lab, Switch, wait_until};
 
 use crate::booted::{DEADLINE, Machine, write_root};

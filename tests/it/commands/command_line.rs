@@ -2,8 +2,8 @@
 
 use std::os::unix::fs::{FileExt, PermissionsExt};
 
-use bootfabric::home::Home;
 use insta::assert_snapshot;
+use operator::home::Home;
 use testkit::operator::{Operator, each};
 use testkit::parts::{failed, has, json_of, refused};
 
@@ -163,9 +163,9 @@ fn completions_and_help_need_nothing() {
 
 /// A store with an image of the fabric in `home`; the image is not bootable.
 fn image(home: &Home, name: &str) -> fabric::trust::Release {
-    use bootfabric::image::versions;
-    use bootfabric::publish::{Fabric, Signer, publish};
     use fabric::trust::{Arch, Release, RootFormat, RootMode};
+    use image::versions;
+    use operator::publish::{Fabric, Signer, publish};
     let store = home.store().unwrap();
     let add = |part: &str| store.add_bytes(format!("{part} of {name}").repeat(10_000).as_bytes()).unwrap();
     let mut release = Release {

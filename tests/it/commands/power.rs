@@ -67,8 +67,8 @@ fn the_machines_of_all_vendors_are_cycled_into_a_network_boot() {
     let n1 = json!({ "name": "n1", "bmc": "127.0.0.1", "before": "on", "power": "off", "error": null });
     assert_eq!(off, json!({ "machines": [n1] }));
     assert_eq!(mocks[0].state().did, ["on:pxe", "off"]);
-    let home = bootfabric::home::Home::at(Some(&operator.path("home"))).unwrap();
-    let fabric = bootfabric::publish::Fabric::of(home.store().unwrap(), home.trust_root().unwrap()).unwrap();
+    let home = operator::home::Home::at(Some(&operator.path("home"))).unwrap();
+    let fabric = operator::publish::Fabric::of(home.store().unwrap(), home.trust_root().unwrap()).unwrap();
     assert_eq!(["n1", "n2"].map(|name| marks::kind(&fabric.heads, name)), [Some(Kind::Off), Some(Kind::On)]);
     for mock in &mocks[1..] {
         assert_eq!(mock.state().did, ["off", "on:pxe"]);

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use bootfabric::home::Home;
 use bytes::Bytes;
 use fabric::heads::Heads;
 use fabric::id::{Hash, ObjectId};
@@ -15,6 +14,7 @@ use fabric::swarm::{
 };
 use fabric::trust::{Head, KeyDir, SignedHead};
 use netlab::{Cidr, Host};
+use operator::home::Home;
 use testkit::cluster::assets::{Assets, RootKind};
 use testkit::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE};
 use testkit::operator::get;

@@ -6,7 +6,7 @@ mod report;
 use std::net::Ipv4Addr;
 
 use anyhow::Context;
-use bootfabric::node::config::NodeConfig;
+use model::node_options::NodeConfig;
 use netlab::Host;
 use serde_json::Value;
 

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use bootfabric::event::{Event, Record};
-use bootfabric::home::Home;
-use bootfabric::node::config::NodeConfig;
 use fabric::store::{Store, StoreOptions};
 use machine::lazy_root::{LazyFiles, LazyMode};
+use model::event::{Event, Record};
+use model::node_options::NodeConfig;
 use netlab::{Host, LinkShape, Process};
+use operator::home::Home;
 
 use testkit::cluster::assets::RootKind;
 use testkit::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE};

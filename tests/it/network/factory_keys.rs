@@ -27,7 +27,7 @@ pub(crate) const GRUB: &str = "usr/lib/grub/x86_64-efi-signed/grubnetx64.efi.sig
 
 /// Returns a directory with these Debian packages, which are downloaded once.
 pub(crate) fn unpacked(suite: &str, packages: &[&str]) -> PathBuf {
-    let directory = bootfabric::lab::assets_directory().join(format!("{suite}-{}", packages.join("-")));
+    let directory = model::paths::assets_directory().join(format!("{suite}-{}", packages.join("-")));
     fs::create_dir_all(directory.parent().unwrap()).unwrap();
     let lock = fs::File::create(directory.with_extension("lock")).unwrap();
     lock.lock().unwrap();
@@ -64,7 +64,7 @@ fn exported(operator: &Operator, blob: &str) -> Vec<u8> {
 fn a_shim_is_taken_from_the_root_and_must_accept_grub_and_kernel() {
     let operator = with_parts();
     let signed = signed_loaders("bookworm");
-    let kernel = bootfabric::lab::assets_directory().join("kernel/current");
+    let kernel = model::paths::assets_directory().join("kernel/current");
     let build = format!("{BUILD} --no-root-modules --shim --kernel");
     let with_signed = format!("{build} {}", kernel.display());
     has(&operator.refused(&with_signed).unwrap(), &["no signed shim", "shim-x64", "--loader shim=PATH"]);

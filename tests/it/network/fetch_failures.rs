@@ -5,9 +5,9 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use bootfabric::event::Event;
 use fabric::exchange::Route;
 use fabric::store::{Store, StoreOptions};
+use model::event::Event;
 use netlab::LinkShape;
 use testkit::cluster::assets::RootKind;
 use testkit::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE, StartingNode, by_address, parse};
@@ -69,9 +69,7 @@ fn wait_for_a_part(node: &StartingNode) -> anyhow::Result<()> {
 }
 
 /// Waits until the root, which comes last, is complete. Returns the role, size and sources of each blob.
-fn wait_for_the_image(
-    node: &StartingNode,
-) -> anyhow::Result<Vec<(String, u64, Vec<bootfabric::event::Source>)>> {
+fn wait_for_the_image(node: &StartingNode) -> anyhow::Result<Vec<(String, u64, Vec<model::event::Source>)>> {
     let root = |event: &netlab::Event| event.is("blob-complete") && event.text("role") == Some("root");
     node.host.events().wait_for("the root", STEP_DEADLINE, root)?;
     let mut blobs = Vec::new();

@@ -105,7 +105,7 @@ fn every_member_serves_the_files_that_two_keep_after_the_operator_has_left() -> 
 
     // One keeper sends wrong bytes to the nodes that relay them.
     let id = operator.json("image show tool")?["release"]["root"]["blob"].as_str().unwrap().to_owned();
-    bootfabric::lab::damage(&operator.path(&format!("{}.store/blobs/{id}", keepers[0].host.name())))?;
+    lab::damage(&operator.path(&format!("{}.store/blobs/{id}", keepers[0].host.name())))?;
     machines.iter().filter(|node| node.address != keepers[0].address).try_for_each(check)
 }
 

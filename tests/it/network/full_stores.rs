@@ -10,8 +10,8 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::Context;
-use bootfabric::node::config::NodeConfig;
 use fabric::store::{Store, StoreOptions};
+use model::node_options::NodeConfig;
 use netlab::{Event, Host, Process};
 use operator::home::Home;
 use operator::publish::Fabric;

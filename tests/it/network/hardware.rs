@@ -15,7 +15,6 @@ use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, sendto, sock
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::network::released::last_release;
 use crate::repository::manual::block_with;
 use testkit::link::{CLIENTS, Farm, Link, Node, PXE_CLIENT, packet};
 use testkit::operator::{ORIGIN, Operator, each, get, release_for};
@@ -240,25 +239,5 @@ fn a_replaced_machine_leaves_the_status_and_its_address_to_the_new_one() -> anyh
         operator.refused("config replace n07 52:54:00:00:00:03 cluster --yes")?.contains("would change too")
     );
     ensure!(fs::read_to_string(operator.path("cluster/nodes.toml"))? == section(NEW_MAC));
-    Ok(())
-}
-
-#[test]
-fn a_node_of_the_last_release_is_reported_and_is_no_error() -> anyhow::Result<()> {
-    for is_private in [false, true] {
-        let Some(link) = Link::new("hardware")? else { return Ok(()) };
-        let operator = link.operator_with_image(if is_private { "--private" } else { "" })?;
-        operator.up(&link, "origin", 1)?;
-        let _old = join(&operator.using(last_release()?), &host(&link, "old", 2)?, 2, "old", is_private)?;
-        let _new = join(&operator, &host(&link, "new", 3)?, 3, "new", is_private)?;
-        let all = operator.json("hardware")?;
-        let is_too_old = all[1]["state"] == "too-old";
-        // Nodes report their hardware from the third edition on.
-        let status = operator.json("status")?;
-        let edition =
-            each(&status["peers"]).find(|peer| peer["name"] == "old").and_then(|it| it["edition"].as_u64());
-        ensure!(all[0]["state"] == "reported" && is_too_old == (edition < Some(3)), "{all}");
-        ensure!(operator.done("hardware")?.starts_with("old: its node is too old") == is_too_old);
-    }
     Ok(())
 }

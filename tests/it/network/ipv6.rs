@@ -6,6 +6,5 @@ mod guide;
 mod neighbours;
 mod only;
 mod relays;
-mod released;
 mod routers;
 mod switch;

@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
+use model::node_options::NodeConfig;
 use netlab::pcap::Trace;
 use netlab::{EventLog, Host, PortFilter, Process};
 use node::control::{Outcome, Request, ask_node};

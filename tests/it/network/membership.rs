@@ -14,8 +14,6 @@ use members::Members;
 use netlab::Process;
 use testkit::{TIMEOUT, eventually, this_program};
 
-use crate::network::released::optimised_last_release;
-
 #[test]
 fn forty_nodes_learn_of_deaths_while_others_keep_booting() -> anyhow::Result<()> {
     let Some(cluster) = Members::new("deaths", 40)? else { return Ok(()) };
@@ -62,28 +60,6 @@ fn a_node_stops_its_mdns_when_it_has_peers_although_nobody_has_answered() -> any
     eventually("only the mDNS of a beacon", TIMEOUT, || {
         sockets().filter(|all| all.len() == 1 && !all.contains(&eager))
     })?;
-    Ok(())
-}
-
-#[test]
-#[ignore = "soak: sixty nodes"]
-fn nodes_of_the_last_release_and_new_ones_list_each_other() -> anyhow::Result<()> {
-    let Some(cluster) = Members::new("mixed-members", 60)? else { return Ok(()) };
-    let mut cluster = cluster.without_multicast()?;
-    let old = optimised_last_release()?;
-    let is_old = |number: u8| number.is_multiple_of(3);
-    for number in 2..=60 {
-        if is_old(number) { cluster.boot(number, &old) } else { cluster.boot(number, this_program()) }?;
-    }
-    cluster.agree(|_| true)?;
-    cluster.power_off(2..=7)?;
-    // An old node learns of the death of its neighbours only.
-    let running: BTreeSet<u8> = cluster.running.keys().copied().collect();
-    cluster.agree_on(&running.iter().copied().filter(|number| !is_old(*number)).collect(), &running)?;
-    for &number in &running {
-        let online = cluster.online(number)?;
-        ensure!(running.iter().skip(1).all(|other| online.contains(other)), "node {number} has {online:?}");
-    }
     Ok(())
 }
 

@@ -104,7 +104,7 @@ fn a_running_node_is_upgraded_without_breaking_a_download() -> anyhow::Result<()
         origin.status().ok().filter(|status| status.serves_boot)
     })?;
     ensure!(after.node == before.node, "the node's identity changed");
-    let addresses = |leases: &[bootfabric::node::status::LeaseStatus]| {
+    let addresses = |leases: &[node::control::status::LeaseStatus]| {
         leases.iter().map(|lease| lease.address).collect::<Vec<_>>()
     };
     ensure!(

@@ -100,7 +100,7 @@ fn a_damaged_store_is_an_error_at_the_start() -> anyhow::Result<()> {
     let Some(cluster) = cluster("rotten")? else { return Ok(()) };
     let home = cluster.make_home("origin")?;
     for blob in std::fs::read_dir(home.join("store/blobs"))? {
-        bootfabric::lab::damage(&blob?.path())?;
+        lab::damage(&blob?.path())?;
     }
     let up = cluster.spawn_host("origin", home, &[])?.process;
     assert_eq!(up.wait(STEP_DEADLINE)?.code(), Some(1));

@@ -9,15 +9,15 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use bootfabric::image::versions;
-use bootfabric::node::config::NodeConfig;
-use bootfabric::publish::{self, Signer, publish};
 use fabric::id::{Hash, ObjectId};
 use fabric::store::{Store, StoreOptions};
 use fabric::swarm::{NodeKey, NodePublicKey};
 use fabric::tls::TlsClient;
 use fabric::trust::{Arch, KeyDir, Release, RootFormat, RootMode};
+use image::versions;
+use model::node_options::NodeConfig;
 use netlab::{Capture, CaptureOptions, Host, Process};
+use operator::publish::{self, Signer, publish};
 use testkit::link::Link;
 use testkit::operator::{Operator, each};
 use testkit::{TIMEOUT, eventually, this_program};

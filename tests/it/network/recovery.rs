@@ -14,8 +14,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
 use fabric::id::ObjectId;
+use model::node_options::NodeConfig;
 use netlab::{Host, Process};
 use operator::publish::now;
 use serde_json::Value;

@@ -3,11 +3,8 @@
 //! `tests/released/` has a directory for each release, which the released program itself has filled.
 //! `docs/contributing.md` says how to add one.
 
-mod aliases;
 mod beside;
-mod editions;
 pub(crate) mod interface;
-mod oldest;
 mod stored;
 mod tour;
 mod version;
@@ -42,16 +39,10 @@ pub(crate) fn optimised_last_release() -> anyhow::Result<PathBuf> {
     released_program("bootfabric")
 }
 
-/// Builds an earlier release without optimisation, unless the cache has it, and returns its program.
-pub(crate) fn build_release(commit: &str) -> anyhow::Result<PathBuf> {
-    let built = testkit::parts::run(Command::new(data("build.sh")).args(["--unoptimised", commit]));
-    Ok(String::from_utf8(built.stdout)?.trim_end().into())
-}
-
 /// Returns `BOOTFABRIC_RELEASED`, or else a file that `tests/released/build.sh` keeps for the last release.
 fn released_program(file: &str) -> anyhow::Result<PathBuf> {
     let commit = releases().pop().context("there is no release")?;
-    let cached = || bootfabric::lab::assets_directory().join(format!("released/{commit}/{file}"));
+    let cached = || model::paths::assets_directory().join(format!("released/{commit}/{file}"));
     let named = std::env::var_os("BOOTFABRIC_RELEASED").filter(|path| !path.is_empty());
     let program = std::path::absolute(named.map_or_else(cached, PathBuf::from))?;
     ensure!(program.is_file(), "{} is missing: run `make test` or `make soak`", program.display());

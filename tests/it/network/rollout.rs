@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
+use model::node_options::NodeConfig;
 use netlab::{Event, Host, Port, Process, Subscription};
 
 use testkit::TIMEOUT;

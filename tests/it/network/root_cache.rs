@@ -6,9 +6,9 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
 use machine::lazy_root::{LazyFiles, LazyMode};
 use model::kernel_line::Parsed;
+use model::node_options::NodeConfig;
 use netlab::{Event, Host};
 use serde_json::Value;
 

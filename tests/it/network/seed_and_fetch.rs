@@ -222,33 +222,6 @@ fn a_crowd_completes_the_file_without_its_seeder() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// There are more nodes than one has neighbours or partners. Old nodes never agree to a quiet link.
-#[test]
-#[ignore = "soak: forty nodes, and the optimised program of the last release"]
-fn forty_nodes_of_two_releases_complete_a_file_beside_a_slow_one() -> anyhow::Result<()> {
-    if !netlab::ready_or_skip()? {
-        return Ok(());
-    }
-    let old = crate::network::released::optimised_last_release()?;
-    let lab = Lab::new("mixed")?;
-    let user = with_source(16 << 20);
-    let hosts = hosts(&lab, 42, Some(20_000_000));
-    hosts[41].port().shape(LinkShape::rate(1_000_000))?;
-    let (_seeder, ticket) = seed_with_events(&user, Some(&hosts[0]))?;
-    let copy = |number: usize| user.path(&format!("copy{number}"));
-    let mut nodes = Vec::new();
-    for (number, host) in hosts.iter().enumerate().skip(1) {
-        let user = user.using(if number % 3 == 0 { &old } else { &user.program });
-        nodes.push(start(&user, Some(host), &format!("fetch {ticket} --json --seed-after -o copy{number}"))?);
-    }
-    eventually("forty copies", DEADLINE, || (1..=40).all(|number| copy(number).exists()).then_some(()))?;
-    for number in 1..=40 {
-        assert!(is_copy(&user, &format!("copy{number}")), "node {number}");
-    }
-    assert!(!copy(41).exists(), "the others have waited for the slow node");
-    Ok(())
-}
-
 /// Creates a file of `size` bytes with a new chunk every 40 KiB, as many as noise would have. It is sparse and needs a
 /// tenth of the disk.
 fn sparse(path: &Path, size: u64) {

@@ -164,7 +164,7 @@ fn boot(client: &Host) -> anyhow::Result<Ipv4Addr> {
 
 /// Returns the directory into which `tests/setup.sh` has unpacked a package. It is missing if the package is installed.
 fn unpacked(package: &str) -> String {
-    bootfabric::lab::assets_directory().join("servers").join(package).display().to_string()
+    model::paths::assets_directory().join("servers").join(package).display().to_string()
 }
 
 /// Returns the shell's commands that show the files of an unpacked package, and those of `./etc`, in their places.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
+use model::node_options::NodeConfig;
 use serde_json::json;
 
 use crate::repository::manual::block_with;

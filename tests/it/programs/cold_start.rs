@@ -1,7 +1,7 @@
 //! What a machine downloads first.
 
-use bootfabric::home::Home;
-use bootfabric::node::config::NodeConfig;
+use model::node_options::NodeConfig;
+use operator::home::Home;
 use serde_json::Value;
 use testkit::link::{Link, Node, POOL};
 use testkit::{TIMEOUT, this_program};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use bootfabric::event::Event;
+use model::event::Event;
 use serde_json::{Value, json};
 
 use crate::network::released::interface::events;

@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use async_trait::async_trait;
-use bootfabric::event::Event;
-use bootfabric::lab::damage;
-use bootfabric::node::status::BootStatus;
+use lab::damage;
+use model::event::Event;
 use netlab::pcap::DhcpKind;
 use netlab::{Cidr, Firmware, Host, Lab, LinkShape, MachineSpec, Uefi, UefiBoot};
+use node::control::status::BootStatus;
 use pxe::bind::tcp;
 use pxe::files::{BootFiles, DiskBody, FileError, FileRequest, ServedFile};
 use pxe::http::download_slots::LEAST_SLOTS;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
-use bootfabric::event::Event;
+use model::event::Event;
 use netlab::{EventLog, Mac, Process};
 use testkit::cluster::assets::{Assets, RootKind};
 use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, STEP_DEADLINE};

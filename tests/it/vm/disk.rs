@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use bootfabric::event::Event;
+use model::event::Event;
 use netlab::{Firmware, Mac};
 use testkit::cluster::assets::{Assets, RootKind};
 use testkit::cluster::{

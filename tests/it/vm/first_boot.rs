@@ -11,8 +11,8 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use bootfabric::node::status::{MachineStatus, Status};
 use netlab::Process;
+use node::control::status::{MachineStatus, Status};
 
 use super::guide::{PATIENCE, output};
 use crate::repository::manual::block_with;

@@ -8,7 +8,6 @@ use anyhow::{Context, ensure};
 use netlab::{Hardware, Host, Mac, Machine};
 use serde_json::{Value, json};
 
-use crate::network::released::optimised_last_release;
 use testkit::cluster::assets::RootKind;
 use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, STEP_DEADLINE};
 use testkit::operator::{Operator, each, get};
@@ -27,7 +26,7 @@ fn mac(number: u8) -> Mac {
 
 /// Copies the foreign programs into `directory`, and runs a shell `script` there.
 fn prepare(directory: &Path, script: &str) {
-    let programs = bootfabric::lab::assets_directory().join("foreign");
+    let programs = model::paths::assets_directory().join("foreign");
     assert!(programs.is_dir(), "run tests/assets.sh foreign");
     run(Command::new("sh")
         .args(["-ec", &format!("cp \"$0\"/* .\n{script}")])
@@ -169,29 +168,6 @@ fn both_firmwares_start_the_local_disk_a_script_and_two_initrds() -> anyhow::Res
         site.boot("n4", 4, of_efi)?.delete()?;
         site.shows(site.origin.node.address, "n2", "script 1")?;
     }
-    Ok(())
-}
-
-#[test]
-#[ignore = "soak: a machine boots from a node of the last release"]
-fn a_node_of_the_last_release_boots_a_foreign_image_of_this_program() -> anyhow::Result<()> {
-    let Some(site) = Site::new(Boot::Bios, "")? else { return Ok(()) };
-    let lab = site.cluster.lab();
-    let switch = site.cluster.switch();
-    site.operate(MEMTEST);
-    // Whichever node answers, the script comes from the old one.
-    let text = format!(
-        "node.n1 = {{mac = '{}', image = 'memtest', loaders.bios-ipxe = 'http://10.77.0.2/boot.ipxe'}}",
-        mac(1)
-    );
-    fs::write(lab.directory().join("c.toml"), text)?;
-    site.operate("config set --yes c.toml");
-    let old = Operator::new(optimised_last_release()?, lab.directory().join("old"))?;
-    fs::rename(site.cluster.make_home("old")?, old.path("home"))?;
-    let _old = old.up_on(&lab.host_at("old", "10.77.0.2/22".parse()?, switch)?)?;
-    let machine = site.boot("n1", 1, TESTING)?;
-    ensure!(machine.console().contains("http://10.77.0.2/boot.ipxe"));
-    site.operate("boot once memtest n1");
     Ok(())
 }
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use bootfabric::event::Event;
-use bootfabric::node::status::Status;
+use model::event::Event;
 use netlab::{Firmware, Host, Mac, MachineSpec, Progress, wait_progress};
+use node::control::status::Status;
 use serde_json::Value;
 use testkit::cluster::assets::{Assets, RootKind};
 use testkit::cluster::scenario::mac_answered_by;

@@ -79,7 +79,7 @@ const CORDON: &str =
     "kubectl get node w1 -o jsonpath='{.spec.unschedulable} {.metadata.annotations.bootfabric/rollout}'";
 
 fn programs() -> PathBuf {
-    bootfabric::lab::assets_directory().join("servers/kubernetes/bin")
+    model::paths::assets_directory().join("servers/kubernetes/bin")
 }
 
 /// Returns the root with a kubelet, kubectl and a container image.

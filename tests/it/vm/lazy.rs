@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use bootfabric::event::Event;
+use model::event::Event;
 use netlab::{Firmware, Mac, MachineSpec, Uefi};
 use nix::sys::signal::Signal;
 

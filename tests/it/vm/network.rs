@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use bootfabric::event::Event;
+use model::event::Event;
 use netlab::{Firmware, MachineSpec};
 use testkit::cluster::{MachineNode, parse};
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use bootfabric::event::Event;
+use model::event::Event;
 use netlab::{Mac, PortFilter};
 use serde_json::Value;
 

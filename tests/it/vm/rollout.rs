@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use bootfabric::event::Event;
+use model::event::Event;
 use netlab::{EventLog, Mac};
 use testkit::cluster::assets::{Assets, RootKind};
 use testkit::cluster::{Boot, Cluster, HostNode, MachineNode, check_not_downloaded, parse};

@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use bootfabric::event::Event;
+use model::event::Event;
 use netlab::{Mac, MachineSpec};
 use socket2::{Domain, Socket, Type};
 use testkit::cluster::assets::{Assets, RootKind};

@@ -202,7 +202,7 @@ fn a_machine_enrols_the_keys_boots_from_another_and_takes_part_in_rollouts() -> 
     assert_eq!(checked(&first, &first.events().from_now())?, ("busybox@3".into(), false));
     first.booted(RootKind::Busybox)?;
     assert_eq!(count(&first, LOCKED_DOWN), 1);
-    let is_known = |peer: &bootfabric::node::status::PeerStatus| peer.name == "n1" && peer.rack == "r1";
+    let is_known = |peer: &node::control::status::PeerStatus| peer.name == "n1" && peer.rack == "r1";
     eventually("its name and rack", STEP_DEADLINE, || {
         site.origin.status().ok()?.peers.iter().any(is_known).then_some(())
     })?;

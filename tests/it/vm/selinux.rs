@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use bootfabric::event::Event;
+use model::event::Event;
 
 use super::debian::Debian;
 use super::stand_in::StandIn;

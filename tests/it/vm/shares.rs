@@ -10,12 +10,12 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use bootfabric::event::{Event, Record};
-use bootfabric::home::Home;
-use bootfabric::node::config::NodeConfig;
-use bootfabric::stage::{RootOptions, Seed};
 use fabric::trust::RootMode;
+use model::event::{Event, Record};
+use model::kernel_line::root::{RootOptions, Seed};
+use model::node_options::NodeConfig;
 use netlab::Host;
+use operator::home::Home;
 use testkit::cluster::Boot;
 use testkit::cluster::assets::Assets;
 use testkit::eventually;

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
 use fabric::swarm::NodeKey;
 use fabric::trust::KeyDir;
+use model::node_options::NodeConfig;
 use netlab::{Host, Process, Subscription};
 use serde_json::Value;
 

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
-use bootfabric::lab::assets_directory;
 use fabric::id::Hash;
+use model::paths::assets_directory;
 use serde::{Deserialize, Serialize};
 
 /// Root filesystem of lab machines.

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
 use fabric::trust::TrustRoot;
 use lab::light::{self, Progress, Spec, http};
+use model::node_options::NodeConfig;
 use netlab::{Cidr, Host, Lab, LinkShape, Mac, Process, Switch};
 
 use super::agent::Agent;

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 
-use bootfabric::home::Home;
+use operator::home::Home;
 use rollout::status::{RolloutMachine, RolloutStatus};
 use rollout::{Action, Rollout, State};
 use serde_json::json;

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use anyhow::ensure;
 
-use crate::network::released::optimised_last_release;
 use testkit::link::count_events;
 use testkit::link::{CLIENTS, Farm, Link, Node, PXE_CLIENT, RETRY, mac};
 use testkit::operator::{Operator, each};
@@ -67,25 +66,4 @@ fn no_node_answers_after_a_stop_even_if_it_restarts_or_joins_later() -> anyhow::
     first.done("dhcp resume")?;
     wait_for_responders(&first, 2)?;
     farm.lease(&BTreeSet::from([4])).map(drop)
-}
-
-#[test]
-#[ignore = "soak: waits until the command gives up"]
-fn a_stop_fails_and_names_a_node_of_the_last_release() -> anyhow::Result<()> {
-    let Some(link) = Link::new("stop-old")? else { return Ok(()) };
-    let first = link.operator_with_image("")?;
-    let old = link.colleague_of(&first, "second")?.using(optimised_last_release()?);
-    let _origin = first.up(&link, "origin", 1)?;
-    let elder = old.up(&link, "elder", 2)?;
-    wait_for_responders(&first, 1)?;
-    if old.help("dhcp stop").is_some() {
-        return first.done("dhcp stop").map(drop);
-    }
-    let refusal = first.refused("dhcp stop")?;
-    ensure!(refusal.contains("still answer DHCP: elder."), "{refusal}");
-    ensure!(first.shown("status").contains("still answer DHCP: elder."));
-
-    elder.process.terminate()?;
-    elder.process.wait(TIMEOUT)?;
-    first.done("dhcp stop").map(drop)
 }

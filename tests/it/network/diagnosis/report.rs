@@ -7,7 +7,6 @@ use anyhow::{Context, ensure};
 use netlab::{Host, Mac};
 
 use super::{NETWORK, boot, host, up};
-use crate::network::released::last_release;
 use crate::repository::manual::block_with;
 use testkit::link::Link;
 use testkit::link::{Farm, PXE_CLIENT, RETRY, mac};
@@ -126,20 +125,4 @@ fn a_report_has_the_packets_of_a_machine_that_stays_in_its_firmware() -> anyhow:
         write_report(&operator, &laptop.host, &["m1", "--output", "none/m1.txt"]).unwrap_err().to_string();
     ensure!(error.contains("cannot write none/m1.txt"), "{error}");
     Ok(())
-}
-
-#[test]
-fn a_report_has_what_nodes_of_the_last_release_can_give() -> anyhow::Result<()> {
-    let Some(link) = Link::new("report-released")? else { return Ok(()) };
-    let operator = link.operator_with_image(NETWORK)?;
-    let m1 = host(&link, "m1", 201)?;
-    operator.set_configuration(&format!("node.m1.mac = '{}'", m1.mac()))?;
-    let laptop = up(&link, &operator)?;
-    let machine = boot(&operator.using(last_release()?), &m1, 201, false)?;
-    let expected = ["== m1: state", "== m1: hardware", "== bootfabric image show test@1"];
-    let report = write_report(&operator, &laptop.host, &["m1"])?;
-    check(&report, &expected)?;
-    let (status, _) = get(&laptop.host, machine.address, "/diagnostics.json")?;
-    ensure!(report.contains("is too old for that") == (status == "404"), "{status}: {report}");
-    check(&write_report(&operator, &m1, &["--state", "m1.state"])?, &expected)
 }

@@ -54,7 +54,7 @@ fn a_machine_gets_the_signed_shim_grub_and_kernel_of_its_distribution() -> anyho
         fs::create_dir_all(path.parent().context("no directory")?)?;
         fs::copy(signed_loaders("bookworm").join(loader), path)?;
     }
-    let kernel = fs::canonicalize(bootfabric::lab::assets_directory().join("kernel/current"))?;
+    let kernel = fs::canonicalize(model::paths::assets_directory().join("kernel/current"))?;
     let parts = PARTS.replace("--kernel kernel", &format!("--kernel {}", kernel.display()));
     operator.done(&format!("image build {parts} --name node --fast --no-root-modules --shim"))?;
     operator.up_on(&link.host("origin", ORIGIN)?)?;

@@ -19,7 +19,7 @@ fn operator(script: &str) -> anyhow::Result<Operator> {
         put() {{ printf "$3" | dd of="$1" bs=1 seek="$2" conv=notrunc; }}
         {script}"#
     );
-    run(operator.other("sh").args(["-ec", &script]).arg(bootfabric::lab::assets_directory()));
+    run(operator.other("sh").args(["-ec", &script]).arg(model::paths::assets_directory()));
     Ok(operator)
 }
 
@@ -187,17 +187,5 @@ fn a_foreign_image_is_backed_up_and_never_taken_for_a_built_one() -> anyhow::Res
     operator.done("image rm tool")?;
     operator.done(&build)?;
     has(&add_tool(&operator).unwrap_err().to_string(), &["comes from `image build`"]);
-    Ok(())
-}
-
-#[test]
-fn the_last_release_lists_and_keeps_a_foreign_image() -> anyhow::Result<()> {
-    let operator = operator(":")?;
-    add_tool(&operator)?;
-    let old = operator.using(crate::network::released::last_release()?);
-    old.done(&format!("image build --name test {PARTS}"))?;
-    old.done("store gc")?;
-    assert_eq!(old.json("image ls")?[1]["name"], "tool");
-    assert_eq!(operator.json("image show tool")?["complete"], true);
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io;
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
+use model::node_options::NodeConfig;
 use netlab::Event;
 
 use super::{NETWORK, ORIGIN, ROOT_BYTES, build, init};

@@ -8,9 +8,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
 use model::kernel_line::Parsed;
 use model::kernel_line::disk::DiskRoot;
+use model::node_options::NodeConfig;
 use model::paths::{STATE, STORE};
 use netlab::{Host, Process};
 use serde_json::json;

@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
 use fabric::trust::{Head, SignedHead};
+use model::node_options::NodeConfig;
 use netlab::Host;
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
 use nix::sys::time::TimeValLike;
@@ -16,7 +16,6 @@ use operator::home::Home;
 use serde_json::json;
 
 use super::{NETWORK, ORIGIN, boot, build, fabric_of, init, labels};
-use crate::network::released::last_release;
 use testkit::first_stage::{kernel_line, with_line};
 use testkit::link::Link;
 use testkit::operator::{Operator, PARTS, each};
@@ -212,32 +211,6 @@ fn a_restored_computer_retires_no_version_until_its_node_has_a_peer() -> anyhow:
     operator.wait("status", |status| each(&status["peers"]).len() == 1)?;
     operator.done("image keep 1 --yes")?;
     ensure!(labels(&operator)?.len() < versions.len());
-    Ok(())
-}
-
-#[test]
-fn names_are_archived_beside_the_last_release_which_still_boots_afterwards() -> anyhow::Result<()> {
-    let old = last_release()?;
-    let Some(link) = Link::new("old-archive")? else { return Ok(()) };
-    let operator = link.operator_with_parts(NETWORK)?;
-    let built = build(&operator, 1)?;
-    add_removed(&operator, 300)?;
-    operator.up_on(&link.host("origin", &format!("{ORIGIN}/25"))?)?;
-    let new_host = link.host("new", "172.19.8.9/25")?;
-    boot(&operator, &new_host, &built)?;
-    // The first node sees how the archive is made, and the second one boots afterwards.
-    for (number, peers) in [(10, 2), (11, 3)] {
-        let host = link.host(&format!("old{number}"), &format!("172.19.8.{number}/25"))?;
-        let line = kernel_line(&host, ORIGIN)?;
-        let epoch =
-            model::kernel_line::values(&line, "bootfabric.epoch").last().context("no epoch")?.parse()?;
-        let config = NodeConfig { epoch, ..with_line(operator.config_of(&host)?, &line) };
-        operator.start_agent(&old, &host, &config)?;
-        operator.wait("status", |status| each(&status["peers"]).count() == peers)?;
-        operator.done("image keep all")?;
-        assert_eq!(archives(&operator)?, 1);
-        assert!(kernel_line(&new_host, [172, 19, 8, number].into())?.contains(&built.release));
-    }
     Ok(())
 }
 

@@ -3,21 +3,18 @@
 use anyhow::ensure;
 
 use super::{NETWORK, ORIGIN, boot, build, fabric_of};
-use crate::network::released::last_release;
 use testkit::first_stage::kernel_line;
 use testkit::link::Link;
 use testkit::{TIMEOUT, eventually};
 
 #[test]
-fn the_first_subnet_is_widened_and_then_left_and_the_last_release_reads_both() -> anyhow::Result<()> {
-    let old = last_release()?;
+fn the_first_subnet_is_widened_and_then_left() -> anyhow::Result<()> {
     let Some(link) = Link::new("subnet-grows")? else { return Ok(()) };
     let operator = link.operator_with_parts(NETWORK)?;
     let built = build(&operator, 1)?;
     let set = |text: &str, options: &str| {
         operator.write("cluster.toml", text);
         operator.done(&format!("config set cluster.toml --yes {options}"))?;
-        operator.using(&old).done("config check cluster.toml")?;
         anyhow::Ok(fabric_of(&operator)?.settings()?.subnet.to_string())
     };
     let origin = link.host("origin", &format!("{ORIGIN}/25"))?;

@@ -4,10 +4,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
 use ipnet::Ipv4Net;
 use model::families::Prefix;
 use model::kernel_line::Parsed;
+use model::node_options::NodeConfig;
 use netlab::{Capture, CaptureOptions, Cidr, Host, Lab, Switch};
 use serde_json::Value;
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
+use model::node_options::NodeConfig;
 use netlab::{Host, Process};
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
+use model::node_options::NodeConfig;
 use testkit::first_stage::with_line;
 use testkit::operator::each;
 use testkit::parts::has;

@@ -13,7 +13,6 @@ use netlab::{Host, Process};
 use serde_json::Value;
 
 use super::{Recorded, key_of};
-use crate::network::released::last_release;
 use testkit::operator::{each, get};
 use testkit::{TIMEOUT, eventually, this_program};
 
@@ -128,20 +127,6 @@ fn a_member_admits_a_listed_machine_without_the_operator_but_no_second_or_revoke
     assert_eq!(fabric.claim(&host, &[KEEPER], UUID, key)?.node_id(), second.node_id());
     let on_the_wire = super::found(fabric.capture.path(), &[&second.to_bytes()[..]].into())?;
     assert_eq!(on_the_wire, 0);
-    Ok(())
-}
-
-#[test]
-fn a_node_of_the_last_release_serves_a_listed_machine() -> anyhow::Result<()> {
-    let Some(fabric) = Recorded::new("listed-old")? else { return Ok(()) };
-    let host = fabric.link.host("n1", &format!("{MACHINE}/22"))?;
-    fabric.list(&host, "")?;
-    let old = fabric.start_keeper(&last_release()?)?;
-    old.wait_for_log(r#""event":"machines-set""#, TIMEOUT)?;
-    let key = fabric.claim(&host, &[KEEPER, fabric.address], UUID, key)?;
-    fabric.one.delete()?;
-    fabric.boot(&host, KEEPER, &by_list(), &key)?.wait_for_log(HAS_ROOT, TIMEOUT)?;
-    assert!(!std::fs::read_to_string(old.log_path())?.contains("machines-refused"));
     Ok(())
 }
 

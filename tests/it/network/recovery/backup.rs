@@ -4,8 +4,8 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use bootfabric::publish::{Fabric, Signer, publish};
 use fabric::store::{Store, StoreOptions};
+use operator::publish::{Fabric, Signer, publish};
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::{Config, TestRunner};
@@ -162,7 +162,7 @@ fn force_replaces_no_backup_that_has_more() -> anyhow::Result<()> {
 fn a_rollout_that_was_signed_without_a_node_is_no_garbage() -> anyhow::Result<()> {
     let parent = tempfile::tempdir()?;
     let [ann, ..] = computers(parent.path())?;
-    let home = bootfabric::home::Home::at(Some(&ann.path("home"))).unwrap();
+    let home = operator::home::Home::at(Some(&ann.path("home"))).unwrap();
     for plan in ["an earlier plan", "a plan"] {
         let fabric = Fabric::of(home.store().unwrap(), home.trust_root()?).unwrap();
         let operator = home.operator().unwrap();

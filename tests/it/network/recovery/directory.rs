@@ -67,7 +67,7 @@ fn a_backup_restores_every_file() -> anyhow::Result<()> {
 
     refuses(&ann, "backup ../all.backup", "--force")?;
     let before = fs::read(&backup).unwrap();
-    bootfabric::lab::damage(&store.blob(&large).unwrap().path()).unwrap();
+    lab::damage(&store.blob(&large).unwrap().path()).unwrap();
     refuses(&ann, "backup --force ../all.backup", "is damaged")?;
     assert!(fs::read(&backup).unwrap() == before);
     Ok(())

@@ -1,6 +1,6 @@
 //! Without multicast, an operator's node finds its fabric again, and commands say how many machines they reached.
 
-use bootfabric::node::config::NodeConfig;
+use model::node_options::NodeConfig;
 use netlab::{Host, Process};
 use serde_json::json;
 

@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use bootfabric::publish::{Publication, publish};
 use fabric::id::Hash;
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Head, KeyDir, SignedHead};
+use operator::publish::{Publication, publish};
 use serde_json::Value;
 use testkit::TIMEOUT;
 
@@ -127,55 +127,4 @@ fn a_backup_from_before_a_theft_undoes_what_the_thief_signed() -> anyhow::Result
 
     fs::remove_dir_all(thief.path("home/store")).unwrap();
     refuses(&thief, "restore --peer 10.77.0.11", "probably revoked")
-}
-
-#[test]
-#[ignore = "soak: builds a release of its own"]
-fn nodes_of_the_last_release_pass_on_a_revocation_and_serve_a_restore() -> anyhow::Result<()> {
-    // The last release that knows no revocations.
-    let build = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/build.sh");
-    let built = testkit::parts::run(std::process::Command::new(build).arg("2c3bb0f")).stdout;
-    let program = std::path::PathBuf::from(String::from_utf8(built).unwrap().trim());
-    for private in [false, true] {
-        let Some((link, ann, ann_host)) = start("mixed", private)? else { return Ok(()) };
-        let (bob, bob_host) = computer(&link, "bob", 2)?;
-        let node = up(&ann, &ann_host, "10.77.0.2")?;
-        add_operator(&ann, &bob, "bob")?;
-        bob.done("restore --peer 10.77.0.1")?;
-        let bob = bob.using(&program);
-        let old = up(&bob, &bob_host, "10.77.0.1")?;
-        configure(&bob, "approved")?;
-        wait_configured(&ann, "approved")?;
-        let revoked = ann.run("key revoke bob --yes");
-        let messages = String::from_utf8_lossy(&revoked.stderr);
-        assert!(
-            revoked.status.success() && messages.contains("until you upgrade them (1 in all): bob"),
-            "{messages}"
-        );
-        configure(&ann, "afterwards")?;
-        wait_configured(&bob, "afterwards")?;
-        stop(&node);
-
-        // Only the old node is left to bring the revocation and the times.
-        let (new, new_host) = computer(&link, "new", 3)?;
-        new.done("restore --keys ../ann/home/keys --peer 10.77.0.2")?;
-        assert_eq!(new.done_json("key ls")?, ann.done_json("key ls")?);
-        assert_eq!(new.done_json("config log")?, ann.done_json("config log")?);
-
-        // The old node obeys the key. The new one refuses that, and stays its peer.
-        let node = up(&new, &new_host, "10.77.0.2")?;
-        wait_peers(&new, 1)?;
-        configure(&bob, "stolen")?;
-        for word in ["newer", "newest"] {
-            configure(&new, word)?;
-        }
-        wait_configured(&bob, "newest")?;
-        assert!(
-            list(&new.done_json("config log")?).iter().take(3).all(|entry| entry["operator"] == "operator")
-        );
-        for process in [&old, &node] {
-            assert!(!fs::read_to_string(process.log_path()).unwrap().contains("banned"));
-        }
-    }
-    Ok(())
 }

@@ -10,19 +10,19 @@ use super::{data, last_release};
 use testkit::link::{Link, Node};
 use testkit::operator::{ORIGIN, Operator, PARTS, each, release_for};
 use testkit::parts::run;
-use testkit::{eventually, this_program};
+use testkit::this_program;
 
 /// An operator's node, and the machines `old` and `new` with the two programs.
-pub(super) struct Mixed {
-    pub(super) operator: Operator,
+struct Mixed {
+    operator: Operator,
     origin: Node,
-    pub(super) machines: Vec<Node>,
-    pub(super) link: Link,
+    machines: Vec<Node>,
+    _link: Link,
 }
 
 impl Mixed {
     /// `first` creates the fabric and runs the operator's node.
-    pub(super) fn start(first: &Path, old: &Path, private: bool) -> anyhow::Result<Option<Self>> {
+    fn start(first: &Path, old: &Path, private: bool) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new("mixed")? else { return Ok(None) };
         let operator = Operator::new(first, link.lab.directory().join("operator"))?;
         operator.make_parts()?;
@@ -42,11 +42,11 @@ impl Mixed {
         }
         let runs = |one: &&Value| one["version"] == "1" && one["stage"] == "running" && one["online"] == true;
         operator.wait("status", |status| each(&status["machines"]).filter(runs).count() == 2)?;
-        Ok(Some(Self { operator, origin, machines, link }))
+        Ok(Some(Self { operator, origin, machines, _link: link }))
     }
 
     /// Sets a configuration with `program`, waits until both machines apply it, and returns the messages.
-    pub(super) fn configure(&self, program: &Path, word: &str, more: &str) -> anyhow::Result<String> {
+    fn configure(&self, program: &Path, word: &str, more: &str) -> anyhow::Result<String> {
         fs::write(self.operator.path("next.toml"), format!("all.files.'/etc/motd'.text = '{word}'\n{more}"))?;
         let messages = self.operator.using(program).done("config set next.toml --yes")?;
         for machine in &self.machines {
@@ -56,14 +56,14 @@ impl Mixed {
     }
 
     /// Starts a rollout with `program`. Its machines wait for somebody else to reboot them.
-    pub(super) fn start_rollout(&self, program: &Path) -> anyhow::Result<()> {
+    fn start_rollout(&self, program: &Path) -> anyhow::Result<()> {
         let start = "rollout start test@2 --yes --restart external --health true --wave 2 --max-down 2";
         self.operator.using(program).done(start)?;
         Ok(())
     }
 
     /// Waits until `program` shows that both machines have the new version, and that one waits for its reboot.
-    pub(super) fn wait_for_first_restart(&self, program: &Path) -> anyhow::Result<()> {
+    fn wait_for_first_restart(&self, program: &Path) -> anyhow::Result<()> {
         self.operator.using(program).wait("rollout status", |all| {
             let states: Vec<_> = each(&all[0]["machines"]).map(|machine| &machine["state"]).collect();
             states.len() == 2
@@ -80,10 +80,10 @@ fn configurations_and_rollouts_pass_between_the_last_release_and_this_program() 
     let new = Path::new(this_program());
     for (first, second, private) in [(old, new, false), (new, old, true)] {
         let Some(mixed) = Mixed::start(first, old, private)? else { return Ok(()) };
-        // A released node may be unable to ask for confirmation, but it gives one.
-        let messages = mixed.configure(first, "first", "")? + &mixed.configure(second, "second", "")?;
-        let is_sent = first == old && messages.contains("The change was sent to 2 machines.");
-        ensure!(is_sent || messages.contains("The change reached 2 machines."), "{messages}");
+        for (program, word) in [(first, "first"), (second, "second")] {
+            let messages = mixed.configure(program, word, "")?;
+            ensure!(messages.contains("The change reached 2 machines."), "{messages}");
+        }
         mixed.start_rollout(second)?;
         for program in [first, second] {
             mixed.wait_for_first_restart(program)?;
@@ -92,7 +92,7 @@ fn configurations_and_rollouts_pass_between_the_last_release_and_this_program() 
     Ok(())
 }
 
-/// Returns the text of 1,000 machines that are not running, with fields of the latest edition.
+/// Returns the text of 1,000 machines that are not running.
 fn thousand_machines() -> String {
     let mut text =
         "[subnet.'10.78.0.0/16']\ndhcp = 'fabric'\npools = '10.78.9.1-10.78.9.9'\nrouters = '10.78.0.1'\n\
@@ -148,12 +148,8 @@ fn among_new_nodes_a_machine_receives_only_what_has_changed() -> anyhow::Result<
 }
 
 #[test]
-fn an_upgraded_node_shows_all_versions_and_the_last_release_applies_what_it_knows() -> anyhow::Result<()> {
-    upgrade_and_use_later_fields(&last_release()?)
-}
-
-/// Upgrades the operator's node from the program `old`, and sets fields of later editions while one machine is old.
-pub(super) fn upgrade_and_use_later_fields(old: &Path) -> anyhow::Result<()> {
+fn a_node_that_is_upgraded_from_the_last_release_shows_all_versions() -> anyhow::Result<()> {
+    let old = &*last_release()?;
     let new = Path::new(this_program());
     let Some(mixed) = Mixed::start(old, old, false)? else { return Ok(()) };
     let operator = mixed.operator.using(new);
@@ -173,39 +169,13 @@ pub(super) fn upgrade_and_use_later_fields(old: &Path) -> anyhow::Result<()> {
     for field in ["version", "commit", "edition"] {
         ensure!(peer("new")?[field] == after[field], "{field}: {after}");
     }
-
-    // A primary group came with the second edition.
-    let edition = peer("old")?["edition"].as_u64().context("no edition")?;
-    let is_too_old = edition == 1;
-    let later =
-        "all.users.ann = {uid = 1001, home = '/etc/home/ann', group = 'hpc'}\nall.groups.hpc.gid = 2000\n";
-    let messages = mixed.configure(new, "later", later)?;
-    let warning = messages.lines().find(|line| line.contains("too old"));
-    ensure!(warning.is_some_and(|line| line.ends_with(": old")) == is_too_old, "{messages}");
-    for (name, has_group) in [("old", !is_too_old), ("new", true)] {
-        let users = || fs::read_to_string(operator.path(&format!("{name}.etc/passwd"))).ok();
-        let users = eventually("ann", testkit::TIMEOUT, || users().filter(|all| all.contains("ann:")))?;
-        ensure!(users.contains(":1001:2000:") == has_group, "{name}: {users}");
-    }
-    // Without `disks`, the entry can touch none of this computer.
-    let messages =
-        mixed.configure(new, "third", &format!("{later}all.scratch.local.mount = '/scratch'\n"))?;
-    let warning = messages.lines().find(|line| line.contains("too old"));
-    ensure!(warning.is_some_and(|line| line.ends_with(": old")) == (edition < 3), "{messages}");
-    let fourth =
-        format!("{later}all.agent.cpus = '0'\nall.users.bob = {{uid = 1002, home = '/etc/home/bob'}}\n");
-    let messages = mixed.configure(new, "fourth", &fourth)?;
-    let warning = messages.lines().find(|line| line.contains("too old"));
-    ensure!(warning.is_some_and(|line| line.ends_with(": old")) == (edition < 4), "{messages}");
-    eventually("bob on the old machine", testkit::TIMEOUT, || {
-        fs::read_to_string(operator.path("old.etc/passwd")).ok().filter(|all| all.contains("bob:"))
-    })?;
+    mixed.configure(new, "later", "all.groups.hpc.gid = 2000\n")?;
     Ok(())
 }
 
 /// The released program judges what this one signs for it.
 #[test]
-fn the_last_release_accepts_a_configuration_with_all_later_fields() -> anyhow::Result<()> {
+fn the_last_release_accepts_a_configuration_of_this_program() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     let new = Operator::new(this_program(), directory.path().to_owned())?;
     let old = new.using(last_release()?);

@@ -15,7 +15,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use bootfabric::event::Event;
+use model::event::Event;
 use serde_json::{Value, json};
 
 use super::{data, releases, tour};

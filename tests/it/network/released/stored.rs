@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use bootfabric::home::Home;
-use bootfabric::publish::Fabric;
 use fabric::heads::KnownHead;
 use model::decision::Decision;
+use operator::home::Home;
+use operator::publish::Fabric;
 use rollout::Rollout;
 use serde_json::{Value, json};
 

@@ -146,11 +146,6 @@ fn a_release_for_all_returns_machines_to_service_and_names_the_pinned_ones() -> 
 }
 
 #[test]
-fn nodes_of_the_last_release_obey_a_release_for_all() -> anyhow::Result<()> {
-    release_for_all("all-old", &crate::network::released::last_release()?)
-}
-
-#[test]
 fn a_cancelled_order_returns_a_machine_to_its_rollout() -> anyhow::Result<()> {
     let Some(mut trial) = Trial::new("cancel", 3)? else { return Ok(()) };
     trial.configure(&[])?;

@@ -7,7 +7,6 @@ use anyhow::ensure;
 use serde_json::Value;
 
 use super::{START, Team, build, change_by, colleague, refused, text, the_conflict};
-use crate::network::released::last_release;
 use testkit::operator::{Operator, each};
 use testkit::this_program;
 
@@ -19,9 +18,8 @@ fn versions(operator: &Operator) -> anyhow::Result<Vec<String>> {
 }
 
 #[test]
-fn a_colleagues_build_replaces_no_version_in_use_beside_the_last_release() -> anyhow::Result<()> {
-    let old = last_release()?;
-    let Some(team) = Team::new("second-build", &[&old, Path::new(this_program())])? else { return Ok(()) };
+fn a_colleagues_build_replaces_no_version_in_use() -> anyhow::Result<()> {
+    let Some(team) = Team::with_machines("second-build", 2)? else { return Ok(()) };
     let bob = colleague(&team.ann, "bob")?;
     let rolled_out = build(&team.ann)?;
     team.ann.done(&format!("{START} node@2"))?;

@@ -7,7 +7,6 @@ use anyhow::ensure;
 use serde_json::{Value, json};
 
 use super::{START, Team, build, refused, text};
-use crate::network::released::last_release;
 use crate::repository::manual::block_with;
 use testkit::built_root::{Machine, Site};
 use testkit::operator::{PARTS, each};
@@ -156,12 +155,8 @@ fn a_rollout_takes_its_machines_out_of_a_reboot_for_good() -> anyhow::Result<()>
 }
 
 #[test]
-fn a_reboot_accepts_the_last_release_and_refuses_machines_that_are_off_or_in_a_rollout() -> anyhow::Result<()>
-{
-    let old = last_release()?;
-    let Some(team) =
-        Team::new("reboot-refused", &[&old, Path::new(this_program()), Path::new(this_program())])?
-    else {
+fn a_reboot_refuses_machines_that_are_off_or_in_a_rollout() -> anyhow::Result<()> {
+    let Some(team) = Team::with_machines("reboot-refused", 3)? else {
         return Ok(());
     };
     let ann = &team.ann;

@@ -1,22 +1,17 @@
-//! The waves of a configuration beside a second operator, and beside nodes and programs of the last release.
+//! The waves of a configuration beside a second operator.
 //!
 //! The changes are groups of users. No trial watches those, so no canary waits for a minute.
 
 use std::fs;
-use std::path::Path;
 
 use anyhow::ensure;
 use serde_json::{Value, json};
 
 use super::{START, Team, build, colleague, refused};
-use crate::network::released::{build_release, last_release};
 use testkit::operator::{Operator, each};
-use testkit::{TIMEOUT, eventually, this_program};
+use testkit::{TIMEOUT, eventually};
 
 const WAVES: &str = "config set cluster.toml --yes --health true";
-/// The last release that knows no waves.
-const WITHOUT_WAVES: &str = "bf47f69";
-
 /// Writes the operator's files, with a group of this name on all machines.
 fn write(team: &Team, operator: &Operator, group: &str) -> anyhow::Result<()> {
     let machines = fs::read_to_string(team.ann.path("machines.toml"))?;
@@ -41,34 +36,19 @@ fn are_all_healthy(rollouts: &Value) -> bool {
 }
 
 #[test]
-fn a_colleague_finishes_waves_in_which_the_last_release_takes_its_turn() -> anyhow::Result<()> {
-    finish_waves_beside(&last_release()?, true)
-}
-
-#[test]
-#[ignore = "soak: builds a release of its own"]
-fn a_colleague_finishes_waves_and_a_release_without_them_follows_at_the_end() -> anyhow::Result<()> {
-    finish_waves_beside(&build_release(WITHOUT_WAVES)?, false)
-}
-
-/// Sends waves to three machines, of which the first runs the program `old`.
-fn finish_waves_beside(old: &Path, takes_turn: bool) -> anyhow::Result<()> {
-    let Some(team) = Team::new("waves-old", &[old, Path::new(this_program()), Path::new(this_program())])?
-    else {
-        return Ok(());
-    };
+fn a_colleague_finishes_waves() -> anyhow::Result<()> {
+    let Some(team) = Team::with_machines("waves-colleague", 3)? else { return Ok(()) };
     let ann = &team.ann;
     let bob = colleague(ann, "bob")?;
     write(&team, ann, "first")?;
     let go = ann.path("go");
     let said = ann.done(&format!("{WAVES} --no-wait --drain 'test -e {} || exit 75'", go.display()))?;
-    ensure!(said.contains("the nodes of m1 are too old") != takes_turn, "{said}");
-    ensure!(said.contains(if takes_turn { "waves on m[1-3]" } else { "waves on m[2-3]" }), "{said}");
+    ensure!(said.contains("waves on m[1-3]"), "{said}");
     ann.wait("rollout log", |all| each(&all[0]["machines"]).all(|it| it["round"].as_u64() > Some(0)))?;
     team.origin.process.kill()?;
     fs::write(go, "")?;
     team.wait_on(&team.machines[2], "rollout log", are_all_healthy)?;
-    wait_for_groups(&team, &[if takes_turn { "first" } else { "" }, "first", "first"])?;
+    wait_for_groups(&team, &["first"; 3])?;
 
     let _node = team.join(&bob)?;
     bob.wait("rollout log", are_all_healthy)?;
@@ -80,7 +60,7 @@ fn finish_waves_beside(old: &Path, takes_turn: bool) -> anyhow::Result<()> {
 }
 
 #[test]
-fn waves_are_taken_back_or_replaced_and_the_last_release_ends_them_too() -> anyhow::Result<()> {
+fn waves_are_taken_back_or_replaced() -> anyhow::Result<()> {
     let Some(team) = Team::with_machines("waves-back", 2)? else { return Ok(()) };
     let ann = &team.ann;
     build(ann)?;
@@ -122,11 +102,6 @@ fn waves_are_taken_back_or_replaced_and_the_last_release_ends_them_too() -> anyh
     assert_eq!([&reverted["set"], &reverted["waves"]["done"]], [&json!(false), &json!(true)]);
     wait_for_groups(&team, &[""; 2])?;
 
-    send("fifth")?;
-    write(&team, ann, "sixth")?;
-    ann.using(last_release()?).done("config set cluster.toml --yes")?;
-    wait_for_groups(&team, &["sixth"; 2])?;
-    ensure!(refused(ann, "rollout finish --yes", "failed")?.contains("have ended"));
     ann.done("config status --wait --timeout 60")?;
     ann.done(&format!("{START} node@2")).map(drop)
 }

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use anyhow::{Context, ensure};
-use bootfabric::node::config::NodeConfig;
 use fabric::trust::KeyDir;
+use model::node_options::NodeConfig;
 use netlab::{Host, Process};
 use serde_json::Value;
 
@@ -155,7 +155,7 @@ impl Machine {
             |event: &netlab::Event| event.is("configured") && event.number("generation") == Some(generation);
         let event = self.host.events().wait_for("configured", TIMEOUT, is_it);
         match testkit::cluster::parse(&event.with_context(|| self.agent.describe())?)? {
-            bootfabric::event::Event::Configured { problems, .. } => Ok(problems),
+            model::event::Event::Configured { problems, .. } => Ok(problems),
             other => anyhow::bail!("{other:?}"),
         }
     }

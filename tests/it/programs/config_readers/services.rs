@@ -94,7 +94,7 @@ fn log_servers_get_every_message_whatever_its_length() -> anyhow::Result<()> {
 
 /// Returns the directory with the modules of syslog-ng, if `tests/setup.sh` has unpacked it.
 fn syslog_ng_modules() -> Option<String> {
-    let top = bootfabric::lab::assets_directory().join("servers/syslog-ng-core/usr/lib/syslog-ng");
+    let top = model::paths::assets_directory().join("servers/syslog-ng-core/usr/lib/syslog-ng");
     let mut paths = Path::read_dir(&top).ok()?.flatten().map(|entry| entry.path());
     paths.find(|path| path.join("libafsocket.so").exists())?.to_str().map(str::to_owned)
 }

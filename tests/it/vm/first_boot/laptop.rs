@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use bootfabric::image::progress::Silent;
-use bootfabric::image::recipe::{self, Recipe};
+use image::progress::Silent;
+use image::recipe::{self, Recipe};
 use netlab::{DirectKernel, Firmware, Host, Machine, MachineSpec, Process};
 use serde_json::json;
 
@@ -58,7 +58,7 @@ const WATCH: &str = "ip monitor route & while sleep 1; do echo resolver: $(</etc
 
 /// Returns the directory with the laptop's kernel and initramfs, which are made once.
 fn system() -> anyhow::Result<PathBuf> {
-    let assets = bootfabric::lab::assets_directory();
+    let assets = model::paths::assets_directory();
     let inputs = blake3::hash(format!("{RECIPE}{PACK}").as_bytes()).to_hex();
     let directory = std::path::absolute(assets.join(format!("laptop-{}", &inputs[..16])))?;
     let lock = File::create(assets.join("laptop.lock"))?;

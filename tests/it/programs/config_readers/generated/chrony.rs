@@ -34,7 +34,7 @@ pub(super) fn run(seeds: Seeds) -> anyhow::Result<()> {
     let Some(link) = Link::new("any-chrony")? else { return Ok(()) };
     let host = link.lab.host("n1", &link.switch)?;
     // `tests/setup.sh` may have unpacked it beside the server.
-    let unpacked = bootfabric::lab::assets_directory().join("servers/chrony/usr/bin/chronyc");
+    let unpacked = model::paths::assets_directory().join("servers/chrony/usr/bin/chronyc");
     let chronyc = if unpacked.exists() { unpacked } else { "chronyc".into() };
     seeds.each(|dice| {
         let files = [
