@@ -301,16 +301,7 @@ impl Heads {
     /// The heads that are not revocations count less than one revocation together, so the epoch never falls.
     #[must_use]
     pub fn epoch(&self) -> u64 {
-        self.epoch_from(self.archived_weight().saturating_add(self.archives.len() as u64))
-    }
-
-    /// Returns the epoch of a program that receives this table, and knows no archives.
-    #[must_use]
-    pub fn epoch_without_archives(&self) -> u64 {
-        self.epoch_from(0)
-    }
-
-    fn epoch_from(&self, start: u64) -> u64 {
+        let start = self.archived_weight().saturating_add(self.archives.len() as u64);
         let others = self.names.values().filter(|known| known.head.membership().is_none());
         let others = others.filter(|known| !known.head.name.starts_with(REVOKED) && !known.head.is_archive());
         let sum = others.fold(start, |sum, known| sum.saturating_add(known.head.generation));

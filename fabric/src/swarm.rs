@@ -22,7 +22,7 @@
 //! | `session` | the task of one peer's channel |
 //! | `objects`, `bulk` | requests for objects and for parts of blobs |
 //! | `patch` | core: an object as its differences from another one |
-//! | `driver` | the task that owns the swarm and the cores. `driver/compat` has the gossip of earlier releases |
+//! | `driver` | the task that owns the swarm and the cores |
 //! | `handle`, `bulk_source` | the interface |
 //! | [`sim`] | the cores of many nodes in virtual time |
 //!

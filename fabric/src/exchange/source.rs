@@ -97,7 +97,7 @@ pub enum SourceError {
 
 /// Tells `source` that it has sent wrong bytes for `chunk`. Returns whether it lies: it sends wrong bytes again.
 ///
-/// A node of 0.2.0 does not verify the chunk, so it counts as a liar if its copy is damaged.
+/// A node that does not verify the chunk counts as a liar if its copy is damaged.
 pub async fn repeats_wrong_chunk(source: &dyn ChunkSource, blob: &BlobId, chunk: &Chunk) -> bool {
     let mut bytes = Vec::new();
     let answer = source.fetch_checked(blob, chunk.range(), &mut bytes).await;

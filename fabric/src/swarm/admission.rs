@@ -2,7 +2,7 @@
 //!
 //! In a private fabric a machine that no operator has admitted cannot connect. After Noise has proved the keys, and
 //! before Yamux carries anything else, both ends exchange their memberships, which are signed [heads](crate::heads),
-//! and check the other's. Before that there is no `identify`, no gossip and no stream. A stranger is told to wait, and
+//! and check the other's. Before that there is no `identify` and no stream. A stranger is told to wait, and
 //! listed for an operator.
 //!
 //! | part | owns |

@@ -1,9 +1,8 @@
 //! The libp2p swarm: its transport, its behaviours and their settings.
 //!
 //! The transport is TCP, Noise and Yamux, in a private fabric with [`admission`](super::admission) before Yamux. The
-//! behaviours are identify (tells fabrics and versions apart), gossipsub (descriptions of members, for nodes of 0.1.4), our own
-//! streams, and limits on connections. There is no Kademlia, which would connect all nodes to all others, and no libp2p
-//! ping: [`watch`](super::watch) costs less.
+//! behaviours are identify (tells fabrics and versions apart), our own streams, and limits on connections. There is no
+//! Kademlia, which would connect all nodes to all others, and no libp2p ping: [`watch`](super::watch) costs less.
 
 #![expect(unreachable_code, reason = "libp2p derives a conversion for `limits`, which has no events")]
 
@@ -14,7 +13,7 @@ use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::upgrade::Version;
 use libp2p::core::{ConnectedPoint, Transport};
 use libp2p::swarm::{self, NetworkBehaviour};
-use libp2p::{PeerId, gossipsub, identify, noise, tcp, yamux};
+use libp2p::{PeerId, identify, noise, tcp, yamux};
 use nix::sys::socket::{setsockopt, sockopt};
 
 use super::address::socket_addr;
@@ -26,7 +25,7 @@ use super::protocol::Names;
 use super::small_frames::Multiplexer;
 use super::streams;
 
-/// Most streams on one connection: the channel, identify, gossip in both directions, and requests.
+/// Most streams on one connection: the channel, identify, and requests.
 const MAX_STREAMS: usize = 64;
 /// Most inbound streams that are negotiated at once on one connection.
 const MAX_NEGOTIATING: usize = 16;
@@ -43,7 +42,6 @@ pub(super) const USER_TIMEOUT: Duration = Duration::from_secs(6);
 pub(crate) struct Behaviour {
     limits: limits::Behaviour,
     identify: identify::Behaviour,
-    pub(crate) gossip: gossipsub::Behaviour,
     pub(crate) streams: streams::Behaviour,
 }
 
@@ -62,7 +60,6 @@ pub enum BuildError {
 pub(crate) fn build(
     key: &NodeKey,
     names: &Names,
-    gossip: gossipsub::Behaviour,
     admission: Option<Arc<AdmissionControl>>,
 ) -> Result<swarm::Swarm<Behaviour>, BuildError> {
     let local = key.keypair().public().to_peer_id();
@@ -73,7 +70,6 @@ pub(crate) fn build(
     let behaviour = Behaviour {
         limits: limits::Behaviour::new(),
         identify: identify::Behaviour::new(identity),
-        gossip,
         streams: streams::Behaviour::new([
             names.channel.clone(),
             names.object.clone(),

@@ -3,7 +3,7 @@
 //! Addresses come from the operator or the boot script (first peers), from members and from mDNS. While there are fewer
 //! peers than wanted, the policy dials known addresses in an order that differs from node to node without randomness:
 //! by the hash of (own node id, address). Between two nodes the newcomer dials at once: it got the address in the
-//! member list of a peer that it dialled. The other one learns of the newcomer by gossip and waits for [`YIELD`], or
+//! member list of a peer that it dialled. The other one learns of the newcomer by news and waits for [`YIELD`], or
 //! twice as long if its id is higher. After failures the pauses grow for each address.
 //!
 //! Inbound peers cannot take all places: the node [always dials some peers itself](MIN_DIALLED_PART), from
@@ -83,8 +83,8 @@ pub(crate) enum Source {
     First,
     /// The member list of a peer that this node dialled: the member was there before this node.
     Listed(NodeId),
-    /// Gossip, or the member list of a peer that dialled this node: the member may be newer than this node.
-    Gossip(NodeId),
+    /// News of a member, or the member list of a peer that dialled this node: the member may be newer than this node.
+    News(NodeId),
     /// mDNS, and the node is not a known member: it may belong to the other half of a split fabric, so it is dialled
     /// however many peers there are, or to another fabric.
     Stranger(NodeId),
@@ -156,7 +156,7 @@ impl DialPolicy {
 
     /// Dials a member once, however many peers this node has.
     pub(crate) fn insist(&mut self, at: SocketAddr, node: NodeId, now: Instant) {
-        self.add(at, Source::Gossip(node), true, now);
+        self.add(at, Source::News(node), true, now);
         if let Some(address) = self.addresses.get_mut(&at) {
             address.urgent = true;
             address.not_before = address.not_before.min(now + 2 * YIELD);
@@ -182,13 +182,13 @@ impl DialPolicy {
 
     fn add(&mut self, at: SocketAddr, source: Source, is_needed: bool, now: Instant) {
         let node = match source {
-            Source::Listed(node) | Source::Gossip(node) | Source::Stranger(node) if node == self.me => return,
-            Source::Listed(node) | Source::Gossip(node) | Source::Stranger(node) => Some(node),
+            Source::Listed(node) | Source::News(node) | Source::Stranger(node) if node == self.me => return,
+            Source::Listed(node) | Source::News(node) | Source::Stranger(node) => Some(node),
             Source::First => None,
         };
         let wait = match source {
-            Source::Gossip(node) if node < self.me => 2 * YIELD,
-            Source::Gossip(_) => YIELD,
+            Source::News(node) if node < self.me => 2 * YIELD,
+            Source::News(_) => YIELD,
             Source::Stranger(node) if node < self.me => YIELD,
             Source::First | Source::Listed(_) | Source::Stranger(_) => Duration::ZERO,
         };

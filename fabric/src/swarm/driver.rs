@@ -6,11 +6,10 @@
 //! All branches are cancel safe: `recv`, `join_next`, `reserve`, `changed` and `select_next_some` lose nothing.
 //!
 //! Its parts: [`connections`] (libp2p events), [`peers`] (greetings and frames), [`admitting`], [`describing`],
-//! [`compat`], [`finding`], [`commands`], [`timers`], [`withdrawing`].
+//! [`finding`], [`commands`], [`timers`], [`withdrawing`].
 
 mod admitting;
 mod commands;
-pub(super) mod compat;
 mod connections;
 mod describing;
 mod finding;
@@ -26,7 +25,6 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use libp2p::PeerId;
-use libp2p::gossipsub::IdentTopic;
 use libp2p::swarm::ConnectionId;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -40,7 +38,7 @@ use super::frame::{Frame, Goodbye};
 use super::handle::{Command, SwarmState};
 use super::key::NodeKey;
 use super::mdns::{self, Listeners, Mdns};
-use super::member::{Presence, Revision};
+use super::member::Revision;
 use super::membership::Membership;
 use super::pace::TokenBucket;
 use super::places::Place;
@@ -90,9 +88,8 @@ struct ConnectedPeer {
     connection: ConnectionId,
     link: Arc<Link>,
     place: Place,
-    presence: Presence,
-    /// Limits the descriptions that it sends in lists and by gossip, and those in news that must be verified.
-    gossip_pace: TokenBucket,
+    /// Limits the descriptions that it sends in lists, and those in news that must be verified.
+    list_pace: TokenBucket,
     news_pace: TokenBucket,
 }
 
@@ -101,7 +98,6 @@ struct Driver {
     key: NodeKey,
     tag: FabricTag,
     names: Names,
-    topic: IdentTopic,
     shared: Arc<SwarmState>,
     /// `None` in an open fabric.
     admission: Option<Arc<AdmissionControl>>,
@@ -159,13 +155,10 @@ struct Discovery {
 struct Replication {
     heads: Replica<SharedHeads>,
     records: Replica<Table>,
-    /// Whether this node's description has yet to go out by gossip, for nodes of 0.1.4.
-    me_unpublished: bool,
 }
 
 /// Deadlines of the driver itself; the cores have their own.
 struct Timers {
-    publish_at: Option<Instant>,
     /// When the description is renewed for members that are no peers.
     refresh_at: Instant,
     neighbours_at: Option<Instant>,

@@ -25,7 +25,7 @@ use crate::id::NodeId;
 pub(crate) const MAX_FRAME: usize = 1024 * 1024;
 /// Longest [`Hello`] (bytes): the other end may be anybody.
 pub(crate) const MAX_HELLO: usize = 1024;
-/// Members sent at once to a node that does not pull the table: one of 0.1.4, or one that is turned away.
+/// Members sent at once to a node that is turned away, and so cannot pull the table.
 pub(crate) const MAX_LISTED: usize = 256;
 /// Most neighbours that a node may claim: well above what it accepts.
 const MAX_NEIGHBOURS: usize = 512;

@@ -66,7 +66,7 @@ pub fn patch(bytes: &[u8]) -> Option<()> {
 fn description(byte: u8) -> Option<Arc<Description>> {
     static SIGNED: [OnceLock<Option<Arc<Description>>>; 256] = [const { OnceLock::new() }; 256];
     let revision = Revision(pick([1, 2, 3, u64::MAX], byte >> 4));
-    let presence = pick([Presence::Refutes, Presence::Gossips, Presence::Left], byte >> 6);
+    let presence = pick([Presence::Refutes, Presence::Refutes, Presence::Left], byte >> 6);
     SIGNED[usize::from(byte)].get_or_init(|| sign(byte % 16, revision, presence)).clone()
 }
 

@@ -16,7 +16,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::address::multiaddr;
 use super::behaviour::{self, Behaviour};
-use super::driver::compat::gossip;
 use super::frame::{Frame, Goodbye, Hello, MAX_FRAME, MAX_HELLO, MAX_LISTED, TableDigests};
 use super::key::NodeKey;
 use super::member::{Description, MemberInfo, Presence, Revision, SignedMember};
@@ -144,8 +143,7 @@ impl Attacker {
 
     async fn connect_to(address: SocketAddr, key: NodeKey) -> Self {
         let names = Names::new(tag()).unwrap();
-        let gossip = gossip::behaviour(&names).unwrap();
-        let mut swarm: libp2p::Swarm<Behaviour> = behaviour::build(&key, &names, gossip, None).unwrap();
+        let mut swarm: libp2p::Swarm<Behaviour> = behaviour::build(&key, &names, None).unwrap();
         swarm.dial(multiaddr(address)).unwrap();
         let (peer, connection) = loop {
             if let Libp2pEvent::ConnectionEstablished { peer_id, connection_id, .. } =

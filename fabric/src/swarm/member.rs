@@ -242,19 +242,16 @@ impl Revision {
     }
 }
 
-/// How a node shows that it lives. One byte after the [`MemberInfo`] says so; nodes of 0.1.4 ignore it.
+/// How a node shows that it lives. One byte after the [`MemberInfo`] says so.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
-    /// The node runs release 0.1.4 or an earlier one, which write no such byte, and renews its description by gossip.
-    Gossips = 0,
     /// The node replicates the table of members, and refutes suspicions.
     Refutes = 1,
     /// The node has shut down.
     Left = 2,
 }
 
-/// The rules by which this program bounds its table of records. The byte after the [`Presence`] says so; release 0.2.0
-/// and earlier ones write none.
+/// The byte after the [`Presence`]. Beside a member without it, nodes of 0.6.0 shrink their tables of records.
 const TABLE_RULES: u8 = 1;
 
 /// A verified description.
@@ -263,8 +260,6 @@ pub(crate) struct Description {
     pub(crate) info: MemberInfo,
     pub(crate) revision: Revision,
     pub(crate) presence: Presence,
-    /// Whether the node's table of records has a fixed capacity, and no order of eviction.
-    pub(crate) has_fixed_table: bool,
     pub(crate) signed: SignedMember,
     /// Stands for the description in the digests of the table of members.
     pub(crate) digest: u64,
@@ -283,7 +278,7 @@ impl Description {
         let body = encode_body(revision, &info, presence)?;
         let signature = key.sign(&signed_bytes(tag, &body)).map_err(|_| MemberError::Signature)?;
         let signed = SignedMember { key: *key.public().as_bytes(), body, signature };
-        Ok(Self::new(info, revision, presence, TABLE_RULES, signed))
+        Ok(Self::new(info, revision, presence, signed))
     }
 
     /// Returns a description of the usual length whose signature is worthless, for tests of the cores.
@@ -291,23 +286,17 @@ impl Description {
     pub(crate) fn unsigned(info: MemberInfo, revision: Revision, presence: Presence) -> Arc<Self> {
         let body = encode_body(revision, &info, presence).unwrap();
         let signed = SignedMember { key: [0; 32], body, signature: vec![0; 64] };
-        Self::new(info, revision, presence, TABLE_RULES, signed)
+        Self::new(info, revision, presence, signed)
     }
 
-    fn new(
-        info: MemberInfo,
-        revision: Revision,
-        presence: Presence,
-        table_rules: u8,
-        signed: SignedMember,
-    ) -> Arc<Self> {
+    fn new(info: MemberInfo, revision: Revision, presence: Presence, signed: SignedMember) -> Arc<Self> {
         let digest = Hash::of(&signed.body).first_bits();
-        Arc::new(Self { info, revision, presence, has_fixed_table: table_rules == 0, signed, digest })
+        Arc::new(Self { info, revision, presence, signed, digest })
     }
 
     /// Whether the node's predecessor in the ring of ids answers for the node. That takes an address to dial.
     pub(crate) fn is_watched(&self) -> bool {
-        self.presence != Presence::Gossips && self.info.swarm_address().is_some()
+        self.info.swarm_address().is_some()
     }
 }
 
@@ -336,7 +325,7 @@ fn signed_bytes(tag: FabricTag, body: &[u8]) -> Vec<u8> {
 }
 
 impl SignedMember {
-    /// Signs a description as release 0.1.4 does.
+    /// Signs a description that ends before the presence.
     #[cfg(test)]
     pub(crate) fn sign(
         key: &NodeKey,
@@ -360,34 +349,30 @@ impl SignedMember {
         self.decode().map(|(revision, info, ..)| (revision, info))
     }
 
-    /// Decodes the body. The last value says by which rules its node bounds its table of records.
-    fn decode(&self) -> Result<(Revision, MemberInfo, Presence, u8), MemberError> {
+    /// Decodes the body.
+    fn decode(&self) -> Result<(Revision, MemberInfo, Presence), MemberError> {
         if self.body.len() > MAX_BODY {
             return Err(MemberError::TooLong { what: "description", max: MAX_BODY });
         }
         type Body = (Revision, MemberInfo, u8, u8, u8, Option<MemberIpv6>);
-        // Earlier releases end the body before one of the last four values. A zero means that it is missing.
-        let padded = [&self.body[..], &[Presence::Gossips as u8, 0, Keeping::encode(None), 0]].concat();
-        let (revision, mut info, presence, table_rules, keeping, ipv6): Body =
+        // Releases append values to the body. A missing one reads as zero.
+        let padded = [&self.body[..], &[0; 4]].concat();
+        let (revision, mut info, presence, _table_rules, keeping, ipv6): Body =
             codec::decode_prefix("member", &padded)?;
         info.ipv6 = ipv6;
-        let presence = match presence {
-            0 => Presence::Gossips,
-            2 => Presence::Left,
-            _ => Presence::Refutes,
-        };
+        let presence = if presence == Presence::Left as u8 { Presence::Left } else { Presence::Refutes };
         info.keeping = Keeping::decode(keeping);
         info.check()?;
-        // These texts end up on terminals and in logs. A node of 0.1.4 may have any, and stays a member.
+        // These texts end up on terminals and in logs.
         for text in [&mut info.name, &mut info.rack, &mut info.version] {
             text.retain(|letter| !letter.is_control());
         }
-        Ok((revision, info, presence, table_rules))
+        Ok((revision, info, presence))
     }
 
     /// Returns the description if the node that it describes has signed it.
     pub(crate) fn verify(&self, tag: FabricTag) -> Result<Arc<Description>, MemberError> {
-        let (revision, info, presence, table_rules) = self.decode()?;
+        let (revision, info, presence) = self.decode()?;
         let key = key::public_key(&self.key).ok_or(MemberError::Signature)?;
         if key::node_id(&key.to_peer_id()) != info.node {
             return Err(MemberError::OtherNode);
@@ -395,7 +380,7 @@ impl SignedMember {
         if !key.verify(&signed_bytes(tag, &self.body), &self.signature) {
             return Err(MemberError::Signature);
         }
-        Ok(Description::new(info, revision, presence, table_rules, self.clone()))
+        Ok(Description::new(info, revision, presence, self.clone()))
     }
 }
 
@@ -425,10 +410,10 @@ mod tests {
         let tag = FabricTag::of(b"a");
         let signed = SignedMember::sign(&key, tag, &member(&key), Revision(7)).unwrap();
         let Description { info, revision, presence, .. } = &*signed.verify(tag).unwrap();
-        assert_eq!((info, *revision, *presence), (&member(&key), Revision(7), Presence::Gossips));
+        assert_eq!((info, *revision, *presence), (&member(&key), Revision(7), Presence::Refutes));
         for presence in [Presence::Refutes, Presence::Left] {
             let own = Description::sign(&key, tag, member(&key), Revision(7), presence).unwrap();
-            assert_eq!(own.signed.claim(), signed.claim(), "a node of 0.1.4 reads it");
+            assert_eq!(own.signed.claim(), signed.claim());
             assert_eq!(own.signed.verify(tag), Ok(own));
         }
         assert_eq!(signed.verify(FabricTag::of(b"b")), Err(MemberError::Signature));
@@ -480,15 +465,12 @@ mod tests {
     }
 
     #[test]
-    fn a_description_that_ends_with_its_presence_stands_for_a_fixed_table() {
+    fn a_description_has_the_bytes_that_the_previous_release_expects() {
         let key = NodeKey::generate();
         let tag = FabricTag::of(b"a");
-        let body = codec::encode("member", &(Revision(1), member(&key), Presence::Refutes as u8)).unwrap();
-        let signature = key.sign(&signed_bytes(tag, &body)).unwrap();
-        let old = SignedMember { key: *key.public().as_bytes(), body, signature }.verify(tag).unwrap();
-        assert!(old.has_fixed_table && old.presence == Presence::Refutes);
         let own = Description::sign(&key, tag, member(&key), Revision(1), Presence::Refutes).unwrap();
-        assert!(!own.signed.verify(tag).unwrap().has_fixed_table);
+        let start: (Revision, MemberInfo, u8, u8) = codec::decode_prefix("", &own.signed.body).unwrap();
+        assert_eq!(start, (Revision(1), member(&key), 1, 1));
     }
 
     #[test]

@@ -28,7 +28,7 @@ use crate::id::NodeId;
 
 /// Most live members, 0.6 KiB each: a cluster of 10,000 machines. As many dead ones are kept.
 pub(crate) const MAX_MEMBERS: usize = 16_384;
-/// How long a dead member is remembered: longer than nodes of 0.1.4 pass its description on.
+/// How long a dead member is remembered: longer than nodes pass its description on.
 const REMEMBER_DEAD: Duration = Duration::from_secs(3600);
 
 /// Target interval between two renewed descriptions that a node receives. Each costs about 3 kB on a node's links.
@@ -37,7 +37,6 @@ const SHORTEST_REFRESH: Duration = Duration::from_secs(30);
 const LONGEST_REFRESH: Duration = Duration::from_secs(600);
 
 /// Returns how long a member waits before it renews its description, in a fabric of `members`.
-/// Nodes of 0.1.4 rely on these times.
 pub(crate) fn refresh_after(members: usize) -> Duration {
     let members = u32::try_from(members).unwrap_or(u32::MAX);
     REFRESH_EVERY.saturating_mul(members).clamp(SHORTEST_REFRESH, LONGEST_REFRESH)
@@ -110,8 +109,6 @@ pub(crate) struct Members {
     digests: Digests,
     live: usize,
     dead: usize,
-    /// Live members of release 0.1.4 or earlier.
-    gossipers: usize,
     expiries: BTreeSet<(Instant, NodeId)>,
     /// The revision that this node must exceed, because it is suspected or an earlier run has used that revision.
     to_exceed: Option<Revision>,
@@ -133,7 +130,6 @@ impl Members {
             digests: Digests::default(),
             live: 0,
             dead: 0,
-            gossipers: 0,
             expiries: BTreeSet::new(),
             to_exceed: None,
             other_address: None,
@@ -177,11 +173,6 @@ impl Members {
     /// Returns the number of live members.
     pub(crate) fn count(&self) -> usize {
         self.live
-    }
-
-    /// Whether a live member runs release 0.1.4 or an earlier one.
-    pub(crate) fn has_gossipers(&self) -> bool {
-        self.gossipers > 0
     }
 
     pub(crate) fn to_exceed(&self) -> Option<Revision> {
@@ -257,8 +248,6 @@ impl Members {
         let is_hearsay = is_verdict && was_live && !has_left;
         let state = match *state {
             _ if has_left => State::Dead,
-            // A member that gossips cannot refute, and expires by itself.
-            _ if is_hearsay && member.presence == Presence::Gossips => return None,
             _ if is_hearsay => State::Suspect,
             // A suspect either refutes or dies. Until then, a suspicion must not bring the member back to life,
             // or give the member more time on a node that has just joined.
@@ -322,9 +311,6 @@ impl Members {
             return;
         }
         self.live = self.live.saturating_add_signed(change);
-        if entry.member.presence == Presence::Gossips {
-            self.gossipers = self.gossipers.saturating_add_signed(change);
-        }
         self.digests.0[bucket_of(entry.member.info.node)] ^=
             entry.member.digest.rotate_left(entry.state as u32);
     }

@@ -16,15 +16,14 @@ use std::time::{Duration, Instant};
 use super::dial::{DialPolicy, Source, TARGET_DEGREE};
 use super::frame::MAX_LISTED;
 use super::health::Health;
-use super::member::{Description, MemberInfo, Presence, Revision};
+use super::member::{Description, MemberInfo, Revision};
 use super::members::{Entry, Members, News, State};
 use super::replicate::{self, Message, Replica, Replicated};
 use super::watch::Watch;
 use crate::id::NodeId;
 
-/// How long a peer has to connect again before it is suspected. A node of 0.1.4 gets longer, because it cannot refute.
+/// How long a peer has to connect again before it is suspected.
 const RECONNECT: Duration = Duration::from_secs(1);
-const GOSSIPER_RECONNECT: Duration = Duration::from_secs(5);
 /// How long a successor has to become a peer. The dial may wait two seconds for it to dial first.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Factor by which more successors are tried at once after each failure, and the most.
@@ -185,7 +184,7 @@ impl Membership {
         is_full: bool,
     ) -> Vec<Arc<Description>> {
         let mut list = Vec::new();
-        if is_full || to.presence == Presence::Gossips {
+        if is_full {
             let mut live = self.live();
             live.retain(|member| ![self.own().info.node, to.info.node].contains(&member.info.node));
             let step = live.len().div_ceil(MAX_LISTED - 2).max(1);
@@ -217,10 +216,8 @@ impl Membership {
         }
         self.lost.remove(&node);
         self.merge_description(Arc::clone(peer), false, now);
-        if peer.presence != Presence::Gossips {
-            // The peer sends its digest next.
-            self.replica.peer_up(node, 0);
-        }
+        // The peer sends its digest next.
+        self.replica.peer_up(node, 0);
         self.peers.insert(node, Arc::clone(peer));
         self.mark_changed();
     }
@@ -239,9 +236,8 @@ impl Membership {
             (self.lost, self.search) = Default::default();
         } else if let Some(known) = self.table().get(node).filter(|it| how == Parting::Broken && it.is_live())
         {
-            let wait =
-                if known.member.presence == Presence::Gossips { GOSSIPER_RECONNECT } else { RECONNECT };
-            self.lost.insert(node, Lost { revision: known.member.revision, suspect_at: Some(now + wait) });
+            self.lost
+                .insert(node, Lost { revision: known.member.revision, suspect_at: Some(now + RECONNECT) });
         }
         self.mark_changed();
     }
@@ -266,7 +262,7 @@ impl Membership {
         self.carry_out(actions, is_older, now)
     }
 
-    /// Merges a description that came without a state: in a greeting, or from a node of 0.1.4. Returns whether it is new.
+    /// Merges a description that came without a state: in a greeting, or in a list. Returns whether it is new.
     /// `is_older` says whether its member was there before this node.
     pub(crate) fn merge_description(
         &mut self,
@@ -372,12 +368,7 @@ impl Membership {
 
     /// Whether this node must renew its description regularly: some member is no peer, and would let it expire.
     pub(crate) fn must_refresh(&self) -> bool {
-        (self.has_gossipers() || !self.own().is_watched()) && self.table().count() > self.peers.len() + 1
-    }
-
-    /// Whether a live member runs release 0.1.4 or an earlier one, and so learns descriptions only by gossip.
-    pub(crate) fn has_gossipers(&self) -> bool {
-        self.table().has_gossipers() || self.peers.values().any(|peer| peer.presence == Presence::Gossips)
+        !self.own().is_watched() && self.table().count() > self.peers.len() + 1
     }
 
     /// Whether `member` answers for this node, so that it must get a place among the peers.
@@ -451,7 +442,7 @@ impl Membership {
 
     fn learn_address(&mut self, info: &MemberInfo, is_older: bool, now: Instant) {
         if let Some(at) = info.swarm_address() {
-            let source = if is_older { Source::Listed(info.node) } else { Source::Gossip(info.node) };
+            let source = if is_older { Source::Listed(info.node) } else { Source::News(info.node) };
             let is_mate = !info.rack.is_empty() && info.rack == self.own().info.rack;
             self.dial().learn_member(at, source, is_mate, now);
         }
@@ -513,7 +504,7 @@ mod tests {
     fn member(number: u8) -> Arc<Description> {
         let node = NodeId(Hash::from_bytes([number; 32]));
         let info = MemberInfo { node, swarm_port: 1, ..MemberInfo::new("n", [10, 0, 0, number].into()) };
-        Description::unsigned(info, Revision(1), Presence::Refutes)
+        Description::unsigned(info, Revision(1), crate::swarm::member::Presence::Refutes)
     }
 
     #[test]

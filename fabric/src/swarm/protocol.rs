@@ -112,16 +112,12 @@ pub(crate) struct Names {
     pub(crate) channel: StreamProtocol,
     /// Requests for small objects.
     pub(crate) object: StreamProtocol,
-    /// Requests for an object as a patch of another one. Earlier releases lack it.
+    /// Requests for an object as a patch of another one.
     pub(crate) patch: StreamProtocol,
     /// Byte ranges of blobs, for peers whose HTTP service cannot be reached.
     pub(crate) bulk: StreamProtocol,
     /// The admission handshake of a private fabric.
     pub(crate) admission: StreamProtocol,
-    /// The prefix of gossipsub's protocol name.
-    pub(crate) gossip: String,
-    /// The one gossip topic.
-    pub(crate) topic: String,
     /// The text of [`Identity`].
     pub(crate) identity: String,
 }
@@ -137,8 +133,6 @@ impl Names {
             patch: stream("patch")?,
             bulk: stream("bulk")?,
             admission: stream("admission")?,
-            gossip: format!("/{PROGRAM}/{tag}/gossip"),
-            topic: format!("{PROGRAM}/{tag}"),
             identity: Identity { tag, protocols: ProtocolRange::OURS }.to_string(),
         })
     }

@@ -448,7 +448,7 @@ impl<T: Replicated> Replica<T> {
         }
         self.pulling = None;
         let news = std::mem::take(&mut self.pulled_news);
-        // An old node keeps the heads that are archived here, and would send the same part for ever.
+        // A peer may keep the heads that are archived here, and would send the same part for ever.
         let is_futile = std::mem::take(&mut self.pulled_refused) && !news;
         self.set_digest(from, digest);
         if let Some(neighbour) = self.neighbours.get_mut(&from) {

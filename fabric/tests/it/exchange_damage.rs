@@ -61,13 +61,4 @@ async fn the_checks_that_others_cause_are_bounded() {
     let now = Instant::now();
     assert_eq!((0..1000).filter(|_| blob.admits_check(now)).count(), 64);
     assert!(blob.admits_check(now + Duration::from_secs(1)));
-
-    blob.note_sent(0..1);
-    blob.check_sent().unwrap();
-    damage(&blob, 0..1);
-    blob.check_sent().unwrap();
-    assert!(blob.is_complete(), "a range was hashed twice");
-    blob.note_sent(0..1);
-    blob.check_sent().unwrap();
-    assert!(!blob.is_complete());
 }

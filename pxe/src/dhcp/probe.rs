@@ -22,7 +22,7 @@ pub type FabricId = [u8; 8];
 /// The vendor class of probes and their answers.
 const VENDOR_CLASS: &[u8] = b"bootfabric";
 
-/// What a probe means to the other nodes of its fabric. Its user class (RFC 3004) says so; release 0.1.4 ignores that.
+/// What a probe means to the other nodes of its fabric. Its user class (RFC 3004) says so.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     /// Nothing: the sender asks for itself.

@@ -134,13 +134,6 @@ impl Table {
         self.leases.range(Holder::Foreign(Ipv4Addr::UNSPECIFIED)..).map(|(_, lease)| lease)
     }
 
-    /// The former name of [`Table::owner`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn keeper(&self, address: Ipv4Addr, now: Time) -> Option<&Lease> {
-        self.owner(address, now)
-    }
-
     /// Returns the live lease with the strongest claim to an address.
     #[must_use]
     pub fn owner(&self, address: Ipv4Addr, now: Time) -> Option<&Lease> {

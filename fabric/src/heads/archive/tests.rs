@@ -50,7 +50,7 @@ fn what_was_withdrawn_stays_so_after_the_revocation_of_the_key_that_has_archived
     let epoch = table.epoch();
     let archives = archive(&mut table);
     assert_eq!((archives.len(), table.signed().count(), table.archived_notes().count()), (2, 2, 200));
-    assert!(table.epoch() > epoch && table.epoch_without_archives() == 0);
+    assert!(table.epoch() > epoch);
     assert!(SignedHead::decode(&archives[0]).is_err());
 
     let revocation = table.revoke(&RootKey::from_bytes(&[1; 32]), operator(1, 2).grant().operator(), None);

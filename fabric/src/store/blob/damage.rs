@@ -3,8 +3,6 @@
 //! Whatever finds damage ends in [`Blob::drop_chunks`], which notifies the subscribers of
 //! [`Store::subscribe_damage`]. The store fetches nothing itself.
 
-use std::collections::VecDeque;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,16 +16,9 @@ use crate::store::verify::verify_blob;
 
 /// Chunks of one blob that are hashed per second because clients ask for it: 8 MiB at most.
 const CHECKS_PER_SECOND: u32 = 64;
-/// Ranges that are remembered of those sent unverified: twice the requests that one peer has under way.
-const MAX_SENT: usize = 32;
-/// Longest range that is remembered. Nodes request about 1 MiB at most.
-const LONGEST_SENT: u64 = 2 << 20;
-
 /// What bounds the checks that other nodes cause.
 #[derive(Default)]
 pub(super) struct Checks {
-    /// The latest ranges that were sent unverified, the oldest first.
-    sent: VecDeque<Range<u64>>,
     /// When the current second began, and the checks in it.
     second: Option<Instant>,
     count: u32,
@@ -85,30 +76,6 @@ impl Blob {
         }
         checks.count = checks.count.saturating_add(1);
         checks.count <= CHECKS_PER_SECOND
-    }
-
-    /// Remembers that the bytes `range` were sent unverified, for [`Blob::check_sent`].
-    pub fn note_sent(&self, range: Range<u64>) {
-        if range.end.saturating_sub(range.start) > LONGEST_SENT {
-            return;
-        }
-        let mut checks = self.checks.lock();
-        if checks.sent.len() == MAX_SENT {
-            checks.sent.pop_front();
-        }
-        checks.sent.push_back(range);
-    }
-
-    /// Hashes the ranges that were sent last, each only once, and drops their damaged chunks. Blocks.
-    ///
-    /// # Errors
-    /// [`StoreError::Io`] if the damage cannot be recorded.
-    pub fn check_sent(&self) -> Result<(), StoreError> {
-        let sent = std::mem::take(&mut self.checks.lock().sent);
-        for range in sent {
-            self.read_checked(range)?;
-        }
-        Ok(())
     }
 
     /// Removes `bad` chunks, which makes a complete blob a partial one.

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A listener that refuses a withdrawn membership then sends the signed withdrawal, so that the dialler need not trust
-//! its word. Release 0.2.0 neither sends nor reads that message.
+//! its word.
 //!
 //! Each message is its length (16 bit, big endian) and its body in the crate's encoding. The caller sets the deadline.
 

@@ -30,12 +30,12 @@ fn the_newcomer_dials_and_the_older_node_waits() {
     let now = Instant::now();
     let mut policy = DialPolicy::new(node(5), 32);
     policy.learn(at(3), Source::Listed(node(3)), now);
-    policy.learn(at(4), Source::Gossip(node(4)), now);
-    policy.learn(at(6), Source::Gossip(node(6)), now);
-    policy.learn(at(5), Source::Gossip(node(5)), now);
-    policy.learn(at(7), Source::Gossip(node(7)), now);
+    policy.learn(at(4), Source::News(node(4)), now);
+    policy.learn(at(6), Source::News(node(6)), now);
+    policy.learn(at(5), Source::News(node(5)), now);
+    policy.learn(at(7), Source::News(node(7)), now);
     policy.learn(at(7), Source::Listed(node(7)), now);
-    policy.learn(at(8), Source::Gossip(node(8)), now);
+    policy.learn(at(8), Source::News(node(8)), now);
     policy.arriving(node(8));
     let mut first = policy.poll(now);
     first.sort();
@@ -180,7 +180,7 @@ fn incoming_connections_do_not_stop_a_node_from_dialling_peers() {
         policy.connected(node(n), None);
     }
     for n in 1..20 {
-        policy.learn(at(n), Source::Gossip(node(u8::try_from(n).unwrap())), now);
+        policy.learn(at(n), Source::News(node(u8::try_from(n).unwrap())), now);
     }
     let dialled = policy.poll(now + 2 * YIELD);
     assert_eq!(dialled.len(), 8 / MIN_DIALLED_PART);

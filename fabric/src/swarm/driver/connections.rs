@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use libp2p::core::ConnectedPoint;
 use libp2p::swarm::dial_opts::DialOpts;
 use libp2p::swarm::{ConnectionId, DialError, ListenError, SwarmEvent as Libp2pEvent};
-use libp2p::{PeerId, gossipsub, identify};
+use libp2p::{PeerId, identify};
 
 use super::{Connection, Driver, SessionState};
 use crate::swarm::address::{multiaddr, socket_addr};
@@ -29,11 +29,6 @@ impl Driver {
     pub(super) fn on_swarm_event(&mut self, event: Libp2pEvent<BehaviourEvent>, now: Instant) {
         match event {
             Libp2pEvent::Behaviour(BehaviourEvent::Streams(inbound)) => self.on_inbound(inbound, now),
-            Libp2pEvent::Behaviour(BehaviourEvent::Gossip(gossipsub::Event::Message {
-                propagation_source,
-                message_id,
-                message,
-            })) => self.on_gossip(propagation_source, &message_id, &message.data, now),
             Libp2pEvent::Behaviour(BehaviourEvent::Identify(identify::Event::Received {
                 connection_id,
                 info,

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::Driver;
-use crate::id::NodeId;
+use crate::id::{Hash, NodeId};
 use crate::swarm::frame::Frame;
 use crate::swarm::member::{Description, MemberError, MemberInfo, Presence, Revision, SignedMember};
-use crate::swarm::members::News;
+use crate::swarm::members::{News, refresh_after};
 use crate::swarm::membership::Action;
 use crate::swarm::protocol::ProtocolRange;
 use crate::swarm::replicate::Message;
@@ -26,10 +26,30 @@ impl Driver {
         }
     }
 
-    /// Sends the digest of the table of members to a peer that has one.
+    /// Sends the digest of the table of members to a peer.
     pub(super) fn send_digest(&self, to: NodeId) {
-        if self.links.peers.get(&to).is_some_and(|peer| peer.presence != Presence::Gossips) {
-            self.send(to, &frame(Message::Digest(self.discovery.members.digest())));
+        self.send(to, &frame(Message::Digest(self.discovery.members.digest())));
+    }
+
+    /// Handles the list of members that follows a greeting.
+    pub(super) fn on_members(&mut self, from: NodeId, members: Vec<SignedMember>, now: Instant) {
+        let is_older = self.links.peers.get(&from).is_some_and(|peer| peer.place.dialled_by_us);
+        for signed in members {
+            if !self.links.peers.get_mut(&from).is_some_and(|peer| peer.list_pace.try_take(now)) {
+                return;
+            }
+            match self.verify(&signed, || true) {
+                Ok(Some(member)) => {
+                    self.discovery.members.merge_description(member, is_older, now);
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    tracing::debug!(?from, %error, "a member's description is not accepted");
+                    if error.is_offence() {
+                        return self.offence(from, "it sent a forged description of a member", now);
+                    }
+                }
+            }
         }
     }
 
@@ -54,7 +74,7 @@ impl Driver {
     }
 
     /// Returns the verified description; `None` if it is outdated, or `may_verify` refuses the work.
-    pub(super) fn verify(
+    fn verify(
         &self,
         signed: &SignedMember,
         may_verify: impl FnOnce() -> bool,
@@ -79,11 +99,19 @@ impl Driver {
         if me == own.info {
             return Ok(());
         }
-        self.describe(me, self.discovery.members.next_revision(), now)?;
-        let gossipers = self.links.peers.iter().filter(|(_, peer)| peer.presence == Presence::Gossips);
-        let members = Frame::Members(vec![self.discovery.members.own().signed.clone()]);
-        self.send_all(gossipers.map(|(node, _)| node), &members);
-        Ok(())
+        self.describe(me, self.discovery.members.next_revision(), now)
+    }
+
+    /// Renews this node's description, if some member would let it expire.
+    pub(super) fn refresh(&mut self, now: Instant) {
+        let own = self.discovery.members.own();
+        // Up to 20 % more or less, so that nodes which started together do not stay together.
+        let [part, ..] = *Hash::of(&own.digest.to_be_bytes()).as_bytes();
+        let pause = refresh_after(self.discovery.members.table().count());
+        self.timers.refresh_at = now + pause * 4 / 5 + pause * u32::from(part) * 2 / (5 * 255);
+        if self.discovery.members.must_refresh() {
+            self.renew(own.revision.next(), now);
+        }
     }
 
     /// Publishes this node's description again, with a higher revision.
@@ -110,7 +138,6 @@ impl Driver {
     fn describe(&mut self, info: MemberInfo, revision: Revision, now: Instant) -> Result<(), MemberError> {
         let own = Description::sign(&self.key, self.tag, info, revision, Presence::Refutes)?;
         self.discovery.members.set_own(own, now);
-        self.replication.me_unpublished = true;
         Ok(())
     }
 }

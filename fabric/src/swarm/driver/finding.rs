@@ -52,7 +52,7 @@ impl Driver {
             let Some(at) = socket_addr(&address).filter(|_| !self.links.peers.contains_key(&node)) else {
                 continue;
             };
-            let source = if self.discovery.members.is_live(node) { Source::Gossip } else { Source::Stranger };
+            let source = if self.discovery.members.is_live(node) { Source::News } else { Source::Stranger };
             self.discovery.members.dial().learn(at, source(node), now);
         }
     }

@@ -14,7 +14,6 @@ use crate::id::NodeId;
 use crate::swarm::SwarmEvent;
 use crate::swarm::frame::{Frame, Goodbye, TableDigests};
 use crate::swarm::handle::{Connected, PeerInfo};
-use crate::swarm::member::Presence;
 use crate::swarm::members::MAX_MEMBERS;
 use crate::swarm::membership::Parting;
 use crate::swarm::pace::TokenBucket;
@@ -25,8 +24,8 @@ use crate::swarm::session::{Channel, Ended, FromSession, Greeting, Link, Session
 use crate::swarm::streams::OpenError;
 
 /// Descriptions that one peer may send, per second and at once: as many as when 4096 nodes restart together.
-const GOSSIP_PER_SECOND: u32 = 100;
-const GOSSIP_BURST: u32 = 5000;
+const LISTED_PER_SECOND: u32 = 100;
+const LISTED_BURST: u32 = 5000;
 /// New descriptions that one peer may send as news, per second and at once: the whole table, with the dead.
 const NEWS_PER_SECOND: u32 = 1000;
 const NEWS_BURST: u32 = 2 * MAX_MEMBERS as u32;
@@ -118,7 +117,7 @@ impl Driver {
         let full = !self.make_room(&place, self.discovery.members.is_predecessor(&member));
         let mut members = self.discovery.members.introductions(&member, revision, full);
         // The long lists of members contain the twin's description already, and have no room for more.
-        if !full && member.presence != Presence::Gossips {
+        if !full {
             members.extend(elsewhere);
         }
         let members = Frame::Members(members.iter().map(|member| member.signed.clone()).collect());
@@ -149,8 +148,7 @@ impl Driver {
                 connection,
                 link,
                 place,
-                presence: member.presence,
-                gossip_pace: TokenBucket::new(GOSSIP_PER_SECOND, GOSSIP_BURST),
+                list_pace: TokenBucket::new(LISTED_PER_SECOND, LISTED_BURST),
                 news_pace: TokenBucket::new(NEWS_PER_SECOND, NEWS_BURST),
             },
         );
@@ -209,9 +207,7 @@ impl Driver {
             }
             Frame::Members(members) => self.on_members(from, members, now),
             Frame::Neighbours(nodes) => {
-                let is_in_ring =
-                    self.links.peers.get(&from).is_some_and(|it| it.presence != Presence::Gossips);
-                let has_many = is_in_ring && nodes.len() >= WELL_CONNECTED;
+                let has_many = nodes.len() >= WELL_CONNECTED;
                 let known = nodes.into_iter().filter(|node| self.links.peers.contains_key(node));
                 let known: Arc<BTreeSet<NodeId>> = Arc::new(known.collect());
                 self.replication.heads.set_neighbours(from, known.clone());

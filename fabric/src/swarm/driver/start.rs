@@ -22,7 +22,6 @@ use crate::swarm::bans::Bans;
 use crate::swarm::behaviour::{self, BuildError};
 use crate::swarm::bulk::MAX_SERVING_BULK;
 use crate::swarm::dial::{MAX_FIRST_PEERS, Source};
-use crate::swarm::driver::compat::gossip;
 use crate::swarm::fair::Permits;
 use crate::swarm::handle::{COMMANDS, SwarmHandle, SwarmState};
 use crate::swarm::member::{Description, Presence, Revision};
@@ -55,8 +54,7 @@ pub(in crate::swarm) async fn start(
     let names = Names::new(tag).map_err(|error| BuildError::Setup(error.to_string()))?;
     let applicant = Applicant { name: me.name.clone(), mac: me.mac, swarm_port: me.swarm_port };
     let admission = bulk_port.map(|port| AdmissionControl::new(node, applicant, heads.clone(), port));
-    let gossip = gossip::behaviour(&names).map_err(BuildError::Setup)?;
-    let mut swarm = behaviour::build(&key, &names, gossip, admission.clone())?;
+    let mut swarm = behaviour::build(&key, &names, admission.clone())?;
     let (listening, listeners) = listen_on(&mut swarm, &listen).await?;
 
     me.node = node;
@@ -95,7 +93,6 @@ pub(in crate::swarm) async fn start(
     let (to_driver, frames) = mpsc::channel(FRAMES);
     let (events, event_receiver) = mpsc::channel(EVENTS);
     let driver = Driver {
-        topic: gossip::topic(&names),
         swarm,
         key,
         tag,
@@ -127,13 +124,8 @@ pub(in crate::swarm) async fn start(
             mdns_wanted: mdns,
             is_beacon: true,
         },
-        replication: Replication {
-            heads: Replica::new(heads),
-            records: Replica::sparse(records, node),
-            me_unpublished: true,
-        },
+        replication: Replication { heads: Replica::new(heads), records: Replica::sparse(records, node) },
         timers: Timers {
-            publish_at: None,
             refresh_at: now + refresh_after(1),
             neighbours_at: None,
             members_at: now,

@@ -49,7 +49,6 @@ impl Driver {
                 &Frame::Neighbours(self.links.peers.keys().copied().collect()),
             );
         }
-        self.gossip_if_due(now);
         if self.timers.refresh_at <= now {
             self.refresh(now);
         }
@@ -90,7 +89,6 @@ impl Driver {
             self.discovery.members.next_deadline(now),
             self.discovery.twins.next_deadline(),
             self.timers.neighbours_at,
-            self.timers.publish_at,
             self.timers.mdns_at,
             silent,
             self.discovery.members.is_changed().then_some(self.timers.members_at),
@@ -154,10 +152,8 @@ impl Driver {
 
     fn publish_members(&mut self) {
         let all = self.discovery.members.live();
-        let has_gossipers = self.discovery.members.has_gossipers();
-        self.replication.records.table.set_live(all.iter().map(|member| member.info.node), has_gossipers);
-        let has_fixed_table = all.iter().any(|member| member.has_fixed_table);
-        self.replication.records.table.set_fabric(all.len(), has_fixed_table);
+        self.replication.records.table.set_live(all.iter().map(|member| member.info.node));
+        self.replication.records.table.set_members(all.len());
         let live = all
             .iter()
             .map(|member| &member.info)

@@ -83,17 +83,18 @@ fn a_node_exceeds_each_revision_that_says_something_wrong_about_it() {
 }
 
 #[test]
-fn passing_on_the_description_of_a_released_node_does_not_renew_it() {
+fn passing_on_the_description_of_a_node_without_an_address_does_not_renew_it() {
     let (mut first, now) = table();
-    first.add(&News::fresh(described(1, 5, Presence::Gossips)), now);
+    let info = MemberInfo { swarm_port: 0, ..described(1, 5, Presence::Refutes).info.clone() };
+    first.add(&News::fresh(Description::unsigned(info, Revision(5), Presence::Refutes)), now);
     let mut second = Members::new(described(2, 0, Presence::Refutes));
     let later = now + max_age(2) / 2;
     for news in first.differing(&Digests::default(), later) {
         second.add(&news, later);
     }
-    assert!(second.has_gossipers());
+    assert_eq!(second.count(), 2);
     assert!(!first.expire_due(|peer| peer == node(1), now + max_age(2)), "a connection renews it");
-    assert!(second.expire_due(|_| false, now + max_age(2)) && !second.has_gossipers());
+    assert!(second.expire_due(|_| false, now + max_age(2)) && second.count() == 1);
 }
 
 #[test]

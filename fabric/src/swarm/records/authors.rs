@@ -27,10 +27,6 @@ impl Authors {
         Self { order, ..Self::default() }
     }
 
-    pub(super) fn order(&self) -> &[u8] {
-        &self.order
-    }
-
     #[cfg(test)]
     pub(super) fn count(&self, author: NodeId) -> usize {
         self.common.count(author) + self.protected.count(author)

@@ -53,7 +53,7 @@ pub(super) struct Body {
     /// The lifetime in seconds.
     pub(super) lifetime: u32,
     pub(super) value: Vec<u8>,
-    /// The succession, if there is one, follows the other fields. Release 0.1.4 passes it on unread.
+    /// The succession, if there is one, follows the other fields.
     #[serde(skip)]
     pub(super) succession: Option<Succession>,
 }

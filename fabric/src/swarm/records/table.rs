@@ -124,9 +124,6 @@ pub(crate) struct Table {
     /// The batches that have a current record of each topic.
     topics: BTreeMap<u8, BTreeSet<BatchId>>,
     capacity: usize,
-    eviction_order: Vec<u8>,
-    /// Whether a live member has a [fixed](room) table.
-    is_fixed: bool,
     /// Records that this node renews, and that a full table has evicted.
     evicted: BTreeMap<Key, Draft>,
     digests: Digests,
@@ -154,8 +151,6 @@ impl Table {
             batches: BTreeMap::new(),
             topics: BTreeMap::new(),
             capacity,
-            eviction_order: Vec::new(),
-            is_fixed: false,
             evicted: BTreeMap::new(),
             digests: Digests::default(),
             refused: BTreeSet::new(),
@@ -165,11 +160,8 @@ impl Table {
     }
 
     /// Sets the live nodes, and drops the records that are obsolete then. At first all nodes count as live.
-    ///
-    /// They also do if `has_gossipers`: a node of release 0.1.4 keeps all records, and would pull for ever from a table
-    /// that differs from its own.
-    pub(crate) fn set_live(&mut self, nodes: impl Iterator<Item = NodeId>, has_gossipers: bool) {
-        self.live = if has_gossipers { Live::default() } else { Live::only(nodes.chain([self.me])) };
+    pub(crate) fn set_live(&mut self, nodes: impl Iterator<Item = NodeId>) {
+        self.live = Live::only(nodes.chain([self.me]));
         let changed =
             self.authors.liveness().filter(|(author, was_live)| self.live.contains(*author) != *was_live);
         for (author, was_live) in changed.collect::<Vec<_>>() {

@@ -205,8 +205,8 @@ impl Node {
         }
         if self.listing_at.take_if(|at| *at <= now).is_some() {
             let live = self.members.live();
-            self.records.table.set_live(live.iter().map(|it| it.info.node), false);
-            self.records.table.set_fabric(live.len(), false);
+            self.records.table.set_live(live.iter().map(|it| it.info.node));
+            self.records.table.set_members(live.len());
         }
     }
 

@@ -52,8 +52,7 @@ impl Fabrics {
         self.other.is_some_and(|(_, seen)| now.since(seen) < ON_LINK)
     }
 
-    /// Whether a server that has not shown to be a node may still do so. Replies of release 0.2.0 have no mark, and a
-    /// switch may hide any reply.
+    /// Whether a server that has not shown to be a node may still do so. A switch may hide any reply.
     pub(super) fn may_have_unknown_nodes(&self, now: Time) -> bool {
         self.has_other(now) && self.other.is_some_and(|(appeared, _)| now.since(appeared) < ALL_KNOWN)
     }

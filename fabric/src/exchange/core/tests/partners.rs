@@ -79,7 +79,7 @@ fn a_link_is_quiet_only_if_both_ends_say_so() {
     let kept = usize::from(CROWD) - told.len();
     assert!(kept == PARTNERS || kept == PARTNERS - 1, "the seeder may be one of the partners: {kept}");
     assert!(!told.contains(&peer(SEEDER)));
-    assert_eq!(next_announcement(&mut world).len(), CROWD.into(), "a node of 0.2.0 never agrees");
+    assert_eq!(next_announcement(&mut world).len(), CROWD.into(), "no peer has agreed");
 
     all_agree(&mut world);
     let announced = next_announcement(&mut world);

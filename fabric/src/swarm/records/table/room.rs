@@ -1,7 +1,4 @@
 //! Keeps the table within its capacity, which grows with the fabric.
-//!
-//! A node of release 0.2.0 or earlier has a *fixed* table: it holds [`MAX_RECORDS`], and evicts an author's highest topic.
-//! While one is live, all nodes do the same, because they would otherwise pull each other's tables for ever.
 
 use super::{Authorship, Table};
 use crate::id::NodeId;
@@ -25,25 +22,16 @@ fn capacity_for(members: usize) -> usize {
 impl Table {
     /// Sets the order in which topics are evicted.
     pub(crate) fn set_eviction_order(&mut self, topics: Vec<u8>) {
-        self.eviction_order = topics;
-        self.apply_limits();
-    }
-
-    /// Sets the number of live members, and whether one of them has a fixed table.
-    pub(crate) fn set_fabric(&mut self, members: usize, has_fixed_table: bool) {
-        self.is_fixed = has_fixed_table;
-        self.capacity = if has_fixed_table { MAX_RECORDS } else { capacity_for(members) };
-        self.apply_limits();
-    }
-
-    fn apply_limits(&mut self) {
-        let order: &[u8] = if self.is_fixed { &[] } else { &self.eviction_order };
-        if order != self.authors.order() {
-            self.authors = Authors::new(order.to_vec());
-            for (author, (topic, _)) in self.newest.keys() {
-                self.authors.add(*author, *topic, self.live.contains(*author));
-            }
+        self.authors = Authors::new(topics);
+        for (author, (topic, _)) in self.newest.keys() {
+            self.authors.add(*author, *topic, self.live.contains(*author));
         }
+        self.make_room();
+    }
+
+    /// Sets the number of live members.
+    pub(crate) fn set_members(&mut self, members: usize) {
+        self.capacity = capacity_for(members);
         self.make_room();
     }
 

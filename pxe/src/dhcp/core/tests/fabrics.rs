@@ -81,7 +81,7 @@ fn nobody_yields_to_a_node_whose_reply_was_seen() {
     }
 }
 
-/// A node of release 0.2.0 marks no reply. One node answers probes; each probes before an offer, every five minutes.
+/// The other fabric's replies have no mark. One node answers probes; each probes before an offer, every five minutes.
 #[test]
 fn nobody_yields_to_a_node_of_which_only_probes_and_clients_are_seen() {
     let mut bench = started();

@@ -75,25 +75,20 @@ proptest! {
     }
 }
 
-/// A table without an order of eviction follows the rules of release 0.2.0.
 #[test]
-fn a_large_table_equals_a_fixed_one_while_that_is_live_and_gets_its_records_back() {
+fn a_table_shrinks_with_the_fabric_and_gets_its_records_back() {
     let now = Instant::now();
     let mut table = Table::new(signer(1));
     table.set_eviction_order(ORDER.to_vec());
-    table.set_fabric(5000, false);
+    table.set_members(5000);
     let most = u32::try_from(MAX_RECORDS).unwrap();
     table.put([records(1, most), records(3, 5)].concat(), now).1.unwrap();
-    let mut fixed = Table::new(signer(2));
-    pull(&mut fixed, &table, now);
-    assert_ne!(table.digests(), fixed.digests());
 
-    table.set_fabric(5001, true);
+    table.set_members(100);
     assert!(table.renew(now).is_empty());
-    assert_eq!(table.digests(), fixed.digests());
-    assert_eq!(table.topic(3, now), []);
+    assert_eq!(table.len(), MAX_RECORDS);
 
-    table.set_fabric(5000, false);
+    table.set_members(5000);
     assert_eq!(table.renew(now).len(), 1);
     assert_eq!(table.len(), MAX_RECORDS + 5);
 }
@@ -107,7 +102,7 @@ fn soak_ten_thousand_members_of_a_private_fabric_lose_no_record() {
     const LENGTHS: [usize; 11] = [20, 130, 80, 160, 10, 32, 40, 10, 20, 130, 0];
     let now = Instant::now();
     let mut table = Table::new(signer(1));
-    table.set_fabric(10_000, false);
+    table.set_members(10_000);
     for mut member in (0..10_000).map(node) {
         let record =
             |(topic, length)| NewRecord { topic, key: vec![0; 8], value: vec![0; length], lifetime: None };

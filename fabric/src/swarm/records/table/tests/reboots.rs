@@ -30,7 +30,7 @@ pub(super) fn pull(to: &mut Table, from: &Table, now: Instant) -> usize {
 }
 
 fn set_live(table: &mut Table, live: &[NodeId]) {
-    table.set_live(live.iter().copied(), false);
+    table.set_live(live.iter().copied());
 }
 
 fn authors(table: &Table, topic: u8, now: Instant) -> Vec<NodeId> {
@@ -136,28 +136,6 @@ fn a_forged_counter_does_not_replace_the_one_that_follows_it() {
     pull(&mut table, &honest, now);
     pull(&mut table, &forger, now);
     assert_eq!(table.authors.count(honest.me), 1);
-}
-
-#[test]
-fn beside_a_released_node_the_table_keeps_what_that_one_keeps() {
-    let now = Instant::now();
-    // A table that is never told who is live follows the released rules.
-    let mut released = table(1);
-    let mut table = table(2);
-    let mut old = node(3);
-    let mut new = node(4);
-    old.put(vec![counted(STATE, 1, 1), counted(STATE, 2, 1)], now).1.unwrap();
-    new.put((1..6).map(|machine| counted(STATE, machine, 2)).collect(), now).1.unwrap();
-    pull(&mut released, &old, now);
-    pull(&mut released, &new, now);
-    set_live(&mut table, &[new.me]);
-    pull(&mut table, &released, now);
-    assert_ne!(table.digests(), released.digests());
-    table.set_live([new.me, released.me].into_iter(), true);
-    pull(&mut table, &released, now);
-    assert_eq!(table.digests(), released.digests());
-    set_live(&mut table, &[new.me]);
-    assert_eq!(table.authors.count(old.me), 0, "the last node of 0.1.4 has left");
 }
 
 #[test]
