@@ -136,10 +136,10 @@ fn log_refusal(home: &Home, proposer: &str, command: &str, message: &str, error:
 fn carry_out(session: &Session, mut proposal: Proposal, mut input: Box<dyn BufRead>) -> anyhow::Result<()> {
     let policy = session.author.policy();
     let files = match proposal.attachment.take() {
-        Some(Attachment::Image { release, has_version, has_ipv6 }) => {
+        Some(Attachment::Image { release, has_version, .. }) => {
             // Before the blobs are read, which may be gigabytes.
             policy.map_or(Ok(()), |policy| policy.check_build(&release.name))?;
-            return image::proposed::approve(session, *release, has_version, has_ipv6, &mut input);
+            return image::proposed::approve(session, *release, has_version, &mut input);
         }
         Some(Attachment::Configuration { size, hash }) => {
             Some(proposal::read_configuration(&mut input, size, hash)?)

@@ -8,7 +8,7 @@ use fabric::store::{Store, StoreOptions};
 use fleet::Machine;
 use fleet::feed::Changes;
 use node::control::fleet::{LONGEST_WAIT, Query, Refusal};
-use node::control::{NodeFabric, Outcome, Request, ask_node};
+use node::control::{Outcome, Request, ask_node};
 use operator::home::Home;
 use serde::de::DeserializeOwned;
 
@@ -45,18 +45,6 @@ impl FabricArgs {
     }
 }
 
-/// The node answers, but not questions about the whole fabric.
-#[derive(Debug)]
-pub(super) struct OldNode;
-
-impl std::fmt::Display for OldNode {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("the running node is older than this command: `bootfabric node upgrade` upgrades it")
-    }
-}
-
-impl std::error::Error for OldNode {}
-
 /// The node of this machine.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct NodeArgs {
@@ -87,34 +75,10 @@ impl NodeArgs {
         Ok(self.ask_fleet::<Changes>(Query::Changes { since: None, wait: 0 })?.machines)
     }
 
-    /// As [`Self::machines`], but returns no machines if the node's version cannot describe them to this command.
-    pub(super) fn machines_unless_old(&self) -> anyhow::Result<Vec<Machine>> {
-        match self.machines() {
-            Err(error) if error.is::<OldNode>() || error.is::<serde_json::Error>() => Ok(Vec::new()),
-            answer => answer,
-        }
-    }
-
     /// Returns the node's answer to a `query` about the whole fabric.
     pub(super) fn ask_fleet<T: DeserializeOwned>(&self, query: Query) -> anyhow::Result<T> {
         let deadline = Some(Duration::from_secs(LONGEST_WAIT + 10));
         let answer = ask_node::<Result<String, Refusal>>(&self.state, &Request::Fleet { query }, deadline);
-        // A node closes the connection after a request that it does not know.
-        if answer.is_err() && self.ask::<NodeFabric>(&Request::Fabric, None).is_ok() {
-            return Err(OldNode.into());
-        }
         serde_json::from_str(&answer??).context("the node and this command have different versions")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_that_does_not_answer_is_not_taken_for_an_old_one() {
-        let state = tempfile::tempdir().unwrap();
-        let node = NodeArgs { state: state.path().to_owned() };
-        assert!(node.machines_unless_old().is_err());
     }
 }

@@ -49,7 +49,6 @@ Examples:
     /// Pin the present certificates of BMCs, such as replaced ones
     Trust(TrustArgs),
     /// List BMCs with their users, password entries and pinned keys
-    #[command(alias = "list")]
     Ls(ListArgs),
 }
 

@@ -32,7 +32,7 @@ use machine::system::{Root, plan};
 use model::settings;
 use model::units::counted;
 use operator::loaded::{History, LoadedConfig};
-use operator::plan::set_config::{Loss, Restored, compat, encryption};
+use operator::plan::set_config::{Loss, Restored, encryption};
 use operator::publish::Fabric;
 use operator::request::{Request, Source};
 use operator::secrecy::Access;
@@ -300,8 +300,6 @@ fn check(CheckOnlyArgs { files: args, secrets, basis }: &CheckOnlyArgs) -> anyho
         }
         ensure!(faults.is_empty(), Problems(faults));
         if let Some(fabric) = &fabric {
-            let edition_of = |release: &_| image::versions::edition(&fabric.store, release);
-            compat::check_size(&config.files, fabric, &edition_of)?;
             let key = args.target.home().and_then(|home| home.operator()).ok();
             let history = || History::of(fabric);
             let access = Access { key: key.as_ref(), policy: None };

@@ -21,11 +21,11 @@ use super::target::TargetArgs;
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// How long `stop` waits for the reports of all nodes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long no node may answer: a sick node of an older release steps in when all others have stopped.
+/// How long no node may answer: a sick node that has not got the stop yet steps in when all others have stopped.
 const SETTLE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(500);
 /// What to do about nodes that do not stop.
-const REMEDY: &str = "Upgrade the program there (docs/guide/upgrades.md), or switch them off; `bootfabric status` shows their versions";
+const REMEDY: &str = "Run `bootfabric upgrade`, or switch them off; `bootfabric status` shows their versions";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {

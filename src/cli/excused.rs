@@ -30,9 +30,9 @@ impl Excused {
             .collect()
     }
 
-    /// Asks the node. An old node knows no marks.
+    /// Asks the node.
     pub(super) fn ask(node: &NodeArgs) -> anyhow::Result<Self> {
-        Ok(Self::among(&node.machines_unless_old()?))
+        Ok(Self::among(&node.machines()?))
     }
 
     /// Finds the marks of `names` for a command that needs no node. Only a node knows whether a mark `off` has ended.

@@ -46,7 +46,7 @@ pub(crate) struct Args {
     #[arg(long)]
     seed_after: bool,
     /// Timeout without data
-    #[arg(long, alias = "patience", value_name = "TIME", default_value = "1m", value_parser = time::seconds)]
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = time::seconds)]
     timeout: u32,
     /// Rack of this machine
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true, value_parser = super::rack)]

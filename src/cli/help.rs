@@ -201,9 +201,7 @@ mod tests {
 
     #[test]
     fn tips_name_only_commands_that_the_help_lists() {
-        for (arguments, hidden) in
-            [("machine", "'machines'"), ("-v lab sweeps", "'sweep'"), ("image imprt", "'import'")]
-        {
+        for (arguments, hidden) in [("machine", "'machines'"), ("-v lab keeps", "'keep'")] {
             let error = printed(arguments);
             assert!(error.contains("unrecognized subcommand") && !error.contains(hidden), "{error}");
         }

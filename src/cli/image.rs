@@ -51,8 +51,6 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Build an image and sign it
-    // Scripts for earlier releases use `image import`.
-    #[command(alias = "import")]
     #[command(args = propose::options())]
     Build(Box<build::BuildArgs>),
     /// Add a foreign image: a memory test, an installer, another system
@@ -180,12 +178,10 @@ fn left_behind<'a>(all: &'a [Version], new: &'a Version) -> impl Iterator<Item =
 }
 
 /// Signs `release` as a new version, and publishes it with the blobs in `build_store`.
-/// `has_ipv6` tells whether its first stage can boot without IPv4, if that is a new one.
 pub(super) fn add(
     session: &Session,
     build_store: &BuildStore,
     release: &mut Release,
-    has_ipv6: Option<bool>,
     enrolment: Option<&Enrolment>,
     progress: &dyn Progress,
 ) -> anyhow::Result<ObjectId> {
@@ -197,7 +193,6 @@ pub(super) fn add(
     }
     let request = AddVersion {
         release: release.clone(),
-        has_ipv6: has_ipv6.unwrap_or_else(|| image::ipv6::is_inherited(&before, release)),
         signed: signed.map(|image| (image, model::secure_boot::certificate(&before.heads))),
         blobs: Some(build_store.path().to_owned()),
     };

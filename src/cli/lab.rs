@@ -15,7 +15,6 @@ use std::path::PathBuf;
 
 use lab::sandbox::{self, Prerequisites};
 
-use super::commands_0_1_0;
 use super::output::print_line;
 use client::Client;
 use step::Step;
@@ -109,12 +108,6 @@ Example:
         #[arg(long, hide = true)]
         inside: bool,
     },
-    /// The demonstration of release 0.1.0; see `lab try`
-    #[command(hide = true)]
-    Demo(commands_0_1_0::lab::DemoArgs),
-    /// Remove what killed labs left behind
-    #[command(hide = true)]
-    Sweep,
 }
 
 /// Whether one lab of this user is running.
@@ -148,8 +141,6 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
             super::output::print_json(&Prerequisites::here(image::uki::STUB)?)
         }
         Command::Check { json, inside: false } => check(json),
-        Command::Demo(args) => commands_0_1_0::lab::demo(&args),
-        Command::Sweep => commands_0_1_0::lab::sweep(),
     }
 }
 

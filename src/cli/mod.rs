@@ -13,7 +13,6 @@ mod bmc_target;
 mod bmcs;
 mod boot;
 mod clock;
-mod commands_0_1_0;
 mod completions;
 mod config;
 mod conflict;
@@ -34,6 +33,7 @@ mod invocation;
 mod key;
 mod lab;
 mod log;
+mod machines;
 mod mark;
 mod member;
 mod naming;
@@ -187,7 +187,7 @@ enum Command {
     SetClock(clock::Args),
     /// The former name of `config`
     #[command(hide = true)]
-    Machines(commands_0_1_0::machines::Args),
+    Machines(machines::Args),
 }
 
 /// Runs the command.
@@ -268,7 +268,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::DiskInstall(args) => image::install::run_step(&args),
         Command::ScratchUp(args) => disks::set_up(&args),
         Command::SetClock(args) => clock::run(&args),
-        Command::Machines(args) => commands_0_1_0::machines::run(&args),
+        Command::Machines(args) => machines::run(&args),
     }
 }
 

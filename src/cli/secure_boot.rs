@@ -1,6 +1,5 @@
 //! `bootfabric secure-boot`: switches Secure Boot on and off, and shows and exports its keys.
 
-mod compat;
 mod versions;
 
 use std::path::PathBuf;
@@ -173,12 +172,11 @@ fn status(session: &Session) -> anyhow::Result<()> {
         .filter(|it| it.is_booted())
         .map(image::versions::Version::label)
         .collect();
-    let old = compat::old_nodes(target, &fabric)?;
     let can_sign = certificate.is_some() && image::secure_boot::check(&fabric, &keys, "").is_ok();
     if target.common.json {
         let on = certificate.is_some();
         return session.print_json(
-            &json!({ "on": on, "can_sign": can_sign, "signed": signed, "unsigned": unsigned, "old_nodes": old }),
+            &json!({ "on": on, "can_sign": can_sign, "signed": signed, "unsigned": unsigned, "old_nodes": [] }),
         );
     }
     if certificate.is_none() {
@@ -202,12 +200,6 @@ fn status(session: &Session) -> anyhow::Result<()> {
         for flaw in ColdStart::of(&choices).secure_boot_flaws(&|id| fabric.release(id).ok()?) {
             eprintln!("{flaw}");
         }
-    }
-    if !old.is_empty() {
-        eprintln!(
-            "These nodes give UEFI machines an unsigned loader until you upgrade them: {}.",
-            old.join(", ")
-        );
     }
     if let Err(error) = image::secure_boot::check(&fabric, &keys, "") {
         eprintln!("This computer cannot sign: {error:#}");

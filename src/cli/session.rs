@@ -110,7 +110,6 @@ impl Session {
     /// Reads the fabric as it is now. The first time, the node fetches what its peers know.
     pub(super) fn open(&self) -> anyhow::Result<Fabric> {
         self.target.open_after(|| {
-            // An earlier node does not know the request.
             let catch_up = node::control::Request::CatchUp;
             self.contact
                 .borrow()

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncBufReadExt;
 
 use self::select::Selection;
-use super::args::{NodeArgs, OldNode};
+use super::args::NodeArgs;
 use super::member::identity_lines;
 use super::output::{print_json, print_line, try_print_line};
 
@@ -129,11 +129,8 @@ fn show(args: &Args) -> anyhow::Result<()> {
         }
     }
     if args.json {
-        // An old node has no summary.
-        if selection.is_all()
-            && let Ok(fleet) = everything()
-        {
-            add_summary(&mut answer, selection, &fleet);
+        if selection.is_all() {
+            add_summary(&mut answer, selection, &everything()?);
         }
         return print_json(&answer);
     }
@@ -148,24 +145,17 @@ fn show(args: &Args) -> anyhow::Result<()> {
         // The node gives no boot files either.
         status.dhcp = None;
     }
-    let long_form = || long::lines(&status, &versions, &main, everything().ok().as_ref());
+    let fleet = everything()?;
     let mut lines = if args.long {
-        long_form()
+        long::lines(&status, &versions, &main, &fleet)
     } else {
-        match everything() {
-            Ok(fleet) => {
-                let selection = selection.resolve(node, &fleet)?;
-                let mut lines = selection.lines(&fleet);
-                if selection.is_all() {
-                    lines.push(String::new());
-                    lines.extend(long::brief(&status, &versions));
-                }
-                lines
-            }
-            // An old node has no summary.
-            Err(error) if error.is::<OldNode>() && selection.is_all() => long_form(),
-            Err(error) => return Err(error),
+        let selection = selection.resolve(node, &fleet)?;
+        let mut lines = selection.lines(&fleet);
+        if selection.is_all() {
+            lines.push(String::new());
+            lines.extend(long::brief(&status, &versions));
         }
+        lines
     };
     if is_dhcp_stopped {
         lines.extend(super::dhcp::stopped_lines(&status));

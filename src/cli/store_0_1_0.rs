@@ -57,8 +57,8 @@ pub(crate) fn convert_old(home: &Home, path: &Path) -> anyhow::Result<()> {
         }
     }
     eprintln!(
-        "Converted the fabric `{}` of bootfabric 0.1.0. Rebuild its images: they contain the old program, \
-         which cannot join this one.",
+        "Converted the fabric `{}` of bootfabric 0.1.0. Its images contain the old program, which cannot \
+         join this one: run `bootfabric upgrade`.",
         settings.name
     );
     Ok(())

@@ -94,7 +94,7 @@ pub(crate) struct AgentArgs {
 const WORKERS: (usize, usize) = (2, 8);
 /// How long a thread for blocking work waits for more. Each has a heap of its own, which it cannot trim while it waits.
 const IDLE_THREAD: Duration = Duration::from_millis(500);
-/// Environment variable by which `up` tells its next program to go on printing events. Older programs would refuse a flag.
+/// Environment variable by which `up` tells its next program to go on printing events.
 const PRINTS_EVENTS: &str = "BOOTFABRIC_PRINTS_EVENTS";
 
 fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {

@@ -21,7 +21,7 @@
 //! | [`compare`], `changes` | what changes from one configuration to the next, and for which machines |
 //! | [`confined`] | whether a change stays within some machines |
 //! | [`undone`] | the changes that an older copy would undo |
-//! | [`compat`] | what is signed, so that nodes of earlier releases can read it |
+//! | [`stored`] | the operator's files within a signed configuration |
 //! | [`folder`], [`saved`] | the files on an operator's disk, as editors save them |
 //! | [`progress`] | how a machine says that it retries a step |
 //! | [`explain`] | the values of one machine, and where each is defined |
@@ -34,7 +34,6 @@ pub mod bmc;
 mod changes;
 mod check;
 pub mod compare;
-pub mod compat;
 pub mod confined;
 mod devices;
 pub mod directory;
@@ -59,6 +58,7 @@ pub mod progress;
 mod reservations;
 pub mod saved;
 mod select;
+pub mod stored;
 pub mod system;
 mod taken;
 pub(crate) mod template;
@@ -87,7 +87,6 @@ use layer::SystemLayer;
 use model::ports::Ports;
 pub use problem::Problem;
 pub use problem::Problems;
-pub use template::LaterTemplate;
 pub use template::worker::isolate_templates;
 
 use text::{Mistake, Texts};
@@ -233,7 +232,7 @@ impl Configuration {
     /// [`Problems`], each with its location.
     pub fn read(files: &ConfigurationFiles, settings: &Settings) -> anyhow::Result<Self> {
         let list_secret = admission::secret(files);
-        let files = compat::as_written(files);
+        let files = stored::as_written(files);
         let texts = Texts::of(&files).map_err(|problem| Problems(vec![problem]))?;
         let (configuration, problems) = Self::valid_part(&files, &texts, Written::read(&texts), settings)?;
         if problems.is_empty() {
@@ -246,7 +245,7 @@ impl Configuration {
     /// Returns what [`Self::read`] gives for `files` that have the same texts and names, without parsing them again.
     #[must_use]
     pub fn with_contents(&self, files: &ConfigurationFiles) -> Self {
-        let others = Arc::new(without_texts(&compat::as_written(files)));
+        let others = Arc::new(without_texts(&stored::as_written(files)));
         Self { files: others, list_secret: admission::secret(files), ..self.clone() }
     }
 
@@ -269,12 +268,6 @@ impl Configuration {
         let settings = Settings::default_for_bare_switch("any");
         let (read, _) = Self::valid_part(files, &texts, Written::read(&texts), &settings).ok()?;
         Some(read)
-    }
-
-    /// Returns the fixed addresses of the machines and devices.
-    fn fixed_addresses(&self) -> BTreeSet<Ipv4Addr> {
-        let of_machines = self.machines.values().flat_map(|machine| &machine.addresses);
-        of_machines.chain(self.devices.values()).copied().collect()
     }
 
     /// Returns the system settings of all sections.

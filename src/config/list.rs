@@ -2,7 +2,7 @@
 //!
 //! Only operators sign memberships, so `config set` signs them in advance: `NAME.listed` for each machine with a MAC
 //! address and a UUID. The keys are derived from a secret in the signed configuration, which only members can read. Any
-//! member hands a key to the machine that [claims](model::identity::claim) it. To nodes of earlier releases these are ordinary
+//! member hands a key to the machine that [claims](model::identity::claim) it. To other nodes these are ordinary
 //! members.
 //!
 //! `NAME.listed` is apart from `NAME`, so that switching the list on takes no running machine's membership. A revoked

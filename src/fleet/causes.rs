@@ -539,15 +539,13 @@ fn of_failure(failure: &Failure) -> Vec<Text> {
 }
 
 fn of_gap(gap: Gap, machine: &MachineFacts) -> Vec<Text> {
-    // A node before release 0.1.3 does not report the class.
+    // The class may be unknown.
     let if_uefi = (!machine.class.starts_with("bios-")).then_some(SECURE_BOOT);
     match gap {
         Gap::Address if machine.last == Some(LastStep::PoolFull) => vec![POOL_FULL],
         Gap::Address => vec![ADDRESS_TAKEN],
         Gap::Request => NO_REQUEST.to_vec(),
         Gap::Proxy | Gap::OtherFile => PROXY.to_vec(),
-        // Such a node does not report whether the machine took the offer either.
-        Gap::Loader if machine.last.is_none() => [&NO_LOADER[..], &NO_REQUEST].concat(),
         Gap::Loader => NO_LOADER.to_vec(),
         Gap::Script if machine.stage != Some(BootStage::Loader) => vec![HTTP_BLOCKED],
         Gap::Script => if_uefi.into_iter().chain([LOADER_HANGS]).collect(),

@@ -99,10 +99,6 @@ pub struct FeedEvent {
     pub text: String,
 }
 
-/// The name of [`FeedEvent`] in release 0.2.0.
-#[doc(hidden)]
-pub type Happening = FeedEvent;
-
 /// The latest model, with the revision in which each part changed.
 pub struct Feed {
     cursor: Cursor,

@@ -16,7 +16,6 @@
 //! | `network_faults` | the causes that nodes have found in their own network |
 //! | [`feed`] | what changed since a reader last asked |
 //! | [`text`] | the same for a terminal |
-//! | [`compat`] | the failures of old nodes, which are only words |
 //!
 //! Field names are an interface: `docs/reference.md` lists them.
 
@@ -25,7 +24,6 @@ mod advice;
 pub mod boots;
 mod causes;
 pub mod cold_start;
-pub mod compat;
 pub mod downloads;
 pub mod explain;
 pub mod facts;

@@ -5,7 +5,6 @@ use rollout::status::{RolloutMachine, RolloutStatus};
 use rollout::{Action, Rollout, State as Step};
 
 use super::*;
-use crate::compat::failure_kind;
 use crate::downloads::Downloads;
 use crate::explain::explain;
 use crate::facts::{BootStage, ConfigProgress, DhcpFacts, Failure, FailureKind, LastStep, Lazy};
@@ -30,7 +29,24 @@ fn running(number: usize) -> MachineFacts {
     }
 }
 
-/// Returns a machine whose boot has made no step for five minutes, in the words of a node before release 0.3.
+/// Returns the kind of the failure `STEP: REASON`.
+fn failure_kind(step: &str, reason: &str) -> FailureKind {
+    if let Some(request) = model::identity::admission::Request::read(step, reason) {
+        FailureKind::Admission(request)
+    } else if step == crate::facts::ROLLOUT {
+        FailureKind::Rollout
+    } else if BootStage::named(step).is_none() {
+        FailureKind::Phase
+    } else if reason.starts_with("refused: 503") {
+        FailureKind::Busy
+    } else if reason.starts_with("refused") {
+        FailureKind::Refused
+    } else {
+        FailureKind::Broken
+    }
+}
+
+/// Returns a machine whose boot has made no step for five minutes.
 fn at(stage: &str, class: &str, last: &str, failure: &str) -> MachineFacts {
     let failure =
         failure.split_once(": ").map(|(step, why)| Failure::new(failure_kind(step, why), step, why));

@@ -9,7 +9,7 @@
 //! | `sbin/modprobe`, `usr/sbin/modprobe` | links to the program: the kernel runs one of them to load a module |
 //! | `etc/bootfabric/trust-root` | the trust root in hexadecimal |
 //! | `etc/bootfabric/private` | exists if the fabric is private, so that machines serve its members only |
-//! | `etc/bootfabric/edition` | the edition of the configuration that the program reads |
+//! | `etc/bootfabric/edition` | the edition of the program |
 //! | `etc/bootfabric/sealable` | marks a program that can start from a signed image |
 //! | `etc/bootfabric/soft-reboot` | marks a program that can start from a soft reboot |
 //! | `etc/bootfabric/modules` | names of modules that are always loaded |
@@ -46,7 +46,7 @@ use crate::modules::{self, Absent, Packed};
 use crate::progress::{Progress, Step};
 use crate::reuse::Versions;
 use crate::root::Root;
-use crate::{Effort, edition, microcode};
+use crate::{Effort, microcode};
 
 /// The set of modules for disks.
 const STORAGE: &str = "storage";
@@ -56,13 +56,12 @@ pub(crate) const MODULES: &str = "lib/modules/";
 pub(crate) const FIRMWARE: &str = "lib/firmware/";
 /// The names of the modules that are always loaded.
 const ALWAYS_LOADED: &str = "etc/bootfabric/modules";
-/// Exists in a first stage that can start from a signed image.
-pub(crate) const SEALABLE: &str = "etc/bootfabric/sealable";
+/// Exists in each first stage. 0.6.0 signs none without it for Secure Boot.
+const SEALABLE: &str = "etc/bootfabric/sealable";
+/// The [edition](model::version::EDITION) of the program.
+const EDITION_FILE: &str = "etc/bootfabric/edition";
 /// Most bytes that are read of a small file.
 const MAX_FACTS: u64 = 1 << 20;
-/// Most bytes that are read of the program: several times one without optimisation.
-const MAX_PROGRAM: u64 = 512 << 20;
-
 /// What to put into a first stage.
 pub(crate) struct Request<'a> {
     pub(crate) kernel: &'a Kernel,
@@ -182,11 +181,11 @@ pub(crate) fn read_file(path: &Path, name: &str) -> anyhow::Result<Option<Vec<u8
     read_start(path, name, MAX_FACTS)
 }
 
-/// Returns the edition of the configuration that the program of the first stage `path` reads at least.
+/// Returns the edition of the program of the first stage `path`.
 pub(crate) fn read_edition(path: &Path) -> anyhow::Result<u32> {
-    match read_file(path, edition::FILE)? {
+    match read_file(path, EDITION_FILE)? {
         Some(text) => Ok(std::str::from_utf8(&text)?.trim().parse()?),
-        None => Ok(edition::of_program(&read_start(path, "init", MAX_PROGRAM)?.unwrap_or_default())),
+        None => Ok(model::version::FIRST_EDITION),
     }
 }
 

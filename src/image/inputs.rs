@@ -11,7 +11,6 @@ use model::secrets::{self, Kind};
 use object::read::pe::PeFile64;
 use object::{FileKind, Object};
 
-use crate::edition::{self, OWN_MARK};
 use crate::kernel;
 use crate::uki::{Uki, part};
 
@@ -68,6 +67,9 @@ pub(crate) fn check_loader(name: &str, path: &Path, file: &[u8]) -> anyhow::Resu
     Ok(())
 }
 
+/// A path that this program contains.
+const OWN_MARK: &[u8] = b"/run/bootfabric";
+
 /// Returns warnings about the `program` of a first stage, and about `loaders` with their names.
 ///
 /// # Errors
@@ -84,11 +86,6 @@ pub fn doubts<'a>(
         if !contains(&file, OWN_MARK) {
             doubts.push(format!(
                 "`{path}` is not bootfabric, so machines cannot boot this image: check --program"
-            ));
-        } else if edition::of_program(&file) < model::version::EDITION {
-            doubts.push(format!(
-                "`{path}` is an older bootfabric, which may refuse the active configuration: run `bootfabric config set` \
-                 again before machines boot this version"
             ));
         }
     }

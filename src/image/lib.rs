@@ -25,8 +25,6 @@
 //! | [`uki`] | a kernel that firmware starts by itself |
 //! | [`secure_boot`] | the keys of Secure Boot, and signing releases with them |
 //! | [`versions`] | adding a built release to the versions of its image |
-//! | [`ipv6`] | which versions have a first stage that can boot without IPv4 |
-//! | `edition` | which edition of the configuration a program reads |
 //! | [`update`](mod@update), [`overlay`] | new versions of an image with changed parts |
 //! | [`tree`], [`inside`] | mounting the root of an image, and running a command in it |
 //! | [`diff`](mod@diff), [`differences`] | the download size of an update, and what it changes for a machine |
@@ -46,7 +44,6 @@ pub mod cross;
 pub mod diff;
 pub mod differences;
 mod earlier;
-mod edition;
 pub mod export;
 pub mod firmware;
 mod first_stage;
@@ -56,7 +53,6 @@ mod formats;
 pub mod fuzz;
 pub mod inputs;
 pub mod inside;
-pub mod ipv6;
 mod kernel;
 pub mod loaders;
 mod microcode;

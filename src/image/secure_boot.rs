@@ -6,7 +6,7 @@ mod option_roms;
 use std::fs;
 use std::path::Path;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use fabric::id::Hash;
 use fabric::trust::{Arch, Loader, Release};
 use linux::efi::signatures::{self, Entry};
@@ -20,7 +20,6 @@ pub use self::option_roms::read as read_option_roms;
 use crate::build::set_memory_needed;
 use crate::build_store::BuildStore;
 use crate::cpio::Archive;
-use crate::first_stage::{self, SEALABLE};
 use crate::uki;
 
 /// Checks that an image with these kernel `arguments` can be signed, if the fabric has Secure Boot.
@@ -56,7 +55,6 @@ pub fn sign(
     let file = |blob| place.file(blob).context("the kernel or the first stage is missing in the store");
     let kernel = uki::part(&file(&release.kernel)?)?;
     let first_stage = file(&release.first_stage)?;
-    check_sealable(&first_stage)?;
     let line = sealed::line(release, &fabric.settings_with_port()?, &fabric.heads);
     let initrd = with_additions(uki::part(&first_stage)?, &line, enrolment)?;
     let work = place.directory()?;
@@ -85,17 +83,6 @@ pub fn sign(
     }))
 }
 
-/// Checks that a new version of `release`, with the same kernel and first stage, can be signed.
-///
-/// # Errors
-/// If the fabric has Secure Boot, and the first stage is unsuitable.
-pub fn check_parts(fabric: &Fabric, release: &Release) -> anyhow::Result<()> {
-    check_arch(fabric, release.arch)?;
-    let first_stage =
-        secure_boot::certificate(&fabric.heads).and(fabric.store.blob(&release.first_stage.blob));
-    first_stage.map_or(Ok(()), |blob| check_sealable(&blob.path()))
-}
-
 /// Checks that the fabric can have an image for `arch`.
 ///
 /// # Errors
@@ -104,15 +91,6 @@ pub fn check_arch(fabric: &Fabric, arch: Arch) -> anyhow::Result<()> {
     let remedy = "this fabric signs all images, so give these machines another fabric, or use `bootfabric secure-boot off`";
     secure_boot::certificate(&fabric.heads)
         .map_or(Ok(()), |_| crate::cross::only_x86(arch, "Secure Boot", remedy))
-}
-
-fn check_sealable(first_stage: &Path) -> anyhow::Result<()> {
-    ensure!(
-        first_stage::read_file(first_stage, SEALABLE)?.is_some(),
-        "an earlier version of bootfabric built this image, and its first stage cannot start under Secure Boot: \
-         build it again"
-    );
-    Ok(())
 }
 
 fn stub() -> anyhow::Result<Vec<u8>> {

@@ -114,12 +114,6 @@ impl<'a> Rebuild<'a> {
         self.earlier.modules()
     }
 
-    /// Whether the version's program has IPv6.
-    #[must_use]
-    pub fn has_ipv6(&self) -> bool {
-        self.earlier.files.get("init").is_some_and(crate::ipv6::is_in)
-    }
-
     /// Builds it with the root in the directory `path`, and with the other changes of `update`.
     ///
     /// # Errors

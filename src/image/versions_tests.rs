@@ -275,28 +275,3 @@ fn a_diff_shows_the_download_for_each_blob() {
     assert!(lost.contains("(root)"), "{lost}");
 }
 
-#[test]
-fn a_version_has_ipv6_if_its_build_says_so_or_it_keeps_such_a_first_stage() {
-    let bench = Bench::new();
-    let lacking = || {
-        let fabric = bench.fabric();
-        let mut choices = fabric.choices().unwrap();
-        let files = config::configuration::one_text("ipv4 = false\nsubnet.'10.77.0.0/22'.ipv6 = 'fd12::/64'");
-        choices.configuration = config::configuration::Configuration::read(&files, &choices.settings).unwrap().into();
-        let all = operator::cold_start::ColdStart::of(&choices).versions_without_ipv6();
-        all.into_iter().collect::<Vec<_>>().join(" ")
-    };
-    let with_new_stage = |version: &str| Release {
-        first_stage: bench.store.add_bytes(b"new first stage").unwrap(),
-        ..bench.version("os", version, Arch::X86_64)
-    };
-    bench.add("os", "1").unwrap();
-    assert_eq!(lacking(), "os@1");
-    bench.sign(|signer| add_with(signer, &mut with_new_stage("2"), true)).unwrap();
-    bench.sign(|signer| add(signer, &mut with_new_stage("3"))).unwrap();
-    bench.add("os", "4").unwrap();
-    for (version, expected) in [("os@2", ""), ("os@3", ""), ("os@4", "os@4")] {
-        bench.release(version);
-        assert_eq!(lacking(), expected, "{version}");
-    }
-}

@@ -78,10 +78,3 @@ pub fn damage(path: &Path) -> anyhow::Result<()> {
     }
     Ok(())
 }
-
-/// The former name of [`daemon`].
-#[doc(hidden)]
-pub mod keeper {
-    pub use crate::daemon::Daemon as Keeper;
-    pub use crate::daemon::*;
-}

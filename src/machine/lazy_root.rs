@@ -44,10 +44,6 @@ pub enum LazyMode {
     Cache(u64),
 }
 
-/// The former name of [`LazyMode`].
-#[doc(hidden)]
-pub use LazyMode as Wish;
-
 /// The devices below the mounted root.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Devices {
@@ -96,12 +92,6 @@ impl LazyFiles {
     /// Returns what PID 1 has asked for.
     pub fn mode(&self) -> Option<LazyMode> {
         self.read("wish")
-    }
-
-    /// The former name of [`LazyFiles::mode`].
-    #[doc(hidden)]
-    pub fn wish(&self) -> Option<LazyMode> {
-        self.mode()
     }
 
     /// Returns the file with the index.

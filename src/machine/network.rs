@@ -61,11 +61,6 @@ pub struct State {
     pub links: Links,
     /// A change that is not yet confirmed.
     pub trial: Option<NetworkTrial>,
-    /// Generation of the settings whose network a node of release 0.4.0 has undone. Its successor takes it over.
-    pub refused: Option<u64>,
-    /// Whether that was because large packets were lost.
-    #[serde(default)]
-    pub lost_large_packets: bool,
     /// The entries whose cards have not appeared yet.
     #[serde(default)]
     pub awaited: Vec<String>,
@@ -89,14 +84,7 @@ pub struct NetworkTrial {
 impl State {
     /// Returns the state of a machine on which nothing was set yet.
     pub fn new(base: Base) -> Self {
-        Self {
-            links: base.links(),
-            base,
-            trial: None,
-            refused: None,
-            lost_large_packets: false,
-            awaited: Vec::new(),
-        }
+        Self { links: base.links(), base, trial: None, awaited: Vec::new() }
     }
 
     /// Reads the state from the node's state directory; `None` if there is none.

@@ -23,9 +23,9 @@ use crate::first_stage::each_entry;
 
 /// Where systemd looks for the next root.
 const NEXT_ROOT: &str = "/run/nextroot";
-/// Exists in a first stage that can start from a soft reboot.
+/// Exists in each first stage. 0.6.0 soft-reboots into none without it.
 pub const SUPPORTED: &str = "etc/bootfabric/soft-reboot";
-/// Exists in a first stage that keeps the [`devices::Records`]. Those of 0.2.0 do not.
+/// Exists in each first stage. While a volume is active, 0.6.0 soft-reboots into none without it.
 pub const KEEPS_DEVICES: &str = "etc/bootfabric/soft-reboot-devices";
 /// Where the first stage finds the previous state directory. The mount point stays until the hand-over.
 pub const PASSED_STATE: &str = "/passed/state";
@@ -96,7 +96,7 @@ fn remove(state: &Path) {
 
 fn fill(root: &Path, state: &Path, next: &Next<'_>) -> anyhow::Result<()> {
     write_root(root, next.carried)?;
-    devices::check(Path::new("/"), root.join(KEEPS_DEVICES).exists())?;
+    devices::check(Path::new("/"))?;
     write_state(state, next).context("cannot prepare the next state directory")?;
     for (source, target) in
         [(state, PASSED_STATE), (Path::new(PROGRAM).parent().unwrap_or(state), PASSED_PROGRAM)]
@@ -112,7 +112,6 @@ fn fill(root: &Path, state: &Path, next: &Next<'_>) -> anyhow::Result<()> {
 /// Writes the first stage into the empty directory `root`, with the key, the step, and what systemd requires of a root.
 fn write_root(root: &Path, carried: Carried<'_>) -> anyhow::Result<()> {
     unpack(carried.first_stage, root).context("cannot unpack the first stage")?;
-    ensure!(root.join(SUPPORTED).exists(), "an earlier release of bootfabric has built the new version");
     symlink("../init", root.join("sbin/init"))?;
     fs::write(root.join("etc/os-release"), "ID=bootfabric\n")?;
     let directory = carry::below(root);

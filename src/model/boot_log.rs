@@ -1,6 +1,6 @@
 //! The log of a failed boot: the end of the kernel's log, which has the messages of the first stage too.
 //!
-//! It travels in the query of the request that reports the failure, which nodes of earlier releases ignore.
+//! It travels in the query of the request that reports the failure.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

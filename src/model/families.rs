@@ -3,9 +3,6 @@
 use fabric::swarm::MemberInfo;
 pub use pxe::ipv6::{BadPrefix, Families, Prefix, number_in};
 
-/// The first edition whose nodes and first stages have IPv6.
-pub const FIRST_EDITION: u32 = 14;
-
 /// Returns the kinds of addresses that a running node announces.
 #[must_use]
 pub fn families_of(member: &MemberInfo) -> Families {

@@ -38,8 +38,6 @@ pub const LOCAL_DISK: &str = "local-disk";
 pub const FORWARDED: &str = "boot/forwarded";
 /// The last line that the boot script prints.
 pub const STARTING: &str = "bootfabric: starting it";
-/// The first [edition](crate::version::Version::edition) whose nodes boot foreign images.
-pub const FIRST_EDITION: u32 = 8;
 /// Prefix of the heads that mark images as foreign.
 const HEAD: &str = "foreign/";
 /// Name of a manifest in errors.

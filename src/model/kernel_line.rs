@@ -13,7 +13,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::trust::RootMode;
 use ipnet::Ipv4Net;
@@ -188,7 +187,7 @@ pub struct LineError {
 }
 
 impl Parsed {
-    /// Parses a line. If a key is repeated, the last value wins, as in the kernel. Of [epochs](with_epoch) the highest does.
+    /// Parses a line. If a key is repeated, the last value wins, as in the kernel. Of epochs the highest does.
     pub fn read(text: &str) -> Self {
         let mut parsed = Self::default();
         for Parameter { key, value } in parameters(text) {
@@ -267,18 +266,6 @@ impl Parsed {
         }
         Ok(())
     }
-}
-
-/// Returns `arguments`, and the epoch to write after them.
-///
-/// An older first stage does not count archives, so it would never reach the whole epoch of `heads`. It takes the last
-/// epoch on its line, and a newer one takes the highest. So the whole epoch is added to `arguments` if it differs, and
-/// the returned one is without archives.
-pub fn with_epoch(arguments: &str, heads: &Heads) -> (String, u64) {
-    let whole = heads.epoch();
-    let last = heads.epoch_without_archives();
-    let more = if whole == last { String::new() } else { format!(" bootfabric.epoch={whole}") };
-    (format!("{arguments}{more}"), last)
 }
 
 /// Returns the arguments that give a machine these `families` and first `peers`.

@@ -5,10 +5,12 @@ use std::sync::OnceLock;
 
 use serde::{Deserialize, Serialize};
 
-/// The edition of the configuration language that this program reads. It rises by one with the first new field or
-/// value after a release (see `configuration::compat`), or with a new ability that commands must know of.
+/// The edition of this program. It rises by one with the first new field of the configuration after a release, or
+/// with a new ability that commands must know of.
 pub const EDITION: u32 = 17;
-/// The edition of nodes that announce none.
+/// The edition of the previous release, which is the oldest program that this one works beside.
+pub const PREVIOUS_EDITION: u32 = 17;
+/// The edition of a node or a first stage that names none.
 pub const FIRST_EDITION: u32 = 1;
 
 /// See [`set_commit`].

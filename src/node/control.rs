@@ -99,7 +99,7 @@ pub enum Request {
     HoldRollout {
         /// The rollout's group.
         group: String,
-        /// Whether to answer with the [`Reach`](crate::peers::publish::Reach). Commands before 0.2.0 expect `null`.
+        /// Always true. Without it, a node of 0.6.0 does not answer with the [`Reach`](crate::peers::publish::Reach).
         #[serde(default)]
         confirm: bool,
     },
@@ -120,7 +120,7 @@ pub enum Request {
     HandOver {
         /// A program to execute instead of ending; it takes over again.
         then: Option<PathBuf>,
-        /// The edition of the successor; 0 if it is too old to say that.
+        /// The edition of the successor. Without it, a node of 0.6.0 withholds sockets.
         #[serde(default)]
         edition: u32,
     },

@@ -18,7 +18,6 @@
 //! | `tables` | the swarm's records as typed topics, and its members and heads, behind traits that tests implement |
 //! | [`distribute`], [`recover`] | short-lived nodes for `seed`, `fetch` and `restore`. They run no tasks |
 //! | `root_sources` | which nodes to ask for a root; no I/O |
-//! | `compat` | the rules of nodes of earlier releases |
 //! | `subjects`, `supervisor`, `poll` | the data that tasks share; the owner of the tasks; their common wake-up |
 //! | [`root_reader`] | processes of their own that answer reads of a root which is not complete |
 //! | [`defects`] | the kernel arguments with which a version cannot boot |
@@ -110,7 +109,6 @@
 //! 3. Declare its new subjects in `subjects.rs`. If other tasks must change one, give them a `Client` to ask with.
 //! 4. Spawn it in `start/wiring.rs` or one of its submodules, and add its row above.
 
-mod compat;
 mod content;
 pub mod control;
 pub mod defects;
@@ -129,9 +127,6 @@ mod tables;
 mod topic;
 mod transfer;
 
-// The path of `fleet` up to release 0.5.0.
-#[doc(hidden)]
-pub use fleet;
 use model::event::Events;
 
 pub use self::start::begin::Start;

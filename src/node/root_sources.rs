@@ -3,7 +3,6 @@
 use fabric::id::NodeId;
 use fabric::swarm::MemberInfo;
 
-use crate::compat;
 use crate::transfer::copies::{Copies, rank_hash};
 
 /// Most nodes that one download asks.
@@ -18,9 +17,6 @@ impl<'a> Copies<'a> {
     pub(crate) fn sources(self, me: NodeId, rack: &str) -> Vec<&'a MemberInfo> {
         let mut sources: Vec<_> = self.holders().collect();
         sources.sort_by_cached_key(|node| (node.hint_from(rack).far, rank_hash(me.0, node)));
-        let mut possible = compat::copies::possible_holders(self);
-        possible.sort_by_cached_key(|node| (self.root.is_run_by(node), rank_hash(me.0, node)));
-        sources.extend(possible);
         sources.retain(|node| node.node != me && node.http_port > 0);
         sources.truncate(MAX_SOURCES);
         sources

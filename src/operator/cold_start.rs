@@ -7,7 +7,7 @@
 //! | method | answers |
 //! |---|---|
 //! | [`ColdStart::prospects`] | Would the machine get an address and a loader, be admitted, and find the version that was chosen for it? |
-//! | [`ColdStart::versions_without_ipv6`], [`ColdStart::secure_boot_flaws`] | Which versions cannot boot on any machine, or on some firmware? |
+//! | [`ColdStart::secure_boot_flaws`] | Which versions cannot boot on some firmware? |
 //! | [`ColdStart::needs`] | Which versions are in use, and which are a way back? |
 //! | [`ColdStart::usage`] | Which replaced versions stay in use on a node, given what that node observes? |
 //!
@@ -135,7 +135,6 @@ impl<'a> ColdStart<'a> {
         };
         let existing: BTreeSet<ObjectId> = builds::releases(self.heads).collect();
         let missing_loaders = self.missing_loaders(contents);
-        let without_ipv6 = self.versions_without_ipv6();
         let mut known = BTreeMap::new();
         for (machine, prospect) in machines.iter().zip(&mut prospects) {
             if machine.stage == Stage::Operator {
@@ -152,7 +151,6 @@ impl<'a> ColdStart<'a> {
                 self.admission(machine, prospect, &by_list),
                 versions.obstacle.clone(),
                 versions.find(|id, _| contents.defect(id, &settings).map(Obstacle::Defect)),
-                versions.find(|_, label| without_ipv6.get(label).cloned().map(Obstacle::NoIpv6)),
                 stranded(machine, &existing),
             ];
             prospect.obstacles.extend(obstacles.into_iter().flatten());

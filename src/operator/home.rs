@@ -28,10 +28,6 @@ pub mod proposers;
 pub mod restore;
 pub mod secret_command;
 pub mod secret_files;
-
-/// The former name of [`secret_files`].
-#[doc(hidden)]
-pub use self::secret_files as precious;
 pub mod service;
 
 use std::os::unix::fs::PermissionsExt;

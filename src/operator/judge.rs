@@ -6,7 +6,6 @@
 mod builds;
 mod rollouts;
 
-use config::configuration::compat;
 use config::list;
 use fabric::id::{Hash, ObjectId};
 use fabric::trust::{
@@ -142,9 +141,7 @@ impl Judge<'_> {
     /// Returns the signed files of `settings`.
     fn files(&self, settings: &Settings) -> anyhow::Result<ConfigurationFiles> {
         let object = settings.configuration.map(|id| self.object(id.0)).transpose()?;
-        let signed = object.map(|object| decode_configuration(&object)).transpose()?.unwrap_or_default();
-        require(!compat::is_too_new(&signed), || "this program is too old for the configuration".to_owned())?;
-        Ok(signed)
+        Ok(object.map(|object| decode_configuration(&object)).transpose()?.unwrap_or_default())
     }
 
     fn access(&self) -> Access<'_> {

@@ -12,7 +12,6 @@
 //! | [`decisions`] | who decided what and when, in words |
 //! | [`foreign`] | the rules for giving machines a foreign image |
 //! | [`home`] | an operator's directory: keys, store, backups |
-//! | [`ipv6`] | which versions can boot without IPv4 |
 //! | [`judge`] | whether a policy allows a plan; no I/O |
 //! | [`keys`] | the operator keys of a fabric |
 //! | [`loaded`] | a configuration with its files, and the configurations of `config log` |
@@ -44,7 +43,6 @@ pub mod conflicts;
 pub mod decisions;
 pub mod foreign;
 pub mod home;
-pub mod ipv6;
 pub mod judge;
 pub mod keys;
 pub mod loaded;

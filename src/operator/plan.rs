@@ -15,7 +15,7 @@
 //! | [`simple`] | `conflict keep`, `dhcp` |
 //! | [`members`] | `member admit`, `member revoke`, and the members of `config replace` |
 //! | [`keys`], [`secure_boot`], [`archive`] | `key`, `secure-boot`, and the archives of old heads |
-//! | `effects`, `caution`, [`families`], [`owners`] | for all of them: what gets worse, and which of that is refused |
+//! | `effects`, `caution`, `old_programs`, [`families`], [`owners`] | for all of them: what gets worse, and which of that is refused |
 
 pub mod archive;
 pub mod boots;
@@ -27,6 +27,7 @@ pub mod images;
 pub mod keys;
 pub mod members;
 mod note;
+mod old_programs;
 mod outcome;
 pub mod owners;
 pub mod participants;
@@ -80,7 +81,14 @@ pub struct Planned {
 #[must_use]
 pub fn plan(view: &View<'_>, author: &Author, request: Request) -> Planned {
     let mut planner = Planner { view, author, notes: Vec::new() };
-    let result = planner.plan(request);
+    let concerns_old_programs = old_programs::concerns(&request);
+    let mut result = planner.plan(request);
+    if concerns_old_programs
+        && let Ok((plan, outcome)) = &result
+        && let Err(refusal) = old_programs::check(view, plan, outcome)
+    {
+        result = Err(refusal);
+    }
     if let (Err(error), Ok((plan, _))) = (view.choices(), &result)
         && concerns_booting(&plan.publication)
     {
@@ -321,11 +329,8 @@ impl Plan {
         Self::of(view, publication, after)
     }
 
-    /// Refuses a version that no machine can boot, and each harm that is not `allowed`.
-    fn checked(self, view: &View<'_>, allowed: &[Harm]) -> anyhow::Result<Self> {
-        if let Some(after) = &self.after {
-            effects::refuse_versions(view, after)?;
-        }
+    /// Refuses each harm that is not `allowed`.
+    fn checked(self, allowed: &[Harm]) -> anyhow::Result<Self> {
         effects::refuse(&self.effects, allowed)?;
         Ok(self)
     }
@@ -356,7 +361,7 @@ impl Plan {
         next: Option<Arc<Configuration>>,
         allowed: &[Harm],
     ) -> anyhow::Result<Self> {
-        Self::forced(view, signer, next)?.checked(view, allowed)
+        Self::forced(view, signer, next)?.checked(allowed)
     }
 
     /// As [`Self::with`], and refuses nothing.

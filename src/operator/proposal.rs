@@ -74,7 +74,7 @@ pub enum Attachment {
         release: Box<Release>,
         /// Whether the proposer has named the image's version. Otherwise the image gets the next one.
         has_version: bool,
-        /// Whether the image's first stage can boot without IPv4.
+        /// Always true. An approver with 0.6.0 requires the field.
         has_ipv6: bool,
     },
 }

@@ -271,8 +271,6 @@ pub struct UndoConfig {
 pub struct AddVersion {
     /// The release.
     pub release: fabric::trust::Release,
-    /// Whether its first stage can boot without IPv4.
-    pub has_ipv6: bool,
     /// Its image for Secure Boot, and the hash of the certificate that has signed that.
     pub signed: Option<(SignedImage, Option<Hash>)>,
     /// The directory of the store that has its new blobs; `None` if the fabric's store has all.

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::configuration::compat;
 use config::configuration::folder::{encrypted_names, secret_names};
+use config::configuration::stored;
 use fabric::trust::{ConfigurationFiles, Encrypted, Operator};
 
 use crate::policy::Policy;
@@ -34,7 +34,7 @@ impl Access<'_> {
     /// Only files of the field `encrypted` are decrypted. Any member can copy such a file to another name.
     #[must_use]
     pub fn open(self, signed: &ConfigurationFiles) -> ConfigurationFiles {
-        let mut files = compat::as_written(signed).into_owned();
+        let mut files = stored::as_written(signed).into_owned();
         for name in self.withheld_names(&files) {
             files.entry(name).and_modify(|content| *content = STAND_IN.to_vec());
         }
@@ -49,7 +49,7 @@ impl Access<'_> {
 
     /// Returns the secrets among the `signed` files that [`Self::open`] replaces.
     pub(crate) fn withheld(self, signed: &ConfigurationFiles) -> BTreeMap<String, Withheld> {
-        let names = self.withheld_names(&compat::as_written(signed)).into_iter();
+        let names = self.withheld_names(&stored::as_written(signed)).into_iter();
         names.filter_map(|name| signed.get(&name).map(|content| (name, Withheld(content.clone())))).collect()
     }
 

@@ -17,7 +17,6 @@ use serde::Serialize;
 
 use crate::choice::{Cohort, Reason};
 use crate::cold_start::{ColdStart, Need, Why};
-pub use crate::ipv6::IPV6_NOTE;
 use crate::publish::{Draft, Fabric, Refusal, Signer};
 use crate::rollouts::Choices;
 
@@ -301,11 +300,10 @@ fn after(version: &str) -> String {
 /// Signs `release` as a new version. The first image of a fabric is released at once and becomes the default image.
 /// A foreign image never does, but its first version is released too.
 /// So is the first release for an architecture, if it joins the released version.
-/// `has_ipv6` says whether its first stage can boot without IPv4.
 ///
 /// # Errors
 /// If [`check_new`] fails, or the release is invalid.
-pub fn add_with(signer: &mut Signer<'_>, release: &mut Release, has_ipv6: bool) -> anyhow::Result<ObjectId> {
+pub fn add(signer: &mut Signer<'_>, release: &mut Release) -> anyhow::Result<ObjectId> {
     let fabric = signer.fabric;
     check_new(fabric, &release.name, &release.version, release.arch)?;
     let is_foreign = foreign::is_release(release);
@@ -320,7 +318,8 @@ pub fn add_with(signer: &mut Signer<'_>, release: &mut Release, has_ipv6: bool) 
     release.generation = joined.and_then(generation).unwrap_or(newest.unwrap_or(0) + 1);
     let id = signer.object(SignedRelease::sign(signer.operator, release)?.bytes());
     let draft = signer.draft(Head::version(&release.name, &release.version, release.arch), Some(id.0));
-    let note = if has_ipv6 { IPV6_NOTE.to_owned() } else { String::new() };
+    // In a fabric without IPv4, 0.6.0 refuses a built version that lacks this note.
+    let note = if is_foreign { String::new() } else { "ipv6".to_owned() };
     signer.sign_draft(Draft { note, number: release.generation, ..draft })?;
     let mark = foreign::head(&release.name);
     let released = Head::image(&release.name, release.arch);

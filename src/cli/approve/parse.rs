@@ -98,15 +98,8 @@ mod tests {
         {
             assert!(check_form(&proposal("reboot", &[option], &[])).is_err(), "{option}");
         }
-        for command in [
-            "config set",
-            "image build",
-            "image import",
-            "image shell",
-            "key add",
-            "approve",
-            "reboot --state x",
-        ] {
+        for command in ["config set", "image build", "image shell", "key add", "approve", "reboot --state x"]
+        {
             assert!(check_form(&proposal(command, &[], &[])).is_err(), "{command}");
         }
     }

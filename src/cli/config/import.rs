@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use config::configuration::folder::Folder;
-use config::configuration::{Configuration, Problem, Problems, Subnet, compat, one_text};
+use config::configuration::{Configuration, Problem, Problems, Subnet, one_text, stored};
 use config::import::files::Disk;
 use config::import::subnets::Subnets;
 use config::import::{format, list};
@@ -81,7 +81,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         bmc_user: args.bmc_user.as_deref(),
     })?;
     let active = configuration_files(&fabric.store, &settings).unwrap_or_default();
-    draft.leave_addresses_to_server(&compat::as_written(&active), subnets.own);
+    draft.leave_addresses_to_server(&stored::as_written(&active), subnets.own);
     let imported = draft.finish(subnets, |text| check(text, &routed, &fabric, &settings))?;
     if args.target.common.json {
         print_json(&imported)?;

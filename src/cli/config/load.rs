@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use config::configuration::folder::Folder;
-use config::configuration::{Configuration, Problem, Problems, compat};
+use config::configuration::{Configuration, Problem, Problems, stored};
 use config::review::{self, Findings, Signed};
 use fabric::trust::{Arch, ConfigurationFiles, Release, Settings};
 use lab::topology::configuration::keep_own_entries;
@@ -14,7 +14,7 @@ use model::kernel_line::sealed;
 use model::secure_boot::{self, SIGNED_IMAGE};
 use model::settings;
 use operator::loaded::LoadedConfig;
-use operator::plan::set_config::{Note, listed_as};
+use operator::plan::set_config::listed_as;
 use operator::publish::Fabric;
 use operator::request::Checks;
 use operator::secrecy::opened;
@@ -44,12 +44,9 @@ impl From<CheckArgs> for Checks {
     }
 }
 
-/// Returns the files that the operator wrote for the `signed` ones, and warns if this program cannot read all.
+/// Returns the files that the operator wrote for the `signed` ones.
 pub(super) fn written(signed: &ConfigurationFiles) -> ConfigurationFiles {
-    if compat::is_too_new(signed) {
-        eprintln!("{}", Note::TooNew);
-    }
-    compat::as_written(signed).into_owned()
+    stored::as_written(signed).into_owned()
 }
 
 /// Returns the files that `settings` name, with those decrypted that this computer's key can read.

@@ -58,11 +58,7 @@ docs/guide/images.md describes recipes, kernels and container images."
 )]
 pub(super) struct BuildArgs {
     /// Recipe, root filesystem or container image
-    #[arg(required_unless_present = "root")]
-    source: Option<ImageSource>,
-    /// The former name of SOURCE
-    #[arg(long, hide = true, conflicts_with = "source")]
-    root: Option<ImageSource>,
+    source: ImageSource,
     /// Name of the image [default: the recipe's]
     #[arg(long)]
     name: Option<String>,
@@ -100,7 +96,7 @@ pub(super) struct BuildArgs {
 
 /// Builds the image, and signs it or writes it into the `draft` of a proposal.
 pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
-    let source = args.source.or(args.root).context("name a source")?;
+    let source = args.source;
     if draft.is_none() {
         args.target.home()?.operator()?;
     }
@@ -205,14 +201,13 @@ pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
     }
     let mut built = build_with(&request, wanted, &shim, &fabric.trust_root, &build_store, &bars)?;
     built.notes.extend(variant_note);
-    let has_ipv6 = image::ipv6::is_in_program(&request.program)?;
     if let Some(draft) = draft {
         report::warnings(&built, &request.modules, request.shell, private)
             .iter()
             .for_each(|it| eprintln!("{it}"));
-        return proposed::write(draft, &build_store, &built.release, has_version, has_ipv6);
+        return proposed::write(draft, &build_store, &built.release, has_version);
     }
-    let id = add(&session, &build_store, &mut built.release, Some(has_ipv6), None, &bars)?;
+    let id = add(&session, &build_store, &mut built.release, None, &bars)?;
     let report = Report {
         id,
         built: &built,

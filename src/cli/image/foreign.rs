@@ -122,7 +122,7 @@ pub(super) fn run(args: AddArgs) -> anyhow::Result<()> {
     let bars = Bars::default();
     let Added { mut release, manifest, warnings } = foreign::add(&request, &build_store, &bars)?;
     warnings.iter().for_each(|warning| eprintln!("Warning: {warning}"));
-    let id = add(&session, &build_store, &mut release, None, None, &bars)?;
+    let id = add(&session, &build_store, &mut release, None, &bars)?;
     if fabric.settings()?.private {
         eprintln!("Warning: everybody on the switch can read these files, although the fabric is private.");
     }

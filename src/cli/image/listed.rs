@@ -5,7 +5,7 @@ use image::versions::Version;
 use operator::choice::{Cohort, Reason};
 use serde::Serialize;
 
-/// A version, with the fields that scripts for release 0.1.0 read.
+/// A version, with further fields for scripts.
 #[derive(Serialize)]
 pub(super) struct Listed<'a> {
     #[serde(flatten)]

@@ -96,10 +96,9 @@ pub(super) fn write(
     place: &BuildStore,
     release: &Release,
     has_version: bool,
-    has_ipv6: bool,
 ) -> anyhow::Result<()> {
     eprintln!("Built the image {}: {}.", release.name, human_bytes(size_of(release)));
-    let attachment = Attachment::Image { release: Box::new(release.clone()), has_version, has_ipv6 };
+    let attachment = Attachment::Image { release: Box::new(release.clone()), has_version, has_ipv6: true };
     draft.write_with(Some(attachment), |output| image::proposal::send(place, release, output))
 }
 
@@ -108,7 +107,6 @@ pub(in crate::cli) fn approve(
     session: &Session,
     mut release: Release,
     has_version: bool,
-    has_ipv6: bool,
     input: &mut dyn BufRead,
 ) -> anyhow::Result<()> {
     let target = &session.target;
@@ -130,7 +128,7 @@ pub(in crate::cli) fn approve(
         "{name}@{version} for {arch} has {size}, the kernel {kernel_version} and the arguments {cmdline}"
     );
     eprintln!("{}", Printable::line(&facts));
-    let id = add(session, &place, &mut release, Some(has_ipv6), None, &bars)?;
+    let id = add(session, &place, &mut release, None, &bars)?;
     if target.common.json {
         return session.print_json(&serde_json::json!({ "id": id, "release": release }));
     }

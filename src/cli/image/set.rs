@@ -46,7 +46,7 @@ pub(super) fn run(args: SetArgs) -> anyhow::Result<()> {
     };
     warn_of_older_source(&fabric, &args.name, &found, &changes.version)?;
     let (mut release, notes) = update_with_notes(release, changes, &build_store, &bars)?;
-    let id = add(&session, &build_store, &mut release, None, None, &bars)?;
+    let id = add(&session, &build_store, &mut release, None, &bars)?;
     if args.target.common.json {
         return session.print_json(&serde_json::json!({ "id": id, "release": release, "notes": notes }));
     }

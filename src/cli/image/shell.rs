@@ -72,7 +72,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     // What can be checked is checked before the operator begins to work.
     Release { version: version.clone(), ..release.clone() }.to_payload()?;
     secure_boot::check(&fabric, &Keys::of(&args.target.home()?), &release.cmdline)?;
-    secure_boot::check_parts(&fabric, &release)?;
+    secure_boot::check_arch(&fabric, release.arch)?;
     let blob = verified_root(&fabric.store, &release)?;
     let _temporary = image::gather_temporary_files()?;
     let build_store = BuildStore::create(&fabric)?;
@@ -175,11 +175,10 @@ struct Saving<'a> {
 impl Saving<'_> {
     fn run(&self, rebuild: Rebuild<'_>, root: &Path, version: String) -> anyhow::Result<(ObjectId, Built)> {
         let bars = Bars::default();
-        let has_ipv6 = Some(rebuild.has_ipv6());
         let update = Update { version, ..Update::default() };
         let mut built = rebuild.with(root, &update, &bars).context("the changes give no new version")?;
         self.check_colleagues(&built.release)?;
-        let id = add(self.session, self.build_store, &mut built.release, has_ipv6, None, &bars)?;
+        let id = add(self.session, self.build_store, &mut built.release, None, &bars)?;
         Ok((id, built))
     }
 

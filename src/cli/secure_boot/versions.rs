@@ -103,7 +103,7 @@ fn add_version(session: &Session, name: &str, enrolment: Option<&Enrolment>) -> 
     session.author.key()?;
     let (found, mut release) = versions::find_built(&fabric, name)?;
     release.version = versions::next_version(&fabric, &found.name, &found.version);
-    let id = add(session, &BuildStore::create(&fabric)?, &mut release, None, enrolment, &Bars::default())?;
+    let id = add(session, &BuildStore::create(&fabric)?, &mut release, enrolment, &Bars::default())?;
     if target.common.json {
         return session.print_json(&json!({ "id": id, "release": release }));
     }

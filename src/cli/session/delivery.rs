@@ -109,13 +109,11 @@ impl Session {
     }
 
     /// Notes the `reach` that this machine's node reported for a change, and finds out why if it is none.
-    pub(in crate::cli) fn note_reach(&self, fabric: &Fabric, reach: Option<Reach>) {
-        self.set_delivery(match reach {
-            Some(reach @ Reach { confirmed: Some(1..), .. }) => {
-                Delivery { reach, obstacle: None, knows_machines: true }
-            }
+    pub(in crate::cli) fn note_reach(&self, fabric: &Fabric, reach: Reach) {
+        self.set_delivery(match reach.confirmed {
+            1.. => Delivery { reach, obstacle: None, knows_machines: true },
             // The change is made, so a node that has ended since is no error.
-            _ => match self.target.status(fabric) {
+            0 => match self.target.status(fabric) {
                 Ok(Some(status)) => Delivery::unconfirmed(reach, &status, may_have_machines(fabric)),
                 _ => Delivery::without_node(may_have_machines(fabric)),
             },

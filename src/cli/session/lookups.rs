@@ -70,7 +70,7 @@ impl Lookups for Computer<'_> {
     }
 
     fn serves_file(&self, file: &str) -> bool {
-        // An earlier node does not know the request, and may have any file.
+        // A node that does not answer may have any file.
         self.session.target.node.ask(&Request::ServesFile { file: file.to_owned() }, None).unwrap_or(true)
     }
 

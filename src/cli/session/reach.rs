@@ -32,16 +32,13 @@ pub(super) enum Obstacle {
 impl Delivery {
     /// Describes a change that is only in the store.
     pub(super) fn without_node(knows_machines: bool) -> Self {
-        let reach = Reach { confirmed: Some(0), online: 0 };
+        let reach = Reach { confirmed: 0, online: 0 };
         Self { reach, obstacle: Some(Obstacle::NoNode), knows_machines }
     }
 
-    /// Describes a change for which the node with this `status` has no confirmation. Old nodes report no `reach`.
-    pub(super) fn unconfirmed(reach: Option<Reach>, status: &Status, may_have_machines: bool) -> Self {
-        // The list of an old node can be out of date while it has no connection.
-        let online = if status.peers.iter().any(|peer| peer.connected) { status.peers.len() } else { 0 };
-        let reach = reach.unwrap_or(Reach { confirmed: (online == 0).then_some(0), online });
-        let obstacle = reach.confirmed.map(|_| match &status.refused {
+    /// Describes a change for which the node with this `status` has no confirmation.
+    pub(super) fn unconfirmed(reach: Reach, status: &Status, may_have_machines: bool) -> Self {
+        let obstacle = Some(match &status.refused {
             Some(why) => Obstacle::Refused(why.clone()),
             None if reach.online == 0 => Obstacle::Alone,
             None => Obstacle::Silence,
@@ -70,40 +67,36 @@ impl Delivery {
     pub(super) fn line(&self) -> String {
         const NONE: &str = "Warning: the change reached no machine";
         let Reach { confirmed, online } = self.reach;
-        match (&self.obstacle, confirmed) {
-            (None, Some(count)) if count >= online => format!("The change reached {}.", counted(count, "machine")),
-            (None, Some(count)) => {
+        match &self.obstacle {
+            None if confirmed >= online => format!("The change reached {}.", counted(confirmed, "machine")),
+            None => {
                 format!(
                     "The change reached {} directly, and spreads to all {online} online.",
-                    counted(count, "machine")
+                    counted(confirmed, "machine")
                 )
             }
-            (None, None) => format!(
-                "The change was sent to {}. The node confirms its arrival after `bootfabric node upgrade`.",
-                counted(online, "machine")
-            ),
-            (Some(Obstacle::NoNode), _) if self.knows_machines => format!(
+            Some(Obstacle::NoNode) if self.knows_machines => format!(
                 "{NONE}: no node of this fabric runs on this computer. Start one with `bootfabric up`, or name its \
                  directory with --state."
             ),
-            (Some(Obstacle::NoNode), _) => {
+            Some(Obstacle::NoNode) => {
                 "The change has reached no machine yet. Machines get it once `bootfabric up` runs.".to_owned()
             }
-            (Some(Obstacle::Alone), _) if self.knows_machines => format!(
+            Some(Obstacle::Alone) if self.knows_machines => format!(
                 "{NONE}: the node has no peers, and sends it when it finds one. If machines are running, check the \
                  link, or restart `bootfabric up` with --peer ADDRESS."
             ),
-            (Some(Obstacle::Alone), _) => {
+            Some(Obstacle::Alone) => {
                 "The change has reached no machine yet. Machines get it when they boot; if \
                  some are running, restart `bootfabric up` with --peer ADDRESS."
                     .to_owned()
             }
-            (Some(Obstacle::Joining), _) => {
+            Some(Obstacle::Joining) => {
                 "The admitted machines have not joined yet. `bootfabric status` shows when they have."
                     .to_owned()
             }
-            (Some(Obstacle::Refused(why)), _) => format!("{NONE}: {why}"),
-            (Some(Obstacle::Silence), _) => {
+            Some(Obstacle::Refused(why)) => format!("{NONE}: {why}"),
+            Some(Obstacle::Silence) => {
                 "Warning: no machine confirmed the change in time, but it may have arrived. Keep the node running, and \
                  check the link and `bootfabric config status`."
                     .to_owned()
@@ -121,12 +114,8 @@ mod tests {
         let line = |confirmed, online| {
             Delivery { reach: Reach { confirmed, online }, obstacle: None, knows_machines: true }.line()
         };
-        assert_eq!(line(Some(1), 1), "The change reached 1 machine.");
-        assert_eq!(
-            line(Some(32), 200),
-            "The change reached 32 machines directly, and spreads to all 200 online."
-        );
-        assert!(line(None, 3).starts_with("The change was sent to 3 machines."));
+        assert_eq!(line(1, 1), "The change reached 1 machine.");
+        assert_eq!(line(32, 200), "The change reached 32 machines directly, and spreads to all 200 online.");
     }
 
     #[test]

@@ -88,7 +88,7 @@ impl Session {
         let is_cut_off = self.contact.borrow().get() == Some(&Some(Contact::CutOff));
         Ok(Observed {
             sight: if is_cut_off { Sight::CutOff } else { Sight::Current },
-            machines: machines(&status, &target.node.machines_unless_old()?),
+            machines: machines(&status, &target.node.machines()?),
             node: Some(local_node(status, nodes)),
             rollouts: target.rollouts(fabric)?,
         })

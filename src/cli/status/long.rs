@@ -135,19 +135,19 @@ fn bans(status: &Status) -> Vec<String> {
     })
 }
 
-/// Returns a line for each machine, peer, blob, lease and boot. An old node has no `fleet`.
+/// Returns a line for each machine, peer, blob, lease and boot.
 pub(super) fn lines(
     status: &Status,
     versions: &Versions,
     main: &MainAddresses,
-    fleet: Option<&Changes>,
+    fleet: &Changes,
 ) -> Vec<String> {
     let mut lines = about_node(status, versions, main);
-    let notes = fleet.map_or_default(notes);
+    let notes = notes(fleet);
     lines.extend(section("machines", &status.machines, |table, machine| {
         add_machine(table, machine, main, notes.get(machine.mac.as_str()).map_or("", String::as_str));
     }));
-    lines.extend(fleet.iter().flat_map(|fleet| &fleet.overview).flat_map(address_lines));
+    lines.extend(fleet.overview.iter().flat_map(address_lines));
     lines.extend(images(status));
     let peers: Vec<_> = status.peers.iter().zip(&versions.peers).collect();
     lines.extend(section("peers", &peers, |table, (peer, NodeVersion { version, .. })| {

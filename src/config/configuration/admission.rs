@@ -6,8 +6,8 @@ use serde::Deserialize;
 
 use super::Configuration;
 
-/// The signed file with the secret of the list, in hexadecimal digits. It has the name of an edition that does not
-/// exist, so that programs from the second edition on neither read the file as a text nor export it.
+/// The signed file with the secret of the list, in hexadecimal digits. Stored configurations have this name, and no
+/// program reads such a file as a text or exports it.
 pub(crate) const SECRET_FILE: &str = "bootfabric.edition-0";
 
 /// Who admits machines to a private fabric.

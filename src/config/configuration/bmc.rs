@@ -374,7 +374,7 @@ impl Configuration {
 mod tests {
     use super::*;
     use crate::configuration::tests::settings;
-    use crate::configuration::{compat, explain, one_text};
+    use crate::configuration::{explain, one_text};
 
     const TEXT: &str = "\
 all.bmc = {user = 'admin', protocol = 'ipmi'}
@@ -451,14 +451,5 @@ node.login.bmc.address = '10.78.0.9'
         }
         let blades = "node.'n[1-2]'.bmc = {address = 'b', user = 'u'}\nnode.n1.bmc.system = '1'\nnode.n2.bmc.system = '2'";
         assert_eq!(read(blades).unwrap().bmc("n2").unwrap().system.as_deref(), Some("2"));
-    }
-
-    #[test]
-    fn older_nodes_get_a_valid_text_and_lack_nothing_that_they_use() {
-        let signed = compat::signable(&one_text(TEXT), 1).unwrap();
-        assert_eq!(signed.left_out.iter().map(compat::LeftOut::field).collect::<Vec<_>>(), ["node.login"]);
-        let older = String::from_utf8_lossy(&signed.files["cluster.toml"]).into_owned();
-        assert!(!older.contains("bmc"), "{older}");
-        assert_eq!(read(&older).unwrap().len(), read(TEXT).unwrap().len() - 1);
     }
 }

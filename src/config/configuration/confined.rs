@@ -16,7 +16,7 @@ use crate::configuration::layer::SystemLayer;
 use crate::configuration::names::fold;
 use crate::configuration::system::Os;
 use crate::configuration::template::Reach;
-use crate::configuration::{Configuration, compat, names};
+use crate::configuration::{Configuration, names, stored};
 
 /// Names a change of what all machines share: which ones exist, their groups, addresses and BMCs, and the networks.
 pub fn of_inventory(old: &Configuration, new: &Configuration) -> Option<String> {
@@ -161,7 +161,7 @@ pub fn of_sections(
     active: &Configuration,
     groups: Option<&BTreeSet<String>>,
 ) -> anyhow::Result<Option<String>> {
-    let texts = [compat::merged(old)?, compat::merged(new)?];
+    let texts = [stored::merged(old)?, stored::merged(new)?];
     let [before, after] = texts.each_ref().map(split);
     for section in before.keys().chain(after.keys()) {
         let values = [before.get(section), after.get(section)];

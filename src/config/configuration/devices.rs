@@ -169,8 +169,8 @@ impl Configuration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::configuration::one_text;
     use crate::configuration::tests::settings;
-    use crate::configuration::{compat, one_text};
 
     const TEXT: &str = "\
 all.bmc.user = 'admin'
@@ -238,12 +238,5 @@ device.leaf1 = {mac = '02:00:00:00:02:01', address = '10.77.0.12', options.114 =
             let error = read(line).unwrap_err().to_string();
             assert!(error.starts_with("cluster.toml:4: ") && error.contains(expected), "{line}: {error}");
         }
-    }
-
-    #[test]
-    fn earlier_nodes_get_a_text_without_devices() {
-        let signed = compat::signable(&one_text(TEXT), 1).unwrap();
-        let left_out: Vec<_> = signed.left_out.iter().map(|it| (it.field(), it.edition)).collect();
-        assert_eq!(left_out, [("device".to_owned(), 10), ("node.n1.bmc.mac".to_owned(), 10)]);
     }
 }

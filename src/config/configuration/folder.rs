@@ -16,7 +16,7 @@ use fabric::trust::{ConfigurationFiles, Encrypted, MAX_CONFIGURATION, encode_con
 use linux::mac::Mac;
 
 use super::text::is_text;
-use super::{Problem, Problems, compat, saved};
+use super::{Problem, Problems, saved, stored};
 use fields::{Field, Kind};
 
 /// Maximum directory depth.
@@ -106,7 +106,7 @@ impl Folder {
         let texts: Vec<String> = if found.is_dir() {
             reader.add_directory("", 0)?;
             // An earlier release exports the texts that were generated for it.
-            reader.files = compat::as_written(&reader.files).into_owned();
+            reader.files = stored::as_written(&reader.files).into_owned();
             reader.files.keys().filter(|name| is_text(name)).cloned().collect()
         } else {
             // A single file is read as TOML regardless of its name.
@@ -143,7 +143,7 @@ impl Folder {
     /// If a secret is not available, or the files are not as [`Self::read_without_secrets`] returns them.
     pub fn of_proposal(mut files: ConfigurationFiles, secrets: SecretSource<'_>) -> anyhow::Result<Self> {
         // Nodes would read such a file in place of the texts that are judged.
-        if let Some(name) = files.keys().find(|name| compat::is_generated(name)) {
+        if let Some(name) = files.keys().find(|name| stored::is_generated(name)) {
             bail!("the proposal has the file {name}, which only signing may add");
         }
         // Every member has the encrypted files of all others.
@@ -157,7 +157,7 @@ impl Folder {
                 "the proposal has a file with the name of the secret {shown}"
             );
             ensure!(
-                normalized(&name).as_ref() == Some(&name) && !is_text(&name) && !compat::is_generated(&name),
+                normalized(&name).as_ref() == Some(&name) && !is_text(&name) && !stored::is_generated(&name),
                 "`{shown}` cannot be the name of a secret: use a plain path, like keys/token"
             );
             ensure!(files.len() < MAX_FILES, "a configuration is limited to {MAX_FILES} files");

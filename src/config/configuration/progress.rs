@@ -1,6 +1,6 @@
 //! How a machine says that it retries a step of the configuration, or has undone a change.
 //!
-//! Nodes pass on one line of text for each machine, and earlier releases show it unchanged. So the mark is a word.
+//! Nodes pass on one line of text for each machine. So the mark is a word.
 
 /// Stands between a step and the reason of its failure.
 const MARK: &str = "retrying: ";

@@ -12,7 +12,6 @@
 //! | [`source`] | the first line `#jinja2:`, and expressions that the engine lacks |
 //! | [`filters`], [`collections`], [`patterns`], [`formats`] | Ansible's filters and tests |
 //! | [`methods`] | Python's methods |
-//! | [`later`] | what nodes of the first edition cannot render |
 //!
 //! `docs/guide/templates.md` describes the language.
 
@@ -21,7 +20,6 @@ mod collections;
 mod engine;
 mod filters;
 mod formats;
-mod later;
 mod methods;
 mod outputs;
 mod patterns;
@@ -40,7 +38,6 @@ use super::system::{Os, SystemQuery};
 use super::{Configuration, Problem};
 pub(crate) use cluster::Subject;
 use cluster::{Cluster, Distribution};
-pub use later::LaterTemplate;
 pub(super) use outputs::Output;
 pub(super) use reach::Reach;
 pub(super) use trial::TestRendering;

@@ -5,7 +5,7 @@ use model::identity::ROUTE;
 use model::identity::claim::{Claimant, MachineId};
 
 use super::*;
-use crate::configuration::{compat, one_text};
+use crate::configuration::{one_text, stored};
 
 const UUID: &str = "4c4c4544-0042-4d10-8056-b4c04f4d3732";
 const OTHER_UUID: &str = "4c4c4544-0042-4d10-8056-b4c04f4d3733";
@@ -51,9 +51,9 @@ impl Bench {
         let next = Configuration::read(&one_text(text), &settings).unwrap();
         let secret = Secret::of(&self.configuration).unwrap_or_else(|| Secret::generate().unwrap());
         let secret = next.admits_listed().then_some(secret);
-        let mut files = compat::signable(&one_text(text), 1).unwrap().files;
+        let mut files = one_text(text);
         secret.iter().for_each(|secret| secret.add_to(&mut files));
-        assert_eq!(*compat::as_written(&files), one_text(text), "the secret is no file of the operator");
+        assert_eq!(*stored::as_written(&files), one_text(text), "the secret is no file of the operator");
         self.configuration = Configuration::read(&files, &settings).unwrap();
         let changes = changes(&self.heads, &next, secret.as_ref()).unwrap();
         changes.iter().for_each(|head| self.sign(head));
@@ -175,20 +175,6 @@ fn an_answer_is_of_use_only_to_its_claimant_and_only_with_a_signed_membership() 
     }
     for route in ["claim/", "claim/00/00/00", "claim/525400000001/zz/00", "claim/525400000001/00", "other"] {
         assert_eq!(Claim::parse(route), None, "{route}");
-    }
-}
-
-#[test]
-fn earlier_editions_get_a_machine_with_one_address_without_its_uuid() {
-    let signable = compat::signable(&one_text(&listed()), 1).unwrap();
-    let left_out: Vec<_> = signable.left_out.iter().map(|field| (field.field(), field.edition)).collect();
-    assert_eq!(left_out, [("admit".to_owned(), 3), ("node.N1.uuid".to_owned(), 3)]);
-    let generated = String::from_utf8_lossy(&signable.files["cluster.toml"]).into_owned();
-    assert!(generated.contains("10.77.0.9") && !generated.contains(UUID), "{generated}");
-    // They accept an address for each identifier, or none.
-    for address in ["", "address = ['10.77.0.9', '10.77.0.8']"] {
-        let text = format!("[node.n1]\nmac = '52:54:00:00:00:01'\nuuid = '{UUID}'\n{address}");
-        assert_eq!(compat::signable(&one_text(&text), 1).unwrap().files, one_text(&text));
     }
 }
 

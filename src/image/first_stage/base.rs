@@ -11,10 +11,10 @@ use machine::disk::grub;
 use model::kernel_features;
 use model::paths::LOADER;
 
-use super::{ALWAYS_LOADED, FACTS, FIRMWARE, MODULES, Part, SEALABLE};
+use super::{ALWAYS_LOADED, EDITION_FILE, FACTS, FIRMWARE, MODULES, Part, SEALABLE};
 use crate::closure::closure;
 use crate::cpio::Archive;
-use crate::{cross, edition};
+use crate::cross;
 
 /// Directories that the first stage mounts on or writes to.
 const DIRECTORIES: [&str; 7] = ["bin", "dev", "etc", "proc", "run", "sys", "sysroot"];
@@ -70,7 +70,7 @@ impl Base {
             archive.file(mark, 0o644, Vec::new())?;
         }
         let init_file = read_program(init, arch)?;
-        archive.file(edition::FILE, 0o644, format!("{}\n", edition::of_program(&init_file)).into_bytes())?;
+        archive.file(EDITION_FILE, 0o644, format!("{}\n", model::version::EDITION).into_bytes())?;
         let program = vec![Part::of(PROGRAM, &mut archive, |archive| add_program(archive, init_file))?];
         let mut tools = Vec::new();
         for tool in programs.tools {

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 /// Longest response (bytes): a sealed key has about 2 kB.
 const MAX_RESPONSE: u64 = 16 << 10;
 
-/// Claims the key of a listed machine. Returns the first valid answer of `peers`; nodes of earlier releases give none.
+/// Claims the key of a listed machine. Returns the first valid answer of `peers`.
 pub fn claim(
     peers: &[SocketAddr],
     trust_root: TrustRoot,

@@ -48,14 +48,9 @@ impl Records {
     }
 }
 
-/// Checks that the active devices of the system at `root` will work after a soft reboot. `keeps_records` says whether
-/// the next first stage keeps the [`Records`].
-pub(super) fn check(root: &Path, keeps_records: bool) -> anyhow::Result<()> {
+/// Checks that the active devices of the system at `root` will work after a soft reboot.
+pub(super) fn check(root: &Path) -> anyhow::Result<()> {
     for device in active(root) {
-        ensure!(
-            keeps_records,
-            "an earlier release of bootfabric has built the new version, and a volume is active"
-        );
         // Writes to such an array wait for `mdmon`, which the first stage kills (mdmon(8)).
         let format = fs::read_to_string(root.join(DEVICES).join(device).join("md/metadata_version"));
         let needs_monitor = format.is_ok_and(|format| format.starts_with("external:"));
@@ -109,11 +104,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
         put(root, "sys/dev/block/8:0/size", "");
-        assert!(check(root, false).is_ok());
+        assert!(check(root).is_ok());
         put(root, "sys/dev/block/9:127/md/metadata_version", "1.2\n");
-        assert!(check(root, true).is_ok());
-        assert!(check(root, false).unwrap_err().to_string().contains("an earlier release"));
+        assert!(check(root).is_ok());
         put(root, "sys/dev/block/9:126/md/metadata_version", "external:imsm\n");
-        assert!(check(root, true).unwrap_err().to_string().contains("external metadata"));
+        assert!(check(root).unwrap_err().to_string().contains("external metadata"));
     }
 }

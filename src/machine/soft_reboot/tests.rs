@@ -55,9 +55,8 @@ fn the_next_root_starts_the_first_stage_with_key_and_step() {
 }
 
 #[test]
-fn an_older_or_a_hostile_first_stage_is_refused() {
+fn a_hostile_first_stage_is_refused() {
     let why = |more: &[_]| format!("{:#}", root_with(more).unwrap_err());
-    assert!(why(&[]).contains("an earlier release"));
     assert!(why(&[("../out", FILE, "")]).contains("the name ../out"));
     let outside = tempfile::tempdir().unwrap();
     let link = ("link", SYMLINK, outside.path().to_str().unwrap());

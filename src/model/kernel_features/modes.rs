@@ -20,10 +20,6 @@ pub enum WantedMode {
     Named(RootMode),
 }
 
-/// The former name of [`WantedMode`].
-#[doc(hidden)]
-pub use WantedMode as Wish;
-
 /// Everything that decides whether a root mode works.
 #[derive(Debug, Clone, Copy)]
 pub struct Conditions<'a> {

@@ -60,7 +60,8 @@ pub fn check(arguments: &str) -> anyhow::Result<()> {
 /// Returns the line of the signed image of `release`. A machine obeys no heads that are older than `heads`.
 #[must_use]
 pub fn line(release: &Release, settings: &Settings, heads: &Heads) -> String {
-    let (arguments, epoch) = super::with_epoch(&appendable(&release.cmdline), heads);
+    let arguments = appendable(&release.cmdline);
+    let epoch = heads.epoch();
     let mut line =
         format!("{ALWAYS} {RETAIN} {arguments} bootfabric.epoch={epoch} bootfabric.sealed={}", seal(release));
     // A machine needs this setting before it is admitted and can read the heads.

@@ -3,7 +3,7 @@
 //! The store drops a damaged chunk, and the exchange stops offering it. This task then hashes the whole store, and
 //! fetches what is missing. So blobs are hashed again only after this node has seen damage.
 //!
-//! [`StoreRepair`] reads `share` and the node's events. It alone writes its part of `faults`. It hashes on the blocking pool.
+//! [`StoreRepair`] reads `share`. It alone writes its part of `faults`. It hashes on the blocking pool.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,6 @@ use model::event::Event;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::fetch::Fetcher;
-use crate::compat::departures;
 use crate::subjects::{Fault, FaultOutput, Reader};
 use crate::supervisor::{OnFailure, Stops, Task};
 
@@ -26,9 +25,6 @@ use crate::supervisor::{OnFailure, Stops, Task};
 const REPORTED: Duration = Duration::from_secs(3600);
 /// Pause before another attempt to fetch, and between two counts of the missing chunks.
 const RETRY: Duration = Duration::from_secs(2);
-/// Pause after the chunks sent last were checked. It bounds the hashing that peers cause by leaving.
-const SENT_PAUSE: Duration = Duration::from_secs(5);
-
 pub(crate) struct StoreRepair {
     pub(crate) fetcher: Fetcher,
     pub(crate) share: Reader<Option<(BlobId, ShareReport)>>,
@@ -41,26 +37,11 @@ impl Task for StoreRepair {
     const STOPS: Stops = Stops::First;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        tokio::select! {
-            ended = self.repair_all() => ended,
-            ended = self.check_after_departures() => ended,
-        }
+        self.repair_all().await
     }
 }
 
 impl StoreRepair {
-    /// Checks the chunks that were sent last whenever a peer leaves: see [`departures`].
-    async fn check_after_departures(&self) -> anyhow::Result<()> {
-        let mut records = self.fetcher.events.subscribe();
-        while departures::next(&mut records).await.is_some() {
-            for blob in self.fetcher.store.open_blobs() {
-                check(&blob, Blob::check_sent).await;
-            }
-            sleep(SENT_PAUSE).await;
-        }
-        Ok(())
-    }
-
     /// Repairs each blob that has dropped chunks, and keeps the fault up to date.
     async fn repair_all(&self) -> anyhow::Result<()> {
         let mut damage = self.fetcher.store.subscribe_damage();

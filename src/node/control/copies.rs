@@ -2,14 +2,13 @@
 
 use fleet::images::{Count, ImageCopies};
 
-use crate::compat::copies::possible_holders;
 use crate::transfer::copies::{Copies, is_operator};
 
 pub(super) fn count(copies: Copies<'_>) -> Count {
     Count {
         copies: copies.holders().count(),
         of_operators: copies.holders().filter(|node| is_operator(node)).count(),
-        is_open: copies.is_shared() || !possible_holders(copies).is_empty(),
+        is_open: copies.is_shared(),
     }
 }
 
@@ -25,7 +24,7 @@ mod tests {
     use fleet::images::Risk;
 
     use super::*;
-    use crate::transfer::copies::tests::{node, old, operator, reports, root, running};
+    use crate::transfer::copies::tests::{node, operator, reports, root, running};
 
     #[test]
     fn only_reported_copies_count_and_no_risk_is_named_that_may_not_exist() {
@@ -41,6 +40,5 @@ mod tests {
         assert_eq!(judge(&nodes, &[1, 2]), (2, None));
         assert_eq!(judge(&[running(2, &root, OwnRoot::Missing)], &[]), (0, Some(Risk::NoCopy)));
         assert_eq!(judge(&[running(2, &root, OwnRoot::Share)], &[]), (0, None));
-        assert_eq!(judge(&[old(2, 64)], &[]), (0, None));
     }
 }

@@ -1,6 +1,6 @@
 //! Answers questions about the whole fabric, for the page, `/fleet.json` and the commands.
 //!
-//! [`LiveFleet`] computes the [model](crate::fleet) only while somebody asks, once a second at most, and for all readers
+//! [`LiveFleet`] computes the [model](fleet) only while somebody asks, once a second at most, and for all readers
 //! together. That work and the encoding of answers use one blocking thread, never those that serve machines.
 
 mod cold_start;

@@ -41,8 +41,6 @@ pub(crate) struct Successor {
     pub(crate) stream: UnixStream,
     /// The program that this process executes afterwards.
     pub(crate) then: Option<PathBuf>,
-    /// The edition of its program.
-    pub(crate) edition: u32,
 }
 
 pub(crate) struct Control {
@@ -116,8 +114,8 @@ impl Answers {
             Request::Hardware { macs } => answer(to, &outcome(self.inventory.reports(&macs).await)).await,
             Request::Diagnostics { mac } => answer(to, &outcome(self.collector.diagnostics(mac).await)).await,
             Request::Trace { mac } => answer(to, &outcome(Ok(self.collector.trace(mac).await))).await,
-            Request::HoldRollout { group, confirm } => {
-                answer(to, &outcome(self.rollouts.hold(&group, confirm).await)).await
+            Request::HoldRollout { group, .. } => {
+                answer(to, &outcome(self.rollouts.hold(&group).await)).await
             }
             Request::Rollouts => answer(to, &outcome(Ok(self.rollouts.list().await))).await,
             Request::NextBoot { image } => answer(to, &outcome(self.planner.next_boot(image).await)).await,
@@ -152,7 +150,7 @@ impl Answers {
                 }
                 Ok(())
             }
-            Request::HandOver { then, edition } => self.admit(Successor { stream, then, edition }).await,
+            Request::HandOver { then, .. } => self.admit(Successor { stream, then }).await,
         }
     }
 

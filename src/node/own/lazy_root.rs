@@ -213,7 +213,7 @@ impl LazyRoot {
         if now == *listed {
             return Ok(());
         }
-        // A pass stays valid after this process has ended. Nodes before release 0.1.3 accept only the token.
+        // A pass stays valid after this process has ended.
         let with_pass = now.iter().map(|(node, address, _)| {
             let pass = self.options.private.then(|| pass::sign(&self.key, *node).unwrap_or_default());
             Holder { address: *address, private: pass.map(|pass| (*node, pass)) }

@@ -82,8 +82,6 @@ pub(crate) enum Standing {
         /// The MTU before the change, if that MTU was smaller.
         smaller_mtu: Option<u32>,
     },
-    /// The interfaces were not set, because a node of release 0.4.0 has undone them.
-    Refused { lost_large_packets: bool },
 }
 
 impl Standing {
@@ -184,13 +182,6 @@ impl Network {
         let (next, mistakes) = state.plan(&wanted)?;
         let awaited: Vec<String> = mistakes.iter().filter_map(Mistake::awaited).map(str::to_owned).collect();
         let mut problems: Vec<String> = mistakes.iter().map(ToString::to_string).collect();
-        if let Some(refused) = state.refused.take() {
-            let lost_large_packets = std::mem::take(&mut state.lost_large_packets);
-            state.write(directory)?;
-            if refused == generation {
-                return Ok(Outcome { problems, standing: Standing::Refused { lost_large_packets } });
-            }
-        }
         let by_dhcp = |links: &Links| -> Vec<String> {
             links.iter().filter(|(_, link)| link.dhcp).map(|(name, _)| name.clone()).collect()
         };

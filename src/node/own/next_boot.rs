@@ -25,7 +25,7 @@ use model::foreign::{self, once};
 use model::identity::KeepIdentity;
 use model::kernel_line::installed::is_of_loader;
 use model::kernel_line::sealed::{self, NotEnrolled};
-use model::kernel_line::{with_epoch, words};
+use model::kernel_line::words;
 use model::secure_boot::{self, SIGNED_KERNEL};
 use pxe::dhcp::host::Holding;
 use serde::{Deserialize, Serialize};
@@ -312,7 +312,7 @@ impl BootPlanner {
             peers = reachable.map(|peer| std::net::SocketAddr::new(*peer, port)).collect();
         }
         let more_args = self.fetcher.swarm.heads(KeepIdentity::of).before(arguments);
-        let (more_args, epoch) = self.fetcher.swarm.heads(|heads| with_epoch(&more_args, heads));
+        let epoch = self.fetcher.swarm.heads(fabric::heads::Heads::epoch);
         let holding = self.lease.get();
         let configured = configuration.subnet_of(address.addr()).map(|subnet| subnet.network.prefix());
         let prefix = match &holding.lease {

@@ -118,10 +118,6 @@ impl Trials {
                 self.smaller_mtu = smaller_mtu;
                 self.record.network.begin(change, witnesses, false, now);
             }
-            Standing::Refused { lost_large_packets } => {
-                let reason = if lost_large_packets { Reason::LargePackets } else { Reason::Silence };
-                self.record.network.refuse(Undone { change, reason });
-            }
         }
         self.storage.save(&mut self.record);
         while self.record.network.is_watching() {

@@ -17,7 +17,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use fabric::id::NodeId;
 use machine::http::Get;
-use model::version::Version;
 use operator::publish::now;
 use pxe::files::ServedFile;
 use tokio::net::TcpStream;
@@ -28,8 +27,6 @@ use crate::serve::route::CLOCK;
 use crate::subjects::{Fault, FaultOutput, Member, Phase, Reader};
 use crate::supervisor::{OnFailure, Stops, Task};
 
-/// The first edition whose nodes tell the time.
-const FIRST_EDITION: u32 = 9;
 /// Most nodes that are asked in one comparison. Their majority is nearly always that of the fabric.
 const MAX_ASKED: usize = 30;
 /// Timeout of a request. It bounds the error of an answer.
@@ -101,9 +98,7 @@ impl Clock {
     async fn compare(&self, known: Option<i64>) -> Option<i64> {
         let mut others = Vec::new();
         for Member { info } in self.members.get().iter() {
-            if Version::from_announced(&info.version).edition >= FIRST_EDITION {
-                others.push((info.node, info.dial_address(info.http_port)));
-            }
+            others.push((info.node, info.dial_address(info.http_port)));
         }
         others.sort_by_key(|(node, _)| (*node < self.node, *node));
         let mut leads = Vec::new();

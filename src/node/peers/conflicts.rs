@@ -1,7 +1,7 @@
 //! Passes the [lost heads](fabric::heads::Heads::lost) on to all nodes, and keeps what they name.
 //!
 //! Only the nodes that held a head see it lose, and the table of heads replicates only winners. So records carry the
-//! signed loser, and each node judges it by its own table. Nodes of earlier releases pass the records on.
+//! signed loser, and each node judges it by its own table.
 //!
 //! [`ConflictRelay`] reads `heads` and the topic of lost heads, and writes no subject. Aborting it loses nothing.
 

@@ -13,7 +13,6 @@ use fabric::swarm::{MemberInfo, NodeKey, SwarmHandle};
 use futures::future::{join_all, select_ok};
 use linux::mac::Mac;
 use machine::hardware::{Detail, Hardware, Line, name_cards};
-use model::version::Version;
 use pxe::http::target::field;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -28,8 +27,6 @@ pub const MAX_MACHINES: usize = 128;
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// Most requests that a node passes on at once for clients of its public port.
 const MAX_PUBLIC: usize = 16;
-/// Nodes with an earlier edition do not report their hardware.
-const FIRST_EDITION: u32 = 3;
 
 /// Whether a machine has reported its hardware.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -164,9 +161,6 @@ impl Inventory {
     async fn ask(&self, member: &MemberInfo) -> anyhow::Result<Option<Hardware>> {
         if member.node == self.swarm.node() {
             return self.local.hardware().await.map(Some);
-        }
-        if Version::from_announced(&member.version).edition < FIRST_EDITION {
-            return Ok(None);
         }
         let body = get(&self.swarm, &self.key, member, HARDWARE).await?;
         body.as_deref().map(parse).transpose()

@@ -28,7 +28,7 @@ use crate::topic::{self, IDENTITIES, PUBLIC_KEYS};
 /// Name of an identity in errors.
 const IDENTITY: &str = "identity";
 
-/// Returns this node's identity. A first stage before release 0.1.3 leaves no description.
+/// Returns this node's identity. Only a first stage leaves a description.
 fn own(options: &Options) -> Identity {
     let assumed = || {
         let source = if options.role.is_installed() {

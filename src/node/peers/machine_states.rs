@@ -76,7 +76,7 @@ pub(crate) struct MachineState {
     pub(crate) busy: String,
 }
 
-/// Details of a boot that has not ended. Nodes before release 0.1.3 write none.
+/// Details of a boot that has not ended.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Attempt {
     /// The DHCP class of the machine's firmware or loader.
@@ -380,7 +380,12 @@ mod tests {
     /// Returns the failure `STEP: REASON`.
     fn failure(text: &str) -> Option<Failure> {
         let (step, reason) = text.split_once(": ")?;
-        Some(Failure::new(fleet::compat::failure_kind(step, reason), step, reason))
+        let kind = match BootStage::named(step) {
+            _ if step == fleet::facts::ROLLOUT => FailureKind::Rollout,
+            Some(_) => FailureKind::Broken,
+            None => FailureKind::Phase,
+        };
+        Some(Failure::new(kind, step, reason))
     }
 
     #[test]

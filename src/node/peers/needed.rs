@@ -11,7 +11,6 @@ use ipnet::Ipv4Net;
 use model::event::{Event, Events};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::compat::copies::possible_holders;
 use crate::subjects::{ActiveSettings, Options, Reader, ReleaseMap, Shared, Writer, any_change};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::transfer::copies::{Copies, Reports, Root};
@@ -120,7 +119,7 @@ impl NeedWatch {
 /// Whether the node `me` has a root that no other node has, as far as nodes say.
 fn has_only_copy(me: NodeId, copies: Copies<'_>) -> bool {
     let holders: Vec<NodeId> = copies.holders().map(|holder| holder.node).take(2).collect();
-    holders == [me] && !copies.is_shared() && possible_holders(copies).is_empty()
+    holders == [me] && !copies.is_shared()
 }
 
 /// Whether the node `me` boots machines, and no other one of its subnet does.

@@ -50,8 +50,8 @@ pub enum Contact {
 /// How far a change has come. Field names are an interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reach {
-    /// The peers that have confirmed its arrival; `None` if the node is too old to ask them.
-    pub confirmed: Option<usize>,
+    /// The peers that have confirmed its arrival.
+    pub confirmed: usize,
     /// The other nodes that are online. The peers pass the change on to them.
     pub online: usize,
 }
@@ -60,18 +60,18 @@ impl Reach {
     pub(crate) fn new(swarm: &SwarmHandle, confirmed: usize) -> Self {
         // A machine that has just rebooted is listed under its old key too.
         let addresses: BTreeSet<_> = swarm.members().iter().map(MemberInfo::swarm_address).collect();
-        Self { confirmed: Some(confirmed), online: addresses.len().saturating_sub(1).max(confirmed) }
+        Self { confirmed, online: addresses.len().saturating_sub(1).max(confirmed) }
     }
 }
 
-/// A node's answer to a publication. Commands before release 0.2.0 read it as [`Published`].
+/// A node's answer to a publication.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Delivered {
     /// What changed in the node's store.
     #[serde(flatten)]
     pub published: Published,
-    /// How far the change has come; `None` from a node before release 0.2.0.
-    pub reach: Option<Reach>,
+    /// How far the change has come.
+    pub reach: Reach,
 }
 
 /// Carries out an operator's publications. It writes no subject: their writers learn of the new heads from the swarm.
@@ -168,7 +168,7 @@ impl Publisher {
         }
         self.check_outcome(&signed).await?;
         let reach = Reach::new(&self.swarm, self.swarm.confirm_heads(&signed).await);
-        Ok(Delivered { published, reach: Some(reach) })
+        Ok(Delivered { published, reach })
     }
 
     /// Returns the releases that machines boot, and this node's own.

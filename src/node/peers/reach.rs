@@ -108,7 +108,7 @@ impl Task for Reach {
                     it.last = Instant::now();
                 }
             }
-            let reports = self.exchange_reports(verdicts(&tested, &suspects), &suspects).await?;
+            let reports = self.exchange_reports(verdicts(&tested, &suspects)).await?;
             let before = std::mem::take(&mut suspects);
             for (node, suspicion) in witnesses::suspicions(&reports) {
                 let since = before.get(&node).map_or_else(Instant::now, |(_, since)| *since);
@@ -199,7 +199,7 @@ impl Reach {
     }
 
     /// Publishes this node's report if it has changed, and combines those of all live nodes. Returns them.
-    async fn exchange_reports(&self, own: Vec<ReachReport>, suspects: &Suspects) -> anyhow::Result<Reports> {
+    async fn exchange_reports(&self, own: Vec<ReachReport>) -> anyhow::Result<Reports> {
         let mut reports = self.reports.read().await;
         let had_verdicts = reports.insert(self.options.node, own.clone()).is_some_and(|old| !old.is_empty());
         reports.retain(|_, verdicts| !verdicts.is_empty());
@@ -208,10 +208,7 @@ impl Reach {
         reports.retain(|author, _| names.contains_key(author));
         let obstacles = witnesses::obstacles(&reports, &names);
 
-        let value = witnesses::encode(&own, |target| {
-            let age = suspects.get(&target).map_or(Duration::ZERO, |(_, since)| since.elapsed());
-            obstacles.get(&target).is_some_and(|blockage| witnesses::is_settled(blockage, age))
-        })?;
+        let value = witnesses::encode(&own)?;
         if (had_verdicts || !own.is_empty()) && !self.is_published(&value).await {
             let record = topic::record(OBSTACLES, Vec::new(), value);
             if let Err(error) = self.reports.write_about_node(self.options.mac, vec![record]).await {

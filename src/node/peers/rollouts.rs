@@ -223,8 +223,8 @@ pub(crate) struct RolloutRequests {
 
 impl RolloutRequests {
     /// Pauses a rollout for an hour, or until an operator signs a change to it.
-    /// With `confirm` it waits for the peers, and returns how many it reached.
-    pub(crate) async fn hold(&self, group: &str, confirm: bool) -> anyhow::Result<Option<Reach>> {
+    /// Waits for the peers, and returns how many it reached.
+    pub(crate) async fn hold(&self, group: &str) -> anyhow::Result<Reach> {
         ensure!(
             self.options.private,
             "in an open fabric pausing a rollout needs the operator's key: run this on the computer that has it"
@@ -236,10 +236,7 @@ impl RolloutRequests {
         self.holds.notify();
         let is_held = |known: &Rollouts| known.by_group.get(group).is_some_and(|it| it.is_held);
         let _ = timeout(READ_TIMEOUT, self.rollouts.until(is_held)).await;
-        if !confirm {
-            return Ok(None);
-        }
-        Ok(Some(Reach::new(&self.swarm, self.holds.confirm(key).await)))
+        Ok(Reach::new(&self.swarm, self.holds.confirm(key).await))
     }
 
     /// Returns the boots that running machines are in, by their hardware addresses.

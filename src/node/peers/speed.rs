@@ -34,7 +34,7 @@ const TICKS: u32 = 10;
 const TICK: Duration = Duration::from_millis(100);
 /// How much longer they may take together.
 const STARVED: Duration = Duration::from_millis(300);
-/// Most witnesses that are asked in one test. Some may be busy, slow, or of 0.2.0.
+/// Most witnesses that are asked in one test. Some may be busy or slow.
 const MAX_ASKED: usize = 6;
 /// Longest answer of a witness in bytes, with its head.
 const MAX_ANSWER: u64 = 4096;

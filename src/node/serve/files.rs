@@ -18,7 +18,6 @@ use linux::mac::Mac;
 use model::arch;
 use model::families::Families;
 use model::identity::KeepIdentity;
-use model::kernel_line::with_epoch;
 use model::secure_boot::{self, SHIM};
 use pxe::files::{FileError, FileRequest, ServedFile, Service};
 use pxe::http::target::field;
@@ -197,7 +196,7 @@ impl NodeFiles {
         let keep = self.catalog.swarm.heads(KeepIdentity::of);
         let candidate_args = recipient.client.candidate_args.clone();
         let more_args = keep.before(&candidate_args.unwrap_or_else(|| configuration.boot_args(machine)));
-        let (more_args, epoch) = self.catalog.swarm.heads(|heads| with_epoch(&more_args, heads));
+        let epoch = self.catalog.swarm.heads(fabric::heads::Heads::epoch);
         // This node may not have given up IPv4 yet, and then names its peers by that.
         let has_ipv4 = configuration.has_ipv4() || source.is_ipv4();
         let script = Script {

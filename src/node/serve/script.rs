@@ -133,7 +133,7 @@ impl Script<'_> {
             "initrd ${{more}} --name first-stage ${{base}}/first-stage?part=2&wait={wait} || goto ${{next}}"
         );
         if has_room && self.has_kernel(ASKS_LOADER) {
-            // A peer before release 0.2.0 has no header. A loader that joins the files itself makes it `/kernel-header`.
+            // A loader that joins the files itself makes it `/kernel-header`.
             let _ = writeln!(
                 text,
                 "iseq ${{platform}} efi && initrd --timeout={} ${{base}}/{KERNEL_HEADER} /{KERNEL_HEADER} && \

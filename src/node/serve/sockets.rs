@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 
 use anyhow::Context;
-use model::families::{self, Families};
+use model::families::Families;
 use model::node_options::{DhcpMode, NodeConfig};
 use model::ports::bulk_port;
 use pxe::bind::{self, BindError, Transport};
@@ -19,8 +19,6 @@ use crate::subjects::Role;
 
 /// Port of TFTP (RFC 1350).
 const TFTP_PORT: u16 = 69;
-/// The first edition that takes over the reservation of the swarm's port.
-const WITH_SWARM_SOCKETS: u32 = 17;
 /// How many other ports a node tries for its swarm. Nearly always the first one is free.
 const OTHER_PORTS: usize = 64;
 /// Where a node looks for those other ports: above the ports that Linux gives to outgoing connections.
@@ -56,15 +54,6 @@ impl SocketRole {
     /// Whether it is a socket of the boot services, which are bound to an interface.
     pub(crate) fn is_for_boot(self) -> bool {
         matches!(self, Self::Tftp | Self::Dhcp | Self::DhcpBoot)
-    }
-
-    /// Whether a program of this edition knows the role. It refuses a handover with any other.
-    pub(crate) fn is_known_to(self, edition: u32) -> bool {
-        match self {
-            Self::HttpIpv6 | Self::BulkIpv6 => edition >= families::FIRST_EDITION,
-            Self::Swarm | Self::SwarmIpv6 => edition >= WITH_SWARM_SOCKETS,
-            _ => true,
-        }
     }
 }
 

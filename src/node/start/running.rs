@@ -88,7 +88,7 @@ pub(crate) async fn run(startup: Startup, events: &Events) -> anyhow::Result<End
     let mut next_handover = Instant::now();
     let mut pause = PAUSES.0;
     loop {
-        let Successor { stream, then, edition } = match node.serve(&mut signals, next_handover).await {
+        let Successor { stream, then } = match node.serve(&mut signals, next_handover).await {
             Ok(Interruption::Successor(successor)) => successor,
             Ok(Interruption::NewAddress(new)) => {
                 let address = new.address;
@@ -114,7 +114,7 @@ pub(crate) async fn run(startup: Startup, events: &Events) -> anyhow::Result<End
         };
         let state = node.options.state.clone();
         let failed = tokio::select! {
-            failed = node.hand_over(stream, edition, &mut transfers) => failed,
+            failed = node.hand_over(stream, &mut transfers) => failed,
             // A signal does not wait for slow clients.
             () = signals.next() => return Ok(Ended::Exit),
         };
@@ -268,12 +268,7 @@ impl Node {
     /// Hands everything over to a successor, and returns `None` when the last `transfers` have ended.
     ///
     /// If the successor fails, returns at once what the node starts with again. The transfers go on.
-    async fn hand_over(
-        mut self,
-        successor: UnixStream,
-        edition: u32,
-        transfers: &mut JoinSet<()>,
-    ) -> Option<Startup> {
+    async fn hand_over(mut self, successor: UnixStream, transfers: &mut JoinSet<()>) -> Option<Startup> {
         let leases = self.stop_work().await;
         // Before the swarm: new clients wait in the queues of the sockets until the successor serves them.
         let (http, tftp) = self.stop_files();
@@ -286,7 +281,6 @@ impl Node {
         self.leave_swarm().await;
         self.store.unlock();
         let mut sockets = std::mem::take(&mut self.sockets).into_handover();
-        sockets.retain(|(role, _)| role.is_known_to(edition));
         let Err(error) = self.pass_on(successor, &leases, &mut sockets).await else {
             drop(sockets);
             while transfers.join_next().await.is_some() {}

@@ -54,7 +54,6 @@ impl FileBody for PeerBlob {
             return self.checked_chunk(range).await;
         }
         let file = self.blob.held_file(range.clone()).ok_or(FileError::NotHeld)?;
-        self.blob.note_sent(range.clone());
         Ok(Slice::File { file, range })
     }
 }

@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 use derive_more::Display;
 use fabric::id::ObjectId;
 use fabric::trust::Release;
+use model::foreign;
 use model::secure_boot::{certificate, signed_image_of};
-use model::{arch, foreign};
 
 use crate::cold_start::ColdStart;
-use crate::ipv6::capable;
 
 /// What a version means for firmware that has the fabric's own Secure Boot keys.
 ///
@@ -40,27 +39,6 @@ pub enum Signature {
 }
 
 impl ColdStart<'_> {
-    /// Returns the versions that machines would boot without IPv4, and whose first stage has no IPv6.
-    ///
-    /// They count even if the fabric has no machine yet. Foreign images have no first stage.
-    #[must_use]
-    pub fn versions_without_ipv6(&self) -> BTreeSet<String> {
-        let mut lacking = BTreeSet::new();
-        if self.configuration.has_ipv4() {
-            return lacking;
-        }
-        let capable: BTreeSet<ObjectId> = capable(self.heads).collect();
-        let unlisted = self.configuration.allows_strangers().then_some(None);
-        for machine in self.configuration.names().map(Some).chain(unlisted) {
-            for boot in arch::ALL.into_iter().flat_map(|arch| self.chooser.possible_boots(machine, arch)) {
-                if self.chooser.is_built(&boot) && boot.release.is_some_and(|id| !capable.contains(&id)) {
-                    lacking.insert(boot.image);
-                }
-            }
-        }
-        lacking
-    }
-
     /// Returns the flaws of the versions that machines boot. `read` returns a release, if this computer has it.
     #[must_use]
     pub fn secure_boot_flaws(&self, read: &dyn Fn(ObjectId) -> Option<Release>) -> BTreeSet<Flaw> {

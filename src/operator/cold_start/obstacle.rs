@@ -34,8 +34,6 @@ pub enum Obstacle {
     VersionGone(String),
     /// The machine's version cannot boot with the machine's kernel arguments, for this reason.
     Defect(String),
-    /// The fabric has no IPv4, and the first stage of this version has no IPv6.
-    NoIpv6(String),
     /// The machine loads or reads this version now, which does not exist.
     Stranded(String),
     /// The machine has undone entries of the configuration that cut it off, and a boot applies them again.
@@ -59,7 +57,6 @@ pub enum ObstacleKind {
     NoVersion,
     VersionGone,
     Defect,
-    NoIpv6,
     Stranded,
     UndoneEntries,
     /// A kind that a later release reports.
@@ -78,7 +75,6 @@ impl Obstacle {
             Self::NoSubnet => ObstacleKind::NoSubnet,
             Self::PoolTooSmall(_) => ObstacleKind::PoolTooSmall,
             Self::NoLoader { .. } => ObstacleKind::NoLoader,
-            Self::NoIpv6(_) => ObstacleKind::NoIpv6,
             Self::NoMembership => ObstacleKind::NoMembership,
             Self::OtherCard => ObstacleKind::OtherCard,
             Self::NotAdmitted => ObstacleKind::NotAdmitted,
@@ -110,7 +106,6 @@ impl Obstacle {
             Self::NoVersion(why) => format!("would find no version: {why}"),
             Self::VersionGone(label) => format!("would not find {label}, which a rollout has chosen"),
             Self::Defect(why) => format!("would fail to start: {why}"),
-            Self::NoIpv6(label) => format!("would fail to start, because the first stage of {label} needs IPv4"),
             Self::Stranded(label) => format!("would wait in vain for the files of {label}, which is removed"),
             Self::UndoneEntries => "would be cut off for a minute or more, because a boot applies undone entries again".to_owned(),
         }
@@ -130,7 +125,6 @@ impl Obstacle {
             Self::NoLoader { .. } => {
                 "Correct `loaders` in the configuration, or supply the file with `up --files` or `image build --loader`"
             }
-            Self::NoIpv6(_) => "Make a new version with `bootfabric image build`, and use that",
             Self::NoMembership => "Run `bootfabric config set` again",
             Self::OtherCard => "Correct `mac` in the configuration",
             Self::VersionGone(_) => "`bootfabric image release NAME@VERSION --all` chooses another version",
@@ -158,7 +152,7 @@ impl Obstacle {
     /// Whether the obstacle stops a reboot even if no node has to answer DHCP, as with kexec.
     #[must_use]
     pub fn is_about_version(&self) -> bool {
-        matches!(self, Self::NoVersion(_) | Self::Defect(_) | Self::NoIpv6(_))
+        matches!(self, Self::NoVersion(_) | Self::Defect(_))
     }
 
     /// Whether a command that reboots a machine must name the obstacle. Only a reboot through the firmware `needs_dhcp`.

@@ -47,7 +47,6 @@ pub fn report<'a>(machines: &'a [Machine], prospects: &[Prospect<'_>], service: 
             Obstacle::PoolTooSmall(_) => is_expected && !service.is_proxy,
             Obstacle::NotListed
             | Obstacle::NoLoader { .. }
-            | Obstacle::NoIpv6(_)
             | Obstacle::NoMembership
             | Obstacle::NoVersion(_)
             | Obstacle::VersionGone(_)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use config::configuration::{compat, folder};
+use config::configuration::{folder, stored};
 use config::list;
 use fabric::id::NodeId;
 use fabric::trust::OperatorId;
@@ -44,7 +44,7 @@ impl Exposure {
         let logged = settings::earlier_settings(&fabric.store, &fabric.trust_root).unwrap_or_default();
         for earlier in logged.into_iter().map(|(_, known)| known.statement).chain(fabric.last_candidate()) {
             let files = settings::configuration_files(&fabric.store, &earlier).unwrap_or_default();
-            let files = compat::as_written(&files);
+            let files = stored::as_written(&files);
             exposure.secrets.extend(folder::secret_names(&files));
         }
         if let Ok(configuration) = fabric.settings().and_then(|settings| fabric.configuration(&settings)) {

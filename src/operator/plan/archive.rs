@@ -1,20 +1,18 @@
 //! Moves the heads that are of no use any more into archives, after a command that has signed a change.
 
 use fabric::heads::Heads;
-use model::{builds, secure_boot};
+use model::version::PREVIOUS_EDITION;
 
 use crate::obsolete;
+use crate::plan::old_programs;
 use crate::plan::{Decided, Mandate, Outcome, Plan, Planner};
 use crate::publish::{Fabric, Publication};
 use crate::view::{Sight, View};
 
 /// Minimum number of dead heads for an archive. Each command verifies every head and every archive.
 const ENOUGH: usize = 256;
-/// With this many dead heads, commands say why they cannot archive them. Earlier nodes hold only 4,096 names of a kind.
+/// With this many dead heads, commands say why they cannot archive them.
 const TOO_MANY: usize = 2048;
-/// The first edition whose nodes read archives.
-const FIRST_EDITION: u32 = 13;
-
 /// Whether `fabric` has enough dead heads for an archive. That is cheaper to find out than a view.
 ///
 /// # Errors
@@ -43,20 +41,9 @@ pub(super) fn archive(planner: &Planner<'_>) -> Decided {
 
 /// Says what to do if a node may be too old for archives. Such a node would restore withdrawn heads.
 fn obstacle(view: &View<'_>) -> Option<String> {
-    let fabric = view.fabric;
-    // A signed image has an epoch in it, which its first stage could no longer reach.
-    let mut versions = builds::below(&fabric.heads, "version/");
-    if secure_boot::certificate(&fabric.heads).is_some()
-        && let Some((known, ..)) = versions.find(|(known, ..)| known.basis.number == 0)
-        && let Some((image, version, _)) = model::names::version_of(&known.head)
-    {
-        return Some(format!("remove {image}@{version}, which an earlier release has signed"));
+    if matches!(view.sight, Sight::CutOff | Sight::NoNode) {
+        return Some("sign a change beside a node that has peers".to_owned());
     }
-    match view.sight {
-        Sight::NoMachines => None,
-        Sight::CutOff | Sight::NoNode => Some("sign a change beside a node that has peers".to_owned()),
-        Sight::Current => {
-            view.node.as_ref()?.older_than(FIRST_EDITION).map(|old| format!("upgrade bootfabric on {old}"))
-        }
-    }
+    let old = old_programs::older_than(PREVIOUS_EDITION, view, view.choices().ok())?;
+    Some(format!("run `bootfabric upgrade`, because of {old}"))
 }

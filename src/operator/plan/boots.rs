@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use derive_more::Display;
-use model::foreign::{FIRST_EDITION, once};
+use model::foreign::once;
 use model::text::Printable;
 use rollout::operator::RolloutChange;
 use rollout::status::{RolloutMachine, RolloutStatus};
@@ -213,12 +213,7 @@ pub(super) fn boot_once(planner: &Planner<'_>, image: &str, range: &str, cycle: 
     if cycle.is_some() {
         orders::check_bmcs(view.configuration()?, &names)?;
     }
-    if let Some(old) = view.require_node(NEEDS_NODE)?.older_than(FIRST_EDITION) {
-        bail!(
-            "these nodes are too old, and would give a machine its own image: {old}. Upgrade them, or assign the \
-             image in the configuration"
-        );
-    }
+    view.require_node(NEEDS_NODE)?;
     orders::sign(&mut signer, &image, &names)?;
     let question = (machines.len() > FEW).then(|| Question::BootOnce {
         machines: machines.iter().collect(),

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use anyhow::ensure;
 use config::configuration::Authority;
 use config::configuration::names::fold;
 use config::list;
@@ -242,20 +241,6 @@ fn carried_over(
         }
     }
     machines
-}
-
-/// Refuses the versions that no machine could boot `after` the change, unless that is so already. Nothing allows them.
-pub(super) fn refuse_versions(view: &View<'_>, after: &Choices<'_>) -> anyhow::Result<()> {
-    let known = view.choices().map_or_default(|before| ColdStart::of(before).versions_without_ipv6());
-    let mut lacking = ColdStart::of(after).versions_without_ipv6();
-    lacking.retain(|version| !known.contains(version));
-    ensure!(
-        lacking.is_empty(),
-        "with `ipv4 = false`, machines could not boot {}: the first stage is from a bootfabric without IPv6, so nothing \
-         was changed. Make a new version with `bootfabric image build`, and use that",
-        crate::plan::list(lacking.into_iter())
-    );
-    Ok(())
 }
 
 /// Refuses the `effects` whose harm is not `allowed`.

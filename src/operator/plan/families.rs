@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use anyhow::ensure;
 use config::configuration::Configuration;
 use derive_more::Display;
-use model::families::{FIRST_EDITION, Prefix};
+use model::families::Prefix;
 
 use crate::plan::{Names, Plan, Planner};
 use crate::view::{Node, Sight};
@@ -104,7 +104,6 @@ fn check_nodes(planner: &mut Planner<'_>, next: &Configuration) -> anyhow::Resul
 /// Why a node would be cut off. The operator must remedy the first kind first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Obstacle {
-    TooOld,
     NoSubnet,
     NoIpv6Yet,
     LosesPrefix,
@@ -113,9 +112,6 @@ enum Obstacle {
 impl Obstacle {
     fn remedy(self) -> &'static str {
         match self {
-            Self::TooOld => {
-                "their bootfabric is too old for IPv6. Upgrade them first (docs/guide/upgrades.md)"
-            }
             Self::NoSubnet => {
                 "they are in no subnet of the configuration. Add their subnet with a prefix, or stop them"
             }
@@ -138,8 +134,6 @@ fn obstacle(node: &Node, next: &Configuration) -> Option<Obstacle> {
     let keeps_ipv6 = node.ipv6.is_some() && node.ipv6 == next.families_at(number).ipv6(number);
     if keeps_ipv4 || keeps_ipv6 {
         None
-    } else if node.edition < FIRST_EDITION {
-        Some(Obstacle::TooOld)
     } else if next.subnet_of(number).is_none() {
         Some(Obstacle::NoSubnet)
     } else if node.ipv6.is_none() {
@@ -163,21 +157,19 @@ mod tests {
         let only = format!("ipv4 = false\n{both}");
         let only_other = format!("ipv4 = false\n{other}");
         let ipv6 = Some("fd12::a4d:5");
-        for (edition, address, ipv6, ipv6_only, next, refusal) in [
-            (FIRST_EDITION - 1, "10.77.0.5", None, false, both, None),
-            (FIRST_EDITION - 1, "10.77.0.5", None, false, only.as_str(), Some("too old")),
-            (FIRST_EDITION, "10.77.0.5", None, false, only.as_str(), Some("Set the prefix first")),
-            (FIRST_EDITION, "172.20.0.5", None, false, only.as_str(), Some("in no subnet")),
-            (FIRST_EDITION, "0.0.0.0", None, false, only.as_str(), None),
-            (FIRST_EDITION, "10.77.0.5", ipv6, false, only.as_str(), None),
-            (FIRST_EDITION, "10.77.0.5", ipv6, false, other, None),
-            (FIRST_EDITION, "10.77.0.5", ipv6, false, only_other.as_str(), Some("separate steps")),
-            (FIRST_EDITION, "10.77.0.5", ipv6, true, both, None),
-            (FIRST_EDITION, "10.77.0.5", ipv6, true, other, Some("separate steps")),
-            (FIRST_EDITION, "10.77.0.5", ipv6, true, "", Some("separate steps")),
+        for (address, ipv6, ipv6_only, next, refusal) in [
+            ("10.77.0.5", None, false, both, None),
+            ("10.77.0.5", None, false, only.as_str(), Some("Set the prefix first")),
+            ("172.20.0.5", None, false, only.as_str(), Some("in no subnet")),
+            ("0.0.0.0", None, false, only.as_str(), None),
+            ("10.77.0.5", ipv6, false, only.as_str(), None),
+            ("10.77.0.5", ipv6, false, other, None),
+            ("10.77.0.5", ipv6, false, only_other.as_str(), Some("separate steps")),
+            ("10.77.0.5", ipv6, true, both, None),
+            ("10.77.0.5", ipv6, true, other, Some("separate steps")),
+            ("10.77.0.5", ipv6, true, "", Some("separate steps")),
         ] {
             let node = Node {
-                edition,
                 address: address.parse().ok(),
                 ipv6: ipv6.map(|text| text.parse().unwrap()),
                 is_ipv6_only: ipv6_only,

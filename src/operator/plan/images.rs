@@ -46,9 +46,9 @@ pub enum Note {
 /// Plans a new version.
 pub(super) fn add(planner: &Planner<'_>, request: AddVersion) -> Decided {
     let view = planner.view;
-    let AddVersion { mut release, has_ipv6, signed, blobs } = request;
+    let AddVersion { mut release, signed, blobs } = request;
     let mut signer = planner.signer()?;
-    let id = versions::add_with(&mut signer, &mut release, has_ipv6)?;
+    let id = versions::add(&mut signer, &mut release)?;
     if let Some((image, certificate)) = signed {
         signer.head(image.head(), Some(image.sha256))?;
         signer.head(image.signer_head(), certificate)?;
@@ -59,8 +59,7 @@ pub(super) fn add(planner: &Planner<'_>, request: AddVersion) -> Decided {
         signer.head(SHIM_HEAD.to_owned(), Some(shim.blob.0))?;
     }
     // A first version is released at once.
-    let plan =
-        Plan::on_purpose(view, Publication { blobs, ..signer.publication }).checked(view, Harm::ALL)?;
+    let plan = Plan::on_purpose(view, Publication { blobs, ..signer.publication }).checked(Harm::ALL)?;
     Ok((plan, Outcome::Added { id, release: Box::new(release) }))
 }
 

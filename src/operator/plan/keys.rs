@@ -8,11 +8,10 @@ use fabric::heads::{Heads, KnownHead};
 use fabric::trust::{Head, OperatorId, RootKey};
 use model::calendar::utc;
 use model::foreign::once;
-use model::version::FIRST_EDITION;
 
 use crate::conflicts;
 use crate::keys::{self, Exposure, Key, check_name};
-use crate::plan::{self, Decided, Harm, Mandate, Outcome, Plan, Planner, Question};
+use crate::plan::{Decided, Harm, Mandate, Outcome, Plan, Planner, Question};
 use crate::publish::{Intent, Publication};
 use crate::view::View;
 
@@ -37,12 +36,6 @@ pub enum Note {
     OwnKey,
     #[display("The key's computers lose their membership: {}", _0.join(", "))]
     ComputersLeave(Vec<String>),
-    #[display(
-        "Warning: these nodes obey the key until you upgrade them ({} in all): {}",
-        _0.len(),
-        plan::list(_0.iter().map(|name| name.escape_debug().to_string()))
-    )]
-    OldNodesObey(Vec<String>),
     #[display("Warning: this drops the key's change of `{_0}`, which is in conflict")]
     DropsLostChange(String),
     #[display("Warning: without a node on this computer, the key's orders to boot once end: repeat them")]
@@ -208,8 +201,7 @@ fn explain(planner: &mut Planner<'_>, key: &Key, kept: &[&KnownHead], computers:
     if !kept.is_empty() {
         planner.note(Note::StayInForce(kept.iter().copied().map(describe).collect()));
     }
-    let connected = planner.view.node.as_ref().filter(|node| !node.peers.is_empty());
-    if connected.is_none() {
+    if planner.view.node.as_ref().is_none_or(|node| node.peers.is_empty()) {
         planner.note(Note::NotConnected);
     }
     if key.own {
@@ -217,10 +209,6 @@ fn explain(planner: &mut Planner<'_>, key: &Key, kept: &[&KnownHead], computers:
     }
     if !computers.is_empty() {
         planner.note(Note::ComputersLeave(computers));
-    }
-    // Nodes of the first edition know no revoked keys.
-    if let Some(old) = connected.and_then(|node| node.older_than(FIRST_EDITION + 1)) {
-        planner.note(Note::OldNodesObey(old.iter().map(str::to_owned).collect()));
     }
 }
 

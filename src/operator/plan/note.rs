@@ -2,7 +2,7 @@
 
 use derive_more::{Display, From};
 
-use crate::plan::set_config::{self, compat, encryption, list, network};
+use crate::plan::set_config::{self, encryption, list, network};
 use crate::plan::{
     Unchecked, boots, families, images, keys, members, owners, rollouts, secure_boot, succession,
 };
@@ -16,7 +16,6 @@ pub enum Note {
     Encryption(encryption::Note),
     List(list::Note),
     Network(network::Note),
-    OldNodes(compat::Note),
     Waves(set_config::waves::Note),
     Succession(succession::Note),
     Families(families::Note),

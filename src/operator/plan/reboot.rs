@@ -10,13 +10,10 @@ use rollout::operator::{Amount, Participant, Situation};
 use rollout::{REBOOT, Rollout};
 
 use crate::machines::{Machine, Stage, names};
-use crate::plan::rollouts::{NEEDS_NODE, Note, is_unfinished, note_old_nodes, refuse_busy, sign};
+use crate::plan::rollouts::{NEEDS_NODE, Note, is_unfinished, refuse_busy, sign};
 use crate::plan::{Decided, Mandate, Names, Outcome, Plan, Planner, Question, require_contact};
 use crate::request;
 use crate::view::View;
-
-/// The first edition whose nodes take part in a reboot.
-const FIRST_EDITION: u32 = 13;
 
 /// A new reboot.
 #[derive(Debug)]
@@ -39,12 +36,6 @@ pub(super) fn reboot(planner: &mut Planner<'_>, request: &request::Reboot) -> De
     let seen = view.machines.iter().filter(|machine| !machine.name.is_empty() && machine.system.is_some());
     let wanted = view.select(&request.range, seen)?;
     let chosen = Reboot::of(view, &sorted(wanted.iter().map(String::as_str)), node.mac)?;
-    let old = names(node.old_machines(&chosen.machines, FIRST_EDITION));
-    ensure!(
-        old.is_empty(),
-        "the nodes of {old} are too old for this command: run `bootfabric node reboot` on them"
-    );
-    note_old_nodes(planner, &request.turn);
     let rollout = chosen.rollout(view, request.turn.rollout(), &view.lookups.boots()?, request.max_down)?;
     planner.note_all(Names::of(chosen.left_out).any().map(Note::MarkedStayUp));
     let behind = chosen.machines.iter().copied().filter(|machine| machine.is_behind);

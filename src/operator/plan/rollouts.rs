@@ -22,16 +22,13 @@ use crate::machines::{Machine, names};
 use crate::outlook::{Outlook, architectures};
 use crate::plan::participants::Participants;
 use crate::plan::{Decided, Harm, Names, Outcome, Plan, Planner, Question, Refused, waves};
-use crate::request::{Turn, with_own_health};
+use crate::request::with_own_health;
 use crate::rollouts;
 use crate::view::{Sight, View};
 
 /// Why a command that makes a list of turns needs a node.
 pub(super) const NEEDS_NODE: &str =
     "a rollout or reboot needs the list of machines from a running node on this computer";
-/// The first edition whose nodes know `--drain-timeout`, and set `BOOTFABRIC_TIMEOUT`.
-const WITH_DRAIN_TIMEOUT: u32 = 16;
-
 /// A changed rollout.
 #[derive(Debug)]
 pub struct Changed {
@@ -64,13 +61,6 @@ pub enum Step {
         /// Whether that concerns all machines of the group that have the image.
         is_of_all: bool,
     },
-}
-
-/// Warns if nodes run that do not know an option of `turn`.
-pub(super) fn note_old_nodes(planner: &mut Planner<'_>, turn: &Turn) {
-    let node = planner.view.node.as_ref().filter(|_| turn.drain_timeout.is_some());
-    let old = node.and_then(|node| node.older_than(WITH_DRAIN_TIMEOUT));
-    planner.note_all(old.map(Note::TooOldForDrainTimeout));
 }
 
 /// Whether no operator has finished a rollout. A reboot also counts as finished once it is done.

@@ -7,10 +7,8 @@
 //! | [`encryption`] | the files of the field `encrypted` |
 //! | [`list`] | what the list of a private fabric admits |
 //! | [`network`] | the subnet, the HTTP port, and the site's own DHCP server |
-//! | [`compat`] | the copies for older programs, and the nodes that are too old for a part of the files |
 //! | [`waves`] | the machines of `--waves`, and the waves that are pending |
 
-pub mod compat;
 pub mod encryption;
 pub mod list;
 mod losses;
@@ -22,9 +20,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
-use config::configuration::compat::{Signable, is_too_new, lacks_copies};
 use config::configuration::folder::{Folder, secret_names};
-use config::configuration::{Problem, Problems};
+use config::configuration::{Problem, Problems, stored};
 use derive_more::Display;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
@@ -55,11 +52,6 @@ pub enum Note {
     /// A terminal shows the differences themselves.
     #[display("the files differ from the active ones")]
     Changes(Box<Changes>),
-    #[display(
-        "Warning: a newer bootfabric signed this configuration. The fields that this one does not know are missing \
-         here: upgrade it before you edit the configuration."
-    )]
-    TooNew,
     #[display(
         "Warning: without `strangers = \"no\"`, nodes boot every computer that boots from their network."
     )]
@@ -267,10 +259,6 @@ fn apply(
     }
     // This program may be unable to read the active configuration. Then no changes are shown.
     let now = load(planner, &active).ok();
-    let signed_now = configuration_files(&view.fabric.store, &active).unwrap_or_default();
-    if is_too_new(&signed_now) {
-        planner.note(Note::TooNew);
-    }
     if !faults.is_empty() {
         // Nobody reads a warning there, and the proposer lacks the images for `config check`.
         if planner.author.policy().is_some() {
@@ -285,11 +273,8 @@ fn apply(
         network::follow_subnet(planner, &active, &options.origin.settings(&active), &next.configuration)?;
     let path = if let Origin::Disk(path, _) = &options.origin { Some(path.clone()) } else { None };
 
-    let Signable { mut files, left_out } = compat::signable(view, &next.files)?;
-
     if let Some(now) = &now {
         let is_same = now.files == next.files
-            && !(compat::sees_nodes(view) && lacks_copies(&signed_now, &files))
             && moved == active
             && !encryption.is_changed
             && view.configuration().is_ok_and(|own| configure::is_in_force(&view.fabric.heads, own));
@@ -330,7 +315,7 @@ fn apply(
         planner.note(Note::First(active.generation));
     }
     let losses = find_losses(planner, options, &next)?;
-    compat::warn(planner, &next.configuration, &left_out);
+    let mut files = stored::as_written(&next.files).into_owned();
     files.extend(encryption.files);
     network::note_http_port(planner, &active, &next.configuration);
     let succession = Succession::to(&next.configuration, view, planner.author.policy());

@@ -9,6 +9,7 @@ use std::assert_matches;
 
 use config::configuration::layer::Restart;
 use fabric::trust::{Arch, Head, Release};
+use model::version::PREVIOUS_EDITION;
 use rollout::ALL;
 
 use self::bench::{BY_LIST, Bench, EVERY, LISTED_ONLY, listing};
@@ -18,6 +19,7 @@ use crate::machines::{Machine, Stage};
 use crate::marks::Kind;
 use crate::request::{BmcPace, Power, Switch};
 use crate::versions;
+use crate::view::Node;
 
 fn harms(result: anyhow::Result<Vec<String>>) -> Vec<Harm> {
     match result.map_err(anyhow::Error::downcast) {
@@ -53,6 +55,23 @@ fn wrong_files_are_refused_by_their_harm() {
         assert_eq!(harms(bench.set(&after, &[])), expected, "{after}");
         assert_eq!(harms(bench.set(&after, &expected)), [], "{after}");
     }
+}
+
+#[test]
+fn a_running_node_before_the_previous_release_refuses_a_configuration_but_no_release() {
+    let mut bench = Bench::new("");
+    let peer = |name: &str, edition| Node { name: name.into(), edition, ..Node::default() };
+    bench.peers = vec![peer("m1", PREVIOUS_EDITION), peer("m2", PREVIOUS_EDITION - 1)];
+    let next = listing("all.timezone = 'UTC'", EVERY);
+    for refused in [bench.set(&next, Harm::ALL), bench.reboot(&["m1"])] {
+        let refusal = refused.unwrap_err().to_string();
+        assert!(refusal.contains("bootfabric on m2: run `bootfabric upgrade`"), "{refusal}");
+    }
+    bench.set(&listing("", EVERY), &[]).unwrap();
+    bench.roll_out(ALL, "2");
+
+    bench.peers.pop();
+    bench.set(&next, &[]).unwrap();
 }
 
 #[test]
@@ -317,7 +336,7 @@ fn a_machine_reboots_into_another_build_with_the_name_of_its_own() {
     bench.machines[0] = first;
     bench.remove("3", true).unwrap();
     let mut again = Release { memory_needed_mib: 2, ..bench.release("3") };
-    bench.sign(|signer| versions::add_with(signer, &mut again, true).map(drop));
+    bench.sign(|signer| versions::add(signer, &mut again).map(drop));
     bench.set(&listing("group.gpu.kernel-args = 'init=/missing'", EVERY), &[Harm::Unbootable]).unwrap();
     let error = bench.start(ALL, "3", Restart::Kexec).unwrap_err().to_string();
     assert!(error.contains("m[3-4] would reboot, and would fail to start"), "{error}");

@@ -7,7 +7,6 @@
 #
 # The operator sees about 110 characters of the last line of output.
 #
-# Variables have no braces, because older nodes let systemd expand those.
 node=$BOOTFABRIC_NODE
 turns=bootfabric/rollout
 # Exists while the last drain has changed nothing, so that the machine needs no monitor to resume.

@@ -2,7 +2,6 @@
 # Drains this machine in Kubernetes, checks it, or resumes it: `rollout start --drain kubernetes` signs this text with a
 # last line that calls `drain SECONDS`, `ready` or `resume`. A node that anyone else has cordoned stays cordoned.
 #
-# Variables have no braces, because older nodes let systemd expand those.
 node=$(printf %s "$BOOTFABRIC_NODE" | tr '[:upper:]' '[:lower:]')
 # The annotation that says that a rollout has cordoned the node.
 ours=bootfabric/rollout

@@ -6,7 +6,6 @@
 # When Slurm refuses a node's registration, it replaces the reason. So the node's comment also says that a rollout has
 # drained it. That mark has the start time of the slurmd that ran then.
 #
-# Variables have no braces, because older nodes let systemd expand those.
 node=$BOOTFABRIC_NODE
 ours='bootfabric rollout'
 # Exists if the machine has not rebooted since its last drain or resume.

@@ -89,7 +89,7 @@ impl Turn {
     }
 
     fn rollout_with(&self, usual_health: &str) -> Rollout {
-        let Commands { drain, health, resume } = self.commands.clone().expanded(self.patience, usual_health);
+        let Commands { drain, health, resume } = self.commands.clone().expanded(usual_health);
         let Self { patience, drain_timeout, .. } = *self;
         Rollout { patience, drain_timeout, drain, health, resume, ..Rollout::default() }
     }
@@ -119,13 +119,11 @@ impl Commands {
     }
 
     /// Replaces the name of a cluster in `drain` by its commands. The operator's health and resume commands still run.
-    fn expanded(self, patience: u32, usual_health: &str) -> Self {
+    fn expanded(self, usual_health: &str) -> Self {
         let Some((name, script)) = BUILT_IN.iter().find(|(name, _)| *name == self.drain) else { return self };
         let code = script.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let functions = code.collect::<Vec<_>>().join("\n");
-        // An older node does not set the variable, and ends the drain after the patience.
-        let limit =
-            format!("limit=$((BOOTFABRIC_TIMEOUT ? BOOTFABRIC_TIMEOUT - {MARGIN} : {patience} - {MARGIN}))");
+        let limit = format!("limit=$((BOOTFABRIC_TIMEOUT - {MARGIN}))");
         let drain = format!("{functions}\n{limit}\ndrain $((limit > {LEAST} ? limit : {LEAST}))");
         let mut commands = Self { drain, ..self };
         let has_own_resume = !["", name].contains(&commands.resume.as_str());
@@ -155,7 +153,7 @@ mod tests {
     #[test]
     fn own_commands_are_added_to_those_of_a_cluster() {
         let typed = Commands { drain: "ceph".into(), health: "mine".into(), resume: "exit 0 # mine".into() };
-        let Commands { health, resume, .. } = typed.expanded(600, &usual_health());
+        let Commands { health, resume, .. } = typed.expanded(&usual_health());
         assert!(health.ends_with("ready) || exit 1\nmine"), "{health}");
         assert_eq!(with_own_health(&health, "other"), format!("{}other", health.trim_end_matches("mine")));
         assert_eq!(with_own_health("mine", "other"), "other");
@@ -164,16 +162,12 @@ mod tests {
     }
 
     #[test]
-    fn the_built_in_commands_contain_nothing_that_systemd_expands() {
+    fn the_built_in_commands_are_valid_shell() {
         for (name, _) in BUILT_IN {
             let typed = Commands { drain: name.into(), health: String::new(), resume: String::new() };
-            let Commands { drain, health, resume } = typed.expanded(600, &usual_health());
+            let Commands { drain, health, resume } = typed.expanded(&usual_health());
             for command in [drain, health, resume] {
                 assert!(is_valid_shell(&command), "{name}");
-                assert!(
-                    !command.contains("${") && !command.contains("$$") && !command.starts_with('$'),
-                    "{command}"
-                );
             }
         }
     }

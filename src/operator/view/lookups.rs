@@ -44,7 +44,7 @@ pub trait Lookups {
     /// Says why a release cannot boot with a machine's `settings`; `None` if it can, or if that is not known.
     fn defect(&self, release: ObjectId, settings: &BootSettings<'_>) -> Option<String>;
 
-    /// Returns the edition that the program of `release` reads at least; `None` if its first stage is not here.
+    /// Returns the edition of the program of `release`; `None` if its first stage is not here.
     fn edition(&self, release: &Release) -> Option<u32>;
 
     /// Whether a node serves this `file` of `loaders` with `up --files`, or may do so. Only a view with a node asks.

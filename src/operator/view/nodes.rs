@@ -69,7 +69,8 @@ impl LocalNode {
     }
 
     /// Returns those of the `machines` whose nodes are older than an `edition`.
-    pub(crate) fn old_machines<'a>(&self, machines: &[&'a Machine], edition: u32) -> Vec<&'a Machine> {
+    #[must_use]
+    pub fn old_machines<'a>(&self, machines: &[&'a Machine], edition: u32) -> Vec<&'a Machine> {
         let editions: BTreeMap<Ipv4Addr, u32> =
             self.peers.iter().filter_map(|peer| Some((peer.address?, peer.edition))).collect();
         let is_old = |machine: &&Machine| {

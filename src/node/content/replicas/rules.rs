@@ -11,7 +11,6 @@ use fabric::id::NodeId;
 use fabric::swarm::MemberInfo;
 pub(crate) use operator::store_plan::Duty;
 
-use crate::compat;
 use crate::transfer::copies::{Copies, is_operator, rank_hash};
 
 /// Nodes that keep the root of an image which they do not run.
@@ -26,12 +25,14 @@ const REPORT_STEP: Duration = Duration::from_secs(5);
 /// Returns the nodes that are to keep a root, best first.
 pub(crate) fn keepers(copies: Copies<'_>) -> Vec<&MemberInfo> {
     let root = copies.root;
-    // A node must report its copies. Otherwise no other node could ever delete its own.
-    let reports = |node: &MemberInfo| node.keeping.is_some() || root.is_foreign && copies.is_holder(node);
     // A holder needs no more room for this root. It offers none at all if it wants another node to take over.
     let has_room = |node: &MemberInfo| root.fits(node) || node.spare_mib > 0 && copies.is_holder(node);
-    let mut ranked: Vec<_> =
-        copies.nodes.iter().filter(|node| reports(node) && has_room(node) && !root.is_run_by(node)).collect();
+    // A node must report its copies. Otherwise no other node could ever delete its own.
+    let mut ranked: Vec<_> = copies
+        .nodes
+        .iter()
+        .filter(|node| node.keeping.is_some() && has_room(node) && !root.is_run_by(node))
+        .collect();
     ranked.sort_by_cached_key(|node| {
         (is_operator(node), !copies.is_holder(node), Reverse(rank_hash(root.blob.blob.0, node)))
     });
@@ -52,8 +53,7 @@ pub(crate) fn is_awaited(copies: Copies<'_>) -> bool {
 /// A node relies only on machines that run the root, and on keepers before it. So two nodes never rely on each other.
 pub(crate) fn duty(copies: Copies<'_>, me: NodeId) -> Duty {
     let keepers = keepers(copies);
-    let expected = compat::copies::expected_keepers(copies);
-    if keepers.iter().chain(&expected).any(|node| node.node == me) {
+    if keepers.iter().any(|node| node.node == me) {
         return Duty::Replicate;
     }
     let is_reliable = |node: &&MemberInfo| {

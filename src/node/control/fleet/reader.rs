@@ -28,7 +28,6 @@ use operator::marks::{self, Generations};
 use pxe::dhcp::Mode;
 
 use super::{Observer, cold_start};
-use crate::compat::copies::{has_downloaded, possible_holders};
 use crate::content::choice::{BootingMachine, Choice};
 use crate::content::once::pending;
 use crate::content::replicas::rules::REPLICAS;
@@ -265,13 +264,11 @@ impl FleetReader {
         let roots = holders.roots();
         scarce.retain(|id| {
             let count = match roots.iter().find(|root| root.releases.contains(id)) {
-                Some(root) => holders.copies(root, |it| it.holders().count() + possible_holders(it).len()),
+                Some(root) => holders.copies(root, |it| it.holders().count()),
                 // Only the machines that run it have a release which is not in use.
                 None => nodes
                     .iter()
-                    .filter(|it| {
-                        it.release == Some(*id) && (own_root(it) == OwnRoot::Whole || has_downloaded(it))
-                    })
+                    .filter(|it| it.release == Some(*id) && own_root(it) == OwnRoot::Whole)
                     .count(),
             };
             count < REPLICAS

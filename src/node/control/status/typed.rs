@@ -8,7 +8,7 @@ use operator::machines::{Machine, Stage, System};
 use super::MachineStatus;
 
 impl MachineStatus {
-    /// Returns the machine. `described` is its entry in the model of the fabric, which an old node does not have.
+    /// Returns the machine. `described` is its entry in the model of the fabric, if it has one.
     #[must_use]
     pub fn typed(&self, described: Option<&fleet::Machine>) -> Machine {
         let is_running = self.stage == BootStage::Running.name();

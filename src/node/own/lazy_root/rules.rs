@@ -6,7 +6,6 @@ use fabric::exchange::Holding;
 use fabric::id::NodeId;
 use fabric::swarm::MemberInfo;
 
-use crate::compat;
 use crate::transfer::copies::{Copies, rank_hash};
 
 /// The least time that an early start must save.
@@ -33,8 +32,6 @@ pub(super) struct Supply<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Coverage {
     All,
-    /// The node's program does not report which roots the node keeps.
-    Unknown,
     Part,
 }
 
@@ -61,7 +58,6 @@ impl<'a> Supply<'a> {
     }
 
     fn classes(&self) -> impl Iterator<Item = (Coverage, &'a MemberInfo)> {
-        let unknown = compat::copies::possible_holders(self.copies);
         let others = self.copies.nodes.iter().filter(|node| node.node != self.me && node.http_port > 0);
         others.filter_map(move |node| {
             let holds = match self.holdings.iter().find(|it| it.peer == node.node).map(|it| it.chunks) {
@@ -69,7 +65,6 @@ impl<'a> Supply<'a> {
                 Some(1..) => Coverage::Part,
                 Some(0) => return None,
                 None if self.copies.is_holder(node) => Coverage::All,
-                None if unknown.contains(&node) => Coverage::Unknown,
                 None => return None,
             };
             Some((holds, node))
@@ -130,7 +125,7 @@ mod tests {
         let holdings = [holding(1, 40), holding(3, 100), holding(5, 0)];
         let names: Vec<_> =
             supply(0, &nodes, &holdings).holders().into_iter().map(|it| it.name.as_str()).collect();
-        assert_eq!(names, ["3", "2", "4", "1"]);
+        assert_eq!(names, ["3", "2", "1"]);
     }
 
     #[test]

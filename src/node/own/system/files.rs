@@ -29,7 +29,7 @@ impl OwnSystem {
     ) -> anyhow::Result<Rendered> {
         ensure!(
             settings.configuration.is_understood(),
-            "this program is too old for the configuration: build the image again with a newer one"
+            "this program is too old for the configuration: run `bootfabric upgrade` on the operator's computer"
         );
         let settings = settings.clone();
         let root = root.to_owned();

@@ -160,7 +160,7 @@ mod tests {
     fn a_reboot_is_requested_only_where_it_helps() {
         assert_eq!(judge(early("b=2 z=0 a=1"), true), (false, String::new()));
         assert_eq!(judge(Module { of_line: "a=5".into(), ..early("b=2") }, true), (false, String::new()));
-        // A node of an older release wrote the boot script, or the configuration has changed.
+        // The configuration may have changed since the boot script was written.
         assert_eq!(judge(early(""), true), (true, String::new()));
         assert_eq!(judge(early("a=1 b=2 a=3"), true), (true, String::new()));
         // udev loaded it, and will read modprobe.d at the next boot.

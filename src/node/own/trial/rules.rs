@@ -358,11 +358,6 @@ impl Trial {
         }
     }
 
-    /// Takes a change as refused that release 0.4.0 has undone.
-    pub(crate) fn refuse(&mut self, undone: Undone) {
-        self.refused.push(undone);
-    }
-
     /// Returns the changes that are undone now, the latest first.
     pub(crate) fn undone(&self) -> impl Iterator<Item = (&ChangedEntries, Reason)> {
         let open = self.open.iter().filter_map(|open| Some((&open.change, open.undone?)));

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use fabric::swarm::MemberInfo;
 use parking_lot::Mutex;
 
 use super::*;
@@ -35,7 +34,7 @@ impl Clocks for Arc<Fabric> {
 #[tokio::test(start_paused = true)]
 async fn a_clock_that_is_set_wrong_is_named_soon_and_a_right_one_causes_few_requests() {
     let swarm = MemorySwarm::new();
-    let join = |number| swarm.join(MemberInfo { version: Version::own().announced(), ..node(number, 0) });
+    let join = |number| swarm.join(node(number, 0));
     let mut nodes: Vec<_> = (1..=10).map(join).collect();
     let fabric = Arc::new(Fabric { began: Instant::now(), lead: 0.into(), asked: Mutex::default() });
     let faults = Arc::new(Writer::<Faults>::default());

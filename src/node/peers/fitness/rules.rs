@@ -21,7 +21,7 @@ pub(super) struct Membership {
 impl Membership {
     /// Whether the node is no member, so that it cannot know what machines are to boot.
     ///
-    /// Refusals count because a member of release 0.2.0 does not send the signed withdrawal.
+    /// Refusals count because the signed withdrawal may not arrive.
     pub(super) fn is_shut_out(self) -> bool {
         !self.is_admitted || self.refusals >= WITNESSES && !self.has_peers
     }

@@ -8,7 +8,6 @@ use fabric::codec::{self, CodecError};
 use fabric::id::ObjectId;
 use fabric::swarm::MAX_VALUE;
 use fabric::trust::Arch;
-use fleet::compat::failure_kind;
 use fleet::facts::{BootStage, ConfigProgress, Failure, FailureKind, LastStep, Lazy, OtherFile};
 use model::names::is_host_name;
 use model::text::Printable;
@@ -88,11 +87,7 @@ pub(super) fn decode(value: &[u8]) -> Result<MachineState, CodecError> {
     } else {
         ConfigProgress::read(&config_problem)
     };
-    let arch = match wire.arch {
-        // Releases before 0.2.0 report none, and have images only for x86-64.
-        0 => wire.release.map(|_| Arch::X86_64),
-        number => model::arch::ALL.into_iter().find(|arch| arch_number(*arch) == number),
-    };
+    let arch = model::arch::ALL.into_iter().find(|arch| arch_number(*arch) == wire.arch);
     Ok(MachineState {
         change: wire.change,
         name: if is_plain { wire.name } else { String::new() },
@@ -129,7 +124,7 @@ pub(super) fn decode(value: &[u8]) -> Result<MachineState, CodecError> {
 
 fn decode_failure(text: &str, kind: &[u8]) -> Option<Failure> {
     let (step, reason) = text.split_once(": ")?;
-    let mut kind = codec::decode_prefix(STATE, kind).unwrap_or_else(|_| failure_kind(step, reason));
+    let mut kind = codec::decode_prefix(STATE, kind).unwrap_or(FailureKind::Phase);
     // The id ends up in a shell command.
     if let FailureKind::Admission(request) = &mut kind {
         request.id = request.id.chars().take_while(char::is_ascii_hexdigit).collect();
@@ -260,26 +255,6 @@ mod tests {
         decode(&value).unwrap()
     }
 
-    /// Returns the state that a node of release 0.2.0 writes, which knows no field after `arch`.
-    fn released(wire: &Wire) -> MachineState {
-        let later = codec::encode(
-            STATE,
-            &(
-                Vec::<u8>::new(),
-                false,
-                Run::default(),
-                None::<Baseline>,
-                0_u8,
-                "",
-                None::<OtherFile>,
-                false,
-                "",
-            ),
-        )
-        .unwrap();
-        decode(codec::encode(STATE, wire).unwrap().strip_suffix(later.as_slice()).unwrap()).unwrap()
-    }
-
     #[test]
     fn the_words_of_a_failure_do_not_change_its_kind() {
         let request = Request { id: "3f".into(), is_revoked: true };
@@ -332,14 +307,6 @@ mod tests {
         let without = encode(MachineState::default()).unwrap();
         assert!(encode(state.clone()).unwrap().starts_with(&without));
         assert!(sent(state).reboot_reason.starts_with("éé"));
-    }
-
-    #[test]
-    fn the_texts_of_a_released_node_give_the_kinds() {
-        let failure = "first-stage: refused: 503 Service Unavailable".into();
-        let state = released(&Wire { failure, config_problem: "waiting for x".into(), ..Wire::default() });
-        assert_eq!(state.failure.unwrap().kind, FailureKind::Busy);
-        assert_eq!(state.config, ConfigProgress::Waits("x".into()));
     }
 
     #[test]

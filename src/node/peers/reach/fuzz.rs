@@ -6,7 +6,7 @@ use super::witnesses::{self, MAX_TESTED};
 pub fn obstacles(value: &[u8]) -> Option<()> {
     let verdicts = witnesses::decode(value);
     assert!(verdicts.len() <= MAX_TESTED);
-    let written = witnesses::encode(&verdicts, |_| true).ok()?;
+    let written = witnesses::encode(&verdicts).ok()?;
     assert_eq!(witnesses::decode(&written), verdicts);
     (!verdicts.is_empty()).then_some(())
 }

@@ -6,16 +6,12 @@ use async_trait::async_trait;
 use fabric::swarm::MemberInfo;
 use fleet::facts::Obstacle;
 use model::ports;
-use model::version::Version;
 use pxe::dhcp::arp;
 use pxe::dhcp::interface::Interface;
 
 use super::probe;
 use super::rules::Outcome;
 use crate::subjects::{Link, Options, Reader};
-
-/// The first edition whose nodes answer a [ping](pxe::ping).
-const PING_EDITION: u32 = 5;
 
 /// Tests whether a member can be reached.
 #[async_trait]
@@ -34,13 +30,12 @@ impl Tester for PortTester {
     async fn test(&self, target: &MemberInfo) -> Outcome {
         let at = |port| target.dial_address(port);
         let is_near = self.options.address.contains(&target.address);
-        // A router need not pass TFTP to a rack that has nodes of its own.
-        let is_pinged = is_near && Version::from_announced(&target.version).edition >= PING_EDITION;
         let (packet, is_taken, swarm, tftp) = tokio::join!(
             probe::send_full_packet(at(target.http_port)),
             probe::is_other_server(at(target.http_port)),
             probe::accepts(at(target.swarm_port)),
-            async { !is_pinged || probe::answers_ping(at(ports::TFTP)).await },
+            // A router need not pass TFTP to a rack that has nodes of its own.
+            async { !is_near || probe::answers_ping(at(ports::TFTP)).await },
         );
         let closed = |ports: &[(u16, bool)]| {
             ports.iter().filter(|(_, is_open)| !is_open).map(|(port, _)| *port).collect()

@@ -12,19 +12,17 @@ use fabric::id::NodeId;
 use fabric::swarm::Record;
 use fleet::facts::Obstacle;
 
-use crate::compat;
-use crate::compat::obstacles::List;
 use crate::subjects::{Blockage, Obstacles, WITNESSES};
 use crate::tables::Contents;
 use crate::topic::OBSTACLES;
 
 /// Name of a report in errors.
 const REPORT: &str = "report of obstacles";
-/// Most members that a node tests. Their verdicts fit a record, beside the list for release 0.2.0.
+/// Most members that a node tests. Their verdicts fit a record.
 pub(super) const MAX_TESTED: usize = 3;
 /// How many nodes test a suspect at first: its usual tester, and two more.
 const FIRST_TESTERS: usize = 3;
-/// Time after which twice as many nodes test a suspect that has one verdict. Nodes of release 0.2.0 never join in.
+/// Time after which twice as many nodes test a suspect that has one verdict.
 pub(super) const WIDEN_AFTER: Duration = Duration::from_secs(30);
 
 /// What a node has found out about another one.
@@ -48,49 +46,28 @@ impl Contents for Reports {
     }
 }
 
-/// The rest of a record, after the [`List`].
-///
-/// Each obstacle is encoded apart, so that a reader can skip one that it does not know.
-type Rest = Vec<(NodeId, Vec<u8>, bool)>;
+/// The start of a record, which is always empty. Nodes of 0.6.0 read the verdicts after it.
+type Unused = Vec<(NodeId, Obstacle)>;
 
-/// Whether one witness of an obstacle of this `age` is enough: a second one agrees, is not needed, or has not come.
-pub(super) fn is_settled(blockage: &Blockage, age: Duration) -> bool {
-    blockage.is_confirmed || !blockage.obstacle.stops_boots() || age >= WIDEN_AFTER
-}
+/// The verdicts in a record. Each obstacle is encoded apart, so that a reader can skip one that it does not know.
+type Verdicts = Vec<(NodeId, Vec<u8>, bool)>;
 
-/// Encodes a node's `verdicts`. Release 0.2.0 gets those whose target [`is_settled`].
-pub(super) fn encode(
-    verdicts: &[ReachReport],
-    is_settled: impl Fn(NodeId) -> bool,
-) -> Result<Vec<u8>, CodecError> {
-    let mut settled = List::new();
-    let mut rest = Rest::new();
+/// Encodes a node's `verdicts`.
+pub(super) fn encode(verdicts: &[ReachReport]) -> Result<Vec<u8>, CodecError> {
+    let mut encoded = Verdicts::new();
     for ReachReport { target, obstacle, only_confirms } in verdicts {
-        rest.push((*target, codec::encode(REPORT, obstacle)?, *only_confirms));
-        if let Some(obstacle) = obstacle
-            && !only_confirms
-            && is_settled(*target)
-        {
-            settled.push((*target, obstacle.clone()));
-        }
+        encoded.push((*target, codec::encode(REPORT, obstacle)?, *only_confirms));
     }
-    codec::encode(REPORT, &(compat::obstacles::list(settled), rest))
+    codec::encode(REPORT, &(Unused::new(), encoded))
 }
 
-/// Decodes a record of any release. A malformed one has no verdicts.
+/// Decodes a record. A malformed one has no verdicts.
 pub(super) fn decode(bytes: &[u8]) -> Vec<ReachReport> {
-    if let Ok((_, rest)) = codec::decode_prefix::<(List, Rest)>(REPORT, bytes) {
-        let verdict = |(target, obstacle, only_confirms): (NodeId, Vec<u8>, bool)| {
-            Some(ReachReport {
-                target,
-                obstacle: codec::decode_prefix(REPORT, &obstacle).ok()?,
-                only_confirms,
-            })
-        };
-        return rest.into_iter().take(MAX_TESTED).filter_map(verdict).collect();
-    }
-    let verdict = |(target, obstacle)| ReachReport { target, obstacle: Some(obstacle), only_confirms: false };
-    compat::obstacles::decode(bytes).into_iter().map(verdict).collect()
+    let (_, verdicts): (Unused, Verdicts) = codec::decode_prefix(REPORT, bytes).unwrap_or_default();
+    let verdict = |(target, obstacle, only_confirms): (NodeId, Vec<u8>, bool)| {
+        Some(ReachReport { target, obstacle: codec::decode_prefix(REPORT, &obstacle).ok()?, only_confirms })
+    };
+    verdicts.into_iter().take(MAX_TESTED).filter_map(verdict).collect()
 }
 
 /// All verdicts about a node that a tester cannot reach.
@@ -255,34 +232,19 @@ mod tests {
     }
 
     #[test]
-    fn release_0_2_0_and_this_one_read_each_other() {
-        let old = codec::encode(REPORT, &vec![(id(0), firewall())]).unwrap();
-        assert_eq!(decode(&old), [about_0(Some(firewall()))]);
-
-        let taken = about_0(Some(Obstacle::PortTaken(80)));
-        let own = std::slice::from_ref(&taken);
-        let new = encode(own, |_| true).unwrap();
-        assert_eq!(decode(&new), own);
-        assert!(new.starts_with(&old), "the old list must have only the old obstacles");
-
-        let unsettled = encode(own, |_| false).unwrap();
-        assert_eq!(codec::decode_prefix::<List>(REPORT, &unsettled), Ok(List::new()));
-        assert_eq!(decode(&unsettled), own);
-    }
-
-    #[test]
-    fn release_0_2_0_learns_of_one_witness_only_if_no_second_comes() {
-        let failed = about_0(Some(firewall()));
-        let settled = |verdicts: &[&ReachReport], age| is_settled(&judged(&reports(verdicts))[&id(0)], age);
-        assert!(!settled(&[&failed], Duration::ZERO));
-        assert!(settled(&[&failed], WIDEN_AFTER));
-        assert!(settled(&[&failed, &failed], Duration::ZERO));
+    fn the_verdicts_follow_a_list_that_only_the_previous_release_fills() {
+        let own = [about_0(Some(firewall()))];
+        let written = encode(&own).unwrap();
+        assert_eq!(decode(&written), own);
+        let verdicts = written.strip_prefix(&[0]).unwrap();
+        let list = codec::encode(REPORT, &vec![(id(0), firewall())]).unwrap();
+        assert_eq!(decode(&[&list, verdicts].concat()), own);
     }
 
     #[test]
     fn the_largest_report_fits_a_record() {
         let worst = about_0(Some(Obstacle::Firewall { tcp: vec![u16::MAX; 2], udp: vec![69] }));
-        let bytes = encode(&vec![worst; MAX_TESTED], |_| true).unwrap();
+        let bytes = encode(&vec![worst; MAX_TESTED]).unwrap();
         assert!(bytes.len() <= MAX_VALUE, "{}", bytes.len());
     }
 

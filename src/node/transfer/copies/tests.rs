@@ -8,7 +8,7 @@ use fabric::swarm::sim::Network;
 
 use super::*;
 use crate::root_sources::MAX_SOURCES;
-use crate::{compat, topic};
+use crate::topic;
 
 pub(crate) fn id(number: u8) -> NodeId {
     NodeId(Hash::of(&[number]))
@@ -22,24 +22,26 @@ pub(crate) fn root(name: &str, mib: u64) -> Root {
     Root { blob, releases: vec![ObjectId(hash)], is_foreign: false }
 }
 
-/// Returns a node of release 0.2.0 that runs another image.
-pub(crate) fn old(number: u8, spare_mib: u32) -> MemberInfo {
+fn member(number: u8, spare_mib: u32) -> MemberInfo {
     let info = MemberInfo::new(number.to_string(), [10, 77, 0, number].into());
     MemberInfo { node: id(number), mac: Some([2, 0, 0, 0, 0, number]), http_port: 80, spare_mib, ..info }
 }
 
 /// Returns a machine that runs another image.
 pub(crate) fn node(number: u8, spare_mib: u32) -> MemberInfo {
-    MemberInfo { keeping: Some(Keeping::default()), ..old(number, spare_mib) }
+    MemberInfo { keeping: Some(Keeping::default()), ..member(number, spare_mib) }
 }
 
 pub(crate) fn operator(number: u8) -> MemberInfo {
-    MemberInfo { keeping: Some(Keeping { is_operator: true, ..Keeping::default() }), ..old(number, 1 << 16) }
+    MemberInfo {
+        keeping: Some(Keeping { is_operator: true, ..Keeping::default() }),
+        ..member(number, 1 << 16)
+    }
 }
 
 pub(crate) fn running(number: u8, root: &Root, own_root: OwnRoot) -> MemberInfo {
     let keeping = Some(Keeping { own_root, ..Keeping::default() });
-    MemberInfo { release: Some(root.releases[0]), keeping, ..old(number, 64) }
+    MemberInfo { release: Some(root.releases[0]), keeping, ..member(number, 64) }
 }
 
 fn record(root: &Root, author: u8, value: &[u8]) -> Record {
@@ -89,23 +91,6 @@ fn holders_in_the_same_rack_come_first_and_nodes_share_the_load() {
         firsts.insert(sources[0].node);
     }
     assert!(firsts.len() > 15, "{}", firsts.len());
-}
-
-#[test]
-fn nodes_that_report_nothing_are_asked_last_and_never_counted() {
-    let gpu = root("gpu", 10);
-    let mut nodes: Vec<_> = (1..=20).map(|number| old(number, 64)).collect();
-    nodes.extend([
-        old(21, 1 << 16),
-        node(22, 0),
-        MemberInfo { release: Some(gpu.releases[0]), ..old(23, 64) },
-    ]);
-    let copies = Copies { root: &gpu, nodes: &nodes, reports: &reports(&gpu, &[22]) };
-    assert_eq!(names(copies.holders()), ["22"]);
-    let sources = names(copies.sources(id(99), ""));
-    assert_eq!(sources[0], "22");
-    assert!(names(compat::copies::expected_keepers(copies)).iter().all(|name| sources.contains(name)));
-    assert!(sources.len() == 6 && sources.contains(&"21") && sources[5] == "23", "{sources:?}");
 }
 
 /// Lets pairs of machines report images, and others look for them `tries` times. The first `fresh` have just booted.

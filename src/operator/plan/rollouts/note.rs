@@ -35,8 +35,6 @@ pub enum Note {
     NoSoftReboot { version: String, why: String },
     #[display("note: {_0} reboot in another way than their `restart` says")]
     OtherRestart(Names),
-    #[display("Warning: the nodes of {_0} are too old for --drain-timeout, and drain for at most --patience")]
-    TooOldForDrainTimeout(Names),
     #[display("{}", _0.join("\n"))]
     Outlook(Vec<String>),
     #[display(

@@ -14,7 +14,7 @@ use rollout::{Action, Rollout};
 use crate::machines::names;
 use crate::outlook::{Outlook, architectures};
 use crate::plan::participants::{Absence, Participants};
-use crate::plan::rollouts::{NEEDS_NODE, Note, note_old_nodes};
+use crate::plan::rollouts::{NEEDS_NODE, Note};
 use crate::plan::{
     Decided, Harm, Mandate, Outcome, Plan, Planner, Question, Refused, owners, require_contact, restart,
     waves,
@@ -63,7 +63,6 @@ pub(in crate::plan) fn start(planner: &mut Planner<'_>, request: &StartRollout) 
     };
     let machines = participants.names_in(&rollout);
     planner.note_all(restart::choose(&mut rollout, request.restart, view.configuration()?, &machines)?);
-    note_old_nodes(planner, &request.turn);
     planner.note_all(participants.notes(Some(&rollout)));
     planner.note_all(warnings);
     note_other_image(planner, group, &rollout)?;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, bail, ensure};
 use config::configuration::folder::Folder;
-use config::configuration::{compat, one_text};
+use config::configuration::one_text;
 use fabric::id::ObjectId;
 use fabric::trust::{ConfigurationFiles, Encrypted, Head, Settings};
 use model::settings::{MAX_EARLIER, configuration_files};
@@ -197,10 +197,6 @@ fn files(planner: &Planner<'_>, settings: &Settings) -> anyhow::Result<Configura
     let generation = settings.generation;
     let signed = configuration_files(&planner.view.fabric.store, settings)
         .with_context(|| format!("cannot read configuration {generation}: `bootfabric up` fetches it"))?;
-    ensure!(
-        !compat::is_too_new(&signed),
-        "configuration {generation} has fields that this program does not know and would drop: upgrade bootfabric"
-    );
     // A new fabric has no files, and a configuration needs a text.
     if signed.is_empty() {
         return Ok(one_text(""));

@@ -14,15 +14,12 @@ use crate::decisions::Reader;
 use crate::loaded::LoadedConfig;
 use crate::machines::Machine;
 use crate::plan::configure::Signed;
-use crate::plan::rollouts::{NEEDS_NODE, note_old_nodes, select, sign};
+use crate::plan::rollouts::{NEEDS_NODE, select, sign};
 use crate::plan::set_config::Options;
 use crate::plan::{Harm, Names, Plan, Planner, Question, Refused, reboot, restart, waves};
 use crate::policy::Forbidden;
 use crate::request;
 use crate::view::LocalNode;
-
-/// The first edition whose nodes take part in waves.
-const FIRST_EDITION: u32 = 15;
 
 /// A note about waves.
 #[derive(Debug, Clone, Display)]
@@ -30,15 +27,6 @@ const FIRST_EDITION: u32 = 15;
 pub enum Note {
     #[display("note: no running machine gets other settings, so the change needs no waves")]
     NotNeeded,
-    #[display(
-        "note: a machine fails its turn if it needs new kernel arguments, and a node that is too old boots it. kexec \
-         avoids that"
-    )]
-    OldNodesBoot,
-    #[display(
-        "Warning: the nodes of {_0} are too old for waves. They all change at once, after the last wave."
-    )]
-    TooOld(Names),
     #[display("Warning: {LEAVING} {_0}. They take no turn, and change at once after the last wave.")]
     Leaving(Names),
     #[display("Warning: the waves that these replace had {_0}, and these have none.")]
@@ -122,8 +110,7 @@ pub(super) fn start(
         planner.note(Note::NotNeeded);
         return Ok(None);
     }
-    let chosen = without_old_nodes(planner, node, concerned)?;
-    let chosen = without_leaving(planner, chosen)?;
+    let chosen = without_leaving(planner, concerned)?;
     let machines: Vec<String> = chosen.iter().map(|machine| machine.label()).collect();
     let mut rollout = wanted.pace.applied_to(wanted.turn.rollout_without_usual_health());
     planner.note_all(restart::choose(&mut rollout, wanted.restart, &next.configuration, &machines)?);
@@ -132,7 +119,6 @@ pub(super) fn start(
     let request =
         waves::Request { machines: &chosen, rollout, wave: wanted.pace.wave, max_down: wanted.pace.max_down };
     let (plan, rollout) = waves::start(planner, signed, request, &options.allowed)?;
-    note_old_nodes(planner, &wanted.turn);
     note_lost_commands(planner, &rollout);
     note_reboots(planner, &chosen, [&now.configuration, &next.configuration]);
     Ok(Some((plan, InWaves { rollout, machines, sequel: Sequel::of(wanted, options) })))
@@ -171,31 +157,6 @@ fn concerned<'a>(
         bail!(Forbidden(why.to_owned()));
     }
     Ok(machines)
-}
-
-/// Leaves out the machines whose nodes cannot take a turn, and warns of them.
-fn without_old_nodes<'a>(
-    planner: &mut Planner<'_>,
-    node: &LocalNode,
-    mut chosen: Vec<&'a Machine>,
-) -> anyhow::Result<Vec<&'a Machine>> {
-    ensure!(
-        node.own.edition >= FIRST_EDITION,
-        "this computer's node is too old for waves: run `bootfabric node upgrade`"
-    );
-    if node.older_than(FIRST_EDITION).is_some() {
-        planner.note(Note::OldNodesBoot);
-    }
-    let old = node.old_machines(&chosen, FIRST_EDITION);
-    let names = Names::of(old.iter().copied());
-    ensure!(
-        old.len() < chosen.len(),
-        "the nodes of {names} are too old for waves, so nothing was changed: roll out an image with this version first"
-    );
-    planner.note_all(names.any().map(Note::TooOld));
-    let old: BTreeSet<Option<Mac>> = old.iter().map(|machine| machine.mac).collect();
-    chosen.retain(|machine| !old.contains(&machine.mac));
-    Ok(chosen)
 }
 
 /// Leaves out the machines that a reboot would take to another system, and warns of them.

@@ -43,6 +43,8 @@ pub(super) struct Bench {
     pub(super) sight: Sight,
     /// Whether the node of the operator's computer has restarted.
     pub(super) has_restarted: bool,
+    /// The peers of that node.
+    pub(super) peers: Vec<Node>,
     _directory: TempDir,
 }
 
@@ -75,13 +77,14 @@ impl Bench {
             machines: Vec::new(),
             sight: Sight::Current,
             has_restarted: false,
+            peers: Vec::new(),
             _directory: directory,
         };
         let settings =
             Settings { private: top.contains(BY_LIST), ..Settings::default_for_bare_switch("test") };
         bench.sign(|signer| signer.settings(&settings));
         for version in ["1", "2", "3"] {
-            bench.sign(|signer| versions::add_with(signer, &mut bench.release(version), true).map(drop));
+            bench.sign(|signer| versions::add(signer, &mut bench.release(version)).map(drop));
         }
         bench.set(&listing(top, EVERY), &[]).unwrap();
         for number in EVERY {
@@ -171,7 +174,7 @@ impl Bench {
             id: node_id("laptop"),
             mac: None,
             own,
-            peers: Vec::new(),
+            peers: self.peers.clone(),
             addressing: Addressing::Addresses,
             refusal: None,
             has_restarted: self.has_restarted,

@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use fabric::trust::{Head, Loader};
+use fabric::trust::Loader;
 
 use super::bench::{Bench, EVERY, LISTED_ONLY, listing, set_config};
 use super::harms;
@@ -12,7 +12,6 @@ use crate::marks::Kind;
 use crate::plan::{Harm, Note, plan};
 use crate::request::{Pace, Request, SetConfig, Turn, Waves};
 use crate::versions;
-use crate::view::Sight;
 
 fn release(bench: &Bench, version: &str, allowed: &[Harm]) -> anyhow::Result<Vec<String>> {
     bench.run(release_request(version, allowed))
@@ -50,7 +49,7 @@ fn a_version_without_the_configured_loader_is_not_released() {
     let bench = Bench::new("");
     let mut with_loader = bench.release("4");
     with_loader.loaders.push(Loader { name: "own.efi".into(), blob: with_loader.kernel });
-    bench.sign(|signer| versions::add_with(signer, &mut with_loader, true).map(drop));
+    bench.sign(|signer| versions::add(signer, &mut with_loader).map(drop));
     release(&bench, "4", &[]).unwrap();
     bench.set(&listing("all.loaders.uefi-pxe-7 = 'tftp:own.efi'", EVERY), &[]).unwrap();
     assert_eq!(harms(release(&bench, "3", &[])), [Harm::Unbootable]);
@@ -126,23 +125,6 @@ fn a_plan_says_that_it_could_not_read_the_configuration() {
     assert!(is_unchecked(release_request("2", &[])));
     assert!(is_unchecked(Request::StopDhcp));
     assert!(!is_unchecked(Request::KeepVersions { rule: Some("all".parse().unwrap()), image: None }));
-}
-
-#[test]
-fn nothing_allows_a_version_without_ipv6_in_a_fabric_without_ipv4() {
-    let mut bench = Bench::new("ipv4 = false\nsubnet.'10.77.0.0/22'.ipv6 = 'fd12::/64'");
-    let mut old = bench.release("4");
-    bench.sign(|signer| versions::add_with(signer, &mut old, false).map(drop));
-    let machines = std::mem::take(&mut bench.machines);
-    bench.sight = Sight::NoMachines;
-    let error = release(&bench, "4", Harm::ALL).unwrap_err().to_string();
-    assert!(error.contains("machines could not boot os@4"), "{error}");
-
-    // An earlier program signs it.
-    bench.machines = machines;
-    let id = bench.id("4").unwrap();
-    bench.sign(|signer| signer.head(Head::image("os", old.arch), Some(id.0)).map(drop));
-    assert_eq!(bench.reported(), [(ObstacleKind::NoIpv6, 4)]);
 }
 
 #[test]

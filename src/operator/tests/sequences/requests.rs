@@ -48,7 +48,7 @@ pub fn of(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyho
         Command::OldFinish => anyhow::bail!("only an old program does that"),
         Command::Build { is_slim } => {
             let release = release(terminal, is_slim);
-            Request::AddVersion(Box::new(AddVersion { release, has_ipv6: false, signed: None, blobs: None }))
+            Request::AddVersion(Box::new(AddVersion { release, signed: None, blobs: None }))
         }
         Command::Retire => Request::RetireVersions,
         Command::Keep(count) => {

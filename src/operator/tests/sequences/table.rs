@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bootfabric_operator::conflicts::{self, Conflict};
 use bootfabric_operator::publish::{Fabric, Moment, Publication, Signer};
 use bootfabric_operator::rollouts::Choices;
-use config::configuration::{Configuration, compat, one_text};
+use config::configuration::{Configuration, one_text, stored};
 use config::list::{self, Secret};
 use fabric::content::BlobRef;
 use fabric::heads::Heads;
@@ -225,7 +225,7 @@ impl Shared {
 
     /// Returns the files that `settings` name.
     fn files_of(&self, settings: &Settings) -> Files {
-        self.files.borrow()[&*compat::as_written(&self.signed_files(settings))].clone()
+        self.files.borrow()[&*stored::as_written(&self.signed_files(settings))].clone()
     }
 
     /// Remembers that the settings `id` have replaced `files` with others.

@@ -1,9 +1,7 @@
-use std::collections::BTreeSet;
-
 use fabric::swarm::OwnRoot;
 
 use super::*;
-use crate::transfer::copies::tests::{id, node, old, operator, reports, root, running};
+use crate::transfer::copies::tests::{id, node, operator, reports, root, running};
 use crate::transfer::copies::{Reports, Root};
 
 /// Returns the numbers of the nodes with this duty, if the `holders` have reported the root.
@@ -63,19 +61,6 @@ fn two_copies_remain_if_all_nodes_delete_at_once_whatever_they_have_heard() {
         }
         assert!(left >= holders.len().min(REPLICAS), "seed {seed}");
     }
-}
-
-#[test]
-fn a_root_stays_where_nodes_of_earlier_releases_expect_it() {
-    let gpu = root("gpu", 10);
-    let mut nodes: Vec<_> = (1..=30).map(|number| node(number, 64)).collect();
-    nodes.push(old(31, 0));
-    let copies = Copies { root: &gpu, nodes: &nodes, reports: &Reports::default() };
-    let mut expected: BTreeSet<u8> =
-        compat::copies::expected_keepers(copies).iter().map(|node| node.address.octets()[3]).collect();
-    assert_eq!(expected.len(), 2);
-    expected.extend([1, 2]);
-    assert_eq!(with_duty(Duty::Replicate, &gpu, &nodes, &[1, 2]), Vec::from_iter(expected));
 }
 
 #[test]

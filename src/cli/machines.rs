@@ -1,13 +1,12 @@
-//! `bootfabric machines`, the name of `config` in release 0.1.0.
+//! `bootfabric machines`: other names of `config set` and `config check`, and the configuration as one text.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use ::config::configuration::compat;
+use ::config::configuration::stored;
 use clap::{Parser, Subcommand};
 use model::settings;
 
-use super::replaced;
 use crate::cli::config;
 use crate::cli::invocation::message_option;
 use crate::cli::output::{print_json, print_line};
@@ -63,6 +62,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     }
 }
 
+/// Says on standard error what to use instead of the command `old`.
+fn replaced(old: &str, new: &str) {
+    eprintln!("Note: `bootfabric {old}` still works, but `bootfabric {new}` replaces it.");
+}
+
 fn run_config(command: &[&str], args: &FileArgs) -> anyhow::Result<()> {
     let TargetArgs { common, node, .. } = &args.target;
     let mut words: Vec<OsString> = command.iter().map(OsString::from).collect();
@@ -79,8 +83,8 @@ fn show(target: &TargetArgs) -> anyhow::Result<()> {
     let fabric = target.open()?;
     let settings = fabric.settings()?;
     let signed = settings::configuration_files(&fabric.store, &settings)?;
-    let files = compat::as_written(&signed);
-    let text = compat::single_text(&files)?;
+    let files = stored::as_written(&signed);
+    let text = stored::single_text(&files)?;
     if !target.common.json {
         return print_line(text.trim_end());
     }

@@ -1,0 +1,84 @@
+//! Refuses what an old program in use may not understand.
+//!
+//! A release works beside the previous one, and has no code for any older one. Building and rolling out images,
+//! restoring, and revoking are never refused here: an upgrade or an emergency needs them.
+
+use std::collections::BTreeSet;
+
+use anyhow::bail;
+use config::configuration::stored::has_field;
+use model::foreign;
+use model::version::{EDITION, PREVIOUS_EDITION};
+
+use crate::cold_start::ColdStart;
+use crate::plan::{Outcome, Plan, list};
+use crate::request::Request;
+use crate::rollouts::Choices;
+use crate::view::View;
+
+/// The fields of the configuration that the previous release lacks, such as `group.*.users.*.uid`.
+///
+/// A node refuses a whole configuration for one unknown field. Each release empties this list.
+const NEW_FIELDS: &[&str] = &[];
+
+/// Whether all programs in use must understand what `request` signs.
+pub(super) fn concerns(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::SetConfig(_)
+            | Request::UndoConfig(_)
+            | Request::Reboot(_)
+            | Request::BootOnce { .. }
+            | Request::EnableSecureBoot(_)
+    )
+}
+
+/// Refuses a `plan` if a program that is in use after it is too old.
+pub(super) fn check(view: &View<'_>, plan: &Plan, outcome: &Outcome) -> anyhow::Result<()> {
+    let choices = plan.after.as_ref().or(view.choices().ok());
+    if let Outcome::Configured(configured) = outcome {
+        // The files are the active ones.
+        if configured.replaced.is_none() {
+            return Ok(());
+        }
+        if let Some(field) = NEW_FIELDS.iter().find(|field| has_field(&configured.config.files, field))
+            && let Some(old) = older_than(EDITION, view, choices)
+        {
+            bail!(
+                "nothing was changed, because `{field}` is too new for {old}: run `bootfabric upgrade` first"
+            );
+        }
+    }
+    if let Some(old) = older_than(PREVIOUS_EDITION, view, choices) {
+        bail!(
+            "nothing was changed, because this command is too new for {old}: run `bootfabric upgrade` first"
+        );
+    }
+    Ok(())
+}
+
+/// Names the running nodes, and the versions in use by `choices`, whose program is older than an `edition`.
+///
+/// A version whose first stage is not in this store does not count.
+pub(super) fn older_than(edition: u32, view: &View<'_>, choices: Option<&Choices<'_>>) -> Option<String> {
+    let mut seen = BTreeSet::new();
+    let mut versions = BTreeSet::new();
+    for need in choices.map_or_default(|choices| ColdStart::of(choices).needs(view.moment.seconds)) {
+        if need.why.is_use()
+            && seen.insert(need.release)
+            && let Ok(Some(release)) = view.fabric.release(need.release)
+            && !foreign::is_release(&release)
+            && view.lookups.edition(&release).is_some_and(|own| own < edition)
+        {
+            versions.insert(need.label);
+        }
+    }
+    let mut places = Vec::new();
+    if let Some(nodes) = view.node.as_ref().and_then(|node| node.older_than(edition)) {
+        places.push(format!("on {nodes}"));
+    }
+    if !versions.is_empty() {
+        places.push(format!("in {}", list(versions.into_iter())));
+    }
+    (!places.is_empty()).then(|| format!("the old bootfabric {}", places.join(" and ")))
+}
