@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use config::configuration::{Configuration, compat, one_text};
+use config::configuration::{Configuration, one_text};
 use config::list::{Gate, Secret, changes};
 use fabric::heads::Heads;
 use fabric::trust::{Operator, OperatorKey, RootKey, Settings, SignedHead, TrustRoot};
@@ -19,7 +19,7 @@ static FABRIC: LazyLock<(TrustRoot, Heads, Configuration)> = LazyLock::new(|| {
     let grant = RootKey::from_bytes(&[1; 32]).grant(key.public(), "ann").unwrap();
     let operator = Operator::new(key, grant).unwrap();
     let secret = Secret::generate().unwrap();
-    let mut files = compat::signable(&one_text(LIST), 1).unwrap().files;
+    let mut files = one_text(LIST);
     secret.add_to(&mut files);
     let configuration = Configuration::read(&files, &Settings::default_for_bare_switch("fuzz")).unwrap();
     let mut heads = Heads::new(operator.trust_root());

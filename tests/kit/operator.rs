@@ -23,7 +23,7 @@ use crate::{TIMEOUT, eventually};
 /// The address of the first operator's node.
 pub const ORIGIN: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 /// The options of `image build` for the files of [`Operator::make_parts`].
-pub const PARTS: &str = "--root root --kernel kernel --modules virtio_net --program init --no-shell \
+pub const PARTS: &str = "root --kernel kernel --modules virtio_net --program init --no-shell \
     --no-firmware --loader undionly.kpxe=loader --loader snponly.efi=loader";
 /// The files of a machine's `/etc` before it is configured.
 pub const ETC: [(&str, &str); 4] = [
@@ -97,8 +97,6 @@ impl Operator {
         for (at, value) in [(16, 2), (18, 62), (20, 1), (32, 64), (52, 64), (54, 56), (56, 1), (64, 1)] {
             program[at] = value;
         }
-        // Without this mark, a fabric without IPv4 refuses the image.
-        program.extend_from_slice(image::ipv6::MARK);
         // A build keeps only what the segment covers.
         program[96] = u8::try_from(program.len())?;
         fs::create_dir_all(self.path("root/sbin"))?;

@@ -3,8 +3,8 @@
 #
 #   tests/released/add.sh COMMIT
 #
-# It builds that commit, and lets the program write tests/released/COMMIT: its interface, and two small fabrics. Their
-# keys are made for this and protect nothing.
+# It builds that commit, and lets the program write two small fabrics to tests/released/COMMIT. Their keys are made
+# for this and protect nothing. It also replaces tests/released/interface.txt with what the release documents.
 set -euo pipefail
 if [ $# != 1 ]; then
     echo "usage: $0 COMMIT" >&2
@@ -22,4 +22,4 @@ git archive "$commit" | tar -x -C "$source"
 BOOTFABRIC_RELEASED=$program BOOTFABRIC_RELEASED_SOURCE=$source BOOTFABRIC_RELEASED_COMMIT=$commit \
     cargo nextest run --workspace --run-ignored only -E 'test(=network::released::record)'
 grep -qx "$commit" tests/released/releases.txt || echo "$commit" >>tests/released/releases.txt
-echo "Added $commit. Commit tests/released, and list the release as docs/contributing.md describes."
+echo "Added $commit. Commit tests/released, and continue as docs/contributing.md describes."

@@ -16,7 +16,7 @@ use crate::network::foreign_images::script;
 use crate::network::page::explain::boot;
 
 /// The options of `image build` for the files of [`make_parts`].
-pub(crate) const ARM: &str = "--arch arm64 --root arm/root --kernel arm/kernel --modules virtio_net --program arm/init \
+pub(crate) const ARM: &str = "--arch arm64 arm/root --kernel arm/kernel --modules virtio_net --program arm/init \
     --no-shell --no-firmware --loader ipxe-arm64.efi=loader";
 /// The DHCP options of arm64 firmware: for PXE, and for HTTP boot.
 const PXE: &[u8] = b"\x3c\x20PXEClient:Arch:00011:UNDI:003000\x5d\x02\x00\x0b";

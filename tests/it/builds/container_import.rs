@@ -116,10 +116,6 @@ fn all_sources_of_a_container_image_give_the_same_root() {
             "{source}"
         );
     }
-    // The old command syntax.
-    for words in ["image import", "image build --fast --root"] {
-        has(&operator.refused(&format!("{words} oci:layout:test --name test")).unwrap(), &["no kernel"]);
-    }
 }
 
 #[test]

@@ -169,7 +169,7 @@ fn check_pinning(kind: Tls) {
     fs::remove_file(operator.path("home/bmc/keys")).unwrap();
     assert_eq!(mock.state().requests, 0);
     has(&String::from_utf8_lossy(&status().stderr), &["pinned the certificates of n1"]);
-    has(&operator.printed("bmc list").unwrap(), &[&old_print]);
+    has(&operator.printed("bmc ls").unwrap(), &[&old_print]);
     // curl needs a connection for each request.
     assert_eq!(mock.state().connections, if kind == Tls::Outdated { 2 } else { 1 }, "{kind:?}");
 
@@ -216,7 +216,7 @@ fn a_password_is_in_no_argument_log_or_backup() {
     let status = command.env("PATH", operator.path("bin")).output().unwrap();
     assert!(status.status.success(), "{status:?}");
     let [backup, arguments] = ["backup", "arguments"].map(|name| fs::read(operator.path(name)).unwrap());
-    let listed = operator.run("bmc list --json").stdout;
+    let listed = operator.run("bmc ls --json").stdout;
     let mistaken = failed(&operator.command("bmc password all").arg(PASSWORD).output().unwrap()).into_bytes();
     for text in [backup, arguments, status.stdout, status.stderr, listed, mistaken] {
         assert!(!String::from_utf8_lossy(&text).contains("e#t$"));
@@ -260,7 +260,7 @@ fn a_list_of_passwords_is_stored_whole_or_not_at_all() {
 
     for (entry, expected) in [(r#"{"password": "secret"},"#, "trailing comma"), (r#""secret""#, "no valid")] {
         fs::write(&file, format!("{{\n\"n1\": {entry}}}")).unwrap();
-        let errors = operator.refused("bmc list").unwrap();
+        let errors = operator.refused("bmc ls").unwrap();
         has(&errors, &["passwords:2: ", expected, "correct this JSON file"]);
         assert!(!errors.contains("secret"), "{errors}");
     }

@@ -87,7 +87,10 @@ impl<'a> Commands<'a> {
     #[track_caller]
     fn says(&self, command: &str, code: i32, words: &str) {
         let script = format!("exec 2>&1\n{}", self.rollout[command].as_str().unwrap());
-        let output = self.machine.shell(&script).env("BOOTFABRIC_NODE", self.node).output().unwrap();
+        let timeout = self.rollout["drain_timeout"].as_u64().or(self.rollout["patience"].as_u64()).unwrap();
+        let mut shell = self.machine.shell(&script);
+        shell.env("BOOTFABRIC_NODE", self.node).env("BOOTFABRIC_TIMEOUT", timeout.to_string());
+        let output = shell.output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{command} on {}: {output:?}", self.node);
         let printed = String::from_utf8_lossy(&output.stdout);
         let seen: String = printed.lines().next_back().unwrap_or_default().chars().take(110).collect();

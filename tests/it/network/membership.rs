@@ -4,7 +4,6 @@ mod arm64;
 mod foreign;
 mod members;
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, Instant};

@@ -5,6 +5,8 @@
 
 mod beside;
 pub(crate) mod interface;
+mod machines;
+mod old_programs;
 mod stored;
 mod tour;
 mod version;
@@ -54,7 +56,7 @@ fn tar(directory: &Path, action: &str, archive: &Path, names: &[&str]) {
     testkit::parts::run(Command::new("tar").current_dir(directory).arg(action).arg(archive).args(names));
 }
 
-/// Writes the directory of a release. `tests/released/add.sh` runs this.
+/// Writes the directory of a release, and the list of its interface. `tests/released/add.sh` runs this.
 #[test]
 #[ignore = "tool: writes into the repository"]
 fn record() -> anyhow::Result<()> {
@@ -72,8 +74,5 @@ fn record() -> anyhow::Result<()> {
         }
         seen.extend(tour.seen);
     }
-    Ok(fs::write(
-        directory.join("interface.txt"),
-        seen.into_iter().map(|line| line + "\n").collect::<String>(),
-    )?)
+    Ok(fs::write(data("interface.txt"), seen.into_iter().map(|line| line + "\n").collect::<String>())?)
 }

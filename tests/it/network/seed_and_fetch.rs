@@ -174,7 +174,7 @@ fn errors_name_the_remedy() -> anyhow::Result<()> {
     });
     insta::assert_snapshot!(refusals.concat());
     drop(seeder);
-    assert!(user.refused(&format!("fetch {ticket} -o copy --patience 1"))?.contains("no peer answers"));
+    assert!(user.refused(&format!("fetch {ticket} -o copy --timeout 1"))?.contains("no peer answers"));
     assert!(!user.path("copy").exists());
     Ok(())
 }

@@ -314,7 +314,7 @@ fn a_node_of_slurm_restarts_when_its_job_has_ended_and_a_broken_one_stays_out() 
 fn the_commands_for_slurm_keep_what_an_administrator_has_decided() -> anyhow::Result<()> {
     let Some((cluster, mut slurm)) = Slurm::start("slurm-states", false)? else { return Ok(()) };
     let plan = cluster.operator.done_json("rollout start test@2 --drain slurm --patience 10 --dry-run")?;
-    let drain = plan["rollout"]["drain"].as_str().unwrap();
+    let drain = &format!("BOOTFABRIC_TIMEOUT=10\n{}", plan["rollout"]["drain"].as_str().unwrap());
     let resume = plan["rollout"]["resume"].as_str().unwrap();
     let ends = |slurm: &Slurm, node: &str, script: &str, code: i32| {
         let output = slurm.shell(node, script).unwrap();

@@ -212,11 +212,6 @@ fn anchors(page: &Path) -> BTreeSet<String> {
     of_headings.chain(in_html.map(str::to_owned)).collect()
 }
 
-/// Whether a page only links to the new place of its text.
-fn has_moved(page: &Path) -> bool {
-    prose(page).contains("\nThis page has moved to [")
-}
-
 /// Whether `make docs` publishes this file.
 fn is_in_book(file: &Path) -> bool {
     let parts = ["docs", "CHANGELOG.md"].map(|name| root().join(name).canonicalize().unwrap());
@@ -244,7 +239,7 @@ fn broken_links(page: &Path) -> Vec<String> {
 fn no_link_is_broken_and_the_contents_list_every_page() {
     let pages = files("docs", "md");
     let contents = prose(&root().join("docs/SUMMARY.md"));
-    for page in pages.iter().filter(|page| !page.ends_with("SUMMARY.md") && !has_moved(page)) {
+    for page in pages.iter().filter(|page| !page.ends_with("SUMMARY.md")) {
         let link = format!("({})", page.strip_prefix(root().join("docs")).unwrap().display());
         assert!(contents.contains(&link), "docs/SUMMARY.md lacks {link}");
     }
@@ -261,16 +256,6 @@ fn the_handbook_can_be_read_in_an_evening() {
     let texts = pages.map(|page| fs::read_to_string(root().join("docs").join(page)).unwrap());
     let words: usize = texts.map(|text| text.split_whitespace().count()).sum();
     assert!(words <= 20_000, "the handbook has {words} words: move rare cases to the reference");
-}
-
-#[test]
-fn the_book_redirects_each_page_that_has_moved() {
-    let script = fs::read_to_string(root().join("packaging/book.sh")).unwrap();
-    for page in files("docs", "md").iter().filter(|page| has_moved(page)) {
-        let address = page.strip_prefix(root().join("docs")).unwrap().with_extension("html");
-        let redirect = format!("\"/{}\" = ", address.display());
-        assert!(script.contains(&redirect), "packaging/book.sh lacks {redirect}");
-    }
 }
 
 #[test]

@@ -64,7 +64,6 @@ fn make_install_writes_a_page_for_each_command_and_a_valid_unit_and_keeps_the_se
     assert_eq!(read("etc/default/bootfabric"), "INTERFACE=mine\n");
     assert!(read("share/bash-completion/completions/bootfabric").contains("--interface"));
     assert!(read("share/doc/bootfabric/examples/base.toml").contains("suite"));
-    assert!(read("share/doc/bootfabric/examples/node.toml").contains("suite"));
 
     let commands = commands(&[]);
     assert!(commands.iter().any(|(name, _)| name == "bootfabric-image-build"));

@@ -51,7 +51,7 @@ fn the_default_first_stage_and_loaders_stay_small() -> anyhow::Result<()> {
     operator.done("init")?;
     let kernel = Assets::find(Path::new(this_program()))?.kernel()?;
     // `init` is an empty program.
-    let options = "--root root --program init --no-root-modules --fast";
+    let options = "root --program init --no-root-modules --fast";
     operator.done(&format!("image build --name small --kernel '{}' {options}", kernel.display()))?;
     let shown = operator.json("image show small")?;
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use testkit::cluster::assets::RootKind;
 use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, STEP_DEADLINE};
-use testkit::operator::{Operator, each, get};
+use testkit::operator::{each, get};
 use testkit::parts::has;
 use testkit::parts::{User, done, refused, run};
 use testkit::{eventually, this_program};

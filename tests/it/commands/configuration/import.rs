@@ -236,6 +236,5 @@ fn a_result_beyond_the_limit_of_a_configuration_is_an_error() {
     let Imported { text, messages, is_success, .. } = import(&operator, "large.csv", list(8000));
     assert!(!is_success && text.is_empty(), "{messages}");
     has(&messages, &["the limit of a configuration is 4096 KiB"]);
-    // A copy for older nodes would exceed the limit.
     assert!(import(&operator, "large.csv", list(4000)).is_success);
 }

@@ -129,7 +129,7 @@ fn formats_that_are_no_root_are_named() -> anyhow::Result<()> {
         put a.sif 32 SIF_MAGIC; mksquashfs root a.sqfs; mke2fs -t ext4 -d root a.ext4 4M
         truncate -s 4M a.raw; echo label:gpt | sfdisk a.raw; mkdir lxc; cp -a root lxc/rootfs; tar -C lxc -cf lxc.tar .",
     )?;
-    let build = |source: &str| format!("image build --name x {}", PARTS.replace("--root root", source));
+    let build = |source: &str| format!("image build --name x {}", PARTS.replacen("root", source, 1));
     let mut refusals = String::new();
     for source in "a.iso plain.iso a.qcow2 a.qcow2.xz a.sif a.sqfs a.ext4 a.raw initrd.gz vmlinuz lxc lxc.tar"
         .split(' ')

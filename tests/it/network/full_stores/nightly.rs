@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use fabric::trust::{Head, SignedHead};
-use model::node_options::NodeConfig;
 use netlab::Host;
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
 use nix::sys::time::TimeValLike;
@@ -165,19 +164,15 @@ fn a_fabric_whose_names_have_run_out_builds_again() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_restored_computer_allows_for_old_nodes_until_it_has_met_the_machines() -> anyhow::Result<()> {
+fn a_restored_computer_signs_no_archive_until_it_has_met_the_machines() -> anyhow::Result<()> {
     let operator = Operator::temporary();
     init(&operator)?;
     operator.done("backup saved")?;
     let text = "all.users.ann = {uid = 1001, group = 'hpc'}\nall.groups.hpc.gid = 2000\n";
-    let notes_old_nodes =
-        || anyhow::Ok(operator.set_configuration(text)?.contains("machines with an older bootfabric"));
-    assert!(!notes_old_nodes()?, "a new fabric has no old nodes");
-
     fs::remove_dir_all(operator.path("home"))?;
     operator.done("restore saved")?;
     add_removed(&operator, 300)?;
-    assert!(notes_old_nodes()?);
+    operator.set_configuration(text)?;
     assert_eq!(archives(&operator)?, 0);
     Ok(())
 }

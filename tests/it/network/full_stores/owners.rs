@@ -49,7 +49,7 @@ fn a_version_that_changes_the_owner_of_kept_data_is_refused_and_the_remedy_works
     for source in ["root", "root.tar"] {
         operator.done(&format!(
             "{} --ids-from node@1",
-            build.replace("--root root", &format!("--root {source}"))
+            build.replace(" root --kernel", &format!(" {source} --kernel"))
         ))?;
         operator.done("image release node")?;
         let squashfs = operator.path(&format!("{source}.squashfs"));

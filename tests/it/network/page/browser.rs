@@ -151,8 +151,9 @@ impl Browser {
     /// Saves what the window shows as a PNG.
     pub(super) fn screenshot(&mut self, file: &Path) -> anyhow::Result<()> {
         let shot = self.call("Page.captureScreenshot", json!({}))?;
-        let bytes =
-            base64::engine::general_purpose::STANDARD.decode(shot["data"].as_str().context("no picture")?)?;
+        let bytes = base64::engine::general_purpose::STANDARD
+            .decode(shot["data"].as_str().context("no picture")?)
+            .map_err(anyhow::Error::msg)?;
         Ok(std::fs::write(file, bytes)?)
     }
 }

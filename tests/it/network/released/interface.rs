@@ -1,4 +1,5 @@
-//! Nothing in the `interface.txt` of a release may disappear. Each line there is one fact:
+//! Nothing that the documents of the last release show may disappear. `tests/released/interface.txt` lists that.
+//! Each line there is one fact:
 //!
 //! | line | means |
 //! |---|---|
@@ -12,33 +13,22 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use model::event::Event;
 use serde_json::{Value, json};
 
-use super::{data, releases, tour};
+use super::{data, tour};
 use testkit::operator::{Operator, each};
 use testkit::this_program;
 
 pub(crate) type Lines = BTreeSet<String>;
 
 /// Commands and flags that no help lists, but that scripts or the services of booted machines use.
-const UNLISTED_COMMANDS: [&str; 11] = [
-    "agent",
-    "bmc list",
-    "config ls",
-    "lab ls",
-    "rollout ls",
-    "disk-install",
-    "image import",
-    "machines",
-    "lab demo",
-    "lab sweep",
-    "rollout pause",
-];
-const UNLISTED_FLAGS: [&str; 3] = ["image build --root=VALUE", "inventory --list", "fetch --patience=VALUE"];
+const UNLISTED_COMMANDS: [&str; 7] =
+    ["agent", "config ls", "lab ls", "rollout ls", "disk-install", "machines", "rollout pause"];
+const UNLISTED_FLAGS: [&str; 1] = ["inventory --list"];
 
 #[test]
 fn everything_that_was_released_is_still_there() -> anyhow::Result<()> {
@@ -54,22 +44,16 @@ fn everything_that_was_released_is_still_there() -> anyhow::Result<()> {
     seen.extend(fields(operator));
     seen.extend(make_targets(Path::new(env!("CARGO_MANIFEST_DIR")))?);
 
-    let mut released = Lines::new();
-    for commit in releases() {
-        released.extend(lines(&format!("{commit}/interface.txt"))?);
-    }
-    let mut gone = &released - &seen;
+    let released: Lines = fs::read_to_string(data("interface.txt"))?.lines().map(str::to_owned).collect();
+    let mut gone = Vec::from_iter(&released - &seen);
     gone.retain(|line| !is_there(line, operator, &seen));
-    let accepted = lines("conflicts.txt")?;
-    let show = |lines: Lines| lines.into_iter().collect::<Vec<_>>().join("\n");
-    ensure!(gone.is_subset(&accepted), "released, but gone:\n{}", show(&gone - &accepted));
-    ensure!(accepted.is_subset(&gone), "remove from conflicts.txt:\n{}", show(&accepted - &gone));
+    ensure!(gone.is_empty(), "released, but gone:\n{}", gone.join("\n"));
 
     for invented in [
         "command image invented",
         "flag image ls --invented",
         "flag image ls --json=VALUE",
-        "flag lab demo --root=invented",
+        "flag lab try --network=invented",
         "kernel bootfabric.invented",
         r#"event {"event":"peer-down","node":"","invented":""}"#,
         "json status .invented any",
@@ -77,11 +61,6 @@ fn everything_that_was_released_is_still_there() -> anyhow::Result<()> {
         ensure!(!is_there(invented, operator, &seen), "this test would not miss `{invented}`");
     }
     Ok(())
-}
-
-fn lines(name: &str) -> anyhow::Result<Lines> {
-    let text = fs::read_to_string(data(name)).with_context(|| format!("cannot read {name}"))?;
-    Ok(text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned).collect())
 }
 
 /// Whether a fact holds that the program does not list, such as a hidden alias.
@@ -123,19 +102,11 @@ fn contains(whole: &Value, part: &Value) -> bool {
 pub(super) fn declared(operator: &Operator, source: &Path) -> anyhow::Result<Lines> {
     let mut all = &command_line(operator) | &fields(operator);
     all.extend(make_targets(source)?);
-    all.extend(events(&fs::read_to_string(either(source, ["src/model/event.rs", "src/event.rs"]))?)?);
-    all.extend(kernel_arguments(&fs::read_to_string(either(
-        source,
-        ["src/model/kernel_line.rs", "src/stage/kernel_line.rs"],
-    ))?)?);
+    all.extend(events(&fs::read_to_string(source.join("src/model/event.rs"))?)?);
+    all.extend(kernel_arguments(&fs::read_to_string(source.join("src/model/kernel_line.rs"))?)?);
     let unlisted = UNLISTED_FLAGS.into_iter().map(|flag| format!("flag {flag}"));
     all.extend(unlisted.filter(|line| is_there(line, operator, &Lines::new())));
     Ok(all)
-}
-
-/// Returns the place of a source file, which differs between releases.
-fn either(source: &Path, [new, old]: [&str; 2]) -> PathBuf {
-    source.join(if source.join(new).exists() { new } else { old })
 }
 
 /// Reads all commands and flags from the help texts.
@@ -204,7 +175,9 @@ fn fields(operator: &Operator) -> Lines {
 
 fn make_targets(source: &Path) -> anyhow::Result<Lines> {
     let text = fs::read_to_string(source.join("Makefile"))?;
-    let names = text.lines().filter_map(|line| Some(line.split_once(':')?.0));
+    // `make help` lists the targets that have a comment.
+    let names =
+        text.lines().filter(|line| line.contains("##")).filter_map(|line| Some(line.split_once(':')?.0));
     let targets = names.filter(|name| name.bytes().all(|byte| byte.is_ascii_lowercase()));
     Ok(targets.map(|name| format!("make {name}")).collect())
 }

@@ -1,7 +1,7 @@
 //! Uses a program as an operator does, and notes its exit codes, JSON fields, routes and metrics.
 //!
 //! The tour leaves a fabric with images, a configuration, members and an open rollout. It skips the commands that a
-//! release lacks. Add steps, but change none: the lists of the releases quote them.
+//! release lacks. Add steps, but change none: the list of the last release quotes them.
 
 use std::fs;
 use std::io::{BufRead, BufReader};

@@ -1,7 +1,5 @@
 //! Which version machines boot after rollouts, and what the commands say about that.
 
-use std::path::Path;
-
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
@@ -9,7 +7,6 @@ use super::trial::Trial;
 use testkit::operator::each;
 use testkit::site::DEADLINE;
 use testkit::site::{COMMON, Listing, Options, Site, Sizes};
-use testkit::this_program;
 use testkit::{TIMEOUT, eventually};
 
 impl Trial {
@@ -107,8 +104,9 @@ fn commands_name_the_version_of_a_finished_rollout_even_without_a_released_one()
 }
 
 /// Withdraws two rollouts while one machine checks the new version, one is drained, and one is pinned.
-fn release_for_all(name: &'static str, program: &Path) -> anyhow::Result<()> {
-    let Some(mut trial) = Trial::with_program(name, 3, program)? else { return Ok(()) };
+#[test]
+fn a_release_for_all_returns_machines_to_service_and_names_the_pinned_ones() -> anyhow::Result<()> {
+    let Some(mut trial) = Trial::new("all", 3)? else { return Ok(()) };
     trial.configure(&[("m02", "group = 'some'"), ("m03", "image = 'test@1'")])?;
     trial.set("sick", true)?;
     let plan = trial.operator.json("rollout start test@2 --dry-run")?;
@@ -138,11 +136,6 @@ fn release_for_all(name: &'static str, program: &Path) -> anyhow::Result<()> {
         trial.offers(machine, label)?;
     }
     Ok(())
-}
-
-#[test]
-fn a_release_for_all_returns_machines_to_service_and_names_the_pinned_ones() -> anyhow::Result<()> {
-    release_for_all("all", this_program().as_ref())
 }
 
 #[test]

@@ -1,14 +1,12 @@
 //! Changes by operators who could not know of each other.
 
 use std::fs;
-use std::path::Path;
 
 use anyhow::ensure;
 use serde_json::Value;
 
 use super::{START, Team, build, change_by, colleague, refused, text, the_conflict};
 use testkit::operator::{Operator, each};
-use testkit::this_program;
 
 fn versions(operator: &Operator) -> anyhow::Result<Vec<String>> {
     let mut versions: Vec<String> =

@@ -1,7 +1,6 @@
 //! `bootfabric reboot`, as `docs/guide/rollout.md` describes it, and the reboots of `docs/guide/update.md`.
 
 use std::fs;
-use std::path::Path;
 
 use anyhow::ensure;
 use serde_json::{Value, json};

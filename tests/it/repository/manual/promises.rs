@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use super::blocks::{assert_none, pages};
-use super::{declared, has_moved, root};
+use super::{declared, root};
 
 const SECURITY_TESTS: &str = "docs/design/security-tests.md";
 
@@ -18,7 +18,7 @@ fn the_readme_and_each_guide_have_their_promises_listed() {
     let listed: BTreeSet<_> = list.lines().filter_map(|line| line.strip_prefix("## ")).collect();
     let pages = pages();
     let names = pages.iter().map(|page| page.name.as_str());
-    let guides = names.filter(|name| name.starts_with("docs/guide/") && !has_moved(&root().join(name)));
+    let guides = names.filter(|name| name.starts_with("docs/guide/"));
     assert_eq!(listed, guides.chain(["README.md"]).collect());
 }
 
