@@ -30,7 +30,7 @@ export PATH := $(BOOTFABRIC_ASSETS)/servers/bin:$(PATH):/usr/sbin:/sbin
 # Some scripts pass commands to other shells in single quotes, on purpose (SC2016).
 SHELLCHECK := shellcheck --exclude=SC2016 $(wildcard src/*/*/*.sh tests/*.sh tests/*/*.sh tests/it/*/*/*.sh packaging/*.sh packaging/debian/p*)
 
-.PHONY: help build install packages demo distributions quick test check verify soak debian-archive requirements long-setup fuzz docs bench clean setup assets
+.PHONY: help build install packages demo distributions quick test check verify soak debian-archive requirements long-setup fuzz docs bench clean
 
 help: ## print this text
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -127,13 +127,3 @@ bench: build ## measure the program of the packages, and write the tables of doc
 
 clean: ## remove what was built here (not ~/.cache/bootfabric)
 	cargo clean
-
-# Targets of an earlier release. The help omits them, because each target above sets up what it needs.
-setup:
-	@echo "Note: 'make setup' still works, but 'make build', 'make demo' and 'make test' install what they need." >&2
-	@tests/setup.sh test
-
-assets:
-	@echo "Note: 'make assets' still works, but 'make demo' and 'make test' make the assets that they need." >&2
-	@tests/setup.sh demo
-	@tests/assets.sh kernel debian busybox

@@ -17,14 +17,6 @@ book.title = "bootfabric"
 build = { build-dir = "html", create-missing = false }
 # It would turn the two hyphens of an option into a dash.
 output.html.smart-punctuation = false
-
-# Pages that have moved. In `docs`, each has left a file that links to its new place.
-[output.html.redirect]
-"/guide/large-images.html" = "roots.html#large-images"
-"/guide/marks.html" = "power.html#machines-that-are-off-or-in-repair"
-"/guide/marks.html#limits" = "power.html#limits-of-marks"
-"/guide/marks.html#rollouts" = "power.html#marks-in-a-rollout"
-"/guide/soft-reboot.html" = "rollout-soft-reboot.html"
 TOML
 mdbook build "$book"
 echo "Open $book/html/index.html"

@@ -58,8 +58,6 @@ while IFS= read -r file; do
         *.toml | *.steps | *.yml | *.yaml) put "$doc/examples/${file##*/}" <"$source/$file" ;;
     esac
 done < <(cd "$source" && find README.md CHANGELOG.md SECURITY.md LICENSE-* docs -type f)
-# Earlier releases gave the example recipe this name.
-put "$doc/examples/node.toml" <"$source/docs/guide/lab/base.toml"
 put "$doc/examples/bootfabric.default" <"$here/bootfabric.default"
 
 unit=$(<"$here/bootfabric-up.service")
