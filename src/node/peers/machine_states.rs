@@ -382,6 +382,9 @@ mod tests {
         let (step, reason) = text.split_once(": ")?;
         let kind = match BootStage::named(step) {
             _ if step == fleet::facts::ROLLOUT => FailureKind::Rollout,
+            _ if let Some(request) = model::identity::admission::Request::read(step, reason) => {
+                FailureKind::Admission(request)
+            }
             Some(_) => FailureKind::Broken,
             None => FailureKind::Phase,
         };

@@ -92,9 +92,10 @@ fn passing_on_the_description_of_a_node_without_an_address_does_not_renew_it() {
     for news in first.differing(&Digests::default(), later) {
         second.add(&news, later);
     }
-    assert_eq!(second.count(), 2);
+    assert!(second.get(node(1)).is_some_and(Entry::is_live));
     assert!(!first.expire_due(|peer| peer == node(1), now + max_age(2)), "a connection renews it");
-    assert!(second.expire_due(|_| false, now + max_age(2)) && second.count() == 1);
+    assert!(second.expire_due(|_| false, now + max_age(2)));
+    assert!(!second.get(node(1)).is_some_and(Entry::is_live));
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn edited(commit: &str, kind: &str) -> anyhow::Result<Operator> {
 fn old_versions_in_use_refuse_a_configuration_until_a_new_one_is_released() -> anyhow::Result<()> {
     let operator = edited(OLD, "private")?;
     let log = operator.json("config log")?;
-    for command in [SET, "config undo --yes"] {
+    for command in [SET, "config undo --yes --allow losing-machines"] {
         let refusal = operator.refused(command)?;
         ensure!(refusal.contains("in test@1, test@2: run `bootfabric upgrade`"), "{refusal}");
     }
