@@ -56,7 +56,7 @@ const SWARM_PORT: u16 = 7744;
 pub struct KernelLine {
     /// `bootfabric.release`: the signed release to boot.
     pub release: Option<ObjectId>,
-    /// `bootfabric.epoch`: the [epoch](Heads::epoch) of the signed heads when the machine booted.
+    /// `bootfabric.epoch`: the [epoch](fabric::heads::Heads::epoch) of the signed heads when the machine booted.
     pub epoch: u64,
     /// `bootfabric.address`: address and prefix of this machine.
     pub address: Option<Ipv4Net>,
