@@ -77,7 +77,7 @@ fn a_part_for_the_other_architecture_is_refused_with_its_name() -> anyhow::Resul
         (ARM, "arm/root", "typo.toml"),
         (ARM, "--no-shell", "--disk"),
         (ARM, "--no-shell", "--cmdline bootfabric.disk=serial:A"),
-        (PARTS, " root", " arm/root"),
+        (PARTS, "root --kernel", "arm/root --kernel"),
         (PARTS, " kernel", " arm/kernel"),
         (PARTS, " init", " arm/init"),
     ];
