@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use fabric::id::{Hash, ObjectId};
@@ -27,6 +28,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 const BULK: u16 = 7745;
 /// Address of the bare machine, in the fabric's pool.
 const BARE: &str = "10.77.3.200/22";
+/// The time within which a node must answer a request, or refuse it.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Samples of the root that must not appear on the wire.
 const SAMPLES: usize = 64;
 /// Bytes of each sample: too many for a coincidence.
@@ -142,8 +145,8 @@ fn outsider_home(from: &Path, to: &Path) -> anyhow::Result<()> {
 
 /// Returns the plain HTTP response from `at`, including the status line.
 fn get(at: SocketAddr, target: &str) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&at, TIMEOUT)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
+    let mut stream = TcpStream::connect_timeout(&at, ANSWER_TIMEOUT)?;
+    stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     let request =
         format!("GET {target} HTTP/1.1\r\nHost: h\r\nRange: bytes=0-999\r\nConnection: close\r\n\r\n");
     let mut answer = Vec::new();
@@ -171,13 +174,13 @@ fn get_secure(
         Ok(String::from_utf8_lossy(&answer).into_owned())
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async { tokio::time::timeout(TIMEOUT, ask).await? })
+    runtime.block_on(async { tokio::time::timeout(ANSWER_TIMEOUT, ask).await? })
 }
 
 /// The error code with which TFTP refuses a file.
 fn tftp_refusal(at: Ipv4Addr, name: &str) -> anyhow::Result<u16> {
     let socket = UdpSocket::bind("0.0.0.0:0")?;
-    socket.set_read_timeout(Some(TIMEOUT))?;
+    socket.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     socket.send_to(format!("\0\x01{name}\0octet\0").as_bytes(), (at, 69))?;
     let mut answer = [0; 600];
     let length = socket.recv(&mut answer)?;
