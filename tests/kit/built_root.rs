@@ -140,8 +140,8 @@ echo "$file"; ldd "$file""#;
 
     /// Writes a file in the directory of the configuration.
     pub fn write(&self, name: &str, text: &str) -> anyhow::Result<()> {
-        fs::create_dir_all(self.operator.path("configuration"))?;
-        Ok(fs::write(self.operator.path("configuration").join(name), text)?)
+        self.operator.write(&format!("configuration/{name}"), text);
+        Ok(())
     }
 
     /// Sets the configuration, with this text as its `cluster.toml`.
@@ -173,13 +173,7 @@ echo "$file"; ldd "$file""#;
 
     /// Waits until `explain` describes a machine as `wanted`, and returns that description.
     pub fn explains(&self, name: &str, wanted: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
-        let mut last = Value::Null;
-        let found = eventually("the state of a machine", TIMEOUT, || {
-            let output = self.operator.run(&format!("explain {name} --json"));
-            last = serde_json::from_slice::<Value>(&output.stdout).ok()?.get_mut("machine")?.take();
-            wanted(&last).then_some(())
-        });
-        found.with_context(|| last.to_string())?;
-        Ok(last)
+        let is_wanted = |explained: &Value| explained.get("machine").is_some_and(&wanted);
+        Ok(self.operator.wait(&format!("explain {name}"), is_wanted)?["machine"].take())
     }
 }

@@ -1,8 +1,9 @@
 //! What a machine's loader and first stage make of the kernel line, for tests that start an agent without a kernel.
 
 use std::net::Ipv4Addr;
+use std::path::Path;
 
-use anyhow::ensure;
+use anyhow::Context;
 use fabric::swarm::NodeKey;
 use model::kernel_line::Parsed;
 use model::node_options::NodeConfig;
@@ -24,6 +25,13 @@ pub fn kernel_line(host: &Host, node: Ipv4Addr) -> anyhow::Result<String> {
     Ok(line.replace("${netX/mac}", &mac).replace("${via}", "").replace("${net}", ""))
 }
 
+/// Asks `server` once for the boot script of the MAC address `mac`, and returns its command `kernel`.
+pub fn kernel_command(host: &Host, server: Ipv4Addr, mac: &str) -> anyhow::Result<String> {
+    let script = String::from_utf8(get(host, server, &format!("/boot.ipxe?mac={mac}"))?.1)?;
+    let command = script.lines().find(|line| line.starts_with("kernel "));
+    command.map(str::to_owned).with_context(|| format!("{server} names no kernel: {script}"))
+}
+
 /// Adds what the kernel `line` says to the options of a node.
 pub fn with_line(config: NodeConfig, line: &str) -> NodeConfig {
     let line = Parsed::read(line).line;
@@ -40,14 +48,16 @@ pub fn with_line(config: NodeConfig, line: &str) -> NodeConfig {
 }
 
 impl Operator {
-    /// Starts an agent that is never told to enter its root. It prints its events to its log.
-    pub fn start_agent_before_root(&self, host: &Host, config: &NodeConfig) -> anyhow::Result<Process> {
-        ensure!(!config.configures, "this agent sees the /etc of this computer");
+    /// Starts the node of a machine that stays in its first stage, and so configures no system. Its log has its events.
+    pub fn start_first_stage(
+        &self,
+        program: &Path,
+        host: &Host,
+        config: NodeConfig,
+    ) -> anyhow::Result<Process> {
         let file = self.path(&format!("{}.stage", host.name()));
-        config.write(&file)?;
-        // The agent's input stays open, as that from a first stage does.
-        let script = r#"sleep infinity | "$0" agent --first-stage "$1""#;
-        Ok(host.spawn("agent", host.command("sh").args(["-c", script]).arg(&self.program).arg(file))?)
+        NodeConfig { configures: false, events: None, ..config }.write(&file)?;
+        Ok(host.spawn("agent", host.command(program).args(["agent", "--first-stage"]).arg(file))?)
     }
 
     /// Makes the key of a machine's node, and admits it to a private fabric before it boots.

@@ -170,15 +170,6 @@ impl Operator {
         String::from_utf8_lossy_owned(self.run(words).stdout)
     }
 
-    /// Repeats a command until it prints all of `texts` on standard output.
-    pub fn wait_until_shown(&self, words: &str, texts: &[&str]) -> anyhow::Result<()> {
-        eventually(&format!("`{words}` prints {texts:?}"), TIMEOUT, || {
-            let shown = self.shown(words);
-            ensure!(texts.iter().all(|text| shown.contains(text)), "it prints:\n{shown}");
-            Ok(())
-        })
-    }
-
     /// Waits until `status` lists a machine that has all `fields` of this JSON object.
     pub fn wait_until_listed(&self, fields: &serde_json::Value) -> anyhow::Result<()> {
         let fields = fields.as_object().context("the fields are no object")?;

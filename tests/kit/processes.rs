@@ -2,11 +2,9 @@
 
 use std::io::{BufRead, BufReader, Lines};
 use std::os::unix::fs::symlink;
-use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use anyhow::{Context, ensure};
-use model::node_options::NodeConfig;
 use netlab::{Host, Process};
 use serde_json::Value;
 
@@ -52,23 +50,19 @@ impl Operator {
         Ok(process)
     }
 
-    /// Starts the node of a machine that stays in its first stage, and so configures no system. Its log has its events.
-    pub fn start_first_stage(
-        &self,
-        program: &Path,
-        host: &Host,
-        config: NodeConfig,
-    ) -> anyhow::Result<Process> {
-        let file = self.path(&format!("{}.stage", host.name()));
-        NodeConfig { configures: false, events: None, ..config }.write(&file)?;
-        Ok(host.spawn("agent", host.command(program).args(["agent", "--first-stage"]).arg(file))?)
-    }
-
     /// Repeats a command until it succeeds and prints all `parts`. Returns what it has printed.
     pub fn wait_for_text(&self, words: &str, parts: &[&str]) -> anyhow::Result<String> {
-        eventually(&format!("`{words}` prints {parts:?}"), TIMEOUT, || {
-            let text = self.printed(words)?;
-            ensure!(parts.iter().all(|part| text.contains(part)), "it prints {text}");
+        self.wait_for_output(words, 0, parts)
+    }
+
+    /// Repeats a command until it has the exit status `code` and prints all `parts`. Returns what it has printed.
+    pub fn wait_for_output(&self, words: &str, code: i32, parts: &[&str]) -> anyhow::Result<String> {
+        eventually(&format!("`{words}` prints {parts:?} and ends with {code}"), TIMEOUT, || {
+            let output = self.run(words);
+            let text = String::from_utf8_lossy_owned(output.stdout);
+            let is_wanted =
+                output.status.code() == Some(code) && parts.iter().all(|part| text.contains(part));
+            ensure!(is_wanted, "{}:\n{text}{}", output.status, String::from_utf8_lossy(&output.stderr));
             Ok(text)
         })
     }

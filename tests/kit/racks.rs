@@ -13,8 +13,9 @@ use netlab::{Host, Lab, Port, PortFilter, Process, Switch};
 use node::control::{Request, ask_node};
 use serde_json::Value;
 
+use crate::first_stage::kernel_command;
 use crate::network::{Network, add_address};
-use crate::operator::{Operator, PARTS, each, get};
+use crate::operator::{Operator, PARTS, each};
 use crate::{TIMEOUT, eventually, this_program};
 
 /// What udhcpc runs: configures the lease, and prints the server.
@@ -191,8 +192,7 @@ impl Site {
         fs::set_permissions(operator.path("on-lease"), fs::Permissions::from_mode(0o755))?;
         operator.done("init --subnet 10.77.0.0/24 --pool 10.77.0.16-10.77.0.250")?;
         operator.done(&format!("image build --name test --version 1 {PARTS}"))?;
-        fs::write(operator.path("cluster.toml"), racks.sections() + more)?;
-        operator.done("config set --yes cluster.toml")?;
+        operator.set_configuration(&(racks.sections() + more))?;
         let host = lab.host_at("origin", format!("{ORIGIN}/24").parse()?, &racks.switches[0])?;
         host.namespace().ip(&["route", "add", "default", "via", "10.77.0.1"])?;
         let process = operator.up_on(&host)?;
@@ -200,8 +200,7 @@ impl Site {
     }
 
     pub fn configure(&self, more: &str) -> anyhow::Result<()> {
-        fs::write(self.operator.path("cluster.toml"), self.racks.sections() + more)?;
-        self.operator.done("config set --yes cluster.toml").map(drop)
+        self.operator.set_configuration(&(self.racks.sections() + more)).map(drop)
     }
 
     pub fn remove_origin(&self) -> anyhow::Result<()> {
@@ -229,9 +228,7 @@ impl Site {
         let output = client.arg(self.operator.path("on-lease")).output()?;
         ensure!(output.status.success(), "{} got no lease: {output:?}", host.name());
         let server: Ipv4Addr = String::from_utf8(output.stdout)?.trim().parse()?;
-        let script = String::from_utf8(get(host, server, &format!("/boot.ipxe?mac={}", mac(host)))?.1)?;
-        let line = script.lines().find(|line| line.starts_with("kernel ")).context(script.clone())?;
-        let line = model::kernel_line::Parsed::read(line).line;
+        let line = model::kernel_line::Parsed::read(&kernel_command(host, server, &mac(host))?).line;
         let config = NodeConfig {
             mac: mac(host),
             address: line.address,

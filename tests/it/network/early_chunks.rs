@@ -88,7 +88,8 @@ fn a_crowd_can_mount_its_root_with_what_an_earlier_machine_has_read() -> anyhow:
     let mut crowd = Vec::new();
     for number in 3..7 {
         let (host, config) = add_machine(&cluster, &origin, number, &[])?;
-        crowd.push((operator.start_agent_before_root(&host, &config)?, config.state));
+        let state = config.state.clone();
+        crowd.push((operator.start_first_stage(program, &host, config)?, state));
     }
     for (agent, state) in &crowd {
         let percent = wait_until_readable(agent)?;

@@ -15,7 +15,7 @@ use node::control::{Outcome, Request, ask_node};
 use node::own::next_boot::NextBoot;
 use serde_json::{Value, json};
 
-use testkit::first_stage::with_line;
+use testkit::first_stage::{kernel_command, with_line};
 use testkit::link::Link;
 use testkit::operator::{Operator, PARTS, each, get};
 use testkit::site_servers;
@@ -74,8 +74,7 @@ impl GuestNetwork {
     fn try_network_boot(&self, host: &Host, volatile: bool) -> anyhow::Result<Option<LeaseHolder>> {
         let Some(lease) = lab::light::dhcp::lease(host)? else { return Ok(None) };
         let server = lease.file.split('/').nth(2).context("the boot file is no URL")?.parse()?;
-        let script = String::from_utf8(get(host, server, &format!("/boot.ipxe?mac={}", host.mac()))?.1)?;
-        let line = script.lines().find(|line| line.starts_with("kernel ")).context(script.clone())?;
+        let line = &kernel_command(host, server, &host.mac().to_string())?;
         let config = NodeConfig {
             address: Some(lease.address),
             volatile,
@@ -112,8 +111,7 @@ impl GuestNetwork {
         if prefix > 16 {
             host.namespace().ip(&["route", "add", &ORIGIN.to_string(), "dev", host.interface()])?;
         }
-        let script = String::from_utf8(get(host, ORIGIN, &format!("/boot.ipxe?mac={}", host.mac()))?.1)?;
-        let line = script.lines().find(|line| line.starts_with("kernel ")).context(script.clone())?;
+        let line = &kernel_command(host, ORIGIN, &host.mac().to_string())?;
         let line = model::kernel_line::Parsed::read(line).line;
         ensure!(
             line.address.is_some_and(|it| it.prefix_len() == 16),

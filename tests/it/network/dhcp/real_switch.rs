@@ -118,7 +118,7 @@ fn beside_proxy_arp_a_node_names_the_router_and_grants_its_first_offers() -> any
         let process = link.up(&host, &home, &[])?;
         let node = Node::started(host, process)?;
         node.process.wait_for_log(&format!("{name} answers ARP for every address"), TIMEOUT)?;
-        link.operator("node.own")?.wait_until_shown("status", &["proxy ARP", &name])?;
+        link.operator("node.own")?.wait_for_text("status", &["proxy ARP", &name])?;
         Farm::new(&link.host("clients", "172.21.5.254/23")?)?.lease(&(1..=8).collect::<BTreeSet<_>>())?;
         ensure!(link.count(DhcpKind::Nak)? == 0, "an offer was withdrawn");
         ensure!(status(&node)?["dhcp"]["pool_held"] == 9, "{}", status(&node)?["leases"]);

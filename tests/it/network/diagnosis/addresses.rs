@@ -88,19 +88,16 @@ fn beside_a_sites_server_status_names_each_address_that_differs() -> anyhow::Res
     )?;
     let detail = "has 192.168.50.130, not its fixed address 192.168.50.11";
     let remedy = "Reserve the address in that server";
-    operator.wait_until_shown(
+    operator.wait_for_text(
         "status",
         &["needs a person", detail, remedy, "leaf does not have its fixed address"],
     )?;
-    operator.wait_until_shown("explain s1", &["misconfigured", detail, remedy])?;
-    operator.wait_until_shown("explain leaf", &[&leased.to_string(), remedy])?;
+    operator.wait_for_text("explain s1", &["misconfigured", detail, remedy])?;
+    operator.wait_for_text("explain leaf", &[&leased.to_string(), remedy])?;
     // This node has started after the device's request.
+    operator.wait_for_text("status --state s2.state", &[&format!("has {leased}, not its fixed address")])?;
     operator
-        .wait_until_shown("status --state s2.state", &[&format!("has {leased}, not its fixed address")])?;
-    operator.wait_until_shown(
-        "inventory",
-        &["s1 ansible_host=192.168.50.130", "s2 ansible_host=192.168.50.12"],
-    )?;
+        .wait_for_text("inventory", &["s1 ansible_host=192.168.50.130", "s2 ansible_host=192.168.50.12"])?;
     for machine in ["s1", "s2"] {
         wait_for_hosts(&operator, machine, "s1", &[address(130)])?;
     }
@@ -115,7 +112,7 @@ fn beside_a_sites_server_status_names_each_address_that_differs() -> anyhow::Res
 
     configure(address(130), leased)?;
     wait_for_differences(&operator, &[])?;
-    operator.wait_until_shown("status", &["All 2 machines are up.\n"])?;
+    operator.wait_for_text("status", &["All 2 machines are up.\n"])?;
     wait_for_hosts(&operator, "s2", "s1", &[address(130)])
 }
 
@@ -139,13 +136,13 @@ fn with_the_fabrics_leases_status_names_a_bmc_and_a_device() -> anyhow::Result<(
     let farm = Farm::new(&link.bare_host("devices")?)?;
     let of_bmc = ("m1-bmc", "other-subnet", Some(lease(&farm, 1)?));
     wait_for_differences(&operator, &[of_bmc])?;
-    operator.wait_until_shown("status", &["m1-bmc", "not its fixed address 172.20.9.11", "VLAN"])?;
+    operator.wait_for_text("status", &["m1-bmc", "not its fixed address 172.20.9.11", "VLAN"])?;
 
     operator.set_configuration(&format!("{machines}{bmc}{}", pdu(202)))?;
     wait_for_differences(&operator, &[of_bmc, ("pdu", "taken", None)])?;
     let of_pdu = lease(&farm, 2)?;
     wait_for_differences(&operator, &[of_bmc, ("pdu", "taken", Some(of_pdu))])?;
-    operator.wait_until_shown("status", &["its fixed address 192.168.50.202 is in use by m2"])?;
+    operator.wait_for_text("status", &["its fixed address 192.168.50.202 is in use by m2"])?;
     operator.done("config status --wait")?;
     for machine in ["m1", "m2"] {
         wait_for_hosts(&operator, machine, "m2", &[address(202)])?;

@@ -70,9 +70,9 @@ fn a_worker_is_drained_and_returns_to_service_when_it_is_ready() -> anyhow::Resu
     Ok(())
 }
 
-/// Waits until `rollout status` prints `words`. Returns what it then says about the machine in JSON.
-fn status_with(site: &Site, words: &str) -> anyhow::Result<Value> {
-    site.operator.wait_until_shown("rollout status", &[words])?;
+/// Waits until `rollout status` has the exit status `code` and prints `words`. Returns what it then says about the machine in JSON.
+fn status_with(site: &Site, code: i32, words: &str) -> anyhow::Result<Value> {
+    site.operator.wait_for_output("rollout status", code, &[words])?;
     let mut all = site.operator.json("rollout status")?;
     Ok(all[0]["machines"][0].take())
 }
@@ -83,10 +83,10 @@ fn the_status_says_why_a_machine_is_busy_and_a_hopeless_drain_fails() -> anyhow:
     set(&site, &[("pods/database", "budget")]);
     site.start_rollout(&rollout_of(PAGE))?;
     let reason = "a disruption budget or a webhook keeps the pod database -n default";
-    assert_eq!(status_with(&site, &format!(": {reason})"))?["busy_reason"], reason);
+    assert_eq!(status_with(&site, 1, &format!(": {reason})"))?["busy_reason"], reason);
 
     set(&site, &[("pods/database", "two-budgets")]);
-    let failed = status_with(&site, "several disruption budgets, so leave only one: database -n default")?;
+    let failed = status_with(&site, 2, "several disruption budgets, so leave only one: database -n default")?;
     assert_eq!(failed["state"], "returned");
     assert_eq!(failed["busy_reason"], "");
     assert_eq!(names(&site, "node"), IN_SERVICE);

@@ -114,9 +114,7 @@ impl Trial {
 
     /// Waits until `rollout status` has this exit status and contains `text`.
     pub(super) fn shows(&self, code: i32, text: &str) -> anyhow::Result<()> {
-        let is_shown = |status: (Option<i32>, String)| status.0 == Some(code) && status.1.contains(text);
-        eventually(text, TIMEOUT, || is_shown(self.status()).then_some(()))
-            .with_context(|| format!("{:?}", self.status()))
+        self.operator.wait_for_output("rollout status", code, &[text]).map(drop)
     }
 
     /// Returns what `status --json` says about a machine.
