@@ -4,6 +4,9 @@
 //! |---|---|---|
 //! | [`operator`] | a working directory, and the commands that a person types there | |
 //! | [`link`] | a switch with nodes, and DHCP clients | root |
+//! | [`rollouts`] | machines on that switch that take part in rollouts, without an image | root |
+//! | [`built_root`] | machines on that switch that run in the root of a built image | root |
+//! | [`racks`] | a router and a relay, and machines whose ports and NICs the test sets up | root |
 //! | [`site`] | routed racks of light machines, which boot from each other | root |
 //! | [`cluster`] | emulated machines | root, QEMU |
 //!
@@ -28,6 +31,7 @@ pub mod parts;
 pub mod processes;
 pub mod racks;
 pub mod random;
+pub mod rollouts;
 pub mod site;
 pub mod site_servers;
 pub mod small_disk;

@@ -16,7 +16,7 @@ use testkit::link::*;
 use testkit::operator::Operator;
 use testkit::{TIMEOUT, eventually, this_program};
 
-use crate::network::rollout::Cluster;
+use testkit::rollouts::Cluster;
 
 /// Returns an operator in the directory of the lab.
 fn operator(link: &Link) -> anyhow::Result<Operator> {

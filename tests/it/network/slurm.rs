@@ -6,8 +6,8 @@ use anyhow::{Context, ensure};
 use netlab::{Host, Process};
 
 use crate::network::factory_keys::unpacked;
-use crate::network::rollout::Cluster;
 use testkit::link::Link;
+use testkit::rollouts::Cluster;
 use testkit::{TIMEOUT, eventually};
 
 /// Slurm configuration without a dedicated user or accounting. Ports and directories are those of the lab.

@@ -5,7 +5,7 @@ use fabric::store::{Store, StoreOptions};
 use testkit::{TIMEOUT, eventually};
 
 use super::set;
-use crate::network::rollout::Cluster;
+use testkit::rollouts::Cluster;
 
 const CHANGES: usize = 24;
 const KEPT: usize = 16;

@@ -6,9 +6,9 @@ use std::process::Command;
 use anyhow::ensure;
 
 use super::{get, get_with};
-use crate::network::rollout::Cluster;
 use testkit::parts::done;
 use testkit::processes::Background;
+use testkit::rollouts::Cluster;
 use testkit::{TIMEOUT, eventually};
 
 const RULES: &str = include_str!("../../../../docs/guide/alerts.yml");
