@@ -6,7 +6,6 @@ mod ceph;
 mod configured;
 mod consoles;
 mod crowd;
-mod debian;
 mod disk;
 mod disk_fails;
 mod distributions;

@@ -3,6 +3,7 @@
 //! A thin layer over [`netlab`] that understands the events of this program.
 
 pub mod assets;
+pub mod debian;
 pub mod scenario;
 
 use std::collections::BTreeMap;
@@ -297,6 +298,16 @@ impl HostNode {
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
 
+    /// Sets a configuration that is one file with this text. Returns the output of `config set`.
+    ///
+    /// # Errors
+    /// If the command fails, with its error message.
+    pub fn configure(&self, text: &str) -> anyhow::Result<String> {
+        let file = self.home.with_file_name("cluster.toml");
+        std::fs::write(&file, text)?;
+        self.operate(&["config", "set", "--yes", &file.to_string_lossy()])
+    }
+
     /// Returns a command of `bootfabric` for this node and its fabric.
     #[must_use]
     pub fn command(&self, arguments: &[&str]) -> std::process::Command {
@@ -422,6 +433,25 @@ impl MachineNode {
     pub fn wait_for(&self, name: &str) -> anyhow::Result<Event> {
         let event = self.events().wait_for_name(name, BOOT_DEADLINE)?;
         parse(&event).with_context(|| format!("event {name} of {}", self.name))
+    }
+
+    /// Waits until `events` have this state of a rollout, and returns its reason.
+    ///
+    /// # Errors
+    /// If it does not come within the `timeout`.
+    pub fn reaches(&self, events: &EventLog, state: &str, timeout: Duration) -> anyhow::Result<String> {
+        let is_there = |event: &netlab::Event| event.is("rollout-step") && event.text("state") == Some(state);
+        let event = events.wait_for(&format!("{} {state}", self.name), timeout, is_there);
+        match parse(&event.with_context(|| self.machine.describe())?)? {
+            Event::RolloutStep { why, .. } => Ok(why),
+            other => anyhow::bail!("unexpected {other:?}"),
+        }
+    }
+
+    /// Returns how often its console has shown `text`.
+    #[must_use]
+    pub fn count(&self, text: &str) -> usize {
+        self.machine.console().text().matches(text).count()
     }
 
     /// Waits until the blob with this role is complete, and returns its sources.

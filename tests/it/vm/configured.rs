@@ -10,10 +10,9 @@ use anyhow::{Context, bail, ensure};
 use model::event::Event;
 use netlab::{EventLog, Mac, Process};
 use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::debian::Debian;
 use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, STEP_DEADLINE};
 use testkit::{eventually, this_program};
-
-use super::debian::Debian;
 
 /// The configuration for the first boot. It does not name the machine.
 const FIRST: &str = r#"

@@ -10,12 +10,11 @@ use anyhow::{Context, ensure};
 use model::event::Event;
 use netlab::{Firmware, Mac};
 use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::debian::Debian;
 use testkit::cluster::{
     BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, by_address, make_disk,
 };
 use testkit::{eventually, this_program};
-
-use super::debian::Debian;
 
 /// Also the hardware address that [`HostNode::direct`] gives the number 9.
 const A: Mac = Mac([0x52, 0x54, 0x00, 0xd1, 0xec, 0x09]);
@@ -50,7 +49,7 @@ fn a_uefi_machine_installs_starts_unplugged_and_seeds() -> anyhow::Result<()> {
     let disk = |name: &str| cluster.lab().directory().join(format!("{name}.disk"));
     let log = |what: &str| bench.log(what);
 
-    configure(origin, "all.files.'/sbin/poweroff'.text = 'replaced'")?;
+    origin.configure("all.files.'/sbin/poweroff'.text = 'replaced'")?;
     let first = cluster.power_on_with_disk("a", A, &disk("a"))?;
     let Event::DiskInstalled { disk: node, millis, .. } = first.wait_for("disk-installed")? else {
         anyhow::bail!("another event");
@@ -249,12 +248,6 @@ fn an_installed_machine_takes_six_rollouts_and_starts_alone_after_each() -> anyh
         |event: &netlab::Event| event.is("disk-versions") && event.text("chosen") == Some(&release);
     it.machine.events().wait_for("the end of its probation", BOOT_DEADLINE, is_chosen)?;
     it.starts_alone(8)
-}
-
-fn configure(node: &HostNode, text: &str) -> anyhow::Result<()> {
-    let file = tempfile::NamedTempFile::new()?;
-    std::fs::write(&file, text)?;
-    node.operate(&["config", "set", "--yes", file.path().to_str().context("a path")?]).map(drop)
 }
 
 /// The machine streams the image to the disk, so the image may be larger than memory. After a power cut during the

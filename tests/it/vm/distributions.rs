@@ -8,9 +8,9 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use model::event::Event;
 
-use super::debian::Debian;
 use super::stand_in::StandIn;
 use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::debian::Debian;
 use testkit::cluster::{Boot, Cluster, STEP_DEADLINE};
 use testkit::parts::has;
 use testkit::parts::{done, run};

@@ -55,9 +55,7 @@ impl Site {
     }
 
     fn configure(&self, text: &str) -> anyhow::Result<()> {
-        let file = self.path("cluster.toml");
-        fs::write(&file, text)?;
-        self.origin.operate(&["config", "set", "--yes", &file.to_string_lossy()]).map(drop)
+        self.origin.configure(text).map(drop)
     }
 
     /// Waits until the status of `node` shows the machine at `address` as online, or as offline.
@@ -75,10 +73,6 @@ impl Site {
         let spec = MachineSpec::new(&format!("n{number}"), Firmware::Uefi(uefi));
         self.cluster.power_on_as(&spec.memory_mib(MEMORY_MIB).mac(mac(number)).reboots())
     }
-}
-
-fn count(machine: &MachineNode, text: &str) -> usize {
-    machine.machine.console().text().matches(text).count()
 }
 
 fn is_healthy(machine: &MachineNode, events: &EventLog) -> anyhow::Result<()> {
@@ -105,8 +99,8 @@ fn with_microsofts_keys_a_machine_boots_from_a_neighbour_takes_a_rollout_and_boo
 
     let first = site.power_on(1, Uefi::factory_keys())?;
     first.booted(Busybox)?;
-    assert_eq!(count(&first, LOCKED_DOWN), 1);
-    assert_eq!(count(&first, "Secure Boot is on, through a shim"), 1);
+    assert_eq!(first.count(LOCKED_DOWN), 1);
+    assert_eq!(first.count("Secure Boot is on, through a shim"), 1);
     let first_address = first.started()?.address;
     ensure!(first.complete("root")?.iter().all(|source| source.address == address.to_string()));
     let hardware = get(&site.origin.host, first_address, "/hardware.json")?.1;
@@ -123,8 +117,8 @@ fn with_microsofts_keys_a_machine_boots_from_a_neighbour_takes_a_rollout_and_boo
     site.wait_for_status(site.origin.node.address, address, false)?;
     site.origin.operate(&["rollout", "start", "busybox@3", "--yes"])?;
     is_healthy(&first, &events)?;
-    assert_eq!(count(&first, LOCKED_DOWN), 2);
-    assert_eq!(count(&first, "Loading from"), 1, "the rollout used kexec");
+    assert_eq!(first.count(LOCKED_DOWN), 2);
+    assert_eq!(first.count("Loading from"), 1, "the rollout used kexec");
     eventually("the end of the rollout", STEP_DEADLINE, || {
         let script =
             get(&site.origin.host, site.origin.node.address, "/boot.ipxe?mac=02:00:00:00:00:01").ok()?;
@@ -134,7 +128,7 @@ fn with_microsofts_keys_a_machine_boots_from_a_neighbour_takes_a_rollout_and_boo
 
     let second = site.power_on(2, Uefi::factory_keys())?;
     second.booted(Busybox)?;
-    assert_eq!(count(&second, LOCKED_DOWN), 1);
+    assert_eq!(second.count(LOCKED_DOWN), 1);
     ensure!(second.machine.console().contains(" lab.new=1 "), "{}", second.machine.describe());
     Ok(())
 }
@@ -169,7 +163,7 @@ fn each_machine_gets_the_shim_of_its_own_image() -> anyhow::Result<()> {
     for (number, uefi, locked) in [(1, Uefi::default(), 0), (2, Uefi::factory_keys(), 1)] {
         let machine = site.power_on(number, uefi)?;
         machine.machine.console().wait_for(Busybox.booted_text(), BOOT_DEADLINE)?;
-        assert_eq!((count(&machine, "Loading from"), count(&machine, LOCKED_DOWN)), (1, locked));
+        assert_eq!((machine.count("Loading from"), machine.count(LOCKED_DOWN)), (1, locked));
         let is_lazy = machine.events().all().iter().any(|event| event.is("root-readable"));
         ensure!(is_lazy || number == 1, "the locked-down kernel had no lazy root");
         machine.machine.kill()?;
@@ -221,7 +215,7 @@ fn grub_takes_the_first_stage_from_the_next_node() -> anyhow::Result<()> {
 
     let machine = site.power_on(1, Uefi::factory_keys())?;
     machine.booted(Busybox)?;
-    assert_eq!(count(&machine, "Loading from"), 2);
+    assert_eq!(machine.count("Loading from"), 2);
     Ok(())
 }
 
@@ -294,6 +288,6 @@ fn an_image_with_microcode_boots() -> anyhow::Result<()> {
     site.origin.operate(&["image", "release", "busybox"])?;
     let machine = site.cluster.power_on("n1", None)?;
     machine.booted(Busybox)?;
-    assert_eq!(count(&machine, "Initramfs unpacking failed"), 0);
+    assert_eq!(machine.count("Initramfs unpacking failed"), 0);
     testkit::cluster::check_not_downloaded(machine.events(), &["first-stage"])
 }

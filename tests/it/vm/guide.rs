@@ -8,9 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use netlab::{DiskBus, Hardware, Host, Mac, MachineSpec};
 
-use super::debian::Debian;
 use crate::repository::packages::SOURCES;
 use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::debian::Debian;
 use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode};
 use testkit::{eventually, this_program};
 

@@ -5,9 +5,9 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
-use super::debian::Debian;
 use super::roots::build_debian;
 use testkit::cluster::assets::RootKind;
+use testkit::cluster::debian::Debian;
 use testkit::cluster::{Boot, Cluster, MachineNode};
 use testkit::operator::is_only_error;
 use testkit::site::DEADLINE;
@@ -43,10 +43,8 @@ fn a_wrong_clock_a_failed_check_and_a_kernel_panic_are_explained() -> anyhow::Re
     };
     let home = cluster.make_home("origin")?;
     build_debian(&cluster, &home, "trixie", "trixie", r#""systemd-sysv""#)?;
-    let file = cluster.lab().directory().join("cluster.toml");
-    std::fs::write(&file, CONFIGURATION)?;
     let lab = Debian { origin: cluster.start_host("origin", home, &[])?, cluster };
-    lab.origin.operate(&["config", "set", "--yes", file.to_str().context("a path")?])?;
+    lab.origin.configure(CONFIGURATION)?;
     // It takes three clocks to name one.
     let _second = lab.cluster.start_host("second", lab.cluster.make_home("second")?, &[])?;
 

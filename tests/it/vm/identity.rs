@@ -173,9 +173,7 @@ fn the_list_admits_a_machine_after_each_power_cycle() -> anyhow::Result<()> {
     // The first boot is under way when the operator lists the machine.
     let mut machine = boot()?;
     machine.machine.console().wait_for("[wait] release", BOOT_DEADLINE)?;
-    let file = bench.cluster.lab().directory().join("cluster.toml");
-    std::fs::write(&file, format!("admit = 'listed'\nnode.n1 = {{mac = '{MAC}', uuid = '{UUID}'}}\n"))?;
-    bench.origin.operate(&["config", "set", "--yes", file.to_str().context("an odd directory")?])?;
+    bench.origin.configure(&format!("admit = 'listed'\nnode.n1 = {{mac = '{MAC}', uuid = '{UUID}'}}\n"))?;
     let first = bench.identity(&machine, "list")?;
     let listed: Value = serde_json::from_str(&bench.keeper.operate(&["member", "ls", "--json"])?)?;
     assert_eq!(listed["waiting"], serde_json::json!([]));

@@ -71,10 +71,8 @@ fn boot(
     let entry = |n| {
         format!("[node.machine{n}]\nmac = '{}'\ngroup = 'row'\nkernel-args = '{}'\n", mac(n), argument(n))
     };
-    let file = cluster.lab().directory().join("machines.toml");
     let entries: String = (0..machines.len()).map(entry).collect();
-    std::fs::write(&file, format!("[group.row]\nrack = 'r7'\n{entries}"))?;
-    origin.operate(&["config", "set", "--yes", file.to_str().context("a path")?])?;
+    origin.configure(&format!("[group.row]\nrack = 'r7'\n{entries}"))?;
     let power_on = |(n, (firmware, memory_mib)): (usize, &(Firmware, u32))| {
         let spec = MachineSpec::new(&format!("machine{n}"), firmware.clone()).memory_mib(*memory_mib);
         cluster.power_on_as(&spec.mac(mac(n).parse()?))

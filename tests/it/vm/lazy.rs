@@ -12,8 +12,8 @@ use model::event::Event;
 use netlab::{Firmware, Mac, MachineSpec, Uefi};
 use nix::sys::signal::Signal;
 
-use super::debian::Debian;
 use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::debian::Debian;
 use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE};
 use testkit::parts::run;
 use testkit::{eventually, this_program};
@@ -141,9 +141,7 @@ fn status_says(bench: &Debian, text: &str) -> anyhow::Result<()> {
 
 /// Gives all machines a VLAN named `storage`.
 fn change_network(bench: &Debian) -> anyhow::Result<()> {
-    let file = bench.cluster.lab().directory().join("network.toml");
-    fs::write(&file, "[all.network.storage]\non = 'boot'\nvlan = 20\n")?;
-    bench.origin.operate(&["config", "set", "--yes", &file.display().to_string()]).map(drop)
+    bench.origin.configure("[all.network.storage]\non = 'boot'\nvlan = 20\n").map(drop)
 }
 
 /// Waits until the system runs.

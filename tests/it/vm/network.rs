@@ -6,9 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use model::event::Event;
 use netlab::{Firmware, MachineSpec};
+use testkit::cluster::debian::Debian;
 use testkit::cluster::{MachineNode, parse};
-
-use super::debian::Debian;
 
 /// The network of all machines.
 const NETWORK: &str = r#"
@@ -34,9 +33,7 @@ const SMALL_MIB: u32 = 224;
 const PATIENCE: Duration = Duration::from_secs(120);
 
 fn set(bench: &Debian, more: &str) -> anyhow::Result<()> {
-    let file = bench.cluster.lab().directory().join("network.toml");
-    std::fs::write(&file, format!("{NETWORK}{more}"))?;
-    let output = bench.origin.operate(&["config", "set", "--yes", file.to_str().context("a path")?])?;
+    let output = bench.origin.configure(&format!("{NETWORK}{more}"))?;
     bench.log(&output);
     Ok(())
 }

@@ -20,12 +20,6 @@ use testkit::{eventually, this_program};
 
 const OUTAGE: Duration = Duration::from_secs(300);
 
-fn configure(origin: &HostNode, text: &str) -> anyhow::Result<()> {
-    let file = origin.home.with_file_name("cluster.toml");
-    fs::write(&file, text)?;
-    origin.operate(&["config", "set", "--yes", file.to_str().unwrap()]).map(drop)
-}
-
 #[test]
 #[ignore = "verify: only firmware shows that it boots through a relay"]
 fn racks_boot_without_the_first_node_without_the_spine_and_after_a_power_failure() -> anyhow::Result<()> {
@@ -51,7 +45,7 @@ fn racks_boot_without_the_first_node_without_the_spine_and_after_a_power_failure
         "node.a = {{mac = '{}', address = '{target}', kernel-args = 'bootfabric.disk=/dev/vda'}}",
         Mac::numbered(0x901)
     );
-    configure(&origin, &(racks.sections() + &installed))?;
+    origin.configure(&(racks.sections() + &installed))?;
     let dnsmasq = racks.relay(Relay::Dnsmasq, &[ORIGIN, target])?;
     let disk = lab.directory().join("a.disk");
     make_disk(&disk)?;

@@ -40,9 +40,7 @@ fn boots_and_replaces(first: &Path, second: &Path) -> anyhow::Result<()> {
 
     let text = "node.a = {mac = '52:54:00:00:09:01', image = 'busybox@2'}\n\
                 node.b = {mac = '52:54:00:00:09:02', group = 'rolled'}\ngroup.rolled = {}\n";
-    let file = cluster.lab().directory().join("cluster.toml");
-    std::fs::write(&file, text)?;
-    origin.operate(&["config", "set", "--yes", file.to_str().context("an odd directory")?])?;
+    origin.configure(text)?;
     let a = power_on("a", 1)?;
     ensure!(booted(&a)? == "2", "the first program has not booted the second");
     let b = power_on("b", 2)?;

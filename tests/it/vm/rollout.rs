@@ -14,16 +14,6 @@ use testkit::{eventually, this_program};
 /// Longest time for one machine to restart, with its neighbours emulated beside it.
 const PATIENCE: Duration = Duration::from_secs(200);
 
-/// Waits until a machine reaches this rollout state, and returns the reported reason.
-fn reaches(machine: &MachineNode, events: &EventLog, wanted: &str) -> anyhow::Result<String> {
-    let is_there = |event: &netlab::Event| event.is("rollout-step") && event.text("state") == Some(wanted);
-    let event = events.wait_for(&format!("{} {wanted}", machine.name), PATIENCE, is_there);
-    match parse(&event.with_context(|| machine.machine.describe())?)? {
-        Event::RolloutStep { why, .. } => Ok(why),
-        other => anyhow::bail!("unexpected {other:?}"),
-    }
-}
-
 fn log_step(cluster: &Cluster, what: &str) {
     println!("{:7.1} s  {what}", cluster.lab().elapsed().as_secs_f64());
 }
@@ -56,7 +46,7 @@ fn a_machine_reboots_into_the_version_of_a_rollout() -> anyhow::Result<()> {
     // The check passes only under the kernel command line of version 2, and if init may use transparent huge pages.
     let health = "grep -q lab.release=2 /proc/cmdline && grep -q THP_enabled:.1 /proc/1/status";
     origin.operate(&["rollout", "start", "busybox@2", "--yes", "--health", health, "--wait"])?;
-    reaches(&machine, &events, "healthy")?;
+    machine.reaches(&events, "healthy", PATIENCE)?;
     check_not_downloaded(&events, &["root", "kernel", "first-stage"])
 }
 
@@ -98,9 +88,9 @@ fn a_rollout_stops_at_a_bad_version_and_finishes_a_good_one_by_itself() -> anyho
     }
     let events: Vec<EventLog> = machines.iter().map(MachineNode::later_events).collect();
     log_step(&cluster, &start(&origin, "busybox@3")?);
-    reaches(&machines[0], &events[0], "starting")?;
+    machines[0].reaches(&events[0], "starting", PATIENCE)?;
     log_step(&cluster, "the first machine restarts");
-    let why = reaches(&machines[0], &events[0], "returned")?;
+    let why = machines[0].reaches(&events[0], "returned", PATIENCE)?;
     log_step(&cluster, &format!("the first machine is back: {why}"));
     ensure!(why.contains("did not come up"), "{why}");
     let went = |event: &&std::sync::Arc<netlab::Event>| {
@@ -121,11 +111,11 @@ fn a_rollout_stops_at_a_bad_version_and_finishes_a_good_one_by_itself() -> anyho
     start(&origin, "busybox@2")?;
     for (machine, log) in machines.iter().zip(&events) {
         // Every machine must have staged the version before the origin goes offline.
-        reaches(machine, log, "staged")?;
+        machine.reaches(log, "staged", PATIENCE)?;
     }
     origin.process.kill()?;
     for (machine, log) in machines.iter().zip(&events) {
-        reaches(machine, log, "healthy")?;
+        machine.reaches(log, "healthy", PATIENCE)?;
         check_not_downloaded(log, &["root", "kernel", "first-stage"])?;
         log_step(&cluster, &format!("{} is healthy, and downloaded nothing again", machine.name));
     }
@@ -212,7 +202,7 @@ fn a_canary_that_is_cut_off_keeps_its_step_and_rolls_back() -> anyhow::Result<()
     console.wait_for("drain began", PATIENCE)?;
     split()?;
     console.send(": >/run/empty\n")?;
-    reaches(&canary, &events, "starting")?;
+    canary.reaches(&events, "starting", PATIENCE)?;
     events.wait_for_name("peer-down", PATIENCE)?;
     ensure!(!console.contains("lab.bad=1"), "it rebooted alone: {}", canary.machine.describe());
     cluster.switch().heal()?;
@@ -224,7 +214,7 @@ fn a_canary_that_is_cut_off_keeps_its_step_and_rolls_back() -> anyhow::Result<()
     events.wait_for_name("phase-failed", PATIENCE)?;
     let origin = cluster.start_host("origin-again", origin.home.clone(), &[])?;
     cluster.switch().heal()?;
-    let why = reaches(&canary, &events, "returned")?;
+    let why = canary.reaches(&events, "returned", PATIENCE)?;
     ensure!(why.contains("not healthy") && console.contains("resumed from 2"), "{why}");
     eventually("the failure in the status", PATIENCE, || {
         origin.command(&["rollout", "status"]).output().ok().filter(|status| status.status.code() == Some(2))
@@ -253,9 +243,9 @@ fn a_machine_that_hangs_in_a_new_version_is_reset_and_returns() -> anyhow::Resul
     let events = machine.later_events();
     let start = ["rollout", "start", "busybox@2", "--yes", "--patience", "60", "--health", HANGS];
     log_step(&cluster, &origin.operate(&start)?);
-    reaches(&machine, &events, "checking")?;
+    machine.reaches(&events, "checking", PATIENCE)?;
     log_step(&cluster, "the machine tries the new version");
-    log_step(&cluster, &reaches(&machine, &events, "returned")?);
+    log_step(&cluster, &machine.reaches(&events, "returned", PATIENCE)?);
     let console = machine.machine.console().text();
     ensure!(console.contains("softdog: Initiating system reboot"), "{}", machine.machine.describe());
     Ok(())

@@ -14,11 +14,11 @@ use model::event::Event;
 use netlab::{Mac, MachineSpec};
 use socket2::{Domain, Socket, Type};
 use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::debian::Debian;
 use testkit::cluster::{Boot, Cluster, MachineNode, STEP_DEADLINE, by_address};
 use testkit::this_program;
 
 use super::configured;
-use super::debian::Debian;
 use super::{lazy, network};
 
 /// Unpacked into plain memory, the root alone takes a fifth of it.

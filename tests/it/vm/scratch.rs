@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use netlab::{DiskBus, Hardware};
 use serde_json::Value;
 
-use super::debian::Debian;
+use testkit::cluster::debian::Debian;
 use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode};
 use testkit::eventually;
 
@@ -65,10 +65,6 @@ fn config(origin: &HostNode, verb: &[&str], text: &str) -> anyhow::Result<String
     origin.operate(&[&["config"], verb, &[file.path().to_str().context("a path")?]].concat())
 }
 
-fn set(origin: &HostNode, text: &str) -> anyhow::Result<()> {
-    config(origin, &["set", "--yes"], text).map(drop)
-}
-
 /// Waits until `config status` shows the machine in a state, and returns its problem.
 fn wait_for(origin: &HostNode, state: &str) -> anyhow::Result<String> {
     let shown = || {
@@ -96,7 +92,7 @@ fn stripes_and_swap_are_set_up_and_foreign_data_stays() -> anyhow::Result<()> {
     let lacking = lacking.err().context("the image has no mkfs.xfs")?.to_string();
     ensure!(lacking.contains("xfsprogs") && !lacking.contains("module"), "{lacking}");
 
-    set(origin, FIRST)?;
+    origin.configure(FIRST)?;
     let first = power_on(cluster, origin, "first", DISKS.into_iter())?;
     bench.sound(&first)?;
     let found = bench.ssh(&first, "cat /run/job; stat -c %a /cache; swapon --noheadings --show=NAME")?;
@@ -104,7 +100,7 @@ fn stripes_and_swap_are_set_up_and_foreign_data_stays() -> anyhow::Result<()> {
     wait_for(origin, "done")?;
     bench.log("the kept stripe was mounted before the first service, and swap is on");
 
-    set(origin, &format!("{FIRST}{FRESH}"))?;
+    origin.configure(&format!("{FIRST}{FRESH}"))?;
     let problem = wait_for(origin, "failed")?;
     ensure!(problem.contains("holds data of an unknown kind") && problem.contains("erase = \""), "{problem}");
     bench.log(&problem);
@@ -118,7 +114,7 @@ fn stripes_and_swap_are_set_up_and_foreign_data_stays() -> anyhow::Result<()> {
     let events = first.later_events();
     bench.ssh(&first, "systemctl restart bootfabric bootfabric-scratch")?;
     events.wait_for_name("configured", BOOT_DEADLINE)?;
-    set(origin, &format!("{FIRST}{}", FRESH.replace('}', ", count = 2}")))?;
+    origin.configure(&format!("{FIRST}{}", FRESH.replace('}', ", count = 2}")))?;
     wait_for(origin, "needs-reboot")?;
     ensure!(bench.ssh(&first, "cat /scratch/file && sync")? == "fresh");
     bench.log("a restart of the node and a changed entry leave the files alone");

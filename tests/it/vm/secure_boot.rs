@@ -109,23 +109,13 @@ fn checked(machine: &MachineNode, events: &EventLog) -> anyhow::Result<(String, 
     Ok((event.text("image").context("no image")?.to_owned(), event.value["kexec"] == true))
 }
 
-fn reaches(machine: &MachineNode, events: &EventLog, state: &str) -> anyhow::Result<()> {
-    let is_there = |event: &netlab::Event| event.is("rollout-step") && event.text("state") == Some(state);
-    events.wait_for(state, BOOT_DEADLINE, is_there).with_context(|| machine.machine.describe())?;
-    Ok(())
-}
-
-fn count(machine: &MachineNode, text: &str) -> usize {
-    machine.machine.console().text().matches(text).count()
-}
-
 #[test]
 fn a_machine_starts_the_signed_image_and_gets_its_arguments_from_the_configuration() -> anyhow::Result<()> {
     let Some(site) = Site::new("secure", "kernel-args = 'lab.own=1'")? else { return Ok(()) };
     let machine = site.power_on("n1", 1, site.enrolled()?, &Hardware::default())?;
     assert_eq!(checked(&machine, machine.events())?, ("busybox@2".into(), true));
     machine.booted(RootKind::Busybox)?;
-    assert_eq!(count(&machine, LOCKED_DOWN), 2, "{}", machine.machine.describe());
+    assert_eq!(machine.count(LOCKED_DOWN), 2, "{}", machine.machine.describe());
     check_not_downloaded(machine.events(), &["first-stage"])?;
     ensure!(machine.machine.console().contains(" lab.own=1 "), "the kernel lacks the machine's arguments");
     ensure!(!site.origin.host.events().all().iter().any(|event| event.text("name") == Some("snponly.efi")));
@@ -201,7 +191,7 @@ fn a_machine_enrols_the_keys_boots_from_another_and_takes_part_in_rollouts() -> 
     first.wait_for("keys-enrolled")?;
     assert_eq!(checked(&first, &first.events().from_now())?, ("busybox@3".into(), false));
     first.booted(RootKind::Busybox)?;
-    assert_eq!(count(&first, LOCKED_DOWN), 1);
+    assert_eq!(first.count(LOCKED_DOWN), 1);
     let is_known = |peer: &node::control::status::PeerStatus| peer.name == "n1" && peer.rack == "r1";
     eventually("its name and rack", STEP_DEADLINE, || {
         site.origin.status().ok()?.peers.iter().any(is_known).then_some(())
@@ -210,13 +200,13 @@ fn a_machine_enrols_the_keys_boots_from_another_and_takes_part_in_rollouts() -> 
     site.add_version("panic=1 rdinit=/none")?;
     let events = first.later_events();
     site.origin.operate(&["rollout", "start", "busybox@4", "--yes"])?;
-    reaches(&first, &events, "returned")?;
+    first.reaches(&events, "returned", BOOT_DEADLINE)?;
     assert_eq!(checked(&first, &events)?, ("busybox@3".into(), false), "the way back");
 
     site.add_version("lab.good=1")?;
     let events = first.later_events();
     site.origin.operate(&["rollout", "start", "busybox@5", "--yes", "--restart", "firmware"])?;
-    reaches(&first, &events, "healthy")?;
+    first.reaches(&events, "healthy", BOOT_DEADLINE)?;
     assert_eq!(checked(&first, &events)?, ("busybox@5".into(), false));
 
     site.origin.process.kill()?;
@@ -228,7 +218,7 @@ fn a_machine_enrols_the_keys_boots_from_another_and_takes_part_in_rollouts() -> 
     )?;
     assert_eq!(checked(&second, second.events())?, ("busybox@5".into(), false));
     second.booted(RootKind::Busybox)?;
-    assert_eq!(count(&second, LOCKED_DOWN), 1);
+    assert_eq!(second.count(LOCKED_DOWN), 1);
     Ok(())
 }
 
@@ -255,7 +245,7 @@ fn a_machine_of_a_private_fabric_is_admitted_once() -> anyhow::Result<()> {
     let uefi = Uefi { variables: first.machine.variables().to_owned(), ..Uefi::secure_boot() };
     let again = site.power_on("again", 1, uefi, &hardware)?;
     again.booted(RootKind::Busybox)?;
-    assert_eq!((again.started()?.node, count(&again, LOCKED_DOWN)), (first.started()?.node, 2));
+    assert_eq!((again.started()?.node, again.count(LOCKED_DOWN)), (first.started()?.node, 2));
     Ok(())
 }
 
@@ -370,9 +360,9 @@ fn nothing_runs_that_a_hostile_host_offers() -> anyhow::Result<()> {
     ] {
         let machine = offer(name, &file)?;
         machine.machine.console().wait_for(NOT_STARTED, BOOT_DEADLINE)?;
-        eventually(why, STEP_DEADLINE, || (count(&machine, why) > 0).then_some(()))
+        eventually(why, STEP_DEADLINE, || (machine.count(why) > 0).then_some(()))
             .with_context(|| machine.machine.describe())?;
-        ensure!(count(&machine, "Linux version") == 0, "{}", machine.machine.describe());
+        ensure!(machine.count("Linux version") == 0, "{}", machine.machine.describe());
         machine.machine.delete()?;
     }
 
@@ -380,7 +370,7 @@ fn nothing_runs_that_a_hostile_host_offers() -> anyhow::Result<()> {
     assert_eq!(checked(&machine, machine.events())?, ("busybox@4".into(), true));
     machine.booted(RootKind::Busybox)?;
     ensure!(
-        count(&machine, "bootfabric.shell") == 0 && count(&machine, "lab.new=1") > 0,
+        machine.count("bootfabric.shell") == 0 && machine.count("lab.new=1") > 0,
         "{}",
         machine.machine.describe()
     );

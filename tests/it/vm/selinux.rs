@@ -6,9 +6,9 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use model::event::Event;
 
-use super::debian::Debian;
 use super::stand_in::StandIn;
 use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::debian::Debian;
 use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, failure_of, make_disk};
 use testkit::parts::run;
 use testkit::{eventually, this_program};

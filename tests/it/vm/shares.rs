@@ -18,9 +18,8 @@ use netlab::Host;
 use operator::home::Home;
 use testkit::cluster::Boot;
 use testkit::cluster::assets::Assets;
+use testkit::cluster::debian::Debian;
 use testkit::eventually;
-
-use super::debian::Debian;
 
 /// Longest time from a change among the sharing nodes until their shares are adapted: half a minute until a dead
 /// neighbour does not count any more, and a few reviews.

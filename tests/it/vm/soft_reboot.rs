@@ -9,9 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use netlab::{DiskBus, EventLog, Hardware};
 
-use super::debian::Debian;
 use super::roots::build_debian;
 use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::debian::Debian;
 use testkit::cluster::{Boot, Cluster, MachineNode, check_not_downloaded};
 use testkit::{eventually, this_program};
 
@@ -115,9 +115,8 @@ fn debian_13_keeps_its_volumes_in_soft_reboots_and_refuses_a_version_that_breaks
     let other_kernel = ["--name", "trixie", "--kernel", &kernel, "--modules", "virtio", "--cmdline", &line];
     assets.image(&home, &[&["build", &file("root.tar"), "--fast"][..], &other_kernel].concat())?;
     let configuration = format!("[all]\nimage = 'trixie'\n{CONFIGURATION}{}", volumes::FILES);
-    std::fs::write(file("cluster.toml"), &configuration)?;
     let lab = Debian { origin: cluster.start_host("origin", home, &[])?, cluster };
-    lab.origin.operate(&["config", "set", "--yes", &file("cluster.toml")])?;
+    lab.origin.configure(&configuration)?;
 
     std::fs::File::create(file("scratch.disk"))?.set_len(64 << 20)?;
     let hardware = Hardware::default().disk(DiskBus::Virtio, Path::new(&file("scratch.disk")), "S1");
@@ -129,8 +128,7 @@ fn debian_13_keeps_its_volumes_in_soft_reboots_and_refuses_a_version_that_breaks
     lab.sound(&machine)?;
     check_not_downloaded(machine.events(), &["first-stage"])?;
     volumes::create(&lab, &machine)?;
-    std::fs::write(file("cluster.toml"), configuration + volumes::USERS)?;
-    lab.origin.operate(&["config", "set", "--yes", &file("cluster.toml")])?;
+    lab.origin.configure(&(configuration + volumes::USERS))?;
     volumes::wait_for_service(&lab, &machine)?;
     let boot = lab.ssh(&machine, BOOT_ID)?;
     let used = lab.used_mib(&machine)?;

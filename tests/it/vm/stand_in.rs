@@ -7,9 +7,9 @@ use std::process::Command;
 
 use anyhow::Context;
 
-use super::debian::Debian;
 use testkit::cluster::MachineNode;
 use testkit::cluster::assets::Assets;
+use testkit::cluster::debian::Debian;
 use testkit::parts::run;
 use testkit::this_program;
 

@@ -3,9 +3,9 @@
 use anyhow::ensure;
 use serde_json::Value;
 use testkit::cluster::MachineNode;
+use testkit::cluster::debian::Debian;
 
 use super::configured::{SECOND, set};
-use super::debian::Debian;
 use crate::network::untrusted_users::SERVER;
 
 /// Defines `user`, which runs a script as the user, and `get`, with which such a script requests a path of a node.

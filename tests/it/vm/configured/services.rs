@@ -6,8 +6,8 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 
 use super::set;
-use crate::vm::debian::Debian;
 use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::debian::Debian;
 use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster};
 use testkit::{eventually, this_program};
 

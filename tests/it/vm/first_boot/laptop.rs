@@ -13,9 +13,9 @@ use image::recipe::{self, Recipe};
 use netlab::{DirectKernel, Firmware, Host, Machine, MachineSpec, Process};
 use serde_json::json;
 
-use crate::vm::debian::SSH_OPTIONS;
 use crate::vm::guide::output;
 use testkit::cluster::assets::{Assets, RootKind};
+use testkit::cluster::debian::SSH_OPTIONS;
 use testkit::cluster::{BOOT_DEADLINE, Cluster, STEP_DEADLINE, make_disk};
 
 /// The router and name server of the uplink.

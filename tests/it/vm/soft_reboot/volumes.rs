@@ -6,8 +6,8 @@ use anyhow::{Context, ensure};
 use netlab::{DiskBus, Hardware};
 
 use super::PATIENCE;
-use crate::vm::debian::Debian;
 use testkit::cluster::MachineNode;
+use testkit::cluster::debian::Debian;
 use testkit::eventually;
 
 /// The packages of their programs, as in a recipe.

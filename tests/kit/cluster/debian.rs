@@ -5,15 +5,16 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use testkit::cluster::assets::RootKind;
-use testkit::cluster::{Boot, Cluster, HostNode, MachineNode};
-use testkit::this_program;
+
+use super::assets::RootKind;
+use super::{Boot, Cluster, HostNode, MachineNode};
+use crate::this_program;
 
 /// Deadline for a command over ssh; filling the memory of an emulated machine takes minutes.
 const SSH_DEADLINE: Duration = Duration::from_secs(400);
 
 /// Options of ssh for a machine that needs no password.
-pub(super) const SSH_OPTIONS: [&str; 8] = [
+pub const SSH_OPTIONS: [&str; 8] = [
     "StrictHostKeyChecking=no",
     "UserKnownHostsFile=/dev/null",
     "PreferredAuthentications=none",
@@ -27,14 +28,14 @@ pub(super) const SSH_OPTIONS: [&str; 8] = [
 ];
 
 /// A lab whose origin has an image of Debian with an ssh server.
-pub(crate) struct Debian {
-    pub(crate) cluster: Cluster,
-    pub(crate) origin: HostNode,
+pub struct Debian {
+    pub cluster: Cluster,
+    pub origin: HostNode,
 }
 
 impl Debian {
     /// Starts the lab. `changes` are arguments of `bootfabric image set`. Returns `None` where labs cannot run.
-    pub(crate) fn new(name: &'static str, boot: Boot, changes: &[&str]) -> anyhow::Result<Option<Self>> {
+    pub fn new(name: &'static str, boot: Boot, changes: &[&str]) -> anyhow::Result<Option<Self>> {
         let program = Path::new(this_program());
         let Some(cluster) = Cluster::in_test(program, name, RootKind::Debian, boot)? else {
             return Ok(None);
@@ -47,12 +48,12 @@ impl Debian {
         Ok(Some(Self { cluster, origin }))
     }
 
-    pub(crate) fn log(&self, what: &str) {
+    pub fn log(&self, what: &str) {
         println!("{:7.1} s  {what}", self.cluster.lab().elapsed().as_secs_f64());
     }
 
     /// Runs `script` on `machine` and returns its output.
-    pub(crate) fn ssh(&self, machine: &MachineNode, script: &str) -> anyhow::Result<String> {
+    pub fn ssh(&self, machine: &MachineNode, script: &str) -> anyhow::Result<String> {
         let output = self.ssh_command(machine)?.arg(script).output().context("cannot run ssh")?;
         ensure!(
             output.status.success(),
@@ -67,7 +68,7 @@ impl Debian {
     }
 
     /// Returns a command that runs its next argument on `machine`.
-    pub(crate) fn ssh_command(&self, machine: &MachineNode) -> anyhow::Result<Command> {
+    pub fn ssh_command(&self, machine: &MachineNode) -> anyhow::Result<Command> {
         let mut ssh = self.origin.host.command("timeout");
         ssh.arg(SSH_DEADLINE.as_secs().to_string()).args(["ssh", "-F", "none", "-o", "BatchMode=no"]);
         for option in SSH_OPTIONS {
@@ -78,7 +79,7 @@ impl Debian {
     }
 
     /// Waits until systemd has started everything, and checks that no unit failed.
-    pub(crate) fn sound(&self, machine: &MachineNode) -> anyhow::Result<()> {
+    pub fn sound(&self, machine: &MachineNode) -> anyhow::Result<()> {
         let failed = self.ssh(
             machine,
             "systemctl is-system-running --wait; systemctl --failed --plain --no-legend; true",
@@ -89,7 +90,7 @@ impl Debian {
     }
 
     /// Returns the memory in use in MiB, with files in RAM but without caches.
-    pub(crate) fn used_mib(&self, machine: &MachineNode) -> anyhow::Result<u64> {
+    pub fn used_mib(&self, machine: &MachineNode) -> anyhow::Result<u64> {
         let meminfo = self.ssh(machine, "cat /proc/meminfo")?;
         let field = |name: &str| -> anyhow::Result<u64> {
             let line = meminfo.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
