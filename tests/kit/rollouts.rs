@@ -67,7 +67,7 @@ pub struct Cluster {
     environment: Vec<(&'static str, PathBuf)>,
     private: bool,
     /// The program that machines boot with.
-    program: PathBuf,
+    pub program: PathBuf,
 }
 
 impl Cluster {

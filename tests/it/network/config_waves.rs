@@ -109,7 +109,7 @@ fn a_failing_change_stops_at_one_machine_and_its_correction_reaches_all() -> any
     ensure!(read(&rebooted, "etc/slurm.conf").starts_with("old"), "it boots with what is not active");
     site.operator
         .wait("config status", |status| states(status) == json!(["in-waves", "in-waves", "done"]))?;
-    site.operator.wait_for_output("rollout status", 1, &["it has rebooted"])?;
+    site.operator.wait_for_output("rollout status", 2, &["it has rebooted"])?;
     ensure!(site.operator.refused(&command_of_guide("finish"))?.contains("only 2 of 3"));
     site.run(&format!("{} --yes", command_of_guide("finish")))?;
     site.run("config status --wait --timeout 60")?;

@@ -11,9 +11,7 @@ use model::event::Event;
 use netlab::{Firmware, Mac};
 use testkit::cluster::assets::{Assets, RootKind};
 use testkit::cluster::debian::Debian;
-use testkit::cluster::{
-    BOOT_DEADLINE, Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, by_address, make_disk,
-};
+use testkit::cluster::{BOOT_DEADLINE, Boot, Cluster, MachineNode, STEP_DEADLINE, by_address, make_disk};
 use testkit::{eventually, this_program};
 
 /// Also the hardware address that [`HostNode::direct`] gives the number 9.
@@ -90,10 +88,9 @@ fn a_uefi_machine_installs_starts_unplugged_and_seeds() -> anyhow::Result<()> {
     console
         .send("\ncat /sbin/poweroff; until ls -l /sbin/poweroff | busybox grep '>'; do sleep 1; done\n")?;
     console.wait_for("replaced", STEP_DEADLINE)?;
-    configure(
-        &cluster.start_host("operator", origin.home.clone(), &["--peer", &node.address.to_string()])?,
-        "",
-    )?;
+    cluster
+        .start_host("operator", origin.home.clone(), &["--peer", &node.address.to_string()])?
+        .configure("")?;
     console.wait_for("poweroff -> ../bin/busybox", STEP_DEADLINE)?;
     log("A restored a file that the configuration had replaced before its reboot");
     Ok(())

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use model::event::Event;
 use netlab::{Firmware, MachineSpec};
 use testkit::cluster::debian::Debian;

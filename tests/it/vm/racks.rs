@@ -1,6 +1,5 @@
 //! Virtual machines in routed racks, and on a tagged boot network.
 
-use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -11,9 +10,7 @@ use netlab::{Mac, PortFilter};
 use serde_json::Value;
 
 use testkit::cluster::assets::RootKind::Busybox;
-use testkit::cluster::{
-    Boot, Cluster, HostNode, MachineNode, STEP_DEADLINE, by_address, make_disk, spawn_node,
-};
+use testkit::cluster::{Boot, Cluster, MachineNode, STEP_DEADLINE, by_address, make_disk, spawn_node};
 use testkit::operator::{each, get};
 use testkit::racks::{ORIGIN, Racks, Relay};
 use testkit::{eventually, this_program};
@@ -106,8 +103,7 @@ fn the_first_stage_works_on_a_tagged_network() -> anyhow::Result<()> {
         return Ok(());
     };
     let origin = cluster.start_host("origin", cluster.make_home("origin")?, &[])?;
-    configure(
-        &origin,
+    origin.configure(
         "[node.router]\nmac = '52:54:00:d1:ec:02'\nnetwork.tagged = {on = 'boot', vlan = 100, address = '10.90.0.1/24'}\n\
          [node.tagged]\nmac = '52:54:00:d1:ec:03'\nnetwork.bond0 = {ports = ['boot'], bond = 'active-backup'}\n",
     )?;
@@ -139,8 +135,7 @@ fn no_phase_fails_while_the_first_stage_undoes_a_wrong_network() -> anyhow::Resu
         return Ok(());
     };
     let origin = cluster.start_host("origin", cluster.make_home("origin")?, &[])?;
-    configure(
-        &origin,
+    origin.configure(
         "[node.misled]\nmac = '52:54:00:d1:ec:02'\nnetwork.wrong = {on = 'boot', vlan = 99, address = '10.77.0.0/22'}\n",
     )?;
     let machine = cluster.power_on_as(&origin.direct("misled", 2, "")?)?;

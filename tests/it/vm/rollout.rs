@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use model::event::Event;
 use netlab::{EventLog, Mac};
 use testkit::cluster::assets::{Assets, RootKind};
-use testkit::cluster::{Boot, Cluster, HostNode, MachineNode, check_not_downloaded, parse};
+use testkit::cluster::{Boot, Cluster, HostNode, MachineNode, check_not_downloaded};
 use testkit::{eventually, this_program};
 
 /// Longest time for one machine to restart, with its neighbours emulated beside it.
