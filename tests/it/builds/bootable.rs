@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Output;
 
+use insta::assert_snapshot;
 use testkit::parts::{self, KERNEL, User, done, json_of, refused};
 
 /// The lines that matter in the configuration of Rocky Linux 8's kernel.
@@ -49,6 +50,13 @@ fn build(user: &User, words: &str) -> Output {
     image(user, &format!("build {parts} {program} {words}"))
 }
 
+/// Returns the error of a command that has failed, as the JSON of its standard output has it.
+fn error(output: &Output) -> String {
+    refused(output);
+    let printed: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    format!("{:#}\n", printed["error"])
+}
+
 /// Returns the root mode of a new version, and its notes.
 fn mode(output: &Output) -> (String, String) {
     let made = json_of(output);
@@ -61,14 +69,13 @@ fn a_kernel_without_zstd_in_squashfs_gets_a_mode_that_it_can_boot() {
         return;
     }
     let user = user_with(EL8);
-    let error = refused(&build(&user, "root --root-mode overlay"));
-    assert!(error.contains("lacks CONFIG_SQUASHFS_ZSTD: use `--root-mode zram`"), "{error}");
+    let mut errors = error(&build(&user, "root --root-mode overlay"));
     let (chosen, notes) = mode(&build(&user, "root"));
     assert!(chosen == "zram" && notes.contains("CONFIG_SQUASHFS_ZSTD"), "{chosen} {notes}");
     for change in ["--root-mode overlay", "--cmdline bootfabric.root=overlay"] {
-        let error = refused(&image(&user, &format!("set test {change}")));
-        assert!(error.contains("lacks CONFIG_SQUASHFS_ZSTD"), "{error}");
+        errors += &error(&image(&user, &format!("set test {change}")));
     }
+    assert_snapshot!(errors);
     assert_eq!(mode(&image(&user, "set test --cmdline bootfabric.zram=zstd")).0, "tmpfs");
 }
 
@@ -80,15 +87,8 @@ fn what_needs_no_root_is_checked_before_a_recipe_runs() {
     let user = user_with(EL8);
     // Running it would fail with another error: there is no such mirror.
     user.write("node.toml", "suite = \"bookworm\"\nmirror = \"file:///nowhere\"\n");
-    for (more, words) in [
-        ("--program /bin/sh", "is not statically linked"),
-        ("--tool /nowhere/tool", "/nowhere/tool"),
-        ("--modules nosuch", "`nosuch` is neither a set"),
-        ("--root-mode overlay", "lacks CONFIG_SQUASHFS_ZSTD"),
-    ] {
-        let error = refused(&build(&user, &format!("node.toml {more}")));
-        assert!(error.contains(words), "{error}");
-    }
+    let wrong = ["--program /bin/sh", "--tool /nowhere/tool", "--modules nosuch", "--root-mode overlay"];
+    assert_snapshot!(wrong.map(|more| error(&build(&user, &format!("node.toml {more}")))).concat());
 }
 
 #[test]
@@ -98,14 +98,12 @@ fn an_enforcing_image_gets_a_mode_that_keeps_labels() {
     }
     let user = user_with(EL9);
     user.write("root/etc/selinux/config", "SELINUX=enforcing\n");
-    let error = refused(&build(&user, "root"));
-    assert!(error.contains("no complete policy in /etc/selinux/targeted"), "{error}");
+    let mut errors = error(&build(&user, "root"));
     add_policy(&user);
-    let error = refused(&build(&user, "root --root-mode tmpfs"));
-    assert!(error.contains("use `--root-mode zram`, or add `enforcing=0`"), "{error}");
+    errors += &error(&build(&user, "root --root-mode tmpfs"));
     assert_eq!(mode(&build(&user, "root")).0, "zram");
     let set = |args: &str| image(&user, &format!("set test {args}"));
-    assert!(refused(&set("--root-mode overlay")).contains("lacks the module `bootfabric`"));
+    assert_snapshot!(errors + &error(&set("--root-mode overlay")));
     let (kept, notes) = mode(&set("--root-mode overlay --cmdline enforcing=0"));
     assert!(kept == "overlay" && notes.contains("many denials"), "{kept} {notes}");
     let (chosen, notes) = mode(&set("--cmdline quiet"));

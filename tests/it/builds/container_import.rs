@@ -127,8 +127,8 @@ fn unusable_sources_are_refused_and_leave_nothing() {
     let operator = with_parts();
     operator.shell(LAYOUT);
     operator.shell("cp -a layout arm; umoci config --architecture arm64 --image arm:test; mkdir programs");
-    has(&error_of(&operator, "oci:arm:test"), &["no variant for linux/amd64", "linux/arm64"]);
-    has(&refused(&operator.run(&build("htp://x/y"))), &["is not a source"]);
+    insta::assert_snapshot!("other_architecture", error_of(&operator, "oci:arm:test"));
+    insta::assert_snapshot!("unknown_source", refused(&operator.run(&build("htp://x/y"))));
     let source = format!("docker://127.0.0.1:{}/some/test:1", registry(&operator.path("layout")));
     has(&error_of(&operator, &source), &["`skopeo` failed", "--plain-http"]);
     let without = operator.command(&build(&source)).env("PATH", operator.path("programs")).output().unwrap();

@@ -60,7 +60,7 @@ fn subsystem_at(program: &[u8]) -> usize {
 fn an_existing_fabric_signs_each_new_version_and_only_for_its_purpose() {
     let operator = Operator::with_fabric(INIT);
     done(&build(&operator, None));
-    has(&operator.refused("secure-boot sign os").unwrap(), &["secure-boot init"]);
+    assert_snapshot!("sign_without_keys", operator.transcript("secure-boot sign os"));
     assert_eq!(operator.done_json("secure-boot init").unwrap()["unsigned"][0], "os@1");
     operator.done("secure-boot sign os").unwrap();
     assert!(verifies(&operator, &loader(&operator, "os@2", "signed.efi")));
@@ -74,7 +74,7 @@ fn an_existing_fabric_signs_each_new_version_and_only_for_its_purpose() {
     operator.done("image set os --cmdline lab.new=1").unwrap();
     let image = loader(&operator, "os@3", "signed.efi");
     assert!(verifies(&operator, &image) && contains(&image[..1 << 20], "lab.new=1"));
-    has(&operator.refused("image set os --cmdline bootfabric.shell=yes").unwrap(), &["kernel-args"]);
+    assert_snapshot!("signed_shell", operator.transcript("image set os --cmdline bootfabric.shell=yes"));
 
     assert_eq!(operator.done_json("secure-boot off --yes").unwrap()["on"], false);
     let unsigned = operator.done_json("image set os --cmdline lab.new=2").unwrap();
@@ -92,9 +92,9 @@ fn a_command_that_gives_machines_a_version_which_firmware_refuses_says_so() {
     notes("secure-boot sign os");
     assert!(notes("secure-boot enrol os --option-roms None --yes").contains("one machine first"));
     assert!(!notes("image release os@2").contains("Warning"));
-    assert!(notes("image release os@3").contains("os@3, and each one in setup mode enrols"));
+    let mut shown = operator.transcript("image release os@3");
     operator.write("pin.toml", "node.n1 = { mac = '52:54:00:00:00:01', image = 'os@1' }");
-    assert!(notes("config set pin.toml --yes").contains("os@1, which is not signed"));
+    shown += &operator.transcript("config set pin.toml --yes");
 
     notes("secure-boot off --yes");
     for file in fs::read_dir(operator.path("home/keys")).unwrap().map(Result::unwrap) {
@@ -103,7 +103,7 @@ fn a_command_that_gives_machines_a_version_which_firmware_refuses_says_so() {
         }
     }
     assert!(notes("secure-boot init").contains("os@3, which is signed with replaced keys, and enrols these"));
-    assert!(notes("image release os@2").contains("os@2, which is signed with replaced keys"));
+    assert_snapshot!(shown + &operator.transcript("image release os@2"));
 }
 
 #[test]
@@ -111,14 +111,17 @@ fn a_missing_or_foreign_key_stops_a_build_before_it_begins() {
     let operator = with_keys();
     let other = with_keys();
     let key = |of: &Operator, ending: &str| of.path(&format!("home/keys/secure-boot-db.{ending}"));
-    let why = || refused(&build(&operator, Some(Path::new("no-such-root.tar"))));
+    let why = || {
+        let output = build(&operator, Some(Path::new("no-such-root.tar")));
+        testkit::transcript::of("image build no-such-root.tar", &output, &operator.directory)
+    };
     fs::remove_file(key(&operator, "key")).unwrap();
-    assert!(why().contains("secure-boot-db.key is missing"), "{}", why());
+    assert_snapshot!("missing_key", why());
     assert_eq!(operator.done_json("secure-boot status").unwrap()["can_sign"], false);
     for ending in ["key", "crt"] {
         fs::copy(key(&other, ending), key(&operator, ending)).unwrap();
     }
-    assert!(why().contains("not the certificate"), "{}", why());
+    assert_snapshot!("key_of_another_fabric", why());
 }
 
 #[test]

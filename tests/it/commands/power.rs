@@ -11,9 +11,10 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Output, Stdio};
 
+use insta::assert_snapshot;
 use operator::marks::{self, Kind};
 use serde_json::{Value, json};
-use testkit::operator::Operator;
+use testkit::operator::{Operator, each};
 use testkit::parts::{failed, has, succeeded};
 
 use mock::{Mock, PASSWORD, Tls, Vendor};
@@ -46,6 +47,19 @@ pub(crate) fn partly(output: &Output) -> String {
     printed
 }
 
+/// Runs a command with enough time for all BMCs, and returns its transcript.
+fn transcript(operator: &Operator, words: &str) -> String {
+    operator.transcript(&format!("{words} {PATIENT}"))
+}
+
+/// Runs a command, and returns its exit status and the kind of each machine's error. A machine without one has `ok`.
+fn kinds(operator: &Operator, words: &str) -> (i32, String) {
+    let output = operator.run(&format!("{words} {PATIENT} --json"));
+    let printed: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let kinds = each(&printed["machines"]).map(|machine| machine["error"]["kind"].as_str().unwrap_or("ok"));
+    (output.status.code().unwrap(), kinds.collect::<Vec<_>>().join(" "))
+}
+
 #[test]
 fn the_machines_of_all_vendors_are_cycled_into_a_network_boot() {
     let operator = Operator::with_fabric("");
@@ -57,10 +71,8 @@ fn the_machines_of_all_vendors_are_cycled_into_a_network_boot() {
     store(&operator, "all", PASSWORD);
     assert_eq!(operator.printed(&format!("power status all {PATIENT}")).unwrap(), "n1: off\nn[2-5]: on\n");
 
-    for action in ["off", "cycle"] {
-        has(&operator.refused(&format!("power {action} all")).unwrap(), &["5 machines: n[1-5]", "--yes"]);
-    }
-    has(&operator.refused("power off n[5-6]").unwrap(), &["no machine or group `n6`"]);
+    let refused = ["power off all", "power cycle all", "power off n[5-6]"];
+    assert_snapshot!(refused.map(|words| operator.transcript(words)).concat());
     let cycled = operator.printed(&format!("power cycle n[1-2] @g --network-boot --yes {PATIENT}")).unwrap();
     assert_eq!(cycled, "n[2-5]: switched off and on\nn1: switched on\n");
     let off = operator.done_json(&format!("power off n1 {PATIENT}")).unwrap();
@@ -90,20 +102,9 @@ fn each_fault_is_named_and_the_other_machines_are_served() {
     );
     store(&operator, "n[1,3-4]", PASSWORD);
     store(&operator, "n2,n6", "wrong");
-    let printed = partly(&operator.run(&format!("power on all {PATIENT}")));
-    has(
-        &printed,
-        &[
-            "n1: switched on\n",
-            "n[2,6]: FAILED: wrong user or password",
-            "n3: FAILED: set bmc.system to one of the systems of the BMC: other, own",
-            "n4: FAILED: the BMC refuses to list its systems (HTTP 403, *** has expired)",
-            "n5: FAILED: no password: store one with `bootfabric bmc password`",
-            "n7: FAILED: no BMC: set bmc.address",
-        ],
-    );
+    assert_snapshot!(transcript(&operator, "power on all") + &operator.transcript("console n6"));
     assert_eq!(mocks[1].state().wrong, 1);
-    has(&operator.refused("console n6").unwrap(), &["shares its BMC"]);
+    assert_eq!(kinds(&operator, "power status n[1-2,5,7]"), (1, "ok login no-password no-bmc".into()));
 }
 
 #[test]
@@ -113,13 +114,13 @@ fn a_machine_in_repair_fails_only_a_command_that_means_no_other() {
     let mock = Mock::start(Vendor::Plain, &key, false);
     configure(&operator, [mock.port], "node.n2.mac = '52:54:00:00:00:02'\n");
     store(&operator, "n1", PASSWORD);
-    partly(&operator.run(&format!("power status all {PATIENT}")));
+    assert_eq!(kinds(&operator, "power status all"), (1, "ok no-bmc".into()));
     operator.done("mark repair n2").unwrap();
     for action in ["status", "on", "off"] {
-        has(&operator.printed(&format!("power {action} all {PATIENT}")).unwrap(), &["n2: FAILED: no BMC"]);
+        assert_eq!(kinds(&operator, &format!("power {action} all")), (0, "ok no-bmc".into()));
     }
-    operator.done(&format!("bmc trust all {PATIENT}")).unwrap();
-    partly(&operator.run(&format!("power on n2 {PATIENT}")));
+    assert_snapshot!(transcript(&operator, "power status all") + &transcript(&operator, "bmc trust all"));
+    assert_eq!(kinds(&operator, "power on n2"), (1, "no-bmc".into()));
 }
 
 #[test]
@@ -130,7 +131,7 @@ fn silent_bmcs_and_old_tls_get_their_own_advice() {
     configure(&operator, listeners.iter().map(|it| it.local_addr().unwrap().port()), "");
     store(&operator, "all", PASSWORD);
     let output = operator.run("power status n[1-2] --timeout=1 --json");
-    has(&String::from_utf8_lossy(&output.stderr), &["2 BMCs timed out", "lower --limit"]);
+    assert_snapshot!(String::from_utf8_lossy(&output.stderr));
     let printed: Value = serde_json::from_str(&partly(&output)).unwrap();
     assert_eq!(printed["machines"][0]["error"]["kind"], "no-answer", "{printed}");
 
@@ -149,7 +150,7 @@ fn silent_bmcs_and_old_tls_get_their_own_advice() {
 #[test]
 fn only_a_pinned_key_gets_the_password() {
     for kind in [Tls::Usual, Tls::New, Tls::Outdated] {
-        check_pinning(kind);
+        insta::allow_duplicates! { check_pinning(kind) }
     }
 }
 
@@ -168,7 +169,7 @@ fn check_pinning(kind: Tls) {
     has(&partly(&status()), &["cannot pin"]);
     fs::remove_file(operator.path("home/bmc/keys")).unwrap();
     assert_eq!(mock.state().requests, 0);
-    has(&String::from_utf8_lossy(&status().stderr), &["pinned the certificates of n1"]);
+    assert_snapshot!("first_use", transcript(&operator, "power status n1"));
     has(&operator.printed("bmc ls").unwrap(), &[&old_print]);
     // curl needs a connection for each request.
     assert_eq!(mock.state().connections, if kind == Tls::Outdated { 2 } else { 1 }, "{kind:?}");
@@ -179,9 +180,9 @@ fn check_pinning(kind: Tls) {
     has(&partly(&status()), &["the TLS handshake failed"]);
 
     mock.state().key = new;
-    has(&partly(&status()), &["the certificate has changed", "bootfabric bmc trust"]);
+    assert_snapshot!("changed_certificate", transcript(&operator, "power status n1"));
     has(&operator.refused(&format!("bmc trust n1 {PATIENT}")).unwrap(), &[&old_print, &new_print, "--yes"]);
-    partly(&status());
+    assert_eq!(kinds(&operator, "power status n1"), (1, "certificate".into()));
     assert_eq!(operator.printed(&format!("bmc trust n1 --yes {PATIENT}")).unwrap(), "n1: pinned\n");
     assert_eq!(mock.state().requests, requests);
     assert_eq!(succeeded(&status()), "n1: on\n");
@@ -195,7 +196,7 @@ fn check_pinning(kind: Tls) {
 
     configure(&operator, [mock.port], &format!("node.n1.bmc.fingerprint = '{old_print}'"));
     let requests = mock.state().requests;
-    has(&partly(&status()), &["does not match bmc.fingerprint"]);
+    assert_snapshot!("wrong_fingerprint", transcript(&operator, "power status n1"));
     assert_eq!(mock.state().requests, requests);
 }
 
@@ -227,9 +228,9 @@ fn a_password_is_in_no_argument_log_or_backup() {
     operator.done("bmc password n1 --command 'cat secret-of-{name}'").unwrap();
     operator.done(&format!("power status n1 {PATIENT}")).unwrap();
     operator.done("bmc password n1 --remove").unwrap();
-    has(&partly(&operator.run(&format!("power status n1 {PATIENT}"))), &["wrong user or password"]);
+    assert_eq!(kinds(&operator, "power status n1"), (1, "login".into()));
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
-    has(&operator.refused("power status n1").unwrap(), &["chmod 600"]);
+    assert_snapshot!(operator.transcript("power status n1"));
 }
 
 #[test]
@@ -238,32 +239,28 @@ fn a_list_of_passwords_is_stored_whole_or_not_at_all() {
     configure(&operator, [1, 2, 3], "");
     let file = operator.path("home/bmc/passwords");
     let command = "bmc password --list list";
+    let mut shown = String::new();
     for wrong in ["n2,secret", "secret n2", "n1 secret", "n2 \t"] {
         operator.write("list", format!("n1 a\n{wrong}\n"));
-        let errors = operator.refused(command).unwrap();
-        assert!(errors.contains("list:2: ") && !errors.contains("secret") && !file.exists(), "{errors}");
+        shown += &operator.transcript(command);
+        assert!(!file.exists(), "{wrong}");
     }
     operator.write("list", "\u{feff}# delivery\r\nn1\t#a b\r\n\r\nN2  b \r\nn3 c");
-    let output = operator.run(command);
-    has(
-        &String::from_utf8_lossy(&output.stderr),
-        &["of n2 begins or ends with a space", "of n1 has several words"],
-    );
-    has(&succeeded(&output), &["stored the password of n[1-3]"]);
+    shown += &operator.transcript(command);
     let stored: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
     assert_eq!(
         ["n1", "n2", "n3"].map(|name| stored[name]["password"].as_str().unwrap()),
         ["#a b", "b ", "c"]
     );
     store(&operator, "N3", "d");
-    has(&operator.printed("bmc password n3 --remove").unwrap(), &["removed the password of n3"]);
+    shown += &operator.transcript("bmc password n3 --remove");
 
-    for (entry, expected) in [(r#"{"password": "secret"},"#, "trailing comma"), (r#""secret""#, "no valid")] {
+    for entry in [r#"{"password": "secret"},"#, r#""secret""#] {
         fs::write(&file, format!("{{\n\"n1\": {entry}}}")).unwrap();
-        let errors = operator.refused("bmc ls").unwrap();
-        has(&errors, &["passwords:2: ", expected, "correct this JSON file"]);
-        assert!(!errors.contains("secret"), "{errors}");
+        shown += &operator.transcript("bmc ls");
     }
+    assert!(!shown.contains("secret"), "{shown}");
+    assert_snapshot!(shown);
 }
 
 #[test]
@@ -287,20 +284,17 @@ fn machines_get_their_names_from_their_bmcs() {
     configure(&operator, ports, known);
     store(&operator, "all", PASSWORD);
     mocks[2].state().is_on = true;
-    has(&operator.refused(&format!("config name all --power-on {PATIENT}")).unwrap(), &["power off 'n3'"]);
-    let output = operator.run(&format!("config name all --bmc {PATIENT}"));
-    has(
-        &String::from_utf8_lossy(&output.stderr),
-        &["n4: FAILED: 0c:c4:7a:00:00:09 belongs to known already"],
-    );
+    let mut shown = transcript(&operator, "config name all --power-on");
+    let words = format!("config name all --bmc {PATIENT}");
+    let output = operator.run(&words);
+    shown += &testkit::transcript::of(&words, &output, &operator.directory);
     let named = partly(&output);
-    let expected = "[node.n1]\nmac = \"0c:c4:7a:00:00:01\"\n[node.n2]\nmac = \"0c:c4:7a:00:00:02\"\n\
-                    [node.n3]\nuuid = \"4c4c4544-0042-4d10-8056-000000000001\"\n";
-    assert_eq!(named, expected);
+    // A transcript hides ids.
+    has(&named, &["uuid = \"4c4c4544-0042-4d10-8056-000000000001\"\n"]);
     operator.write("cluster/nodes.toml", named);
     fs::rename(operator.path("cluster.toml"), operator.path("cluster/cluster.toml")).unwrap();
     operator.done("config set --yes cluster").unwrap();
-    has(&operator.refused("config name n[1-3] --bmc").unwrap(), &["already"]);
+    assert_snapshot!(shown + &operator.transcript("config name n[1-3] --bmc"));
 }
 
 /// Also prints how long `power status` takes.

@@ -9,7 +9,6 @@ use rollout::status::{RolloutMachine, RolloutStatus};
 use rollout::{Action, Rollout, State};
 use serde_json::json;
 use testkit::operator::Operator;
-use testkit::parts::has;
 
 use super::mock::{self, Mock, PASSWORD, Vendor};
 use super::{configure, store};
@@ -97,11 +96,8 @@ fn a_machine_that_hangs_is_reset_once() {
     };
     follow("");
     assert_eq!(mocks[0].state().requests, 0);
-    has(
-        &follow("--reset-hung"),
-        &["cannot be reset: n4", "switched it off and on", "it is off", "neither the"],
-    );
+    insta::assert_snapshot!("first_reset", follow("--reset-hung"));
     operator.write("home/again", "");
-    has(&follow("--reset-hung"), &["once already"]);
+    insta::assert_snapshot!("second_reset", follow("--reset-hung"));
     assert_eq!(mocks.each_ref().map(|mock| mock.state().did.join(" ")), ["off on", "", ""]);
 }

@@ -41,7 +41,7 @@ fn the_scripts_of_the_guide_suspend_and_resume_a_list_of_nodes_without_a_questio
     };
     let did = || mocks.each_ref().map(|mock| mock.state().did.join(" "));
 
-    assert!(failed(&run("--reason idle", "n[3-4]")).contains("do not have n4"));
+    insta::assert_snapshot!(failed(&run("--reason idle", "n[3-4]")));
     assert_eq!(did(), [""; 5]);
     assert_eq!(succeeded(&run("--reason idle", "n[1-3,5]")), "n[1-3,5]: switched off\n");
     assert_eq!(did(), ["off", "off", "off", "", "off"]);

@@ -1,11 +1,11 @@
 //! BMCs that are busy, ignore a request, or describe their machines in a vendor's own way.
 
+use insta::assert_snapshot;
 use serde_json::{Value, json};
 use testkit::operator::Operator;
-use testkit::parts::has;
 
 use super::mock::{self, Mock, PASSWORD, Vendor};
-use super::{PATIENT, configure, partly, store};
+use super::{PATIENT, configure, store, transcript};
 
 /// Returns an operator whose machines `n1`, `n2` and so on are on, and have the BMCs of these vendors.
 fn cluster<const N: usize>(vendors: [Vendor; N]) -> (Operator, [Mock; N]) {
@@ -23,8 +23,7 @@ fn a_cycle_outlasts_a_busy_bmc_but_does_not_lock_the_account() {
     for (mock, troubles) in mocks.iter().zip([vec![503; 6], vec![500, 401, 400], vec![401; 5]]) {
         mock.state().troubles = troubles;
     }
-    let printed = partly(&operator.run(&format!("power cycle all {PATIENT}")));
-    has(&printed, &["n[1-2]: switched off and on\n", "n3: FAILED: the cycle stopped halfway"]);
+    assert_snapshot!(transcript(&operator, "power cycle all"));
     assert_eq!(mocks.each_ref().map(|mock| mock.state().did.join(" ")), ["off on", "off on", "off"]);
     assert_eq!(mocks.each_ref().map(|mock| mock.state().troubles.len()), [0, 0, 3]);
 }
@@ -32,18 +31,14 @@ fn a_cycle_outlasts_a_busy_bmc_but_does_not_lock_the_account() {
 #[test]
 fn a_new_bmc_asks_for_another_password() {
     let (operator, _mocks) = cluster([Vendor::Unpacked]);
-    has(
-        &partly(&operator.run(&format!("power status n1 {PATIENT}"))),
-        &["(HTTP 403, too old): change the password"],
-    );
+    assert_snapshot!(transcript(&operator, "power status n1"));
 }
 
 #[test]
 fn a_network_boot_that_the_bmc_ignores_leaves_the_machine_as_it_is() {
     let (operator, mocks) = cluster([Vendor::Forgetful, Vendor::Forgetful, Vendor::Lenovo]);
     mocks[1].state().is_on = false;
-    let printed = partly(&operator.run(&format!("power cycle all --network-boot {PATIENT}")));
-    has(&printed, &["n[1-2]: FAILED: the BMC accepts the network boot, but does not set it"]);
+    assert_snapshot!(transcript(&operator, "power cycle all --network-boot"));
     assert_eq!(mocks.each_ref().map(|mock| mock.state().did.join(" ")), ["", "", "off on:pxe"]);
 }
 
