@@ -110,8 +110,15 @@ pub fn run(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyh
 
 /// Checks that the search finds the `planted` fault by `rule`, and shrinks it to at most `steps`.
 fn assert_found(planted: Planted, rule: Rule, steps: usize) {
-    let search = Search { seeds: 0..5000, steps: 6, planted: Some((planted, rule)) };
-    let failure = search.run().expect_err("the planted fault is not found");
+    assert_found_from(0, planted, rule, steps);
+}
+
+/// Checks as [`assert_found`] does, for a rare fault. The search begins at the seed `first`, and tries the lower ones last.
+///
+/// If such a test becomes slow, take the seed that it prints.
+fn assert_found_from(first: u64, planted: Planted, rule: Rule, steps: usize) {
+    let search = |seeds| Search { seeds, steps: 6, planted: Some((planted, rule)) }.run().err();
+    let failure = search(first..5000).or_else(|| search(0..first)).expect("the planted fault is not found");
     println!("{failure}");
     assert!(failure.steps.len() <= steps, "{failure}");
 }
@@ -151,7 +158,7 @@ fn finds_commands_that_excuse_all_machines_after_a_shutdown() {
 /// The exemption for replaced hardware must not hide it.
 #[test]
 fn finds_commands_that_replace_a_running_machine_in_silence() {
-    assert_found(Planted::OverlooksThatOldHardwareRuns, Rule::EffectIsNamed, 2);
+    assert_found_from(245, Planted::OverlooksThatOldHardwareRuns, Rule::EffectIsNamed, 2);
 }
 
 #[test]
@@ -187,7 +194,7 @@ fn finds_waves_that_end_without_their_configuration() {
 /// The exemption for a version that was used and then removed must not hide it.
 #[test]
 fn finds_a_way_back_that_is_signed_without_a_plan() {
-    assert_found(Planted::BackWithoutPlan, Rule::ChoiceSurvivesMeeting, 5);
+    assert_found_from(130, Planted::BackWithoutPlan, Rule::ChoiceSurvivesMeeting, 5);
 }
 
 #[test]
@@ -215,7 +222,7 @@ fn finds_a_status_that_reports_no_machine_during_a_conflict() {
 /// The exemption for machines that are admitted by hand must not hide other faults.
 #[test]
 fn finds_a_status_that_reports_no_machine_without_a_list() {
-    assert_found(Planted::StatusNeedsList, Rule::StatusReports, 4);
+    assert_found_from(956, Planted::StatusNeedsList, Rule::StatusReports, 4);
 }
 
 #[test]
