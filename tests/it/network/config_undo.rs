@@ -175,24 +175,19 @@ fn a_boot_undoes_the_entries_that_cut_it_off_unless_the_machine_is_alone() -> an
     report(&site, &[""; 4])
 }
 
-#[test]
-fn a_user_who_holds_all_local_ports_undoes_nothing() -> anyhow::Result<()> {
-    let Some((site, machines)) = boot("held-ports", &[""])? else { return Ok(()) };
-    let machine = &machines[0];
+/// Takes all local ports of a machine, as any user can.
+fn hold_local_ports(machine: &Machine) -> anyhow::Result<Vec<TcpListener>> {
     output(machine, "echo 20000 20003 >/proc/sys/net/ipv4/ip_local_port_range");
     let hold = || {
         (20_000..=20_003).map(|port| TcpListener::bind(("0.0.0.0", port)).ok()).collect::<Option<Vec<_>>>()
     };
-    let _held = eventually("the ports", 2 * TIMEOUT, || machine.host.run_in(hold).ok()?)?;
+    let held = eventually("the ports", 2 * TIMEOUT, || machine.host.run_in(hold).ok()?)?;
     ensure!(machine.host.run_in(|| TcpStream::connect((ORIGIN, 80)))?.is_err());
-    site.configure(&configuration(&["files.'/etc/motd'.text = 'hello'"]))?;
-    shows(machine, "cat /etc/motd", "hello")?;
-    is_at_rest(machine)?;
-    assert_eq!(count_events(&machine.host, "config-undone"), 0);
-    Ok(())
+    Ok(held)
 }
 
 #[test]
+#[ignore = "verify: waits for the 45 s of a trial, in a network of its own"]
 fn a_route_is_undone_that_locks_out_an_operator_whom_machines_cannot_dial() -> anyhow::Result<()> {
     let Some((site, machines)) = boot("locked-out", &[""; 2])? else { return Ok(()) };
     let chain = "chain in { type filter hook input priority 0; tcp flags syn / syn,ack drop; }";
@@ -208,17 +203,18 @@ fn a_route_is_undone_that_locks_out_an_operator_whom_machines_cannot_dial() -> a
 /// The cases share one wait.
 #[test]
 fn each_kind_of_change_is_undone_only_if_it_is_at_fault_and_until_it_changes() -> anyhow::Result<()> {
-    let Some((site, mut machines)) = boot("trials", &[&firewall(HARMLESS), "", "", "", ""])? else {
+    let Some((site, mut machines)) = boot("trials", &[&firewall(HARMLESS), "", "", "", "", ""])? else {
         return Ok(());
     };
     let generation =
         site.operator.json("config status")?["generation"].as_u64().context("no generation")? + 1;
     let unit = "units.extra.text = \"[Service]\\nExecStart=/bin/sh\\n\"\n";
     let motd = "files.'/etc/motd'.text = 'hello'\n";
-    let harmful = [&firewall(STATEFUL), &(firewall(ONLY_SSH) + unit), NO_PORTS, SMALL_MTU, motd];
+    let harmful = [&firewall(STATEFUL), &(firewall(ONLY_SSH) + unit), NO_PORTS, SMALL_MTU, motd, motd];
     let reserved = "echo \"<$(cat /proc/sys/net/ipv4/ip_local_reserved_ports)>\"";
     output(&machines[2], "echo 9999 >/proc/sys/net/ipv4/ip_local_reserved_ports");
     drop_small_mtu(&machines[3].host);
+    let held_ports = hold_local_ports(&machines[5])?;
     site.configure(&configuration(&harmful))?;
     shows(&machines[4], "cat /etc/motd", "hello")?;
     machines[4].host.port().forward(false)?;
@@ -227,7 +223,9 @@ fn each_kind_of_change_is_undone_only_if_it_is_at_fault_and_until_it_changes() -
     machines[1].restart_node()?;
     machines[2].restart_node()?;
 
-    let [stateful, only_ssh, no_ports, small_mtu, unplugged] = &machines[..] else { unreachable!() };
+    let [stateful, only_ssh, no_ports, small_mtu, unplugged, with_user] = &machines[..] else {
+        unreachable!()
+    };
     for (machine, reason, entries) in [
         (unplugged, "no-answer", json!(["files.\"/etc/motd\""])),
         (only_ssh, "no-answer", json!([FIREWALL_ENTRY, "units.\"extra.service\""])),
@@ -250,9 +248,14 @@ fn each_kind_of_change_is_undone_only_if_it_is_at_fault_and_until_it_changes() -
     // Its peers have not returned, so the change was not at fault.
     shows(unplugged, "cat /etc/motd", "hello")?;
     unplugged.host.port().forward(true)?;
+    // A user who holds all local ports cannot make a machine undo a change.
+    shows(with_user, "cat /etc/motd", "hello")?;
+    is_at_rest(with_user)?;
+    assert_eq!(count_events(&with_user.host, "config-undone"), 0);
+    drop(held_ports);
     let named =
         format!("configuration {generation} cut it off, so the change was undone: correct {FIREWALL_ENTRY}");
-    let problems = [&named, &named, "correct sysctl.", "network: no other node answered for 45 s", ""];
+    let problems = [&named, &named, "correct sysctl.", "network: no other node answered for 45 s", "", ""];
     report(&site, &problems)?;
     site.operator.wait("explain m2", |it| it["causes"][0].to_string().contains("--retry"))?;
     ensure!(!no_ports.root.join("run/reboot-required").exists());
@@ -269,24 +272,25 @@ fn each_kind_of_change_is_undone_only_if_it_is_at_fault_and_until_it_changes() -
     assert_eq!(restarts(), before);
 
     // The unit comes with the corrected firewall.
-    let corrected = [harmful[0], &(firewall(HARMLESS) + unit), "", "", motd];
+    let corrected = [harmful[0], &(firewall(HARMLESS) + unit), "", "", motd, motd];
     site.write("cluster.toml", &configuration(&corrected))?;
     ensure!(site.run("config set --yes --retry configuration").is_err(), "the files differ");
     site.run("config set --yes configuration")?;
-    report(&site, &[&named, "", "", "", ""])?;
+    report(&site, &[&named, "", "", "", "", ""])?;
     only_ssh.unit("extra.service")?;
 
     // The operator asks for another trial, and a correction arrives during it.
     site.run("config set --yes --retry configuration")?;
     shows(stateful, "nft list ruleset", "policy drop")?;
-    site.configure(&configuration(&[""; 5]))?;
-    report(&site, &[""; 5])?;
+    site.configure(&configuration(&[""; 6]))?;
+    report(&site, &[""; 6])?;
     shows(stateful, "echo \"<$(nft list ruleset)>\"", "<>")?;
     assert_eq!(count_events(&stateful.host, "config-undone"), 1);
     Ok(())
 }
 
 #[test]
+#[ignore = "verify: waits for the 45 s of a trial, in two real programs"]
 fn an_upgrade_continues_the_trial_and_the_refusal_of_the_last_release() -> anyhow::Result<()> {
     let old = last_release()?;
     let Some(link) = Link::new("old-trial")? else { return Ok(()) };

@@ -217,6 +217,7 @@ fn a_larger_mtu_is_undone_if_the_switch_drops_its_frames() -> anyhow::Result<()>
 }
 
 #[test]
+#[ignore = "verify: waits for the timers of probes, which have tests in paused time"]
 fn a_port_that_drops_full_frames_is_named() -> anyhow::Result<()> {
     let Some(site) = Site::new("wrong-mtu", 1, "")? else { return Ok(()) };
     let machines = on_ports_with_mtu(&site, "1500")?;

@@ -214,6 +214,7 @@ fn after_a_power_failure_machines_get_the_sites_network_whatever_returns_first()
 }
 
 #[test]
+#[ignore = "verify: waits for firmware to time out, as the test with the setting does"]
 fn without_the_setting_a_node_remembers_the_sites_server_over_a_power_failure() -> anyhow::Result<()> {
     let Some(mut site) = PoweredParts::new("site-memory", "strangers = 'no'\n")? else { return Ok(()) };
     for order in [Order::NodeFirst, Order::InstalledFirst] {

@@ -74,6 +74,7 @@ fn a_replacement_gets_its_fixed_address_as_soon_as_the_old_machine_is_off() -> a
 }
 
 #[test]
+#[ignore = "verify: waits for the 30 s of a real spanning tree; the rules have a test without a clock"]
 fn a_correct_mtu_stays_although_spanning_tree_blocks_the_port_after_it() -> anyhow::Result<()> {
     let Some(site) = Site::new("mtu-blocked", 1, "")? else { return Ok(()) };
     let machine = site.boot(1, 0)?;
