@@ -234,6 +234,9 @@ impl DialPolicy {
             return true;
         }
         let removable = || self.addresses.iter().filter(|(_, it)| !it.first && !it.dialing && !it.urgent);
+        if removable().next().is_none() {
+            return false;
+        }
         let machines: HashSet<IpAddr> = self.addresses.keys().map(SocketAddr::ip).collect();
         let entries = removable().map(|(at, address)| (at.ip(), (address.failures, *at)));
         let crowded = (machines.len() < self.addresses.len()).then(|| eviction_victim(entries, &newcomer));
