@@ -16,7 +16,10 @@ const HEADINGS: [(&str, &[&str]); 7] = [
         "Commands to watch machines",
         &["status", "explain", "page", "events", "hardware", "inventory", "report"],
     ),
-    ("Commands to change what machines run", &["config", "rollout", "boot", "approve", "log", "conflict"]),
+    (
+        "Commands to change what machines run",
+        &["config", "rollout", "upgrade", "boot", "approve", "log", "conflict"],
+    ),
     ("Commands for power and maintenance", &["reboot", "power", "console", "bmc", "mark", "dhcp"]),
     ("Commands for keys and backups", &["key", "member", "secure-boot", "backup", "restore"]),
     ("Commands for this computer", &["node", "disks", "store", "completions"]),

@@ -62,6 +62,7 @@ mod terminal;
 mod time;
 mod transfer_bar;
 mod up;
+mod upgrade;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -122,6 +123,9 @@ enum Command {
     /// Reboot machines cleanly, a few at a time
     #[command(args = propose::options())]
     Reboot(rollout::reboot::Args),
+    /// Give this program to all versions and all running machines
+    #[command(arg = invocation::message_option())]
+    Upgrade(upgrade::Args),
     /// Sign what a command with --propose has asked for
     #[command(arg = invocation::message_option())]
     Approve(approve::Args),
@@ -239,6 +243,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Hardware(args) => hardware::run(&args),
         Command::Rollout(args) => rollout::run(&args),
         Command::Reboot(args) => rollout::reboot::run(&args),
+        Command::Upgrade(args) => upgrade::run(&args),
         Command::Approve(args) => approve::run(&args),
         Command::Log(args) => decisions::run(&args),
         Command::Conflict(args) => conflict::run(&args),

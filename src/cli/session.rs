@@ -147,6 +147,7 @@ impl Session {
             Outcome::Revoked(revoked) => member::present_revocation(&pending, revoked),
             Outcome::KeptIdentity { when, is_new } => member::present_identity(&pending, when, is_new),
             Outcome::Added { .. }
+            | Outcome::Upgrading(_)
             | Outcome::Displaced(_)
             | Outcome::AdmittedByList
             | Outcome::RevokedKey(_)

@@ -23,6 +23,7 @@ use self::select::Selection;
 use super::args::NodeArgs;
 use super::member::identity_lines;
 use super::output::{print_json, print_line, try_print_line};
+use super::upgrade::behind::Behind;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -128,17 +129,19 @@ fn show(args: &Args) -> anyhow::Result<()> {
             machines.retain(|machine| machine["mac"].as_str().is_some_and(|mac| ids.contains(mac)));
         }
     }
+    let unreadable = "the node's status cannot be read: use the program that the node runs";
+    // The program reads a status from text anyway. Reading it from a `Value` would double that code.
+    let mut status: Status = serde_json::from_str(&answer.to_string()).context(unreadable)?;
+    let versions = Versions::deserialize(&answer).context(unreadable)?;
+    let behind = Behind::find(node, &versions, &status.images);
     if args.json {
         if selection.is_all() {
             add_summary(&mut answer, selection, &everything()?);
         }
+        answer["behind"] = json!(behind);
         return print_json(&answer);
     }
-    let unreadable = "the node's status cannot be read: use the program that the node runs";
-    // The program reads a status from text anyway. Reading it from a `Value` would double that code.
-    let mut status: Status = serde_json::from_str(&answer.to_string()).context(unreadable)?;
     long::add_architectures(&mut status.images, &answer);
-    let versions = Versions::deserialize(&answer).context(unreadable)?;
     let main = MainAddresses::new(&answer);
     let is_dhcp_stopped = answer["dhcp_stopped"] == true;
     if is_dhcp_stopped {
@@ -162,6 +165,7 @@ fn show(args: &Args) -> anyhow::Result<()> {
     }
     if selection.is_all() {
         lines.extend(identity_lines(&answer));
+        lines.extend(behind.lines());
     }
     print_line(&Printable::lines(&lines.join("\n")).to_string())
 }

@@ -105,6 +105,9 @@ fn summary(status: &RolloutStatus) -> RolloutSummary {
         }
         (RolloutState::Running, _) => format!("Out of service: {down}; the limit is {max_down}."),
         _ => match status.rollout.kind {
+            Kind::Upgrade if status.rollout.is_program_trial() => {
+                "Run `bootfabric upgrade` to continue.".to_owned()
+            }
             Kind::Upgrade | Kind::Back => format!(
                 "Run `bootfabric rollout finish`: until then, a power failure can bring version {from} back."
             ),
@@ -116,6 +119,9 @@ fn summary(status: &RolloutStatus) -> RolloutSummary {
     };
     let commands = match (state, first.filter(|first| status.is_stuck(first))) {
         _ if status.in_conflict => vec![Command::new("Show both changes", "sudo bootfabric conflict ls")],
+        (RolloutState::Done, _) if status.rollout.is_program_trial() && !status.rollout.is_back() => {
+            vec![Command::new("Continue the upgrade", "sudo bootfabric upgrade")]
+        }
         (RolloutState::Done, _) => vec![command(status, status.rollout.terms().finish, "finish")],
         (RolloutState::Paused, _) => vec![command(status, "Continue", "resume")],
         (_, Some(first)) => remedies(status, first),

@@ -217,7 +217,7 @@ fn tools_run_in_the_first_stage_alone() {
     let output = Command::new("chroot").arg(&target).args(["/bin/ls", "/etc/bootfabric"]).output().unwrap();
     assert_eq!(
         String::from_utf8_lossy(&output.stdout),
-        "edition\nimage.json\nkernel.json\nmodules\nsealable\nsoft-reboot\nsoft-reboot-devices\ntrust-root\n",
+        "edition\nimage.json\nkernel.json\nmodules\nprogram.json\nsealable\nsoft-reboot\nsoft-reboot-devices\ntrust-root\n",
         "{output:?}"
     );
 }

@@ -76,6 +76,11 @@ impl Archive {
         self.add(name, Node { mode: CHARACTER | (mode & 0o7777), device, content: Vec::new() })
     }
 
+    /// Removes the file or link `name`, if it exists.
+    pub(crate) fn remove(&mut self, name: &str) {
+        self.nodes.remove(name);
+    }
+
     /// Whether the archive contains `name`.
     pub(crate) fn contains(&self, name: &str) -> bool {
         self.nodes.contains_key(name)

@@ -46,7 +46,8 @@ pub(crate) fn check_elf(path: &Path, kind: &str, head: &[u8], arch: Arch) -> any
 }
 
 /// Returns the architecture of a program, else this computer's: the check of the program then says what is wrong.
-pub(crate) fn of_program(path: &Path) -> Arch {
+#[must_use]
+pub fn of_program(path: &Path) -> Arch {
     let head = file_head::read(path, elf::MACHINE_HEAD as u64).unwrap_or_default();
     elf::machine(&head).and_then(of_machine).unwrap_or(OWN)
 }

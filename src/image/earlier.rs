@@ -44,9 +44,9 @@ pub(crate) struct Earlier<'a> {
     pub(crate) release: &'a Release,
     /// The files of its first stage.
     pub(crate) files: Archive,
-    microcode: Vec<u8>,
-    facts: Facts,
-    is_zstd: bool,
+    pub(crate) microcode: Vec<u8>,
+    pub(crate) facts: Facts,
+    pub(crate) is_zstd: bool,
 }
 
 impl<'a> Earlier<'a> {

@@ -10,6 +10,7 @@
 //! | `etc/bootfabric/trust-root` | the trust root in hexadecimal |
 //! | `etc/bootfabric/private` | exists if the fabric is private, so that machines serve its members only |
 //! | `etc/bootfabric/edition` | the edition of the program |
+//! | `etc/bootfabric/program.json` | the hash and the version of the program |
 //! | `etc/bootfabric/sealable` | marks a program that can start from a signed image |
 //! | `etc/bootfabric/soft-reboot` | marks a program that can start from a soft reboot |
 //! | `etc/bootfabric/modules` | names of modules that are always loaded |
@@ -24,6 +25,7 @@
 mod base;
 mod compress;
 mod facts;
+pub(crate) mod program;
 
 use std::fs::File;
 use std::io::Read;
@@ -141,8 +143,7 @@ pub(crate) fn collect(
         compressor: compressor.label(),
         options: Some(layout.options),
     };
-    let text = serde_json::to_string(&facts)?;
-    layout.archive.file(FACTS, 0o644, format!("{text}\n").into_bytes())?;
+    facts.put_into(&mut layout.archive)?;
     let segments = compress::segments(&layout.archive)?;
     progress.end();
     Ok(Uncompressed {

@@ -77,6 +77,7 @@ pub mod versions;
 
 pub use first_stage::module_index as first_stage_modules;
 
+pub use first_stage::program::{Program, is_for_disks, stamp};
 pub use first_stage::{Part, parts};
 pub use kernel::KernelSource;
 pub use modules::{Absent, ModuleSet, SETS};

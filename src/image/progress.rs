@@ -31,6 +31,8 @@ pub enum Step {
     FirstStage,
     /// Cutting the blobs into chunks and storing them.
     Store,
+    /// Replacing the program in the first stage of a version.
+    Program,
     /// Moving the blobs to the fabric's store, and announcing the image.
     Publish,
     /// Writing a file for other tools.
@@ -56,6 +58,7 @@ impl Step {
             Self::Earlier => "reading the earlier version",
             Self::Root => "packing the root",
             Self::Store => "storing blobs",
+            Self::Program => "replacing the program",
             Self::Publish => "publishing",
             Self::Export => "checking and writing",
         }

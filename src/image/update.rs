@@ -14,7 +14,7 @@ use crate::earlier::{self, Earlier};
 use crate::progress::Progress;
 use crate::root::{Root, RootSource};
 use crate::shim::ShimSource;
-use crate::{Effort, bootable, cross};
+use crate::{Effort, Program, bootable, cross};
 
 /// The changes to an image.
 #[derive(Debug, Clone, Default)]
@@ -25,38 +25,19 @@ pub struct Update {
     pub root_mode: Option<RootMode>,
     /// Kernel arguments.
     pub cmdline: Option<String>,
-    /// A directory with its new root.
-    pub root: Option<PathBuf>,
 }
 
-/// Returns `release` with the changes of `update`. A new root goes into `place`.
+/// Returns `release` with `program` and the changes of `update`, and sentences for the operator. Unless `update` names a
+/// root mode, one that cannot boot after the changes is replaced. A new first stage goes into `place`.
 ///
 /// # Errors
-/// If the result is invalid or could not boot, or the new root cannot be packed.
+/// If the result is invalid or could not boot.
 pub fn update(
-    release: Release,
-    update: Update,
-    place: &BuildStore,
-    progress: &dyn Progress,
-) -> anyhow::Result<Release> {
-    update_with_notes(release, update, place, progress).map(|(release, _)| release)
-}
-
-/// As [`update`], and also returns sentences for the operator. Unless `update` names a root mode, one that cannot boot
-/// after the changes is replaced.
-///
-/// # Errors
-/// As [`update`].
-pub fn update_with_notes(
     mut release: Release,
     update: Update,
+    program: &mut Program,
     place: &BuildStore,
-    progress: &dyn Progress,
 ) -> anyhow::Result<(Release, Vec<String>)> {
-    if let Some(root) = &update.root {
-        let built = Rebuild::prepare(&release, place)?.with(root, &update, progress)?;
-        return Ok((built.release, built.notes));
-    }
     let unpacked = root_memory::unpacked_arg_of(&release).map(str::to_owned);
     let cmdline = checked_line(&release, &update)?;
     let old_mode = release.root_mode;
@@ -69,6 +50,9 @@ pub fn update_with_notes(
         choice = bootable::choose_packed(kernel, &cmdline, root, wanted)?;
     } else if first_stage.is_none() || old_root.is_none() {
         choice.notes.push("The root mode was not checked, because the image is incomplete here.".to_owned());
+    }
+    if !program.is_in(&place.fabric_store, &release) {
+        program.replace_in(&mut release, place)?;
     }
     release.version = update.version;
     release.root_mode = choice.mode;
@@ -87,25 +71,30 @@ fn checked_line(release: &Release, update: &Update) -> anyhow::Result<String> {
     Ok(cmdline)
 }
 
-/// Builds a version again with a changed root. It keeps its options, its program, its tools and its loaders.
+/// Builds a version again with a changed root. It keeps its options, its tools and its loaders.
 pub struct Rebuild<'a> {
     earlier: Earlier<'a>,
+    program: &'a Program,
     loaders: Vec<(String, Vec<u8>)>,
     place: &'a BuildStore,
 }
 
 impl<'a> Rebuild<'a> {
-    /// Reads the parts of `release` from the fabric's store. The new blobs will go into `place`.
+    /// Reads the parts of `release` from the fabric's store. The new version gets `program`, and its blobs go into `place`.
     ///
     /// # Errors
     /// If a part is missing or damaged.
-    pub fn prepare(release: &'a Release, place: &'a BuildStore) -> anyhow::Result<Self> {
+    pub fn prepare(
+        release: &'a Release,
+        program: &'a Program,
+        place: &'a BuildStore,
+    ) -> anyhow::Result<Self> {
         let earlier = Earlier::open(&place.fabric_store, release)?;
         let mut loaders = Vec::new();
         for (name, path) in earlier.loaders()? {
             loaders.push((name, fs::read(path)?));
         }
-        Ok(Self { earlier, loaders, place })
+        Ok(Self { earlier, program, loaders, place })
     }
 
     /// Returns the sets of modules and the single ones that the version was built with.
@@ -119,10 +108,11 @@ impl<'a> Rebuild<'a> {
     /// # Errors
     /// As [`build`](crate::build::build).
     pub fn with(self, path: &Path, update: &Update, progress: &dyn Progress) -> anyhow::Result<Built> {
-        let Self { earlier, loaders, place } = self;
+        let Self { earlier, program, loaders, place } = self;
         let release = earlier.release;
         let options = earlier.options();
-        let base = earlier.base();
+        let mut base = earlier.base();
+        base.set_program(program)?;
         let old_root = earlier.root()?;
         let request = BuildRequest {
             root: RootSource::Directory(path.to_owned()),

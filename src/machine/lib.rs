@@ -14,6 +14,7 @@
 //! | [`loop_device`], [`nbd`] | the block devices below a mounted root |
 //! | [`microcode`] | the archive with which a first stage may begin |
 //! | [`network`] | bonds, VLANs, addresses and routes |
+//! | [`node_program`] | the files of the node's program, while the node changes to another one |
 //! | [`soft_reboot`] | starting the next first stage under the running kernel |
 //! | [`system`] | files, users, units and packages of the configuration |
 
@@ -31,6 +32,7 @@ pub mod loop_device;
 pub mod microcode;
 pub mod nbd;
 pub mod network;
+pub mod node_program;
 mod programs;
 pub mod soft_reboot;
 pub mod system;

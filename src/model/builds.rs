@@ -2,15 +2,74 @@
 //!
 //! `NAME@VERSION` is the build whose head is in force. Each build is also `NAME@VERSION+ID`, with the start of its id.
 //! The head of a rollout, of the configuration and of an order says which build its signer meant.
+//!
+//! `bootfabric upgrade` gives a version a second head, its [`Twin`], for the build with another program.
 
 use fabric::heads::{Heads, KnownHead};
 use fabric::id::ObjectId;
-use fabric::trust::{Arch, Build, Head};
+use fabric::trust::{Arch, Build, Head, Release};
 
 use crate::names::version_of;
 
 /// Digits of a release's id that tell builds apart.
 const DIGITS: usize = 8;
+
+/// Ends the version of a new build until `bootfabric upgrade` gives it the name of the old one.
+const ON_TRIAL: &str = "+upgraded";
+
+/// Another build of a version, which differs only in its program. Listings leave it out.
+///
+/// A new build is called [`on_trial`], for all architectures alike. The build that it has replaced is called by its
+/// [`exact`] version, so that a decision which still names that build finds it.
+#[derive(Debug, Clone, Copy)]
+pub struct Twin<'a> {
+    /// Its head.
+    pub known: &'a KnownHead,
+    /// Its release.
+    pub release: ObjectId,
+    /// The image.
+    pub image: &'a str,
+    /// The version whose twin it is.
+    pub version: &'a str,
+    /// The architecture.
+    pub arch: &'a str,
+    /// Whether it is the new build, and not the replaced one.
+    pub is_on_trial: bool,
+}
+
+impl<'a> Twin<'a> {
+    /// Returns the twin that a head names, if it names one.
+    pub fn of(known: &'a KnownHead) -> Option<Self> {
+        let release = known.head.object()?;
+        let (image, name, arch) = version_of(&known.head)?;
+        let new = name.strip_suffix(ON_TRIAL);
+        let version = new.or_else(|| name.strip_suffix(&exact("", release)))?;
+        Some(Self { known, release, image, version, arch, is_on_trial: new.is_some() })
+    }
+
+    /// Returns the name of the head of the version whose twin it is.
+    pub fn version_head(&self) -> String {
+        format!("version/{}/{}/{}", self.image, self.version, self.arch)
+    }
+}
+
+/// Whether two releases are builds of one version that differ at most in their first stage, and in what contains that.
+pub fn is_same_system(one: &Release, other: &Release) -> bool {
+    let system = |release: &Release| {
+        (release.name.clone(), release.version.clone(), release.kernel, release.root, release.cmdline.clone())
+    };
+    system(one) == system(other)
+}
+
+/// Returns all twins.
+pub fn twins(heads: &Heads) -> impl Iterator<Item = Twin<'_>> {
+    heads.below("version/").filter_map(Twin::of)
+}
+
+/// Returns what the new build of `version` is called while machines try it.
+pub fn on_trial(version: &str) -> String {
+    format!("{version}{ON_TRIAL}")
+}
 
 /// What became of the build that a decision is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -55,6 +55,7 @@ pub mod names;
 pub mod node_options;
 pub mod paths;
 pub mod ports;
+pub mod program;
 pub mod root_memory;
 pub mod secrets;
 pub mod secure_boot;

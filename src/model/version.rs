@@ -7,9 +7,11 @@ use serde::{Deserialize, Serialize};
 
 /// The edition of this program. It rises by one with the first new field of the configuration after a release, or
 /// with a new ability that commands must know of.
-pub const EDITION: u32 = 17;
+pub const EDITION: u32 = 18;
 /// The edition of the previous release, which is the oldest program that this one works beside.
 pub const PREVIOUS_EDITION: u32 = 17;
+/// The first edition whose nodes hand over in a rollout, and keep the root of a disk for another build of its version.
+pub const HANDS_OVER: u32 = 18;
 /// The edition of a node or a first stage that names none.
 pub const FIRST_EDITION: u32 = 1;
 
@@ -48,6 +50,15 @@ impl Version {
             commit: commit.map(str::to_owned),
             edition: EDITION,
         }
+    }
+
+    /// Whether it is of a later release than `other`. Two builds of one release have no order.
+    pub fn is_later_than(&self, other: &Self) -> bool {
+        let order = |version: &Self| {
+            let numbers = version.number.split('.').map_while(|number| number.parse::<u32>().ok());
+            (numbers.collect::<Vec<_>>(), version.edition)
+        };
+        order(self) > order(other)
     }
 
     /// Returns the form that a node announces: `0.1.0+e2.1a2b3c4`. The commit is cut where the field ends.

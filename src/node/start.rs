@@ -13,7 +13,7 @@
 mod added_address;
 pub(crate) mod begin;
 mod families;
-mod handover;
+pub(crate) mod handover;
 mod installed;
 mod own_address;
 mod prepare;

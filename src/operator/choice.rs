@@ -177,19 +177,26 @@ impl<'a> Chooser<'a> {
         self.configuration.image_of(machine).or(self.settings.image.as_deref())
     }
 
-    /// Returns the group whose rollout of `image` applies to a machine. None does if its version is pinned.
+    /// Returns the group whose rollout of `image` applies to a machine. If its version is pinned, only the trial of a
+    /// program does.
     #[must_use]
     pub fn rollout_group(&self, machine: Option<&str>, image: &str) -> Option<&'a str> {
         self.newest_rollout(machine, image).map(|known| known.group)
     }
 
     fn deciding_rollout(&self, machine: Option<&str>) -> Option<&GroupRollout<'a>> {
-        self.newest_rollout(machine, self.image_of(machine)?)
+        self.newest_rollout(machine, split(self.image_of(machine)?).0)
     }
 
     fn newest_rollout(&self, machine: Option<&str>, image: &str) -> Option<&GroupRollout<'a>> {
-        if self.image_of(machine).is_some_and(is_pinned) {
-            return None;
+        if let Some((_, Some(pinned))) = self.image_of(machine).map(split) {
+            // The trial of a program leaves the version as it is.
+            let is_own_trial = |rollout: &Rollout| {
+                machine.is_some_and(|name| rollout.is_trial_of(name))
+                    && rollout.moved_image() == Some(image)
+                    && [&rollout.from, &rollout.to].iter().any(|version| *version == pinned)
+            };
+            return self.rollouts.iter().find(|known| is_own_trial(known.rollout));
         }
         let applies = |known: &&GroupRollout<'_>| {
             known.rollout.moved_image() == Some(image) && self.is_in(machine, known.group)

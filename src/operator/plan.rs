@@ -11,6 +11,7 @@
 //! | [`images`], [`retire`] | new versions, `image release`, `image rm`; `image keep` |
 //! | [`rollouts`], [`participants`], [`restart`] | `rollout start`, `back`, `finish`, `hold`, `resume`, `skip` |
 //! | [`reboot`] | `reboot` |
+//! | [`upgrade`] | `upgrade`, and the way back from it |
 //! | [`boots`] | `mark`, `power`, `boot once`, `boot cancel` |
 //! | [`simple`] | `conflict keep`, `dhcp` |
 //! | [`members`] | `member admit`, `member revoke`, and the members of `config replace` |
@@ -42,6 +43,7 @@ pub mod simple;
 pub mod succession;
 #[cfg(test)]
 mod tests;
+pub mod upgrade;
 mod waves;
 
 use std::collections::BTreeSet;
@@ -128,6 +130,7 @@ impl<'a> Planner<'a> {
 
             Request::StartRollout(request) => rollouts::start::start(self, &request),
             Request::Reboot(request) => reboot::reboot(self, &request),
+            Request::Upgrade(request) => upgrade::upgrade(self, &request),
             Request::TakeBack { group, health, allowed, waits } => {
                 rollouts::take_back(self, group.as_deref(), health.as_deref(), &allowed, waits)
             }

@@ -5,6 +5,7 @@
 
 mod harm;
 mod turn;
+mod upgrade;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use rollout::operator::Amount;
 pub use self::harm::Harm;
 pub(crate) use self::turn::with_own_health;
 pub use self::turn::{Commands, Pace, Turn};
+pub use self::upgrade::{NewBuild, Upgrade};
 use crate::keys::Key;
 use crate::marks;
 use crate::publish::Retention;
@@ -51,6 +53,8 @@ pub enum Request {
     StartRollout(Box<StartRollout>),
     /// `reboot`.
     Reboot(Box<Reboot>),
+    /// The next step of `upgrade`.
+    Upgrade(Box<Upgrade>),
     /// `rollout back`.
     TakeBack { group: Option<String>, health: Option<String>, allowed: Vec<Harm>, waits: bool },
     /// `rollout hold`.
@@ -137,7 +141,9 @@ impl Request {
     pub fn demand(&self) -> Demand {
         match self {
             Self::SetConfig(set) if set.waves.is_some() => Demand::Turns,
-            Self::StartRollout(_) | Self::Reboot(_) | Self::TakeBack { .. } => Demand::Turns,
+            Self::StartRollout(_) | Self::Reboot(_) | Self::Upgrade(_) | Self::TakeBack { .. } => {
+                Demand::Turns
+            }
             Self::SetConfig(_)
             | Self::UndoConfig(_)
             | Self::EncryptAgain
@@ -186,6 +192,7 @@ impl Request {
             Self::SetConfig(set) => set.waves.as_ref().map_or_default(|waves| waves.turn.commands.clone()),
             Self::StartRollout(start) => start.turn.commands.clone(),
             Self::Reboot(reboot) => reboot.turn.commands.clone(),
+            Self::Upgrade(upgrade) => upgrade.turn.commands.clone(),
             Self::TakeBack { health: Some(health), .. } => {
                 Commands { health: health.clone(), ..Commands::default() }
             }

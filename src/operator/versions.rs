@@ -10,6 +10,7 @@ use anyhow::{Context, bail, ensure};
 use fabric::content::BlobRef;
 use fabric::id::{Hash, ObjectId};
 use fabric::trust::{Arch, Head, Release, SignedRelease};
+use model::builds::Twin;
 use model::names::version_of;
 use model::{arch, builds, foreign};
 use rollout::operator::release_for_all;
@@ -19,6 +20,9 @@ use crate::choice::{Cohort, Reason};
 use crate::cold_start::{ColdStart, Need, Why};
 use crate::publish::{Draft, Fabric, Refusal, Signer};
 use crate::rollouts::Choices;
+
+/// The note in the head of a built version. In a fabric without IPv4, 0.6.0 refuses a version that lacks it.
+pub(crate) const IPV6_NOTE: &str = "ipv6";
 
 /// A version of an image for one architecture.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -96,6 +100,9 @@ pub(crate) fn list_with(fabric: &Fabric, choices: Option<&Choices<'_>>) -> anyho
     let mut booted = choices.map_or_default(booted);
     let mut versions = Vec::new();
     for (known, id, version) in builds::below(&fabric.heads, "version/") {
+        if Twin::of(known).is_some() {
+            continue;
+        }
         let Some((name, _, arch)) = version_of(&known.head) else { continue };
         let release = fabric.release(id)?;
         let is_held = |part: &BlobRef| fabric.store.blob(&part.blob).is_some_and(|blob| blob.is_complete());
@@ -223,6 +230,11 @@ pub fn find_built(fabric: &Fabric, selector: &str) -> anyhow::Result<(Version, R
 /// If it exists, or cannot be a version.
 pub fn check_new(fabric: &Fabric, name: &str, version: &str, arch: Arch) -> anyhow::Result<()> {
     ensure!(!version.contains(['/', '@']), "the version `{version}` must not contain `/` or `@`");
+    let reserved = builds::on_trial("");
+    ensure!(
+        !version.ends_with(&reserved),
+        "`bootfabric upgrade` uses the versions that end in `{reserved}`: choose another"
+    );
     let exists = |arch| fabric.heads.object(&Head::version(name, version, arch)).is_some();
     let only = if arch::ALL.into_iter().all(exists) { format!("/{arch}") } else { String::new() };
     ensure!(
@@ -318,8 +330,7 @@ pub fn add(signer: &mut Signer<'_>, release: &mut Release) -> anyhow::Result<Obj
     release.generation = joined.and_then(generation).unwrap_or(newest.unwrap_or(0) + 1);
     let id = signer.object(SignedRelease::sign(signer.operator, release)?.bytes());
     let draft = signer.draft(Head::version(&release.name, &release.version, release.arch), Some(id.0));
-    // In a fabric without IPv4, 0.6.0 refuses a built version that lacks this note.
-    let note = if is_foreign { String::new() } else { "ipv6".to_owned() };
+    let note = if is_foreign { String::new() } else { IPV6_NOTE.to_owned() };
     signer.sign_draft(Draft { note, number: release.generation, ..draft })?;
     let mark = foreign::head(&release.name);
     let released = Head::image(&release.name, release.arch);
@@ -415,6 +426,9 @@ pub(crate) fn sign_removal(
             return Err(Refusal::Conflict(format!("the version {name}@{plain}")).into());
         }
         signer.head(version.head(), None)?;
+        for twin in builds::twins(&signer.fabric.heads).filter(|twin| twin.version_head() == version.head()) {
+            signer.head(twin.known.head.name.clone(), None)?;
+        }
         if *released {
             let successor = choices.and_then(|choices| ColdStart::of(choices).successor(name, arch));
             let successor = successor.filter(|id| versions.iter().all(|removed| removed.id != *id));

@@ -8,6 +8,7 @@
 //! | `plan` | what the operator signs: [`Rollout`] |
 //! | `wire` | its encoding |
 //! | `waves` | the rollout of a configuration: [`Waves`], and its settings, the [`Candidate`] |
+//! | `program` | the rollouts of `bootfabric upgrade`: [`ProgramStage`] |
 //! | `terms` | the words in which messages describe each kind: [`Terms`] |
 //! | [`operator`] | how `start`, `back` and the other commands make and change it |
 //! | `step` | what each machine reports: [`Step`] |
@@ -24,6 +25,7 @@ mod baseline;
 pub mod booted;
 pub mod operator;
 mod plan;
+mod program;
 mod progress;
 #[cfg(test)]
 mod simulation;
@@ -37,6 +39,7 @@ mod wire;
 
 pub use baseline::{Baseline, Part};
 pub use plan::{ALL, Action, CONFIG, HEAD, Kind, Proof, REBOOT, RestartBy, Rollout, Summary};
+pub use program::ProgramStage;
 pub use progress::{Knowledge, Progress};
 pub use step::{Mac, Report, Reports, State, Step};
 pub use terms::Terms;

@@ -343,7 +343,7 @@ impl Situation<'_> {
     }
 
     /// Gives a rollout a new id, so that earlier steps of its machines do not count, and records what it replaces.
-    fn renew(&self, rollout: Rollout) -> Rollout {
+    pub(crate) fn renew(&self, rollout: Rollout) -> Rollout {
         let old = self.rollouts.iter().find(|known| known.group == self.group).map(|known| &known.rollout);
         let replaced =
             old.into_iter().flat_map(|old| [old.summary()].into_iter().chain(old.replaced.clone()));

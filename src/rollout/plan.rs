@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::wire::Wire;
-use crate::{Candidate, Mac};
+use crate::{Candidate, Mac, ProgramStage};
 
 /// Prefix of the heads that name rollouts: `rollout/GROUP`.
 pub const HEAD: &str = "rollout/";
@@ -100,6 +100,8 @@ pub struct Rollout {
     pub ordered: BTreeSet<Mac>,
     /// How long a machine may take to drain, in seconds.
     pub drain_timeout: Option<u32>,
+    /// Its part in an upgrade of the program, if it has one.
+    pub program: Option<ProgramStage>,
 }
 
 /// What a machine needs to know about the rollout that drained it.
@@ -205,6 +207,7 @@ impl Rollout {
     #[must_use]
     pub fn is_back(&self) -> bool {
         matches!(self.kind, Kind::Back | Kind::Config { is_back: true, .. })
+            || matches!(self.program, Some(ProgramStage::Handover { is_back: true, .. }))
     }
 
     /// Whether it takes precedence over `other` for a machine that is in both.

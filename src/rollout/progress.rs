@@ -88,9 +88,13 @@ impl<'a> Progress<'a> {
         proofs.count() >= self.machines.len().min(self.rollout.canary as usize) && !self.has_alarm()
     }
 
-    /// Whether a machine in service has failed its health check, and no operator has skipped it.
+    /// Whether a machine in service has failed its health check or its handover, and no operator has skipped it.
     pub(crate) fn has_alarm(&self) -> bool {
-        self.machines.iter().any(|machine| machine.step.alarm.is_some() && !machine.is_skipped)
+        // Many nodes may hand over at once, so the limit of machines that are down would not stop the others.
+        let has_failed = |step: Step| {
+            step.alarm.is_some() || self.rollout.is_program_handover() && step.state == State::Returned
+        };
+        self.machines.iter().any(|machine| has_failed(machine.step) && !machine.is_skipped)
     }
 }
 

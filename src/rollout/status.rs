@@ -165,6 +165,9 @@ impl RolloutStatus {
     /// Describes the state of a machine in the words of this kind of rollout.
     #[must_use]
     pub fn activity(&self, machine: &RolloutMachine) -> String {
+        if self.rollout.hands_over() && machine.state == State::Starting {
+            return "starting the new program".to_owned();
+        }
         let Some(waves) = self.rollout.as_waves() else { return machine.activity() };
         match machine.state {
             State::Starting => "booting".to_owned(),

@@ -11,10 +11,11 @@
 //! ```
 //!
 //! Each way out of a step that is down leads through the resume command. `config` has what differs in the turn of a
-//! configuration.
+//! configuration, and `handover` in that of a node that changes its program without a reboot.
 
 mod config;
 mod driver;
+mod handover;
 #[cfg(test)]
 mod tests;
 
@@ -67,7 +68,10 @@ pub struct Memory {
     pub baseline: Option<Baseline>,
     /// Whether the machine has booted since it was drained.
     has_rebooted: bool,
-    /// How many processes have continued the present drain. Each of them begins its time again.
+    /// Whether the node hands over in this turn, so that the machine is neither drained nor rebooted.
+    #[serde(default)]
+    pub is_handover: bool,
+    /// How many processes have continued the present drain, or step of a handover. Each of them begins its time again.
     #[serde(default)]
     restarts: u32,
     /// Set while the machine returns to service.
@@ -86,6 +90,7 @@ impl Memory {
             busy: String::new(),
             baseline,
             has_rebooted: true,
+            is_handover: false,
             restarts: 0,
             exit: None,
             config: Configuration::default(),
@@ -176,7 +181,7 @@ impl Upgrade {
     /// Continues from `memory`.
     #[must_use]
     pub fn new(mut memory: Memory, now: Duration) -> Self {
-        memory.restarts += u32::from(memory.step.state == State::Draining);
+        memory.restarts += u32::from(memory.step.state == State::Draining || memory.is_handover);
         Self {
             memory,
             now,
@@ -228,6 +233,9 @@ impl Upgrade {
         }
         if let Some(exit) = self.memory.exit.clone() {
             return self.resume(exit, seen);
+        }
+        if self.memory.is_handover {
+            return self.hand_over(seen);
         }
         let step = self.memory.step;
         if !step.is_down() {
@@ -282,6 +290,9 @@ impl Upgrade {
                 let why = match (state, self.memory.why.as_str()) {
                     (Failed, "") => "the new version did not come up".to_owned(),
                     (Failed, why) => why.to_owned(),
+                    _ if rollout.is_program_handover() => {
+                        "the machine came back with its earlier program".to_owned()
+                    }
                     _ if rollout.is_reboot() => "the machine did not reboot".to_owned(),
                     _ => format!("the machine came back with version {}", seen.runs),
                 };
@@ -315,7 +326,7 @@ impl Upgrade {
     fn queue(&mut self, progress: &Progress<'_>, me: usize, seen: &Observation<'_>) -> Flow {
         let step = self.memory.step;
         let obstacle = match &self.download {
-            _ if progress.rollout.is_reboot() => None,
+            _ if progress.rollout.is_reboot() && !progress.rollout.hands_over() => None,
             _ if !seen.has_target && !progress.rollout.keeps_version() => {
                 Some("there is no such version for its architecture".to_owned())
             }
@@ -344,7 +355,9 @@ impl Upgrade {
         if self.now < ready {
             return Break(Next::Sleep(ready));
         }
+        self.memory.is_handover = progress.rollout.hands_over();
         if let Some(copy) = &seen.last_copy
+            && !self.memory.is_handover
             && !(copy.may_be_lost && progress.is_alone(me, step.round))
         {
             let why = format!("{LAST_COPY}{}, and waits until another node has one", copy.image);
@@ -498,17 +511,18 @@ impl Upgrade {
             return self.enter(State::Checking, "");
         }
         if let Some(why) = self.memory.missing_part(rollout, seen) {
-            let end = self.since + patience(rollout);
-            return if self.now < end {
-                Break(Next::Sleep(end))
-            } else {
-                self.fail_trial(rollout, &why, seen)
-            };
+            return self.await_health(rollout, &why, seen);
         }
         match self.run(Task::Check(rollout.id))? {
             Ok(()) => self.leave(step.with(State::Healthy), "", seen),
             Err(failure) => self.fail_trial(rollout, &failure.to_string(), seen),
         }
+    }
+
+    /// Waits for another observation while the machine is unhealthy for the reason `why`, until the patience is over.
+    fn await_health(&mut self, rollout: &Rollout, why: &str, seen: &Observation<'_>) -> Flow {
+        let end = self.since + patience(rollout);
+        if self.now < end { Break(Next::Sleep(end)) } else { self.fail_trial(rollout, why, seen) }
     }
 
     fn fail_trial(&mut self, rollout: &Rollout, why: &str, seen: &Observation<'_>) -> Flow {
@@ -521,7 +535,7 @@ impl Upgrade {
 
     /// Ends the turn of a machine on which the target does not work.
     fn give_up(&mut self, rollout: &Rollout, why: &str, seen: &Observation<'_>) -> Flow {
-        if rollout.can_return() {
+        if rollout.can_return() || self.memory.is_handover {
             self.enter(State::Failed, why)
         } else if rollout.is_reboot() && rollout.action != Action::Finished {
             // The machine stays drained. Nothing that it could boot would be better.
@@ -583,7 +597,12 @@ impl Upgrade {
 
     /// Begins to return the machine to service. It reports `step` when the resume command has succeeded.
     fn leave(&mut self, step: Step, why: &str, seen: &Observation<'_>) -> Flow {
-        self.memory.exit = Some(Exit { by: self.drained_by(seen), step, why: why.to_owned() });
+        let mut by = self.drained_by(seen);
+        if self.memory.is_handover {
+            // No command has drained the machine, but a person may have.
+            by.resume.clear();
+        }
+        self.memory.exit = Some(Exit { by, step, why: why.to_owned() });
         self.failures = 0;
         self.pause_until = self.now;
         Continue(())
@@ -681,6 +700,7 @@ impl Upgrade {
         self.memory.step = step;
         self.memory.restarts = 0;
         self.memory.why = why.chars().take(MAX_REASON).collect();
+        self.memory.is_handover &= step.is_down();
         if !step.state.is_down() && step.state != State::Healthy {
             self.memory.baseline = None;
         }

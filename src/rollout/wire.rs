@@ -16,12 +16,12 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Action, CONFIG, Candidate, Kind, Mac, REBOOT, RestartBy, Rollout, Summary};
+use crate::{Action, CONFIG, Candidate, Kind, Mac, ProgramStage, REBOOT, RestartBy, Rollout, Summary};
 
 /// First line of the object.
 const FORMAT: &[u8] = b"bootfabric rollout 1\n";
 /// The encoded defaults of the fields from `resumed` on, which an object may lack.
-const OPTIONAL_FIELDS: [u8; 7] = [0; 7];
+const OPTIONAL_FIELDS: [u8; 8] = [0; 8];
 /// Ends the `image` of a withdrawn rollout.
 const WITHDRAWN: &str = " (withdrawn)";
 /// Maximum number of machines in a rollout.
@@ -62,6 +62,8 @@ pub(crate) struct Wire {
     ordered: BTreeSet<Mac>,
     #[serde(default)]
     drain_timeout: Option<u32>,
+    #[serde(default)]
+    program: Option<ProgramStage>,
 }
 
 impl From<Wire> for Rollout {
@@ -112,6 +114,7 @@ impl From<Wire> for Rollout {
             soft: wire.soft,
             ordered: wire.ordered,
             drain_timeout: wire.drain_timeout,
+            program: wire.program,
         }
     }
 }
@@ -158,6 +161,7 @@ impl From<Rollout> for Wire {
             soft: rollout.soft,
             ordered: rollout.ordered,
             drain_timeout: rollout.drain_timeout,
+            program: rollout.program,
         }
     }
 }

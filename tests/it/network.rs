@@ -43,3 +43,4 @@ pub(crate) mod storm;
 pub(crate) mod team;
 pub(crate) mod time;
 pub(crate) mod untrusted_users;
+mod upgrade;

@@ -15,6 +15,7 @@ mod racks;
 mod sickness;
 mod status;
 mod traffic;
+mod upgrade;
 
 use std::time::Duration;
 
@@ -29,6 +30,7 @@ pub use self::racks::{Options, Site};
 pub use self::sickness::Sickness;
 pub use self::status::Status;
 pub use self::traffic::check_traffic;
+pub use self::upgrade::other_build;
 
 /// Timeout of everything that the fabric must do. The nodes share this computer with each other and with other tests.
 pub const DEADLINE: Duration = Duration::from_secs(240);

@@ -52,7 +52,7 @@ pub struct Basis {
 }
 
 /// Says which release the name of a version stood for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Build {
     /// The first bytes of the hash of the version's head name.
     version: [u8; 3],

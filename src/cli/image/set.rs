@@ -1,8 +1,11 @@
 //! `bootfabric image set`: makes a version with another root mode or other kernel arguments.
 
+use std::path::PathBuf;
+
 use fabric::trust::RootMode;
+use image::Program;
 use image::build_store::BuildStore;
-use image::update::{Update, update_with_notes};
+use image::update::{Update, update};
 use image::versions;
 
 use super::parts::kernel_arguments;
@@ -14,7 +17,8 @@ use crate::cli::target::TargetArgs;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Creates a new version of the image; use `image release` to activate it.
+Creates a new version of the image, with this bootfabric; use `image release` to
+activate it.
 To change only some machines, use `kernel-args` in the configuration.")]
 pub(super) struct SetArgs {
     /// NAME (the newest version) or NAME@VERSION; /ARCH may follow
@@ -26,6 +30,9 @@ pub(super) struct SetArgs {
     /// Kernel arguments, which replace the old ones
     #[arg(long, value_name = "ARGS", value_parser = kernel_arguments)]
     cmdline: Option<String>,
+    /// bootfabric for the first stage [default: this one]
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
     #[command(flatten)]
     target: TargetArgs,
 }
@@ -42,10 +49,10 @@ pub(super) fn run(args: SetArgs) -> anyhow::Result<()> {
         version: versions::version_after(&fabric, &release)?,
         root_mode: args.root_mode,
         cmdline: args.cmdline,
-        root: None,
     };
     warn_of_older_source(&fabric, &args.name, &found, &changes.version)?;
-    let (mut release, notes) = update_with_notes(release, changes, &build_store, &bars)?;
+    let mut program = Program::choose(release.arch, args.program.as_deref())?;
+    let (mut release, notes) = update(release, changes, &mut program, &build_store)?;
     let id = add(&session, &build_store, &mut release, None, &bars)?;
     if args.target.common.json {
         return session.print_json(&serde_json::json!({ "id": id, "release": release, "notes": notes }));

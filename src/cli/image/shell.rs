@@ -3,11 +3,12 @@
 mod changes;
 
 use std::io::IsTerminal;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
 use fabric::id::ObjectId;
 use fabric::trust::{Release, Statement};
+use image::Program;
 use image::build::Built;
 use image::build_store::BuildStore;
 use image::inside::Inside;
@@ -49,6 +50,9 @@ pub(super) struct ShellArgs {
     /// Continue with changes that could not be saved
     #[arg(long, value_name = "CHANGES")]
     resume: Option<String>,
+    /// bootfabric for the first stage [default: this one]
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
     /// Command to run instead of a shell
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
@@ -76,7 +80,10 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     let blob = verified_root(&fabric.store, &release)?;
     let _temporary = image::gather_temporary_files()?;
     let build_store = BuildStore::create(&fabric)?;
-    let rebuild = (!args.discard).then(|| Rebuild::prepare(&release, &build_store)).transpose()?;
+    let program =
+        (!args.discard).then(|| Program::choose(release.arch, args.program.as_deref())).transpose()?;
+    let rebuild =
+        program.as_ref().map(|program| Rebuild::prepare(&release, program, &build_store)).transpose()?;
     // For resumed changes, any version after their own counts as a colleague's.
     let last = if args.resume.is_some() { None } else { last_version(&fabric, &found.name, release.arch)? };
     let unsaved = match &args.resume {

@@ -101,8 +101,13 @@ fn headline(known: &RolloutStatus) -> String {
         Action::Finished => rollout.terms().over.to_owned(),
     };
     let back = if rollout.is_back() { " (back)" } else { "" };
-    let change =
-        if rollout.is_reboot() { String::new() } else { format!("  {} → {to}{back}", rollout.title(from)) };
+    let change = if rollout.is_program_handover() {
+        format!("  new program{back}")
+    } else if rollout.is_reboot() {
+        String::new()
+    } else {
+        format!("  {} → {to}{back}", rollout.title(from))
+    };
     // Machines forget a finished reboot and ended waves at their next rollout, or in a power failure.
     let is_past = is_finished && rollout.keeps_version() || counted == 0 && !machines.is_empty();
     if is_past {
@@ -160,12 +165,34 @@ fn remedies(known: &RolloutStatus) -> Vec<String> {
         ));
     }
     match known.rollout.kind {
+        _ if known.rollout.is_program_trial() || known.rollout.is_program_handover() => {
+            lines.extend(remedy_in_upgrade(known).map(str::to_owned));
+        }
         Kind::Upgrade | Kind::Back => lines.extend(remedies_for_image(known)),
         Kind::Reboot { .. } => lines.extend(remedies_in_reboot(known)),
         Kind::Config { .. } => lines.extend(remedies_in_waves(known)),
         Kind::Withdrawn { .. } => {}
     }
     lines
+}
+
+/// Says what else the operator can do about a step of an upgrade.
+fn remedy_in_upgrade(known: &RolloutStatus) -> Option<&'static str> {
+    match (known.verdict(), known.rollout.is_back()) {
+        (RolloutVerdict::NeedsAttention, false) => Some(
+            "`bootfabric upgrade` tries again, and `bootfabric rollout back --wait` returns to the earlier program",
+        ),
+        (RolloutVerdict::NeedsAttention, true) => {
+            Some("another `bootfabric rollout back` lets failed machines try again")
+        }
+        (RolloutVerdict::Done, false) if known.rollout.is_program_trial() => {
+            Some("`bootfabric upgrade` continues")
+        }
+        (RolloutVerdict::Done, true) if known.rollout.is_program_trial() => {
+            Some("`bootfabric rollout finish` ends the upgrade")
+        }
+        (RolloutVerdict::Done | RolloutVerdict::Running, _) => None,
+    }
 }
 
 /// Says what else the operator can do about a reboot.
@@ -266,6 +293,9 @@ fn describe(known: &RolloutStatus, machine: &RolloutMachine) -> String {
             if known.rollout.is_reboot() && known.is_stuck(machine) =>
         {
             "FAILED, still drained".to_owned()
+        }
+        RolloutMachine { state: State::Returned, .. } if known.rollout.is_program_handover() => {
+            format!("FAILED, back on the program that it had, for {time}")
         }
         RolloutMachine { state: State::Failed | State::Returned, .. } if known.rollout.is_reboot() => {
             format!("FAILED, for {time}")

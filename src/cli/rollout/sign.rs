@@ -84,6 +84,11 @@ fn describe(rollout: &Rollout, step: &Step) -> String {
         }
         Step::Resumed => "the rollout continues".to_owned(),
         Step::Skipped(machines) => format!("the others continue without {machines}"),
+        Step::TakenBack { finishes_with, .. } if rollout.program.is_some() => match finishes_with {
+            Some(_) => "the return to the earlier program is finished".to_owned(),
+            None => "machines return to the earlier program".to_owned(),
+        },
+        Step::Finished { .. } if rollout.program.is_some() => "the upgrade has ended".to_owned(),
         Step::TakenBack { finishes_with: Some(_), .. } => format!("the return to {} is finished", rollout.title(to)),
         Step::TakenBack { is_of_all: true, .. } => format!("all machines return to {}", rollout.title(to)),
         Step::TakenBack { is_of_all: false, .. } => format!("the rollout goes back to {}", rollout.title(to)),

@@ -11,7 +11,8 @@ use machine::disk::grub;
 use model::kernel_features;
 use model::paths::LOADER;
 
-use super::{ALWAYS_LOADED, EDITION_FILE, FACTS, FIRMWARE, MODULES, Part, SEALABLE};
+use super::program::{PROGRAM, Program};
+use super::{ALWAYS_LOADED, FACTS, FIRMWARE, MODULES, Part};
 use crate::closure::closure;
 use crate::cpio::Archive;
 use crate::cross;
@@ -27,7 +28,6 @@ pub(crate) const TRUST_ROOT: &str = "etc/bootfabric/trust-root";
 const BUSYBOX: [&str; 3] = ["/bin/busybox", "/usr/bin/busybox", "/usr/lib/busybox/busybox"];
 
 /// The names of parts. That of a tool is its path.
-const PROGRAM: &str = "program";
 const DISK: &str = "installing on disks (mke2fs, GRUB)";
 const SHELL: &str = "emergency shell (busybox)";
 
@@ -65,13 +65,10 @@ impl Base {
         // The kernel opens the console before anything is mounted.
         archive.character_device("dev/console", 0o600, (5, 1))?;
         archive.file(TRUST_ROOT, 0o644, format!("{trust_root}\n").into_bytes())?;
-        let marks = [SEALABLE, machine::soft_reboot::SUPPORTED, machine::soft_reboot::KEEPS_DEVICES];
-        for mark in marks.into_iter().chain(private.then_some(PRIVATE)) {
-            archive.file(mark, 0o644, Vec::new())?;
+        if private {
+            archive.file(PRIVATE, 0o644, Vec::new())?;
         }
-        let init_file = read_program(init, arch)?;
-        archive.file(EDITION_FILE, 0o644, format!("{}\n", model::version::EDITION).into_bytes())?;
-        let program = vec![Part::of(PROGRAM, &mut archive, |archive| add_program(archive, init_file))?];
+        let program = vec![Program::read(init, arch)?.put_into(&mut archive)?];
         let mut tools = Vec::new();
         for tool in programs.tools {
             tools.push(Part::of(&tool.display().to_string(), &mut archive, |archive| {
@@ -105,6 +102,12 @@ impl Base {
         }
     }
 
+    /// Replaces its program.
+    pub(crate) fn set_program(&mut self, program: &Program) -> anyhow::Result<()> {
+        self.program = vec![program.put_into(&mut self.archive)?];
+        Ok(())
+    }
+
     /// Whether its fabric is private.
     pub(crate) fn is_private(&self) -> bool {
         self.archive.contains(PRIVATE)
@@ -130,13 +133,6 @@ pub(crate) fn read_program(path: &Path, arch: Arch) -> anyhow::Result<Vec<u8>> {
         path.display(),
     );
     Ok(elf.loaded_part(&file))
-}
-
-fn add_program(archive: &mut Archive, program: Vec<u8>) -> anyhow::Result<()> {
-    archive.file("init", 0o755, program)?;
-    archive.symlink("sbin/modprobe", "../init")?;
-    // The kernels of Enterprise Linux and Fedora have this `CONFIG_MODPROBE_PATH`.
-    archive.symlink("usr/sbin/modprobe", "../../init")
 }
 
 fn add_installer(archive: &mut Archive, arch: Arch) -> anyhow::Result<()> {

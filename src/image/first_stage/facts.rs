@@ -24,6 +24,13 @@ pub(crate) struct Facts {
     pub(crate) options: Option<Recorded>,
 }
 
+impl Facts {
+    /// Adds their file to `archive`.
+    pub(super) fn put_into(&self, archive: &mut Archive) -> anyhow::Result<()> {
+        archive.file(FACTS, 0o644, format!("{}\n", serde_json::to_string(self)?).into_bytes())
+    }
+}
+
 /// The options of a build that its release does not show. Paths that differ between computers are left out.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]

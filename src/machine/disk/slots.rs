@@ -3,6 +3,9 @@
 //! A *slot* is a partition for kernel and first stage, and one for the root unless that stays in memory. The
 //! [`State`] says which slot starts. The partition table and the chosen slot are never written, and the state names a
 //! version only when all of it is on the disk. So a power cut at any moment leaves a system that starts.
+//!
+//! Two builds of a version that differ only in their program share one root, with all that the machine has written to it.
+//! The menu of a slot names its root.
 
 mod root;
 mod state;
@@ -13,7 +16,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use fabric::id::ObjectId;
-use fabric::trust::{Release, TrustRoot};
+use fabric::store::{Store, StoreOptions};
+use fabric::trust::{Release, SignedRelease, TrustRoot};
 use model::disk_name::DiskName;
 use model::kernel_line::installed::kept_words;
 use model::paths::LOADER;
@@ -234,10 +238,16 @@ impl Slots {
         for id in [&image.kernel, &image.first_stage, &image.root] {
             snapshot::verify(&blob(id), id)?;
         }
-        let slot = self.state()?.spare;
-        let (boot, root) = self.places(slot)?;
+        let state = self.state()?;
+        let slot = state.spare;
+        let boot = self.boot_place(slot)?;
+        let in_use = self.root_place(state.chosen)?;
+        let keeps_root = self.is_same_system(state.chosen_release, next);
+        let place = if keeps_root { in_use } else { self.roots().find(|place| Some(*place) != in_use) };
         check_room("kernel", fat::room_for(next.release.kernel.size + next.release.first_stage.size), boot)?;
-        let root = root.map(|place| root::Root::plan(&self.disk, place, &blob(&image.root))).transpose()?;
+        let new_root = place.filter(|_| !keeps_root);
+        let root =
+            new_root.map(|place| root::Root::plan(&self.disk, place, &blob(&image.root))).transpose()?;
 
         ensure!(
             self.update(next.state, State::vacate)?.spare == slot,
@@ -248,7 +258,7 @@ impl Slots {
             fat::make(&self.writable()?, boot, self.block, []).with_context(cannot_write(&self.disk))?;
             root.fill(&mount_point)?;
         }
-        let installed = self.filesystems(slot)?;
+        let installed = self.with_root(place)?;
         let entry = Entry {
             title: &image.title,
             line: &format!("{} {} {}", kept_words(next.line), self.label.arguments, installed.arguments()),
@@ -261,19 +271,49 @@ impl Slots {
         Ok(installed)
     }
 
-    /// Returns the partitions of a slot: for its kernel, and for its root.
-    fn places(&self, Slot(number): Slot) -> anyhow::Result<(Extent, Option<Extent>)> {
-        let [first, second] = self.layout.boot_numbers();
-        match self.layout.pair {
-            Some(pair) if number == first => Ok((pair.boot[0], self.layout.root)),
-            Some(pair) if number == second => Ok((pair.boot[1], pair.root)),
-            _ => anyhow::bail!(self.damaged()),
-        }
+    /// Whether `next` is another build of the version `chosen`, with the same root.
+    fn is_same_system(&self, chosen: ObjectId, next: &Next<'_>) -> bool {
+        let read = || {
+            let store = Store::open_reader(next.store, StoreOptions::default()).ok()?;
+            SignedRelease::decode(&store.object(&chosen)?).ok()?.verify(&self.label.fabric?).ok()
+        };
+        read().is_some_and(|chosen| model::builds::is_same_system(&chosen, next.release))
+    }
+
+    /// Returns the position of a slot among the two.
+    fn position(&self, Slot(number): Slot) -> anyhow::Result<usize> {
+        Ok(self.layout.boot_numbers().iter().position(|own| *own == number).ok_or_else(|| self.damaged())?)
+    }
+
+    /// Returns the partition with the kernel of a slot.
+    fn boot_place(&self, slot: Slot) -> anyhow::Result<Extent> {
+        let position = self.position(slot)?;
+        Ok(self
+            .layout
+            .pair
+            .and_then(|pair| pair.boot.get(position).copied())
+            .ok_or_else(|| self.damaged())?)
+    }
+
+    /// Returns the two partitions for roots; none if the machine runs from memory.
+    fn roots(&self) -> impl Iterator<Item = Extent> {
+        self.layout.root.into_iter().chain(self.layout.pair.and_then(|pair| pair.root))
+    }
+
+    /// Returns the partition with the root of a complete slot: the one that its menu names, else the slot's own.
+    fn root_place(&self, slot: Slot) -> anyhow::Result<Option<Extent>> {
+        let boot = self.boot_place(slot)?;
+        let menu = read(&self.disk, boot, loader::CONFIG, |text| Some(text.to_owned())).unwrap_or_default();
+        let named = self.roots().find(|place| self.uuid(*place).is_ok_and(|uuid| menu.contains(&uuid)));
+        Ok(named.or(self.roots().nth(self.position(slot)?)))
     }
 
     fn filesystems(&self, slot: Slot) -> anyhow::Result<Installed> {
-        let (_, root) = self.places(slot)?;
-        let root = root.map(|place| self.uuid(place)).transpose()?;
+        self.with_root(self.root_place(slot)?)
+    }
+
+    fn with_root(&self, place: Option<Extent>) -> anyhow::Result<Installed> {
+        let root = place.map(|place| self.uuid(place)).transpose()?;
         Ok(Installed { disk: self.disk.clone(), root, store: self.store()? })
     }
 

@@ -12,7 +12,7 @@ use fabric::id::ObjectId;
 use fabric::trust::SignedRelease;
 use machine::disk::slots::{self, Next, Slots, SpareStart, State, Unfit};
 use model::event::Event;
-use model::kernel_line::sealed;
+use model::kernel_line::{Parsed, sealed};
 use rollout::{Action, Rollout, Step};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -87,6 +87,8 @@ pub(super) async fn own_slots(options: &Options, store: &Path) -> anyhow::Result
 pub(crate) struct OwnDisk {
     pub(super) slots: Slots,
     pub(super) wish: Writer<Option<Wish>>,
+    /// The release that the machine has booted. After a handover its node runs another, which the disk has not tried.
+    pub(super) booted: Option<ObjectId>,
     planner: BootPlanner,
     proven_at: Instant,
     /// Held while a slot is written. The write continues even if its caller is cancelled.
@@ -101,6 +103,9 @@ impl OwnDisk {
         let slots = own_slots(&planner.options, planner.fetcher.store.path()).await?;
         Ok(slots.map(|slots| Self {
             slots,
+            booted: sealed::booted(&planner.options.state)
+                .ok()
+                .and_then(|line| Parsed::read(&line).line.release),
             wish: Writer::default(),
             planner: planner.clone(),
             proven_at: Instant::now() + PROBATION,

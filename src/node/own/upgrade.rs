@@ -7,6 +7,7 @@
 //! the memory into the next kernel. After any other boot the machine waits for the step that other nodes know.
 
 mod failed_units;
+mod handover;
 pub(super) mod health;
 mod last_copy;
 pub(crate) mod tasks;
@@ -15,6 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fabric::trust::Release;
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use linux::mac::Mac;
 use machine::carry;
@@ -191,7 +193,7 @@ impl Upgrader {
                     self.keep(file, &saved);
                 }
                 if let Some(disk) = &self.tasks.disk {
-                    disk.wish.set(self.wish(mac, saved.step, assignment.as_ref(), &next));
+                    disk.wish.set(self.wish(disk, mac, saved.step, assignment.as_ref(), &next));
                 }
                 self.publish_steps(&mut upgrade, &next, assignment.as_ref());
                 if let Some(old) = running.take_if(|old| next != Next::Run(old.task.clone())) {
@@ -224,12 +226,19 @@ impl Upgrader {
         }
     }
 
-    /// Returns what the disk of the machine `mac` should have after this `step`.
-    fn wish(&self, mac: Mac, step: Step, assignment: Option<&Assignment>, next: &Next) -> Option<Wish> {
-        let runs = self.release.get()?.id;
+    /// Returns what the `disk` of the machine `mac` should have after this `step`.
+    fn wish(
+        &self,
+        disk: &OwnDisk,
+        mac: Mac,
+        step: Step,
+        assignment: Option<&Assignment>,
+        next: &Next,
+    ) -> Option<Wish> {
+        let runs = disk.booted.unwrap_or(self.release.get()?.id);
         let checks = assignment.filter(|it| it.target == Some(runs)).map(|it| &*it.rollout);
         let proof = if self.members.get().is_empty() { Proof::Nothing } else { Proof::of(step, checks) };
-        let assignment = assignment.filter(|it| it.rollout.id == step.rollout);
+        let assignment = assignment.filter(|it| it.rollout.id == step.rollout && !it.rollout.keeps_version());
         let action =
             assignment.filter(|it| it.target.is_some_and(|id| id != runs)).map(|it| it.rollout.action);
         // The tracker reads this step only after it has been published.
@@ -332,12 +341,13 @@ fn observe<T>(
         let Rollout { from, to, .. } = &*known.rollout;
         let image = known.rollout.moved_image();
         let release = |version| choice.rolled_out(group, &format!("{}@{version}", image?), runs.release.arch);
-        Assignment {
-            group: group.clone(),
-            rollout: known.rollout.clone(),
-            source: release(from),
-            target: release(to),
-        }
+        let Release { name, version, arch, .. } = &runs.release;
+        let target = if known.rollout.is_program_handover() {
+            choice.rolled_out(group, &format!("{name}@{version}"), *arch)
+        } else {
+            release(to)
+        };
+        Assignment { group: group.clone(), rollout: known.rollout.clone(), source: release(from), target }
     });
     let version = version_in(assignment.as_ref(), runs);
     let decided = choice.rollouts.with_knowledge(&online(members, Some(mac)), |knowledge| {
@@ -361,6 +371,13 @@ fn version_in(assignment: Option<&Assignment>, runs: &KnownRelease) -> String {
     let own = &runs.release.version;
     let Some(Assignment { rollout, source, target, .. }) = assignment else { return own.clone() };
     match &rollout.kind {
+        _ if rollout.is_program_handover() => {
+            if *target == Some(runs.id) {
+                rollout.to.clone()
+            } else {
+                rollout.from.clone()
+            }
+        }
         Kind::Reboot { boots } => {
             let has_rebooted = own_boot().is_some_and(|boot| !boots.contains(&boot));
             if has_rebooted { rollout.to.clone() } else { rollout.from.clone() }

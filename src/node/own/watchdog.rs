@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use model::builds;
 use rollout::{Action, Rollout, Step};
 use tokio::time::sleep;
 
@@ -133,7 +134,8 @@ impl TrialWatchdog {
             .by_group
             .values()
             .filter(|known| known.rollout.moved_image() == Some(&runs.release.name));
-        let names = [runs.release.version.clone(), model::builds::exact(&runs.release.version, runs.id)];
+        let version = &runs.release.version;
+        let names = [version.clone(), builds::exact(version, runs.id), builds::on_trial(version)];
         own.find_map(|known| names.iter().find_map(|version| timeout_of(&known.rollout, step, version)))
     }
 }

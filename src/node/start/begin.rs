@@ -13,6 +13,7 @@ use fabric::swarm::NodeKey;
 use fabric::trust::Operator;
 use linux::interface;
 use machine::network;
+use machine::node_program::ProgramFiles;
 use model::node_options::{DhcpMode, NodeConfig};
 use pxe::dhcp::LeaseRecord;
 
@@ -152,6 +153,7 @@ async fn take_over(state: &Path, then: Option<PathBuf>) -> anyhow::Result<Startu
             Startup::new(config, origin, NodeKey::load_or_create(&Options::key_file(state))?)
         }
     };
+    startup.config.release = startup.config.release.map(|release| ProgramFiles::of(state).release(release));
     startup.find_interface()?;
     Ok(startup)
 }

@@ -51,6 +51,9 @@ impl Words<'_> {
         let words = match Decision::of(head) {
             Decision::Config => self.settings(target?),
             Decision::Version { image, version, arch } => match target {
+                // Twins only accompany an upgrade.
+                _ if version.ends_with(&builds::on_trial("")) => return None,
+                Some(id) if builds::plain(version, id) != version => return None,
                 Some(id) => {
                     format!("{image}@{} built ({arch})", builds::exact(builds::plain(version, id), id))
                 }
@@ -122,6 +125,10 @@ impl Words<'_> {
         };
         let Rollout { image, from, to, machines, skipped, .. } = &rollout;
         let mut words = match rollout.kind {
+            _ if rollout.is_program_handover() => {
+                let what = if rollout.is_back() { "return to the earlier program" } else { "new program" };
+                format!("{what} on {}", counted(machines.len(), "machine"))
+            }
             rollout::Kind::Reboot { .. } => format!("reboot of {}", counted(machines.len(), "machine")),
             rollout::Kind::Config { is_back: false, .. } => {
                 format!("configuration {to} in waves on {}", counted(machines.len(), "machine"))

@@ -371,6 +371,10 @@ struct Turn<'a> {
 fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> BTreeMap<rollout::Mac, Turn<'a>> {
     let mut rebooting = BTreeMap::new();
     let mut going = Vec::from_iter(choices.rollouts.iter().filter(|(_, it)| it.action == Action::Go));
+    // Without the boot of an old node, nobody reboots in a handover.
+    going.retain(|(_, rollout)| {
+        !rollout.hands_over() || rollout.kind != rollout::Kind::Reboot { boots: Vec::new() }
+    });
     // A machine that two rollouts list follows the newer one.
     going.sort_by_key(|(_, rollout)| rollout.number);
     for (group, rollout) in going {

@@ -4,7 +4,7 @@ use derive_more::{Display, From};
 
 use crate::plan::set_config::{self, encryption, list, network};
 use crate::plan::{
-    Unchecked, boots, families, images, keys, members, owners, rollouts, secure_boot, succession,
+    Unchecked, boots, families, images, keys, members, owners, rollouts, secure_boot, succession, upgrade,
 };
 
 /// A warning or a remark.
@@ -22,6 +22,7 @@ pub enum Note {
     Owners(owners::Note),
     Images(images::Note),
     Rollouts(rollouts::Note),
+    Upgrade(upgrade::Note),
     Boots(boots::Note),
     Members(members::Note),
     Keys(keys::Note),

@@ -13,6 +13,7 @@ use crate::plan::retire::Retired;
 use crate::plan::rollouts::{Changed, Started};
 use crate::plan::set_config::Configured;
 use crate::plan::simple::{Dhcp, KeptChange};
+use crate::plan::upgrade::Upgrading;
 use crate::versions::Version;
 
 /// The particulars of a plan.
@@ -29,6 +30,7 @@ pub enum Outcome {
     Retired(Retired),
     Started(Box<Started>),
     Rebooting(Box<Rebooting>),
+    Upgrading(Box<Upgrading>),
     Changed(Vec<Changed>),
     Marked {
         machines: Vec<String>,

@@ -15,6 +15,7 @@ pub enum Question {
     ReturnToReverted { first: u64, reverted: u64 },
     StartRollout,
     Reboot,
+    Upgrade,
     GoBack { group: String, what: String, max_down: u32 },
     FinishAnyway(String),
     RemoveVersions(String),
@@ -51,6 +52,7 @@ impl Question {
             Self::Sign
             | Self::StartRollout
             | Self::Reboot
+            | Self::Upgrade
             | Self::FinishAnyway(_)
             | Self::RemoveVersions(_)
             | Self::CutPower(_)
@@ -88,6 +90,7 @@ impl Question {
             Self::ReturnToReverted { .. } => "Sign it anyway?".to_owned(),
             Self::StartRollout => "Start it?".to_owned(),
             Self::Reboot => "Reboot them?".to_owned(),
+            Self::Upgrade => "Upgrade?".to_owned(),
             Self::GoBack { .. } => "Go back?".to_owned(),
             Self::FinishAnyway(_) => "Finish it anyway?".to_owned(),
             Self::RemoveVersions(_) => "Remove them?".to_owned(),

@@ -21,7 +21,7 @@ use crate::choice::release_meant;
 use crate::machines::{Machine, names};
 use crate::outlook::{Outlook, architectures};
 use crate::plan::participants::Participants;
-use crate::plan::{Decided, Harm, Names, Outcome, Plan, Planner, Question, Refused, waves};
+use crate::plan::{Decided, Harm, Names, Outcome, Plan, Planner, Question, Refused, upgrade, waves};
 use crate::request::with_own_health;
 use crate::rollouts;
 use crate::view::{Sight, View};
@@ -125,7 +125,11 @@ pub(super) fn take_back(
     let view = planner.view;
     view.require_node(NEEDS_NODE)?;
     let known = select_way_back(&view.rollouts, group)?;
+    if known.rollout.is_program_handover() {
+        return upgrade::take_back(planner, known, health, allowed, waits);
+    }
     let mut rollout = match known.rollout.kind {
+        _ if known.rollout.is_program_trial() => upgrade::trial_back(view, known)?,
         Kind::Withdrawn { .. } => bail!(Refusal::Withdrawn),
         Kind::Reboot { .. } => bail!("a reboot has no way back: `bootfabric rollout finish` ends it"),
         Kind::Config { .. } => waves::back(view, known)?,
@@ -151,6 +155,13 @@ fn select_way_back<'a>(
     rollouts: &'a [RolloutStatus],
     group: Option<&str>,
 ) -> anyhow::Result<&'a RolloutStatus> {
+    let newest = rollouts.iter().max_by_key(|known| known.rollout.number);
+    if let Some(upgrade) = newest.filter(|known| known.rollout.is_program_handover())
+        && group.is_none()
+        && !rollouts.iter().any(|other| other.group != upgrade.group && is_unfinished(other))
+    {
+        return Ok(upgrade);
+    }
     let known = select(rollouts, group)?;
     let later = rollouts.iter().filter(|other| other.rollout.number > known.rollout.number);
     let waves = later.filter_map(|other| other.rollout.as_waves()).next();
@@ -209,7 +220,7 @@ fn way_back(planner: &mut Planner<'_>, known: &RolloutStatus) -> anyhow::Result<
 
 /// Whether all machines of the group that have the image will get the target of `rollout`. If not, notes what they boot.
 fn all_get_target(planner: &mut Planner<'_>, group: &str, rollout: &Rollout, plan: &Plan) -> bool {
-    if rollout.keeps_version() {
+    if rollout.keeps_version() || rollout.is_program_trial() {
         return true;
     }
     let Some(after) = &plan.after else { return false };
@@ -336,6 +347,7 @@ pub(super) fn complete(planner: &Planner<'_>, id: u32, allowed: &[Harm]) -> Deci
 #[must_use]
 pub fn subject(rollout: &Rollout) -> &'static str {
     match rollout.kind {
+        _ if rollout.program.is_some() => "the upgrade",
         Kind::Reboot { .. } => "the reboot",
         Kind::Config { .. } => "the rollout of the configuration",
         Kind::Upgrade | Kind::Back | Kind::Withdrawn { .. } => "the rollout",
@@ -349,6 +361,7 @@ fn sign_finished(
 ) -> anyhow::Result<(Plan, Rollout)> {
     let rollout = known.rollout.changed(RolloutChange::Finish)?;
     let plan = match rollout.kind {
+        _ if rollout.is_program_trial() => upgrade::abandon(planner, known, allowed)?,
         Kind::Config { .. } => waves::finish(planner, &rollout, allowed)?,
         _ => sign(planner, &known.group, &rollout, allowed)?,
     };

@@ -321,6 +321,7 @@ impl World {
                 let id = self.machines[me].node().unwrap().upgrade.memory().step.rollout;
                 self.load(me, self.signed.iter().find(|rollout| rollout.id == id).unwrap().to.clone());
             }
+            Task::HandOver | Task::HandBack => panic!("no simulated rollout hands over"),
             Task::Reboot(Reboot::Firmware) => self.reset(me),
             Task::Reboot(Reboot::Kexec | Reboot::Soft) => {
                 let kernel = self.machines[me].loaded.take().expect("no kernel is loaded");

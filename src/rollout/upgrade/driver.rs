@@ -83,6 +83,10 @@ pub enum Task {
     LoadSoft,
     /// Reboots the machine. It ends only if that fails.
     Reboot(Reboot),
+    /// Hands the node over to the program of the target. It ends only if that fails before the node stops.
+    HandOver,
+    /// Hands the node over to the program that it ran before its turn, and ends in the same case.
+    HandBack,
     /// Runs the health checks of the rollout with this id.
     Check(u32),
     /// Runs this rollout's resume command.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::baseline::part;
 use crate::plan::example;
-use crate::{Knowledge, Part, Reports};
+use crate::{Knowledge, Part, ProgramStage, Reports};
 
 const PATIENCE: Duration = Duration::from_secs(600);
 
@@ -17,6 +17,10 @@ struct Machine {
     now: Duration,
     /// Whether its drain never ends.
     is_busy: bool,
+    /// Whether its node reaches another one.
+    has_peers: bool,
+    /// The tasks that it has begun.
+    tasks: Vec<Task>,
 }
 
 impl Machine {
@@ -28,6 +32,8 @@ impl Machine {
             runs: "6",
             now: Duration::ZERO,
             is_busy: false,
+            has_peers: true,
+            tasks: Vec::new(),
         }
     }
 
@@ -42,14 +48,19 @@ impl Machine {
             progress: Some(Progress::new(&self.rollout, false, known)),
             rollouts: known.rollouts,
             has_target: true,
-            has_peers: true,
+            has_peers: self.has_peers,
             last_copy: None,
             broken,
             applied: None,
         };
         let mut next = self.upgrade.poll(self.now, &seen, None);
-        let ends = |task: &Task| !(matches!(task, Task::Reboot(_)) || self.is_busy && *task == Task::Drain);
-        while matches!(&next, Next::Run(task) if ends(task)) {
+        while let Next::Run(task) = next {
+            let ends_process = matches!(task, Task::Reboot(_) | Task::HandOver | Task::HandBack);
+            let goes_on = ends_process || self.is_busy && task == Task::Drain;
+            self.tasks.push(task);
+            if goes_on {
+                break;
+            }
             next = self.upgrade.poll(self.now, &seen, Some(Ok(())));
         }
         self.upgrade.memory().step.state
@@ -60,6 +71,24 @@ impl Machine {
         assert!(self.sees(Some(broken)).is_trial());
         self.upgrade = Upgrade::new(self.upgrade.memory().after_kexec(), self.now);
         self.runs = "7";
+    }
+
+    /// Returns a machine whose node has begun to hand over, in a rollout with a drain and a resume command.
+    fn handing_over() -> Self {
+        let mut machine = Self::new(0);
+        machine.rollout.program =
+            Some(ProgramStage::Handover { is_back: false, reboots_all: false, health: String::new() });
+        machine.rollout.drain = "drain".into();
+        machine.rollout.resume = "resume".into();
+        assert_eq!(machine.sees(Some(&[])), State::Starting);
+        assert_eq!(machine.tasks.last(), Some(&Task::HandOver));
+        machine
+    }
+
+    /// Continues in another process, with the program of `version`.
+    fn restart_as(&mut self, version: &'static str) {
+        self.upgrade = Upgrade::new(self.upgrade.memory().clone(), self.now);
+        self.runs = version;
     }
 }
 
@@ -136,4 +165,38 @@ fn a_node_that_keeps_restarting_in_its_drain_says_so_until_the_drain_ends() {
     machine.is_busy = false;
     assert!(machine.sees(Some(&[])).is_trial());
     assert_eq!(machine.upgrade.memory().why, "");
+}
+
+#[test]
+fn a_handover_neither_drains_nor_reboots() {
+    let mut machine = Machine::handing_over();
+    machine.restart_as("7");
+    assert_eq!(machine.sees(Some(&[])), State::Healthy);
+    assert!(
+        !machine.tasks.iter().any(|task| matches!(task, Task::Drain | Task::Reboot(_))),
+        "{:?}",
+        machine.tasks
+    );
+}
+
+#[test]
+fn a_program_that_crashes_in_its_handover_is_not_tried_again() {
+    let mut machine = Machine::handing_over();
+    machine.restart_as("6");
+    assert_eq!(machine.sees(Some(&[])), State::Returned);
+    assert_eq!(machine.tasks.iter().filter(|task| **task == Task::HandOver).count(), 1);
+}
+
+#[test]
+fn a_node_that_finds_no_peer_with_the_new_program_hands_back() {
+    let mut machine = Machine::handing_over();
+    machine.restart_as("7");
+    machine.has_peers = false;
+    assert_eq!(machine.sees(Some(&[])), State::Checking);
+    machine.now += PATIENCE;
+    assert_eq!(machine.sees(Some(&[])), State::Failed);
+    assert_eq!(machine.tasks.last(), Some(&Task::HandBack));
+    machine.restart_as("6");
+    assert_eq!(machine.sees(Some(&[])), State::Returned);
+    assert_eq!(machine.upgrade.memory().why, "not healthy after 600 s: its node reaches no other node");
 }

@@ -142,9 +142,9 @@ fn both_architectures_share_the_versions_of_an_image() -> anyhow::Result<()> {
 
     has(&build(&operator, PARTS)?, &["os@2 does not exist for aarch64 yet"]);
     has(&operator.done("image release os")?, &["does not exist for aarch64", "still boot os@1"]);
-    assert!(!operator.done("image set os --cmdline quiet")?.contains("a copy of"));
+    assert!(!operator.done("image set os --cmdline quiet --program init")?.contains("a copy of"));
     has(
-        &operator.done("image set os/arm64 --cmdline quiet")?,
+        &operator.done("image set os/arm64 --cmdline quiet --program arm/init")?,
         &["a copy of os@1, because os@2 does not exist for aarch64"],
     );
     build(&operator, &format!("{ARM} --version 2"))?;
@@ -188,7 +188,7 @@ fn kernel_arguments_that_install_an_arm64_machine_are_refused() -> anyhow::Resul
     let mut shown = String::new();
     build(&operator, ARM)?;
     for argument in ["bootfabric.root=disk", "bootfabric.disk=serial:A"] {
-        shown += &operator.transcript(&format!("image set os --cmdline {argument}"));
+        shown += &operator.transcript(&format!("image set os --program arm/init --cmdline {argument}"));
     }
     operator.write("c.toml", "all.kernel-args = 'bootfabric.root=disk bootfabric.disk=serial:A'");
     shown += &operator.transcript("config check c.toml");
@@ -271,5 +271,27 @@ fn a_rollout_of_a_mixed_group_names_the_missing_release() -> anyhow::Result<()> 
     operator.done("rollout start os@2 --dry-run")?;
     operator.done("image rm os@1/arm64 --force")?;
     has(&operator.refused("rollout start os@2 --yes")?, &["roll back", "os@1 does not exist for aarch64"]);
+    Ok(())
+}
+
+#[test]
+fn an_upgrade_names_the_missing_program_of_an_architecture_and_continues_with_it() -> anyhow::Result<()> {
+    let operator = operator()?;
+    build(&operator, PARTS)?;
+    build(&operator, ARM)?;
+    let mut second = fs::read(operator.path("arm/init"))?;
+    *second.last_mut().unwrap() ^= 1;
+    operator.write("arm/second", second);
+    let old = id_of(&operator, "os/arm64")?;
+    // Beside a checkout, the program would find its sibling for arm64.
+    fs::copy(this_program(), operator.path("bootfabric"))?;
+    let operator = operator.using(operator.path("bootfabric"));
+
+    let upgrade = "upgrade --yes --all-off --program /bin/busybox";
+    has(&operator.done(upgrade)?, &["os@1/aarch64 will keep an earlier program", "make install ARCH=arm64"]);
+    assert_eq!(id_of(&operator, "os/arm64")?, old);
+    let done = operator.done_json(&format!("{upgrade} --program arm/second"))?;
+    assert_eq!((&done["versions"], &done["left_out"]), (&json!(["os@1"]), &json!([])));
+    assert_ne!(id_of(&operator, "os/arm64")?, old);
     Ok(())
 }

@@ -71,13 +71,13 @@ fn an_existing_fabric_signs_each_new_version_and_only_for_its_purpose() {
     kernel[at] = 10;
     assert!(!verifies(&operator, &kernel), "it could be made a program that firmware starts");
 
-    operator.done("image set os --cmdline lab.new=1").unwrap();
+    operator.done("image set os --cmdline lab.new=1 --program /bin/busybox").unwrap();
     let image = loader(&operator, "os@3", "signed.efi");
     assert!(verifies(&operator, &image) && contains(&image[..1 << 20], "lab.new=1"));
     assert_snapshot!("signed_shell", operator.transcript("image set os --cmdline bootfabric.shell=yes"));
 
     assert_eq!(operator.done_json("secure-boot off --yes").unwrap()["on"], false);
-    let unsigned = operator.done_json("image set os --cmdline lab.new=2").unwrap();
+    let unsigned = operator.done_json("image set os --cmdline lab.new=2 --program /bin/busybox").unwrap();
     assert!(!unsigned["release"]["loaders"].to_string().contains("signed"), "{unsigned}");
     assert_eq!(operator.done_json("secure-boot init").unwrap()["can_sign"], true);
     assert!(verifies(&operator, &image), "the keys were replaced");
@@ -250,4 +250,23 @@ fn a_key_in_a_token_signs() {
     done(&build(&operator, None));
     assert!(verifies(&operator, &loader(&operator, "os@1", "signed.efi")));
     assert!(!operator.path("home/keys/secure-boot-db.key").exists());
+}
+
+#[test]
+fn an_upgrade_signs_the_new_builds_or_names_the_missing_key() {
+    const UPGRADE: &str = "upgrade --yes --all-off --program init";
+    let operator = with_keys();
+    operator.make_parts().unwrap();
+    done(&build(&operator, None));
+    let old = loader(&operator, "os@1", "signed.efi");
+
+    let key = operator.path("home/keys/secure-boot-db.key");
+    fs::rename(&key, operator.path("aside")).unwrap();
+    assert_snapshot!(operator.transcript(UPGRADE));
+    fs::rename(operator.path("aside"), &key).unwrap();
+
+    assert_eq!(operator.done_json(UPGRADE).unwrap()["versions"][0], "os@1");
+    operator.done("image export os@1 --blob signed.efi -o new.efi").unwrap();
+    let new = fs::read(operator.path("new.efi")).unwrap();
+    assert!(new != old && verifies(&operator, &new));
 }

@@ -171,13 +171,24 @@ impl Home {
     }
 
     fn remember(&mut self, version: Version) -> anyhow::Result<Version> {
-        let shown: Value = serde_json::from_slice(&self.run(&format!("image show {version} --json"))?)?;
-        let built = Built::new(&shown, &self.operator.path("home/store"))?;
-        self.built.insert(version.clone(), built);
+        self.read_build(&version)?;
         if version.number == 1 {
             self.release(&version)?;
         }
         Ok(version)
+    }
+
+    fn read_build(&mut self, version: &Version) -> anyhow::Result<()> {
+        let shown: Value = serde_json::from_slice(&self.run(&format!("image show {version} --json"))?)?;
+        self.built.insert(version.clone(), Built::new(&shown, &self.operator.path("home/store"))?);
+        Ok(())
+    }
+
+    /// Reads which build each version has after an upgrade.
+    pub fn read_builds(&mut self) -> anyhow::Result<()> {
+        let mut versions = Vec::from_iter(self.built.keys().cloned());
+        versions.retain(|version| !self.removed.contains(version));
+        versions.iter().try_for_each(|version| self.read_build(version))
     }
 
     pub fn release(&mut self, version: &Version) -> anyhow::Result<()> {

@@ -26,11 +26,13 @@ pub struct Options {
     pub network: Network,
     /// The sizes of the first version of the common image.
     pub common: Sizes,
+    /// The program of the operator and of the machines, in place of the one under test.
+    pub program: Option<PathBuf>,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { racks: 1, private: false, network: Network::Ipv4, common: Sizes::SMALL }
+        Self { racks: 1, private: false, network: Network::Ipv4, common: Sizes::SMALL, program: None }
     }
 }
 
@@ -66,8 +68,9 @@ impl Site {
             racks.relay(Relay::Dnsmasq, &targets)?;
         }
         let private = if options.private { "--private" } else { "" };
+        let program = options.program.clone().map_or_else(program, Ok)?;
         let mut home =
-            Home::new(&lab, &program()?, "home", &format!("--pool 10.77.0.16-10.77.0.250 {private}"))?;
+            Home::new(&lab, &program, "home", &format!("--pool 10.77.0.16-10.77.0.250 {private}"))?;
         home.build(COMMON, options.common)?;
         home.network = options.network;
         home.subnets = racks.sections();

@@ -68,7 +68,10 @@ pub(super) fn enter(setup: &Setup) -> anyhow::Result<Uptime> {
     }
     fs::create_dir(at("/dev/shm"))?;
     bind(&setup.events, &at(EVENTS))?;
-    bind_read_only(&setup.program, &at(PROGRAM))?;
+    // The node cannot replace a mount point when it hands over to another program.
+    let booted = Path::new(PROGRAM).with_file_name("booted");
+    bind_read_only(&setup.program, &at(&booted.to_string_lossy()))?;
+    symlink(booted, at(PROGRAM))?;
     fs::create_dir_all(&setup.roots)?;
     bind(&setup.roots, &at(ROOTS))?;
     if let Some(key) = &setup.key {

@@ -19,7 +19,7 @@ use operator::store_plan::{RootFacts, StoreDecision, plan};
 use operator::waves::object_id;
 use parking_lot::Mutex;
 use rollout::upgrade::{Failure, Memory, Outcome, Reboot, Task};
-use rollout::{Proof, Rollout, Step, Summary, Waves, booted};
+use rollout::{ProgramStage, Proof, Rollout, Step, Summary, Waves, booted};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -127,8 +127,15 @@ impl Tasks {
                 }
                 reboot(how).await.map_err(failure)
             }
-            Task::Check(_) => self.check(assigned()?, &cancel).await,
-            Task::Resume(by) => self.resume(group, &by, &cancel).await,
+            Task::HandOver => self.hand_over(assigned()?, &cancel).await.map_err(failure),
+            Task::HandBack => self.hand_back(&cancel).await.map_err(failure),
+            Task::Check(_) => self.check(assigned()?, memory.is_handover, &cancel).await,
+            Task::Resume(by) => {
+                if memory.is_handover {
+                    self.end_handover().await.map_err(failure)?;
+                }
+                self.resume(group, &by, &cancel).await
+            }
         }
     }
 
@@ -138,6 +145,9 @@ impl Tasks {
         self.downloaded.set(0);
         if let Some(waves) = assignment.rollout.as_waves() {
             return self.await_candidate(waves).await;
+        }
+        if assignment.rollout.hands_over() {
+            return self.download_program(assignment).await;
         }
         next_boot::check_running(&self.options.state, self.disk.is_some())
             .map_err(|error| Failure::Unable(format!("{error:#}")))?;
@@ -282,16 +292,20 @@ impl Tasks {
     async fn check(
         &self,
         Assignment { group, rollout, .. }: &Assignment,
+        is_handover: bool,
         cancel: &CancellationToken,
     ) -> Outcome {
         if LazyFiles::of(&self.options.state).is_arriving() {
             return Err(Failure::Error("its root is still being downloaded".to_owned()));
         }
-        let first = match rollout.proof() {
-            Proof::Booted if rollout.health.is_empty() && has_systemd() => {
+        let first = match (&rollout.program, rollout.proof()) {
+            (Some(ProgramStage::Handover { health, .. }), _) if is_handover => {
+                (health.as_str(), shell(health))
+            }
+            (_, Proof::Booted) if rollout.health.is_empty() && has_systemd() => {
                 (booted::NAME, shell(&booted::command()))
             }
-            Proof::Booted | Proof::Applied => (rollout.health.as_str(), shell(&rollout.health)),
+            _ => (rollout.health.as_str(), shell(&rollout.health)),
         };
         let own = health::programs(health::DIRECTORY.as_ref()).map_err(Failure::Error)?;
         let own = own.iter().map(|path| (path.as_str(), health::words(path)));
@@ -301,7 +315,7 @@ impl Tasks {
             let done = self.execute(words, group, &rollout.summary(), limit, cancel).await;
             done.map_err(|failed| Failure::Error(format!("`{}`: {failed}", shortened(name))))?;
         }
-        if rollout.proof() == Proof::Applied {
+        if rollout.proof() == Proof::Applied || is_handover {
             failed_units::check(&self.options.state).await.map_err(Failure::Error)?;
         }
         Ok(())
@@ -347,7 +361,7 @@ impl Tasks {
         self.runner().run(&job, cancel).await
     }
 
-    fn runner(&self) -> Runner {
+    pub(super) fn runner(&self) -> Runner {
         Runner::new(&self.options.state, has_systemd())
     }
 
@@ -421,6 +435,6 @@ fn shortened(command: &str) -> String {
     command.chars().take(SHOWN_COMMAND).chain(dots.chars()).collect()
 }
 
-fn failure(error: impl Into<anyhow::Error>) -> Failure {
+pub(super) fn failure(error: impl Into<anyhow::Error>) -> Failure {
     Failure::Error(format!("{:#}", error.into()))
 }

@@ -135,6 +135,7 @@ impl Host {
         let had_turn = rollout.is_some_and(|(_, rollout)| self.had_turn(rollout));
         let release = if had_turn { answer.releases.last() } else { answer.releases.first() }.copied();
         let version = builds::version(table.heads(), IMAGE, release.unwrap()).unwrap_or_default();
+        let version = version.trim_suffix(&builds::on_trial("")).to_owned();
         self.system =
             Some(System { image: IMAGE.into(), version, release, is_partial: self.name == PARTIAL });
         self.power = Power::Booting;
@@ -195,8 +196,14 @@ pub fn wait(hosts: &mut [Host], shared: &Shared, table: &Table, turns: usize) {
             let is_able = host.is_online(table) && host.ask(shared, table).faults.is_empty();
             if left > 0 && is_due && is_able && follows(table, group, host) && !host.has_order(table) {
                 host.turns.insert(rollout.id);
-                host.boot(shared, table);
-                host.end_boot(shared, table);
+                if rollout.hands_over() {
+                    let system = host.system.as_mut().unwrap();
+                    system.release =
+                        judge::build(table, &format!("{}{group}", rollout::HEAD), &system.version);
+                } else {
+                    host.boot(shared, table);
+                    host.end_boot(shared, table);
+                }
                 left -= 1;
             }
         }

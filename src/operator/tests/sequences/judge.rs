@@ -153,7 +153,8 @@ fn choose_versions(table: &Table, machine: &str, answer: &mut Answer) {
     let released = table.heads().object(&Head::image(IMAGE, Arch::X86_64));
     let mut chosen = Vec::new();
     let mut fallback = None;
-    if let Some(version) = table.files.pin_of(machine) {
+    if let Some(version) = table.files.pin_of(machine).filter(|_| deciding_rollout(table, machine).is_none())
+    {
         chosen.push((version, build(table, Head::CONFIG, version)));
     } else if table.settings.image.is_none() {
         chosen.push(("of any image", None));
@@ -180,10 +181,10 @@ fn choose_versions(table: &Table, machine: &str, answer: &mut Answer) {
     }
 }
 
-/// Returns the newest rollout of the groups of `machine`, unless its version is pinned.
+/// Returns the newest rollout of the groups of `machine`, or for a pinned machine its trial of a program.
 pub fn deciding_rollout<'a>(table: &'a Table, machine: &str) -> Option<&'a (String, Rollout)> {
     if table.files.pin_of(machine).is_some() {
-        return None;
+        return table.rollouts.iter().find(|(_, rollout)| rollout.is_trial_of(table.files.name_of(machine)));
     }
     let applies = |(group, rollout): &&(String, Rollout)| {
         matches!(rollout.kind, Kind::Upgrade | Kind::Back) && table.files.covers(group, machine)

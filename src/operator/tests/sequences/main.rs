@@ -15,6 +15,7 @@
 //! | [`rules`] | what must hold after each step |
 //! | [`proposer`] | a second search, over the configurations that a team without a key proposes |
 //! | [`turns`] | a third one, over the proposals that take machines down |
+//! | [`upgrades`] | a fourth one, over upgrades that are killed, repeated and taken back |
 //! | [`planted`] | the faults that show that each rule can fail |
 //! | [`search`] | seeds, threads and shrinking |
 //! | [`rare`] | fixed sequences that the usual seeds do not reach |
@@ -42,6 +43,7 @@ mod steps;
 mod table;
 mod terminal;
 mod turns;
+mod upgrades;
 mod world;
 
 use search::Search;

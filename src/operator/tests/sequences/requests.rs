@@ -5,7 +5,7 @@ use bootfabric_operator::marks::Kind;
 use bootfabric_operator::plan::Harm;
 use bootfabric_operator::request::{
     AddVersion, BmcPace, Checks, Pace, Power, Reboot, Request, SetConfig, Source, StartRollout, Switch, Turn,
-    UndoConfig, Waves,
+    UndoConfig, Upgrade, Waves,
 };
 use config::configuration::folder::Folder;
 use config::configuration::one_text;
@@ -72,6 +72,10 @@ pub fn of(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyho
             allowed,
             is_dry_run: false,
         })),
+        Command::Upgrade { program, all_off } => {
+            let builds = crate::upgrades::new_builds(terminal, program);
+            Request::Upgrade(Box::new(Upgrade { builds, all_off, allowed, ..Upgrade::default() }))
+        }
         Command::Back(group) => Request::TakeBack { group: Some(group), health: None, allowed, waits: false },
         Command::PlainBack => Request::TakeBack { group: None, health: None, allowed, waits: false },
         Command::Change(group, RolloutChange::Hold) => Request::Hold { group: Some(group) },

@@ -72,6 +72,11 @@ pub enum Command {
     PlainBack,
     Change(String, RolloutChange),
     Reboot(Vec<&'static str>),
+    /// One step of `upgrade`, to the program with this number.
+    Upgrade {
+        program: u8,
+        all_off: bool,
+    },
     Mark(&'static str, Option<Kind>),
     /// `power off`.
     PowerOff(&'static str),
@@ -117,6 +122,7 @@ impl Command {
             Self::Change(_, RolloutChange::Finish) => "rollout finish",
             Self::Change(..) => "rollout skip",
             Self::Reboot(_) => "reboot",
+            Self::Upgrade { .. } => "upgrade",
             Self::Mark(..) => "mark",
             Self::PowerOff(_) => "power off",
             Self::RecordOff(_) => "(it is marked as off)",
@@ -166,6 +172,9 @@ impl fmt::Display for Command {
             Self::Change(group, RolloutChange::Skip(place)) => write!(f, " <machine {place} of {group}>"),
             Self::Back(group) | Self::Change(group, _) => write!(f, " --group {group}"),
             Self::Reboot(machines) => write!(f, " {}", machines.join(",")),
+            Self::Upgrade { program, all_off } => {
+                write!(f, " <program {program}>{}", option(all_off, " --all-off"))
+            }
             Self::Mark(machine, kind) => write!(f, " {} {machine}", kind.map_or("clear", Kind::word)),
             Self::Order(machine) => write!(f, " local-disk {machine}"),
             Self::Cancel(machine) | Self::Admit(machine) | Self::Revoke(machine) => write!(f, " {machine}"),

@@ -43,6 +43,8 @@ pub struct Done {
     /// Its warnings.
     pub effects: Vec<Effect>,
     pub outcome: Outcome,
+    /// What it has signed.
+    pub publication: Publication,
 }
 
 impl Done {
@@ -88,8 +90,9 @@ impl Terminal<'_> {
         if let (Command::Build { is_slim }, Outcome::Added { id, .. }) = (command, &outcome) {
             self.shared.note_build(*id, *is_slim);
         }
-        let after = self.shared.publish(self.table, &node.delivered.take());
-        Ok(Done { after, effects: plan.effects().to_vec(), outcome })
+        let publication = node.delivered.take();
+        let after = self.shared.publish(self.table, &publication);
+        Ok(Done { after, effects: plan.effects().to_vec(), outcome, publication })
     }
 
     /// Finishes waves as any other rollout, which leaves their configuration inactive.
@@ -107,7 +110,7 @@ impl Terminal<'_> {
         let mut signer = Signer::at(&self.table.fabric, &self.shared.operators[self.who], self.view.moment);
         sign(&mut signer)?;
         let after = self.shared.publish(self.table, &signer.publication);
-        Ok(Done { after, effects: Vec::new(), outcome: Outcome::Plain })
+        Ok(Done { after, effects: Vec::new(), outcome: Outcome::Plain, publication: signer.publication })
     }
 }
 

@@ -248,6 +248,19 @@ impl World {
         View::new(&table.fabric, Ok(table.choices()), observed, Box::new(answers), moment)
     }
 
+    /// Lets the connected operator `who` type `command`, and applies none of the [rules](crate::rules).
+    pub fn run_unchecked(&mut self, who: usize, command: &Command) -> anyhow::Result<Done> {
+        self.clock += 1;
+        let Computer { table, log, .. } = &self.computers[who];
+        let sight = self.sight(who);
+        let network = hosts::network(&self.hosts, table, sight, self.has_site_server);
+        let view = self.view(&self.shared, &self.computers[who], &self.hosts, sight, &network);
+        let terminal = Terminal { shared: &self.shared, table, log, view: &view, who, planted: None };
+        let done = terminal.run_faithfully(command, &[]);
+        drop(view);
+        done.inspect(|done| self.spread(&done.after))
+    }
+
     /// Lets `who` type `command`, and returns whether it succeeded.
     fn run(&mut self, who: usize, command: &Command, allowed: &[Harm]) -> RuleResult<bool> {
         let Some(Done { after, outcome, .. }) = self.sign(who, command, allowed)? else { return Ok(false) };

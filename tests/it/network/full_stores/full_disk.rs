@@ -191,7 +191,8 @@ fn each_command_that_fails_on_a_full_disk_has_changed_nothing_or_says_what() -> 
     };
     try_all(&[
         &format!("image build {PARTS} --fast --name node"),
-        "image set node --cmdline quiet",
+        "image set node --cmdline quiet --program init",
+        "upgrade --yes --all-off --program /bin/busybox",
         &format!("image add memtest --kernel kernel/boot/vmlinuz-{KERNEL}"),
         "image keep 5",
         "config set cluster.toml --yes",

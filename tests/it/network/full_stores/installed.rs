@@ -20,7 +20,7 @@ use crate::network::released::last_release;
 use testkit::first_stage::with_line;
 use testkit::link::Link;
 use testkit::operator::{ETC, Operator, PARTS};
-use testkit::parts::KERNEL;
+use testkit::parts::{KERNEL, has};
 use testkit::{TIMEOUT, eventually, this_program};
 
 /// Starts the program `$1` in the root with the UUID `$3` on the disk `$2`, or else in the image's source.
@@ -59,18 +59,19 @@ impl Drop for InstalledDisk {
 impl InstalledDisk {
     /// Lets `installer` put `node@1` on the disk, with these `options`.
     fn new(name: &'static str, installer: &Path, options: &str) -> anyhow::Result<Option<Self>> {
-        Self::with_size(name, installer, options, 1 << 30)
+        Self::made_by(name, this_program().as_ref(), installer, options, 1 << 30)
     }
 
-    /// The same, on a disk of this many `bytes`.
-    fn with_size(
+    /// The same on a disk of this many `bytes`, for an operator with this `program`.
+    fn made_by(
         name: &'static str,
+        program: &Path,
         installer: &Path,
         options: &str,
         bytes: u64,
     ) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new(name)? else { return Ok(None) };
-        let operator = link.operator_with_parts(NETWORK)?;
+        let operator = link.operator_with_parts(NETWORK)?.using(program);
         let builtin = operator.path(&format!("kernel/lib/modules/{KERNEL}/modules.builtin"));
         fs::write(&builtin, fs::read_to_string(&builtin)? + "kernel/ext4.ko\n")?;
         for directory in ["root/bin", "root/etc"] {
@@ -129,6 +130,10 @@ impl InstalledDisk {
     }
 
     fn boot(&self, line: &str) -> anyhow::Result<Process> {
+        self.boot_with(this_program().as_ref(), line)
+    }
+
+    fn boot_with(&self, program: &Path, line: &str) -> anyhow::Result<Process> {
         let config = NodeConfig {
             address: Some("172.19.8.9/25".parse()?),
             volatile: false,
@@ -144,7 +149,7 @@ impl InstalledDisk {
             _ => String::new(),
         };
         let mut command = self.host.command("unshare");
-        command.args(["--mount", "--uts", "sh", "-ec", START, "sh", this_program(), &self.device, &root]);
+        command.args(["--mount", "--uts", "sh", "-ec", START, "sh"]).arg(program).args([&self.device, &root]);
         let agent = self.host.spawn("agent", command.current_dir(&self.operator.directory))?;
         self.operator
             .wait_until_listed(&json!({"online": true, "stage": "running", "image": "node"}))
@@ -235,7 +240,9 @@ fn a_disk_without_a_root_follows_the_release_and_keeps_the_version_that_it_start
 
 #[test]
 fn a_disk_with_one_slot_starts_as_before_and_says_how_it_gets_a_new_version() -> anyhow::Result<()> {
-    let Some(disk) = InstalledDisk::with_size("one-root", this_program().as_ref(), "", 640 << 20)? else {
+    let Some(disk) =
+        InstalledDisk::made_by("one-root", this_program().as_ref(), this_program().as_ref(), "", 640 << 20)?
+    else {
         return Ok(());
     };
     let line = disk.line_in("2")?;
@@ -254,4 +261,68 @@ fn a_disk_of_the_last_release_starts_as_before_and_takes_a_new_version() -> anyh
     disk.build(2, "--disk")?;
     disk.roll_out(2, "restarting")?;
     disk.starts([2, 1]).map(drop)
+}
+
+#[test]
+fn an_upgrade_keeps_the_root_of_a_disk_and_the_next_version_gets_the_other_one() -> anyhow::Result<()> {
+    let Some(disk) = InstalledDisk::new("kept-root", this_program().as_ref(), "")? else { return Ok(()) };
+    let root_of = |line: &str| Parsed::read(line).line.disk.root;
+    let [first, _] = disk.starts([1, 1])?;
+    let mut agent = disk.boot(&first)?;
+    let local = |agent: &Process| format!("/proc/{}/root/local", agent.pid());
+    fs::write(local(&agent), "")?;
+    // The test is the machine's firmware.
+    disk.operator.write("reboots.toml", "all.restart = 'external'\n");
+    disk.operator.done("config set reboots.toml --yes")?;
+
+    let mut upgrade = disk.operator.command("upgrade --yes --program /bin/busybox").spawn()?;
+    disk.reaches("restarting")?;
+    let [line, after_panic] = disk.starts([1, 1])?;
+    assert!(line != first && after_panic == first && root_of(&line) == root_of(&first), "{line}");
+    agent.kill()?;
+    agent = disk.boot(&line)?;
+    assert!(upgrade.wait()?.success());
+    assert!(fs::exists(local(&agent))?);
+    eventually("the disk keeps the new build", TIMEOUT, || {
+        (disk.starts([1, 1]).ok()? == [&*line; 2]).then_some(())
+    })?;
+
+    disk.build(2, "--disk")?;
+    disk.operator.done("rollout start node@2 --yes")?;
+    let [next, _] = disk.starts([2, 1])?;
+    assert!(root_of(&next) != root_of(&line) && fs::exists(local(&agent))?, "{next}");
+    Ok(())
+}
+
+#[test]
+fn an_upgrade_is_refused_while_a_node_of_the_last_release_could_replace_its_root() -> anyhow::Result<()> {
+    let old = last_release()?;
+    let Some(mut disk) = InstalledDisk::made_by("old-root", &old, &old, "", 1 << 30)? else { return Ok(()) };
+    let [line, _] = disk.starts([1, 1])?;
+    let agent = disk.boot_with(&old, &line)?;
+    let local = format!("/proc/{}/root/local", agent.pid());
+    fs::write(&local, "")?;
+    disk.operator = disk.operator.using(this_program());
+    disk.operator.done("node upgrade")?;
+    disk.operator.wait_until_listed(&json!({"online": true, "stage": "running", "image": "node"}))?;
+
+    let refusal = disk.operator.refused("upgrade --yes --program /bin/busybox")?;
+    has(&refusal, &["n1 may be installed", "node upgrade", "--replace-roots"]);
+
+    fs::copy(this_program(), format!("/proc/{}/root/run/new", agent.pid()))?;
+    let inside = ["--target", &agent.pid().to_string(), "--mount", "--net", "--uts", "--root", "--wd"];
+    output("nsenter", &[&inside[..], &["/run/new", "node", "upgrade"]].concat())?;
+    disk.operator.write("reboots.toml", "all.restart = 'external'\n");
+    disk.operator.done("config set reboots.toml --yes")?;
+    let mut upgrade = eventually("the upgrade is accepted", TIMEOUT, || {
+        disk.operator.done("upgrade --dry-run --program /bin/busybox")?;
+        Ok(disk.operator.command("upgrade --yes --program /bin/busybox").spawn()?)
+    })?;
+    disk.reaches("restarting")?;
+    let [line, _] = disk.starts([1, 1])?;
+    agent.kill()?;
+    let agent = disk.boot(&line)?;
+    assert!(upgrade.wait()?.success());
+    assert!(fs::exists(format!("/proc/{}/root/local", agent.pid()))?);
+    Ok(())
 }

@@ -16,7 +16,7 @@ use super::tour::MEMBER;
 use super::{data, releases, tar};
 use testkit::link::Link;
 use testkit::operator::{ETC, ORIGIN, Operator, PARTS, each, get, release_for};
-use testkit::this_program;
+use testkit::{TIMEOUT, eventually, this_program};
 
 /// What an archive has of a tour: the fabric, its configuration as it was written, and the machine's `/etc` if any.
 pub(super) const KEPT: [&str; 6] =
@@ -108,12 +108,48 @@ fn opens_whole(commit: &str, private: bool) -> anyhow::Result<()> {
         let rollout = &rollouts[0]["rollout"];
         ensure!(rollout["to"] == "2" && each(&rollouts[0]["machines"]).count() == 1, "{rollouts}");
     }
+    upgrade_changes_only_the_program(&operator)?;
     if had_machine && !private {
-        originals_come_back(&operator, &host, &release)?;
+        let upgraded = eventually("the node serves the new build", TIMEOUT, || {
+            release_for(&host, ORIGIN).ok().filter(|served| *served != release)
+        })?;
+        originals_come_back(&operator, &host, &upgraded)?;
     }
     // The keys still sign.
     operator.done("config set written --yes")?;
     operator.done(&format!("image build --name test --version 3 {PARTS}")).map(drop)
+}
+
+fn upgrade_changes_only_the_program(operator: &Operator) -> anyhow::Result<()> {
+    const UPGRADE: &str = "upgrade --yes --all-off --program /bin/busybox";
+    let before = contents(operator, "before")?;
+    let behind = operator.json("status")?["behind"]["versions"].clone();
+    ensure!(each(&behind).next().is_some(), "`status` names no version");
+    let done = operator.done_json(UPGRADE)?;
+    ensure!(done["versions"] == json!(["test@1", "test@2"]), "{done}");
+    ensure!(contents(operator, "after")? == before, "the upgrade has changed more than the program");
+    ensure!(operator.printed(UPGRADE)?.starts_with("nothing to do"), "a second upgrade has work");
+    operator.done("store gc")?;
+    operator.done("store verify")?;
+    operator.done("backup upgraded").map(drop)
+}
+
+/// Returns what the fabric lists, exports and renders, except the ids and the sizes of its builds.
+fn contents(operator: &Operator, name: &str) -> anyhow::Result<Vec<Value>> {
+    let mut found = Vec::new();
+    for version in each(&operator.json("image ls")?) {
+        found.extend(["name", "version", "arch", "released", "boots"].map(|field| version[field].clone()));
+        let label = format!("test@{}", version["version"].as_str().context("it has no version")?);
+        for part in ["root", "kernel"] {
+            let file = format!("{name}.{label}.{part}");
+            operator.done(&format!("image export {label} --blob {part} -o {file}"))?;
+            found.push(json!(fs::read(operator.path(&file))?));
+        }
+    }
+    operator.done(&format!("config get {name}"))?;
+    found.push(json!(files(&operator.path(name))?));
+    found.push(json!(operator.printed("config render n1")?));
+    Ok(found)
 }
 
 /// A new node undoes what the released one has configured, with the originals that only its record has.

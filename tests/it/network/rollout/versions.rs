@@ -92,7 +92,10 @@ fn commands_name_the_version_of_a_finished_rollout_even_without_a_released_one()
     })?;
     home.tell("image rm node@1")?;
     for (command, words) in [
-        ("image set node --cmdline a=1", "Machines still boot node@2 (the finished rollout of all)."),
+        (
+            "image set node --cmdline a=1 --program init",
+            "Machines still boot node@2 (the finished rollout of all).",
+        ),
         ("image ls", "machines boot it (the finished rollout of all)"),
         ("explain never-seen", "Its next network boot is node@2 (the finished rollout of all)."),
         ("image rm node@2 --force", "Machines have no version of `node` to boot."),

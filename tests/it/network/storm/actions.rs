@@ -7,6 +7,7 @@ mod removals;
 mod rollouts;
 mod sicknesses;
 mod team;
+pub(super) mod upgrades;
 mod visitors;
 mod waves;
 
@@ -32,6 +33,7 @@ pub(super) const ACTIONS: &[Action] = &[
     row("release", 4, commands::release),
     row("roll-back", 1, commands::roll_back),
     row("rollout", 3, rollouts::roll_out),
+    row("upgrade", 2, upgrades::interrupt),
     row("release-all", 1, rollouts::release_for_all),
     row("mark", 1, rollouts::mark),
     row("second-build", 2, team::second_build),

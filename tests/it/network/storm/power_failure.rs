@@ -2,21 +2,27 @@
 
 use anyhow::ensure;
 
+use super::actions::upgrades;
 use super::world::World;
 use testkit::eventually;
 use testkit::site::DEADLINE;
 use testkit::site::{FIRST_GUEST, Machine, Sickness};
 
-/// Cuts all power. Afterwards each machine must boot the version that was chosen for it.
+/// Cuts all power during an upgrade. Afterwards each machine must boot the version that was chosen for it.
 pub(super) fn run(world: &mut World) -> anyhow::Result<()> {
-    world.note("the power fails everywhere");
-    if world.site.home.is_here() {
-        world.site.home.leave()?;
+    if !world.site.home.is_here() {
+        world.site.operator_arrives()?;
     }
+    upgrades::start_and_kill(world, "")?;
+    world.note("the power fails everywhere");
+    world.site.home.leave()?;
     world.site.power_off(&world.site.names(Machine::is_on))?;
 
     world.note("the operator starts `up`");
     world.site.operator_arrives()?;
+    if world.dice.one_in(2) {
+        upgrades::start_and_kill(world, "--all-off")?;
+    }
     for name in world.site.names(|machine| machine.sickness == Some(Sickness::Revoked)) {
         world.site.heal(&name)?;
     }

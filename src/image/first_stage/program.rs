@@ -1,0 +1,128 @@
+//! The program of a first stage, with the files that describe it. It can be replaced without the rest.
+
+use std::path::Path;
+
+use anyhow::Context;
+use fabric::id::Hash;
+use fabric::store::Store;
+use fabric::trust::{Arch, Release};
+use model::program::{STAMP_FILE, Stamp};
+use model::version::{EDITION, Version};
+
+use super::compress::{self, Compressor};
+use super::{EDITION_FILE, FACTS, Facts, Part, SEALABLE, read_file, read_program};
+use crate::build::set_memory_needed;
+use crate::build_store::BuildStore;
+use crate::cpio::Archive;
+use crate::earlier::Earlier;
+use crate::stored::Stored;
+use crate::{Effort, cross};
+
+/// The name of its part.
+pub(super) const PROGRAM: &str = "program";
+/// The links to it. The kernels of Enterprise Linux and Fedora have the second as `CONFIG_MODPROBE_PATH`.
+const LINKS: [(&str, &str); 2] = [("sbin/modprobe", "../init"), ("usr/sbin/modprobe", "../../init")];
+
+/// A program for first stages.
+#[derive(Debug)]
+pub struct Program {
+    content: Vec<u8>,
+    /// What a first stage records about it.
+    pub stamp: Stamp,
+    /// The last first stage that it was put into. The next one takes its compressed program from there.
+    last: Vec<u8>,
+}
+
+impl Program {
+    /// Reads the `named` file, or else this program for `arch`.
+    ///
+    /// # Errors
+    /// If there is none, or it cannot be the program of a first stage for `arch`.
+    pub fn choose(arch: Arch, named: Option<&Path>) -> anyhow::Result<Self> {
+        match named {
+            Some(path) => Self::read(path, arch),
+            None => Self::read(&cross::program(arch)?, arch),
+        }
+    }
+
+    pub(super) fn read(path: &Path, arch: Arch) -> anyhow::Result<Self> {
+        let content = read_program(path, arch)?;
+        let is_installed = cross::program(arch).is_ok_and(|installed| installed == path);
+        let stamp = Stamp { hash: Hash::of(&content), version: is_installed.then(Version::own) };
+        Ok(Self { content, stamp, last: Vec::new() })
+    }
+
+    /// Whether the first stage of `release` is in `store`, and has this program.
+    #[must_use]
+    pub fn is_in(&self, store: &Store, release: &Release) -> bool {
+        stamp(store, release).is_ok_and(|stamp| stamp.is_some_and(|stamp| stamp.hash == self.stamp.hash))
+    }
+
+    /// Gives `release` a first stage with this program, and with all other files of its present one.
+    ///
+    /// # Errors
+    /// If that first stage is missing or damaged, or the new one cannot be written to `place`.
+    pub fn replace_in(&mut self, release: &mut Release, place: &BuildStore) -> anyhow::Result<()> {
+        let earlier = Earlier::open(&place.fabric_store, release)?;
+        let options = earlier.options();
+        let Earlier { mut files, microcode, facts, is_zstd, .. } = earlier;
+        let mut parts = facts.parts;
+        parts.retain(|part| part.name != PROGRAM);
+        parts.insert(0, self.put_into(&mut files)?);
+        let effort = if facts.compressor == Compressor::Fast.label() { Effort::Fast } else { Effort::Full };
+        let compressor = Compressor::choose(Some(is_zstd), files.content().1, effort);
+        let facts = Facts { parts, compressor: compressor.label(), options: Some(options), ..facts };
+        files.remove(FACTS);
+        facts.put_into(&mut files)?;
+
+        let segments = compress::segments(&files)?;
+        let mut frames = vec![None; segments.len()];
+        if !compressor.reuse(&self.last, &segments, &mut frames) {
+            let known = place.known.for_copy(release);
+            known.first_stages(|other| compressor.reuse(other, &segments, &mut frames), &mut Vec::new());
+        }
+        self.last = [microcode, compressor.compress(&segments, frames)?].concat();
+        release.first_stage = place.store.add_bytes(&self.last)?;
+        set_memory_needed(release);
+        Ok(())
+    }
+
+    /// Puts it into `archive`, in place of any other.
+    pub(super) fn put_into(&self, archive: &mut Archive) -> anyhow::Result<Part> {
+        let described = [
+            (STAMP_FILE, serde_json::to_vec(&self.stamp)?),
+            (EDITION_FILE, format!("{EDITION}\n").into_bytes()),
+            // Nodes and commands of 0.6.0 look for these.
+            (SEALABLE, Vec::new()),
+            (machine::soft_reboot::SUPPORTED, Vec::new()),
+            (machine::soft_reboot::KEEPS_DEVICES, Vec::new()),
+        ];
+        for (name, content) in described {
+            archive.remove(name);
+            archive.file(name, 0o644, content)?;
+        }
+        for name in LINKS.map(|(name, _)| name).into_iter().chain(["init"]) {
+            archive.remove(name);
+        }
+        Part::of(PROGRAM, archive, |archive| {
+            archive.file("init", 0o755, self.content.clone())?;
+            LINKS.into_iter().try_for_each(|(name, target)| archive.symlink(name, target))
+        })
+    }
+}
+
+/// Reads what the first stage of `release` records about its program; `None` if it is too old for that.
+///
+/// # Errors
+/// If `store` lacks that first stage, or it is damaged.
+pub fn stamp(store: &Store, release: &Release) -> anyhow::Result<Option<Stamp>> {
+    let stored = Stored::find(store, release.first_stage).context("its first stage is not in the store")?;
+    Ok(read_file(&stored.path, STAMP_FILE)?.map(|text| serde_json::from_slice(&text)).transpose()?)
+}
+
+/// Whether machines can install `release` on a disk with two slots, as far as `store` has its first stage.
+#[must_use]
+pub fn is_for_disks(store: &Store, release: &Release) -> bool {
+    Stored::find(store, release.first_stage)
+        .is_some_and(|stored| machine::disk::slots::check_first_stage(&stored.path).is_ok())
+}

@@ -1,0 +1,18 @@
+//! What a first stage records about its program, so that nobody has to unpack or run that.
+
+use fabric::id::Hash;
+use serde::{Deserialize, Serialize};
+
+use crate::version::Version;
+
+/// The file of a first stage with its [`Stamp`]. Those of 0.6.0 and earlier releases lack it.
+pub const STAMP_FILE: &str = "etc/bootfabric/program.json";
+
+/// Identifies the program of a first stage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stamp {
+    /// The hash of `/init`.
+    pub hash: Hash,
+    /// Its version; `None` if the operator has named its file with `--program`.
+    pub version: Option<Version>,
+}

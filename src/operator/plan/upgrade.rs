@@ -1,0 +1,208 @@
+//! The plan of `upgrade`: each request signs the next step, so the command can end at any moment and run again.
+//!
+//! 1. The new builds become [twins](model::builds::Twin) of their versions, which no decision names.
+//! 2. [Trials](trial) reboot one machine of each architecture into them, and the machines whose nodes cannot hand over.
+//! 3. One change [switches](switch) the versions to the new builds, and starts the [handover] of all other nodes.
+//!
+//! `docs/design/upgrade.md` has the reasons.
+
+mod fleet;
+mod handover;
+mod switch;
+mod trial;
+
+use anyhow::{bail, ensure};
+use derive_more::Display;
+use model::version::HANDS_OVER;
+use rollout::operator::RolloutChange;
+use rollout::status::{RolloutMachine, RolloutStatus, RolloutVerdict};
+use rollout::{Action, Rollout, State};
+
+use self::fleet::Fleet;
+pub(super) use self::handover::take_back;
+use self::switch::{Drafts, Switch};
+pub(super) use self::trial::{abandon, back as trial_back};
+use crate::machines::{Stage, names};
+use crate::plan::rollouts::is_unfinished;
+use crate::plan::{Decided, Mandate, Names, Outcome, Plan, Planner, Question, Refused, Setback, list};
+use crate::publish::Signer;
+use crate::request::{Harm, Upgrade};
+use crate::view::{Sight, View};
+
+/// A note about an upgrade.
+#[derive(Debug, Clone, Display)]
+#[expect(missing_docs, reason = "the text of each note describes it")]
+pub enum Note {
+    #[display("note: {_0} get the new program at their next boot, because {_1}")]
+    AtNextBoot(Names, &'static str),
+    #[display("Warning: no running machine tries the new first stage for {_0} before all get it")]
+    Unproven(String),
+    #[display("Warning: {_0} also reboot into another version, which their configuration gives them already")]
+    BootOtherVersion(Names),
+}
+
+/// A step of an upgrade, and all that is left to do.
+#[derive(Debug, Default)]
+pub struct Upgrading {
+    /// The versions that get the program, as `NAME@VERSION`.
+    pub versions: Vec<String>,
+    /// The machines that reboot to prove a first stage.
+    pub canaries: Names,
+    /// The machines that reboot because their nodes cannot hand over.
+    pub old_nodes: Names,
+    /// The machines whose nodes hand over.
+    pub handovers: Names,
+    /// The machines that keep an earlier program, although they were skipped or have had their turn.
+    pub behind: Names,
+    /// The rollout that the command waits for before its next request; `None` after the last step.
+    pub rollout: Option<Rollout>,
+}
+
+impl Upgrading {
+    /// Whether there is nothing to do.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.versions.is_empty() && self.rollout.is_none()
+    }
+}
+
+/// Plans the next step of `upgrade`.
+pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
+    let view = planner.view;
+    let mut signer = planner.signer()?;
+    let switches = switch::to_new_builds(&mut signer, &request.builds)?;
+    let fleet = Fleet::of(view, &switches, &request.passed);
+    if !switches.is_empty() || !fleet.outdated.is_empty() {
+        check(view, request, &switches, &fleet)?;
+    }
+    let trials = trial::plan(view, request, &switches, &fleet)?;
+    let mut upgrading = fleet.describe(&switches, &trials);
+    if !request.is_confirmed {
+        planner.note_all(fleet.notes(&switches));
+    }
+
+    let mut drafts = Drafts::default();
+    if let Some(known) = view.rollouts.iter().find(|known| is_under_way(known)) {
+        upgrading.rollout = Some(known.rollout.clone());
+        signer = planner.signer()?;
+    } else {
+        trial::restore_rollouts(view, &mut signer, &mut drafts)?;
+        for known in view.rollouts.iter().filter(|known| known.rollout.is_program_handover()) {
+            if known.rollout.action != Action::Finished {
+                drafts.rollout(&mut signer, &known.group, &known.rollout.changed(RolloutChange::Finish)?)?;
+            }
+        }
+        if let Some(trial) = trials.first() {
+            switch::add_twins(&signer, &switches, &mut drafts);
+            let rollout = trial.rollout(planner, request)?;
+            drafts.rollout(&mut signer, &trial.place.group, &rollout)?;
+            upgrading.rollout = Some(rollout);
+        } else {
+            // Without machines there is no rollout, and so no `rollout back`.
+            let keeps_old = !fleet.running.is_empty();
+            switch::apply(&signer, &switches, keeps_old, &mut drafts);
+            if !fleet.outdated.is_empty() || keeps_old && !switches.is_empty() {
+                upgrading.rollout = handover::start(planner, &mut signer, request, &fleet, &mut drafts)?;
+            }
+        }
+        signer.publication.blobs.clone_from(&request.blobs);
+    }
+
+    let mut plan = finish(view, signer, drafts, &request.allowed)?;
+    if request.is_dry_run {
+        plan = plan.under(Mandate::Nothing);
+    } else if !request.is_confirmed && !upgrading.is_empty() {
+        plan = plan.asking([Question::Upgrade]);
+    }
+    Ok((plan, Outcome::Upgrading(Box::new(upgrading))))
+}
+
+/// Signs the `drafts`, and returns their plan.
+fn finish(view: &View<'_>, mut signer: Signer<'_>, drafts: Drafts, allowed: &[Harm]) -> anyhow::Result<Plan> {
+    drafts.sign(&mut signer)?;
+    let mut plan = Plan::new(view, signer, allowed)?.unless_empty();
+    // A version whose build is replaced is not removed.
+    plan.effects.retain(|effect| !matches!(effect.change, Setback::NoWayBack(_)));
+    Ok(plan)
+}
+
+/// Whether `known` is a rollout of an upgrade that the command waits for. It replaces one in which a machine has failed.
+fn is_under_way(known: &RolloutStatus) -> bool {
+    if !known.rollout.is_program_trial() && !known.rollout.is_program_handover() {
+        return false;
+    }
+    let counted = || known.machines.iter().filter(|machine| !machine.skipped);
+    let has_failed = |machine: &RolloutMachine| {
+        matches!(machine.state, State::Returned | State::Unable) || machine.unhealthy
+    };
+    match known.verdict() {
+        RolloutVerdict::Done => false,
+        RolloutVerdict::Running => true,
+        // After a power failure of all machines, none is left to wait for.
+        RolloutVerdict::NeedsAttention if !counted().any(|machine| machine.online || machine.is_down()) => {
+            false
+        }
+        RolloutVerdict::NeedsAttention => {
+            known.rollout.action == Action::Hold
+                || counted().any(RolloutMachine::is_down)
+                || !counted().any(has_failed)
+        }
+    }
+}
+
+/// Refuses an upgrade that could not be proven, would disturb another change, or would lose data.
+fn check(view: &View<'_>, request: &Upgrade, switches: &[Switch], fleet: &Fleet<'_>) -> anyhow::Result<()> {
+    const ALL_OFF: &str = "If all machines are off, add --all-off";
+    ensure!(
+        view.fabric.heads.lost().next().is_none(),
+        "two changes are in conflict, so nothing was changed: see `bootfabric conflict ls`"
+    );
+    if let Some(node) = &view.node {
+        ensure!(
+            node.own.edition >= HANDS_OVER,
+            "this computer's node runs an older program, so nothing was changed: run `sudo bootfabric node upgrade` first"
+        );
+    }
+    if fleet.running.is_empty() && !request.all_off {
+        let silent = names(
+            view.machines.iter().filter(|machine| machine.stage == Stage::Running && !machine.is_excused()),
+        );
+        match view.sight {
+            Sight::NoNode => bail!(Refused::NoNode(format!(
+                "no node runs on this computer, so no machine can try the new program first, and nothing was changed: run \
+                 `bootfabric up`. {ALL_OFF}"
+            ))),
+            Sight::CutOff => {
+                bail!(Refused::cut_off("no machine can try the new program first", &format!(". {ALL_OFF}")))
+            }
+            Sight::Current | Sight::NoMachines if silent.is_empty() => {}
+            Sight::Current | Sight::NoMachines => bail!(Refused::CutOff(format!(
+                "no machine can try the new program first, and {silent} may be running out of this computer's reach, so \
+                 nothing was changed: check `bootfabric status`. {ALL_OFF}"
+            ))),
+        }
+    }
+    let is_other = |known: &&RolloutStatus| {
+        is_unfinished(known) && !known.rollout.is_program_trial() && !known.rollout.is_program_handover()
+    };
+    if let Some(RolloutStatus { group, .. }) =
+        view.rollouts.iter().find(is_other).filter(|_| !fleet.running.is_empty())
+    {
+        bail!(
+            "the rollout of {group} is not finished, so nothing was changed: wait for it, and end it with `bootfabric rollout \
+             finish --group {group}`"
+        );
+    }
+    if !request.replaces_roots
+        && let Some((machines, versions)) = fleet::with_roots_at_stake(view, switches)?
+    {
+        bail!(
+            "nothing was changed, because {machines} may be installed on disks with {}. A node of 0.6.0 or earlier would \
+             replace the root on its disk, with /home and /var.\n\
+             Copy this program to each installed machine, run `./bootfabric node upgrade` there, and try again. If the \
+             machines that remain have no root on a disk, or nothing to keep there, add --replace-roots",
+            list(versions.into_iter())
+        );
+    }
+    Ok(())
+}
