@@ -96,11 +96,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         complete(&session, &mut request, &plan)?;
     }
     if session.wants_json() {
-        let Upgrading { versions, canaries, old_nodes, handovers, .. } = &plan;
+        let Upgrading { versions, handovers, .. } = &plan;
         return session.print_json(&json!({
             "versions": versions,
             "left_out": left_out.values().flatten().collect::<Vec<_>>(),
-            "reboots": canaries.iter().chain(old_nodes.iter()).collect::<Vec<_>>(),
+            "reboots": request.confirmed,
             "handovers": handovers.iter().collect::<Vec<_>>(),
             "done": !args.dry_run,
         }));
@@ -116,11 +116,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     }
 }
 
-/// Signs the next step. Before the first one, shows the whole plan.
+/// Signs the next step. Shows the whole plan before the first one, and again if other machines would reboot.
 fn step(session: &Session, request: &mut Upgrade) -> anyhow::Result<Upgrading> {
     session.plan(Request::Upgrade(Box::new(request.clone())), |pending, outcome| {
         let Outcome::Upgrading(upgrading) = outcome else { bail!("the plan upgrades nothing") };
-        if !request.is_confirmed && !session.wants_json() {
+        if !upgrading.is_confirmed(request) && !session.wants_json() {
             describe(&upgrading).iter().try_for_each(|line| print_line(line))?;
         }
         if pending.commit_quietly()?.is_some() {
@@ -128,7 +128,7 @@ fn step(session: &Session, request: &mut Upgrade) -> anyhow::Result<Upgrading> {
             // The fabric's store has taken them.
             request.blobs = None;
         }
-        request.is_confirmed = true;
+        request.confirmed.get_or_insert_default().extend(upgrading.reboots().map(str::to_owned));
         Ok(*upgrading)
     })
 }

@@ -11,6 +11,7 @@
 //! | `etc/bootfabric/private` | exists if the fabric is private, so that machines serve its members only |
 //! | `etc/bootfabric/edition` | the edition of the program |
 //! | `etc/bootfabric/program.json` | the hash and the version of the program |
+//! | `etc/bootfabric/earlier-builds` | the builds of this version that upgrades have replaced |
 //! | `etc/bootfabric/sealable` | marks a program that can start from a signed image |
 //! | `etc/bootfabric/soft-reboot` | marks a program that can start from a soft reboot |
 //! | `etc/bootfabric/modules` | names of modules that are always loaded |

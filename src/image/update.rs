@@ -52,7 +52,7 @@ pub fn update(
         choice.notes.push("The root mode was not checked, because the image is incomplete here.".to_owned());
     }
     if !program.is_in(&place.fabric_store, &release) {
-        program.replace_in(&mut release, place)?;
+        program.replace_in(&mut release, None, place)?;
     }
     release.version = update.version;
     release.root_mode = choice.mode;

@@ -6,7 +6,7 @@
 //! `bootfabric upgrade` gives a version a second head, its [`Twin`], for the build with another program.
 
 use fabric::heads::{Heads, KnownHead};
-use fabric::id::ObjectId;
+use fabric::id::{Hash, ObjectId};
 use fabric::trust::{Arch, Build, Head, Release};
 
 use crate::names::version_of;
@@ -53,12 +53,14 @@ impl<'a> Twin<'a> {
     }
 }
 
+/// Returns what all builds of a version have in common that differ only in their first stage.
+pub fn system_of(Release { name, version, kernel, root, cmdline, .. }: &Release) -> Hash {
+    Hash::of(format!("{name}\0{version}\0{}\0{}\0{cmdline}", kernel.blob, root.blob).as_bytes())
+}
+
 /// Whether two releases are builds of one version that differ at most in their first stage, and in what contains that.
 pub fn is_same_system(one: &Release, other: &Release) -> bool {
-    let system = |release: &Release| {
-        (release.name.clone(), release.version.clone(), release.kernel, release.root, release.cmdline.clone())
-    };
-    system(one) == system(other)
+    system_of(one) == system_of(other)
 }
 
 /// Returns all twins.

@@ -25,6 +25,7 @@ use model::disk_name::DiskName;
 use model::event::Event;
 use model::kernel_line::disk::DiskRoot;
 use model::paths::{LOADER, STATE, STORE};
+use model::program::EARLIER_BUILDS_FILE;
 use nix::mount::{MntFlags, MsFlags, umount2};
 
 use crate::boot::Boot;
@@ -107,13 +108,17 @@ fn find_installation(
 ) -> Result<Option<(Option<String>, String)>, PhaseError> {
     let name: DiskName = name.parse()?;
     let release = boot.line.release.as_ref().map_or_default(ToString::to_string);
+    // Only a first stage that an upgrade has made has this file.
+    let earlier_builds =
+        std::fs::read_to_string(Path::new("/").join(EARLIER_BUILDS_FILE)).unwrap_or_default();
+    let earlier_builds: Vec<&str> = earlier_builds.lines().collect();
     let wipe = boot.line.disk.may_wipe();
     let root = boot.line.disk.root.is_some();
     let uevents = Uevents::open();
     let began = Instant::now();
     loop {
         boot.modules()?.load_for_devices();
-        let slots = match disk::installed(&name, &release) {
+        let slots = match disk::installed(&name, &release, &earlier_builds) {
             Ok(Some(there)) if there.root.is_some() == root => return Ok(Some((there.root, there.store))),
             Ok(_) if root => own_roots(&name),
             other => other.map(|_| None),

@@ -121,7 +121,7 @@ impl Maker<'_> {
         let label = version.label();
         self.bars.begin(Step::Program, None);
         program
-            .replace_in(&mut build.release, self.store)
+            .replace_in(&mut build.release, Some(version.id), self.store)
             .with_context(|| format!("cannot upgrade {label}"))?;
         if was_signed {
             let signed = secure_boot::sign(self.fabric, &self.keys, &mut build.release, None, self.store);

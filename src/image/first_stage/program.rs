@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::Context;
-use fabric::id::Hash;
+use fabric::id::{Hash, ObjectId};
 use fabric::store::Store;
 use fabric::trust::{Arch, Release};
-use model::program::{STAMP_FILE, Stamp};
+use model::program::{EARLIER_BUILDS_FILE, STAMP_FILE, Stamp};
 use model::version::{EDITION, Version};
 
 use super::compress::{self, Compressor};
@@ -60,15 +60,30 @@ impl Program {
 
     /// Gives `release` a first stage with this program, and with all other files of its present one.
     ///
+    /// If the result takes the place of a build under the same version, `replaces` is the id of that build.
+    ///
     /// # Errors
     /// If that first stage is missing or damaged, or the new one cannot be written to `place`.
-    pub fn replace_in(&mut self, release: &mut Release, place: &BuildStore) -> anyhow::Result<()> {
+    pub fn replace_in(
+        &mut self,
+        release: &mut Release,
+        replaces: Option<ObjectId>,
+        place: &BuildStore,
+    ) -> anyhow::Result<()> {
         let earlier = Earlier::open(&place.fabric_store, release)?;
         let options = earlier.options();
         let Earlier { mut files, microcode, facts, is_zstd, .. } = earlier;
         let mut parts = facts.parts;
         parts.retain(|part| part.name != PROGRAM);
+        let earlier_builds = files.get(EARLIER_BUILDS_FILE).unwrap_or_default().to_vec();
         parts.insert(0, self.put_into(&mut files)?);
+        if let Some(id) = replaces {
+            files.file(
+                EARLIER_BUILDS_FILE,
+                0o644,
+                [earlier_builds, format!("{id}\n").into_bytes()].concat(),
+            )?;
+        }
         let effort = if facts.compressor == Compressor::Fast.label() { Effort::Fast } else { Effort::Full };
         let compressor = Compressor::choose(Some(is_zstd), files.content().1, effort);
         let facts = Facts { parts, compressor: compressor.label(), options: Some(options), ..facts };
@@ -101,7 +116,7 @@ impl Program {
             archive.remove(name);
             archive.file(name, 0o644, content)?;
         }
-        for name in LINKS.map(|(name, _)| name).into_iter().chain(["init"]) {
+        for name in LINKS.map(|(name, _)| name).into_iter().chain(["init", EARLIER_BUILDS_FILE]) {
             archive.remove(name);
         }
         Part::of(PROGRAM, archive, |archive| {

@@ -46,10 +46,15 @@ pub fn check(name: &DiskName, wipe: bool) -> anyhow::Result<()> {
 
 /// Looks for an installation of `release` on a disk.
 /// An installation without a root, for machines that run from memory, counts for any release.
+/// A disk with one slot also counts if it has one of the `earlier_builds` of that version.
 ///
 /// # Errors
 /// If the disk is missing or cannot be read.
-pub fn installed(name: &DiskName, release: &str) -> anyhow::Result<Option<Installed>> {
+pub fn installed(
+    name: &DiskName,
+    release: &str,
+    earlier_builds: &[&str],
+) -> anyhow::Result<Option<Installed>> {
     if let Some(slots) = Slots::on(name)?.filter(Slots::has_roots) {
         return release.parse().map_or(Ok(None), |release| slots.find(release));
     }
@@ -58,7 +63,10 @@ pub fn installed(name: &DiskName, release: &str) -> anyhow::Result<Option<Instal
         return Ok(None);
     };
     let uuid = |name: &str| uuid_on(&disk, &table, name);
-    let root = uuid(&layout::root_name(release))?;
+    let mut root = uuid(&layout::root_name(release))?;
+    for build in earlier_builds {
+        root = root.or(uuid(&layout::root_name(build))?);
+    }
     let store = uuid(layout::STORE_NAME)?;
     let rootless = !table.partitions.iter().any(|part| part.name.starts_with(layout::ROOT_NAME));
     let known = root.is_some() || rootless;

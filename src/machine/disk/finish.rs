@@ -103,6 +103,6 @@ impl Finish<'_> {
     /// Whether the disk holds this installation, by the UUIDs of its filesystems.
     fn is_finished(&self, expected: &Installed) -> anyhow::Result<bool> {
         let name: DiskName = self.prepared.disk.display().to_string().parse()?;
-        Ok(installed(&name, &self.image.release)?.as_ref() == Some(expected))
+        Ok(installed(&name, &self.image.release, &[])?.as_ref() == Some(expected))
     }
 }

@@ -15,9 +15,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use fabric::id::ObjectId;
+use fabric::id::{Hash, ObjectId};
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Release, SignedRelease, TrustRoot};
+use model::builds::system_of;
 use model::disk_name::DiskName;
 use model::kernel_line::installed::kept_words;
 use model::paths::LOADER;
@@ -241,16 +242,26 @@ impl Slots {
         let state = self.state()?;
         let slot = state.spare;
         let boot = self.boot_place(slot)?;
-        let in_use = self.root_place(state.chosen)?;
-        let keeps_root = self.is_same_system(state.chosen_release, next);
-        let place = if keeps_root { in_use } else { self.roots().find(|place| Some(*place) != in_use) };
+        let system = Some(system_of(next.release));
+        let mut systems = self.systems(state, next.store)?;
+        let in_use = self.root_number(state.chosen)?;
+        let number = if systems[in_use] == system { in_use } else { 1 - in_use };
+        let place = self.roots().nth(number);
+        let keeps_root = systems[number] == system;
         check_room("kernel", fat::room_for(next.release.kernel.size + next.release.first_stage.size), boot)?;
         let new_root = place.filter(|_| !keeps_root);
         let root =
             new_root.map(|place| root::Root::plan(&self.disk, place, &blob(&image.root))).transpose()?;
 
+        if !keeps_root {
+            systems[number] = None;
+        }
+        let vacate = |state: &mut State| {
+            state.vacate();
+            state.systems = systems;
+        };
         ensure!(
-            self.update(next.state, State::vacate)?.spare == slot,
+            self.update(next.state, vacate)?.spare == slot,
             "the disk's chosen version has changed meanwhile"
         );
         if let Some(root) = root {
@@ -267,17 +278,27 @@ impl Slots {
         };
         write_boot(&self.writable()?, boot, self.block, slot, next.id, &entry)
             .with_context(cannot_write(&self.disk))?;
-        self.update(next.state, |state| state.spare_release = Some(next.id))?;
+        self.update(next.state, |state| {
+            state.spare_release = Some(next.id);
+            state.systems[number] = system;
+        })?;
         Ok(installed)
     }
 
-    /// Whether `next` is another build of the version `chosen`, with the same root.
-    fn is_same_system(&self, chosen: ObjectId, next: &Next<'_>) -> bool {
-        let read = || {
-            let store = Store::open_reader(next.store, StoreOptions::default()).ok()?;
-            SignedRelease::decode(&store.object(&chosen)?).ok()?.verify(&self.label.fabric?).ok()
+    /// Returns the system in each root: by the release of its slot if the `store` has that, else as `state` records it.
+    fn systems(&self, state: State, store: &Path) -> anyhow::Result<[Option<Hash>; 2]> {
+        let store = Store::open_reader(store, StoreOptions::default())?;
+        let read = |id: ObjectId| {
+            let signed = SignedRelease::decode(&store.object(&id)?).ok()?;
+            signed.verify(&self.label.fabric?).ok()
         };
-        read().is_some_and(|chosen| model::builds::is_same_system(&chosen, next.release))
+        let mut systems = state.systems;
+        for (slot, id) in [(state.spare, state.spare_release), (state.chosen, Some(state.chosen_release))] {
+            if let Some(release) = id.and_then(read) {
+                systems[self.root_number(slot)?] = Some(system_of(&release));
+            }
+        }
+        Ok(systems)
     }
 
     /// Returns the position of a slot among the two.
@@ -300,16 +321,16 @@ impl Slots {
         self.layout.root.into_iter().chain(self.layout.pair.and_then(|pair| pair.root))
     }
 
-    /// Returns the partition with the root of a complete slot: the one that its menu names, else the slot's own.
-    fn root_place(&self, slot: Slot) -> anyhow::Result<Option<Extent>> {
+    /// Returns the position of the root of a complete slot: of the one that its menu names, else of the slot's own.
+    fn root_number(&self, slot: Slot) -> anyhow::Result<usize> {
         let boot = self.boot_place(slot)?;
         let menu = read(&self.disk, boot, loader::CONFIG, |text| Some(text.to_owned())).unwrap_or_default();
-        let named = self.roots().find(|place| self.uuid(*place).is_ok_and(|uuid| menu.contains(&uuid)));
-        Ok(named.or(self.roots().nth(self.position(slot)?)))
+        let named = self.roots().position(|place| self.uuid(place).is_ok_and(|uuid| menu.contains(&uuid)));
+        named.map_or_else(|| self.position(slot), Ok)
     }
 
     fn filesystems(&self, slot: Slot) -> anyhow::Result<Installed> {
-        self.with_root(self.root_place(slot)?)
+        self.with_root(self.roots().nth(self.root_number(slot)?))
     }
 
     fn with_root(&self, place: Option<Extent>) -> anyhow::Result<Installed> {

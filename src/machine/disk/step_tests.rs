@@ -68,7 +68,7 @@ impl Filled {
     }
 
     fn installed(&self) -> Option<Installed> {
-        installed(&self.disk.node().parse().unwrap(), &self.material.release).unwrap()
+        installed(&self.disk.node().parse().unwrap(), &self.material.release, &[]).unwrap()
     }
 
     /// Writes to the disk below its filesystems.
@@ -91,7 +91,7 @@ fn a_disk_is_filled_between_two_steps_and_bootable_after_the_second() {
     // After a power cut between the steps the disk is not bootable, and may be prepared again.
     prepare(&request, &answer, 1 << 20).run(&quiet).unwrap();
     let name: DiskName = request.disk.parse().unwrap();
-    assert_eq!(installed(&name, &material.release).unwrap(), None);
+    assert_eq!(installed(&name, &material.release, &[]).unwrap(), None);
     let mut head = vec![0; 1 << 10];
     disk.file.as_file().read_exact_at(&mut head, 0).unwrap();
     assert!(head.iter().all(|byte| *byte == 0), "no table yet");
@@ -161,7 +161,7 @@ fn another_release_replaces_the_root_and_keeps_the_store() {
         let second = prepared(&answer);
         assert!(second.store() == first.store() && second.root() != first.root());
         assert!(first.layout.pair.is_none() && second.layout.pair.is_some());
-        assert_eq!(installed(&request.disk.parse().unwrap(), &material.release).unwrap(), None);
+        assert_eq!(installed(&request.disk.parse().unwrap(), &material.release, &[]).unwrap(), None);
         let store = Mounted::new(&part(&disk, 3));
         assert_eq!(fs::read(store.0.path().join(crate::disk::KEY_FILE)).unwrap(), b"the node's");
     }

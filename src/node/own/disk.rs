@@ -55,7 +55,10 @@ impl Proof {
 /// What the disk should have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Wish {
+    /// The release that the machine has booted.
     pub(super) runs: ObjectId,
+    /// The release of its node. After a handover, that is another build of the same version.
+    pub(super) node: ObjectId,
     pub(super) proof: Proof,
     /// What the machine would boot from the network now.
     pub(super) next: Option<ObjectId>,
@@ -63,6 +66,13 @@ pub(super) struct Wish {
     pub(super) is_reserved: bool,
     /// Whether a rollout restarts the machine. The disk may then retry a version that has had its trial.
     pub(super) is_restarting: bool,
+}
+
+impl Wish {
+    /// Returns the build that stands for the running system on a disk in this `state`.
+    fn running(self, state: State) -> ObjectId {
+        if state.chosen_release == self.node { self.node } else { self.runs }
+    }
 }
 
 /// Returns the slots of the disk with this machine's `store`, if this fabric has installed it.
@@ -135,7 +145,7 @@ impl OwnDisk {
         let state = self.choose().await?;
         let Some(wish) = self.wish.get() else { return Ok(()) };
         let Some(next) = wish.next.filter(|next| *next != state.chosen_release) else { return Ok(()) };
-        let needs_spare = state.spare_release == Some(wish.runs);
+        let needs_spare = state.spare_release == Some(wish.running(state));
         if wish.proof == Proof::Nothing || wish.is_reserved || needs_spare {
             return Ok(());
         }
@@ -178,14 +188,18 @@ impl OwnDisk {
         let apply = move |state: &mut State| {
             let Some(wish) = wish else { return };
             if is_proven || keeps_running {
-                state.choose(wish.runs);
+                state.choose(wish.running(*state));
+            }
+            // The fallback must have the present program: one of 0.6.0 would give that build a new root.
+            if keeps_running {
+                state.choose(wish.node);
             }
             if wish.is_restarting {
                 state.trial = SpareStart::No;
             }
             state.start_next(next);
             // A version that hangs during its probation must not start again.
-            if state.spare_release == Some(wish.runs) {
+            if state.spare_release == Some(wish.running(*state)) {
                 state.trial = SpareStart::Used;
             }
         };

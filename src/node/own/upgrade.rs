@@ -235,7 +235,8 @@ impl Upgrader {
         assignment: Option<&Assignment>,
         next: &Next,
     ) -> Option<Wish> {
-        let runs = disk.booted.unwrap_or(self.release.get()?.id);
+        let node = self.release.get()?.id;
+        let runs = disk.booted.unwrap_or(node);
         let checks = assignment.filter(|it| it.target == Some(runs)).map(|it| &*it.rollout);
         let proof = if self.members.get().is_empty() { Proof::Nothing } else { Proof::of(step, checks) };
         let assignment = assignment.filter(|it| it.rollout.id == step.rollout && !it.rollout.keeps_version());
@@ -251,6 +252,7 @@ impl Upgrader {
         });
         Some(Wish {
             runs,
+            node,
             proof,
             next: from_network.flatten().ok(),
             is_reserved: needs_root(action, step.state, next),

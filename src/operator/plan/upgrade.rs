@@ -64,6 +64,17 @@ impl Upgrading {
     pub fn is_empty(&self) -> bool {
         self.versions.is_empty() && self.rollout.is_none()
     }
+
+    /// Returns the machines that reboot.
+    pub fn reboots(&self) -> impl Iterator<Item = &str> {
+        self.canaries.iter().chain(self.old_nodes.iter())
+    }
+
+    /// Whether the operator has confirmed an earlier step of the `request`, which named each of these reboots.
+    #[must_use]
+    pub fn is_confirmed(&self, request: &Upgrade) -> bool {
+        request.confirmed.as_ref().is_some_and(|names| self.reboots().all(|name| names.contains(name)))
+    }
 }
 
 /// Plans the next step of `upgrade`.
@@ -77,7 +88,8 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
     }
     let trials = trial::plan(view, request, &switches, &fleet)?;
     let mut upgrading = fleet.describe(&switches, &trials);
-    if !request.is_confirmed {
+    let is_confirmed = upgrading.is_confirmed(request);
+    if !is_confirmed {
         planner.note_all(fleet.notes(&switches));
     }
 
@@ -98,10 +110,9 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
             drafts.rollout(&mut signer, &trial.place.group, &rollout)?;
             upgrading.rollout = Some(rollout);
         } else {
+            switch::apply(&signer, &switches, &mut drafts);
             // Without machines there is no rollout, and so no `rollout back`.
-            let keeps_old = !fleet.running.is_empty();
-            switch::apply(&signer, &switches, keeps_old, &mut drafts);
-            if !fleet.outdated.is_empty() || keeps_old && !switches.is_empty() {
+            if !fleet.outdated.is_empty() || !fleet.running.is_empty() && !switches.is_empty() {
                 upgrading.rollout = handover::start(planner, &mut signer, request, &fleet, &mut drafts)?;
             }
         }
@@ -111,7 +122,7 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
     let mut plan = finish(view, signer, drafts, &request.allowed)?;
     if request.is_dry_run {
         plan = plan.under(Mandate::Nothing);
-    } else if !request.is_confirmed && !upgrading.is_empty() {
+    } else if !is_confirmed && !upgrading.is_empty() {
         plan = plan.asking([Question::Upgrade]);
     }
     Ok((plan, Outcome::Upgrading(Box::new(upgrading))))

@@ -32,8 +32,8 @@ pub struct Upgrade {
     pub allowed: Vec<Harm>,
     /// The machines that get no further turn from this command.
     pub passed: BTreeSet<rollout::Mac>,
-    /// Whether the operator has confirmed an earlier step of this command.
-    pub is_confirmed: bool,
+    /// The machines whose reboots the operator has confirmed; `None` before the first step of this command.
+    pub confirmed: Option<BTreeSet<String>>,
     /// Whether the command only shows the plan.
     pub is_dry_run: bool,
 }

@@ -79,7 +79,7 @@ fn twelve_machines_get_a_second_build_with_one_reboot_and_return_without_any() -
     let second = other_build(&site.home.path("second"))?;
     let jobs = start_jobs(&site)?;
     site.home.install(&second);
-    site.home.run("node upgrade")?;
+    site.home.upgrade_node()?;
 
     // No machine that keeps running may be drained or resumed.
     let command = site
@@ -136,7 +136,7 @@ fn a_program_that_fails_stops_at_the_first_machine_that_gets_it() -> anyhow::Res
 
     // The first stage fails, and the firmware's next request gets the old one.
     let command = site.home.start(&format!("upgrade --yes --canary m1 --program {BROKEN}"))?;
-    let mut programs = [own.clone(), BROKEN.into()].into_iter().rev();
+    let mut programs = [BROKEN.into(), own.clone()].into_iter();
     failed(&site.with_reboots(command, |_| programs.next().unwrap())?);
     assert_eq!(site.machines["m1"].booted_release().as_ref(), Some(&first["2"]));
     assert_eq!((builds(&site)?, ended(&jobs), site.machines["m1"].boots), (first.clone(), vec!["m1"], 3));
@@ -206,7 +206,7 @@ fn from_the_last_release(name: &str, private: bool) -> anyhow::Result<()> {
         "{}",
         site.home.said
     );
-    site.home.run("node upgrade")?;
+    site.home.upgrade_node()?;
     wait_until_running(&site)?;
     site.home.tell("status")?;
     ensure!(site.home.said.contains("bootfabric upgrade"), "{}", site.home.said);
@@ -250,7 +250,7 @@ fn a_pinned_machine_is_the_canary_and_a_power_failure_during_its_trial_brings_th
     let second = other_build(&site.home.path("second"))?;
     let words = format!("upgrade --yes --canary m2 --program {}", second.display());
 
-    let mut command = site.home.start(&format!("{words} --health false"))?;
+    let mut command = site.home.start(&format!("{words} --health '/bin/busybox sleep 8'"))?;
     let events = site.machines["m2"].host()?.events();
     events.wait_for_name("reset", DEADLINE)?;
     site.power_off(&["m2"])?;
@@ -264,7 +264,8 @@ fn a_pinned_machine_is_the_canary_and_a_power_failure_during_its_trial_brings_th
     site.operator_arrives()?;
     site.boot_fast(&["m1", "m2"])?;
     assert_eq!(site.names(|machine| machine.booted_release().as_ref() == Some(&first["2"])), ["m1", "m2"]);
-    wait_until_running(&site)?;
+    // The trial begins again by itself.
+    site.machines["m2"].host()?.events().wait_for_name("reset", DEADLINE)?;
     let command = site.home.start(&words)?;
     let output = site.with_reboots(command, |_| second.clone())?;
     assert!(output.status.success(), "{output:?}");

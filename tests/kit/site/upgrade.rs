@@ -15,6 +15,8 @@ use crate::{eventually, this_program};
 
 /// Bits per second of a cable that carries a real program in a moment.
 const FAST_LINK: u64 = 2_000_000_000;
+/// Nodes take the steps of a boot together, so they would miss a boot that is over at once. No firmware is that fast.
+const FIRMWARE_START: Duration = Duration::from_secs(1);
 
 /// Writes a copy of the program under test that works alike, and is another build.
 pub fn other_build(path: &Path) -> anyhow::Result<PathBuf> {
@@ -43,6 +45,15 @@ impl Home {
     /// Installs `program` on the operator's computer. Their node keeps the program that it runs.
     pub fn install(&mut self, program: &Path) {
         self.operator = self.operator.using(program);
+    }
+
+    /// Runs `node upgrade` on the operator's computer.
+    pub fn upgrade_node(&self) -> anyhow::Result<()> {
+        let (host, _) = self.node().context("the operator is away")?;
+        let mut command = host.command(&self.operator.program);
+        let output = command.args(["node", "upgrade", "--state"]).arg(self.path("state")).output()?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
     }
 
     /// Starts a command, and returns at once.
@@ -111,6 +122,7 @@ impl Site {
             for name in self.names(Machine::is_in_firmware) {
                 let next = program(&self.machines[&name]);
                 self.power_off(&[&name])?;
+                std::thread::sleep(FIRMWARE_START);
                 self.machine(&name).next_program = Some(next);
                 self.power_on_fast(&[&name])?;
             }

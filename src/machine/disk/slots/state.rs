@@ -3,7 +3,7 @@
 //! It is stored as GRUB's environment block (GRUB manual, "The GRUB environment block"), which `select.cfg` reads.
 //! All variables are in the first 512 bytes, so a power cut leaves the old state or the new one.
 
-use fabric::id::ObjectId;
+use fabric::id::{Hash, ObjectId};
 
 /// The first line of an environment block, and its size in bytes.
 const SIGNATURE: &str = "# GRUB Environment Block\n";
@@ -35,11 +35,22 @@ pub struct State {
     pub spare_release: Option<ObjectId>,
     /// The trial of the other version.
     pub trial: SpareStart,
+    /// The [system](model::builds::system_of) in each of the two roots, as far as that is known.
+    ///
+    /// A root may belong to no slot, while both slots have builds of one version.
+    pub(super) systems: [Option<Hash>; 2],
 }
 
 impl State {
     pub(super) fn new([chosen, spare]: [Slot; 2], release: ObjectId) -> Self {
-        Self { chosen, spare, chosen_release: release, spare_release: None, trial: SpareStart::No }
+        Self {
+            chosen,
+            spare,
+            chosen_release: release,
+            spare_release: None,
+            trial: SpareStart::No,
+            systems: [None; 2],
+        }
     }
 
     /// Returns the slot that has `release`.
@@ -55,7 +66,7 @@ impl State {
     pub fn choose(&mut self, release: ObjectId) {
         if self.spare_release == Some(release) {
             let earlier = self.chosen_release;
-            *self = Self::new([self.spare, self.chosen], release);
+            *self = Self { systems: self.systems, ..Self::new([self.spare, self.chosen], release) };
             self.spare_release = Some(earlier);
         }
     }
@@ -78,13 +89,15 @@ impl State {
     pub(super) fn encode(self) -> String {
         let Self { chosen: Slot(chosen), spare: Slot(spare), chosen_release, .. } = self;
         let spare_release = self.spare_release.map_or_default(|id| id.to_string());
+        let [system_a, system_b] = self.systems.map(|system| system.map_or_default(|hash| hash.to_string()));
         let trial = match self.trial {
             SpareStart::No => "no",
             SpareStart::Due => "yes",
             SpareStart::Used => "used",
         };
         let text = format!(
-            "{SIGNATURE}chosen={chosen}\nchosen_release={chosen_release}\nspare={spare}\nspare_release={spare_release}\ntrial={trial}\n"
+            "{SIGNATURE}chosen={chosen}\nchosen_release={chosen_release}\nspare={spare}\nspare_release={spare_release}\ntrial={trial}\n\
+             system_a={system_a}\nsystem_b={system_b}\n"
         );
         format!("{text:#<BYTES$}")
     }
@@ -102,6 +115,7 @@ impl State {
                 Some("used") => SpareStart::Used,
                 _ => SpareStart::No,
             },
+            systems: ["system_a", "system_b"].map(|name| value(name)?.parse().ok()),
         };
         (state.chosen != state.spare).then_some(state)
     }
@@ -110,8 +124,6 @@ impl State {
 #[cfg(test)]
 mod tests {
     use std::process::Command;
-
-    use fabric::id::Hash;
 
     use super::*;
 
@@ -123,6 +135,7 @@ mod tests {
         state.start_next(Some(new));
         assert_eq!(state, State::new([Slot(5), Slot(6)], old), "the disk does not have it");
         state.spare_release = Some(new);
+        state.systems = [Some(old.0), Some(new.0)];
         state.start_next(Some(new));
         assert!(state.trial == SpareStart::Due && state.encode().trim_end_matches('#').len() <= 512);
 

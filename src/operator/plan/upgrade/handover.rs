@@ -68,7 +68,7 @@ pub(in crate::plan) fn take_back(
     requested.skipped.clear();
     let max_down = (!reboots_all).then_some(Amount::Count(known.rollout.max_down));
     let mut drafts = Drafts::default();
-    switch::apply(&signer, &switches, true, &mut drafts);
+    switch::apply(&signer, &switches, &mut drafts);
     let rollout = add(planner, &mut signer, requested, max_down, &fleet, &mut drafts)?;
     let what =
         if reboots_all { "reboot into their earlier program" } else { "return to their earlier program" };

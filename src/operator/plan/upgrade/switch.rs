@@ -167,10 +167,10 @@ pub(super) fn add_twins(signer: &Signer<'_>, switches: &[Switch], drafts: &mut D
     put_first(first, drafts);
 }
 
-/// Gives each version its new build, in all decisions. With `keeps_old`, the old builds become the only twins.
+/// Gives each version its new build, in all decisions. The old builds become the only twins.
 ///
 /// A node may receive only the first heads, so their order keeps each decision's build findable.
-pub(super) fn apply(signer: &Signer<'_>, switches: &[Switch], keeps_old: bool, drafts: &mut Drafts) {
+pub(super) fn apply(signer: &Signer<'_>, switches: &[Switch], drafts: &mut Drafts) {
     if switches.is_empty() {
         return;
     }
@@ -180,7 +180,7 @@ pub(super) fn apply(signer: &Signer<'_>, switches: &[Switch], keeps_old: bool, d
     for switch in switches {
         let Release { name, version, arch, .. } = &switch.release;
         let head = switch.head(version);
-        if let Some(old) = heads.get(&head).filter(|_| keeps_old) {
+        if let Some(old) = heads.get(&head) {
             let twin = signer.draft(switch.head(&builds::exact(version, switch.old)), Some(switch.old.0));
             versions.add(Draft { note: old.note.clone(), number: switch.release.generation, ..twin });
         }

@@ -44,6 +44,7 @@ fn output(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
 /// An operator, and a machine with an installed disk.
 struct InstalledDisk {
     operator: Operator,
+    origin: Host,
     host: Host,
     device: String,
     _link: Link,
@@ -85,13 +86,13 @@ impl InstalledDisk {
         File::create(path("disk"))?.set_len(bytes)?;
         let device = output("losetup", &["--find", "--show", "--partscan", &path("disk")])?;
         let origin = link.host("origin", &format!("{ORIGIN}/25"))?;
-        let disk = Self { operator, host: link.host("n1", "172.19.8.9/25")?, device, _link: link };
+        let disk = Self { operator, origin, host: link.host("n1", "172.19.8.9/25")?, device, _link: link };
         disk.build(1, "--disk")?;
         let install = format!("image install node --disk {} --cmdline typed=1 {options}", disk.device);
         disk.operator.using(installer).done(&install)?;
         // The kernel of this computer may not read such tables.
         output("partx", &["--update", &disk.device])?;
-        disk.operator.up_on(&origin)?;
+        disk.operator.up_on(&disk.origin)?;
         Ok(Some(disk))
     }
 
@@ -303,7 +304,8 @@ fn an_upgrade_is_refused_while_a_node_of_the_last_release_could_replace_its_root
     let local = format!("/proc/{}/root/local", agent.pid());
     fs::write(&local, "")?;
     disk.operator = disk.operator.using(this_program());
-    disk.operator.done("node upgrade")?;
+    let mut own_node = disk.origin.command(this_program());
+    testkit::parts::run(own_node.args(["node", "upgrade", "--state"]).arg(disk.operator.path("state")));
     disk.operator.wait_until_listed(&json!({"online": true, "stage": "running", "image": "node"}))?;
 
     let refusal = disk.operator.refused("upgrade --yes --program /bin/busybox")?;
@@ -324,5 +326,50 @@ fn an_upgrade_is_refused_while_a_node_of_the_last_release_could_replace_its_root
     let agent = disk.boot(&line)?;
     assert!(upgrade.wait()?.success());
     assert!(fs::exists(format!("/proc/{}/root/local", agent.pid()))?);
+    Ok(())
+}
+
+#[test]
+fn the_way_back_after_an_upgrade_finds_the_root_of_the_earlier_version() -> anyhow::Result<()> {
+    let Some(disk) = InstalledDisk::new("back-root", this_program().as_ref(), "")? else { return Ok(()) };
+    let local = |agent: &Process| format!("/proc/{}/root/local", agent.pid());
+    let [first, _] = disk.starts([1, 1])?;
+    let mut agent = disk.boot(&first)?;
+    fs::write(local(&agent), "")?;
+    let mut reboot = |versions| {
+        disk.reaches("restarting")?;
+        let [line, _] = disk.starts(versions)?;
+        agent.kill()?;
+        agent = disk.boot(&line)?;
+        anyhow::Ok(fs::exists(local(&agent))?)
+    };
+    disk.operator.write("reboots.toml", "all.restart = 'external'\n");
+    disk.operator.done("config set reboots.toml --yes")?;
+    disk.build(2, "--disk")?;
+    let mut rollout = disk.operator.command("rollout start node@2 --yes --wait").spawn()?;
+    eventually("the rollout", TIMEOUT, || disk.operator.json("rollout status").ok())?;
+    assert!(!reboot([2, 1])? && rollout.wait()?.success());
+    let mut upgrade = disk.operator.command("upgrade --yes --program /bin/busybox").spawn()?;
+    assert!(!reboot([2, 2])? && upgrade.wait()?.success());
+
+    disk.operator.done("rollout back --group all")?;
+    assert!(reboot([1, 2])?, "the root of version 1 was replaced");
+    Ok(())
+}
+
+#[test]
+fn a_first_stage_finds_the_disk_with_one_slot_that_an_earlier_build_has_installed() -> anyhow::Result<()> {
+    let own = Path::new(this_program());
+    let Some(disk) = InstalledDisk::made_by("one-build", own, own, "", 640 << 20)? else { return Ok(()) };
+    for program in ["/bin/busybox", "init"] {
+        disk.operator.done(&format!("upgrade --yes --all-off --program {program}"))?;
+    }
+    disk.operator.done("image export node@1 --blob first-stage -o stage")?;
+    let listed = disk.operator.shell("zstd -dc stage | cpio -i --to-stdout etc/bootfabric/earlier-builds");
+    let shown = disk.operator.json("image show node@1")?;
+    let find = |earlier: &[&str]| {
+        machine::disk::installed(&disk.device.parse()?, shown["id"].as_str().unwrap(), earlier)
+    };
+    assert!(find(&[])?.is_none() && find(&Vec::from_iter(listed.lines()))?.is_some(), "{listed}");
     Ok(())
 }

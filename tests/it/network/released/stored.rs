@@ -160,7 +160,7 @@ fn originals_come_back(operator: &Operator, host: &netlab::Host, release: &str) 
         "the machine was not configured"
     );
     let machine = operator.boot(Path::new(this_program()), host, 2, release, false)?;
-    operator.done("config set written/machines.toml --yes")?;
+    operator.done("config set written/machines.toml --yes --allow losing-machines")?;
     for (name, original) in ETC {
         operator.wait_for_file(&machine, name, Some(original))?;
     }
