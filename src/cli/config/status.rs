@@ -408,6 +408,9 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 #[cfg(test)]
+mod situations;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

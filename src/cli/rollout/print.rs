@@ -24,7 +24,7 @@ fn name(machine: &RolloutMachine) -> &str {
 }
 
 /// Describes all rollouts.
-pub(super) fn status(rollouts: &[RolloutStatus]) -> String {
+pub(in crate::cli) fn status(rollouts: &[RolloutStatus]) -> String {
     let mut text = String::new();
     for known in rollouts {
         let _ = writeln!(text, "{}", headline(known));

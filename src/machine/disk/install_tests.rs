@@ -281,18 +281,18 @@ fn an_installation_is_recognised_and_not_erased_without_permission() {
     let mut request = material.request(&disk.path);
     let first = install(&request, &quiet).unwrap();
     let name: DiskName = request.disk.parse().unwrap();
-    assert_eq!(installed(&name, &material.release).unwrap(), Some(first.clone()));
-    assert_eq!(installed(&name, &"0".repeat(64)).unwrap(), None);
+    assert_eq!(installed(&name, &material.release, &[]).unwrap(), Some(first.clone()));
+    assert_eq!(installed(&name, &"0".repeat(64), &[]).unwrap(), None);
     let refused = install(&request, &quiet).unwrap_err().to_string();
     assert!(refused.contains("holds an installation of bootfabric"), "{refused}");
     let whole = fs::File::options().write(true).open(&disk.path).unwrap();
     whole.write_all_at(&[0; 512], disk.table().partitions[1].start).unwrap();
     drop(whole);
-    assert!(installed(&name, &material.release).unwrap_err().is::<crate::disk::slots::Damaged>());
+    assert!(installed(&name, &material.release, &[]).unwrap_err().is::<crate::disk::slots::Damaged>());
     request.wipe = true;
     let second = install(&request, &quiet).unwrap();
     assert_ne!(first.root, second.root);
-    assert_eq!(installed(&name, &material.release).unwrap(), Some(second));
+    assert_eq!(installed(&name, &material.release, &[]).unwrap(), Some(second));
 }
 
 #[test]
@@ -374,7 +374,7 @@ fn a_raid_member_is_neither_a_store_nor_an_installation() {
         make_md(version, store.node());
         assert_eq!(member(), Some("a RAID member"));
         assert_eq!(
-            (installed(&name, &material.release).unwrap(), earlier_store(&name).unwrap()),
+            (installed(&name, &material.release, &[]).unwrap(), earlier_store(&name).unwrap()),
             (None, None)
         );
     }
@@ -394,11 +394,11 @@ fn an_interrupted_installation_can_be_repeated() {
     let stopped = std::panic::catch_unwind(|| install(&request, &|step| assert_ne!(step, "boot loader")));
     assert!(stopped.is_err() && !disk.is_zero());
     let name: DiskName = request.disk.parse().unwrap();
-    assert_eq!(installed(&name, &material.release).unwrap(), None);
+    assert_eq!(installed(&name, &material.release, &[]).unwrap(), None);
     assert!(check(&name, false).is_ok());
     let done = install(&request, &quiet).unwrap();
     assert_eq!(done.root, None);
-    assert_eq!(installed(&name, &"0".repeat(64)).unwrap(), Some(done));
+    assert_eq!(installed(&name, &"0".repeat(64), &[]).unwrap(), Some(done));
     assert_matches!(check(&name, false).unwrap_err().downcast(), Ok(DiskError::NotEmpty { .. }));
     assert_eq!(disk.table().partitions.len(), 5);
 }
