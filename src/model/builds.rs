@@ -15,7 +15,7 @@ use crate::names::version_of;
 const DIGITS: usize = 8;
 
 /// Ends the version of a new build until `bootfabric upgrade` gives it the name of the old one.
-const ON_TRIAL: &str = "+upgraded";
+pub const ON_TRIAL: &str = "+upgraded";
 
 /// Another build of a version, which differs only in its program. Listings leave it out.
 ///

@@ -230,9 +230,9 @@ pub fn find_built(fabric: &Fabric, selector: &str) -> anyhow::Result<(Version, R
 /// If it exists, or cannot be a version.
 pub fn check_new(fabric: &Fabric, name: &str, version: &str, arch: Arch) -> anyhow::Result<()> {
     ensure!(!version.contains(['/', '@']), "the version `{version}` must not contain `/` or `@`");
-    let reserved = builds::on_trial("");
+    let reserved = builds::ON_TRIAL;
     ensure!(
-        !version.ends_with(&reserved),
+        !version.ends_with(reserved),
         "`bootfabric upgrade` uses the versions that end in `{reserved}`: choose another"
     );
     let exists = |arch| fabric.heads.object(&Head::version(name, version, arch)).is_some();

@@ -80,6 +80,11 @@ impl Compressor {
         Some(format!("zstd {}, level {level}, in segments", zstd::zstd_safe::version_string()))
     }
 
+    /// Whether a `label` has the level of this one, with any version of libzstd.
+    pub(super) fn has_level_of(self, label: &str) -> bool {
+        self.settings().is_some_and(|(level, _)| label.contains(&format!(", level {level},")))
+    }
+
     /// Fills in the missing `frames` of `segments` that the first stage `earlier` has. Returns whether none is left.
     pub(super) fn reuse(self, earlier: &[u8], segments: &[Vec<u8>], frames: &mut [Option<Vec<u8>>]) -> bool {
         let Some(label) = self.label() else { return true };

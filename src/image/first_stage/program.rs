@@ -84,7 +84,8 @@ impl Program {
                 [earlier_builds, format!("{id}\n").into_bytes()].concat(),
             )?;
         }
-        let effort = if facts.compressor == Compressor::Fast.label() { Effort::Fast } else { Effort::Full };
+        let was_fast = facts.compressor.as_ref().is_some_and(|label| Compressor::Fast.has_level_of(label));
+        let effort = if was_fast { Effort::Fast } else { Effort::Full };
         let compressor = Compressor::choose(Some(is_zstd), files.content().1, effort);
         let facts = Facts { parts, compressor: compressor.label(), options: Some(options), ..facts };
         files.remove(FACTS);

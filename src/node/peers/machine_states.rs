@@ -19,6 +19,7 @@ use fabric::swarm::{NewRecord, Record, Succession, SwarmHandle};
 use fabric::trust::Arch;
 use fleet::facts::{BootStage, ConfigProgress, Failure, FailureKind, LastStep, Lazy, OtherFile};
 use linux::mac::Mac;
+use model::builds::ON_TRIAL;
 use model::foreign;
 use pxe::dhcp::lease::compare_counters;
 use rollout::{Baseline, State, Step};
@@ -196,8 +197,10 @@ impl MachineState {
             return self.start_foreign(progress.release);
         }
         let mut rollouts = rollouts.by_group.values().map(|known| &known.rollout);
-        let runs =
-            |version: &str| self.release.is_some_and(|id| model::builds::plain(version, id) == self.version);
+        let runs = |version: &str| {
+            self.release
+                .is_some_and(|id| model::builds::plain(version.trim_suffix(ON_TRIAL), id) == self.version)
+        };
         let is_new =
             rollouts.any(|rollout| rollout.id == self.step.rollout && rollout.is_target_kernel(runs));
         // The machine has loaded the new kernel. Another request from its firmware means that the kernel failed.

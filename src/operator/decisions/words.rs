@@ -52,7 +52,7 @@ impl Words<'_> {
             Decision::Config => self.settings(target?),
             Decision::Version { image, version, arch } => match target {
                 // Twins only accompany an upgrade.
-                _ if version.ends_with(&builds::on_trial("")) => return None,
+                _ if version.ends_with(builds::ON_TRIAL) => return None,
                 Some(id) if builds::plain(version, id) != version => return None,
                 Some(id) => {
                     format!("{image}@{} built ({arch})", builds::exact(builds::plain(version, id), id))
@@ -61,7 +61,9 @@ impl Words<'_> {
             },
             Decision::Released { image, arch } => {
                 match target.map(|id| builds::version(self.heads, image, id)) {
-                    Some(Some(version)) => format!("{image}@{version} released ({arch})"),
+                    Some(Some(version)) => {
+                        format!("{image}@{} released ({arch})", version.trim_suffix(builds::ON_TRIAL))
+                    }
                     Some(None) => format!("{image} released ({arch})"),
                     None => format!("no version of {image} released ({arch})"),
                 }

@@ -83,10 +83,14 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
     let mut signer = planner.signer()?;
     let switches = switch::to_new_builds(&mut signer, &request.builds)?;
     let fleet = Fleet::of(view, &switches, &request.passed);
-    if !switches.is_empty() || !fleet.outdated.is_empty() {
+    let under_way = view.rollouts.iter().find(|known| is_under_way(known));
+    // The machine of a trial may be in its reboot. The next request judges it.
+    let is_in_trial = under_way.is_some_and(|known| known.rollout.is_program_trial());
+    let mut trials = Vec::new();
+    if !is_in_trial && (!switches.is_empty() || !fleet.outdated.is_empty()) {
         check(view, request, &switches, &fleet)?;
+        trials = trial::plan(view, request, &switches, &fleet)?;
     }
-    let trials = trial::plan(view, request, &switches, &fleet)?;
     let mut upgrading = fleet.describe(&switches, &trials);
     let is_confirmed = upgrading.is_confirmed(request);
     if !is_confirmed {
@@ -94,7 +98,7 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
     }
 
     let mut drafts = Drafts::default();
-    if let Some(known) = view.rollouts.iter().find(|known| is_under_way(known)) {
+    if let Some(known) = under_way {
         upgrading.rollout = Some(known.rollout.clone());
         signer = planner.signer()?;
     } else {
@@ -148,11 +152,9 @@ fn is_under_way(known: &RolloutStatus) -> bool {
     };
     match known.verdict() {
         RolloutVerdict::Done => false,
-        RolloutVerdict::Running => true,
         // After a power failure of all machines, none is left to wait for.
-        RolloutVerdict::NeedsAttention if !counted().any(|machine| machine.online || machine.is_down()) => {
-            false
-        }
+        _ if !counted().any(|machine| machine.online || machine.is_down()) => false,
+        RolloutVerdict::Running => true,
         RolloutVerdict::NeedsAttention => {
             known.rollout.action == Action::Hold
                 || counted().any(RolloutMachine::is_down)

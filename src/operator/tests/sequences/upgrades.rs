@@ -143,6 +143,7 @@ impl Run {
         let off: Vec<_> =
             self.world.hosts.iter().filter(|host| host.power == Power::Off).map(|host| host.name).collect();
         self.boot(&off.into_iter().filter(|name| MACHINES.contains(name)).collect::<Vec<_>>());
+        self.wait(MACHINES.len());
         let mut steps = 0;
         while self.command(&Command::Upgrade { program: 3, all_off: false }).unwrap() {
             self.wait(MACHINES.len());

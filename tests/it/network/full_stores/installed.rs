@@ -13,13 +13,13 @@ use model::kernel_line::disk::DiskRoot;
 use model::node_options::NodeConfig;
 use model::paths::{STATE, STORE};
 use netlab::{Host, Process};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{NETWORK, ORIGIN};
 use crate::network::released::last_release;
 use testkit::first_stage::with_line;
 use testkit::link::Link;
-use testkit::operator::{ETC, Operator, PARTS};
+use testkit::operator::{ETC, Operator, PARTS, each};
 use testkit::parts::{KERNEL, has};
 use testkit::{TIMEOUT, eventually, this_program};
 
@@ -168,8 +168,10 @@ impl InstalledDisk {
 
     /// Waits for a state of the machine in its rollout, and returns the reason.
     fn reaches(&self, state: &str) -> anyhow::Result<String> {
-        let all = self.operator.wait("rollout status", |all| all[0]["machines"][0]["state"] == state)?;
-        Ok(all[0]["machines"][0]["why"].to_string())
+        let machine =
+            |all: &Value| each(all).find_map(|known| known["machines"].get(0)).cloned().unwrap_or_default();
+        let all = self.operator.wait("rollout status", |all| machine(all)["state"] == state)?;
+        Ok(machine(&all)["why"].to_string())
     }
 }
 
@@ -361,7 +363,10 @@ fn the_way_back_after_an_upgrade_finds_the_root_of_the_earlier_version() -> anyh
 fn a_first_stage_finds_the_disk_with_one_slot_that_an_earlier_build_has_installed() -> anyhow::Result<()> {
     let own = Path::new(this_program());
     let Some(disk) = InstalledDisk::made_by("one-build", own, own, "", 640 << 20)? else { return Ok(()) };
-    for program in ["/bin/busybox", "init"] {
+    let mut other = fs::read(disk.operator.path("init"))?;
+    *other.last_mut().unwrap() ^= 1;
+    disk.operator.write("other", other);
+    for program in ["/bin/busybox", "other"] {
         disk.operator.done(&format!("upgrade --yes --all-off --program {program}"))?;
     }
     disk.operator.done("image export node@1 --blob first-stage -o stage")?;
