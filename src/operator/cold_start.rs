@@ -151,7 +151,7 @@ impl<'a> ColdStart<'a> {
                 self.admission(machine, prospect, &by_list),
                 versions.obstacle.clone(),
                 versions.find(|id, _| contents.defect(id, &settings).map(Obstacle::Defect)),
-                stranded(machine, &existing),
+                stranded(machine, &existing, contents),
             ];
             prospect.obstacles.extend(obstacles.into_iter().flatten());
             prospect.obstacles.extend(missing_loaders.obstacles(listed_as, machine.arch));
@@ -315,11 +315,17 @@ pub(crate) fn is_member(heads: &Heads, member: &str) -> bool {
     heads.get(&Head::member(member)).is_some_and(|known| known.head.target.is_some())
 }
 
-/// Finds a machine that waits for the files of a version that does not exist.
-fn stranded(machine: &Machine, existing: &BTreeSet<ObjectId>) -> Option<Obstacle> {
+/// Finds a machine that waits for the files of a version that does not exist. The builds of a version share those.
+fn stranded(machine: &Machine, existing: &BTreeSet<ObjectId>, contents: &dyn Contents) -> Option<Obstacle> {
     let system = machine.system.as_ref()?;
     let waits = machine.reads_from_others() || machine.stage == Stage::Stalled;
-    let is_gone =
-        system.release.is_some_and(|id| !existing.contains(&id) && id != model::foreign::local_disk());
-    (waits && is_gone).then(|| Obstacle::Stranded(format!("{}@{}", system.image, system.version)))
+    let id =
+        system.release.filter(|id| waits && !existing.contains(id) && *id != model::foreign::local_disk())?;
+    let has_twin = contents.release(id).is_some_and(|own| {
+        existing
+            .iter()
+            .filter_map(|other| contents.release(*other))
+            .any(|other| builds::is_same_system(&own, &other))
+    });
+    (!has_twin).then(|| Obstacle::Stranded(format!("{}@{}", system.image, system.version)))
 }

@@ -141,7 +141,7 @@ fn a_program_that_fails_stops_at_the_first_machine_that_gets_it() -> anyhow::Res
     assert_eq!(site.machines["m1"].booted_release().as_ref(), Some(&first["2"]));
     assert_eq!((builds(&site)?, ended(&jobs), site.machines["m1"].boots), (first.clone(), vec!["m1"], 3));
     site.home.run("rollout back --wait")?;
-    assert_eq!(json(&site, "rollout status")?, json!([]));
+    assert!(site.home.tell("rollout status").is_err() && site.home.said.contains("there is no rollout"));
 
     // The canary passes, and the program fails on the next machine before it takes over.
     let command = site.home.start(&format!("upgrade --yes --canary m1 --max-down 3 --program {BROKEN}"))?;
