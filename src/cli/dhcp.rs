@@ -1,6 +1,6 @@
 //! `bootfabric dhcp`.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Subcommand;
@@ -16,6 +16,7 @@ use super::output::print_line;
 use super::propose;
 use super::session::{Pending, Session};
 use super::target::TargetArgs;
+use super::wait;
 
 /// How long `resume` waits: a node checks the server for 30 s.
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -23,7 +24,6 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long no node may answer: a sick node that has not got the stop yet steps in when all others have stopped.
 const SETTLE: Duration = Duration::from_secs(2);
-const POLL: Duration = Duration::from_millis(500);
 /// What to do about nodes that do not stop.
 const REMEDY: &str = "Run `bootfabric upgrade`, or switch them off; `bootfabric status` shows their versions";
 
@@ -86,18 +86,20 @@ fn status(session: &Session, fabric: &Fabric) -> anyhow::Result<Status> {
 }
 
 fn watch_stop(session: &Session, fabric: &Fabric) -> anyhow::Result<()> {
-    let began = Instant::now();
-    let mut last_answer = began;
-    let names = loop {
+    status(session, fabric)?;
+    let mut last_answer = Duration::ZERO;
+    let names = wait::until(&session.target.node, |watch| {
         let names = answering(&status(session, fabric)?);
         if !names.is_empty() {
-            last_answer = Instant::now();
+            last_answer = watch.waited();
         }
-        if last_answer.elapsed() >= SETTLE || !names.is_empty() && began.elapsed() >= STOP_TIMEOUT {
-            break names;
-        }
-        std::thread::sleep(POLL);
-    };
+        let is_over = if names.is_empty() {
+            watch.waited() >= last_answer + SETTLE
+        } else {
+            watch.waited() >= STOP_TIMEOUT
+        };
+        Ok(is_over.then_some(names))
+    })?;
     if session.wants_json() {
         session.print_json(&json!({ "stopped": names.is_empty(), "answering": names }))?;
     } else if names.is_empty() {
@@ -130,19 +132,18 @@ pub(super) fn stopped_lines(status: &Status) -> Vec<String> {
 }
 
 fn watch_resumption(session: &Session, fabric: &Fabric) -> anyhow::Result<()> {
-    let began = Instant::now();
-    let dhcp = loop {
-        std::thread::sleep(POLL);
+    status(session, fabric)?;
+    let status = wait::until(&session.target.node, |watch| {
         let status = status(session, fabric)?;
-        let names = answering(&status);
         let failure = match status.dhcp {
-            Some(dhcp) if status.serves_boot => break dhcp,
-            Some(_) => "this node boots no machines: `bootfabric status` says why",
-            None if names.is_empty() => NO_RESPONDER,
-            None => return print_remote(session, &names),
+            Some(_) if !status.serves_boot => "this node boots no machines: `bootfabric status` says why",
+            None if answering(&status).is_empty() => NO_RESPONDER,
+            _ => return Ok(Some(status)),
         };
-        ensure!(began.elapsed() < TIMEOUT, "the stop has ended, but {failure}");
-    };
+        ensure!(watch.waited() < TIMEOUT, "the stop has ended, but {failure}");
+        Ok(None)
+    })?;
+    let Some(dhcp) = &status.dhcp else { return print_remote(session, &answering(&status)) };
     if session.wants_json() {
         return session.print_json(&json!({ "gives_addresses": dhcp.gives_addresses }));
     }
@@ -163,19 +164,15 @@ fn watch_takeover(session: &Session, fabric: &Fabric) -> anyhow::Result<()> {
         status(session, fabric)?.dhcp.is_some(),
         "the request is signed, but this node answers no DHCP and cannot see the result: run `bootfabric status` on a machine"
     );
-    let began = Instant::now();
-    loop {
+    wait::until(&session.target.node, |watch| {
         let dhcp = status(session, fabric)?.dhcp.context("this node has stopped answering DHCP")?;
-        if dhcp.gives_addresses {
-            break;
-        }
         ensure!(
-            began.elapsed() < TIMEOUT,
+            dhcp.gives_addresses || watch.waited() < TIMEOUT,
             "this node still gives no addresses: {}. Remove that cause, and run this command again",
             dhcp.reason
         );
-        std::thread::sleep(POLL);
-    }
+        Ok(dhcp.gives_addresses.then_some(()))
+    })?;
     if session.wants_json() {
         return session.print_json(&json!({ "gives_addresses": true }));
     }

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, ensure};
 use config::configuration::{Configuration, names};
-use fleet::overview::LOST_PEERS;
+use fleet::text::sentence::LOST_PEERS;
 use node::control::Request;
-use node::control::status::MachineStatus;
+use node::control::status::MachineEntry;
 use node::peers::hardware::{MAX_MACHINES, Report, State, TIMEOUT};
 use serde::Serialize;
 
@@ -92,9 +92,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 fn choose(
     range: Option<&str>,
     configuration: &Configuration,
-    seen: &[MachineStatus],
+    seen: &[MachineEntry],
 ) -> anyhow::Result<Vec<(String, String)>> {
-    let mut by_name: BTreeMap<&str, Vec<&MachineStatus>> =
+    let mut by_name: BTreeMap<&str, Vec<&MachineEntry>> =
         configuration.names().map(|name| (name, Vec::new())).collect();
     let range = range.filter(|range| !matches!(*range, "all" | "@all"));
     // An operator's own computer runs no image of the fabric, and is shown only if it is named.
@@ -115,7 +115,11 @@ fn choose(
         let rows = by_name.get(name).map_or(&[][..], Vec::as_slice);
         let mut macs: Vec<String> = rows.iter().filter(|row| row.online).map(|row| row.mac.clone()).collect();
         if macs.is_empty() {
-            macs.push(rows.first().map_or_default(|row| row.mac.clone()));
+            macs.push(
+                rows.iter()
+                    .min_by_key(|row| row.seconds.unwrap_or(u64::MAX))
+                    .map_or_default(|row| row.mac.clone()),
+            );
         }
         chosen.extend(macs.into_iter().map(|mac| (name.to_owned(), mac)));
     }

@@ -12,7 +12,7 @@ use config::configuration::words::ANSIBLE_GROUPS;
 use config::site_server::{self, Server};
 use ipnet::Ipv4Net;
 use linux::interface::parse_cidr;
-use node::control::status::MachineStatus;
+use node::control::status::MachineEntry;
 use node::own::SshFiles;
 use rollout::ALL;
 use serde_json::{Value, json};
@@ -90,7 +90,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     // Machines without a fixed address have one from the pool, and a running one may not have got its fixed one.
     let status = args.target.status(&fabric)?;
     // An operator's own computer runs no image of the fabric.
-    let is_machine = |machine: &MachineStatus| !machine.name.is_empty() && !machine.image.is_empty();
+    let is_machine = |machine: &MachineEntry| !machine.name.is_empty() && !machine.image.is_empty();
     for machine in status.into_iter().flat_map(|status| status.machines).filter(is_machine) {
         let fixed = configuration.addresses_of(&machine.name);
         let observed = machine.address.filter(|address| machine.online && !fixed.contains(address));

@@ -63,6 +63,7 @@ mod time;
 mod transfer_bar;
 mod up;
 mod upgrade;
+mod wait;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -6,14 +6,14 @@ use config::configuration::Configuration;
 use config::configuration::directory::Directory;
 use fleet::Machine;
 use linux::mac::Mac;
-use node::control::status::MachineStatus;
+use node::control::status::MachineEntry;
 use operator::publish::Fabric;
 
 use super::args::NodeArgs;
 use super::target::open_node;
 
 /// Returns the listed machines and those that a node has `seen`.
-pub(super) fn with_seen(configuration: Option<&Configuration>, seen: &[MachineStatus]) -> Directory {
+pub(super) fn with_seen(configuration: Option<&Configuration>, seen: &[MachineEntry]) -> Directory {
     let mut directory = configuration.map_or_default(Directory::of);
     // Online machines come first: the address of an offline one may have gone to another machine.
     for is_online in [true, false] {

@@ -8,11 +8,9 @@ pub(super) mod print;
 pub(super) mod reboot;
 mod reset;
 pub(super) mod sign;
-mod verdict;
 pub(super) mod wait;
 
 use std::io::IsTerminal;
-use std::time::Duration;
 
 use clap::Subcommand;
 use config::configuration::layer::Restart;
@@ -23,7 +21,6 @@ use rollout::status::{RolloutStatus, RolloutVerdict};
 
 use self::commands::TurnArgs;
 use super::allow::AllowArgs;
-use super::excused::Excused;
 use super::failure::Kind;
 use super::output::try_print_line;
 use super::owners::OwnerArgs;
@@ -31,9 +28,8 @@ use super::propose;
 use super::session::Session;
 use super::target::TargetArgs;
 use super::time;
+use super::wait::Watch;
 
-/// Polling interval of `--follow`.
-const POLL: Duration = Duration::from_secs(1);
 /// Shortest `--patience`, in seconds.
 const LEAST_PATIENCE: u32 = 10;
 
@@ -309,29 +305,36 @@ fn patience(text: &str) -> Result<u32, String> {
 fn status(args: &StatusArgs) -> anyhow::Result<()> {
     let mut follower = print::Follower::new(std::io::stdout().is_terminal());
     let mut resets = if args.reset_hung { Some(reset::Resets::new(&args.group)?) } else { None };
-    loop {
+    // Returns the verdict, unless the command goes on following.
+    let mut look = |watch: Option<&Watch>| {
         let rollouts = args.group.rollouts()?;
         let has_reader = if args.group.target.common.json {
             try_print_line(&serde_json::to_string_pretty(&rollouts)?)?
         } else {
-            !follower.has_news(&rollouts) || try_print_line(print::status(&rollouts).trim_end())?
+            !follower.has_news(&rollouts)
+                || try_print_line(fleet::text::rollout::status(&rollouts).trim_end())?
         };
-        let verdict = match verdict::of(&rollouts, &Excused::default()) {
-            // The marks come with all machines of the fabric, which is too much for each second.
-            RolloutVerdict::NeedsAttention => verdict::of(&rollouts, &Excused::ask(&args.group.target.node)?),
-            verdict => verdict,
+        let judge = |known: &RolloutStatus| {
+            watch.map_or_else(|| known.verdict(), |watch| wait::verdict(known, watch))
         };
-        let is_resetting = has_reader && resets.as_mut().is_some_and(|resets| resets.reset_next(&rollouts));
+        let verdict = rollouts.iter().map(judge).max().unwrap_or(RolloutVerdict::Done);
+        // A machine that this node cannot reach may not hang.
+        let can_judge = watch.is_none_or(|watch| watch.outage().is_none());
+        let is_resetting =
+            has_reader && can_judge && resets.as_mut().is_some_and(|resets| resets.reset_next(&rollouts));
         let has_ended = verdict != RolloutVerdict::Running && !is_resetting;
-        if !args.follow || !has_reader || has_ended {
-            std::process::exit(match verdict {
-                RolloutVerdict::Done => 0,
-                RolloutVerdict::Running => 1,
-                RolloutVerdict::NeedsAttention => 2,
-            });
-        }
-        std::thread::sleep(POLL);
-    }
+        Ok((!args.follow || !has_reader || has_ended).then_some(verdict))
+    };
+    let verdict = if args.follow {
+        Some(super::wait::until(&args.group.target.node, |watch| look(Some(watch)))?)
+    } else {
+        look(None)?
+    };
+    std::process::exit(match verdict {
+        Some(RolloutVerdict::Done) => 0,
+        Some(RolloutVerdict::Running) | None => 1,
+        Some(RolloutVerdict::NeedsAttention) => 2,
+    })
 }
 
 #[cfg(test)]

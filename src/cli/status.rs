@@ -119,7 +119,7 @@ fn show(args: &Args) -> anyhow::Result<()> {
     }
     let mut answer: Value = ask_node(&node.state, &Request::Status, None)?;
     let everything = || node.ask_fleet::<Changes>(Query::Changes { since: None, wait: 0 });
-    if (args.json || args.long) && !selection.is_all() {
+    if args.json && !selection.is_all() {
         let fleet = everything()?;
         let selection = selection.resolve(node, &fleet)?;
         add_summary(&mut answer, &selection, &fleet);
@@ -150,7 +150,7 @@ fn show(args: &Args) -> anyhow::Result<()> {
     }
     let fleet = everything()?;
     let mut lines = if args.long {
-        long::lines(&status, &versions, &main, &fleet)
+        long::lines(&status, &versions, &main, &fleet, &selection.resolve(node, &fleet)?.of(&fleet))
     } else {
         let selection = selection.resolve(node, &fleet)?;
         let mut lines = selection.lines(&fleet);

@@ -9,7 +9,7 @@ use config::configuration::Configuration;
 use pxe::dhcp::ClientKey;
 
 use crate::advice::Cause;
-use crate::facts::MachineFacts;
+use crate::facts::MachineStatus;
 pub use crate::facts::{Difference, Reason};
 
 /// The note of a machine that has a difference.
@@ -71,10 +71,10 @@ struct Host<'a> {
 /// Returns the differences between a `configuration` and the world: those of devices first.
 pub fn differences(
     configuration: &Configuration,
-    machines: &[MachineFacts],
+    machines: &[MachineStatus],
     observed: &Observed,
 ) -> Vec<Difference> {
-    let running: HashMap<Ipv4Addr, &MachineFacts> =
+    let running: HashMap<Ipv4Addr, &MachineStatus> =
         machines.iter().filter(|it| is_up(it)).filter_map(|it| Some((it.address?, it))).collect();
     let leased: HashMap<Ipv4Addr, ClientKey> = observed.leases.iter().map(|(key, at)| (*at, *key)).collect();
     let mut differences = Vec::new();
@@ -85,7 +85,7 @@ pub fn differences(
             Some((_, address)) if *address == configured => continue,
             Some(_) => machine.map(|it| describe(it)).or(leased.get(&configured).map(ToString::to_string)),
             // The host's hardware address is unknown, so a lease of the address may be the host's own.
-            None => match machine.filter(|it| it.name != name) {
+            None => match machine.filter(|it| !it.has_name(name)) {
                 Some(machine) => Some(describe(machine)),
                 None => continue,
             },
@@ -120,13 +120,13 @@ pub fn differences(
     differences
 }
 
-fn is_up(machine: &MachineFacts) -> bool {
+fn is_up(machine: &MachineStatus) -> bool {
     machine.online && machine.is_running()
 }
 
 /// Names a machine with its hardware address, because old and new hardware may share a name.
-fn describe(machine: &MachineFacts) -> String {
-    if machine.name.is_empty() { machine.id.clone() } else { format!("{} ({})", machine.name, machine.id) }
+fn describe(machine: &MachineStatus) -> String {
+    machine.name.as_ref().map_or_else(|| machine.id.clone(), |name| format!("{name} ({})", machine.id))
 }
 
 fn devices<'a>(configuration: &'a Configuration, observed: &'a Observed) -> impl Iterator<Item = Host<'a>> {
@@ -147,7 +147,7 @@ fn devices<'a>(configuration: &'a Configuration, observed: &'a Observed) -> impl
 /// Returns the machines that run on none of their fixed addresses, and those with such an address that do not run.
 fn listed<'a>(
     configuration: &'a Configuration,
-    machines: &'a [MachineFacts],
+    machines: &'a [MachineStatus],
     observed: &Observed,
 ) -> Vec<Host<'a>> {
     let host = |name: &'a str, seen| {
@@ -157,7 +157,7 @@ fn listed<'a>(
     let mut hosts = Vec::new();
     let mut running = HashSet::new();
     for machine in machines.iter().filter(|it| is_up(it) && !it.is_operator()) {
-        let name = machine.name.as_str();
+        let Some(name) = machine.name.as_deref() else { continue };
         running.insert(name);
         if let Some(address) = machine.address.filter(|it| !configuration.addresses_of(name).contains(it)) {
             // Each of its cards may have an address of its own.
@@ -183,17 +183,6 @@ fn reason(configuration: &Configuration, host: &Host<'_>, is_taken: bool) -> Rea
     }
 }
 
-/// Adds the devices among the `differences` to the sentence about a fabric. It names the machines already.
-pub(crate) fn with_devices(sentence: String, differences: &[Difference]) -> String {
-    let devices: Vec<_> = differences.iter().filter(|it| it.device).collect();
-    let start = sentence.trim_end_matches('.');
-    match devices.as_slice() {
-        [] => sentence,
-        [only] => format!("{start}; {} does not have its fixed address.", only.name),
-        all => format!("{start}; {} devices do not have their fixed addresses.", all.len()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use config::configuration::one_text;
@@ -208,20 +197,20 @@ mod tests {
         node.n1 = {mac = ['02:00:00:00:00:01', '02:00:00:00:00:02'], address = ['10.77.0.1', '10.77.0.2']}\n\
         device.pdu = {mac = '02:00:00:00:00:09', address = '10.77.0.9'}\n";
 
-    fn find(machines: &[MachineFacts], observed: &Observed) -> Vec<Difference> {
+    fn find(machines: &[MachineStatus], observed: &Observed) -> Vec<Difference> {
         let settings = Settings::default_for_bare_switch("test");
         differences(&Configuration::read(&one_text(TEXT), &settings).unwrap(), machines, observed)
     }
 
-    fn running(name: &str, last: u8, address: &str) -> MachineFacts {
-        MachineFacts {
+    fn running(name: &str, last: u8, address: &str) -> MachineStatus {
+        MachineStatus {
             id: format!("02:00:00:00:00:{last:02x}"),
-            name: name.into(),
+            name: Some(name.into()),
             address: address.parse().ok(),
-            image: "debian".into(),
+            system: Some(operator::machines::System::default()),
             online: true,
             stage: Some(BootStage::Running),
-            ..MachineFacts::default()
+            ..MachineStatus::default()
         }
     }
 
@@ -248,7 +237,7 @@ mod tests {
             found[0].detail,
             "has 10.77.1.1; its fixed address 10.77.0.2 is in use by x (02:00:00:00:00:07)"
         );
-        let off = MachineFacts { online: false, ..running("n1", 1, "10.77.1.1") };
+        let off = MachineStatus { online: false, ..running("n1", 1, "10.77.1.1") };
         assert_eq!(find(&[off], &Observed::default()), []);
     }
 
@@ -271,7 +260,9 @@ mod tests {
             ("10.77.1.1", false, State::Misconfigured),
             ("10.88.0.100", true, State::Misconfigured),
         ] {
-            let machine = MachineFacts { needs_reboot, ..running("n1", 1, address) };
+            let conditions =
+                Vec::from_iter(needs_reboot.then_some(crate::facts::Condition::NeedsReboot(None)));
+            let machine = MachineStatus { conditions, ..running("n1", 1, address) };
             let all = vec![machine, running("x", 7, "10.77.0.9")];
             let facts =
                 Facts { addresses: find(&all, &Observed::default()), machines: all, ..Facts::default() };

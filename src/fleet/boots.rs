@@ -18,10 +18,10 @@ pub struct Boots {
 }
 
 impl Boots {
-    /// Describes a `boot`. A machine that `needs_person` may need another version, and a release alone may not give it one.
-    pub(crate) fn new(Boot { image, reason, .. }: &Boot, needs_person: bool) -> Self {
+    /// Describes a `boot`. A machine that `cannot_boot` may need another version, and a release alone may not give it one.
+    pub(crate) fn new(Boot { image, reason, .. }: &Boot, cannot_boot: bool) -> Self {
         let mut text = format!("Its next network boot is {image} ({reason}).");
-        if needs_person && matches!(reason, Reason::Rollout { finished: true, .. }) {
+        if cannot_boot && matches!(reason, Reason::Rollout { finished: true, .. }) {
             let command = release_for_all(&format!("{}@VERSION", split(image).0));
             text = format!("{text} `{command}` gives all machines another version.");
         }

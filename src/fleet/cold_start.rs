@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use config::configuration::names;
 use operator::cold_start::{Finding, Obstacle, ObstacleKind};
 use operator::machines::Machine;
 use serde::{Deserialize, Serialize};
 
-use crate::{fold_labels_within, fold_within};
+use crate::fold_within;
 
 /// Most obstacles that an overview lists.
 pub(crate) const MAX_LISTED: usize = 20;
@@ -31,7 +32,7 @@ impl From<&Finding<'_>> for Unbootable {
         let labels: Vec<String> = machines.iter().copied().map(Machine::label).collect();
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
         let names =
-            if labels.is_empty() { "machines".to_owned() } else { fold_labels_within(&labels, NAMES) };
+            if labels.is_empty() { "machines".to_owned() } else { names::fold_within(&labels, &[], NAMES) };
         Self { obstacle: obstacle.kind(), names, count: machines.len(), note: note(obstacle) }
     }
 }
@@ -40,23 +41,6 @@ impl From<&Finding<'_>> for Unbootable {
 pub(crate) fn note(obstacle: &Obstacle) -> String {
     let consequence = obstacle.consequence();
     obstacle.remedy().map_or_else(|| consequence.clone(), |remedy| format!("{consequence}. {remedy}"))
-}
-
-/// Adds the machines that would not boot to a sentence, unless that says already that no node boots any.
-/// Those with undone entries do boot.
-pub(crate) fn with_unbootable(sentence: String, all: &[Unbootable]) -> String {
-    let mut own = all.iter().filter(|unbootable| {
-        !matches!(
-            unbootable.obstacle,
-            ObstacleKind::NoBootServer | ObstacleKind::DhcpStopped | ObstacleKind::UndoneEntries
-        )
-    });
-    let start = sentence.trim_end_matches('.');
-    match (own.next(), own.next()) {
-        (None, _) => sentence,
-        (Some(only), None) => format!("{start}; {} would not boot again.", only.names),
-        (Some(_), Some(_)) => format!("{start}; some machines would not boot again."),
-    }
 }
 
 /// Returns the section of `status`; nothing if all machines would boot.

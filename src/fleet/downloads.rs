@@ -7,7 +7,7 @@ use config::configuration::names::{fold, sorted};
 use model::units::counted;
 use serde::{Deserialize, Serialize};
 
-use crate::facts::MachineFacts;
+use crate::facts::MachineStatus;
 
 /// Most machines or racks that are listed apart. More are joined to ranges.
 const MAX_PARTS: usize = 16;
@@ -30,11 +30,11 @@ pub struct Downloads {
 }
 
 impl Downloads {
-    pub(crate) fn new(machines: &[MachineFacts]) -> Self {
+    pub(crate) fn new(machines: &[MachineStatus]) -> Self {
         let receivers: Vec<_> = machines.iter().filter(|machine| !machine.sources.is_empty()).collect();
         // An address belongs to the machine that is online, if there is one.
         let (online, offline): (Vec<_>, Vec<_>) = machines.iter().partition(|machine| machine.online);
-        let at: HashMap<Ipv4Addr, &MachineFacts> = offline
+        let at: HashMap<Ipv4Addr, &MachineStatus> = offline
             .into_iter()
             .chain(online)
             .filter_map(|machine| Some((machine.address?, machine)))
@@ -90,13 +90,13 @@ struct Parts<'a> {
 }
 
 impl<'a> Parts<'a> {
-    fn new(machines: &[&'a MachineFacts]) -> Self {
-        let distinct = |is_operator: bool, key: fn(&'a MachineFacts) -> &'a str| {
+    fn new(machines: &[&'a MachineStatus]) -> Self {
+        let distinct = |is_operator: bool, key: fn(&'a MachineStatus) -> &'a str| {
             let keys = machines.iter().filter(|it| it.is_operator() == is_operator).map(|it| key(it));
             sorted(keys.filter(|key| !key.is_empty()).collect::<BTreeSet<_>>().into_iter())
         };
-        let labels = distinct(false, MachineFacts::label);
-        let racks = distinct(false, |it| it.rack.as_str());
+        let labels = distinct(false, MachineStatus::label);
+        let racks = distinct(false, |it| it.rack.as_deref().unwrap_or_default());
         let by_machine = labels.len() <= MAX_PARTS;
         let by_rack = !by_machine && racks.len() > 1;
         let mut names = Vec::new();
@@ -115,16 +115,16 @@ impl<'a> Parts<'a> {
             }
             numbers
         };
-        let operators = add(distinct(true, MachineFacts::label), 2);
+        let operators = add(distinct(true, MachineStatus::label), 2);
         let others = add(if by_rack { racks } else { labels }, MAX_PARTS);
         Self { names, by_machine, by_rack, operators, others }
     }
 
     /// Returns the part of a machine; the one after the last for [`OTHERS`].
-    fn of(&self, machine: Option<&MachineFacts>) -> usize {
+    fn of(&self, machine: Option<&MachineStatus>) -> usize {
         let part = machine.and_then(|machine| match (machine.is_operator(), self.by_rack) {
             (true, _) => self.operators.get(machine.label()),
-            (false, true) => self.others.get(machine.rack.as_str()),
+            (false, true) => self.others.get(machine.rack.as_deref()?),
             (false, false) => self.others.get(machine.label()),
         });
         part.copied().unwrap_or(self.names.len())

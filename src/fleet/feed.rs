@@ -35,6 +35,14 @@ pub struct Cursor {
     revision: u64,
 }
 
+impl Cursor {
+    /// Whether it is of the same feed as an `earlier` one. A node begins a new feed when it restarts.
+    #[must_use]
+    pub fn follows(self, earlier: Self) -> bool {
+        self.feed == earlier.feed
+    }
+}
+
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}-{}", self.feed, self.revision)
@@ -161,7 +169,9 @@ impl Feed {
             if old
                 .is_none_or(|(_, old)| old.state != machine.state || event_text(old) != event_text(&machine))
             {
-                changed.push(self.machines.len());
+                // A node that has just started learns of machines one by one, and has seen nothing happen.
+                let was_known = old.is_some_and(|(_, old)| !is_first_news(old));
+                changed.push((self.machines.len(), was_known));
             }
             self.machines.push((revision, machine));
         }
@@ -188,17 +198,19 @@ impl Feed {
         self.facts = facts;
     }
 
-    /// Returns the events of the machines at the places `changed`, and the node's new ones; oldest first.
-    fn new_events(&self, changed: &[usize], facts: &Facts) -> Vec<FeedEvent> {
+    /// Returns the events of the machines at the places `changed`, each with whether it was known before, and the node's new ones; oldest first.
+    fn new_events(&self, changed: &[(usize, bool)], facts: &Facts) -> Vec<FeedEvent> {
         let is_first = self.cursor.revision == 0;
         let is_watched = !is_first && facts.now.abs_diff(self.facts.now) <= WATCHED;
         let mut groups = BTreeMap::<(Time, State, &str), (Time, Vec<&Machine>)>::new();
-        for (_, machine) in changed.iter().filter_map(|place| self.machines.get(*place)) {
-            let at = if is_watched { Some(facts.now) } else { machine.since };
+        for (place, was_known) in changed {
+            let Some((_, machine)) = self.machines.get(*place) else { continue };
+            let is_old_news = !was_known && matches!(machine.state, State::Running | State::Down);
+            let at = if is_watched && !is_old_news { Some(facts.now) } else { machine.since };
             let Some((at, text)) = at.zip(event_text(machine)) else { continue };
             // The first update knows when a machine wrote its state, but not why.
             let text = match machine.state {
-                State::Running if is_first => "reported the state running",
+                State::Running if !was_known => "reported the state running",
                 State::Booting if is_first => "made a step in booting",
                 _ => text,
             };
@@ -258,6 +270,11 @@ impl Feed {
             events: after(seen, &self.events),
         }
     }
+}
+
+/// Whether a node has not yet heard from a machine, or has its state and has never seen its node.
+fn is_first_news(machine: &Machine) -> bool {
+    machine.state == State::Unseen || machine.state == State::Down && machine.began.is_none()
 }
 
 /// Says what happened to a machine that came into its state; `None` if that is no event.

@@ -1,54 +1,50 @@
 //! The model of the whole fabric: the state of each machine, what needs a person, and why. No I/O and no clock.
 //!
-//! The page, `/fleet.json`, `status`, `explain` and the metrics all show this model, so they always agree.
+//! The page, `/fleet.json`, `status`, `config status`, `rollout status`, `explain` and the metrics all show this model, so they always agree.
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`facts`] | the input: what one node knows |
-//! | `finding` | the one rule that says what is the matter with a machine |
-//! | [`overview`], [`rollouts`], [`images`], [`downloads`] | the sentence, the counts, and the other summaries |
-//! | [`explain`], `causes` | how far one machine came, the likely causes, and what to do |
+//! | [`facts`] | the input: the typed status of each machine, and all else that one node knows |
+//! | [`assess`] | the one rule that says what is the matter with a machine |
+//! | [`text`] | the words about machines: notes, causes, remedies, and the output of commands |
+//! | [`overview`], [`rollouts`], [`images`], [`downloads`] | the counts, the problems, and the other summaries |
+//! | [`explain`] | puts together how far one machine came, the likely causes, and what to do |
 //! | `advice` | the types of causes and of suggested commands |
 //! | [`addresses`] | the machines and devices that do not have their fixed address |
 //! | [`boots`] | what one machine boots next |
 //! | [`cold_start`] | the machines that would not come back after a power failure |
-//! | `faults` | the words for each fault of a node |
-//! | `network_faults` | the causes that nodes have found in their own network |
 //! | [`feed`] | what changed since a reader last asked |
-//! | [`text`] | the same for a terminal |
 //!
 //! Field names are an interface: `docs/reference.md` lists them.
 
 pub mod addresses;
 mod advice;
+pub mod assess;
 pub mod boots;
-mod causes;
 pub mod cold_start;
 pub mod downloads;
 pub mod explain;
 pub mod facts;
-mod faults;
 pub mod feed;
-mod finding;
 pub mod images;
-mod network_faults;
 pub mod overview;
 pub mod rollouts;
 #[cfg(test)]
+mod situations;
+#[cfg(test)]
 mod tests;
 pub mod text;
-mod unknown_hosts;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use config::configuration::names;
 use fabric::trust::Arch;
-use operator::marks::Mark;
+use operator::marks::{Kind, Mark};
 use serde::{Deserialize, Serialize};
 
-use self::facts::{Facts, MachineFacts};
-use self::finding::{Finding, Findings};
+use self::assess::{ConfigStatus, Finding, Findings};
+use self::facts::{Condition, Facts, MachineStatus};
 
 /// Seconds on the clock of one node. Only differences have a meaning: nodes need no correct clock.
 pub type Time = i64;
@@ -154,10 +150,13 @@ pub struct Machine {
     /// When its kernel started, while it is up.
     #[serde(default, skip_serializing_if = "is_default")]
     pub booted: Option<Time>,
-    /// `began`, or for some states the time of its last report. Scripts for releases before 0.3 read it.
+    /// `began`, or for some states the time of its last report.
     #[serde(default, skip_serializing_if = "is_default")]
     pub since: Option<Time>,
-    /// Whether its system runs and its node answers.
+    /// Whether its node answers.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub online: bool,
+    /// Whether its system runs. Its node answers, unless its service is just taking over.
     #[serde(default, skip_serializing_if = "is_default")]
     pub up: bool,
     /// The last stage of a boot that has not ended.
@@ -200,6 +199,9 @@ pub struct Machine {
     /// Why the machine would not boot after a power failure, and the remedy. The text follows the machine's name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cold_start: String,
+    /// Its configuration, unless it is an operator's computer or another DHCP client.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub config: Option<ConfigStatus>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -207,14 +209,15 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl Machine {
-    fn new(facts: &MachineFacts, finding: &Finding<'_>, now: Time) -> Self {
+    fn new(facts: &MachineStatus, finding: &Finding<'_>, now: Time) -> Self {
         let is_booting = !facts.is_running();
-        let up = facts.online && !is_booting;
+        let up =
+            !is_booting && (facts.online || matches!(finding.state(), State::Running | State::Misconfigured));
         let time = |seconds: Option<u64>| seconds.map(|seconds| now.saturating_sub_unsigned(seconds));
         let began = time(finding.seconds(facts));
         Self {
             id: facts.id.clone(),
-            name: facts.name.clone(),
+            name: facts.name.clone().unwrap_or_default(),
             address: facts.address,
             ipv6: facts.ipv6(),
             ipv6_only: !facts.families.has_ipv4(),
@@ -222,6 +225,7 @@ impl Machine {
             began,
             booted: time(facts.uptime).filter(|_| up),
             since: if finding.has_no_beginning() { time(facts.age) } else { began },
+            online: facts.online,
             up,
             stage: if is_booting && finding.state() != State::Foreign {
                 facts.stage_name().to_owned()
@@ -231,16 +235,32 @@ impl Machine {
             percent: if is_booting || facts.lazy.is_arriving { facts.percent } else { 0 },
             note: finding.note(facts),
             detail: finding.detail(facts),
-            image: format!("{} {}", facts.image, facts.version).trim().to_owned(),
+            image: facts
+                .system
+                .as_ref()
+                .map_or_default(|system| format!("{} {}", system.image, system.version).trim().to_owned()),
             arch: facts.arch,
-            behind: facts.behind,
-            rack: facts.rack.clone(),
+            behind: facts.has(&Condition::Behind),
+            rack: facts.rack.clone().unwrap_or_default(),
             groups: facts.groups.clone(),
             mark: facts.mark.clone(),
-            next_boot: facts.next_boot.clone(),
-            faults: facts.faults.iter().map(|fault| fault.kind.name().to_owned()).collect(),
-            cold_start: facts.boot_obstacles.first().map_or_default(cold_start::note),
+            next_boot: facts.next_boot.clone().unwrap_or_default(),
+            faults: facts.faults().map(|fault| fault.kind.name().to_owned()).collect(),
+            cold_start: facts.boot_obstacles().next().map_or_default(cold_start::note),
+            config: None,
         }
+    }
+
+    /// Assesses a machine.
+    fn assessed(status: &MachineStatus, findings: &Findings<'_>, now: Time) -> Self {
+        let finding = findings.of(status);
+        Self { config: findings.config(status, &finding), ..Self::new(status, &finding, now) }
+    }
+
+    /// Whether an operator has marked it as off or in repair. No command waits or fails for it.
+    #[must_use]
+    pub fn is_excused(&self) -> bool {
+        self.mark.as_ref().is_some_and(|mark| mark.kind != Kind::On)
     }
 
     /// Whether somebody must act. An operator's computer keeps its state then, and gets a note.
@@ -262,9 +282,9 @@ impl Machine {
 /// Returns all machines in the natural order of their names. Operators' computers that have left are no part of it.
 pub fn machines(facts: &Facts) -> Vec<Machine> {
     let findings = Findings::new(facts);
-    let present = facts.machines.iter().filter(|it| it.online || !it.is_operator() || !it.faults.is_empty());
-    let mut all: Vec<_> =
-        present.map(|machine| Machine::new(machine, &findings.of(machine), facts.now)).collect();
+    let present =
+        facts.machines.iter().filter(|it| it.online || !it.is_operator() || it.faults().next().is_some());
+    let mut all: Vec<_> = present.map(|machine| Machine::assessed(machine, &findings, facts.now)).collect();
     sort(&mut all);
     all
 }
@@ -276,37 +296,10 @@ pub fn sort(machines: &mut [Machine]) {
     machines.sort_by_cached_key(|machine| (machine.name.is_empty(), places.get(machine.label()).copied()));
 }
 
-/// Returns the names of `machines` as ranges: `n[01-04,07]`.
-fn fold(machines: &[&Machine]) -> String {
-    let (named, others): (Vec<&Machine>, Vec<&Machine>) = machines.iter().partition(|it| !it.name.is_empty());
-    let mut parts = Vec::new();
-    if !named.is_empty() {
-        parts.push(names::fold(named.iter().map(|it| it.name.as_str())));
-    }
-    parts.extend(others.iter().map(|it| it.id.clone()));
-    parts.join(",")
-}
-
-/// The same in about `length` bytes: the first ranges, and the number of machines that are left out.
+/// Returns the names of `machines` as ranges, `n[01-04,07]`, in about `length` bytes.
 fn fold_within(machines: &[&Machine], length: usize) -> String {
-    shortened(machines, length, fold)
-}
-
-/// The same for the names of machines.
-fn fold_labels_within(labels: &[&str], length: usize) -> String {
-    shortened(labels, length, |shown| names::fold(shown.iter().copied()))
-}
-
-fn shortened<T>(machines: &[T], length: usize, fold: impl Fn(&[T]) -> String) -> String {
-    let mut shown = machines;
-    loop {
-        let ranges = fold(shown);
-        if ranges.len() <= length || shown.len() < 2 {
-            let more = machines.len() - shown.len();
-            return if more == 0 { ranges } else { format!("{ranges} and {more} more") };
-        }
-        // Estimate how many machines fit, and leave out at least one.
-        let fitting = shown.len() * length / ranges.len();
-        shown = &shown[..fitting.clamp(1, shown.len() - 1)];
-    }
+    let (named, others): (Vec<&Machine>, Vec<&Machine>) =
+        machines.iter().partition(|machine| !machine.name.is_empty());
+    let [named, others] = [named, others].map(|part| Vec::from_iter(part.into_iter().map(Machine::label)));
+    names::fold_within(&named, &others, length)
 }

@@ -2,34 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use model::units::counted;
 use operator::conflicts::Conflict;
 use serde::{Deserialize, Serialize};
 
 use crate::addresses::{self, Difference};
 use crate::advice::{Command, command_name};
-use crate::cold_start::{self, Unbootable, with_unbootable};
+use crate::assess::Findings;
+use crate::cold_start::{self, Unbootable};
 use crate::downloads::Downloads;
 use crate::facts::Facts;
 use crate::images::{ImageCopies, Risk};
 use crate::rollouts::{self, RolloutState, RolloutSummary};
-use crate::{Machine, State, Time, fold, fold_within};
+use crate::text::sentence;
+use crate::{Machine, State, Time, fold_within};
 
 /// Most problems that are listed.
 const MAX_PROBLEMS: usize = 20;
-/// Most problems that the sentence names.
-const MAX_CLAUSES: usize = 3;
-/// Longest list of names in the sentence, in bytes. It counts the machines of a longer one.
-const SHORT_NAMES: usize = 24;
 /// Longest list of names of a problem, in bytes.
-const LONG_NAMES: usize = 60;
-/// The sentence of a node that knows nothing of the machines, because it has lost its peers.
-pub const LOST_PEERS: &str = "This node has not found its earlier peers; if machines are running, name one with `bootfabric up --peer ADDRESS`.";
-/// What a node without peers adds if machines seem to be down. The cause may be its own link.
-const NO_PEERS: &str = "This node has no peers; if machines are running, check its link.";
-/// What a node adds if the site's server answers no machine.
-const WAITING_FOR_SITE: &str = "Machines wait for the site's DHCP server, which gives them no address.";
-
+pub(crate) const LONG_NAMES: usize = 60;
 /// The fabric at a glance.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overview {
@@ -41,6 +31,15 @@ pub struct Overview {
     pub others: Vec<String>,
     /// How many machines are up, and what needs a person.
     pub sentence: String,
+    /// The generation of the active configuration, as far as this node has applied it.
+    #[serde(default)]
+    pub generation: u64,
+    /// The generation that goes in waves.
+    #[serde(default)]
+    pub in_waves: Option<u64>,
+    /// Whether this node has lost all its peers, and the likely cause is its own link. It cannot judge machines then.
+    #[serde(default)]
+    pub cut_off: bool,
     /// How many machines are in each state.
     pub counts: BTreeMap<State, usize>,
     /// How many machines that are up have a configuration error, whatever their state.
@@ -117,38 +116,17 @@ impl Overview {
         let rollouts = rollouts::summaries(&facts.rollouts);
         let mut problems = problems(machines);
         problems.truncate(MAX_PROBLEMS);
-        let knows_none = machines.iter().all(|it| matches!(it.state, State::Operator | State::Unseen));
-        let sentence =
-            with_lost_images(sentence(machines, &rollouts, facts.dhcp.no_responder), &facts.images);
-        let sentence = with_conflicts(addresses::with_devices(sentence, &facts.addresses), &facts.conflicts);
-        let mut sentence = with_unbootable(sentence, &facts.cold_start);
-        if facts.dhcp.waits_for_site {
-            sentence = format!("{sentence} {WAITING_FOR_SITE}");
-        }
-        if let Some(server) = facts.dhcp.rival {
-            sentence = format!("{sentence} The DHCP server {server} gives addresses too: stop it.");
-        }
-        match facts.dhcp.address_conflicts {
-            0 => {}
-            1 => sentence.push_str(" One address has two holders: `status --long` names them."),
-            count => {
-                sentence =
-                    format!("{sentence} {count} addresses have two holders: `status --long` names them.");
-            }
-        }
+        let sentence = sentence::of_fabric(facts, machines, &rollouts);
         Self {
             fabric: facts.fabric.clone(),
             node: facts.node.clone(),
             others: facts.others.clone(),
-            sentence: if facts.lost_peers && knows_none {
-                LOST_PEERS.to_owned()
-            } else if facts.lost_peers && count(State::Down) > 1 {
-                format!("{sentence} {NO_PEERS}")
-            } else {
-                sentence
-            },
+            sentence,
+            generation: facts.generation,
+            in_waves: Findings::new(facts).in_waves(),
+            cut_off: facts.lost_peers && (facts.has_network_fault || count(State::Down) > 1),
             counts: State::ALL.into_iter().map(|state| (state, count(state))).collect(),
-            config_errors: facts.machines.iter().filter(|machine| machine.has_config_error()).count(),
+            config_errors: facts.machines.iter().filter(|machine| machine.config_error().is_some()).count(),
             faults: count_faults(machines),
             problems,
             conflicts: facts.conflicts.iter().take(MAX_PROBLEMS).cloned().collect(),
@@ -158,7 +136,7 @@ impl Overview {
             rollouts,
             images: facts.images.clone(),
             cold_start: facts.cold_start.iter().take(cold_start::MAX_LISTED).cloned().collect(),
-            unbootable_count: facts.machines.iter().filter(|it| !it.boot_obstacles.is_empty()).count(),
+            unbootable_count: facts.machines.iter().filter(|it| it.boot_obstacles().next().is_some()).count(),
             boot_warnings: facts.boot_warnings.iter().take(cold_start::MAX_LISTED).cloned().collect(),
             waiting_for_site: facts.dhcp.waits_for_site,
             other_server: facts.dhcp.rival,
@@ -179,18 +157,6 @@ impl Overview {
     }
 }
 
-/// Adds the conflicts to a sentence.
-fn with_conflicts(sentence: String, conflicts: &[Conflict]) -> String {
-    let start = sentence.trim_end_matches('.');
-    match conflicts {
-        [] => sentence,
-        [only] if only.subject.len() <= LONG_NAMES => {
-            format!("{start}; there are two changes of {}.", only.subject)
-        }
-        _ => format!("{start}; changes by operators are in conflict."),
-    }
-}
-
 fn count_faults(machines: &[&Machine]) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for kind in machines.iter().filter(|it| it.state != State::Repair).flat_map(|it| &it.faults) {
@@ -199,19 +165,8 @@ fn count_faults(machines: &[&Machine]) -> BTreeMap<String, usize> {
     counts
 }
 
-/// Adds the images that no node has to a sentence.
-fn with_lost_images(sentence: String, images: &[ImageCopies]) -> String {
-    let lost: Vec<_> = images.iter().filter(|image| image.risk == Some(Risk::NoCopy)).collect();
-    let start = sentence.trim_end_matches('.');
-    match lost.as_slice() {
-        [] => sentence,
-        [only] => format!("{start}; no node has the image {}.", only.image),
-        all => format!("{start}; no node has {} of the images.", all.len()),
-    }
-}
-
 /// Groups the machines that need a person by their reason, the worst first.
-fn by_reason<'a>(machines: &[&'a Machine]) -> BTreeMap<(State, &'a str), Vec<&'a Machine>> {
+pub(crate) fn by_reason<'a>(machines: &[&'a Machine]) -> BTreeMap<(State, &'a str), Vec<&'a Machine>> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for machine in machines.iter().copied().filter(|machine| machine.needs_person()) {
         groups.entry((machine.state, machine.note.as_str())).or_default().push(machine);
@@ -241,94 +196,4 @@ pub(crate) fn problems(machines: &[&Machine]) -> Vec<Problem> {
         })
     };
     by_reason(machines).into_iter().filter_map(problem).collect()
-}
-
-/// Says how many of these machines are up, and what needs a person.
-fn sentence(machines: &[&Machine], rollouts: &[RolloutSummary], no_responder: bool) -> String {
-    let start = match without_operators(machines).as_slice() {
-        [] => "No machine has booted yet".to_owned(),
-        [only] if only.up => "The only machine is up".to_owned(),
-        [only] if only.state == State::Foreign => "No machine runs a node".to_owned(),
-        [_] => "The only machine is not up".to_owned(),
-        several => how_many_are_up(several, "machines"),
-    };
-    with_clauses(start, machines, rollouts, no_responder)
-}
-
-/// Sums up the `machines` that somebody has selected. The fabric may have others.
-pub fn sentence_about_some(machines: &[&Machine]) -> String {
-    let start = match without_operators(machines).as_slice() {
-        [] => "Only operators' computers match".to_owned(),
-        [only] if only.up => format!("{} is up", only.label()),
-        [only] if only.state == State::Foreign => format!("{} runs no node", only.label()),
-        [only] => format!("{} is not up", only.label()),
-        several => how_many_are_up(several, "selected machines"),
-    };
-    with_clauses(start, machines, &[], false)
-}
-
-fn without_operators<'a>(machines: &[&'a Machine]) -> Vec<&'a Machine> {
-    machines.iter().copied().filter(|machine| machine.state != State::Operator).collect()
-}
-
-fn how_many_are_up(machines: &[&Machine], noun: &str) -> String {
-    let all = machines.len();
-    match machines.iter().filter(|machine| machine.up).count() {
-        up if up == all => format!("All {all} {noun} are up"),
-        1 => format!("1 of {all} {noun} is up"),
-        up => format!("{up} of {all} {noun} are up"),
-    }
-}
-
-/// Continues the `start` of a sentence with what needs a person, or else with why machines are not up.
-fn with_clauses(
-    start: String,
-    machines: &[&Machine],
-    rollouts: &[RolloutSummary],
-    no_responder: bool,
-) -> String {
-    let count = |state| machines.iter().filter(|machine| machine.state == state).count();
-    let mut clauses = vec![start];
-    let reasons = by_reason(machines);
-    for ((_, note), alike) in reasons.iter().take(MAX_CLAUSES) {
-        let mut names = fold(alike);
-        if names.len() > SHORT_NAMES {
-            names = counted(alike.len(), "machine");
-        }
-        match alike.as_slice() {
-            [only] if *note == addresses::NOTE => clauses.push(format!("{names} {}", only.detail)),
-            _ => clauses.push(format!("{names} {note}")),
-        }
-    }
-    match reasons.values().skip(MAX_CLAUSES).map(Vec::len).sum() {
-        0_usize => {}
-        1 => clauses.push("1 more needs a person".to_owned()),
-        more => clauses.push(format!("{more} more need a person")),
-    }
-    let halted = rollouts.iter().filter(|it| matches!(it.state, RolloutState::Stuck | RolloutState::Paused));
-    clauses.extend(
-        halted.take(MAX_CLAUSES).map(|it| format!("the rollout of {} is {}", it.group, it.state.name())),
-    );
-    if no_responder {
-        clauses.push("no node boots machines".to_owned());
-    }
-    if clauses.len() == 1 {
-        for (state, words) in [
-            (State::Foreign, "on a foreign image"),
-            (State::Off, "off on purpose"),
-            (State::Repair, "in repair"),
-        ] {
-            match count(state) {
-                0 => {}
-                1 => clauses.push(format!("1 is {words}")),
-                count => clauses.push(format!("{count} are {words}")),
-            }
-        }
-        match count(State::Booting) {
-            0 => {}
-            1 => clauses.push("1 is booting".to_owned()),
-            booting => clauses.push(format!("{booting} are booting")),
-        }
-    }
-    clauses.join("; ") + "."
 }

@@ -5,6 +5,7 @@ use rollout::{Action, Kind, Rollout, State as Step};
 use serde::{Deserialize, Serialize};
 
 use crate::advice::{Command, command_name};
+use crate::text::rollout::{name, step};
 
 /// Most machines that the summary of a rollout names.
 const MAX_NEXT: usize = 5;
@@ -72,10 +73,6 @@ pub(crate) fn summaries(all: &[RolloutStatus]) -> Vec<RolloutSummary> {
     all.iter().filter(|status| !status.is_over()).map(summary).collect()
 }
 
-fn label(machine: &RolloutMachine) -> &str {
-    if machine.name.is_empty() { &machine.mac } else { &machine.name }
-}
-
 fn summary(status: &RolloutStatus) -> RolloutSummary {
     let Rollout { from, to, action, max_down, .. } = &status.rollout;
     let state = match status.verdict() {
@@ -98,10 +95,10 @@ fn summary(status: &RolloutStatus) -> RolloutSummary {
         (RolloutState::Paused, _) if *action == Action::Hold => "An operator has paused it.".to_owned(),
         (RolloutState::Paused, _) => "A member has paused it, for up to an hour.".to_owned(),
         (RolloutState::Stuck, Some(first)) => {
-            format!("It waits for {}: {}.", label(first), step(status, first))
+            format!("It waits for {}: {}.", name(first), step(status, first))
         }
         (RolloutState::Running, Some(first)) if down == 0 => {
-            format!("It waits for {}: {}.", label(first), step(status, first))
+            format!("It waits for {}: {}.", name(first), step(status, first))
         }
         (RolloutState::Running, _) => format!("Out of service: {down}; the limit is {max_down}."),
         _ => match status.rollout.kind {
@@ -138,27 +135,8 @@ fn summary(status: &RolloutStatus) -> RolloutSummary {
         down,
         stuck,
         why,
-        next: open.iter().take(MAX_NEXT).map(|it| (label(it).to_owned(), step(status, it))).collect(),
+        next: open.iter().take(MAX_NEXT).map(|it| (name(it).to_owned(), step(status, it))).collect(),
         commands,
-    }
-}
-
-/// Says what a machine does in a rollout.
-fn step(status: &RolloutStatus, machine: &RolloutMachine) -> String {
-    let state = match machine.state {
-        _ if machine.unhealthy => "unhealthy".to_owned(),
-        _ if machine.cannot_resume() => "still drained".to_owned(),
-        _ if !machine.online && !machine.is_down() => return "does not answer".to_owned(),
-        Step::Healthy if status.is_pending(machine) => "in its soak time".to_owned(),
-        _ => status.activity(machine).to_lowercase(),
-    };
-    match machine.why.as_str() {
-        _ if !machine.busy_reason.is_empty() && (machine.queued || machine.why.is_empty()) => {
-            format!("{state} (was busy: {})", machine.busy_reason)
-        }
-        "" => state,
-        why if machine.state == Step::Staged => format!("{state} {why}"),
-        why => format!("{state} ({why})"),
     }
 }
 

@@ -1,5 +1,6 @@
 use std::collections::BTreeSet;
 
+use operator::machines::System;
 use proptest::prelude::*;
 use rollout::status::{RolloutMachine, RolloutStatus};
 use rollout::{Action, Rollout, State as Step};
@@ -8,24 +9,24 @@ use super::*;
 use crate::downloads::Downloads;
 use crate::explain::explain;
 use crate::facts::{BootStage, ConfigProgress, DhcpFacts, Failure, FailureKind, LastStep, Lazy};
-use crate::facts::{FaultKind, Obstacle, Symptom};
+use crate::facts::{ConfigProblem, FaultKind, Obstacle, ProblemKind, Symptom};
 use crate::feed::Feed;
 use crate::overview::Overview;
 use crate::rollouts::RolloutState;
+use crate::text::{causes, faults};
 
-fn running(number: usize) -> MachineFacts {
-    MachineFacts {
+fn running(number: usize) -> MachineStatus {
+    MachineStatus {
         id: format!("52:54:00:00:{:02x}:{:02x}", number >> 8, number & 255),
-        name: format!("n{number:02}"),
+        name: Some(format!("n{number:02}")),
         listed: true,
         address: Some(Ipv4Addr::from_bits(0x0a4d_0000 + u32::try_from(number).unwrap())),
-        image: "debian".into(),
-        version: "12".into(),
+        system: Some(System { image: "debian".into(), version: "12".into(), ..System::default() }),
         online: true,
         age: Some(1000),
         stage: Some(BootStage::Running),
-        configured: 3,
-        ..MachineFacts::default()
+        configured: Some(3),
+        ..MachineStatus::default()
     }
 }
 
@@ -34,7 +35,7 @@ fn failure_kind(step: &str, reason: &str) -> FailureKind {
     if let Some(request) = model::identity::admission::Request::read(step, reason) {
         FailureKind::Admission(request)
     } else if step == crate::facts::ROLLOUT {
-        FailureKind::Rollout
+        FailureKind::Rollout(None)
     } else if BootStage::named(step).is_none() {
         FailureKind::Phase
     } else if reason.starts_with("refused: 503") {
@@ -47,12 +48,12 @@ fn failure_kind(step: &str, reason: &str) -> FailureKind {
 }
 
 /// Returns a machine whose boot has made no step for five minutes.
-fn at(stage: &str, class: &str, last: &str, failure: &str) -> MachineFacts {
+fn at(stage: &str, class: &str, last: &str, failure: &str) -> MachineStatus {
     let failure =
         failure.split_once(": ").map(|(step, why)| Failure::new(failure_kind(step, why), step, why));
-    MachineFacts {
+    MachineStatus {
         stage: BootStage::named(stage),
-        class: class.into(),
+        class: (!class.is_empty()).then(|| class.into()),
         last: LastStep::named(last),
         failure,
         online: false,
@@ -61,7 +62,7 @@ fn at(stage: &str, class: &str, last: &str, failure: &str) -> MachineFacts {
     }
 }
 
-fn facts(machines: impl IntoIterator<Item = MachineFacts>) -> Facts {
+fn facts(machines: impl IntoIterator<Item = MachineStatus>) -> Facts {
     Facts { now: 5000, generation: 3, machines: machines.into_iter().collect(), ..Facts::default() }
 }
 
@@ -72,28 +73,47 @@ fn overview(facts: &Facts) -> Overview {
 #[test]
 fn each_gap_of_a_boot_has_its_state_and_its_likeliest_cause() {
     use State::*;
-    let unseen = MachineFacts { age: None, ..at("", "", "", "") };
-    let waits = "release: this machine waits to be admitted, its id is 3f9c";
+    let unseen = MachineStatus { age: None, ..at("", "", "", "") };
+    let waits = "waiting: this machine waits to be admitted, its id is 3f9c";
     for (machine, state, gap, cause) in [
-        (MachineFacts { id: "n01".into(), ..unseen.clone() }, Unseen, "discover", "no `mac`"),
+        (MachineStatus { id: "n01".into(), ..unseen.clone() }, Unseen, "discover", "no `mac`"),
         (unseen.clone(), Unseen, "discover", "does not boot from the network"),
-        (MachineFacts { offline_for: Some(300_000), ..unseen }, Down, "discover", "It is off"),
-        (MachineFacts { online: false, ..running(1) }, Down, "discover", "It is off"),
+        (MachineStatus { offline_for: Some(300_000), ..unseen }, Down, "discover", "It is off"),
+        (MachineStatus { online: false, ..running(1) }, Down, "discover", "It is off"),
         (
-            MachineFacts { lazy: Lazy { waits: true, ..Lazy::default() }, ..running(1) },
+            MachineStatus { lazy: Lazy { waits: true, ..Lazy::default() }, ..running(1) },
             Failed,
             "root",
             "whole image",
         ),
-        (MachineFacts { frequent_reboots: 3, ..running(1) }, Failed, "reboots", "panics"),
         (
-            MachineFacts { frequent_reboots: 3, age: Some(5), ..at("kernel", "", "", "") },
+            MachineStatus { conditions: vec![Condition::RebootsOften(3)], ..running(1) },
             Failed,
             "reboots",
             "panics",
         ),
-        (MachineFacts { frequent_reboots: 3, online: false, ..running(1) }, Down, "discover", "It is off"),
-        (MachineFacts { lacks_holders: true, ..running(1) }, Misconfigured, "holders", "root-cache"),
+        (
+            MachineStatus {
+                conditions: vec![Condition::RebootsOften(3)],
+                age: Some(5),
+                ..at("kernel", "", "", "")
+            },
+            Failed,
+            "reboots",
+            "panics",
+        ),
+        (
+            MachineStatus { conditions: vec![Condition::RebootsOften(3)], online: false, ..running(1) },
+            Down,
+            "discover",
+            "It is off",
+        ),
+        (
+            MachineStatus { conditions: vec![Condition::FewHolders], ..running(1) },
+            Misconfigured,
+            "holders",
+            "root-cache",
+        ),
         (at("dhcp", "bios-pxe", "offer", "dhcp: no subnet"), Failed, "offer", "relay"),
         (at("dhcp", "bios-pxe", "pool-full", ""), Failed, "offer", "pool"),
         (at("dhcp", "bios-pxe", "decline", ""), Failed, "offer", "Another host"),
@@ -107,7 +127,10 @@ fn each_gap_of_a_boot_has_its_state_and_its_likeliest_cause() {
         (at("dhcp", "uefi-ipxe", "ack", ""), Silent, "script", "blocks HTTP"),
         (at("script", "bios-ipxe", "file", ""), Silent, "kernel", "busy"),
         (
-            MachineFacts { no_release: "none".into(), ..at("script", "", "", "") },
+            MachineStatus {
+                conditions: vec![Condition::NoRelease("none".into())],
+                ..at("script", "", "", "")
+            },
             Silent,
             "kernel",
             "no image",
@@ -135,22 +158,22 @@ fn each_gap_of_a_boot_has_its_state_and_its_likeliest_cause() {
         ),
         (at("first-stage", "", "report", ""), Silent, "node", "swarm"),
         (at("node", "", "", ""), Silent, "root", "memory"),
-        (MachineFacts { online: true, ..at("node", "", "", "") }, Booting, "root", "large"),
-        (MachineFacts { age: Some(5), ..at("dhcp", "bios-pxe", "offer", "") }, Booting, "request", "drops"),
+        (MachineStatus { online: true, ..at("node", "", "", "") }, Booting, "root", "large"),
+        (MachineStatus { age: Some(5), ..at("dhcp", "bios-pxe", "offer", "") }, Booting, "request", "drops"),
         (
-            MachineFacts { age: Some(5), booting_for: 900, ..at("script", "", "", "") },
+            MachineStatus { age: Some(5), booting_for: 900, ..at("script", "", "", "") },
             Failed,
             "kernel",
             "busy",
         ),
         (
-            MachineFacts { age: Some(5), booting_for: 900, ..at("loader", "", "", "") },
+            MachineStatus { age: Some(5), booting_for: 900, ..at("loader", "", "", "") },
             Failed,
             "script",
             "again",
         ),
         (
-            MachineFacts { config: ConfigProgress::Failed("a failed".into()), ..running(1) },
+            MachineStatus { config: ConfigProgress::Failed("a failed".into()), ..running(1) },
             Misconfigured,
             "configuration",
             "entry",
@@ -166,10 +189,10 @@ fn each_gap_of_a_boot_has_its_state_and_its_likeliest_cause() {
 #[test]
 fn a_mark_explains_only_what_it_says() {
     use operator::marks::{Kind, Mark};
-    let down = MachineFacts { online: false, ..running(1) };
+    let down = MachineStatus { online: false, ..running(1) };
     let failed = at("first-stage", "", "report", "memory: too little");
     let misconfigured =
-        MachineFacts { config: ConfigProgress::Failed("a.service failed".into()), ..running(1) };
+        MachineStatus { config: ConfigProgress::Failed("a.service failed".into()), ..running(1) };
     for (machine, kind, seconds, state, text) in [
         (&down, Kind::Off, 9000, State::Off, "off for 2 h: a fan"),
         (&running(1), Kind::Off, 5, State::Running, "marked as off"),
@@ -181,7 +204,7 @@ fn a_mark_explains_only_what_it_says() {
         (&misconfigured, Kind::Repair, 5, State::Repair, "mark clear n01"),
     ] {
         let mark = Some(Mark { kind, reason: "a fan".into(), operator: "ann".into(), signed_at: None });
-        let facts = facts([MachineFacts { mark, marked_for: Some(seconds), ..machine.clone() }]);
+        let facts = facts([MachineStatus { mark, marked_for: Some(seconds), ..machine.clone() }]);
         let explained = explain(&facts, "n01").unwrap();
         let lines = text::explanation(&explained).join("\n");
         assert!(explained.machine.state == state && lines.contains(text), "{lines}");
@@ -195,7 +218,7 @@ fn a_mark_explains_only_what_it_says() {
 
 #[test]
 fn an_unseen_machine_says_that_its_mark_has_ended() {
-    let unseen = MachineFacts { age: None, has_ended_mark: true, ..at("", "", "", "") };
+    let unseen = MachineStatus { age: None, conditions: vec![Condition::MarkHasEnded], ..at("", "", "", "") };
     let machine = machines(&facts([unseen])).remove(0);
     assert_eq!((machine.state, machine.note.as_str()), (State::Unseen, "its mark has ended"));
 }
@@ -203,7 +226,7 @@ fn an_unseen_machine_says_that_its_mark_has_ended() {
 #[test]
 fn the_error_of_one_machine_is_not_given_to_others() {
     let detail = |errors: [&str; 2]| {
-        let failed = |(number, error): (usize, &str)| MachineFacts {
+        let failed = |(number, error): (usize, &str)| MachineStatus {
             config: ConfigProgress::Failed(error.into()),
             ..running(number)
         };
@@ -215,19 +238,25 @@ fn the_error_of_one_machine_is_not_given_to_others() {
 
 #[test]
 fn a_healthy_machine_needs_nobody() {
-    let takes_over = MachineFacts { online: false, age: Some(20), offline_for: Some(1), ..running(1) };
-    let applies = MachineFacts { config: ConfigProgress::Waits("mount /home".into()), ..running(1) };
-    for machine in [running(1), takes_over, applies, MachineFacts { needs_reboot: true, ..running(1) }] {
+    let takes_over = MachineStatus { online: false, age: Some(20), offline_for: Some(1), ..running(1) };
+    let applies = MachineStatus { config: ConfigProgress::Waits("mount /home".into()), ..running(1) };
+    for machine in [
+        running(1),
+        takes_over,
+        applies,
+        MachineStatus { conditions: vec![Condition::NeedsReboot(None)], ..running(1) },
+    ] {
         let explained = explain(&facts([machine]), "52-54-00-00-00-01").unwrap();
         assert_eq!((explained.machine.state, explained.causes.len()), (State::Running, 0), "{explained:?}");
     }
-    let laptop = MachineFacts { image: String::new(), configured: 0, online: false, ..running(2) };
+    let laptop = MachineStatus { system: None, configured: None, online: false, ..running(2) };
     assert_eq!(overview(&facts([running(1), laptop])).sentence, "The only machine is up.");
 }
 
 #[test]
 fn the_age_of_a_report_is_not_shown_as_the_time_that_a_machine_has_run() {
-    let misconfigured = MachineFacts { config: ConfigProgress::Failed("a unit failed".into()), ..running(1) };
+    let misconfigured =
+        MachineStatus { config: ConfigProgress::Failed("a unit failed".into()), ..running(1) };
     for (machine, state) in [(running(1), "running"), (misconfigured, "misconfigured")] {
         let facts = facts([machine]);
         let explained = explain(&facts, "n01").unwrap();
@@ -241,20 +270,20 @@ fn the_age_of_a_report_is_not_shown_as_the_time_that_a_machine_has_run() {
 #[test]
 fn a_machine_shows_when_it_booted_as_long_as_it_is_up() {
     let line = |machine| {
-        let facts = facts([MachineFacts { uptime: Some(7200), ..machine }]);
+        let facts = facts([MachineStatus { uptime: Some(7200), ..machine }]);
         text::table(&[&machines(&facts)[0]], facts.now).remove(1)
     };
     assert!(line(running(1)).ends_with("running, booted 2 h ago"));
-    assert!(!line(MachineFacts { online: false, ..running(1) }).contains("booted"));
+    assert!(!line(MachineStatus { online: false, ..running(1) }).contains("booted"));
 }
 
 #[test]
 fn explain_does_not_suggest_to_reboot_the_last_holder_of_an_image() {
-    let reboots = |has_last_copy| {
-        let facts = facts([MachineFacts { behind: true, has_last_copy, ..running(1) }]);
-        explain(&facts, "n01").unwrap().commands.iter().any(|it| it.line.ends_with("systemctl reboot"))
+    let reboots = |conditions| {
+        let facts = facts([MachineStatus { conditions, ..running(1) }]);
+        explain(&facts, "n01").unwrap().commands.iter().any(|it| it.line == "sudo bootfabric reboot n01")
     };
-    assert!(reboots(false) && !reboots(true));
+    assert!(reboots(vec![Condition::Behind]) && !reboots(vec![Condition::Behind, Condition::HasLastCopy]));
 }
 
 #[test]
@@ -286,9 +315,9 @@ fn a_machine_that_no_node_has_seen_gets_the_fabrics_own_reasons_first() {
 
 #[test]
 fn commands_contain_no_text_of_a_machine() {
-    let hostile = MachineFacts { name: "$(reboot)".into(), has_bmc: true, ..at("kernel", "", "", "") };
+    let hostile = MachineStatus { name: Some("$(reboot)".into()), has_bmc: true, ..at("kernel", "", "", "") };
     let waiting = at("node", "", "", "waiting: waits to be admitted, its id is 3f9c`reboot`");
-    let lines = |machine: MachineFacts| {
+    let lines = |machine: MachineStatus| {
         let commands = explain(&facts([machine.clone()]), &machine.id).unwrap().commands;
         commands.into_iter().map(|command| command.line).collect::<Vec<_>>()
     };
@@ -301,8 +330,8 @@ fn commands_contain_no_text_of_a_machine() {
 
 fn rollout(steps: &[Step]) -> RolloutStatus {
     let step = |(number, state): (usize, &Step)| {
-        let MachineFacts { id: mac, name, .. } = running(number);
-        RolloutMachine { mac, name, state: *state, online: true, ..RolloutMachine::default() }
+        let MachineStatus { id: mac, name, .. } = running(number);
+        RolloutMachine { mac, name: name.unwrap(), state: *state, online: true, ..RolloutMachine::default() }
     };
     RolloutStatus {
         group: "all".into(),
@@ -325,7 +354,7 @@ fn rollout(steps: &[Step]) -> RolloutStatus {
 
 #[test]
 fn a_machine_that_a_rollout_reboots_is_not_down_until_it_stays_away() {
-    let mut facts = facts([MachineFacts { online: false, ..running(1) }, running(2)]);
+    let mut facts = facts([MachineStatus { online: false, ..running(1) }, running(2)]);
     facts.rollouts = vec![rollout(&[Step::Restarting, Step::Staged])];
     facts.rollouts[0].machines[0].online = false;
     assert_eq!(overview(&facts).sentence, "1 of 2 machines is up.");
@@ -346,7 +375,7 @@ fn a_machine_that_a_rollout_reboots_is_not_down_until_it_stays_away() {
 
 #[test]
 fn a_node_that_has_lost_all_machines_doubts_its_own_link() {
-    let lost = |number| MachineFacts { online: false, offline_for: Some(30), ..running(number) };
+    let lost = |number| MachineStatus { online: false, offline_for: Some(30), ..running(number) };
     let sentence = |lost_peers| overview(&Facts { lost_peers, ..facts([1, 2].map(lost)) }).sentence;
     assert_eq!(sentence(false), "0 of 2 machines are up; n[01-02] went down.");
     assert!(sentence(true).starts_with(&sentence(false)) && sentence(true).ends_with("check its link."));
@@ -360,8 +389,8 @@ fn the_summary_of_64_machines_has_a_few_lines() {
         facts.machines[place].online = false;
         facts.machines[place].offline_for = Some(offline_for);
     }
-    let MachineFacts { id, name, .. } = running(64);
-    facts.machines[63] = MachineFacts { id, name, ..at("node", "", "", "root: no peer") };
+    let MachineStatus { id, name, .. } = running(64);
+    facts.machines[63] = MachineStatus { id, name, ..at("node", "", "", "root: no peer") };
     let all = machines(&facts);
     let lines =
         text::summary(&overview(&facts).sentence, &all.iter().collect::<Vec<_>>(), &[], &[], facts.now);
@@ -380,10 +409,10 @@ needs a person (3)
 
 #[test]
 fn the_overview_stays_small_however_many_machines_fail_in_their_own_way() {
-    let machine = |number: usize| MachineFacts {
+    let machine = |number: usize| MachineStatus {
         stage: Some(if number.is_multiple_of(2) { BootStage::Node } else { BootStage::Running }),
         failure: Some(Failure::new(FailureKind::Phase, &format!("phase{}", number % 500), &"x".repeat(150))),
-        rack: format!("r{}", number / 40),
+        rack: Some(format!("r{}", number / 40)),
         percent: 100,
         sources: (1..=8).map(|step| (running((number * step * 37) % 4000).address.unwrap(), 12)).collect(),
         ..running(number)
@@ -395,12 +424,12 @@ fn the_overview_stays_small_however_many_machines_fail_in_their_own_way() {
 
 #[test]
 fn downloads_are_summed_up_by_machine_then_by_rack() {
-    let origin = MachineFacts { name: "origin".into(), image: String::new(), configured: 0, ..running(0) };
+    let origin = MachineStatus { name: Some("origin".into()), system: None, configured: None, ..running(0) };
     let from = |number: usize, percent| (running(number).address.unwrap(), percent);
-    let fed = |number: usize, sources| MachineFacts {
+    let fed = |number: usize, sources| MachineStatus {
         percent: 100,
         sources,
-        rack: format!("r{}", number / 10),
+        rack: Some(format!("r{}", number / 10)),
         ..running(number)
     };
     let few =
@@ -458,6 +487,17 @@ fn events_that_nobody_watched_keep_their_own_time() {
 }
 
 #[test]
+fn a_node_that_has_just_started_reports_no_machine_as_new_in_service() {
+    let mut feed = Feed::new(7);
+    let unseen = MachineStatus { age: None, stage: None, online: false, ..running(1) };
+    for machine in [unseen, MachineStatus { online: false, ..running(1) }, running(1)] {
+        feed.update(facts([machine]));
+    }
+    let events: Vec<_> = feed.changes(None).events.into_iter().map(|event| (event.at, event.text)).collect();
+    assert_eq!(events, [(4000, "reported the state running".to_owned())]);
+}
+
+#[test]
 fn a_reader_that_is_far_behind_shares_the_full_answer() {
     let mut feed = Feed::new(7);
     let start = feed.changes(None).cursor;
@@ -485,7 +525,7 @@ proptest! {
         let mut feed = Feed::new(7);
         let mut reader = feed.changes(None);
         for (online, reads) in steps {
-            feed.update(facts(online.into_iter().map(|(number, online)| MachineFacts { online, ..running(number) })));
+            feed.update(facts(online.into_iter().map(|(number, online)| MachineStatus { online, ..running(number) })));
             if reads {
                 reader.apply(feed.changes(Some(reader.cursor)));
                 let all = feed.changes(None);
@@ -495,15 +535,17 @@ proptest! {
     }
 }
 
-fn with_fault(kind: FaultKind, machine: MachineFacts) -> MachineFacts {
+fn with_fault(kind: FaultKind, machine: MachineStatus) -> MachineStatus {
     let obstacle = match kind {
         FaultKind::Blocked => Some(Obstacle::Firewall { tcp: vec![80], udp: Vec::new() }),
         FaultKind::PortTaken => Some(Obstacle::PortTaken(80)),
         _ => None,
     };
-    MachineFacts {
-        faults: vec![Symptom::new(kind, "words".into())],
-        obstacle: obstacle.map(|obstacle| (obstacle, "words".into())),
+    MachineStatus {
+        conditions: [Condition::Fault(Symptom::new(kind, "words".into()))]
+            .into_iter()
+            .chain(obstacle.map(|obstacle| Condition::Unreachable(obstacle, "words".into())))
+            .collect(),
         online: kind != FaultKind::Revoked,
         ..machine
     }
@@ -511,7 +553,7 @@ fn with_fault(kind: FaultKind, machine: MachineFacts) -> MachineFacts {
 
 #[test]
 fn every_fault_needs_a_person_on_a_machine_and_on_an_operators_computer() {
-    let operator = MachineFacts { image: String::new(), configured: 0, ..running(1) };
+    let operator = MachineStatus { system: None, configured: None, ..running(1) };
     for kind in FaultKind::ALL {
         assert!(
             include_str!("../../docs/guide/troubleshooting.md").contains(&format!("| `{}` |", kind.name()))
@@ -522,37 +564,37 @@ fn every_fault_needs_a_person_on_a_machine_and_on_an_operators_computer() {
             let problems: Vec<_> =
                 overview.problems.iter().map(|it| (it.names.as_str(), it.note.as_str())).collect();
             let port = if kind == FaultKind::Blocked { " on port 80" } else { "" };
-            let note = format!("{}{port}", super::faults::note(kind));
+            let note = format!("{}{port}", faults::note(kind));
             assert_eq!(problems, [("n01", note.as_str())]);
             assert_eq!(overview.faults, [(kind.name().to_owned(), 1)].into());
             let explained = explain(&facts, "n01").unwrap();
             assert_eq!(explained.machine.faults, [kind.name()]);
-            assert!(explained.causes.iter().any(|it| it.cause == super::faults::cause(kind).0), "{kind:?}");
+            assert!(explained.causes.iter().any(|it| it.cause == faults::cause(kind).0), "{kind:?}");
         }
     }
 }
 
 #[test]
 fn only_a_fault_that_harms_boots_comes_before_an_error_of_the_configuration() {
-    let broken = MachineFacts { config: ConfigProgress::Failed("no such user".into()), ..running(1) };
+    let broken = MachineStatus { config: ConfigProgress::Failed("no such user".into()), ..running(1) };
     for (kind, gap) in [(FaultKind::StoreFull, "store-full"), (FaultKind::Repaired, "configuration")] {
         let explained = explain(&facts([with_fault(kind, broken.clone())]), "n01").unwrap();
         assert_eq!(explained.gap, gap);
-        assert!(explained.causes.iter().any(|it| it.cause == super::faults::cause(kind).0));
+        assert!(explained.causes.iter().any(|it| it.cause == faults::cause(kind).0));
     }
 }
 
 #[test]
 fn the_guide_names_every_state_and_every_field() {
     let mut facts = facts([
-        MachineFacts {
+        MachineStatus {
             percent: 50,
-            rack: "r".into(),
+            rack: Some("r".into()),
             groups: vec!["g".into()],
-            behind: true,
+            conditions: vec![Condition::Behind],
             ..at("node", "", "", "root: x")
         },
-        MachineFacts { uptime: Some(9), ..running(2) },
+        MachineStatus { uptime: Some(9), ..running(2) },
     ]);
     facts.rollouts = vec![rollout(&[Step::Staged])];
     let mut feed = Feed::new(7);
@@ -597,7 +639,7 @@ fn a_machine_without_memory_for_an_overlay_is_advised_to_use_a_cache() {
 #[test]
 fn without_ipv4_a_machine_goes_by_its_ipv6_address() {
     let families = model::families::Families::Ipv6("fd12::/64".parse().unwrap());
-    let facts = facts([MachineFacts { families, ..running(1) }]);
+    let facts = facts([MachineStatus { families, ..running(1) }]);
     let explained = explain(&facts, "FD12:0::a4d:1").unwrap();
     let lines = text::explanation(&explained).join("\n");
     assert!(lines.contains("ssh root@fd12::a4d:1 ") && !lines.contains("10.77.0.1"), "{lines}");
@@ -610,8 +652,8 @@ fn without_ipv4_a_machine_goes_by_its_ipv6_address() {
 #[test]
 fn only_a_fabric_with_a_prefix_has_the_causes_of_ipv6() {
     let failure = Some(Failure::new(FailureKind::Broken, "dhcp", "it chose another server"));
-    let unanswered = MachineFacts { failure, ..at("dhcp", "uefi-x64-ipxe", "offer", "") };
-    let unseen = MachineFacts { id: "02:00:00:00:00:09".into(), ..MachineFacts::default() };
+    let unanswered = MachineStatus { failure, ..at("dhcp", "uefi-x64-ipxe", "offer", "") };
+    let unseen = MachineStatus { id: "02:00:00:00:00:09".into(), ..MachineStatus::default() };
     for machine in [unseen, at("loader", "uefi-x64-pxe", "", ""), unanswered] {
         for (has_ipv6, ipv6_only) in [(false, false), (true, false), (true, true)] {
             let dhcp = DhcpFacts { has_ipv6, ipv6_only, ..DhcpFacts::default() };
@@ -625,7 +667,7 @@ fn only_a_fabric_with_a_prefix_has_the_causes_of_ipv6() {
 
 #[test]
 fn a_machine_that_is_lost_just_after_a_change_is_explained_by_that_change() {
-    let first_cause = |machine: MachineFacts| {
+    let first_cause = |machine: MachineStatus| {
         let facts = Facts { changes: vec![(2, 1000), (3, 300)], ..facts([machine]) };
         explain(&facts, "n01").unwrap().causes.remove(0)
     };
@@ -636,15 +678,22 @@ fn a_machine_that_is_lost_just_after_a_change_is_explained_by_that_change() {
         (Some(2000), "It is off"),
         (None, "It is off"),
     ] {
-        let cause = first_cause(MachineFacts { online: false, offline_for, ..running(1) }).cause;
+        let cause = first_cause(MachineStatus { online: false, offline_for, ..running(1) }).cause;
         assert!(cause.starts_with(begins), "{offline_for:?}: {cause}");
     }
-    for (uptime, is_suspect) in [(2010, true), (9000, false)] {
-        let lost = MachineFacts { online: false, offline_for: Some(2000), configured: 3, ..running(1) };
-        let cause = first_cause(MachineFacts { uptime: Some(uptime), ..lost }).cause;
+    for (offline_for, uptime, is_suspect) in [(100, 110, true), (100, 9000, false), (2000, 2010, false)] {
+        let lost = MachineStatus {
+            online: false,
+            offline_for: Some(offline_for),
+            uptime: Some(uptime),
+            ..running(1)
+        };
+        let mut causes = explain(&facts([lost]), "n01").unwrap().causes;
+        assert!(causes[0].cause.starts_with("It is off"));
+        let cause = causes.pop().unwrap().cause;
         assert_eq!(cause.contains("just after its system had started"), is_suspect, "{cause}");
     }
-    let problem = config::configuration::progress::undone_entries(3, &["units.a".into()]);
-    let remedy = first_cause(MachineFacts { config: ConfigProgress::Failed(problem), ..running(1) }).remedy;
+    let problem = ConfigProblem { kind: ProblemKind::UndoneEntries, text: "any words".into() };
+    let remedy = first_cause(MachineStatus { config: ConfigProgress::Failed(problem), ..running(1) }).remedy;
     assert!(remedy.contains("--retry"), "{remedy}");
 }

@@ -1,4 +1,16 @@
-//! The model as lines for a terminal.
+//! The words about machines. Rules decide by kinds, so any sentence here can change.
+//!
+//! This file has the lines of `status` and `explain`.
+
+pub(crate) mod causes;
+pub mod config;
+pub(crate) mod explained;
+pub(crate) mod faults;
+pub(crate) mod network_faults;
+mod notes;
+pub mod rollout;
+pub mod sentence;
+pub(crate) mod unknown_hosts;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -57,7 +69,8 @@ fn age(since: Time, now: Time) -> String {
 }
 
 /// Returns the machine's state, for how long it has been in it and has run, and its note.
-fn situation(machine: &Machine, now: Time) -> String {
+#[must_use]
+pub fn situation(machine: &Machine, now: Time) -> String {
     let Machine { state, began, booted, note, .. } = machine;
     let time = began.map_or(String::new(), |began| format!(" for {}", age(began, now)));
     let uptime = booted.map_or(String::new(), |booted| format!(", booted {} ago", age(booted, now)));
@@ -87,8 +100,8 @@ pub fn summary(
     }
     for RolloutSummary { group, image, from, to, state, machines, healthy, why, .. } in rollouts {
         let change = match group.as_str() {
-            rollout::REBOOT => String::new(),
-            rollout::CONFIG => format!("  configuration {from} → {to}"),
+            ::rollout::REBOOT => String::new(),
+            ::rollout::CONFIG => format!("  configuration {from} → {to}"),
             _ => format!("  {image} {from} → {to}"),
         };
         lines.push(format!("  {group}{change}  {healthy} of {machines} healthy, {}. {why}", state.name()));

@@ -86,6 +86,8 @@
 //! | `crash` | `own/crash` | the log of this machine's last crash | restart | first |
 //! | `watchdog` | `own/watchdog` | | restart | first |
 //! | `commands` | `control/commands` | `phase` | exit | first |
+//! | `applicants` | `peers/applicants` | the machines that wait for admission, in the swarm | restart | first |
+//! | `hardware` | `peers/hardware/memory` | the last report of each machine, in the store | restart | first |
 //! | `history` | `control/history` | `history` | restart | last |
 //! | `control` | `control/requests` | pauses of rollouts, in the swarm | restart | last |
 //!

@@ -1,6 +1,7 @@
 //! What nodes tell each other: members, signed settings and rollouts, the states and the hardware of machines.
 
 pub(crate) mod announce;
+pub(crate) mod applicants;
 mod ask;
 pub(crate) mod boot_logs;
 pub(crate) mod boot_sets;

@@ -77,6 +77,8 @@ subjects! {
         refused: Option<NotAdmitted>,
         /// Some members that have refused this node since one accepted it.
         refused_by: BTreeSet<NodeId>,
+        /// Changes when a machine asks this node to be admitted.
+        asked: Revision,
         /// Changes when signed heads arrive. The swarm holds them.
         heads: Revision,
         /// Changes when another node has written a state for this machine.
@@ -113,6 +115,8 @@ subjects! {
     fabric: FabricWriters {
         /// The fabric's settings and their configuration.
         settings: Option<Shared<ActiveSettings>>,
+        /// Why this node cannot take the newest settings.
+        settings_problem: Option<fleet::facts::ConfigProblem>,
         /// The rollouts, and the step of each machine.
         rollouts: Rollouts,
         /// The settings that go in waves, and those that this machine still has from earlier waves.

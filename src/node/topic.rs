@@ -40,9 +40,13 @@ pub(crate) const ENDED_MARKS: u8 = 17;
 pub(crate) const DEVICE_ADDRESSES: u8 = 18;
 /// The parts of signed heads that are in conflict, by their hash.
 pub(crate) const LOST_HEADS: u8 = 19;
+/// The machines that have asked the author to be admitted, by their node id.
+pub(crate) const APPLICANTS: u8 = 20;
 
 /// The swarm renews such a record while its author runs.
 const RENEWED: Option<Duration> = None;
+/// How long a machine stays listed as waiting after the last member that it has asked has gone.
+pub(crate) const APPLICATION: Duration = Duration::from_secs(60);
 /// How long a member's hold lasts unless an operator intervenes.
 const HOLD: Duration = Duration::from_secs(3600);
 
@@ -50,7 +54,9 @@ const HOLD: Duration = Duration::from_secs(3600);
 ///
 /// Full tables converge only if all nodes have the same order. A new topic at the top keeps it, because the swarm evicts
 /// unknown topics first, the highest first.
-const TABLE: [(u8, Option<Duration>); 17] = [
+const TABLE: [(u8, Option<Duration>); 18] = [
+    // The operator does not see a machine that waits, unless that asks the operator's own node.
+    (APPLICANTS, Some(APPLICATION)),
     // A node that has just booted does not know of a conflict, until another one writes the records again.
     (LOST_HEADS, Some(MAX_AGE)),
     // `status` does not name a device that has another address.
@@ -104,7 +110,7 @@ mod tests {
     fn each_topic_has_one_row() {
         let mut topics = eviction_order();
         topics.sort_unstable();
-        assert_eq!(topics, (1..=4).chain(7..=LOST_HEADS).collect::<Vec<_>>());
+        assert_eq!(topics, (1..=4).chain(7..=APPLICANTS).collect::<Vec<_>>());
     }
 
     #[test]

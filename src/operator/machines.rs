@@ -1,4 +1,4 @@
-//! Core: a machine, as far as the rules of commands need to know it.
+//! Core: a machine, as far as the rules of commands need to know it. A node derives it from its assessment.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -13,11 +13,12 @@ use fabric::trust::Arch;
 use linux::mac::Mac;
 use model::arch;
 use model::text::Printable;
+use serde::{Deserialize, Serialize};
 
 use crate::marks::{self, Kind};
 
 /// How far a machine had come when a node last heard of it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
     /// The configuration lists the machine, and no node has seen it.
     #[default]
@@ -38,7 +39,7 @@ pub enum Stage {
 }
 
 /// The version that a machine runs or loads.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct System {
     /// The name of the image.
     pub image: String,
@@ -51,7 +52,7 @@ pub struct System {
 }
 
 /// A machine.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
     /// Its name; empty if unknown.
     pub name: String,

@@ -156,16 +156,19 @@ pub fn plain_name(name: &str, node: NodeId) -> String {
     if plain.is_empty() { format!("node-{}", node.0.short()) } else { plain.to_owned() }
 }
 
+/// Fewest digits of an id that name a machine. Names such as `a1` and `db01` are hexadecimal too.
+const MIN_ID_DIGITS: usize = 8;
+
 /// Finds the machine that `machine` names, and the member name for it.
 pub fn choose(machine: &str, name: Option<&str>, members: &Members) -> anyhow::Result<(String, NodeId)> {
-    // An empty name would be a prefix of every id.
     ensure!(!machine.is_empty(), "the machine's name is empty: `bootfabric member ls` lists them");
-    let is_meant = |waiting: &&WaitingStatus| {
-        waiting.name == machine
-            || members.reported.get(&waiting.node).is_some_and(|name| name == machine)
-            || waiting.node.to_string().starts_with(machine)
+    let has_name = |waiting: &&WaitingStatus| {
+        waiting.name == machine || members.reported.get(&waiting.node).is_some_and(|name| name == machine)
     };
-    let meant: Vec<_> = members.waiting.iter().filter(is_meant).collect();
+    let mut meant: Vec<_> = members.waiting.iter().filter(has_name).collect();
+    if meant.is_empty() && machine.len() >= MIN_ID_DIGITS {
+        meant.extend(members.waiting.iter().filter(|waiting| waiting.node.to_string().starts_with(machine)));
+    }
     let (node, calls_itself) = match (meant.as_slice(), machine.parse()) {
         ([one], _) => (one.node, Some(one.name.as_str())),
         ([], Ok(node)) => (node, None),

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::progress::Standing;
 use crate::step::LAST_ROUND;
-use crate::upgrade::{DRAIN_FAILS, KEEPS_RESTARTING, LAST_COPY, RESUME_FAILS};
+use crate::upgrade::Trouble;
 use crate::{Action, Mac, Progress, Rollout, State};
 
 /// Maximum number of waiting machines whose reason the status shows; each takes time to compute.
@@ -60,8 +60,17 @@ pub struct RolloutMachine {
     pub skipped: bool,
     /// Why it waits or failed; may be empty.
     pub why: String,
+    /// The kind of that reason, where a rule depends on it.
+    #[serde(default)]
+    pub trouble: Option<Trouble>,
     /// Seconds since its last step.
     pub seconds: u64,
+    /// Seconds since it last answered, while it is offline; `None` if that is not known.
+    #[serde(default)]
+    pub silent_seconds: Option<u64>,
+    /// Whether a mark excuses it, although the rollout still lists it. A colleague may have marked it.
+    #[serde(default)]
+    pub excused: bool,
     /// Whether `state` is that of an earlier rollout, which still has the machine down.
     #[serde(default)]
     pub earlier: bool,
@@ -83,6 +92,14 @@ pub struct Details {
     pub name: String,
     /// The failure that the machine reports about a rollout.
     pub why: String,
+    /// Its kind.
+    pub trouble: Option<Trouble>,
+    /// Seconds since the machine last answered, if it is offline and that is known.
+    pub silent_seconds: Option<u64>,
+    /// Whether an operator has marked the machine as off.
+    pub is_off: bool,
+    /// Whether an operator has marked it as in repair.
+    pub is_in_repair: bool,
     /// Why the machine's last drain was busy.
     pub busy: String,
     /// The age of the state in seconds.
@@ -122,7 +139,7 @@ impl RolloutMachine {
     /// Whether it is down only because its resume command fails.
     #[must_use]
     pub fn cannot_resume(&self) -> bool {
-        self.is_down() && self.why.starts_with(RESUME_FAILS)
+        self.is_down() && self.trouble == Some(Trouble::ResumeFails)
     }
 }
 
@@ -147,7 +164,7 @@ impl RolloutStatus {
             // A machine may have come back with a program that does not take its turn.
             machine.queued = machine.why.is_empty() && (reason.is_some() || !is_still);
             machine.why = match reason {
-                _ if machine.why.starts_with(LAST_COPY) => format!("because {}", machine.why),
+                _ if machine.trouble == Some(Trouble::LastCopy) => format!("because {}", machine.why),
                 _ if !machine.why.is_empty() => format!("for its download: {}", machine.why),
                 Some(reason) => reason.to_string(),
                 None if machine.round > 0 => "to try again".to_owned(),
@@ -175,7 +192,9 @@ impl RolloutStatus {
                 format!("applying and checking (a canary watches a change for {} s)", WATCH.as_secs())
             }
             State::Checking => "applying and checking".to_owned(),
-            State::Returned if machine.why.starts_with(DRAIN_FAILS) => "FAILED, unchanged".to_owned(),
+            State::Returned if machine.trouble == Some(Trouble::DrainFailed) => {
+                "FAILED, unchanged".to_owned()
+            }
             State::Returned => format!("FAILED, back on configuration {}", waves.base_version()),
             _ => machine.activity(),
         }
@@ -190,7 +209,7 @@ impl RolloutStatus {
                 self.rollout.is_proven_by(machine.state) || machine.state == State::Unable
             }
         };
-        !machine.skipped && !is_over
+        !machine.skipped && !machine.excused && !is_over
     }
 
     /// Whether a machine is down, or may go down before it hears of a rollout that replaces this one.
@@ -205,12 +224,18 @@ impl RolloutStatus {
     pub fn is_stuck(&self, machine: &RolloutMachine) -> bool {
         let patience = u64::from(self.rollout.patience);
         match machine.state {
-            State::Unable => !machine.skipped && self.rollout.action != Action::Finished,
+            State::Unable => !machine.skipped && !machine.excused && self.rollout.action != Action::Finished,
             _ if !self.is_pending(machine) => false,
             State::Returned => true,
             State::Failed if machine.cannot_resume() => true,
-            State::Checking if self.rollout.is_reboot() && !machine.why.is_empty() => true,
-            State::Draining if machine.why == KEEPS_RESTARTING => true,
+            State::Checking
+                if self.rollout.is_reboot()
+                    && !machine.why.is_empty()
+                    && machine.trouble != Some(Trouble::CheckFails) =>
+            {
+                true
+            }
+            State::Draining if machine.trouble == Some(Trouble::KeepsRestarting) => true,
             // With an external reboot, the workload manager may wait for the jobs.
             State::Draining | State::Restarting if machine.online => {
                 machine.seconds > u64::from(self.rollout.drain_seconds()) + patience + MAX_BOOT_SECONDS
@@ -221,7 +246,11 @@ impl RolloutStatus {
             }
             State::Staged if machine.queued => false,
             State::Waiting | State::Staged if !machine.why.is_empty() && machine.seconds > patience => true,
-            _ => machine.unhealthy || !machine.online,
+            // A cable may be out for a moment.
+            _ => {
+                machine.unhealthy
+                    || !machine.online && machine.silent_seconds.is_none_or(|seconds| seconds > patience)
+            }
         }
     }
 
@@ -264,15 +293,22 @@ fn describe(mac: &Mac, standing: &Standing, details: Details) -> RolloutMachine 
     let earlier = down_elsewhere.filter(|_| !has_left);
     let is_downloading = has_reported && step.state == State::Waiting;
     let [a, b, c, d, e, f] = mac;
+    let state = if has_left { State::Unable } else { earlier.unwrap_or(step.state) };
+    let has_reason = has_reported || earlier.is_some();
+    // A machine that was switched off in the middle of its turn, or after a failure, may have shown a fault of the version.
+    let is_in_service = matches!(state, State::Waiting | State::Staged) && step.alarm.is_none();
     RolloutMachine {
         mac: format!("{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x}"),
         name: details.name,
-        state: if has_left { State::Unable } else { earlier.unwrap_or(step.state) },
+        state,
         round: if step.round == LAST_ROUND { 0 } else { step.round },
         busy_reason: if has_reported { details.busy } else { String::new() },
         online: is_online,
         skipped: is_skipped || has_left,
-        why: if has_reported || earlier.is_some() { details.why } else { String::new() },
+        why: if has_reason { details.why } else { String::new() },
+        trouble: details.trouble.filter(|_| has_reason),
+        silent_seconds: details.silent_seconds,
+        excused: details.is_in_repair || details.is_off && is_in_service,
         seconds: details.seconds,
         earlier: earlier.is_some(),
         unhealthy: step.alarm.is_some(),
@@ -339,7 +375,20 @@ mod tests {
         assert!(!status.is_stuck(&checking));
         let draining = RolloutMachine { state: Draining, seconds: 1, ..checking };
         assert!(!status.is_stuck(&draining));
-        assert!(status.is_stuck(&RolloutMachine { why: KEEPS_RESTARTING.into(), ..draining }));
+        assert!(status.is_stuck(&RolloutMachine { trouble: Some(Trouble::KeepsRestarting), ..draining }));
+    }
+
+    #[test]
+    fn silence_needs_a_person_only_after_the_timeout() {
+        let status = RolloutStatus { rollout: example(1), ..RolloutStatus::default() };
+        let is_stuck = |silent_seconds| {
+            status.is_stuck(&RolloutMachine { state: Staged, silent_seconds, ..RolloutMachine::default() })
+        };
+        let timeout = u64::from(status.rollout.patience);
+        assert_eq!(
+            [Some(6), Some(timeout), Some(timeout + 1), None].map(is_stuck),
+            [false, false, true, true]
+        );
     }
 
     #[test]

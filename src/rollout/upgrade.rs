@@ -39,19 +39,29 @@ const TRIAL_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) const SOAK_PAUSE: Duration = Duration::from_secs(10);
 /// How often a replaced rollout's resume command may fail before the machine uses that of the current one.
 const RESUME_ATTEMPTS: u32 = 3;
-/// Start of the reason of a machine whose drain command has failed.
-pub(crate) const DRAIN_FAILS: &str = "drain: ";
-/// Start of the reason of a machine whose resume command fails.
-pub(crate) const RESUME_FAILS: &str = "resume: ";
-/// Start of the reason of a machine that waits because of a [`LastCopy`].
-pub(crate) const LAST_COPY: &str = "it has the last copy of ";
 /// The reason of a machine whose node has begun one drain more than [`MOST_DRAINS`] times.
-pub(crate) const KEEPS_RESTARTING: &str = "its node restarts again and again: see `journalctl -u bootfabric`";
+const KEEPS_RESTARTING: &str = "its node restarts again and again: see `journalctl -u bootfabric`";
 const MOST_DRAINS: u32 = 4;
 /// Why a machine is not healthy before the node has examined its system.
 const NOT_APPLIED: &str = "its configuration is not applied yet";
 /// Maximum length of a reason, in characters.
 const MAX_REASON: usize = 120;
+
+/// The kind of a machine's reason, where a rule depends on it. Nodes send it to each other: add variants at the end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Trouble {
+    /// The drain command has failed.
+    DrainFailed,
+    /// The resume command fails.
+    ResumeFails,
+    /// The machine has its turn, and waits because of a [`LastCopy`].
+    LastCopy,
+    /// The machine's node restarts again and again during the drain.
+    KeepsRestarting,
+    /// A health check fails, and the machine still has time to pass it.
+    CheckFails,
+}
 
 /// What must survive a restart of the node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +70,11 @@ pub struct Memory {
     pub step: Step,
     /// The failure that the machine publishes; empty if there is none.
     pub why: String,
+    #[serde(default)]
+    trouble: Option<Trouble>,
+    /// What the last health check of this step has said, if it has failed.
+    #[serde(skip)]
+    failed_check: Option<String>,
     /// Why the machine's last drain was busy, until another one ends. That is no failure.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub busy: String,
@@ -87,6 +102,8 @@ impl Memory {
         Self {
             step,
             why,
+            trouble: None,
+            failed_check: None,
             busy: String::new(),
             baseline,
             has_rebooted: true,
@@ -100,7 +117,21 @@ impl Memory {
     /// Whether the machine has its turn, and waits because of a [`LastCopy`].
     #[must_use]
     pub fn waits_for_copy(&self) -> bool {
-        self.step.state == State::Staged && self.why.starts_with(LAST_COPY)
+        self.step.state == State::Staged && self.trouble == Some(Trouble::LastCopy)
+    }
+
+    /// Returns the reason that the machine publishes, with its kind.
+    #[must_use]
+    pub fn reason(&self) -> (&str, Option<Trouble>) {
+        match &self.failed_check {
+            Some(said) if self.why.is_empty() => (said, Some(Trouble::CheckFails)),
+            _ => (&self.why, self.trouble),
+        }
+    }
+
+    fn set_reason(&mut self, why: &str, trouble: Option<Trouble>) {
+        self.why = why.chars().take(MAX_REASON).collect();
+        self.trouble = trouble;
     }
 
     /// Returns the memory that a task passes to the next boot when it loads a kernel.
@@ -143,6 +174,8 @@ struct Exit {
     by: Summary,
     step: Step,
     why: String,
+    #[serde(default)]
+    trouble: Option<Trouble>,
 }
 
 /// The upgrade of one machine. Times are durations since any fixed moment.
@@ -253,7 +286,7 @@ impl Upgrade {
                 self.report(Step { rollout: rollout.id, ..Step::default() }, "")
             }
             _ => {
-                self.memory.why.clear();
+                self.memory.set_reason("", None);
                 self.memory.busy.clear();
                 Break(Next::Idle)
             }
@@ -340,7 +373,7 @@ impl Upgrade {
                 return self.report(Step { round: LAST_ROUND, ..step.with(State::Staged) }, "");
             }
             (None, State::Waiting) => return self.enter(State::Staged, ""),
-            (None, _) => self.memory.why.clear(),
+            (None, _) => self.memory.set_reason("", None),
         }
         // A part that is still starting would count as broken, and the new version could then break it unnoticed.
         let is_settled = seen.broken.is_some_and(|broken| broken.iter().all(|part| part.has_failed));
@@ -360,8 +393,8 @@ impl Upgrade {
             && !self.memory.is_handover
             && !(copy.may_be_lost && progress.is_alone(me, step.round))
         {
-            let why = format!("{LAST_COPY}{}, and waits until another node has one", copy.image);
-            self.memory.why = why.chars().take(MAX_REASON).collect();
+            let why = format!("it has the last copy of {}, and waits until another node has one", copy.image);
+            self.memory.set_reason(&why, Some(Trouble::LastCopy));
             return Break(Next::Idle);
         }
         self.memory.baseline = match progress.rollout.proof() {
@@ -420,7 +453,7 @@ impl Upgrade {
             return Break(Next::Idle);
         }
         self.announce()?;
-        self.memory.why = note.chars().take(MAX_REASON).collect();
+        self.memory.set_reason(&note, None);
         let why = self.reboot(how)?;
         match rollout.kind {
             Kind::Upgrade | Kind::Back | Kind::Reboot { .. } | Kind::Withdrawn { .. } => {
@@ -438,7 +471,7 @@ impl Upgrade {
             self.announce()?;
         }
         if self.memory.restarts >= MOST_DRAINS {
-            KEEPS_RESTARTING.clone_into(&mut self.memory.why);
+            self.memory.set_reason(KEEPS_RESTARTING, Some(Trouble::KeepsRestarting));
         }
         let outcome = self.run(Task::Drain)?;
         self.memory.busy = match &outcome {
@@ -456,7 +489,13 @@ impl Upgrade {
                 self.busy_until = self.now + pause(step.round.into());
                 Continue(())
             }
-            Err(failure) => self.leave(step.with(State::Returned), &format!("{DRAIN_FAILS}{failure}"), seen),
+            Err(failure) => {
+                self.leave(step.with(State::Returned), &format!("drain: {failure}"), seen)?;
+                if let Some(exit) = &mut self.memory.exit {
+                    exit.trouble = Some(Trouble::DrainFailed);
+                }
+                Continue(())
+            }
         }
     }
 
@@ -527,6 +566,7 @@ impl Upgrade {
 
     fn fail_trial(&mut self, rollout: &Rollout, why: &str, seen: &Observation<'_>) -> Flow {
         if self.now < self.since + patience(rollout) {
+            self.memory.failed_check = Some(why.chars().take(MAX_REASON).collect());
             self.pause_until = self.now + TRIAL_PAUSE;
             return Continue(());
         }
@@ -554,7 +594,7 @@ impl Upgrade {
             return self.enter(State::Waiting, "");
         }
         if let Some(why) = self.memory.missing_part(rollout, seen) {
-            self.memory.why = why.chars().take(MAX_REASON).collect();
+            self.memory.set_reason(&why, None);
             return Break(Next::Idle);
         }
         match self.run(Task::Check(rollout.id))? {
@@ -602,7 +642,7 @@ impl Upgrade {
             // No command has drained the machine, but a person may have.
             by.resume.clear();
         }
-        self.memory.exit = Some(Exit { by, step, why: why.to_owned() });
+        self.memory.exit = Some(Exit { by, step, why: why.to_owned(), trouble: None });
         self.failures = 0;
         self.pause_until = self.now;
         Continue(())
@@ -615,16 +655,21 @@ impl Upgrade {
             (Err(Failure::InService(why)), Some(rollout)) if exit.step.state == State::Healthy => {
                 return self.end_turn(self.alarm(rollout), &why);
             }
-            (Ok(()) | Err(Failure::InService(_)), _) => return self.end_turn(exit.step, &exit.why),
+            (Ok(()) | Err(Failure::InService(_)), _) => {
+                self.end_turn(exit.step, &exit.why)?;
+                self.memory.trouble = exit.trouble;
+                return Continue(());
+            }
             (Err(failure), _) => failure,
         };
-        let why = format!("{RESUME_FAILS}{failure}");
+        let why = format!("resume: {failure}");
         if let Some(rollout) = current.filter(|_| exit.step.state == State::Healthy) {
             // The new version may be the cause, so this counts like a failed health check.
             self.memory.exit = None;
             return self.fail_trial(rollout, &why, seen);
         }
         self.retry_later(&why);
+        self.memory.trouble = Some(Trouble::ResumeFails);
         if self.failures < RESUME_ATTEMPTS {
             return Continue(());
         }
@@ -652,10 +697,10 @@ impl Upgrade {
     /// Waits until another node has confirmed the current step, however long that takes.
     fn announce(&mut self) -> Flow {
         let Err(failure) = self.try_to_announce()? else {
-            self.memory.why.clear();
+            self.memory.set_reason("", None);
             return Continue(());
         };
-        self.memory.why = failure.to_string();
+        self.memory.set_reason(&failure.to_string(), None);
         self.announced = None;
         self.pause_until = self.now + TRIAL_PAUSE;
         Break(Next::Sleep(self.pause_until))
@@ -687,7 +732,7 @@ impl Upgrade {
     }
 
     fn retry_later(&mut self, why: &str) {
-        self.memory.why = why.chars().take(MAX_REASON).collect();
+        self.memory.set_reason(why, None);
         self.pause_until = self.now + pause(self.failures);
         self.failures = self.failures.saturating_add(1);
     }
@@ -699,7 +744,8 @@ impl Upgrade {
     fn report(&mut self, step: Step, why: &str) -> Flow {
         self.memory.step = step;
         self.memory.restarts = 0;
-        self.memory.why = why.chars().take(MAX_REASON).collect();
+        self.memory.failed_check = None;
+        self.memory.set_reason(why, None);
         self.memory.is_handover &= step.is_down();
         if !step.state.is_down() && step.state != State::Healthy {
             self.memory.baseline = None;

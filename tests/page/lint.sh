@@ -5,7 +5,7 @@ cd "$(dirname "$0")/../.."
 tools=${BOOTFABRIC_ASSETS:-${XDG_CACHE_HOME:-$HOME/.cache}/bootfabric}/page-tools
 files=(src/node/control/page/*.js tests/page/probes.js)
 
-"$tools/node_modules/.bin/tsc" --allowJs --checkJs --noEmit --strict --skipLibCheck --target es2022 --module es2022 \
+"$tools/node_modules/.bin/tsc" --allowJs --checkJs --noEmit --strict --skipLibCheck --target es2024 --module es2022 \
     --typeRoots "$tools/none" "${files[@]}"
 # The configuration imports packages, so it must be beside them.
 cp tests/page/eslint.config.js "$tools"

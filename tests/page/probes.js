@@ -26,6 +26,38 @@ const probes = {
     }, 0);
   },
 
+  /** Returns the names of the machines on the map. */
+  names() {
+    return [...document.querySelectorAll('.cell')].map((cell) => cell.ariaLabel?.split(': ')[0]).join(' ');
+  },
+
+  /** @param {string} name of a machine */
+  shade(name) {
+    return document.querySelector(`.cell[aria-label^="${name}: "]`)?.getAttribute('data-shade');
+  },
+
+  /**
+   * Whether the middle of an element is in the window, and nothing covers it.
+   * @param {string} selector
+   */
+  isInView(selector) {
+    const element = document.querySelector(selector);
+    const { x, y, width, height } = element?.getBoundingClientRect() ?? new DOMRect();
+    return Boolean(element?.contains(document.elementFromPoint(x + width / 2, y + height / 2)));
+  },
+
+  /**
+   * Gives a control a value, as a reader would.
+   * @param {string} selector
+   * @param {string} value
+   */
+  type(selector, value) {
+    const control = /** @type {HTMLInputElement} */ (document.querySelector(selector));
+    control.focus();
+    control.value = value;
+    control.dispatchEvent(new Event('input'));
+  },
+
   /** @param {string} selector */
   count(selector) {
     return document.querySelectorAll(selector).length;

@@ -4,19 +4,17 @@ mod by_bmc;
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use config::configuration::names::expand;
-use node::control::status::{MachineStatus, Status};
+use node::control::status::{MachineEntry, Status};
 use node::control::{Request, ask_node};
 
 use super::load;
 use crate::cli::output::print_line;
 use crate::cli::target::TargetArgs;
+use crate::cli::wait;
 
-/// Interval between polls of the fabric's machine list.
-const POLL: Duration = Duration::from_millis(300);
 /// States of a machine before its first stage joins the fabric.
 const FIRMWARE: [&str; 5] = ["dhcp", "loader", "script", "kernel", "first-stage"];
 
@@ -57,20 +55,22 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     waiting.names.retain(|name| !named.contains(name.as_str()));
     waiting.names.reverse();
     ensure!(!waiting.names.is_empty(), "all these machines have a MAC address already");
-    let began = Instant::now();
     let mut asked = String::new();
-    while let Some(next) = waiting.names.last() {
+    wait::until(&args.target.node, |watch| {
+        let status: Status = ask_node(&args.target.node.state, &Request::Status, None)?;
+        // A machine that has booted before the first request is not meant.
+        if !asked.is_empty() {
+            for (name, mac) in waiting.take(status.machines, watch.waited().as_secs()) {
+                print_line(&format!("[node.{name}]\nmac = \"{mac}\""))?;
+            }
+        }
+        let Some(next) = waiting.names.last() else { return Ok(Some(())) };
         if asked != *next {
             eprintln!("power on {next}");
             asked.clone_from(next);
         }
-        std::thread::sleep(POLL);
-        let status: Status = ask_node(&args.target.node.state, &Request::Status, None)?;
-        for (name, mac) in waiting.take(status.machines, began.elapsed().as_secs()) {
-            print_line(&format!("[node.{name}]\nmac = \"{mac}\""))?;
-        }
-    }
-    Ok(())
+        Ok(None)
+    })
 }
 
 /// The names that are left, with the next one at the end, and the machines that have a name already.
@@ -81,7 +81,7 @@ struct Waiting {
 
 impl Waiting {
     /// Names the machines whose firmware sent a request in the last `seconds`, earliest first.
-    fn take(&mut self, mut machines: Vec<MachineStatus>, seconds: u64) -> Vec<(String, String)> {
+    fn take(&mut self, mut machines: Vec<MachineEntry>, seconds: u64) -> Vec<(String, String)> {
         machines.retain(|machine| {
             FIRMWARE.contains(&machine.stage.as_str())
                 && machine.seconds.is_some_and(|since| since <= seconds)
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn unknown_booting_machines_get_the_next_names() {
-        let machine = |mac: &str, stage: &str, seconds: u64| -> MachineStatus {
+        let machine = |mac: &str, stage: &str, seconds: u64| -> MachineEntry {
             let json = serde_json::json!({
                 "mac": mac, "name": "", "address": null, "image": "", "version": "", "release": null, "stage": stage,
                 "failure": "", "online": false, "behind": false, "spare_mib": 0, "seconds": seconds,

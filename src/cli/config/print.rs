@@ -16,13 +16,10 @@ use operator::publish::Fabric;
 use crate::cli::output::{print_json, print_line, print_table};
 use crate::cli::target::TargetArgs;
 
-/// Joins names; long lists are truncated.
+/// Folds the names of machines into ranges that fit a few lines.
 fn names(all: &[String]) -> String {
-    let shown = all.iter().take(MAX_LISTED).cloned().collect::<Vec<_>>().join(" ");
-    match all.len().saturating_sub(MAX_LISTED) {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
-    }
+    const LENGTH: usize = 200;
+    config::configuration::names::fold_within(&Vec::from_iter(all.iter().map(String::as_str)), &[], LENGTH)
 }
 
 /// Whether the full path of a field leads into a layer's `scratch`.

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use config::configuration::Authority;
@@ -29,9 +29,6 @@ use crate::cli::no_node;
 use crate::cli::session::Session;
 use crate::cli::target::TargetArgs;
 use crate::cli::time;
-
-/// Interval between polls of the machines that wait to be admitted.
-const POLL: Duration = Duration::from_millis(500);
 
 /// Options of `config replace`.
 #[derive(Debug, clap::Args)]
@@ -294,23 +291,22 @@ fn move_membership(
 
 /// Waits until a machine with one of these MAC addresses asks to be admitted.
 fn wait_for(target: &TargetArgs, macs: &[String], timeout: Duration) -> anyhow::Result<NodeId> {
-    let began = Instant::now();
-    loop {
+    crate::cli::wait::until(&target.node, |watch| {
         let MemberPresence { mut waiting, .. } = target.node.ask(&node::control::Request::Members, None)?;
         waiting.retain(|machine| macs.contains(&machine.mac));
         match waiting.as_slice() {
             [] => ensure!(
-                began.elapsed() < timeout,
+                watch.waited() < timeout,
                 "the configuration is set, but the new machine has not asked to be admitted: power it on, and run \
                  this command again"
             ),
-            [one] => return Ok(one.node),
+            [one] => return Ok(Some(one.node)),
             _ => bail!(
                 "several waiting machines report this address: admit one by its id (`bootfabric member ls`)"
             ),
         }
-        std::thread::sleep(POLL);
-    }
+        Ok(None)
+    })
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Gives machines that have just been admitted their encrypted files.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::ensure;
 use config::configuration::names::fold;
@@ -9,9 +9,8 @@ use operator::request::Request;
 
 use crate::cli::session::Session;
 use crate::cli::target::TargetArgs;
+use crate::cli::wait;
 
-/// Interval between polls of the members' keys.
-const POLL: Duration = Duration::from_millis(250);
 /// How long an admitted machine may take to join, and to publish its key.
 const KEY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -31,14 +30,16 @@ pub(in crate::cli) fn encrypt_for(session: &Session, joining: &[String]) -> anyh
 /// Returns the machines whose keys have not arrived in time, as a range.
 fn wait_for_keys(target: &TargetArgs, machines: &[String]) -> anyhow::Result<String> {
     let fabric = target.open()?;
-    let began = Instant::now();
+    if machines.is_empty() {
+        return Ok(String::new());
+    }
     let mut is_announced = false;
-    loop {
+    wait::until(&target.node, |watch| {
         let presence = target.presence(&fabric)?;
         let names = machines.iter().map(String::as_str);
         let late = fold(names.filter(|machine| awaits_key(&fabric, &presence, machine)));
-        if late.is_empty() || began.elapsed() >= KEY_TIMEOUT {
-            return Ok(late);
+        if late.is_empty() || watch.waited() >= KEY_TIMEOUT {
+            return Ok(Some(late));
         }
         if !is_announced {
             eprintln!(
@@ -47,6 +48,6 @@ fn wait_for_keys(target: &TargetArgs, machines: &[String]) -> anyhow::Result<Str
             );
             is_announced = true;
         }
-        std::thread::sleep(POLL);
-    }
+        Ok(None)
+    })
 }

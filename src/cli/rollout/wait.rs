@@ -1,8 +1,10 @@
 //! Follows a rollout, a reboot or waves until they are done.
 
 use std::io::IsTerminal;
+use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow};
+use fleet::text;
 use operator::plan::Harm;
 use operator::plan::rollouts::subject;
 use operator::request::Request;
@@ -10,8 +12,9 @@ use rollout::Rollout;
 use rollout::status::{RolloutStatus, RolloutVerdict};
 
 use crate::cli::output::print_progress;
-use crate::cli::rollout::{POLL, print};
+use crate::cli::rollout::print;
 use crate::cli::session::Session;
+use crate::cli::wait::{self, Watch};
 
 /// Shows the progress of `rollout` until it is done, and finishes it. Returns how it has ended.
 pub(crate) fn complete(
@@ -36,30 +39,47 @@ pub(crate) fn until_done(session: &Session, rollout: &Rollout) -> anyhow::Result
     let target = &session.target;
     let subject = subject(rollout);
     let mut follower = print::Follower::new(std::io::stderr().is_terminal());
-    loop {
-        let fabric = target.open()?;
-        let known = target.rollouts(&fabric)?.into_iter().find(|known| known.rollout.id == rollout.id);
+    let ended = wait::until(&target.node, |watch| {
         let known =
-            known.with_context(|| format!("another command has replaced {subject}: see `bootfabric log`"))?;
-        ensure!(
-            target.status(&fabric)?.is_some(),
-            "this computer's node has ended; the machines continue by themselves. \
-             Start `bootfabric up` again, and see `bootfabric rollout status`"
-        );
-        let mut text = print::status(std::slice::from_ref(&known));
-        if known.verdict() == RolloutVerdict::Done {
+            target.rollouts(&target.open()?)?.into_iter().find(|known| known.rollout.id == rollout.id);
+        let Some(known) = known else {
+            return Ok(Some(Err(anyhow!("another command has replaced {subject}: see `bootfabric log`"))));
+        };
+        let verdict = verdict(&known, watch);
+        let mut text = text::rollout::status(std::slice::from_ref(&known));
+        if verdict == RolloutVerdict::Done {
             // The rest is advice on what this command does next.
             text = format!("{}\n", text.lines().next().unwrap_or_default());
         }
-        if follower.has_news(std::slice::from_ref(&known)) {
+        if (!watch.is_cut_off() || verdict == RolloutVerdict::Done)
+            && follower.has_news(std::slice::from_ref(&known))
+        {
             print_progress(&text)?;
         }
-        match known.verdict() {
+        Ok(match verdict {
+            RolloutVerdict::Running => None,
+            RolloutVerdict::Done => Some(Ok(known)),
+            RolloutVerdict::NeedsAttention if watch.is_cut_off() => Some(Err(anyhow!(
+                "this computer's node reaches no other node, so it cannot tell how far {subject} is: check its link"
+            ))),
             RolloutVerdict::NeedsAttention => {
-                bail!("{subject} needs a person: see `bootfabric rollout status`")
+                Some(Err(anyhow!("{subject} needs a person: see `bootfabric rollout status`")))
             }
-            RolloutVerdict::Running => std::thread::sleep(POLL),
-            RolloutVerdict::Done => return Ok(known),
+        })
+    });
+    ended.context(
+        "this computer's node has ended; the machines continue by themselves. \
+         Start `bootfabric up` again, and see `bootfabric rollout status`",
+    )?
+}
+
+/// Judges a rollout for a command that follows it. An outage of its own node gets as much time as that of a machine.
+pub(super) fn verdict(known: &RolloutStatus, watch: &Watch) -> RolloutVerdict {
+    let timeout = Duration::from_secs(known.rollout.patience.into());
+    match known.verdict() {
+        RolloutVerdict::NeedsAttention if watch.outage().is_some_and(|outage| outage < timeout) => {
+            RolloutVerdict::Running
         }
+        verdict => verdict,
     }
 }

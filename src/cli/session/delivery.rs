@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use anyhow::Context;
 use fabric::heads::Heads;
 use fabric::store::{LockMode, Store, StoreError, StoreOptions};
-use node::control::Request;
+use node::control::{Outcome, Request, ask_node};
 use node::peers::publish::{Delivered, Reach};
 use operator::commit::{Approved, Target};
 use operator::plan::Question;
@@ -34,8 +35,10 @@ impl Target for Session {
     fn deliver(&self, fabric: &Fabric, change: Approved) -> anyhow::Result<Published> {
         // The node may have started or ended since the fabric was read.
         if self.target.node_store(&fabric.trust_root)?.is_some() {
-            let Delivered { published, reach } =
-                self.target.node.ask(&Request::Publish(change), Some(PUBLISH_TIMEOUT))?;
+            let answer: Outcome<Delivered> =
+                ask_node(&self.target.node.state, &Request::Publish(change), Some(PUBLISH_TIMEOUT))
+                    .context("the change may or may not be in force: `bootfabric log` shows which")?;
+            let Delivered { published, reach } = answer.map_err(anyhow::Error::msg)?;
             self.note_reach(fabric, reach);
             return Ok(published);
         }

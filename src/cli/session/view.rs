@@ -1,13 +1,15 @@
 //! Collects what this machine's node has observed, for the [plans](operator::plan) of commands.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::collections::BTreeSet;
+use std::time::Duration;
 
+use anyhow::ensure;
 use config::configuration::Configuration;
 use fabric::id::NodeId;
-use model::version::Version;
+use model::version::{PREVIOUS_EDITION, Version};
+use node::control::fleet::Query;
+use node::control::status::Status;
 use node::control::status::families::Addresses;
-use node::control::status::{MachineStatus, Status};
 use node::control::{Request, ask_node};
 use node::peers::publish::Contact;
 use operator::machines::Machine;
@@ -20,6 +22,7 @@ use serde_json::Value;
 use crate::cli::session::Session;
 use crate::cli::session::lookups::Computer;
 use crate::cli::target::may_have_machines;
+use crate::cli::wait;
 
 /// How long a listed machine may take to report its image. An operator's computer may be listed, and never does.
 const FIRST_REPORT: Duration = Duration::from_secs(2);
@@ -76,7 +79,7 @@ impl Session {
 
     fn observe(&self, fabric: &Fabric, awaited: &BTreeSet<&str>) -> anyhow::Result<Observed> {
         let target = &self.target;
-        let status = match self.status(fabric, awaited) {
+        let status = match self.status(fabric) {
             // A node whose version this command cannot read says nothing about machines.
             Err(error) if error.is::<serde_json::Error>() => None,
             status => status?,
@@ -85,53 +88,46 @@ impl Session {
             let sight = if may_have_machines(fabric) { Sight::NoNode } else { Sight::NoMachines };
             return Ok(Observed { rollouts: target.rollouts(fabric)?, ..unobserved(fabric, sight) });
         };
+        ensure!(
+            nodes.own.version.edition > PREVIOUS_EDITION,
+            "this computer's node runs an earlier bootfabric, so nothing was changed: run `sudo bootfabric node upgrade` first"
+        );
         let is_cut_off = self.contact.borrow().get() == Some(&Some(Contact::CutOff));
         Ok(Observed {
             sight: if is_cut_off { Sight::CutOff } else { Sight::Current },
-            machines: machines(&status, &target.node.machines()?),
+            machines: self.machines(awaited)?,
             node: Some(local_node(status, nodes)),
             rollouts: target.rollouts(fabric)?,
         })
     }
 
-    /// Asks the node for its status. Gives the `awaited` machines time to say what they run, if they have just connected.
-    fn status(&self, fabric: &Fabric, awaited: &BTreeSet<&str>) -> anyhow::Result<Option<(Status, Nodes)>> {
+    fn status(&self, fabric: &Fabric) -> anyhow::Result<Option<(Status, Nodes)>> {
         if self.target.node_store(&fabric.trust_root)?.is_none() {
             return Ok(None);
         }
-        let is_unknown = |machine: &MachineStatus| {
-            machine.online && machine.image.is_empty() && awaited.contains(machine.name.as_str())
+        let json: Value = ask_node(&self.target.node.state, &Request::Status, None)?;
+        Ok(Some((Status::deserialize(&json)?, Nodes::deserialize(&json)?)))
+    }
+
+    /// Asks the node for the machines. Gives the `awaited` ones time to say what they run, if they have just connected.
+    fn machines(&self, awaited: &BTreeSet<&str>) -> anyhow::Result<Vec<Machine>> {
+        let node = &self.target.node;
+        let is_unknown = |machine: &Machine| {
+            machine.is_online && machine.system.is_none() && awaited.contains(machine.name.as_str())
         };
-        let began = Instant::now();
-        loop {
-            let json: Value = ask_node(&self.target.node.state, &Request::Status, None)?;
-            let status = Status::deserialize(&json)?;
-            if !status.machines.iter().any(is_unknown) || began.elapsed() >= FIRST_REPORT {
-                return Ok(Some((status, Nodes::deserialize(&json)?)));
-            }
-            std::thread::sleep(FIRST_REPORT / 10);
+        let ask = |is_late: bool| {
+            let machines: Vec<Machine> = node.ask_fleet(Query::Machines)?;
+            Ok((is_late || !machines.iter().any(is_unknown)).then_some(machines))
+        };
+        match ask(false)? {
+            Some(machines) => Ok(machines),
+            None => wait::until(node, |watch| ask(watch.waited() >= FIRST_REPORT)),
         }
     }
 }
 
 fn unobserved(fabric: &Fabric, sight: Sight) -> Observed {
     Observed { sight, node: None, machines: Vec::new(), rollouts: fabric.rollout_statuses(&[]) }
-}
-
-fn machines(status: &Status, fleet: &[fleet::Machine]) -> Vec<Machine> {
-    let described: BTreeMap<&str, _> = fleet.iter().map(|machine| (machine.label(), machine)).collect();
-    let mut machines = Vec::new();
-    for machine in &status.machines {
-        let label = if machine.name.is_empty() { &machine.mac } else { &machine.name };
-        let entry = described.get(label.as_str()).copied();
-        // A machine has an entry for each NIC, and the model has the one that was used last.
-        let is_former =
-            !machine.online && !machine.stage.is_empty() && entry.is_some_and(|last| last.id != machine.mac);
-        if !is_former {
-            machines.push(machine.typed(entry));
-        }
-    }
-    machines
 }
 
 fn local_node(status: Status, Nodes { own, peers, has_restarted }: Nodes) -> LocalNode {

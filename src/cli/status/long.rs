@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use config::configuration::names::fold;
 use fabric::exchange::Route;
 use fleet::feed::Changes;
-use fleet::text::address_lines;
-use model::identity::WAITING;
+use fleet::text::{address_lines, situation};
+use fleet::{Machine, Time};
 use model::text::Table;
-use model::units::{human_bytes, human_seconds};
+use model::units::human_bytes;
 use node::control::status::families::MainAddresses;
 use node::control::status::versions::{NodeVersion, Versions};
-use node::control::status::{DhcpStatus, ImageStatus, MachineStatus, ShareStatus, Status};
+use node::control::status::{DhcpStatus, ImageStatus, ShareStatus, Status};
 
 /// Most nodes of another version that are named.
 const MAX_NAMED: usize = 16;
@@ -141,12 +141,10 @@ pub(super) fn lines(
     versions: &Versions,
     main: &MainAddresses,
     fleet: &Changes,
+    machines: &[&Machine],
 ) -> Vec<String> {
     let mut lines = about_node(status, versions, main);
-    let notes = notes(fleet);
-    lines.extend(section("machines", &status.machines, |table, machine| {
-        add_machine(table, machine, main, notes.get(machine.mac.as_str()).map_or("", String::as_str));
-    }));
+    lines.extend(section("machines", machines, |table, machine| add_machine(table, machine, fleet.now)));
     lines.extend(fleet.overview.iter().flat_map(address_lines));
     lines.extend(images(status));
     let peers: Vec<_> = status.peers.iter().zip(&versions.peers).collect();
@@ -183,45 +181,14 @@ pub(super) fn lines(
     lines
 }
 
-/// Returns what only the summary knows about each machine, by its id: when it booted, and its mark.
-fn notes(fleet: &Changes) -> BTreeMap<&str, String> {
-    let mut notes = BTreeMap::new();
-    for machine in &fleet.machines {
-        let mut parts = Vec::new();
-        if let Some(booted) = machine.booted {
-            parts.push(format!(", booted {} ago", human_seconds(fleet.now.abs_diff(booted))));
-        }
-        if let Some(mark) = &machine.mark {
-            parts.push(format!(", marked {}", mark.kind.word()));
-            if !mark.reason.is_empty() {
-                parts.push(format!(": {}", mark.reason));
-            }
-        }
-        notes.insert(machine.id.as_str(), parts.concat());
-    }
-    notes
-}
-
-/// Describes a machine: what it runs, how far it has booted, and its `note`.
-fn add_machine(table: &mut Table, machine: &MachineStatus, main: &MainAddresses, note: &str) {
-    let name = if machine.name.is_empty() { &machine.mac } else { &machine.name };
-    let address = machine.address.map_or_default(|number| main.of(number).to_string());
-    let image = format!("{} {}", machine.image, machine.version);
-    let ago = human_seconds(machine.seconds.unwrap_or_default());
-    let mut state = match machine.stage.as_str() {
-        "" => "not seen yet".to_owned(),
-        WAITING => format!("waiting for {ago}: {}", machine.failure.split_once(": ").unwrap_or_default().1),
-        _ if !machine.failure.is_empty() => format!("FAILED {ago} ago: {}", machine.failure),
-        "running" | "node" if !machine.online => "offline".to_owned(),
-        "running" => "running".to_owned(),
-        "node" => format!("downloading or unpacking its root, for {ago}"),
-        stage => format!("{stage}, for {ago}"),
-    };
-    if machine.behind {
-        state.push_str(", behind");
-    }
-    state.push_str(note);
-    table.row(&[name, &address, &image.trim(), &state]);
+/// Describes a machine: what it runs, its state, its own words, and its mark.
+fn add_machine(table: &mut Table, machine: &Machine, now: Time) {
+    let address = machine.main_address().map_or_default(|address| address.to_string());
+    let mut parts = vec![situation(machine, now)];
+    parts.extend((!machine.detail.is_empty()).then(|| format!(": {}", machine.detail)));
+    parts.extend(machine.behind.then(|| ", behind".to_owned()));
+    parts.extend(machine.mark.as_ref().map(|mark| format!(", marked {}", mark.kind.word())));
+    table.row(&[&machine.label(), &address, &machine.image, &parts.concat()]);
 }
 
 /// Describes whether the node gives addresses, and how many are in use.
@@ -251,45 +218,4 @@ fn share_line(share: &ShareStatus) -> String {
         line.push_str(&format!(", no memory for {} of it", human_bytes(no_room)));
     }
     line
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_machine_has_a_line_with_its_state() {
-        let machine = MachineStatus {
-            mac: "52:54:00:00:00:01".into(),
-            name: "n1".into(),
-            address: Some([10, 77, 0, 9].into()),
-            image: "debian".into(),
-            version: "12.1".into(),
-            release: None,
-            stage: "running".into(),
-            failure: String::new(),
-            online: true,
-            behind: false,
-            spare_mib: 0,
-            configured: 0,
-            config_problem: String::new(),
-            needs_reboot: false,
-            partial_root: false,
-            seconds: Some(300),
-        };
-        let state = |machine: MachineStatus| {
-            let line =
-                section("", &[machine], |table, it| add_machine(table, it, &MainAddresses::default(), ""))
-                    .remove(1);
-            let rest = line.strip_prefix("  n1  10.77.0.9  debian 12.1  ");
-            rest.expect(&line).to_owned()
-        };
-        assert_eq!(state(machine.clone()), "running");
-        assert_eq!(state(MachineStatus { behind: true, ..machine.clone() }), "running, behind");
-        assert_eq!(state(MachineStatus { online: false, ..machine.clone() }), "offline");
-        let booting = MachineStatus { stage: "kernel".into(), online: false, ..machine };
-        assert_eq!(state(booting.clone()), "kernel, for 5 min");
-        let failing = MachineStatus { failure: "root: no peer".into(), ..booting };
-        assert_eq!(state(failing), "FAILED 5 min ago: root: no peer");
-    }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::ensure;
 use config::configuration::names::{expand, fold};
 use fleet::feed::Changes;
-use fleet::overview::sentence_about_some;
+use fleet::text::sentence::sentence_about_some;
 use fleet::{Machine, State, text};
 use linux::mac::Mac;
 use rollout::ALL;

@@ -1,7 +1,6 @@
 //! `bootfabric status --watch`: follows the changes of the fabric.
 
 use std::io::IsTerminal;
-use std::time::Duration;
 
 use anyhow::ensure;
 use fleet::feed::Changes;
@@ -11,11 +10,8 @@ use node::control::fleet::Query;
 use super::select::Selection;
 use crate::cli::args::NodeArgs;
 use crate::cli::output::try_print_line;
+use crate::cli::wait;
 
-/// Seconds after which a terminal shows new ages although nothing has changed.
-const WAIT: u64 = 2;
-/// Pause before a node that does not answer is asked again: it may be in an upgrade.
-const RETRY: Duration = Duration::from_secs(1);
 /// Moves the cursor to the top left, and clears the screen (ECMA-48, CUP and ED).
 const CLEAR: &str = "\x1b[H\x1b[J";
 
@@ -61,13 +57,12 @@ pub(super) fn run(node: &NodeArgs, selection: &Selection, json: bool) -> anyhow:
 fn next(node: &NodeArgs, fleet: &Changes) -> Changes {
     let mut has_failed = false;
     loop {
-        match node.ask_fleet(Query::Changes { since: Some(fleet.cursor), wait: WAIT }) {
+        match wait::next(node, Some(fleet)) {
             Ok(changes) => return changes,
             Err(error) if !has_failed => eprintln!("this is out of date, and the command waits: {error:#}"),
             Err(_) => {}
         }
         has_failed = true;
-        std::thread::sleep(RETRY);
     }
 }
 

@@ -147,6 +147,45 @@ pub fn fold<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     fold_any(&mut names.into_iter())
 }
 
+/// Folds `names`, and appends the `others` as they are. Shortens the result to about `length` bytes.
+///
+/// It first replaces each long list of ranges by its count and its ends, so that such a list hides no other kind of name.
+#[must_use]
+pub fn fold_within(names: &[&str], others: &[&str], length: usize) -> String {
+    let whole = fold(names.iter().copied());
+    let all: Vec<&str> =
+        [whole.as_str()].into_iter().chain(others.iter().copied()).filter(|part| !part.is_empty()).collect();
+    let all = all.join(",");
+    if all.len() <= length {
+        return all;
+    }
+    let mut families = BTreeMap::<_, Vec<&str>>::new();
+    for name in sorted(names.iter().copied()) {
+        let family = around_number(name).map_or((name, None), |(before, _, after)| (before, Some(after)));
+        families.entry(family).or_default().push(name);
+    }
+    let mut shown = Vec::new();
+    let mut used = 0;
+    let mut left_out = 0;
+    for members in families.into_values().chain(others.iter().map(|other| vec![*other])) {
+        let part = match members.as_slice() {
+            [first, .., last] => {
+                let ends = format!("{} of {first} to {last}", members.len());
+                std::cmp::min_by_key(fold(members.iter().copied()), ends, String::len)
+            }
+            one => one.concat(),
+        };
+        used += part.len() + 1;
+        if used <= length || shown.is_empty() {
+            shown.push(part);
+        } else {
+            left_out += members.len();
+        }
+    }
+    let more = if left_out == 0 { String::new() } else { format!(" and {left_out} more") };
+    shown.join(", ") + &more
+}
+
 /// Is not generic, so that the program has it only once.
 fn fold_any(names: &mut dyn Iterator<Item = &str>) -> String {
     // The last number of each name, by the texts around it. Shorter numbers come first.
@@ -218,6 +257,18 @@ pub(super) fn addresses(written: &[String], count: usize) -> Result<Vec<Ipv4Addr
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_list_hides_no_kind_of_name() {
+        let compute: Vec<String> = (1..80).step_by(2).map(|number| format!("c{number:02}")).collect();
+        let names: Vec<&str> = compute.iter().map(String::as_str).chain(["s1", "s2", "login"]).collect();
+        assert_eq!(fold_within(&names, &[], 60), "40 of c01 to c79, login, s[1-2]");
+        assert_eq!(
+            fold_within(&names, &["02:00:00:00:00:01"], 30),
+            "40 of c01 to c79, login, s[1-2] and 1 more"
+        );
+        assert_eq!(fold_within(&names[40..], &["x"], 60), "login,s[1-2],x");
+    }
 
     #[test]
     fn patterns_expand_to_names_in_order() {

@@ -1,8 +1,8 @@
 //! Explains why a machine or a device does not have its fixed address.
 
 use super::Explanation;
-use crate::facts::{Difference, MachineFacts};
-use crate::finding::Finding;
+use crate::assess::Finding;
+use crate::facts::{Difference, MachineStatus};
 use crate::{Machine, Time};
 
 /// The `gap` of such an explanation.
@@ -24,11 +24,11 @@ pub(super) fn add_cause(explanation: &mut Explanation, differences: &[Difference
 /// Explains the device `name`, if it has one of these `differences`.
 pub(super) fn explain_device(differences: &[Difference], name: &str, now: Time) -> Option<Explanation> {
     let difference = differences.iter().find(|host| host.device && host.name == name)?;
-    let facts = MachineFacts {
+    let facts = MachineStatus {
         id: if difference.mac.is_empty() { name.to_owned() } else { difference.mac.clone() },
-        name: name.to_owned(),
+        name: Some(name.to_owned()),
         address: difference.observed,
-        ..MachineFacts::default()
+        ..MachineStatus::default()
     };
     Some(Explanation {
         now,

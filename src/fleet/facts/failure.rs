@@ -3,6 +3,7 @@
 use std::fmt;
 
 use model::identity::admission::Request;
+use rollout::upgrade::Trouble;
 use serde::{Deserialize, Serialize};
 
 use super::stage::BootStage;
@@ -35,7 +36,7 @@ pub enum FailureKind {
     /// A private fabric has not admitted the machine.
     Admission(Request),
     /// A step of a rollout has failed.
-    Rollout,
+    Rollout(Option<Trouble>),
 }
 
 impl Failure {
@@ -45,15 +46,15 @@ impl Failure {
     }
 
     /// Returns a failure in a rollout.
-    pub fn in_rollout(reason: &str) -> Self {
-        Self::new(FailureKind::Rollout, ROLLOUT, reason)
+    pub fn in_rollout(reason: &str, trouble: Option<Trouble>) -> Self {
+        Self::new(FailureKind::Rollout(trouble), ROLLOUT, reason)
     }
 
     /// Returns the stage that has failed; `None` if the failure came after the first stage had started.
     pub fn stage(&self) -> Option<BootStage> {
         match self.kind {
             FailureKind::Broken | FailureKind::Refused | FailureKind::Busy => BootStage::named(&self.step),
-            FailureKind::Phase | FailureKind::Admission(_) | FailureKind::Rollout => None,
+            FailureKind::Phase | FailureKind::Admission(_) | FailureKind::Rollout(_) => None,
         }
     }
 

@@ -22,28 +22,65 @@ pub enum ConfigProgress {
     /// Nothing has failed, and the machine waits for this step.
     Waits(String),
     /// This is the first thing that has failed.
-    Failed(String),
+    Failed(ConfigProblem),
+}
+
+/// A part of the configuration that a machine has not applied.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ConfigProblem {
+    /// What kind of thing has gone wrong. Rules look only at this.
+    pub kind: ProblemKind,
+    /// Words for people.
+    pub text: String,
+}
+
+/// The kinds of problems with a configuration. Nodes send them to each other: add variants at the end.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProblemKind {
+    /// Any other problem, and each problem of a node of 0.6.0.
+    #[default]
+    Other,
+    /// The machine tries a step again by itself. The number tells steps apart.
+    Retrying(u16),
+    /// Entries have cut the machine off, so it has undone them.
+    UndoneEntries,
+    /// The same for a change of `network`.
+    UndoneNetwork,
+    /// A filesystem of the machine is full.
+    NoSpace,
+    /// The node cannot take the newest configuration at all.
+    NotTaken {
+        /// Whether the reason is a full store.
+        lacks_space: bool,
+    },
+}
+
+impl From<&str> for ConfigProblem {
+    fn from(text: &str) -> Self {
+        Self { kind: ProblemKind::Other, text: text.to_owned() }
+    }
 }
 
 impl ConfigProgress {
-    /// Begins the [text](Self::text) of a machine that waits. Programs before release 0.3 search for these words.
+    /// Begins the [text](Self::text) of a machine that waits.
     pub const WAITS: &str = "waiting for ";
 
     /// Returns it as the status has it; empty if the machine is done.
+    #[must_use]
     pub fn text(&self) -> String {
         match self {
             Self::Done => String::new(),
             Self::Waits(step) => format!("{}{step}", Self::WAITS),
-            Self::Failed(problem) => problem.clone(),
+            Self::Failed(problem) => problem.text.clone(),
         }
     }
 
-    /// Reads a [text](Self::text), which is all that the status and the states of nodes before release 0.3 have.
-    pub fn read(text: &str) -> Self {
-        match text.strip_prefix(Self::WAITS) {
-            Some(step) => Self::Waits(step.to_owned()),
-            None if text.is_empty() => Self::Done,
-            None => Self::Failed(text.to_owned()),
+    /// Returns what has failed.
+    #[must_use]
+    pub fn problem(&self) -> Option<&ConfigProblem> {
+        match self {
+            Self::Failed(problem) => Some(problem),
+            Self::Done | Self::Waits(_) => None,
         }
     }
 }

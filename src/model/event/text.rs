@@ -176,9 +176,10 @@ fn describe(event: &Event) -> Option<(String, String)> {
         }
         // Beside another DHCP server, the line about the scope says which machines it boots.
         Event::NodeStarted { address, dhcp, .. } => about("node", format!("runs at {address}, {dhcp}")),
-        Event::MachinesSet { generation, nodes } => {
-            about("machines", format!("applies configuration {generation} ({})", counted(*nodes, "machine")))
-        }
+        Event::MachinesSet { generation, nodes } => about(
+            "machines",
+            format!("has configuration {generation}, which describes {}", counted(*nodes, "machine")),
+        ),
         Event::MachinesRefused { generation, error } => {
             about("machines", format!("Warning: cannot apply configuration {generation}: {error}"))
         }

@@ -27,8 +27,7 @@ pub struct Request {
 impl Request {
     /// Reads the `text` that a first stage has reported for a `phase`; `None` if it is about something else.
     pub fn read(phase: &str, text: &str) -> Option<Self> {
-        // The first stages of release 0.1 report the agent's reason as a failure of the phase.
-        if phase != WAITING && !text.starts_with(NOT_ADMITTED) && !text.starts_with(REVOKED) {
+        if phase != WAITING {
             return None;
         }
         let (what, rest) = text.split_once(BEFORE_ID).unwrap_or((text, ""));
@@ -49,13 +48,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reports_of_all_releases_are_read() {
+    fn the_reports_of_first_stages_are_read() {
         for (phase, text, is_revoked) in [
             ("waiting", "waits to be admitted, its id is 3f", false),
             ("waiting", "waits to be admitted, its id is 3f; the list's key was revoked", false),
             ("waiting", "its membership was revoked, its id is 3f`reboot`", true),
-            ("release", "this machine waits to be admitted, its id is 3f", false),
-            ("root", "the membership of this machine was revoked, its id is 3f", true),
         ] {
             assert_eq!(Request::read(phase, text), Some(Request { id: "3f".into(), is_revoked }), "{text}");
         }

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use fleet::facts::Facts;
 use fleet::feed::{Cursor, Feed};
 use fleet::overview::Overview;
-use fleet::{explain, text};
+use fleet::{assess, explain, text};
 use futures::FutureExt;
 use linux::mac::Mac;
 use model::text::Printable;
@@ -227,6 +227,7 @@ impl<O: Observer> Source for LiveFleet<O> {
                 let report = self.observer.hardware(mac).await.map(Bytes::from);
                 report.ok_or_else(|| Refusal::Unknown("this node knows no hardware".to_owned()))
             }
+            Query::Machines => self.read(|model| json(&assess::for_plans(model.feed.facts()))).await,
             Query::Text => {
                 let summary =
                     |model: &mut Model| model.text.get_or_insert_with(|| as_text(&model.feed)).clone();

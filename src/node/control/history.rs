@@ -2,11 +2,9 @@
 //!
 //! [`HistoryRecorder`] reads the node's events and `members`. It alone writes `history`.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use linux::mac::Mac;
 use model::event::text::Report;
 use model::event::{self, Event, Record};
 use tokio::sync::broadcast::Receiver;
@@ -46,18 +44,17 @@ impl Task for HistoryRecorder {
 }
 
 async fn note_departures(members: &mut Reader<Arc<[Member]>>, history: &Writer<History>) {
-    let mut before = BTreeSet::<Mac>::new();
     loop {
         let now = online(&members.get(), None);
-        history.modify(|History { left, .. }| {
+        history.modify(|History { left, online: before, .. }| {
             left.retain(|mac, _| !now.contains(mac));
             if left.len() >= MAX_LEFT {
                 left.clear();
             }
             left.extend(before.difference(&now).map(|mac| (*mac, Instant::now())));
+            *before = now;
             true
         });
-        before = now;
         sleep(PACE).await;
         members.changed().await;
     }

@@ -6,7 +6,7 @@ use std::fmt;
 use std::net::SocketAddr;
 
 use fleet::State;
-use fleet::facts::{BootStage, FaultKind, MachineFacts};
+use fleet::facts::{BootStage, FaultKind, MachineStatus};
 use fleet::images::Risk;
 use fleet::overview::Overview;
 use fleet::rollouts::RolloutState;
@@ -171,10 +171,10 @@ fn fabric_families(overview: &Overview) -> Vec<Family> {
 }
 
 /// Returns all running machines as targets for Prometheus (`http_sd_config`).
-pub(crate) fn targets(machines: Vec<MachineFacts>, port: u16) -> serde_json::Value {
-    let target = |machine: MachineFacts| {
+pub(crate) fn targets(machines: Vec<MachineStatus>, port: u16) -> serde_json::Value {
+    let target = |machine: MachineStatus| {
         let address = machine.main_address().filter(|_| machine.stage_name() == BootStage::Running.name())?;
-        let labels = serde_json::json!({ "instance": machine.name, "image": machine.image });
+        let labels = serde_json::json!({ "instance": machine.name.unwrap_or_default(), "image": machine.system.map_or_default(|system| system.image) });
         Some(serde_json::json!({ "targets": [SocketAddr::new(address, port).to_string()], "labels": labels }))
     };
     machines.into_iter().filter_map(target).collect()
@@ -396,11 +396,11 @@ mod tests {
     fn a_target_has_the_main_address_of_its_machine() {
         use model::families::Families;
         let prefix = "fd12::/64".parse().unwrap();
-        let machine = |families| MachineFacts {
+        let machine = |families| MachineStatus {
             address: Some([172, 20, 0, 9].into()),
             families,
             stage: Some(BootStage::Running),
-            ..MachineFacts::default()
+            ..MachineStatus::default()
         };
         let all = targets(vec![machine(Families::Both(prefix)), machine(Families::Ipv6(prefix))], 81);
         assert_eq!(all[0]["targets"][0], "172.20.0.9:81");

@@ -22,7 +22,7 @@ use tokio::sync::{RwLock, mpsc};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::fleet::Source;
+use super::fleet::{Query, Source};
 use super::status::reader::StatusReader;
 use super::{NodeFabric, Pending, Request, accept, answer, boot_once, outcome, read_request, store};
 use crate::own::next_boot::BootPlanner;
@@ -103,6 +103,10 @@ impl Answers {
         match request {
             Request::Status => answer(to, &self.status.json().await).await,
             Request::Fleet { query } => {
+                // A command must see what an earlier one has seen.
+                if matches!(query, Query::Machines | Query::Changes { since: None, .. }) {
+                    self.fleet.refresh().await;
+                }
                 let text = self.fleet.answer(&query).await;
                 answer(to, &text.as_deref().map(String::from_utf8_lossy)).await
             }
@@ -110,7 +114,9 @@ impl Answers {
                 answer(to, &outcome(store::apply_in_node(self.store.clone(), &self.exchange, request).await))
                     .await
             }
-            Request::Members => answer(to, &outcome(Ok(members::seen(&self.swarm).await))).await,
+            Request::Members => {
+                answer(to, &outcome(Ok(members::seen(&self.swarm, &self.status.applicants).await))).await
+            }
             Request::Hardware { macs } => answer(to, &outcome(self.inventory.reports(&macs).await)).await,
             Request::Diagnostics { mac } => answer(to, &outcome(self.collector.diagnostics(mac).await)).await,
             Request::Trace { mac } => answer(to, &outcome(Ok(self.collector.trace(mac).await))).await,

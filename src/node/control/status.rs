@@ -3,7 +3,6 @@
 pub mod families;
 pub(crate) mod reader;
 mod replaced;
-mod typed;
 pub mod versions;
 
 use std::collections::BTreeSet;
@@ -11,7 +10,7 @@ use std::net::Ipv4Addr;
 
 use fabric::exchange::{BadChunk, Route, ShareReport};
 use fabric::id::{Hash, NodeId, ObjectId};
-use fleet::facts::MachineFacts;
+use fleet::facts::{Condition, MachineStatus};
 use model::node_options::DhcpMode;
 use pxe::dhcp::core::{AddressConflict, SiteState};
 use pxe::dhcp::event::ServiceState;
@@ -64,7 +63,7 @@ pub struct Status {
     pub boots: Vec<BootStatus>,
     /// All machines of the fabric, by name. The same on every node.
     #[serde(default)]
-    pub machines: Vec<MachineStatus>,
+    pub machines: Vec<MachineEntry>,
     /// The images that machines of the fabric boot.
     #[serde(default)]
     pub images: Vec<ImageStatus>,
@@ -93,9 +92,9 @@ pub struct ImageStatus {
     pub only_operator: bool,
 }
 
-/// A machine of the fabric.
+/// A machine as `status --json` prints it. No rule reads this.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MachineStatus {
+pub struct MachineEntry {
     /// Its hardware address.
     pub mac: String,
     /// Its name; empty if unknown.
@@ -133,28 +132,41 @@ pub struct MachineStatus {
     pub partial_root: bool,
     /// Seconds since its state was written; `None` if it was not seen yet.
     pub seconds: Option<u64>,
+    /// Seconds since its kernel started, while it is online.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uptime: Option<u64>,
+    /// The changes that wait for a reboot, if it has named any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reboot_reason: Option<String>,
+    /// The kinds of its node's faults.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub faults: Vec<String>,
 }
 
-impl From<&MachineFacts> for MachineStatus {
-    fn from(machine: &MachineFacts) -> Self {
+impl From<&MachineStatus> for MachineEntry {
+    fn from(machine: &MachineStatus) -> Self {
         let failure = machine.failure.as_ref().filter(|failure| !failure.is_delay());
+        let system = machine.system.clone().unwrap_or_default();
         Self {
             mac: machine.id.clone(),
-            name: machine.name.clone(),
+            name: machine.name.clone().unwrap_or_default(),
             address: machine.address,
-            image: machine.image.clone(),
-            version: machine.version.clone(),
-            release: machine.release,
+            image: system.image,
+            version: system.version,
+            release: system.release,
             stage: machine.stage_name().to_owned(),
             failure: failure.map_or_default(ToString::to_string),
             online: machine.online,
-            behind: machine.behind,
+            behind: machine.has(&Condition::Behind),
             spare_mib: machine.spare_mib,
-            configured: machine.configured,
+            configured: machine.configured.unwrap_or(0),
             config_problem: machine.config.text(),
-            needs_reboot: machine.needs_reboot,
+            needs_reboot: machine.needs_reboot(),
             partial_root: machine.lazy.is_cached || machine.lazy.is_arriving,
             seconds: machine.age,
+            uptime: machine.uptime.filter(|_| machine.online),
+            reboot_reason: machine.reboot_reason().map(str::to_owned),
+            faults: machine.faults().map(|fault| fault.kind.name().to_owned()).collect(),
         }
     }
 }
@@ -383,7 +395,7 @@ mod tests {
     fn the_status_has_no_failure_for_a_machine_that_waits_for_a_busy_node() {
         let shown = |kind, reason| {
             let failure = Some(Failure::new(kind, "kernel", reason));
-            MachineStatus::from(&MachineFacts { failure, ..MachineFacts::default() }).failure
+            MachineEntry::from(&MachineStatus { failure, ..MachineStatus::default() }).failure
         };
         assert_eq!(shown(FailureKind::Busy, "refused: 503 busy"), "");
         assert_eq!(shown(FailureKind::Refused, "refused: 404 none"), "kernel: refused: 404 none");

@@ -19,17 +19,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::configuration::layer::Interface;
+use config::configuration::progress::retried_step;
 use config::configuration::system::{Interfaces, System};
 use config::configuration::words::InterfaceAddress;
 use fabric::id::Hash;
 use fabric::swarm::NodeKey;
-use fleet::facts::ConfigProgress;
+use fleet::facts::{ConfigProblem, ConfigProgress, ProblemKind};
 use machine::system::inquiry::Inquiry;
 use machine::system::live::{Runner, retry_pause};
 use machine::system::{self, Applied};
 use model::event::{Event, Events};
 use model::kernel_line::sealed;
 use model::paths::replace_file;
+use nix::sys::statvfs::{FsFlags, statvfs};
 use operator::waves::settings_id;
 use pxe::dhcp::host::{Holding, Terms};
 use pxe::dhcp::{ClientKey, Mode};
@@ -67,16 +69,37 @@ const REBOOT_TEXT: &str =
     "*** System restart required: the configuration starts this machine differently ***\n";
 
 /// Sums up the state of a machine: the first of the `problems`, else what it is `waiting` for.
-fn summary(problems: &[String], waiting: &[String]) -> ConfigProgress {
-    match (problems, waiting) {
-        ([], []) => ConfigProgress::Done,
-        ([], [only]) => ConfigProgress::Waits(only.clone()),
-        ([], [first, more @ ..]) => ConfigProgress::Waits(format!("{first}, and {} more", more.len())),
-        ([only], _) => ConfigProgress::Failed(only.clone()),
-        ([first, ..], _) => {
-            ConfigProgress::Failed(format!("{} problems, the first: {first}", problems.len()))
+///
+/// `undone` is the kind of the first problem, if that is a change which the machine has undone.
+fn summary(problems: &[String], waiting: &[String], undone: Option<ProblemKind>) -> ConfigProgress {
+    let Some(first) = problems.first() else {
+        return match waiting {
+            [] => ConfigProgress::Done,
+            [only] => ConfigProgress::Waits(only.clone()),
+            [first, more @ ..] => ConfigProgress::Waits(format!("{first}, and {} more", more.len())),
+        };
+    };
+    let kind = match (undone, retried_step(first)) {
+        (Some(undone), _) => undone,
+        (None, Some(step)) => {
+            let [a, b, ..] = *Hash::of(step.as_bytes()).as_bytes();
+            ProblemKind::Retrying(u16::from_be_bytes([a, b]))
         }
-    }
+        (None, None) if ["/", "/run"].into_iter().any(is_full) => ProblemKind::NoSpace,
+        (None, None) => ProblemKind::Other,
+    };
+    let text = match problems.len() {
+        1 => first.clone(),
+        count => format!("{count} problems, the first: {first}"),
+    };
+    ConfigProgress::Failed(ConfigProblem { kind, text })
+}
+
+/// Whether a filesystem that can be written to has no free block.
+fn is_full(path: &str) -> bool {
+    statvfs(path).is_ok_and(|found| {
+        found.blocks() > 0 && found.blocks_free() == 0 && !found.flags().contains(FsFlags::ST_RDONLY)
+    })
 }
 
 /// The work on the running system that outlasts one configuration.
@@ -196,7 +219,7 @@ impl OwnSystem {
             (0, Applied { problems: vec![format!("{error:#}")], ..Applied::default() })
         });
         problems.splice(0..0, network.iter().cloned());
-        let progress = summary(&problems, &["init".to_owned()]);
+        let progress = summary(&problems, &["init".to_owned()], None);
         let needs_reboot = false;
         self.configured.set(Configured { generation, progress, ..Configured::default() });
         self.events.emit(Event::Configured { generation, changed: changed.len(), problems, needs_reboot });
@@ -295,7 +318,7 @@ impl OwnSystem {
             let broken = broken.map(|(name, has_failed)| Part { name, has_failed });
             self.configured.set(Configured {
                 generation,
-                progress: summary(&problems, &waiting),
+                progress: summary(&problems, &waiting, trials.undone()),
                 until_reboot,
                 broken: Some(broken.collect()),
                 applied: Some(upgrade::Applied {
@@ -487,7 +510,7 @@ mod tests {
         let [a, b] = ["a", "b"].map(str::to_owned);
         let one = [a.clone()];
         let two = [a, b];
-        let summary = |problems, waiting| summary(problems, waiting).text();
+        let summary = |problems, waiting| summary(problems, waiting, None).text();
         assert_eq!(summary(&[], &[]), "");
         assert_eq!([summary(&[], &one), summary(&[], &two)], ["waiting for a", "waiting for a, and 1 more"]);
         assert_eq!([summary(&one, &two), summary(&two, &[])], ["a", "2 problems, the first: a"]);

@@ -25,6 +25,7 @@ use config::configuration::system::System;
 use fabric::id::Hash;
 use fabric::store::Store;
 use fabric::trust::Settings;
+use fleet::facts::ProblemKind;
 use futures::future::{BoxFuture, FutureExt};
 use linux::interface::{SLOWEST_PORT, has_link};
 use model::event::{Event, Events};
@@ -187,6 +188,13 @@ impl Trials {
     pub(super) fn problems(&self) -> Vec<String> {
         let problem = |(change, _): (&ChangedEntries, _)| undone_entries(change.generation, &names(change));
         self.record.system.undone().map(problem).collect()
+    }
+
+    /// Returns the kind of the first of the machine's problems, if it has undone a change.
+    pub(super) fn undone(&self) -> Option<ProblemKind> {
+        let Record { network, system, .. } = &self.record;
+        let entries = system.undone().next().map(|_| ProblemKind::UndoneEntries);
+        entries.or_else(|| network.undone().next().map(|_| ProblemKind::UndoneNetwork))
     }
 
     /// Returns how far the trial has come. Of undone changes, only those after the generation `active` count.

@@ -123,7 +123,7 @@ impl Upgrader {
         machine_states::caught_up(&self.catalog.swarm).await;
         let known = self.states.of(mac).await;
         let state = known.map_or_default(|known| known.state);
-        let why = state.rollout_failure().unwrap_or_default().to_owned();
+        let why = state.rollout_failure().map_or_default(|(why, _)| why.to_owned());
         // No neighbour has seen it load the kernel from its disk.
         let is_from_disk = self.options.first_peers.is_empty()
             && matches!(slots_around(&self.options, self.tasks.fetcher.store.path()).await, Ok(Some(_)));
@@ -284,17 +284,19 @@ impl Upgrader {
 
     /// Publishes the current step, which is replicated from there, and emits an event for each new one.
     fn publish_steps(&self, upgrade: &mut Upgrade, next: &Next, assignment: Option<&Assignment>) {
-        let Memory { step, why, busy, baseline, .. } = upgrade.memory();
+        let Memory { step, busy, baseline, .. } = upgrade.memory();
+        let (why, trouble) = upgrade.memory().reason();
         if !needs_root(assignment.map(|it| it.rollout.action), step.state, next) {
             self.tasks.staged.set(None);
         }
-        if !why.is_empty() && *why != self.step.get().why {
+        if !why.is_empty() && why != self.step.get().why {
             tracing::warn!("rollout: {why}");
         }
         let is_downloading = matches!(next, Next::Run(Task::Download(_)));
         self.step.set(OwnStep {
             step: if *step == Step::default() { None } else { Some(*step) },
-            why: why.clone(),
+            why: why.to_owned(),
+            trouble,
             busy: busy.clone(),
             waits_for_copy: upgrade.memory().waits_for_copy(),
             baseline: baseline.clone(),

@@ -1,9 +1,10 @@
 //! Asks the nodes of machines for their hardware.
 //!
 //! An inventory is too large for a record and rarely needed, so it is not replicated. The node that wants one requests
-//! it from the machine, whether that is its peer or not.
+//! it from the machine, whether that is its peer or not. An operator's node [remembers](memory) the answers.
 
 pub(crate) mod local;
+pub(crate) mod memory;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +14,13 @@ use fabric::swarm::{MemberInfo, NodeKey, SwarmHandle};
 use futures::future::{join_all, select_ok};
 use linux::mac::Mac;
 use machine::hardware::{Detail, Hardware, Line, name_cards};
+use model::units::human_seconds;
 use pxe::http::target::field;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use self::local::Local;
+use self::memory::Memory;
 use super::ask::get;
 use crate::serve::route::HARDWARE;
 
@@ -51,7 +54,7 @@ pub struct Report {
     pub state: State,
     /// Why the machine has not answered, and what to do; empty if it has answered.
     pub problem: String,
-    /// The machine's hardware. All texts are safe to print.
+    /// The machine's hardware; for an offline one, what it has reported last. All texts are safe to print.
     pub hardware: Option<Hardware>,
 }
 
@@ -107,12 +110,14 @@ pub(crate) struct Inventory {
     swarm: SwarmHandle,
     key: NodeKey,
     local: Local,
+    /// Only the node of an operator's computer has one.
+    memory: Option<Memory>,
     public: Arc<Semaphore>,
 }
 
 impl Inventory {
-    pub(crate) fn new(swarm: SwarmHandle, key: NodeKey, local: Local) -> Self {
-        Self { swarm, key, local, public: Arc::new(Semaphore::new(MAX_PUBLIC)) }
+    pub(crate) fn new(swarm: SwarmHandle, key: NodeKey, local: Local, memory: Option<Memory>) -> Self {
+        Self { swarm, key, local, memory, public: Arc::new(Semaphore::new(MAX_PUBLIC)) }
     }
 
     /// Returns a report for each of `macs`, in their order, after [`TIMEOUT`] at the latest.
@@ -151,10 +156,19 @@ impl Inventory {
         let nodes = members.iter().filter(|member| wanted.is_some() && member.mac == wanted).take(2);
         let asking: Vec<_> = nodes.map(|member| Box::pin(self.ask(member))).collect();
         if asking.is_empty() {
-            return Report::offline(mac);
+            let Some((hardware, age)) = self.memory.as_ref().and_then(|memory| memory.recall(Mac(wanted?)))
+            else {
+                return Report::offline(mac);
+            };
+            let problem = format!("offline: this is what it reported {} ago", human_seconds(age.as_secs()));
+            return Report { hardware: Some(hardware), ..Report::without(mac, State::Offline, &problem) };
         }
         let answer = tokio::time::timeout(TIMEOUT, select_ok(asking)).await.ok().context("timed out");
-        Report::of(mac, answer.and_then(|answer| Ok(answer?.0)))
+        let report = Report::of(mac, answer.and_then(|answer| Ok(answer?.0)));
+        if let (Some(memory), Some(mac), Some(hardware)) = (&self.memory, wanted, &report.hardware) {
+            memory.keep(Mac(mac), hardware);
+        }
+        report
     }
 
     /// Returns the hardware of a member; `None` if its node is too old.

@@ -22,6 +22,7 @@ use linux::mac::Mac;
 use model::builds::ON_TRIAL;
 use model::foreign;
 use pxe::dhcp::lease::compare_counters;
+use rollout::upgrade::Trouble;
 use rollout::{Baseline, State, Step};
 
 use self::run::Run;
@@ -134,10 +135,12 @@ impl MachineState {
         self.stage == BootStage::Running
     }
 
-    /// Returns the reason for the failure, if that is about a rollout.
-    pub(crate) fn rollout_failure(&self) -> Option<&str> {
-        let failure = self.failure.as_ref().filter(|failure| failure.kind == FailureKind::Rollout)?;
-        Some(&failure.reason)
+    /// Returns the reason for the failure and its kind, if that is about a rollout.
+    pub(crate) fn rollout_failure(&self) -> Option<(&str, Option<Trouble>)> {
+        match self.failure.as_ref()? {
+            Failure { kind: FailureKind::Rollout(trouble), reason, .. } => Some((reason, *trouble)),
+            _ => None,
+        }
     }
 
     /// Applies what this node has seen of a machine that boots from it. `release` is the one that `progress` names.
@@ -181,7 +184,7 @@ impl MachineState {
         // Another node, or an earlier boot, may have left a failure that this step refutes.
         let is_over = |old: &Failure| match old.kind {
             // The reason for a failed upgrade stays until the machine reports otherwise.
-            FailureKind::Rollout => false,
+            FailureKind::Rollout(_) => false,
             FailureKind::Admission(_) => ends_failures || !has_left_firmware,
             _ => ends_failures || old.stage() == Some(stage),
         };
@@ -190,7 +193,7 @@ impl MachineState {
         }
         if is_firmware && self.step.after_firmware() != self.step {
             self.step = self.step.after_firmware();
-            self.failure = Some(Failure::in_rollout("the new version did not come up"));
+            self.failure = Some(Failure::in_rollout("the new version did not come up", None));
         }
         self.set_release(release);
         if stage == BootStage::Foreign {
@@ -384,7 +387,7 @@ mod tests {
     fn failure(text: &str) -> Option<Failure> {
         let (step, reason) = text.split_once(": ")?;
         let kind = match BootStage::named(step) {
-            _ if step == fleet::facts::ROLLOUT => FailureKind::Rollout,
+            _ if step == fleet::facts::ROLLOUT => FailureKind::Rollout(None),
             _ if let Some(request) = model::identity::admission::Request::read(step, reason) => {
                 FailureKind::Admission(request)
             }

@@ -27,6 +27,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::applicants::Applicants;
 use super::boot_logs::StoredLogs;
 use super::hardware::local::Local;
 use super::{diagnostics, identities};
@@ -34,6 +35,7 @@ use crate::content::fetch::lacks_room;
 use crate::serve::route::{BOOT_LOG, DIAGNOSTICS, HARDWARE};
 use crate::serve::services;
 use crate::serve::sockets::{SocketRole, Sockets};
+use crate::tables::Topic;
 use crate::transfer::blobs::blob_for_peer;
 
 /// Signs this node's own membership as `operator`, if it has none. Returns the signed heads that a full store could not take.
@@ -168,9 +170,9 @@ impl BootFiles for MemberFiles {
 }
 
 /// Returns the machines that the swarm sees.
-pub(crate) async fn seen(swarm: &SwarmHandle) -> MemberPresence {
+pub(crate) async fn seen(swarm: &SwarmHandle, applicants: &Topic<Applicants>) -> MemberPresence {
     let members = swarm.members();
-    let mut waiting = swarm.waiting();
+    let mut waiting = applicants.waiting(swarm).await;
     // The key with which a machine waited stays listed for a while after it has got its key from the list.
     let is_listed = |node| swarm.heads(|heads| heads.name_of(node).is_some_and(list::is_listed));
     waiting.retain(|machine| {

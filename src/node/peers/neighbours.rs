@@ -110,6 +110,7 @@ impl Neighbours {
     fn on_admission(&self, event: AdmissionEvent) {
         match event {
             AdmissionEvent::Requested(waiting) => {
+                self.write.asked.advance();
                 let WaitingStatus { node, name, mac, address } = (&waiting).into();
                 self.events.emit(Event::MemberWaiting {
                     node: node.to_string(),

@@ -16,6 +16,7 @@ use fabric::swarm::{MemberInfo, Record, SwarmHandle};
 use fabric::trust::Head;
 use futures::future::OptionFuture;
 use linux::mac::Mac;
+use operator::marks::{self, Kind};
 use operator::waves::settings_id;
 use rollout::status::{Details, RolloutStatus};
 use rollout::{CONFIG, HEAD, Rollout};
@@ -27,8 +28,8 @@ use super::machine_states::{KnownState, States};
 use super::publish::Reach;
 use crate::content::fetch::Fetcher;
 use crate::subjects::{
-    ActiveSettings, KnownRollout, Member, Options, Reader, Revision, Rollouts, Shared, Writer, any_change,
-    online,
+    ActiveSettings, History, KnownRollout, Member, Options, Reader, Revision, Rollouts, Shared, Writer,
+    any_change, online,
 };
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::tables::{Contents, Topic};
@@ -212,6 +213,7 @@ fn has_read(known: &Rollouts, signed: &BTreeMap<String, ObjectId>) -> bool {
 
 /// Carries out an operator's requests about rollouts.
 pub(crate) struct RolloutRequests {
+    pub(crate) history: Reader<History>,
     pub(crate) options: Arc<Options>,
     pub(crate) swarm: SwarmHandle,
     pub(crate) members: Reader<Arc<[Member]>>,
@@ -255,7 +257,42 @@ impl RolloutRequests {
         let states = self.states.read().await;
         let online = online(&self.members.get(), self.options.mac);
         let rollouts = current(&self.rollouts, &self.swarm);
-        describe(rollouts, self.settings.get().as_deref(), &states, &self.swarm.members(), &online)
+        let history = self.history.get();
+        let details = details(&states, &history, &self.swarm);
+        describe(rollouts, self.settings.get().as_deref(), &states, &self.swarm.members(), &online, &details)
+    }
+}
+
+/// Returns what the `states` of machines, the `history` and the signed marks say about one machine.
+pub(crate) fn details<'a>(
+    states: &'a States,
+    history: &'a History,
+    swarm: &'a SwarmHandle,
+) -> impl Fn(Mac) -> Details + 'a {
+    move |mac| {
+        let Some(known) = states.get(&mac) else { return Details::default() };
+        let mark = swarm.heads(|heads| marks::of(heads, &known.state.name, known.state.booted_at));
+        details_of(known, history.offline_for(mac), mark.map(|mark| mark.kind))
+    }
+}
+
+fn details_of(
+    KnownState { state, age, .. }: &KnownState,
+    offline_for: Option<u64>,
+    mark: Option<Kind>,
+) -> Details {
+    let (why, trouble) = state.rollout_failure().unwrap_or_default();
+    Details {
+        name: state.name.clone(),
+        why: why.to_owned(),
+        trouble,
+        // A machine that boots has no node, and its boot server writes each step.
+        silent_seconds: if state.is_running() { offline_for } else { Some(age.as_secs()) },
+        is_off: mark == Some(Kind::Off),
+        is_in_repair: mark == Some(Kind::Repair),
+        busy: state.busy.clone(),
+        seconds: age.as_secs(),
+        downloaded: state.downloaded,
     }
 }
 
@@ -266,25 +303,18 @@ pub(crate) fn describe(
     states: &BTreeMap<Mac, KnownState>,
     nodes: &[MemberInfo],
     online: &BTreeSet<Mac>,
+    details: &dyn Fn(Mac) -> Details,
 ) -> Vec<RolloutStatus> {
     if rollouts.by_group.is_empty() {
         return Vec::new();
     }
     // The tracker may not have read these states yet. A machine's step and its reason must come from the same one.
     rollouts.steps = Arc::new(reports(states, nodes, &rollouts.steps));
-    let details = |mac: &rollout::Mac| {
-        states.get(&Mac(*mac)).map_or_else(Details::default, |KnownState { state, age, .. }| Details {
-            name: state.name.clone(),
-            why: state.rollout_failure().unwrap_or_default().to_owned(),
-            busy: state.busy.clone(),
-            seconds: age.as_secs(),
-            downloaded: state.downloaded,
-        })
-    };
     let health_timeout = settings.map_or(0, |settings| settings.configuration.longest_health_timeout());
     rollouts.with_knowledge(online, |knowledge| {
         let status = |(group, known): (&String, &KnownRollout)| {
-            let status = RolloutStatus::new(group.clone(), &known.progress(knowledge), details);
+            let status =
+                RolloutStatus::new(group.clone(), &known.progress(knowledge), |mac| details(Mac(*mac)));
             RolloutStatus {
                 held_by_member: known.is_held,
                 in_conflict: known.in_conflict,
@@ -322,11 +352,12 @@ mod tests {
 
         let mut state = MachineState::default();
         state.step = Step { state: State::Failed, ..checking };
-        state.failure = Some(Failure::in_rollout("not healthy"));
+        state.failure = Some(Failure::in_rollout("not healthy", None));
         let author = NodeId(Hash::of(b"own"));
-        let states = [(mac, KnownState { state, age: Duration::ZERO, author })].into();
+        let states: States = [(mac, KnownState { state, age: Duration::ZERO, author })].into();
 
-        let described = describe(rollouts, None, &states, &[], &[mac].into());
+        let details = |mac| details_of(&states[&mac], None, None);
+        let described = describe(rollouts, None, &states, &[], &[mac].into(), &details);
         let machine = &described[0].machines[0];
         assert_eq!(machine.state, State::Failed);
         assert_eq!(machine.why, "not healthy");

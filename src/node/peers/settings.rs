@@ -5,7 +5,7 @@
 //! unknown machine.
 //!
 //! [`SettingsSync`] reads `heads` and `services`, and takes requests to apply settings at once. It alone writes
-//! `settings`.
+//! `settings` and `settings_problem`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +14,13 @@ use anyhow::{Context, ensure};
 use config::configuration::Configuration;
 use fabric::id::ObjectId;
 use fabric::trust::{ConfigurationFiles, Head, Settings, SignedSettings, decode_configuration};
+use fleet::facts::{ConfigProblem, ProblemKind};
 use model::event::{Event, Events};
 use model::settings;
 use parking_lot::Mutex;
 
 use super::heads::HeadsLock;
-use crate::content::fetch::Fetcher;
+use crate::content::fetch::{Fetcher, lacks_room};
 use crate::subjects::{
     ActiveSettings, Client, Options, Reader, Requests, Revision, Services, Shared, UefiFiles, Writer,
 };
@@ -27,6 +28,8 @@ use crate::supervisor::{OnFailure, Stops, Task};
 
 /// Initial delay before new settings are requested again; it doubles up to the maximum.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
+/// A failure that lasts until the pause is this long is reported. Peers may not have had the settings at first.
+const REPORTED_PAUSE: Duration = Duration::from_secs(8);
 /// Longest pause.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
@@ -47,6 +50,7 @@ pub(crate) struct Applier {
     pub(crate) heads: Reader<Revision>,
     pub(crate) services: Reader<Services>,
     pub(crate) settings: Writer<Option<Shared<ActiveSettings>>>,
+    pub(crate) problem: Writer<Option<ConfigProblem>>,
     /// The signed settings that were applied or refused last.
     pub(crate) last: Mutex<Option<ObjectId>>,
 }
@@ -108,11 +112,25 @@ impl Applier {
                 }
                 Err(error) => {
                     tracing::warn!("new settings are not usable yet: {error:#}");
+                    if lacks_room(&error) || pause >= REPORTED_PAUSE {
+                        self.report(&error);
+                    }
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(LONGEST_PAUSE);
                 }
             }
         }
+    }
+
+    /// Tells the operator, through this machine's state, why it keeps its settings.
+    fn report(&self, error: &anyhow::Error) {
+        let lacks_space = lacks_room(error);
+        let text = if lacks_space {
+            "its store has no space for the new configuration".to_owned()
+        } else {
+            format!("cannot take the new configuration: {error:#}")
+        };
+        self.problem.set(Some(ConfigProblem { kind: ProblemKind::NotTaken { lacks_space }, text }));
     }
 
     /// Makes DHCP check the site's server whenever an operator says that it is gone. Never returns.
@@ -237,6 +255,7 @@ impl Applier {
                 self.events.emit(Event::MachinesRefused { generation, error: error.to_string() });
                 if self.settings.get().is_some() {
                     *self.last.lock() = Some(id);
+                    self.report(&error);
                     return Ok(());
                 }
                 Configuration::known_only(&settings)?
@@ -250,6 +269,7 @@ impl Applier {
         let nodes = configuration.len();
         let active = activate(Some(id), settings, configuration, self.uefi_files(), &self.options);
         *self.last.lock() = Some(id);
+        self.problem.set(None);
         self.put_in_force(active).await?;
         self.events.emit(Event::MachinesSet { generation, nodes });
         Ok(())

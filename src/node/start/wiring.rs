@@ -39,6 +39,7 @@ use crate::peers::diagnostics::journal::{Journal, Recorder};
 use crate::peers::diagnostics::{self, Collector};
 use crate::peers::hardware::Inventory;
 use crate::peers::hardware::local::Local;
+use crate::peers::hardware::memory::Memory;
 use crate::peers::members::OwnFacts;
 use crate::peers::settings::activate;
 use crate::serve::own_files::OwnFiles;
@@ -75,7 +76,8 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let (swarm, exchange, peering, bulk) =
         start_swarm(&mut startup, &store, &own, (&me, swarm_port), &bounds, events, &stop).await?;
     let topics = Topics::new(Arc::new(swarm.clone()));
-    let inventory = Inventory::new(swarm.clone(), startup.key.clone(), hardware.clone());
+    let memory = options.role.is_operator().then(|| Memory::in_store(store.path()));
+    let inventory = Inventory::new(swarm.clone(), startup.key.clone(), hardware.clone(), memory);
     let boot_logs = BootLogs { swarm: swarm.clone(), key: startup.key.clone(), stored: own.boot_logs };
     let collector = Collector {
         swarm: swarm.clone(),

@@ -62,12 +62,22 @@ pub(crate) type Obstacles = BTreeMap<NodeId, Blockage>;
 /// What this node has seen happen.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct History {
+    /// The machines that were online at the last look.
+    pub(crate) online: BTreeSet<Mac>,
     /// When the nodes of machines left.
     pub(crate) left: BTreeMap<Mac, Instant>,
     /// When the latest configurations arrived, oldest first, each with its generation.
     pub(crate) changes: VecDeque<(u64, Instant)>,
     /// The latest events that concern the fabric, oldest first: number, time and text.
     pub(crate) notices: VecDeque<(u64, Instant, String)>,
+}
+
+impl History {
+    /// Returns the seconds since the node of an offline machine has left; `None` if this node did not see that.
+    pub(crate) fn offline_for(&self, mac: Mac) -> Option<u64> {
+        let has_just_left = self.online.contains(&mac).then_some(0);
+        self.left.get(&mac).map(|at| at.elapsed().as_secs()).or(has_just_left)
+    }
 }
 
 /// A private fabric refuses this node.

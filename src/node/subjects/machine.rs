@@ -122,6 +122,8 @@ pub(crate) struct OwnStep {
     pub(crate) step: Option<Step>,
     /// The failure that the machine reports; empty if there is none.
     pub(crate) why: String,
+    /// Its kind.
+    pub(crate) trouble: Option<rollout::upgrade::Trouble>,
     /// Why the machine's last drain was busy.
     pub(crate) busy: String,
     /// Whether the machine has its turn, and waits until another node has a root that the machine holds.

@@ -95,10 +95,7 @@ pub(super) fn admit(
     planner.key()?;
     let mut members = read(view)?;
     let mut chosen = match machine {
-        Some(typed) => vec![choose(typed, name, &members).or_else(|error| {
-            // The operator may have typed an address, or another form of the name.
-            choose(&waiting_name(view, typed, &members), name, &members).map_err(|_| error)
-        })?],
+        Some(typed) => vec![choose(&waiting_name(view, typed, &members)?, name, &members)?],
         None => {
             ensure!(!members.waiting.is_empty(), "no machine waits to be admitted");
             skip_revoked(planner, &mut members);
@@ -166,15 +163,22 @@ fn with_encrypted_files(view: &View<'_>, admitted: &[(String, NodeId)]) -> Vec<S
     admitted.iter().map(|(name, _)| name).filter(|name| readers.contains(*name)).cloned().collect()
 }
 
-/// Returns the name of the waiting machine that `typed` means; else an empty one.
-fn waiting_name(view: &View<'_>, typed: &str, members: &Members) -> String {
+/// Returns the name of the waiting machine that `typed` means; `typed` itself if that is no known name or address.
+///
+/// # Errors
+/// If it means a machine that does not wait. A name is never taken for the beginning of an id.
+fn waiting_name(view: &View<'_>, typed: &str, members: &Members) -> anyhow::Result<String> {
     let mut directory = view.directory(std::iter::empty());
     for WaitingStatus { name, mac, address, .. } in &members.waiting {
         directory.add_seen(name, mac, Some(number_in(*address)));
     }
-    let name = directory.name(typed);
-    let waiting = members.waiting.iter().find(|waiting| waiting.name.eq_ignore_ascii_case(name));
-    waiting.map_or_default(|waiting| waiting.name.clone())
+    let Some(name) = directory.find(typed) else { return Ok(typed.to_owned()) };
+    match members.waiting.iter().find(|waiting| waiting.name.eq_ignore_ascii_case(name)) {
+        Some(waiting) => Ok(waiting.name.clone()),
+        None => bail!(
+            "no waiting machine is called `{name}`: `bootfabric explain {name}` says what that machine does"
+        ),
+    }
 }
 
 /// Takes the revoked machines out of those that wait, and names them.

@@ -13,7 +13,6 @@ mod trial;
 
 use anyhow::{bail, ensure};
 use derive_more::Display;
-use model::version::HANDS_OVER;
 use rollout::operator::RolloutChange;
 use rollout::status::{RolloutMachine, RolloutStatus, RolloutVerdict};
 use rollout::{Action, Rollout, State};
@@ -170,12 +169,6 @@ fn check(view: &View<'_>, request: &Upgrade, switches: &[Switch], fleet: &Fleet<
         view.fabric.heads.lost().next().is_none(),
         "two changes are in conflict, so nothing was changed: see `bootfabric conflict ls`"
     );
-    if let Some(node) = &view.node {
-        ensure!(
-            node.own.edition >= HANDS_OVER,
-            "this computer's node runs an older program, so nothing was changed: run `sudo bootfabric node upgrade` first"
-        );
-    }
     if fleet.running.is_empty() && !request.all_off {
         let silent = names(
             view.machines.iter().filter(|machine| machine.stage == Stage::Running && !machine.is_excused()),

@@ -12,7 +12,6 @@ use crate::request::{Harm, Turn};
 
 /// The arguments of `upgrade`. The command repeats the request until its plan has no rollout.
 #[derive(Debug, Clone, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent flags")]
 pub struct Upgrade {
     /// The versions that lack the program, each with its new build.
     pub builds: Vec<NewBuild>,

@@ -16,9 +16,7 @@ use std::ops::ControlFlow::{Break, Continue};
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Applied, Flow, MAX_REASON, Memory, NOT_APPLIED, Next, Observation, TrialState, Upgrade, patience,
-};
+use super::{Applied, Flow, Memory, NOT_APPLIED, Next, Observation, TrialState, Upgrade, patience};
 use crate::{Candidate, Progress, Rollout, State, Waves};
 
 /// Why a machine is not healthy that has undone the change by itself.
@@ -157,7 +155,7 @@ impl Upgrade {
             return self.give_up(rollout, CUT_OFF, seen);
         }
         let problem = self.memory.new_problem(seen);
-        self.memory.why = problem.iter().flat_map(|why| why.chars()).take(MAX_REASON).collect();
+        self.memory.set_reason(problem.as_deref().unwrap_or_default(), None);
         let must_reboot = self.memory.must_reboot(applied);
         // The reboot may be what mends the problem.
         if applied.waits_for.is_some() || problem.is_some() && !must_reboot {
@@ -237,7 +235,7 @@ impl Upgrade {
         if step.alarm.is_some() {
             return self.enter(State::Staged, "");
         }
-        self.memory.why.clear();
+        self.memory.set_reason("", None);
         self.memory.busy.clear();
         Break(Next::Idle)
     }

@@ -125,6 +125,12 @@ fn machines_report_their_switch_ports_and_one_that_is_off_is_named() -> anyhow::
     ensure!(output.status.code() == Some(1) && errors.starts_with("n1: offline"), "{errors}");
     ensure!(text.contains("m[1-2] (2 machines)"), "{text}");
     ensure!(operator.refused("hardware m3")?.contains("`m3`"));
+
+    nodes[0].process.kill()?;
+    operator.wait_until_listed(&json!({"name": "m1", "online": false}))?;
+    let said = operator.refused("hardware m1")?;
+    ensure!(said.contains("m1: offline: this is what it reported"), "{said}");
+    ensure!(String::from_utf8(operator.run("hardware m1").stdout)?.contains("1/0/7"));
     Ok(())
 }
 

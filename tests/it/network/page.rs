@@ -6,6 +6,7 @@ mod in_browser;
 mod limits;
 mod simulated;
 mod status;
+mod use_cases;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

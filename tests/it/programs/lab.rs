@@ -3,6 +3,7 @@
 mod checks;
 mod light;
 mod mistakes;
+mod reports;
 mod site;
 
 use std::fs;

@@ -12,7 +12,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use netlab::Process;
-use node::control::status::{MachineStatus, Status};
+use node::control::status::{MachineEntry, Status};
 
 use super::guide::{PATIENCE, output};
 use crate::repository::manual::block_with;
@@ -126,7 +126,7 @@ fn start_node(laptop: &Laptop<'_>) -> anyhow::Result<Process> {
 }
 
 /// Powers on a bare machine, and returns what `status` says about it when it runs.
-fn boot_machine(cluster: &Cluster, laptop: &Laptop<'_>) -> anyhow::Result<MachineStatus> {
+fn boot_machine(cluster: &Cluster, laptop: &Laptop<'_>) -> anyhow::Result<MachineEntry> {
     let bare = cluster.power_on_with("bare", None, 2048)?.machine;
     bare.console().wait_for(" login: ", PATIENCE)?;
     let mac = bare.mac().to_string();
@@ -138,7 +138,7 @@ fn boot_machine(cluster: &Cluster, laptop: &Laptop<'_>) -> anyhow::Result<Machin
 }
 
 /// Logs in as section 5 says. The user accepts the unknown host key, and forgets it afterwards.
-fn log_in_by_address(laptop: &Laptop<'_>, machine: &MachineStatus) -> anyhow::Result<()> {
+fn log_in_by_address(laptop: &Laptop<'_>, machine: &MachineEntry) -> anyhow::Result<()> {
     let address = machine.address.context("the machine has no address")?.to_string();
     let status = laptop.run(&command("# machines, their addresses")?)?;
     ensure!(status.lines().any(|line| line.contains(&address) && line.contains(&machine.name)), "{status}");
@@ -154,7 +154,7 @@ fn log_in_by_address(laptop: &Laptop<'_>, machine: &MachineStatus) -> anyhow::Re
 }
 
 /// Logs in as section 6 says. ssh must ask nothing, and print no warning.
-fn log_in_by_name(laptop: &Laptop<'_>, machine: &MachineStatus) -> anyhow::Result<()> {
+fn log_in_by_name(laptop: &Laptop<'_>, machine: &MachineEntry) -> anyhow::Result<()> {
     laptop.run(&block("bootfabric inventory"))?;
     let ssh = fill_in(&command("ssh root@node-")?, "node-3cecef0a1b2c", &machine.name)?;
     let printed = laptop.run(&format!("{ssh} {PRINT_MAC}"))?;

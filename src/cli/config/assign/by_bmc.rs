@@ -13,11 +13,12 @@ use config::configuration::names::fold;
 use node::control::status::Status;
 use node::control::{Request, ask_node};
 
-use super::{POLL, Waiting};
+use super::Waiting;
 use crate::cli::bmc_target::{Bmcs, PaceArgs, excuses, lines, note_pins, verdict};
 use crate::cli::output::print_line;
 use crate::cli::target::TargetArgs;
 use crate::cli::time;
+use crate::cli::wait;
 
 #[derive(Debug, clap::Args)]
 #[group(id = "by_bmc")]
@@ -185,16 +186,14 @@ impl Watch<'_> {
 
     /// Waits for the one machine that was powered on at `time`.
     fn wait(&mut self, time: Instant, within: Duration) -> anyhow::Result<Result<String, Failure>> {
-        let why = loop {
-            match self.new_since(time)?.as_slice() {
-                [mac] => return Ok(Ok(mac.clone())),
-                [] if time.elapsed() < within => std::thread::sleep(POLL),
-                [] => {
-                    break "it did not boot from the network: check its cable and console, or raise --within";
-                }
-                _ => break "several unknown hosts booted at once: switch the others off, and try again",
-            }
-        };
-        Ok(Err(Failure::Refused(why.to_owned())))
+        wait::until(&self.target.node, |_| {
+            let why = match self.new_since(time)?.as_slice() {
+                [mac] => return Ok(Some(Ok(mac.clone()))),
+                [] if time.elapsed() < within => return Ok(None),
+                [] => "it did not boot from the network: check its cable and console, or raise --within",
+                _ => "several unknown hosts booted at once: switch the others off, and try again",
+            };
+            Ok(Some(Err(Failure::Refused(why.to_owned()))))
+        })
     }
 }

@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 use config::review::boot::BootSettings;
 use fabric::id::ObjectId;
 use fabric::trust::Release;
+use fleet::assess;
 use fleet::cold_start::Unbootable;
-use fleet::facts::{Facts, MachineFacts};
+use fleet::facts::{Condition, Facts};
 use operator::cold_start::{Contents, Obstacle, Service, report};
-use operator::machines::Machine;
 
 use crate::content::choice::{Catalog, Choice};
-use crate::control::status::MachineStatus;
 use crate::defects::DefectFinder;
 
 /// What this node has found in its store, and on other nodes.
@@ -39,8 +38,8 @@ pub(super) fn ask(catalog: &Catalog, finder: &DefectFinder, served: &BTreeSet<St
     look_into_roots(catalog, finder);
     let found = Found { finder, served };
     let dhcp = facts.dhcp;
+    let typed = assess::for_plans(facts);
     let machines = &mut facts.machines;
-    let typed: Vec<Machine> = machines.iter().map(typed).collect();
     let service = Service {
         is_missing: dhcp.no_responder,
         is_stopped: dhcp.is_stopped,
@@ -63,8 +62,9 @@ pub(super) fn ask(catalog: &Catalog, finder: &DefectFinder, served: &BTreeSet<St
     let (findings, flaws) = catalog.read(ask).unwrap_or_default();
     for finding in &findings {
         let labels: BTreeSet<String> = finding.machines.iter().map(|machine| machine.label()).collect();
-        for machine in machines.iter_mut().filter(|it| labels.contains(&it.name) || labels.contains(&it.id)) {
-            machine.boot_obstacles.push(finding.obstacle.clone());
+        for machine in machines.iter_mut().filter(|it| labels.contains(it.label()) || labels.contains(&it.id))
+        {
+            machine.conditions.push(Condition::WouldNotBoot(finding.obstacle.clone()));
             if finding.obstacle == Obstacle::NotListed {
                 machine.boots = None;
             }
@@ -89,9 +89,4 @@ fn look_into_roots(catalog: &Catalog, finder: &DefectFinder) {
             finder.find(release, settings);
         }
     }
-}
-
-fn typed(facts: &MachineFacts) -> Machine {
-    let mark = facts.mark.as_ref().map(|mark| mark.kind);
-    Machine { arch: facts.arch, mark, ..MachineStatus::from(facts).typed(None) }
 }

@@ -32,6 +32,8 @@ pub enum Query {
         /// The machine's hardware address.
         mac: Mac,
     },
+    /// All [machines](operator::machines::Machine), as the plans of commands read them.
+    Machines,
     /// The summary as text.
     Text,
 }

@@ -15,7 +15,7 @@ use fabric::trust::Arch;
 use fleet::Time;
 use fleet::addresses::Observed;
 use fleet::explain::is_plain;
-use fleet::facts::{BootStage, DhcpFacts, Facts, MachineFacts, Notice};
+use fleet::facts::{BootStage, Condition, DhcpFacts, Facts, FaultKind, MachineStatus, Notice};
 use fleet::images::{ImageCopies, Risk};
 use linux::mac::Mac;
 use model::arch;
@@ -71,9 +71,11 @@ impl Observer for FleetReader {
         let observed = self.status.observed_addresses().await;
         let served = self.status.served_files().await;
         let ignored = self.ignored().await;
+        let waiting = self.status.applicants.waiting(&self.status.catalog.swarm).await;
         let collect = move || {
-            let mut facts = reader.collect(&states, &identities, &orders, &symptoms, dhcp, &observed);
+            let mut facts = reader.collect(&states, &identities, &orders, &symptoms, waiting, &observed);
             facts.ignored = ignored;
+            facts.dhcp = dhcp;
             cold_start::ask(&reader.status.catalog, &reader.defects, &served, &mut facts);
             facts
         };
@@ -156,7 +158,7 @@ impl FleetReader {
         identities: &BTreeMap<NodeId, Identity>,
         orders: &Orders,
         symptoms: &Symptoms,
-        dhcp: DhcpFacts,
+        waiting: Vec<Waiting>,
         observed: &Observed,
     ) -> Facts {
         let StatusReader { options, catalog, members, .. } = &*self.status;
@@ -166,35 +168,43 @@ impl FleetReader {
         let by_mac: HashMap<Mac, &MemberInfo> =
             nodes.iter().filter_map(|it| Some((Mac(it.mac?), it))).collect();
         let mac_of_node: HashMap<NodeId, Mac> = by_mac.iter().map(|(mac, node)| (node.node, *mac)).collect();
-        let History { left, changes, notices } = self.history.get();
+        let history = self.history.get();
+        let is_dhcp_stopped = self.status.is_dhcp_stopped();
         let obstacles = self.status.obstacles.get();
         let scarce = self.scarce(states, &nodes);
         let lost = self.lost();
         let last_holders = self.last_holders();
-        let machine = |mut machine: MachineFacts| {
+        let machine = |mut machine: MachineStatus| {
             let mac = machine.id.parse::<Mac>().ok();
             if let Some(node) = mac.and_then(|mac| by_mac.get(&mac)) {
-                machine.rack = if is_rack(&node.rack) { node.rack.clone() } else { String::new() };
-                machine.has_last_copy = last_holders.contains(&node.node);
-                machine.is_not_serving = !node.boots && !dhcp.is_stopped;
-                machine.obstacle = obstacles.get(&node.node).map(|it| (it.obstacle.clone(), it.describe()));
-                machine.key_problem = identities.get(&node.node).map_or_default(|it| it.problem.clone());
+                machine.rack = is_rack(&node.rack).then(|| node.rack.clone()).filter(|rack| !rack.is_empty());
+                let conditions = &mut machine.conditions;
+                conditions.extend(last_holders.contains(&node.node).then_some(Condition::HasLastCopy));
+                conditions.extend((!node.boots && !is_dhcp_stopped).then_some(Condition::NotServing));
+                let obstacle = obstacles.get(&node.node);
+                conditions.extend(
+                    obstacle.map(|found| Condition::Unreachable(found.obstacle.clone(), found.describe())),
+                );
+                let identity = identities.get(&node.node).filter(|identity| !identity.problem.is_empty());
+                conditions
+                    .extend(identity.map(|identity| Condition::CannotKeepKey(identity.problem.clone())));
             }
             let author = mac.and_then(|mac| mac_of_node.get(&states.get(&mac)?.author));
-            machine.seen_by = author.filter(|other| Some(**other) != mac).map_or_default(Mac::to_string);
-            let is_scarce = machine.release.is_some_and(|id| scarce.contains(&id));
-            machine.is_image_lost = machine.release.is_some_and(|id| lost.contains(&id));
-            machine.lacks_holders = machine.lazy.is_cached && is_scarce;
-            machine.faults = mac.and_then(|mac| symptoms.get(&mac)).cloned().unwrap_or_default();
-            machine.offline_for = mac.and_then(|mac| left.get(&mac)).map(|at| at.elapsed().as_secs());
+            machine.seen_by = author.filter(|other| Some(**other) != mac).map(Mac::to_string);
+            if let Some(release) = machine.release() {
+                machine.conditions.extend(lost.contains(&release).then_some(Condition::ImageLost));
+                let lacks_holders = machine.lazy.is_cached && scarce.contains(&release);
+                machine.conditions.extend(lacks_holders.then_some(Condition::FewHolders));
+            }
+            machine.offline_for = mac.filter(|_| !machine.online).and_then(|mac| history.offline_for(mac));
             machine
         };
-        let mut machines: Vec<_> = self.status.listed(states).into_iter().map(machine).collect();
+        let mut machines: Vec<_> = self.status.listed(states, symptoms).into_iter().map(machine).collect();
         keep_one_card(&mut machines);
         if let Some(configuration) = configuration {
             add_configuration(&mut machines, configuration);
         }
-        add_waiting(&mut machines, catalog.swarm.waiting());
+        add_waiting(&mut machines, waiting);
         let ended = self.ended_marks.get();
         catalog.swarm.heads(|heads| add_marks(&mut machines, heads, states, &ended));
         // Fails until the settings have arrived.
@@ -202,11 +212,12 @@ impl FleetReader {
         let _ = catalog.read(|choice| add_boots(&mut machines, choice, orders));
         machines.iter_mut().for_each(|machine| self.add_missing_release(machine));
         catalog.swarm.heads(|heads| hide_sole_arch(&mut machines, heads));
-        let notices = notices.into_iter().map(|(number, at, text)| Notice {
-            number,
+        let notices = history.notices.iter().map(|(number, at, text)| Notice {
+            number: *number,
             age: at.elapsed().as_secs(),
-            text,
+            text: text.clone(),
         });
+        let own_faults = options.mac.and_then(|mac| symptoms.get(&mac));
         let own_name = settings.as_ref().and_then(|settings| settings.own_name.clone());
         Facts {
             now: self.started.1.saturating_add_unsigned(self.started.0.elapsed().as_secs()),
@@ -214,8 +225,14 @@ impl FleetReader {
             node: own_name.unwrap_or_else(|| options.name.clone()),
             others: if options.private { Vec::new() } else { self.others(&nodes) },
             generation: settings.as_ref().map_or(0, |settings| settings.signed.generation),
-            changes: changes.iter().map(|(generation, at)| (*generation, at.elapsed().as_secs())).collect(),
-            dhcp,
+            settings: settings.as_ref().and_then(|settings| settings.id),
+            has_network_fault: own_faults
+                .is_some_and(|faults| faults.iter().any(|fault| fault.kind == FaultKind::Network)),
+            changes: history
+                .changes
+                .iter()
+                .map(|(generation, at)| (*generation, at.elapsed().as_secs()))
+                .collect(),
             leases: observed.leases.iter().map(|(key, address)| (key.to_string(), *address)).collect(),
             addresses: self.status.address_differences(&machines, observed),
             lost_peers: self.has_known_peers.get() && members.get().is_empty(),
@@ -226,6 +243,7 @@ impl FleetReader {
                 states,
                 &nodes,
                 &online(&members.get(), options.mac),
+                &rollouts::details(states, &history, &catalog.swarm),
             ),
             conflicts: catalog
                 .swarm
@@ -237,22 +255,23 @@ impl FleetReader {
     }
 
     /// Says why there is no release for a machine that has asked for a loader or a script.
-    fn add_missing_release(&self, machine: &mut MachineFacts) {
+    fn add_missing_release(&self, machine: &mut MachineStatus) {
         let has_script = machine.stage == Some(BootStage::Script);
         let has_asked = has_script || machine.stage == Some(BootStage::Loader);
-        if !has_asked || !machine.next_boot.is_empty() || machine.foreign_image == LOCAL_DISK {
+        if !has_asked || machine.next_boot.is_some() || machine.foreign_image.as_deref() == Some(LOCAL_DISK) {
             return;
         }
-        let name = machine.listed.then_some(machine.name.as_str());
+        let name = machine.listed_name();
         let booting = BootingMachine { name, mac: machine.id.parse().ok(), from_firmware: true };
         let arch = machine.arch.unwrap_or(Arch::X86_64);
         let Err(error) = self.status.catalog.read(|choice| choice.release_for(booting, arch)).flatten()
         else {
             return;
         };
-        machine.lacks_arch = error.is::<OtherArch>() && machine.arch.is_some();
-        if machine.lacks_arch || has_script && !error.is::<OtherArch>() {
-            machine.no_release = error.to_string();
+        let lacks_arch = error.is::<OtherArch>() && machine.arch.is_some();
+        machine.conditions.extend(lacks_arch.then_some(Condition::OtherArch));
+        if lacks_arch || has_script && !error.is::<OtherArch>() {
+            machine.conditions.push(Condition::NoRelease(error.to_string()));
         }
     }
 
@@ -325,7 +344,7 @@ impl FleetReader {
 }
 
 /// Leaves out the architecture if all machines and images have the same.
-fn hide_sole_arch(machines: &mut [MachineFacts], heads: &Heads) {
+fn hide_sole_arch(machines: &mut [MachineStatus], heads: &Heads) {
     let exists = |arch| arch::has_image(heads, arch) || machines.iter().any(|it| it.arch == Some(arch));
     if !arch::ALL.into_iter().all(exists) {
         machines.iter_mut().for_each(|machine| machine.arch = None);
@@ -333,29 +352,32 @@ fn hide_sole_arch(machines: &mut [MachineFacts], heads: &Heads) {
 }
 
 /// Lists a machine with several network cards once: keeps the cards that are online, else the one seen last.
-fn keep_one_card(machines: &mut Vec<MachineFacts>) {
+fn keep_one_card(machines: &mut Vec<MachineStatus>) {
     machines.sort_by_key(|machine| (!machine.online, machine.age.unwrap_or(u64::MAX)));
     let mut names = BTreeSet::new();
     machines.retain(|machine| {
         let is_first = names.insert(machine.name.clone());
-        is_first || machine.online || machine.name.is_empty()
+        is_first || machine.online || machine.name.is_none()
     });
     machines.sort_by(|a, b| a.id.cmp(&b.id));
 }
 
 /// Adds what the configuration says, and the machines that it lists without a hardware address.
-fn add_configuration(machines: &mut Vec<MachineFacts>, configuration: &Configuration) {
+fn add_configuration(machines: &mut Vec<MachineStatus>, configuration: &Configuration) {
     let listed: BTreeSet<&str> = configuration.names().collect();
-    let seen: BTreeSet<&str> = machines.iter().map(|machine| machine.name.as_str()).collect();
-    let unseen =
-        |name: &&str| MachineFacts { id: (*name).into(), name: (*name).into(), ..MachineFacts::default() };
+    let seen: BTreeSet<&str> = machines.iter().filter_map(|machine| machine.name.as_deref()).collect();
+    let unseen = |name: &&str| MachineStatus {
+        id: (*name).into(),
+        name: Some((*name).into()),
+        ..MachineStatus::default()
+    };
     let unseen: Vec<_> = listed.difference(&seen).map(unseen).collect();
     machines.extend(unseen);
-    for machine in machines.iter_mut().filter(|machine| listed.contains(machine.name.as_str())) {
-        let name = machine.name.as_str();
+    for machine in machines.iter_mut() {
+        let Some(name) = machine.name.as_deref().filter(|name| listed.contains(name)) else { continue };
         let rack = configuration.rack_of(Some(name), None);
         if !rack.is_empty() {
-            machine.rack = rack;
+            machine.rack = Some(rack);
         }
         machine.groups = configuration.groups_of(Some(name)).to_vec();
         if machine.address.is_none()
@@ -367,48 +389,54 @@ fn add_configuration(machines: &mut Vec<MachineFacts>, configuration: &Configura
         machine.has_bmc = configuration.bmc(name).is_some();
         machine.listed = true;
     }
-    for machine in machines.iter_mut().filter(|machine| machine.rack.is_empty()) {
-        machine.rack = machine.address.and_then(|address| configuration.rack_at(address)).unwrap_or_default();
+    for machine in machines.iter_mut().filter(|machine| machine.rack.is_none()) {
+        machine.rack = machine
+            .address
+            .and_then(|address| configuration.rack_at(address))
+            .filter(|rack| !rack.is_empty());
     }
 }
 
 /// Adds what operators have said about the machines.
 fn add_marks(
-    machines: &mut [MachineFacts],
+    machines: &mut [MachineStatus],
     heads: &Heads,
     states: &BTreeMap<Mac, KnownState>,
     ended: &Generations,
 ) {
     let now = operator::publish::now();
     for machine in machines {
+        let Some(name) = &machine.name else { continue };
         let state = machine.id.parse().ok().and_then(|mac: Mac| states.get(&mac));
-        let remembered = ended.get(&machine.name.to_ascii_lowercase()).copied();
+        let remembered = ended.get(&name.to_ascii_lowercase()).copied();
         let booted_at = state.map(|known| known.state.booted_at).max(remembered);
-        machine.mark = marks::of(heads, &machine.name, booted_at.unwrap_or(0));
-        machine.has_ended_mark = machine.mark.is_none() && marks::kind(heads, &machine.name).is_some();
+        machine.mark = marks::of(heads, name, booted_at.unwrap_or(0));
+        if machine.mark.is_none() && marks::kind(heads, name).is_some() {
+            machine.conditions.push(Condition::MarkHasEnded);
+        }
         let signed_at = machine.mark.as_ref().and_then(|mark| mark.signed_at);
         machine.marked_for = now.zip(signed_at).map(|(now, signed_at)| now.abs_diff(signed_at));
     }
 }
 
 /// Adds the foreign images that machines are to boot.
-fn add_foreign(machines: &mut [MachineFacts], choice: Choice<'_>, orders: &Orders) {
+fn add_foreign(machines: &mut [MachineStatus], choice: Choice<'_>, orders: &Orders) {
     for machine in machines {
-        let listed = machine.listed.then_some(machine.name.as_str());
-        machine.foreign_image = choice.foreign_image(listed).unwrap_or_default().to_owned();
-        if !orders.is_empty()
-            && let Some(order) = orders.get(&once::head(&once::machine(listed, machine.id.parse().ok())))
-        {
-            machine.next_boot.clone_from(&order.image);
+        let listed = machine.listed_name();
+        let mut order = None;
+        if !orders.is_empty() {
+            order = orders.get(&once::head(&once::machine(listed, machine.id.parse().ok())));
         }
+        machine.foreign_image = choice.foreign_image(listed).map(str::to_owned);
+        machine.next_boot = order.map(|order| order.image.clone());
     }
 }
 
 /// Adds what the machines boot next.
-fn add_boots(machines: &mut [MachineFacts], choice: Choice<'_>, orders: &Orders) {
+fn add_boots(machines: &mut [MachineStatus], choice: Choice<'_>, orders: &Orders) {
     let chooser = choice.chooser().with_orders(orders);
     for machine in machines.iter_mut().filter(|machine| !machine.is_operator()) {
-        let name = machine.listed.then_some(machine.name.as_str());
+        let name = machine.listed_name();
         let booting = BootingMachine { name, mac: machine.id.parse().ok(), from_firmware: true };
         let mut possible = arch::ALL.into_iter().filter(|arch| machine.arch.is_none_or(|own| own == *arch));
         let boot = possible.find_map(|arch| chooser.next_boot(booting, arch).ok());
@@ -420,31 +448,32 @@ fn add_boots(machines: &mut [MachineFacts], choice: Choice<'_>, orders: &Orders)
 ///
 /// Such a machine can claim any hardware address. If it claims that of an online member, or an unknown one, it gets a
 /// row of its own under its node id.
-fn add_waiting(machines: &mut Vec<MachineFacts>, waiting: Vec<Waiting>) {
+fn add_waiting(machines: &mut Vec<MachineStatus>, waiting: Vec<Waiting>) {
     for Waiting { node, name, mac, address } in waiting {
         let id = node.to_string();
         let mac = mac.map(|mac| Mac(mac).to_string());
-        let is_it =
-            |it: &&mut MachineFacts| Some(&it.id) == mac.as_ref() && !it.online && it.waiting.is_empty();
+        let is_it = |it: &&mut MachineStatus| {
+            Some(&it.id) == mac.as_ref() && !it.online && it.applicant_id().is_none()
+        };
         if let Some(machine) = machines.iter_mut().find(is_it) {
-            machine.waiting = id;
+            machine.conditions.push(Condition::AwaitsAdmission(id));
             continue;
         }
-        let is_free = is_plain(&name) && machines.iter().all(|machine| machine.name != name);
+        let is_free = is_plain(&name) && machines.iter().all(|machine| !machine.has_name(&name));
         let families = match address.ip() {
             IpAddr::V4(_) => Families::Ipv4,
             IpAddr::V6(address) => Families::Ipv6(Prefix::of(address)),
         };
         let number = number_in(address.ip());
         let address = (families.main(number) == address.ip()).then_some(number);
-        let name = if is_free { name } else { String::new() };
-        machines.push(MachineFacts {
+        let name = is_free.then_some(name);
+        machines.push(MachineStatus {
             id: id.clone(),
             name,
             address,
             families,
-            waiting: id,
-            ..MachineFacts::default()
+            conditions: vec![Condition::AwaitsAdmission(id)],
+            ..MachineStatus::default()
         });
     }
 }
@@ -455,9 +484,15 @@ mod tests {
 
     use super::*;
 
-    fn card(last: u8, name: &str, online: bool, age: Option<u64>) -> MachineFacts {
+    fn card(last: u8, name: &str, online: bool, age: Option<u64>) -> MachineStatus {
         let id = Mac([2, 0, 0, 0, 0, last]).to_string();
-        MachineFacts { id, name: name.into(), online, age, ..MachineFacts::default() }
+        MachineStatus {
+            id,
+            name: (!name.is_empty()).then(|| name.into()),
+            online,
+            age,
+            ..MachineStatus::default()
+        }
     }
 
     #[test]
@@ -484,7 +519,10 @@ mod tests {
         };
         let mut machines = vec![card(1, "member", true, Some(5)), card(2, "new", false, Some(5))];
         add_waiting(&mut machines, vec![waiting(1, "member"), waiting(2, "new"), waiting(3, "$(reboot)")]);
-        let shown: Vec<_> = machines.iter().map(|it| (it.name.as_str(), it.waiting.is_empty())).collect();
+        let shown: Vec<_> = machines
+            .iter()
+            .map(|it| (it.name.as_deref().unwrap_or_default(), it.applicant_id().is_none()))
+            .collect();
         assert_eq!(shown, [("member", true), ("new", false), ("", false), ("", false)]);
     }
 }

@@ -9,9 +9,11 @@ use pxe::pages::Page;
 const HTML: &str = include_str!("index.html");
 const STYLE: &str = include_str!("style.css");
 /// The modules of the script, each after those that it imports.
-const MODULES: [&str; 7] = [
+const MODULES: [&str; 9] = [
     include_str!("dom.js"),
     include_str!("feed.js"),
+    include_str!("select.js"),
+    include_str!("shades.js"),
     include_str!("map.js"),
     include_str!("panels.js"),
     include_str!("downloads.js"),

@@ -3,12 +3,15 @@
 /** @typedef {Node | string | false | null | undefined} Child */
 
 /** The commands that the page offers. After its node has died, they come from another, which may be anybody's. */
-const COMMAND = new RegExp('^(ssh root@([\\d.]+|[\\da-f]{1,4}:[\\da-f:]+) (journalctl -u bootfabric|systemctl reboot)|sudo bootfabric (member ls|'
-  + '(explain|console|power on|power cycle|member admit|mark clear|config show) \\w[\\w.:-]*( --why| --network-boot)?|'
+const COMMAND = new RegExp('^(ssh root@([\\d.]+|[\\da-f]{1,4}:[\\da-f:]+) journalctl -u bootfabric|sudo bootfabric ('
+  + 'status|upgrade|member ls|conflict ls|rollout status|'
+  + '(explain|console|reboot|power on|power cycle|member admit|mark clear|config show|conflict keep) \\w[\\w.:-]*( --why| --network-boot)?|'
   + 'rollout (resume|back|finish|skip \\w[\\w.:-]*) --group @?[\\w.-]+))$');
 
-/** The node's time minus the browser's, in seconds. Neither clock need be correct. */
-let clockOffset = 0;
+/** The node's time in its latest answer, and the browser's. Neither clock need be correct. */
+let latest = { node: 0, browser: Date.now() };
+/** Whether the ages stand still, because the data is old. */
+let isFrozen = false;
 
 /** What each container shows, so that it is only rebuilt after a change. @type {WeakMap<Element, string>} */
 const shownIn = new WeakMap();
@@ -73,16 +76,25 @@ export function fill(container, data, build) {
 
 /** @param {number} now the node's time */
 export function setClock(now) {
-  clockOffset = now - performance.now() / 1000;
+  latest = { node: now, browser: Date.now() };
+}
+
+/** Returns the seconds since the latest answer. They include the time for which a phone has slept. */
+export function silence() {
+  return (Date.now() - latest.browser) / 1000;
+}
+
+/** @param {number} seconds */
+export function duration(seconds) {
+  /** @type {[number, string][]} */
+  const units = [[86400, 'days'], [3600, 'h'], [60, 'min']];
+  const [length, unit] = units.find(([size]) => seconds >= 2 * size) ?? [1, 's'];
+  return `${Math.max(0, Math.floor(seconds / length))} ${unit}`;
 }
 
 /** @param {HTMLElement} time */
 function showAge(time) {
-  const seconds = Math.max(0, Math.floor(performance.now() / 1000 + clockOffset - Number(time.dataset.since)));
-  /** @type {[number, string][]} */
-  const units = [[86400, 'days'], [3600, 'h'], [60, 'min']];
-  const [length, unit] = units.find(([size]) => seconds >= 2 * size) ?? [1, 's'];
-  const text = `${Math.floor(seconds / length)} ${unit}${time.dataset.suffix}`;
+  const text = duration(latest.node + (isFrozen ? 0 : silence()) - Number(time.dataset.since)) + time.dataset.suffix;
   if (time.textContent !== text) time.textContent = text;
   return time;
 }
@@ -95,8 +107,15 @@ export function age(since, suffix = '') {
   return typeof since === 'number' ? showAge(el('time', { 'data-since': since, 'data-suffix': suffix })) : el('time');
 }
 
-export function tick() {
+/** @param {boolean} isOld whether the data is out of date */
+export function tick(isOld) {
+  isFrozen = isOld;
   for (const time of document.querySelectorAll('time')) if (time.dataset.since) showAge(time);
+}
+
+/** @param {string} text with `code` between backticks */
+export function withCode(text) {
+  return text.split('`').map((part, number) => (number % 2 ? el('code', {}, part) : part));
 }
 
 /** @param {string} state */

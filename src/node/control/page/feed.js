@@ -1,11 +1,14 @@
 // Follows /fleet.json, and continues with another node when one dies. docs/reference.md describes the fields.
 
+import { silence } from './dom.js';
+
 /**
  * @typedef {{purpose: string, line: string}} Command
  * @typedef {{id: string, state: string, name?: string, address?: string, ipv6?: string, ipv6_only?: boolean,
- *   began?: number, booted?: number, up?: boolean,
+ *   began?: number, booted?: number, online?: boolean, up?: boolean,
  *   stage?: string, percent?: number, note?: string, detail?: string, image?: string, arch?: string,
- *   behind?: boolean, rack?: string, groups?: string[]}} Machine
+ *   behind?: boolean, rack?: string, groups?: string[], config?: Config}} Machine
+ * @typedef {{state: string, generation?: number, problem?: string, reboot_reason?: string}} Config
  * @typedef {{state: string, note: string, names: string, count: number, since: number | null, machine: string,
  *   detail: string, command: Command}} Problem
  * @typedef {{group: string, image: string, from: string, to: string, state: string, machines: number, healthy: number,
@@ -16,7 +19,7 @@
  * @typedef {{id: string, operator: string, signed_at: string | null, command: string, what: string, message: string}} Decision
  * @typedef {{subject: string, in_force: Decision, lost: Decision}} Conflict
  * @typedef {{obstacle: string, names: string, count: number, note: string}} Unbootable
- * @typedef {{fabric: string, node: string, others: string[], sentence: string, counts: Record<string, number>,
+ * @typedef {{fabric: string, node: string, others: string[], sentence: string, generation: number, counts: Record<string, number>,
  *   problems: Problem[], conflicts?: Conflict[], rollouts: Rollout[], images?: Image[], downloads: Downloads,
  *   address_differences?: AddressDifference[], address_difference_count?: number, cold_start?: Unbootable[]}} Overview
  * @typedef {{at: number, names: string, state: string | null, text: string}} Happening
@@ -31,6 +34,8 @@
 const WAIT = 4;
 /** Seconds after that in which an answer must begin, and seconds in which it must end. */
 const [BEGIN, END] = [6, 70];
+/** Seconds without an answer after which the data is old. */
+export const OLD = WAIT + 4;
 /** Seconds between two requests of a page that nobody sees. */
 const HIDDEN = 20;
 /** The URL of a node. */
@@ -44,6 +49,16 @@ let followed = '';
 /** @param {Machine} machine */
 export function label(machine) {
   return machine.name ?? machine.id;
+}
+
+/**
+ * Returns the configuration that a machine has, and how far it is with the active one.
+ * @param {Machine} machine
+ */
+export function configuration({ config }) {
+  if (!config || config.state === 'foreign') return undefined;
+  const has = config.generation === undefined ? 'no configuration' : `configuration ${config.generation}`;
+  return config.state === 'done' ? has : `${has}, ${config.state.replace('-', ' ')}`;
 }
 
 /**
@@ -88,8 +103,10 @@ export async function follow(show, lose) {
   let untried = [''];
   for (;;) {
     try {
+      // Old data should be replaced at once, even if nothing has changed.
+      const wait = silence() < WAIT ? WAIT : 0;
       /** @type {Changes} */
-      const changes = await ask(`fleet.json?since=${encodeURIComponent(cursor)}&wait=${WAIT}`, WAIT + BEGIN);
+      const changes = await ask(`fleet.json?since=${encodeURIComponent(cursor)}&wait=${wait}`, wait + BEGIN);
       show(changes, followed);
       cursor = changes.cursor;
       // Through a tunnel the port differs, and the other nodes are out of reach.

@@ -1,35 +1,30 @@
 // One machine in a dialog: its explanation, commands, and hardware.
 
-import { age, byId, commandList, el, fill, sign } from './dom.js';
-import { ask, label } from './feed.js';
+import { age, byId, commandList, el, fill, sign, withCode } from './dom.js';
+import { ask, configuration, label } from './feed.js';
 import { stageTitles, track } from './panels.js';
 
 /** Seconds that a node may take to ask a machine for its hardware. */
 const HARDWARE_PATIENCE = 15;
 
 const dialog = /** @type {HTMLDialogElement} */ (byId('machine'));
-/** The machine that the dialog shows, and the data for which its explanation was requested. */
-let [openId, explainedFor] = ['', ''];
+/** The machine that the dialog shows, and the data for which its explanation and its hardware were requested. */
+let [openId, explainedFor, hardwareFor] = ['', '', ''];
 
 /** @param {(string | undefined)[][]} rows names and values; those without a value are left out */
 function definitions(rows) {
   return el('dl', {}, ...rows.flatMap(([name, value]) => (value ? [el('dt', {}, name), el('dd', {}, value)] : [])));
 }
 
-/** @param {string} text with `code` between backticks */
-function withCode(text) {
-  return text.split('`').map((part, number) => (number % 2 ? el('code', {}, part) : part));
-}
-
 /** @param {import('./feed.js').Explanation} explanation */
 function explanationParts({ machine, reached, reached_at: reachedAt, causes, commands, sources, log, boots }) {
-  const { id, state, note, began, booted, stage, detail, address, ipv6, image, arch, behind, rack, groups, percent } = machine;
+  const { id, state, note, began, booted, stage, detail, address, ipv6, image, arch, behind, rack, groups, percent, config } = machine;
   const steps = stage && track(machine);
   if (steps) steps.append(...stageTitles());
   return [
-    el('div', { class: 'state' }, sign(state), el('p', {}, el('b', {}, state), note && `: ${note}`), age(began)),
+    el('div', { class: 'state' }, sign(state), el('p', {}, el('b', {}, state), ...withCode(note ? `: ${note}` : '')), age(began)),
     steps,
-    el('p', {}, reached, reachedAt !== null && el('span', { class: 'dim' }, ' Its last step was ', age(reachedAt, ' ago.'))),
+    el('p', {}, ...withCode(reached), reachedAt !== null && el('span', { class: 'dim' }, ' Its last step was ', age(reachedAt, ' ago.'))),
     typeof booted === 'number' && el('p', {}, 'It booted ', age(booted, ' ago.')),
     boots && el('p', {}, ...withCode(boots.text)),
     detail && el('p', { class: 'words' }, detail),
@@ -45,6 +40,8 @@ function explanationParts({ machine, reached, reached_at: reachedAt, causes, com
       ['Address', machine.ipv6_only ? undefined : address],
       ['IPv6 address', ipv6],
       ['Image', image && `${image}${behind ? ' (would boot another version now)' : ''}`],
+      ['Configuration', configuration(machine)?.replace(/^configuration /, '')],
+      ['Waits for a reboot', config?.reboot_reason],
       ['Architecture', arch],
       ['Rack', rack],
       ['Groups', groups?.join(', ')],
@@ -54,39 +51,50 @@ function explanationParts({ machine, reached, reached_at: reachedAt, causes, com
   ];
 }
 
-/** @param {string} id */
-async function showHardware(id) {
-  /** @type {{problem: string, lines: string[][]}} */
-  const report = await ask(`fleet.json?hardware=${id}`, HARDWARE_PATIENCE).catch(() => ({ problem: 'The node gave no answer.', lines: [] }));
-  if (id !== openId) return;
-  fill(byId('hardware'), [id, report], () => [
+/**
+ * Shows a machine's hardware, and asks again when it goes offline or comes back.
+ * @param {import('./feed.js').Machine} machine
+ */
+async function showHardware({ id, online, up }) {
+  const wanted = JSON.stringify([id, online, up]);
+  if (wanted === hardwareFor || !/^([0-9a-f]{2}:){5}[0-9a-f]{2}$/.test(id)) return;
+  hardwareFor = wanted;
+  /** @type {{problem: string, lines: string[][]} | undefined} */
+  const answer = await ask(`fleet.json?hardware=${id}`, HARDWARE_PATIENCE).catch(() => undefined);
+  if (wanted !== hardwareFor) return;
+  // The next answer of a node brings another attempt.
+  if (!answer || (up && online && answer.lines.length === 0)) hardwareFor = '';
+  const { problem, lines } = answer ?? { problem: 'The node gave no answer.', lines: [] };
+  fill(byId('hardware'), [id, answer], () => [
     el('h3', {}, 'Hardware'),
-    report.problem ? el('p', { class: 'dim' }, report.problem) : definitions(report.lines),
+    problem && el('p', { class: 'dim' }, ...withCode(problem)),
+    definitions(lines),
   ]);
 }
 
 /**
- * Shows the machine `id`, and keeps it current. An empty id closes the dialog.
- * @param {string} id
+ * Shows a machine, and keeps it current.
+ * @param {string} name its id, name or address; an empty one closes the dialog
  * @param {import('./feed.js').Machine | undefined} machine its latest data
+ * @param {number} period changes when the causes may have changed although the machine has not
  */
-export async function showMachine(id, machine) {
+export async function showMachine(name, machine, period) {
+  const id = machine?.id ?? name;
   if (id !== openId) {
-    openId = id;
-    explainedFor = '';
+    [openId, explainedFor, hardwareFor] = [id, '', ''];
     for (const part of ['explanation', 'hardware']) fill(byId(part), null, () => []);
     if (!id) return dialog.close();
     if (!dialog.open) dialog.showModal();
-    if (machine && /^([0-9a-f]{2}:){5}[0-9a-f]{2}$/.test(id)) showHardware(id);
   }
-  const wanted = JSON.stringify([id, machine]);
+  if (machine) showHardware(machine);
+  const wanted = JSON.stringify([id, machine, period]);
   if (!id || wanted === explainedFor) return;
   explainedFor = wanted;
   byId('machine-name').textContent = machine ? label(machine) : id;
   try {
     /** @type {import('./feed.js').Explanation} */
     const explanation = await ask(`fleet.json?machine=${encodeURIComponent(id)}`);
-    if (wanted === explainedFor) fill(byId('explanation'), explanation, () => explanationParts(explanation));
+    if (wanted === explainedFor) fill(byId('explanation'), { ...explanation, now: 0 }, () => explanationParts(explanation));
   } catch {
     if (wanted !== explainedFor) return;
     // The next answer of a node brings another attempt.

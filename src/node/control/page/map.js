@@ -3,22 +3,22 @@
 // Thousands of elements take a second to lay out. So in the largest maps, running machines are a pattern in the
 // background, and a cell's element joins the page only when it has something else to show.
 
-import { barParts, byId, el, fill, sign } from './dom.js';
-import { NEEDS_PERSON, label, mainAddress } from './feed.js';
+import { barParts, byId, el, sign, withCode } from './dom.js';
+import { NEEDS_PERSON, configuration, label, mainAddress } from './feed.js';
+import { assignShades, shadeOf } from './shades.js';
 
 /**
  * @typedef {import('./feed.js').Machine} Machine
  * @typedef {{search: string, state: string, by: string, colour: string, machine: string}} View
- * @typedef {{element: HTMLElement, machine: Machine, block: string, matches: boolean, grid: HTMLElement,
- *   place: number}} Cell
+ * @typedef {{element: HTMLElement, machine: Machine, block: string, grid: HTMLElement, place: number}} Cell
  */
 
 /** Most machines, name and usual columns of each size of squares. @type {[number, string, number][]} */
 const SIZES = [[16, 'cards', 1], [200, 'large', 4], [1200, 'small', 8], [Infinity, 'tiny', 10]];
 /** Pixels from one tiny square to the next, as in style.css. */
 const PITCH = 7;
-/** Images that get a colour of their own. */
-const IMAGE_COLOURS = 4;
+/** Characters that fit into a large square. */
+const SHORT = 4;
 
 const map = byId('map');
 const collator = new Intl.Collator('en', { numeric: true });
@@ -41,27 +41,24 @@ let painted = '';
  */
 function blockOf(machine, view) {
   if (machine.state === 'operator') return 'Operators';
-  return (view.by === 'group' ? machine.groups?.at(-1) : machine.rack) ?? '';
+  return (view.by === 'group' ? machine.groups?.join(', ') : machine.rack) ?? '';
 }
 
 /**
- * @param {Machine} machine
- * @param {View} view
- */
-function isMatch(machine, view) {
-  if (view.state && machine.state !== view.state) return false;
-  if (!view.search) return true;
-  const { id, name, address, ipv6, rack, groups, image, arch, note } = machine;
-  return [id, name, address, ipv6, rack, groups, image, arch, note].join('\n').toLowerCase().includes(view.search.trim().toLowerCase());
-}
-
-/**
- * Returns what fits into a square: a short name, else the end of a numbered one, else the beginning.
+ * Returns what fits into a large square: a short name, else its number; else nothing.
  * @param {string} name
  */
 function shortName(name) {
-  if (name.length <= 4) return name;
-  return /\d/.test(name) ? /\d{1,4}$/.exec(name)?.[0] ?? name.slice(-4) : name.slice(0, 4);
+  return name.length <= SHORT ? name : /\d{1,4}$/.exec(name)?.[0];
+}
+
+/**
+ * Whether short names tell all these machines apart.
+ * @param {Machine[]} machines
+ */
+function haveShortNames(machines) {
+  const names = machines.filter(({ state }) => state !== 'operator').map((machine) => shortName(label(machine)));
+  return !names.includes(undefined) && new Set(names).size === names.length;
 }
 
 /** @param {Machine} machine */
@@ -87,37 +84,35 @@ function attach({ element, grid, place }) {
  */
 function isInPattern({ machine, grid, place }, view) {
   const tiny = tinyGrids.get(grid);
-  if (!tiny || machine.state !== 'running' || view.colour === 'image') return false;
+  if (!tiny || machine.state !== 'running' || view.colour !== 'state') return false;
   return place < tiny.members.length - tiny.members.length % tiny.columns;
 }
 
 /**
  * @param {Cell} cell
  * @param {View} view
- * @param {string[]} images those with colours, if the view shows them
  */
-function paint(cell, view, images) {
+function paint(cell, view) {
   const { element, machine } = cell;
   const { state, image, percent } = machine;
-  cell.matches = isMatch(machine, view);
-  // While a filter is on, the pattern is faint.
-  if (!isInPattern(cell, view) || (cell.matches && (view.search || view.state))) attach(cell);
-  element.className = `cell${NEEDS_PERSON.includes(state) ? ' needy' : ''}${cell.matches ? '' : ' other'}`;
+  if (!isInPattern(cell, view)) attach(cell);
+  element.className = `cell${NEEDS_PERSON.includes(state) ? ' needy' : ''}`;
   element.setAttribute('data-state', state);
   element.setAttribute('aria-label', describe(machine));
-  if (view.colour === 'image') {
-    element.dataset.image = image ? String(Math.min(images.indexOf(image), IMAGE_COLOURS)) : '';
+  if (view.colour === 'state') {
+    element.removeAttribute('data-shade');
   } else {
-    element.removeAttribute('data-image');
+    element.dataset.shade = shadeOf(machine, view.colour);
   }
   if (map.dataset.size === 'large') {
-    element.textContent = state === 'operator' ? label(machine) : shortName(label(machine));
+    element.textContent = (state !== 'operator' && map.dataset.names === 'short' && shortName(label(machine))) || label(machine);
   } else if (map.dataset.size === 'cards') {
     element.replaceChildren(
       el('b', {}, sign(state), label(machine)),
-      el('p', {}, machine.note ?? state),
+      el('p', {}, ...withCode(machine.note ?? state)),
       el('p', { class: 'dim' }, mainAddress(machine) ?? 'no address'),
       el('p', { class: 'dim' }, [image, machine.arch, machine.behind && 'behind'].filter(Boolean).join(', ')),
+      el('p', { class: 'dim' }, configuration(machine)),
       percent ? el('div', { class: 'bar' }, ...barParts([[state, percent], ['', 100 - percent]])) : '',
     );
   }
@@ -145,7 +140,7 @@ function arrange(machines, view) {
     const title = block || (blocks.size > (blocks.has('Operators') ? 2 : 1) ? 'Others' : 'All');
     const grid = el('div', { class: 'cells' });
     const made = members.sort((a, b) => collator.compare(label(a), label(b))).map((machine, place) => {
-      const cell = { element: el('div', { role: 'option' }), machine, block, matches: true, grid, place };
+      const cell = { element: el('div', { role: 'option' }), machine, block, grid, place };
       cells.set(machine.id, cell);
       cellAt.set(cell.element, cell);
       return cell;
@@ -161,61 +156,41 @@ function arrange(machines, view) {
     all.append(element);
   }
   map.dataset.size = size;
+  map.dataset.names = size !== 'large' || haveShortNames([...machines.values()]) ? 'short' : 'whole';
   map.replaceChildren(all);
   painted = '';
 }
 
 /**
- * Counts the machines of each image, the most common first.
- * @param {Map<string, Machine>} machines
- */
-function countImages(machines) {
-  /** @type {Map<string, number>} */
-  const counts = new Map();
-  for (const { image } of machines.values()) if (image) counts.set(image, (counts.get(image) ?? 0) + 1);
-  return [...counts].sort(([, a], [, b]) => b - a);
-}
-
-/**
  * Draws what has changed.
- * @param {Map<string, Machine>} machines
+ * @param {Machine[]} shown the machines that the view selects
  * @param {View} view
  */
-export function showMap(machines, view) {
+export function showMap(shown, view) {
+  const machines = new Map(shown.map((machine) => [machine.id, machine]));
   const hasMoved = (/** @type {Machine} */ machine) => {
     const cell = cells.get(machine.id);
     return !cell || cell.block !== blockOf(machine, view) || cell.machine.name !== machine.name;
   };
-  const isNew = cells.size !== machines.size || arrangedFor !== innerWidth || [...machines.values()].some(hasMoved);
+  const isNew = cells.size !== machines.size || arrangedFor !== innerWidth || shown.some(hasMoved);
   if (isNew) arrange(machines, view);
 
-  const counts = view.colour === 'image' ? countImages(machines) : [];
-  // An image keeps its colour while a rollout changes the counts.
-  const common = counts.slice(0, IMAGE_COLOURS).sort(([a], [b]) => collator.compare(a, b));
-  const images = [...common, ...counts.slice(IMAGE_COLOURS)].map(([image]) => image);
-  const wanted = JSON.stringify([view.search, view.state, view.colour, images]);
-  let matching = 0;
+  const wanted = JSON.stringify([view.colour, assignShades(shown, view.colour)]);
   for (const [id, cell] of cells) {
     const machine = machines.get(id) ?? cell.machine;
     if (painted !== wanted || machine !== cell.machine) {
       cell.machine = machine;
-      paint(cell, view, images);
+      paint(cell, view);
     }
-    matching += Number(cell.matches);
   }
   painted = wanted;
-  map.dataset.pattern = view.colour === 'image' ? 'none' : view.search || view.state ? 'faint' : 'plain';
+  map.dataset.pattern = view.colour === 'state' ? 'plain' : 'none';
   if (isNew) activate(cells.get(activeId));
-
-  fill(byId('legend'), common, () => common.map(([image, count], number) =>
-    el('span', {}, el('span', { class: 'sign', 'data-image': number }), `${image}: ${count}`)));
-  const matches = view.search || view.state ? `${matching} of ${cells.size} match.` : '';
-  fill(byId('matches'), matches, () => [matches]);
 }
 
-/** Returns the cells that match the search and the chosen state. */
-export function matchingCells() {
-  return [...cells.values()].filter((cell) => cell.matches);
+/** Returns the cells in the order of the map. */
+export function shownCells() {
+  return [...cells.values()];
 }
 
 /** @param {Cell | undefined} cell */
@@ -236,8 +211,9 @@ function showTip(cell) {
   tip.hidden = !cell || map.dataset.size === 'cards';
   if (!cell || tip.hidden) return;
   attach(cell);
-  const { image, arch } = cell.machine;
-  tip.replaceChildren(el('b', {}, describe(cell.machine)), el('p', {}, [mainAddress(cell.machine), image, arch].filter(Boolean).join(' · ')));
+  const { machine } = cell;
+  const facts = [mainAddress(machine), machine.image, machine.arch, configuration(machine)];
+  tip.replaceChildren(el('b', {}, ...withCode(describe(machine))), el('p', {}, facts.filter(Boolean).join(' · ')));
   const { left, top, bottom } = cell.element.getBoundingClientRect();
   tip.style.left = `${Math.max(4, Math.min(left, innerWidth - 310))}px`;
   tip.style.top = `${bottom + 80 < innerHeight ? bottom + 8 : top - tip.offsetHeight - 8}px`;
@@ -259,7 +235,7 @@ function inNextRow(cell, following) {
  * @param {string} key
  */
 function cellAfter(key) {
-  const all = matchingCells();
+  const all = shownCells();
   const place = all.findIndex((cell) => cell.machine.id === activeId);
   const [cell, before, after] = [all[place], all.slice(0, Math.max(0, place)).reverse(), all.slice(place + 1)];
   const inOtherBlock = (/** @type {Cell} */ other) => other.block !== cell?.block;
@@ -291,7 +267,7 @@ export function listenToMap(open) {
   map.addEventListener('mousemove', (event) => showTip(cellOf(event)));
   for (const name of ['mouseleave', 'blur']) map.addEventListener(name, () => showTip(undefined));
   map.addEventListener('focus', () => {
-    if (!cells.get(activeId)?.matches) activate(matchingCells()[0]);
+    if (!cells.has(activeId)) activate(shownCells()[0]);
   });
   map.addEventListener('click', (event) => {
     const cell = cellOf(event);

@@ -1,6 +1,6 @@
 // The panels around the map: the sentence, what needs a person, boots, rollouts and events.
 
-import { age, barParts, byId, commandButton, commandList, el, fill, sign } from './dom.js';
+import { age, barParts, byId, commandButton, commandList, el, fill, sign, withCode } from './dom.js';
 import { NEEDS_PERSON, label } from './feed.js';
 
 /**
@@ -52,7 +52,7 @@ export function showSummary({ fabric, sentence, counts, problems, conflicts = []
   document.title = `${needy > 0 ? `(${needy}) ` : ''}${fabric} · bootfabric`;
   byId('fabric').textContent = fabric;
   const end = sentence.includes(';') ? sentence.indexOf(';') + 1 : sentence.length;
-  fill(byId('sentence'), sentence, () => [el('b', {}, sentence.slice(0, end)), sentence.slice(end)]);
+  fill(byId('sentence'), sentence, () => [el('b', {}, ...withCode(sentence.slice(0, end))), ...withCode(sentence.slice(end))]);
   fill(byId('bar'), counts, () => barParts(STATES.map((state) => [state, counts[state] ?? 0])));
   fill(byId('states'), [counts, chosen], () => STATES.filter((state) => counts[state] || state === chosen).map((state) => {
     const attributes = { 'data-state': state, 'data-key': state, 'aria-pressed': String(state === chosen) };
@@ -63,15 +63,27 @@ export function showSummary({ fabric, sentence, counts, problems, conflicts = []
 }
 
 /**
+ * Shows how far the machines are with the active configuration, as `config status` does.
+ * @param {Overview} overview
+ * @param {Machine[]} machines
+ */
+export function showConfiguration({ generation }, machines) {
+  const states = Map.groupBy(machines.flatMap(({ config }) => config ?? []), ({ state }) => state.replace('-', ' '));
+  const counts = [...states].sort(([, a], [, b]) => b.length - a.length).map(([state, alike]) => `${alike.length} ${state}`);
+  const text = counts.length > 0 ? `Configuration ${generation}: ${counts.join(', ')}.` : '';
+  fill(byId('configuration'), text, () => [text]);
+}
+
+/**
  * @param {Overview} overview
  * @param {Go} go
  */
 export function showProblems({ problems, conflicts = [], cold_start: coldStart = [] }, go) {
   const rows = () => problems.map((problem) => {
     const { state, names, note, count, machine, detail, since, command } = problem;
-    const open = nameButton(names, `${state} ${note}`, () => go(count > 1 ? { machine, search: note, state } : { machine }));
+    const open = nameButton(names, `${state} ${note}`, () => go(count > 1 ? { machine, search: note, state: '' } : { machine }));
     const words = detail && el('span', { class: 'words' }, detail);
-    return el('li', {}, sign(state), el('p', {}, open, ` ${note} `, words), age(since, ' ago'), commandButton(command));
+    return el('li', {}, sign(state), el('p', {}, open, ...withCode(` ${note} `), words), age(since, ' ago'), commandButton(command));
   });
   const count = problems.length + conflicts.length + coldStart.length;
   panel('problems', count > 0, [problems, conflicts, coldStart], () => [
@@ -81,7 +93,7 @@ export function showProblems({ problems, conflicts = [], cold_start: coldStart =
 
 /** @param {import('./feed.js').Unbootable} unbootable */
 function unbootableRow({ names, note }) {
-  return el('li', {}, sign('misconfigured'), el('p', {}, 'After a power failure, ', el('b', {}, names), ` ${note.replaceAll('`', '')}.`));
+  return el('li', {}, sign('misconfigured'), el('p', {}, 'After a power failure, ', el('b', {}, names), ...withCode(` ${note}.`)));
 }
 
 /**
@@ -91,7 +103,7 @@ function unbootableRow({ names, note }) {
 function conflictRows({ subject, in_force: inForce, lost }) {
   return [inForce, lost].map((decision) => {
     const { id, operator, what, message } = decision;
-    const text = ` of ${subject}, by ${operator}: ${what} `;
+    const text = ` ${id} of ${subject}, by ${operator}: ${what} `;
     const command = { purpose: 'Keep this change', line: `sudo bootfabric conflict keep ${id}` };
     const title = el('b', {}, decision === lost ? 'Lost change' : 'Change in force');
     return el('li', {}, sign('failed'), el('p', {}, title, text, message && el('span', { class: 'words' }, message)), el('span'), commandButton(command));
@@ -102,7 +114,7 @@ function conflictRows({ subject, in_force: inForce, lost }) {
 export function showAddresses({ address_differences: listed = [], address_difference_count: count = 0 }) {
   panel('addresses', listed.length > 0, [listed, count], () => [
     ...listed.map(({ name, detail, cause, remedy }) => el('li', {}, sign('misconfigured'),
-      el('p', {}, el('b', {}, name), ` ${detail}. `, el('span', { class: 'dim' }, `${cause} ${remedy.replaceAll('`', '')}`)))),
+      el('p', {}, el('b', {}, name), ` ${detail}. `, el('span', { class: 'dim' }, ...withCode(`${cause} ${remedy}`))))),
     count > listed.length && el('li', {}, el('i'), el('p', { class: 'dim' }, `and ${count - listed.length} more`)),
   ]);
 }
@@ -168,8 +180,8 @@ export function showRollouts({ rollouts }) {
         el('p', {}, el('b', {}, group), ` ${image === '@config' ? 'configuration' : image} ${from} → ${to}`),
         el('span', { class: 'pill', 'data-state': ROLLOUT_COLOURS[state] ?? 'unseen' }, state)),
       el('div', { class: 'bar' }, ...parts),
-      el('p', {}, `${healthy} of ${machines} are healthy. ${why}`),
-      next.length > 0 && el('ul', {}, ...next.map(([name, step]) => el('li', { class: 'dim' }, el('b', {}, name), ` ${step}`))),
+      el('p', {}, ...withCode(`${healthy} of ${machines} are healthy. ${why}`)),
+      next.length > 0 && el('ul', {}, ...next.map(([name, step]) => el('li', { class: 'dim' }, el('b', {}, name), ...withCode(` ${step}`)))),
       commandList(commands));
   }));
 }
@@ -179,12 +191,12 @@ export function showImages({ images = [] }) {
   panel('images', images.length > 0, images, () => images.map(({ image, copies, risk, note }) => {
     const state = risk === 'no-copy' ? 'failed' : 'misconfigured';
     const words = risk ? note : `${copies} ${copies === 1 ? 'node has' : 'nodes have'} all of it`;
-    return el('li', {}, sign(risk ? state : 'running'), el('p', {}, el('b', {}, image), ` ${words}`));
+    return el('li', {}, sign(risk ? state : 'running'), el('p', {}, el('b', {}, image), ...withCode(`: ${words}`)));
   }));
 }
 
 /** @param {import('./feed.js').Happening[]} events newest first */
 export function showEvents(events) {
   panel('events', events.length > 0, events, () => events.map(({ at, names, state, text }) =>
-    el('li', {}, el('i', state ? { 'data-state': state } : {}), el('p', {}, el('b', {}, names), ` ${text}`), age(at))));
+    el('li', {}, el('i', state ? { 'data-state': state } : {}), el('p', {}, el('b', {}, names), ...withCode(` ${text}`)), age(at))));
 }

@@ -12,23 +12,25 @@ use fabric::id::{BlobId, NodeId};
 use fabric::store::Store;
 use fabric::swarm::{MemberInfo, OwnRoot};
 use fleet::addresses::{self, Difference, Observed};
-use fleet::facts::{MachineFacts, Symptom};
+use fleet::facts::{Condition, MachineStatus, Symptom};
 use fleet::images::Risk;
 use linux::mac::Mac;
 use model::families::{Families, families_of};
+use operator::machines::System;
 use pxe::dhcp::core::{AddressConflict, SiteState};
 use pxe::dhcp::lease::Holder;
 use pxe::dhcp::{LeaseState, Mode};
 
 use super::versions::with_versions;
 use super::{
-    BanStatus, BlobStatus, DhcpStatus, ImageStatus, MachineStatus, PeerStatus, ReleaseStatus, Status,
+    BanStatus, BlobStatus, DhcpStatus, ImageStatus, MachineEntry, PeerStatus, ReleaseStatus, Status,
     families, leases,
 };
 use crate::content::choice::Catalog;
 use crate::content::holders::Holders;
 use crate::content::replicas::rules::REPLICAS;
 use crate::control::copies;
+use crate::peers::applicants::Applicants;
 use crate::peers::claims;
 use crate::peers::faults::symptoms::{self, Symptoms};
 use crate::peers::machine_states::{KnownState, MachineState, States};
@@ -65,6 +67,7 @@ pub(crate) struct StatusReader {
     pub(crate) states: Topic<States>,
     /// The addresses that devices have from other DHCP servers.
     pub(crate) other_devices: Topic<devices::Devices>,
+    pub(crate) applicants: Topic<Applicants>,
     pub(crate) files: FileFinder,
     /// Whether an earlier run of this node has had peers.
     pub(crate) has_restarted: bool,
@@ -74,7 +77,7 @@ impl StatusReader {
     /// Returns the status as the node sends it.
     pub(crate) async fn json(&self) -> serde_json::Value {
         let members = self.members.get();
-        let machines = self.listed(&self.states().await);
+        let machines = self.machines().await;
         let status = self.status(&members, &machines).await;
         let mut json = with_versions(&status, &members);
         families::add(&mut json, self.families());
@@ -86,20 +89,6 @@ impl StatusReader {
         json["dhcp_stopped"] = self.is_dhcp_stopped().into();
         json["has_restarted"] = self.has_restarted.into();
         identities::add_to_status(&mut json, &self.catalog.swarm).await;
-        let symptoms = self.symptoms().await;
-        for (number, machine) in machines.iter().enumerate() {
-            if machine.online
-                && let Some(uptime) = machine.uptime
-            {
-                json["machines"][number]["uptime"] = uptime.into();
-            }
-            if !machine.reboot_reason.is_empty() {
-                json["machines"][number]["reboot_reason"] = machine.reboot_reason.as_str().into();
-            }
-            if let Some(found) = machine.id.parse().ok().and_then(|mac: Mac| symptoms.get(&mac)) {
-                json["machines"][number]["faults"] = found.iter().map(|it| it.kind.name()).collect();
-            }
-        }
         let differences = self.address_differences(&machines, &self.observed_addresses().await);
         json["address_differences"] = serde_json::to_value(differences).unwrap_or_default();
         json
@@ -169,7 +158,7 @@ impl StatusReader {
     /// Returns the `machines` and the devices that do not have their fixed address.
     pub(crate) fn address_differences(
         &self,
-        machines: &[MachineFacts],
+        machines: &[MachineStatus],
         observed: &Observed,
     ) -> Vec<Difference> {
         let Some(settings) = self.catalog.settings.get() else { return Vec::new() };
@@ -198,7 +187,7 @@ impl StatusReader {
         all
     }
 
-    async fn status(&self, members: &[Member], machines: &[MachineFacts]) -> Status {
+    async fn status(&self, members: &[Member], machines: &[MachineStatus]) -> Status {
         let options = &self.options;
         let services = self.services.get();
         let report = self.exchange.report().await;
@@ -257,14 +246,14 @@ impl StatusReader {
             dhcp: dhcp
                 .map(|state| DhcpStatus::new(&state, site, &conflicts, options, self.is_dhcp_stopped())),
             boots: self.boots.read(|boots| boots.status(Instant::now())),
-            machines: machines.iter().map(MachineStatus::from).collect(),
+            machines: machines.iter().map(MachineEntry::from).collect(),
             images,
         }
     }
 
     /// Returns all machines: those that nodes have seen, and those that only the configuration names.
-    pub(crate) async fn machines(&self) -> Vec<MachineFacts> {
-        self.listed(&self.states().await)
+    pub(crate) async fn machines(&self) -> Vec<MachineStatus> {
+        self.listed(&self.states().await, &self.symptoms().await)
     }
 
     /// Returns a function that gives the kinds of addresses of the host with a number.
@@ -332,7 +321,11 @@ impl StatusReader {
     }
 
     /// Returns the machines that have these `states`, and those that only the configuration names.
-    pub(crate) fn listed(&self, states: &BTreeMap<Mac, KnownState>) -> Vec<MachineFacts> {
+    pub(crate) fn listed(
+        &self,
+        states: &BTreeMap<Mac, KnownState>,
+        symptoms: &Symptoms,
+    ) -> Vec<MachineStatus> {
         let settings = self.catalog.settings.get();
         let online = online(&self.members.get(), self.options.mac);
         let behind = self.catalog.read(|choice| {
@@ -353,18 +346,20 @@ impl StatusReader {
         let families_at = self.families();
         let mut machines = Vec::new();
         for mac in macs {
-            let mut machine = states.get(&mac).map_or_default(facts);
+            let mut machine = states.get(&mac).map_or_default(status_of);
             machine.id = mac.to_string();
             machine.families = machine.address.map_or_default(&families_at);
-            machine.behind = behind.contains(&mac);
+            machine.conditions.extend(behind.contains(&mac).then_some(Condition::Behind));
+            machine
+                .conditions
+                .extend(symptoms.get(&mac).into_iter().flatten().cloned().map(Condition::Fault));
             machine.online = online.contains(&mac);
-            if machine.name.is_empty() {
-                machine.name = named.get(&mac).copied().unwrap_or_default().to_owned();
+            if machine.name.is_none() {
+                machine.name = named.get(&mac).map(|name| (*name).to_owned());
             }
             machines.push(machine);
         }
-        machines
-            .sort_by(|a, b| (a.name.is_empty(), &a.name, &a.id).cmp(&(b.name.is_empty(), &b.name, &b.id)));
+        machines.sort_by(|a, b| (a.name.is_none(), &a.name, &a.id).cmp(&(b.name.is_none(), &b.name, &b.id)));
         machines
     }
 
@@ -415,36 +410,42 @@ impl StatusReader {
     }
 }
 
-/// Returns what a machine's state says about the machine.
-fn facts(known: &KnownState) -> MachineFacts {
+/// Returns what a machine's state says about the machine. A record has an empty text or a zero for what is absent.
+fn status_of(known: &KnownState) -> MachineStatus {
     let state = known.state.clone();
     let uptime = state.run.uptime(known.age).filter(|_| state.is_running() && !state.run.has_ended);
-    MachineFacts {
-        name: state.name,
-        address: state.address,
-        image: state.image,
+    let present = |text: String| (!text.is_empty()).then_some(text);
+    let system = present(state.image).map(|image| System {
+        image,
         version: state.version,
         release: state.release,
+        is_partial: state.lazy.is_cached || state.lazy.is_arriving,
+    });
+    let reboots = state.run.frequent_reboots(known.age);
+    let mut conditions = Vec::from_iter((reboots > 0).then_some(Condition::RebootsOften(reboots)));
+    conditions.extend(state.needs_reboot.then(|| Condition::NeedsReboot(present(state.reboot_reason))));
+    MachineStatus {
+        name: present(state.name),
+        address: state.address,
+        system,
         arch: state.arch,
         age: Some(known.age.as_secs()),
         stage: Some(state.stage),
-        class: state.boot.class,
+        class: present(state.boot.class),
         last: state.boot.last,
-        missing_file: state.boot.missing,
+        missing_file: present(state.boot.missing),
         other_file: state.boot.other_file,
         is_u_boot: state.boot.is_u_boot,
         booting_for: state.boot.seconds.into(),
         uptime: uptime.map(|uptime| uptime.as_secs()),
-        frequent_reboots: state.run.frequent_reboots(known.age),
         failure: state.failure,
         percent: state.fetched.percent,
         sources: state.fetched.sources,
         lazy: state.lazy,
         spare_mib: state.spare_mib,
-        configured: state.configured,
+        configured: (state.configured > 0).then_some(state.configured),
         config: state.config,
-        needs_reboot: state.needs_reboot,
-        reboot_reason: state.reboot_reason,
-        ..MachineFacts::default()
+        conditions,
+        ..MachineStatus::default()
     }
 }

@@ -8,7 +8,9 @@ use fabric::codec::{self, CodecError};
 use fabric::id::ObjectId;
 use fabric::swarm::MAX_VALUE;
 use fabric::trust::Arch;
-use fleet::facts::{BootStage, ConfigProgress, Failure, FailureKind, LastStep, Lazy, OtherFile};
+use fleet::facts::{
+    BootStage, ConfigProblem, ConfigProgress, Failure, FailureKind, LastStep, Lazy, OtherFile, ProblemKind,
+};
 use model::names::is_host_name;
 use model::text::Printable;
 use rollout::{Baseline, Step};
@@ -69,6 +71,8 @@ struct Wire {
     is_u_boot: bool,
     busy: String,
     reboot_reason: String,
+    /// The encoded [`ProblemKind`] of `config_problem`; empty for the usual one.
+    problem_kind: Vec<u8>,
 }
 
 /// Decodes a peer's state, and makes it safe to print. It may end before `step` or anywhere after that.
@@ -83,9 +87,12 @@ pub(super) fn decode(value: &[u8]) -> Result<MachineState, CodecError> {
     let stage = BootStage::named(&wire.stage).unwrap_or(BootStage::Node);
     let config_problem = printable(&wire.config_problem);
     let config = if wire.has_config_failed {
-        ConfigProgress::Failed(config_problem)
+        let kind = codec::decode_prefix(STATE, &wire.problem_kind).unwrap_or_default();
+        ConfigProgress::Failed(ConfigProblem { kind, text: config_problem })
+    } else if config_problem.is_empty() {
+        ConfigProgress::Done
     } else {
-        ConfigProgress::read(&config_problem)
+        ConfigProgress::Waits(config_problem.trim_prefix(ConfigProgress::WAITS).to_owned())
     };
     let arch = model::arch::ALL.into_iter().find(|arch| arch_number(*arch) == wire.arch);
     Ok(MachineState {
@@ -124,7 +131,9 @@ pub(super) fn decode(value: &[u8]) -> Result<MachineState, CodecError> {
 
 fn decode_failure(text: &str, kind: &[u8]) -> Option<Failure> {
     let (step, reason) = text.split_once(": ")?;
-    let mut kind = codec::decode_prefix(STATE, kind).unwrap_or(FailureKind::Phase);
+    // In 0.6.0, the kind of a failure in a rollout has no field.
+    let padded = if kind.is_empty() { Vec::new() } else { [kind, &[0]].concat() };
+    let mut kind = codec::decode_prefix(STATE, &padded).unwrap_or(FailureKind::Phase);
     // The id ends up in a shell command.
     if let FailureKind::Admission(request) = &mut kind {
         request.id = request.id.chars().take_while(char::is_ascii_hexdigit).collect();
@@ -165,6 +174,9 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
         reboot_reason: state.reboot_reason,
         ..Wire::default()
     };
+    if let Some(problem) = state.config.problem().filter(|problem| problem.kind != ProblemKind::Other) {
+        wire.problem_kind = codec::encode(STATE, &problem.kind)?;
+    }
     if let Some(mut failure) = state.failure {
         wire.failure = failure.to_string();
         if let FailureKind::Admission(request) = &mut failure.kind {
@@ -198,18 +210,18 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
     shorten(&mut wire.failure, room);
     if excess(&wire)? > 0 {
         wire.failure_kind.clear();
+        wire.problem_kind.clear();
         wire.run = Run::default();
         wire.baseline = None;
     }
     bytes(&wire)
 }
 
-/// Encodes a state as it is. An empty last field is left out, because a reader takes that for granted.
+/// Encodes a state as it is. Empty last fields are left out, because a reader takes them for granted.
 fn bytes(wire: &Wire) -> Result<Vec<u8>, CodecError> {
     let mut bytes = codec::encode(STATE, wire)?;
-    if wire.reboot_reason.is_empty() {
-        bytes.pop();
-    }
+    let last_fields = [wire.problem_kind.is_empty(), wire.reboot_reason.is_empty()];
+    bytes.truncate(bytes.len() - last_fields.into_iter().take_while(|is_empty| *is_empty).count());
     Ok(bytes)
 }
 
@@ -260,6 +272,7 @@ mod tests {
         let request = Request { id: "3f".into(), is_revoked: true };
         for failure in [
             Failure::new(FailureKind::Admission(request), "waiting", "anders gesagt"),
+            Failure::in_rollout("any words", Some(rollout::upgrade::Trouble::ResumeFails)),
             Failure::new(FailureKind::Busy, "first-stage", "later, please"),
             Failure::new(FailureKind::Broken, "kernel", "refused: 503 says a proxy"),
             Failure::new(FailureKind::Phase, "release", "this machine waits to be admitted, says a file"),
@@ -267,9 +280,14 @@ mod tests {
             let state = MachineState { failure: Some(failure), ..MachineState::default() };
             assert_eq!(sent(state.clone()), state);
         }
-        for config in
-            [ConfigProgress::Failed("waiting for x failed".into()), ConfigProgress::Waits("x".into())]
-        {
+        for config in [
+            ConfigProgress::Failed("waiting for x failed".into()),
+            ConfigProgress::Failed(ConfigProblem {
+                kind: ProblemKind::UndoneEntries,
+                text: "any words".into(),
+            }),
+            ConfigProgress::Waits("x".into()),
+        ] {
             let state = MachineState { config, ..MachineState::default() };
             assert_eq!(sent(state.clone()), state);
         }

@@ -1,6 +1,6 @@
 //! Writes the states of this machine and of those that boot from this node, whenever they change.
 //!
-//! [`StateWriter`] reads `settings`, `release`, `held`, `phase`, `configured`, `step`, `offer`, `fetched` and `lazy` for
+//! [`StateWriter`] reads `settings`, `settings_problem`, `release`, `held`, `phase`, `configured`, `step`, `offer`, `fetched` and `lazy` for
 //! this machine, `boots` and `rollouts` for the others, `contradicted` and `faults`. It writes no subject. The
 //! swarm renews this machine's record.
 
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use fabric::id::Hash;
 use fabric::swarm::{MAX_AGE, NewRecord, Succession, SwarmHandle};
-use fleet::facts::{BootStage, Failure, Lazy};
+use fleet::facts::{BootStage, ConfigProblem, ConfigProgress, Failure, Lazy};
 use linux::mac::Mac;
 use model::foreign::once;
 use operator::marks;
@@ -40,6 +40,7 @@ pub(crate) struct StateWriter {
     pub(crate) options: Arc<Options>,
     pub(crate) swarm: SwarmHandle,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
+    pub(crate) settings_problem: Reader<Option<ConfigProblem>>,
     pub(crate) releases: Releases,
     pub(crate) phase: Reader<Phase>,
     pub(crate) configured: Reader<Configured>,
@@ -87,6 +88,7 @@ impl Task for StateWriter {
             }
             let Self {
                 settings,
+                settings_problem,
                 releases,
                 phase,
                 configured,
@@ -101,7 +103,7 @@ impl Task for StateWriter {
             } = self;
             let Releases { own, held } = releases;
             tokio::select! {
-                () = any_change([settings, own, held, phase, configured, step, offer, fetched, lazy, boots, contradicted, faults]) => {}
+                () = any_change([settings, settings_problem, own, held, phase, configured, step, offer, fetched, lazy, boots, contradicted, faults]) => {}
                 () = &mut recovery, if !has_recovered => has_recovered = true,
                 _ = check_uptime.tick() => written_state = None,
             }
@@ -211,7 +213,7 @@ impl StateWriter {
         let stage = if self.phase.get() == Phase::FirstStage { BootStage::Node } else { BootStage::Running };
         let options = &self.options;
         let configured = self.configured.get();
-        let OwnStep { step, why, busy, baseline, downloaded, .. } = self.step.get();
+        let OwnStep { step, why, trouble, busy, baseline, downloaded, .. } = self.step.get();
         let mut state = MachineState {
             name: self
                 .settings
@@ -222,10 +224,10 @@ impl StateWriter {
             stage,
             spare_mib: self.offer.get().spare_mib,
             configured: configured.generation,
-            config: configured.progress,
+            config: self.settings_problem.get().map_or(configured.progress, ConfigProgress::Failed),
             needs_reboot: !configured.until_reboot.is_empty(),
             reboot_reason: configured.until_reboot.join(", "),
-            failure: (!why.is_empty()).then(|| Failure::in_rollout(&why)),
+            failure: (!why.is_empty()).then(|| Failure::in_rollout(&why, trouble)),
             step: step.unwrap_or_default(),
             baseline,
             downloaded,

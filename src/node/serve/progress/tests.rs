@@ -109,8 +109,7 @@ fn a_failed_first_stage_is_an_event_and_in_the_status() {
     assert_eq!(boots.status(now)[0].stage, "root failed: no peer holds it: a/b");
     record(&mut boots, &file(30, &format!("report/{0}/{0}", "x".repeat(9000)), 0, Status::Ok), now);
     assert!(boots.status(now)[0].stage.len() < 500);
-    for report in ["report/waiting/its id is 3f", "report/release/this machine waits to be admitted, its id"]
-    {
+    for report in ["report/waiting/its id is 3f", "report/waiting/waits to be admitted, its id"] {
         let step = record(&mut boots, &file(30, report, 0, Status::Ok), now);
         assert_matches!(&step, Some(Event::BootStage { stage, .. }) if stage == "waiting");
         assert_eq!(record(&mut boots, &file(30, "member/claim/00", 0, Status::NotFound), now), None);

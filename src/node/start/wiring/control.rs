@@ -14,6 +14,7 @@ use crate::control::requests::{Answers, Control, Successor};
 use crate::own::sources::RootSources;
 use crate::peers::boot_logs::BootLogs;
 use crate::peers::hardware::Inventory;
+use crate::peers::hardware::memory::HardwareCollector;
 use crate::peers::publish::Publisher;
 use crate::peers::rollouts::RolloutRequests;
 use crate::start::running::Stop;
@@ -37,6 +38,9 @@ impl Wiring {
             fetched,
         });
         self.tasks.spawn(HistoryRecorder { records: events.subscribe(), members: members.clone(), history });
+        if self.options.role.is_operator() {
+            self.tasks.spawn(HardwareCollector { inventory: inventory.clone(), members: members.clone() });
+        }
         let history = self.read.history.clone();
         let has_known_peers = self.read.has_known_peers.clone();
         Arc::new(LiveFleet::new(FleetReader::new(

@@ -114,6 +114,7 @@ impl Wiring {
             fault_reports: self.topics.get(),
             states: self.topics.get(),
             other_devices: self.topics.get(),
+            applicants: self.topics.get(),
             files: self.file_finder(),
             has_restarted: self.has_restarted,
         }

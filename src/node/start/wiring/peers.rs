@@ -10,6 +10,7 @@ use pxe::dhcp::Stage;
 
 use super::Wiring;
 use crate::peers::announce::Announcer;
+use crate::peers::applicants::ApplicantWriter;
 use crate::peers::candidates::CandidateFetcher;
 use crate::peers::claims::Claims;
 use crate::peers::conflicts::ConflictRelay;
@@ -134,6 +135,7 @@ impl Wiring {
             heads: read.heads.clone(),
             services: read.services.clone(),
             settings: write.settings,
+            problem: write.settings_problem,
             last: last_settings.into(),
         };
         // Before DHCP starts: the first values were set without the signed heads.
@@ -163,6 +165,7 @@ impl Wiring {
             options: Arc::clone(options),
             swarm: swarm.clone(),
             settings: read.settings.clone(),
+            settings_problem: read.settings_problem.clone(),
             releases: read.releases(),
             phase: read.phase.clone(),
             configured: read.configured.clone(),
@@ -177,7 +180,16 @@ impl Wiring {
             states: self.topics.get(),
             reported: Reported::default(),
         });
+        if options.private {
+            self.tasks.spawn(ApplicantWriter {
+                swarm: swarm.clone(),
+                asked: read.asked.clone(),
+                heads: read.heads.clone(),
+                applicants: self.topics.get(),
+            });
+        }
         let rollouts = RolloutRequests {
+            history: read.history.clone(),
             options: Arc::clone(options),
             swarm: swarm.clone(),
             members: read.members.clone(),

@@ -110,7 +110,11 @@ pub fn ask(shared: &Shared, table: &Table, machine: &str, reads: Option<ObjectId
         let lacking = answer.releases.iter().filter(|release| !shared.has_init(**release, init));
         answer.faults.extend(lacking.map(|release| Fault::NoInit(*release, init)));
     }
-    if reads.is_some_and(|release| !table.has(release)) {
+    // The builds of a version that differ only in their program have one root.
+    let system = |id| table.fabric.release(id).unwrap().map(|release| model::builds::system_of(&release));
+    let has_root =
+        |id| table.has(id) || model::builds::releases(table.heads()).any(|other| system(other) == system(id));
+    if reads.is_some_and(|release| !has_root(release)) {
         answer.faults.insert(Fault::Stranded);
     }
     answer

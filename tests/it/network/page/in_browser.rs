@@ -1,6 +1,6 @@
 //! The page of real nodes in a real browser.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use testkit::link::*;
 
 use super::browser::Browser;
@@ -51,5 +51,25 @@ fn the_page_is_complete_keeps_text_as_text_and_outlives_its_node() -> anyhow::Re
     };
     ensure!(requests.iter().all(is_node), "{requests:?}");
     nodes[1].process.kill()?;
-    browser.shows("#link", "node2 does not answer")
+    browser.shows("#link", "node2 does not answer")?;
+    browser.shows("body > .old", "Out of date")
+}
+
+#[test]
+fn a_conflict_of_two_operators_ends_with_the_command_that_the_page_shows() -> anyhow::Result<()> {
+    let Some(link) = Link::new("browser")? else { return Ok(()) };
+    let mut browser = Browser::start(&link.host("desk", "10.77.0.9/22")?)?;
+    let ann = link.operator_with_image("")?;
+    let bob = link.colleague_of(&ann, "bob")?;
+    ann.set_configuration("all.timezone = 'Europe/Oslo'")?;
+    bob.set_configuration("all.timezone = 'Europe/Rome'")?;
+    let _nodes = [ann.up(&link, "ann", 1)?, bob.up(&link, "bob", 2)?];
+    let conflicts = ann.wait("conflict ls", |all| all[0].is_object())?;
+    let id = conflicts[0]["lost"]["id"].as_str().context("no id")?;
+
+    browser.open("http://10.77.0.1/")?;
+    browser.shows("#problems", &format!("Lost change {id}"))?;
+    let line = browser.value("document.querySelectorAll('#problems .command code')[1].textContent")?;
+    ann.done(line.as_str().and_then(|line| line.strip_prefix("sudo bootfabric ")).context("no command")?)?;
+    browser.until("!probes.text('#problems').includes('Lost change')")
 }

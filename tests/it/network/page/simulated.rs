@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use async_trait::async_trait;
-use fleet::facts::{BootStage, ConfigProgress, Facts, LastStep, MachineFacts, Notice};
+use fleet::facts::{BootStage, ConfigProgress, Facts, LastStep, MachineStatus, Notice};
 use netlab::Host;
 use node::control::fleet::{LiveFleet, Observer};
 use node::control::page::local::LocalPage;
+use operator::machines::System;
 use rollout::status::{RolloutMachine, RolloutStatus};
 use rollout::{Rollout, State as Step};
 use testkit::link::Link;
@@ -19,7 +20,7 @@ use tokio::runtime::Runtime;
 use super::browser::Browser;
 
 #[derive(Clone)]
-struct Simulated(Arc<Mutex<Facts>>);
+pub(super) struct Simulated(pub(super) Arc<Mutex<Facts>>);
 
 #[async_trait]
 impl Observer for Simulated {
@@ -32,8 +33,12 @@ fn address(number: usize) -> Ipv4Addr {
     Ipv4Addr::from_bits(0x0a4d_0001 + u32::try_from(number).unwrap())
 }
 
+pub(super) fn debian(version: &str) -> System {
+    System { image: "debian".into(), version: version.into(), ..System::default() }
+}
+
 /// Returns machine `number` of `count`, running. It got its root mostly from its rack.
-fn machine(number: usize, count: usize) -> MachineFacts {
+pub(super) fn machine(number: usize, count: usize) -> MachineStatus {
     let rack_size = if count > 100 { 40 } else { 16 };
     let digits = count.to_string().len().max(2);
     let rack = (number - 1) / rack_size;
@@ -48,30 +53,29 @@ fn machine(number: usize, count: usize) -> MachineFacts {
         }
         _ => (1..=5).map(|step| (near(step), 20)).collect(),
     };
-    MachineFacts {
+    MachineStatus {
         id: format!("52:54:00:00:{:02x}:{:02x}", number >> 8, number & 255),
-        name: format!("n{number:0digits$}"),
+        name: Some(format!("n{number:0digits$}")),
         listed: true,
         has_bmc: true,
-        rack: format!("rack{}", rack + 1),
+        rack: Some(format!("rack{}", rack + 1)),
         groups: vec![if number * 4 > count * 3 { "gpu" } else { "compute" }.into()],
         address: Some(address(number)),
-        image: "debian".into(),
-        version: "12.4".into(),
+        system: Some(debian("12.4")),
         online: true,
         age: Some(90_000 + (number / rack_size % 4 * 60) as u64),
         stage: Some(BootStage::Running),
         uptime: Some(90_400),
         percent: 100,
         sources,
-        configured: 7,
-        ..MachineFacts::default()
+        configured: Some(7),
+        ..MachineStatus::default()
     }
 }
 
-fn boots(machine: &mut MachineFacts, stage: BootStage, age: u64, percent: u8) {
+fn boots(machine: &mut MachineStatus, stage: BootStage, age: u64, percent: u8) {
     machine.stage = Some(stage);
-    machine.class = "bios-ipxe".into();
+    machine.class = Some("bios-ipxe".into());
     machine.last = Some(LastStep::File);
     machine.online = stage == BootStage::Node;
     machine.age = Some(age);
@@ -84,7 +88,7 @@ fn boots(machine: &mut MachineFacts, stage: BootStage, age: u64, percent: u8) {
 }
 
 /// Returns a fabric in which most machines are well.
-fn fabric(count: usize) -> Facts {
+pub(super) fn fabric(count: usize) -> Facts {
     let mut machines: Vec<_> = (1..=count).map(|number| machine(number, count)).collect();
     let mut rollouts = Vec::new();
     boots(&mut machines[count - 1], BootStage::Node, 9, 50);
@@ -104,7 +108,7 @@ fn fabric(count: usize) -> Facts {
         }
         machines[at(52)].config = ConfigProgress::Failed("mount /scratch: no such device".into());
         machines[at(52)].age = Some(7400);
-        let step = |(place, machine): (usize, &mut MachineFacts)| {
+        let step = |(place, machine): (usize, &mut MachineStatus)| {
             let (state, why) = match place.checked_sub(at(18)) {
                 None => (Step::Healthy, ""),
                 Some(0) => (Step::Checking, ""),
@@ -115,10 +119,10 @@ fn fabric(count: usize) -> Facts {
                 machine.age = Some(40 + 1500 * (at(20) - place) as u64 / at(20) as u64 / 300 * 300);
             }
             if matches!(state, Step::Healthy | Step::Checking) {
-                machine.version = "12.5".into();
+                machine.system = Some(debian("12.5"));
             }
             let mac = machine.id.clone();
-            let name = machine.name.clone();
+            let name = machine.label().to_owned();
             let online = machine.online;
             RolloutMachine { mac, name, state, online, why: why.into(), ..RolloutMachine::default() }
         };
@@ -139,29 +143,29 @@ fn fabric(count: usize) -> Facts {
         });
     }
     let id = "52:54:00:ff:ff:ff".into();
-    let name = "admin".into();
+    let name = Some("admin".into());
     let stage = Some(BootStage::Running);
     let address = Some(address(0));
     let age = Some(95_000);
-    machines.push(MachineFacts { id, name, stage, address, age, online: true, ..MachineFacts::default() });
+    machines.push(MachineStatus { id, name, stage, address, age, online: true, ..MachineStatus::default() });
     Facts {
         now: 1_800_000_000,
         fabric: "atlas".into(),
-        node: machines[0].name.clone(),
+        node: machines[0].label().to_owned(),
         generation: 7,
         machines,
         rollouts,
         notices: vec![Notice {
             number: 1,
             age: 7410,
-            text: format!("applies configuration 7 ({count} machines)"),
+            text: format!("has configuration 7, which describes {count} machines"),
         }],
         ..Facts::default()
     }
 }
 
 /// Serves the page of `facts` on the loopback of `host`.
-fn serve(host: &Host, runtime: &Runtime, facts: Facts) -> anyhow::Result<(Simulated, LocalPage)> {
+pub(super) fn serve(host: &Host, runtime: &Runtime, facts: Facts) -> anyhow::Result<(Simulated, LocalPage)> {
     let facts = Simulated(Arc::new(Mutex::new(facts)));
     let page = host.run_in(|| {
         let _inside = runtime.enter();
@@ -212,9 +216,10 @@ fn small_and_large_fabrics_fit_desktops_and_phones() -> anyhow::Result<()> {
     let markup = "<img src=x onerror=alert(1)>";
     let first = &mut facts.machines[0];
     first.config = ConfigProgress::Failed(markup.into());
-    for text in [&mut first.name, &mut first.rack, &mut first.version, &mut facts.fabric] {
-        markup.clone_into(text);
-    }
+    first.name = Some(markup.into());
+    first.rack = Some(markup.into());
+    first.system = Some(debian(markup));
+    markup.clone_into(&mut facts.fabric);
     let (_, page) = serve(&desk, &runtime, facts)?;
     browser.open(&format!("{}#machine=52:54:00:00:00:01", page.url))?;
     for part in ["#fabric", "#problems", "#map", "#events", "#machine-name", "#explanation"] {

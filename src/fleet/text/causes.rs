@@ -1,17 +1,20 @@
 //! The likely causes of each finding, and their remedies. `docs/guide/troubleshooting.md` has the long form.
 
-use config::configuration::progress::is_undone;
-
+use super::faults;
 use crate::advice::Cause;
-use crate::facts::{BootStage, DhcpFacts, Failure, FailureKind, FaultKind, LastStep, MachineFacts, Obstacle};
-use crate::faults;
-use crate::finding::{Finding, Gap, Pace};
+use crate::assess::{Finding, Gap, Pace};
+use crate::facts::{
+    BootStage, Condition, DhcpFacts, Failure, FailureKind, FaultKind, LastStep, MachineStatus, Obstacle,
+    ProblemKind,
+};
 
 /// A cause and its remedy.
 type Text = (&'static str, &'static str);
 
 /// Most seconds from a change until a machine that it has cut off is known to be gone.
 const SOON_AFTER: u64 = 120;
+/// Seconds in which a machine that a change has cut off undoes that, and answers again.
+const UNDO_TIME: u64 = 180;
 
 const NO_RESPONDER: Text = (
     "No node boots machines.",
@@ -213,6 +216,16 @@ const CONFIGURATION: Text = (
     "An entry of the configuration is wrong for this machine, or something that it needs is missing.",
     "Correct the entry and run `bootfabric config set`. The machine has applied all other entries.",
 );
+const NO_SPACE: Text =
+    ("Its root filesystem or /run is full.", "Free space there. Then run `bootfabric config set --retry`.");
+const STORE_FULL: Text = (
+    "The filesystem of its store is full, so it keeps the configuration that it has.",
+    "Free space in /run/bootfabric/store. The machine takes the change within a minute.",
+);
+const NOT_TAKEN: Text = (
+    "Its node cannot fetch or read the new configuration, so it keeps the one that it has.",
+    "If its program is older than yours, run `bootfabric upgrade`. Otherwise read its log.",
+);
 const UNDONE: Text = (
     "It lost the other nodes after a change of the configuration, and returned to the entries before.",
     "Correct these entries and run `bootfabric config set`, or run `bootfabric config undo --to` with the configuration before. If they are right, run `config set --retry`.",
@@ -325,8 +338,13 @@ pub(crate) fn of_phase(phase: &str) -> &'static [Text] {
     }
 }
 
-/// Returns the likely causes of a finding, the most likely first.
-pub(crate) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts) -> Vec<Cause> {
+/// Returns the likely causes of a finding, the most likely first. It guesses at no firewall if one `is_found`.
+pub(crate) fn of(
+    finding: &Finding<'_>,
+    machine: &MachineStatus,
+    dhcp: DhcpFacts,
+    is_found: bool,
+) -> Vec<Cause> {
     if let Some(cause) = observed(finding, machine) {
         return vec![cause];
     }
@@ -344,8 +362,13 @@ pub(crate) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
         }
         Finding::Unseen => [unanswered(machine, dhcp).as_slice(), &NO_DISCOVER].concat(),
         Finding::Down => [unanswered(machine, dhcp).as_slice(), &DOWN].concat(),
-        Finding::Misconfigured if is_undone(&machine.config.text()) => vec![UNDONE],
-        Finding::Misconfigured => vec![CONFIGURATION],
+        Finding::Misconfigured(problem) => vec![match problem.kind {
+            ProblemKind::UndoneEntries | ProblemKind::UndoneNetwork => UNDONE,
+            ProblemKind::NoSpace => NO_SPACE,
+            ProblemKind::NotTaken { lacks_space: true } => STORE_FULL,
+            ProblemKind::NotTaken { lacks_space: false } => NOT_TAKEN,
+            ProblemKind::Other | ProblemKind::Retrying(_) => CONFIGURATION,
+        }],
         Finding::RootMissing => ROOT_MISSING.to_vec(),
         Finding::FewHolders => vec![FEW_HOLDERS],
         Finding::Unreachable { obstacle, is_operator, .. } => match obstacle {
@@ -377,9 +400,7 @@ pub(crate) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
         texts.extend(OVER_IPV6);
     }
     // The finding names one fault at most. A revoked or blocked node has its causes already.
-    for fault in
-        machine.faults.iter().filter(|it| !matches!(it.kind, FaultKind::Revoked | FaultKind::Blocked))
-    {
+    for fault in machine.faults().filter(|it| !matches!(it.kind, FaultKind::Revoked | FaultKind::Blocked)) {
         let text = faults::cause(fault.kind);
         if fault.remedy.is_none() && !texts.contains(&text) {
             texts.push(text);
@@ -387,7 +408,7 @@ pub(crate) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
     }
     if matches!(finding, Finding::Booting(_, Pace::Looping)) {
         // The machine repeats its steps, so the last one does not show where it fails.
-        let is_uefi = machine.class.starts_with("uefi-") && !texts.contains(&SECURE_BOOT);
+        let is_uefi = machine.has_class("uefi-") && !texts.contains(&SECURE_BOOT);
         let restarts = [LOOPING].into_iter().chain(is_uefi.then_some(SECURE_BOOT));
         // The boot script too repeats its steps, until a node sends the kernel.
         let may_queue = matches!(finding, Finding::Booting(Gap::Kernel | Gap::FirstStageFile, _));
@@ -397,14 +418,15 @@ pub(crate) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
             restarts.chain(texts).collect()
         };
     }
+    texts.retain(|text| !is_found || ![HTTP_BLOCKED, NO_LOADER[0]].contains(text));
     if dhcp.proxy
         && let Some(text) = texts.iter_mut().find(|text| **text == SECURE_BOOT)
     {
         *text = SECURE_BOOT_BESIDE_SERVER;
     }
-    let no_release = (!machine.no_release.is_empty()).then(|| Cause {
-        cause: format!("There is no image for it: {}.", machine.no_release),
-        remedy: match machine.arch.filter(|_| machine.lacks_arch).map(model::arch::debian) {
+    let no_release = machine.no_release().map(|why| Cause {
+        cause: format!("There is no image for it: {why}."),
+        remedy: match machine.arch.filter(|_| machine.has(&Condition::OtherArch)).map(model::arch::debian) {
             Some(arch) => {
                 format!("Build the image with `--arch {arch}` and release it (docs/guide/arm64.md).")
             }
@@ -416,15 +438,10 @@ pub(crate) fn of(finding: &Finding<'_>, machine: &MachineFacts, dhcp: DhcpFacts)
     no_release.into_iter().chain(missing_file(finding, machine)).chain(causes).collect()
 }
 
-/// Whether `cause` is the guess that some firewall keeps the machine from its files.
-pub(crate) fn is_guessed_firewall(cause: &Cause) -> bool {
-    [HTTP_BLOCKED.0, NO_LOADER[0].0].contains(&cause.cause.as_str())
-}
-
 /// Returns the cause that names the last of the `changes` before a machine was lost, if that was just before.
 pub(crate) fn recent_change(
     finding: &Finding<'_>,
-    machine: &MachineFacts,
+    machine: &MachineStatus,
     changes: &[(u64, u64)],
 ) -> Option<Cause> {
     let lost_for = match finding {
@@ -434,22 +451,26 @@ pub(crate) fn recent_change(
     };
     let (generation, age) = changes.iter().rfind(|(_, age)| *age >= lost_for)?;
     let delay = age - lost_for;
+    let remedy = if lost_for < UNDO_TIME {
+        "Wait two minutes: a machine undoes such a change by itself. Then run `bootfabric config undo`, or correct it."
+    } else {
+        "It has not undone the change by itself. Look at its console, and run `bootfabric config undo` if the change is the cause."
+    };
     (delay <= SOON_AFTER).then(|| Cause {
-        cause: format!("Configuration {generation} may have cut it off: it was lost within {delay} s of that change."),
-        remedy: "Wait two minutes: a machine undoes such a change by itself. Then run `bootfabric config undo`, or correct it."
-            .to_owned(),
+        cause: format!(
+            "Configuration {generation} may have cut it off: it was lost within {delay} s of that change."
+        ),
+        remedy: remedy.to_owned(),
     })
 }
 
-/// Returns the cause for a configured machine that was lost just after its system had started.
-pub(crate) fn recent_boot(finding: &Finding<'_>, machine: &MachineFacts) -> Option<Cause> {
-    let ran_for = machine.uptime?.checked_sub(machine.offline_for?)?.saturating_sub(machine.booting_for);
-    let is_suspect = matches!(finding, Finding::Down) && machine.configured > 0 && ran_for <= SOON_AFTER;
-    is_suspect.then(|| Cause {
-        cause: format!(
-            "Configuration {} may have cut it off: it was lost just after its system had started.",
-            machine.configured
-        ),
+/// Returns the cause for a configured machine that was lost just after its system had started, while it may still undo entries.
+pub(crate) fn recent_boot(finding: &Finding<'_>, machine: &MachineStatus) -> Option<Cause> {
+    let offline_for = machine.offline_for.filter(|seconds| *seconds < UNDO_TIME)?;
+    let ran_for = machine.uptime?.checked_sub(offline_for)?.saturating_sub(machine.booting_for);
+    let is_suspect = matches!(finding, Finding::Down) && ran_for <= SOON_AFTER;
+    machine.configured.filter(|_| is_suspect).map(|generation| Cause {
+        cause: format!("Configuration {generation} may have cut it off: it was lost just after its system had started."),
         remedy: "Wait two minutes: a machine undoes such entries by itself. `bootfabric config status` then names them."
             .to_owned(),
     })
@@ -465,13 +486,13 @@ fn may_lack_address(finding: &Finding<'_>) -> bool {
 }
 
 /// Returns the cause that a node has observed. It leaves no room for guesses.
-fn observed(finding: &Finding<'_>, machine: &MachineFacts) -> Option<Cause> {
+fn observed(finding: &Finding<'_>, machine: &MachineStatus) -> Option<Cause> {
     if !matches!(finding, Finding::Booting(..) | Finding::Failed(_) | Finding::OtherArch) {
         return None;
     }
     // An iPXE that asks for an address has not hung.
-    let is_before_ipxe = matches!(machine.stage, Some(BootStage::Dhcp | BootStage::Loader))
-        && !machine.class.ends_with("-ipxe");
+    let is_before_ipxe =
+        matches!(machine.stage, Some(BootStage::Dhcp | BootStage::Loader)) && !machine.runs_ipxe();
     if machine.is_u_boot && is_before_ipxe {
         return Some(Cause { cause: U_BOOT.0.into(), remedy: U_BOOT.1.into() });
     }
@@ -481,10 +502,10 @@ fn observed(finding: &Finding<'_>, machine: &MachineFacts) -> Option<Cause> {
 }
 
 /// Returns the cause that names the last file which a machine has missed in this boot.
-fn missing_file(finding: &Finding<'_>, machine: &MachineFacts) -> Option<Cause> {
+fn missing_file(finding: &Finding<'_>, machine: &MachineStatus) -> Option<Cause> {
     let is_booting = matches!(finding, Finding::Foreign | Finding::Failed(_) | Finding::Booting(..));
-    (is_booting && !machine.missing_file.is_empty()).then(|| Cause {
-        cause: format!("It requested `{}`, and the node has no such file.", machine.missing_file),
+    machine.missing_file.as_ref().filter(|_| is_booting).map(|file| Cause {
+        cause: format!("It requested `{file}`, and the node has no such file."),
         remedy: "If it needs that file, correct the name, or add it to the image or to `up --files`."
             .to_owned(),
     })
@@ -500,9 +521,9 @@ pub(crate) fn of_lease_without_boot(dhcp: DhcpFacts) -> Vec<Cause> {
 }
 
 /// Returns the known reasons why nodes would leave a DISCOVER of this machine unanswered.
-fn unanswered(machine: &MachineFacts, dhcp: DhcpFacts) -> Vec<Text> {
+fn unanswered(machine: &MachineStatus, dhcp: DhcpFacts) -> Vec<Text> {
     let mut texts = Vec::new();
-    if machine.listed && machine.id == machine.name {
+    if machine.listed && machine.has_name(&machine.id) {
         texts.push(NO_MAC);
     }
     if dhcp.no_responder && !dhcp.is_stopped {
@@ -516,7 +537,7 @@ fn unanswered(machine: &MachineFacts, dhcp: DhcpFacts) -> Vec<Text> {
 }
 
 /// Returns the operator's decisions that keep nodes from answering this machine, even in the middle of a boot.
-fn ignored(machine: &MachineFacts, dhcp: DhcpFacts) -> Vec<Text> {
+fn ignored(machine: &MachineStatus, dhcp: DhcpFacts) -> Vec<Text> {
     let is_stranger = dhcp.listed_only && !machine.listed;
     dhcp.is_stopped.then_some(STOPPED).into_iter().chain(is_stranger.then_some(LISTED_ONLY)).collect()
 }
@@ -538,9 +559,9 @@ fn of_failure(failure: &Failure) -> Vec<Text> {
     }
 }
 
-fn of_gap(gap: Gap, machine: &MachineFacts) -> Vec<Text> {
+fn of_gap(gap: Gap, machine: &MachineStatus) -> Vec<Text> {
     // The class may be unknown.
-    let if_uefi = (!machine.class.starts_with("bios-")).then_some(SECURE_BOOT);
+    let if_uefi = (!machine.has_class("bios-")).then_some(SECURE_BOOT);
     match gap {
         Gap::Address if machine.last == Some(LastStep::PoolFull) => vec![POOL_FULL],
         Gap::Address => vec![ADDRESS_TAKEN],
@@ -554,7 +575,7 @@ fn of_gap(gap: Gap, machine: &MachineFacts) -> Vec<Text> {
         Gap::FirstStage if machine.has_signed_file() => [&[SECURE_BOOT][..], &NO_FIRST_STAGE].concat(),
         Gap::FirstStage => NO_FIRST_STAGE.into_iter().chain(if_uefi).collect(),
         Gap::Node => vec![SWARM_BLOCKED, CRASHED],
-        Gap::Root if machine.online && machine.is_image_lost => vec![NO_HOLDER],
+        Gap::Root if machine.online && machine.has(&Condition::ImageLost) => vec![NO_HOLDER],
         Gap::Root if machine.online => vec![SLOW_ROOT],
         Gap::Root => vec![CRASHED],
     }

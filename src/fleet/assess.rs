@@ -1,18 +1,26 @@
-//! Decides what is the matter with a machine. Its state, its note and its explanation all follow from that.
+//! Assesses the status of a machine: the only rule that says what is the matter with it.
+//!
+//! Its state, its note, its explanation, and what the plans of commands know about it all follow from the [`Finding`].
+
+mod config;
+mod plans;
 
 use std::collections::HashMap;
 
 use operator::marks::{Kind, Mark};
-use rollout::State as Step;
+use operator::waves::object_id;
+use rollout::Rollout;
 use rollout::status::{RolloutMachine, RolloutStatus};
 
-use crate::addresses::{self, Difference, Reason};
-use crate::facts::Impact;
+pub use self::config::{ConfigState, ConfigStatus};
+pub use self::plans::for_plans;
+use crate::State;
+use crate::addresses::{Difference, Reason};
 use crate::facts::{
-    BootStage, ConfigProgress, Facts, Failure, FailureKind, FaultKind, LastStep, MachineFacts, Obstacle,
+    BootStage, ConfigProgress, Facts, Failure, FailureKind, FaultKind, LastStep, MachineStatus, Obstacle,
     Symptom,
 };
-use crate::{State, faults};
+use crate::facts::{Condition, ConfigProblem, Impact};
 
 /// Seconds without a step after which a boot counts as silent. Firmware and iPXE give up sooner.
 const SILENT: u64 = 120;
@@ -73,7 +81,7 @@ pub(crate) enum Finding<'a> {
     },
     /// The machine has started a foreign image, or has one and was not seen.
     Foreign,
-    Misconfigured,
+    Misconfigured(&'a ConfigProblem),
     /// The machine runs on another address than its fixed one.
     OtherAddress(&'a Difference),
     /// The machine's system has started several times within a short time.
@@ -110,6 +118,8 @@ pub(crate) enum Finding<'a> {
 /// Makes the findings of one moment.
 pub(crate) struct Findings<'a> {
     generation: u64,
+    /// The waves that began with the active configuration.
+    waves: Option<&'a Rollout>,
     /// The newest rollout that has each machine, by its hardware address.
     rollouts: HashMap<&'a str, (&'a RolloutStatus, &'a RolloutMachine)>,
     /// The running machines that do not have their fixed address, by their hardware address.
@@ -125,15 +135,47 @@ impl<'a> Findings<'a> {
             machines.map(move |machine| (machine.mac.as_str(), (status, machine)))
         });
         let addresses = facts.addresses.iter().filter(|it| !it.device).map(|it| (it.mac.as_str(), it));
-        Self { generation: facts.generation, rollouts: listed.collect(), addresses: addresses.collect() }
+        let began_here = |rollout: &&Rollout| {
+            rollout.as_waves().is_some_and(|waves| Some(object_id(waves.candidate.base)) == facts.settings)
+        };
+        let waves = facts.rollouts.iter().map(|status| &status.rollout).find(began_here);
+        Self {
+            generation: facts.generation,
+            waves,
+            rollouts: listed.collect(),
+            addresses: addresses.collect(),
+        }
     }
 
     /// Returns how the address of a running machine differs from its fixed one.
-    fn address_of(&self, machine: &MachineFacts) -> Option<&'a Difference> {
+    fn address_of(&self, machine: &MachineStatus) -> Option<&'a Difference> {
         self.addresses.get(machine.id.as_str()).copied()
     }
 
-    pub(crate) fn of(&self, machine: &'a MachineFacts) -> Finding<'a> {
+    /// Returns the generation that goes in waves.
+    pub(crate) fn in_waves(&self) -> Option<u64> {
+        self.waves.and_then(|waves| waves.target_candidate().and(waves.candidate_generation()))
+    }
+
+    /// Whether a rollout has yet to give the machine its turn, or to end it.
+    pub(crate) fn awaits_turn(&self, machine: &MachineStatus) -> bool {
+        self.rollouts.get(machine.id.as_str()).is_some_and(|(status, step)| status.is_pending(step))
+    }
+
+    /// Assesses a machine. One for which a rollout waits in vain needs a person, whatever else it does.
+    pub(crate) fn of(&self, machine: &'a MachineStatus) -> Finding<'a> {
+        let found = self.marked(machine);
+        match self.rollouts.get(machine.id.as_str()) {
+            Some((status, step)) if status.is_stuck(step) && !found.state().needs_person() => match found {
+                Finding::Marked(Mark { kind: Kind::Repair, .. }) => found,
+                Finding::Unseen => Finding::Down,
+                _ => Finding::StuckInRollout(status, step),
+            },
+            _ => found,
+        }
+    }
+
+    fn marked(&self, machine: &'a MachineStatus) -> Finding<'a> {
         let found = self.unmarked(machine);
         let Some(mark) = &machine.mark else { return found };
         let is_explained = match (mark.kind, found) {
@@ -147,7 +189,7 @@ impl<'a> Findings<'a> {
     }
 
     /// Returns the finding that a machine would have without its mark.
-    pub(crate) fn unmarked(&self, machine: &'a MachineFacts) -> Finding<'a> {
+    pub(crate) fn unmarked(&self, machine: &'a MachineStatus) -> Finding<'a> {
         if let Some(waiting) = admission(machine) {
             return waiting;
         }
@@ -156,12 +198,12 @@ impl<'a> Findings<'a> {
             return boot(machine, stage);
         }
         let is_operator = machine.is_operator();
-        let unreachable = machine.obstacle.as_ref().map(|(obstacle, detail)| Finding::Unreachable {
+        let unreachable = machine.obstacle().map(|(obstacle, detail)| Finding::Unreachable {
             obstacle,
             detail,
             is_operator,
         });
-        let worst = machine.faults.first();
+        let worst = machine.faults().next();
         let sick = worst.and_then(|symptom| match symptom.kind {
             // The node has found its own firewall.
             FaultKind::Blocked if symptom.remedy.is_some() && unreachable.is_none() => {
@@ -184,24 +226,24 @@ impl<'a> Findings<'a> {
         let age = machine.age.unwrap_or(0);
         let hands_over = age < JUST_BOOTED && machine.offline_for.unwrap_or(age) < GRACE;
         let waits = matches!(machine.config, ConfigProgress::Waits(_));
-        let is_applying = waits || (1..self.generation).contains(&machine.configured);
+        let is_applying = waits || machine.configured.is_some_and(|own| own < self.generation);
         // A new fixed address is no fault while the machine waits for the reboot that brings it.
         let is_pending =
-            |it: &Difference| it.reason == Reason::EarlierLease && (machine.needs_reboot || is_applying);
+            |it: &Difference| it.reason == Reason::EarlierLease && (machine.needs_reboot() || is_applying);
         // The swarm lists only one of two nodes with the same key. The other one still reports its fault.
         if !machine.online && !hands_over && sick.is_none() {
             Finding::Down
         } else if machine.lazy.waits {
             Finding::RootMissing
-        } else if machine.frequent_reboots > 0 {
+        } else if machine.frequent_reboots().is_some() {
             Finding::Rebooting
         } else if let Some(harmful) = harmful {
             harmful
-        } else if machine.has_config_error() {
-            Finding::Misconfigured
+        } else if let Some(problem) = machine.config_error() {
+            Finding::Misconfigured(problem)
         } else if let Some(unreachable) = unreachable {
             unreachable
-        } else if machine.lacks_holders {
+        } else if machine.has(&Condition::FewHolders) {
             Finding::FewHolders
         } else if let Some(sick) = sick {
             sick
@@ -213,12 +255,12 @@ impl<'a> Findings<'a> {
     }
 }
 
-/// Finds a machine that a private fabric refuses. Only some nodes get its request, but all get its failure.
-fn admission(machine: &MachineFacts) -> Option<Finding<'_>> {
+/// Finds a machine that a private fabric refuses. Its node asks members, and its first stage tells its boot server.
+fn admission(machine: &MachineStatus) -> Option<Finding<'_>> {
     let request = machine.admission();
     let is_revoked = machine.is_revoked() || request.is_some_and(|request| request.is_revoked);
-    if !machine.waiting.is_empty() {
-        return Some(Finding::Waiting { id: &machine.waiting, is_revoked });
+    if let Some(id) = machine.applicant_id() {
+        return Some(Finding::Waiting { id, is_revoked });
     }
     match request {
         Some(request) => Some(Finding::Waiting { id: &request.id, is_revoked }),
@@ -227,8 +269,8 @@ fn admission(machine: &MachineFacts) -> Option<Finding<'_>> {
 }
 
 /// Returns the finding of a machine that has no state.
-fn unseen(machine: &MachineFacts) -> Finding<'_> {
-    if !machine.foreign_image.is_empty() {
+fn unseen(machine: &MachineStatus) -> Finding<'_> {
+    if machine.foreign_image.is_some() {
         // No node renews the state of such a machine, so it expires.
         Finding::Foreign
     } else if machine.offline_for.is_some() {
@@ -239,7 +281,7 @@ fn unseen(machine: &MachineFacts) -> Finding<'_> {
 }
 
 /// Returns the failure of the boot that is under way. A state keeps older ones until the machine runs.
-fn failure(machine: &MachineFacts, stage: BootStage) -> Option<&Failure> {
+fn failure(machine: &MachineStatus, stage: BootStage) -> Option<&Failure> {
     let failure = machine.failure.as_ref()?;
     let is_current = match failure.kind {
         FailureKind::Broken | FailureKind::Refused => failure.stage() == Some(stage),
@@ -247,18 +289,18 @@ fn failure(machine: &MachineFacts, stage: BootStage) -> Option<&Failure> {
             matches!(machine.last, Some(LastStep::Report) | None)
         }
         FailureKind::Phase => stage == BootStage::Node,
-        FailureKind::Busy | FailureKind::Admission(_) | FailureKind::Rollout => false,
+        FailureKind::Busy | FailureKind::Admission(_) | FailureKind::Rollout(_) => false,
     };
     is_current.then_some(failure)
 }
 
 /// Whether the last node that the machine asked for a file was busy with other machines.
-fn is_busy(machine: &MachineFacts) -> bool {
+pub(crate) fn is_busy(machine: &MachineStatus) -> bool {
     machine.failure.as_ref().is_some_and(|it| it.is_delay() && it.stage() == machine.stage)
 }
 
-fn boot(machine: &MachineFacts, stage: BootStage) -> Finding<'_> {
-    if machine.lacks_arch {
+fn boot(machine: &MachineStatus, stage: BootStage) -> Finding<'_> {
+    if machine.has(&Condition::OtherArch) {
         return Finding::OtherArch;
     }
     if let Some(failure) = failure(machine, stage) {
@@ -281,19 +323,19 @@ fn boot(machine: &MachineFacts, stage: BootStage) -> Finding<'_> {
         (true, _) => Pace::Silent,
         (false, true) => Pace::Looping,
         // The machine keeps this finding while it boots, so that an alert does not end with each reboot.
-        (false, false) if machine.frequent_reboots > 0 => return Finding::Rebooting,
+        (false, false) if machine.frequent_reboots().is_some() => return Finding::Rebooting,
         (false, false) => Pace::Advancing,
     };
     Finding::Booting(gap, pace)
 }
 
-fn gap(machine: &MachineFacts, stage: BootStage) -> Gap {
+fn gap(machine: &MachineStatus, stage: BootStage) -> Gap {
     match (stage, machine.last) {
         (BootStage::Dhcp, _) if machine.other_file.is_some() => Gap::OtherFile,
         (BootStage::Dhcp, Some(LastStep::PoolFull | LastStep::Nak | LastStep::Decline)) => Gap::Address,
         (BootStage::Dhcp, Some(LastStep::Offer)) => Gap::Request,
         (BootStage::Dhcp, Some(LastStep::ProxyOffer)) => Gap::Proxy,
-        (BootStage::Dhcp, _) if !machine.class.ends_with("-ipxe") => Gap::Loader,
+        (BootStage::Dhcp, _) if !machine.runs_ipxe() => Gap::Loader,
         (BootStage::Dhcp | BootStage::Loader, _) => Gap::Script,
         (BootStage::Kernel, _) if is_busy(machine) => Gap::Kernel,
         (BootStage::Script, _) => Gap::Kernel,
@@ -321,7 +363,7 @@ impl<'a> Finding<'a> {
                 Kind::Repair => State::Repair,
             },
             Self::Running { .. } => State::Running,
-            Self::Misconfigured
+            Self::Misconfigured(_)
             | Self::OtherAddress(_)
             | Self::FewHolders
             | Self::Unreachable { .. }
@@ -341,11 +383,11 @@ impl<'a> Finding<'a> {
 
     /// Whether the time at which this state began is unknown. The state began at some time before the machine's last report.
     pub(crate) fn has_no_beginning(&self) -> bool {
-        matches!(self, Self::Running { .. } | Self::Misconfigured | Self::OtherAddress(_) | Self::Operator)
+        matches!(self, Self::Running { .. } | Self::Misconfigured(_) | Self::OtherAddress(_) | Self::Operator)
     }
 
     /// Returns for how long this has been so; `None` if that is not known.
-    pub(crate) fn seconds(&self, machine: &MachineFacts) -> Option<u64> {
+    pub(crate) fn seconds(&self, machine: &MachineStatus) -> Option<u64> {
         match self {
             _ if self.has_no_beginning() => None,
             Self::Down => machine.offline_for,
@@ -359,138 +401,6 @@ impl<'a> Finding<'a> {
                 machine.age.map(|age| age.saturating_add(machine.booting_for))
             }
             _ => machine.age,
-        }
-    }
-
-    /// Returns the [note](super::Machine::note).
-    pub(crate) fn note(&self, machine: &MachineFacts) -> String {
-        let note = match *self {
-            Self::Marked(Mark { kind: Kind::On, .. }) => "starting its firmware",
-            Self::Marked(mark) => mark.reason.as_str(),
-            Self::Running { .. } | Self::Foreign | Self::Unseen if !machine.next_boot.is_empty() => {
-                return format!("next boot: {}", machine.next_boot);
-            }
-            Self::Foreign if machine.stage.is_none() => {
-                return format!("assigned {}, no boot seen in three days", machine.foreign_image);
-            }
-            Self::Running { .. } if machine.is_marked(Kind::Off) => "marked as off",
-            Self::Running { .. } if machine.lazy.is_arriving => "downloading the rest of the root",
-            Self::Running { is_applying: true } => "applying the configuration",
-            Self::Running { .. } if machine.needs_reboot => "reboot needed",
-            Self::Running { .. } if !machine.key_problem.is_empty() => "cannot keep its key",
-            Self::Unseen if machine.has_ended_mark => "its mark has ended",
-            Self::Operator | Self::Unseen | Self::Foreign | Self::Running { .. } => "",
-            Self::Down => "went down",
-            Self::Rebooting => "rebooted again and again",
-            Self::OtherArch => "found no image to boot",
-            Self::RootMissing => "waited for a part of the root that no node sends",
-            Self::FewHolders => "had fewer than two nodes to read the root from",
-            Self::Unreachable { obstacle, .. } => match obstacle {
-                Obstacle::Firewall { tcp, udp } => {
-                    let ports: Vec<String> = tcp.iter().chain(udp).map(u16::to_string).collect();
-                    let noun = if ports.len() == 1 { "port" } else { "ports" };
-                    return format!(
-                        "could not boot others because of a firewall on {noun} {}",
-                        ports.join(", ")
-                    );
-                }
-                Obstacle::Isolation => "could not boot others because of port isolation",
-                Obstacle::Mtu(_) => "lost large packets because of a wrong MTU",
-                Obstacle::PortTaken(_) => faults::note(FaultKind::PortTaken),
-            },
-            Self::Sick { symptom, .. } => faults::note(symptom.kind),
-            Self::Misconfigured => "could not apply the configuration",
-            Self::OtherAddress(Difference { observed: None, .. }) => "could not get the configured address",
-            Self::OtherAddress(_) => addresses::NOTE,
-            Self::Waiting { .. } if machine.has_run_since_revoked() => faults::note(FaultKind::Revoked),
-            Self::Waiting { is_revoked: true, .. } => "came back with a revoked key",
-            Self::Waiting { .. } => "asked to be admitted",
-            Self::Booting(_, Pace::Advancing) if is_busy(machine) => "waiting for a busy node",
-            Self::Booting(..) if is_busy(machine) => "waited too long for busy nodes",
-            Self::Booting(Gap::Kernel | Gap::FirstStageFile, Pace::Looping) => {
-                "tried too long to load the kernel"
-            }
-            Self::Booting(Gap::OtherFile, _) if let Some(file) = &machine.other_file => {
-                return format!("got {file}");
-            }
-            Self::Booting(gap, Pace::Advancing) => gap.awaited(),
-            Self::Booting(gap, Pace::Silent) => gap.missed(machine),
-            Self::Booting(_, Pace::Looping) => "started to boot again and again",
-            Self::Failed(failure) => {
-                let step = &failure.step;
-                return match failure.stage() {
-                    Some(BootStage::Dhcp) => "got no answer to DHCP".to_owned(),
-                    Some(BootStage::Foreign) => format!("could not start {}", machine.image),
-                    Some(_) => format!("could not load the {}", step.replace('-', " ")),
-                    None => format!("failed in the phase {step}"),
-                };
-            }
-            Self::Upgrading(step) => return step.state.to_string().to_lowercase(),
-            Self::StuckInRollout(status, step) => match step.state {
-                _ if step.unhealthy => "failed the health check",
-                _ if step.cannot_resume() => "could not return to service",
-                Step::Returned => return format!("fell back to {}", status.rollout.terms().fallback),
-                Step::Unable => "could not take part in the rollout",
-                Step::Waiting => "could not download the new version",
-                _ => "did not come back from the rollout",
-            },
-        };
-        note.to_owned()
-    }
-
-    /// Returns the error in the machine's own words.
-    pub(crate) fn detail(&self, machine: &MachineFacts) -> String {
-        match *self {
-            Self::Failed(failure) => failure.reason.clone(),
-            Self::Unreachable { detail, .. } => detail.to_owned(),
-            Self::Sick { symptom, .. } => symptom.detail.clone(),
-            Self::OtherAddress(difference) => difference.detail.clone(),
-            Self::Rebooting => format!("{} reboots in a row", machine.frequent_reboots),
-            Self::OtherArch => machine.no_release.clone(),
-            Self::Waiting { .. } => match &machine.failure {
-                Some(failure) if failure.admission().is_some() => failure.reason.clone(),
-                _ => String::new(),
-            },
-            Self::Running { is_applying: false } if !machine.reboot_reason.is_empty() => {
-                format!("the next boot applies: {}", machine.reboot_reason)
-            }
-            Self::Running { .. } if machine.config == ConfigProgress::Done => machine.key_problem.clone(),
-            Self::Misconfigured | Self::Running { .. } => machine.config.text(),
-            Self::Upgrading(step) | Self::StuckInRollout(_, step) => step.why.clone(),
-            _ => String::new(),
-        }
-    }
-}
-
-impl Gap {
-    /// Says what a machine does that is still on time.
-    fn awaited(self) -> &'static str {
-        match self {
-            Self::Address | Self::Request | Self::Proxy => "getting an address",
-            Self::OtherFile | Self::Loader => "loading the loader",
-            Self::Script => "starting the loader",
-            Self::Kernel => "loading the kernel",
-            Self::FirstStageFile => "loading the first stage",
-            Self::FirstStage => "starting the kernel",
-            Self::Node => "joining the fabric",
-            Self::Root => "downloading or unpacking the root",
-        }
-    }
-
-    /// Says where a machine has stopped.
-    fn missed(self, machine: &MachineFacts) -> &'static str {
-        match self {
-            Self::Address => "got no address",
-            Self::Request => "did not take the DHCP offer",
-            Self::Proxy | Self::OtherFile | Self::Loader => "went silent after DHCP",
-            Self::Script => "went silent after the loader",
-            Self::Kernel if !machine.no_release.is_empty() => "found no image to boot",
-            Self::Kernel => "went silent after the boot script",
-            Self::FirstStageFile => "went silent after the kernel",
-            Self::FirstStage if machine.has_signed_file() => "went silent after boot.efi",
-            Self::FirstStage => "went silent after kernel and first stage",
-            Self::Node => "went silent in the first stage",
-            Self::Root => "went silent while downloading the root",
         }
     }
 }

@@ -5,14 +5,14 @@
 use model::units::human_seconds;
 
 use crate::advice::Cause;
-use crate::facts::{Facts, MachineFacts};
+use crate::facts::{Facts, MachineStatus};
 
 /// Most hosts that a cause names.
 const MAX_NAMED: usize = 5;
 const GUESS: &str = "Its `mac` is wrong, or it boots from another NIC.";
 
 /// Adds what the unknown hosts say about an unseen `machine` to its `causes`.
-pub(crate) fn add_cause(causes: &mut Vec<Cause>, machine: &MachineFacts, facts: &Facts) {
+pub(crate) fn add_cause(causes: &mut Vec<Cause>, machine: &MachineStatus, facts: &Facts) {
     if !machine.listed {
         return;
     }
@@ -30,11 +30,11 @@ pub(crate) fn add_cause(causes: &mut Vec<Cause>, machine: &MachineFacts, facts: 
 }
 
 /// Describes the unknown hosts that have asked for a boot: those whose address is most like the `machine`'s, then the latest.
-fn unknown_hosts(machine: &MachineFacts, facts: &Facts) -> Vec<String> {
+fn unknown_hosts(machine: &MachineStatus, facts: &Facts) -> Vec<String> {
     let is_listed = |mac: &str| facts.machines.iter().any(|known| known.listed && known.id == mac);
     let ignored =
         facts.ignored.iter().map(|(mac, age)| (mac.as_str(), *age)).filter(|(mac, _)| !is_listed(mac));
-    let is_answered = |host: &&MachineFacts| !facts.dhcp.listed_only && !host.listed && !host.is_operator();
+    let is_answered = |host: &&MachineStatus| !facts.dhcp.listed_only && !host.listed && !host.is_operator();
     let answered =
         facts.machines.iter().filter(is_answered).filter_map(|host| Some((host.id.as_str(), host.age?)));
     let mut hosts: Vec<(&str, u64)> = ignored.filter(|_| facts.dhcp.listed_only).chain(answered).collect();
@@ -54,7 +54,7 @@ mod tests {
 
     fn causes(facts: &Facts) -> Vec<String> {
         let machine =
-            MachineFacts { id: "52:54:00:00:00:71".into(), listed: true, ..MachineFacts::default() };
+            MachineStatus { id: "52:54:00:00:00:71".into(), listed: true, ..MachineStatus::default() };
         let mut causes = vec![Cause { cause: "It is off.".into(), remedy: String::new() }];
         add_cause(&mut causes, &machine, facts);
         causes.into_iter().map(|cause| cause.cause).collect()
@@ -72,7 +72,8 @@ mod tests {
     #[test]
     fn nodes_that_answer_everybody_would_have_seen_another_address() {
         assert_eq!(causes(&Facts::default()), ["It is off."]);
-        let other = MachineFacts { id: "52:54:00:00:00:17".into(), age: Some(3), ..MachineFacts::default() };
+        let other =
+            MachineStatus { id: "52:54:00:00:00:17".into(), age: Some(3), ..MachineStatus::default() };
         let found = causes(&Facts { machines: vec![other], ..Facts::default() });
         assert!(found[0].contains("answered these unknown hosts: 52:54:00:00:00:17"), "{found:?}");
     }

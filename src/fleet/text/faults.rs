@@ -2,7 +2,7 @@
 
 use crate::facts::FaultKind;
 
-/// Returns the [note](super::Machine::note) of a machine whose worst fault this is.
+/// Returns the [note](crate::Machine::note) of a machine whose worst fault this is.
 pub(crate) fn note(kind: FaultKind) -> &'static str {
     match kind {
         FaultKind::Revoked => "stayed on with a revoked key",

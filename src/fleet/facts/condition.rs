@@ -1,0 +1,38 @@
+//! The things that hold for a machine besides its stage. Most are reasons why it is not as it should be.
+
+use super::{Obstacle, Symptom};
+
+/// One thing that a node knows about a machine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Condition {
+    /// It has asked a member of a private fabric to be admitted with this id.
+    AwaitsAdmission(String),
+    /// Its key will not last until its next boot. The text has the reason and the remedy.
+    CannotKeepKey(String),
+    /// Something keeps a neighbour from reaching its node. The text says what the neighbour has found.
+    Unreachable(Obstacle, String),
+    /// Its node has a fault. The worst one is the first in the list.
+    Fault(Symptom),
+    /// There is no release for it, for this reason.
+    NoRelease(String),
+    /// Its image has no release for its architecture.
+    OtherArch,
+    /// It would boot another release now.
+    Behind,
+    /// It reboots again and again, and has done so this many times in a row.
+    RebootsOften(u8),
+    /// It has the only copy of an image in use.
+    HasLastCopy,
+    /// Its node is online, and boots no machines.
+    NotServing,
+    /// It only caches its root, and too few nodes keep all of that.
+    FewHolders,
+    /// No node has the root of the image that it runs or loads.
+    ImageLost,
+    /// Changes of its configuration wait for a reboot. The text names them, unless its state had no room for that.
+    NeedsReboot(Option<String>),
+    /// It had a mark, which a boot has ended or may have ended.
+    MarkHasEnded,
+    /// Something would keep it from booting after a power failure.
+    WouldNotBoot(operator::cold_start::Obstacle),
+}

@@ -1,0 +1,95 @@
+//! The last hardware report of each machine, on an operator's computer. Its serial number matters most when it is dead.
+//!
+//! [`HardwareCollector`] reads `members`, and asks each machine once after its boot. It writes no subject.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use fabric::id::NodeId;
+use linux::mac::Mac;
+use machine::hardware::Hardware;
+use model::paths::replace_file;
+use tokio::time::sleep;
+
+use super::Inventory;
+use crate::subjects::{Member, Reader};
+use crate::supervisor::{OnFailure, Stops, Task};
+
+/// The directory in the store.
+const DIRECTORY: &str = "hardware";
+/// Most files, of a few KiB each: in an open fabric anybody can invent machines.
+const MAX_MACHINES: usize = 16_384;
+/// How long a machine runs before it is asked. Switches announce their ports every 30 s.
+const SETTLE: Duration = Duration::from_secs(45);
+/// Pause between two machines, so that thousands cost the network little.
+const PACE: Duration = Duration::from_millis(100);
+
+/// A file for each machine.
+#[derive(Debug, Clone)]
+pub(crate) struct Memory(PathBuf);
+
+impl Memory {
+    pub(crate) fn in_store(store: &Path) -> Self {
+        Self(store.join(DIRECTORY))
+    }
+
+    fn file(&self, mac: Mac) -> PathBuf {
+        // A copy of the store may be on a filesystem that has no colons in names.
+        self.0.join(format!("{}.json", mac.to_string().replace(':', "-")))
+    }
+
+    /// Returns the last report of a machine, and its age.
+    pub(super) fn recall(&self, mac: Mac) -> Option<(Hardware, Duration)> {
+        let file = self.file(mac);
+        let age = fs::metadata(&file).ok()?.modified().ok()?.elapsed().unwrap_or_default();
+        Some((Hardware::from_report(&fs::read(&file).ok()?).ok()?, age))
+    }
+
+    /// Replaces the last report of a machine. A failure loses only that report.
+    pub(super) fn keep(&self, mac: Mac, hardware: &Hardware) {
+        let file = self.file(mac);
+        let write = || {
+            fs::create_dir_all(&self.0)?;
+            anyhow::ensure!(
+                file.exists() || fs::read_dir(&self.0)?.count() < MAX_MACHINES,
+                "there are too many"
+            );
+            replace_file(&file, &serde_json::to_vec(hardware)?)
+        };
+        if let Err(error) = write() {
+            tracing::debug!("the hardware of {mac} is not remembered: {error:#}");
+        }
+    }
+}
+
+/// Asks each machine for its hardware, so that the [`Inventory`] remembers it.
+pub(crate) struct HardwareCollector {
+    pub(crate) inventory: Inventory,
+    pub(crate) members: Reader<Arc<[Member]>>,
+}
+
+impl Task for HardwareCollector {
+    const NAME: &'static str = "hardware";
+    const ON_FAILURE: OnFailure = OnFailure::Restart;
+    const STOPS: Stops = Stops::First;
+
+    async fn run(&mut self) -> anyhow::Result<()> {
+        let mut asked = BTreeSet::<NodeId>::new();
+        loop {
+            let is_new =
+                |member: &Member| member.info.release.is_some() && !asked.contains(&member.info.node);
+            self.members.until(|members| members.iter().any(is_new)).await;
+            let members = self.members.get();
+            sleep(SETTLE).await;
+            for mac in members.iter().filter(|member| is_new(member)).filter_map(|member| member.info.mac) {
+                self.inventory.report(&Mac(mac).to_string()).await;
+                sleep(PACE).await;
+            }
+            let machines = members.iter().filter(|member| member.info.release.is_some());
+            asked = machines.map(|member| member.info.node).collect();
+        }
+    }
+}
