@@ -238,9 +238,9 @@ pub(crate) fn assemble(
     let Supplies { arch, mut root, own_kernel, base, mut loaders, mut options, known } = supplies;
     root.check_arch(arch)?;
     let own_modules = own_kernel.as_ref().map(|kernel| Snapshot::of(&kernel.modules)).transpose()?;
-    if let Some(Secret { path, kind }) = root.secrets().iter().find(|it| it.signs() && !request.private) {
+    if let Some(Secret { path, kind }) = root.secrets().iter().find(|it| it.signs()) {
         anyhow::bail!(
-            "/{path} in the root is a {kind}, and everybody on the switch could sign with it: remove it from the root"
+            "/{path} in the root is a {kind}, and whoever reads the image could sign with it: remove it from the root"
         );
     }
     let ids_note = keep_ids(&mut root, place)?;

@@ -23,6 +23,9 @@ use crate::progress::{Progress, Step};
 use crate::space;
 use crate::stored::Stored;
 
+/// The mode of an exported root, which has files that only root may read.
+const ROOT_MODE: u32 = 0o600;
+
 /// The size of GNU tar's records. `sqfs2tar` does not fill the last one, and `tar --delete` damages such an archive.
 const RECORD: u64 = 10_240;
 /// The context of errors of `sqfs2tar`.
@@ -63,7 +66,7 @@ pub fn export_root(
     if let Some(compressor) = compressor {
         command.args(["--compressor", compressor]);
     }
-    let target = Target::new(out, root_memory::unpacked_mib(release) << 20)?;
+    let target = Target::new(out, root_memory::unpacked_mib(release) << 20, ROOT_MODE)?;
     let path = copy_verified(store, &release.root, "the root", &mut io::sink(), &target, progress)?;
     progress.begin(Step::Export, None);
     // If this process is killed, the broken pipe ends `sqfs2tar`.
@@ -99,7 +102,7 @@ pub fn export_blob(
         let known: Vec<_> = all.iter().map(|(name, _)| *name).collect();
         bail!("the image has no blob `{name}`: it has {}", known.join(", "));
     };
-    let target = Target::new(out, blob.size)?;
+    let target = Target::new(out, blob.size, if blob.blob == release.root.blob { ROOT_MODE } else { 0o666 })?;
     copy_verified(store, blob, name, &mut target.file(), &target, progress)?;
     target.finish()
 }
@@ -148,7 +151,7 @@ enum Output {
 }
 
 impl Target {
-    fn new(path: &Path, size: u64) -> anyhow::Result<Self> {
+    fn new(path: &Path, size: u64, mode: u32) -> anyhow::Result<Self> {
         let directory = directory_of(path);
         let is_device =
             |it: std::fs::Metadata| it.file_type().is_block_device() || it.file_type().is_char_device();
@@ -162,10 +165,10 @@ impl Target {
         if path.symlink_metadata().is_ok() {
             return Err(exists(path));
         }
-        let unnamed = File::options().write(true).custom_flags(nix::libc::O_TMPFILE).open(directory);
+        let unnamed =
+            File::options().write(true).mode(mode).custom_flags(nix::libc::O_TMPFILE).open(directory);
         let file = unnamed.map(Output::Unnamed).or_else(|_| {
-            // Permissions of any new file, which the umask restricts.
-            let permissions = std::os::unix::fs::PermissionsExt::from_mode(0o666);
+            let permissions = std::os::unix::fs::PermissionsExt::from_mode(mode);
             let mut temporary = tempfile::Builder::new();
             temporary
                 .prefix(".bootfabric-")

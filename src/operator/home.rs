@@ -86,7 +86,8 @@ impl Home {
         if nix::unistd::geteuid().is_root() {
             return Ok(Self(service::directory()?.unwrap_or_else(|| OF_ROOT.into())));
         }
-        if let Some(data) = std::env::var_os("XDG_DATA_HOME") {
+        // The XDG Base Directory Specification ignores an empty or relative path.
+        if let Some(data) = std::env::var_os("XDG_DATA_HOME").filter(|data| Path::new(data).is_absolute()) {
             return Ok(Self(Path::new(&data).join("bootfabric")));
         }
         let home = std::env::var_os("HOME");
@@ -238,7 +239,7 @@ impl Home {
         }
     }
 
-    /// Copies it into the new directory `to`, without the passwords of BMCs, the known peers and the cache. Complete
+    /// Copies it into the new directory `to`, without the passwords of BMCs, the secret command, the known peers and the cache. Complete
     /// blobs never change, so they are linked if possible.
     ///
     /// # Errors
@@ -283,7 +284,7 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     for entry in std::fs::read_dir(from).with_context(|| format!("cannot read {}", from.display()))? {
         let entry = entry?;
         // Files in `tmp` come and go while a node is running.
-        if ["tmp", BMC, PROPOSERS, RECIPE_CACHE, peers::FILE, SITE_SERVER, SHELLS]
+        if ["tmp", BMC, PROPOSERS, RECIPE_CACHE, peers::FILE, SITE_SERVER, SHELLS, secret_command::FILE]
             .iter()
             .any(|name| entry.file_name() == *name)
         {

@@ -7,4 +7,5 @@ pub(crate) mod encodings;
 pub(crate) mod large_site;
 pub(crate) mod power;
 pub(crate) mod templates;
+mod unnamed_secrets;
 pub(crate) mod wrong_files;

@@ -4,6 +4,7 @@
 //! file names. Lines keep their numbers. Nodes therefore need to know none of this, whatever their version.
 
 mod fields;
+mod used;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -61,7 +62,7 @@ pub fn read(path: &Path) -> anyhow::Result<ConfigurationFiles> {
 }
 
 impl Folder {
-    /// Reads a TOML file, or all files of a folder except hidden ones and backups. Adds the files that they name.
+    /// Reads a TOML file, or those of a folder except hidden ones and backups. Adds the files that they use.
     ///
     /// # Errors
     /// If the files cannot be read or cannot be signed.
@@ -344,8 +345,8 @@ impl Reader {
         Ok(text)
     }
 
-    /// Cleans templates, and adds those that they include.
-    fn add_templates(&mut self, mut waiting: Vec<String>) -> anyhow::Result<()> {
+    /// Cleans templates, and adds those that they include. Returns the names of all.
+    fn add_templates(&mut self, mut waiting: Vec<String>) -> anyhow::Result<BTreeSet<String>> {
         let mut done = BTreeSet::new();
         while let Some(name) = waiting.pop() {
             if done.insert(name.clone()) {
@@ -355,7 +356,7 @@ impl Reader {
                 }
             }
         }
-        Ok(())
+        Ok(done)
     }
 
     /// Adds the files that `texts` name, and rewrites their fields.
@@ -394,9 +395,10 @@ impl Reader {
                 }
             }
         }
-        self.add_templates(templates)?;
-        let unused = self.files.keys().filter(|name| !texts.contains(name) && !self.named.contains(*name));
-        let misnamed = unused.filter(|name| resembles_text(name)).cloned().collect();
+        let templates = self.add_templates(templates)?;
+        self.named.extend(used::by_templates(&self.files, templates));
+        let unused = self.files.extract_if(.., |name, _| !texts.contains(name) && !self.named.contains(name));
+        let misnamed = unused.map(|(name, _)| name).filter(|name| resembles_text(name)).collect();
         let signed = signed_names(self.files.keys(), texts);
         for (name, fields, text) in parsed {
             let usual = |text: &str| text.parse::<Mac>().ok().map(|mac| mac.to_string());

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::home::Home;
 
 /// The file in the fabric's directory.
-const FILE: &str = "secret-command.json";
+pub(super) const FILE: &str = "secret-command.json";
 
 /// A shell command that prints secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -92,6 +92,8 @@ fn gnu_tar_can_delete_from_an_exported_root() {
     operator.done("image export test -o out.tar").unwrap();
     let archive = operator.path("out.tar");
     assert_eq!(fs::metadata(&archive).unwrap().len() % 10_240, 0, "the last record is not full");
+    operator.done("image export test --blob root -o out.squashfs").unwrap();
+    assert_eq!(operator.shell("stat -c %a out.tar out.squashfs"), "600\n600\n");
     let names = || operator.shell("tar -tf out.tar");
     let expected = names().replace("./bin/busybox\n", "");
     operator.shell("tar --delete ./bin/busybox -f out.tar");
