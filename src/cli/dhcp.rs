@@ -90,6 +90,10 @@ fn watch_stop(session: &Session, fabric: &Fabric) -> anyhow::Result<()> {
     let mut last_answer = Duration::ZERO;
     let names = wait::until(&session.target.node, |watch| {
         let names = answering(&status(session, fabric)?);
+        ensure!(
+            !watch.is_cut_off(),
+            "the stop is signed, but this computer's node reaches no other node, so those may still answer DHCP: check its link"
+        );
         if !names.is_empty() {
             last_answer = watch.waited();
         }

@@ -171,8 +171,10 @@ impl RolloutStatus {
                 None => "for a moment".to_owned(),
             };
         }
-        let works =
-            |it: &RolloutMachine| status.is_pending(it) && it.state != State::Staged && !status.is_stuck(it);
+        // A staged machine that is silent may be back in a moment.
+        let works = |it: &RolloutMachine| {
+            status.is_pending(it) && (it.state != State::Staged || !it.online) && !status.is_stuck(it)
+        };
         let is_moving = has_turn || status.machines.iter().any(works);
         let is_left = |it: &RolloutMachine| status.is_pending(it) || status.is_stuck(it);
         status.blocked = !is_moving && status.machines.iter().any(is_left);
@@ -296,7 +298,9 @@ fn describe(mac: &Mac, standing: &Standing, details: Details) -> RolloutMachine 
     let state = if has_left { State::Unable } else { earlier.unwrap_or(step.state) };
     let has_reason = has_reported || earlier.is_some();
     // A machine that was switched off in the middle of its turn, or after a failure, may have shown a fault of the version.
-    let is_in_service = matches!(state, State::Waiting | State::Staged) && step.alarm.is_none();
+    let is_away = !is_online && matches!(state, State::Waiting | State::Staged) && step.alarm.is_none();
+    // A reboot and a way back give a marked machine its turn, if it runs.
+    let has_failed = matches!(state, State::Returned | State::Failed | State::Unable) || step.alarm.is_some();
     RolloutMachine {
         mac: format!("{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x}"),
         name: details.name,
@@ -308,7 +312,7 @@ fn describe(mac: &Mac, standing: &Standing, details: Details) -> RolloutMachine 
         why: if has_reason { details.why } else { String::new() },
         trouble: details.trouble.filter(|_| has_reason),
         silent_seconds: details.silent_seconds,
-        excused: details.is_in_repair || details.is_off && is_in_service,
+        excused: details.is_in_repair && (is_away || has_failed) || details.is_off && is_away,
         seconds: details.seconds,
         earlier: earlier.is_some(),
         unhealthy: step.alarm.is_some(),
@@ -344,6 +348,35 @@ mod tests {
         assert_eq!(verdict(&rollout, &[Healthy, Returned, Healthy]), RolloutVerdict::NeedsAttention);
         assert_eq!(verdict(&rollout, &[Healthy, Unable, Healthy]), RolloutVerdict::NeedsAttention);
         assert_eq!(verdict(&rollout, &[Healthy; 3]), RolloutVerdict::Done);
+    }
+
+    #[test]
+    fn a_last_machine_gets_its_turn_and_its_time_unless_a_mark_excuses_it() {
+        use RolloutVerdict::{Done, NeedsAttention, Running};
+        let rollout = example(2);
+        let patience = u64::from(rollout.patience);
+        for (state, silent_seconds, mark, expected) in [
+            (Staged, Some(6), "", Running),
+            (Staged, Some(patience + 1), "", NeedsAttention),
+            (Staged, Some(6), "off", Done),
+            (Staged, None, "repair", Running),
+            (Restarting, Some(6), "repair", Running),
+            (Returned, None, "repair", Done),
+            (Returned, Some(6), "off", NeedsAttention),
+        ] {
+            let online =
+                rollout.machines.iter().copied().take(if silent_seconds.is_some() { 1 } else { 2 }).collect();
+            let known =
+                Knowledge { rollouts: &[], reports: &reports(&rollout, &[Healthy, state]), online: &online };
+            let details = |_: &Mac| Details {
+                silent_seconds,
+                is_off: mark == "off",
+                is_in_repair: mark == "repair",
+                ..Details::default()
+            };
+            let status = RolloutStatus::new("all".into(), &Progress::new(&rollout, false, known), details);
+            assert_eq!(status.verdict(), expected, "{state:?}, {silent_seconds:?}, {mark}");
+        }
     }
 
     #[test]

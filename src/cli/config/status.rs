@@ -213,13 +213,13 @@ fn verdict(summary: &Summary<'_>, overview: &Overview, args: &Args) -> anyhow::R
         "{busy} of {all} machines are not done after {} s: raise --timeout",
         args.timeout.as_secs_f64()
     );
-    let offline = if args.ignore_offline { 0 } else { summary.count(&[ConfigState::Offline]) };
+    let offline = summary.count(&[ConfigState::Offline]);
     ensure!(
         offline == 0 || !overview.cut_off,
         "this computer's node reaches no other node, so it cannot tell whether the machines have applied it: check its link"
     );
     ensure!(
-        offline == 0,
+        offline == 0 || args.ignore_offline,
         "{offline} of {all} machines are offline: they apply it when they return; --ignore-offline or `bootfabric mark` accepts that"
     );
     Ok(())

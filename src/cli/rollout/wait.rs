@@ -68,8 +68,8 @@ pub(crate) fn until_done(session: &Session, rollout: &Rollout) -> anyhow::Result
         })
     });
     ended.context(
-        "this computer's node has ended; the machines continue by themselves. \
-         Start `bootfabric up` again, and see `bootfabric rollout status`",
+        "the command cannot wait any longer; the machines continue by themselves. If this computer's node has ended, \
+         start `bootfabric up` again. See `bootfabric rollout status`",
     )?
 }
 

@@ -66,6 +66,7 @@ impl Findings<'_> {
             problem: (machine.config != ConfigProgress::Done).then(|| machine.config.text()),
             retries: match machine.config.problem().map(|problem| &problem.kind) {
                 Some(ProblemKind::Retrying(step)) => Some(*step),
+                Some(ProblemKind::NotTaken { .. }) => Some(u16::MAX),
                 _ => None,
             },
             needs_reboot: machine.needs_reboot(),

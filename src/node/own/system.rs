@@ -95,10 +95,12 @@ fn summary(problems: &[String], waiting: &[String], undone: Option<ProblemKind>)
     ConfigProgress::Failed(ConfigProblem { kind, text })
 }
 
-/// Whether a filesystem that can be written to has no free block.
+/// Whether a filesystem that can be written to has no free block or inode.
 fn is_full(path: &str) -> bool {
     statvfs(path).is_ok_and(|found| {
-        found.blocks() > 0 && found.blocks_free() == 0 && !found.flags().contains(FsFlags::ST_RDONLY)
+        (found.blocks() > 0 && found.blocks_available() == 0
+            || found.files() > 0 && found.files_available() == 0)
+            && !found.flags().contains(FsFlags::ST_RDONLY)
     })
 }
 

@@ -156,7 +156,9 @@ impl Inventory {
         let nodes = members.iter().filter(|member| wanted.is_some() && member.mac == wanted).take(2);
         let asking: Vec<_> = nodes.map(|member| Box::pin(self.ask(member))).collect();
         if asking.is_empty() {
-            let Some((hardware, age)) = self.memory.as_ref().and_then(|memory| memory.recall(Mac(wanted?)))
+            let memory = self.memory.clone();
+            let Ok(Some((hardware, age))) =
+                tokio::task::spawn_blocking(move || memory?.recall(Mac(wanted?))).await
             else {
                 return Report::offline(mac);
             };
@@ -165,8 +167,10 @@ impl Inventory {
         }
         let answer = tokio::time::timeout(TIMEOUT, select_ok(asking)).await.ok().context("timed out");
         let report = Report::of(mac, answer.and_then(|answer| Ok(answer?.0)));
-        if let (Some(memory), Some(mac), Some(hardware)) = (&self.memory, wanted, &report.hardware) {
-            memory.keep(Mac(mac), hardware);
+        if let (Some(memory), Some(mac), Some(hardware)) =
+            (self.memory.clone(), wanted, report.hardware.clone())
+        {
+            let _ = tokio::task::spawn_blocking(move || memory.keep(Mac(mac), &hardware)).await;
         }
         report
     }

@@ -286,8 +286,7 @@ fn details_of(
         name: state.name.clone(),
         why: why.to_owned(),
         trouble,
-        // A machine that boots has no node, and its boot server writes each step.
-        silent_seconds: if state.is_running() { offline_for } else { Some(age.as_secs()) },
+        silent_seconds: offline_for,
         is_off: mark == Some(Kind::Off),
         is_in_repair: mark == Some(Kind::Repair),
         busy: state.busy.clone(),

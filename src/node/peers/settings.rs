@@ -115,7 +115,8 @@ impl Applier {
                     if lacks_room(&error) || pause >= REPORTED_PAUSE {
                         self.report(&error);
                     }
-                    tokio::time::sleep(pause).await;
+                    let _ =
+                        tokio::time::timeout(pause, self.heads.until(|_| self.signed() != Some(id))).await;
                     pause = (pause * 2).min(LONGEST_PAUSE);
                 }
             }

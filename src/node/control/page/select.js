@@ -13,11 +13,11 @@ const MAX_NAMES = 100_000;
  * @returns {string[]}
  */
 function expand(word) {
-  const [, before, ranges, after] = /^([^[]*)\[([\d,-]+)\](.*)$/.exec(word) ?? [];
+  const [, before, ranges, after] = /^([^[]*)\[([\d,/ -]+)\](.*)$/.exec(word) ?? [];
   if (!ranges) return [word];
   const [ends, names] = [expand(after), /** @type {string[]} */ ([])];
-  for (const [first, last = first] of ranges.split(',').map((range) => range.split('-'))) {
-    for (let number = Number(first), left = MAX_NAMES; number <= Number(last) && left > 0 && names.length < MAX_NAMES; number++, left--) {
+  for (const [first, last = first, step = '1'] of ranges.split(',').map((range) => range.trim().split(/[-/]/))) {
+    for (let number = Number(first); number <= Number(last) && ends.length > 0 && names.length < MAX_NAMES; number += Number(step)) {
       for (const end of ends) names.push(before + String(number).padStart(first.length, '0') + end);
     }
   }
@@ -38,8 +38,9 @@ function withColons(word) {
  * @param {Machine} machine
  */
 function wordsFor({ id, name, address, ipv6, rack, groups = [], state, image, note }) {
-  const attention = NEEDS_PERSON.includes(state) && 'attention';
-  const words = [id, name, address, ipv6, rack, state, attention, image, note, ...groups, ...groups.map((group) => `@${group}`)];
+  const attention = (NEEDS_PERSON.includes(state) || (state === 'operator' && note)) && 'attention';
+  const sets = [...groups, 'all'].flatMap((group) => [group, `@${group}`]);
+  const words = [id, name, address, ipv6, rack, state, attention, image, note, ...sets];
   return words.flatMap((word) => (word ? [word.toLowerCase()] : []));
 }
 
@@ -57,7 +58,7 @@ export function select(machines, search) {
   const words = (text.match(/(\[[^\]]*\]|[^\s,])+/g) ?? []).flatMap(expand);
   const listed = named(new Set([...words, ...words.map(withColons)]));
   if (listed.length > 0) return listed;
-  return machines.filter((machine) => [...wordsFor(machine), machine.arch].join('\n').includes(text));
+  return machines.filter((machine) => [...wordsFor(machine).slice(0, -2), machine.arch].join('\n').includes(text));
 }
 
 /**

@@ -79,17 +79,29 @@ impl Task for HardwareCollector {
     async fn run(&mut self) -> anyhow::Result<()> {
         let mut asked = BTreeSet::<NodeId>::new();
         loop {
-            let is_new =
-                |member: &Member| member.info.release.is_some() && !asked.contains(&member.info.node);
-            self.members.until(|members| members.iter().any(is_new)).await;
+            let has_news = |members: &Arc<[Member]>| machines(members) != asked;
+            self.members.until(has_news).await;
             let members = self.members.get();
+            let present = machines(&members);
+            asked.retain(|node| present.contains(node));
+            if asked == present {
+                continue;
+            }
             sleep(SETTLE).await;
-            for mac in members.iter().filter(|member| is_new(member)).filter_map(|member| member.info.mac) {
-                self.inventory.report(&Mac(mac).to_string()).await;
+            for info in members.iter().map(|member| &member.info).filter(|info| present.contains(&info.node))
+            {
+                let Some(mac) = info.mac.filter(|_| !asked.contains(&info.node)) else { continue };
+                if self.inventory.report(&Mac(mac).to_string()).await.hardware.is_some() {
+                    asked.insert(info.node);
+                }
                 sleep(PACE).await;
             }
-            let machines = members.iter().filter(|member| member.info.release.is_some());
-            asked = machines.map(|member| member.info.node).collect();
         }
     }
+}
+
+/// Returns the nodes of the `members` that are machines.
+fn machines(members: &[Member]) -> BTreeSet<NodeId> {
+    let all = members.iter().map(|member| &member.info);
+    all.filter(|info| info.release.is_some() && info.mac.is_some()).map(|info| info.node).collect()
 }

@@ -64,6 +64,7 @@ fn a_reader_finds_machines_follows_them_and_never_takes_old_data_for_new() -> an
         ("52-54-00-00-00-02", "n2"),
         ("525400000003", "n3"),
         ("@gpu", "s1 s2"),
+        ("n[1-3/2, 10]", "n1 n3 n10"),
         ("running", "n1 n2 n3 n10 s1 s2"),
         ("0.2", "s1 s2"),
         ("s2", "s2"),

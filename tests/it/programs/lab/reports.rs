@@ -69,7 +69,7 @@ fn a_machine_whose_store_is_too_full_for_a_change_needs_a_person() {
 
     lab.done("exec origin --within 1m -- sh -c '! bootfabric status n1 --check'");
     assert!(lab.done("exec origin -- bootfabric explain n1").contains("space"));
-    lab.fails("exec origin -- bootfabric config status --wait", "space");
+    lab.fails("exec origin -- bootfabric config status --wait --retry-timeout 1", "space");
 
     lab.done("exec n1 -- rm /run/bootfabric/store/a /run/bootfabric/store/b");
     lab.done("exec n1 --within 2m -- grep new /etc/motd");
@@ -104,5 +104,5 @@ fn a_rollout_shows_why_its_health_command_fails_and_waits_while_the_operator_is_
     let output = waiting.wait_with_output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && said.contains("disk22 is missing"), "{said}");
-    assert!(said.contains("cut off") && !said.contains("rollout skip"), "{said}");
+    assert!(said.contains("reaches no other node") && !said.contains("rollout skip"), "{said}");
 }
