@@ -5,7 +5,7 @@ use config::configuration::directory::Directory;
 use config::configuration::names;
 use fleet::explain::Explanation;
 use fleet::feed::Changes;
-use fleet::text;
+use fleet::terminal;
 use linux::mac::Mac;
 use model::text::Printable;
 use node::control::fleet::Query;
@@ -60,7 +60,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         }
         _ if args.log => bail!("--log prints the log of one machine: name only one"),
         _ => {
-            let texts: Vec<String> = all.iter().map(|it| text::explanation(it).join("\n")).collect();
+            let texts: Vec<String> = all.iter().map(|it| terminal::explanation(it).join("\n")).collect();
             print_line(&Printable::lines(&texts.join("\n\n")).to_string())
         }
     }

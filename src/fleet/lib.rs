@@ -6,8 +6,9 @@
 //! |---|---|
 //! | [`facts`] | the input: the typed status of each machine, and all else that one node knows |
 //! | [`assess`] | the one rule that says what is the matter with a machine |
-//! | [`text`] | the words about machines: notes, causes, remedies, and the output of commands |
-//! | [`overview`], [`rollouts`], [`images`], [`downloads`] | the counts, the problems, and the other summaries |
+//! | [`text`] | the words about machines: notes, causes, remedies, and those about rollouts |
+//! | [`terminal`] | the layout of `status` and `explain` |
+//! | [`overview`], [`images`], [`downloads`] | the counts, the problems, and the other summaries |
 //! | [`explain`] | puts together how far one machine came, the likely causes, and what to do |
 //! | `advice` | the types of causes and of suggested commands |
 //! | [`addresses`] | the machines and devices that do not have their fixed address |
@@ -28,14 +29,14 @@ pub mod facts;
 pub mod feed;
 pub mod images;
 pub mod overview;
-pub mod rollouts;
 #[cfg(test)]
 mod situations;
+pub mod terminal;
 #[cfg(test)]
 mod tests;
 pub mod text;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use config::configuration::names;
@@ -45,6 +46,9 @@ use serde::{Deserialize, Serialize};
 
 use self::assess::{ConfigStatus, Finding, Findings};
 use self::facts::{Condition, Facts, MachineStatus};
+
+/// Longest list of names of a problem, in bytes.
+const LONG_NAMES: usize = 60;
 
 /// Seconds on the clock of one node. Only differences have a meaning: nodes need no correct clock.
 pub type Time = i64;
@@ -294,6 +298,15 @@ pub fn sort(machines: &mut [Machine]) {
     let sorted = names::sorted(machines.iter().map(Machine::label));
     let places: HashMap<String, usize> = sorted.into_iter().map(str::to_owned).zip(0..).collect();
     machines.sort_by_cached_key(|machine| (machine.name.is_empty(), places.get(machine.label()).copied()));
+}
+
+/// Groups the machines that need a person by their reason, the worst first.
+fn by_reason<'a>(machines: &[&'a Machine]) -> BTreeMap<(State, &'a str), Vec<&'a Machine>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for machine in machines.iter().copied().filter(|machine| machine.needs_person()) {
+        groups.entry((machine.state, machine.note.as_str())).or_default().push(machine);
+    }
+    groups
 }
 
 /// Returns the names of `machines` as ranges, `n[01-04,07]`, in about `length` bytes.

@@ -12,14 +12,13 @@ use crate::cold_start::{self, Unbootable};
 use crate::downloads::Downloads;
 use crate::facts::Facts;
 use crate::images::{ImageCopies, Risk};
-use crate::rollouts::{self, RolloutState, RolloutSummary};
+use crate::text::rollout_summary::{self, RolloutState, RolloutSummary};
 use crate::text::sentence;
-use crate::{Machine, State, Time, fold_within};
+use crate::{LONG_NAMES, Machine, State, Time, by_reason, fold_within};
 
 /// Most problems that are listed.
 const MAX_PROBLEMS: usize = 20;
-/// Longest list of names of a problem, in bytes.
-pub(crate) const LONG_NAMES: usize = 60;
+
 /// The fabric at a glance.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overview {
@@ -113,7 +112,7 @@ impl Overview {
     /// Summarizes the `machines` that follow from `facts`.
     pub fn new(facts: &Facts, machines: &[&Machine]) -> Self {
         let count = |state| machines.iter().filter(|machine| machine.state == state).count();
-        let rollouts = rollouts::summaries(&facts.rollouts);
+        let rollouts = rollout_summary::summaries(&facts.rollouts);
         let mut problems = problems(machines);
         problems.truncate(MAX_PROBLEMS);
         let sentence = sentence::of_fabric(facts, machines, &rollouts);
@@ -163,15 +162,6 @@ fn count_faults(machines: &[&Machine]) -> BTreeMap<String, usize> {
         *counts.entry(kind.clone()).or_default() += 1;
     }
     counts
-}
-
-/// Groups the machines that need a person by their reason, the worst first.
-pub(crate) fn by_reason<'a>(machines: &[&'a Machine]) -> BTreeMap<(State, &'a str), Vec<&'a Machine>> {
-    let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for machine in machines.iter().copied().filter(|machine| machine.needs_person()) {
-        groups.entry((machine.state, machine.note.as_str())).or_default().push(machine);
-    }
-    groups
 }
 
 /// Returns all problems of these machines, the worst first.

@@ -17,7 +17,7 @@ use crate::facts::{
 use crate::feed::Feed;
 use crate::overview::Overview;
 use crate::text::config::Summary;
-use crate::{State, explain, text};
+use crate::{State, explain, terminal, text};
 
 fn running() -> MachineStatus {
     MachineStatus {
@@ -156,10 +156,10 @@ fn outputs(machine: MachineStatus, rollouts: Vec<RolloutStatus>) -> String {
     let summary = Summary::new(&machines, 3);
     let machines: Vec<_> = machines.iter().collect();
     [
-        ("status", text::of_fabric(&Overview::new(&facts, &machines), &machines, facts.now).join("\n")),
+        ("status", terminal::of_fabric(&Overview::new(&facts, &machines), &machines, facts.now).join("\n")),
         ("config status", [vec![summary.headline()], summary.lines()].concat().join("\n")),
         ("rollout status", text::rollout::status(&facts.rollouts)),
-        ("explain n1", text::explanation(&explain::explain(&facts, "n1").unwrap()).join("\n")),
+        ("explain n1", terminal::explanation(&explain::explain(&facts, "n1").unwrap()).join("\n")),
     ]
     .map(|(command, text)| format!("$ {command}\n{}\n", text.trim_end()))
     .concat()
@@ -214,7 +214,7 @@ proptest! {
         let state: State = serde_json::from_value(json["machines"][0]["state"].clone()).unwrap();
         let needs_person = state.needs_person();
 
-        let status = text::of_fabric(overview, &feed.machines(), facts.now).join("\n");
+        let status = terminal::of_fabric(overview, &feed.machines(), facts.now).join("\n");
         prop_assert_eq!(status.contains("needs a person (1)"), needs_person, "{}", status);
         let machines = feed.changes(None).machines;
         let config = Summary::new(&machines, 3);

@@ -12,7 +12,7 @@ use crate::facts::{BootStage, ConfigProgress, DhcpFacts, Failure, FailureKind, L
 use crate::facts::{ConfigProblem, FaultKind, Obstacle, ProblemKind, Symptom};
 use crate::feed::Feed;
 use crate::overview::Overview;
-use crate::rollouts::RolloutState;
+use crate::text::rollout_summary::RolloutState;
 use crate::text::{causes, faults};
 
 fn running(number: usize) -> MachineStatus {
@@ -206,7 +206,7 @@ fn a_mark_explains_only_what_it_says() {
         let mark = Some(Mark { kind, reason: "a fan".into(), operator: "ann".into(), signed_at: None });
         let facts = facts([MachineStatus { mark, marked_for: Some(seconds), ..machine.clone() }]);
         let explained = explain(&facts, "n01").unwrap();
-        let lines = text::explanation(&explained).join("\n");
+        let lines = terminal::explanation(&explained).join("\n");
         assert!(explained.machine.state == state && lines.contains(text), "{lines}");
         let Overview { problems, config_errors, .. } = overview(&facts);
         assert_eq!(
@@ -260,8 +260,8 @@ fn the_age_of_a_report_is_not_shown_as_the_time_that_a_machine_has_run() {
     for (machine, state) in [(running(1), "running"), (misconfigured, "misconfigured")] {
         let facts = facts([machine]);
         let explained = explain(&facts, "n01").unwrap();
-        let row = text::table(&[&explained.machine], facts.now).remove(1);
-        for line in [row, text::explanation(&explained).remove(0)] {
+        let row = terminal::table(&[&explained.machine], facts.now).remove(1);
+        for line in [row, terminal::explanation(&explained).remove(0)] {
             assert!(line.contains(state) && !line.contains(" for "), "{line}");
         }
     }
@@ -271,7 +271,7 @@ fn the_age_of_a_report_is_not_shown_as_the_time_that_a_machine_has_run() {
 fn a_machine_shows_when_it_booted_as_long_as_it_is_up() {
     let line = |machine| {
         let facts = facts([MachineStatus { uptime: Some(7200), ..machine }]);
-        text::table(&[&machines(&facts)[0]], facts.now).remove(1)
+        terminal::table(&[&machines(&facts)[0]], facts.now).remove(1)
     };
     assert!(line(running(1)).ends_with("running, booted 2 h ago"));
     assert!(!line(MachineStatus { online: false, ..running(1) }).contains("booted"));
@@ -393,7 +393,7 @@ fn the_summary_of_64_machines_has_a_few_lines() {
     facts.machines[63] = MachineStatus { id, name, ..at("node", "", "", "root: no peer") };
     let all = machines(&facts);
     let lines =
-        text::summary(&overview(&facts).sentence, &all.iter().collect::<Vec<_>>(), &[], &[], facts.now);
+        terminal::summary(&overview(&facts).sentence, &all.iter().collect::<Vec<_>>(), &[], &[], facts.now);
     let expected = "\
 61 of 64 machines are up; n64 failed in the phase root; n[62-63] went down.
   n[01-61]  running, debian 12
@@ -625,7 +625,7 @@ fn an_image_that_no_node_has_is_named_first_of_all() {
     let overview = overview(&facts);
     assert_eq!(overview.sentence, "The only machine is up; no node has the image gpu 1.");
     let all = machines(&facts);
-    let lines = text::of_fabric(&overview, &all.iter().collect::<Vec<_>>(), facts.now);
+    let lines = terminal::of_fabric(&overview, &all.iter().collect::<Vec<_>>(), facts.now);
     assert_eq!(lines[lines.len() - 3..], ["\nimages at risk (2)", "  gpu 1  why", "  web 2  why"]);
 }
 
@@ -641,7 +641,7 @@ fn without_ipv4_a_machine_goes_by_its_ipv6_address() {
     let families = model::families::Families::Ipv6("fd12::/64".parse().unwrap());
     let facts = facts([MachineStatus { families, ..running(1) }]);
     let explained = explain(&facts, "FD12:0::a4d:1").unwrap();
-    let lines = text::explanation(&explained).join("\n");
+    let lines = terminal::explanation(&explained).join("\n");
     assert!(lines.contains("ssh root@fd12::a4d:1 ") && !lines.contains("10.77.0.1"), "{lines}");
     let json = serde_json::to_value(&explained.machine).unwrap();
     assert_eq!(json["address"], "10.77.0.1");

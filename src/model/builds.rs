@@ -17,6 +17,9 @@ const DIGITS: usize = 8;
 /// Ends the version of a new build until `bootfabric upgrade` gives it the name of the old one.
 pub const ON_TRIAL: &str = "+upgraded";
 
+/// Begins the note in the head of a build that an upgrade has replaced. A build that has lost a conflict has such a name too.
+pub const REPLACED: &str = "replaced ";
+
 /// Another build of a version, which differs only in its program. Listings leave it out.
 ///
 /// A new build is called [`on_trial`], for all architectures alike. The build that it has replaced is called by its
@@ -43,7 +46,8 @@ impl<'a> Twin<'a> {
         let release = known.head.object()?;
         let (image, name, arch) = version_of(&known.head)?;
         let new = name.strip_suffix(ON_TRIAL);
-        let version = new.or_else(|| name.strip_suffix(&exact("", release)))?;
+        let replaced = name.strip_suffix(&exact("", release)).filter(|_| known.note.starts_with(REPLACED));
+        let version = new.or(replaced)?;
         Some(Self { known, release, image, version, arch, is_on_trial: new.is_some() })
     }
 

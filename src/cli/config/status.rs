@@ -228,8 +228,34 @@ fn verdict(summary: &Summary<'_>, overview: &Overview, args: &Args) -> anyhow::R
 #[cfg(test)]
 mod tests {
     use fleet::facts::{BootStage, ConfigProblem, ConfigProgress, Facts, MachineStatus, ProblemKind};
+    use operator::marks::{Kind, Mark};
 
     use super::*;
+
+    #[test]
+    fn marked_machines_are_shown_but_neither_awaited_nor_counted() {
+        let machine = |name: &str, kind: Option<Kind>| MachineStatus {
+            id: name.into(),
+            name: Some(name.into()),
+            stage: Some(BootStage::Running),
+            online: kind != Some(Kind::Off),
+            configured: Some(if kind.is_some() { 6 } else { 7 }),
+            mark: kind.map(|kind| Mark {
+                kind,
+                reason: String::new(),
+                operator: String::new(),
+                signed_at: None,
+            }),
+            ..MachineStatus::default()
+        };
+        let machines =
+            vec![machine("done", None), machine("off", Some(Kind::Off)), machine("old", Some(Kind::Repair))];
+        let machines = fleet::machines(&Facts { generation: 7, machines, ..Facts::default() });
+        let summary = Summary::new(&machines, 7);
+        assert_eq!(Vec::from_iter(summary.counted().map(|(machine, _)| machine.label())), ["done"]);
+        let json = to_json(&summary, &Overview::default(), fabric::id::ObjectId(fabric::id::Hash::of(b"")));
+        assert_eq!([&json["machines"][1]["state"], &json["machines"][1]["mark"]], ["offline", "off"]);
+    }
 
     #[test]
     fn waiting_gives_each_machine_time_for_its_retries() {

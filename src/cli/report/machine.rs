@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use anyhow::Context;
 use config::configuration::names::fold;
 use fleet::explain::Explanation;
-use fleet::text;
+use fleet::terminal;
 use linux::mac::Mac;
 use linux::pstore::Crash;
 use machine::hardware::lldp::Listener;
@@ -32,7 +32,7 @@ const JOURNAL: [&str; 6] = ["--unit", "bootfabric", "--boot", "--lines", "300", 
 pub(super) fn add(document: &mut Document, target: &TargetArgs, explanation: &Explanation) {
     let machine = &explanation.machine;
     let name = machine.label();
-    document.add(&format!("{name}: state"), &text::explanation(explanation).join("\n"));
+    document.add(&format!("{name}: state"), &terminal::explanation(explanation).join("\n"));
     match machine.id.parse() {
         Ok(mac) => {
             let diagnostics = ask(target, &Request::Diagnostics { mac: Some(mac) });

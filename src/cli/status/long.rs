@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use config::configuration::names::fold;
 use fabric::exchange::Route;
 use fleet::feed::Changes;
-use fleet::text::{address_lines, situation};
+use fleet::terminal::{address_lines, situation};
 use fleet::{Machine, Time};
 use model::text::Table;
 use model::units::human_bytes;

@@ -6,7 +6,7 @@ use anyhow::ensure;
 use config::configuration::names::{expand, fold};
 use fleet::feed::Changes;
 use fleet::text::sentence::sentence_about_some;
-use fleet::{Machine, State, text};
+use fleet::{Machine, State, terminal};
 use linux::mac::Mac;
 use rollout::ALL;
 
@@ -132,20 +132,21 @@ impl Selection {
     pub(super) fn lines(&self, fleet: &Changes) -> Vec<String> {
         let machines = self.of(fleet);
         let mut lines = match &fleet.overview {
-            Some(all) if self.is_all() => text::of_fabric(all, &machines, fleet.now),
+            Some(all) if self.is_all() => terminal::of_fabric(all, &machines, fleet.now),
             _ if machines.is_empty() => return vec!["No machine matches.".to_owned()],
             _ if machines.iter().all(|it| it.state == State::Operator && !it.needs_person()) => {
-                return text::table(&machines, fleet.now);
+                return terminal::table(&machines, fleet.now);
             }
             _ => {
-                let summary = text::summary(&sentence_about_some(&machines), &machines, &[], &[], fleet.now);
+                let summary =
+                    terminal::summary(&sentence_about_some(&machines), &machines, &[], &[], fleet.now);
                 [summary, fleet::cold_start::lines_of(&machines)].concat()
             }
         };
         let has_named = machines.iter().any(|it| self.names.iter().any(|names| is_named(names, it)));
         if has_named || (1..=FEW).contains(&machines.len()) {
             lines.push(String::new());
-            lines.extend(text::table(&machines, fleet.now));
+            lines.extend(terminal::table(&machines, fleet.now));
         }
         lines
     }

@@ -100,6 +100,11 @@ impl Maker<'_> {
                 "this computer has only a part of it: upgrade it where it was built, or remove it".to_owned(),
             ));
         };
+        if old.version != version.version {
+            return Ok(Err(
+                "another build has its name: make a new version of it with `bootfabric image set`".to_owned(),
+            ));
+        }
         let mut build = NewBuild {
             old: version.id,
             release: old.clone(),

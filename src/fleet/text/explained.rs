@@ -4,10 +4,10 @@ use operator::cold_start::Obstacle as BootObstacle;
 use operator::marks::{Kind, Mark};
 use rollout::Proof;
 
+use super::rollout_summary;
 use crate::advice::{Cause, Command, command_name};
 use crate::assess::{Finding, Gap, Pace};
 use crate::facts::{BootStage, Condition, ConfigProblem, Failure, MachineStatus, ProblemKind};
-use crate::rollouts;
 
 pub(crate) fn cause_of(obstacle: &BootObstacle) -> Cause {
     let when = if matches!(obstacle, BootObstacle::Stranded(_)) { "It" } else { "At its next boot, it" };
@@ -138,7 +138,7 @@ pub(crate) fn commands(finding: &Finding<'_>, machine: &MachineStatus, awaits_tu
         Finding::Waiting { id, .. } => {
             vec![Command::new("Admit it", format!("sudo bootfabric member admit {id}"))]
         }
-        Finding::StuckInRollout(status, step) => rollouts::remedies(status, step),
+        Finding::StuckInRollout(status, step) => rollout_summary::remedies(status, step),
         Finding::Marked(Mark { kind: Kind::Repair, .. }) => {
             vec![Command::new("End the repair", format!("sudo bootfabric mark clear {name}"))]
         }

@@ -4,13 +4,12 @@ use model::units::counted;
 use operator::cold_start::ObstacleKind;
 use operator::conflicts::Conflict;
 
+use super::rollout_summary::{RolloutState, RolloutSummary};
 use crate::addresses::{self, Difference};
 use crate::cold_start::Unbootable;
 use crate::facts::Facts;
 use crate::images::{ImageCopies, Risk};
-use crate::overview::{LONG_NAMES, by_reason};
-use crate::rollouts::{RolloutState, RolloutSummary};
-use crate::{Machine, State, fold_within};
+use crate::{LONG_NAMES, Machine, State, by_reason, fold_within};
 
 /// Most problems that the sentence names.
 const MAX_CLAUSES: usize = 3;

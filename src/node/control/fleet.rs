@@ -17,7 +17,7 @@ use bytes::Bytes;
 use fleet::facts::Facts;
 use fleet::feed::{Cursor, Feed};
 use fleet::overview::Overview;
-use fleet::{assess, explain, text};
+use fleet::{assess, explain, terminal};
 use futures::FutureExt;
 use linux::mac::Mac;
 use model::text::Printable;
@@ -188,7 +188,7 @@ async fn free_when_unused(model: Weak<Mutex<Option<Model>>>) {
 }
 
 fn as_text(feed: &Feed) -> Bytes {
-    let lines = text::of_fabric(feed.overview(), &feed.machines(), feed.facts().now);
+    let lines = terminal::of_fabric(feed.overview(), &feed.machines(), feed.facts().now);
     Bytes::from(Printable::lines(&lines.join("\n")).to_string() + "\n")
 }
 

@@ -9,7 +9,7 @@ use fleet::State;
 use fleet::facts::{BootStage, FaultKind, MachineStatus};
 use fleet::images::Risk;
 use fleet::overview::Overview;
-use fleet::rollouts::RolloutState;
+use fleet::text::rollout_summary::RolloutState;
 use prometheus_client::collector::Collector;
 pub(crate) use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, prometheus_text};

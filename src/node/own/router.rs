@@ -6,7 +6,7 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use fleet::text::silent_router_note;
+use fleet::terminal::silent_router_note;
 use model::node_options::DhcpMode;
 use pxe::dhcp::interface::Interface;
 use pxe::dhcp::{Authority, arp};

@@ -102,7 +102,9 @@ fn a_change_in_a_shell_gives_the_first_stage_and_the_notes_of_the_same_change_in
         } else {
             change.split("; cd lib").next().unwrap_or_default()
         };
-        let by_shell = json_of(&operator.run(&format!("image shell x --json -- busybox sh -ec '{change}'")));
+        let by_shell = json_of(
+            &operator.run(&format!("image shell x --program init --json -- busybox sh -ec '{change}'")),
+        );
         operator.shell(&format!("cd root; {change}"));
         let by_build = operator.json(&build)?;
 

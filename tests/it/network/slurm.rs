@@ -66,9 +66,7 @@ pub(crate) fn installed(program: &str) -> anyhow::Result<(PathBuf, PathBuf)> {
 /// Writes programs into `directory` that run Debian 13's Slurm. Returns its plugins.
 ///
 /// It replaces the reason of a node that it refuses, which Debian 12's does not.
-fn unpack_recent(directory: &Path) -> anyhow::Result<PathBuf> {
-    let root =
-        unpacked("trixie", &["libc6", "slurmctld", "slurmd", "slurm-client", "slurm-wlm-basic-plugins"]);
+fn wrap_recent(root: &Path, directory: &Path) -> anyhow::Result<PathBuf> {
     let own = root.join("usr/lib/x86_64-linux-gnu");
     let plugins = own.join("slurm-wlm");
     // This computer's Slurm has brought the other libraries.
@@ -120,14 +118,19 @@ impl Slurm {
                 ("PATH", path(link.lab.directory())),
             ]
         };
+        // Inside the cluster's namespaces, no mirror can be found.
+        let packages = ["libc6", "slurmctld", "slurmd", "slurm-client", "slurm-wlm-basic-plugins"];
+        let recent = (is_recent && netlab::ready_or_skip()?).then(|| unpacked("trixie", &packages));
         let Some(cluster) = Cluster::new(name, 2, environment)? else { return Ok(None) };
         let directory = cluster.link.lab.directory().to_owned();
         for part in ["state", "m01", "m02", "bin", "run"] {
             std::fs::create_dir_all(directory.join("slurm").join(part))?;
         }
         let config = directory.join("slurm.conf");
-        let plugins =
-            if is_recent { unpack_recent(&directory.join("slurm/bin"))? } else { installed("slurmctld")?.1 };
+        let plugins = match recent {
+            Some(root) => wrap_recent(&root, &directory.join("slurm/bin"))?,
+            None => installed("slurmctld")?.1,
+        };
         let text = CONFIG.replace("PLUGINS", &plugins.to_string_lossy());
         std::fs::write(&config, text.replace("DIRECTORY", &directory.join("slurm").to_string_lossy()))?;
         let cgroups = if is_recent { "CgroupPlugin=disabled\n" } else { "IgnoreSystemd=yes\n" };

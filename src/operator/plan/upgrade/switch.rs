@@ -141,7 +141,7 @@ pub(super) fn to_earlier_builds(signer: &Signer<'_>) -> anyhow::Result<Vec<Switc
         })?;
         // An older command may have removed the version without its twin, and built another.
         if fabric.release(current)?.is_some_and(|current| is_same_system(&current, &release)) {
-            let note = twin.known.note.clone();
+            let note = twin.known.note.trim_prefix(builds::REPLACED).to_owned();
             switches.push(Switch {
                 old: current,
                 new: twin.release,
@@ -182,7 +182,8 @@ pub(super) fn apply(signer: &Signer<'_>, switches: &[Switch], drafts: &mut Draft
         let head = switch.head(version);
         if let Some(old) = heads.get(&head) {
             let twin = signer.draft(switch.head(&builds::exact(version, switch.old)), Some(switch.old.0));
-            versions.add(Draft { note: old.note.clone(), number: switch.release.generation, ..twin });
+            let note = format!("{}{}", builds::REPLACED, old.note);
+            versions.add(Draft { note, number: switch.release.generation, ..twin });
         }
         switch
             .records

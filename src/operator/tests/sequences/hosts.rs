@@ -134,8 +134,11 @@ impl Host {
         let rollout = judge::deciding_rollout(table, self.name);
         let had_turn = rollout.is_some_and(|(_, rollout)| self.had_turn(rollout));
         let release = if had_turn { answer.releases.last() } else { answer.releases.first() }.copied();
-        let version = builds::version(table.heads(), IMAGE, release.unwrap()).unwrap_or_default();
-        let version = version.trim_suffix(&builds::on_trial("")).to_owned();
+        // A twin has the version of the other build.
+        let twin = builds::twins(table.heads()).find(|twin| Some(twin.release) == release);
+        let version = twin.map(|twin| twin.version.to_owned());
+        let version =
+            version.or_else(|| builds::version(table.heads(), IMAGE, release.unwrap())).unwrap_or_default();
         self.system =
             Some(System { image: IMAGE.into(), version, release, is_partial: self.name == PARTIAL });
         self.power = Power::Booting;

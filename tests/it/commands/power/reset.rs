@@ -83,6 +83,8 @@ fn a_machine_that_hangs_is_reset_once() {
                     machine(1, if is_back { State::Returned } else { State::Starting }, is_back, 9000);
                 let others = [2, 3].map(|number| machine(number, State::Starting, false, 9000));
                 json!([blocked([vec![first, machine(4, State::Staged, true, 0)], others.into()].concat())])
+            } else if request.contains("changes") {
+                json!(json!(fleet::feed::Feed::new(1).changes(None)).to_string())
             } else {
                 fabric.clone()
             };

@@ -167,6 +167,7 @@ fn each_command_that_fails_on_a_full_disk_has_changed_nothing_or_says_what() -> 
     operator.done(&format!("init --private {NETWORK}"))?;
     fs::create_dir(operator.path("home/out"))?;
     operator.write("cluster.toml", "node.n1.mac = '02:00:00:00:07:01'\n");
+    operator.shell("cp init other; printf x | dd of=other bs=1 seek=9 conv=notrunc status=none");
     let mut faults = Vec::new();
     let mut try_all = |commands: &[&str]| {
         for words in commands {
@@ -192,7 +193,7 @@ fn each_command_that_fails_on_a_full_disk_has_changed_nothing_or_says_what() -> 
     try_all(&[
         &format!("image build {PARTS} --fast --name node"),
         "image set node --cmdline quiet --program init",
-        "upgrade --yes --all-off --program /bin/busybox",
+        "upgrade --yes --all-off --program other",
         &format!("image add memtest --kernel kernel/boot/vmlinuz-{KERNEL}"),
         "image keep 5",
         "config set cluster.toml --yes",

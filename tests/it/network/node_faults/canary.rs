@@ -25,7 +25,7 @@ fn a_rollout_waits_for_a_dead_canary_until_the_operator_skips_it() -> anyhow::Re
     })?;
 
     site.power_off(&["m1"])?;
-    site.home.run(&format!("rollout start {next} --yes --restart external"))?;
+    site.home.run(&format!("rollout start {next} --yes --restart external --patience 10"))?;
     eventually("the rollout needs the operator", DEADLINE, || {
         let rollouts: Value = serde_json::from_slice(&site.home.run("rollout log --json")?)?;
         let known = &rollouts[0];

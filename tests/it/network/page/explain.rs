@@ -67,7 +67,7 @@ fn every_node_explains_where_a_machine_has_stopped() -> anyhow::Result<()> {
 
     let uefi = &PXE_CLIENT[..];
     let script = "/boot.ipxe";
-    let admission = "/report/release/this%20machine%20waits%20to%20be%20admitted,%20its%20id%20is%203f9c";
+    let admission = "/report/waiting/waits%20to%20be%20admitted,%20its%20id%20is%203f9c";
     let log: Vec<String> = (1..=40).map(|number| format!("message {number}")).collect();
     let with_log = format!("/report/mount/no%20init?{}", model::boot_log::query(&log));
     let cases: [(&[u8], &[&str], &str, &str); 11] = [

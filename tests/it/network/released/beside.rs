@@ -78,8 +78,12 @@ impl Mixed {
 fn configurations_and_rollouts_pass_between_the_last_release_and_this_program() -> anyhow::Result<()> {
     let old = &*last_release()?;
     let new = Path::new(this_program());
-    for (first, second, private) in [(old, new, false), (new, old, true)] {
+    for (first, second, private) in [(old, old, false), (new, old, true)] {
         let Some(mixed) = Mixed::start(first, old, private)? else { return Ok(()) };
+        if first == old {
+            let why = mixed.configure(new, "early", "").unwrap_err().to_string();
+            ensure!(why.contains("node upgrade"), "{why}");
+        }
         for (program, word) in [(first, "first"), (second, "second")] {
             let messages = mixed.configure(program, word, "")?;
             ensure!(messages.contains("The change reached 2 machines."), "{messages}");

@@ -109,7 +109,7 @@ fn a_machine_that_dies_does_not_hold_up_the_canary() -> anyhow::Result<()> {
     let Some(mut trial) = Trial::new("dead", 3)? else { return Ok(()) };
     // It seems to be online, but never downloads the new version.
     trial.machine("m03").agent.signal(nix::sys::signal::SIGSTOP)?;
-    ensure!(trial.start("test@2", &[])?.contains("on 3 machines"));
+    ensure!(trial.start("test@2", &[("--patience", "15")])?.contains("on 3 machines"));
     trial.hang("m03")?;
     trial.reboot("m01")?;
     trial.shows(2, "`bootfabric rollout skip m03`")?;

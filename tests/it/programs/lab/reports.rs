@@ -69,7 +69,8 @@ fn a_machine_whose_store_is_too_full_for_a_change_needs_a_person() {
 
     lab.done("exec origin --within 1m -- sh -c '! bootfabric status n1 --check'");
     assert!(lab.done("exec origin -- bootfabric explain n1").contains("space"));
-    lab.fails("exec origin -- bootfabric config status --wait --retry-timeout 1", "space");
+    lab.fails("exec origin -- bootfabric config status --wait --retry-timeout 1", "explain n1");
+    assert!(lab.done("exec origin -- bootfabric config status").contains("space"));
 
     lab.done("exec n1 -- rm /run/bootfabric/store/a /run/bootfabric/store/b");
     lab.done("exec n1 --within 2m -- grep new /etc/motd");

@@ -4,8 +4,8 @@ use rollout::status::{RolloutMachine, RolloutStatus, RolloutVerdict};
 use rollout::{Action, Kind, Rollout, State as Step};
 use serde::{Deserialize, Serialize};
 
+use super::rollout::{name, step};
 use crate::advice::{Command, command_name};
-use crate::text::rollout::{name, step};
 
 /// Most machines that the summary of a rollout names.
 const MAX_NEXT: usize = 5;
