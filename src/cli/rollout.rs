@@ -328,7 +328,14 @@ fn status(args: &StatusArgs) -> anyhow::Result<()> {
     let verdict = if args.follow {
         Some(super::wait::until(&args.group.target.node, |watch| look(Some(watch)))?)
     } else {
-        look(None)?
+        let verdict = look(None)?;
+        if super::wait::next(&args.group.target.node, None)?.overview.is_some_and(|overview| overview.cut_off)
+        {
+            eprintln!(
+                "Warning: this computer's node reaches no other node, so the machines may be further: check its link"
+            );
+        }
+        verdict
     };
     std::process::exit(match verdict {
         Some(RolloutVerdict::Done) => 0,

@@ -111,7 +111,7 @@ pub(crate) enum Finding<'a> {
     OtherArch,
     /// A stage before the first stage has failed, or a phase of it.
     Failed(&'a Failure),
-    Upgrading(&'a RolloutMachine),
+    Upgrading(&'a RolloutStatus, &'a RolloutMachine),
     StuckInRollout(&'a RolloutStatus, &'a RolloutMachine),
 }
 
@@ -220,7 +220,7 @@ impl<'a> Findings<'a> {
             if status.is_stuck(step) && (machine.online || step.is_down()) {
                 return Finding::StuckInRollout(status, step);
             } else if step.is_down() {
-                return Finding::Upgrading(step);
+                return Finding::Upgrading(status, step);
             }
         }
         let age = machine.age.unwrap_or(0);
@@ -377,7 +377,7 @@ impl<'a> Finding<'a> {
             | Self::Rebooting
             | Self::RootMissing
             | Self::StuckInRollout(..) => State::Failed,
-            Self::Upgrading(_) => State::Upgrading,
+            Self::Upgrading(..) => State::Upgrading,
         }
     }
 

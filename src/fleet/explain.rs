@@ -132,7 +132,9 @@ fn explanation(facts: &Facts, machine: &MachineStatus) -> Explanation {
         explanation.causes.clear();
     }
     explanation.causes.splice(..0, network_faults::own(machine));
-    let change = causes::recent_change(&finding, machine, &facts.changes);
+    // A node that has lost all its peers may have signed a change that no machine has.
+    let change =
+        causes::recent_change(&finding, machine, &facts.changes).filter(|_| !facts.has_network_fault);
     if change.is_none() {
         // Most machines that are lost after a boot have lost their power.
         explanation.causes.extend(causes::recent_boot(&finding, machine));
@@ -159,7 +161,7 @@ fn gap(finding: &Finding<'_>) -> String {
         | Finding::Marked(_)
         | Finding::Foreign
         | Finding::Running { .. }
-        | Finding::Upgrading(_) => "",
+        | Finding::Upgrading(..) => "",
         Finding::Unseen | Finding::Down => "discover",
         Finding::Misconfigured(_) => "configuration",
         Finding::OtherAddress(_) => addresses::GAP,

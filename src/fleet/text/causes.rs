@@ -355,7 +355,7 @@ pub(crate) fn of(
         | Finding::OtherAddress(_)
         | Finding::OtherArch
         | Finding::Running { .. }
-        | Finding::Upgrading(_) => Vec::new(),
+        | Finding::Upgrading(..) => Vec::new(),
         Finding::Unseen if dhcp.ipv6_only => {
             let [_, others @ ..] = NO_DISCOVER;
             [unanswered(machine, dhcp), vec![OFF_WITHOUT_IPV4], others.to_vec()].concat()

@@ -75,7 +75,13 @@ pub(crate) fn reached(finding: &Finding<'_>, machine: &MachineStatus) -> String 
         }
         Finding::Waiting { .. } => "Its node started, and asked to be admitted to the private fabric.",
         Finding::OtherArch => "It has an address, and has asked for its boot files.",
-        Finding::Upgrading(_) => "A rollout has taken it out of service.",
+        Finding::Upgrading(status, _) if status.rollout.hands_over() => {
+            "Its system runs, while its node changes to another program."
+        }
+        Finding::Upgrading(..) => "A rollout has taken it out of service.",
+        Finding::StuckInRollout(status, _) if status.rollout.hands_over() => {
+            "Its node did not complete the change to another program."
+        }
         Finding::StuckInRollout(status, _) if status.rollout.is_reboot() => "It did not complete its reboot.",
         Finding::StuckInRollout(status, _) => {
             let image = status.rollout.signed_image();
@@ -142,7 +148,7 @@ pub(crate) fn commands(finding: &Finding<'_>, machine: &MachineStatus, awaits_tu
         Finding::Marked(Mark { kind: Kind::Repair, .. }) => {
             vec![Command::new("End the repair", format!("sudo bootfabric mark clear {name}"))]
         }
-        Finding::Upgrading(_) => vec![Command::new("Show the rollout", "sudo bootfabric rollout status")],
+        Finding::Upgrading(..) => vec![Command::new("Show the rollout", "sudo bootfabric rollout status")],
         Finding::Misconfigured(_) => {
             vec![Command::new(
                 "Show where each value is set",

@@ -80,10 +80,12 @@ impl Finding<'_> {
                     None => format!("failed in the phase {step}"),
                 };
             }
-            Self::Upgrading(step) => return step.state.to_string().to_lowercase(),
+            Self::Upgrading(status, _) if status.rollout.hands_over() => "changing its program",
+            Self::Upgrading(_, step) => return step.state.to_string().to_lowercase(),
             Self::StuckInRollout(status, step) => match step.state {
                 _ if step.unhealthy => "failed the health check",
                 _ if step.cannot_resume() => "could not return to service",
+                Step::Returned if status.rollout.hands_over() => "returned to the earlier program",
                 Step::Returned => return format!("fell back to {}", status.rollout.terms().fallback),
                 Step::Unable => "could not take part in the rollout",
                 Step::Waiting => "could not download the new version",
@@ -113,7 +115,7 @@ impl Finding<'_> {
                 machine.key_problem().unwrap_or_default().to_owned()
             }
             Self::Misconfigured(_) | Self::Running { .. } => machine.config.text(),
-            Self::Upgrading(step) | Self::StuckInRollout(_, step) => step.why.clone(),
+            Self::Upgrading(_, step) | Self::StuckInRollout(_, step) => step.why.clone(),
             _ => String::new(),
         }
     }

@@ -153,13 +153,13 @@ fn remedies(known: &RolloutStatus) -> Vec<String> {
 fn remedy_in_upgrade(known: &RolloutStatus) -> Option<&'static str> {
     match (known.verdict(), known.rollout.is_back()) {
         (RolloutVerdict::NeedsAttention, false) => Some(
-            "`bootfabric upgrade` tries again, and `bootfabric rollout back --wait` returns to the earlier program",
+            "the same `bootfabric upgrade` tries again, and `bootfabric rollout back --wait` returns to the earlier program",
         ),
         (RolloutVerdict::NeedsAttention, true) => {
             Some("another `bootfabric rollout back` lets failed machines try again")
         }
         (RolloutVerdict::Done, false) if known.rollout.is_program_trial() => {
-            Some("`bootfabric upgrade` continues")
+            Some("`bootfabric upgrade` with the same options continues")
         }
         (RolloutVerdict::Done, true) if known.rollout.is_program_trial() => {
             Some("`bootfabric rollout finish` ends the upgrade")

@@ -103,7 +103,7 @@ fn summary(status: &RolloutStatus) -> RolloutSummary {
         (RolloutState::Running, _) => format!("Out of service: {down}; the limit is {max_down}."),
         _ => match status.rollout.kind {
             Kind::Upgrade if status.rollout.is_program_trial() => {
-                "Run `bootfabric upgrade` to continue.".to_owned()
+                "Run `bootfabric upgrade` with the same options to continue.".to_owned()
             }
             Kind::Upgrade | Kind::Back => format!(
                 "Run `bootfabric rollout finish`: until then, a power failure can bring version {from} back."

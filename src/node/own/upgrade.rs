@@ -42,6 +42,8 @@ use crate::supervisor::{self, OnFailure, Stops};
 use crate::tables::Topic;
 use crate::transfer::copies::Copies;
 
+/// How long a successor may give no answer. Nobody serves meanwhile, but a busy machine can be that slow.
+pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The file in the state directory that keeps the [`Memory`].
 const MEMORY: &str = "upgrade.json";
 /// Pause before the steps of other machines cause the next decision, per machine and in all. A decision counts all machines.

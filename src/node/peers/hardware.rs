@@ -62,7 +62,7 @@ impl Report {
     /// Returns the report about a machine without a node.
     #[must_use]
     pub fn offline(mac: &str) -> Self {
-        Self::without(mac, State::Offline, "offline: only a running machine reports its hardware")
+        Self::without(mac, State::Offline, "offline: this node has no earlier report of it")
     }
 
     fn without(mac: &str, state: State, problem: &str) -> Self {

@@ -38,8 +38,6 @@ const MAX_SOCKETS: usize = 16;
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a node waits until a successor that answers also boots others. It may be waiting for a peer or for memory.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a successor may give no answer. Nobody serves meanwhile, but a busy machine can be that slow.
-pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Pause between two questions to a successor.
 const POLL: Duration = Duration::from_millis(200);
 
@@ -228,7 +226,7 @@ mod tests {
                 }
                 drop(listener);
             };
-            let confirmed = confirm(&path, true, None, SILENCE_TIMEOUT);
+            let confirmed = confirm(&path, true, None, crate::own::upgrade::SILENCE_TIMEOUT);
             assert_eq!(tokio::join!(confirmed, successor).0.is_ok(), is_confirmed, "{answers:?}");
         }
     }

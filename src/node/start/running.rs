@@ -39,6 +39,7 @@ use super::site_address::SiteAddress;
 use super::wiring;
 use crate::control::requests::Successor;
 use crate::control::socket_path;
+use crate::own::upgrade::SILENCE_TIMEOUT;
 use crate::serve::boot::BootServices;
 use crate::serve::http::HttpService;
 use crate::serve::own_files::OwnFiles;
@@ -387,6 +388,6 @@ impl Node {
         handover::offer(successor, &handover, sockets.iter().map(|(_, socket)| socket)).await?;
         sockets.retain(|(role, _)| *role != SocketRole::Control);
         let path = socket_path(&self.options.state);
-        handover::confirm(&path, self.boot.serves_boot(), process, handover::SILENCE_TIMEOUT).await
+        handover::confirm(&path, self.boot.serves_boot(), process, SILENCE_TIMEOUT).await
     }
 }

@@ -13,6 +13,7 @@ mod trial;
 
 use anyhow::{bail, ensure};
 use derive_more::Display;
+use model::builds::{self, Twin};
 use rollout::operator::RolloutChange;
 use rollout::status::{RolloutMachine, RolloutStatus, RolloutVerdict};
 use rollout::{Action, Rollout, State};
@@ -38,6 +39,10 @@ pub enum Note {
     Unproven(String),
     #[display("Warning: {_0} also reboot into another version, which their configuration gives them already")]
     BootOtherVersion(Names),
+    #[display(
+        "Warning: this replaces an unfinished upgrade to another program. To continue that one, repeat its options"
+    )]
+    ReplacesTrial,
 }
 
 /// A step of an upgrade, and all that is left to do.
@@ -94,6 +99,9 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
     let is_confirmed = upgrading.is_confirmed(request);
     if !is_confirmed {
         planner.note_all(fleet.notes(&switches));
+        let is_other =
+            |twin: Twin<'_>| twin.is_on_trial && switches.iter().all(|switch| switch.new != twin.release);
+        planner.note_all(builds::twins(&view.fabric.heads).any(is_other).then_some(Note::ReplacesTrial));
     }
 
     let mut drafts = Drafts::default();

@@ -178,6 +178,13 @@ fn a_program_that_fails_stops_at_the_first_machine_that_gets_it() -> anyhow::Res
     }
     site.home.run(&words)?;
     assert_eq!((running(&site, &second).len(), ended(&jobs)), (4, vec!["m1"]));
+
+    site.power_off(&["m4"])?;
+    eventually("the plan names a machine that is down", DEADLINE, || {
+        site.home.tell("upgrade --dry-run")?;
+        ensure!(site.home.said.contains("m4 get the new program at their next boot"), "{}", site.home.said);
+        Ok(())
+    })?;
     Ok(())
 }
 
@@ -263,6 +270,8 @@ fn a_pinned_machine_is_the_canary_and_a_power_failure_during_its_trial_brings_th
 
     site.operator_arrives()?;
     site.boot_fast(&["m1", "m2"])?;
+    site.home.tell("upgrade --dry-run")?;
+    assert!(site.home.said.contains("unfinished upgrade to another program"), "{}", site.home.said);
     assert_eq!(site.names(|machine| machine.booted_release().as_ref() == Some(&first["2"])), ["m1", "m2"]);
     // The trial begins again by itself.
     site.machines["m2"].host()?.events().wait_for_name("reset", DEADLINE)?;

@@ -17,10 +17,9 @@ use tokio::process::Command;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::failed_units;
 use super::tasks::{Assignment, Tasks, failure};
+use super::{SILENCE_TIMEOUT, failed_units};
 use crate::own::next_boot::StoredFile;
-use crate::start::handover::SILENCE_TIMEOUT;
 use crate::supervisor::spawn_change;
 
 /// The unit of the command. It differs from that of the health checks, which may begin before the command ends.

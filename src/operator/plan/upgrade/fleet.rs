@@ -69,6 +69,15 @@ impl<'a> Fleet<'a> {
             };
             fleet.left_out.entry(reason).or_default().push(machine);
         }
+        let is_down = |machine: &&Machine| {
+            !machine.is_online
+                && machine.stage == Stage::Running
+                && machine.release().is_some()
+                && !switches.is_empty()
+        };
+        for machine in view.machines.iter().filter(is_down) {
+            fleet.left_out.entry("they are offline").or_default().push(machine);
+        }
         fleet
     }
 
