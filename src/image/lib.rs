@@ -63,6 +63,7 @@ pub mod overlay;
 pub mod progress;
 pub mod proposal;
 pub mod recipe;
+mod replace_program;
 mod reuse;
 mod root;
 pub mod secure_boot;

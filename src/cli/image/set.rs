@@ -30,7 +30,7 @@ pub(super) struct SetArgs {
     /// Kernel arguments, which replace the old ones
     #[arg(long, value_name = "ARGS", value_parser = kernel_arguments)]
     cmdline: Option<String>,
-    /// bootfabric for the first stage [default: this one]
+    /// The program for the first stage [default: this one]
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     #[command(flatten)]

@@ -50,7 +50,7 @@ pub(super) struct ShellArgs {
     /// Continue with changes that could not be saved
     #[arg(long, value_name = "CHANGES")]
     resume: Option<String>,
-    /// bootfabric for the first stage [default: this one]
+    /// The program for the first stage [default: this one]
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// Command to run instead of a shell

@@ -229,3 +229,20 @@ impl<'a> Files<'a> {
         self.copied.contains(name) || self.reach.has(name)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::configuration::one_text;
+    use crate::configuration::tests::settings;
+
+    #[test]
+    fn a_proposal_may_bring_no_file_that_its_groups_do_not_use() {
+        let mut files = one_text("group.gpu = {}");
+        let old = Configuration::read(&files, &settings()).unwrap();
+        files.insert("notes".into(), "for nobody".into());
+        let new = Configuration::read(&files, &settings()).unwrap();
+        let found = of_files(&old, &new, &["gpu".to_owned()].into());
+        assert_eq!(found.unwrap(), "the file notes, which no section of these groups uses");
+    }
+}

@@ -41,7 +41,7 @@ mod tests {
     use crate::configuration::folder;
 
     #[test]
-    fn a_readme_beside_encrypted_files_is_refused_until_its_name_begins_with_a_dot() {
+    fn an_unused_file_beside_encrypted_ones_is_left_out_and_refused_in_a_proposal() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         let text = "node.n1 = {mac = '02:00:00:00:00:01', files.'/k'.encrypted = 'key'}";
@@ -54,14 +54,15 @@ mod tests {
             problems(&configuration, files).iter().map(ToString::to_string).collect()
         };
 
-        let refused = errors(&folder::read(directory.path()).unwrap());
-        assert_eq!(refused.len(), 1, "{refused:?}");
-        assert!(refused[0].starts_with("README.md:1: no field names this file"), "{refused:?}");
-        assert!(refused[0].contains("begin its name with a dot, as in .README.md"), "{refused:?}");
-
-        fs::rename(path("README.md"), path(".README.md")).unwrap();
-        let files = folder::read(directory.path()).unwrap();
+        let mut files = folder::read(directory.path()).unwrap();
         assert_eq!(files.keys().collect::<Vec<_>>(), ["cluster.toml", "key"]);
         assert_eq!(errors(&files), [""; 0]);
+
+        files.insert("README.md".into(), "notes".into());
+        let refused = errors(&files);
+        assert!(
+            refused.len() == 1 && refused[0].starts_with("README.md:1: no field names this file"),
+            "{refused:?}"
+        );
     }
 }

@@ -11,10 +11,8 @@ use model::version::{EDITION, Version};
 
 use super::compress::{self, Compressor};
 use super::{EDITION_FILE, FACTS, Facts, Part, SEALABLE, read_file, read_program};
-use crate::build::set_memory_needed;
-use crate::build_store::BuildStore;
 use crate::cpio::Archive;
-use crate::earlier::Earlier;
+use crate::reuse::Versions;
 use crate::stored::Stored;
 use crate::{Effort, cross};
 
@@ -58,21 +56,16 @@ impl Program {
         stamp(store, release).is_ok_and(|stamp| stamp.is_some_and(|stamp| stamp.hash == self.stamp.hash))
     }
 
-    /// Gives `release` a first stage with this program, and with all other files of its present one.
-    ///
-    /// If the result takes the place of a build under the same version, `replaces` is the id of that build.
-    ///
-    /// # Errors
-    /// If that first stage is missing or damaged, or the new one cannot be written to `place`.
-    pub fn replace_in(
+    /// Returns a first stage with this program and the other `files` of an earlier one, which the build `replaces` has.
+    pub(crate) fn pack(
         &mut self,
-        release: &mut Release,
+        mut files: Archive,
+        microcode: Vec<u8>,
+        facts: Facts,
+        is_zstd: bool,
         replaces: Option<ObjectId>,
-        place: &BuildStore,
-    ) -> anyhow::Result<()> {
-        let earlier = Earlier::open(&place.fabric_store, release)?;
-        let options = earlier.options();
-        let Earlier { mut files, microcode, facts, is_zstd, .. } = earlier;
+        known: &Versions,
+    ) -> anyhow::Result<&[u8]> {
         let mut parts = facts.parts;
         parts.retain(|part| part.name != PROGRAM);
         let earlier_builds = files.get(EARLIER_BUILDS_FILE).unwrap_or_default().to_vec();
@@ -87,20 +80,17 @@ impl Program {
         let was_fast = facts.compressor.as_ref().is_some_and(|label| Compressor::Fast.has_level_of(label));
         let effort = if was_fast { Effort::Fast } else { Effort::Full };
         let compressor = Compressor::choose(Some(is_zstd), files.content().1, effort);
-        let facts = Facts { parts, compressor: compressor.label(), options: Some(options), ..facts };
+        let facts = Facts { parts, compressor: compressor.label(), ..facts };
         files.remove(FACTS);
         facts.put_into(&mut files)?;
 
         let segments = compress::segments(&files)?;
         let mut frames = vec![None; segments.len()];
         if !compressor.reuse(&self.last, &segments, &mut frames) {
-            let known = place.known.for_copy(release);
             known.first_stages(|other| compressor.reuse(other, &segments, &mut frames), &mut Vec::new());
         }
         self.last = [microcode, compressor.compress(&segments, frames)?].concat();
-        release.first_stage = place.store.add_bytes(&self.last)?;
-        set_memory_needed(release);
-        Ok(())
+        Ok(&self.last)
     }
 
     /// Puts it into `archive`, in place of any other.

@@ -241,14 +241,7 @@ fn a_killed_export_leaves_nothing() {
     operator.done("image export test -o out/test.tar").unwrap();
     assert_eq!(names(&operator.path("out")), ["test.tar"]);
     let mode = operator.path("out/test.tar").metadata().unwrap().mode();
-    assert_eq!(mode & 0o7777, 0o666 & !umask());
-}
-
-/// The umask of this process (proc(5)).
-fn umask() -> u32 {
-    let status = fs::read_to_string("/proc/self/status").unwrap();
-    let umask = status.lines().find_map(|line| line.strip_prefix("Umask:")).unwrap();
-    u32::from_str_radix(umask.trim(), 8).unwrap()
+    assert_eq!(mode & 0o7777, 0o600);
 }
 
 #[test]

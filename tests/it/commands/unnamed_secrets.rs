@@ -27,7 +27,7 @@ fn no_image_has_the_key_of_an_operator() {
     for options in ["", "--private"] {
         let operator = Operator::with_fabric(options);
         operator.make_parts().unwrap();
-        operator.shell("cp home/keys/operator.key root/old");
+        operator.shell("mkdir -p root/srv; cp home/keys/operator.key root/srv/old");
         has(
             &operator.refused(&format!("image build --name node --fast {PARTS}")).unwrap(),
             &["/old", "could sign"],

@@ -164,7 +164,7 @@ fn check_and_set_name_the_same_limits() {
     for (files, limit) in [
         (many, "1024 files"),
         (one("large", "x".repeat(5 << 20)), "4194304 bytes"),
-        (one(&"x".repeat(220), String::new()), "200"),
+        (one(&format!("{}.toml", "x".repeat(220)), String::new()), "200"),
         (one("nodes.toml", ranges), "100000 names"),
         (one("nodes.toml", "[node.'n[1-999]x[1-999]']".to_owned()), "65536 names"),
         (one("deep.toml", format!("all.vars.a = {}", "[".repeat(100_000))), "deep.toml:1"),

@@ -67,8 +67,7 @@ fn hardware_addresses_are_signed_in_the_usual_spelling() {
 #[test]
 fn fields_name_relative_hidden_and_oddly_named_files() {
     let operator = Operator::with_fabric("");
-    let files =
-        "[all.files]\n'/a'.source = './.bashrc'\n'/b'.source = 'site licence.txt'\n'/c'.template = 'motd'\n";
+    let files = "[all.files]\n'/a'.source = './.bashrc'\n'/b'.source = 'site licence.txt'\n'/c'.template = 'motd'\n'/d'.source = 'site_licence.txt'\n";
     operator.write("cluster/my nodes.toml", N1);
     operator.write("cluster/login/files.toml", files);
     for (name, text) in

@@ -143,8 +143,11 @@ fn the_secret_of_waves_that_were_taken_back_is_not_signed_in_the_clear() -> anyh
     site.run("config set cluster --yes --no-wait --drain 'exit 75'")?;
     site.run("config undo --yes")?;
     fs::write(site.operator.path("cluster/cluster.toml"), "node.n1.mac = '52:54:00:00:00:11'\n")?;
-    let refusal = site.run("config set cluster --yes").unwrap_err().to_string();
-    ensure!(refusal.contains("they may be secrets"), "{refusal}");
+    site.run("config set cluster --yes")?;
+    site.run("config get signed")?;
+    ensure!(
+        site.operator.path("signed/cluster.toml").exists() && !site.operator.path("signed/token").exists()
+    );
     Ok(())
 }
 

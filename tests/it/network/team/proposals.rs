@@ -178,10 +178,6 @@ fn a_policy_refuses_all_that_it_does_not_name() -> anyhow::Result<()> {
         propose(&ann, &command)?;
         forbidden(words)?;
     }
-    fs::write(ann.path("proposed/notes"), "for nobody")?;
-    propose_text(&ann, CLUSTER)?;
-    forbidden("the file notes, which no section")?;
-    fs::remove_file(ann.path("proposed/notes"))?;
     let ranges: Vec<String> = (0..8).map(|number| format!("node.'r{number}n[1-65536]' = {{}}")).collect();
     propose_text(&ann, &ranges.join("\n"))?;
     is_refused(&ann, "--policy policy.toml", "invalid-configuration", "limited to 100000 names")?;
