@@ -1,6 +1,6 @@
 //! Assesses the status of a machine: the only rule that says what is the matter with it.
 //!
-//! Its state, its note, its explanation, and what the plans of commands know about it all follow from the [`Finding`].
+//! Its state, its note, its explanation, and what the plans of commands know about it all follow from the `Finding`.
 
 mod config;
 mod plans;

@@ -1,7 +1,7 @@
 //! Asks the nodes of machines for their hardware.
 //!
 //! An inventory is too large for a record and rarely needed, so it is not replicated. The node that wants one requests
-//! it from the machine, whether that is its peer or not. An operator's node [remembers](memory) the answers.
+//! it from the machine, whether that is its peer or not. An operator's node remembers the answers.
 
 pub(crate) mod local;
 pub(crate) mod memory;

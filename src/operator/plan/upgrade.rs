@@ -1,8 +1,8 @@
 //! The plan of `upgrade`: each request signs the next step, so the command can end at any moment and run again.
 //!
 //! 1. The new builds become [twins](model::builds::Twin) of their versions, which no decision names.
-//! 2. [Trials](trial) reboot one machine of each architecture into them, and the machines whose nodes cannot hand over.
-//! 3. One change [switches](switch) the versions to the new builds, and starts the [handover] of all other nodes.
+//! 2. Trials reboot one machine of each architecture into them, and the machines whose nodes cannot hand over.
+//! 3. One change switches the versions to the new builds, and starts the handover of all other nodes.
 //!
 //! `docs/design/upgrade.md` has the reasons.
 
