@@ -23,18 +23,26 @@ fn an_open_fabric_publishes_no_private_key() {
     let fabric_key = std::fs::read(open.path("home/keys/operator.key")).unwrap();
     for operator in [&open, &private] {
         operator.write("cluster/cluster.toml", N1);
+        operator.write("cluster/entry.toml", "all.files.'/a'.source = 'find.sh'");
         operator.write("cluster/find.sh", "grep -r 'BEGIN OPENSSH PRIVATE KEY-----' /home\n");
+        operator.write("cluster/munge.key", [0xfe; 128]);
         operator.done(SET).unwrap();
+        operator.done("config get signed").unwrap();
+        assert!(operator.path("signed/find.sh").exists() && !operator.path("signed/munge.key").exists());
     }
     for (name, content) in [
         ("old/id_ed25519", key.as_bytes()),
         ("inline.toml", inline.as_bytes()),
         ("keys.tar.gz", &archive),
-        ("munge.key", &[0xfe; 128]),
         ("signer", &fabric_key),
     ] {
         let path = format!("cluster/{name}");
-        [&open, &private].iter().for_each(|operator| operator.write(&path, content));
+        let entry =
+            if name == "inline.toml" { String::new() } else { format!("all.files.'/a'.source = '{name}'") };
+        for operator in [&open, &private] {
+            operator.write(&path, content);
+            operator.write("cluster/entry.toml", &entry);
+        }
         for command in [CHECK, SET] {
             let said = open.refused(command).unwrap();
             assert!(said.contains(name) && !said.contains(key.lines().nth(1).unwrap()), "{said}");
