@@ -240,7 +240,7 @@ pub(crate) fn assemble(
     let own_modules = own_kernel.as_ref().map(|kernel| Snapshot::of(&kernel.modules)).transpose()?;
     if let Some(Secret { path, kind }) = root.secrets().iter().find(|it| it.signs()) {
         anyhow::bail!(
-            "/{path} in the root is a {kind}, and whoever reads the image could sign with it: remove it from the root"
+            "/{path} in the root is a {kind}, and any reader of the image could sign with it: remove it from the root"
         );
     }
     let ids_note = keep_ids(&mut root, place)?;

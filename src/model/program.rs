@@ -1,4 +1,4 @@
-//! What a first stage records about its program, so that nobody has to unpack or run that.
+//! The hash and version that a first stage records for its program. Commands read them without unpacking the program.
 
 use fabric::id::Hash;
 use serde::{Deserialize, Serialize};

@@ -73,7 +73,7 @@ impl Task for ApplicantWriter {
         loop {
             let waiting = self.swarm.waiting();
             if let Err(error) = self.write(&waiting).await {
-                tracing::debug!("other nodes do not learn who waits to be admitted: {error:#}");
+                tracing::debug!("cannot share the list of waiting machines: {error:#}");
             }
             tokio::select! {
                 () = any_change([&mut self.asked, &mut self.heads]) => sleep(COLLECT).await,

@@ -1,4 +1,4 @@
-//! Nothing secret is signed, copied or written where nobody has asked for it.
+//! Commands keep secrets out of signed files, images, copies and the working directory.
 
 use operator::home::Home;
 use testkit::operator::{Operator, PARTS};

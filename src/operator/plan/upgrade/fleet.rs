@@ -202,7 +202,7 @@ pub(super) fn with_roots_at_stake(
         }
     }
     let mut names = Vec::from_iter(Names::of(machines).any().map(|names| names.to_string()));
-    // Without a node, nobody knows the machines that the configuration does not list.
+    // Only a running node knows the unlisted machines.
     if view.sight == crate::view::Sight::NoNode
         && let Some(switch) = boots(None).iter().find_map(|id| at_stake.get(id))
     {

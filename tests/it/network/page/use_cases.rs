@@ -76,8 +76,8 @@ fn a_reader_finds_machines_follows_them_and_never_takes_old_data_for_new() -> an
     browser.search("")?;
 
     // A rack misses a configuration.
-    change(&|all| all[4..].iter_mut().for_each(|it| set_online(it, false)));
-    change(&|all| all[..4].iter_mut().for_each(|it| it.configured = Some(8)));
+    change(&|all| all[4..].iter_mut().for_each(|machine| set_online(machine, false)));
+    change(&|all| all[..4].iter_mut().for_each(|machine| machine.configured = Some(8)));
     facts.0.lock().unwrap().generation = 8;
     browser.shows("#configuration", "Configuration 8: 4 done, 2 offline.")?;
     browser.shows("#map", "configuration 7, offline")?;
@@ -96,7 +96,7 @@ fn a_reader_finds_machines_follows_them_and_never_takes_old_data_for_new() -> an
     browser.value("history.back()")?;
     browser.until("!document.querySelector('dialog').open")?;
     browser.map_is("s1 s2")?;
-    change(&|all| all[4..].iter_mut().for_each(|it| set_online(it, true)));
+    change(&|all| all[4..].iter_mut().for_each(|machine| set_online(machine, true)));
     browser.map_is("n1 n2 n3 n10 s1 s2")?;
 
     // A version keeps its colour when the other one has gone.
@@ -104,7 +104,7 @@ fn a_reader_finds_machines_follows_them_and_never_takes_old_data_for_new() -> an
     change(&|all| all[0].system = Some(debian("12.5")));
     browser.shows("#legend", "debian 12.5: 1")?;
     let shade = browser.value("probes.shade('n1')")?;
-    change(&|all| all.iter_mut().for_each(|it| it.system = Some(debian("12.5"))));
+    change(&|all| all.iter_mut().for_each(|machine| machine.system = Some(debian("12.5"))));
     browser.shows("#legend", "debian 12.5: 6")?;
     ensure!(browser.value("probes.shade('n1')")? == shade);
 

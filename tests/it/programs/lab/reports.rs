@@ -29,7 +29,7 @@ fn twin(count: u8, options: &str) -> Option<Running> {
 fn waiting_ids(lab: &Running) -> Vec<String> {
     let members: Value =
         serde_json::from_str(&lab.done("exec origin -- bootfabric member ls --json")).unwrap();
-    each(&members["waiting"]).map(|it| it["node"].as_str().unwrap().to_owned()).collect()
+    each(&members["waiting"]).map(|entry| entry["node"].as_str().unwrap().to_owned()).collect()
 }
 
 #[test]
