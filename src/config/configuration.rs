@@ -17,6 +17,7 @@
 //! | [`hosts`] | the lines of `/etc/hosts` |
 //! | [`time`] | the group that `ntp` names |
 //! | `admission` | whether members admit the listed machines |
+//! | `secrets` | whether the configuration has something that users must not read |
 //! | `encrypted` | secrets for some machines only |
 //! | [`compare`], `changes` | what changes from one configuration to the next, and for which machines |
 //! | [`confined`] | whether a change stays within some machines |
@@ -57,6 +58,7 @@ mod problem;
 pub mod progress;
 mod reservations;
 pub mod saved;
+mod secrets;
 mod select;
 pub mod stored;
 pub mod system;
@@ -96,7 +98,8 @@ use text::{Mistake, Texts};
 pub struct Configuration {
     /// Whether this version can parse the configuration. If not, all other fields have their defaults.
     understood: bool,
-    pub(crate) strangers: bool,
+    /// The field `strangers`; `None` if it is not set.
+    strangers: Option<bool>,
     admit: admission::Admit,
     /// Only a signed configuration has it.
     list_secret: Option<[u8; 32]>,
@@ -144,6 +147,8 @@ pub struct Configuration {
     pub(crate) files: Arc<ConfigurationFiles>,
     /// The names of the secret files.
     secrets: Arc<BTreeSet<String>>,
+    /// Whether every member can read something in it that users must not.
+    has_secrets: bool,
 }
 
 /// A machine of the configuration.
@@ -187,7 +192,7 @@ impl Configuration {
     pub(crate) fn none(settings: &Settings) -> anyhow::Result<Self> {
         Ok(Self {
             understood: true,
-            strangers: true,
+            strangers: None,
             admit: admission::Admit::default(),
             list_secret: None,
             link: own_subnet(settings)?,
@@ -215,6 +220,7 @@ impl Configuration {
             outside: hosts::Hosts::new(),
             files: Arc::default(),
             secrets: Arc::default(),
+            has_secrets: false,
         })
     }
 
@@ -223,7 +229,7 @@ impl Configuration {
     /// # Errors
     /// If the settings have an invalid subnet.
     pub fn known_only(settings: &Settings) -> anyhow::Result<Self> {
-        Ok(Self { understood: false, strangers: false, ..Self::none(settings)? })
+        Ok(Self { understood: false, strangers: Some(false), ..Self::none(settings)? })
     }
 
     /// Reads and checks the configuration of the fabric with these settings.
@@ -258,8 +264,9 @@ impl Configuration {
     ) -> anyhow::Result<(Self, Vec<Problem>)> {
         let (checked, problems) =
             check::Checker::new(files, texts).check(written, mistakes, Self::none(settings)?);
-        let secrets = checked.named_secrets();
-        Ok((Self { files: Arc::new(without_texts(files)), secrets: Arc::new(secrets), ..checked }, problems))
+        let secrets = Arc::new(checked.named_secrets());
+        let has_secrets = secrets::are_in(&checked);
+        Ok((Self { files: Arc::new(without_texts(files)), secrets, has_secrets, ..checked }, problems))
     }
 
     /// Returns the valid part of `files` for a caller that lacks the fabric's settings. Its subnets may be wrong.
@@ -324,7 +331,19 @@ impl Configuration {
 
     /// Whether unlisted machines may boot.
     pub fn allows_strangers(&self) -> bool {
-        self.strangers
+        self.strangers != Some(false)
+    }
+
+    /// Whether unlisted machines get all that listed ones get, because `strangers = "yes"` says so.
+    pub fn welcomes_strangers(&self) -> bool {
+        self.strangers == Some(true)
+    }
+
+    /// Whether it has a `secret` file, a password hash, or a file that users may not read.
+    ///
+    /// `encrypted` files do not count, because only the machines that get them can read them.
+    pub fn has_secrets(&self) -> bool {
+        self.has_secrets
     }
 
     /// Returns the configuration of a node's DHCP service.
@@ -335,7 +354,7 @@ impl Configuration {
         config.taken = self.taken_addresses();
         config.loaders = self.loaders.clone();
         config.times = self.times;
-        config.answer_unknown = self.strangers;
+        config.answer_unknown = self.allows_strangers();
         config
     }
 

@@ -5,6 +5,7 @@
 //! | [`assignment`] | whether machines can boot a foreign image |
 //! | [`configuration`] | the operators' description of all machines: subnets, groups, nodes, their systems |
 //! | [`import`] | converting spreadsheets and Warewulf's `nodes.conf` |
+//! | [`known`] | whether a machine is listed or accepted |
 //! | [`list`] | admission by the configuration's list: memberships, and the decision about a claim |
 //! | [`network`] | the interfaces that the configuration gives a machine |
 //! | [`racks`] | the rack of a machine |
@@ -14,6 +15,7 @@
 pub mod assignment;
 pub mod configuration;
 pub mod import;
+pub mod known;
 pub mod list;
 pub mod network;
 pub mod racks;

@@ -49,7 +49,7 @@ fn example() -> String {
 #[test]
 fn the_documented_example_is_valid() {
     let machines = read(&example());
-    assert_eq!((machines.len(), machines.strangers, machines.relayed.len()), (2, false, 1));
+    assert_eq!((machines.len(), machines.allows_strangers(), machines.relayed.len()), (2, false, 1));
     let n1: ClientKey = "52:54:00:00:00:01".parse().unwrap();
     assert_eq!(machines.name_of(Some(n1), None), Some("n1"));
     assert_eq!(

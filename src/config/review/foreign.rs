@@ -18,7 +18,7 @@ pub fn foreign_images<'a>(
 ) -> Vec<Problem> {
     let mut images = BTreeMap::new();
     let mut refused = BTreeMap::<_, Vec<_>>::new();
-    for machine in configuration.names().map(Some).chain(configuration.strangers.then_some(None)) {
+    for machine in configuration.names().map(Some).chain(configuration.allows_strangers().then_some(None)) {
         if let Some(image) = configuration.image_of(machine)
             && let Some(assignment) = images.entry(image).or_insert_with(|| open(image))
             && let Some(why) = assignment.obstacle(machine)

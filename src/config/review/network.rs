@@ -55,7 +55,7 @@ impl Configuration {
             addresses.map(move |address| (address, name.as_str()))
         });
         let mut owners: BTreeMap<IpAddr, &str> = fabric.collect();
-        for machine in self.names().map(Some).chain(self.strangers.then_some(None)) {
+        for machine in self.names().map(Some).chain(self.allows_strangers().then_some(None)) {
             let layers = self.layers_of(machine).filter(|layer| !layer.network.is_empty());
             let new = || (merged(self, machine), BTreeSet::new());
             let (wanted, tried) = known.entry(layers.map(Arc::as_ptr).collect()).or_insert_with(new);
