@@ -6,6 +6,7 @@
 //! The one exception is the revocation of an operator key, which removes the heads of that key ([`Heads::revoke`]).
 //! A head that loses although the winner's signer did not know it stays beside the table ([`Heads::lost`]).
 //! Heads that are of no use any more leave it for [archives](Heads::archive).
+//! The [vouchers](Heads::voucher_of) of members stay beside the table too.
 //!
 //! Owns no objects, sockets or files. The store keeps the table across restarts, and the swarm replicates it.
 
@@ -13,6 +14,7 @@ mod archive;
 mod batch;
 mod keys;
 mod lost;
+mod vouchers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +24,8 @@ use bytes::Bytes;
 use crate::digests::Digests;
 use crate::id::{Hash, NodeId, ObjectId};
 use crate::trust::{
-    Basis, ChangeId, DatedHead, Grant, Head, History, OperatorId, Signed, Statement, TrustError, TrustRoot,
+    AdmissionId, Basis, ChangeId, DatedHead, Grant, Head, History, OperatorId, Signed, Statement, TrustError,
+    TrustRoot, Voucher,
 };
 pub use batch::{may_lose, merge_batch};
 pub use keys::KnownKey;
@@ -39,7 +42,7 @@ fn max_names(kind: &str) -> usize {
     }
 }
 
-/// Maximum number of members of a private fabric: enough for a large cluster plus withdrawn names.
+/// Maximum number of members that operators have admitted: enough for a large cluster plus withdrawn names.
 pub const MAX_MEMBERS: usize = 16_384;
 
 /// Why a head is not accepted.
@@ -156,6 +159,8 @@ pub struct Heads {
     losses: u64,
     /// The members by node, with their names.
     members: BTreeSet<(NodeId, String)>,
+    /// The vouchers by node, each with the key that has signed it.
+    vouchers: BTreeMap<NodeId, (Voucher, AdmissionId)>,
     revoked: BTreeSet<OperatorId>,
     /// The archives among `names`.
     archives: BTreeMap<String, Arc<archive::Index>>,
@@ -321,13 +326,13 @@ impl Heads {
         self.names.values().map(|known| &known.bytes)
     }
 
-    /// Whether the node is a member of the private fabric.
+    /// Whether the node is a member: an operator has admitted it, or a member has vouched for it.
     #[must_use]
     pub fn admits(&self, node: NodeId) -> bool {
-        self.membership_of(node).is_some()
+        self.membership_of(node).is_some() || self.voucher_of(node).is_some()
     }
 
-    /// Returns the name that an operator gave to a member of the private fabric.
+    /// Returns the name that an operator gave to a member.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> Option<&str> {
         let first = self.members.range((node, String::new())..).next();

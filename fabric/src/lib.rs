@@ -14,7 +14,7 @@
 //! | [`store`] | verified bytes on disk or in RAM |
 //! | [`exchange`] | fetching blobs from many peers at once |
 //! | [`swarm`] | peers, messages, members, replicated records, over libp2p |
-//! | [`tls`] | encrypted transfers between nodes of a private fabric |
+//! | [`tls`] | encrypted transfers between members |
 //! | [`peering`] | the glue between swarm and exchange |
 
 pub mod bitfield;

@@ -16,7 +16,7 @@
 //! | `twins` | core: other running nodes with this node's key |
 //! | `bans` | core: banned nodes |
 //! | `fair` | core: shares of addresses in bounded tables |
-//! | `admission` | admission to a private fabric |
+//! | `admission` | admission of members |
 //! | `behaviour`, `limits`, `small_frames`, `streams`, `address` | the libp2p swarm, its limits, streams and addresses |
 //! | `mdns` | the thread that finds nodes by multicast |
 //! | `session` | the task of one peer's channel |
@@ -152,7 +152,7 @@ pub enum SwarmEvent {
     Members(Arc<[MemberInfo]>),
     /// Signed heads that are new to this node. The reader should save [`SwarmHandle::heads`].
     Heads(Vec<Head>),
-    /// An event of a private fabric's admission.
+    /// An event of the admission.
     Admission(AdmissionEvent),
     /// A node of another fabric or version was found. Reported at most once in ten minutes for each.
     Incompatible {
@@ -208,7 +208,7 @@ impl Swarm {
         driver::start(config, None).await
     }
 
-    /// Starts the swarm of a private fabric, which only members can join: nodes with a `member/…` head. `bulk_port` is
+    /// Starts the swarm that only members can join: nodes with a `member/…` head or a voucher. `bulk_port` is
     /// the port of this node's bulk service, 0 if it has none.
     ///
     /// # Errors

@@ -1,13 +1,14 @@
 //! `bootfabric init`.
 
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::Context;
-use fabric::trust::{Settings, Subnet};
+use fabric::trust::{AdmissionKey, Settings, Subnet};
 use ipnet::Ipv4Net;
 use linux::interface::parse_cidr;
 use model::identity::KeepIdentity;
+use model::identity::policy::Admit;
 use model::ports::{self, Ports};
 use model::secure_boot::CERTIFICATE_HEAD;
 use operator::home::Home;
@@ -15,7 +16,7 @@ use operator::publish::Fabric;
 
 use super::output::{print_json, print_line};
 
-/// For a private fabric whose machines would wait for an operator after each reboot.
+/// For a fabric whose machines would wait for an operator after each reboot.
 const RETURNING: &str = "\
 Note: a machine waits to be admitted again after each reboot through its firmware,
 even if it has a TPM. To let machines return unattended, choose one of these:
@@ -36,13 +37,12 @@ Daily work needs keys/operator.key only; keep keys/root.key in a safe place.
 Bare machines get their addresses from the pool. The default suits a dedicated
 switch; on an existing network, specify its subnet and an unused range.
 
-Choose --private now if machines will hold secrets, such as Slurm's munge key:
-this cannot be changed later. A private fabric gives images and configuration to
-admitted machines only. Kernel, first stage and loaders stay public.
+Only members get images and configuration; kernel, first stage and loaders are
+public. A member admits each machine that it sees boot from the network. With
+--private an operator does, and `admit` in the configuration changes that later.
 
 A machine that keeps its key across reboots is admitted only once. With `auto`
-it does so in a private fabric while Secure Boot is on. See
-`member keep-identity --help`.")]
+it does so while Secure Boot is on. See `member keep-identity --help`.")]
 pub(crate) struct Args {
     /// The fabric's directory
     #[arg(long, value_name = "DIR")]
@@ -59,7 +59,7 @@ pub(crate) struct Args {
     /// TCP port of every node's HTTP service
     #[arg(long, value_name = "PORT", default_value_t = ports::HTTP, value_parser = parse_port)]
     http_port: u16,
-    /// Only give images to admitted machines
+    /// Let only an operator admit machines
     #[arg(long)]
     private: bool,
     /// Keep machines' keys: always, never
@@ -84,26 +84,6 @@ fn parse_port(text: &str) -> Result<u16, String> {
     Ports::default().check_http(port)
 }
 
-/// Says what cannot be changed later, and how to choose again while nothing depends on the fabric in `directory`.
-fn lasting_choice(is_private: bool, directory: &Path) -> String {
-    let (choice, other) = if is_private {
-        (
-            "private, and cannot become open later.\nIf machines need no secrets, and should boot without being admitted,",
-            "without",
-        )
-    } else {
-        (
-            "open, and cannot become private later. Anybody on the switch\ncan read its images and its configuration. If \
-             machines will hold secrets, such\nas Slurm's munge key,",
-            "with",
-        )
-    };
-    format!(
-        "Note: this fabric is {choice} start again now:\ndelete {}, and run `bootfabric init` {other} --private.",
-        directory.display()
-    )
-}
-
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let home = Home::at(args.fabric.as_deref())?;
     let mut settings = Settings::default_for_bare_switch(&args.name);
@@ -112,10 +92,17 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         settings.pool_first = first;
         settings.pool_last = last;
     }
-    settings.private = args.private;
+    settings.private = true;
     settings.http_port = args.http_port;
     let trust_root = home.init(&settings)?;
     home.describe(trust_root, &settings)?;
+    let admit = if args.private { Admit::Operator } else { Admit::Members };
+    home.add_first_head(Admit::HEAD, admit.target())?;
+    if admit == Admit::Members {
+        for (name, target) in AdmissionKey::generate()?.heads() {
+            home.add_first_head(&name, target)?;
+        }
+    }
     if args.keep_identity != KeepIdentity::default() {
         home.add_first_head(KeepIdentity::HEAD, args.keep_identity.target())?;
     }
@@ -146,17 +133,18 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     if settings.http_port != ports::HTTP {
         print_line(&format!("HTTP port   {}", settings.http_port))?;
     }
-    if settings.private {
-        print_line("members     only machines admitted by `bootfabric member admit`")?;
-    }
+    print_line(if args.private {
+        "members     only machines admitted by `bootfabric member admit`"
+    } else {
+        "members     the machines that boot from it"
+    })?;
     if args.keep_identity != KeepIdentity::default() {
         print_line(&format!(
             "identity    {}",
             super::member::meaning_of(args.keep_identity, settings.private)
         ))?;
     }
-    eprintln!("{}", lasting_choice(settings.private, home.path()));
-    if settings.private && args.keep_identity == KeepIdentity::Auto && !args.secure_boot {
+    if args.private && args.keep_identity == KeepIdentity::Auto && !args.secure_boot {
         eprintln!("{RETURNING}");
     }
     if args.keep_identity == KeepIdentity::Always {

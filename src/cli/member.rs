@@ -1,4 +1,4 @@
-//! `bootfabric member`: the members of a private fabric.
+//! `bootfabric member`: the members of a fabric.
 //!
 //! The operator's key signs memberships here, and all nodes enforce them.
 
@@ -95,7 +95,7 @@ struct RevokeArgs {
 
 #[derive(Debug, clap::Args)]
 struct KeepArgs {
-    /// always, never, or auto: in a private fabric with Secure Boot on
+    /// always, never, or auto: while Secure Boot is on
     #[arg(value_name = "WHEN", hide_possible_values = true)]
     when: Option<KeepIdentity>,
     #[command(flatten)]

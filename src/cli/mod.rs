@@ -146,7 +146,7 @@ enum Command {
     Console(console::Args),
     /// Store passwords and pin certificates of BMCs
     Bmc(bmcs::Args),
-    /// Admit and revoke members of a private fabric
+    /// Admit and revoke members
     Member(member::Args),
     /// Add, list and revoke operator keys
     Key(key::Args),

@@ -11,9 +11,9 @@ use super::output::print_line;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Each node of an open fabric serves the page at http://ADDRESS/ by itself. A
-private fabric shows it only through this command, at a secret address that is
-valid until the command ends.
+Each node serves the page at http://ADDRESS/ by itself, without logs and
+hardware, unless only operators admit machines. This command shows all of it, at
+a secret address that is valid until the command ends.
 
 From another computer:
   ssh -t -L 8044:localhost:8044 NODE sudo bootfabric page --port 8044")]

@@ -123,8 +123,8 @@ fn report(args: &Args, home: &Home, fabric: &Fabric, created: Option<u64>) -> an
             "versions": complete, "missing": missing, "backup_created": created.map(utc),
         }));
     }
-    let kind = if settings.private { "private" } else { "open" };
-    print_line(&format!("restored {kind} fabric `{}` in {}", settings.name, home.path().display()))?;
+    let kind = if settings.private { "" } else { "open " };
+    print_line(&format!("restored {kind}fabric `{}` in {}", settings.name, home.path().display()))?;
     if let Some(created) = created {
         print_line(&format!("backup         of {}", utc(created)))?;
     }

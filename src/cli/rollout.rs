@@ -1,6 +1,6 @@
 //! `bootfabric rollout`: rolling upgrades of a group of machines.
 //!
-//! The operator's key signs what the machines then do by themselves. `status`, `log` and, in private fabrics, `hold` work
+//! The operator's key signs what the machines then do by themselves. `status`, `log` and `hold` work
 //! on every node without it.
 
 pub(super) mod commands;

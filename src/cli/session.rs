@@ -148,6 +148,7 @@ impl Session {
             Outcome::KeptIdentity { when, is_new } => member::present_identity(&pending, when, is_new),
             Outcome::Added { .. }
             | Outcome::Upgrading(_)
+            | Outcome::Closed(_)
             | Outcome::Displaced(_)
             | Outcome::AdmittedByList
             | Outcome::RevokedKey(_)

@@ -120,9 +120,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
     let store = args.store.unwrap_or_else(|| home.store_path());
     if store == home.store_path() && !home.has_content()? {
         anyhow::ensure!(!args.peers.is_empty(), not_restored(home.path()));
-        eprintln!(
-            "This directory has only keys. If its fabric is private, run `bootfabric restore --peer ADDRESS` first."
-        );
+        eprintln!("This directory has only keys. Run `bootfabric restore --peer ADDRESS` first.");
     }
     convert_old(&home, &store)?;
     let name = args.name.unwrap_or_else(host_name);
@@ -141,7 +139,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<()> {
         ..NodeConfig::booted(&name, &args.interface, mac, trust_root)
     };
     config.set_peers(&args.peers);
-    // Without the key the node of a private fabric waits to be admitted like any other.
+    // Without the key the node waits to be admitted like any other.
     let operator = home.operator().ok();
     run_node(Start::Operator(config, operator.map(Box::new)), events, true)
 }

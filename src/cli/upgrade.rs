@@ -2,6 +2,7 @@
 
 pub(super) mod behind;
 mod builds;
+mod close;
 
 use std::path::PathBuf;
 
@@ -32,6 +33,9 @@ drained.
 
 You can interrupt the command and run it again. `bootfabric rollout back`
 returns to the earlier program.
+
+An open fabric of an earlier release is then closed. That has no way back, and
+neither has the program of such a fabric.
 
 Example:
   bootfabric upgrade --canary n07 --drain slurm")]
@@ -95,6 +99,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     if !args.dry_run {
         complete(&session, &mut request, &plan)?;
     }
+    let closed = close::run(&session, &request)?;
     if session.wants_json() {
         let Upgrading { versions, handovers, .. } = &plan;
         return session.print_json(&json!({
@@ -102,10 +107,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
             "left_out": left_out.values().flatten().collect::<Vec<_>>(),
             "reboots": request.confirmed,
             "handovers": handovers.iter().collect::<Vec<_>>(),
+            "closed": closed.is_some(),
+            "public_secrets": closed.unwrap_or_default(),
             "done": !args.dry_run,
         }));
     }
-    if plan.is_empty() {
+    if plan.is_empty() && closed.is_none() {
         print_line(
             "nothing to do: all versions have this program, and all running machines have the builds of their versions",
         )

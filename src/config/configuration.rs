@@ -16,7 +16,7 @@
 //! | `leased_network` | the netmask and the routes that a machine takes at its boot |
 //! | [`hosts`] | the lines of `/etc/hosts` |
 //! | [`time`] | the group that `ntp` names |
-//! | `admission` | whether members admit the listed machines |
+//! | `admission` | who admits machines |
 //! | `secrets` | whether the configuration has something that users must not read |
 //! | `encrypted` | secrets for some machines only |
 //! | [`compare`], `changes` | what changes from one configuration to the next, and for which machines |
@@ -100,7 +100,7 @@ pub struct Configuration {
     understood: bool,
     /// The field `strangers`; `None` if it is not set.
     strangers: Option<bool>,
-    admit: admission::Admit,
+    admit: Option<admission::Admit>,
     /// Only a signed configuration has it.
     list_secret: Option<[u8; 32]>,
     /// The fabric's own subnet.
@@ -193,7 +193,7 @@ impl Configuration {
         Ok(Self {
             understood: true,
             strangers: None,
-            admit: admission::Admit::default(),
+            admit: None,
             list_secret: None,
             link: own_subnet(settings)?,
             relayed: Vec::new(),
@@ -265,7 +265,7 @@ impl Configuration {
         let (checked, problems) =
             check::Checker::new(files, texts).check(written, mistakes, Self::none(settings)?);
         let secrets = Arc::new(checked.named_secrets());
-        let has_secrets = secrets::are_in(&checked);
+        let has_secrets = !checked.secrets().is_empty();
         Ok((Self { files: Arc::new(without_texts(files)), secrets, has_secrets, ..checked }, problems))
     }
 

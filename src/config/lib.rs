@@ -11,6 +11,7 @@
 //! | [`racks`] | the rack of a machine |
 //! | [`release`] | which release a machine boots |
 //! | [`review`] | the checks of a configuration before it is signed |
+//! | [`vouch`] | whether a member vouches for a machine |
 
 pub mod assignment;
 pub mod configuration;
@@ -22,3 +23,4 @@ pub mod racks;
 pub mod release;
 pub mod review;
 pub mod site_server;
+pub mod vouch;

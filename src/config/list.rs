@@ -17,7 +17,7 @@ use anyhow::anyhow;
 use fabric::heads::{Heads, KnownHead};
 use fabric::id::NodeId;
 use fabric::swarm::{MAX_NAME, NodeKey};
-use fabric::trust::{ConfigurationFiles, Head, TrustRoot};
+use fabric::trust::{AdmissionKey, ConfigurationFiles, Head, TrustRoot};
 use model::identity::LISTED;
 use model::identity::claim::{Answer, Claim, SealedKey};
 use pxe::dhcp::ClientKey;
@@ -105,6 +105,11 @@ impl Secret {
     /// Creates a random secret.
     pub fn generate() -> anyhow::Result<Self> {
         Ok(Self(generate(&SystemRandom::new()).map_err(|_| anyhow!("cannot get random bytes"))?.expose()))
+    }
+
+    /// Uses the secret as an admission key instead.
+    pub fn into_admission_key(self) -> AdmissionKey {
+        AdmissionKey::from_bytes(&self.0)
     }
 
     /// Adds the secret to the files of a configuration that is about to be signed.

@@ -239,7 +239,9 @@ impl Configuration {
         let mut kinds = Vec::new();
         let mut indexes = BTreeMap::new();
         let time_serving_machines = self.time_serving_machines();
-        for machine in self.names_in_order().into_iter().map(Some).chain(self.allows_strangers().then_some(None)) {
+        for machine in
+            self.names_in_order().into_iter().map(Some).chain(self.allows_strangers().then_some(None))
+        {
             let layers: Vec<_> = self.layers_of(machine).filter(&mut has_more).map(Arc::as_ptr).collect();
             let keeps_time = machine.is_some_and(|name| time_serving_machines.contains(&name));
             let index = *indexes.entry((layers, self.image_of(machine), keeps_time)).or_insert(kinds.len());
@@ -387,10 +389,10 @@ fn drop_consequences(problems: &mut Vec<Problem>, causes: &[Problem]) {
 fn of_fields(texts: &Texts<'_>, written: &Written, checks: &Checks<'_>) -> Vec<Problem> {
     let Written { all, groups, nodes, systems, .. } = written;
     let mut problems = Vec::new();
-    if let Some(admit) = written.admit.as_ref().filter(|admit| *admit.get_ref() == Admit::Listed)
+    if let Some(admit) = written.admit.as_ref().filter(|admit| *admit.get_ref() != Admit::Operator)
         && !checks.settings.private
     {
-        let why = "an open fabric admits every machine: remove this, or create a private fabric (`bootfabric init --private`)";
+        let why = "this fabric is open, and admits every machine: close it with `bootfabric upgrade` first";
         problems.push(Problem::new(texts, &admit.span(), "admit".into(), why.into()));
     }
     for (name, system) in systems {
@@ -428,8 +430,7 @@ fn of_fields(texts: &Texts<'_>, written: &Written, checks: &Checks<'_>) -> Vec<P
         for (path, file) in present(&system.files) {
             check(&file.encrypted, &field(&field("files", path), "encrypted"), &|_| match kind {
                 _ if !checks.settings.private => {
-                    Err("only the members of a private fabric have known keys: create one \
-                                                      with `bootfabric init --private`"
+                    Err("an open fabric has no known keys: close it with `bootfabric upgrade` first"
                         .to_owned())
                 }
                 "os" => Err("the machines of a distribution are not known in advance: use [group] or [node]"
@@ -439,8 +440,8 @@ fn of_fields(texts: &Texts<'_>, written: &Written, checks: &Checks<'_>) -> Vec<P
         }
         for (path, file) in present(&system.files).filter(|_| !checks.settings.private) {
             check(&file.secret, &field(&field("files", path), "secret"), &|_| {
-                Err("everybody on the switch can read the configuration of an open fabric: use `source` if that \
-                     is acceptable, or create a private fabric (`bootfabric init --private`)"
+                Err("everybody on the switch can read the configuration of an open fabric: close it with \
+                     `bootfabric upgrade` first"
                     .to_owned())
             });
         }

@@ -255,7 +255,7 @@ impl<'a> Findings<'a> {
     }
 }
 
-/// Finds a machine that a private fabric refuses. Its node asks members, and its first stage tells its boot server.
+/// Finds a machine that the fabric refuses. Its node asks members, and its first stage tells its boot server.
 fn admission(machine: &MachineStatus) -> Option<Finding<'_>> {
     let request = machine.admission();
     let is_revoked = machine.is_revoked() || request.is_some_and(|request| request.is_revoked);

@@ -4,6 +4,7 @@ mod condition;
 mod difference;
 mod failure;
 mod machine;
+mod public;
 mod stage;
 mod symptom;
 mod system;

@@ -63,7 +63,7 @@ pub enum State {
     Silent,
     /// The machine ran, and its node no longer answers.
     Down,
-    /// The machine waits to be admitted to a private fabric.
+    /// The machine waits to be admitted.
     Waiting,
     /// The machine runs, but a part of its configuration failed, its address differs, its node has a fault, or too few nodes
     /// keep its image.

@@ -6,6 +6,7 @@ pub(crate) mod explained;
 pub(crate) mod faults;
 pub(crate) mod network_faults;
 mod notes;
+pub mod refusals;
 pub mod rollout;
 pub mod rollout_summary;
 pub mod sentence;

@@ -82,7 +82,7 @@ pub use first_stage::program::{Program, is_for_disks, stamp};
 pub use first_stage::{Part, parts};
 pub use kernel::KernelSource;
 pub use modules::{Absent, ModuleSet, SETS};
-pub use root::{RootSource, Secret, squashfs_options};
+pub use root::{RootSource, Secret, secrets_in, squashfs_options};
 pub use space::gather_temporary_files;
 
 /// How much time a build spends on compression.

@@ -6,6 +6,7 @@ use std::io::{self, BufRead, Read, Write};
 use anyhow::{Context, ensure};
 use fabric::trust::Release;
 use linux::squashfs::Tree;
+use model::identity::policy::is_closed;
 use model::units::human_bytes;
 use operator::proposal::{Invalid, size_of};
 use operator::publish::Fabric;
@@ -70,9 +71,11 @@ fn check(fabric: &Fabric, place: &BuildStore, release: &Release) -> anyhow::Resu
         |name| first_stage::read_file(&first_stage, name).context("cannot read the proposed first stage");
     let is_private = fabric.settings()?.private;
     let trust_root = fabric.trust_root;
+    let says_private = read(PRIVATE)?.is_some();
     ensure!(
         read(TRUST_ROOT)? == Some(format!("{trust_root}\n").into_bytes())
-            && read(PRIVATE)?.is_some() == is_private,
+            // Members tell a first stage that lacks the mark.
+            && (says_private == is_private || is_closed(&fabric.heads)),
         "the image was built for another fabric: build it again with --trust-root and this fabric's keys/root.pub, and {} --private",
         if is_private { "with" } else { "without" }
     );

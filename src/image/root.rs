@@ -48,7 +48,7 @@ use contents::Contents;
 use ids::{AccountFile, NewIds};
 pub use pack::squashfs_options;
 pub(crate) use rules::is_left_out;
-pub use secrets::Secret;
+pub use secrets::{Secret, secrets_in};
 use selinux::Policy;
 use survey::Survey;
 use tree::{Plan, Tree};

@@ -337,7 +337,7 @@ impl Daemon {
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
 
-    /// Admits every machine that asks to join a private fabric, for the lifetime of the lab, unless the topology leaves
+    /// Admits every machine that asks to join, for the lifetime of the lab, unless the topology leaves
     /// that to the operator.
     pub fn admit_all(self: &Arc<Self>) {
         if self.topology.admit == Admit::Operator {

@@ -35,7 +35,7 @@ pub struct Rehearsal<'a> {
     pub rollout: Option<&'a [String]>,
     /// Timeout for a machine to become healthy.
     pub patience: Duration,
-    /// Whether the fabric is private. The origin then stays on, because only it can admit machines.
+    /// Whether only an operator admits machines. The origin then stays on.
     pub private: bool,
 }
 

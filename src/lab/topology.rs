@@ -55,7 +55,7 @@ pub struct Topology {
     pub fabric: Option<Spanned<PathBuf>>,
     /// Options of `bootfabric init`, which creates a new fabric if `fabric` is not set.
     pub init: Vec<String>,
-    /// Who admits machines to a private fabric.
+    /// Who admits the machines that wait.
     pub admit: Admit,
     /// The configuration of the cluster: a file or a folder.
     pub(crate) config: Option<Spanned<PathBuf>>,
@@ -83,7 +83,7 @@ pub struct Topology {
     pub(crate) patience: Option<Time>,
 }
 
-/// Who admits machines to a private fabric.
+/// Who admits the machines that wait.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Admit {

@@ -25,6 +25,8 @@ const KEY: &str = "node.key";
 pub(crate) const STEP: &str = "step.json";
 /// The description of the key, which lies beside it.
 pub(crate) const IDENTITY: &str = "identity.json";
+/// The files that go with the key: its description, and its voucher. A kexec makes no PXE request.
+const BESIDE_KEY: [&str; 2] = [IDENTITY, model::identity::voucher::FILE];
 /// Takes the place of a key that was moved.
 const TAKEN: &str = "taken";
 /// A retained initramfs is read only if it takes at most this part of the free memory.
@@ -52,10 +54,13 @@ impl Carried<'_> {
         blobs.into_iter().filter_map(|(name, path)| Some((name, path?.to_owned())))
     }
 
-    /// Returns the names and files of the key and its description.
+    /// Returns the names and files of the key, its description and its voucher.
     pub(crate) fn identity(&self) -> impl Iterator<Item = (&'static str, PathBuf)> {
-        let description = self.key.map(|key| key.with_file_name(IDENTITY)).filter(|path| path.exists());
-        self.key.map(|key| (KEY, key.to_owned())).into_iter().chain(description.map(|path| (IDENTITY, path)))
+        let key = self.key.map(Path::to_owned);
+        key.into_iter().flat_map(|key| {
+            let beside = BESIDE_KEY.map(|name| (name, key.with_file_name(name)));
+            std::iter::once((KEY, key)).chain(beside.into_iter().filter(|(_, path)| path.exists()))
+        })
     }
 }
 
@@ -115,7 +120,7 @@ fn write_entry(file: &File, name: &str, size: u64, mut source: impl Read) -> io:
     target.finish().map(drop)
 }
 
-/// Moves the node's key and its description from `directory` to `state`. Returns whether the previous kernel passed a key.
+/// Moves the node's key, its description and its voucher from `directory` to `state`. Returns whether the previous kernel passed a key.
 pub(crate) fn take_key(directory: &Path, state: &Path) -> io::Result<bool> {
     let copy = |name: &str| match fs::read(directory.join(name)) {
         Ok(content) => fabric::whole_file::replace(&state.join(name), &content, 0o600).map(|()| true),
@@ -125,7 +130,9 @@ pub(crate) fn take_key(directory: &Path, state: &Path) -> io::Result<bool> {
     if !copy(KEY)? {
         return Ok(false);
     }
-    copy(IDENTITY)?;
+    for name in BESIDE_KEY {
+        copy(name)?;
+    }
     fs::write(directory.join(TAKEN), "")?;
     fs::remove_file(directory.join(KEY)).map(|()| true)
 }

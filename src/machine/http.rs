@@ -1,13 +1,18 @@
 //! One small HTTP request for each connection: to another node, or to a program of this machine.
 
 use std::fmt::Display;
-use std::net::SocketAddr;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use anyhow::ensure;
 use fabric::http_client::{self, Connection, Error};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
+
+/// The privileged ports that are no services' and no BMC's, as the NFS client of Linux uses them.
+const PRIVILEGED: RangeInclusive<u16> = 665..=1023;
 
 /// A GET request. Sending it returns the body, or `None` for the status 404.
 #[derive(Debug)]
@@ -56,6 +61,24 @@ impl Get {
         let mut response = connection.send(request, String::new()).await?;
         Ok((response.status(), response.text(self.limit).await?))
     }
+}
+
+/// Connects to `address` from a port that only root can bind.
+pub async fn connect_as_root(address: SocketAddr) -> io::Result<TcpStream> {
+    let any: IpAddr =
+        if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    // A peer may still remember a connection of this machine's previous boot from the same port.
+    let mut ports = Vec::from_iter(PRIVILEGED);
+    fastrand::shuffle(&mut ports);
+    for port in ports {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        match socket.bind((any, port).into()) {
+            Ok(()) => return socket.connect(address).await,
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Err(io::ErrorKind::AddrInUse.into())
 }
 
 /// Returns the body for the status 200, and `None` for 404.

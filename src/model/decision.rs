@@ -37,8 +37,10 @@ pub enum Decision<'a> {
     Mark(&'a str),
     /// The order for this machine to boot once.
     Order(&'a str),
-    /// The node that has this name in a private fabric.
+    /// The node that has this name.
     Member(&'a str),
+    /// This part of the admission key, or this revocation of vouchers.
+    Admission(&'a str),
     /// The key of this node is revoked.
     RevokedNode(&'a str),
     /// No node answers DHCP.
@@ -112,6 +114,7 @@ impl<'a> Decision<'a> {
             "mark" => Self::Mark(rest),
             "once" => Self::Order(rest),
             "member" => Self::Member(rest),
+            "admission" => Self::Admission(rest),
             "revoked-node" => Self::RevokedNode(rest),
             "revoked" => Self::RevokedKey(rest),
             "log" => Self::Log(rest),
@@ -139,6 +142,7 @@ impl fmt::Display for Decision<'_> {
             Self::Mark(machine) => write!(f, "mark/{machine}"),
             Self::Order(machine) => write!(f, "once/{machine}"),
             Self::Member(name) => write!(f, "member/{name}"),
+            Self::Admission(name) => write!(f, "admission/{name}"),
             Self::RevokedNode(id) => write!(f, "revoked-node/{id}"),
             Self::DhcpStop => f.write_str("dhcp/stop"),
             Self::DhcpResume => f.write_str("dhcp/resume"),
@@ -173,6 +177,7 @@ mod tests {
             (Head::version("os", "a/b", Arch::X86_64), version),
             (Head::image("os", Arch::X86_64), Decision::Released { image: "os", arch: "x86_64" }),
             (Head::member("n1.listed"), Decision::Member("n1.listed")),
+            (Head::ADMISSION_KEY.to_owned(), Decision::Admission("key")),
             (foreign::head("os"), Decision::Foreign("os")),
             (once::head("n1"), Decision::Order("n1")),
             (settings::DHCP_STOP.to_owned(), Decision::DhcpStop),

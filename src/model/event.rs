@@ -43,7 +43,7 @@ pub enum Event {
         /// What an operator can do about it.
         remedy: String,
     },
-    /// A phase cannot continue until the private fabric admits this machine. Repeated while that lasts.
+    /// A phase cannot continue until the fabric admits this machine. Repeated while that lasts.
     PhaseWaiting {
         /// Name of the phase.
         phase: String,
@@ -191,7 +191,7 @@ pub enum Event {
         /// The reason.
         reason: String,
     },
-    /// A machine waits to be admitted to the private fabric. Sent once for each.
+    /// A machine waits to be admitted. Sent once for each.
     MemberWaiting {
         /// Its id.
         node: String,
@@ -211,7 +211,16 @@ pub enum Event {
         /// The address that the claim came from.
         address: String,
     },
-    /// The private fabric refuses this node.
+    /// This node has vouched for a machine that has just booted.
+    MemberVouched {
+        /// The id of the machine's node.
+        node: String,
+        /// The machine's MAC address.
+        mac: String,
+        /// The address that the request came from.
+        address: String,
+    },
+    /// The fabric refuses this node.
     NotAdmitted {
         /// This node's id.
         node: String,

@@ -5,11 +5,15 @@
 //! | this one | the fabric's policy, and what a machine says about its key |
 //! | [`admission`] | the report of a machine that waits to be admitted |
 //! | [`claim`] | the messages with which a listed machine gets its key |
+//! | [`policy`] | who admits machines |
+//! | [`voucher`] | the messages with which a machine gets a voucher |
 //!
 //! Holds rules only. `machine::identity` talks to the TPM and the firmware.
 
 pub mod admission;
 pub mod claim;
+pub mod policy;
+pub mod voucher;
 
 use std::fmt;
 
@@ -37,7 +41,7 @@ const MAX_WORD: usize = 17;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum KeepIdentity {
-    /// Only in a private fabric, while Secure Boot is on
+    /// While Secure Boot is on
     #[default]
     Auto,
     /// Also without Secure Boot: for a switch that you trust

@@ -11,7 +11,7 @@ pub const TFTP: u16 = 69;
 /// All UDP ports: DHCP, TFTP, the boot server of PXE, and mDNS.
 pub const UDP: [u16; 4] = [67, TFTP, 4011, 5353];
 
-/// Returns the port of the HTTP service for members of a private fabric: the one after the swarm's.
+/// Returns the port of the HTTP service for members: the one after the swarm's.
 #[must_use]
 pub fn bulk_port(swarm_port: u16) -> u16 {
     swarm_port.saturating_add(1)
@@ -45,7 +45,7 @@ impl Ports {
             0 => "is not a port",
             SSH => "is the port of ssh",
             _ if port == self.swarm => "is the port of the node's swarm",
-            _ if port == bulk_port(self.swarm) => "is the node's port for the transfers of a private fabric",
+            _ if port == bulk_port(self.swarm) => "is the node's port for transfers between members",
             _ if UDP.contains(&port) => "is the port of one of the node's other boot services",
             _ => return Ok(port),
         };

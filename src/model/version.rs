@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 pub const EDITION: u32 = 18;
 /// The edition of the previous release, which is the oldest program that this one works beside.
 pub const PREVIOUS_EDITION: u32 = 17;
+/// The first edition whose machines join with a voucher.
+pub const VOUCHER_EDITION: u32 = 18;
 /// The first edition whose nodes hand over in a rollout, and keep the root of a disk for another build of its version.
 pub const HANDS_OVER: u32 = 18;
 /// The edition of a node or a first stage that names none.

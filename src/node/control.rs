@@ -95,7 +95,7 @@ pub enum Request {
     Publish(Approved),
     /// The rollouts, and how far their machines are.
     Rollouts,
-    /// Pause a rollout, so that no further machine starts. Only in private fabrics.
+    /// Pause a rollout, so that no further machine starts. Not in an open fabric.
     HoldRollout {
         /// The rollout's group.
         group: String,

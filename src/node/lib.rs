@@ -31,7 +31,7 @@
 //!
 //! | task | file | alone writes | on failure | stops |
 //! |---|---|---|---|---|
-//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `refused_by`, `heads`, `contradicted` | exit | last |
+//! | `neighbours` | `peers/neighbours` | `members`, `connected`, `refused`, `refused_by`, `refusers`, `heads`, `contradicted` | exit | last |
 //! | `peer-search` | `peers/search` | `has_known_peers` | restart | first |
 //! | `reach` | `peers/reach` | `obstacles` | restart | first |
 //! | `speed` | `peers/speed` | `Speed` in `faults` | restart | first |
@@ -87,6 +87,9 @@
 //! | `watchdog` | `own/watchdog` | | restart | first |
 //! | `commands` | `control/commands` | `phase` | exit | first |
 //! | `applicants` | `peers/applicants` | the machines that wait for admission, in the swarm | restart | first |
+//! | `sightings` | `serve/sightings` | the PXE requests that this node has answered, in the swarm | restart | last |
+//! | `voucher` | `peers/vouchers/own` | this node's voucher | restart | first |
+//! | `closing` | `peers/vouchers/closing` | | restart | first |
 //! | `hardware` | `peers/hardware/memory` | the last report of each machine, in the store | restart | first |
 //! | `history` | `control/history` | `history` | restart | last |
 //! | `control` | `control/requests` | pauses of rollouts, in the swarm | restart | last |

@@ -29,6 +29,7 @@ pub(crate) mod rollouts;
 pub(crate) mod search;
 pub(crate) mod settings;
 pub(crate) mod speed;
+pub(crate) mod vouchers;
 
 #[doc(hidden)]
 pub use machine_states::fuzz;

@@ -9,12 +9,12 @@ mod faults;
 mod fitness;
 pub(crate) mod foreign_clients;
 mod machine;
-mod options;
+pub(crate) mod options;
 mod role;
 mod services;
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use ::fabric::exchange::ShareReport;
@@ -73,10 +73,12 @@ subjects! {
         members: Arc<[Member]>,
         /// How many nodes are connected.
         connected: usize,
-        /// Why a private fabric refuses this node.
+        /// Why the fabric refuses this node.
         refused: Option<NotAdmitted>,
         /// Some members that have refused this node since one accepted it.
         refused_by: BTreeSet<NodeId>,
+        /// The addresses of some members that have refused this node.
+        refusers: BTreeSet<IpAddr>,
         /// Changes when a machine asks this node to be admitted.
         asked: Revision,
         /// Changes when signed heads arrive. The swarm holds them.

@@ -42,19 +42,27 @@ pub(crate) const DEVICE_ADDRESSES: u8 = 18;
 pub(crate) const LOST_HEADS: u8 = 19;
 /// The machines that have asked the author to be admitted, by their node id.
 pub(crate) const APPLICANTS: u8 = 20;
+/// What the author has last seen of a machine's firmware, by MAC address.
+pub(crate) const SIGHTINGS: u8 = 21;
+/// Why the author has not vouched for a waiting machine, by its node id.
+pub(crate) const REFUSALS: u8 = 22;
 
 /// The swarm renews such a record while its author runs.
 const RENEWED: Option<Duration> = None;
 /// How long a machine stays listed as waiting after the last member that it has asked has gone.
 pub(crate) const APPLICATION: Duration = Duration::from_secs(60);
+/// How long a machine may take from its PXE request until it asks for its voucher.
+pub(crate) const SIGHTING: Duration = Duration::from_mins(15);
 /// How long a member's hold lasts unless an operator intervenes.
 const HOLD: Duration = Duration::from_secs(3600);
 
 /// Each topic with the lifetime of its records. A full table evicts from the top; the comments say what that costs.
 ///
 /// Full tables converge only if all nodes have the same order. A new topic at the top keeps it, because the swarm evicts
-/// unknown topics first, the highest first.
-const TABLE: [(u8, Option<Duration>); 18] = [
+/// unknown topics first, the highest first. So does one that no node writes beside the previous release.
+const TABLE: [(u8, Option<Duration>); 20] = [
+    // `explain` does not say why a machine waits.
+    (REFUSALS, Some(APPLICATION)),
     // The operator does not see a machine that waits, unless that asks the operator's own node.
     (APPLICANTS, Some(APPLICATION)),
     // A node that has just booted does not know of a conflict, until another one writes the records again.
@@ -78,6 +86,8 @@ const TABLE: [(u8, Option<Duration>); 18] = [
     (PUBLIC_KEYS, RENEWED),
     // An operator must repeat an order.
     (ACTIVE_ORDERS, Some(model::foreign::once::LIFETIME)),
+    // A machine waits to be admitted.
+    (SIGHTINGS, Some(SIGHTING)),
     // Only ARP protects an address. A client's record ends soon after its lease.
     (LEASES, RENEWED),
     // A machine does not find what it boots.
@@ -110,7 +120,7 @@ mod tests {
     fn each_topic_has_one_row() {
         let mut topics = eviction_order();
         topics.sort_unstable();
-        assert_eq!(topics, (1..=4).chain(7..=APPLICANTS).collect::<Vec<_>>());
+        assert_eq!(topics, (1..=4).chain(7..=REFUSALS).collect::<Vec<_>>());
     }
 
     #[test]

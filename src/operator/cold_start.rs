@@ -28,9 +28,11 @@ use config::configuration::Authority;
 use config::configuration::{Configuration, Subnet};
 use config::list;
 use config::review::boot::BootSettings;
+use config::vouch::check_standing;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::trust::{Arch, Head, Release, Settings};
+use model::identity::policy::is_closed;
 use model::settings::is_dhcp_stopped;
 use model::{arch, builds};
 use rollout::{HEAD, Rollout};
@@ -245,7 +247,12 @@ impl<'a> ColdStart<'a> {
         prospect: &Prospect<'_>,
         by_list: &BTreeSet<&str>,
     ) -> Option<Obstacle> {
-        if !self.settings.private {
+        if !self.settings.private && !is_closed(self.heads) {
+            return None;
+        }
+        if self.heads.admission_id().is_some()
+            && check_standing(self.heads, self.configuration, machine.mac, prospect.listed_as).is_ok()
+        {
             return None;
         }
         // A member keeps its name when the machine is renamed. Whether it keeps its key is nothing that an operator signs.
@@ -310,7 +317,7 @@ pub(crate) fn holds_pool_address(machine: &Machine, subnet: &Subnet) -> bool {
     machine.is_online && machine.address.is_some_and(is_in_pool)
 }
 
-/// Whether a node has the name `member` in a private fabric.
+/// Whether a node has the name `member`.
 pub(crate) fn is_member(heads: &Heads, member: &str) -> bool {
     heads.get(&Head::member(member)).is_some_and(|known| known.head.target.is_some())
 }

@@ -1,6 +1,6 @@
 //! The operator keys of a fabric.
 
-mod exposure;
+pub(crate) mod exposure;
 
 use anyhow::ensure;
 use fabric::heads::KnownKey;

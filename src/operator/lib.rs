@@ -17,7 +17,7 @@
 //! | [`loaded`] | a configuration with its files, and the configurations of `config log` |
 //! | [`machines`] | a machine, as far as the rules of commands need to know it |
 //! | [`marks`] | machines that are off on purpose, or in repair |
-//! | [`members`] | the rules for admitting machines to a private fabric |
+//! | [`members`] | the rules for admitting machines |
 //! | [`names`] | lists of names for a message |
 //! | [`orders`] | the rules for orders to boot once |
 //! | [`outlook`] | which versions the machines of an image boot, in words |

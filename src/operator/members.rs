@@ -1,4 +1,4 @@
-//! The members of a private fabric, and the rules for admitting and revoking machines. No I/O.
+//! The members of a fabric, and the rules for admitting and revoking machines. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,9 @@ use fabric::heads::KnownHead;
 use fabric::id::NodeId;
 use fabric::swarm::Waiting;
 use linux::mac::Mac;
+use model::identity::voucher::Refusal;
 use model::identity::{Identity, KeySource};
+use model::kernel_line::value::default_name;
 use serde::{Deserialize, Serialize};
 
 use crate::publish::Fabric;
@@ -28,19 +30,51 @@ pub struct Members {
     pub revoked: BTreeMap<NodeId, String>,
 }
 
-/// The machines that a node of a private fabric sees.
+/// The machines that a node sees.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct MemberPresence {
+    /// Whether only members can connect to the node.
+    #[serde(default)]
+    pub is_closed: bool,
     /// Members that are online.
     pub online: Vec<NodeId>,
     /// Machines that wait to be admitted.
     pub waiting: Vec<WaitingStatus>,
+    /// The machines that are online, without operators' computers.
+    #[serde(default)]
+    pub machines: Vec<RunningMachine>,
     /// What members say about their keys.
     #[serde(default)]
     pub identities: BTreeMap<NodeId, Identity>,
     /// The public keys of the members that can decrypt files.
     #[serde(default)]
     pub public_keys: Vec<[u8; 32]>,
+}
+
+/// A machine whose node is online.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct RunningMachine {
+    /// Its node.
+    pub node: NodeId,
+    /// The name that it reports.
+    pub name: String,
+    /// Its MAC address.
+    pub mac: Mac,
+    /// Whether a member has vouched for it.
+    pub is_vouched: bool,
+}
+
+impl RunningMachine {
+    /// Returns its name as a member: that in the `configuration`, else `node-MAC`.
+    #[must_use]
+    pub fn member_name(&self, configuration: Option<&Configuration>) -> String {
+        let listed = configuration.and_then(|configuration| {
+            // Nodes do not report the UUID or the client identifier of a machine, so its name stands for them.
+            let by_name = configuration.lists(&self.name).then_some(self.name.as_str());
+            configuration.name_of(self.mac.to_string().parse().ok(), None).or(by_name)
+        });
+        listed.map_or_else(|| default_name(self.mac), |name| plain_name(name, self.node))
+    }
 }
 
 /// A member. Field names are an interface.
@@ -52,8 +86,10 @@ pub struct MemberStatus {
     pub node: Option<NodeId>,
     /// How often the name was assigned or revoked.
     pub generation: u64,
-    /// The operator who did so last.
+    /// The operator who did so last; empty if a member has vouched for the machine instead.
     pub operator: String,
+    /// The MAC address for which a member has vouched.
+    pub vouched_mac: Option<Mac>,
     /// Whether the machine is online.
     pub live: bool,
     /// Where the machine's key comes from; none if that is not known.
@@ -73,6 +109,9 @@ pub struct WaitingStatus {
     pub mac: String,
     /// Its address.
     pub address: std::net::IpAddr,
+    /// Why members do not vouch for it.
+    #[serde(default)]
+    pub refusal: Option<Refusal>,
 }
 
 impl From<&Waiting> for WaitingStatus {
@@ -83,23 +122,27 @@ impl From<&Waiting> for WaitingStatus {
             name: waiting.name.clone(),
             mac: mac.unwrap_or_default(),
             address: waiting.address.ip(),
+            refusal: None,
         }
     }
 }
 
 impl Members {
-    /// Joins the memberships of a private fabric with what its node sees, and with the `identities` that are remembered.
+    /// Joins the memberships of a fabric with what its node sees, and with the `identities` that are remembered.
     ///
     /// # Errors
-    /// If the fabric is not private.
+    /// If the fabric is open.
     pub fn of(
         fabric: &Fabric,
         configuration: Option<&Configuration>,
         presence: MemberPresence,
         mut identities: BTreeMap<NodeId, Identity>,
     ) -> anyhow::Result<Self> {
-        ensure!(fabric.settings()?.private, "the fabric is not private: it has no members");
-        let MemberPresence { online, waiting, identities: published, .. } = presence;
+        ensure!(
+            fabric.settings()?.private,
+            "the fabric is open, so it has no members: `bootfabric upgrade` closes it"
+        );
+        let MemberPresence { online, waiting, machines, identities: published, .. } = presence;
         identities.extend(published);
         let member = |known: &KnownHead| {
             let (name, node) = known.head.membership()?;
@@ -113,9 +156,32 @@ impl Members {
                 live: node.is_some_and(|node| online.contains(&node)),
                 source: identity.as_ref().map(|identity| identity.source).or(by_name),
                 identity,
+                vouched_mac: None,
             })
         };
-        let members = fabric.heads.below("member/").filter_map(member).collect();
+        let mut members: Vec<_> = fabric.heads.below("member/").filter_map(member).collect();
+        let mut vouched: BTreeMap<NodeId, RunningMachine> = machines
+            .into_iter()
+            .filter(|machine| machine.is_vouched)
+            .map(|machine| (machine.node, machine))
+            .collect();
+        for member in &mut members {
+            member.vouched_mac =
+                member.node.and_then(|node| vouched.remove(&node)).map(|machine| machine.mac);
+        }
+        for machine in vouched.into_values() {
+            let identity = identities.get(&machine.node).cloned();
+            members.push(MemberStatus {
+                name: machine.member_name(configuration),
+                node: Some(machine.node),
+                live: true,
+                source: identity.as_ref().map(|identity| identity.source),
+                identity,
+                vouched_mac: Some(machine.mac),
+                ..MemberStatus::default()
+            });
+        }
+        members.sort_by(|one, other| one.name.cmp(&other.name));
         let mut members = Self { members, waiting, ..Self::default() };
         if let Some(configuration) = configuration {
             members.name_by(configuration);
@@ -168,6 +234,13 @@ pub fn choose(machine: &str, name: Option<&str>, members: &Members) -> anyhow::R
     let mut meant: Vec<_> = members.waiting.iter().filter(has_name).collect();
     if meant.is_empty() && machine.len() >= MIN_ID_DIGITS {
         meant.extend(members.waiting.iter().filter(|waiting| waiting.node.to_string().starts_with(machine)));
+    }
+    // An operator admits a machine that has a voucher, to give it encrypted files.
+    let is_vouched = |member: &&MemberStatus| member.vouched_mac.is_some() && member.name == machine;
+    if meant.is_empty()
+        && let Some(MemberStatus { node: Some(node), .. }) = members.members.iter().find(is_vouched)
+    {
+        return Ok((name.unwrap_or(machine).to_owned(), *node));
     }
     let (node, calls_itself) = match (meant.as_slice(), machine.parse()) {
         ([one], _) => (one.node, Some(one.name.as_str())),
@@ -270,6 +343,7 @@ mod tests {
             name: (*name).into(),
             mac: String::new(),
             address: [10, 77, 0, *n].into(),
+            refusal: None,
         });
         let member = MemberStatus {
             name: "origin".into(),

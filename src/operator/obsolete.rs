@@ -55,6 +55,7 @@ pub fn dead<'a>(
             | Decision::RevokedKey(_)
             | Decision::Log(_)
             | Decision::Archive(_)
+            | Decision::Admission(_)
             | Decision::Policy(_)
             | Decision::SecureBoot(_)
             | Decision::SignedImage(_)

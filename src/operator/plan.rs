@@ -18,6 +18,7 @@
 //! | [`keys`], [`secure_boot`], [`archive`] | `key`, `secure-boot`, and the archives of old heads |
 //! | `effects`, `caution`, `old_programs`, [`families`], [`owners`] | for all of them: what gets worse, and which of that is refused |
 
+pub mod admission;
 pub mod archive;
 pub mod boots;
 mod caution;
@@ -91,6 +92,11 @@ pub fn plan(view: &View<'_>, author: &Author, request: Request) -> Planned {
     {
         result = Err(refusal);
     }
+    if let Ok((plan, _)) = &result
+        && let Err(refusal) = old_programs::check_vouchers(view, plan)
+    {
+        result = Err(refusal);
+    }
     if let (Err(error), Ok((plan, _))) = (view.choices(), &result)
         && concerns_booting(&plan.publication)
     {
@@ -131,6 +137,7 @@ impl<'a> Planner<'a> {
             Request::StartRollout(request) => rollouts::start::start(self, &request),
             Request::Reboot(request) => reboot::reboot(self, &request),
             Request::Upgrade(request) => upgrade::upgrade(self, &request),
+            Request::Close(request) => admission::close(self, &request),
             Request::TakeBack { group, health, allowed, waits } => {
                 rollouts::take_back(self, group.as_deref(), health.as_deref(), &allowed, waits)
             }
@@ -394,6 +401,7 @@ fn decides_boots(decision: Decision<'_>) -> bool {
         | Decision::Foreign(_)
         | Decision::Rollout(_)
         | Decision::Member(_)
+        | Decision::Admission(_)
         | Decision::Order(_)
         | Decision::SecureBoot(_)
         | Decision::DhcpStop

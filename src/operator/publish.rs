@@ -83,7 +83,10 @@ impl Fabric {
     /// If the store lacks them.
     pub fn settings_at(&self, id: ObjectId) -> anyhow::Result<Settings> {
         let signed = self.store.object(&id).context(settings::LOST)?;
-        Ok(SignedSettings::decode(&signed)?.verify(&self.trust_root)?)
+        let mut settings = SignedSettings::decode(&signed)?.verify(&self.trust_root)?;
+        // They may be older than the head that has closed the fabric.
+        settings.private |= model::identity::policy::is_closed(&self.heads);
+        Ok(settings)
     }
 
     /// Returns the settings with the HTTP port of the configuration, if this program can read that.

@@ -22,7 +22,7 @@ use rollout::operator::Amount;
 pub use self::harm::Harm;
 pub(crate) use self::turn::with_own_health;
 pub use self::turn::{Commands, Pace, Turn};
-pub use self::upgrade::{NewBuild, Upgrade};
+pub use self::upgrade::{Close, NewBuild, Upgrade};
 use crate::keys::Key;
 use crate::marks;
 use crate::publish::Retention;
@@ -55,6 +55,8 @@ pub enum Request {
     Reboot(Box<Reboot>),
     /// The next step of `upgrade`.
     Upgrade(Box<Upgrade>),
+    /// The last step of `upgrade`, which closes an open fabric.
+    Close(Close),
     /// `rollout back`.
     TakeBack { group: Option<String>, health: Option<String>, allowed: Vec<Harm>, waits: bool },
     /// `rollout hold`.
@@ -164,6 +166,7 @@ impl Request {
             | Self::LeaveRollouts { .. }
             | Self::RejoinRollouts { .. }
             | Self::KeepChange { .. }
+            | Self::Close(_)
             | Self::StopDhcp
             | Self::ResumeDhcp => Demand::Answers,
             Self::AddVersion(_)

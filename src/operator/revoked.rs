@@ -8,12 +8,11 @@ use fabric::heads::Heads;
 use fabric::id::NodeId;
 use fabric::trust::Head;
 
-const PREFIX: &str = "revoked-node/";
+const PREFIX: &str = Head::REVOKED_NODE;
 
 /// Whether an operator has revoked the key of `node`, and not admitted it again.
 pub fn is_revoked(heads: &Heads, node: NodeId) -> bool {
-    let name = format!("{PREFIX}{node}");
-    heads.object(&name).is_some() || heads.is_archived(&name)
+    heads.is_node_revoked(node)
 }
 
 /// Whether any key may be revoked. That saves asking for each of many nodes.

@@ -27,6 +27,7 @@ pub(crate) fn subject(heads: &[&Head]) -> String {
             | Decision::RevokedKey(_)
             | Decision::Log(_)
             | Decision::Archive(_)
+            | Decision::Admission(_)
             | Decision::Policy(_)
             | Decision::SecureBoot(_)
             | Decision::SignedImage(_)

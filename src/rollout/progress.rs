@@ -34,7 +34,7 @@ impl Knowledge<'_> {
 #[derive(Debug)]
 pub struct Progress<'a> {
     pub(crate) rollout: &'a Rollout,
-    /// Whether a member of a private fabric has paused the rollout, or it is in conflict.
+    /// Whether a member has paused the rollout, or it is in conflict.
     pub(crate) is_held: bool,
     /// One for each machine, in the order of the list.
     pub(crate) machines: Vec<Standing>,

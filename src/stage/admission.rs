@@ -1,4 +1,4 @@
-//! Waits until a private fabric admits this machine, and claims its key if the configuration lists it.
+//! Waits until the fabric admits this machine, and claims its key if the configuration lists it.
 //!
 //! Waiting is no failure and has no deadline. The console and the node that served the boot script learn the reason.
 

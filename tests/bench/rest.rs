@@ -30,6 +30,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
+use testkit::first_stage::carry_voucher;
 
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Arch, KeyDir, Release, RootFormat, RootMode};
@@ -184,6 +185,8 @@ fn start(host: &Host, number: u64, directory: &Path, home: &Path, release: &str)
         release: Some(release.parse().unwrap()),
         ..NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root)
     };
+    let state = directory.join(format!("{}.root/run/bootfabric", host.name()));
+    carry_voucher(home, &state, &config.mac).unwrap();
     Machine::start(host, &program(), directory, config)
 }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
+use testkit::first_stage::carry_voucher;
 
 use model::event::{Event, Record};
 use model::node_options::NodeConfig;
@@ -129,6 +130,7 @@ fn run(home: &Path, nodes: usize, rate_bit: u64) -> Run {
                     trust_root,
                 )
             };
+            carry_voucher(home, &state, &config.mac).unwrap();
             let path = state.join("stage.json");
             config.write(&path).unwrap();
             path

@@ -45,6 +45,7 @@ use operator::publish::Fabric;
 use serde_json::Value;
 use tempfile::TempDir;
 use testkit::cluster::assets;
+use testkit::first_stage::carry_voucher;
 
 /// Longest time for one step of all machines.
 const DEADLINE: Duration = Duration::from_secs(300);
@@ -232,6 +233,7 @@ impl Machine {
             events: Some(host.events_path().into()),
             ..NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root)
         };
+        carry_voucher(&operator.home(), &config.state, &config.mac)?;
         let file = config.state.join("stage.json");
         config.write(&file)?;
         let mut command = host.command("unshare");

@@ -4,10 +4,14 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::Context;
+use fabric::heads::Heads;
+use fabric::store::{Store, StoreOptions};
 use fabric::swarm::NodeKey;
+use fabric::trust::KeyDir;
+use model::identity::voucher;
 use model::kernel_line::Parsed;
 use model::node_options::NodeConfig;
-use netlab::{Host, Process};
+use netlab::{Host, Mac, Process};
 
 use crate::operator::{Operator, get};
 use crate::{TIMEOUT, eventually};
@@ -47,6 +51,19 @@ pub fn with_line(config: NodeConfig, line: &str) -> NodeConfig {
     }
 }
 
+/// Puts a key and its voucher into the state directory `state` of the machine `mac`, as a kexec carries them.
+///
+/// This is for an agent that no firmware has started. It does nothing unless members of the fabric `home` vouch.
+pub fn carry_voucher(home: &Path, state: &Path, mac: &str) -> anyhow::Result<()> {
+    let store = Store::open_reader(&home.join("store"), StoreOptions::default())?;
+    let heads = Heads::of(KeyDir::new(home.join("keys")).trust_root()?, &store.signed_heads()?);
+    let Some(key) = heads.admission_key() else { return Ok(()) };
+    std::fs::create_dir_all(state)?;
+    let node = NodeKey::load_or_create(&state.join("node.key"))?.node_id();
+    let mac: Mac = mac.parse()?;
+    Ok(std::fs::write(state.join(voucher::FILE), heads.present(node, key.vouch(node, mac.0)))?)
+}
+
 impl Operator {
     /// Starts the node of a machine that stays in its first stage, and so configures no system. Its log has its events.
     pub fn start_first_stage(
@@ -56,11 +73,12 @@ impl Operator {
         config: NodeConfig,
     ) -> anyhow::Result<Process> {
         let file = self.path(&format!("{}.stage", host.name()));
+        carry_voucher(&self.path("home"), &config.state, &config.mac)?;
         NodeConfig { configures: false, events: None, ..config }.write(&file)?;
         Ok(host.spawn("agent", host.command(program).args(["agent", "--first-stage"]).arg(file))?)
     }
 
-    /// Makes the key of a machine's node, and admits it to a private fabric before it boots.
+    /// Makes the key of a machine's node, and admits it before it boots.
     pub fn admit_in_advance(&self, config: &NodeConfig) -> anyhow::Result<()> {
         std::fs::create_dir_all(&config.state)?;
         let node = NodeKey::load_or_create(&config.state.join("node.key"))?.node_id();

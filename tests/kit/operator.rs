@@ -15,6 +15,7 @@ use netlab::{Host, Process};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::first_stage::carry_voucher;
 use crate::link::{Link, Node};
 use crate::parts;
 use crate::this_program;
@@ -269,6 +270,7 @@ impl Operator {
             fs::create_dir(file("etc"))?;
             ETC.iter().try_for_each(|(name, text)| fs::write(file("etc").join(name), text))?;
         }
+        carry_voucher(&self.path("home"), &config.state, &config.mac)?;
         config.write(&file("stage"))?;
         let mut agent = host.command("unshare");
         agent.args(["--mount", "--uts", "sh", "-c", MACHINE, "sh"]).arg(file("etc"));

@@ -13,6 +13,7 @@ use anyhow::{Context, ensure};
 use model::node_options::NodeConfig;
 use netlab::{Event, Host, Port, Process, Subscription};
 
+use crate::first_stage::carry_voucher;
 use crate::link::{Link, Node, POOL, RETRY, put_version};
 use crate::operator::{Operator, each};
 use crate::{TIMEOUT, eventually, this_program};
@@ -176,6 +177,7 @@ impl Cluster {
             private: self.private,
             ..self.operator.config_of(host)?
         };
+        carry_voucher(&self.home, &stage.state, &stage.mac)?;
         stage.write(&file("stage"))?;
         std::fs::write(file("cmdline"), "quiet bootfabric.release=x\n")?;
         let mut agent = host.command("unshare");

@@ -1,7 +1,7 @@
 //! An HTTP/1.1 client for range requests on one kept-alive connection per peer.
 //!
 //! Owns the connection, the order of requests on it and the strict parsing of answers. Never verifies content and never
-//! chooses the peer. In a private fabric a [`Secure`] encrypts the connection, and each request carries a token; all
+//! chooses the peer. Between members a [`Secure`] encrypts the connection, and each request carries a token; all
 //! else is the same.
 //!
 //! Task: one per [`HttpSource`], owned by it; dropping the source ends it. Channel: requests, bounded by `QUEUE`. Up
@@ -90,7 +90,7 @@ pub trait Secure: Send + Sync + 'static {
     async fn secure(&self, stream: TcpStream) -> io::Result<Box<dyn ByteStream>>;
 }
 
-/// Access to a peer of a private fabric.
+/// Access to a member.
 pub struct TlsAccess {
     /// Encrypts the connection.
     pub secure: Arc<dyn Secure>,
@@ -135,7 +135,7 @@ impl HttpSource {
         Self::with_timeouts(address, None, HttpTimeouts::default())
     }
 
-    /// Creates a source for a service of a private fabric.
+    /// Creates a source for the service of a member.
     #[must_use]
     pub fn private(address: SocketAddr, private: TlsAccess) -> Self {
         Self::with_timeouts(address, Some(private), HttpTimeouts::default())

@@ -1,9 +1,9 @@
-//! Admission to a private fabric.
+//! Admission to a fabric.
 //!
-//! In a private fabric a machine that no operator has admitted cannot connect. After Noise has proved the keys, and
-//! before Yamux carries anything else, both ends exchange their memberships, which are signed [heads](crate::heads),
-//! and check the other's. Before that there is no `identify` and no stream. A stranger is told to wait, and
-//! listed for an operator.
+//! Only members can connect. After Noise has proved the keys, and before Yamux carries anything else, both ends exchange
+//! their memberships, and check the other's. A membership is a signed [head](crate::heads), or a
+//! [voucher](crate::trust::Voucher). Before that there is no `identify` and no stream. An unknown host is told to wait,
+//! and listed for an operator.
 //!
 //! | part | owns |
 //! |---|---|
@@ -26,6 +26,8 @@ mod token;
 pub(super) mod upgrade;
 pub(super) mod waiting;
 
+use std::net::SocketAddr;
+
 use crate::id::NodeId;
 
 pub use control::BulkAccess;
@@ -33,7 +35,7 @@ pub(super) use control::{AdmissionControl, Report};
 pub use token::{BulkToken, NotAToken};
 pub use waiting::Waiting;
 
-/// An event of a private fabric's admission.
+/// An event of the admission.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AdmissionEvent {
     /// A machine asks to be admitted. Reported once while it keeps asking.
@@ -42,6 +44,8 @@ pub enum AdmissionEvent {
     Refused {
         /// The node that refused. Its claim to be a member is not verified.
         by: NodeId,
+        /// Its address.
+        at: Option<SocketAddr>,
         /// The reason.
         why: Refusal,
     },
@@ -50,7 +54,7 @@ pub enum AdmissionEvent {
 /// Why a machine is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub enum Refusal {
-    /// No operator has admitted the machine.
+    /// No operator has admitted the machine, and no member has vouched for it.
     NotAdmitted,
     /// The machine's membership was withdrawn, or its name was given to another key.
     Withdrawn,

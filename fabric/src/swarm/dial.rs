@@ -307,6 +307,13 @@ impl DialPolicy {
         }
     }
 
+    /// Makes all addresses due at once: this node has become a member.
+    pub(crate) fn retry_all(&mut self, now: Instant) {
+        for address in self.addresses.values_mut() {
+            address.not_before = address.not_before.min(now);
+        }
+    }
+
     /// Makes an address due at once, in spite of earlier failures.
     pub(crate) fn dial_now(&mut self, at: SocketAddr, node: NodeId, now: Instant) {
         self.learn(at, Source::Listed(node), now);

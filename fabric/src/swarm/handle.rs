@@ -79,6 +79,8 @@ pub(super) enum Command {
     CheckMembers(MemberCheck),
     /// Heads were merged outside of the driver.
     HeadsChanged(oneshot::Sender<()>),
+    /// This node has a new voucher.
+    Vouched(oneshot::Sender<()>),
     HasCaughtUp(oneshot::Sender<bool>),
     HasAllRecords(oneshot::Sender<bool>),
     /// Sends a record of this node to all peers, and then a ping. The reply has the number of each link's ping.
@@ -291,6 +293,15 @@ impl SwarmHandle {
         merged
     }
 
+    /// Takes a [presented](Heads::present) voucher of this node, and joins with it.
+    ///
+    /// # Errors
+    /// [`HeadError`] if the voucher does not count.
+    pub async fn put_voucher(&self, presented: &[u8]) -> Result<(), HeadError> {
+        self.shared.heads.merge_credential(presented)?;
+        self.ask(Command::Vouched).await.ok_or(HeadError::Closed)
+    }
+
     /// Reads the table of signed heads. The table is locked while `read` runs.
     pub fn heads<T>(&self, read: impl FnOnce(&Heads) -> T) -> T {
         self.shared.heads.read(read)
@@ -409,7 +420,7 @@ impl SwarmHandle {
         self.shared.admission.as_ref().is_none_or(|admission| admission.admits(self.shared.node))
     }
 
-    /// Whether the fabric is private.
+    /// Whether only members can connect.
     #[must_use]
     pub fn is_private(&self) -> bool {
         self.shared.admission.is_some()

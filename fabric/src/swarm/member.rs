@@ -10,6 +10,7 @@ use super::protocol::{FabricTag, ProtocolRange};
 use crate::codec;
 use crate::exchange::PeerHint;
 use crate::id::{Hash, NodeId, ObjectId};
+use crate::trust::Voucher;
 
 /// Longest name of a node (bytes): a label of a host name has at most 63 (RFC 1035 section 2.3.4).
 pub const MAX_NAME: usize = 64;
@@ -17,7 +18,7 @@ pub const MAX_NAME: usize = 64;
 pub const MAX_RACK: usize = 32;
 /// Longest program version (bytes).
 pub const MAX_VERSION: usize = 32;
-/// Longest encoded member (bytes): twice what the fields need, for those of later versions.
+/// Longest encoded member (bytes): the fields need 360, and the rest is for later versions.
 const MAX_BODY: usize = 512;
 
 /// Whether `name` can be the name of a rack: 1 to [`MAX_RACK`] letters, digits, dots, hyphens and underscores.
@@ -58,9 +59,12 @@ pub struct MemberInfo {
     /// What the node keeps; `None` if its program does not say that. In the signed form this field follows the presence.
     #[serde(skip)]
     pub keeping: Option<Keeping>,
-    /// The node's IPv6 address. In the signed form this field comes last.
+    /// The node's IPv6 address. In the signed form this field follows `keeping`.
     #[serde(skip)]
     pub ipv6: Option<MemberIpv6>,
+    /// The node's voucher. The swarm fills in its own. In the signed form this field comes last.
+    #[serde(skip)]
+    pub voucher: Option<Voucher>,
 }
 
 /// The IPv6 address of a node.
@@ -148,6 +152,7 @@ impl MemberInfo {
             spare_mib: 0,
             keeping: None,
             ipv6: None,
+            voucher: None,
         }
     }
 
@@ -317,7 +322,7 @@ fn encode_body(
     presence: Presence,
 ) -> Result<Vec<u8>, codec::CodecError> {
     let keeping = Keeping::encode(info.keeping);
-    codec::encode("member", &(revision, info, presence as u8, TABLE_RULES, keeping, info.ipv6))
+    codec::encode("member", &(revision, info, presence as u8, TABLE_RULES, keeping, info.ipv6, info.voucher))
 }
 
 fn signed_bytes(tag: FabricTag, body: &[u8]) -> Vec<u8> {
@@ -354,12 +359,13 @@ impl SignedMember {
         if self.body.len() > MAX_BODY {
             return Err(MemberError::TooLong { what: "description", max: MAX_BODY });
         }
-        type Body = (Revision, MemberInfo, u8, u8, u8, Option<MemberIpv6>);
+        type Body = (Revision, MemberInfo, u8, u8, u8, Option<MemberIpv6>, Option<Voucher>);
         // Releases append values to the body. A missing one reads as zero.
-        let padded = [&self.body[..], &[0; 4]].concat();
-        let (revision, mut info, presence, _table_rules, keeping, ipv6): Body =
+        let padded = [&self.body[..], &[0; 5]].concat();
+        let (revision, mut info, presence, _table_rules, keeping, ipv6, voucher): Body =
             codec::decode_prefix("member", &padded)?;
         info.ipv6 = ipv6;
+        info.voucher = voucher;
         let presence = if presence == Presence::Left as u8 { Presence::Left } else { Presence::Refutes };
         info.keeping = Keeping::decode(keeping);
         info.check()?;

@@ -116,7 +116,7 @@ pub(crate) struct Names {
     pub(crate) patch: StreamProtocol,
     /// Byte ranges of blobs, for peers whose HTTP service cannot be reached.
     pub(crate) bulk: StreamProtocol,
-    /// The admission handshake of a private fabric.
+    /// The admission handshake.
     pub(crate) admission: StreamProtocol,
     /// The text of [`Identity`].
     pub(crate) identity: String,

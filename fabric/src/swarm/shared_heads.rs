@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use super::replicate::{Refused, Replicated};
 use crate::digests::Digests;
 use crate::heads::{HeadError, Heads};
-use crate::trust::Head;
+use crate::trust::{DatedHead, Head};
 
 /// Heads that are new to this node.
 #[derive(Debug, Default)]
@@ -22,6 +22,8 @@ pub(crate) struct NewHeads {
 #[derive(Debug, Default)]
 struct State {
     heads: Heads,
+    /// Whether anybody can be a peer.
+    is_open: bool,
     news: NewHeads,
 }
 
@@ -31,7 +33,17 @@ pub(crate) struct SharedHeads(Arc<Mutex<State>>);
 
 impl SharedHeads {
     pub(crate) fn new(heads: Heads) -> Self {
-        Self(Arc::new(Mutex::new(State { heads, news: NewHeads::default() })))
+        Self(Arc::new(Mutex::new(State { heads, ..State::default() })))
+    }
+
+    /// Notes that anybody can be a peer. The change that closes a fabric arrives while its nodes are still open.
+    pub(crate) fn set_open(&self) {
+        self.0.lock().is_open = true;
+    }
+
+    /// Whether peers may get this signed head.
+    pub(crate) fn may_send(&self, bytes: &[u8]) -> bool {
+        self.0.lock().may_send(bytes)
     }
 
     /// Reads the table.
@@ -43,10 +55,21 @@ impl SharedHeads {
     pub(crate) fn merge(&self, bytes: &[u8]) -> Result<bool, HeadError> {
         let mut state = self.0.lock();
         let new = state.merge(bytes)?;
-        if new {
+        if new && state.may_send(bytes) {
             state.news.unsent.push(bytes.to_vec());
         }
         Ok(new)
+    }
+
+    /// Merges a membership or a voucher.
+    pub(crate) fn merge_credential(&self, credential: &[u8]) -> Result<(), HeadError> {
+        let merged = self.merge(&Heads::head_in(credential)).map(drop);
+        self.0.lock().heads.merge_voucher(credential).unwrap_or(merged)
+    }
+
+    /// Changes the vouchers beside the table.
+    pub(crate) fn change_vouchers(&self, change: impl FnOnce(&mut Heads)) {
+        change(&mut self.0.lock().heads);
     }
 
     /// Takes the heads that are new since the last call.
@@ -56,6 +79,11 @@ impl SharedHeads {
 }
 
 impl State {
+    fn may_send(&self, bytes: &[u8]) -> bool {
+        !self.is_open
+            || DatedHead::read(bytes).is_ok_and(|dated| !dated.head.name.starts_with(Head::ADMISSION_SECRET))
+    }
+
     fn merge(&mut self, bytes: &[u8]) -> Result<bool, HeadError> {
         let losses = self.heads.losses();
         match self.heads.merge(bytes) {
@@ -94,8 +122,9 @@ impl Replicated for SharedHeads {
     }
 
     fn differing(&self, theirs: &Digests, _: Instant) -> impl Iterator<Item = Vec<u8>> {
-        let differing =
-            self.read(|heads| heads.differing(theirs).map(|bytes| bytes.to_vec()).collect::<Vec<_>>());
+        let state = self.0.lock();
+        let differing = state.heads.differing(theirs).filter(|bytes| state.may_send(bytes));
+        let differing: Vec<_> = differing.map(|bytes| bytes.to_vec()).collect();
         differing.into_iter()
     }
 

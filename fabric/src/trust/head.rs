@@ -7,7 +7,8 @@
 //! | `config` | the signed [`Settings`](super::Settings) |
 //! | `image/IMAGE/ARCH` | the signed [`Release`](super::Release) that machines of this image boot |
 //! | `version/IMAGE/VERSION/ARCH` | the signed release of one version |
-//! | `member/NAME` | the id of the node that has this name in a private fabric |
+//! | `member/NAME` | the id of the node that has this name |
+//! | `admission/…` | [the key and the revocations](crate::heads::Heads::voucher_of) of vouchers |
 //! | `log/SLOT/KEY` | recent signed settings; the head says [when](super::DatedHead) they were signed |
 //! | `log/cSLOT/KEY` | none: the head's note describes a recent command |
 //! | `archive/ID` | none: the head lists [other heads](crate::heads::Heads::archive), and takes their place |
@@ -80,6 +81,14 @@ impl Head {
     #[must_use]
     pub fn membership(&self) -> Option<(&str, Option<NodeId>)> {
         Some((self.name.strip_prefix("member/")?, self.target.map(NodeId)))
+    }
+
+    /// Whether it can change who is a member.
+    #[must_use]
+    pub fn concerns_members(&self) -> bool {
+        ["member", "admission", "revoked-node"].contains(&self.kind())
+            || self.revocation().is_some()
+            || self.is_archive()
     }
 
     fn check(&self) -> Result<(), TrustError> {

@@ -107,6 +107,10 @@ public_key! {
     /// The public key of an operator.
     OperatorId, "operator key"
 }
+public_key! {
+    /// The public half of an [`AdmissionKey`].
+    AdmissionId, "admission key"
+}
 
 macro_rules! secret_key {
     ($(#[$doc:meta])* $name:ident, $public:ident) => {
@@ -162,6 +166,10 @@ secret_key! {
 secret_key! {
     /// The secret key of an operator, which signs statements together with a [`Grant`](super::Grant).
     OperatorKey, OperatorId
+}
+secret_key! {
+    /// The key that all members share. It signs [vouchers](super::Voucher), and nothing else.
+    AdmissionKey, AdmissionId
 }
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ pub struct Settings {
     pub http_port: u16,
     /// TCP port of every node's swarm.
     pub swarm_port: u16,
-    /// Whether only members are admitted: machines with a `member/…` [head](super::Head). Never changes.
+    /// Whether only members can join. It is false only for an open fabric of an earlier release, and never becomes false again.
     pub private: bool,
     /// The configuration ([`decode_configuration`](super::decode_configuration)), if there is one.
     pub configuration: Option<ObjectId>,
@@ -181,7 +181,7 @@ impl Settings {
         if self.private && bulk.is_none_or(|bulk| bulk == self.http_port) {
             let swarm = self.swarm_port;
             return Err(format!(
-                "the port after the swarm port {swarm} must be free: private fabrics use it for transfers (bulk service)"
+                "the port after the swarm port {swarm} must be free: members use it for transfers (bulk service)"
             ));
         }
         Ok(())

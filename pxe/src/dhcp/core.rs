@@ -320,6 +320,7 @@ impl Core {
                 self.counters.requests += 1;
                 self.note_chosen_server(&request);
                 self.note_device(&request);
+                self.observe_address(&request);
             }
             MessageType::Decline => return self.decline(&request),
             MessageType::Release => return self.release(&request),

@@ -13,6 +13,13 @@ pub enum Observation {
         /// The client's hardware address.
         client: ClientKey,
     },
+    /// The client has a proxy's offer from this node, and requests its address from another server.
+    AddressElsewhere {
+        /// The client's MAC address.
+        client: ClientKey,
+        /// The address.
+        address: Ipv4Addr,
+    },
     /// A server outside of the fabric gives the client a boot file that no node serves.
     OtherBootFile {
         /// The client's hardware address.

@@ -14,7 +14,7 @@ pub(super) struct BasisArgs {
     /// Use no fabric, and assume this subnet of `init`
     #[arg(long, value_name = "A.B.C.D/N", value_parser = parse_cidr, conflicts_with_all = ["fabric", "store"])]
     subnet: Option<Ipv4Net>,
-    /// Use no fabric, and assume a private one
+    /// Use no fabric, and assume the settings of `init`
     #[arg(long, conflicts_with_all = ["fabric", "store"])]
     private: bool,
 }
@@ -37,7 +37,7 @@ impl BasisArgs {
             return Ok(Basis { settings: fabric.settings()?, fabric: Some(fabric) });
         }
         let described = if is_assumed { None } else { Description::of_checkout()? };
-        let private = described.as_ref().map_or(self.private, |fabric| fabric.private);
+        let private = described.as_ref().is_none_or(|fabric| fabric.private);
         let mut settings = Settings { private, ..Settings::default_for_bare_switch("fabric") };
         if let Some(subnet) = described.as_ref().map(|fabric| fabric.subnet).or(self.subnet) {
             settings.subnet = Subnet { network: subnet.network(), prefix: subnet.prefix_len() };
@@ -48,13 +48,11 @@ impl BasisArgs {
         let source = match described {
             Some(_) => format!(", as {COPY} says"),
             None if is_assumed => String::new(),
-            None => format!(
-                ": copy fabric.toml from the fabric's directory to {COPY}, or see --private and --subnet"
-            ),
+            None => format!(": copy fabric.toml from the fabric's directory to {COPY}, or see --subnet"),
         };
         eprintln!(
             "note: without a fabric, images are not checked. This assumes {} fabric in {}{source}",
-            if private { "a private" } else { "an open" },
+            if private { "a" } else { "an open" },
             settings.subnet,
         );
         Ok(Basis { fabric: None, settings })

@@ -34,9 +34,9 @@ use crate::cli::time;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Switch the old machine off, run this, then power the new one on. It changes
-`mac` in your files, and sets the configuration. In a private fabric it also
-revokes the old machine, waits for the new one, admits it, and encrypts its
-files for it.
+`mac` in your files, and sets the configuration. If operators admit machines, or
+it has encrypted files, it also revokes the old machine, waits for the new one,
+admits it, and encrypts its files for it.
 
 Example:
   bootfabric config replace n07 3c:ec:ef:0a:1b:2c cluster")]
@@ -68,16 +68,18 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     let new: Vec<String> = args.macs.split(',').map(parse).collect::<anyhow::Result<_>>()?;
     let session = args.set.session();
     let fabric = session.open()?;
-    let is_private = fabric.settings()?.private;
     let status = target.status(&fabric)?;
-    ensure!(
-        status.is_some() || !is_private,
-        "only a running node sees the new machine: {}",
-        no_node::remedy(&target.node.state)
-    );
     let active = load::signed(target, &fabric, &fabric.settings()?)?;
     let name = listed_name(&active.configuration, &args.node)?;
     let name = name.as_str();
+    let has_encrypted_files = active.configuration.readers().values().any(|readers| readers.contains(name));
+    let needs_admission =
+        fabric.settings()?.private && (fabric.heads.admission_id().is_none() || has_encrypted_files);
+    ensure!(
+        status.is_some() || !needs_admission,
+        "only a running node sees the new machine: {}",
+        no_node::remedy(&target.node.state)
+    );
     let machines = status.iter().flat_map(|status| &status.machines);
     let old: Vec<_> = machines.filter(|it| it.name == name && !new.contains(&it.mac)).collect();
     if let Some(running) = old.iter().find(|machine| machine.online) {
@@ -119,7 +121,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
             "the new machine is running: reboot it if it does not have the image and address of {name}"
         );
     }
-    if is_private {
+    if needs_admission {
         let old: Vec<String> =
             old.iter().map(|machine| format!("node-{}", machine.mac.replace(':', ""))).collect();
         move_membership(&session, args, name, old, &new, running)?;
@@ -289,18 +291,22 @@ fn move_membership(
     Ok(())
 }
 
-/// Waits until a machine with one of these MAC addresses asks to be admitted.
+/// Waits until a machine with one of these MAC addresses asks to be admitted, or has a voucher.
 fn wait_for(target: &TargetArgs, macs: &[String], timeout: Duration) -> anyhow::Result<NodeId> {
     crate::cli::wait::until(&target.node, |watch| {
-        let MemberPresence { mut waiting, .. } = target.node.ask(&node::control::Request::Members, None)?;
-        waiting.retain(|machine| macs.contains(&machine.mac));
-        match waiting.as_slice() {
+        let MemberPresence { waiting, machines, .. } =
+            target.node.ask(&node::control::Request::Members, None)?;
+        let waiting = waiting.into_iter().map(|machine| (machine.mac, machine.node));
+        let vouched = machines.into_iter().filter(|machine| machine.is_vouched);
+        let all = waiting.chain(vouched.map(|machine| (machine.mac.to_string(), machine.node)));
+        let nodes: Vec<NodeId> = all.filter(|(mac, _)| macs.contains(mac)).map(|(_, node)| node).collect();
+        match nodes.as_slice() {
             [] => ensure!(
                 watch.waited() < timeout,
                 "the configuration is set, but the new machine has not asked to be admitted: power it on, and run \
                  this command again"
             ),
-            [one] => return Ok(Some(one.node)),
+            [one] => return Ok(Some(*one)),
             _ => bail!(
                 "several waiting machines report this address: admit one by its id (`bootfabric member ls`)"
             ),

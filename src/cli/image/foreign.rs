@@ -124,7 +124,7 @@ pub(super) fn run(args: AddArgs) -> anyhow::Result<()> {
     warnings.iter().for_each(|warning| eprintln!("Warning: {warning}"));
     let id = add(&session, &build_store, &mut release, None, &bars)?;
     if fabric.settings()?.private {
-        eprintln!("Warning: everybody on the switch can read these files, although the fabric is private.");
+        eprintln!("Warning: everybody on the switch can read these files.");
     }
     if target.common.json {
         return session.print_json(&with_manifest(json!({ "id": id, "release": release }), &manifest));

@@ -28,7 +28,7 @@ pub(super) struct FabricFacts {
     /// With --propose: the fabric's file root.pub
     #[arg(long, value_name = "FILE", conflicts_with_all = ["fabric", "store", "ids_from"])]
     trust_root: Option<PathBuf>,
-    /// With --trust-root: the fabric is private
+    /// With --trust-root: machines keep their key under Secure Boot
     #[arg(long, requires = "trust_root")]
     private: bool,
 }
@@ -63,7 +63,7 @@ impl FabricFacts {
                 let described = Description::of_checkout()?.with_context(|| {
                     format!(
                         "this computer does not have the fabric: copy fabric.toml from the fabric's directory to {COPY}, \
-                         or name it with --trust-root root.pub, and add --private if it is private"
+                         or name it with --trust-root root.pub"
                     )
                 })?;
                 return Destination::stand_in(described.trust_root, described.private);

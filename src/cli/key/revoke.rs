@@ -17,7 +17,7 @@ What this directory knows of the key's changes stays in force: the command lists
 it, and the root key signs it again. Nodes drop everything else that the key has
 signed, or signs later. So run it beside a node that is connected to the fabric.
 
-In a private fabric, the computers that have joined with the key lose their
+The computers that have joined with the key lose their
 membership. The command ends with the secrets that you should change.
 
 To undo what a thief signed, revoke the key in a backup from before the theft,

@@ -411,11 +411,16 @@ fn rehearse(args: &Args, work: &Path) -> anyhow::Result<()> {
         let store = Store::open_reader(&home.store_path(), StoreOptions::default())?;
         Fabric::of(store, home.trust_root()?)?
     };
-    let private = fabric.settings()?.private;
+    let private = fabric.settings()?.private && fabric.heads.admission_id().is_none();
     let topology = Topology::of_fabric(&work.join(TOPOLOGY), home)?;
     let program = std::env::current_exe()?;
     let daemon = Arc::new(Daemon::new(topology, &program, home, args.keep.as_deref())?);
-    daemon.admit_all();
+    // Members admit machines by themselves, which is part of the trial. They admit no unknown one beside secrets.
+    if private
+        || fabric.configuration(&fabric.settings()?).is_ok_and(|configuration| configuration.has_secrets())
+    {
+        daemon.admit_all();
+    }
     daemon.start_site()?;
     let (version, release) = versions::find(&fabric, args.version_inside.as_ref().unwrap_or(&args.image))?;
     let rollout = args.from.as_ref().map(|_| rollout_words(args, &version.label())).transpose()?;

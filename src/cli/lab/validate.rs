@@ -73,7 +73,7 @@ fn check_configuration(topology: &Topology) -> anyhow::Result<()> {
     };
     ensure!(
         settings.private || topology.admit == Admit::Lab,
-        "admit: an open fabric admits every machine: remove this field, or add `init = [\"--private\"]`"
+        "admit: an open fabric admits every machine: remove this field, or close it with `bootfabric upgrade`"
     );
     let checked = topology.check_configuration(&settings, &heads);
     checked.map_err(|error| anyhow!("the lab's configuration has errors:\n{error:#}"))

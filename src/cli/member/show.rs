@@ -1,6 +1,7 @@
 //! The members and the waiting machines, as `member ls` shows them.
 
 use config::list::{is_listed, machine_name};
+use fleet::text::refusals;
 use model::identity::{Identity, KeySource};
 use model::text::Table;
 use operator::members::{MemberStatus, Members, WaitingStatus, plain_name};
@@ -36,7 +37,7 @@ pub(super) struct Listing<'a> {
     waiting_only: bool,
 }
 
-/// Reads the members of a private fabric.
+/// Reads the members of a fabric.
 pub(super) fn read(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<Members> {
     let configuration = fabric.configuration(&fabric.settings()?).ok();
     let remembered = identities::remembered(&target.home()?);
@@ -68,6 +69,9 @@ fn applicant<'a>(
     let why = match known {
         _ if is_withdrawn => Some(WITHDRAWN_KEY.to_owned()),
         _ if revoked.is_some() => revoked.cloned(),
+        _ if let Some((cause, remedy)) = machine.refusal.map(refusals::cause) => {
+            Some(format!("{cause} {remedy}"))
+        }
         None => noted.cloned(),
         Some(member) if member.live => Some(format!("another machine is running as {}", member.name)),
         Some(member) if member.node.is_none() => Some(format!("{} was revoked", member.name)),
@@ -118,7 +122,8 @@ impl Listing<'_> {
                     }
                     None => ("-".into(), "revoked", String::new()),
                 };
-                table.row(&[&member.name, &id, &format!("{state}, by {}{key}", member.operator)]);
+                let admitter = if member.operator.is_empty() { "voucher" } else { &member.operator };
+                table.row(&[&member.name, &id, &format!("{state}, by {admitter}{key}")]);
                 if let Some(identity) = &member.identity
                     && !identity.problem.is_empty()
                 {
@@ -131,7 +136,7 @@ impl Listing<'_> {
         lines.push(format!("waiting ({})", self.waiting.len()));
         let mut table = Table::indented();
         for waiting in &self.waiting {
-            let WaitingStatus { node, name, mac, address } = waiting.machine;
+            let WaitingStatus { node, name, mac, address, .. } = waiting.machine;
             table.row(&[name, address, mac, node, &source(waiting.source)]);
             if let Some(why) = &waiting.why {
                 table.note(why);
@@ -166,6 +171,7 @@ mod tests {
         };
         let notes = |member: &MemberStatus, name: &str, mac: &str| {
             let machine = WaitingStatus {
+                refusal: None,
                 node: new,
                 name: name.into(),
                 mac: mac.into(),

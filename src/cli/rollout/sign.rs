@@ -101,7 +101,7 @@ fn describe(rollout: &Rollout, step: &Step) -> String {
     }
 }
 
-/// Pauses a rollout without an operator's key. Members of a private fabric may do that, and only an operator can resume it.
+/// Pauses a rollout without an operator's key. Members may do that, and only an operator can resume it.
 pub(super) fn hold_as_member(args: &GroupArgs) -> anyhow::Result<()> {
     let target = &args.target;
     let session = Session::new(target, false);

@@ -51,8 +51,8 @@ pub(super) struct EnrolArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Each machine with Secure Boot adds the version's hash to its firmware, at once
-or at its next boot. This changes the keys that TPMs derive, so a private fabric
-must admit these machines again.")]
+or at its next boot. This changes the keys that TPMs derive, so an operator
+must admit these machines again, unless members vouch for them.")]
 pub(super) struct RevokeArgs {
     /// NAME@VERSION, which may be removed already
     #[arg(value_name = "IMAGE")]

@@ -112,7 +112,7 @@ impl Lookups for Computer<'_> {
         self.session.secrets.fetch(name)
     }
 
-    fn new_list_secret(&self) -> anyhow::Result<Secret> {
+    fn new_secret(&self) -> anyhow::Result<Secret> {
         Secret::generate()
     }
 

@@ -19,7 +19,7 @@ pub(super) struct Delivery {
 pub(super) enum Obstacle {
     /// No node of the fabric runs on this computer.
     NoNode,
-    /// The private fabric refuses the node, with this reason and remedy.
+    /// The fabric refuses the node, with this reason and remedy.
     Refused(String),
     /// The node has no peers.
     Alone,

@@ -19,6 +19,17 @@ const NO_RELEASE: &str = "no release yet: `bootfabric image build` makes one";
 const NOT_STARTED: &str = "this node has not started with an image yet: its log says what it waits for";
 const NO_KEEPER: &str = "Warning: no other node has enough memory for its root";
 
+/// Says that the fabric is open, or that it refuses this node.
+fn admission(status: &Status) -> Option<String> {
+    const OPEN: &str = "Warning: this fabric is open: everybody on the network can read its images and its configuration, \
+                        and join. `bootfabric upgrade` closes it";
+    if status.private {
+        status.refused.as_ref().map(|refused| format!("not a member: {refused}"))
+    } else {
+        Some(OPEN.to_owned())
+    }
+}
+
 /// Returns the end of the summary: the state of DHCP, and any problem of this node or of other nodes.
 pub(super) fn brief(status: &Status, versions: &Versions) -> Vec<String> {
     let mut lines = Vec::from_iter(status.dhcp.as_ref().map(dhcp_line));
@@ -27,7 +38,7 @@ pub(super) fn brief(status: &Status, versions: &Versions) -> Vec<String> {
     } else if !status.serves_boot {
         lines.push(format!("this node does not boot machines on {}", status.interface));
     }
-    lines.extend(status.refused.as_ref().map(|refused| format!("private fabric: {refused}")));
+    lines.extend(admission(status));
     for ImageStatus { name, version, .. } in status.images.iter().filter(|image| image.lacks_keepers) {
         lines.push(format!("image {name} {version}: {NO_KEEPER}"));
     }
@@ -74,12 +85,7 @@ fn about_node(status: &Status, versions: &Versions, main: &MainAddresses) -> Vec
         )),
         None => lines.push(without_release(status).to_owned()),
     }
-    if status.private {
-        lines.push(match &status.refused {
-            None => "private fabric".into(),
-            Some(refused) => format!("private fabric: {refused}"),
-        });
-    }
+    lines.extend(admission(status));
     lines.extend(status.dhcp.as_ref().map(dhcp_line));
     lines.push(format!("bootfabric {}", versions.own.version));
     lines

@@ -1,25 +1,15 @@
-//! The field `admit`, and the secret that `config set` signs with it. [`crate::list`] has the rules.
+//! The field `admit`, and the secret that `config set` signs with it. [`crate::list`] and [`crate::vouch`] have the rules.
 
+use fabric::heads::Heads;
 use fabric::trust::ConfigurationFiles;
+pub(crate) use model::identity::policy::Admit;
 use pxe::dhcp::config::{ClientMatch, MachineId};
-use serde::Deserialize;
 
 use super::Configuration;
 
 /// The signed file with the secret of the list, in hexadecimal digits. Stored configurations have this name, and no
 /// program reads such a file as a text or exports it.
 pub(crate) const SECRET_FILE: &str = "bootfabric.edition-0";
-
-/// Who admits machines to a private fabric.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Admit {
-    /// Only `member admit`.
-    #[default]
-    Operator,
-    /// Also any member, if the configuration lists the machine.
-    Listed,
-}
 
 /// Reads the secret among the `signed` files.
 pub(super) fn secret(signed: &ConfigurationFiles) -> Option<[u8; 32]> {
@@ -29,7 +19,17 @@ pub(super) fn secret(signed: &ConfigurationFiles) -> Option<[u8; 32]> {
 impl Configuration {
     /// Whether members admit the machines that it lists.
     pub fn admits_listed(&self) -> bool {
-        self.admit == Admit::Listed
+        self.admit == Some(Admit::Listed)
+    }
+
+    /// Returns the field `admit`.
+    pub fn admit(&self) -> Option<Admit> {
+        self.admit
+    }
+
+    /// Whether members vouch for the machines that boot from the network.
+    pub fn admits_by_voucher(&self, heads: &Heads) -> bool {
+        self.admit.unwrap_or_else(|| Admit::default_of(heads)) == Admit::Members
     }
 
     /// Returns the secret of the list, if this is a signed configuration that admits by it.

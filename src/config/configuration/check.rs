@@ -151,7 +151,7 @@ impl<'a> Checker<'a> {
 
     fn configuration(&mut self, written: Written, mut base: Configuration) -> Configuration {
         base.strangers = written.strangers.map(|written| written.0);
-        base.admit = written.admit.map_or_default(Spanned::into_inner);
+        base.admit = written.admit.map(Spanned::into_inner);
         if let Some(port) = written.http_port
             && let Some(port) = self.take(port.span(), "http-port", base.ports.check_http(*port.get_ref()))
         {

@@ -336,7 +336,7 @@ pub(crate) struct File {
     pub(crate) template: Option<Spanned<String>>,
     /// Name of a file of the configuration that is copied as it is.
     pub(crate) source: Option<Spanned<String>>,
-    /// Like `source`, but for content that only members of a private fabric may read.
+    /// Like `source`, but for content that only members may read.
     pub(crate) secret: Option<Spanned<String>>,
     /// Like `secret`, but only the machines with this entry can read it.
     pub(crate) encrypted: Option<Spanned<String>>,

@@ -9,37 +9,41 @@ use super::words::FileMode;
 /// The permission that lets every user read a file.
 const READABLE_BY_ALL: u32 = 0o004;
 
-/// Whether `configuration` has a `secret` file, a password hash, or a file that users may not read.
-pub(super) fn are_in(configuration: &Configuration) -> bool {
-    // One layer may give a file its content, and another one its mode.
-    let mut with_content = BTreeSet::new();
-    let mut restricted = BTreeSet::new();
-    for layer in configuration.layers() {
-        if has_password_hash(layer) {
-            return true;
+impl Configuration {
+    /// Names the `secret` files, the password hashes, and the files that users may not read.
+    pub fn secrets(&self) -> BTreeSet<String> {
+        let mut secrets = BTreeSet::new();
+        // One layer may give a file its content, and another one its mode.
+        let mut with_content = BTreeSet::new();
+        let mut restricted = BTreeSet::new();
+        for layer in self.layers() {
+            secrets.extend(with_password_hash(layer).map(|user| format!("the password hash of {user}")));
+            for (path, entry) in &layer.files {
+                let Entry::Is(file) = entry else { continue };
+                if file.secret.is_some() {
+                    secrets.insert(path.0.clone());
+                }
+                if file.text.is_some() || file.template.is_some() || file.source.is_some() {
+                    with_content.insert(path);
+                }
+                let is_restricted = file.mode.is_some_and(|FileMode(mode)| mode & READABLE_BY_ALL == 0);
+                if is_restricted && file.encrypted.is_none() {
+                    restricted.insert(path);
+                }
+            }
         }
-        for (path, entry) in &layer.files {
-            let Entry::Is(file) = entry else { continue };
-            if file.secret.is_some() {
-                return true;
-            }
-            if file.text.is_some() || file.template.is_some() || file.source.is_some() {
-                with_content.insert(path);
-            }
-            let is_restricted = file.mode.is_some_and(|FileMode(mode)| mode & READABLE_BY_ALL == 0);
-            if is_restricted && file.encrypted.is_none() {
-                restricted.insert(path);
-            }
-        }
+        secrets.extend(with_content.intersection(&restricted).map(|path| path.0.clone()));
+        secrets
     }
-    !with_content.is_disjoint(&restricted)
 }
 
-/// Whether a user has a password hash. `*` and `!` alone only disable the password.
-fn has_password_hash(layer: &SystemLayer) -> bool {
-    layer.users.values().any(|entry| match entry {
-        Entry::Is(user) => user.password_hash.as_ref().is_some_and(|hash| hash.0.contains('$')),
-        Entry::Removed => false,
+/// Returns the users that have a password hash. `*` and `!` alone only disable the password.
+fn with_password_hash(layer: &SystemLayer) -> impl Iterator<Item = &str> {
+    layer.users.iter().filter_map(|(name, entry)| match entry {
+        Entry::Is(user) if user.password_hash.as_ref().is_some_and(|hash| hash.0.contains('$')) => {
+            Some(name.0.as_str())
+        }
+        Entry::Is(_) | Entry::Removed => None,
     })
 }
 

@@ -111,7 +111,7 @@ impl Layer {
                 ["resources", "fstab"] => (2, "use `mounts` instead"),
                 ["resources", ..] => (2, "use `vars` instead"),
                 ["discoverable"] => (1, "use `bootfabric config name` instead"),
-                ["asset key"] => (1, "a private fabric admits machines by their keys"),
+                ["asset key"] => (1, "a fabric admits machines by their keys"),
                 ["ipxe template" | "init" | "root"] => {
                     (1, "bootfabric has its own boot script and first stage")
                 }

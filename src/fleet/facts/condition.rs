@@ -5,8 +5,10 @@ use super::{Obstacle, Symptom};
 /// One thing that a node knows about a machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Condition {
-    /// It has asked a member of a private fabric to be admitted with this id.
+    /// It has asked a member to be admitted with this id.
     AwaitsAdmission(String),
+    /// Members do not vouch for it, for this reason.
+    NotVouchedFor(model::identity::voucher::Refusal),
     /// Its key will not last until its next boot. The text has the reason and the remedy.
     CannotKeepKey(String),
     /// Something keeps a neighbour from reaching its node. The text says what the neighbour has found.

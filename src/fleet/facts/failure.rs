@@ -33,7 +33,7 @@ pub enum FailureKind {
     Busy,
     /// A phase of the first stage has failed.
     Phase,
-    /// A private fabric has not admitted the machine.
+    /// The fabric has not admitted the machine.
     Admission(Request),
     /// A step of a rollout has failed.
     Rollout(Option<Trouble>),

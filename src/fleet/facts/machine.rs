@@ -124,6 +124,11 @@ impl MachineStatus {
         find!(self, Condition::AwaitsAdmission(id) => id.as_str())
     }
 
+    /// Returns why members do not vouch for it.
+    pub(crate) fn refusal(&self) -> Option<model::identity::voucher::Refusal> {
+        find!(self, Condition::NotVouchedFor(refusal) => *refusal)
+    }
+
     pub(crate) fn key_problem(&self) -> Option<&str> {
         find!(self, Condition::CannotKeepKey(why) => why.as_str())
     }

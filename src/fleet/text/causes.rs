@@ -207,7 +207,7 @@ const REBOOTING: [Text; 3] = [
     ),
 ];
 const ADMISSION: Text = (
-    "A private fabric serves only machines that an operator has admitted.",
+    "No operator has admitted it, and no member has vouched for it.",
     "Compare the id with the one on its console, and admit it. The boot then continues.",
 );
 const REVOKED: Text =
@@ -387,7 +387,8 @@ pub(crate) fn of(
         Finding::Sick { symptom, .. } if symptom.remedy.is_some() => Vec::new(),
         Finding::Sick { symptom, .. } => vec![faults::cause(symptom.kind)],
         Finding::Waiting { .. } if machine.has_run_since_revoked() => vec![faults::cause(FaultKind::Revoked)],
-        Finding::Waiting { is_revoked, .. } => vec![if is_revoked { REVOKED } else { ADMISSION }],
+        Finding::Waiting { is_revoked: true, .. } => vec![REVOKED],
+        Finding::Waiting { .. } => vec![machine.refusal().map_or(ADMISSION, super::refusals::cause)],
         Finding::StuckInRollout(..) => vec![ROLLOUT],
         Finding::Rebooting => REBOOTING.to_vec(),
         Finding::Failed(failure) => of_failure(failure),

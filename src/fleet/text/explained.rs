@@ -73,7 +73,7 @@ pub(crate) fn reached(finding: &Finding<'_>, machine: &MachineStatus) -> String 
         Finding::Waiting { .. } if machine.has_run_since_revoked() => {
             "Its node still runs, and asks to be admitted again. It boots no machines."
         }
-        Finding::Waiting { .. } => "Its node started, and asked to be admitted to the private fabric.",
+        Finding::Waiting { .. } => "Its node started, and asked to be admitted.",
         Finding::OtherArch => "It has an address, and has asked for its boot files.",
         Finding::Upgrading(status, _) if status.rollout.hands_over() => {
             "Its system runs, while its node changes to another program."

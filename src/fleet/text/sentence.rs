@@ -11,6 +11,9 @@ use crate::facts::Facts;
 use crate::images::{ImageCopies, Risk};
 use crate::{LONG_NAMES, Machine, State, by_reason, fold_within};
 
+/// Stands on the public page for a text that only members may read.
+pub const FOR_MEMBERS: &str = "see `bootfabric explain` on a node";
+
 /// Most problems that the sentence names.
 const MAX_CLAUSES: usize = 3;
 /// Longest list of names in the sentence, in bytes. It counts the machines of a longer one.

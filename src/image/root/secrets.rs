@@ -1,5 +1,11 @@
 //! Chooses the files of a root that are searched for secrets: everybody who can fetch the image can read them.
 
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use linux::squashfs::excerpt::Excerpt;
+use linux::work_dir::WorkDir;
 use model::secrets::{self, Kind};
 use serde::Serialize;
 
@@ -39,6 +45,32 @@ pub(super) fn find(path: &[u8], head: &[u8]) -> Option<Secret> {
     let path = String::from_utf8_lossy(path).into_owned();
     let found = secrets::find(&path, head)?;
     Some(Secret { path, kind: found.kind.words() })
+}
+
+/// Returns the secrets in the small files of the stored root `squashfs`.
+///
+/// # Errors
+/// If it cannot be read.
+pub fn secrets_in(squashfs: &Path) -> anyhow::Result<Vec<Secret>> {
+    let work = WorkDir::temporary()?;
+    let mut files = Excerpt::open(squashfs, work.path())?;
+    let mut found = Vec::new();
+    for place in PLACES {
+        files.add_up_to(place, Some(HEAD))?;
+        for name in files.files_below(place) {
+            let path = Path::new(place).join(name);
+            let copy = work.path().join(&path);
+            // A link may lead to a file of this computer.
+            let metadata = fs::symlink_metadata(&copy).ok().filter(fs::Metadata::is_file);
+            let is_inside = copy.canonicalize().is_ok_and(|real| real.ends_with(&path));
+            if is_inside
+                && metadata.is_some_and(|metadata| is_candidate(path.as_os_str().as_bytes(), metadata.len()))
+            {
+                found.extend(find(path.as_os_str().as_bytes(), &fs::read(&copy)?));
+            }
+        }
+    }
+    Ok(found)
 }
 
 #[cfg(test)]

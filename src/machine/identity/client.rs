@@ -1,4 +1,4 @@
-//! Requests between a private fabric and machines that are no members yet, over plain HTTP. All of them block.
+//! Requests between members and machines that are no members yet, over plain HTTP. All of them block.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -246,6 +246,9 @@ fn describe(event: &Event) -> Option<(String, String)> {
         Event::MemberClaimed { node, name, address } => {
             about(node, format!("{name} ({address}) is admitted by the list"))
         }
+        Event::MemberVouched { node, mac, address } => {
+            about(node, format!("{mac} ({address}) is admitted, because it has just booted"))
+        }
         Event::NotAdmitted { reason, .. } => about("admission", format!("Warning: {reason}")),
         Event::SteppedBack { reason, .. } => {
             about("fitness", format!("Warning: leaves the booting of machines to other nodes: {reason}"))

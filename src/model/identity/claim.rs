@@ -69,7 +69,7 @@ pub struct Claimant {
 }
 
 /// Returns the key that a UUID stands for, whatever its byte order.
-fn uuid_key(trust_root: &TrustRoot, uuid: MachineId) -> hmac::Key {
+pub(super) fn uuid_key(trust_root: &TrustRoot, uuid: MachineId) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, &[&trust_root.as_bytes()[..], &uuid.min(uuid.swapped()).0].concat())
 }
 

@@ -121,6 +121,11 @@ pub fn default_name(mac: Mac) -> String {
     format!("node-{}", hex::encode(mac.0))
 }
 
+/// Returns the MAC address of which `name` is the [`default_name`].
+pub fn mac_in_default_name(name: &str) -> Option<Mac> {
+    name.strip_prefix("node-")?.parse().ok()
+}
+
 /// Parses the name of a node: one label of a host name.
 pub fn node_name(text: &str) -> Result<String, ValueError> {
     if is_host_name(text) { Ok(text.to_owned()) } else { Err(ValueError::Name) }

@@ -135,7 +135,7 @@ impl Fetcher {
         Ok(bytes)
     }
 
-    /// Waits a while for the first peer. Fails at once if a private fabric refuses this node.
+    /// Waits a while for the first peer. Fails at once if the fabric refuses this node.
     pub(crate) async fn join(&self) -> anyhow::Result<()> {
         tokio::select! {
             biased;

@@ -79,6 +79,26 @@ pub trait Observer: Send + Sync + 'static {
     }
 }
 
+/// Shows what another observer sees to everybody: without logs, hardware and the output of programs.
+pub(crate) struct Public<O>(O);
+
+#[async_trait]
+impl<O: Observer> Observer for Public<O> {
+    async fn facts(&self) -> Facts {
+        self.0.facts().await.for_everybody()
+    }
+
+    fn signed(&self) -> u64 {
+        self.0.signed()
+    }
+
+    async fn hardware(&self, _: Mac) -> Option<String> {
+        let problem =
+            "Only members see the hardware: run `bootfabric hardware` or `bootfabric page` on a node.";
+        Some(serde_json::json!({ "problem": problem, "lines": [] }).to_string())
+    }
+}
+
 /// The model of the fabric that an [`Observer`] sees.
 pub struct LiveFleet<O> {
     observer: O,
@@ -123,6 +143,14 @@ impl<O: Observer> LiveFleet<O> {
     /// Returns it without computing anything.
     pub fn new(observer: O) -> Self {
         Self { observer, model: Arc::default() }
+    }
+
+    /// Returns the model that everybody may read.
+    pub(crate) fn public(&self) -> LiveFleet<Public<O>>
+    where
+        O: Clone,
+    {
+        LiveFleet::new(Public(self.observer.clone()))
     }
 
     /// Returns the current overview.

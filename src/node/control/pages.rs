@@ -13,8 +13,8 @@ use pxe::http::target::field;
 use pxe::pages::{self, PageRequest};
 use tokio::sync::Notify;
 
-use super::fleet::LiveFleet;
 use super::fleet::reader::FleetReader;
+use super::fleet::{LiveFleet, Public};
 use super::page::{self, Readers};
 use super::status::reader::StatusReader;
 use super::{exporters, metrics};
@@ -30,20 +30,20 @@ use crate::serve::route::{Page, Route};
 use crate::transfer::blobs::blob_for_peer;
 
 /// The answer to requests for files that only members get, from another service.
-const CLOSED: &str = "this fabric is private, and only its members get this file, over TLS; `bootfabric member` admits a machine";
+const CLOSED: &str =
+    "only members of this fabric get this file, over TLS; use the commands of `bootfabric` on a node";
 
-/// The answer to requests for the page of a private fabric.
+/// The answer to requests for the page of a fabric whose members do not vouch.
 const PAGE_CLOSED: &str =
     "this fabric is private; `sudo bootfabric page` on one of its nodes serves the page to you";
 
 /// The answer to requests for boot files while the node is no member.
-const NO_MEMBER: &str =
-    "this node is no member of the private fabric, and boots no machines; ask another node";
+const NO_MEMBER: &str = "this node is no member of the fabric, and boots no machines; ask another node";
 
 /// All that a node serves to anybody.
 pub(crate) struct Pages {
     pub(crate) status: StatusReader,
-    pub(crate) fleet: Arc<LiveFleet<FleetReader>>,
+    pub(crate) fleet: LiveFleet<Public<FleetReader>>,
     pub(crate) files: NodeFiles,
     pub(crate) applicants: Applicants,
     pub(crate) inventory: Inventory,
@@ -106,7 +106,7 @@ impl BootFiles for Pages {
                 Ok(ServedFile::memory("text/plain", ""))
             }
             Route::BootLog(mac) => self.boot_logs.stored.file(mac),
-            Route::Applicant(route) => match self.applicants.open(route, request) {
+            Route::Applicant(route) => match self.applicants.open(service, route, request).await {
                 // The operator's own files may have a directory with that name.
                 Err(FileError::NotFound) if !self.is_silent() => self.files.loader(&request.name).await,
                 answer => answer,
@@ -142,11 +142,11 @@ impl BootFiles for Pages {
 
     async fn page(&self, request: &PageRequest) -> pages::Page {
         match Route::of(&request.name) {
-            Route::View(view) if !self.status.options.private => {
+            Route::View(view) if self.status.has_public_page() => {
                 let names = self.own_names();
                 let is_node = |host: &str| self.is_node(host);
                 let readers = Readers { names: &names, is_node: Some(&is_node) };
-                page::answer(view, request, &readers, &*self.fleet).await
+                page::answer(view, request, &readers, &self.fleet).await
             }
             _ => pages::Page::error(Status::Forbidden, PAGE_CLOSED),
         }

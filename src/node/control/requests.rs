@@ -115,7 +115,13 @@ impl Answers {
                     .await
             }
             Request::Members => {
-                answer(to, &outcome(Ok(members::seen(&self.swarm, &self.status.applicants).await))).await
+                answer(
+                    to,
+                    &outcome(Ok(
+                        members::seen(&self.swarm, &self.status.applicants, &self.status.refusals).await
+                    )),
+                )
+                .await
             }
             Request::Hardware { macs } => answer(to, &outcome(self.inventory.reports(&macs).await)).await,
             Request::Diagnostics { mac } => answer(to, &outcome(self.collector.diagnostics(mac).await)).await,

@@ -41,7 +41,7 @@ pub struct Status {
     /// Whether the fabric is private.
     #[serde(default)]
     pub private: bool,
-    /// Why the private fabric refuses this node, and what to do; `None` if it does not.
+    /// Why the fabric refuses this node, and what to do; `None` if it does not.
     #[serde(default)]
     pub refused: Option<String>,
     /// The release that this node runs; that of an operator's node is the one that it started with.

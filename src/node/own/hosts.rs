@@ -1,4 +1,4 @@
-//! Keeps `/etc/hosts` and, in a private fabric, `/etc/ssh/ssh_known_hosts` up to date with the other machines.
+//! Keeps `/etc/hosts` and, unless the fabric is open, `/etc/ssh/ssh_known_hosts` up to date with the other machines.
 //!
 //! `/etc/hosts` gets the machines that do not run on a fixed address. A peer cannot choose the name under which it is listed.
 //!
@@ -153,9 +153,11 @@ impl Hosts {
             let mut leased = machines.clone();
             let may_be_leased = configuration.may_be_leased();
             leased.retain(|_, address| may_be_leased(*address));
-            keys = Some(
-                self.swarm.heads(|heads| list(&records, configuration, &leased, |node| heads.name_of(node))),
-            );
+            let names = names_of(&self.swarm.members(), &self.options, &self.swarm, configuration);
+            keys = Some(self.swarm.heads(|heads| {
+                let name_of = |node| names.get(&node).map(String::as_str).or_else(|| heads.name_of(node));
+                list(&records, configuration, &leased, name_of)
+            }));
         }
         let write = move || {
             let named =
@@ -176,22 +178,32 @@ fn claims(
     swarm: &SwarmHandle,
     configuration: &Configuration,
 ) -> Vec<Claim> {
+    let mut names = names_of(nodes, options, swarm, configuration);
+    let others = nodes.iter().filter(|member| member.node != options.node);
+    let claim = |member: &MemberInfo| {
+        Some(Claim { name: names.remove(&member.node)?, address: member.address, node: member.node })
+    };
+    others.filter_map(claim).collect()
+}
+
+/// Returns the host names of the machines among `nodes`.
+fn names_of(
+    nodes: &[MemberInfo],
+    options: &Options,
+    swarm: &SwarmHandle,
+    configuration: &Configuration,
+) -> BTreeMap<NodeId, String> {
     let without_mac = without_mac(configuration);
     // An operator's own computer runs no image of the fabric.
-    let machines = nodes.iter().filter(|member| member.node != options.node && member.release.is_some());
+    let machines = nodes.iter().filter(|member| member.release.is_some());
     swarm.heads(|heads| {
-        let name = |member: &MemberInfo| match options.private {
-            true => heads
-                .name_of(member.node)
-                .map(machine_name)
-                .filter(|name| is_host_name(name))
-                .map(str::to_owned),
-            false => name_in_open_fabric(member, configuration, &without_mac),
+        let name = |member: &MemberInfo| {
+            if !options.private || heads.voucher_of(member.node).is_some() {
+                return name_by_mac(member, configuration, &without_mac);
+            }
+            heads.name_of(member.node).map(machine_name).filter(|name| is_host_name(name)).map(str::to_owned)
         };
-        let claim = |member: &MemberInfo| {
-            Some(Claim { name: name(member)?, address: member.address, node: member.node })
-        };
-        machines.filter_map(claim).collect()
+        machines.filter_map(|member| Some((member.node, name(member)?))).collect()
     })
 }
 
@@ -222,7 +234,7 @@ fn without_mac(configuration: &Configuration) -> BTreeSet<&str> {
 }
 
 /// Returns a name from the configuration, or `node-MAC`. Any other name could override that of a server in DNS.
-fn name_in_open_fabric(
+fn name_by_mac(
     member: &MemberInfo,
     configuration: &Configuration,
     without_mac: &BTreeSet<&str>,
@@ -294,7 +306,7 @@ fn public_key(record: &Record) -> Option<&str> {
 }
 
 /// Returns the text of a list of known hosts (sshd(8)). `others` are the machines that do not run on a fixed address.
-/// `name_of` returns the name that an operator gave to a node.
+/// `name_of` returns the name of a node's machine.
 fn list<'a>(
     records: &[Record],
     configuration: &Configuration,
@@ -416,7 +428,7 @@ mod tests {
         let name = |configuration: &Configuration, claim: &str, last: u8| {
             let mac = Some([0x52, 0x54, 0, 0, 0, last]);
             let member = MemberInfo { mac, ..MemberInfo::new(claim, Ipv4Addr::UNSPECIFIED) };
-            name_in_open_fabric(&member, configuration, &without_mac(configuration))
+            name_by_mac(&member, configuration, &without_mac(configuration))
         };
         let open = cluster("");
         assert_eq!(name(&open, "other", 2).unwrap(), "n2");

@@ -1,4 +1,4 @@
-//! The machines that wait to be admitted to a private fabric, as all members know them.
+//! The machines that wait to be admitted, as all members know them.
 //!
 //! A machine asks only a few members, and the operator's node may be none of them. So those members write a record.
 //!

@@ -1,4 +1,4 @@
-//! Keeps a member of a private fabric from passing as another machine.
+//! Keeps a member that an operator has admitted from passing as another machine.
 //!
 //! A member describes itself, with a name and a hardware address. Only its key is proven, and the signed heads say for
 //! which machine that is admitted. [`Claims`] reads `settings`, and lets the swarm correct each false description before
@@ -75,6 +75,10 @@ fn falsely_claimed<'a>(
 /// A machine keeps the membership that it had before the configuration gave it its name, so a key without a listed name
 /// may be any machine without a key. Keys from the list do not rule that out: every member knows them.
 pub(crate) fn is_false(heads: &Heads, configuration: &Configuration, node: NodeId, machine: &str) -> bool {
+    // Every member has the admission key, so a voucher proves no more than the member's word.
+    if heads.voucher_of(node).is_some() {
+        return false;
+    }
     let key_of = |member: &str| heads.get(&Head::member(member))?.head.membership()?.1;
     let admitted = key_of(&machine.to_ascii_lowercase());
     if admitted == Some(node) || key_of(&member_name(machine)) == Some(node) {

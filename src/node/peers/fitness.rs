@@ -175,7 +175,7 @@ impl FitnessCheck {
             Some(symptom) if standing == Standing::Reserve || symptom.kind == FaultKind::SameKey => {
                 symptom.detail.clone()
             }
-            _ => "it is no member of the private fabric".to_owned(),
+            _ => "it is no member of the fabric".to_owned(),
         };
         self.events.emit(if steps_back {
             Event::SteppedBack { faults, reason }

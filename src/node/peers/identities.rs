@@ -1,7 +1,7 @@
 //! Where the keys of machines come from, and the routes for machines that are no members yet.
 //!
 //! A member publishes its [`Identity`] as a record. A waiting machine cannot, so it serves it over HTTP. A listed machine
-//! claims its key from any member: [`config::list`] decides.
+//! claims its key from any member: [`config::list`] decides. Other machines ask for a [voucher](super::vouchers).
 //!
 //! [`IdentityWriter`] writes that record and the public key once. [`Applicants`] reads `settings`, the heads and the swarm's members.
 
@@ -15,11 +15,14 @@ use fabric::swarm::{NodePublicKey, SwarmHandle};
 use linux::mac::Mac;
 use model::event::{Event, Events};
 use model::identity::claim::Claim;
+use model::identity::policy::Admit;
+use model::identity::voucher::{CLOSED_ROUTE, Request};
 use model::identity::{IDENTITY_ROUTE, Identity, KeySource};
-use pxe::files::{FileError, FileRequest, ServedFile};
+use pxe::files::{FileError, FileRequest, ServedFile, Service};
 use serde::Serialize;
 use serde_json::Value;
 
+use super::vouchers::issuer::Issuer;
 use crate::subjects::{ActiveSettings, Options, Reader, Shared};
 use crate::supervisor::{OnFailure, Stops, Task};
 use crate::tables::RecordTable;
@@ -103,11 +106,21 @@ pub(crate) struct Applicants {
     pub(crate) options: Arc<Options>,
     pub(crate) swarm: SwarmHandle,
     pub(crate) events: Events,
+    pub(crate) issuer: Issuer,
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
 }
 
 impl Applicants {
-    pub(crate) fn open(&self, route: &str, request: &FileRequest) -> Result<ServedFile, FileError> {
+    pub(crate) async fn open(
+        &self,
+        service: Service,
+        route: &str,
+        request: &FileRequest,
+    ) -> Result<ServedFile, FileError> {
+        if route == CLOSED_ROUTE {
+            let head = self.swarm.heads(|heads| heads.get(Admit::HEAD).map(|known| known.bytes.to_vec()));
+            return json(&head.ok_or(FileError::NotFound)?);
+        }
         if !self.swarm.is_admitted() {
             return if route == IDENTITY_ROUTE {
                 json(&own(&self.options))
@@ -119,6 +132,11 @@ impl Applicants {
         let settings = self.settings.get().ok_or(FileError::NotFound)?;
         if !self.options.private || !settings.configuration.is_understood() {
             return Err(FileError::NotFound);
+        }
+        // The sender's address of a TFTP request proves nothing.
+        if let Some(asked) = Request::parse(route).filter(|_| service == Service::Http) {
+            let answer = self.issuer.answer(&asked, request.client, &settings.configuration).await;
+            return json(&answer.ok_or(FileError::NotFound)?);
         }
         let claim = Claim::parse(route).ok_or(FileError::NotFound)?;
         let online: Vec<NodeId> = self.swarm.members().iter().map(|member| member.node).collect();

@@ -1,4 +1,4 @@
-//! The node in a private fabric: its own admission, the service for members, and the status of all members.
+//! The node as a member: its own admission, the service for members, and the status of all members.
 //!
 //! Members download blobs over TLS from a listener of their own; the public one stays open for firmware, which can show
 //! no token. A node that has an operator's key signs its own membership.
@@ -12,15 +12,16 @@ use bytes::Bytes;
 use config::list;
 use fabric::id::NodeId;
 use fabric::store::Store;
-use fabric::swarm::{Swarm, SwarmConfig, SwarmEvent, SwarmHandle};
+use fabric::swarm::{MemberInfo, Swarm, SwarmConfig, SwarmEvent, SwarmHandle};
 use fabric::tls::{TlsServer, pass};
 use fabric::trust::{Head, Operator};
+use linux::mac::Mac;
 use model::event::Events;
 use model::families::families_of;
 use model::ports::bulk_port;
-use operator::members::MemberPresence;
+use operator::members::{MemberPresence, RunningMachine};
 use operator::members::{WaitingStatus, plain_name};
-use operator::publish::{Draft, Fabric, Intent, Signer, now, publish};
+use operator::publish::{Fabric, Signer, publish};
 use pxe::files::{BootFiles, FileError, FileRequest, ServedFile};
 use pxe::http::{ByteStream, HttpServer, Wrapper};
 use tokio::net::TcpStream;
@@ -32,6 +33,7 @@ use super::boot_logs::StoredLogs;
 use super::hardware::local::Local;
 use super::{diagnostics, identities};
 use crate::content::fetch::lacks_room;
+use crate::peers::vouchers::issuer::Refusals;
 use crate::serve::route::{BOOT_LOG, DIAGNOSTICS, HARDWARE};
 use crate::serve::services;
 use crate::serve::sockets::{SocketRole, Sockets};
@@ -62,13 +64,7 @@ pub(crate) fn admit_self(
         tracing::warn!(name, %other, "another machine had this node's name until now: names of running machines must differ");
     }
     let mut signer = Signer::new(&fabric, operator);
-    // A backup or an old copy of the directory lacks the generations that the name has had since, and members refuse a
-    // lower one. So the current time serves as the generation, because it is higher than those.
-    let mut draft = Draft { intent: Intent::Renew, ..signer.draft(head, Some(node.0)) };
-    if let Some(now) = now().filter(|now| *now < fabric.heads.highest_generation()) {
-        draft.head.generation = draft.head.generation.max(now);
-    }
-    signer.sign_draft(draft)?;
+    signer.own_membership(&name, node)?;
     match publish(store, fabric.trust_root, &signer.publication) {
         Ok(_) => Ok(Vec::new()),
         // The node has a new key after each boot of its computer, and must boot machines then.
@@ -87,7 +83,7 @@ pub(crate) struct Started {
     pub(crate) bulk: HttpServer,
 }
 
-/// Starts the swarm of a private fabric, and the members' HTTP service at the same addresses.
+/// Starts the swarm of members, and the members' HTTP service at the same addresses.
 pub(crate) async fn start(
     swarm: SwarmConfig,
     store: &Store,
@@ -170,7 +166,12 @@ impl BootFiles for MemberFiles {
 }
 
 /// Returns the machines that the swarm sees.
-pub(crate) async fn seen(swarm: &SwarmHandle, applicants: &Topic<Applicants>) -> MemberPresence {
+pub(crate) async fn seen(
+    swarm: &SwarmHandle,
+    applicants: &Topic<Applicants>,
+    refusals: &Topic<Refusals>,
+) -> MemberPresence {
+    let refusals = refusals.read().await;
     let members = swarm.members();
     let mut waiting = applicants.waiting(swarm).await;
     // The key with which a machine waited stays listed for a while after it has got its key from the list.
@@ -181,9 +182,27 @@ pub(crate) async fn seen(swarm: &SwarmHandle, applicants: &Topic<Applicants>) ->
         !at_its_place.map(|member| member.node).any(is_listed)
     });
     MemberPresence {
+        is_closed: swarm.is_private(),
         online: members.iter().map(|member| member.node).collect(),
-        waiting: waiting.iter().map(WaitingStatus::from).collect(),
+        waiting: waiting
+            .iter()
+            .map(|machine| WaitingStatus { refusal: refusals.of(machine.node), ..machine.into() })
+            .collect(),
+        machines: members.iter().filter_map(|member| running_machine(swarm, member)).collect(),
         identities: identities::all(swarm).await,
         public_keys: identities::public_keys(swarm).await,
     }
+}
+
+/// Describes the machine of `member`; `None` for an operator's computer.
+fn running_machine(swarm: &SwarmHandle, member: &MemberInfo) -> Option<RunningMachine> {
+    let is_machine = member.keeping.is_some_and(|keeping| !keeping.is_operator);
+    let is_vouched = swarm.heads(|heads| heads.voucher_of(member.node).is_some());
+    let mac = Mac(member.mac?);
+    (is_machine || is_vouched).then(|| RunningMachine {
+        node: member.node,
+        name: member.name.clone(),
+        mac,
+        is_vouched,
+    })
 }

@@ -23,6 +23,9 @@ use crate::supervisor::{OnFailure, Stops, Task};
 use crate::tables::Topics;
 use crate::transfer::events::report;
 
+/// Most members that a waiting machine asks for a voucher, beside its first peers.
+const MAX_REFUSERS: usize = 4;
+
 pub(crate) struct Neighbours {
     pub(crate) peering: Peering,
     pub(crate) swarm: SwarmHandle,
@@ -111,7 +114,7 @@ impl Neighbours {
         match event {
             AdmissionEvent::Requested(waiting) => {
                 self.write.asked.advance();
-                let WaitingStatus { node, name, mac, address } = (&waiting).into();
+                let WaitingStatus { node, name, mac, address, .. } = (&waiting).into();
                 self.events.emit(Event::MemberWaiting {
                     node: node.to_string(),
                     name,
@@ -119,7 +122,20 @@ impl Neighbours {
                     address: address.to_string(),
                 });
             }
-            AdmissionEvent::Refused { by, why } => {
+            AdmissionEvent::Refused { by, at, why } => {
+                if let Some(at) = at {
+                    self.write.refusers.modify(|addresses| {
+                        let is_new = addresses.insert(at.ip());
+                        if addresses.len() > MAX_REFUSERS
+                            && let Some(other) = addresses.iter().find(|other| **other != at.ip()).copied()
+                        {
+                            addresses.remove(&other);
+                            // The next request uses the new address: a change would start one at once.
+                            return false;
+                        }
+                        is_new
+                    });
+                }
                 // Anybody can claim to be a member.
                 if self.swarm.heads(|heads| heads.admits(by)) {
                     self.write.refused_by.modify(|members| members.len() < WITNESSES && members.insert(by));

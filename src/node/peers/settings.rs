@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use config::configuration::Configuration;
 use fabric::id::ObjectId;
 use fabric::trust::{ConfigurationFiles, Head, Settings, SignedSettings, decode_configuration};
@@ -231,8 +231,10 @@ impl Applier {
 
     /// Fetches, checks, stores and applies the signed settings `id`, unless newer ones arrive meanwhile.
     async fn apply(&self, id: ObjectId) -> anyhow::Result<()> {
-        let settings =
+        let mut settings =
             SignedSettings::decode(&self.fetcher.object(id).await?)?.verify(&self.options.trust_root)?;
+        // They may be older than the head that has closed the fabric.
+        settings.private |= self.options.private;
         let text = match settings.configuration {
             Some(object) => Some(self.fetcher.configuration(object).await?),
             None => None,
@@ -241,10 +243,6 @@ impl Applier {
             Some(text) => decode_configuration(text)?,
             None => ConfigurationFiles::default(),
         };
-        ensure!(
-            settings.private == self.options.private,
-            "a fabric cannot change between open and private: create a new one"
-        );
         let _lock = self.lock.lock().await;
         if self.signed() != Some(id) || self.last() == Some(id) {
             return Ok(());

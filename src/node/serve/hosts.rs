@@ -11,7 +11,7 @@ use crate::subjects::{ActiveSettings, Reader, Services, Shared};
 const ARP_TABLE: &str = "/proc/net/arp";
 
 /// What this node knows of the machine at an address.
-pub(super) enum Host {
+pub(crate) enum Host {
     /// The machine has its address from this fabric.
     Leased(LeasedClient),
     /// The machine has no lease, as beside another DHCP server, but is in the ARP table.
@@ -20,6 +20,15 @@ pub(super) enum Host {
 }
 
 impl Host {
+    /// Returns the machine's MAC address.
+    pub(crate) fn mac(&self) -> Option<Mac> {
+        match self {
+            Self::Leased(client) => client.key.mac().map(Mac),
+            Self::Neighbour(mac) => Some(*mac),
+            Self::Unknown => None,
+        }
+    }
+
     /// Whether the machine got its lease as firmware or as a boot loader.
     pub(super) async fn has_boot_lease(&self, services: &Reader<Services>) -> bool {
         let (Self::Leased(client), Some(dhcp)) = (self, services.get().dhcp) else { return false };
@@ -28,7 +37,7 @@ impl Host {
 }
 
 /// Returns the IPv4 address under which leases, boots and the configuration know the machine at `address`.
-pub(super) fn number_of(
+pub(crate) fn number_of(
     settings: &Reader<Option<Shared<ActiveSettings>>>,
     address: IpAddr,
 ) -> Option<Ipv4Addr> {
@@ -39,7 +48,7 @@ pub(super) fn number_of(
 }
 
 /// Finds the machine at `address`: by its lease, else among the neighbours.
-pub(super) async fn host_at(services: &Reader<Services>, address: Ipv4Addr) -> Host {
+pub(crate) async fn host_at(services: &Reader<Services>, address: Ipv4Addr) -> Host {
     if let Some(dhcp) = services.get().dhcp
         && let Ok(Some(client)) = dhcp.handle.client_at(address).await
     {

@@ -161,17 +161,26 @@ impl<'a> Route<'a> {
         matches!(self, Self::Script | Self::Boot(_) | Self::Foreign(..) | Self::File(_) | Self::View(_))
     }
 
-    /// Whether a private fabric closes it. Firmware has no token to show, so the files that boot a machine stay open.
+    /// Whether only members get it. Firmware has no token to show, so the files that boot a machine are public.
     pub(crate) fn is_for_members(self) -> bool {
-        matches!(
-            self,
+        match self {
             Self::Blob(_)
-                | Self::BootLog(_)
-                | Self::Hardware
-                | Self::Diagnostics
-                | Self::View(_)
-                | Self::Page(Page::Status)
-        )
+            | Self::BootLog(_)
+            | Self::Hardware
+            | Self::Diagnostics
+            | Self::Page(Page::Status) => true,
+            Self::Script
+            | Self::Boot(_)
+            | Self::Foreign(..)
+            | Self::Report
+            | Self::Applicant(_)
+            | Self::SpeedTest
+            | Self::SpeedSample
+            | Self::Clock
+            | Self::Page(Page::Metrics | Page::Targets)
+            | Self::View(_)
+            | Self::File(_) => false,
+        }
     }
 }
 
@@ -210,7 +219,7 @@ mod tests {
                     Route::File(_) => panic!("{name} is no route"),
                 };
                 listed[number] = true;
-                assert_eq!(route.is_for_members(), row.contains("closed in a private fabric"), "{name}");
+                assert_eq!(route.is_for_members(), row.contains("members only"), "{name}");
             }
         }
         assert_eq!(listed, [true; 18]);

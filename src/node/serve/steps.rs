@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use model::event::Events;
+use model::event::{Event, Events};
 use parking_lot::Mutex;
 use pxe::dhcp::Stage;
 use pxe::dhcp::class::ClientClass;
@@ -20,6 +20,7 @@ use tokio::task::coop::consume_budget;
 use super::dhcp_steps::{self, DhcpSteps, Subscriber};
 use super::hosts::{Host, host_at};
 use super::progress;
+use super::sightings::FirmwareSteps;
 use super::signed_image::SignedBoots;
 use super::step::Step;
 use crate::subjects::boots::Boots;
@@ -43,6 +44,7 @@ struct Queue {
     boots: Writer<Boots>,
     signed: SignedBoots,
     subscribers: Vec<Subscriber>,
+    firmware: Arc<FirmwareSteps>,
 }
 
 impl Steps {
@@ -52,6 +54,7 @@ impl Steps {
             boots,
             signed: SignedBoots::default(),
             subscribers: Vec::new(),
+            firmware: Arc::default(),
         };
         Self { events, queue: Arc::new(Mutex::new(queue)), arrived: Arc::default() }
     }
@@ -61,6 +64,11 @@ impl Steps {
         let (subscriber, steps) = dhcp_steps::queue(stages);
         self.queue.lock().subscribers.push(subscriber);
         steps
+    }
+
+    /// Returns what the steps show of the firmware of machines.
+    pub(crate) fn firmware(&self) -> Arc<FirmwareSteps> {
+        Arc::clone(&self.queue.lock().firmware)
     }
 
     /// Emits the event of `step` now, and has it recorded after the earlier steps.
@@ -74,6 +82,7 @@ impl Steps {
                 subscriber.offer(dhcp);
             }
         }
+        queue.firmware.note(&step);
         if queue.waiting.len() >= MAX_WAITING {
             queue.record_oldest(&self.events);
         }
@@ -115,6 +124,9 @@ impl Queue {
         let mut reached = None;
         self.boots.modify(|boots| {
             reached = progress::record(boots, &step, Instant::now());
+            if let Some(Event::BootStage { mac, .. }) = &reached {
+                self.firmware.note_stage(boots, mac);
+            }
             match &step {
                 Step::Dhcp(dhcp) => dhcp.class.is_some_and(ClientClass::boots),
                 Step::Observed(_) => true,

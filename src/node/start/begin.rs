@@ -26,7 +26,7 @@ use crate::subjects::{Options, Origin, Phase, Role};
 /// How a node starts.
 #[derive(Debug)]
 pub enum Start {
-    /// By `bootfabric up`. With the operator's key the node becomes a member of its private fabric.
+    /// By `bootfabric up`. With the operator's key the node becomes a member.
     Operator(NodeConfig, Option<Box<Operator>>),
     /// By the first stage of a bare machine, which sends commands on standard input.
     FirstStage(NodeConfig),

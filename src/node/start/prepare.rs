@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use config::configuration::Configuration;
 use config::racks;
+use fabric::heads::Heads;
 use fabric::id::{NodeId, ObjectId};
 use fabric::store::{LockMode, Store, StoreOptions};
 use fabric::swarm::FabricTag;
@@ -17,6 +18,7 @@ use linux::interface::{self, SLOWEST_LINK};
 use machine::carry;
 use model::event::{Event, Events};
 use model::families::Families;
+use model::identity::policy::is_closed;
 use model::node_options::{DhcpMode, NodeConfig};
 use model::settings::{self, RELEASE_HEAD, SETTINGS_HEAD};
 use operator::publish::{Fabric, update_first_release};
@@ -28,6 +30,7 @@ use super::begin::Startup;
 use super::own_address::{AddressChooser, OwnAddress, refuse_conflict};
 use super::{families, installed};
 use crate::content::fetch::PROGRESS_PACE;
+use crate::peers::vouchers::own::Applicant;
 use crate::serve::dhcp;
 use crate::serve::own_files::OwnFiles;
 use crate::serve::sockets::SocketRole;
@@ -42,8 +45,12 @@ pub(super) struct Prepared {
     pub(super) control: UnixListener,
     pub(super) store: Store,
     pub(super) settings: Option<StoredSettings>,
+    /// The signed heads, with the node's voucher.
+    pub(super) heads: Heads,
     /// The node's number, and the port of the HTTP service.
     pub(super) http: SocketAddrV4,
+    /// The fabric's port of the HTTP service.
+    pub(super) members_port: u16,
     /// The fabric's port of the swarm, and the one on which this node listens.
     pub(super) swarm_port: u16,
     pub(super) own_swarm_port: u16,
@@ -72,10 +79,11 @@ pub(super) async fn prepare(startup: &mut Startup, events: &Events) -> anyhow::R
     }
     let store = open_store(&startup.config, startup.role, events).await?;
     let settings = stored_settings(&store, &startup.config, events)?;
+    let is_machine = startup.role.owns_machine();
     let config = &mut startup.config;
     let node = startup.key.node_id();
     let signed = settings.as_ref().map(|stored| &stored.signed);
-    config.private = signed.map_or(config.private, |signed| signed.private);
+    config.private = signed.map_or(config.private, |signed| signed.private || config.private && is_machine);
     if let Some(operator) = startup.operator.take()
         && config.private
     {
@@ -93,6 +101,8 @@ pub(super) async fn prepare(startup: &mut Startup, events: &Events) -> anyhow::R
     choose_address(startup, node, &store, settings.as_ref(), events).await?;
     families::add_ipv6(&mut startup.config, startup.role)?;
     update_rack_and_last_address(startup, settings.as_ref());
+    let heads = heads_with_voucher(startup, &store, http_port).await?;
+    let members_port = http_port;
     let added_address = startup.role.is_attended().then(|| AddedAddress::of(&startup.config));
     if binds_early {
         startup.sockets.bind_tftp(&startup.config)?;
@@ -110,7 +120,36 @@ pub(super) async fn prepare(startup: &mut Startup, events: &Events) -> anyhow::R
         Some(control) => control,
         None => control_socket(startup)?,
     };
-    Ok(Prepared { control, store, settings, http, swarm_port, own_swarm_port, added_address })
+    Ok(Prepared {
+        control,
+        store,
+        settings,
+        heads,
+        http,
+        members_port,
+        swarm_port,
+        own_swarm_port,
+        added_address,
+    })
+}
+
+/// Returns the heads that the swarm starts with. A machine gets its voucher first, so that it joins at the first try.
+async fn heads_with_voucher(
+    Startup { config, role, key, unsaved_heads, .. }: &mut Startup,
+    store: &Store,
+    http_port: u16,
+) -> anyhow::Result<Heads> {
+    let mut heads = Heads::of(config.trust_root, &[store.signed_heads()?, unsaved_heads.clone()].concat());
+    config.private |= is_closed(&heads);
+    if role.takes_vouchers()
+        && let Some(applicant) = Applicant::new(config, key.node_id(), http_port)
+    {
+        // A node that continues has shown no new boot, and must serve again at once.
+        let peers = if role.serves_first_stage() { config.peers() } else { Vec::new() };
+        // The first stage of a version that was built while the fabric was open learns only now that it is closed.
+        config.private |= applicant.at_start(&mut heads, &peers).await;
+    }
+    Ok(heads)
 }
 
 /// Binds the socket of the HTTP service, and returns its port. That is the `wanted` one unless another program has it.
@@ -255,7 +294,10 @@ fn stored_settings(
     config: &NodeConfig,
     events: &Events,
 ) -> anyhow::Result<Option<StoredSettings>> {
-    let Some(signed) = settings::read(store, &config.trust_root)? else { return Ok(None) };
+    let Some(mut signed) = settings::read(store, &config.trust_root)? else { return Ok(None) };
+    if !signed.private {
+        signed.private = is_closed(&Fabric::of(store.clone(), config.trust_root)?.heads);
+    }
     let configuration = peers::settings::stored(store, &signed, events)?;
     let id = store.head(SETTINGS_HEAD)?.context("the store has lost the fabric's settings")?;
     Ok(Some(StoredSettings { id, signed, configuration }))

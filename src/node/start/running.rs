@@ -19,12 +19,13 @@ use fabric::swarm::{NodeKey, SwarmHandle};
 use futures::future::{OptionFuture, join_all};
 use model::event::{Event, Events};
 use model::families::Families;
+use model::identity::policy::is_closed;
 use model::node_options::NodeConfig;
 use pxe::dhcp::LeaseRecord;
 use pxe::http::HttpServer;
 use pxe::tftp::TftpServer;
 use tokio::net::UnixStream;
-use tokio::sync::{RwLock, mpsc};
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -44,7 +45,7 @@ use crate::serve::boot::BootServices;
 use crate::serve::http::HttpService;
 use crate::serve::own_files::OwnFiles;
 use crate::serve::sockets::{SocketRole, Sockets};
-use crate::subjects::{Link, Member, Options, Phase, Reader, Role};
+use crate::subjects::{Link, Member, Options, Phase, Reader, Revision, Role};
 use crate::supervisor::Supervisor;
 
 /// How long the running transfers may take after a handover: a root of a gigabyte at 10 Mbit/s.
@@ -56,6 +57,8 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from
 
 /// How long a node that changes its families lets transfers run. Firmware asks no other node for its loader.
 const LAST_LOADERS: Duration = Duration::from_secs(2);
+/// How long an open node goes on after its fabric was closed. Its neighbours get the change from it meanwhile.
+const LAST_HEADS: Duration = Duration::from_secs(2);
 /// Most members at which a node with a new address asks to join again.
 const MAX_FIRST_PEERS: usize = 16;
 
@@ -79,6 +82,8 @@ enum Interruption {
     Successor(Successor),
     NewAddress(NewAddress),
     NewFamilies(AddressChange),
+    /// The open fabric is closed now. No publication begins while the guard exists.
+    Closed(OwnedRwLockWriteGuard<()>),
 }
 
 /// Runs a node until a signal, a failure or a successor ends it.
@@ -105,6 +110,19 @@ pub(crate) async fn run(startup: Startup, events: &Events) -> anyhow::Result<End
                 let startup = node.change_families(change).await;
                 node =
                     resume(startup, events).await.with_context(|| format!("cannot serve with {families}"))?;
+                continue;
+            }
+            Ok(Interruption::Closed(_no_publication)) => {
+                // PID 1 could not follow a node that starts again in its process, so it has to start a new one.
+                if node.phase.get() == Phase::FirstStage {
+                    node.end().await;
+                    anyhow::bail!("the fabric was closed during this boot");
+                }
+                tracing::warn!("starting again, because the fabric is closed now");
+                let families = node.options.families;
+                let mut startup = node.stop_for_new_addresses(families, LAST_LOADERS).await;
+                startup.config.private = true;
+                node = resume(startup, events).await.context("cannot serve the closed fabric")?;
                 continue;
             }
             ended => {
@@ -136,6 +154,18 @@ async fn resume(mut startup: Startup, events: &Events) -> anyhow::Result<Node> {
         startup.sockets.release_boot();
     }
     wiring::start(startup, events).await
+}
+
+/// Waits until an open node must start again as a member. Cancel safe.
+async fn closed(
+    options: &Options,
+    swarm: &SwarmHandle,
+    heads: &Reader<Revision>,
+    stop: &Stop,
+) -> OwnedRwLockWriteGuard<()> {
+    heads.until(|_| !options.private && !options.role.is_stand_in() && swarm.heads(is_closed)).await;
+    tokio::time::sleep(LAST_HEADS).await;
+    Arc::clone(&stop.restart).write_owned().await
 }
 
 /// Writes the addresses of an installed machine into its store.
@@ -174,11 +204,12 @@ pub(super) struct Node {
     pub(super) new_address: Reader<Option<NewAddress>>,
     pub(super) needed_for: Reader<Vec<String>>,
     pub(super) members: Reader<Arc<[Member]>>,
+    pub(super) heads: Reader<Revision>,
     pub(super) tasks: Supervisor,
     pub(super) boot: BootServices,
     /// The public service; `None` once it has stopped.
     pub(super) http: Option<HttpService>,
-    /// The service for the members of a private fabric.
+    /// The service for members; `None` in an open fabric.
     pub(super) bulk: Option<HttpServer>,
     pub(super) successors: mpsc::Receiver<Successor>,
     /// `None` if the node keeps its address whatever happens.
@@ -198,6 +229,7 @@ impl Node {
                     return Ok(Interruption::NewAddress(NewAddress { address, is_added: false }));
                 }
                 change = self.families.next(&self.boot.services) => return Ok(Interruption::NewFamilies(change)),
+                guard = closed(&self.options, &self.swarm, &self.heads, &self.stop) => return Ok(Interruption::Closed(guard)),
                 error = self.tasks.fatal() => return Err(error),
                 () = self.boot.due() => self.boot.start(&mut self.sockets, &mut self.tasks).await?,
                 Some(()) = OptionFuture::from(self.http.as_ref().map(HttpService::due)) => self.follow_port().await,

@@ -51,8 +51,17 @@ use operator::home::peers::KnownPeers;
 
 /// Starts a node. It boots others as soon as its main loop finds the boot blobs.
 pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Result<Node> {
-    let Prepared { control, store, settings, http, swarm_port, own_swarm_port, added_address } =
-        prepare(&mut startup, events).await?;
+    let Prepared {
+        control,
+        store,
+        settings,
+        heads,
+        http,
+        members_port,
+        swarm_port,
+        own_swarm_port,
+        added_address,
+    } = prepare(&mut startup, events).await?;
     let options = Arc::new(Options::new(startup.config.clone(), startup.role, startup.key.node_id())?);
     options.save(&startup.config.interface)?;
     let write = Writers::default();
@@ -74,7 +83,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     };
     let own = OwnFacts { hardware: hardware.clone(), boot_logs: StoredLogs::default(), diagnostics };
     let (swarm, exchange, peering, bulk) =
-        start_swarm(&mut startup, &store, &own, (&me, swarm_port), &bounds, events, &stop).await?;
+        start_swarm(&mut startup, &store, &own, (&me, swarm_port, heads), &bounds, events, &stop).await?;
     let topics = Topics::new(Arc::new(swarm.clone()));
     let memory = options.role.is_operator().then(|| Memory::in_store(store.path()));
     let inventory = Inventory::new(swarm.clone(), startup.key.clone(), hardware.clone(), memory);
@@ -118,6 +127,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         wiring.start_serving(write.serve, &mut startup, views.clone(), http, &bounds, &stop)?;
     wiring.start_search(write.search, SocketAddrV4::new(me.address, swarm_port), &boot.steps);
     wiring.start_neighbours(write.neighbours, peering, me, startup.key.public(), boot.steps.clone());
+    wiring.start_admission(&startup.config, members_port, &boot.steps);
     wiring.start_reach(write.reach);
     wiring.start_repair();
     wiring.start_speed(&bounds);
@@ -162,6 +172,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         new_address: read.new_address,
         needed_for: read.needed_for,
         members: read.members,
+        heads: read.heads,
         tasks,
         boot,
         http: Some(server),

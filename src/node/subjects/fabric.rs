@@ -80,7 +80,7 @@ impl History {
     }
 }
 
-/// A private fabric refuses this node.
+/// The fabric refuses this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.message())]
 pub(crate) struct NotAdmitted {
@@ -206,7 +206,7 @@ impl Releases {
 pub(crate) struct KnownRollout {
     pub(crate) object: ObjectId,
     pub(crate) rollout: Arc<Rollout>,
-    /// Whether a member of a private fabric has paused it.
+    /// Whether a member has paused it.
     pub(crate) is_held: bool,
     /// Whether its head has replaced one that its signer did not know.
     pub(crate) in_conflict: bool,

@@ -36,7 +36,7 @@ pub(crate) fn name_in(configuration: &Configuration, mac: &str) -> Option<String
 }
 
 /// Returns the UUID of this machine, unless many machines share it.
-fn machine_id() -> Option<MachineId> {
+pub(crate) fn machine_id() -> Option<MachineId> {
     // Read once: the agent of the first stage enters a root without `/sys`.
     static UUID: LazyLock<Option<String>> = LazyLock::new(|| std::fs::read_to_string(UUID_FILE).ok());
     UUID.as_ref()?.trim().parse().ok()

@@ -122,6 +122,11 @@ impl Role {
         self.ownership == Ownership::Fabric
     }
 
+    /// Whether the node runs on a machine that members may vouch for, and not on an operator's computer.
+    pub(crate) fn takes_vouchers(self) -> bool {
+        self.owns_machine() || self.serves_first_stage()
+    }
+
     /// Whether the node renews the machine's leases, checks its health, and takes it through rollouts.
     pub(crate) fn manages_machine(self) -> bool {
         self.owns_machine() && !self.is_stand_in()

@@ -9,6 +9,7 @@ use fabric::trust::{Head, SignedSettings, TrustRoot};
 use model::builds;
 use model::decision::Decision;
 use model::foreign::once;
+use model::identity::policy::Admit;
 use model::units::counted;
 use rollout::{Action, Rollout};
 
@@ -84,6 +85,7 @@ impl Words<'_> {
                 let words = if target.is_some() { "admitted" } else { "revoked" };
                 return Some((Some(name), words.to_owned()));
             }
+            Decision::Policy(_) if head.name == Admit::HEAD => "fabric closed".to_owned(),
             Decision::Key { name, .. } => format!("key `{name}` added"),
             Decision::RevokedKey(_) => format!("key {} revoked", head.revocation()?.fingerprint()),
             Decision::DhcpStop if target.is_some() => "DHCP stopped".to_owned(),
@@ -92,6 +94,7 @@ impl Words<'_> {
             | Decision::RevokedNode(_)
             | Decision::Log(_)
             | Decision::Archive(_)
+            | Decision::Admission(_)
             | Decision::Policy(_)
             | Decision::SecureBoot(_)
             | Decision::SignedImage(_)

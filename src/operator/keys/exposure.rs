@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use config::configuration::{folder, stored};
 use config::list;
 use fabric::id::NodeId;
-use fabric::trust::OperatorId;
+use fabric::trust::{OperatorId, Settings};
 use model::{secure_boot, settings};
 
 use crate::publish::Fabric;
@@ -21,8 +21,26 @@ pub struct Exposure {
     /// The secret files of the configurations in `config log`.
     pub secrets: BTreeSet<String>,
     has_list: bool,
+    has_admission_key: bool,
     has_bmcs: bool,
     has_secure_boot: bool,
+}
+
+/// Returns the settings in `config log`, and those that go in waves.
+///
+/// A thief may have signed settings that cannot be read, and that must not stop a revocation.
+pub(crate) fn recent_settings(fabric: &Fabric) -> impl Iterator<Item = Settings> {
+    let logged = settings::earlier_settings(&fabric.store, &fabric.trust_root).unwrap_or_default();
+    logged.into_iter().map(|(_, known)| known.statement).chain(fabric.last_candidate())
+}
+
+fn secret_files(fabric: &Fabric) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for earlier in recent_settings(fabric) {
+        let files = settings::configuration_files(&fabric.store, &earlier).unwrap_or_default();
+        names.extend(folder::secret_names(&stored::as_written(&files)));
+    }
+    names
 }
 
 impl Exposure {
@@ -40,13 +58,8 @@ impl Exposure {
                 exposure.computers.push((name.to_owned(), node));
             }
         }
-        // A thief may have signed settings that cannot be read, and that must not stop the revocation.
-        let logged = settings::earlier_settings(&fabric.store, &fabric.trust_root).unwrap_or_default();
-        for earlier in logged.into_iter().map(|(_, known)| known.statement).chain(fabric.last_candidate()) {
-            let files = settings::configuration_files(&fabric.store, &earlier).unwrap_or_default();
-            let files = stored::as_written(&files);
-            exposure.secrets.extend(folder::secret_names(&files));
-        }
+        exposure.secrets = secret_files(fabric);
+        exposure.has_admission_key = fabric.heads.admission_id().is_some();
         if let Ok(configuration) = fabric.settings().and_then(|settings| fabric.configuration(&settings)) {
             exposure.has_list = configuration.admits_listed();
             exposure.has_bmcs = configuration.names().any(|name| configuration.bmc(name).is_some());
@@ -73,6 +86,13 @@ impl Exposure {
         if self.has_list {
             lines.push(
                 "first the keys of the list, with which that computer can still join: see \"After a theft\" in \
+                 docs/guide/private-fabric.md"
+                    .to_owned(),
+            );
+        }
+        if self.has_admission_key {
+            lines.push(
+                "first the admission key, with which that computer can still join: see \"After a theft\" in \
                  docs/guide/private-fabric.md"
                     .to_owned(),
             );

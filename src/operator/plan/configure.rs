@@ -13,7 +13,7 @@ use model::builds::{self, Meant};
 use model::names::split;
 
 use super::succession::Succession;
-use super::{Harm, Plan, Planner};
+use super::{Harm, Plan, Planner, admission};
 use crate::publish::{Draft, Intent, Signer};
 use crate::revoked;
 use crate::rollouts::{Choices, supersede_waves};
@@ -46,6 +46,8 @@ pub(super) struct Signed {
     pub(super) settings: Settings,
     /// The memberships that it signs or withdraws.
     pub(super) memberships: Vec<Head>,
+    /// What it changes about vouchers.
+    pub(super) notes: Vec<admission::Note>,
 }
 
 /// Plans `config set`.
@@ -56,7 +58,7 @@ pub(super) fn set(view: &View<'_>, operator: &Operator, request: Request<'_>) ->
     let Request { mut files, configuration, subnet, settles, allowed, succession } = request;
     let mut secret = None;
     if configuration.admits_listed() {
-        secret = Some(lasting_secret(view)?.map_or_else(|| view.lookups.new_list_secret(), Ok)?);
+        secret = Some(lasting_secret(view)?.map_or_else(|| view.lookups.new_secret(), Ok)?);
     }
     if let Some(secret) = &secret {
         secret.add_to(&mut files);
@@ -72,10 +74,11 @@ pub(super) fn set(view: &View<'_>, operator: &Operator, request: Request<'_>) ->
         settings.take_subnet(subnet);
     })?;
     let memberships = follow_list(view, &mut signer, &configuration, secret.as_ref())?;
+    let notes = admission::follow(view, &mut signer, &configuration)?;
     succession.sign(&mut signer)?;
     supersede_waves(&mut signer, &succession.retired)?;
     let plan = Plan::with(view, signer, Some(configuration), allowed)?;
-    Ok(Signed { plan, id, settings, memberships })
+    Ok(Signed { plan, id, settings, memberships, notes })
 }
 
 /// Makes the `proposed` settings active, with all that [`set`] would have signed beside them.
@@ -89,6 +92,7 @@ pub(super) fn adopt(
     let draft = head_for(view, signer, &configuration)?;
     signer.sign_settings(proposed, draft)?;
     follow_list(view, signer, &configuration, Secret::of(&configuration).as_ref())?;
+    admission::follow(view, signer, &configuration)?;
     let succession = Succession::to(&configuration, view, planner.author.policy());
     succession.sign(signer)?;
     Ok(succession)
@@ -141,6 +145,7 @@ pub fn is_in_force(heads: &Heads, configuration: &Configuration) -> bool {
 pub fn matches_list(heads: &Heads, configuration: &Configuration) -> bool {
     let secret = Secret::of(configuration);
     secret.is_some() == configuration.admits_listed()
+        && admission::matches(heads, configuration)
         && list::changes(heads, configuration, secret.as_ref()).is_ok_and(|changes| changes.is_empty())
 }
 
@@ -157,6 +162,9 @@ pub(super) fn repair_list(view: &View<'_>, signer: &mut Signer<'_>) -> anyhow::R
         if view.fabric.heads.lost_of(&draft.head.name).is_empty() {
             signer.sign_draft(draft)?;
         }
+    }
+    if view.fabric.heads.lost_of(Head::ADMISSION_KEY).is_empty() {
+        admission::follow(view, signer, &kept.configuration)?;
     }
     Ok(())
 }

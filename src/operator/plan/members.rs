@@ -1,4 +1,4 @@
-//! The plans that change the members of a private fabric.
+//! The plans that change the members of a fabric.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,12 +6,15 @@ use anyhow::{bail, ensure};
 use config::configuration::Configuration;
 use config::list::{self, Secret};
 use derive_more::Display;
-use fabric::id::NodeId;
+use fabric::id::{Hash, NodeId};
 use fabric::trust::Head;
+use linux::mac::Mac;
 use model::families::number_in;
 use model::identity::{Identity, KeepIdentity, KeySource};
+use model::kernel_line::value::mac_in_default_name;
 
 use crate::cold_start::Obstacle;
+use crate::machines::Stage;
 use crate::members::{
     Members, WaitingStatus, all_waiting, choose, displaced, plain_name, refuse_running,
     refuse_running_by_list, to_revoke,
@@ -40,6 +43,11 @@ pub enum Note {
          \"After a theft\" in docs/guide/private-fabric.md."
     )]
     KnewKeysOfList,
+    #[display(
+        "Note: every member has the key that admits machines. If root on this one is in the wrong hands, see \
+         \"After a theft\" in docs/guide/private-fabric.md."
+    )]
+    KnewAdmissionKey,
     #[display(
         "Warning: the old machine could read the keys of all listed machines. If it is in the wrong hands, see \
          \"After a theft\" in docs/guide/private-fabric.md"
@@ -124,7 +132,7 @@ pub(super) fn admit(
     });
     ensure!(!chosen.is_empty(), "nothing was changed");
 
-    let plan = sign_admissions(planner, &chosen)?;
+    let plan = sign_admissions(planner, &chosen, &members)?;
     let readers = with_encrypted_files(view, &chosen);
     let displaced = displaced(&chosen, machine.is_none(), &members);
     identities.extend(members.members.into_iter().filter_map(|member| member.node.zip(member.identity)));
@@ -133,7 +141,11 @@ pub(super) fn admit(
 }
 
 /// Gives each name to its node. The list admits a revoked machine again too, with a new key.
-fn sign_admissions(planner: &Planner<'_>, chosen: &[(String, NodeId)]) -> anyhow::Result<Plan> {
+fn sign_admissions(
+    planner: &Planner<'_>,
+    chosen: &[(String, NodeId)],
+    members: &Members,
+) -> anyhow::Result<Plan> {
     let view = planner.view;
     let heads = &view.fabric.heads;
     let mut signer = planner.signer()?;
@@ -152,8 +164,25 @@ fn sign_admissions(planner: &Planner<'_>, chosen: &[(String, NodeId)]) -> anyhow
             signer.sign(head)?;
         }
         signer.head(Head::member(name), Some(node.0))?;
+        let waiting = members.waiting.iter().filter(|waiting| waiting.node == *node);
+        let mut macs = macs_of(view, name);
+        macs.extend(waiting.filter_map(|waiting| waiting.mac.parse::<Mac>().ok()));
+        for mac in macs.into_iter().filter(|mac| heads.is_machine_revoked(mac.0)) {
+            signer.head(Head::revoked_machine(mac.0), None)?;
+        }
     }
     Plan::new(view, signer, Harm::ALL)
+}
+
+/// Returns the MAC addresses of the machine that has the member name `name`.
+fn macs_of(view: &View<'_>, name: &str) -> BTreeSet<Mac> {
+    let is_meant = |machine: &str| machine.eq_ignore_ascii_case(list::machine_name(name));
+    let listed = view.configuration().into_iter().flat_map(Configuration::by_hardware);
+    let listed = listed.filter(|(_, machine)| is_meant(machine)).filter_map(|(key, _)| key.mac().map(Mac));
+    let seen =
+        view.machines.iter().filter(|machine| machine.stage != Stage::Operator && is_meant(&machine.name));
+    let by_default = mac_in_default_name(name);
+    listed.chain(seen.filter_map(|machine| machine.mac)).chain(by_default).collect()
 }
 
 /// Returns the names of those `admitted` machines that have encrypted files.
@@ -199,14 +228,31 @@ pub(super) fn revoke(planner: &Planner<'_>, member: &str) -> Decided {
     if names.is_empty() {
         names = to_revoke(&view.directory(std::iter::empty()).name(member).to_ascii_lowercase(), &members);
     }
+    // A machine for which a member has vouched is a member only while it runs, and must not return.
+    let members_vouch = view.fabric.heads.admission_id().is_some();
+    if names.is_empty() && members_vouch {
+        let name = view.directory(view.machines.iter()).name(member).to_ascii_lowercase();
+        names = to_revoke(&name, &members);
+        if !macs_of(view, &name).is_empty() && !list::is_revoked(&view.fabric.heads, &name) {
+            names.insert(name);
+        }
+    }
     ensure!(!names.is_empty(), "no member is called `{member}`: `bootfabric member ls` shows the members");
     for name in &names {
         signer.head(Head::member(name), None)?;
     }
     let revoked = members.members.iter().filter(|known| names.contains(&known.name));
+    if members_vouch {
+        let mut macs: BTreeSet<Mac> = revoked.clone().filter_map(|known| known.vouched_mac).collect();
+        macs.extend(names.iter().flat_map(|name| macs_of(view, name)));
+        for mac in macs {
+            signer.head(Head::revoked_machine(mac.0), Some(Hash::of(&mac.0)))?;
+        }
+    }
     let nodes = revoked.filter_map(|known| known.node).collect();
     let has_list = view.configuration().is_ok_and(Configuration::admits_listed);
-    let plan = Plan::new(view, signer, Harm::ALL)?.ending_with(has_list.then_some(Note::KnewKeysOfList));
+    let notes = has_list.then_some(Note::KnewKeysOfList).or(members_vouch.then_some(Note::KnewAdmissionKey));
+    let plan = Plan::new(view, signer, Harm::ALL)?.ending_with(notes);
     Ok((plan, Outcome::Revoked(Revoked { names, nodes })))
 }
 

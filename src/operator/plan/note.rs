@@ -4,7 +4,8 @@ use derive_more::{Display, From};
 
 use crate::plan::set_config::{self, encryption, list, network};
 use crate::plan::{
-    Unchecked, boots, families, images, keys, members, owners, rollouts, secure_boot, succession, upgrade,
+    Unchecked, admission, boots, families, images, keys, members, owners, rollouts, secure_boot, succession,
+    upgrade,
 };
 
 /// A warning or a remark.
@@ -12,6 +13,7 @@ use crate::plan::{
 #[expect(missing_docs, reason = "each variant is named after the module of its notes")]
 pub enum Note {
     Effects(Unchecked),
+    Admission(admission::Note),
     Config(set_config::Note),
     Encryption(encryption::Note),
     List(list::Note),

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use config::configuration::stored::has_field;
 use model::foreign;
-use model::version::{EDITION, PREVIOUS_EDITION};
+use model::version::{EDITION, PREVIOUS_EDITION, VOUCHER_EDITION};
 
 use crate::cold_start::ColdStart;
 use crate::plan::{Outcome, Plan, list};
@@ -54,6 +54,24 @@ pub(super) fn check(view: &View<'_>, plan: &Plan, outcome: &Outcome) -> anyhow::
             "nothing was changed, because this command is too new for {old}: run `bootfabric upgrade` first"
         );
     }
+    Ok(())
+}
+
+/// Refuses a `plan` after which members vouch, if it gives machines a version whose program knows no vouchers.
+///
+/// Such a machine could not join, so this also concerns rollouts and releases.
+pub(super) fn check_vouchers(view: &View<'_>, plan: &Plan) -> anyhow::Result<()> {
+    let Some(after) = plan.after.as_ref().filter(|after| after.heads.admission_id().is_some()) else {
+        return Ok(());
+    };
+    let Some(old) = older_than(VOUCHER_EDITION, view, Some(after)) else { return Ok(()) };
+    // An operator must be able to correct such a state.
+    let was_so = view.fabric.heads.admission_id().is_some()
+        && older_than(VOUCHER_EDITION, view, view.choices().ok()).is_some();
+    ensure!(
+        was_so,
+        "nothing was changed, because members vouch for machines, and {old} cannot join that way: run `bootfabric upgrade`"
+    );
     Ok(())
 }
 

@@ -5,6 +5,7 @@ use fabric::trust::Release;
 use model::identity::KeepIdentity;
 
 use crate::marks;
+use crate::plan::admission::Closed;
 use crate::plan::boots::{Ordered, Switching};
 use crate::plan::keys::RevokedKey;
 use crate::plan::members::{Admitted, Revoked};
@@ -31,6 +32,7 @@ pub enum Outcome {
     Started(Box<Started>),
     Rebooting(Box<Rebooting>),
     Upgrading(Box<Upgrading>),
+    Closed(Closed),
     Changed(Vec<Changed>),
     Marked {
         machines: Vec<String>,

@@ -16,6 +16,7 @@ pub enum Question {
     StartRollout,
     Reboot,
     Upgrade,
+    Close,
     GoBack { group: String, what: String, max_down: u32 },
     FinishAnyway(String),
     RemoveVersions(String),
@@ -53,6 +54,7 @@ impl Question {
             | Self::StartRollout
             | Self::Reboot
             | Self::Upgrade
+            | Self::Close
             | Self::FinishAnyway(_)
             | Self::RemoveVersions(_)
             | Self::CutPower(_)
@@ -91,6 +93,7 @@ impl Question {
             Self::StartRollout => "Start it?".to_owned(),
             Self::Reboot => "Reboot them?".to_owned(),
             Self::Upgrade => "Upgrade?".to_owned(),
+            Self::Close => "Close the fabric?".to_owned(),
             Self::GoBack { .. } => "Go back?".to_owned(),
             Self::FinishAnyway(_) => "Finish it anyway?".to_owned(),
             Self::RemoveVersions(_) => "Remove them?".to_owned(),

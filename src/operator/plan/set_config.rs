@@ -5,7 +5,7 @@
 //! | `undo` | which configuration `config undo` returns to |
 //! | `losses` | the changes of others that the files would undo |
 //! | [`encryption`] | the files of the field `encrypted` |
-//! | [`list`] | what the list of a private fabric admits |
+//! | [`list`] | what the list admits |
 //! | [`network`] | the subnet, the HTTP port, and the site's own DHCP server |
 //! | [`waves`] | the machines of `--waves`, and the waves that are pending |
 
@@ -330,6 +330,7 @@ fn apply(
     let signed = configure::set(view, planner.key()?, request)?;
     planner.note_all(succession.notes());
     list::describe(planner, &next.configuration, &signed.memberships)?;
+    planner.note_all(signed.notes.clone());
     let epilogue = families::check(planner, &signed.plan)?;
     owners::warn(planner, &signed.plan);
 

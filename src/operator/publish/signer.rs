@@ -1,7 +1,7 @@
 //! The one place where an operator's heads are signed. Each says which decisions it replaces.
 
 use fabric::heads::KnownHead;
-use fabric::id::{Hash, ObjectId};
+use fabric::id::{Hash, NodeId, ObjectId};
 use fabric::trust::{
     Basis, Build, ChangeId, DatedHead, Head, History, Operator, Settings, Signed, SignedSettings,
 };
@@ -237,6 +237,20 @@ impl<'a> Signer<'a> {
     /// If they are invalid.
     pub fn settings(&mut self, settings: &Settings) -> anyhow::Result<()> {
         self.sign_settings(settings, self.config_draft()).map(drop)
+    }
+
+    /// Signs the membership of this computer's own `node`, which is no decision.
+    ///
+    /// # Errors
+    /// If `name` is not valid.
+    pub fn own_membership(&mut self, name: &str, node: NodeId) -> anyhow::Result<()> {
+        let mut draft = Draft { intent: Intent::Renew, ..self.draft(Head::member(name), Some(node.0)) };
+        // A backup or an old copy of the directory lacks the generations that the name has had since, and members refuse a
+        // lower one. So the current time serves as the generation, because it is higher than those.
+        if let Some(now) = self.moment.seconds.filter(|now| *now < self.fabric.heads.highest_generation()) {
+            draft.head.generation = draft.head.generation.max(now);
+        }
+        self.sign_draft(draft)
     }
 
     /// Returns the next head of the settings, without a target. Its pinned versions keep their builds.

@@ -49,3 +49,14 @@ pub struct NewBuild {
     /// Whether machines can install the old build on their disks.
     pub is_for_disks: bool,
 }
+
+/// The closing of an open fabric.
+#[derive(Debug, Clone, Default)]
+pub struct Close {
+    /// Whether the operator has said that all machines are off.
+    pub all_off: bool,
+    /// The harms that the operator has allowed.
+    pub allowed: Vec<Harm>,
+    /// Whether to sign nothing.
+    pub is_dry_run: bool,
+}

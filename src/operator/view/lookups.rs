@@ -71,8 +71,8 @@ pub trait Lookups {
     /// Returns the secret file `name` from `--secret-command`; `None` without that option.
     fn secret(&self, name: &str) -> anyhow::Result<Option<Vec<u8>>>;
 
-    /// Returns a random secret for the list of a private fabric.
-    fn new_list_secret(&self) -> anyhow::Result<Secret>;
+    /// Returns a random secret, for the list or as an admission key.
+    fn new_secret(&self) -> anyhow::Result<Secret>;
 
     /// Explains why the view has no node.
     fn why_no_node(&self) -> anyhow::Error;

@@ -50,7 +50,7 @@ pub struct LocalNode {
     pub peers: Vec<Node>,
     /// What its DHCP service gives.
     pub addressing: Addressing,
-    /// Why a private fabric refuses it.
+    /// Why the fabric refuses it.
     pub refusal: Option<String>,
     /// Whether it has had peers in an earlier run. It may then have forgotten machines, as after a power failure.
     pub has_restarted: bool,

@@ -6,6 +6,7 @@ use std::process::{Child, Stdio};
 use std::sync::Mutex;
 use std::sync::mpsc::channel;
 use std::time::Instant;
+use testkit::first_stage::carry_voucher;
 
 use lab::spawn_up;
 use machine::lazy_root::{LazyFiles, LazyMode};
@@ -106,6 +107,7 @@ fn usual(setup: &Setup, field: &Field<'_>, host: &Host) -> NodeConfig {
 }
 
 fn start_agent(setup: &Setup, field: &Field<'_>, host: &Host, config: &NodeConfig) -> Child {
+    carry_voucher(&setup.home, &config.state, &config.mac).unwrap();
     let path = config.state.join("stage.json");
     config.write(&path).unwrap();
     let log = File::create(field.logs().join(format!("{}.log", host.name()))).unwrap();

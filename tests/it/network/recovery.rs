@@ -120,7 +120,7 @@ fn power_on(
     let name = format!("n{number}");
     let address = Ipv4Addr::new(10, 77, 0, number);
     let host = link.host(&name, &format!("{address}/22"))?;
-    let private = operator.wait("status", |_| true)?["private"] == true;
+    let private = admits_by_hand(&operator.path("home"))?;
     let config = NodeConfig {
         address: Some(format!("{address}/22").parse()?),
         first_peers: vec![Ipv4Addr::new(10, 77, 0, peer)],
@@ -146,4 +146,13 @@ fn boot(link: &Link, number: u8, peer: u8, operator: &Operator) -> anyhow::Resul
         node.process.wait_for_log(event, TIMEOUT)?;
     }
     Ok((operator.on_machine(&node.host), node))
+}
+
+/// Whether only operators admit machines to the fabric `home`.
+fn admits_by_hand(home: &std::path::Path) -> anyhow::Result<bool> {
+    let store =
+        fabric::store::Store::open_reader(&home.join("store"), fabric::store::StoreOptions::default())?;
+    let fabric =
+        operator::publish::Fabric::of(store, fabric::trust::KeyDir::new(home.join("keys")).trust_root()?)?;
+    Ok(fabric.settings()?.private && fabric.heads.admission_id().is_none())
 }

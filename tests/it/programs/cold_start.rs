@@ -3,6 +3,7 @@
 use model::node_options::NodeConfig;
 use operator::home::Home;
 use serde_json::Value;
+use testkit::first_stage::carry_voucher;
 use testkit::link::{Link, Node, POOL};
 use testkit::{TIMEOUT, this_program};
 
@@ -22,6 +23,7 @@ fn milestones(link: &Link, home: &Home, servers: &[Node]) -> anyhow::Result<Vec<
         configures: false,
         ..NodeConfig::booted("bare", host.interface(), host.mac().to_string(), home.trust_root()?)
     };
+    carry_voucher(home.path(), &state, &config.mac)?;
     let path = state.join("stage.json");
     config.write(&path)?;
     let agent =

@@ -20,6 +20,7 @@ use testkit::cluster::Boot;
 use testkit::cluster::assets::Assets;
 use testkit::cluster::debian::Debian;
 use testkit::eventually;
+use testkit::first_stage::carry_voucher;
 
 /// Longest time from a change among the sharing nodes until their shares are adapted: half a minute until a dead
 /// neighbour does not count any more, and a few reviews.
@@ -98,6 +99,7 @@ impl Bench {
             configures: false,
             ..NodeConfig::booted(&name, host.interface(), host.mac().to_string(), self.trust_root.parse()?)
         };
+        carry_voucher(&self.debian.origin.home, &state, &config.mac)?;
         config.write(&state.join(CONFIG))?;
         let (child, events) = start(&host, &state, cluster.program())?;
         let mut agent = Agent { name, host, child, events, state, share: None };

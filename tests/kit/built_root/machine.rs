@@ -14,6 +14,7 @@ use netlab::{Host, Process, Subscription};
 use serde_json::Value;
 
 use super::Site;
+use crate::first_stage::carry_voucher;
 use crate::operator::{ORIGIN, each, get};
 use crate::parts::run;
 use crate::{TIMEOUT, eventually, this_program};
@@ -177,6 +178,7 @@ impl Site {
             private: self.is_private,
             ..NodeConfig::booted(host.name(), host.interface(), mac_of(address), trust_root)
         };
+        carry_voucher(&self.operator.path("home"), &state, &config.mac)?;
         config.write(&state.join("stage.json"))?;
 
         let events = host.events().from_now();

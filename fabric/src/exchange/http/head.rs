@@ -82,7 +82,7 @@ pub(super) fn answer(input: &[u8], wanted: &Range<u64>) -> Result<Option<Answer>
 /// Converts a status other than 206 into an error (RFC 9110 §15; `retry_after` is that header's value).
 ///
 /// Client errors mean that the peer does not hold the blob or these bytes, including status codes that a later version
-/// may add. 401 and 403 come from a peer of a private fabric that has restarted and does not know the token: it gives a
+/// may add. 401 and 403 come from a member that has restarted and does not know the token: it gives a
 /// new one when it connects again. A server error may be transient.
 fn classify_status(status: u16, retry_after: Option<&str>) -> SourceError {
     match status {

@@ -1,4 +1,4 @@
-//! Core: decides which connections a private fabric admits; [`AdmissionControl`] shares the state between the tasks
+//! Core: decides which connections a fabric admits; [`AdmissionControl`] shares the state between the tasks
 //! that set up connections, the driver and the handles.
 //!
 //! In the [handshake](super::handshake) each end sends its membership and decides about the other. If both accept, both
@@ -91,8 +91,8 @@ struct State {
 
 impl State {
     fn credentials(&mut self, to: NodeId) -> Credentials {
-        let mine = self.membership_of(self.me);
-        let applicant = mine.is_none().then(|| self.applicant.clone());
+        let mine = self.own_credential();
+        let applicant = self.application();
         let mut yours = self.membership_of(to);
         // A machine that only a revoked key admitted asks for admission once it knows.
         if self.refused_by.remove(&to) || yours.is_none() {
@@ -111,8 +111,18 @@ impl State {
         })
     }
 
+    /// Returns the membership or the voucher of a member.
     fn membership_of(&self, node: NodeId) -> Option<Vec<u8>> {
-        self.heads.read(|heads| heads.membership_of(node).map(|bytes| bytes.to_vec()))
+        self.heads.read(|heads| heads.credential_of(node).filter(|_| heads.admits(node)))
+    }
+
+    fn own_credential(&self) -> Option<Vec<u8>> {
+        self.heads.read(|heads| heads.credential_of(self.me))
+    }
+
+    /// Returns this node's description, unless it is a member.
+    fn application(&self) -> Option<Applicant> {
+        (!self.admits(self.me)).then(|| self.applicant.clone())
     }
 
     fn admits(&self, node: NodeId) -> bool {
@@ -167,11 +177,11 @@ impl State {
 
     /// Accepts or refuses a node. If it is accepted, a connection is counted.
     fn decide(&mut self, node: NodeId, fresh: BulkToken) -> Reply {
-        let own = self.membership_of(self.me);
+        let own = self.own_credential();
         let Some(theirs) = self.membership_of(node) else {
-            let applicant = own.is_none().then(|| self.applicant.clone());
-            return Reply::Refused { why: Refusal::NotAdmitted, applicant };
+            return Reply::Refused { why: Refusal::NotAdmitted, applicant: self.application() };
         };
+        self.waiting.remove(node);
         let new = ConnectedMember { connections: 0, issued: fresh, granted: None };
         let member = self.connected.entry(node).or_insert(new);
         member.connections += 1;
@@ -195,9 +205,9 @@ impl State {
         }
     }
 
-    /// Merges memberships; true if one of them is outdated. A revocation must come before them.
+    /// Merges memberships and vouchers; true if one of them is outdated. A revocation must come before them.
     fn merge_all<'a>(&mut self, memberships: impl IntoIterator<Item = &'a Option<Vec<u8>>>) -> bool {
-        let merged = memberships.into_iter().flatten().map(|bytes| self.heads.merge(bytes));
+        let merged = memberships.into_iter().flatten().map(|bytes| self.heads.merge_credential(bytes));
         let outdated = merged.fold(false, |any, one| any | matches!(one, Err(HeadError::Superseded { .. })));
         self.was_member |= self.admits(self.me);
         outdated
@@ -270,7 +280,10 @@ impl AdmissionControl {
     /// Returns the signed head that has ended the `membership` which `node` has shown.
     pub(crate) fn withdrawal_of(&self, membership: &[u8], node: NodeId) -> Option<Vec<u8>> {
         let state = self.state.lock();
-        state.heads.read(|heads| heads.withdrawal_of(membership, node).map(|bytes| bytes.to_vec()))
+        state.heads.read(|heads| {
+            let withdrawal = heads.withdrawal_of(membership, node);
+            withdrawal.or_else(|| heads.withdrawal_of_voucher(membership, node)).map(|bytes| bytes.to_vec())
+        })
     }
 
     /// Merges the signed head with which a listener proves its refusal.

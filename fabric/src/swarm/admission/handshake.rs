@@ -26,8 +26,8 @@ use super::message::{Credentials, Reply};
 use crate::codec::{self, CodecError};
 use crate::trust::SignedHead;
 
-/// Longest message: two memberships and some forty bytes, or an applicant.
-const MAX_MESSAGE: usize = 2 * SignedHead::MAX_BYTES + 256;
+/// Longest message: two vouchers, each with a head, and an applicant.
+const MAX_MESSAGE: usize = 2 * SignedHead::MAX_BYTES + 512;
 
 /// Why the handshake failed.
 #[derive(Debug, thiserror::Error)]

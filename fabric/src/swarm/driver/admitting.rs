@@ -1,7 +1,8 @@
-//! Signed heads that are new to this node, and admission to a private fabric.
+//! Signed heads that are new to this node, and admission.
 //!
 //! When memberships change, every connection with a node that is no longer admitted is closed.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use super::Driver;
@@ -10,6 +11,10 @@ use crate::swarm::SwarmEvent;
 use crate::swarm::admission::{AdmissionControl, AdmissionEvent, Report};
 use crate::swarm::membership::Parting;
 use crate::swarm::shared_heads::NewHeads;
+use crate::trust::Head;
+
+/// Vouchers that a node keeps beyond twice its live members: those of handshakes that are under way.
+const SPARE_VOUCHERS: usize = 64;
 
 /// Waits until admission has changes; for ever in an open fabric. Cancel safe.
 pub(super) async fn changed(admission: Option<&AdmissionControl>) {
@@ -35,9 +40,7 @@ impl Driver {
             return;
         }
         if let Some(admission) = self.admission.clone()
-            && heads
-                .iter()
-                .any(|head| head.membership().is_some() || head.revocation().is_some() || head.is_archive())
+            && heads.iter().any(Head::concerns_members)
         {
             admission.learn(&heads);
             self.drop_strangers(now);
@@ -45,6 +48,30 @@ impl Driver {
             self.on_admission(now);
         }
         self.emit(SwarmEvent::Heads(heads));
+    }
+
+    /// Takes the vouchers in the descriptions of the live members, and forgets those of nodes that are gone.
+    pub(super) fn learn_vouchers(&self) {
+        let live = self.discovery.members.live();
+        let connected = self.links.connections.values().map(|connection| connection.node);
+        let in_use: BTreeSet<NodeId> = live.iter().map(|member| member.info.node).chain(connected).collect();
+        self.shared.heads.change_vouchers(|heads| {
+            heads.forget_vouchers(2 * in_use.len() + SPARE_VOUCHERS, |node| in_use.contains(&node));
+            for member in &live {
+                if let Some(voucher) = member.info.voucher {
+                    heads.add_voucher(member.info.node, voucher);
+                }
+            }
+        });
+    }
+
+    /// Puts this node's new voucher into its description, and dials the members that have refused it.
+    pub(super) fn on_own_voucher(&mut self, now: Instant) {
+        self.on_heads(now);
+        if let Err(error) = self.update_me(self.discovery.members.own().info.clone(), now) {
+            tracing::warn!(%error, "this node's description cannot be signed");
+        }
+        self.discovery.members.dial().retry_all(now);
     }
 
     /// Handles the reports of the admission.
@@ -64,7 +91,7 @@ impl Driver {
                         self.discovery.members.dial().waits(at, now);
                     }
                     if member {
-                        self.emit(SwarmEvent::Admission(AdmissionEvent::Refused { by, why }));
+                        self.emit(SwarmEvent::Admission(AdmissionEvent::Refused { by, at, why }));
                     }
                 }
             }

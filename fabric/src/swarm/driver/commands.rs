@@ -66,7 +66,8 @@ impl Driver {
                 self.send_all(peers.clone(), &Frame::Records(Message::Items(vec![batch])));
                 let _ = reply.send(peers.filter_map(|node| self.ping(*node)).collect());
             }
-            Command::ConfirmHeads { signed, reply } => {
+            Command::ConfirmHeads { mut signed, reply } => {
+                signed.retain(|head| self.shared.heads.may_send(head));
                 let peers = self.links.peers.keys();
                 for part in signed.chunks(HEADS_PER_FRAME) {
                     let items = part.iter().map(|head| head.to_vec()).collect();
@@ -76,6 +77,10 @@ impl Driver {
             }
             Command::Ping { node, reply } => {
                 let _ = reply.send(Vec::from_iter(self.ping(node)));
+            }
+            Command::Vouched(reply) => {
+                self.on_own_voucher(now);
+                let _ = reply.send(());
             }
             Command::HeadsChanged(reply) => {
                 self.on_heads(now);

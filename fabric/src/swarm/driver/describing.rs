@@ -93,6 +93,7 @@ impl Driver {
         let own = self.discovery.members.own();
         me.node = self.shared.node;
         me.protocols = ProtocolRange::OURS;
+        me.voucher = self.shared.heads.read(|heads| heads.voucher_of(me.node));
         if me.swarm_port == 0 {
             me.swarm_port = own.info.swarm_port;
         }

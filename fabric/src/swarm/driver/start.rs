@@ -53,12 +53,16 @@ pub(in crate::swarm) async fn start(
     let node = key.node_id();
     let names = Names::new(tag).map_err(|error| BuildError::Setup(error.to_string()))?;
     let applicant = Applicant { name: me.name.clone(), mac: me.mac, swarm_port: me.swarm_port };
+    if bulk_port.is_none() {
+        heads.set_open();
+    }
     let admission = bulk_port.map(|port| AdmissionControl::new(node, applicant, heads.clone(), port));
     let mut swarm = behaviour::build(&key, &names, admission.clone())?;
     let (listening, listeners) = listen_on(&mut swarm, &listen).await?;
 
     me.node = node;
     me.protocols = ProtocolRange::OURS;
+    me.voucher = heads.read(|heads| heads.voucher_of(node));
     if me.swarm_port == 0 {
         me.swarm_port = listening.first().map_or(0, SocketAddr::port);
     }

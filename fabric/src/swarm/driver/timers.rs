@@ -151,6 +151,7 @@ impl Driver {
     }
 
     fn publish_members(&mut self) {
+        self.learn_vouchers();
         let all = self.discovery.members.live();
         self.replication.records.table.set_live(all.iter().map(|member| member.info.node));
         self.replication.records.table.set_members(all.len());

@@ -22,7 +22,7 @@ use crate::dhcp::probe;
 
 /// Most clients whose boot files are watched; the oldest is forgotten first. An exchange takes seconds.
 const MAX_WATCHED: usize = 1024;
-/// Most observations that wait for the caller; the oldest is dropped first. One input makes one at most.
+/// Most observations that wait for the caller; the oldest is dropped first. One input makes two at most.
 const MAX_WAITING: usize = 256;
 /// Longest name of a boot file that is reported, in bytes: that of the `file` field (RFC 2131 §2).
 const MAX_FILE: usize = 128;
@@ -98,6 +98,19 @@ impl Core {
         let is_offer = matches!(plan, Plan::Offer(_) | Plan::ProxyOffer);
         if is_offer && request.client.class.boots() && is_u_boot(&request.packet) {
             self.observer.report(Observation::UBoot { client: request.key() });
+        }
+    }
+
+    /// Reports the address that a client requests in the exchange in which this node has made a proxy's offer.
+    pub(super) fn observe_address(&mut self, request: &Request) {
+        let client = request.key();
+        let is_watched =
+            self.observer.watched.get(&client).is_some_and(|known| known.xid == request.packet.xid);
+        if is_watched
+            && request.arrival.port == SERVER_PORT
+            && let Some(address) = request.packet.address_option(OptionCode::RequestedIpAddress)
+        {
+            self.observer.report(Observation::AddressElsewhere { client, address });
         }
     }
 

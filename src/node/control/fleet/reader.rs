@@ -23,6 +23,7 @@ use model::families::{Families, Prefix, number_in};
 use model::foreign::LOCAL_DISK;
 use model::foreign::once::{self, Orders};
 use model::identity::Identity;
+use model::identity::voucher::Refusal;
 use operator::conflicts;
 use operator::marks::{self, Generations};
 use pxe::dhcp::Mode;
@@ -72,6 +73,8 @@ impl Observer for FleetReader {
         let served = self.status.served_files().await;
         let ignored = self.ignored().await;
         let waiting = self.status.applicants.waiting(&self.status.catalog.swarm).await;
+        let refusals = self.status.refusals.read().await;
+        let waiting = waiting.into_iter().map(|machine| (refusals.of(machine.node), machine)).collect();
         let collect = move || {
             let mut facts = reader.collect(&states, &identities, &orders, &symptoms, waiting, &observed);
             facts.ignored = ignored;
@@ -158,7 +161,7 @@ impl FleetReader {
         identities: &BTreeMap<NodeId, Identity>,
         orders: &Orders,
         symptoms: &Symptoms,
-        waiting: Vec<Waiting>,
+        waiting: Vec<(Option<Refusal>, Waiting)>,
         observed: &Observed,
     ) -> Facts {
         let StatusReader { options, catalog, members, .. } = &*self.status;
@@ -223,7 +226,7 @@ impl FleetReader {
             now: self.started.1.saturating_add_unsigned(self.started.0.elapsed().as_secs()),
             fabric: settings.as_ref().map_or_default(|settings| settings.signed.name.clone()),
             node: own_name.unwrap_or_else(|| options.name.clone()),
-            others: if options.private { Vec::new() } else { self.others(&nodes) },
+            others: if self.status.has_public_page() { self.others(&nodes) } else { Vec::new() },
             generation: settings.as_ref().map_or(0, |settings| settings.signed.generation),
             settings: settings.as_ref().and_then(|settings| settings.id),
             has_network_fault: own_faults
@@ -448,15 +451,17 @@ fn add_boots(machines: &mut [MachineStatus], choice: Choice<'_>, orders: &Orders
 ///
 /// Such a machine can claim any hardware address. If it claims that of an online member, or an unknown one, it gets a
 /// row of its own under its node id.
-fn add_waiting(machines: &mut Vec<MachineStatus>, waiting: Vec<Waiting>) {
-    for Waiting { node, name, mac, address } in waiting {
+fn add_waiting(machines: &mut Vec<MachineStatus>, waiting: Vec<(Option<Refusal>, Waiting)>) {
+    for (refusal, Waiting { node, name, mac, address }) in waiting {
         let id = node.to_string();
+        let mut conditions = vec![Condition::AwaitsAdmission(id.clone())];
+        conditions.extend(refusal.map(Condition::NotVouchedFor));
         let mac = mac.map(|mac| Mac(mac).to_string());
         let is_it = |it: &&mut MachineStatus| {
             Some(&it.id) == mac.as_ref() && !it.online && it.applicant_id().is_none()
         };
         if let Some(machine) = machines.iter_mut().find(is_it) {
-            machine.conditions.push(Condition::AwaitsAdmission(id));
+            machine.conditions.extend(conditions);
             continue;
         }
         let is_free = is_plain(&name) && machines.iter().all(|machine| !machine.has_name(&name));
@@ -467,14 +472,7 @@ fn add_waiting(machines: &mut Vec<MachineStatus>, waiting: Vec<Waiting>) {
         let number = number_in(address.ip());
         let address = (families.main(number) == address.ip()).then_some(number);
         let name = is_free.then_some(name);
-        machines.push(MachineStatus {
-            id: id.clone(),
-            name,
-            address,
-            families,
-            conditions: vec![Condition::AwaitsAdmission(id)],
-            ..MachineStatus::default()
-        });
+        machines.push(MachineStatus { id, name, address, families, conditions, ..MachineStatus::default() });
     }
 }
 
@@ -518,7 +516,8 @@ mod tests {
             address: ([10, 77, 0, last], 7744).into(),
         };
         let mut machines = vec![card(1, "member", true, Some(5)), card(2, "new", false, Some(5))];
-        add_waiting(&mut machines, vec![waiting(1, "member"), waiting(2, "new"), waiting(3, "$(reboot)")]);
+        let waiting = [waiting(1, "member"), waiting(2, "new"), waiting(3, "$(reboot)")];
+        add_waiting(&mut machines, waiting.map(|machine| (None, machine)).to_vec());
         let shown: Vec<_> = machines
             .iter()
             .map(|it| (it.name.as_deref().unwrap_or_default(), it.applicant_id().is_none()))

@@ -1,4 +1,4 @@
-//! Serves the page on loopback, at an address that only the operator knows: for private fabrics and for labs.
+//! Serves the page on loopback, at an address that only the operator knows, with logs and hardware.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;

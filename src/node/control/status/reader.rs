@@ -34,6 +34,7 @@ use crate::peers::applicants::Applicants;
 use crate::peers::claims;
 use crate::peers::faults::symptoms::{self, Symptoms};
 use crate::peers::machine_states::{KnownState, MachineState, States};
+use crate::peers::vouchers::issuer::Refusals;
 use crate::peers::{faults, identities};
 use crate::serve::devices;
 use crate::serve::missing_files::FileFinder;
@@ -68,6 +69,7 @@ pub(crate) struct StatusReader {
     /// The addresses that devices have from other DHCP servers.
     pub(crate) other_devices: Topic<devices::Devices>,
     pub(crate) applicants: Topic<Applicants>,
+    pub(crate) refusals: Topic<Refusals>,
     pub(crate) files: FileFinder,
     /// Whether an earlier run of this node has had peers.
     pub(crate) has_restarted: bool,
@@ -307,6 +309,11 @@ impl StatusReader {
                 }
             }
         });
+    }
+
+    /// Whether everybody may read the page. An operator who admits each machine keeps that closed too.
+    pub(crate) fn has_public_page(&self) -> bool {
+        !self.options.private || self.catalog.swarm.heads(|heads| heads.admission_id().is_some())
     }
 
     /// Whether an address belongs to this node's network, or to a subnet of the fabric.

@@ -1,8 +1,7 @@
 //! Chooses the nodes that show whether a change has cut this machine off, and asks them.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::ops::RangeInclusive;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,11 +10,12 @@ use fleet::facts::Obstacle;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use linux::mac::Mac;
+use machine::http::connect_as_root;
 use model::families::number_in;
 use nix::errno::Errno;
 use pxe::dhcp::arp;
 use pxe::dhcp::interface::Interface;
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::peers::machine_states::States;
@@ -35,8 +35,6 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_ASKED: usize = 16;
 /// Most operators' computers among them.
 const MAX_OPERATORS: usize = 4;
-/// Ports that only root can take.
-const PRIVILEGED: RangeInclusive<u16> = 665..=1023;
 
 /// What this node knows about its peers.
 #[derive(Clone)]
@@ -231,17 +229,16 @@ pub(super) enum Heard {
 
 /// Connects to `address`. An error says something about the network, and not about this machine's users.
 async fn connect(address: SocketAddr) -> io::Result<()> {
-    let mut port = None;
     loop {
-        let Err(error) = timeout(ANSWER_TIMEOUT, connect_from(port, address)).await? else { return Ok(()) };
+        let mut connected = timeout(ANSWER_TIMEOUT, TcpStream::connect(address)).await?;
+        // Users can hold all local ports, but none of the privileged ones.
+        if connected.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+            && has_local_ports()
+        {
+            connected = timeout(ANSWER_TIMEOUT, connect_as_root(address)).await?;
+        }
+        let Err(error) = connected else { return Ok(()) };
         match error.raw_os_error().map(Errno::from_raw) {
-            // Users can hold all local ports, but none of the privileged ones.
-            Some(Errno::EADDRNOTAVAIL) if port.is_none() && has_local_ports() => {
-                port = Some(*PRIVILEGED.end());
-            }
-            Some(Errno::EADDRINUSE) if port.is_some_and(|port| port > *PRIVILEGED.start()) => {
-                port = port.map(|port| port - 1);
-            }
             Some(Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM | Errno::ENOBUFS) => {
                 tracing::warn!(%error, "cannot test the change yet");
                 sleep(ANSWER_TIMEOUT).await;
@@ -249,16 +246,6 @@ async fn connect(address: SocketAddr) -> io::Result<()> {
             _ => return Err(error),
         }
     }
-}
-
-async fn connect_from(port: Option<u16>, address: SocketAddr) -> io::Result<TcpStream> {
-    let Some(port) = port else { return TcpStream::connect(address).await };
-    let (socket, any) = match address {
-        SocketAddr::V4(_) => (TcpSocket::new_v4()?, IpAddr::from(Ipv4Addr::UNSPECIFIED)),
-        SocketAddr::V6(_) => (TcpSocket::new_v6()?, IpAddr::from(Ipv6Addr::UNSPECIFIED)),
-    };
-    socket.bind((any, port).into())?;
-    socket.connect(address).await
 }
 
 /// Whether the kernel's parameters leave any port for a connection. If not, a change is at fault, and no user.

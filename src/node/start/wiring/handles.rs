@@ -115,6 +115,7 @@ impl Wiring {
             states: self.topics.get(),
             other_devices: self.topics.get(),
             applicants: self.topics.get(),
+            refusals: self.topics.get(),
             files: self.file_finder(),
             has_restarted: self.has_restarted,
         }

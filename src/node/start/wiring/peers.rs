@@ -6,6 +6,7 @@ use std::sync::Arc;
 use fabric::id::ObjectId;
 use fabric::peering::Peering;
 use fabric::swarm::{MemberInfo, NodePublicKey};
+use model::node_options::NodeConfig;
 use pxe::dhcp::Stage;
 
 use super::Wiring;
@@ -23,6 +24,9 @@ use crate::peers::publish::Publisher;
 use crate::peers::rollouts::{RolloutRequests, RolloutTracker};
 use crate::peers::search::PeerSearch;
 use crate::peers::settings::{Applier, SettingsSync};
+use crate::peers::vouchers::closing::ClosingWatch;
+use crate::peers::vouchers::own::{Applicant, VoucherClient};
+use crate::serve::sightings::SightingWriter;
 use crate::serve::steps::Steps;
 use crate::subjects::{FabricWriters, MarkWriters, NeighbourWriters, SearchWriters, requests};
 
@@ -64,6 +68,28 @@ impl Wiring {
                 settings: self.read.settings.clone(),
                 has_known_peers,
             });
+        }
+    }
+
+    /// Starts the tasks that make this machine and others members. Their HTTP services have the port `http_port`.
+    pub(super) fn start_admission(&mut self, config: &NodeConfig, http_port: u16, steps: &Steps) {
+        let options = Arc::clone(&self.options);
+        let swarm = self.swarm.clone();
+        if !options.private {
+            self.tasks.spawn(ClosingWatch { options, swarm, http_port, members: self.read.members.clone() });
+            return;
+        }
+        self.tasks.spawn(SightingWriter {
+            swarm: swarm.clone(),
+            steps: steps.firmware(),
+            sightings: self.topics.get(),
+        });
+        if options.role.takes_vouchers()
+            && let Some(applicant) = Applicant::new(config, options.node, http_port)
+        {
+            let heads = self.read.heads.clone();
+            let refusers = self.read.refusers.clone();
+            self.tasks.spawn(VoucherClient { applicant, options, swarm, heads, refusers });
         }
     }
 

@@ -13,6 +13,7 @@ use crate::control::pages::Pages;
 use crate::peers::identities::Applicants;
 use crate::peers::last_steps::LastSteps;
 use crate::peers::speed::witness::Witness;
+use crate::peers::vouchers::issuer::Issuer;
 use crate::serve::boot::BootServices;
 use crate::serve::devices::DeviceAddresses;
 use crate::serve::files::NodeFiles;
@@ -88,7 +89,16 @@ impl Wiring {
             boots: read.boots.clone(),
             steps: steps.clone(),
         };
+        let issuer = Issuer {
+            options: Arc::clone(&self.options),
+            swarm: self.swarm.clone(),
+            events: events.clone(),
+            services: read.services.clone(),
+            sightings: self.topics.get(),
+            refusals: self.topics.get(),
+        };
         let applicants = Applicants {
+            issuer,
             options: Arc::clone(&self.options),
             swarm: self.swarm.clone(),
             events: events.clone(),
@@ -96,7 +106,7 @@ impl Wiring {
         };
         let files: Arc<dyn BootFiles> = Arc::new(Pages {
             status: self.status(),
-            fleet,
+            fleet: fleet.public(),
             files,
             applicants,
             inventory,

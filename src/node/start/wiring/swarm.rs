@@ -48,12 +48,12 @@ pub(super) fn describe(
     }
 }
 
-/// Starts swarm and exchange, and in a private fabric the HTTP service for members. Peers have the `usual_port`.
+/// Starts swarm and exchange, and the HTTP service for members unless the fabric is open. Peers have the `usual_port`.
 pub(super) async fn start_swarm(
-    Startup { config, key, sockets, unsaved_heads, .. }: &mut Startup,
+    Startup { config, key, sockets, .. }: &mut Startup,
     store: &Store,
     own: &OwnFacts,
-    (me, usual_port): (&MemberInfo, u16),
+    (me, usual_port, heads): (&MemberInfo, u16, Heads),
     bounds: &Bounds,
     events: &Events,
     stop: &Stop,
@@ -64,7 +64,7 @@ pub(super) async fn start_swarm(
     let swarm = SwarmConfig {
         key: key.clone(),
         fabric: FabricTag::of(config.trust_root.as_bytes()),
-        heads: Heads::of(config.trust_root, &[store.signed_heads()?, unsaved_heads.clone()].concat()),
+        heads,
         listen: config.families.addresses(me.address).into_iter().map(swarm_at).collect(),
         first_peers: reachable.map(|peer| SocketAddr::new(peer, usual_port)).collect(),
         mdns: has_ipv4,

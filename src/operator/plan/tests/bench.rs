@@ -347,7 +347,7 @@ impl Lookups for &Bench {
         Ok(None)
     }
 
-    fn new_list_secret(&self) -> anyhow::Result<Secret> {
+    fn new_secret(&self) -> anyhow::Result<Secret> {
         Secret::generate()
     }
 

@@ -111,7 +111,7 @@ impl Lookups for Answers<'_> {
         Ok(None)
     }
 
-    fn new_list_secret(&self) -> anyhow::Result<Secret> {
+    fn new_secret(&self) -> anyhow::Result<Secret> {
         Ok(self.shared.secret(self.clock))
     }
 

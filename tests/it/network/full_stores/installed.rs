@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use super::{NETWORK, ORIGIN};
 use crate::network::released::last_release;
+use testkit::first_stage::carry_voucher;
 use testkit::first_stage::with_line;
 use testkit::link::Link;
 use testkit::operator::{ETC, Operator, PARTS, each};
@@ -31,6 +32,7 @@ mount -t proc proc proc; mount -t sysfs -o ro sysfs sys; mount -t tmpfs tmpfs ru
 cp -a /dev/null "$2" "$2"p* dev
 mkdir -p run/bootfabric/store; mount "$2"p3 run/bootfabric/store
 touch run/program; mount --bind "$1" run/program; mount --bind ../line proc/cmdline; cp ../stage.json run
+[ ! -e ../carried ] || cp ../carried/* run/bootfabric
 echo 'enter /' >run/commands
 exec setpriv --inh-caps=-all --bounding-set=-sys_boot,-sys_module,-sys_time \
     chroot . /run/program agent --first-stage /run/stage.json <run/commands"#;
@@ -143,6 +145,7 @@ impl InstalledDisk {
             events: None,
             ..with_line(self.operator.config_of(&self.host)?, line)
         };
+        carry_voucher(&self.operator.path("home"), &self.operator.path("carried"), &config.mac)?;
         config.write(&self.operator.path("stage.json"))?;
         self.operator.write("line", line);
         let root = match Parsed::read(line).line.disk.root {

@@ -12,6 +12,7 @@ use netlab::{Host, Process};
 use serde_json::Value;
 
 use testkit::TIMEOUT;
+use testkit::first_stage::carry_voucher;
 use testkit::first_stage::{kernel_line, with_line};
 use testkit::link::*;
 use testkit::{eventually, this_program};
@@ -114,6 +115,7 @@ impl Machine {
         let trust_root = KeyDir::new(home.join("keys")).trust_root()?;
         let defaults = NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root);
         let config = NodeConfig { events: Some("/events".into()), ..with_line(defaults, &line) };
+        carry_voucher(&home, &root.join("run/bootfabric"), &config.mac)?;
         config.write(&root.join("node.json"))?;
         let machine = Self { agent: start(&host, &root)?, root, host, origin, link };
         machine.wait_for("done", "")?;

@@ -6,7 +6,7 @@ use crate::swarm::members::MAX_MEMBERS;
 use crate::swarm::records::authors::Authors;
 use crate::swarm::records::{Draft, MAX_KEY, MAX_RECORDS};
 
-/// Room for each member. One of a private fabric writes six records and at times two more, and the node that booted
+/// Room for each member. One writes six records and at times two more, and the node that booted
 /// it two. The rest is for orders and holders.
 const RECORDS_PER_MEMBER: usize = 12;
 /// The capacity changes in steps of so many members, so that nodes agree on it while machines come and go.
