@@ -8,12 +8,13 @@ use std::net::Ipv4Addr;
 use fabric::heads::Heads;
 use fabric::trust::TrustRoot;
 use linux::mac::Mac;
+use model::foreign;
 use model::identity::voucher::{Refusal, Request};
 use model::kernel_line::value::default_name;
 use pxe::dhcp::ClientKey;
 use serde::{Deserialize, Serialize};
 
-use crate::configuration::Configuration;
+use crate::configuration::{Authority, Configuration};
 use crate::{known, list};
 
 /// The first port that any user can bind.
@@ -64,7 +65,11 @@ pub fn check_boot(
     if source.port >= FIRST_USER_PORT {
         return Err(Refusal::UserPort);
     }
+    let fixed = configuration.reserved(ClientKey::ethernet(request.mac.0));
+    // The site's server may send a machine to a node that gets none of its DHCP requests.
+    let is_from_site = |address| configuration.authority_at(address) == Some(Authority::Site);
     let taken = match sighting {
+        None if fixed.is_some_and(is_from_site) && source.address == fixed => return Ok(()),
         None => return Err(Refusal::NoPxeRequest),
         Some(Sighting::OtherImage) => return Err(Refusal::OtherImage),
         Some(Sighting::At(address)) => Some(address),
@@ -72,9 +77,7 @@ pub fn check_boot(
     };
     let address = source.address.ok_or(Refusal::OtherAddress)?;
     // A first stage that no boot script has given an address asks DHCP itself, and may get another one.
-    let is_its_own = taken == Some(address)
-        || source.holder == Some(request.mac)
-        || configuration.reserved(ClientKey::ethernet(request.mac.0)) == Some(address);
+    let is_its_own = taken == Some(address) || source.holder == Some(request.mac) || fixed == Some(address);
     if is_its_own { Ok(()) } else { Err(Refusal::OtherAddress) }
 }
 
@@ -96,7 +99,12 @@ impl Gate<'_> {
         if heads.is_node_revoked(request.node) {
             return Err(Refusal::Revoked);
         }
-        check_standing(heads, configuration, Some(request.mac), by_mac.or(by_uuid))
+        let listed_as = by_mac.or(by_uuid);
+        let image = listed_as.and_then(|name| configuration.image_of(Some(name)));
+        if image.is_some_and(|image| foreign::is_image(heads, image)) {
+            return Err(Refusal::OtherImage);
+        }
+        check_standing(heads, configuration, Some(request.mac), listed_as)
     }
 }
 
@@ -179,6 +187,16 @@ mod tests {
                 "{source:?} {sighting:?}"
             );
         }
+    }
+
+    #[test]
+    fn without_a_pxe_request_only_a_fixed_address_from_the_sites_server_passes() {
+        let request = request(&TrustRoot::from_bytes([1; 32]), 1, None);
+        let from = |address| Source { address: Some(address), port: 1023, holder: Some(mac(1)) };
+        let site = configuration("subnet.'10.77.0.0/22'.dhcp = 'site'");
+        assert_eq!(check_boot(&site, &request, from(FIXED), None), Ok(()));
+        assert_eq!(check_boot(&site, &request, from(OWN), None), Err(Refusal::NoPxeRequest));
+        assert_eq!(check_boot(&configuration(""), &request, from(FIXED), None), Err(Refusal::NoPxeRequest));
     }
 
     #[test]

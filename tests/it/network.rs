@@ -3,6 +3,7 @@
 pub(crate) mod accounts;
 pub(crate) mod attacks;
 pub(crate) mod beginner;
+mod closed_fabric;
 pub(crate) mod config_undo;
 pub(crate) mod config_waves;
 pub(crate) mod configuration;

@@ -263,14 +263,24 @@ impl Operator {
         })
     }
 
-    /// Starts `program` as the first stage does.
+    /// Starts `program` as the first stage does after a kexec.
     pub fn start_agent(&self, program: &Path, host: &Host, config: &NodeConfig) -> anyhow::Result<Process> {
+        carry_voucher(&self.path("home"), &config.state, &config.mac)?;
+        self.start_bare_agent(program, host, config)
+    }
+
+    /// Starts `program` as the first stage does on a machine that has no voucher.
+    pub fn start_bare_agent(
+        &self,
+        program: &Path,
+        host: &Host,
+        config: &NodeConfig,
+    ) -> anyhow::Result<Process> {
         let file = |kind| self.file_of(host, kind);
         if !file("etc").exists() {
             fs::create_dir(file("etc"))?;
             ETC.iter().try_for_each(|(name, text)| fs::write(file("etc").join(name), text))?;
         }
-        carry_voucher(&self.path("home"), &config.state, &config.mac)?;
         config.write(&file("stage"))?;
         let mut agent = host.command("unshare");
         agent.args(["--mount", "--uts", "sh", "-c", MACHINE, "sh"]).arg(file("etc"));

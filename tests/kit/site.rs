@@ -8,6 +8,7 @@ mod built;
 mod colleague;
 mod guest_rack;
 mod home;
+mod installed;
 mod kernel;
 mod machine;
 mod neighbour;

@@ -13,7 +13,7 @@ pub fn cause(refusal: Refusal) -> (&'static str, &'static str) {
         Refusal::NoPxeRequest => (
             "No node has answered a PXE request from its MAC address in the last 15 minutes.",
             "Reboot it from the network. Nodes must get its DHCP requests: behind a router, make one a target of the \
-             relay. Otherwise admit it.",
+             relay. Otherwise give it a fixed `address` in a subnet with `dhcp = \"site\"`, or admit it.",
         ),
         Refusal::OtherImage => (
             "It has started a third-party image or its local disk since its last PXE request.",

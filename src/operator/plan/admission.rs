@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use config::configuration::Configuration;
+use config::configuration::{Authority, Configuration};
 use derive_more::Display;
 use fabric::heads::Heads;
 use fabric::trust::Head;
@@ -41,6 +41,11 @@ pub enum Note {
          `bootfabric member admit` or its next boot from the network: {_0}"
     )]
     OfflineWait(Names),
+    #[display(
+        "Warning: the site's DHCP server gives these machines their addresses behind a router. Unless a node gets their \
+         DHCP requests too, they wait to be admitted at their next boot. To prevent that, give each its fixed `address`: {_0}"
+    )]
+    MayWait(Names),
 }
 
 /// The closing of an open fabric.
@@ -139,6 +144,8 @@ pub(super) fn close(planner: &mut Planner<'_>, request: &Close) -> Decided {
     planner
         .note_all(Names::of(view.machines.iter().filter(is_other_computer)).any().map(Note::ComputersWait));
     planner.note_all(Names::of(view.machines.iter().filter(is_offline)).any().map(Note::OfflineWait));
+    let may_wait = |machine: &&Machine| machine.stage != Stage::Operator && may_boot_unseen(configuration, machine);
+    planner.note_all(Names::of(view.machines.iter().filter(may_wait)).any().map(Note::MayWait));
     let published =
         recent_settings(view.fabric).filter_map(|settings| view.fabric.configuration(&settings).ok());
     let closed = Closed { secrets: published.flat_map(|configuration| configuration.secrets()).collect() };
@@ -147,4 +154,17 @@ pub(super) fn close(planner: &mut Planner<'_>, request: &Close) -> Decided {
     }
     let plan = Plan::new(view, signer, &request.allowed)?.asking([Question::Close]);
     Ok((plan, Outcome::Closed(closed)))
+}
+
+/// Whether `machine` may have booted although no node got its DHCP requests, and has no fixed address in place of that.
+fn may_boot_unseen(configuration: &Configuration, machine: &Machine) -> bool {
+    let Some(address) = machine.address.filter(|address| !configuration.link().network.contains(*address))
+    else {
+        return false;
+    };
+    match configuration.authority_at(address) {
+        Some(Authority::Site) => !configuration.addresses_of(&machine.name).contains(&address),
+        Some(_) => false,
+        None => true,
+    }
 }

@@ -37,6 +37,12 @@ fn soak_a_storm_without_ipv4_stops_no_boot_and_loses_no_image() -> anyhow::Resul
     run(&Plan::new(4, 5, Network::Ipv6)?)
 }
 
+#[test]
+#[ignore = "verify: only a crowd asks for vouchers while most of its peers are no members yet"]
+fn soak_twenty_machines_return_from_a_power_failure_without_an_operator() -> anyhow::Result<()> {
+    super::closed_fabric::return_unattended("unattended-crowd", 20)
+}
+
 /// Defines a long storm for each seed.
 macro_rules! long_storms {
     ($($name:ident: $seed:expr,)*) => {

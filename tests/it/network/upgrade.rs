@@ -193,6 +193,8 @@ fn from_the_last_release(name: &str, private: bool) -> anyhow::Result<()> {
     let options = Options { private, program: Some(last_release()?), ..Options::default() };
     let Some(mut site) = Site::new(name, &options)? else { return Ok(()) };
     site.home.add_shell()?;
+    fs::create_dir(site.home.path("root/etc/munge"))?;
+    fs::write(site.home.path("root/etc/munge/munge.key"), "chestnut")?;
     for _ in 0..2 {
         site.home.build(COMMON, Sizes::SMALL)?;
     }
@@ -217,6 +219,7 @@ fn from_the_last_release(name: &str, private: bool) -> anyhow::Result<()> {
     wait_until_running(&site)?;
     site.home.tell("status")?;
     ensure!(site.home.said.contains("bootfabric upgrade"), "{}", site.home.said);
+    assert_eq!(site.home.said.contains("this fabric is open"), !private, "{}", site.home.said);
     let command = site.home.start("upgrade --yes --json")?;
     let done = json_of(&site.with_reboots(command, |_| own.clone())?);
 
@@ -229,9 +232,31 @@ fn from_the_last_release(name: &str, private: bool) -> anyhow::Result<()> {
     }
     site.home.tell("status --check")?;
     ensure!(!site.home.said.contains("bootfabric upgrade"), "{}", site.home.said);
+    assert_eq!(done["closed"], !private);
+    if !private {
+        assert_eq!(done["public_secrets"], json!(["/etc/munge/munge.key in the image node"]));
+        is_closed_and_boots_unattended(&mut site, &own)?;
+    }
     let back = json(&site, "rollout back --group all")?;
     assert_eq!((&back["rollout"]["from"], &back["rollout"]["to"]), (&json!("3"), &json!("1")));
     Ok(())
+}
+
+/// Checks a fabric that `upgrade` has closed. Its first stages were built while it was open.
+fn is_closed_and_boots_unattended(site: &mut Site, program: &Path) -> anyhow::Result<()> {
+    for machine in site.machines.values() {
+        let address = machine.address().context("no address")?;
+        let refusal = site.home.get(&format!("http://{address}/status")).unwrap_err();
+        assert!(format!("{refusal:#}").contains("403"), "{refusal:#}");
+    }
+    assert!(site.home.tell("rollout back --group @reboot").is_err(), "{}", site.home.said);
+    site.home.stop()?;
+    site.power_off(&["m1"])?;
+    site.machine("m1").next_program = Some(program.to_owned());
+    site.power_on(&["m1"])?;
+    eventually("a boot without the operator", DEADLINE, || site.machines["m1"].check_booted())?;
+    site.operator_arrives()?;
+    wait_until_running(site)
 }
 
 #[test]

@@ -9,7 +9,7 @@ use ipnet::Ipv4Net;
 use model::families::Families;
 use netlab::Lab;
 
-use super::guest_rack::GuestRack;
+use super::guest_rack::{FIRST_GUEST, GuestRack};
 use super::neighbour::Neighbour;
 use super::{COMMON, Goal, Home, Machine, Sizes, Version};
 use crate::network::Network;
@@ -100,13 +100,13 @@ impl Site {
         self.home.arrive(&self.lab, &self.racks.switches[0], ORIGIN)
     }
 
-    /// Adds a machine that is off, unless it exists. A private fabric admits it if it will run an agent.
+    /// Adds a machine that is off, unless it exists. The operator admits it if no member would vouch for its agent.
     pub fn add(&mut self, name: &str, rack: usize, goal: Goal) -> anyhow::Result<()> {
         if self.machines.contains_key(name) {
             return Ok(());
         }
         let mut machine = Machine::new(name, rack, goal);
-        if self.home.is_private() && goal == Goal::Init {
+        if (self.home.is_private() || name == FIRST_GUEST) && goal == Goal::Init {
             machine.key = Some(self.home.admit(name)?);
         }
         self.machines.insert(name.into(), machine);
