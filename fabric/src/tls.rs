@@ -19,6 +19,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -31,6 +32,9 @@ use crate::exchange::HttpSource;
 use crate::exchange::http::{ByteStream, Secure, TlsAccess};
 use crate::id::NodeId;
 use crate::swarm::{BulkAccess, NodeKey, NodePublicKey};
+
+/// Bytes that a client reads at once. rustls alone makes a system call for each 4 KiB.
+const READ_BUFFER: usize = 128 << 10;
 
 /// TLS cannot be set up.
 #[derive(Debug, thiserror::Error)]
@@ -109,14 +113,14 @@ impl TlsClient {
     ///
     /// # Errors
     /// If the server has another key, the handshake fails, or the connection breaks.
-    pub async fn connect(&self, stream: TcpStream) -> io::Result<client::TlsStream<TcpStream>> {
+    pub async fn connect(&self, stream: TcpStream) -> io::Result<client::TlsStream<BufReader<TcpStream>>> {
         // Neither sent nor checked: the key identifies the peer.
         let unused = ServerName::IpAddress(IpAddr::V4(Ipv4Addr::UNSPECIFIED).into());
-        self.0.connect(unused, stream).await
+        self.0.connect(unused, BufReader::with_capacity(READ_BUFFER, stream)).await
     }
 }
 
-impl ByteStream for client::TlsStream<TcpStream> {}
+impl ByteStream for client::TlsStream<BufReader<TcpStream>> {}
 
 #[async_trait]
 impl Secure for TlsClient {

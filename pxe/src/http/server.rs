@@ -207,8 +207,8 @@ fn begin(
 /// Prepares a connection for HTTP; `None` if the handshake of the wrapper fails.
 async fn wire(stream: TcpStream, config: &HttpConfig) -> Option<Wire> {
     let Some(wrapper) = &config.wrapper else { return Some(Wire::plain(stream)) };
-    match tokio::time::timeout(config.head_deadline, wrapper.wrap(stream)).await {
-        Ok(Ok(wrapped)) => Some(Wire::wrapped(wrapped)),
+    match tokio::time::timeout(config.head_deadline, Wire::wrapped(stream, &**wrapper)).await {
+        Ok(Ok(wire)) => Some(wire),
         Ok(Err(error)) => {
             tracing::debug!(%error, "a handshake failed");
             None

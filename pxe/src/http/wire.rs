@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use bytes::BytesMut;
 use nix::sys::sendfile::sendfile64;
 use nix::sys::socket::{MsgFlags, send};
-use socket2::SockRef;
+use socket2::{SockRef, Socket};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 
@@ -48,6 +48,9 @@ pub(super) enum Wire {
     },
     Wrapped {
         stream: Box<dyn ByteStream>,
+        /// A second handle of the socket below `stream`, for its options.
+        socket: Socket,
+        unsent: u32,
         piece: Vec<u8>,
     },
 }
@@ -57,25 +60,29 @@ impl Wire {
         Self::Plain { stream, corked: false, unsent: u32::MAX }
     }
 
-    pub(super) fn wrapped(stream: Box<dyn ByteStream>) -> Self {
-        Self::Wrapped { stream, piece: Vec::new() }
+    /// Performs the handshake of `wrapper` on `stream`.
+    pub(super) async fn wrapped(stream: TcpStream, wrapper: &dyn Wrapper) -> io::Result<Self> {
+        let socket = SockRef::from(&stream).try_clone()?;
+        Ok(Self::Wrapped { stream: wrapper.wrap(stream).await?, socket, unsent: u32::MAX, piece: Vec::new() })
     }
 
-    /// Limits the unsent bytes in the socket's buffer of a plain connection.
+    /// Limits the unsent bytes in the socket's buffer.
     pub(super) fn limit_unsent(&mut self, bytes: u32) {
-        if let Self::Plain { stream, unsent, .. } = self
-            && *unsent != bytes
-        {
-            let socket = SockRef::from(&*stream);
-            if *unsent == u32::MAX {
-                // BBR mistakes a burst that an idle link's queue absorbs for the speed of the link. With 31 neighbours
-                // at 25 Mbit/s, a node retransmits 13 % of its data with BBR, and 4 % with CUBIC.
-                let _ = socket.set_tcp_congestion(b"cubic");
-            }
-            // If the kernel refuses either option, the answer is only sent less evenly.
-            let _ = socket.set_tcp_notsent_lowat(bytes);
-            *unsent = bytes;
+        let (socket, unsent) = match self {
+            Self::Plain { stream, unsent, .. } => (SockRef::from(&*stream), unsent),
+            Self::Wrapped { socket, unsent, .. } => (SockRef::from(&*socket), unsent),
+        };
+        if *unsent == bytes {
+            return;
         }
+        if *unsent == u32::MAX {
+            // BBR mistakes a burst that an idle link's queue absorbs for the speed of the link. With 31 neighbours
+            // at 25 Mbit/s, a node retransmits 13 % of its data with BBR, and 4 % with CUBIC.
+            let _ = socket.set_tcp_congestion(b"cubic");
+        }
+        // If the kernel refuses either option, the answer is only sent less evenly.
+        let _ = socket.set_tcp_notsent_lowat(bytes);
+        *unsent = bytes;
     }
 
     /// Reads into the free part of `buffer`. Cancel safe.
@@ -136,7 +143,7 @@ impl Wire {
                 let write = || Ok(sendfile64(&*stream, file, Some(&mut at), step)?);
                 stream.async_io(Interest::WRITABLE, write).await
             }
-            Self::Wrapped { stream, piece } => {
+            Self::Wrapped { stream, piece, .. } => {
                 piece.resize(step.min(PIECE), 0);
                 // Usually from the page cache. It may wait for the disk, like `sendfile`.
                 let read = file.read_at(piece, offset)?;
