@@ -80,18 +80,21 @@ fn in_images(fabric: &Fabric) -> anyhow::Result<BTreeSet<String>> {
 /// Waits until this computer's node has started again as a member, and the running `machines` have joined it.
 fn wait_for(session: &Session, machines: &[RunningMachine]) -> anyhow::Result<()> {
     let node = &session.target.node;
+    let mut have_joined = false;
     wait::until(node, |watch| {
+        // The nodes have lost their records, and need some seconds to exchange them again.
+        if have_joined {
+            return Ok(watch.outage().is_none().then_some(()));
+        }
         let presence: MemberPresence = node.ask(&node::control::Request::Members, None).unwrap_or_default();
         let missing: Names = machines
             .iter()
             .filter(|machine| !presence.online.contains(&machine.node))
             .map(|machine| machine.name.as_str())
             .collect();
-        if presence.is_closed && missing.is_empty() {
-            return Ok(Some(()));
-        }
+        have_joined = presence.is_closed && missing.is_empty();
         ensure!(
-            watch.waited() < TIMEOUT,
+            have_joined || watch.waited() < TIMEOUT,
             "the fabric is closed, but not all nodes have joined again ({missing}): see `bootfabric status`"
         );
         Ok(None)

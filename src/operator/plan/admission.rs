@@ -144,7 +144,8 @@ pub(super) fn close(planner: &mut Planner<'_>, request: &Close) -> Decided {
     planner
         .note_all(Names::of(view.machines.iter().filter(is_other_computer)).any().map(Note::ComputersWait));
     planner.note_all(Names::of(view.machines.iter().filter(is_offline)).any().map(Note::OfflineWait));
-    let may_wait = |machine: &&Machine| machine.stage != Stage::Operator && may_boot_unseen(configuration, machine);
+    let may_wait =
+        |machine: &&Machine| machine.stage != Stage::Operator && may_boot_unseen(configuration, machine);
     planner.note_all(Names::of(view.machines.iter().filter(may_wait)).any().map(Note::MayWait));
     let published =
         recent_settings(view.fabric).filter_map(|settings| view.fabric.configuration(&settings).ok());

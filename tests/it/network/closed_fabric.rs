@@ -45,6 +45,13 @@ fn wait_until_booted(site: &Site, name: &str) -> anyhow::Result<()> {
     eventually("the boot to continue", DEADLINE, || site.machines[name].check_booted())
 }
 
+fn wait_for_secret(site: &Site, name: &str) -> anyhow::Result<()> {
+    let file = site.machines[name].agent()?.0.path("/etc/key");
+    eventually("the secret", DEADLINE, || {
+        fs::read_to_string(&file).is_ok_and(|text| text == SECRET).then_some(())
+    })
+}
+
 fn reset(site: &mut Site, name: &str) -> anyhow::Result<()> {
     site.power_off(&[name])?;
     site.power_on_fast(&[name])
@@ -58,10 +65,7 @@ fn members_admit_known_machines_until_an_operator_revokes_one_or_takes_that_over
     set_with_secret(&mut site, "", "")?;
     site.operator_arrives()?;
     site.boot_fast(&["m1", "m2"])?;
-    let key = |site: &Site, name: &str| {
-        anyhow::Ok(fs::read_to_string(site.machines[name].agent()?.0.path("/etc/key"))?)
-    };
-    assert_eq!(key(&site, "m1")?, SECRET);
+    wait_for_secret(&site, "m1")?;
 
     // An unknown machine waits beside a secret, and continues without a reboot once it is listed.
     site.power_on_fast(&["m3"])?;
@@ -76,7 +80,8 @@ fn members_admit_known_machines_until_an_operator_revokes_one_or_takes_that_over
     site.home.listed.insert("m3".into(), Listing::default());
     set_with_secret(&mut site, "", "")?;
     wait_until_booted(&site, "m3")?;
-    assert_eq!((key(&site, "m3")?.as_str(), site.machines["m3"].boots), (SECRET, 1));
+    wait_for_secret(&site, "m3")?;
+    assert_eq!(site.machines["m3"].boots, 1);
 
     // A revocation outlasts the machine's key.
     site.home.tell("member revoke m2")?;
@@ -133,7 +138,7 @@ pub(super) fn return_unattended(name: &str, count: usize) -> anyhow::Result<()> 
     for name in &names {
         wait_until_booted(&site, name)?;
         let machine = &site.machines[name];
-        assert_eq!(fs::read_to_string(machine.agent()?.0.path("/etc/key"))?, SECRET);
+        wait_for_secret(&site, name)?;
         assert!(
             machine.host()?.events().all().iter().all(|event| !event.is("not-admitted")),
             "{name} has waited"

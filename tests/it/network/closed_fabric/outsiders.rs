@@ -38,7 +38,8 @@ fn http(host: &Host, server: SocketAddr, target: &str) -> anyhow::Result<Vec<u8>
     host.run_in(|| {
         let mut stream = TcpStream::connect_timeout(&server, TIMEOUT)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
-        write!(stream, "GET {target} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", server.ip())?;
+        let request = format!("GET {target} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", server.ip());
+        stream.write_all(request.as_bytes())?;
         let mut answer = Vec::new();
         // The other ports reset a connection that does not speak their protocol.
         let _ = stream.read_to_end(&mut answer);
