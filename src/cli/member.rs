@@ -8,6 +8,7 @@ mod show;
 
 use clap::Subcommand;
 use fabric::id::NodeId;
+use linux::mac::Mac;
 use model::identity::KeepIdentity;
 use operator::plan::members::{Admitted, Revoked};
 use operator::request::Request;
@@ -40,7 +41,12 @@ Only the id is proven, so compare it where name and address are not enough.
 The command also encrypts the machine's `encrypted` files for its key.
 
 A name belongs to one machine. --replace takes it from a running one.
---waiting skips revoked keys and names: name such a machine to admit it again.")]
+--waiting skips revoked keys and names: name such a machine to admit it again.
+It also skips unknown machines, if the configuration lists any or has a secret.
+
+An unlisted machine that you name is accepted: from then on it gets third-party
+images, installation on a disk, and `scratch`. It need not wait for that: give
+its name or its MAC address.")]
     #[command(args = propose::options())]
     Admit(AdmitArgs),
     /// Revoke a membership
@@ -68,7 +74,7 @@ struct ListArgs {
 
 #[derive(Debug, clap::Args)]
 struct AdmitArgs {
-    /// Name or id of a waiting machine
+    /// Name, id or MAC address of the machine
     #[arg(value_name = "MACHINE", required_unless_present = "waiting", conflicts_with = "waiting")]
     machine: Option<String>,
     /// Member name [default: as configured, or its own]
@@ -206,12 +212,21 @@ pub(super) fn present_admission(pending: &Pending<'_>, admitted: Admitted) -> an
     report(&changes.collect::<Vec<_>>(), session, "admitted")
 }
 
+pub(super) fn present_acceptance(pending: &Pending<'_>, mac: Mac) -> anyhow::Result<()> {
+    pending.commit()?;
+    let change = MembershipChange { name: mac.to_string(), node: None, may_lack_secrets: false };
+    report(&[change], pending.session, "accepted")
+}
+
 pub(super) fn present_revocation(
     pending: &Pending<'_>,
-    Revoked { names, nodes }: Revoked,
+    Revoked { mut names, nodes, macs }: Revoked,
 ) -> anyhow::Result<()> {
     pending.commit()?;
     record_revoked(pending.session, nodes);
+    if names.is_empty() {
+        names.extend(macs.iter().map(Mac::to_string));
+    }
     let changes =
         names.into_iter().map(|name| MembershipChange { name, node: None, may_lack_secrets: false });
     report(&changes.collect::<Vec<_>>(), pending.session, "revoked")

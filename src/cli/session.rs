@@ -144,6 +144,7 @@ impl Session {
             Outcome::KeptChange(kept) => conflict::present(&pending, &kept),
             Outcome::Dhcp(change) => dhcp::present(&pending, change),
             Outcome::Admitted(admitted) => member::present_admission(&pending, *admitted),
+            Outcome::Accepted(mac) => member::present_acceptance(&pending, mac),
             Outcome::Revoked(revoked) => member::present_revocation(&pending, revoked),
             Outcome::KeptIdentity { when, is_new } => member::present_identity(&pending, when, is_new),
             Outcome::Added { .. }

@@ -17,6 +17,7 @@
 //! | [`hosts`] | the lines of `/etc/hosts` |
 //! | [`time`] | the group that `ntp` names |
 //! | `admission` | whether members admit the listed machines |
+//! | `disks` | the entries that touch a machine's disks |
 //! | `secrets` | whether the configuration has something that users must not read |
 //! | `encrypted` | secrets for some machines only |
 //! | [`compare`], `changes` | what changes from one configuration to the next, and for which machines |
@@ -38,6 +39,7 @@ pub mod compare;
 pub mod confined;
 mod devices;
 pub mod directory;
+mod disks;
 mod encrypted;
 mod excerpt;
 pub mod explain;

@@ -9,9 +9,12 @@ use pxe::dhcp::ClientKey;
 
 use crate::configuration::Configuration;
 
+/// The prefix of the heads that accept machines.
+pub const HEAD: &str = "accepted/";
+
 /// Returns the name of the head that has a target while the machine with this MAC address is accepted.
 pub fn head(mac: Mac) -> String {
-    format!("accepted/{mac}")
+    format!("{HEAD}{mac}")
 }
 
 /// Whether an operator has accepted the machine with this MAC address, and has not withdrawn that.
@@ -21,7 +24,24 @@ pub fn is_accepted(heads: &Heads, mac: Mac) -> bool {
 
 /// Whether the machine with this MAC address is listed or accepted, or `strangers = "yes"` is set.
 pub fn is_known(heads: &Heads, configuration: &Configuration, mac: Mac) -> bool {
+    configuration.welcomes_strangers() || is_listed(configuration, mac) || is_accepted(heads, mac)
+}
+
+/// Whether a machine is known by its MAC address, or by the `name` under which a node has recognised it.
+///
+/// The configuration may list a machine only by its UUID or its client identifier.
+pub fn is_known_as(
+    heads: &Heads,
+    configuration: &Configuration,
+    name: Option<&str>,
+    mac: Option<Mac>,
+) -> bool {
     configuration.welcomes_strangers()
-        || configuration.name_of(Some(ClientKey::ethernet(mac.0)), None).is_some()
-        || is_accepted(heads, mac)
+        || name.is_some_and(|name| configuration.lists(name))
+        || mac.is_some_and(|mac| is_known(heads, configuration, mac))
+}
+
+/// Whether the configuration lists a machine with this MAC address.
+pub fn is_listed(configuration: &Configuration, mac: Mac) -> bool {
+    configuration.name_of(Some(ClientKey::ethernet(mac.0)), None).is_some()
 }

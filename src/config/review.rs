@@ -239,7 +239,9 @@ impl Configuration {
         let mut kinds = Vec::new();
         let mut indexes = BTreeMap::new();
         let time_serving_machines = self.time_serving_machines();
-        for machine in self.names_in_order().into_iter().map(Some).chain(self.allows_strangers().then_some(None)) {
+        for machine in
+            self.names_in_order().into_iter().map(Some).chain(self.allows_strangers().then_some(None))
+        {
             let layers: Vec<_> = self.layers_of(machine).filter(&mut has_more).map(Arc::as_ptr).collect();
             let keeps_time = machine.is_some_and(|name| time_serving_machines.contains(&name));
             let index = *indexes.entry((layers, self.image_of(machine), keeps_time)).or_insert(kinds.len());

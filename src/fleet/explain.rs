@@ -13,7 +13,7 @@ use crate::assess::{Finding, Findings, Gap};
 use crate::boots::Boots;
 use crate::facts::{BootStage, Facts, FaultKind, MachineStatus, Obstacle};
 use crate::text::explained::{cause_of, commands, reached};
-use crate::text::{causes, network_faults, unknown_hosts};
+use crate::text::{causes, network_faults, unknown_hosts, withheld};
 use crate::{Machine, State, Time};
 
 /// Everything about one machine.
@@ -140,6 +140,7 @@ fn explanation(facts: &Facts, machine: &MachineStatus) -> Explanation {
         explanation.causes.extend(causes::recent_boot(&finding, machine));
     }
     explanation.causes.splice(..0, change);
+    explanation.causes.extend(withheld::cause(machine));
     // These come first, because no other remedy helps while they last.
     let is_known = |obstacle: &&BootObstacle| match obstacle {
         // The causes of the finding cover these already.

@@ -13,7 +13,7 @@ use crate::downloads::Downloads;
 use crate::facts::Facts;
 use crate::images::{ImageCopies, Risk};
 use crate::text::rollout_summary::{self, RolloutState, RolloutSummary};
-use crate::text::sentence;
+use crate::text::{sentence, withheld};
 use crate::{LONG_NAMES, Machine, State, Time, by_reason, fold_within};
 
 /// Most problems that are listed.
@@ -71,7 +71,8 @@ pub struct Overview {
     /// The number of all such machines.
     #[serde(default)]
     pub unbootable_count: usize,
-    /// The first warnings about versions that only some firmware would refuse. They need no person.
+    /// The first warnings about versions that only some firmware would refuse, and one about unknown machines.
+    /// They need no person.
     #[serde(default)]
     pub boot_warnings: Vec<String>,
     /// Whether machines ask for addresses, and get none from the site's DHCP server.
@@ -116,6 +117,7 @@ impl Overview {
         let mut problems = problems(machines);
         problems.truncate(MAX_PROBLEMS);
         let sentence = sentence::of_fabric(facts, machines, &rollouts);
+        let boot_warnings = facts.boot_warnings.iter().take(cold_start::MAX_LISTED).cloned();
         Self {
             fabric: facts.fabric.clone(),
             node: facts.node.clone(),
@@ -136,7 +138,7 @@ impl Overview {
             images: facts.images.clone(),
             cold_start: facts.cold_start.iter().take(cold_start::MAX_LISTED).cloned().collect(),
             unbootable_count: facts.machines.iter().filter(|it| it.boot_obstacles().next().is_some()).count(),
-            boot_warnings: facts.boot_warnings.iter().take(cold_start::MAX_LISTED).cloned().collect(),
+            boot_warnings: boot_warnings.chain(withheld::summary(&facts.machines)).collect(),
             waiting_for_site: facts.dhcp.waits_for_site,
             other_server: facts.dhcp.rival,
             silent_router: facts.dhcp.silent_router,

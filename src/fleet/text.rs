@@ -10,3 +10,4 @@ pub mod rollout;
 pub mod rollout_summary;
 pub mod sentence;
 pub(crate) mod unknown_hosts;
+pub(crate) mod withheld;

@@ -346,11 +346,15 @@ impl Daemon {
         let daemon = Arc::clone(self);
         let mut events = self.lab.timeline().subscribe();
         std::thread::spawn(move || {
+            let mut seen = std::collections::BTreeSet::new();
             loop {
                 let event = events.next_within(Duration::from_secs(3600));
-                if event.is_some_and(|event| event.is("member-waiting"))
-                    && let Err(error) = daemon.operate(&["member", "admit", "--waiting"])
-                {
+                let Some(event) = event.filter(|event| event.is("member-waiting")) else { continue };
+                // `--waiting` skips unknown machines. The lab names each only once, so that a revoked one stays out.
+                let unlisted = event.text("name").filter(|name| name.starts_with("node-"));
+                let is_new = unlisted.is_some_and(|name| seen.insert(name.to_owned()));
+                let which = event.text("node").filter(|_| is_new).unwrap_or("--waiting");
+                if let Err(error) = daemon.operate(&["member", "admit", which]) {
                     tracing::warn!(?error, "a machine cannot be admitted");
                 }
             }

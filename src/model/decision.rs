@@ -39,6 +39,8 @@ pub enum Decision<'a> {
     Order(&'a str),
     /// The node that has this name in a private fabric.
     Member(&'a str),
+    /// The unlisted machine with this MAC address is accepted.
+    Accepted(&'a str),
     /// The key of this node is revoked.
     RevokedNode(&'a str),
     /// No node answers DHCP.
@@ -112,6 +114,7 @@ impl<'a> Decision<'a> {
             "mark" => Self::Mark(rest),
             "once" => Self::Order(rest),
             "member" => Self::Member(rest),
+            "accepted" => Self::Accepted(rest),
             "revoked-node" => Self::RevokedNode(rest),
             "revoked" => Self::RevokedKey(rest),
             "log" => Self::Log(rest),
@@ -139,6 +142,7 @@ impl fmt::Display for Decision<'_> {
             Self::Mark(machine) => write!(f, "mark/{machine}"),
             Self::Order(machine) => write!(f, "once/{machine}"),
             Self::Member(name) => write!(f, "member/{name}"),
+            Self::Accepted(mac) => write!(f, "accepted/{mac}"),
             Self::RevokedNode(id) => write!(f, "revoked-node/{id}"),
             Self::DhcpStop => f.write_str("dhcp/stop"),
             Self::DhcpResume => f.write_str("dhcp/resume"),
@@ -179,6 +183,7 @@ mod tests {
             (settings::DHCP_RESUME.to_owned(), Decision::DhcpResume),
             (KeepIdentity::HEAD.to_owned(), Decision::Policy("keep-identity")),
             (secure_boot::SHIM_HEAD.to_owned(), Decision::SecureBoot("shim")),
+            ("accepted/02:00:00:00:00:01".to_owned(), Decision::Accepted("02:00:00:00:00:01")),
             ("keep".to_owned(), Decision::Retention(None)),
             ("key/12/ann".to_owned(), Decision::Key { id: "12", name: "ann" }),
             ("version/os".to_owned(), Decision::Unknown("version/os")),

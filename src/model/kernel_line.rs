@@ -7,6 +7,7 @@ pub mod disk;
 pub mod installed;
 pub mod root;
 pub mod sealed;
+pub mod unknown;
 pub mod value;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -82,7 +83,7 @@ pub struct KernelLine {
     pub limits: Limits,
     /// `bootfabric.root`, `bootfabric.root-size`, `bootfabric.zram`, `bootfabric.seed`: the root in memory.
     pub root: RootOptions,
-    /// `bootfabric.root=disk`, `bootfabric.disk`, `bootfabric.disk-wipe`, `bootfabric.store`.
+    /// `bootfabric.root=disk`, `bootfabric.disk`, `bootfabric.disk-wipe`, `bootfabric.installed-root`, `bootfabric.store`.
     pub disk: DiskOptions,
     /// `bootfabric.keep-identity`: when the node's key comes from the TPM or a UEFI variable.
     pub keep_identity: KeepIdentity,
@@ -229,6 +230,10 @@ impl Parsed {
             "disk" => {
                 let name = required(value)?;
                 line.disk.name = Some(name.parse::<DiskName>().map_err(|_| ValueError::Disk)?.to_string());
+            }
+            "installed-root" => {
+                let name = required(value)?.parse::<DiskName>().map_err(|_| ValueError::Disk)?;
+                line.disk.installed_root = Some(name.to_string());
             }
             "disk-wipe" => line.disk.wipe = flag(value)?,
             "store" => line.disk.store = Some(uuid(required(value)?)?),
@@ -526,6 +531,7 @@ mod tests {
             root: Some(DiskRoot::Install),
             name: Some("serial:S4".into()),
             wipe: true,
+            installed_root: None,
             store: None,
         };
         assert_eq!(parsed.line.disk, expected);

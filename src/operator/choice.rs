@@ -4,6 +4,8 @@
 //! first of these that applies counts: an order to boot once, a version that the configuration pins, the newest rollout
 //! of the machine's groups, the released version. Nodes of all releases apply the same rules to the same signed data.
 //!
+//! An [unknown](config::known) machine boots the default image instead of a third-party one, unless an order names it.
+//!
 //! A version stands for the [build](model::builds) that the signer of the order, pin or rollout saw.
 
 mod cohorts;
@@ -12,9 +14,11 @@ mod tests;
 
 use std::cell::OnceCell;
 use std::fmt;
+use std::rc::Rc;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use config::configuration::Configuration;
+use config::known;
 use config::release::find_release;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
@@ -83,14 +87,16 @@ impl fmt::Display for Reason {
 }
 
 /// All that decides what machines boot. Ask one value about many machines: it looks at the steps of a rollout only once.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Chooser<'a> {
     heads: &'a Heads,
     settings: &'a Settings,
     configuration: &'a Configuration,
-    rollouts: Vec<GroupRollout<'a>>,
+    rollouts: Rc<[GroupRollout<'a>]>,
     steps: &'a Reports,
     orders: &'a Orders,
+    /// Whether a machine without a name stands for an unknown one, instead of one that an operator has accepted.
+    is_for_unknown: bool,
 }
 
 #[derive(Debug)]
@@ -112,7 +118,15 @@ impl<'a> Chooser<'a> {
         static NO_ORDERS: Orders = Orders::new();
         let known = |(group, rollout)| GroupRollout { group, rollout, is_proven: OnceCell::new() };
         let rollouts = rollouts.into_iter().map(known).collect();
-        Self { heads, settings, configuration, rollouts, steps: &NO_STEPS, orders: &NO_ORDERS }
+        Self {
+            heads,
+            settings,
+            configuration,
+            rollouts,
+            steps: &NO_STEPS,
+            orders: &NO_ORDERS,
+            is_for_unknown: false,
+        }
     }
 
     /// Adds the steps that machines have made in rollouts.
@@ -127,6 +141,27 @@ impl<'a> Chooser<'a> {
         Self { orders, ..self }
     }
 
+    /// Returns a chooser that takes a machine without a name for an unknown one.
+    #[must_use]
+    pub fn for_unknown(&self) -> Self {
+        Self { is_for_unknown: true, ..self.clone() }
+    }
+
+    /// Whether a machine may get what could harm a visitor's computer.
+    #[must_use]
+    pub fn knows(&self, name: Option<&str>, mac: Option<Mac>) -> bool {
+        known::is_known_as(self.heads, self.configuration, name, mac)
+    }
+
+    /// Returns the third-party image that unlisted machines have, if unknown machines do not get it.
+    #[must_use]
+    pub fn withheld_image(&self) -> Option<&'a str> {
+        let image = self.configuration.image_of(None).or(self.settings.image.as_deref())?;
+        let is_third_party =
+            foreign::is_image(self.heads, image) && !foreign::is_local_disk(self.heads, image);
+        (is_third_party && !self.configuration.welcomes_strangers()).then_some(image)
+    }
+
     /// Returns what a machine boots next, and why.
     ///
     /// # Errors
@@ -136,6 +171,22 @@ impl<'a> Chooser<'a> {
         if let Some(order) = self.orders.get(&head) {
             return self.find(&head, &order.image, arch, Reason::Order);
         }
+        if let Some(image) = self.withheld_image()
+            && !self.knows(machine.name, machine.mac)
+        {
+            let chooser = self.for_unknown();
+            ensure!(
+                chooser.image_of(None).is_some(),
+                "an unknown machine does not get the third-party image {image}: list the machine, or accept it with \
+                 `bootfabric member admit MAC`"
+            );
+            return chooser.usual_boot(BootingMachine { name: None, ..machine }, arch);
+        }
+        self.usual_boot(machine, arch)
+    }
+
+    /// Returns what a machine boots without an order.
+    fn usual_boot(&self, machine: BootingMachine<'_>, arch: Arch) -> anyhow::Result<Boot> {
         let Some(known) = self.deciding_rollout(machine.name) else {
             return self.configured(machine.name, arch);
         };
@@ -174,7 +225,11 @@ impl<'a> Chooser<'a> {
     /// Returns the image that the configuration gives a machine, else the default image: `NAME` or `NAME@VERSION`.
     #[must_use]
     pub fn image_of(&self, machine: Option<&str>) -> Option<&'a str> {
-        self.configuration.image_of(machine).or(self.settings.image.as_deref())
+        let default = self.settings.image.as_deref();
+        if self.is_for_unknown && machine.is_none() && self.withheld_image().is_some() {
+            return default.filter(|image| !foreign::is_image(self.heads, image));
+        }
+        self.configuration.image_of(machine).or(default)
     }
 
     /// Returns the group whose rollout of `image` applies to a machine. If its version is pinned, only the trial of a

@@ -7,6 +7,7 @@
 //! | method | answers |
 //! |---|---|
 //! | [`ColdStart::prospects`] | Would the machine get an address and a loader, be admitted, and find the version that was chosen for it? |
+//! | [`ColdStart::withheld`] | What would an unknown machine not get? |
 //! | [`ColdStart::secure_boot_flaws`] | Which versions cannot boot on some firmware? |
 //! | [`ColdStart::needs`] | Which versions are in use, and which are a way back? |
 //! | [`ColdStart::usage`] | Which replaced versions stay in use on a node, given what that node observes? |
@@ -19,6 +20,7 @@ mod needs;
 mod obstacle;
 mod report;
 pub mod shims;
+mod unknown;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +32,7 @@ use config::list;
 use config::review::boot::BootSettings;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
-use fabric::trust::{Arch, Head, Release, Settings};
+use fabric::trust::{Head, Release, Settings};
 use model::settings::is_dhcp_stopped;
 use model::{arch, builds};
 use rollout::{HEAD, Rollout};
@@ -39,6 +41,7 @@ pub use self::flaws::Flaw;
 pub use self::needs::{Need, Why};
 pub use self::obstacle::{Obstacle, ObstacleKind};
 pub use self::report::{Finding, Service, report};
+pub use self::unknown::Withheld;
 pub use self::usage::{Arrival, Observed, Usage};
 use crate::choice::{BootingMachine, Chooser, release_meant};
 use crate::machines::{Machine, Stage};
@@ -75,6 +78,8 @@ pub struct Prospect<'a> {
     pub is_card_listed: bool,
     /// What would stop it; empty if it would boot.
     pub obstacles: Vec<Obstacle>,
+    /// What it would not get, because it is unknown.
+    pub withheld: Vec<Withheld>,
 }
 
 impl Prospect<'_> {
@@ -135,15 +140,22 @@ impl<'a> ColdStart<'a> {
         };
         let existing: BTreeSet<ObjectId> = builds::releases(self.heads).collect();
         let missing_loaders = self.missing_loaders(contents);
+        let withheld = self.withheld(contents);
+        let for_unknown = self.chooser.for_unknown();
         let mut known = BTreeMap::new();
         for (machine, prospect) in machines.iter().zip(&mut prospects) {
             if machine.stage == Stage::Operator {
                 continue;
             }
             let listed_as = prospect.listed_as;
-            let group = self.chooser.rollout_of(listed_as).map(|(group, _)| group);
-            let key = (self.chooser.image_of(listed_as), group, machine.arch.map(|arch| arch.to_string()));
-            let versions = known.entry(key).or_insert_with(|| self.versions(listed_as, machine.arch));
+            let mut chooser = &self.chooser;
+            if !chooser.knows(listed_as, machine.mac) {
+                chooser = &for_unknown;
+                prospect.withheld.clone_from(&withheld);
+            }
+            let group = chooser.rollout_of(listed_as).map(|(group, _)| group);
+            let key = (chooser.image_of(listed_as), group, machine.arch.map(|arch| arch.to_string()));
+            let versions = known.entry(key).or_insert_with(|| self.versions(chooser, listed_as, machine));
             let settings = BootSettings::of(self.configuration, listed_as, None);
             let obstacles = [
                 is_dhcp_stopped(self.heads).then_some(Obstacle::DhcpStopped),
@@ -164,7 +176,7 @@ impl<'a> ColdStart<'a> {
     }
 
     /// Finds each machine in the configuration. The prospects have no obstacles yet.
-    fn recognise(&self, machines: &[Machine]) -> Vec<Prospect<'a>> {
+    pub(crate) fn recognise(&self, machines: &[Machine]) -> Vec<Prospect<'a>> {
         let configuration = self.configuration;
         let by_mac: BTreeMap<_, _> =
             configuration.by_hardware().filter_map(|(key, name)| Some((key.mac()?, name))).collect();
@@ -176,7 +188,12 @@ impl<'a> ColdStart<'a> {
             let by_card = machine.mac.and_then(|mac| by_mac.get(&mac.0));
             let by_name = if machine.mac.is_some() { &otherwise } else { &listed };
             let listed_as = by_card.or(by_name.get(machine.name.as_str())).copied();
-            prospects.push(Prospect { listed_as, is_card_listed: by_card.is_some(), obstacles: Vec::new() });
+            prospects.push(Prospect {
+                listed_as,
+                is_card_listed: by_card.is_some(),
+                obstacles: Vec::new(),
+                withheld: Vec::new(),
+            });
         }
         prospects
     }
@@ -265,21 +282,21 @@ impl<'a> ColdStart<'a> {
     }
 
     /// Would it find the version that was chosen for it? Without an architecture, any will do.
-    fn versions(&self, name: Option<&str>, own_arch: Option<Arch>) -> Versions {
+    fn versions(&self, chooser: &Chooser<'_>, name: Option<&str>, machine: &Machine) -> Versions {
         let mut architectures = arch::ALL.to_vec();
-        architectures.retain(|arch| own_arch.is_none_or(|own| own == *arch));
+        architectures.retain(|arch| machine.arch.is_none_or(|own| own == *arch));
         let mut releases = Vec::new();
         let mut errors = Vec::new();
         for &arch in &architectures {
-            let boots = self.chooser.possible_boots(name, arch);
-            let built = boots.iter().filter(|boot| self.chooser.is_built(boot));
+            let boots = chooser.possible_boots(name, arch);
+            let built = boots.iter().filter(|boot| chooser.is_built(boot));
             let built: Vec<_> = built.filter_map(|boot| Some((boot.release?, boot.image.clone()))).collect();
             if !built.is_empty() {
                 releases.push(built);
             }
             // No machine has made a step, as after a power failure.
             errors.extend(
-                self.chooser.next_boot(BootingMachine { name, mac: None, from_firmware: true }, arch).err(),
+                chooser.next_boot(BootingMachine { name, mac: machine.mac, from_firmware: true }, arch).err(),
             );
         }
         let obstacle = match (errors.first(), self.missing_version(name)) {

@@ -71,6 +71,17 @@ impl Judge<'_> {
             (Decision::Config, Some(id)) => self.settings(id),
             // The configuration's list decides these, and that is judged.
             (Decision::Member(name), _) if list::is_listed(name) && self.has_settings() => Ok(()),
+            // A proposer who may list machines could make them known that way too.
+            (Decision::Accepted(_), Some(_))
+                if policy.rights.contains(&Right::Inventory)
+                    && policy.covers(&self.before.configuration, None) =>
+            {
+                Ok(())
+            }
+            (Decision::Accepted(mac), Some(_)) => Err(Forbidden(format!(
+                "it accepts the unlisted machine {mac}, so only a person can approve it"
+            ))
+            .into()),
             // A version that comes into use is signed again.
             (Decision::Version { .. }, Some(id)) if known == Some(id) => Ok(()),
             (Decision::Version { image, .. }, Some(id)) if known.is_none() => self.build(image, id),

@@ -45,6 +45,8 @@ pub fn dead<'a>(
             Decision::Order(_) => is_old,
             Decision::Mark(machine) => is_gone(machine) && Kind::of(head) != Some(Kind::Repair),
             Decision::Member(name) => !has_old_nodes && is_gone(name) && head.target.is_none(),
+            // The archive still says that it is withdrawn.
+            Decision::Accepted(_) => is_old && head.target.is_none(),
             // For these names, the archive says that the key is revoked.
             Decision::RevokedNode(_) => !has_old_nodes && is_old && head.target.is_some(),
             Decision::Config

@@ -15,6 +15,7 @@
 //! | [`boots`] | `mark`, `power`, `boot once`, `boot cancel` |
 //! | [`simple`] | `conflict keep`, `dhcp` |
 //! | [`members`] | `member admit`, `member revoke`, and the members of `config replace` |
+//! | [`known`] | the unlisted machines that these commands accept |
 //! | [`keys`], [`secure_boot`], [`archive`] | `key`, `secure-boot`, and the archives of old heads |
 //! | `effects`, `caution`, `old_programs`, [`families`], [`owners`] | for all of them: what gets worse, and which of that is refused |
 
@@ -26,6 +27,7 @@ mod effects;
 pub mod families;
 pub mod images;
 pub mod keys;
+pub mod known;
 pub mod members;
 mod note;
 mod old_programs;
@@ -395,6 +397,7 @@ fn decides_boots(decision: Decision<'_>) -> bool {
         | Decision::Rollout(_)
         | Decision::Member(_)
         | Decision::Order(_)
+        | Decision::Accepted(_)
         | Decision::SecureBoot(_)
         | Decision::DhcpStop
         | Decision::RevokedKey(_)

@@ -19,6 +19,7 @@ pub(crate) fn subject(heads: &[&Head]) -> String {
             Decision::Mark(machine) => ("the mark of ", machine.to_owned()),
             Decision::Order(machine) => ("the next boot of ", machine.to_owned()),
             Decision::Member(name) => ("the member ", name.to_owned()),
+            Decision::Accepted(mac) => ("the acceptance of ", mac.to_owned()),
             Decision::Foreign(_)
             | Decision::RevokedNode(_)
             | Decision::DhcpStop

@@ -9,8 +9,10 @@
 //! | nothing | uses a filesystem labelled `bootfabric` as the store, if there is one | | |
 //! | `root=disk:UUID` | uses that filesystem as the root; nothing waits for the network | | |
 //! | `disk=NAME root=disk` | the same if the release is installed there; uses the store if a slot is free for it, which `mount` fills; else checks the disk | makes the filesystems; the agent moves to the store there and fills the root | makes the disk bootable |
+//! | `installed-root=NAME` | as `disk=NAME root=disk` if this fabric has installed a root there; else as without arguments | | |
 //! | `disk=NAME` | checks the disk | makes the store and moves the agent there; the root stays in memory | makes the disk bootable |
 
+mod earlier;
 pub(crate) mod install;
 
 use std::fs::File;
@@ -43,6 +45,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Looks for a store and a root on disks, and checks the target disk of an installation.
 pub(crate) fn disk(boot: &mut Boot, deadline: Duration) -> Result<String, PhaseError> {
+    earlier::use_installed_root(boot, deadline)?;
     let options = boot.line.disk.clone();
     options.check_arch(model::arch::OWN).map_err(PhaseError::message)?;
     let mut ids = (None, options.store.clone());
@@ -108,9 +111,7 @@ fn find_installation(
 ) -> Result<Option<(Option<String>, String)>, PhaseError> {
     let name: DiskName = name.parse()?;
     let release = boot.line.release.as_ref().map_or_default(ToString::to_string);
-    // Only a first stage that an upgrade has made has this file.
-    let earlier_builds =
-        std::fs::read_to_string(Path::new("/").join(EARLIER_BUILDS_FILE)).unwrap_or_default();
+    let earlier_builds = earlier_builds();
     let earlier_builds: Vec<&str> = earlier_builds.lines().collect();
     let wipe = boot.line.disk.may_wipe();
     let root = boot.line.disk.root.is_some();
@@ -155,6 +156,11 @@ fn find_installation(
             _ => return Err(error.into()),
         }
     }
+}
+
+/// Returns the earlier builds of this version, one on each line. Only a first stage that an upgrade has made has any.
+fn earlier_builds() -> String {
+    std::fs::read_to_string(Path::new("/").join(EARLIER_BUILDS_FILE)).unwrap_or_default()
 }
 
 /// Returns the slots of a disk on which this fabric has installed roots, with the UUID of its store.

@@ -33,6 +33,8 @@ pub enum Condition {
     NeedsReboot(Option<String>),
     /// It had a mark, which a boot has ended or may have ended.
     MarkHasEnded,
+    /// It is neither listed nor accepted, and so does not get these things.
+    Unknown(Vec<operator::cold_start::Withheld>),
     /// Something would keep it from booting after a power failure.
     WouldNotBoot(operator::cold_start::Obstacle),
 }

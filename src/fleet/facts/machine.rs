@@ -136,6 +136,11 @@ impl MachineStatus {
         find!(self, Condition::NoRelease(why) => why.as_str())
     }
 
+    /// Returns what it does not get, if it is unknown and that matters.
+    pub(crate) fn withheld(&self) -> Option<&[cold_start::Withheld]> {
+        find!(self, Condition::Unknown(withheld) => withheld.as_slice())
+    }
+
     pub(crate) fn frequent_reboots(&self) -> Option<u8> {
         find!(self, Condition::RebootsOften(count) => *count)
     }

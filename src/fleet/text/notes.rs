@@ -3,7 +3,7 @@
 use operator::marks::{Kind, Mark};
 use rollout::State as Step;
 
-use super::faults;
+use super::{faults, withheld};
 use crate::addresses::{self, Difference};
 use crate::assess::{Finding, Gap, Pace, is_busy};
 use crate::facts::{
@@ -25,6 +25,7 @@ impl Finding<'_> {
             Self::Running { .. } if machine.is_marked(Kind::Off) => "marked as off",
             Self::Running { .. } if machine.lazy.is_arriving => "downloading the rest of the root",
             Self::Running { is_applying: true } => "applying the configuration",
+            Self::Running { .. } if machine.withheld().is_some() => withheld::NOTE,
             Self::Running { .. } if machine.needs_reboot() => "reboot needed",
             Self::Running { .. } if machine.key_problem().is_some() => "cannot keep its key",
             Self::Unseen if machine.has(&Condition::MarkHasEnded) => "its mark has ended",

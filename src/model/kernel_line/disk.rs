@@ -14,6 +14,8 @@ pub struct DiskOptions {
     pub name: Option<String>,
     /// `bootfabric.disk-wipe`: whether the disk may be erased.
     pub(crate) wipe: bool,
+    /// `bootfabric.installed-root`: the disk whose root is used if this fabric has installed one there.
+    pub installed_root: Option<String>,
     /// `bootfabric.store`: UUID of the filesystem with the store.
     pub store: Option<String>,
 }

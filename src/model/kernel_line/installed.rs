@@ -4,7 +4,7 @@ use super::words;
 
 /// Keys after `bootfabric.` that are left out. An installed machine finds its address and peers at each start, takes
 /// the release from its store, and does not install itself again.
-const OMITTED: [&str; 12] = [
+const OMITTED: [&str; 13] = [
     "release",
     "peers",
     "peers6",
@@ -15,6 +15,7 @@ const OMITTED: [&str; 12] = [
     "ramdisk-type",
     "disk",
     "disk-wipe",
+    "installed-root",
     "store",
     "http-port",
 ];

@@ -24,7 +24,7 @@ const COMPLETED: &str = "kernel-line";
 /// Exists in the state directory if the kernel was started with another line than the signed one.
 const REPLACED: &str = "kernel-line.replaced";
 /// Keys that open a shell or write to disks. Anybody can give any signed image to any machine, for ever.
-const NEVER_SEALED: [&str; 4] = ["shell", "break", "disk", "disk-wipe"];
+const NEVER_SEALED: [&str; 5] = ["shell", "break", "disk", "disk-wipe", "installed-root"];
 /// Keys that nothing reads before the agent has its release.
 const READ_LATE: [&str; 9] = [
     "name",

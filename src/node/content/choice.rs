@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, ensure};
+use config::known;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::swarm::SwarmHandle;
@@ -108,8 +109,15 @@ impl<'a> Choice<'a> {
     }
 
     /// Returns the foreign image that the configuration gives a machine, if it gives it one.
-    pub(crate) fn foreign_image(self, machine: Option<&str>) -> Option<&'a str> {
-        self.settings.configuration.image_of(machine).filter(|image| foreign::is_image(self.heads, image))
+    pub(crate) fn foreign_image(self, machine: Option<&str>, mac: Option<Mac>) -> Option<&'a str> {
+        let image = self.settings.configuration.image_of(machine)?;
+        let is_given = foreign::is_local_disk(self.heads, image) || self.knows(machine, mac);
+        (is_given && foreign::is_image(self.heads, image)).then_some(image)
+    }
+
+    /// Whether a machine may get what could harm a visitor's computer.
+    pub(crate) fn knows(self, machine: Option<&str>, mac: Option<Mac>) -> bool {
+        known::is_known_as(self.heads, &self.settings.configuration, machine, mac)
     }
 
     /// Returns the release that this machine, with the address `mac`, would boot now.

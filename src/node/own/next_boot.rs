@@ -229,7 +229,9 @@ impl BootPlanner {
             }
             let listed = choice.settings.own_name.as_deref();
             let order = orders.remove(&once::head(&once::machine(listed, self.options.mac)));
-            order.map(|order| order.image).or(choice.foreign_image(listed).map(str::to_owned))
+            order
+                .map(|order| order.image)
+                .or(choice.foreign_image(listed, self.options.mac).map(str::to_owned))
         })
     }
 
@@ -330,6 +332,7 @@ impl BootPlanner {
             kernel_version: &release.kernel_version,
             has_shim: false,
             more_args: &more_args,
+            is_known: self.fetcher.swarm.heads(|heads| active.knows_own(heads, options.mac)),
             name,
             client: address.addr(),
             families,

@@ -29,7 +29,7 @@ use machine::system::inquiry::Inquiry;
 use machine::system::live::{Runner, retry_pause};
 use machine::system::{self, Applied};
 use model::event::{Event, Events};
-use model::kernel_line::sealed;
+use model::kernel_line::{sealed, unknown};
 use model::paths::replace_file;
 use nix::sys::statvfs::{FsFlags, statvfs};
 use operator::waves::settings_id;
@@ -45,6 +45,7 @@ pub(super) use self::modules::RECORD as LOADED_MODULES;
 use super::init;
 use super::lease::is_outdated;
 use super::trial::{self, Trials};
+use crate::content::choice::Catalog;
 use crate::subjects::{
     ActiveSettings, Cards, Configured, Options, Phase, Reader, Requests, Services, Shared, Writer,
 };
@@ -196,6 +197,8 @@ pub(crate) struct OwnSystem {
     pub(crate) settings: Reader<Option<Shared<ActiveSettings>>>,
     /// Those of the fabric. They alone decide the image and the address of the next boot.
     pub(crate) active: Reader<Option<Shared<ActiveSettings>>>,
+    /// Has the heads, which say whether an operator has accepted this machine.
+    pub(crate) catalog: Catalog,
     pub(crate) firmware_problems: Reader<Vec<String>>,
     pub(crate) disk_problem: Reader<Option<String>>,
     pub(crate) cards: Reader<Cards>,
@@ -228,12 +231,13 @@ impl OwnSystem {
     }
 
     /// Applies one configuration, retries what fails, and reports the progress. Returns when there is another one,
-    /// when the lease names other servers, or when a change must be undone or applied again.
+    /// when the lease names other servers, when the machine becomes known or unknown, or when a change must be undone or applied again.
     async fn follow(&self, settings: &Shared<ActiveSettings>, workers: &mut Workers<'_>) {
         let generation = settings.signed.generation;
         let active = &self.active.known().await;
         self.configured.update(|configured| configured.applied = None);
         let servers = self.lease.read(leased_servers);
+        let is_known = self.is_known(settings);
         let mut cards = self.cards.get();
         let footprint = self.footprint.apply(settings).filter(|_| !self.options.is_light());
         let is_replaced = || self.settings.until(|now| now.as_ref() != Some(settings));
@@ -287,7 +291,7 @@ impl OwnSystem {
             let mut reasons = [modules.needs_reboot, runner.stays_until_reboot(&packages.directory)].concat();
             reasons.extend(moves.then(|| "address".to_owned()));
             reasons.extend(has_old_lease.then(|| "lease".to_owned()));
-            let boots_with = boots_with(settings, active);
+            let boots_with = boots_with(active, &self.kernel_args(settings));
             let until_reboot = [self.boot_changes(&boots_with), reasons.clone()].concat();
             let pending_reboot = Self::pending_reboot(&boots_with, &reasons, !until_reboot.is_empty());
             let needs_reboot = pending_reboot.is_some();
@@ -334,6 +338,7 @@ impl OwnSystem {
             tokio::select! {
                 () = is_replaced() => return,
                 () = self.lease.until(|now| leased_servers(now) != servers) => return,
+                () = self.catalog.heads.until(|_| self.is_known(settings) != is_known) => return,
                 () = self.lease.until(|now| is_outdated(now, active) != has_old_lease) => {}
                 () = runner.advance() => {}
                 is_due = trials.advance(was_waiting) => if is_due {
@@ -404,15 +409,29 @@ impl OwnSystem {
     /// of a network boot lacks these arguments.
     fn note_booted_with(&self, settings: &ActiveSettings, active: &ActiveSettings) -> anyhow::Result<()> {
         let line = sealed::booted(&self.options.state)?;
-        let arguments = settings.configuration.kernel_args(settings.own_name.as_deref());
+        let arguments = self.kernel_args(settings);
         // The configuration may have changed during the download. A disk's boot loader has its own kernel command line.
         // A turn in waves must bring the arguments all the same.
         let expects_them = self.options.role.stores_in_memory() || settings.id != active.id;
-        let is_new = expects_them && !machine::disk::grub::has_arguments(&line, arguments);
-        let boots_with = if is_new { String::new() } else { boots_with(settings, active) };
+        let is_new = expects_them && !machine::disk::grub::has_arguments(&line, &arguments);
+        let boots_with = if is_new { String::new() } else { boots_with(active, &arguments) };
         let fixed = self.fixed_address(active).map_or_default(|address| address.to_string());
         replace_file(&self.options.state.join(BOOTED_FOR), fixed.as_bytes())?;
         replace_file(&self.options.state.join(BOOTED_WITH), boots_with.as_bytes())
+    }
+
+    /// Whether this machine is known if it has these `settings`.
+    fn is_known(&self, settings: &ActiveSettings) -> bool {
+        self.catalog.swarm.heads(|heads| settings.knows_own(heads, self.options.mac))
+    }
+
+    /// Returns those `kernel-args` of the `settings` that a boot gives to this machine.
+    fn kernel_args(&self, settings: &ActiveSettings) -> String {
+        let arguments = settings.configuration.kernel_args(settings.own_name.as_deref());
+        if unknown::installs(arguments) && !self.is_known(settings) {
+            return unknown::without_installation(arguments);
+        }
+        arguments.to_owned()
     }
 
     fn fixed_address(&self, settings: &ActiveSettings) -> Option<Ipv4Addr> {
@@ -477,11 +496,11 @@ fn leased_servers(holding: &Holding) -> LeasedServers {
     LeasedServers { name_servers, search, time_servers }
 }
 
-/// Returns the image that the `active` settings give to this machine, and the kernel arguments of its `own`.
-fn boots_with(own: &ActiveSettings, active: &ActiveSettings) -> String {
+/// Returns the image that the `active` settings give to this machine, and its kernel `arguments`.
+fn boots_with(active: &ActiveSettings, arguments: &str) -> String {
     let ActiveSettings { signed, configuration, own_name, .. } = active;
     let image = configuration.image_of(own_name.as_deref()).or(signed.image.as_deref()).unwrap_or_default();
-    format!("{image}\n{}\n", own.configuration.kernel_args(own.own_name.as_deref()))
+    format!("{image}\n{arguments}\n")
 }
 
 /// Returns a problem if an interface needs DHCP but no network manager provides it.

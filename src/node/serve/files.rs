@@ -8,17 +8,19 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use config::configuration::Configuration;
+use config::known;
 use fabric::content::BlobRef;
+use fabric::heads::Heads;
 use fabric::id::ObjectId;
 use fabric::store::Store;
 use fabric::swarm::MemberInfo;
 use fabric::trust::{Arch, Release};
 use ipnet::Ipv4Net;
 use linux::mac::Mac;
-use model::arch;
 use model::families::Families;
 use model::identity::KeepIdentity;
 use model::secure_boot::{self, SHIM};
+use model::{arch, foreign};
 use pxe::files::{FileError, FileRequest, ServedFile, Service};
 use pxe::http::target::field;
 
@@ -168,8 +170,13 @@ impl NodeFiles {
             return false;
         }
         // Foreign images and orders to boot once need the machine's name, even if the configuration does not list it.
-        let is_foreign = self.catalog.read(|choice| choice.foreign_image(None).is_some()).unwrap_or(false);
-        configuration.distinguishes_machines() || is_foreign || client.fabric_has_orders
+        let is_foreign =
+            |heads: &Heads| configuration.image_of(None).is_some_and(|image| foreign::is_image(heads, image));
+        // An accepted machine gets more than an unknown one.
+        let has_accepted = |heads: &Heads| heads.below(known::HEAD).next().is_some();
+        configuration.distinguishes_machines()
+            || client.fabric_has_orders
+            || self.catalog.swarm.heads(|heads| is_foreign(heads) || has_accepted(heads))
     }
 
     /// Chooses the nodes that `client` may load from.
@@ -196,7 +203,10 @@ impl NodeFiles {
         let keep = self.catalog.swarm.heads(KeepIdentity::of);
         let candidate_args = recipient.client.candidate_args.clone();
         let more_args = keep.before(&candidate_args.unwrap_or_else(|| configuration.boot_args(machine)));
-        let epoch = self.catalog.swarm.heads(fabric::heads::Heads::epoch);
+        let epoch = self.catalog.swarm.heads(Heads::epoch);
+        let mac = recipient.client.machine.mac;
+        let is_known =
+            self.catalog.swarm.heads(|heads| known::is_known_as(heads, configuration, machine, mac));
         // This node may not have given up IPv4 yet, and then names its peers by that.
         let has_ipv4 = configuration.has_ipv4() || source.is_ipv4();
         let script = Script {
@@ -209,6 +219,7 @@ impl NodeFiles {
             kernel_version: &known.release.kernel_version,
             has_shim: model::shim::of(&known.release).is_some(),
             more_args: &more_args,
+            is_known,
             name: machine,
             client: address,
             prefix: self.prefix_of(address, configuration),

@@ -27,7 +27,7 @@ use fabric::trust::Arch;
 use linux::initrd::RETAIN;
 use model::crowd::script::{MAX_SCRIPT_PEERS, RACK_WAIT, WAITING_ROUND, pause_after, wait_at};
 use model::families::Families;
-use model::kernel_line::{ALWAYS, appendable, network_arguments, sets};
+use model::kernel_line::{ALWAYS, appendable, network_arguments, sets, unknown};
 use model::secure_boot::SHIM;
 use pxe::http::{LONGEST_WAIT, NO_PROGRESS};
 
@@ -78,6 +78,8 @@ pub(crate) struct Script<'a> {
     pub has_shim: bool,
     /// Kernel arguments of the configuration for this machine.
     pub more_args: &'a str,
+    /// Whether the machine is [known](config::known). The line of an unknown one installs nothing, and erases nothing.
+    pub is_known: bool,
     /// The machine's name in the configuration.
     pub name: Option<&'a str>,
     /// The client's IPv4 address, or without IPv4 its number.
@@ -216,9 +218,12 @@ impl Script<'_> {
         let hosts: Vec<_> = peers.map(SocketAddr::ip).collect();
         let http_port = self.peers.first().map_or(80, SocketAddr::port);
         let more = if self.more_args.is_empty() { String::new() } else { format!(" {}", self.more_args) };
+        let mut chosen = format!("{}{more}", appendable(self.cmdline));
+        if !self.is_known && unknown::installs(&chosen) {
+            chosen = unknown::harmless(&chosen);
+        }
         let mut line = format!(
-            "{ALWAYS} {}{more} bootfabric.release={} bootfabric.epoch={} bootfabric.address={}/{} bootfabric.mac={mac} {}",
-            appendable(self.cmdline),
+            "{ALWAYS} {chosen} bootfabric.release={} bootfabric.epoch={} bootfabric.address={}/{} bootfabric.mac={mac} {}",
             self.release,
             self.epoch,
             self.client,
@@ -283,6 +288,7 @@ mod tests {
             arch: Arch::X86_64,
             kernel_version: "6.1.0-9-amd64",
             more_args: "bootfabric.root=zram",
+            is_known: true,
             name: Some("n1"),
             client: [10, 77, 0, 30].into(),
             families: Families::Ipv4,
@@ -525,6 +531,17 @@ mod tests {
         );
         assert!(text.contains("--name first-stage ") && line.contains(" initrd=first-stage "));
         assert!(text.lines().nth(1).unwrap().ends_with("debian 12boot"));
+    }
+
+    #[test]
+    fn neither_the_image_nor_the_configuration_installs_an_unknown_machine() {
+        let known =
+            Script { cmdline: "bootfabric.disk=serial:A", more_args: "bootfabric.disk-wipe=yes", ..make(1) };
+        let unknown = Script { is_known: false, ..known.clone() };
+        assert!(known.render().contains(" bootfabric.disk=serial:A bootfabric.disk-wipe=yes "));
+        for text in [unknown.render(), unknown.render_for_grub(), unknown.kernel_line("", "")] {
+            assert!(!text.contains("bootfabric.disk"), "{text}");
+        }
     }
 
     #[test]

@@ -123,6 +123,11 @@ impl ActiveSettings {
         self.id == Some(object_id(candidate.base))
     }
 
+    /// Whether this machine, which has the address `mac`, is [known](config::known).
+    pub(crate) fn knows_own(&self, heads: &Heads, mac: Option<linux::mac::Mac>) -> bool {
+        config::known::is_known_as(heads, &self.configuration, self.own_name.as_deref(), mac)
+    }
+
     /// Returns the kernel arguments that these settings give to this machine.
     pub(crate) fn own_boot_args(&self) -> String {
         self.configuration.boot_args(self.own_name.as_deref())

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use config::configuration::Configuration;
 use fabric::id::ObjectId;
-use fabric::trust::Head;
+use fabric::trust::{Arch, Head};
 use model::decision::Decision;
 use model::foreign::{self, once};
 use model::names::split;
@@ -109,7 +109,9 @@ impl ColdStart<'_> {
     pub fn booted(&self) -> Vec<Need> {
         let mut needs = Vec::new();
         for arch in arch::ALL.into_iter().filter(|arch| arch::has_image(self.heads, *arch)) {
-            for cohort in self.chooser.cohorts(ALL, arch) {
+            let mut cohorts = self.chooser.cohorts(ALL, arch);
+            cohorts.extend(self.unknown_cohort(arch));
+            for cohort in cohorts {
                 for boot in &cohort.boots {
                     let Some(release) = boot.release else { continue };
                     let why = Why::Booted(cohort.clone(), boot.reason.clone());
@@ -118,6 +120,19 @@ impl ColdStart<'_> {
             }
         }
         needs
+    }
+
+    /// Returns the unknown machines, if they boot the default image instead of a third-party one.
+    fn unknown_cohort(&self, arch: Arch) -> Option<Cohort> {
+        self.chooser.withheld_image().filter(|_| self.configuration.allows_strangers())?;
+        let chooser = self.chooser.for_unknown();
+        let image = chooser.image_of(None)?.to_owned();
+        Some(Cohort {
+            image,
+            boots: chooser.possible_boots(None, arch),
+            machines: Vec::new(),
+            unlisted: true,
+        })
     }
 
     /// Returns the versions that groups pin. `config set` refuses a pin of a version that does not exist.

@@ -84,6 +84,10 @@ impl Words<'_> {
                 let words = if target.is_some() { "admitted" } else { "revoked" };
                 return Some((Some(name), words.to_owned()));
             }
+            Decision::Accepted(mac) => {
+                let words = if target.is_some() { "accepted" } else { "no longer accepted" };
+                return Some((Some(mac), words.to_owned()));
+            }
             Decision::Key { name, .. } => format!("key `{name}` added"),
             Decision::RevokedKey(_) => format!("key {} revoked", head.revocation()?.fingerprint()),
             Decision::DhcpStop if target.is_some() => "DHCP stopped".to_owned(),

@@ -12,6 +12,7 @@ use model::arch;
 use model::builds::{self, Meant};
 use model::names::split;
 
+use super::known::{Acceptance, Since, accept_running};
 use super::succession::Succession;
 use super::{Harm, Plan, Planner};
 use crate::publish::{Draft, Intent, Signer};
@@ -46,6 +47,8 @@ pub(super) struct Signed {
     pub(super) settings: Settings,
     /// The memberships that it signs or withdraws.
     pub(super) memberships: Vec<Head>,
+    /// The running machines that it accepts.
+    pub(super) acceptance: Acceptance,
 }
 
 /// Plans `config set`.
@@ -74,8 +77,9 @@ pub(super) fn set(view: &View<'_>, operator: &Operator, request: Request<'_>) ->
     let memberships = follow_list(view, &mut signer, &configuration, secret.as_ref())?;
     succession.sign(&mut signer)?;
     supersede_waves(&mut signer, &succession.retired)?;
+    let acceptance = accept_running(view, &mut signer, Some(Arc::clone(&configuration)), Since::Present)?;
     let plan = Plan::with(view, signer, Some(configuration), allowed)?;
-    Ok(Signed { plan, id, settings, memberships })
+    Ok(Signed { plan, id, settings, memberships, acceptance })
 }
 
 /// Makes the `proposed` settings active, with all that [`set`] would have signed beside them.

@@ -14,7 +14,7 @@ use model::text::Printable;
 use rollout::{ALL, Action, RestartBy, Rollout};
 
 use super::{Harm, Refused};
-use crate::cold_start::{ColdStart, Obstacle, Prospect, Why, holds_pool_address, is_member};
+use crate::cold_start::{ColdStart, Obstacle, Prospect, Why, Withheld, holds_pool_address, is_member};
 use crate::machines::{Machine, Stage, System};
 use crate::marks::Kind;
 use crate::rollouts::Choices;
@@ -50,6 +50,8 @@ pub enum Setback {
     Reboot(Obstacle),
     /// The machine could not return to this version, which is removed.
     NoWayBack(String),
+    /// The machine runs, is unknown, and would not get this.
+    Unknown(Vec<Withheld>),
 }
 
 /// Machines for which the same thing gets worse.
@@ -96,6 +98,10 @@ impl fmt::Display for Effect {
             Setback::Obstacle(obstacle) => format!("at the next boot, {names} {}", obstacle.consequence()),
             Setback::Reboot(obstacle) => format!("{names} would reboot, and {}", obstacle.consequence()),
             Setback::NoWayBack(label) => format!("{names} would have no way back to {label}"),
+            Setback::Unknown(withheld) => format!(
+                "{names}: an unknown machine does not get {}. If it is yours, run `bootfabric member admit NAME`",
+                Withheld::list(withheld)
+            ),
         };
         Printable::line(&text).fmt(f)
     }
@@ -147,6 +153,9 @@ pub(super) fn compare(view: &View<'_>, after: &Choices<'_>) -> Vec<Effect> {
             let runs = runs.map(|system| format!("{}@{}", system.image, system.version));
             let group = chooser.rollout_of(old.listed_as).map(|(group, _)| group);
             own.extend(runs.or_else(|| ways_back.get(group?).cloned()).map(Setback::NoWayBack));
+        }
+        if machine.is_online && new.withheld.iter().any(|withheld| !old.withheld.contains(withheld)) {
+            own.push(Setback::Unknown(new.withheld.clone()));
         }
         changes.push(own);
     }
@@ -356,7 +365,7 @@ fn harm(change: &Setback, machine: &Machine, prospect: &Prospect<'_>, loses_most
             loses_most.then_some(Harm::LosingMachines)
         }
         Setback::Obstacle(_) | Setback::Reboot(_) => Some(Harm::Unbootable),
-        Setback::OtherUuid | Setback::NoWayBack(_) => None,
+        Setback::OtherUuid | Setback::NoWayBack(_) | Setback::Unknown(_) => None,
     }
 }
 

@@ -8,6 +8,7 @@ use config::list::{self, Secret};
 use derive_more::Display;
 use fabric::id::NodeId;
 use fabric::trust::Head;
+use linux::mac::Mac;
 use model::families::number_in;
 use model::identity::{Identity, KeepIdentity, KeySource};
 
@@ -17,7 +18,8 @@ use crate::members::{
     refuse_running_by_list, to_revoke,
 };
 use crate::plan::effects::Setback;
-use crate::plan::{Decided, Harm, Outcome, Plan, Planner, Question};
+use crate::plan::{Decided, Harm, Outcome, Plan, Planner, Question, known};
+use crate::publish::Signer;
 use crate::revoked;
 use crate::view::View;
 
@@ -77,6 +79,8 @@ pub struct Revoked {
     pub names: BTreeSet<String>,
     /// Their nodes.
     pub nodes: Vec<NodeId>,
+    /// The MAC addresses that are no longer accepted.
+    pub macs: Vec<Mac>,
 }
 
 fn read(view: &View<'_>) -> anyhow::Result<Members> {
@@ -93,12 +97,18 @@ pub(super) fn admit(
 ) -> Decided {
     let view = planner.view;
     planner.key()?;
+    if let Some(decided) =
+        machine.filter(|_| name.is_none()).and_then(|typed| known::accept_named(planner, typed))
+    {
+        return decided;
+    }
     let mut members = read(view)?;
     let mut chosen = match machine {
         Some(typed) => vec![choose(&waiting_name(view, typed, &members)?, name, &members)?],
         None => {
             ensure!(!members.waiting.is_empty(), "no machine waits to be admitted");
             skip_revoked(planner, &mut members);
+            known::skip_unknown(planner, &mut members);
             all_waiting(&members)?
         }
     };
@@ -124,7 +134,9 @@ pub(super) fn admit(
     });
     ensure!(!chosen.is_empty(), "nothing was changed");
 
-    let plan = sign_admissions(planner, &chosen)?;
+    let mut signer = planner.signer()?;
+    known::accept_admitted(view, &mut signer, &chosen, &members, machine.is_some())?;
+    let plan = sign_admissions(view, signer, &chosen)?;
     let readers = with_encrypted_files(view, &chosen);
     let displaced = displaced(&chosen, machine.is_none(), &members);
     identities.extend(members.members.into_iter().filter_map(|member| member.node.zip(member.identity)));
@@ -133,10 +145,12 @@ pub(super) fn admit(
 }
 
 /// Gives each name to its node. The list admits a revoked machine again too, with a new key.
-fn sign_admissions(planner: &Planner<'_>, chosen: &[(String, NodeId)]) -> anyhow::Result<Plan> {
-    let view = planner.view;
+fn sign_admissions(
+    view: &View<'_>,
+    mut signer: Signer<'_>,
+    chosen: &[(String, NodeId)],
+) -> anyhow::Result<Plan> {
     let heads = &view.fabric.heads;
-    let mut signer = planner.signer()?;
     if let Ok(choices) = view.choices()
         && let Some(secret) = Secret::of(&choices.configuration)
     {
@@ -199,7 +213,11 @@ pub(super) fn revoke(planner: &Planner<'_>, member: &str) -> Decided {
     if names.is_empty() {
         names = to_revoke(&view.directory(std::iter::empty()).name(member).to_ascii_lowercase(), &members);
     }
-    ensure!(!names.is_empty(), "no member is called `{member}`: `bootfabric member ls` shows the members");
+    let macs = known::withdraw(view, &mut signer, member, &names)?;
+    ensure!(
+        !names.is_empty() || !macs.is_empty(),
+        "no member is called `{member}`: `bootfabric member ls` shows the members"
+    );
     for name in &names {
         signer.head(Head::member(name), None)?;
     }
@@ -207,7 +225,7 @@ pub(super) fn revoke(planner: &Planner<'_>, member: &str) -> Decided {
     let nodes = revoked.filter_map(|known| known.node).collect();
     let has_list = view.configuration().is_ok_and(Configuration::admits_listed);
     let plan = Plan::new(view, signer, Harm::ALL)?.ending_with(has_list.then_some(Note::KnewKeysOfList));
-    Ok((plan, Outcome::Revoked(Revoked { names, nodes })))
+    Ok((plan, Outcome::Revoked(Revoked { names, nodes, macs })))
 }
 
 /// Plans `member keep-identity`.

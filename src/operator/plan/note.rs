@@ -4,7 +4,8 @@ use derive_more::{Display, From};
 
 use crate::plan::set_config::{self, encryption, list, network};
 use crate::plan::{
-    Unchecked, boots, families, images, keys, members, owners, rollouts, secure_boot, succession, upgrade,
+    Unchecked, boots, families, images, keys, known, members, owners, rollouts, secure_boot, succession,
+    upgrade,
 };
 
 /// A warning or a remark.
@@ -25,6 +26,7 @@ pub enum Note {
     Upgrade(upgrade::Note),
     Boots(boots::Note),
     Members(members::Note),
+    Known(known::Note),
     Keys(keys::Note),
     SecureBoot(secure_boot::Note),
 }

@@ -2,6 +2,7 @@
 
 use fabric::id::{NodeId, ObjectId};
 use fabric::trust::Release;
+use linux::mac::Mac;
 use model::identity::KeepIdentity;
 
 use crate::marks;
@@ -43,6 +44,8 @@ pub enum Outcome {
     KeptChange(KeptChange),
     Dhcp(Dhcp),
     Admitted(Box<Admitted>),
+    /// The unlisted machine with this MAC address is accepted. It needs no membership.
+    Accepted(Mac),
     Revoked(Revoked),
     KeptIdentity {
         when: KeepIdentity,

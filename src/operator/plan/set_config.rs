@@ -329,6 +329,7 @@ fn apply(
     };
     let signed = configure::set(view, planner.key()?, request)?;
     planner.note_all(succession.notes());
+    planner.note_all(signed.acceptance.note());
     list::describe(planner, &next.configuration, &signed.memberships)?;
     let epilogue = families::check(planner, &signed.plan)?;
     owners::warn(planner, &signed.plan);

@@ -2,6 +2,7 @@
 
 mod bench;
 mod cold_start;
+mod known;
 mod succession;
 mod ways_back;
 

@@ -60,7 +60,7 @@ pub(super) fn machines<'a>(
     Ok(machines)
 }
 
-/// Plans the waves of the settings that `configured` would make active. It signs no other head.
+/// Plans the waves of the settings that `configured` would make active. Beside them it only accepts machines.
 ///
 /// # Errors
 /// If another rollout has one of the machines, or one of them could not reboot and that is not `allowed`.
@@ -92,6 +92,8 @@ pub(super) fn start(
             signer.object(object);
         }
     }
+    // A machine must be known when its turn comes.
+    configured.acceptance.sign(&mut signer)?;
     rollouts::sign(&mut signer, CONFIG, &rollout)?;
     Ok((Plan::new(view, signer, allowed)?, rollout))
 }

@@ -118,7 +118,7 @@ fn power_on_each(
 ) -> anyhow::Result<Vec<Result<(), Failure>>> {
     ensure!(
         configuration.allows_strangers(),
-        "nodes ignore unknown hosts: set strangers = \"yes\" meanwhile"
+        "nodes ignore unknown hosts: remove strangers = \"no\" meanwhile"
     );
     let seen: BTreeSet<String> = configuration.by_hardware().map(|(key, _)| key.to_string()).collect();
     let mut watch = Watch {

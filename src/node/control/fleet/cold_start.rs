@@ -1,6 +1,6 @@
 //! Asks the [cold start](operator::cold_start) about the machines that this node knows.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use config::review::boot::BootSettings;
 use fabric::id::ObjectId;
@@ -56,10 +56,19 @@ pub(super) fn ask(catalog: &Catalog, finder: &DefectFinder, served: &BTreeSet<St
         if !choice.settings.configuration.is_understood() {
             prospects.clear();
         }
-        (report(&typed, &prospects, service), cold_start.secure_boot_flaws(&|id| finder.release(id)))
+        let mut unknown = BTreeMap::new();
+        for (machine, prospect) in
+            typed.iter().zip(&prospects).filter(|(_, prospect)| !prospect.withheld.is_empty())
+        {
+            unknown.extend(machine.mac.map(|mac| (mac.to_string(), prospect.withheld.clone())));
+        }
+        (report(&typed, &prospects, service), unknown, cold_start.secure_boot_flaws(&|id| finder.release(id)))
     };
     // Fails until the settings have arrived.
-    let (findings, flaws) = catalog.read(ask).unwrap_or_default();
+    let (findings, mut unknown, flaws) = catalog.read(ask).unwrap_or_default();
+    for machine in machines.iter_mut() {
+        machine.conditions.extend(unknown.remove(&machine.id).map(Condition::Unknown));
+    }
     for finding in &findings {
         let labels: BTreeSet<String> = finding.machines.iter().map(|machine| machine.label()).collect();
         for machine in machines.iter_mut().filter(|it| labels.contains(it.label()) || labels.contains(&it.id))

@@ -427,7 +427,7 @@ fn add_foreign(machines: &mut [MachineStatus], choice: Choice<'_>, orders: &Orde
         if !orders.is_empty() {
             order = orders.get(&once::head(&once::machine(listed, machine.id.parse().ok())));
         }
-        machine.foreign_image = choice.foreign_image(listed).map(str::to_owned);
+        machine.foreign_image = choice.foreign_image(listed, machine.id.parse().ok()).map(str::to_owned);
         machine.next_boot = order.map(|order| order.image.clone());
     }
 }

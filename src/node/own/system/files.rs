@@ -31,6 +31,7 @@ impl OwnSystem {
             settings.configuration.is_understood(),
             "this program is too old for the configuration: run `bootfabric upgrade` on the operator's computer"
         );
+        let is_known = self.is_known(settings);
         let settings = settings.clone();
         let root = root.to_owned();
         let node = Arc::clone(&self.options);
@@ -52,6 +53,9 @@ impl OwnSystem {
             let (mut system, problems) = settings.configuration.system(query);
             if node.is_light() {
                 system.make_light();
+            }
+            if !is_known {
+                system.leave_disks_alone();
             }
             let mut problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
             problems.extend(system.decrypt(&key));

@@ -276,6 +276,7 @@ impl Wiring {
             footprint: Footprint(Arc::clone(&self.jobs)),
             settings: read.own_settings.clone(),
             active: read.settings.clone(),
+            catalog: self.catalog(),
             firmware_problems: read.firmware_problems.clone(),
             disk_problem: read.disk_problem.clone(),
             cards: read.cards.clone(),

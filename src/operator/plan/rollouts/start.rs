@@ -13,6 +13,7 @@ use rollout::{Action, Rollout};
 
 use crate::machines::names;
 use crate::outlook::{Outlook, architectures};
+use crate::plan::known::{Since, accept_running};
 use crate::plan::participants::{Absence, Participants};
 use crate::plan::rollouts::{NEEDS_NODE, Note};
 use crate::plan::{
@@ -71,6 +72,7 @@ pub(in crate::plan) fn start(planner: &mut Planner<'_>, request: &StartRollout) 
     let plan = match planner.signer() {
         Ok(mut signer) => {
             rollouts::start(&mut signer, group, &rollout, previous.as_deref())?;
+            planner.note_all(accept_running(view, &mut signer, None, Since::Present)?.note());
             Plan::new(view, signer, &request.allowed)?
         }
         // A dry run needs no key, and then checks less.

@@ -45,6 +45,8 @@ pub(super) struct Bench {
     pub(super) has_restarted: bool,
     /// The peers of that node.
     pub(super) peers: Vec<Node>,
+    /// The machines that wait to be admitted.
+    pub(super) waiting: Vec<WaitingStatus>,
     _directory: TempDir,
 }
 
@@ -78,6 +80,7 @@ impl Bench {
             sight: Sight::Current,
             has_restarted: false,
             peers: Vec::new(),
+            waiting: Vec::new(),
             _directory: directory,
         };
         let settings =
@@ -360,7 +363,7 @@ impl Lookups for &Bench {
     }
 
     fn presence(&self) -> anyhow::Result<MemberPresence> {
-        Ok(MemberPresence::default())
+        Ok(MemberPresence { waiting: self.waiting.clone(), ..MemberPresence::default() })
     }
 
     fn remembered_identities(&self) -> anyhow::Result<BTreeMap<NodeId, Identity>> {

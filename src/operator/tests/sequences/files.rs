@@ -85,6 +85,8 @@ impl Dhcp {
 pub struct Files {
     pub refuses_strangers: bool,
     pub admits_listed: bool,
+    /// Whether `[all]` has a `scratch` entry, which an unknown machine does not get.
+    pub has_scratch: bool,
     /// The field `dhcp` of the subnet.
     pub dhcp: Option<Dhcp>,
     /// The number of addresses in the pool; `None` is enough for all.
@@ -185,6 +187,9 @@ impl Files {
         if self.admits_listed {
             text.push_str("admit = 'listed'\n");
         }
+        if self.has_scratch {
+            text.push_str("all.scratch.local = {disks = 'all', mount = '/scratch'}\n");
+        }
         if self.dhcp.is_some() || self.pool.is_some() {
             text.push_str("[subnet.'10.77.0.0/22']\n");
         }
@@ -233,6 +238,9 @@ impl fmt::Display for Files {
         }
         if self.admits_listed {
             f.write_str(", admit listed")?;
+        }
+        if self.has_scratch {
+            f.write_str(", scratch for all")?;
         }
         if let Some(who) = self.dhcp {
             write!(f, ", addresses from the {}", who.value())?;

@@ -16,6 +16,7 @@
 //! | [`proposer`] | a second search, over the configurations that a team without a key proposes |
 //! | [`turns`] | a third one, over the proposals that take machines down |
 //! | [`upgrades`] | a fourth one, over upgrades that are killed, repeated and taken back |
+//! | [`unlisted`] | a fifth one, over the commands that accept unlisted machines |
 //! | [`planted`] | the faults that show that each rule can fail |
 //! | [`search`] | seeds, threads and shrinking |
 //! | [`rare`] | fixed sequences that the usual seeds do not reach |
@@ -43,6 +44,7 @@ mod steps;
 mod table;
 mod terminal;
 mod turns;
+mod unlisted;
 mod upgrades;
 mod world;
 

@@ -16,7 +16,7 @@ use model::foreign::LOCAL_DISK;
 use rollout::ALL;
 use rollout::operator::{Amount, RolloutChange};
 
-use crate::files::{Files, IMAGE};
+use crate::files::{Files, IMAGE, mac};
 use crate::planted::Planted;
 use crate::steps::{CI, Command};
 use crate::terminal::Terminal;
@@ -121,6 +121,10 @@ pub fn of(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyho
             Request::Admit { machine: Some(node.to_string()), name: Some(machine.into()), replace: true }
         }
         Command::Revoke(machine) => Request::RevokeMember { member: machine.into() },
+        Command::Accept(machine) => {
+            Request::Admit { machine: Some(mac(machine).to_string()), name: None, replace: false }
+        }
+        Command::Withdraw(machine) => Request::RevokeMember { member: mac(machine).to_string() },
         Command::RecordRevoked(nodes) => Request::RecordRevoked(nodes),
         Command::Settle { keeps_lost } => {
             let conflict = terminal.table.conflicts().into_iter().next().context("there is no conflict")?;

@@ -1,6 +1,7 @@
 //! What must hold after each step. The rules compare what the product did with what the [judge](crate::judge) says.
 
 pub mod corrections;
+pub mod known;
 pub mod policy;
 pub mod present;
 pub mod signing;
@@ -44,6 +45,8 @@ pub enum Rule {
     WayBackIsLatest,
     /// A repeated CI job does not deploy what a person has just undone.
     UndoneStaysUndone,
+    /// The first `scratch` for all accepts the unlisted machines that run. Otherwise only a command that names one does.
+    OnlyRunningAreAccepted,
 }
 
 #[derive(Debug)]

@@ -94,6 +94,10 @@ pub enum Command {
     ResumeDhcp,
     Admit(&'static str),
     Revoke(&'static str),
+    /// `member admit` with the MAC address of an unlisted machine.
+    Accept(&'static str),
+    /// `member revoke` with that address.
+    Withdraw(&'static str),
     /// What follows `member revoke` by itself.
     RecordRevoked(Vec<NodeId>),
     /// Keeps one side of the first conflict.
@@ -136,6 +140,8 @@ impl Command {
             Self::ResumeDhcp => "dhcp resume",
             Self::Admit(_) => "member admit",
             Self::Revoke(_) => "member revoke",
+            Self::Accept(_) => "member admit <by MAC address>",
+            Self::Withdraw(_) => "member revoke <by MAC address>",
             Self::Settle { .. } => "conflict keep",
         }
     }
@@ -180,7 +186,10 @@ impl fmt::Display for Command {
             Self::Cancel(machine) | Self::Admit(machine) | Self::Revoke(machine) => write!(f, " {machine}"),
             Self::Settle { keeps_lost: true } => f.write_str(" <the lost change>"),
             Self::Settle { keeps_lost: false } => f.write_str(" <the change in force>"),
-            Self::PowerOff(machine) | Self::RecordOff(machine) => write!(f, " {machine}"),
+            Self::PowerOff(machine)
+            | Self::RecordOff(machine)
+            | Self::Accept(machine)
+            | Self::Withdraw(machine) => write!(f, " {machine}"),
             Self::Undo(Some(place)) => write!(f, " --to <entry {place} of its log>"),
             Self::Undo(None)
             | Self::PlainBack

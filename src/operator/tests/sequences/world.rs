@@ -17,6 +17,7 @@ use crate::judge::Network;
 use crate::lookups::Answers;
 use crate::planted::Planted;
 use crate::rules::corrections::{self, Undone};
+use crate::rules::known;
 use crate::rules::undo::{self, Memory};
 use crate::rules::{RuleResult, policy, present, signing::Signing, succession, waves};
 use crate::steps::{CI, Command, Link, OPERATORS, Step};
@@ -332,6 +333,7 @@ impl World {
         }
         let signing = Signing { command, ..*signing };
         signing.check_success(after, &done.effects, &mut self.reached)?;
+        known::check(&signing, after, &mut self.reached)?;
         succession::check(&signing, after, &mut self.reached)?;
         policy::check(terminal, typed, after, &mut self.reached)?;
         waves::check(terminal, command, allowed, after, &mut self.reached)?;
