@@ -42,5 +42,6 @@ pub(crate) mod slurm;
 pub(crate) mod storm;
 pub(crate) mod team;
 pub(crate) mod time;
+mod unknown_machines;
 pub(crate) mod untrusted_users;
 mod upgrade;

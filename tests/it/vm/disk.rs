@@ -42,6 +42,9 @@ fn a_uefi_machine_installs_starts_unplugged_and_seeds() -> anyhow::Result<()> {
     let Some(cluster) = cluster("disk-uefi", root, Boot::Uefi)? else { return Ok(()) };
     let home = cluster.make_disk_home("origin", "bootfabric.root=disk bootfabric.disk=/dev/vda")?;
     let origin = cluster.start_host("origin", home, &[])?;
+    for mac in [A, B] {
+        origin.operate(&["member", "admit", &mac.to_string()])?;
+    }
     let bench = Debian { cluster, origin };
     let Debian { cluster, origin } = &bench;
     let disk = |name: &str| cluster.lab().directory().join(format!("{name}.disk"));
@@ -195,6 +198,7 @@ fn an_installed_machine_takes_six_rollouts_and_starts_alone_after_each() -> anyh
         cluster.assets().image(&home, &["set", "busybox", "--cmdline", &line])?;
     }
     let origin = cluster.start_host("origin", home, &[])?;
+    origin.operate(&["member", "admit", &A.to_string()])?;
     let disk = cluster.lab().directory().join("a.disk");
     make_disk(&disk)?;
     let machine = cluster.power_on_as(&cluster.spec("a").mac(A).disk(&disk).reboots())?;

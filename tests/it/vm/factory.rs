@@ -258,6 +258,7 @@ fn a_machine_with_a_slow_link_boots_from_the_network_and_from_its_disk() -> anyh
     };
     let home = cluster.make_disk_home("origin", "bootfabric.root=disk bootfabric.disk=/dev/vda")?;
     let origin = cluster.start_host("origin", home, &[])?;
+    origin.operate(&["member", "admit", &mac(1).to_string()])?;
     let boot = |name: &str| {
         let machine = cluster.power_on_with_disk(name, mac(1), &cluster.lab().directory().join("a.disk"))?;
         machine.machine.delay_link(": first stage", SLOW_LINK)?;

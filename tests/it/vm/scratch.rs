@@ -13,6 +13,7 @@ use testkit::eventually;
 
 /// The configuration of the first boot. The unit shows what a job would find when it starts.
 const FIRST: &str = r#"
+strangers = "yes"
 [all]
 scratch.cache = {disks = ["serial:K1", "serial:K2"], mount = "/cache", keep = true}
 scratch.swap = {disks = "pci:0000:00:08.0", type = "swap"}

@@ -114,7 +114,8 @@ fn debian_13_keeps_its_volumes_in_soft_reboots_and_refuses_a_version_that_breaks
     let line = Assets::kernel_line("");
     let other_kernel = ["--name", "trixie", "--kernel", &kernel, "--modules", "virtio", "--cmdline", &line];
     assets.image(&home, &[&["build", &file("root.tar"), "--fast"][..], &other_kernel].concat())?;
-    let configuration = format!("[all]\nimage = 'trixie'\n{CONFIGURATION}{}", volumes::FILES);
+    let configuration =
+        format!("strangers = 'yes'\n[all]\nimage = 'trixie'\n{CONFIGURATION}{}", volumes::FILES);
     let lab = Debian { origin: cluster.start_host("origin", home, &[])?, cluster };
     lab.origin.configure(&configuration)?;
 
