@@ -41,6 +41,8 @@ pub enum Decision<'a> {
     Member(&'a str),
     /// This part of the admission key, or this revocation of vouchers.
     Admission(&'a str),
+    /// The unlisted machine with this MAC address is accepted.
+    Accepted(&'a str),
     /// The key of this node is revoked.
     RevokedNode(&'a str),
     /// No node answers DHCP.
@@ -115,6 +117,7 @@ impl<'a> Decision<'a> {
             "once" => Self::Order(rest),
             "member" => Self::Member(rest),
             "admission" => Self::Admission(rest),
+            "accepted" => Self::Accepted(rest),
             "revoked-node" => Self::RevokedNode(rest),
             "revoked" => Self::RevokedKey(rest),
             "log" => Self::Log(rest),
@@ -143,6 +146,7 @@ impl fmt::Display for Decision<'_> {
             Self::Order(machine) => write!(f, "once/{machine}"),
             Self::Member(name) => write!(f, "member/{name}"),
             Self::Admission(name) => write!(f, "admission/{name}"),
+            Self::Accepted(mac) => write!(f, "accepted/{mac}"),
             Self::RevokedNode(id) => write!(f, "revoked-node/{id}"),
             Self::DhcpStop => f.write_str("dhcp/stop"),
             Self::DhcpResume => f.write_str("dhcp/resume"),
@@ -184,6 +188,7 @@ mod tests {
             (settings::DHCP_RESUME.to_owned(), Decision::DhcpResume),
             (KeepIdentity::HEAD.to_owned(), Decision::Policy("keep-identity")),
             (secure_boot::SHIM_HEAD.to_owned(), Decision::SecureBoot("shim")),
+            ("accepted/02:00:00:00:00:01".to_owned(), Decision::Accepted("02:00:00:00:00:01")),
             ("keep".to_owned(), Decision::Retention(None)),
             ("key/12/ann".to_owned(), Decision::Key { id: "12", name: "ann" }),
             ("version/os".to_owned(), Decision::Unknown("version/os")),

@@ -14,6 +14,7 @@ use model::identity::policy::Admit;
 use crate::keys::exposure::recent_settings;
 use crate::machines::{Machine, Stage};
 use crate::members::{RunningMachine, plain_name};
+use crate::plan::known::{Since, accept_running};
 use crate::plan::{Decided, Names, Outcome, Plan, Planner, Question, require_contact};
 use crate::publish::Signer;
 use crate::request::Close;
@@ -127,6 +128,7 @@ pub(super) fn close(planner: &mut Planner<'_>, request: &Close) -> Decided {
         // It no longer has the operator key when it starts again.
         signer.own_membership(&plain_name(&node.own.name, node.id), node.id)?;
     }
+    let acceptance = accept_running(view, &mut signer, None, Since::EarlierProgram)?;
     if configuration.admit().is_none() {
         sign_key(view, &mut signer)?;
     }
@@ -141,6 +143,7 @@ pub(super) fn close(planner: &mut Planner<'_>, request: &Close) -> Decided {
             && matches!(machine.stage, Stage::Running | Stage::Booting | Stage::Stalled | Stage::Unknown)
     };
     planner.note_all(members.any().map(Note::BecomeMembers));
+    planner.note_all(acceptance.note());
     planner
         .note_all(Names::of(view.machines.iter().filter(is_other_computer)).any().map(Note::ComputersWait));
     planner.note_all(Names::of(view.machines.iter().filter(is_offline)).any().map(Note::OfflineWait));

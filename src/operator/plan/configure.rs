@@ -12,6 +12,7 @@ use model::arch;
 use model::builds::{self, Meant};
 use model::names::split;
 
+use super::known::{Acceptance, Since, accept_running};
 use super::succession::Succession;
 use super::{Harm, Plan, Planner, admission};
 use crate::publish::{Draft, Intent, Signer};
@@ -48,6 +49,8 @@ pub(super) struct Signed {
     pub(super) memberships: Vec<Head>,
     /// What it changes about vouchers.
     pub(super) notes: Vec<admission::Note>,
+    /// The running machines that it accepts.
+    pub(super) acceptance: Acceptance,
 }
 
 /// Plans `config set`.
@@ -77,8 +80,9 @@ pub(super) fn set(view: &View<'_>, operator: &Operator, request: Request<'_>) ->
     let notes = admission::follow(view, &mut signer, &configuration)?;
     succession.sign(&mut signer)?;
     supersede_waves(&mut signer, &succession.retired)?;
+    let acceptance = accept_running(view, &mut signer, Some(Arc::clone(&configuration)), Since::Present)?;
     let plan = Plan::with(view, signer, Some(configuration), allowed)?;
-    Ok(Signed { plan, id, settings, memberships, notes })
+    Ok(Signed { plan, id, settings, memberships, notes, acceptance })
 }
 
 /// Makes the `proposed` settings active, with all that [`set`] would have signed beside them.

@@ -20,7 +20,8 @@ use crate::members::{
     refuse_running_by_list, to_revoke,
 };
 use crate::plan::effects::Setback;
-use crate::plan::{Decided, Harm, Outcome, Plan, Planner, Question};
+use crate::plan::{Decided, Harm, Outcome, Plan, Planner, Question, known};
+use crate::publish::Signer;
 use crate::revoked;
 use crate::view::View;
 
@@ -85,6 +86,8 @@ pub struct Revoked {
     pub names: BTreeSet<String>,
     /// Their nodes.
     pub nodes: Vec<NodeId>,
+    /// The MAC addresses that are no longer accepted.
+    pub macs: Vec<Mac>,
 }
 
 fn read(view: &View<'_>) -> anyhow::Result<Members> {
@@ -101,12 +104,18 @@ pub(super) fn admit(
 ) -> Decided {
     let view = planner.view;
     planner.key()?;
+    if let Some(decided) =
+        machine.filter(|_| name.is_none()).and_then(|typed| known::accept_named(planner, typed))
+    {
+        return decided;
+    }
     let mut members = read(view)?;
     let mut chosen = match machine {
         Some(typed) => vec![choose(&waiting_name(view, typed, &members)?, name, &members)?],
         None => {
             ensure!(!members.waiting.is_empty(), "no machine waits to be admitted");
             skip_revoked(planner, &mut members);
+            known::skip_unknown(planner, &mut members);
             all_waiting(&members)?
         }
     };
@@ -132,7 +141,9 @@ pub(super) fn admit(
     });
     ensure!(!chosen.is_empty(), "nothing was changed");
 
-    let plan = sign_admissions(planner, &chosen, &members)?;
+    let mut signer = planner.signer()?;
+    known::accept_admitted(view, &mut signer, &chosen, &members, machine.is_some())?;
+    let plan = sign_admissions(view, signer, &chosen, &members)?;
     let readers = with_encrypted_files(view, &chosen);
     let displaced = displaced(&chosen, machine.is_none(), &members);
     identities.extend(members.members.into_iter().filter_map(|member| member.node.zip(member.identity)));
@@ -142,13 +153,12 @@ pub(super) fn admit(
 
 /// Gives each name to its node. The list admits a revoked machine again too, with a new key.
 fn sign_admissions(
-    planner: &Planner<'_>,
+    view: &View<'_>,
+    mut signer: Signer<'_>,
     chosen: &[(String, NodeId)],
     members: &Members,
 ) -> anyhow::Result<Plan> {
-    let view = planner.view;
     let heads = &view.fabric.heads;
-    let mut signer = planner.signer()?;
     if let Ok(choices) = view.choices()
         && let Some(secret) = Secret::of(&choices.configuration)
     {
@@ -237,7 +247,11 @@ pub(super) fn revoke(planner: &Planner<'_>, member: &str) -> Decided {
             names.insert(name);
         }
     }
-    ensure!(!names.is_empty(), "no member is called `{member}`: `bootfabric member ls` shows the members");
+    let macs = known::withdraw(view, &mut signer, member, &names)?;
+    ensure!(
+        !names.is_empty() || !macs.is_empty(),
+        "no member is called `{member}`: `bootfabric member ls` shows the members"
+    );
     for name in &names {
         signer.head(Head::member(name), None)?;
     }
@@ -253,7 +267,7 @@ pub(super) fn revoke(planner: &Planner<'_>, member: &str) -> Decided {
     let has_list = view.configuration().is_ok_and(Configuration::admits_listed);
     let notes = has_list.then_some(Note::KnewKeysOfList).or(members_vouch.then_some(Note::KnewAdmissionKey));
     let plan = Plan::new(view, signer, Harm::ALL)?.ending_with(notes);
-    Ok((plan, Outcome::Revoked(Revoked { names, nodes })))
+    Ok((plan, Outcome::Revoked(Revoked { names, nodes, macs })))
 }
 
 /// Plans `member keep-identity`.

@@ -4,7 +4,7 @@ use derive_more::{Display, From};
 
 use crate::plan::set_config::{self, encryption, list, network};
 use crate::plan::{
-    Unchecked, admission, boots, families, images, keys, members, owners, rollouts, secure_boot, succession,
+    Unchecked, admission, boots, families, images, keys, known, members, owners, rollouts, secure_boot, succession,
     upgrade,
 };
 
@@ -27,6 +27,7 @@ pub enum Note {
     Upgrade(upgrade::Note),
     Boots(boots::Note),
     Members(members::Note),
+    Known(known::Note),
     Keys(keys::Note),
     SecureBoot(secure_boot::Note),
 }

@@ -14,6 +14,7 @@ mod trial;
 use anyhow::{bail, ensure};
 use derive_more::Display;
 use model::builds::{self, Twin};
+use model::version::VOUCHER_EDITION;
 use rollout::operator::RolloutChange;
 use rollout::status::{RolloutMachine, RolloutStatus, RolloutVerdict};
 use rollout::{Action, Rollout, State};
@@ -23,6 +24,8 @@ pub(super) use self::handover::take_back;
 use self::switch::{Drafts, Switch};
 pub(super) use self::trial::{abandon, back as trial_back};
 use crate::machines::{Stage, names};
+use crate::plan::known::{Since, accept_running};
+use crate::plan::old_programs::older_than;
 use crate::plan::rollouts::is_unfinished;
 use crate::plan::{Decided, Mandate, Names, Outcome, Plan, Planner, Question, Refused, Setback, list};
 use crate::publish::Signer;
@@ -130,6 +133,10 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
         signer.publication.blobs.clone_from(&request.blobs);
     }
 
+    // The program of 0.6.0 treats every machine as known, so those that run must not lose their disks at the next boot.
+    if !is_confirmed && !upgrading.is_empty() && older_than(VOUCHER_EDITION, view, view.choices().ok()).is_some() {
+        planner.note_all(accept_running(view, &mut signer, None, Since::EarlierProgram)?.note());
+    }
     let mut plan = finish(view, signer, drafts, &request.allowed)?;
     if request.is_dry_run {
         plan = plan.under(Mandate::Nothing);
