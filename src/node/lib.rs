@@ -60,6 +60,7 @@
 //! | `keeper` | `content/replicas` | `replicas` | restart | first |
 //! | `copies` | `content/reporting` | `offer`, `reports` | restart | first |
 //! | `foreign-images` | `content/foreign` | `foreign` | restart | first |
+//! | `absence` | `content/once/absence` | | restart | first |
 //! | `missing-files` | `serve/missing_files` | the files that DHCP does not offer here | restart | first |
 //! | `sharing` | `content/sharing` | `share` | restart | first |
 //! | `repair` | `content/repair` | `Damage` in `faults` | restart | first |

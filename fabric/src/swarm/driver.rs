@@ -167,6 +167,8 @@ struct Timers {
     mdns_at: Option<Instant>,
     /// The time in suspend by which the records have aged.
     suspended: Duration,
+    /// The topic whose records a suspend removes.
+    forgotten_after_suspend: Option<u8>,
 }
 
 impl Driver {

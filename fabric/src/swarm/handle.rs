@@ -3,7 +3,7 @@
 //! Queries are answered from shared state where possible; everything else is a command to the driver over a bounded
 //! channel.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::iter;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -108,6 +108,11 @@ pub(super) enum Command {
         reply: oneshot::Sender<Vec<Record>>,
     },
     EvictionOrder(Vec<u8>),
+    ForgetRecords {
+        topic: u8,
+        kept: BTreeSet<Vec<u8>>,
+    },
+    ForgetAfterSuspend(u8),
     Dial(SocketAddr),
     TryAddress(SocketAddr),
     Seek,
@@ -379,6 +384,16 @@ impl SwarmHandle {
     /// Records of the last topic stay unless they fill a quarter of the table. All nodes must set the same order.
     pub async fn set_eviction_order(&self, topics: Vec<u8>) {
         let _ = self.commands.send(Command::EvictionOrder(topics)).await;
+    }
+
+    /// Forgets the records of a topic on this node, except those whose key is `kept`. Peers that have them send them again.
+    pub async fn forget_records(&self, topic: u8, kept: BTreeSet<Vec<u8>>) {
+        let _ = self.commands.send(Command::ForgetRecords { topic, kept }).await;
+    }
+
+    /// Sets the topic whose records this node forgets when its computer wakes from a suspend, if it had peers before.
+    pub async fn forget_after_suspend(&self, topic: u8) {
+        let _ = self.commands.send(Command::ForgetAfterSuspend(topic)).await;
     }
 
     /// Returns all known records of a topic.

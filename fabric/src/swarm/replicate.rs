@@ -218,6 +218,14 @@ impl<T: Replicated> Replica<T> {
         }
     }
 
+    /// Lets this node pull from each neighbour again, because it has removed items that they may have.
+    pub(crate) fn pull_again(&mut self) {
+        for neighbour in self.neighbours.values_mut() {
+            neighbour.agreed = false;
+            neighbour.pulled = None;
+        }
+    }
+
     /// Sets the neighbours of a neighbour.
     pub(crate) fn set_neighbours(&mut self, node: NodeId, neighbours: impl Into<Arc<BTreeSet<NodeId>>>) {
         if let Some(neighbour) = self.neighbours.get_mut(&node) {

@@ -1,5 +1,7 @@
 //! The records that say which [orders](model::foreign::once) to boot once still count.
 
+pub(crate) mod absence;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
 //! Handles the commands of [`SwarmHandle`](crate::swarm::SwarmHandle).
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use super::Driver;
@@ -38,6 +39,8 @@ impl Driver {
                 let _ = reply.send(self.replication.records.table.topic(topic, now));
             }
             Command::EvictionOrder(topics) => self.replication.records.table.set_eviction_order(topics),
+            Command::ForgetRecords { topic, kept } => self.forget_records(topic, &kept, now),
+            Command::ForgetAfterSuspend(topic) => self.timers.forgotten_after_suspend = Some(topic),
             Command::Dial(address) => self.discovery.members.dial().learn(address, Source::First, now),
             Command::TryAddress(address) => {
                 let is_peer = |peer: &Connected| peer.info.member.swarm_address() == Some(address);
@@ -87,6 +90,12 @@ impl Driver {
                 let _ = reply.send(());
             }
         }
+    }
+
+    /// Forgets the records of a topic except the `kept` keys, and pulls those that peers have.
+    pub(super) fn forget_records(&mut self, topic: u8, kept: &BTreeSet<Vec<u8>>, now: Instant) {
+        self.replication.records.table.forget(topic, kept, now);
+        self.replication.records.pull_again();
     }
 
     fn connection_of(

@@ -135,6 +135,7 @@ pub(in crate::swarm) async fn start(
             members_at: now,
             mdns_at,
             suspended: super::timers::suspended(),
+            forgotten_after_suspend: None,
         },
     };
     tasks.spawn(driver.run());

@@ -1,6 +1,7 @@
 //! Does what is due before the driver waits again.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use libp2p::swarm::ConnectionId;
@@ -66,6 +67,10 @@ impl Driver {
         let slept = suspended().saturating_sub(self.timers.suspended);
         if slept >= LEAST_SUSPEND {
             self.timers.suspended += slept;
+            if let Some(topic) = self.timers.forgotten_after_suspend.filter(|_| !self.links.peers.is_empty())
+            {
+                self.forget_records(topic, &BTreeSet::new(), now);
+            }
             for batch in self.replication.records.table.wake(slept, now) {
                 self.replication.records.send(batch, now);
             }

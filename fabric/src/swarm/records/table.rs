@@ -428,6 +428,15 @@ impl Table {
         renewed
     }
 
+    /// Removes the records of a topic from this table alone, except those whose key is `kept`. A peer may send them again.
+    pub(crate) fn forget(&mut self, topic: u8, kept: &BTreeSet<Vec<u8>>, now: Instant) {
+        for record in self.topic(topic, now) {
+            if !kept.contains(&record.key) {
+                self.remove(record.author, (topic, record.key));
+            }
+        }
+    }
+
     /// Returns the batch with this node's own record of `key`.
     pub(crate) fn own_batch(&self, key: Key, now: Instant) -> Option<Batch> {
         Some(self.batches.get(&self.newest(self.me, key)?.batch)?.batch(now))

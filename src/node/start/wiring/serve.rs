@@ -8,6 +8,7 @@ use pxe::files::BootFiles;
 
 use super::{Views, Wiring};
 use crate::content::foreign::ForeignImages;
+use crate::content::once::absence::Absence;
 use crate::content::relay::Relay;
 use crate::control::pages::Pages;
 use crate::peers::identities::Applicants;
@@ -58,6 +59,12 @@ impl Wiring {
             steps: steps.subscribe(SiteWatch::STAGES),
             services: services.reader(),
             site,
+        });
+        self.tasks.spawn(Absence {
+            swarm: self.swarm.clone(),
+            link: read.link.clone(),
+            members: read.members.clone(),
+            settings: read.settings.clone(),
         });
         self.tasks.spawn(DeviceAddresses {
             devices: self.topics.get(),

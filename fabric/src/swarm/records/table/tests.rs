@@ -264,3 +264,21 @@ fn records_age_during_a_suspend_and_only_the_own_ones_are_renewed() {
     assert_eq!(laptop.wake(MAX_AGE, now).len(), 1);
     assert_eq!(contents(&laptop, now), [(laptop.me, vec![2], vec![2])]);
 }
+
+#[test]
+fn a_forgotten_record_reaches_no_new_node_and_returns_from_a_peer_that_has_it() {
+    let now = Instant::now();
+    let mut laptop = table(0);
+    let mut peer = table(1);
+    peer.merge(&laptop.put(vec![new(1, 1), new(2, 2)], now).0[0], now).unwrap();
+    laptop.forget(1, &BTreeSet::from([vec![2]]), now);
+    let mut rebooted = table(2);
+    for batch in laptop.differing(&rebooted.digests(), now) {
+        rebooted.merge(&batch, now).unwrap();
+    }
+    assert_eq!(contents(&rebooted, now), [(laptop.me, vec![2], vec![2])]);
+    for batch in peer.differing(&laptop.digests(), now) {
+        laptop.merge(&batch, now).unwrap();
+    }
+    assert_eq!(contents(&laptop, now), contents(&peer, now));
+}
