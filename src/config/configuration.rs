@@ -357,6 +357,7 @@ impl Configuration {
         config.loaders = self.loaders.clone();
         config.times = self.times;
         config.answer_unknown = self.allows_strangers();
+        config.defers_to_fabrics = !self.welcomes_strangers();
         config
     }
 

@@ -81,13 +81,15 @@ pub struct DhcpFacts {
     pub is_stopped: bool,
     /// Nodes answer only the machines that the configuration lists.
     pub listed_only: bool,
+    /// The reason for `listed_only` is another fabric, which was on the switch first.
+    pub defers_to_fabric: bool,
     /// Every address of the pool is held.
     pub pool_full: bool,
     /// Another server assigns the addresses.
     pub proxy: bool,
     /// Machines ask for addresses, and get none from that server.
     pub waits_for_site: bool,
-    /// Another server gives addresses, although the configuration leaves them to the nodes.
+    /// Another server gives addresses, and the nodes do not yield to it.
     pub rival: Option<std::net::Ipv4Addr>,
     /// How many addresses have several holders.
     pub address_conflicts: usize,

@@ -78,6 +78,10 @@ pub struct Config {
     pub fabric: FabricId,
     /// Whether clients without a reservation or lease are answered. Of two fabrics on one link, one should answer them.
     pub answer_unknown: bool,
+    /// Whether unknown clients are left to another fabric that was on the link first, despite `answer_unknown`.
+    pub defers_to_fabrics: bool,
+    /// Whether this node runs on an operator's computer, and not on a machine that the fabric has booted.
+    pub is_operator: bool,
     /// Whether to probe the pool by ARP for addresses that unknown hosts use.
     pub sweep: bool,
     /// The kinds of addresses that this node has. Without IPv4, `server` is only its number.
@@ -106,6 +110,8 @@ impl Config {
             proxy_style: ProxyStyle::default(),
             fabric: FabricId::default(),
             answer_unknown: true,
+            defers_to_fabrics: false,
+            is_operator: false,
             sweep: true,
             families: Families::Ipv4,
             site_server: None,
@@ -197,6 +203,13 @@ impl Settings {
     #[must_use]
     pub fn is_on_its_subnet(&self) -> bool {
         self.subnets.first().is_some_and(|served| served.subnet.network.contains(self.config.server))
+    }
+
+    /// Whether this node must learn of another fabric at its start, before it answers an unknown client.
+    pub(super) fn looks_for_fabrics(&self) -> bool {
+        let config = &self.config;
+        let may_defer = config.is_operator && config.answer_unknown && config.defers_to_fabrics;
+        may_defer && config.mode != Mode::Off && config.families.has_ipv4()
     }
 
     /// Returns who assigns the addresses of this node's link.

@@ -18,11 +18,13 @@ mod devices;
 mod fabrics;
 mod ignored;
 mod ipv6;
+mod newcomers;
 mod no_ipv4;
 mod observe;
 mod port;
 mod probing;
 mod proxy_arp;
+mod pxe_requests;
 mod recent;
 mod relays;
 mod replicate;
@@ -60,6 +62,7 @@ use observe::Observer;
 use port::Port;
 use probing::Probing;
 use proxy_arp::ProxyArp;
+use pxe_requests::PxeRequests;
 use recent::Recent;
 use relays::Relays;
 use responders::Responders;
@@ -147,7 +150,10 @@ pub struct Core {
     confirmed: Confirmed,
     identified: Identified,
     booting: Booting,
+    pxe_requests: PxeRequests,
     site: Site,
+    /// Whether any node has leased an address of the link's subnet since this one started.
+    has_leased: bool,
     discovers: Discovers,
     unanswered: Option<Unanswered>,
     fabrics: Fabrics,
@@ -223,7 +229,13 @@ impl Core {
         let settings = Settings::new(config)?;
         let table = Table::new(settings.subnets.iter().map(|served| served.pool.clone()));
         let site = Site::new(&settings);
-        let probing = site.listening(Time::ZERO).map_or_else(Probing::default, |_| Probing::starting());
+        let probing = if site.listening(Time::ZERO).is_some() {
+            Probing::starting()
+        } else if settings.looks_for_fabrics() {
+            Probing::for_other_fabrics()
+        } else {
+            Probing::default()
+        };
         let sweep = Sweep::new(settings.config.sweep && site.acting() == Mode::Full);
         let mut core = Self {
             me,
@@ -237,7 +249,9 @@ impl Core {
             confirmed: Confirmed::default(),
             identified: Identified::default(),
             booting: Booting::default(),
+            pxe_requests: PxeRequests::default(),
             site,
+            has_leased: false,
             discovers: Discovers::default(),
             unanswered: None,
             fabrics: Fabrics::default(),
@@ -309,6 +323,7 @@ impl Core {
     /// Handles the request of a client that this fabric serves, in either family.
     fn handle_request(&mut self, request: Request) {
         self.note_boot(&request);
+        self.note_pxe_request(&request);
         self.note_starter(&request);
         self.note_waiting(&request);
         match request.packet.message_type {
@@ -453,6 +468,11 @@ impl Core {
         self.advance(now);
         while let Some(request) = self.standby.pop_due(self.now) {
             if !self.may_answer(&request) {
+                continue;
+            }
+            // Another fabric may have answered a probe meanwhile.
+            if self.is_left_to_others(&request) {
+                self.ignore(&request);
                 continue;
             }
             match self.held_until(&request) {

@@ -219,6 +219,14 @@ impl DhcpHandle {
         self.send(|core, _| core.set_leaseless(computers)).await
     }
 
+    /// Sets the machines on which other nodes run: see [`Core::set_machines`].
+    ///
+    /// # Errors
+    /// [`Stopped`].
+    pub async fn set_machines(&self, machines: BTreeSet<ClientKey>) -> Result<(), Stopped> {
+        self.send(|core, _| core.set_machines(machines)).await
+    }
+
     /// Sets how far this node takes part in answering clients: see [`Core::set_standing`].
     ///
     /// # Errors
@@ -343,6 +351,18 @@ impl DhcpHandle {
     /// [`Stopped`].
     pub async fn has_boot_lease(&self, client: ClientKey) -> Result<bool, Stopped> {
         self.ask(move |core, now| core.has_boot_lease(now, client)).await
+    }
+
+    /// Returns the clients that have booted from the network at `address`: see [`Core::pxe_clients_at`].
+    ///
+    /// # Errors
+    /// [`Stopped`].
+    pub async fn pxe_clients_at(
+        &self,
+        address: Ipv4Addr,
+        neighbour: Option<ClientKey>,
+    ) -> Result<Vec<LeasedClient>, Stopped> {
+        self.ask(move |core, now| core.pxe_clients_at(now, address, neighbour)).await
     }
 
     /// Returns the addresses that have several holders.

@@ -13,6 +13,10 @@ use super::lease::Holder;
 /// The reason of [`Stage::OtherServer`] if the configuration leaves the addresses to that server.
 pub const EXPECTED_SERVER: &str = "the site's DHCP server gives the addresses on this link";
 
+/// The reason of [`Stage::OtherFabric`] if the node leaves unknown clients to that fabric.
+pub const DEFERS_TO_FABRIC: &str = "another fabric is on this link, so this node boots only the machines that the \
+                                    configuration lists: list yours, use another switch, or set `strangers = \"yes\"`";
+
 /// The reason of [`Stage::Unanswered`] if the pool has no address for the client.
 pub const FULL_POOL: &str = "every address of the pool is held";
 

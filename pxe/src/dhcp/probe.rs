@@ -98,6 +98,8 @@ pub(super) struct Reminder {
     pub(super) offer: ServerOffer,
     /// The number of takeovers that the sender knows of.
     pub(super) takeovers: u64,
+    /// Whether the nodes gave the addresses before that server appeared. Nodes of 0.6.0 neither send nor read this byte.
+    pub(super) is_newcomer: bool,
 }
 
 impl Reminder {
@@ -109,13 +111,16 @@ impl Reminder {
         let (server, rest) = answer.option(Self::OPTION.into())?.split_first_chunk::<4>()?;
         let (address, rest) = rest.split_first_chunk::<4>()?;
         let offer = ServerOffer { server: (*server).into(), address: (*address).into() };
-        Some(Self { offer, takeovers: u64::from_be_bytes(*rest.first_chunk()?) })
+        let (takeovers, rest) = rest.split_first_chunk()?;
+        Some(Self { offer, takeovers: u64::from_be_bytes(*takeovers), is_newcomer: rest.first() == Some(&1) })
     }
 
     /// Encodes it as the answer of the node at `server` to a `probe`.
     pub(super) fn answer(self, probe: &Packet, server: Ipv4Addr, fabric: FabricId) -> Vec<u8> {
-        let Self { offer, takeovers } = self;
-        let value = [&offer.server.octets()[..], &offer.address.octets(), &takeovers.to_be_bytes()].concat();
+        let Self { offer, takeovers, is_newcomer } = self;
+        let mut value =
+            [&offer.server.octets()[..], &offer.address.octets(), &takeovers.to_be_bytes()].concat();
+        value.push(is_newcomer.into());
         let options = [
             DhcpOption::ServerIdentifier(server),
             DhcpOption::Unknown(UnknownOption::new(Self::OPTION.into(), value)),

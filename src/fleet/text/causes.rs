@@ -28,6 +28,10 @@ const LISTED_ONLY: Text = (
     "The configuration does not list it, and has `strangers = \"no\"`. Nodes ignore the requests of such a host.",
     "Add a [node] section with its MAC address.",
 );
+const DEFERS_TO_FABRIC: Text = (
+    "The configuration does not list it, and another fabric was on this switch first. Nodes leave such a host to that fabric.",
+    "Add a [node] section with its MAC address, use another switch, or set `strangers = \"yes\"`.",
+);
 const NO_MAC: Text = (
     "The configuration gives it no `mac`. Unless it has a `uuid` or a `client-id`, no node can recognise it.",
     "Add its MAC address; `bootfabric config name` finds that.",
@@ -540,7 +544,8 @@ fn unanswered(machine: &MachineStatus, dhcp: DhcpFacts) -> Vec<Text> {
 /// Returns the operator's decisions that keep nodes from answering this machine, even in the middle of a boot.
 fn ignored(machine: &MachineStatus, dhcp: DhcpFacts) -> Vec<Text> {
     let is_stranger = dhcp.listed_only && !machine.listed;
-    dhcp.is_stopped.then_some(STOPPED).into_iter().chain(is_stranger.then_some(LISTED_ONLY)).collect()
+    let listed_only = if dhcp.defers_to_fabric { DEFERS_TO_FABRIC } else { LISTED_ONLY };
+    dhcp.is_stopped.then_some(STOPPED).into_iter().chain(is_stranger.then_some(listed_only)).collect()
 }
 
 fn of_failure(failure: &Failure) -> Vec<Text> {

@@ -26,6 +26,8 @@ pub struct Report {
     latest: BTreeMap<(String, String), String>,
     /// The nodes that cannot serve, and whether they would have asked to power the machines on.
     unable: BTreeMap<String, bool>,
+    /// The nodes that boot only listed machines because of another fabric.
+    deferring: BTreeSet<String>,
     /// The DHCP requests without an answer, by node and reason.
     unanswered: BTreeMap<(String, String), Unanswered>,
 }
@@ -66,6 +68,13 @@ impl Report {
             (Event::CanServe, _) => {
                 let request = if self.unable.remove(from)? { ". Power them on" } else { " again" };
                 Some(("serving".to_owned(), format!("this node can serve machines{request}")))
+            }
+            (Event::Dhcp { reason: Some(reason), .. }, _) if reason == pxe::dhcp::event::DEFERS_TO_FABRIC => {
+                self.deferring.insert(from.to_owned());
+                describe(event)
+            }
+            (Event::NodeStarted { address, dhcp, .. }, _) if self.deferring.contains(from) => {
+                Some(("node".to_owned(), format!("runs at {address}, {dhcp}")))
             }
             (Event::NodeStarted { address, dhcp, .. }, Some(would_ask)) if dhcp.contains(GIVES_ADDRESSES) => {
                 *would_ask = true;

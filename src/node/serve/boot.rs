@@ -182,6 +182,7 @@ impl BootServices {
             own: ClientKey::ethernet(own.0),
             address: *self.http.ip(),
             families: self.options.families,
+            is_operator: self.options.role.is_operator(),
         };
         let settings = self.settings.get().context("the fabric's settings are not known")?;
         let takeovers = self.swarm.heads(dhcp_takeovers);

@@ -92,11 +92,15 @@ fn keep(sockets: &mut Sockets, bound: &DhcpSockets) -> std::io::Result<()> {
     }
 }
 
-/// Tells the DHCP service the other nodes, and which of their computers need no lease.
+/// Tells the DHCP service the other nodes, which of them are machines, and which of their computers need no lease.
 pub(crate) async fn set_members(dhcp: &DhcpHandle, members: &[Member]) -> Result<(), Stopped> {
     let leaseless = members.iter().filter(|member| member.info.keeping.unwrap_or_default().has_added_address);
     let leaseless = leaseless.filter_map(|member| member.info.mac.map(ClientKey::ethernet));
     dhcp.set_leaseless(leaseless.collect()).await?;
+    let machines =
+        members.iter().filter(|member| member.info.keeping.is_some_and(|keeping| !keeping.is_operator));
+    dhcp.set_machines(machines.filter_map(|member| member.info.mac.map(ClientKey::ethernet)).collect())
+        .await?;
     let node = |Member { info, .. }: &Member| Node {
         id: member_id(info.node),
         address: Some(info.address),

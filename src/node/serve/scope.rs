@@ -76,8 +76,13 @@ impl Scope {
     }
 
     async fn current(&self) -> Option<Event> {
-        let state = self.services.get().dhcp?.handle.state().await.ok()?;
+        let dhcp = self.services.get().dhcp?;
+        let state = dhcp.handle.state().await.ok()?;
         if state.acting != Mode::Proxy || self.fitness.read(|fitness| fitness.is_stopped) {
+            return None;
+        }
+        // The event about the other fabric has said which machines the node boots.
+        if dhcp.handle.site_state().await.ok()?.defers_to_fabric {
             return None;
         }
         let settings = self.settings.get()?;

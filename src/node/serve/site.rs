@@ -49,9 +49,9 @@ impl Task for SiteWatch {
 impl SiteWatch {
     pub(crate) const STAGES: &[Stage] = &[Stage::Yielded, Stage::Resumed, Stage::OtherServer];
 
-    fn remember(&self, SiteState { offer, takeovers, .. }: SiteState) -> anyhow::Result<()> {
+    fn remember(&self, SiteState { offer, takeovers, is_newcomer, .. }: SiteState) -> anyhow::Result<()> {
         let Some(mac) = self.options.mac else { return Ok(()) };
-        match offer {
+        match offer.filter(|_| !is_newcomer) {
             Some(offer) => SiteServer { mac, offer, takeovers }.write(self.options.store()),
             None => SiteServer::forget(self.options.store(), mac),
         }

@@ -66,6 +66,7 @@ pub(crate) struct Identity {
     pub(crate) own: ClientKey,
     pub(crate) address: Ipv4Addr,
     pub(crate) families: Families,
+    pub(crate) is_operator: bool,
 }
 
 impl Identity {
@@ -76,6 +77,7 @@ impl Identity {
             proxy_style: self.proxy_style,
             fabric: self.fabric,
             families: self.families,
+            is_operator: self.is_operator,
             http_port,
             ..settings.configuration.dhcp(self.address, self.own)
         };

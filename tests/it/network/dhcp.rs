@@ -314,6 +314,10 @@ fn two_fabrics_on_one_switch_report_each_other() -> anyhow::Result<()> {
     one.wait_for_stage("other-fabric")?;
     two.wait_for_stage("other-fabric")?;
     assert!(!one.has_reached("yielded") && !two.has_reached("yielded"), "neither is another DHCP server");
+    // Neither has booted a machine, so each leaves an unknown one to the other.
+    let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
+    farm.discover(1)?;
+    assert!(farm.within(RETRY).all(|answer| answer.yiaddr.is_unspecified()));
     Ok(())
 }
 

@@ -30,8 +30,12 @@ pub struct SiteState {
     pub takeovers: u64,
     /// Whether machines ask for addresses, and get none from the site's server.
     pub has_waiting_clients: bool,
-    /// Another server that has lately given an address, although the nodes have the authority.
+    /// Another server that has lately given an address, and to which the nodes do not yield.
     pub rival: Option<Ipv4Addr>,
+    /// Whether the nodes gave the addresses before the server of `offer` appeared. The next start must not remember it.
+    pub is_newcomer: bool,
+    /// Whether the node answers only listed machines, because another fabric was on the link first.
+    pub defers_to_fabric: bool,
 }
 
 /// The DISCOVERs that this node has left to the site's server since that last gave an address.
@@ -48,12 +52,16 @@ impl Core {
         let is_long = |it: Unanswered| it.last.since(it.first) >= LONG_WAIT && now.since(it.last) < GIVEN_UP;
         let authority = self.settings.link_authority();
         let is_rival = |(server, seen): &(Ipv4Addr, Time)| {
-            authority == Authority::Fabric && now.since(*seen) < RIVAL_LASTS && !self.is_of_fabric(*server)
+            (authority == Authority::Fabric || self.may_yield())
+                && now.since(*seen) < RIVAL_LASTS
+                && !self.is_of_fabric(*server)
         };
         SiteState {
             authority,
             rival: self.site.rival.filter(is_rival).map(|(server, _)| server),
             offer: self.site_offer(),
+            is_newcomer: self.site.has_yielded_to_newcomer(),
+            defers_to_fabric: self.defers_to_fabric(now),
             takeovers: self.site.outlasted_takeovers(),
             has_waiting_clients: self.unanswered.is_some_and(is_long),
         }
@@ -93,7 +101,11 @@ impl Core {
             && (request.client.class.boots() || self.knows(request))
         {
             let earlier = self.unanswered.filter(|earlier| now.since(earlier.last) < GIVEN_UP);
-            self.unanswered = Some(Unanswered { first: earlier.map_or(now, |it| it.first), last: now });
+            let first = earlier.map_or(now, |earlier| earlier.first);
+            self.unanswered = Some(Unanswered { first, last: now });
+            if now.since(first) >= LONG_WAIT {
+                self.check_newcomer();
+            }
         }
     }
 }

@@ -19,7 +19,7 @@ impl Core {
     pub(super) fn report_bootp(&mut self, bytes: &[u8]) {
         let Some((key, relay)) = bootp_request(bytes) else { return };
         let listed = self.settings.reservation(&ClientIdentity::of_key(key));
-        let is_wanted = listed.is_some() || self.settings.config.answer_unknown;
+        let is_wanted = listed.is_some() || self.answers_unknown();
         let is_first = !relay.is_unspecified() || self.rank_in(self.settings.subnets.first(), &key) == 0;
         let is_due = self.reported_bootp.is_none_or(|at| self.now.since(at) >= REPORT_AGAIN);
         if self.acting() != Mode::Full || !is_wanted || !is_first || !is_due {

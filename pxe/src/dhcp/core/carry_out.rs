@@ -38,6 +38,7 @@ impl Core {
             };
             self.emit(event(request, stage));
             self.observe_request(request, plan);
+            self.note_answer(request, plan);
         }
         match *plan {
             Plan::Silent => {}

@@ -39,7 +39,8 @@ impl Core {
             return;
         }
         if self.discovers.began(request) {
-            self.note_server(server, Some(request.key()));
+            let address = request.packet.address_option(OptionCode::RequestedIpAddress).unwrap_or(server);
+            self.note_server(server, address, Some(request.key()));
         } else if self.may_yield() {
             self.probe_soon();
         }

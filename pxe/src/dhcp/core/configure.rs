@@ -55,8 +55,9 @@ impl Core {
     /// [`ConfigError`] if the configuration contradicts itself; nothing is changed then.
     pub fn configure(&mut self, now: Time, config: Config) -> Result<(), ConfigError> {
         self.advance(now);
-        let Config { mode, server, own, fabric, families, .. } = self.settings.config;
-        let mut settings = Settings::new(Config { mode, server, own, fabric, families, ..config })?;
+        let Config { mode, server, own, fabric, families, is_operator, .. } = self.settings.config;
+        let mut settings =
+            Settings::new(Config { mode, server, own, fabric, families, is_operator, ..config })?;
         settings.missing_files = std::mem::take(&mut self.settings.missing_files);
         let link = |settings: &Settings| settings.subnets.first().map(|served| served.pool.clone());
         if link(&self.settings) != link(&settings) {

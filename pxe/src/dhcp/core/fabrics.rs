@@ -2,15 +2,21 @@
 //!
 //! Such a node belongs to another fabric, or to this one: it is revoked, a clone, or has just started. Its probes show
 //! that, and so does the [mark](crate::dhcp::probe::mark) in its replies.
+//!
+//! A node *defers* to another fabric that was on the link first: it answers only listed machines. That is so if the node
+//! hears the other fabric before its own has booted a machine, or just after its start. A fabric that has booted an
+//! unlisted machine never defers, because its operator relies on that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::Core;
-use super::probing::PROBE_EVERY;
+use super::decide::Plan;
+use super::probing::{PROBE_EVERY, WATCH_EVERY};
 use super::site::REPORT_AGAIN;
-use crate::dhcp::event::Stage;
+use super::{Core, Request};
+use crate::dhcp::client::ClientKey;
+use crate::dhcp::event::{DEFERS_TO_FABRIC, Stage};
 use crate::dhcp::probe::FabricId;
 use crate::dhcp::time::Time;
 
@@ -23,6 +29,13 @@ const ON_LINK: Duration = Duration::from_secs(200);
 const ALL_KNOWN: Duration = PROBE_EVERY.saturating_add(Duration::from_secs(60));
 /// Most nodes remembered; the one that has been silent longest is forgotten first. Few of a link's nodes are strangers.
 const MAX_NODES: usize = 1024;
+/// The reason in the event about another fabric to which this node does not defer.
+const OTHER_FABRIC: &str =
+    "another fabric is on this link: run the nodes of one of the two with --dhcp off, or separate the links";
+/// Time from its start until an operator's computer has heard a fabric that is on the link. That answers its first probe.
+const OPERATOR_HEARS: Duration = Duration::from_secs(5);
+/// That time for a machine, which may send no probe. It hears those by which two fabrics watch each other.
+const MACHINE_HEARS: Duration = WATCH_EVERY.saturating_add(OPERATOR_HEARS);
 
 /// The nodes that were seen lately, and were no members then.
 #[derive(Debug, Default)]
@@ -30,6 +43,13 @@ pub(super) struct Fabrics {
     nodes: BTreeMap<Ipv4Addr, Sighting>,
     /// When another fabric appeared on the link, and when it was last seen.
     other: Option<(Time, Time)>,
+    /// Whether that fabric was on the link first.
+    is_other_first: bool,
+    /// Whether this fabric has booted a machine, and whether it has booted one that was not listed.
+    has_booted: bool,
+    has_booted_unlisted: bool,
+    /// The machines on which other nodes run.
+    machines: BTreeSet<ClientKey>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -75,6 +95,40 @@ impl Fabrics {
 }
 
 impl Core {
+    /// Sets the machines on which other nodes run. Operators' computers are not among them.
+    pub fn set_machines(&mut self, machines: BTreeSet<ClientKey>) {
+        let mut added = machines.difference(&self.fabrics.machines);
+        let has_unlisted = added.any(|machine| self.reservation_of(*machine).is_none());
+        self.fabrics.has_booted |= !machines.is_empty();
+        self.fabrics.has_booted_unlisted |= has_unlisted;
+        self.fabrics.machines = machines;
+    }
+
+    /// Notes a request that this node answers with `plan`.
+    pub(super) fn note_answer(&mut self, request: &Request, plan: &Plan) {
+        if request.client.class.boots() && matches!(plan, Plan::Ack(_) | Plan::ProxyOffer | Plan::ProxyAck) {
+            self.fabrics.has_booted = true;
+            self.fabrics.has_booted_unlisted |=
+                self.settings.reservation(&request.client.identity()).is_none();
+        }
+    }
+
+    /// Whether this node answers clients that have neither a reservation nor a lease.
+    pub(super) fn answers_unknown(&self) -> bool {
+        self.settings.config.answer_unknown && !self.defers_to_fabric(self.now)
+    }
+
+    /// Whether this node leaves unknown clients to another fabric, although the configuration allows them.
+    pub(super) fn defers_to_fabric(&self, now: Time) -> bool {
+        let config = &self.settings.config;
+        let fabrics = &self.fabrics;
+        let is_second = fabrics.is_other_first && fabrics.has_other(now) && !fabrics.has_booted_unlisted;
+        is_second
+            && config.answer_unknown
+            && config.defers_to_fabrics
+            && (config.is_operator || self.reservation_of(config.own).is_some())
+    }
+
     /// Returns the addresses of the nodes of other fabrics that were seen on the link in the last minutes.
     #[must_use]
     pub fn other_fabrics(&self, now: Time) -> Vec<Ipv4Addr> {
@@ -114,13 +168,18 @@ impl Core {
             self.fabrics.other = Some((appeared, now));
         } else {
             self.fabrics.other = Some((now, now));
+            self.fabrics.is_other_first = if self.settings.config.is_operator {
+                !self.fabrics.has_booted || now.since_start() < OPERATOR_HEARS
+            } else {
+                now.since_start() < MACHINE_HEARS
+            };
             self.site.forget_clients();
             self.watch_other_fabric();
         }
         let node = self.fabrics.note(now, server);
         if node.reported.is_none_or(|at| now.since(at) >= REPORT_AGAIN) {
             node.reported = Some(now);
-            let why = "another fabric is on this link: run the nodes of one of the two with --dhcp off, or separate the links";
+            let why = if self.defers_to_fabric(now) { DEFERS_TO_FABRIC } else { OTHER_FABRIC };
             self.emit_about(server, Stage::OtherFabric, why.to_owned());
         }
     }

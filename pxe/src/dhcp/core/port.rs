@@ -13,6 +13,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use super::probing::Purpose;
 use super::sweep::Sweep;
 use super::{Core, LISTEN_TIME, Request};
 use crate::dhcp::bpdu::Bpdu;
@@ -107,7 +108,7 @@ impl Core {
             return;
         }
         self.port.state = State::Forwards { since: self.now };
-        if self.may_yield() {
+        if self.may_yield() || self.probing.purpose == Purpose::OtherFabrics {
             self.probe_again();
         }
         if self.acting() == Mode::Full && self.now > Time::ZERO + LISTEN_TIME {

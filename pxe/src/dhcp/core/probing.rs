@@ -6,6 +6,8 @@
 //!
 //! A node never relies on others when it offers an address. It probes first, unless it has just done so.
 //!
+//! An operator's computer also probes at its start in the other modes, if it would defer to [another fabric](super::fabrics).
+//!
 //! While another fabric is on the link, nodes probe in every mode, and more often: both fabrics learn each other's nodes
 //! that way, and notice when the other one is gone.
 
@@ -25,7 +27,7 @@ const SECOND_PROBE: Duration = Duration::from_millis(200);
 /// Longest time between two probes on a link, and the greatest age of a node's own probe when it offers an address.
 pub(super) const PROBE_EVERY: Duration = Duration::from_secs(300);
 /// Longest time between two probes on a link with another fabric.
-const WATCH_EVERY: Duration = Duration::from_secs(60);
+pub(super) const WATCH_EVERY: Duration = Duration::from_secs(60);
 /// In a check of the site's server, a node that has seen no answer by this time probes for itself within as long again.
 const CHECK_ALONE: Duration = Duration::from_secs(10);
 /// Each node's regular probe is due up to this much earlier, so that the others hear the first one in time.
@@ -35,9 +37,22 @@ const PROBE_AGAIN: Duration = Duration::from_secs(2);
 /// Number of recent probes whose answers are accepted.
 const MAX_PROBES: usize = 8;
 
+/// Why a node has sent its latest unshared probes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// The node has started, or its port has begun to forward. A server that answers was there before it.
+    Start,
+    /// The node has started, and looks for no server.
+    OtherFabrics,
+    /// The node looks for a server that others have seen.
+    #[default]
+    Confirmation,
+}
+
 /// The probes of this node and of its link.
 #[derive(Debug, Default)]
 pub(super) struct Probing {
+    pub(super) purpose: Purpose,
     /// When the next probe is due that this node sends whatever others do.
     own_at: Option<Time>,
     /// Whether that probe is sent twice.
@@ -57,7 +72,12 @@ pub(super) struct Probing {
 impl Probing {
     /// Starts with a probe at once.
     pub(super) fn starting() -> Self {
-        Self { own_at: Some(Time::ZERO), repeats: true, ..Self::default() }
+        Self { own_at: Some(Time::ZERO), repeats: true, purpose: Purpose::Start, ..Self::default() }
+    }
+
+    /// Starts with a probe at once, of which only the answers of other fabrics count.
+    pub(super) fn for_other_fabrics() -> Self {
+        Self { purpose: Purpose::OtherFabrics, ..Self::starting() }
     }
 
     pub(super) fn next_due(&self) -> Option<Time> {
@@ -86,6 +106,7 @@ impl Core {
         self.probing.shared_at = Some(self.now + self.part_of(PROBE_AGAIN));
         self.probing.own_at = Some(self.now + CHECK_ALONE + self.part_of(CHECK_ALONE));
         self.probing.repeats = true;
+        self.probing.purpose = Purpose::Confirmation;
     }
 
     /// Has the link probed within [`WATCH_EVERY`], because another fabric has appeared.
@@ -95,6 +116,9 @@ impl Core {
 
     /// Probes now, because the earlier probes may have been lost. Does nothing if a probe is due soon anyway.
     pub(super) fn probe_again(&mut self) {
+        if self.may_yield() {
+            self.probing.purpose = Purpose::Start;
+        }
         if self.probing.own_at.is_none_or(|at| at > self.now + SECOND_PROBE) {
             self.probing.own_at = Some(self.now);
             self.probing.sent = None;
@@ -140,6 +164,7 @@ impl Core {
             Kind::Yielded if self.may_yield() => {
                 let at = self.now + self.part_of(PROBE_AGAIN);
                 self.probing.own_at.get_or_insert(at);
+                self.probing.purpose = Purpose::Confirmation;
                 self.probing.has_doubt = true;
             }
             Kind::Own | Kind::Yielded => {}

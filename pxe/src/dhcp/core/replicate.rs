@@ -53,6 +53,7 @@ impl Core {
         if lease.state == LeaseState::Member {
             lease.expires = self.member_expiry(lease.version.author);
         }
+        self.note_lease(&lease);
         if let Holder::Client(key) = lease.holder {
             self.compare_with_use(key, &lease);
             self.note_responder(&lease);
@@ -64,6 +65,9 @@ impl Core {
         }
         if let Holder::Client(key) = lease.holder {
             self.seen.note_record(&key, lease.state);
+            if lease.state == LeaseState::Member {
+                self.pxe_requests.end(&key);
+            }
             let is_answered = match lease.state {
                 LeaseState::Offered => self.standby.repeated(&key).is_none(),
                 LeaseState::Bound => self.standby.repeated(&key) != Some(MessageType::Request),
@@ -115,6 +119,7 @@ impl Core {
 
     /// Stores a lease that this node wrote, and marks it for replication.
     pub(super) fn store(&mut self, lease: Lease) {
+        self.note_lease(&lease);
         let merged = self.table.merge(lease, self.now);
         self.remove_mistaken_block(lease.address);
         match merged {
@@ -229,8 +234,8 @@ impl Core {
                 self.confirmed.acked(key, address, self.now + life, server);
             }
         }
-        if let Some(server) = server.filter(|_| given.is_some()) {
-            self.note_server(server, None);
+        if let Some((server, address)) = server.zip(given) {
+            self.note_server(server, address, None);
         }
     }
 }

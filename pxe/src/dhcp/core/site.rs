@@ -7,7 +7,9 @@
 //! moved to another network. Only two things end that: a server that answered no probe proves to be a node, or a
 //! [check](Core::check_site_server) finds the server silent.
 //!
-//! That outlasts restarts. The caller may store the server for the next start, and a node that has yielded answers the
+//! A server that appears where nodes [have leased addresses](super::newcomers) has fewer rights.
+//!
+//! Yielding outlasts restarts. The caller may store the server for the next start, and a node that has yielded answers the
 //! probes of its fabric with a reminder. A reminder does not count if it is older than the latest takeover, or about
 //! another subnet: a laptop may remember the server of an office.
 
@@ -15,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
-use super::probing::Probing;
+use super::probing::{Probing, Purpose};
 use super::sweep::Sweep;
 use super::{Core, Output, Request};
 use crate::dhcp::client::ClientKey;
@@ -47,6 +49,9 @@ const MAX_SERVERS: usize = 16;
 const REMINDING_RANKS: usize = 3;
 /// The reason in the event about another server.
 const OTHER_SERVER: &str = "another DHCP server gives addresses on this link";
+/// The reason in that event while this node gives addresses too.
+const RIVAL_SERVER: &str =
+    "another DHCP server gives addresses on this link: stop it, or set `dhcp = \"site\"` for this subnet";
 
 /// A server that is not known to be a node of a fabric.
 #[derive(Debug, Clone)]
@@ -55,6 +60,8 @@ struct OtherServer {
     first: Option<Time>,
     reported: Time,
     clients: BTreeSet<ClientKey>,
+    /// Whether it has answered a probe, and this node has not yielded.
+    is_rival: bool,
 }
 
 /// The server that this node has yielded to.
@@ -63,6 +70,8 @@ struct Yielded {
     server: Ipv4Addr,
     /// Whether it has offered an address to a probe, which no node does.
     is_certain: bool,
+    /// Whether the nodes gave the addresses before it appeared.
+    is_newcomer: bool,
     /// When the yielding ends, unless the server is seen before.
     check_ends: Option<Time>,
     /// The number of takeovers when the server was last known to exist.
@@ -81,7 +90,7 @@ pub(super) struct Site {
     offer: Option<ServerOffer>,
     /// How often operators have asked the nodes to take over.
     takeovers: u64,
-    /// The last other server that was seen although the nodes have the authority, and when.
+    /// The last other server that was seen and to which the nodes do not yield, and when.
     pub(super) rival: Option<(Ipv4Addr, Time)>,
 }
 
@@ -99,6 +108,7 @@ impl Site {
             yielded: offer.map(|it| Yielded {
                 server: it.server,
                 is_certain: false,
+                is_newcomer: false,
                 check_ends: None,
                 takeovers,
             }),
@@ -125,7 +135,17 @@ impl Site {
         self.yielded.map(|yielded| yielded.server)
     }
 
-    /// Returns when the check of that server ends; `None` if none runs.
+    /// Whether the server that this node yielded to has appeared where the nodes gave the addresses.
+    pub(super) fn has_yielded_to_newcomer(&self) -> bool {
+        self.yielded.is_some_and(|yielded| yielded.is_newcomer)
+    }
+
+    /// Whether the server that this node yielded to has answered a probe. The silence of another one proves little.
+    pub(super) fn answers_probes(&self) -> bool {
+        self.yielded.is_some_and(|yielded| yielded.is_certain)
+    }
+
+    /// Returns when the check of the site's server ends; `None` if none runs.
     pub(super) fn check_ends(&self) -> Option<Time> {
         self.yielded?.check_ends
     }
@@ -271,7 +291,8 @@ impl Core {
         let is_first = |key| self.rank_in(link, &key) < REMINDING_RANKS;
         let is_looking = Kind::of(probe) != Kind::Yielded && probe.giaddr.is_unspecified();
         if is_looking && self.serves(link) && ClientKey::of(probe).is_some_and(is_first) {
-            let reminder = Reminder { offer, takeovers: self.site.outlasted_takeovers() };
+            let takeovers = self.site.outlasted_takeovers();
+            let reminder = Reminder { offer, takeovers, is_newcomer: self.site.has_yielded_to_newcomer() };
             let packet = reminder.answer(probe, self.server(), self.settings.config.fabric);
             let to = SocketAddrV4::new(Ipv4Addr::BROADCAST, 68);
             self.packets.push_back(Output::Send { packet, to, from_port: 67 });
@@ -283,16 +304,19 @@ impl Core {
         let Some(kind) = self.answered_probe(packet, server) else { return false };
         if let Some((fabric, _)) = probe::sender(packet) {
             self.note_fabric(fabric, server);
-            if let Some(Reminder { offer, takeovers }) = Reminder::of(packet)
-                && fabric == self.settings.config.fabric
-                && takeovers >= self.site.takeovers
-                && self.settings.subnet_of(offer.address).is_some_and(|it| self.settings.is_link(it))
-                && self.may_yield()
-            {
-                self.site.offer = Some(offer);
-                self.yield_to(offer.server, false);
+            if let Some(reminder) = Reminder::of(packet).filter(|_| fabric == self.settings.config.fabric) {
+                self.handle_reminder(reminder);
             }
         } else if packet.message_type == MessageType::Offer && !packet.yiaddr.is_unspecified() {
+            if kind == Kind::Own && self.probing.purpose == Purpose::OtherFabrics {
+                return true;
+            }
+            let is_at_start = kind == Kind::Own && self.probing.purpose == Purpose::Start;
+            let is_newcomer = !is_at_start && self.may_yield() && self.has_served_link();
+            if is_newcomer && !self.is_in_link_subnet(packet.yiaddr) {
+                self.note_rival(server);
+                return true;
+            }
             self.site.offer = Some(ServerOffer { server, address: packet.yiaddr });
             let is_expected = self.settings.link_authority() == Authority::Site;
             self.report(server, if is_expected { EXPECTED_SERVER } else { OTHER_SERVER });
@@ -301,8 +325,45 @@ impl Core {
                 self.send_probe(Kind::Yielded);
             }
             self.yield_to(server, true);
+            if is_newcomer {
+                self.mark_newcomer(server);
+            }
         }
         true
+    }
+
+    fn handle_reminder(&mut self, Reminder { offer, takeovers, is_newcomer }: Reminder) {
+        if takeovers < self.site.takeovers || !self.is_in_link_subnet(offer.address) {
+            return;
+        }
+        if self.may_yield() {
+            self.site.offer = Some(offer);
+            self.yield_to(offer.server, false);
+        }
+        if is_newcomer && self.mark_newcomer(offer.server) {
+            // The caller may have stored the server already.
+            self.emit_about(offer.server, Stage::Yielded, yielded_reason(offer.server));
+        }
+    }
+
+    /// Notes that the nodes gave the addresses before `server` appeared. Returns whether that is news.
+    fn mark_newcomer(&mut self, server: Ipv4Addr) -> bool {
+        match &mut self.site.yielded {
+            Some(yielded) if yielded.server == server && !yielded.is_newcomer => {
+                yielded.is_newcomer = true;
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Reports a server to which this node does not yield.
+    fn note_rival(&mut self, server: Ipv4Addr) {
+        self.report(server, RIVAL_SERVER);
+        self.site.rival = Some((server, self.now));
+        if let Some(other) = self.site.others.get_mut(&server) {
+            other.is_rival = true;
+        }
     }
 
     /// Whether another node of this fabric has this address.
@@ -317,9 +378,9 @@ impl Core {
         address == self.server() || self.is_node(address)
     }
 
-    /// Notes that `server` gave an address, or that `client` chose it.
+    /// Notes that `server` gave `address`, or that `client` chose it.
     /// If it is not known as a node of a fabric, this node probes the link and may yield.
-    pub(super) fn note_server(&mut self, server: Ipv4Addr, client: Option<ClientKey>) {
+    pub(super) fn note_server(&mut self, server: Ipv4Addr, address: Ipv4Addr, client: Option<ClientKey>) {
         let now = self.now;
         if self.is_of_fabric(server) {
             return;
@@ -328,15 +389,16 @@ impl Core {
             return self.report_own_stranger(server);
         }
         self.unanswered = None;
+        let is_rival = self.site.others.get(&server).is_some_and(|other| other.is_rival);
+        if self.may_yield() && !self.is_in_link_subnet(address) && (is_rival || self.has_neighbours()) {
+            return self.note_rival(server);
+        }
         let authority = self.settings.link_authority();
         self.site.rival = (authority == Authority::Fabric).then_some((server, now));
         if authority == Authority::Site {
             self.report(server, EXPECTED_SERVER);
         } else if self.acting() == Mode::Full {
-            self.report(
-                server,
-                &format!("{OTHER_SERVER}: stop it, or set `dhcp = \"site\"` for this subnet"),
-            );
+            self.report(server, RIVAL_SERVER);
         } else {
             self.report(server, OTHER_SERVER);
         }
@@ -380,14 +442,16 @@ impl Core {
         if let Some(old) = self.site.yielded {
             let kept = if old.is_certain && !is_certain { old.server } else { server };
             let is_certain = is_certain || old.is_certain;
-            self.site.yielded = Some(Yielded { server: kept, is_certain, check_ends: None, takeovers });
+            self.site.yielded =
+                Some(Yielded { server: kept, is_certain, check_ends: None, takeovers, ..old });
             if old.check_ends.is_some() {
                 self.stop_looking();
                 self.emit_about(kept, Stage::Yielded, yielded_reason(kept));
             }
         } else if self.may_yield() {
             self.site.acting = Mode::Proxy;
-            self.site.yielded = Some(Yielded { server, is_certain, check_ends: None, takeovers });
+            self.site.yielded =
+                Some(Yielded { server, is_certain, is_newcomer: false, check_ends: None, takeovers });
             self.site.listening = None;
             self.stop_looking();
             self.emit_about(server, Stage::Yielded, yielded_reason(server));
@@ -418,7 +482,7 @@ impl Core {
                     self.site.others.remove(&oldest);
                 }
             }
-            let other = OtherServer { first: None, reported: now, clients: BTreeSet::new() };
+            let other = OtherServer { first: None, reported: now, clients: BTreeSet::new(), is_rival: false };
             self.site.others.insert(server, other);
         }
         self.emit_about(server, Stage::OtherServer, why.to_owned());
@@ -437,7 +501,7 @@ impl Core {
 
     /// Whether the client is unknown and unknown clients belong to another fabric.
     pub(super) fn is_left_to_others(&self, request: &Request) -> bool {
-        if self.settings.config.answer_unknown {
+        if self.answers_unknown() {
             return false;
         }
         // A machine that has gone back to the site's server may still have a lease, which is no reason to boot it.

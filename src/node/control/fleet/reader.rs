@@ -148,7 +148,9 @@ impl FleetReader {
             is_stopped: self.status.is_dhcp_stopped(),
             has_ipv6: settings.as_ref().is_some_and(|settings| settings.configuration.has_ipv6()),
             ipv6_only: settings.as_ref().is_some_and(|settings| !settings.configuration.has_ipv4()),
-            listed_only: settings.is_some_and(|settings| !settings.configuration.allows_strangers()),
+            listed_only: site.defers_to_fabric
+                || settings.is_some_and(|settings| !settings.configuration.allows_strangers()),
+            defers_to_fabric: site.defers_to_fabric,
             pool_full: state.is_some_and(|state| state.pool_size > 0 && state.pool_held >= state.pool_size),
             gives_addresses: state.is_some_and(|state| state.acting == Mode::Full),
             proxy: state.is_some_and(|state| state.acting == Mode::Proxy),
