@@ -1,6 +1,7 @@
 //! Serves foreign images: their boot script, their files, and the reports of the machines that start them.
 
 mod script;
+mod sender;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
@@ -27,6 +28,8 @@ use crate::subjects::{ForeignImage, Shared};
 
 /// Bytes that a relayed download reads ahead of its client.
 const AHEAD: usize = 1 << 20;
+/// Why a machine may not start the image of an order that no longer counts.
+const OVER: &str = "this boot is over or was cancelled; request a new script";
 
 impl NodeFiles {
     /// Renders the script of a foreign boot. The client may try `peers` later.
@@ -49,6 +52,9 @@ impl NodeFiles {
         let url = format!("{base}/files");
         let address = client.source.to_string();
         let name = once::machine(client.machine.name.as_deref(), client.machine.mac);
+        // Two nodes that refuse the machine's report must not pass it back and forth for ever.
+        let mut others: Vec<_> = peers.iter().copied().filter(|peer| *peer != client.server).collect();
+        fastrand::shuffle(&mut others);
         let script = Script {
             title: &boot.image,
             base: &base,
@@ -56,6 +62,7 @@ impl NodeFiles {
             values: Values { url: &url, name: &name, address: &address, kernel_args },
             order: client.order,
             peers,
+            others: &others,
         };
         Ok(script.render())
     }
@@ -78,7 +85,9 @@ impl NodeFiles {
         Ok(ServedFile::memory("text/plain", "ok\n"))
     }
 
-    /// Lets `client` start the release `id`, and ends its `order`. Refuses if that is over, so that no installer runs twice.
+    /// Lets `client` start the release `id`, and ends its `order`.
+    ///
+    /// Refuses if the order is over, so that no installer runs twice, or if the client is not the order's machine.
     pub(super) async fn start_foreign(
         &self,
         client: Ipv4Addr,
@@ -86,12 +95,11 @@ impl NodeFiles {
         order: Option<Hash>,
     ) -> Result<(), FileError> {
         if let Some(order) = order {
+            self.check_sender(client, order).await?;
             let finished = finish(&self.catalog.swarm, order).await;
             let was_pending = finished.map_err(|error| FileError::Io(error.to_string()))?;
             if !was_pending {
-                return Err(FileError::Forbidden(
-                    "this boot is over or was cancelled; request a new script".into(),
-                ));
+                return Err(FileError::Forbidden(OVER.into()));
             }
         }
         self.foreign_clients.modify(|clients| clients.insert(client.into(), id, Instant::now()));

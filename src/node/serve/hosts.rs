@@ -54,8 +54,13 @@ pub(crate) async fn host_at(services: &Reader<Services>, address: Ipv4Addr) -> H
     {
         return Host::Leased(client);
     }
+    neighbour_at(address).await.map_or(Host::Unknown, Host::Neighbour)
+}
+
+/// Finds the MAC address of the host at `address`, if that is on this node's link and has talked to it lately.
+pub(super) async fn neighbour_at(address: Ipv4Addr) -> Option<Mac> {
     let table = tokio::fs::read_to_string(ARP_TABLE).await.unwrap_or_default();
-    mac_at(&table, address).map_or(Host::Unknown, Host::Neighbour)
+    mac_at(&table, address)
 }
 
 /// Looks `address` up in the kernel's ARP table, whose columns begin with address, type, flags and hardware address.

@@ -118,7 +118,10 @@ fn an_order_counts_for_one_boot_at_every_node_and_status_follows_it() -> anyhow:
     operator.set_configuration(&format!(
         "node.n7.mac = '{N7}'\nnode.n8 = {{mac = '02:bf:00:00:00:08', image = 'local-disk'}}"
     ))?;
-    let n7 = boot(&link, &Farm::new(&link.host("clients", CLIENTS)?)?, 7, IPXE, &[])?;
+    let clients = link.host("clients", CLIENTS)?;
+    let farm = Farm::new(&clients)?;
+    let n7 = boot(&link, &farm, 7, IPXE, &[])?;
+    let n8 = boot(&link, &farm, 8, IPXE, &[])?;
     let everywhere = |text| nodes.iter().try_for_each(|node| script(&n7, *node, N7, text).map(drop));
     let state = |name: &str, state: &str| {
         operator.wait(&format!("explain {name}"), |it| it["machine"]["state"] == state)
@@ -144,6 +147,10 @@ fn an_order_counts_for_one_boot_at_every_node_and_status_follows_it() -> anyhow:
     add_tool(&operator)?;
     operator.done("boot once tool@2 n7")?;
     let ordered = script(&n7, nodes[0], N7, "loading tool@2")?;
+    // Only the machine itself ends it.
+    for other in [&clients, &n8, &machines[1].host] {
+        assert_eq!(get(other, nodes[0], path_in(&ordered, "/started"))?.0, "403", "{}", other.name());
+    }
     get(&n7, nodes[0], path_in(&ordered, "/failed/needs-uefi"))?;
     has(&state("n7", "failed")?.to_string(), &["could not start tool", "the machine has a BIOS"]);
     assert_eq!(get(&n7, nodes[0], path_in(&ordered, "/started"))?.0, "200");
@@ -182,9 +189,31 @@ fn a_fabric_that_has_lost_its_records_does_not_repeat_an_installation() -> anyho
     // A foreign image never becomes the default one.
     script(&host, ORIGIN, "02:bf:00:00:00:09", "the fabric has no image")?;
     has(&operator.done("boot once tool n7")?, &["Keep this one running"]);
-    assert_eq!(get(&host, ORIGIN, path_in(&script(&host, ORIGIN, N7, "host=n7")?, "/started"))?.0, "200");
+    let n7 = boot(&link, &Farm::new(&link.host("clients", CLIENTS)?)?, 7, IPXE, &[])?;
+    assert_eq!(get(&n7, ORIGIN, path_in(&script(&n7, ORIGIN, N7, "host=n7")?, "/started"))?.0, "200");
     process.kill()?;
     let _again = operator.up_on(&host)?;
     has(&script(&host, ORIGIN, N7, "loading")?, &["sanboot"]);
+    Ok(())
+}
+
+#[test]
+fn a_node_that_was_unplugged_takes_an_order_only_from_a_peer_that_kept_running() -> anyhow::Result<()> {
+    let Some(link) = Link::new("unplugged")? else { return Ok(()) };
+    let (operator, origin, machines) = start_fabric(&link, 1, false)?;
+    operator.set_configuration(&format!("node.n7.mac = '{N7}'"))?;
+    operator.done("boot once local-disk n7")?;
+    let wait_for = |text| script(&origin.host, ORIGIN, N7, text).map(drop);
+    origin.host.port().down()?;
+    wait_for("bootfabric.release=")?;
+    origin.host.port().up()?;
+    wait_for("sanboot")?;
+
+    // The machine may boot from the peer now, whose power then fails.
+    origin.host.port().down()?;
+    wait_for("bootfabric.release=")?;
+    machines[0].process.kill()?;
+    origin.host.port().up()?;
+    assert_eq!(operator.json("boot ls")?, json!([]));
     Ok(())
 }

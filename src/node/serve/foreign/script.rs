@@ -2,6 +2,7 @@
 //!
 //! The script loads everything from the node that wrote it, and reports there just before it starts the image. So a
 //! download that fails does not use up an order to boot once. After a failure it requests a new script.
+//! If the node refuses to end the order, the script asks the other nodes first: one of them may have seen its DHCP.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -32,6 +33,8 @@ pub(super) struct Script<'a> {
     pub(super) order: Option<Hash>,
     /// The nodes to ask for a new script, this one first.
     pub(super) peers: &'a [SocketAddr],
+    /// The nodes to ask first if this one refuses to end the order.
+    pub(super) others: &'a [SocketAddr],
 }
 
 impl Script<'_> {
@@ -59,10 +62,12 @@ impl Script<'_> {
             printable(self.title),
             self.fail(Failure::Program)
         );
-        for peer in self.peers.iter().rev() {
-            let _ = writeln!(text, "chain --replace {} http://{peer}/boot.ipxe ||", timeout());
+        text += &request_script(self.peers.iter().rev());
+        if self.order.is_some() {
+            text += ":refused\nimgfree\nsleep 2\n";
+            text += &request_script(self.others.iter());
         }
-        text + "goto again\n"
+        text
     }
 
     fn start(&self, Start { program, initrds }: &Start, arguments: &str) -> String {
@@ -90,8 +95,9 @@ impl Script<'_> {
     /// A BIOS may never send the last character to its serial port, so dots follow the text that the lab waits for.
     fn report(&self) -> String {
         let order = self.order.map_or_default(|order| format!("?order={order}"));
+        let label = if self.order.is_some() { "refused" } else { "again" };
         format!(
-            "imgfetch {} --name report {}/started{order} || goto again\nimgfree report\necho {STARTING}...\n",
+            "imgfetch {} --name report {}/started{order} || goto {label}\nimgfree report\necho {STARTING}...\n",
             timeout(),
             self.base
         )
@@ -103,6 +109,15 @@ impl Script<'_> {
         let text = failure.text();
         format!("echo bootfabric: {text}\nimgfetch {} {base}/failed/{word} ||\ngoto pause\n", timeout())
     }
+}
+
+/// Renders the lines that request a new script from each of the `nodes` in turn.
+fn request_script<'a>(nodes: impl Iterator<Item = &'a SocketAddr>) -> String {
+    let mut text = String::new();
+    for node in nodes {
+        let _ = writeln!(text, "chain --replace {} http://{node}/boot.ipxe ||", timeout());
+    }
+    text + "goto again\n"
 }
 
 fn timeout() -> String {

@@ -4,6 +4,8 @@ use anyhow::ensure;
 
 use super::members::{Members, address};
 use crate::network::foreign_images::{add_tool, has_tool, path_in, script};
+use crate::network::page::explain::{IPXE, boot};
+use testkit::link::Farm;
 use testkit::operator::get;
 use testkit::{TIMEOUT, eventually, this_program};
 
@@ -30,7 +32,8 @@ fn a_foreign_image_outlasts_its_keepers_and_boots_once_from_any_of_seventy_nodes
         last = script(client, node, MAC, "host=n7")?;
         ensure!(get(client, node, path_in(&last, "fetch="))?.1 == root, "{node} sent other bytes");
     }
-    assert_eq!(get(client, address(leaves), path_in(&last, "/started"))?.0, "200");
+    let n7 = boot(&cluster.link, &Farm::new(client)?, 7, IPXE, &[])?;
+    assert_eq!(get(&n7, address(leaves), path_in(&last, "/started"))?.0, "200");
     cluster
         .running
         .keys()
