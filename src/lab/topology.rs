@@ -8,7 +8,7 @@ pub mod configuration;
 pub mod devices;
 mod effects;
 pub mod families;
-mod light;
+pub mod light;
 pub mod needs;
 pub(crate) mod router;
 pub mod secure_boot;

@@ -5,7 +5,6 @@ use config::configuration::names::fold;
 use fabric::trust::Settings;
 use model::text::Printable;
 use model::units::human_seconds;
-use operator::plan::restart;
 use operator::plan::set_config::waves::{InWaves, Sequel};
 use operator::request;
 use rollout::{Action, Rollout};
@@ -70,7 +69,7 @@ pub(super) fn describe(InWaves { rollout, machines, .. }: &InWaves) {
         eprintln!("  each wave must stay healthy for {}", human_seconds(rollout.soak.into()));
     }
     eprintln!("  a machine reboots in its turn if the change needs that, and goes back if it is not healthy");
-    eprintln!("  where a reboot is needed, {}", restart::describe(rollout));
+    eprintln!("  where a reboot is needed, {}", print::reboot_method(rollout));
 }
 
 /// Waits for signed `waves`, unless the operator does not want that, and finishes them. `target` must be active in the end.

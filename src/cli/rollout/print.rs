@@ -3,10 +3,11 @@
 use std::time::{Duration, Instant};
 
 use fleet::text::rollout::{describe, name, without_times};
+use lab::topology::light::{ALL, LIGHT_MACHINES};
 use model::text::Table;
 use model::units::{counted, human_seconds};
 use rollout::status::{RolloutMachine, RolloutStatus};
-use rollout::{Action, Kind, Rollout};
+use rollout::{Action, Kind, RestartBy, Rollout};
 
 use crate::cli::output::{print_json, print_line, print_table};
 use crate::cli::target::TargetArgs;
@@ -77,7 +78,7 @@ pub(super) fn plan(group: &str, rollout: &Rollout, names: &[&str], order: bool) 
     if let Some(seconds) = rollout.drain_timeout {
         print_line(&format!("  each machine may drain for {}", human_seconds(seconds.into())))?;
     }
-    print_line(&format!("  {}", operator::plan::restart::describe(rollout)))?;
+    print_line(&format!("  {}", reboot_method(rollout)))?;
     if rollout.soak > 0 {
         print_line(&format!("  each wave must stay healthy for {}", human_seconds(rollout.soak.into())))?;
     }
@@ -94,6 +95,17 @@ pub(super) fn plan(group: &str, rollout: &Rollout, names: &[&str], order: bool) 
         }
     }
     Ok(())
+}
+
+/// Describes how the machines of a rollout reboot. The light machines of a lab have no kernel to replace or to keep.
+pub(in crate::cli) fn reboot_method(rollout: &Rollout) -> String {
+    let usual = operator::plan::restart::describe(rollout);
+    let light = std::env::var(LIGHT_MACHINES).ok().filter(|_| rollout.restart != RestartBy::External);
+    match light.as_deref() {
+        None => usual.to_owned(),
+        Some(ALL) => "each machine reboots through DHCP, as light machines always do".to_owned(),
+        Some(_) => format!("{usual}; light machines reboot through DHCP instead"),
+    }
 }
 
 /// Prints what a rollout changes for a machine of each architecture.

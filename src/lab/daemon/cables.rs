@@ -53,6 +53,22 @@ impl Cable {
         Ok(())
     }
 
+    /// Checks that the requests of machines can reach all services behind this cable.
+    pub(super) fn check_services(&self) -> Result<(), String> {
+        if self.faults.loss >= 1.0 {
+            return Err("its link loses all frames".to_owned());
+        }
+        if self.faults.corrupt >= 1.0 {
+            return Err("its link corrupts all frames".to_owned());
+        }
+        match self.silent.iter().find_map(ValueEnum::to_possible_value) {
+            Some(service) => {
+                Err(format!("{} is silenced: `bootfabric lab fault speak` ends that", service.get_name()))
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Names each fault.
     fn describe(&self) -> Vec<String> {
         let Impairment { loss, duplicate, corrupt, reorder, delay, jitter } = self.faults;

@@ -12,6 +12,7 @@ use super::addresses::{add_ipv6, families_at};
 use super::cables::shape;
 use super::{Daemon, RunningHost};
 use crate::spawn_up;
+use crate::topology::light::LIGHT_MACHINES;
 use crate::topology::twin::IN_TWIN;
 use crate::topology::{HostSection, router};
 
@@ -124,6 +125,9 @@ impl Daemon {
         ]);
         if self.topology.is_twin() {
             all.insert(IN_TWIN.to_owned(), "1".to_owned());
+        }
+        if let Some(which) = self.topology.light_machines() {
+            all.insert(LIGHT_MACHINES.to_owned(), which.to_owned());
         }
         let program = self.program.parent().unwrap_or(Path::new("/")).display();
         let path = std::env::var("PATH").unwrap_or_default();

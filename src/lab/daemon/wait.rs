@@ -125,7 +125,10 @@ impl Daemon {
                 let console = failure.console.replace('\n', "\n  | ");
                 bail!("{name}: {}: {}{remedy}\n  | {console}", failure.phase, failure.why);
             }
-            State::Healthy | State::Serving => self.wait_until_serving(name, within),
+            State::Healthy => self.wait_until_serving(name, within),
+            State::Serving => poll(name, "does not serve", within, || {
+                Ok(self.check_serving(name)?.and_then(|()| self.cable(name).check_services()))
+            }),
         }
     }
 

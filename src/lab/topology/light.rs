@@ -15,7 +15,18 @@ use super::{MachineSection, Topology};
 /// The name of the default image in a lab that names none.
 const MINIMAL_IMAGE: &str = "minimal";
 
+/// The environment variable that a lab with light machines sets on its hosts: [`ALL`], or `some`.
+pub const LIGHT_MACHINES: &str = "BOOTFABRIC_LIGHT_MACHINES";
+/// The value of [`LIGHT_MACHINES`] in a lab without emulated machines.
+pub const ALL: &str = "all";
+
 impl Topology {
+    /// Returns the value of [`LIGHT_MACHINES`]; `None` if no machine is light.
+    pub(crate) fn light_machines(&self) -> Option<&'static str> {
+        let has_light = self.machine.values().any(|machine| self.is_light(machine));
+        has_light.then(|| if self.has_emulated() { "some" } else { ALL })
+    }
+
     /// Whether a machine runs without an emulator.
     #[must_use]
     pub fn is_light(&self, machine: &MachineSection) -> bool {

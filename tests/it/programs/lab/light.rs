@@ -97,6 +97,13 @@ fn each_check_of_a_machine_fails_when_it_is_false() {
     lab.done("power resume a1");
     lab.done("wait serving a1");
 
+    lab.done("fault silence dhcp,tftp,http --of a1");
+    lab.fails("wait serving a1 --within 1s", "dhcp is silenced");
+    lab.done("fault speak a1");
+    lab.done("fault link a1 --loss 100%");
+    lab.fails("wait serving a1 --within 1s", "loses all frames");
+    lab.done("fault link a1 --clear");
+
     lab.done("fault link a1 --down");
     lab.fails("wait serving a1 --within 1s", "its link is down");
     lab.done("exec a1 --within 20s -- grep -x 0 /sys/class/net/eth0/carrier");
@@ -143,10 +150,11 @@ fn a_twin_has_the_subnets_and_images_of_its_configuration_and_no_real_secret() {
     lab.done("exec n1 -- sh -c 'ip route | grep \"default via 10.88.1.254\" && ping -c 1 head'");
 
     write(&lab.0, "cluster/cluster.toml", &ROUTED.replace("first", "second"));
-    lab.done(&format!(
-        "exec origin -- bootfabric config set --yes --waves {}",
+    let plan = lab.done(&format!(
+        "exec origin -- sh -c 'bootfabric config set --yes --waves {} 2>&1'",
         lab.0.path("cluster").display()
     ));
+    assert!(plan.contains("reboots through DHCP") && !plan.contains("kexec"), "{plan}");
     lab.done("exec n* --within 2m -- grep second /etc/motd");
     let secrets = lab.done("exec n2 -- cat /etc/key /etc/token");
     assert_eq!(secrets.matches("stands in for the secret").count(), 2, "{secrets}");
