@@ -1,11 +1,8 @@
 //! Explains values of the wrong type, for which the parser's own message gives no remedy.
 
 use super::modes::BondMode;
+use super::saved::without_type_names;
 use super::text::{Mistake, Texts};
-
-/// The parser's names of types, in plain words.
-const TYPES: [(&str, &str); 2] =
-    [("expected u16", "expected a number up to 65535"), ("expected u32", "expected a positive whole number")];
 
 /// Returns the explanation of a mistake.
 pub(super) fn explain(texts: &Texts<'_>, mistake: &Mistake) -> String {
@@ -67,6 +64,6 @@ pub(super) fn explain(texts: &Texts<'_>, mistake: &Mistake) -> String {
         _ if is_digits(bare) && why.starts_with("invalid type: string") && why.contains("expected u") => {
             format!("a number has no quotes: write {name} = {bare}")
         }
-        _ => TYPES.iter().fold(why.clone(), |why, (short, plain)| why.replace(short, plain)),
+        _ => without_type_names(why),
     }
 }

@@ -59,7 +59,60 @@ pub fn toml_error(text: &str, error: &toml::de::Error) -> String {
         '`' => Some("; remove the ` marks of Markdown".to_owned()),
         _ => None,
     });
-    error.message().replace('\n', ", ") + &hint.unwrap_or_default()
+    without_type_names(&error.message().replace('\n', ", ")) + &hint.unwrap_or_default()
+}
+
+/// Replaces the names of Rust's and serde's types in a parser's `message` with the words of TOML.
+pub(super) fn without_type_names(message: &str) -> String {
+    if message.starts_with("data did not match any variant") {
+        return "this value has none of the forms that the field takes".to_owned();
+    }
+    let parts = message.rsplit_once(", expected ").filter(|_| message.starts_with("invalid "));
+    let Some((found, expected)) = parts else { return message.to_owned() };
+    if expected.starts_with("a nonzero ") && found.starts_with("invalid value: integer `0`") {
+        return format!("{found}, expected at least 1");
+    }
+    let expected = expected.trim_prefix("a nonzero ");
+    let is_date = expected == "a TOML datetime";
+    let number = number_words(expected);
+    let quoted = found.strip_prefix("invalid type: string \"").and_then(|rest| rest.strip_suffix('"'));
+    match quoted.map(|text| (text, text.parse::<toml::Value>())) {
+        Some((text, Ok(toml::Value::Datetime(_)))) if is_date => {
+            return format!("a date has no quotes: write {text}");
+        }
+        Some((text, Ok(toml::Value::Integer(_) | toml::Value::Float(_)))) if number.is_some() => {
+            return format!("a number has no quotes: write {text}");
+        }
+        _ => {}
+    }
+    let expected = match expected {
+        _ if is_date => "a date without quotes, like 2026-01-31",
+        "a boolean" => "true or false",
+        "a sequence" => "a list",
+        "a map" => "a table",
+        "path string" => "a path in quotes",
+        _ if expected.starts_with("struct ") => "a table",
+        _ if expected.starts_with("enum ") => "a word in quotes",
+        _ => number.unwrap_or(expected),
+    };
+    let found = match found {
+        "invalid type: sequence" => "invalid type: list",
+        "invalid type: map" => "invalid type: table",
+        _ => found,
+    };
+    format!("{found}, expected {expected}")
+}
+
+/// Describes the numbers of the Rust type `name`; `None` if that is no type of numbers.
+fn number_words(name: &str) -> Option<&'static str> {
+    match name {
+        "u8" => Some("a number up to 255"),
+        "u16" => Some("a number up to 65535"),
+        "u32" | "u64" | "usize" => Some("a positive whole number"),
+        "i8" | "i16" | "i32" | "i64" | "isize" => Some("a whole number"),
+        "f32" | "f64" => Some("a number"),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -89,6 +142,33 @@ mod tests {
             assert_eq!(decode("a", text.as_bytes()).unwrap_err().line, line);
         }
         assert_eq!(decode("a", b"printf 'a\rb'\n").as_deref(), Ok("printf 'a\rb'\n"));
+    }
+
+    #[test]
+    fn errors_name_no_type_of_rust() {
+        #[derive(Debug, serde::Deserialize)]
+        #[expect(dead_code, reason = "only the errors count")]
+        struct File {
+            count: Option<u16>,
+            size: Option<std::num::NonZeroU64>,
+            date: Option<toml::value::Datetime>,
+            names: Option<Vec<String>>,
+            inner: Option<Box<File>>,
+        }
+        for (text, end) in [
+            ("count = '3'", "a number has no quotes: write 3"),
+            ("count = 65536", "expected a number up to 65535"),
+            ("count = []", "list, expected a number up to 65535"),
+            ("size = 0", "expected at least 1"),
+            ("size = 'big'", "expected a positive whole number"),
+            ("date = '2026-01-31'", "a date has no quotes: write 2026-01-31"),
+            ("date = 'today'", "like 2026-01-31"),
+            ("names = 'a'", "expected a list"),
+            ("inner = 1", "expected a table"),
+        ] {
+            let why = toml_error(text, &toml::from_str::<File>(text).unwrap_err());
+            assert!(why.ends_with(end), "{text}: {why}");
+        }
     }
 
     #[test]

@@ -42,7 +42,10 @@ impl Description {
         };
         let text = saved::decode(COPY, &bytes).map_err(|problem| anyhow!("{problem}"))?;
         let remedy = || format!("{COPY} is damaged: copy {FILE} from the fabric's directory again");
-        toml::from_str(&text).map(Some).with_context(remedy)
+        toml::from_str(&text)
+            .map(Some)
+            .map_err(|error| anyhow!(saved::toml_error(&text, &error)))
+            .with_context(remedy)
     }
 }
 
