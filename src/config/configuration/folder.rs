@@ -100,6 +100,7 @@ impl Folder {
         let mut reader = Reader {
             top: top.to_owned(),
             files: BTreeMap::new(),
+            listed: BTreeSet::new(),
             named: BTreeSet::new(),
             entries: 0,
             size: 0,
@@ -217,6 +218,8 @@ fn values_of(files: &ConfigurationFiles, is_meant: fn(&Kind) -> bool) -> BTreeSe
 struct Reader {
     top: PathBuf,
     files: BTreeMap<String, Vec<u8>>,
+    /// The files of the directory that are read only if something uses them.
+    listed: BTreeSet<String>,
     /// The files that a field or a template names.
     named: BTreeSet<String>,
     /// Directory entries seen so far.
@@ -248,10 +251,20 @@ impl Reader {
                 self.add_directory(&format!("{prefix}{name}/"), depth + 1)?;
             } else {
                 ensure!(kind.is_file(), "{} is neither a file nor a directory: remove it", path.display());
-                self.add(format!("{prefix}{name}"), &path)?;
+                let name = format!("{prefix}{name}");
+                if is_text(&name) || stored::is_generated(&name) {
+                    self.add(name, &path)?;
+                } else {
+                    self.listed.insert(name);
+                }
             }
         }
         Ok(())
+    }
+
+    /// Returns the files of the directory that nothing has named so far, other than its TOML files.
+    fn unused(&self) -> impl Iterator<Item = &String> {
+        self.listed.difference(&self.named)
     }
 
     fn add(&mut self, name: String, path: &Path) -> anyhow::Result<()> {
@@ -396,9 +409,9 @@ impl Reader {
             }
         }
         let templates = self.add_templates(templates)?;
-        self.named.extend(used::by_templates(&self.files, templates));
-        let unused = self.files.extract_if(.., |name, _| !texts.contains(name) && !self.named.contains(name));
-        let misnamed = unused.map(|(name, _)| name).filter(|name| resembles_text(name)).collect();
+        self.add_included(templates)?;
+        self.files.retain(|name, _| texts.contains(name) || self.named.contains(name));
+        let misnamed = self.unused().filter(|name| resembles_text(name)).cloned().collect();
         let signed = signed_names(self.files.keys(), texts);
         for (name, fields, text) in parsed {
             let usual = |text: &str| text.parse::<Mac>().ok().map(|mac| mac.to_string());

@@ -39,7 +39,7 @@ use super::{Configuration, Problem};
 pub(crate) use cluster::Subject;
 use cluster::{Cluster, Distribution};
 pub(super) use outputs::Output;
-pub(super) use reach::Reach;
+pub(super) use reach::{Reach, includes};
 pub(super) use trial::TestRendering;
 use worker::{Request, Worker};
 

@@ -14,7 +14,7 @@ const MODIFIERS: [&str; 5] = ["ignore", "with", "without", "as", "import"];
 
 /// The names that an expression can have as its value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Pattern {
+pub(crate) enum Pattern {
     Exact(String),
     Between { start: String, end: String },
 }
@@ -24,7 +24,17 @@ impl Pattern {
         Self::Between { start: String::new(), end: String::new() }
     }
 
-    fn matches(&self, name: &str) -> bool {
+    /// Whether the expression has neither a fixed beginning nor a fixed end, so that it can name any file.
+    pub(crate) fn is_any(&self) -> bool {
+        match self {
+            Self::Exact(_) => false,
+            Self::Between { start, end } => {
+                matches!(start.trim_start_matches("./"), "" | ".") && end.is_empty()
+            }
+        }
+    }
+
+    pub(crate) fn matches(&self, name: &str) -> bool {
         // The engine removes each `./` at the beginning of a name.
         match self {
             Self::Exact(exact) => exact.trim_start_matches("./") == name,
@@ -64,10 +74,10 @@ impl Reach {
                 if configuration.secrets.contains(name) || !read.insert(name) {
                     continue;
                 }
-                let tokens = tokens(str::from_utf8(content).unwrap_or_default());
+                let (tokens, _) = tokens(str::from_utf8(content).unwrap_or_default());
                 reach.reads_other_machines |= reads(&tokens, "nodes") || reads(&tokens, "hostvars");
                 reach.reads_groups |= reads(&tokens, "groups");
-                waiting.extend(included(&tokens));
+                waiting.extend(included(&tokens).into_iter().map(|(_, pattern)| pattern));
             }
         }
         reach
@@ -79,10 +89,19 @@ impl Reach {
     }
 }
 
-/// Returns the tokens of a template, up to the first syntax error.
-fn tokens(text: &str) -> Vec<Token<'_>> {
+/// Returns the names in all statements of the template `text` that read a file, each with its line.
+pub(crate) fn includes(text: &str) -> Vec<(usize, Pattern)> {
+    let (tokens, lines) = tokens(text);
+    let line_of = |index: usize| lines.get(index).copied().unwrap_or(1);
+    included(&tokens).into_iter().map(|(index, pattern)| (line_of(index), pattern)).collect()
+}
+
+/// Returns the tokens of a template up to the first syntax error, and the line of each.
+fn tokens(text: &str) -> (Vec<Token<'_>>, Vec<usize>) {
     let syntax = source::whitespace(text).0.syntax();
-    tokenize(source::body(text), false, syntax).map_while(Result::ok).map(|(token, _)| token).collect()
+    let header = usize::from(source::has_header(text));
+    let all = tokenize(source::body(text), false, syntax).map_while(Result::ok);
+    all.map(|(token, span)| (token, header + span.start_line as usize)).unzip()
 }
 
 /// Whether the `tokens` have this `variable`. An attribute of that name does not count.
@@ -94,14 +113,40 @@ fn reads(tokens: &[Token<'_>], variable: &str) -> bool {
     })
 }
 
-/// Returns the names in all statements that read a file.
-fn included(tokens: &[Token<'_>]) -> Vec<Pattern> {
+/// Returns the names in all statements that read a file, each with the index of the statement's first token.
+fn included(tokens: &[Token<'_>]) -> Vec<(usize, Pattern)> {
     let mut patterns = Vec::new();
+    let mut index = 0;
     for block in tokens.split(|token| matches!(token, Token::BlockStart | Token::BlockEnd)) {
         if let [Token::Ident("include" | "import" | "from" | "extends"), rest @ ..] = block {
-            patterns.extend(of_list(without_modifiers(rest)));
+            patterns.extend(of_choice(without_modifiers(rest)).into_iter().map(|pattern| (index, pattern)));
+        }
+        index += block.len() + 1;
+    }
+    patterns
+}
+
+/// Returns the names of all branches of `A if CONDITION else B`, or those of an expression without a condition.
+fn of_choice(tokens: &[Token<'_>]) -> Vec<Pattern> {
+    let mut patterns = Vec::new();
+    let mut depth = 0_usize;
+    // Where the current branch begins; `None` within a condition.
+    let mut start = Some(0);
+    for (index, token) in tokens.iter().enumerate() {
+        match token {
+            Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => depth += 1,
+            Token::ParenClose | Token::BracketClose | Token::BraceClose => depth = depth.saturating_sub(1),
+            // An attribute may have the name of a keyword.
+            _ if depth > 0 || matches!(tokens.get(..index), Some([.., Token::Dot])) => {}
+            Token::Ident("if") => {
+                patterns
+                    .extend(start.take().and_then(|start| tokens.get(start..index)).map_or_default(of_list));
+            }
+            Token::Ident("else") => start = Some(index + 1),
+            _ => {}
         }
     }
+    patterns.extend(start.and_then(|start| tokens.get(start..)).map_or_default(of_list));
     patterns
 }
 
@@ -171,7 +216,8 @@ mod tests {
             ("{% include 'app/' ~ node.image ~ '.conf' with context %}", "app/a.conf"),
             ("{% include 'app/' + node.vars.as | lower %}", "app/a.conf app/b.ini"),
             ("{% include [node.name ~ '.ini', 'c.conf'] ignore missing %}", "app/b.ini c.conf"),
-            ("{% include 'app/' ~ x if y else z ~ '.ini' %}", "app/a.conf app/b.ini c.conf inner"),
+            ("{% include 'app/' ~ x if y else z ~ '.ini' %}", "app/a.conf app/b.ini"),
+            ("{% include 'c.conf' if y else z %}", "app/a.conf app/b.ini c.conf inner"),
             ("#jinja2: {#\n{% extends ('x' ~ y) | replace('x', '') %}", "app/a.conf app/b.ini c.conf inner"),
         ] {
             let mut files = one_text("");

@@ -165,7 +165,7 @@ fn no_mistake_publishes_an_encrypted_file() -> anyhow::Result<()> {
     has(&operator.refused(set).unwrap(), &["all members would get copy"]);
     fs::remove_file(operator.path("cluster/copy"))?;
     operator.write("cluster/motd.in", "{% include 'n1.keytab' %}");
-    operator.write("cluster/any.in", "{% include 'any' | upper ignore missing %}");
+    operator.write("cluster/any.in", "{% include 'n1.' ~ node.name ignore missing %}");
     for (text, expected) in [
         (format!("{entry}files.'/a'.secret = 'n1.keytab'"), "another field shares this encrypted file"),
         (format!("{entry}files.'/a'.template = 'motd.in'"), "is a secret"),
