@@ -11,10 +11,13 @@ pub const STATE: &str = "/run/bootfabric";
 /// The store, in [`STATE`].
 pub const STORE: &str = "/run/bootfabric/store";
 
-/// Where the blob of an overlay root is mounted.
-pub const LOWER: &str = "/run/bootfabric/lower";
+/// The directory that keeps users out of [`LOWER`]. The first stage of 0.6.0 mounts the blob on this directory itself.
+pub const ABOVE_LOWER: &str = "/run/bootfabric/lower";
 
-/// Where the filesystem with its writable layer is mounted.
+/// Where the blob of an overlay root is mounted.
+pub const LOWER: &str = "/run/bootfabric/lower/image";
+
+/// Where the filesystem with the writable layer of an overlay root is mounted. Only root can enter it.
 pub const UPPER: &str = "/run/bootfabric/upper";
 
 /// The stores of container runtimes, in [`UPPER`]. Each has the same path below it as in the root.

@@ -25,7 +25,7 @@ use anyhow::{Context, ensure};
 use linux::memory;
 use model::event::Event;
 use model::kernel_line::root::Seed;
-use model::paths::STORE;
+use model::paths::{ABOVE_LOWER, STORE};
 use nix::mount::MsFlags;
 
 use crate::agent_view::{AgentView, Blob};
@@ -107,7 +107,8 @@ pub(crate) fn mount(boot: &mut Boot, _: Duration) -> Result<String, PhaseError> 
     };
     let node = device.path.display().to_string();
     boot.leave_root()?;
-    // Users can reach this mount, which still has the programs that an administrator has replaced in the overlay.
+    // This mount still has the files that an administrator has replaced, removed or protected in the overlay.
+    overlay::close_to_users(Path::new(ABOVE_LOWER)).with_context(|| format!("cannot make {ABOVE_LOWER}"))?;
     let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount_on("squashfs", &node, Path::new(LOWER), flags, "")
         .context("this kernel cannot read the root's squashfs")?;

@@ -48,6 +48,14 @@ pub(super) fn mount(boot: &mut Boot, memory: u64) -> anyhow::Result<String> {
     Ok(format!("up to {} MiB writable on {note}", size >> 20))
 }
 
+/// Makes `directory` if it is missing, and lets only root enter it.
+///
+/// Users still reach the files of a layer through the overlay, which does not look them up by this path.
+pub(super) fn close_to_users(directory: &Path) -> std::io::Result<()> {
+    fs::create_dir_all(directory)?;
+    fs::set_permissions(directory, fs::Permissions::from_mode(0o700))
+}
+
 /// Checks that the writable layer can be on compressed memory.
 fn check_zram(boot: &mut Boot, size: u64) -> anyhow::Result<()> {
     ensure!(size >= Empty::Xfs.min_size(), "{} MiB are too small for {}", size >> 20, Empty::Xfs.name());
@@ -58,6 +66,7 @@ fn check_zram(boot: &mut Boot, size: u64) -> anyhow::Result<()> {
 
 /// Makes the directories of the writable layer. `data` becomes `/`, so it gets the owner and mode of [`LOWER`].
 fn make_upper(data: &Path, work: &Path) -> std::io::Result<()> {
+    close_to_users(Path::new(UPPER))?;
     fs::create_dir(data)?;
     fs::create_dir(work)?;
     fs::create_dir(CONTAINERS)?;

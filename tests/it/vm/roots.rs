@@ -182,7 +182,9 @@ fn kexec_never_exhausts_the_memory(bench: &Debian, machine: &MachineNode) -> any
 /// The root is the mounted blob, and what the machine writes goes to compressed memory.
 fn mounted_from_the_blob(bench: &Debian, machine: &MachineNode) -> anyhow::Result<()> {
     let mounts = bench.ssh(machine, "grep -E ' (/|/run/bootfabric/.*) ' /proc/mounts")?;
-    for expected in ["bootfabric / overlay", "/run/bootfabric/upper xfs", "/run/bootfabric/lower squashfs"] {
+    for expected in
+        ["bootfabric / overlay", "/run/bootfabric/upper xfs", "/run/bootfabric/lower/image squashfs"]
+    {
         ensure!(mounts.contains(expected), "{mounts}");
     }
     let used = bench.used_mib(machine)?;

@@ -32,10 +32,12 @@ pub(super) fn gains_nothing(bench: &Debian, machine: &MachineNode) -> anyhow::Re
     let open = run(&format!("user 'get {own} /blob/{blob} 2>&1 | head -1'"))?;
     ensure!(open.contains(" 200 "), "an open fabric serves its blobs: {open}");
 
-    let setuid = run(
-        "user 'chage -l eve >/dev/null && echo works; /run/bootfabric/lower/usr/bin/chage -l eve || echo disarmed'",
-    )?;
-    ensure!(setuid == "works\ndisarmed", "{setuid}");
+    let layers = run("user 'chage -l eve >/dev/null && echo works'
+                      for layer in lower/image upper/data; do
+                          ls /run/bootfabric/$layer/etc >/dev/null
+                          user \"ls /run/bootfabric/$layer/etc || echo closed\" 2>/dev/null
+                      done")?;
+    ensure!(layers == "works\nclosed\nclosed", "{layers}");
 
     let release = "$(tr ' ' '\\n' </proc/cmdline | sed -n s/^bootfabric.release=//p)";
     run(&format!("user \"get {own} /boot.ipxe; get {own} /boot/{release}/started\" >/dev/null"))?;

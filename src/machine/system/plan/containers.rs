@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use linux::root_dir::Node;
-use model::paths::LOWER;
+use model::paths::{ABOVE_LOWER, LOWER};
 
 use super::sources::MAX_LINKS;
 use super::{Planner, RUN_UNITS, Wanted, is_below, link_target};
@@ -48,7 +48,9 @@ impl Planner<'_> {
         let mut stores = self.wanted_stores(&points);
         stores.retain(|store| {
             !points.iter().any(|point| is_below(point, store))
-                && !has_layers(self.root.at(LOWER), &format!("{LOWER}{store}"))
+                && ![LOWER, ABOVE_LOWER]
+                    .iter()
+                    .any(|top| has_layers(self.root.at(top), &format!("{top}{store}")))
         });
         for store in &stores {
             if self.plan.stores.on_root.contains(store) {

@@ -88,6 +88,8 @@ fn a_store_in_memory_hides_no_disk_and_no_container() {
         ("etc/fstab", "/dev/b /srv/ ext4\n"),
         ("etc/systemd/system/srv.mount", "[Mount]"),
         ("etc/systemd/system/srv-docker.mount", "->/dev/null"),
+        ("run/bootfabric/lower/image/srv/docker/overlay2/1/diff/bin/sh", ""),
+        // A machine that 0.6.0 has booted.
         ("run/bootfabric/lower/srv/docker/overlay2/1/diff/bin/sh", ""),
     ] {
         assert_eq!(mounts(&[DOCKERD, MOVED, file], ""), "var-lib-docker", "{file:?}");
@@ -100,9 +102,11 @@ fn a_store_in_memory_hides_no_disk_and_no_container() {
 
 #[test]
 fn a_store_begins_with_the_files_of_a_runtime_that_has_run_once() {
-    let lower = ("run/bootfabric/lower/var/lib/docker/volumes/metadata.db", "old");
+    let lower = ("run/bootfabric/lower/image/var/lib/docker/volumes/metadata.db", "old");
     let (image, root) = image(&[DOCKERD, MOVED, lower, ("var/lib/docker/volumes/metadata.db", "old")]);
-    root.run.create_dir_all("/run/bootfabric/lower/var/lib/docker/buildkit/content/blobs/sha256").unwrap();
+    root.run
+        .create_dir_all("/run/bootfabric/lower/image/var/lib/docker/buildkit/content/blobs/sha256")
+        .unwrap();
     assert_eq!(mounts_in(&root, "all.files.'/var/lib/docker/a'.link = 'b'"), "srv-docker var-lib-docker");
     for _ in 0..2 {
         assert!(prepare(image.path(), image.path()).is_empty());
