@@ -681,11 +681,17 @@ fn a_machine_that_is_lost_just_after_a_change_is_explained_by_that_change() {
         let cause = first_cause(MachineStatus { online: false, offline_for, ..running(1) }).cause;
         assert!(cause.starts_with(begins), "{offline_for:?}: {cause}");
     }
-    for (offline_for, uptime, is_suspect) in [(100, 110, true), (100, 9000, false), (2000, 2010, false)] {
+    for (offline_for, uptime, has_risky_entries, is_suspect) in [
+        (100, 110, true, true),
+        (100, 110, false, false),
+        (100, 9000, true, false),
+        (2000, 2010, true, false),
+    ] {
         let lost = MachineStatus {
             online: false,
             offline_for: Some(offline_for),
             uptime: Some(uptime),
+            has_risky_entries,
             ..running(1)
         };
         let mut causes = explain(&facts([lost]), "n01").unwrap().causes;

@@ -352,6 +352,29 @@ impl Configuration {
         self.layers_of(machine).filter_map(|layer| layer.restart).last()
     }
 
+    /// Whether a machine has an entry in `units` that starts Prometheus's `node_exporter`, by any of its usual names.
+    pub fn enables_node_exporter(&self, machine: Option<&str>, os: &Os) -> bool {
+        let is_exporter = |name: &UnitName| {
+            let stem = name.0.strip_suffix(".service").or_else(|| name.0.strip_suffix(".socket"));
+            stem.is_some_and(|stem| stem.ends_with("node-exporter") || stem.ends_with("node_exporter"))
+        };
+        // Merging the layers copies all users and files, so most configurations skip it.
+        let mut layers = self.own_layers(machine).chain(self.systems.values());
+        layers.any(|layer| layer.units.keys().any(is_exporter))
+            && present(self.system_layer(machine, os).units)
+                .any(|(name, unit)| is_exporter(&name) && !unit.is_off())
+    }
+
+    /// Whether a machine has entries that could cut it off at a boot, and that it would then undo.
+    pub fn has_risky_entries(&self, machine: Option<&str>) -> bool {
+        self.own_layers(machine).chain(self.systems.values()).any(|layer| {
+            !layer.network.is_empty()
+                || !layer.files.is_empty()
+                || !layer.units.is_empty()
+                || layer.sysctl.keys().any(|name| name.0.starts_with("net"))
+        })
+    }
+
     /// Whether any section has a scratch entry.
     pub fn has_scratch(&self) -> bool {
         self.layers().any(|layer| !layer.scratch.is_empty())

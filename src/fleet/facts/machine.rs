@@ -78,6 +78,8 @@ pub struct MachineStatus {
     pub spare_mib: u32,
     /// The generation of the settings that it has applied.
     pub configured: Option<u64>,
+    /// Whether it is offline, and the configuration gives it entries that could cut it off at a boot.
+    pub has_risky_entries: bool,
     /// How far it has applied those settings.
     pub config: ConfigProgress,
     /// What an operator has said about it, unless a boot has ended that.

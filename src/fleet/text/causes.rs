@@ -473,7 +473,7 @@ pub(crate) fn recent_change(
 pub(crate) fn recent_boot(finding: &Finding<'_>, machine: &MachineStatus) -> Option<Cause> {
     let offline_for = machine.offline_for.filter(|seconds| *seconds < UNDO_TIME)?;
     let ran_for = machine.uptime?.checked_sub(offline_for)?.saturating_sub(machine.booting_for);
-    let is_suspect = matches!(finding, Finding::Down) && ran_for <= SOON_AFTER;
+    let is_suspect = matches!(finding, Finding::Down) && machine.has_risky_entries && ran_for <= SOON_AFTER;
     machine.configured.filter(|_| is_suspect).map(|generation| Cause {
         cause: format!("Configuration {generation} may have cut it off: it was lost just after its system had started."),
         remedy: "Wait two minutes: a machine undoes such entries by itself. `bootfabric config status` then names them."

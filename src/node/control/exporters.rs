@@ -11,9 +11,11 @@ use std::sync::Once;
 use std::time::Duration;
 
 use machine::http::Get;
+use machine::system::read_distribution;
 use tokio::net::TcpStream;
 
 use crate::own::system::METRICS;
+use crate::subjects::{ActiveSettings, Shared};
 
 /// Where `node_exporter` answers by default.
 const NODE_EXPORTER: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 9100);
@@ -29,8 +31,18 @@ fn is_service(uid: u64) -> bool {
     matches!(uid, 0..1000 | 61_184..=65_519 | 65_534)
 }
 
-/// Scrapes `node_exporter`, unless a person listens on its port: anybody can.
-async fn scrape_service() -> Option<String> {
+/// Whether `settings` enable the unit of `node_exporter` on this machine. Blocks.
+fn is_enabled(settings: &ActiveSettings) -> bool {
+    let os = read_distribution(Path::new("/")).unwrap_or_default();
+    settings.configuration.enables_node_exporter(settings.own_name.as_deref(), &os)
+}
+
+/// Scrapes `node_exporter` if `settings` enable it, unless a person listens on its port: anybody can.
+async fn scrape_service(settings: Option<Shared<ActiveSettings>>) -> Option<String> {
+    let settings = settings?;
+    if !tokio::task::spawn_blocking(move || is_enabled(&settings)).await.ok()? {
+        return None;
+    }
     let stream = TcpStream::connect(NODE_EXPORTER).await.ok()?;
     let users = tokio::task::spawn_blocking(|| pxe::bind::listening_users(NODE_EXPORTER.1)).await.ok()?;
     if let Some(uid) = users.iter().find(|uid| !is_service(**uid)) {
@@ -46,10 +58,11 @@ async fn scrape_service() -> Option<String> {
     scrape(stream).await.ok()?
 }
 
-/// Returns the metrics of `node_exporter`, if there is one, and those in files.
-pub(crate) async fn collect(state: &Path) -> String {
-    // Most machines have no exporter.
-    let scraped = tokio::time::timeout(TIMEOUT, scrape_service()).await.ok().flatten();
+/// Returns the metrics in files, and those of `node_exporter` if `settings` enable it.
+///
+/// An operator's computer passes no `settings`: its owner may have bound an exporter to loopback to keep it private.
+pub(crate) async fn collect(state: &Path, settings: Option<Shared<ActiveSettings>>) -> String {
+    let scraped = tokio::time::timeout(TIMEOUT, scrape_service(settings)).await.ok().flatten();
     let directory = state.join(METRICS);
     let join = move || {
         let scraped = scraped.map(|text| ("node_exporter".to_owned(), Some(text)));
@@ -128,7 +141,7 @@ mod tests {
         {
             std::fs::write(directory.join(name), text).unwrap();
         }
-        let all = collect(state.path()).await;
+        let all = collect(state.path(), None).await;
         assert!(all.ends_with("a 1\nbootfabric_metrics_file_malformed{file=\"a2.prom\"} 1\nb 1\n"), "{all}");
     }
 }

@@ -26,6 +26,8 @@ pub(crate) struct HistoryRecorder {
     pub(crate) records: Receiver<Arc<Record>>,
     pub(crate) members: Reader<Arc<[Member]>>,
     pub(crate) history: Writer<History>,
+    /// Whether the node has settings. Its first ones are no change: they may have been active for months.
+    pub(crate) has_settings: bool,
 }
 
 impl Task for HistoryRecorder {
@@ -34,10 +36,10 @@ impl Task for HistoryRecorder {
     const STOPS: Stops = Stops::Last;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let Self { records, members, history } = self;
+        let Self { records, members, history, has_settings } = self;
         tokio::select! {
             () = note_departures(members, history) => {}
-            () = note_events(records, history) => {}
+            () = note_events(records, history, has_settings) => {}
         }
         anyhow::bail!("the node's events have ended")
     }
@@ -60,15 +62,22 @@ async fn note_departures(members: &mut Reader<Arc<[Member]>>, history: &Writer<H
     }
 }
 
-async fn note_events(records: &mut Receiver<Arc<Record>>, history: &Writer<History>) {
+async fn note_events(
+    records: &mut Receiver<Arc<Record>>,
+    history: &Writer<History>,
+    has_settings: &mut bool,
+) {
     let mut report = Report::default();
     while let Some(record) = event::next(records).await {
         if let Event::MachinesSet { generation, .. } = record.event {
-            history.modify(|History { changes, .. }| {
-                changes.push_back((generation, Instant::now()));
-                changes.drain(..changes.len().saturating_sub(MAX_CHANGES));
-                true
-            });
+            if *has_settings {
+                history.modify(|History { changes, .. }| {
+                    changes.push_back((generation, Instant::now()));
+                    changes.drain(..changes.len().saturating_sub(MAX_CHANGES));
+                    true
+                });
+            }
+            *has_settings = true;
         }
         if concerns_fabric(&record.event)
             && let Some(line) = report.line("", &record.event)
@@ -103,5 +112,27 @@ fn concerns_fabric(event: &Event) -> bool {
         | Event::HandoverFailed { .. }
         | Event::TaskFailed { .. } => true,
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::event::Events;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_first_settings_of_a_node_are_no_change() {
+        let events = Events::new();
+        let mut records = events.subscribe();
+        for generation in [5, 6] {
+            events.emit(Event::MachinesSet { generation, nodes: 1 });
+        }
+        drop(events);
+        let history = Writer::<History>::default();
+        note_events(&mut records, &history, &mut false).await;
+        let changes = history.reader().get().changes;
+        let generations: Vec<u64> = changes.iter().map(|(generation, _)| *generation).collect();
+        assert_eq!(generations, [6]);
     }
 }

@@ -217,7 +217,8 @@ impl Pages {
                 let peers = status.members.get().len();
                 let own = metrics::of(&status.services.get(), peers, status.serves_boot()).await;
                 let own = own + &self.health_metric();
-                let others = exporters::collect(&status.options.state).await;
+                let settings = status.catalog.settings.get().filter(|_| status.options.role.owns_machine());
+                let others = exporters::collect(&status.options.state, settings).await;
                 ServedFile::memory(metrics::CONTENT_TYPE, own + &self.fleet_metrics().await + &others)
             }
             Page::Targets => {

@@ -1,9 +1,10 @@
 //! Debian's Prometheus finds all machines with the guide's file, and reads their metrics: also those of Debian's
-//! node_exporter, and of scripts.
+//! node_exporter if the configuration enables it, and of scripts.
 
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+use netlab::{Host, Process};
 use serde_json::Value;
 
 use crate::repository::manual::block_with;
@@ -34,18 +35,28 @@ const FILES: [(&str, bool); 16] = [
     ("tool: not found", false),
 ];
 
+/// Starts Debian's node_exporter on the loopback interface of `host`, and waits until it answers.
+fn start_exporter(host: &Host) -> anyhow::Result<Process> {
+    let mut command = host.command("prometheus-node-exporter");
+    command.args([
+        "--web.listen-address=127.0.0.1:9100",
+        "--collector.disable-defaults",
+        "--collector.uname",
+    ]);
+    let exporter = host.spawn("node_exporter", &mut command)?;
+    eventually("node_exporter answers", TIMEOUT, || {
+        let answer = host.command("curl").args(["-sf", "http://127.0.0.1:9100/metrics"]).output().ok()?;
+        answer.status.success().then_some(())
+    })?;
+    Ok(exporter)
+}
+
 #[test]
 fn prometheus_finds_all_machines_while_one_source_is_off() -> anyhow::Result<()> {
     let Some(link) = Link::new("prometheus")? else { return Ok(()) };
     let home = link.make_home("prometheus", POOL)?;
     let nodes = link.nodes(&home, 3)?;
-    let mut exporter = nodes[1].host.command("prometheus-node-exporter");
-    exporter.args([
-        "--web.listen-address=127.0.0.1:9100",
-        "--collector.disable-defaults",
-        "--collector.uname",
-    ]);
-    let _exporter = nodes[1].host.spawn("node_exporter", &mut exporter)?;
+    let _exporter = start_exporter(&nodes[1].host)?;
     let scripts = link.lab.directory().join(format!("{}.own/state/metrics", nodes[2].host.name()));
     std::fs::create_dir_all(&scripts)?;
     for (number, (text, _)) in FILES.iter().enumerate() {
@@ -103,10 +114,7 @@ fn prometheus_finds_all_machines_while_one_source_is_off() -> anyhow::Result<()>
     let check = format!("curl -sS http://{}/metrics | promtool check metrics", nodes[2].address);
     let checked = monitor.command("sh").args(["-c", &check]).output()?;
     ensure!(matches!(checked.status.code(), Some(0 | 3)), "{checked:?}");
-    let own = eventually("node_exporter is read through the node", TIMEOUT, || {
-        ask("node_uname_info").ok().filter(|found| !found.is_empty())
-    })?;
-    ensure!(own.len() == 1 && own[0]["metric"]["instance"] == nodes[1].host.name(), "{own:?}");
+    ensure!(ask("node_uname_info")?.is_empty(), "`up` publishes the exporter of its computer");
     Ok(())
 }
 
@@ -129,7 +137,13 @@ fn the_unit_of_the_guide_adds_its_metrics_to_those_of_a_machine() -> anyhow::Res
     let script = format!("cd {} && {}", unit["WorkingDirectory"], unit["ExecStart"]);
     let succeeds = || machine.shell(&script).output().ok().filter(|output| output.status.success());
     eventually("the unit succeeds", TIMEOUT, succeeds)?;
+    let _exporter = start_exporter(&machine.host)?;
     let metrics = site.get(machine.address, "/metrics")?;
-    ensure!(metrics.lines().any(|line| line == SAMPLE), "{metrics}");
+    ensure!(metrics.lines().any(|line| line == SAMPLE) && metrics.contains("node_uname_info"), "{metrics}");
+
+    site.configure("all.units.prometheus-node-exporter = 'disabled'")?;
+    eventually("the exporter is private", TIMEOUT, || {
+        site.get(machine.address, "/metrics").ok().filter(|metrics| !metrics.contains("node_uname_info"))
+    })?;
     Ok(())
 }

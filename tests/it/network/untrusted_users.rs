@@ -146,7 +146,8 @@ fn no_user_gets_the_port_of_the_swarm_during_a_handover() -> anyhow::Result<()> 
 
 #[test]
 fn metrics_come_from_no_person_and_never_under_the_names_of_the_node() -> anyhow::Result<()> {
-    let Some(site) = site("user-metrics", N1)? else { return Ok(()) };
+    let configuration = format!("{N1}all.units.node_exporter.text = \"[Service]\\nExecStart=/bin/true\"\n");
+    let Some(site) = site("user-metrics", &configuration)? else { return Ok(()) };
     let machine = site.boot("n1", 11)?;
     for (uid, is_service) in [(PERSON, false), (NOBODY, true)] {
         let server =

@@ -208,6 +208,9 @@ impl FleetReader {
         keep_one_card(&mut machines);
         if let Some(configuration) = configuration {
             add_configuration(&mut machines, configuration);
+            for machine in machines.iter_mut().filter(|machine| !machine.online) {
+                machine.has_risky_entries = configuration.has_risky_entries(machine.name.as_deref());
+            }
         }
         add_waiting(&mut machines, waiting);
         let ended = self.ended_marks.get();

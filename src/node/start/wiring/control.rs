@@ -37,7 +37,12 @@ impl Wiring {
             phase: self.read.phase.clone(),
             fetched,
         });
-        self.tasks.spawn(HistoryRecorder { records: events.subscribe(), members: members.clone(), history });
+        self.tasks.spawn(HistoryRecorder {
+            records: events.subscribe(),
+            members: members.clone(),
+            history,
+            has_settings: self.read.settings.get().is_some(),
+        });
         if self.options.role.is_operator() {
             self.tasks.spawn(HardwareCollector { inventory: inventory.clone(), members: members.clone() });
         }
