@@ -4,6 +4,7 @@
 //! |---|---|
 //! | this one | images that do not exist, kernel arguments without effect, entries without content |
 //! | `secrets` | private keys that everybody could read |
+//! | `public` | passwords on kernel command lines |
 //! | `encrypted` | secrets of some machines that all could read |
 //! | `machines`, `network` | the templates, IDs and interfaces of every machine |
 //! | `foreign` | foreign images that their machines cannot boot |
@@ -29,6 +30,7 @@ mod modules;
 mod mounts;
 mod network;
 mod places;
+mod public;
 pub mod restarts;
 mod secrets;
 pub mod ssh_keys;
@@ -56,6 +58,7 @@ pub use foreign::foreign_images;
 pub use kernel_args::Signed;
 use machines::Trials;
 use places::Places;
+pub use public::public_secrets;
 pub use units::NO_INSTALL;
 
 /// Maximum number of names in all `[node]` sections.

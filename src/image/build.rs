@@ -72,6 +72,8 @@ pub struct BuildRequest {
     pub disk: bool,
     /// Whether to add busybox, if it is installed, as the first stage's emergency shell.
     pub shell: bool,
+    /// Whether the first stage and the loaders, which everybody can download, may have secrets.
+    pub allows_secrets: bool,
     /// How much time to spend on compression.
     pub effort: Effort,
 }
@@ -123,6 +125,7 @@ pub fn check(request: &BuildRequest) -> anyhow::Result<()> {
     let arch = cross::of_program(&request.program);
     check_metadata(request, arch)?;
     loaders::read(&request.loaders, arch, &request.program)?;
+    crate::inputs::check_loader_secrets(&request.loaders, request.allows_secrets)?;
     first_stage::read_program(&request.program, arch)?;
     request.tools.iter().try_for_each(|tool| closure(tool, arch).map(drop))?;
     if request.disk {
@@ -267,6 +270,7 @@ pub(crate) fn assemble(
         root: &root,
         options: &options,
         effort: request.effort,
+        allows_secrets: request.allows_secrets,
     };
     let first_stage = first_stage::collect(base, &planned, progress)?;
     let add_modules = request.root_modules == RootModules::Add && !root.has_modules(&kernel.version);

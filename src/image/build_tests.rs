@@ -65,6 +65,7 @@ impl Bench {
             program: "/bin/busybox".into(),
             private: false,
             shell: false,
+            allows_secrets: false,
         }
     }
 

@@ -32,10 +32,11 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
+use anyhow::Context;
 use linux::archive::Unpacked;
 use linux::module_index::ModuleIndex;
 use linux::module_index::rules::{self, Rules};
-use model::kernel_features;
+use model::{kernel_features, secrets};
 
 pub(crate) use self::base::{Base, Programs, read_program};
 pub(crate) use self::base::{PRIVATE, TRUST_ROOT};
@@ -44,6 +45,7 @@ pub use self::facts::Part;
 pub(crate) use self::facts::{FACTS, Facts, Recorded};
 use crate::cpio::Archive;
 use crate::firmware::{self, FirmwareReport, FirmwareSource};
+use crate::inputs::{REMEDY, check_secrets};
 use crate::kernel::Kernel;
 use crate::modules::{self, Absent, Packed};
 use crate::progress::{Progress, Step};
@@ -78,6 +80,8 @@ pub(crate) struct Request<'a> {
     /// The options of the build.
     pub(crate) options: &'a Recorded,
     pub(crate) effort: Effort,
+    /// Whether the files and the parameters of modules may have secrets.
+    pub(crate) allows_secrets: bool,
 }
 
 /// A first stage.
@@ -135,6 +139,7 @@ pub(crate) fn collect(
     layout.modules(&packed, version);
     let firmware = layout.firmware(request, &packed)?;
     let microcode = layout.microcode(request)?;
+    refuse_secrets(&layout.archive, request)?;
     layout.parts.extend(base.tools);
     let compressor = Compressor::choose(kernel.unpacks_zstd, layout.archive.content().1, request.effort);
     let facts = Facts {
@@ -155,6 +160,26 @@ pub(crate) fn collect(
         absent: selection.absent,
         firmware,
     })
+}
+
+/// Refuses secrets in the parameters of modules and in the text files of `archive`: everybody can download a first stage.
+fn refuse_secrets(archive: &Archive, request: &Request<'_>) -> anyhow::Result<()> {
+    for (module, options) in request.rules.options.iter().filter(|_| !request.allows_secrets) {
+        if let Some(secret) = secrets::in_arguments(options).next() {
+            anyhow::bail!(
+                "{secret} of the module {module} in the root's modprobe.d has a password or a token, and everybody on \
+                 the switch could read it in the first stage: {REMEDY}"
+            );
+        }
+    }
+    for (name, content) in archive.files_below("") {
+        // The index of modules is large, and comes from the kernel.
+        if secrets::is_text(content) && !name.starts_with(MODULES) {
+            check_secrets(Path::new(name), content, request.allows_secrets)
+                .context("the first stage has a secret")?;
+        }
+    }
+    Ok(())
 }
 
 impl Uncompressed {

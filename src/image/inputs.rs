@@ -12,8 +12,11 @@ use object::read::pe::PeFile64;
 use object::{FileKind, Object};
 
 use crate::kernel;
+use crate::loaders::LoaderFile;
 use crate::uki::{Uki, part};
 
+/// What to do about a secret that would be public.
+pub(crate) const REMEDY: &str = "remove it, or pass --allow-private-keys";
 /// The endings of loaders that a BIOS starts.
 const FOR_BIOS: [&str; 4] = [".kpxe", ".kkpxe", ".pxe", ".0"];
 /// How an initramfs begins: cpio, gzip, bzip2, LZMA, xz, LZO, LZ4, zstd (Linux, `lib/decompress.c`).
@@ -28,23 +31,57 @@ fn contains(file: &[u8], text: &[u8]) -> bool {
     memchr::memmem::find(file, text).is_some()
 }
 
-/// Refuses a key or a backup in a `file` that everybody can download. Returns a warning about any other secret.
+/// Refuses a secret in a `file` that everybody can download. Returns a warning about one that stays.
 ///
-/// Programs and their archives have private keys for their self-tests, so these get only a warning.
-pub(crate) fn check_secrets(path: &Path, file: &[u8], allows_keys: bool) -> anyhow::Result<Option<String>> {
+/// With `allows_secrets`, only the keys and backups of a fabric are refused. Programs and their archives have private
+/// keys for their self-tests, so these always get only a warning.
+pub(crate) fn check_secrets(
+    path: &Path,
+    file: &[u8],
+    allows_secrets: bool,
+) -> anyhow::Result<Option<String>> {
     let Some(found) = secrets::find_unpacked(&path.to_string_lossy(), file) else { return Ok(None) };
     let is_text = secrets::is_text(file);
     let line = if is_text { format!(" in line {}", found.line) } else { String::new() };
     let finding =
         format!("`{}` has a {}{line}, and everybody on the switch", path.display(), found.kind.words());
-    let is_refused = found.kind.signs() || found.kind == Kind::PrivateKey && is_text && !allows_keys;
-    ensure!(!is_refused, "{finding} could read it: remove it, or name another file");
+    ensure!(!found.kind.signs(), "{finding} could read it: remove it, or name another file");
+    let may_be_test_key = found.kind == Kind::PrivateKey && !is_text;
+    ensure!(allows_secrets || may_be_test_key, "{finding} could read it: {REMEDY}");
     Ok(Some(format!("{finding} can read it")))
+}
+
+/// Refuses a secret in the kernel command `line`. Returns a warning for each one that stays.
+///
+/// A secret stays with `allows_secrets`, or if the line `published` of an earlier version has it already.
+///
+/// # Errors
+/// The first other one. The message has only its name.
+pub fn check_arguments(line: &str, published: &str, allows_secrets: bool) -> anyhow::Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    for secret in secrets::in_arguments(line) {
+        let finding = format!("{secret} has a password or a token, and everybody on the switch");
+        ensure!(
+            allows_secrets || secrets::in_arguments(published).any(|earlier| earlier == secret),
+            "{finding} could read it on the kernel command line: {REMEDY}"
+        );
+        warnings.push(format!("{finding} can read it"));
+    }
+    Ok(warnings)
+}
+
+/// Refuses a secret in the operator's own `loaders`, unless `allows_secrets`.
+pub(crate) fn check_loader_secrets(loaders: &[LoaderFile], allows_secrets: bool) -> anyhow::Result<()> {
+    for loader in loaders {
+        check_secrets(&loader.path, &part(&loader.path)?, allows_secrets)?;
+    }
+    Ok(())
 }
 
 /// Refuses the `file` at `path` as the loader `name` if it is clearly none.
 pub(crate) fn check_loader(name: &str, path: &Path, file: &[u8]) -> anyhow::Result<()> {
-    check_secrets(path, file, false)?;
+    // `check_loader_secrets` judges the secrets that an option can permit.
+    check_secrets(path, file, true)?;
     ensure!(
         ![model::secure_boot::SIGNED_IMAGE, model::secure_boot::SIGNED_KERNEL].contains(&name),
         "the name `{name}` is reserved for the images that Secure Boot signs: give the loader another"
@@ -109,8 +146,8 @@ pub fn is_other_build(path: &Path) -> bool {
 /// Checks the parts of a unified kernel image. Returns a warning if the initramfs has an unknown format.
 ///
 /// # Errors
-/// If a part cannot be read, or is clearly something else.
-pub fn check_uki(uki: &Uki) -> anyhow::Result<Option<String>> {
+/// If a part cannot be read, is clearly something else, or has a secret that `allows_secrets` does not permit.
+pub fn check_uki(uki: &Uki, allows_secrets: bool) -> anyhow::Result<Option<String>> {
     let kernel = part(&uki.kernel)?;
     let initrd = part(&uki.initrd)?;
     let stub = part(&uki.stub)?;
@@ -126,7 +163,8 @@ pub fn check_uki(uki: &Uki) -> anyhow::Result<Option<String>> {
         program.section_table().iter().all(|section| section.raw_name() != b".linux"),
         "`{path}` has a kernel already: give --stub the stub alone"
     );
-    check_secrets(&uki.initrd, &initrd, false)?;
+    check_arguments(&uki.cmdline, "", allows_secrets)?;
+    check_secrets(&uki.initrd, &initrd, allows_secrets)?;
     let path = uki.initrd.display();
     ensure!(
         kernel::Format::of(&initrd).is_none() && !is_uefi_program(&initrd),

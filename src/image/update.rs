@@ -25,6 +25,8 @@ pub struct Update {
     pub root_mode: Option<RootMode>,
     /// Kernel arguments.
     pub cmdline: Option<String>,
+    /// Whether a first stage that is built again may have secrets.
+    pub allows_secrets: bool,
 }
 
 /// Returns `release` with `program` and the changes of `update`, and sentences for the operator. Unless `update` names a
@@ -133,6 +135,7 @@ impl<'a> Rebuild<'a> {
             loaders: Vec::new(),
             program: PathBuf::new(),
             shell: false,
+            allows_secrets: update.allows_secrets,
         };
         let mut root = Root::survey(&request.root, true, &place.target, progress)?;
         root.order_like(&old_root.offsets());

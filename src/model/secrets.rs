@@ -1,5 +1,6 @@
 //! Finds secrets in a file that is about to be published. Each command decides what follows from a finding.
 
+mod arguments;
 mod compressed;
 mod passwords;
 mod redact;
@@ -7,6 +8,7 @@ mod redact;
 use memchr::memmem;
 
 use crate::encoding::decode_lossy;
+pub use arguments::{SecretArgument, in_arguments};
 pub use compressed::unpack;
 pub use redact::{REMOVED, Redactor, is_harmless};
 

@@ -33,7 +33,7 @@ pub(super) struct CheckArgs {
     /// Check every machine, however long it takes
     #[arg(long)]
     all_machines: bool,
-    /// Accept private keys in an open fabric, where anybody can read them
+    /// Publish keys and passwords that anybody can read
     #[arg(long)]
     allow_private_keys: bool,
 }
@@ -128,15 +128,26 @@ impl Checked {
             allows_private_keys,
             is_thorough,
         };
-        let (configuration, notes) = Configuration::review(&folder.files, &checks).map_err(|mut error| {
-            if let Some(Problems(problems)) = error.downcast_mut() {
-                folder.name_as_given(problems);
-            }
-            error
-        })?;
+        let (configuration, mut notes) =
+            Configuration::review(&folder.files, &checks).map_err(|mut error| {
+                if let Some(Problems(problems)) = error.downcast_mut() {
+                    folder.name_as_given(problems);
+                }
+                error
+            })?;
         let mut problems = review::foreign_images(&configuration, &folder.files, &|image| {
             fabric?.foreign_image(image, &configuration)
         });
+        if !allows_private_keys {
+            let found = review::public_secrets(&configuration, &folder.files, &|| {
+                let fabric = fabric?;
+                let active = fabric.settings().ok()?;
+                Configuration::read(&settings::configuration_files(&fabric.store, &active).ok()?, &active)
+                    .ok()
+            });
+            problems.extend(found.problems);
+            notes.extend(found.notes);
+        }
         folder.name_as_given(&mut problems);
         anyhow::ensure!(problems.is_empty(), Problems(problems));
         let loaded = LoadedConfig { files: folder.files.clone(), configuration };

@@ -86,6 +86,9 @@ pub(super) struct BuildArgs {
     /// Allow a registry without TLS
     #[arg(long)]
     plain_http: bool,
+    /// Publish keys and passwords that anybody can read
+    #[arg(long)]
+    allow_private_keys: bool,
     #[command(flatten)]
     facts: FabricFacts,
     #[command(flatten)]
@@ -159,6 +162,12 @@ pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
     }
     image::shim::check(&shim, &options.loaders, arch)?;
     let mut request = parts::request(options, name, version, arch, pending, private)?;
+    request.allows_secrets = args.allow_private_keys;
+    let published =
+        last.as_ref().and_then(|last| last.release.as_ref()).map_or("", |release| &release.cmdline);
+    for warning in image::inputs::check_arguments(&request.cmdline, published, request.allows_secrets)? {
+        eprintln!("Warning: {warning}");
+    }
     check(&request)?;
     let loaders = request.loaders.iter().map(|loader| (loader.name.as_str(), loader.path.as_path()));
     for doubt in image::inputs::doubts(&request.program, loaders)? {

@@ -69,7 +69,7 @@ pub(super) struct AddArgs {
     /// Add or replace a boot loader (repeatable)
     #[arg(long = "loader", value_name = "NAME=PATH")]
     loaders: Vec<LoaderFile>,
-    /// Publish files that have private keys
+    /// Publish keys and passwords that anybody can read
     #[arg(long)]
     allow_private_keys: bool,
     #[command(flatten)]

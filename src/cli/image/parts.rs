@@ -138,6 +138,7 @@ pub(super) fn request(
         loaders: options.loaders,
         program,
         shell: !options.no_shell,
+        allows_secrets: false,
         effort: if options.fast { Effort::Fast } else { Effort::Full },
     })
 }

@@ -33,6 +33,9 @@ pub(super) struct SetArgs {
     /// The program for the first stage [default: this one]
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
+    /// Publish keys and passwords that anybody can read
+    #[arg(long)]
+    allow_private_keys: bool,
     #[command(flatten)]
     target: TargetArgs,
 }
@@ -43,12 +46,17 @@ pub(super) fn run(args: SetArgs) -> anyhow::Result<()> {
     session.author.key()?;
     let fabric = session.open()?;
     let (found, release) = versions::find_built(&fabric, &args.name)?;
+    let line = args.cmdline.as_deref().unwrap_or_default();
+    for warning in image::inputs::check_arguments(line, &release.cmdline, args.allow_private_keys)? {
+        eprintln!("Warning: {warning}");
+    }
     let build_store = BuildStore::create(&fabric)?;
     let bars = Bars::default();
     let changes = Update {
         version: versions::version_after(&fabric, &release)?,
         root_mode: args.root_mode,
         cmdline: args.cmdline,
+        allows_secrets: args.allow_private_keys,
     };
     warn_of_older_source(&fabric, &args.name, &found, &changes.version)?;
     let mut program = Program::choose(release.arch, args.program.as_deref())?;

@@ -53,6 +53,9 @@ pub(super) struct ShellArgs {
     /// The program for the first stage [default: this one]
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
+    /// Publish keys and passwords that anybody can read
+    #[arg(long)]
+    allow_private_keys: bool,
     /// Command to run instead of a shell
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
@@ -182,7 +185,7 @@ struct Saving<'a> {
 impl Saving<'_> {
     fn run(&self, rebuild: Rebuild<'_>, root: &Path, version: String) -> anyhow::Result<(ObjectId, Built)> {
         let bars = Bars::default();
-        let update = Update { version, ..Update::default() };
+        let update = Update { version, allows_secrets: self.args.allow_private_keys, ..Update::default() };
         let mut built = rebuild.with(root, &update, &bars).context("the changes give no new version")?;
         self.check_colleagues(&built.release)?;
         let id = add(self.session, self.build_store, &mut built.release, None, &bars)?;

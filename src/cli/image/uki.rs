@@ -40,10 +40,13 @@ pub(super) struct UkiArgs {
     /// Output file
     #[arg(short, long, value_name = "FILE")]
     output: PathBuf,
+    /// Publish keys and passwords that anybody can read
+    #[arg(long)]
+    allow_private_keys: bool,
 }
 
 pub(super) fn run(args: UkiArgs) -> anyhow::Result<()> {
-    let UkiArgs { kernel, initrd, cmdline, stub, output } = args;
+    let UkiArgs { kernel, initrd, cmdline, stub, output, allow_private_keys } = args;
     model::kernel_line::check_quotes(&cmdline).map_err(anyhow::Error::msg).context("--cmdline")?;
     refuse_as_output(&output)?;
     // A link stays, and its target is replaced.
@@ -54,7 +57,7 @@ pub(super) fn run(args: UkiArgs) -> anyhow::Result<()> {
         output.display()
     );
     let uki = Uki { stub, kernel, initrd, cmdline };
-    if let Some(doubt) = check_uki(&uki)? {
+    if let Some(doubt) = check_uki(&uki, allow_private_keys)? {
         eprintln!("Warning: {doubt}");
     }
     let program = uki.build()?;

@@ -95,7 +95,8 @@ pub(super) fn configure(topology: &Topology, home: &Path) -> anyhow::Result<()> 
     let settings = Fabric::of(own.store()?, own.trust_root()?)?.settings()?;
     let text = tempfile::tempdir()?;
     folder::write(text.path(), &topology.configuration_for(&settings)?)?;
-    operate(home, &["config", "set", "--yes", &text.path().to_string_lossy()], &[])
+    // The lab's network ends at this computer, and a twin must take all that its fabric has accepted.
+    operate(home, &["config", "set", "--yes", "--allow-private-keys", &text.path().to_string_lossy()], &[])
 }
 
 /// Builds an image. Paths in `source` and `options` are relative to `folder`.

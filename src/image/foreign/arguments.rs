@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::ensure;
 use model::foreign::arguments::check_placeholders;
 use model::foreign::{Manifest, grub_words};
+use model::secrets;
 
 /// The words with which GRUB, pxelinux and iPXE begin a kernel's line.
 const COMMANDS: [&str; 5] = ["linux", "linuxefi", "kernel", "append", "APPEND"];
@@ -24,11 +25,12 @@ pub(super) fn checked(
     let mut words = Vec::new();
     for written in line.split_whitespace().filter(|word| *word != "\\") {
         let word = grub_words::mended(written);
-        if word != written {
+        let is_printable = secrets::in_arguments(written).next().is_none();
+        if word != written && is_printable {
             warnings
                 .push(format!("`{written}` becomes `{word}`: only GRUB needs backslashes and quotes there"));
         }
-        warnings.extend(doubt(&word));
+        warnings.extend(doubt(&word).filter(|_| is_printable));
         let Some(named) = word.strip_prefix("initrd=") else {
             words.push(word);
             continue;
@@ -44,9 +46,6 @@ pub(super) fn checked(
 
 /// Returns a warning about one argument.
 fn doubt(word: &str) -> Option<String> {
-    if let Some((key, _)) = word.split_once('=').filter(|(key, _)| key.ends_with("password")) {
-        return Some(format!("everybody on the switch can read the value of `{key}`"));
-    }
     let name = grub_words::variable(word)?;
     Some(format!("the kernel gets `${name}` as it is: use a placeholder for a variable of GRUB"))
 }

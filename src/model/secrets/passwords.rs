@@ -1,6 +1,6 @@
 //! Finds what looks like a password or a token.
 
-use super::{Found, Kind, is_text};
+use super::{Found, Kind, in_arguments, is_text};
 
 /// Files that are secret whatever they contain, by the suffix of their name.
 const NAMES: [(&str, &str); 8] = [
@@ -15,7 +15,7 @@ const NAMES: [(&str, &str); 8] = [
 ];
 
 /// Prefixes of lines that contain a secret, without white space. A non-empty value must follow.
-const LINES: [(&str, &str); 17] = [
+const LINES: [(&str, &str); 18] = [
     ("PrivateKey=", "private key"),
     ("psk=", "Wi-Fi password"),
     ("wpa_passphrase=", "Wi-Fi password"),
@@ -25,13 +25,14 @@ const LINES: [(&str, &str); 17] = [
     ("\"auth\":\"", "password"),
     ("//registry.npmjs.org/:_authToken=", "token"),
     ("key=AQ", "Ceph key"),
-    // The answers for cloud-init, Proxmox, Anaconda and Debian's installer.
+    // The answers for cloud-init, Proxmox and Debian's installer.
     ("password:", "password"),
     ("plain_text_passwd:", "password"),
     ("hashed_passwd:", "password hash"),
     ("root_password=", "password"),
     ("root-password=", "password"),
-    ("rootpw--plaintext", "password"),
+    ("d-ipasswd/root-password-cryptedpassword", "password hash"),
+    ("d-ipasswd/user-password-cryptedpassword", "password hash"),
     ("d-ipasswd/root-passwordpassword", "password"),
     ("d-ipasswd/user-passwordpassword", "password"),
 ];
@@ -42,6 +43,9 @@ const WORDS: [(&str, &str); 3] = [
     ("<AdministratorPassword>", "password"),
     ("chpasswd:", "password"),
 ];
+
+/// The commands with which iPXE, GRUB and pxelinux take kernel arguments.
+const LOADER_COMMANDS: [&str; 6] = ["kernel", "imgargs", "linux", "linuxefi", "linux16", "append"];
 
 /// The settings of package managers in a root, whose repositories may need a password.
 const REPOSITORIES: [&str; 7] =
@@ -97,14 +101,49 @@ fn in_any_file(line: &str) -> Option<&'static str> {
     if let Some((_, words)) = WORDS.iter().find(|(word, _)| line.contains(word)) {
         return Some(words);
     }
-    // A variable stands for a password that is somewhere else.
-    let is_login = |login: &str| login.contains(':') && !login.contains(['/', ' ', '$', '{', '<', '%']);
-    if line.split("://").skip(1).any(|rest| rest.split_once('@').is_some_and(|(login, _)| is_login(login))) {
+    let command = line.split_whitespace().next().unwrap_or_default();
+    let starts_kernel = LOADER_COMMANDS.iter().any(|known| known.eq_ignore_ascii_case(command));
+    if has_login(line) || has_kickstart_password(line) || starts_kernel && in_arguments(line).next().is_some()
+    {
         return Some("password");
     }
     let line: String = line.chars().filter(|letter| !letter.is_whitespace()).collect();
-    let starts = |start: &str| line.strip_prefix(start).is_some_and(|value| !value.is_empty());
+    let starts = |start: &str| line.strip_prefix(start).is_some_and(|value| !is_locked(value));
     LINES.iter().find(|(start, _)| starts(start)).map(|(_, words)| *words)
+}
+
+/// Whether `text` has a URL with a password. A variable stands for a password that is somewhere else.
+pub(super) fn has_login(text: &str) -> bool {
+    let is_login =
+        |login: &str| login.contains(':') && !login.contains(['/', ' ', '$', '{', '<']) && !has_format(login);
+    text.split("://").skip(1).any(|rest| rest.split_once('@').is_some_and(|(login, _)| is_login(login)))
+}
+
+/// Whether `login` has a `%` that begins a placeholder such as `%s`, and not an escape such as `%40`.
+fn has_format(login: &str) -> bool {
+    let is_escape =
+        |rest: &str| rest.get(..2).is_some_and(|code| code.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    !login.split('%').skip(1).all(is_escape)
+}
+
+/// Whether the `value` of a password's field is empty, or only locks the account.
+pub(super) fn is_locked(value: &str) -> bool {
+    value.chars().all(|letter| "!*\"'".contains(letter))
+}
+
+/// Whether a line of a kickstart file has a password or its hash.
+fn has_kickstart_password(line: &str) -> bool {
+    let mut words = line.split_whitespace();
+    match words.next() {
+        Some("rootpw") => words.any(|word| !word.starts_with("--") && !is_locked(word)),
+        Some("user" | "bootloader" | "vnc" | "rdp" | "iscsi" | "autopart" | "part" | "logvol" | "raid") => {
+            let value = line.split_once(" --password").or_else(|| line.split_once(" --passphrase"));
+            value
+                .and_then(|(_, rest)| rest.trim_start_matches('=').split_whitespace().next())
+                .is_some_and(|value| !is_locked(value))
+        }
+        _ => false,
+    }
 }
 
 #[cfg(test)]
@@ -128,6 +167,11 @@ mod tests {
             ("ks.cfg", "url --url=https://me:token@repo.example/os\n", "password"),
             (".netrc", "machine x\n", "password"),
             ("ks.cfg", "text\nrootpw --plaintext word\n", "password"),
+            ("ks.cfg", "rootpw word\n", "password"),
+            ("ks.cfg", "user --name=ann --password=word\n", "password"),
+            ("ks.cfg", "url --url=https://me:a%40b@repo.example/os\n", "password"),
+            ("preseed.cfg", "d-i passwd/root-password-crypted password $y$j9T$abc\n", "password hash"),
+            ("a.ipxe", "#!ipxe\nkernel vmlinuz rd.iscsi.password=word\n", "password"),
         ] {
             assert_eq!(find(path, content.as_bytes()).map(|found| found.kind.words()), Some(words), "{path}");
         }
@@ -140,7 +184,9 @@ mod tests {
             ("etc/apt/sources.list", "# deb http://me:word@host/ x\ndeb http://host/a@b x\n"),
             ("etc/wpa.conf", "# psk=\"example\"\npsk=\n"),
             ("opt/site/.git/config", "\turl = ssh://git@git.example/site.git\n"),
-            ("preseed.cfg", "d-i passwd/root-password-crypted password $y$j9T$abc\n"),
+            ("preseed.cfg", "d-i passwd/root-password-crypted password !\n"),
+            ("ks.cfg", "rootpw --lock\nuser --name=ann --groups=wheel\n"),
+            ("user-data", "identity:\n  password: '*'\n"),
         ] {
             assert_eq!(find(path, content.as_bytes()), None, "{path}");
         }

@@ -15,7 +15,7 @@ const HARMLESS: &str = "bootfabric. BOOT_IMAGE acpi amd_iommu apparmor console c
     module_blacklist nohz_full numa pci pcie_aspm rd.driver.blacklist rdinit root rootflags rootfstype security \
     systemd.unit transparent_hugepage video";
 /// Values that are never secrets, whatever their name is.
-const SWITCHES: [&str; 9] = ["0", "1", "yes", "no", "on", "off", "true", "false", REMOVED];
+pub(super) const SWITCHES: [&str; 9] = ["0", "1", "yes", "no", "on", "off", "true", "false", REMOVED];
 /// Parts of the names of secrets, in front of `=` or as an option.
 const NAMES: [&str; 8] = ["pass", "pwd", "secret", "token", "credential", "psk", "auth", "key"];
 /// Ends of such names in front of a colon. They are fewer, because sentences have colons too.

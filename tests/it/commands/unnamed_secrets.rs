@@ -22,6 +22,43 @@ fn a_file_that_the_configuration_does_not_use_is_not_signed() {
     );
 }
 
+/// Checks that `command` is refused for the secret `walnut` in the argument `name`, and does not print the secret.
+fn refuses_argument(operator: &Operator, command: &str, name: &str) {
+    let said = operator.refused(command).unwrap();
+    has(&said, &[name, "has a password", "--allow-private-keys"]);
+    assert!(!said.contains("walnut"), "{said}");
+}
+
+#[test]
+fn a_configuration_publishes_a_password_in_kernel_arguments_only_if_that_is_allowed() {
+    const SET: &str = "config set --yes cluster.toml";
+    let operator = Operator::with_fabric("--private");
+    let text = "all.kernel-args = 'quiet'\n[node.n1]\nmac = '52:54:00:00:00:01'\nkernel-args = 'rd.iscsi.password=walnut'\n";
+    operator.write("cluster.toml", text);
+    refuses_argument(&operator, SET, "cluster.toml:4");
+    operator.done(&format!("{SET} --allow-private-keys")).unwrap();
+
+    // What is public already blocks no other change.
+    operator.write("cluster.toml", text.replace("quiet", "ro"));
+    has(&operator.done(SET).unwrap(), &["can read it on the kernel command line"]);
+    operator.write("cluster.toml", format!("{text}modules.site = 'token=walnut2'\n"));
+    refuses_argument(&operator, SET, "cluster.toml:5: modules.site");
+}
+
+#[test]
+fn an_image_publishes_a_password_only_if_that_is_allowed() {
+    let operator = Operator::with_fabric("--private");
+    operator.make_parts().unwrap();
+    let build = format!("image build --name node --fast {PARTS}");
+    let argument = "--cmdline rd.iscsi.password=walnut";
+    refuses_argument(&operator, &format!("{build} {argument}"), "`rd.iscsi.password`");
+    operator.write("root/etc/modprobe.d/site.conf", "options site password=walnut\n");
+    refuses_argument(&operator, &build, "the module site");
+    operator.done(&format!("{build} {argument} --allow-private-keys")).unwrap();
+    refuses_argument(&operator, "image set node --cmdline site.token=walnut", "`site.token`");
+    operator.done("image set node --cmdline 'quiet rd.iscsi.password=walnut'").unwrap();
+}
+
 #[test]
 fn no_image_has_the_key_of_an_operator() {
     for options in ["", "--private"] {

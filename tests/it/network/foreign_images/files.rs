@@ -85,12 +85,22 @@ fn no_secret_is_published_without_a_word() -> anyhow::Result<()> {
     let operator = operator(
         r"openssl req -x509 -newkey ed25519 -nodes -subj /CN=test -keyout key -out certificate; cat certificate key >both.pem
         { printf '#cloud-config\nkey: |\n'; sed 's/^/  /' key; } >user-data; echo key | cpio -oH newc | gzip >keys.gz
-        mkdir -p site/.git; echo token >site/.git/config; : >site/.treeinfo; ln -s .git/config site/link; echo rootpw --plaintext x >site/ks.cfg
+        mkdir -p site/.git; echo token >site/.git/config; : >site/.treeinfo; ln -s .git/config site/link; echo rootpw --plaintext walnut >site/ks.cfg
         { echo '#!ipxe'; sed 's/^/# /' key; } >key.ipxe",
     )?;
     // The line's number depends on the certificate that this computer's OpenSSL makes.
     for options in ["--efi a.efi --file both.pem", "--efi a.efi --file user-data", "--script key.ipxe"] {
         has(&operator.refused(&format!("image add x {options}"))?, &["has a private key in line"]);
+    }
+    for command in [
+        "image add x --efi a.efi --file site/ks.cfg",
+        "image add x --efi a.efi --loader a.ipxe=site/ks.cfg",
+        "image add x --efi a.efi --cmdline inst.repo=http://me:walnut@host/",
+        "image uki --kernel vmlinuz --initrd initrd.gz -o uki.efi --cmdline rd.iscsi.password=walnut",
+    ] {
+        let said = operator.refused(command)?;
+        has(&said, &["has a password", "--allow-private-keys"]);
+        assert!(!said.contains("walnut"), "{said}");
     }
     let warnings = operator.done(
         "image add x --kernel vmlinuz --initrd keys.gz --file .=site --file both.pem --allow-private-keys",
