@@ -348,6 +348,11 @@ impl Configuration {
         self.has_secrets
     }
 
+    /// Whether members may vouch for a machine that is not known. It could then read all files.
+    pub fn lets_unknown_join(&self) -> bool {
+        self.allows_strangers() && !self.has_secrets
+    }
+
     /// Returns the configuration of a node's DHCP service.
     pub fn dhcp(&self, server: Ipv4Addr, own: ClientKey) -> Config {
         let mut config = Config::new(server, own, self.link.clone());

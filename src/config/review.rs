@@ -70,7 +70,9 @@ pub struct Checks<'a> {
     pub settings: &'a Settings,
     /// Checks that an image exists.
     pub image: &'a dyn Fn(&str) -> Result<(), String>,
-    /// Whether an open fabric may have private keys.
+    /// Whether members vouch for machines, unless the field `admit` ends that.
+    pub members_vouch: bool,
+    /// Whether files that anybody on the switch could get may have private keys.
     pub allows_private_keys: bool,
     /// Whether to try every machine, however long it takes.
     pub is_thorough: bool,
@@ -213,7 +215,9 @@ impl Configuration {
         problems.extend(of_machines);
         problems.extend(of_fields);
         problems.extend(encrypted::problems(&configuration, files));
-        problems.extend(secrets::problems(files, checks.settings.private || checks.allows_private_keys));
+        let is_public = !checks.settings.private
+            || checks.members_vouch && configuration.admit().is_none() && configuration.lets_unknown_join();
+        problems.extend(secrets::problems(files, !is_public || checks.allows_private_keys));
         if problems.is_empty() {
             return Ok((Arc::new(configuration), notes));
         }
@@ -229,7 +233,7 @@ impl Configuration {
         heads: &fabric::heads::Heads,
     ) -> anyhow::Result<Arc<Self>> {
         let image = &|image: &str| has_image(heads, image);
-        Ok(Self::review(files, &Checks { settings, image, allows_private_keys: false, is_thorough: false })?
+        Ok(Self::review(files, &Checks { settings, image, members_vouch: false, allows_private_keys: false, is_thorough: false })?
             .0)
     }
 

@@ -225,7 +225,7 @@ pub enum Source {
 pub struct Checks {
     /// Whether every machine is checked, however long that takes.
     pub is_thorough: bool,
-    /// Whether an open fabric may have private keys.
+    /// Whether files that anybody on the switch could get may have private keys.
     pub allows_private_keys: bool,
 }
 

@@ -9,8 +9,8 @@ use crate::configuration::{Problem, compare};
 const NAMES: [&str; 5] = [".key", ".keytab", ".p12", ".pfx", "authkey"];
 
 const SIGNS: &str = "this key signs for a fabric, and all nodes would get it: move it out of the directory";
-const IS_PRIVATE: &str = "this has a private key, and everybody on the switch can read the configuration of an open \
-    fabric: remove it, close the fabric with `bootfabric upgrade`, or pass --allow-private-keys";
+const IS_PRIVATE: &str = "this has a private key, and anybody on the switch could get it: make it a file with `secret`, \
+    or pass --allow-private-keys";
 const IS_STRAY: &str = "this looks like a key that no field names, and everybody on the switch could read it: move it \
     out of the directory, or pass --allow-private-keys";
 

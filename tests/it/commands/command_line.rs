@@ -34,7 +34,6 @@ fn members_are_admitted_and_revoked_without_a_node() {
     let listed = json("member ls");
     assert_eq!((&listed["members"][0]["node"], &listed["members"][0]["generation"]), (&().into(), &2.into()));
     shown += &operator.transcript("member revoke rack1");
-    shown += &Operator::with_fabric("").transcript("member ls");
     assert_snapshot!(shown);
 }
 

@@ -1,4 +1,4 @@
-//! Attacks on real nodes by strangers on the switch, who know only the fabric's public key and public messages.
+//! Attacks on real nodes by members that have no operator key.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -7,14 +7,14 @@ use std::sync::Arc;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use fabric::heads::Heads;
-use fabric::id::{Hash, ObjectId};
+use fabric::id::ObjectId;
 use fabric::swarm::{
     FabricTag, MAX_RECORDS, MAX_VALUE, MemberInfo, NewRecord, NodeKey, ObjectSource, Swarm, SwarmConfig,
     SwarmHandle,
 };
-use fabric::trust::{Head, KeyDir, SignedHead};
 use netlab::{Cidr, Host};
 use operator::home::Home;
+use operator::publish::Fabric;
 use testkit::cluster::assets::{Assets, RootKind};
 use testkit::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE};
 use testkit::operator::get;
@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Port of the swarm.
 const SWARM: u16 = 7744;
-/// Identities of each stranger.
+/// Identities of each rogue.
 const IDENTITIES: usize = 2;
 /// Records that each identity sends: together more than a node's table holds.
 const JUNK: usize = MAX_RECORDS / 3;
@@ -34,7 +34,7 @@ const BATCH: usize = 320;
 const MOST_MORE_MIB: u64 = 100;
 
 /// A machine with several identities, which take part in the swarm but serve nothing.
-struct Stranger {
+struct Rogue {
     runtime: Runtime,
     swarms: Vec<SwarmHandle>,
 }
@@ -47,15 +47,15 @@ impl ObjectSource for Nothing {
     }
 }
 
-impl Stranger {
+impl Rogue {
     /// Starts one that spreads `heads`.
-    fn start(host: &Host, fabric: FabricTag, heads: &Heads, peers: &[SocketAddr]) -> anyhow::Result<Self> {
+    fn start(host: &Host, keys: Vec<NodeKey>, fabric: FabricTag, heads: &Heads, peers: &[SocketAddr]) -> anyhow::Result<Self> {
         host.run_in(|| {
             // Its threads are started here and so belong to the namespace.
             let runtime =
                 tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
             let mut swarms = Vec::new();
-            for number in 0..IDENTITIES {
+            for (number, key) in keys.into_iter().enumerate() {
                 let claims = MemberInfo {
                     boots: true,
                     http_port: 80,
@@ -63,7 +63,7 @@ impl Stranger {
                     ..MemberInfo::new(format!("{}-{number}", host.name()), Ipv4Addr::UNSPECIFIED)
                 };
                 let config = SwarmConfig {
-                    key: NodeKey::generate(),
+                    key,
                     fabric,
                     heads: heads.clone(),
                     listen: vec![(Ipv4Addr::UNSPECIFIED, SWARM + number as u16).into()],
@@ -73,7 +73,7 @@ impl Stranger {
                     objects: Arc::new(Nothing),
                     shutdown: CancellationToken::new(),
                 };
-                let (swarm, mut events) = runtime.block_on(Swarm::start(config))?;
+                let (swarm, mut events) = runtime.block_on(Swarm::start_private(config, 0))?;
                 runtime.spawn(async move { while events.recv().await.is_some() {} });
                 swarms.push(swarm);
             }
@@ -103,26 +103,6 @@ impl Stranger {
             self.runtime.block_on(flood).unwrap();
         }
     }
-
-    /// Returns the signed heads that it has learnt.
-    fn learnt(&self) -> anyhow::Result<Heads> {
-        let swarm = self.swarms.first().context("no identity")?;
-        eventually("the signed heads", STEP_DEADLINE, || {
-            swarm.heads(|heads| heads.signed().next().is_some().then(|| heads.clone()))
-        })
-    }
-}
-
-/// Signs heads with the names in `heads` for the stranger's own fabric.
-fn forged(heads: &Heads) -> anyhow::Result<Heads> {
-    let keys = tempfile::tempdir()?;
-    let operator = KeyDir::new(keys.path().join("keys")).init("stranger")?;
-    let mut forged = Heads::new(operator.trust_root());
-    for known in heads.below("") {
-        let head = Head { generation: u64::MAX, target: Some(Hash::of(b"his own")), ..known.head.clone() };
-        forged.merge(SignedHead::sign(&operator, &head)?.bytes())?;
-    }
-    Ok(forged)
 }
 
 /// Returns the image that a node hands out to machines.
@@ -141,7 +121,7 @@ fn resident_mib(node: &HostNode) -> anyhow::Result<u64> {
 }
 
 #[test]
-fn strangers_cannot_mislead_delay_or_exhaust_the_nodes_of_an_open_fabric() -> anyhow::Result<()> {
+fn members_cannot_mislead_delay_or_exhaust_nodes() -> anyhow::Result<()> {
     let program = Path::new(this_program());
     let Some(cluster) = Cluster::in_test(program, "hostile", RootKind::Busybox, Boot::Bios)? else {
         return Ok(());
@@ -156,22 +136,28 @@ fn strangers_cannot_mislead_delay_or_exhaust_the_nodes_of_an_open_fabric() -> an
         cluster.lab().host_at(name, address, cluster.switch())
     };
 
-    // The public heads from before the operator releases version 2.
-    let replayer = host("replayer", 2)?;
-    let forger = host("forger", 3)?;
-    let root = Home::at(Some(&one.home))?.trust_root()?;
-    let old = Stranger::start(&replayer, fabric, &Heads::new(root), &peers)?.learnt()?;
+    let admitted = |name: &str| {
+        let keys = Vec::from_iter(std::iter::repeat_with(NodeKey::generate).take(IDENTITIES));
+        for (number, key) in keys.iter().enumerate() {
+            one.operate(&["member", "admit", &key.node_id().to_string(), "--name", &format!("{name}-{number}")])?;
+        }
+        anyhow::Ok(keys)
+    };
+    let rogues = [(host("left", 2)?, admitted("left")?), (host("right", 3)?, admitted("right")?)];
+    // They replay the heads from before the operator releases version 2.
+    let home = Home::at(Some(&one.home))?;
+    let old = Fabric::of(home.store()?, home.trust_root()?)?.heads;
     let line = Assets::kernel_line("lab.release=2");
     one.operate(&["image", "set", "busybox", "--cmdline", &line])?;
     one.operate(&["image", "release", "busybox@2"])?;
 
     let before = [resident_mib(&one)?, resident_mib(&two)?];
-    let strangers = [
-        Stranger::start(&replayer, fabric, &old, &peers)?,
-        Stranger::start(&forger, fabric, &forged(&old)?, &peers)?,
-    ];
-    strangers.iter().for_each(Stranger::flood);
-    // A new node asks the strangers first.
+    let mut started = Vec::new();
+    for (host, keys) in &rogues {
+        started.push(Rogue::start(host, keys.clone(), fabric, &old, &peers)?);
+    }
+    started.iter().for_each(Rogue::flood);
+    // A new node asks them first.
     let home = crate::network::fetch_failures::empty_home(&cluster, "three")?;
     let known = ["--peer", "10.77.0.2", "--peer", "10.77.0.3", "--peer", &first];
     let three = cluster.start_host("three", home, &known)?;

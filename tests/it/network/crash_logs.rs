@@ -11,7 +11,7 @@ use serde_json::json;
 
 use testkit::first_stage::{kernel_line, with_line};
 use testkit::link::Link;
-use testkit::operator::PARTS;
+use testkit::operator::{PARTS, get};
 use testkit::this_program;
 
 /// The records of a panic in the pstore. Part 1 has the last messages.
@@ -22,8 +22,12 @@ const RECORDS: [(&str, &str); 2] = [
         "Panic#1 Part2\n<6>[ 70.0] eth0: 100% up & running\n<1>[ 71.0] BUG: bad page at ffff8881002b4000\n",
     ),
 ];
-/// What everybody on the switch of an open fabric may read of it.
-const LOG: [&str; 2] = ["[ 71.0] BUG: bad page at ?", "[ 71.5] Kernel panic - not syncing: Fatal exception"];
+/// What members read of it.
+const LOG: [&str; 3] = [
+    "[ 70.0] eth0: 100% up & running",
+    "[ 71.0] BUG: bad page at ffff8881002b4000",
+    "[ 71.5] Kernel panic - not syncing: Fatal exception",
+];
 /// The time from the crash to the start of the running kernel.
 const DOWNTIME: Duration = Duration::from_secs(3600);
 
@@ -60,5 +64,8 @@ fn explain_shows_the_log_that_a_crashed_kernel_has_left() -> anyhow::Result<()> 
     assert_eq!(Vec::from_iter(operator.shown("explain n07 --log").lines()), LOG);
     let text = operator.shown("explain n07");
     ensure!(text.contains("Kernel panic - not syncing"), "{text}");
+    let (status, public) = get(&host, "192.168.8.1".parse()?, "/fleet.json?machine=n07")?;
+    let public = String::from_utf8(public)?;
+    ensure!(status == "200" && !public.contains("ffff8881") && !public.contains("eth0: 100%"), "{public}");
     Ok(())
 }

@@ -110,12 +110,9 @@ fn machines_report_their_switch_ports_and_one_that_is_off_is_named() -> anyhow::
     ensure!(csv.ends_with(",'=cmd| [2J,'1/0/7,\n"), "{csv}");
 
     // Any node passes the question on.
-    let (_, page) = get(&origin.host, nodes[1].address, &format!("/hardware.json?mac={}", hosts[0].mac()))?;
-    let page: Value = serde_json::from_slice(&page)?;
-    ensure!(
-        each(&page["lines"]).any(|line| line[0] == "port" && line[1].to_string().contains("1/0/7")),
-        "{page}"
-    );
+    let asked = operator.json("hardware m1 --state m2.state --fabric none")?;
+    ensure!(asked[0]["hardware"]["ports"][0]["switch_port"] == "1/0/7", "{asked}");
+    ensure!(get(&origin.host, nodes[1].address, &format!("/hardware.json?mac={}", hosts[0].mac()))?.0 == "403");
 
     configure(&operator, "52:54:00:00:00:99")?;
     operator.wait_until_listed(&json!({"name": "n1"}))?;

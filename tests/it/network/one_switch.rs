@@ -4,7 +4,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use fabric::id::Hash;
 use netlab::pcap::DhcpKind;
 use testkit::cluster::assets::RootKind;
 use testkit::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE};
@@ -106,24 +105,5 @@ fn a_damaged_store_is_an_error_at_the_start() -> anyhow::Result<()> {
     assert_eq!(up.wait(STEP_DEADLINE)?.code(), Some(1));
     let text = std::fs::read_to_string(up.log_path())?;
     assert!(text.contains("damaged") && text.contains("--peer"), "{text}");
-    Ok(())
-}
-
-#[test]
-fn everybody_can_download_the_images_of_an_open_fabric() -> anyhow::Result<()> {
-    let Some(cluster) = cluster("open")? else { return Ok(()) };
-    let one = cluster.start_host("one", cluster.make_home("one")?, &[])?;
-    let blobs = one.status()?.blobs;
-    let root = blobs.iter().find(|blob| blob.role == "root").context("no root")?;
-    let stranger = cluster.lab().host("stranger", cluster.switch())?;
-    stranger.add_address("10.77.0.9/22".parse()?)?;
-    let url = format!("http://{}/blob/{}", one.node.address, root.blob);
-    // Users of the node, and of any other machine on the switch.
-    for host in [&one.host, &stranger] {
-        let mut curl = host.command("setpriv");
-        curl.args(["--reuid=65534", "--regid=65534", "--clear-groups", "curl", "-sSf", &url]);
-        let output = curl.output()?;
-        ensure!(Hash::of(&output.stdout) == root.blob, "{}", String::from_utf8_lossy(&output.stderr));
-    }
     Ok(())
 }

@@ -262,7 +262,7 @@ fn only_admitted_machines_get_blobs_and_the_transfer_is_encrypted() -> anyhow::R
             for target in [blob.as_str(), "/status"] {
                 let answer = get(public, target)?;
                 ensure!(
-                    answer.starts_with("HTTP/1.1 403") && answer.contains("private"),
+                    answer.starts_with("HTTP/1.1 403") && answer.contains("only members"),
                     "{target}: {answer}"
                 );
             }

@@ -13,15 +13,15 @@ fn ssh_key(operator: &Operator, kind: &str) -> (String, String) {
 }
 
 #[test]
-fn an_open_fabric_publishes_no_private_key() {
-    let open = Operator::with_fabric("");
+fn unknown_machines_get_no_private_key() {
+    let default = Operator::with_fabric("");
     let private = Operator::with_fabric("--private");
-    let (key, _) = ssh_key(&open, "ed25519");
-    open.shell("tar czf keys.tar.gz ed25519");
-    let archive = std::fs::read(open.path("keys.tar.gz")).unwrap();
+    let (key, _) = ssh_key(&default, "ed25519");
+    default.shell("tar czf keys.tar.gz ed25519");
+    let archive = std::fs::read(default.path("keys.tar.gz")).unwrap();
     let inline = format!("all.files.'/k'.text = '''\n{key}'''");
-    let fabric_key = std::fs::read(open.path("home/keys/operator.key")).unwrap();
-    for operator in [&open, &private] {
+    let fabric_key = std::fs::read(default.path("home/keys/operator.key")).unwrap();
+    for operator in [&default, &private] {
         operator.write("cluster/cluster.toml", N1);
         operator.write("cluster/entry.toml", "all.files.'/a'.source = 'find.sh'");
         operator.write("cluster/find.sh", "grep -r 'BEGIN OPENSSH PRIVATE KEY-----' /home\n");
@@ -39,21 +39,21 @@ fn an_open_fabric_publishes_no_private_key() {
         let path = format!("cluster/{name}");
         let entry =
             if name == "inline.toml" { String::new() } else { format!("all.files.'/a'.source = '{name}'") };
-        for operator in [&open, &private] {
+        for operator in [&default, &private] {
             operator.write(&path, content);
             operator.write("cluster/entry.toml", &entry);
         }
         for command in [CHECK, SET] {
-            let said = open.refused(command).unwrap();
+            let said = default.refused(command).unwrap();
             assert!(said.contains(name) && !said.contains(key.lines().nth(1).unwrap()), "{said}");
         }
-        let allowed = open.run(&format!("{CHECK} --allow-private-keys"));
+        let allowed = default.run(&format!("{CHECK} --allow-private-keys"));
         assert_eq!(
             [allowed, private.run(CHECK)].map(|output| output.status.success()),
             [name != "signer"; 2],
             "{name}"
         );
-        [&open, &private].iter().for_each(|operator| std::fs::remove_file(operator.path(&path)).unwrap());
+        [&default, &private].iter().for_each(|operator| std::fs::remove_file(operator.path(&path)).unwrap());
     }
 }
 

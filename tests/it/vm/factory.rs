@@ -61,10 +61,10 @@ impl Site {
     /// Waits until the status of `node` shows the machine at `address` as online, or as offline.
     fn wait_for_status(&self, node: Ipv4Addr, address: Ipv4Addr, is_online: bool) -> anyhow::Result<()> {
         eventually(&format!("{address} with online = {is_online}"), STEP_DEADLINE, || {
-            let (_, body) = get(&self.origin.host, node, "/status").ok()?;
+            let (_, body) = get(&self.origin.host, node, "/fleet.json").ok()?;
             let status: Value = serde_json::from_slice(&body).ok()?;
             let machine = each(&status["machines"]).find(|it| it["address"] == address.to_string())?;
-            (machine["online"] == is_online).then_some(())
+            ((machine["online"] == true) == is_online).then_some(())
         })?;
         Ok(())
     }
@@ -103,8 +103,6 @@ fn with_microsofts_keys_a_machine_boots_from_a_neighbour_takes_a_rollout_and_boo
     assert_eq!(first.count("Secure Boot is on, through a shim"), 1);
     let first_address = first.started()?.address;
     ensure!(first.complete("root")?.iter().all(|source| source.address == address.to_string()));
-    let hardware = get(&site.origin.host, first_address, "/hardware.json")?.1;
-    ensure!(String::from_utf8(hardware)?.contains("through a shim"));
     neighbour.machine.kill()?;
     // A rollout would wait for the neighbour, if it started before its death is known. Ask the machine that stays: a
     // node that has just started may show the neighbour as offline only because it has not heard of it yet.
@@ -115,6 +113,7 @@ fn with_microsofts_keys_a_machine_boots_from_a_neighbour_takes_a_rollout_and_boo
     let events = first.later_events();
     site.wait_for_status(site.origin.node.address, first_address, true)?;
     site.wait_for_status(site.origin.node.address, address, false)?;
+    ensure!(site.origin.operate(&["hardware", &first_address.to_string()])?.contains("through a shim"));
     site.origin.operate(&["rollout", "start", "busybox@3", "--yes"])?;
     is_healthy(&first, &events)?;
     assert_eq!(first.count(LOCKED_DOWN), 2);

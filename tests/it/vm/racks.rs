@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use model::event::Event;
 use netlab::{Mac, PortFilter};
-use serde_json::Value;
 
 use testkit::cluster::assets::RootKind::Busybox;
 use testkit::cluster::{Boot, Cluster, MachineNode, STEP_DEADLINE, by_address, make_disk, spawn_node};
@@ -79,11 +78,9 @@ fn racks_boot_without_the_first_node_without_the_spine_and_after_a_power_failure
     std::thread::sleep(end.saturating_duration_since(Instant::now()));
     racks.set_spine(true)?;
     for address in [target, in_empty_rack, near, far] {
-        let peers = || {
-            Some(each(&serde_json::from_slice::<Value>(&get(&racks.router, address, "/status").ok()?.1).ok()?["peers"]).count())
-        };
         eventually(&format!("{address} knows all others"), STEP_DEADLINE, || {
-            peers().filter(|count| *count == 4)
+            let metrics = String::from_utf8(get(&racks.router, address, "/metrics").ok()?.1).ok()?;
+            metrics.lines().any(|line| line == "bootfabric_peers 4").then_some(())
         })?;
     }
 

@@ -58,7 +58,9 @@ impl Download {
     fn begin(bench: &Debian, machine: &MachineNode) -> anyhow::Result<Self> {
         machine.wait_for("boot-blobs-held")?;
         let origin = &bench.origin;
-        let kernel = origin.status()?.blobs.into_iter().find(|blob| blob.role == "kernel");
+        let status = origin.status()?;
+        let release = status.release.context("the origin has no release")?.id;
+        let kernel = status.blobs.into_iter().find(|blob| blob.role == "kernel");
         let kernel = kernel.context("the origin has no kernel")?.blob;
         let expected = std::fs::read(origin.home.join("store/blobs").join(kernel.to_string()))?;
         let node = SocketAddr::from((machine.started()?.address, 80));
@@ -70,7 +72,7 @@ impl Download {
             socket.set_read_timeout(Some(STEP_DEADLINE))?;
             Ok(socket.into())
         })??;
-        write!(stream, "GET /blob/{kernel} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", node.ip())?;
+        write!(stream, "GET /boot/{release}/kernel HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", node.ip())?;
         let mut answer = vec![0; PIECE];
         let count = stream.read(&mut answer)?;
         ensure!(answer.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&answer));

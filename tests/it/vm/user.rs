@@ -29,8 +29,8 @@ pub(super) fn gains_nothing(bench: &Debian, machine: &MachineNode) -> anyhow::Re
                       user 'bootfabric status || echo closed' 2>/dev/null")?;
     ensure!(closed == "closed\nclosed", "{closed}");
     let blob = run("ls /run/bootfabric/store/blobs | grep -x '[0-9a-f]\\{64\\}' | head -1")?;
-    let open = run(&format!("user 'get {own} /blob/{blob} 2>&1 | head -1'"))?;
-    ensure!(open.contains(" 200 "), "an open fabric serves its blobs: {open}");
+    let answer = run(&format!("user 'get {own} /blob/{blob} 2>&1 | head -1'"))?;
+    ensure!(answer.contains(" 403 "), "a user gets a blob: {answer}");
 
     let layers = run("user 'chage -l eve >/dev/null && echo works'
                       for layer in lower/image upper/data; do

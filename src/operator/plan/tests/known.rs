@@ -126,6 +126,7 @@ fn with_waiting(text: &str) -> Bench {
             name: name.into(),
             mac: mac.to_string(),
             address,
+            refusal: None,
         });
     }
     bench

@@ -19,7 +19,7 @@ use testkit::{TIMEOUT, eventually, this_program};
 const SHORT_LEASE: &str = "all.lease = 30\n";
 
 #[test]
-fn an_open_fabric_runs_and_renews_its_leases_without_any_ipv4_frame() -> anyhow::Result<()> {
+fn a_fabric_runs_and_renews_its_leases_without_any_ipv4_frame() -> anyhow::Result<()> {
     let Some(site) = Ipv6Switch::new("v6-open", Network::Ipv6, "")? else { return Ok(()) };
     let machines = run_fabric(&site, false)?;
     eventually("a machine renews its lease", TIMEOUT, || {

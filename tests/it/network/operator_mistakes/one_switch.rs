@@ -37,7 +37,7 @@ impl OneSwitch {
         Ok(Some(Self { operator, hosts, link }))
     }
 
-    /// Makes an open fabric whose listed machine `m1` runs `node@1`.
+    /// Makes a fabric whose listed machine `m1` runs `node@1`.
     pub(super) fn running(lab: &'static str) -> anyhow::Result<Option<Self>> {
         let Some(switch) = Self::new(lab, "", 1)? else { return Ok(None) };
         switch.write(&switch.listing());

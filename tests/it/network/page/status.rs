@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::ensure;
 
-use super::{get, get_with};
+use super::{get, get_with, served_by};
 use testkit::parts::done;
 use testkit::processes::Background;
 use testkit::rollouts::Cluster;
@@ -67,7 +67,12 @@ fn status_route_and_metrics_follow_the_machines() -> anyhow::Result<()> {
     operator.wait_for_text("explain m03", &["/etc/passwd/below", "config show m03 --why"])?;
 
     let client = &machines[0].host;
-    let hardware = get(client, origin, &format!("/fleet.json?hardware={}", client.mac()))?.json()?;
+    let hardware = format!("fleet.json?hardware={}", client.mac());
+    let public = get(client, origin, &format!("/{hardware}"))?.json()?;
+    ensure!(public["problem"] != "" && public["lines"][0].is_null(), "{public}");
+    let mut page = Background::start(&mut operator.command_on(&origin.host, "page"))?;
+    let (at, secret) = served_by(&mut page)?;
+    let hardware = get_with(&origin.host, at, &format!("{secret}{hardware}"), None)?.json()?;
     ensure!(hardware["problem"] == "" && hardware["lines"][0].is_array(), "{hardware}");
     let listed =
         get_with(client, (origin.address, 80), "/fleet.json", Some("Host: localhost\r\nOrigin: http://m01"))?;

@@ -36,16 +36,14 @@ fn keys_and_a_machine_restore_the_fabric(name: &'static str, private: bool) -> a
     let line = block_with(POWER_FAILURE, "restore --keys") + " --json";
     let restored: Value = serde_json::from_str(&enter(&ann, &line)).unwrap();
     assert_eq!((&restored["versions"], &restored["missing"]), (&json!(["test@1"]), &json!(["test@2"])));
-    assert_eq!(restored["settings"]["private"], private);
+    assert_eq!(restored["settings"]["private"], true);
     assert_eq!(ann.done_json("config log")?, log);
     assert!(ann.printed("config diff 3")?.contains("first"));
     ann.done("store verify")?;
-    if private {
-        let visitor = |member: &Value| member["name"].as_str().unwrap().starts_with("restore-");
-        machine.wait("member ls", |it| {
-            list(&it["members"]).iter().any(|member| visitor(member) && member["node"].is_null())
-        })?;
-    }
+    let visitor = |member: &Value| member["name"].as_str().unwrap().starts_with("restore-");
+    machine.wait("member ls", |it| {
+        list(&it["members"]).iter().any(|member| visitor(member) && member["node"].is_null())
+    })?;
 
     let _node = up(&ann, &ann_host, MACHINE)?;
     configure(&ann, "third")?;
@@ -54,7 +52,7 @@ fn keys_and_a_machine_restore_the_fabric(name: &'static str, private: bool) -> a
 }
 
 #[test]
-fn keys_and_a_machine_restore_an_open_fabric() -> anyhow::Result<()> {
+fn keys_and_a_machine_restore_a_default_fabric() -> anyhow::Result<()> {
     keys_and_a_machine_restore_the_fabric("restore-open", false)
 }
 

@@ -96,7 +96,7 @@ fn a_revocation_undoes_what_the_key_signs_in_a_partition(
 }
 
 #[test]
-fn a_revocation_ends_a_partition_of_an_open_fabric() -> anyhow::Result<()> {
+fn a_revocation_ends_a_partition_of_a_default_fabric() -> anyhow::Result<()> {
     a_revocation_undoes_what_the_key_signs_in_a_partition("revoke-open", false)
 }
 

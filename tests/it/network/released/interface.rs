@@ -29,6 +29,8 @@ pub(crate) type Lines = BTreeSet<String>;
 const UNLISTED_COMMANDS: [&str; 7] =
     ["agent", "config ls", "lab ls", "rollout ls", "disk-install", "machines", "rollout pause"];
 const UNLISTED_FLAGS: [&str; 1] = ["inventory --list"];
+/// The routes that only members get since 0.6.0, as the changelog says.
+const FOR_MEMBERS: [&str; 3] = ["route /blob/BLOB", "route /status", "json /status "];
 
 #[test]
 fn everything_that_was_released_is_still_there() -> anyhow::Result<()> {
@@ -46,7 +48,7 @@ fn everything_that_was_released_is_still_there() -> anyhow::Result<()> {
 
     let released: Lines = fs::read_to_string(data("interface.txt"))?.lines().map(str::to_owned).collect();
     let mut gone = Vec::from_iter(&released - &seen);
-    gone.retain(|line| !is_there(line, operator, &seen));
+    gone.retain(|line| !is_there(line, operator, &seen) && !FOR_MEMBERS.iter().any(|start| line.starts_with(start)));
     ensure!(gone.is_empty(), "released, but gone:\n{}", gone.join("\n"));
 
     for invented in [

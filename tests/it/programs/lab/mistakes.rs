@@ -37,7 +37,6 @@ const MISTAKES: [&[(&str, &str)]; 15] = [
     &[("#machine", "memory = '2M'")],
     &[("#machine", "light = true\nfirmware = 'uefi'")],
     &[("switch = 'rack'\nmac", "mac")],
-    &[("#top", "admit = 'operator'")],
     &[("#top", "twin = true\nconfig = 'clustr'")],
     &[("#top", "twin = true")],
     &[("#top", "config = 'cluster.toml'"), ("#machine", "address = '10.77.0.99'")],
