@@ -125,7 +125,7 @@ pub fn check(request: &BuildRequest) -> anyhow::Result<()> {
     let arch = cross::of_program(&request.program);
     check_metadata(request, arch)?;
     loaders::read(&request.loaders, arch, &request.program)?;
-    crate::inputs::check_loader_secrets(&request.loaders, request.allows_secrets)?;
+    loaders::refuse_secrets(&request.loaders, request.allows_secrets)?;
     first_stage::read_program(&request.program, arch)?;
     request.tools.iter().try_for_each(|tool| closure(tool, arch).map(drop))?;
     if request.disk {

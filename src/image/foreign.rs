@@ -17,7 +17,7 @@ use model::secure_boot::{SECOND_STAGE, SHIM};
 pub use self::files::NamedPath;
 use self::files::{Files, Text};
 use crate::build_store::BuildStore;
-use crate::inputs::{check_arguments, check_loader_secrets};
+use crate::inputs::check_arguments;
 use crate::loaders::{self, LoaderFile};
 use crate::progress::Progress;
 use crate::shim;
@@ -92,7 +92,7 @@ pub fn add(request: &Request, place: &BuildStore, progress: &dyn Progress) -> an
     warnings.extend(shortened(of_files));
     manifest.links = listing.links;
     let loaders = request.loaders(&files, &mut warnings)?;
-    check_loader_secrets(&request.loaders, request.allows_private_keys)?;
+    crate::loaders::refuse_secrets(&request.loaders, request.allows_private_keys)?;
     let store = &place.store;
     let loader = |(name, bytes): (String, Vec<u8>)| Ok(Loader { name, blob: store.add_bytes(&bytes)? });
     let forwarder = store.add_bytes(forwarder().as_bytes())?;

@@ -12,7 +12,6 @@ use object::read::pe::PeFile64;
 use object::{FileKind, Object};
 
 use crate::kernel;
-use crate::loaders::LoaderFile;
 use crate::uki::{Uki, part};
 
 /// What to do about a secret that would be public.
@@ -70,17 +69,9 @@ pub fn check_arguments(line: &str, published: &str, allows_secrets: bool) -> any
     Ok(warnings)
 }
 
-/// Refuses a secret in the operator's own `loaders`, unless `allows_secrets`.
-pub(crate) fn check_loader_secrets(loaders: &[LoaderFile], allows_secrets: bool) -> anyhow::Result<()> {
-    for loader in loaders {
-        check_secrets(&loader.path, &part(&loader.path)?, allows_secrets)?;
-    }
-    Ok(())
-}
-
 /// Refuses the `file` at `path` as the loader `name` if it is clearly none.
 pub(crate) fn check_loader(name: &str, path: &Path, file: &[u8]) -> anyhow::Result<()> {
-    // `check_loader_secrets` judges the secrets that an option can permit.
+    // `loaders::refuse_secrets` judges the secrets that an option can permit.
     check_secrets(path, file, true)?;
     ensure!(
         ![model::secure_boot::SIGNED_IMAGE, model::secure_boot::SIGNED_KERNEL].contains(&name),

@@ -117,6 +117,15 @@ pub(crate) fn content(path: &Path) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Refuses a secret in the operator's own `loaders`, unless `allows_secrets`.
+pub(crate) fn refuse_secrets(loaders: &[LoaderFile], allows_secrets: bool) -> anyhow::Result<()> {
+    for LoaderFile { path, .. } in loaders {
+        let file = std::fs::read(path).with_context(|| format!("cannot read `{}`", path.display()))?;
+        crate::inputs::check_secrets(path, &file, allows_secrets)?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

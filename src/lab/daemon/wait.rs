@@ -127,7 +127,9 @@ impl Daemon {
             }
             State::Healthy => self.wait_until_serving(name, within),
             State::Serving => poll(name, "does not serve", within, || {
-                Ok(self.check_serving(name)?.and_then(|()| self.cable(name).check_services()))
+                // The lab's own fault is the better reason: a silenced node blames its firewall.
+                let node = self.check_serving(name)?;
+                Ok(self.cable(name).check_services().and(node))
             }),
         }
     }
