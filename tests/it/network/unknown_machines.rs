@@ -27,7 +27,7 @@ fn an_unknown_laptop_gets_neither_an_installer_nor_the_order_to_erase_its_disk()
     let harmless = script(LAPTOP, " bootfabric.installed-root=serial:A ")?;
     assert!(!harmless.contains("bootfabric.disk") && !harmless.contains("root=disk"), "{harmless}");
 
-    has(&operator.done(&format!("member admit {LAPTOP}"))?, &[&format!("accepted {LAPTOP}")]);
+    has(&operator.printed(&format!("member admit {LAPTOP}"))?, &[&format!("accepted {LAPTOP}")]);
     script(LAPTOP, "bootfabric.disk-wipe=yes").map(drop)
 }
 

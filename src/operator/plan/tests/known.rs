@@ -2,7 +2,6 @@
 
 use config::configuration::layer::Restart;
 use config::known::is_accepted;
-use fabric::id::Hash;
 use fabric::trust::{Arch, Release};
 use linux::mac::Mac;
 use model::foreign;
@@ -25,11 +24,9 @@ const PASSWORD: &str = "node.m1.users.ann.password-hash = '$6$salt$hash'";
 /// Returns a bench with the third-party image `installer`, on which an unlisted machine runs too.
 fn with_unlisted(top: &str) -> Bench {
     let mut bench = Bench::new(top);
-    let mut release = Release { name: "installer".into(), ..bench.release("1") };
-    bench.sign(|signer| {
-        versions::add(signer, &mut release)?;
-        signer.head(foreign::head("installer"), Some(Hash::of(b"foreign")))
-    });
+    let mut release =
+        Release { name: "installer".into(), kernel_version: foreign::MARK.into(), ..bench.release("1") };
+    bench.sign(|signer| versions::add(signer, &mut release).map(drop));
     let unlisted = Machine { name: default_name(UNLISTED), mac: Some(UNLISTED), ..bench.machines[0].clone() };
     bench.machines.push(unlisted);
     bench
