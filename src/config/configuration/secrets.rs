@@ -64,7 +64,7 @@ mod tests {
             ("all.users.ann.password-hash = '$6$salt$hash'", true),
             ("all.users.ann.password-hash = '!'", false),
         ] {
-            let mut files = one_text(text);
+            let mut files = one_text(&format!("node.n1.mac = '02:00:00:00:00:01'\n{text}"));
             files.insert("k".to_owned(), Vec::new());
             let configuration = Configuration::read(&files, &settings()).unwrap();
             assert_eq!(configuration.has_secrets(), has_secrets, "{text}");

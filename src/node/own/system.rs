@@ -291,7 +291,7 @@ impl OwnSystem {
             let mut reasons = [modules.needs_reboot, runner.stays_until_reboot(&packages.directory)].concat();
             reasons.extend(moves.then(|| "address".to_owned()));
             reasons.extend(has_old_lease.then(|| "lease".to_owned()));
-            let boots_with = boots_with(active, &self.kernel_args(settings));
+            let boots_with = boots_with(active, &self.kernel_args(settings, active));
             let until_reboot = [self.boot_changes(&boots_with), reasons.clone()].concat();
             let pending_reboot = Self::pending_reboot(&boots_with, &reasons, !until_reboot.is_empty());
             let needs_reboot = pending_reboot.is_some();
@@ -409,7 +409,7 @@ impl OwnSystem {
     /// of a network boot lacks these arguments.
     fn note_booted_with(&self, settings: &ActiveSettings, active: &ActiveSettings) -> anyhow::Result<()> {
         let line = sealed::booted(&self.options.state)?;
-        let arguments = self.kernel_args(settings);
+        let arguments = self.kernel_args(settings, active);
         // The configuration may have changed during the download. A disk's boot loader has its own kernel command line.
         // A turn in waves must bring the arguments all the same.
         let expects_them = self.options.role.stores_in_memory() || settings.id != active.id;
@@ -426,9 +426,10 @@ impl OwnSystem {
     }
 
     /// Returns those `kernel-args` of the `settings` that a boot gives to this machine.
-    fn kernel_args(&self, settings: &ActiveSettings) -> String {
+    /// Boot scripts ask the `active` settings whether it is known, also during waves.
+    fn kernel_args(&self, settings: &ActiveSettings, active: &ActiveSettings) -> String {
         let arguments = settings.configuration.kernel_args(settings.own_name.as_deref());
-        if unknown::installs(arguments) && !self.is_known(settings) {
+        if unknown::installs(arguments) && !self.is_known(active) {
             return unknown::without_installation(arguments);
         }
         arguments.to_owned()
