@@ -233,8 +233,11 @@ impl Configuration {
         heads: &fabric::heads::Heads,
     ) -> anyhow::Result<Arc<Self>> {
         let image = &|image: &str| has_image(heads, image);
-        Ok(Self::review(files, &Checks { settings, image, members_vouch: false, allows_private_keys: false, is_thorough: false })?
-            .0)
+        Ok(Self::review(
+            files,
+            &Checks { settings, image, members_vouch: false, allows_private_keys: false, is_thorough: false },
+        )?
+        .0)
     }
 
     /// Sorts all machines that may boot into kinds.

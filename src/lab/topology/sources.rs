@@ -26,7 +26,8 @@ impl Topology {
             _ if self.needs_minimal_image() => Ok(()),
             (name, _) => Err(format!("the lab has no [image.{name}]{}", known(self.image.keys()))),
         };
-        let checks = Checks { settings, image, members_vouch: false, allows_private_keys: false, is_thorough: false };
+        let checks =
+            Checks { settings, image, members_vouch: false, allows_private_keys: false, is_thorough: false };
         let (configuration, _) = Configuration::review(&self.configuration_for(settings)?, &checks)?;
         self.check_machines_in(&configuration)?;
         self.check_boot_over(&configuration)

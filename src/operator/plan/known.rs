@@ -164,8 +164,12 @@ pub(super) fn accept_named(planner: &Planner<'_>, typed: &str) -> Option<Decided
         return None;
     }
     let heads = &view.fabric.heads;
-    if heads.admission_id().is_some() && check_standing(heads, configuration, Some(mac), None) == Err(Refusal::Revoked) {
-        return Some(Err(anyhow!("{typed} is revoked, and does not wait now: boot it, and repeat this command")));
+    if heads.admission_id().is_some()
+        && check_standing(heads, configuration, Some(mac), None) == Err(Refusal::Revoked)
+    {
+        return Some(Err(anyhow!(
+            "{typed} is revoked, and does not wait now: boot it, and repeat this command"
+        )));
     }
     let plan = planner.signer().and_then(|mut signer| {
         if !is_accepted(heads, mac) {

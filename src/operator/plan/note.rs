@@ -4,8 +4,8 @@ use derive_more::{Display, From};
 
 use crate::plan::set_config::{self, encryption, list, network};
 use crate::plan::{
-    Unchecked, admission, boots, families, images, keys, known, members, owners, rollouts, secure_boot, succession,
-    upgrade,
+    Unchecked, admission, boots, families, images, keys, known, members, owners, rollouts, secure_boot,
+    succession, upgrade,
 };
 
 /// A warning or a remark.

@@ -134,7 +134,10 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
     }
 
     // The program of 0.6.0 treats every machine as known, so those that run must not lose their disks at the next boot.
-    if !is_confirmed && !upgrading.is_empty() && older_than(VOUCHER_EDITION, view, view.choices().ok()).is_some() {
+    if !is_confirmed
+        && !upgrading.is_empty()
+        && older_than(VOUCHER_EDITION, view, view.choices().ok()).is_some()
+    {
         planner.note_all(accept_running(view, &mut signer, None, Since::EarlierProgram)?.note());
     }
     let mut plan = finish(view, signer, drafts, &request.allowed)?;

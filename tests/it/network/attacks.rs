@@ -49,7 +49,13 @@ impl ObjectSource for Nothing {
 
 impl Rogue {
     /// Starts one that spreads `heads`.
-    fn start(host: &Host, keys: Vec<NodeKey>, fabric: FabricTag, heads: &Heads, peers: &[SocketAddr]) -> anyhow::Result<Self> {
+    fn start(
+        host: &Host,
+        keys: Vec<NodeKey>,
+        fabric: FabricTag,
+        heads: &Heads,
+        peers: &[SocketAddr],
+    ) -> anyhow::Result<Self> {
         host.run_in(|| {
             // Its threads are started here and so belong to the namespace.
             let runtime =
@@ -139,7 +145,13 @@ fn members_cannot_mislead_delay_or_exhaust_nodes() -> anyhow::Result<()> {
     let admitted = |name: &str| {
         let keys = Vec::from_iter(std::iter::repeat_with(NodeKey::generate).take(IDENTITIES));
         for (number, key) in keys.iter().enumerate() {
-            one.operate(&["member", "admit", &key.node_id().to_string(), "--name", &format!("{name}-{number}")])?;
+            one.operate(&[
+                "member",
+                "admit",
+                &key.node_id().to_string(),
+                "--name",
+                &format!("{name}-{number}"),
+            ])?;
         }
         anyhow::Ok(keys)
     };

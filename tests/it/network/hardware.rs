@@ -112,7 +112,9 @@ fn machines_report_their_switch_ports_and_one_that_is_off_is_named() -> anyhow::
     // Any node passes the question on.
     let asked = operator.json("hardware m1 --state m2.state --fabric none")?;
     ensure!(asked[0]["hardware"]["ports"][0]["switch_port"] == "1/0/7", "{asked}");
-    ensure!(get(&origin.host, nodes[1].address, &format!("/hardware.json?mac={}", hosts[0].mac()))?.0 == "403");
+    ensure!(
+        get(&origin.host, nodes[1].address, &format!("/hardware.json?mac={}", hosts[0].mac()))?.0 == "403"
+    );
 
     configure(&operator, "52:54:00:00:00:99")?;
     operator.wait_until_listed(&json!({"name": "n1"}))?;

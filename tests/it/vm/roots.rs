@@ -72,7 +72,11 @@ impl Download {
             socket.set_read_timeout(Some(STEP_DEADLINE))?;
             Ok(socket.into())
         })??;
-        write!(stream, "GET /boot/{release}/kernel HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", node.ip())?;
+        write!(
+            stream,
+            "GET /boot/{release}/kernel HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n",
+            node.ip()
+        )?;
         let mut answer = vec![0; PIECE];
         let count = stream.read(&mut answer)?;
         ensure!(answer.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&answer));

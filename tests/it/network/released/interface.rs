@@ -48,7 +48,9 @@ fn everything_that_was_released_is_still_there() -> anyhow::Result<()> {
 
     let released: Lines = fs::read_to_string(data("interface.txt"))?.lines().map(str::to_owned).collect();
     let mut gone = Vec::from_iter(&released - &seen);
-    gone.retain(|line| !is_there(line, operator, &seen) && !FOR_MEMBERS.iter().any(|start| line.starts_with(start)));
+    gone.retain(|line| {
+        !is_there(line, operator, &seen) && !FOR_MEMBERS.iter().any(|start| line.starts_with(start))
+    });
     ensure!(gone.is_empty(), "released, but gone:\n{}", gone.join("\n"));
 
     for invented in [
