@@ -121,7 +121,8 @@ impl Site {
             }
             Some(Sickness::Vpn) => _ = machine.host()?.namespace().ip(&["link", "delete", "vpn0"])?,
             Some(Sickness::SameMac | Sickness::SameKey) => self.remove_clone(name),
-            Some(Sickness::Revoked) => _ = self.home.admit(name)?,
+            Some(Sickness::Revoked) if machine.key.is_some() => _ = self.home.admit(name)?,
+            Some(Sickness::Revoked) => _ = self.home.run(&format!("member admit {name}"))?,
         }
         Ok(())
     }
@@ -148,6 +149,7 @@ impl Site {
         clone.twin = Some(name.into());
         if sickness == Sickness::SameMac {
             clone.mac = original.mac;
+            clone.key = Some(self.home.admit(&clone_name)?);
         } else {
             let key = self.lab.directory().join(format!("{clone_name}.key"));
             fs::copy(original.agent()?.state().join("node.key"), &key)?;

@@ -357,7 +357,7 @@ impl Draw<'_> {
             10 => pick(self.rng, &[Command::Order(machine), Command::Cancel(machine)]),
             11 => pick(self.rng, &[Command::StopDhcp, Command::ResumeDhcp]),
             12 if is_private => Command::Admit(machine),
-            13 if is_private => Command::Revoke(machine),
+            13 => Command::Revoke(machine),
             14..=15 => {
                 let skip = RolloutChange::Skip(self.rng.u32(..3));
                 Command::Change(

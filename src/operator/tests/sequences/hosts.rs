@@ -45,7 +45,7 @@ pub struct Host {
     pub power: Power,
     /// What it runs, or ran last.
     pub system: Option<System>,
-    /// Its key in a private fabric.
+    /// Its key, unless it has a voucher.
     pub key: Option<NodeId>,
     /// Whether it has not booted since a power failure erased all that nodes knew.
     is_forgotten: bool,
@@ -76,7 +76,8 @@ impl Host {
 
     /// Whether it has power, and the members accept its key.
     pub fn is_online(&self, table: &Table) -> bool {
-        self.power != Power::Off && self.key.is_none_or(|key| table.heads().admits(key))
+        let has_voucher = || !table.heads().is_machine_revoked(mac(self.name).0);
+        self.power != Power::Off && self.key.map_or_else(has_voucher, |key| table.heads().admits(key))
     }
 
     pub fn had_turn(&self, rollout: &Rollout) -> bool {

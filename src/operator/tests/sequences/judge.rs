@@ -9,10 +9,11 @@ use std::mem::discriminant;
 use fabric::id::{NodeId, ObjectId};
 use fabric::trust::{Arch, Head};
 use model::builds::{self, Meant};
+use model::kernel_line::value::default_name;
 use model::settings::DHCP_STOP;
 use rollout::{Action, Kind, Rollout};
 
-use crate::files::{Dhcp, Files, IMAGE, Init, Loader};
+use crate::files::{Dhcp, Files, IMAGE, Init, Loader, mac};
 use crate::table::{Shared, Table};
 
 /// Why a machine would not start.
@@ -97,7 +98,11 @@ pub fn ask(shared: &Shared, table: &Table, machine: &str, reads: Option<ObjectId
     if files.loader_of(machine) == Some(Loader::Mistyped) {
         answer.faults.insert(Fault::NoLoader);
     }
-    if table.settings.private {
+    if members_vouch(table) {
+        if !gets_voucher(table, machine) && own_key(table, machine).is_none() {
+            answer.faults.insert(Fault::NotAdmitted);
+        }
+    } else {
         if files.admits_listed && files.lists(machine) && !is_revoked(table, machine) {
             answer.key = shared.listed_key(table, machine);
         }
@@ -146,6 +151,17 @@ impl Network {
 /// Returns the key that an operator has admitted for `machine`. The model's machines keep such a key.
 pub fn own_key(table: &Table, machine: &str) -> Option<NodeId> {
     table.heads().get(&Head::member(machine))?.head.target.map(NodeId)
+}
+
+pub fn members_vouch(table: &Table) -> bool {
+    table.heads().admission_id().is_some()
+}
+
+/// Whether operators let members vouch for `machine`. The model's files have no secret.
+pub fn gets_voucher(table: &Table, machine: &str) -> bool {
+    let is_listed = table.files.lists(machine);
+    let name = if is_listed { table.files.name_of(machine).to_owned() } else { default_name(mac(machine)) };
+    !is_revoked(table, &name) && !table.heads().is_machine_revoked(mac(machine).0)
 }
 
 pub fn is_revoked(table: &Table, machine: &str) -> bool {

@@ -12,7 +12,7 @@ use crate::steps::{ANN, CI, Command, Link, Step};
 use crate::table::Shared;
 use crate::world::World;
 
-/// Plays `past` and `steps` in an open fabric, and forgets which situations they have reached.
+/// Plays `past` and `steps` in a default fabric, and forgets which situations they have reached.
 fn world_after(past: Past, steps: &[Step]) -> World {
     let beginning = Beginning { is_private: false, refuses_strangers: true, has_site_server: false, past };
     let mut world = World::new(Rc::new(Shared::new()), beginning.is_private);

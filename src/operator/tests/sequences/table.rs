@@ -16,9 +16,11 @@ use fabric::heads::Heads;
 use fabric::id::{Hash, NodeId, ObjectId};
 use fabric::store::{Store, StoreOptions};
 use fabric::trust::{
-    ConfigurationFiles, Head, Operator, OperatorKey, RootKey, Settings, SignedSettings, TrustRoot, Verified,
+    AdmissionKey, ConfigurationFiles, Head, Operator, OperatorKey, RootKey, Settings, SignedSettings,
+    TrustRoot, Verified,
 };
 use model::builds;
+use model::identity::policy::Admit;
 use model::settings::configuration_files;
 use rollout::Rollout;
 use tempfile::TempDir;
@@ -109,8 +111,7 @@ pub struct Shared {
     /// The files that a change has replaced, by the id of its settings.
     replaced: Cache<ObjectId, Files>,
     signed_files: Cache<Option<ObjectId>, Rc<ConfigurationFiles>>,
-    /// The configurations by their files, and by whether the fabric is private.
-    configurations: Cache<(ConfigurationFiles, bool), Arc<Configuration>>,
+    configurations: Cache<ConfigurationFiles, Arc<Configuration>>,
     secrets: Cache<u64, Secret>,
     slim: Cache<ObjectId, bool>,
     memberships: Cache<(Option<ObjectId>, NodeId, u64), bool>,
@@ -149,11 +150,18 @@ impl Shared {
         }
     }
 
-    /// Returns the table after `bootfabric init`.
+    /// Returns the table after `bootfabric init`. Members vouch unless the fabric is `private`.
     pub fn init(&self, private: bool) -> Rc<Table> {
         let empty = self.fabric(Heads::new(self.trust_root));
         let mut signer = Signer::at(&empty, &self.operators[0], Moment { seconds: Some(1), nonce: 0 });
-        signer.settings(&Settings { private, ..Settings::default_for_bare_switch("test") }).unwrap();
+        signer.settings(&Settings { private: true, ..Settings::default_for_bare_switch("test") }).unwrap();
+        let admit = if private { Admit::Operator } else { Admit::Members };
+        signer.head(Admit::HEAD.to_owned(), Some(admit.target())).unwrap();
+        if !private {
+            for (name, target) in AdmissionKey::from_bytes(&[9; 32]).heads() {
+                signer.head(name, Some(target)).unwrap();
+            }
+        }
         let mut heads = empty.heads.clone();
         signer.publication.merge_into(&mut heads).unwrap();
         self.put(&signer.publication.objects);
@@ -215,7 +223,7 @@ impl Shared {
     /// Returns what `files` say. All files of the model are valid.
     pub fn read(&self, files: &ConfigurationFiles, settings: &Settings) -> Arc<Configuration> {
         let read = || Arc::new(Configuration::read(files, settings).unwrap());
-        cached(&self.configurations, (files.clone(), settings.private), read)
+        cached(&self.configurations, files.clone(), read)
     }
 
     /// Remembers the facts of `files`, which a command is about to sign.

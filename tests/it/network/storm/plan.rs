@@ -52,7 +52,7 @@ impl Plan {
     }
 
     pub(super) fn is_private(&self) -> bool {
-        self.seed.is_multiple_of(PRIVATE_SEEDS)
+        (self.seed + 1).is_multiple_of(PRIVATE_SEEDS)
     }
 }
 

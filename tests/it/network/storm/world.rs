@@ -77,7 +77,7 @@ impl World {
             world.build(image)?;
         }
         world.add_machines()?;
-        let kind = if plan.is_private() { "private" } else { "open" };
+        let kind = if plan.is_private() { "private" } else { "default" };
         let directory = world.site.lab.directory().display().to_string();
         world.note(format!("seed {}, {kind} fabric, network {:?}, in {directory}", plan.seed, plan.network));
         Ok(Some(world))

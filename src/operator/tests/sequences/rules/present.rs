@@ -39,7 +39,7 @@ fn reported(world: &World, service: Service) -> Vec<&'static str> {
     }
     let is_silent = match world.planted {
         Some(Planted::StatusShowsOnlyConflicts) => is_disputed(table),
-        Some(Planted::StatusNeedsList) => table.settings.private && !table.files.admits_listed,
+        Some(Planted::StatusNeedsList) => !judge::members_vouch(table) && !table.files.admits_listed,
         _ => false,
     };
     if is_silent {

@@ -48,13 +48,13 @@ pub(super) fn damage(world: &mut World) -> anyhow::Result<bool> {
     strike(world, Sickness::Damaged(offset))
 }
 
-/// A private fabric would not admit the clone.
+/// Members do not vouch for the clone, so the operator admits it. In a private fabric it would count as no machine.
 pub(super) fn same_mac(world: &mut World) -> anyhow::Result<bool> {
-    Ok(!world.site.home.is_private() && strike(world, Sickness::SameMac)?)
+    Ok(!world.site.home.is_private() && with_operator(world, Sickness::SameMac)?)
 }
 
 pub(super) fn revoke(world: &mut World) -> anyhow::Result<bool> {
-    Ok(world.site.home.is_private() && with_operator(world, Sickness::Revoked)?)
+    with_operator(world, Sickness::Revoked)
 }
 
 /// Jobs take the memory of all healthy machines until the next boots are checked. Meanwhile only the operator has a new spare image.
