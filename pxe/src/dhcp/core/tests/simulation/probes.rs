@@ -201,7 +201,7 @@ impl Link {
 }
 
 fn site_offer(client: [u8; 6], xid: u32) -> Vec<u8> {
-    let offer = Build::new(OFFER, client).field(0, &[2]).field(16, &[192, 0, 2, 9]);
+    let offer = Build::new(OFFER, client).field(0, &[2]).field(16, &[10, 1, 255, 9]);
     offer.xid(xid).address(OptionCode::ServerIdentifier, SITE).end()
 }
 
