@@ -183,6 +183,7 @@ fn start(host: &Host, number: u64, directory: &Path, home: &Path, release: &str)
         address: Some(address(number).to_string().parse().unwrap()),
         first_peers: vec!["10.77.0.1".parse().unwrap()],
         release: Some(release.parse().unwrap()),
+        private: true,
         ..NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root)
     };
     let state = directory.join(format!("{}.root/run/bootfabric", host.name()));

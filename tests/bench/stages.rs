@@ -123,6 +123,7 @@ fn run(home: &Path, nodes: usize, rate_bit: u64) -> Run {
                 store: state.join("store"),
                 state: state.clone(),
                 configures: false,
+                private: true,
                 ..NodeConfig::booted(
                     hosts[number].name(),
                     hosts[number].interface(),

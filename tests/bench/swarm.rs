@@ -28,7 +28,7 @@
 //! | `kill-16` | the seeder is killed when the others hold every chunk |
 //! | `both-16` | the second half starts late, and the seeder is killed |
 //! | `stages-8` | eight agents of first stages start at once and fetch boot blobs and root, compared with `fetch` of as many bytes |
-//! | `tls` | chunks over plain HTTP and over TLS, as in a private fabric |
+//! | `tls` | chunks over plain HTTP and over TLS, as between members |
 //! | `pair` | one seeder and one fetching node on loopback, compared with nginx + curl + b3sum |
 //!
 //! Each node's time counts from its own start. CPU time is that of the whole computer, including the switch and its

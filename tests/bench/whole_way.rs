@@ -231,6 +231,7 @@ impl Machine {
             store: state.join("store"),
             state,
             events: Some(host.events_path().into()),
+            private: true,
             ..NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root)
         };
         carry_voucher(&operator.home(), &config.state, &config.mac)?;

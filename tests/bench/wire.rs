@@ -1,4 +1,4 @@
-//! Measures the cost of encryption in a private fabric: the same runs over plain HTTP and over TLS, unshaped, with both
+//! Measures the cost of encryption: the same runs over plain HTTP and over TLS, unshaped, with both
 //! ends in this process. Neither end hashes or writes data; the seeder reads from the page cache.
 
 use std::fs::File;

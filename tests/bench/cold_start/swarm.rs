@@ -102,6 +102,7 @@ fn usual(setup: &Setup, field: &Field<'_>, host: &Host) -> NodeConfig {
         store: state.join("store"),
         state,
         configures: false,
+        private: true,
         ..NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root)
     }
 }

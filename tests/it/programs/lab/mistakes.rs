@@ -26,7 +26,7 @@ mac = '52:54:00:00:00:11'
 ";
 
 /// Replacements in [`LAB`], each of which is a mistake.
-const MISTAKES: [&[(&str, &str)]; 15] = [
+const MISTAKES: [&[(&str, &str)]; 14] = [
     &[("#core", "rate = '1mbit'")],
     &[("uplink = 'core'", "")],
     &[("node = true", "")],
