@@ -54,15 +54,13 @@ groups:
         annotations:
           summary: "Nodes with the fault {{ $labels.kind }}: {{ $value }}. Run `bootfabric status --only attention`."
 
-      # Each machine reports its own. The line is no label of the alert, because a new one would restart it.
+      # Each machine reports its own.
       - alert: BootfabricHealthCheckFails
         expr: max by (job, instance, check) (bootfabric_health_check_failed) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: >-
-            The health check {{ $labels.check }} fails on {{ $labels.instance }}:
-            {{ range printf "bootfabric_health_check_failed{job=%q,instance=%q}" $labels.job $labels.instance | query }}{{ .Labels.line }}{{ end }}
+          summary: "The health check {{ $labels.check }} fails on {{ $labels.instance }}. `bootfabric explain` has its output."
 
       - alert: BootfabricRolloutStuck
         expr: max by (job) (bootfabric_rollouts{state="stuck"}) > 0

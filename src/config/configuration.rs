@@ -348,9 +348,9 @@ impl Configuration {
         self.has_secrets
     }
 
-    /// Whether members may vouch for a machine that is not known. It could then read all files.
-    pub fn lets_unknown_join(&self) -> bool {
-        self.allows_strangers() && !self.has_secrets
+    /// Whether a field `secret` or `encrypted` names this file.
+    pub(crate) fn is_secret(&self, file: &str) -> bool {
+        self.secrets.contains(file)
     }
 
     /// Returns the configuration of a node's DHCP service.

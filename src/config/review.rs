@@ -215,9 +215,12 @@ impl Configuration {
         problems.extend(of_machines);
         problems.extend(of_fields);
         problems.extend(encrypted::problems(&configuration, files));
-        let is_public = !checks.settings.private
-            || checks.members_vouch && configuration.admit().is_none() && configuration.lets_unknown_join();
-        problems.extend(secrets::problems(files, !is_public || checks.allows_private_keys));
+        let members_vouch = checks.members_vouch && configuration.admit().is_none();
+        let may_have_key = |name: &str| {
+            checks.allows_private_keys
+                || checks.settings.private && (!members_vouch || configuration.is_secret(name))
+        };
+        problems.extend(secrets::problems(files, may_have_key));
         if problems.is_empty() {
             return Ok((Arc::new(configuration), notes));
         }

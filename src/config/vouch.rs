@@ -125,7 +125,7 @@ pub fn check_standing(
         return Err(Refusal::Revoked);
     }
     let is_known = listed_as.is_some() || mac.is_some_and(|mac| known::is_known(heads, configuration, mac));
-    if !is_known && !configuration.lets_unknown_join() {
+    if !is_known && (configuration.has_secrets() || !configuration.allows_strangers()) {
         return Err(Refusal::Unknown);
     }
     Ok(())

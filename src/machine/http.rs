@@ -63,8 +63,8 @@ impl Get {
     }
 }
 
-/// Connects to `address` from a port that only root can bind.
-pub async fn connect_as_root(address: SocketAddr) -> io::Result<TcpStream> {
+/// Connects to `address` from a port that only root can bind. Without a `source` address, the kernel chooses one.
+pub async fn connect_as_root(source: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
     let any: IpAddr =
         if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     // A peer may still remember a connection of this machine's previous boot from the same port.
@@ -72,7 +72,7 @@ pub async fn connect_as_root(address: SocketAddr) -> io::Result<TcpStream> {
     fastrand::shuffle(&mut ports);
     for port in ports {
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        match socket.bind((any, port).into()) {
+        match socket.bind((source.unwrap_or(any), port).into()) {
             Ok(()) => return socket.connect(address).await,
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
             Err(error) => return Err(error),

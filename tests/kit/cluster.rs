@@ -88,8 +88,9 @@ pub struct StartingNode {
     pub process: Process,
     /// Its operator's directory.
     pub home: PathBuf,
+    /// Its state directory.
+    pub state: PathBuf,
     program: PathBuf,
-    state: PathBuf,
 }
 
 /// A node that is a virtual machine.

@@ -77,16 +77,15 @@ tests:
           - exp_labels: {job: j, kind: store-full, severity: warning}
             exp_annotations: {summary: "Nodes with the fault store-full: 2. Run `bootfabric status --only attention`."}
 
-  - name: a failing health check raises one alert, which has its latest line
+  - name: a failing health check raises one alert
     interval: 1m
     input_series:
       - {series: 'bootfabric_faults{job="j", instance="a", kind="health-check"}', values: 1x10}
-      - {series: 'bootfabric_health_check_failed{job="j", instance="n1", check="10-disk", line="91 % full"}', values: 1x5 stale}
-      - {series: 'bootfabric_health_check_failed{job="j", instance="n1", check="10-disk", line="92 % full"}', values: _x6 1x4}
+      - {series: 'bootfabric_health_check_failed{job="j", instance="n1", check="10-disk", line=""}', values: 1x10}
     alert_rule_test:
       - {eval_time: 8m, alertname: BootfabricNodeFaults}
       - eval_time: 8m
         alertname: BootfabricHealthCheckFails
         exp_alerts:
           - exp_labels: {job: j, instance: n1, check: 10-disk, severity: warning}
-            exp_annotations: {summary: "The health check 10-disk fails on n1: 92 % full"}
+            exp_annotations: {summary: "The health check 10-disk fails on n1. `bootfabric explain` has its output."}

@@ -125,7 +125,7 @@ impl Checked {
         let checks = review::Checks {
             settings,
             image: &|image| fabric.map_or(Ok(()), |fabric| has_image(fabric, image)),
-            members_vouch: fabric.is_some_and(|fabric| fabric.heads.admission_id().is_some()),
+            members_vouch: fabric.is_none_or(|fabric| fabric.heads.admission_id().is_some()),
             allows_private_keys,
             is_thorough,
         };

@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use linux::mac::Mac;
 use model::families::Prefix;
+use model::kernel_line::value::mac_in_default_name;
 use pxe::dhcp::Network;
 
 use super::{Configuration, names};
@@ -74,7 +75,8 @@ impl Directory {
         }
         let lower = typed.trim_end_matches('.').to_ascii_lowercase();
         let short = self.domains.iter().filter_map(|domain| lower.strip_suffix(domain));
-        let mac = typed.parse::<Mac>().ok().map(|mac| mac.to_string());
+        let mac =
+            typed.parse::<Mac>().ok().or_else(|| mac_in_default_name(&lower)).map(|mac| mac.to_string());
         let number = self.number_in(typed).map(|number| number.to_string());
         let mut words =
             [lower.as_str()].into_iter().chain(short).chain(mac.as_deref()).chain(number.as_deref());

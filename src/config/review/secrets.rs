@@ -9,15 +9,15 @@ use crate::configuration::{Problem, compare};
 const NAMES: [&str; 5] = [".key", ".keytab", ".p12", ".pfx", "authkey"];
 
 const SIGNS: &str = "this key signs for a fabric, and all nodes would get it: move it out of the directory";
-const IS_PRIVATE: &str = "this has a private key, and anybody on the switch could get it: make it a file with `secret`, \
-    or pass --allow-private-keys";
+const IS_PRIVATE: &str = "this has a private key, which users or unknown machines could read: make it a file with \
+    `secret`, or pass --allow-private-keys";
 const IS_STRAY: &str = "this looks like a key that no field names, and everybody on the switch could read it: move it \
     out of the directory, or pass --allow-private-keys";
 
 /// Returns a problem for each file with a key that must not be published.
 ///
-/// With `are_allowed`, only the keys of a fabric count: every machine could sign with them.
-pub(super) fn problems(files: &ConfigurationFiles, are_allowed: bool) -> Vec<Problem> {
+/// In a file that `may_have_key`, only the keys of a fabric count: every machine could sign with them.
+pub(super) fn problems(files: &ConfigurationFiles, may_have_key: impl Fn(&str) -> bool) -> Vec<Problem> {
     let mut named = None;
     let mut is_stray = |name: &String| {
         NAMES.iter().any(|end| name.ends_with(end))
@@ -28,7 +28,7 @@ pub(super) fn problems(files: &ConfigurationFiles, are_allowed: bool) -> Vec<Pro
     let problem = |(name, content): (&String, &Vec<u8>)| {
         let (line, why) = match secrets::find_unpacked(name, content) {
             Some(Found { kind, line }) if kind.signs() => (line, SIGNS),
-            _ if are_allowed => return None,
+            _ if may_have_key(name) => return None,
             Some(Found { kind: Kind::PrivateKey, line }) => (line, IS_PRIVATE),
             _ if is_stray(name) => (1, IS_STRAY),
             _ => return None,

@@ -7,8 +7,8 @@ use linux::module_index::rules::parameters;
 use super::passwords::{has_login, is_locked};
 use super::redact::SWITCHES;
 
-/// Ends of the names of secrets, in lower case and without punctuation. Debian's installer has the last two.
-const ENDINGS: [&str; 11] = [
+/// Ends of the names of secrets, in lower case and without punctuation. Debian's installer has the last three.
+const ENDINGS: [&str; 12] = [
     "password",
     "passwd",
     "passphrase",
@@ -20,6 +20,7 @@ const ENDINGS: [&str; 11] = [
     "authkey",
     "passwordagain",
     "passwordcrypted",
+    "wirelesswpa",
 ];
 /// Last words of such names that are also the ends of ordinary words, such as `bypass`.
 const WORDS: [&str; 3] = ["pass", "pw", "pwd"];
@@ -64,7 +65,9 @@ fn is_secret_field(name: &str, value: &str) -> bool {
     // systemd.system-credentials(7) has the form NAME:VALUE, and public keys among its names.
     if name.starts_with("systemd.set_credential") || name.starts_with("systemd.set-credential") {
         return value.split_once(':').is_some_and(|(credential, _)| {
-            credential.contains("-password") || is_secret_name(&credential.to_ascii_lowercase())
+            credential.contains("-password")
+                || credential.starts_with("network.wireguard.")
+                || is_secret_name(&credential.to_ascii_lowercase())
         });
     }
     // A path, a URL, a placeholder or a variable says where the secret is.
@@ -109,6 +112,8 @@ mod tests {
             "rootflags=password=walnut,user=me",
             "systemd.set_credential=passwd.plaintext-password.root:walnut",
             "site.pass=walnut",
+            "netcfg/wireless_wpa=walnut",
+            "systemd.set_credential=network.wireguard.private.wg0:walnut",
         ] {
             let found: Vec<String> =
                 in_arguments(&format!("quiet {argument} ro")).map(|found| found.to_string()).collect();

@@ -15,7 +15,7 @@ const NAMES: [(&str, &str); 8] = [
 ];
 
 /// Prefixes of lines that contain a secret, without white space. A non-empty value must follow.
-const LINES: [(&str, &str); 18] = [
+const LINES: [(&str, &str); 20] = [
     ("PrivateKey=", "private key"),
     ("psk=", "Wi-Fi password"),
     ("wpa_passphrase=", "Wi-Fi password"),
@@ -31,10 +31,13 @@ const LINES: [(&str, &str); 18] = [
     ("hashed_passwd:", "password hash"),
     ("root_password=", "password"),
     ("root-password=", "password"),
-    ("d-ipasswd/root-password-cryptedpassword", "password hash"),
-    ("d-ipasswd/user-password-cryptedpassword", "password hash"),
-    ("d-ipasswd/root-passwordpassword", "password"),
-    ("d-ipasswd/user-passwordpassword", "password"),
+    ("root-password-hashed=", "password hash"),
+    ("root_password_hashed=", "password hash"),
+    // `nsswitch.conf` has this word too.
+    ("passwd:$", "password hash"),
+    ("passwd:\"$", "password hash"),
+    ("passwd:'$", "password hash"),
+    ("d-inetcfg/wireless_wpastring", "Wi-Fi password"),
 ];
 
 /// What a password follows anywhere in a line, or in the next ones: for Ignition, Windows and cloud-init.
@@ -103,8 +106,8 @@ fn in_any_file(line: &str) -> Option<&'static str> {
     }
     let command = line.split_whitespace().next().unwrap_or_default();
     let starts_kernel = LOADER_COMMANDS.iter().any(|known| known.eq_ignore_ascii_case(command));
-    if has_login(line) || has_kickstart_password(line) || starts_kernel && in_arguments(line).next().is_some()
-    {
+    let has_answer = has_kickstart_password(line) || has_preseed_password(line);
+    if has_login(line) || has_answer || starts_kernel && in_arguments(line).next().is_some() {
         return Some("password");
     }
     let line: String = line.chars().filter(|letter| !letter.is_whitespace()).collect();
@@ -131,17 +134,34 @@ pub(super) fn is_locked(value: &str) -> bool {
     value.chars().all(|letter| "!*\"'".contains(letter))
 }
 
+/// Whether a line of Debian's installer has the form `d-i QUESTION password VALUE`.
+fn has_preseed_password(line: &str) -> bool {
+    let words: Vec<&str> = line.split_whitespace().take(4).collect();
+    matches!(words.as_slice(), ["d-i", _, "password", value] if !is_locked(value))
+}
+
 /// Whether a line of a kickstart file has a password or its hash.
 fn has_kickstart_password(line: &str) -> bool {
-    let mut words = line.split_whitespace();
+    /// The length of the shortest hash of crypt(5). A shorter word matches no password.
+    const SHORTEST_HASH: usize = 13;
+    let is_crypted = line.contains(" --iscrypted");
+    let is_secret = |value: &str| {
+        !is_locked(value) && (!is_crypted || value.contains('$') || value.len() >= SHORTEST_HASH)
+    };
+    let mut words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
     match words.next() {
-        Some("rootpw") => words.any(|word| !word.starts_with("--") && !is_locked(word)),
-        Some("user" | "bootloader" | "vnc" | "rdp" | "iscsi" | "autopart" | "part" | "logvol" | "raid") => {
-            let value = line.split_once(" --password").or_else(|| line.split_once(" --passphrase"));
-            value
-                .and_then(|(_, rest)| rest.trim_start_matches('=').split_whitespace().next())
-                .is_some_and(|value| !is_locked(value))
+        Some("rootpw") => words.any(|word| !word.starts_with("--") && is_secret(word)),
+        Some("sshpw") if !line.contains(" --sshkey") => {
+            let values = words.filter(|word| !word.starts_with("--"));
+            values.skip(usize::from(line.contains(" --username "))).any(is_secret)
         }
+        Some(
+            "user" | "bootloader" | "vnc" | "rdp" | "iscsi" | "autopart" | "part" | "partition" | "logvol"
+            | "raid" | "rhsm",
+        ) => [" --password", " --passphrase", " --activation-key"]
+            .iter()
+            .filter_map(|option| line.split_once(option)?.1.trim_start_matches('=').split_whitespace().next())
+            .any(is_secret),
         _ => false,
     }
 }
@@ -170,7 +190,11 @@ mod tests {
             ("ks.cfg", "rootpw word\n", "password"),
             ("ks.cfg", "user --name=ann --password=word\n", "password"),
             ("ks.cfg", "url --url=https://me:a%40b@repo.example/os\n", "password"),
-            ("preseed.cfg", "d-i passwd/root-password-crypted password $y$j9T$abc\n", "password hash"),
+            ("preseed.cfg", "d-i passwd/root-password-crypted password $y$j9T$abc\n", "password"),
+            ("preseed.cfg", "d-i partman-crypto/passphrase password word\n", "password"),
+            ("user-data", "users:\n  - name: ann\n    passwd: $6$salt$hash\n", "password hash"),
+            ("ks.cfg", "sshpw --username root --plaintext word\n", "password"),
+            ("ks.cfg", "rhsm --organization=1 --activation-key=word\n", "password"),
             ("a.ipxe", "#!ipxe\nkernel vmlinuz rd.iscsi.password=word\n", "password"),
         ] {
             assert_eq!(find(path, content.as_bytes()).map(|found| found.kind.words()), Some(words), "{path}");
@@ -186,6 +210,11 @@ mod tests {
             ("opt/site/.git/config", "\turl = ssh://git@git.example/site.git\n"),
             ("preseed.cfg", "d-i passwd/root-password-crypted password !\n"),
             ("ks.cfg", "rootpw --lock\nuser --name=ann --groups=wheel\n"),
+            (
+                "ks.cfg",
+                "rootpw --lock --iscrypted locked\nrootpw --lock # no login\nsshpw --username root --lock\n",
+            ),
+            ("etc/nsswitch.conf", "passwd: files systemd\n"),
             ("user-data", "identity:\n  password: '*'\n"),
         ] {
             assert_eq!(find(path, content.as_bytes()), None, "{path}");

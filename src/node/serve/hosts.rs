@@ -57,6 +57,9 @@ pub(crate) async fn host_at(services: &Reader<Services>, address: Ipv4Addr) -> H
     neighbour_at(address).await.map_or(Host::Unknown, Host::Neighbour)
 }
 
+/// The flags of an ARP entry whose host does not answer. It still has the last hardware address.
+const INCOMPLETE: &str = "0x0";
+
 /// Finds the MAC address of the host at `address`, if that is on this node's link and has talked to it lately.
 pub(super) async fn neighbour_at(address: Ipv4Addr) -> Option<Mac> {
     let table = tokio::fs::read_to_string(ARP_TABLE).await.unwrap_or_default();
@@ -67,8 +70,9 @@ pub(super) async fn neighbour_at(address: Ipv4Addr) -> Option<Mac> {
 fn mac_at(table: &str, address: Ipv4Addr) -> Option<Mac> {
     for line in table.lines() {
         let columns: Vec<&str> = line.split_whitespace().collect();
-        if let [ip, _type, _flags, mac, ..] = columns.as_slice()
+        if let [ip, _type, flags, mac, ..] = columns.as_slice()
             && ip.parse() == Ok(address)
+            && *flags != INCOMPLETE
             && let Ok(mac) = mac.parse()
         {
             return Some(mac);
@@ -84,7 +88,7 @@ mod tests {
     #[test]
     fn a_neighbour_is_found_by_its_whole_address() {
         let table = "IP address HW type Flags HW address Mask Device\n10.0.0.21 0x1 0x2 02:00:00:00:00:21 * eth0\n\
-                     10.0.0.2 0x1 0x2 02:00:00:00:00:02 * eth0\n";
+                     10.0.0.2 0x1 0x0 02:00:00:00:00:09 * eth1\n10.0.0.2 0x1 0x2 02:00:00:00:00:02 * eth0\n";
         assert_eq!(mac_at(table, [10, 0, 0, 2].into()), Some(Mac([2, 0, 0, 0, 0, 2])));
         assert_eq!(mac_at(table, [10, 0, 0, 3].into()), None);
     }

@@ -8,13 +8,13 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
+use fabric::store::{Store, StoreOptions};
 use fabric::swarm::{
     FabricTag, MAX_RECORDS, MAX_VALUE, MemberInfo, NewRecord, NodeKey, ObjectSource, Swarm, SwarmConfig,
     SwarmHandle,
 };
 use netlab::{Cidr, Host};
 use operator::home::Home;
-use operator::publish::Fabric;
 use testkit::cluster::assets::{Assets, RootKind};
 use testkit::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE};
 use testkit::operator::get;
@@ -157,8 +157,8 @@ fn members_cannot_mislead_delay_or_exhaust_nodes() -> anyhow::Result<()> {
     };
     let rogues = [(host("left", 2)?, admitted("left")?), (host("right", 3)?, admitted("right")?)];
     // They replay the heads from before the operator releases version 2.
-    let home = Home::at(Some(&one.home))?;
-    let old = Fabric::of(home.store()?, home.trust_root()?)?.heads;
+    let store = Store::open_reader(&one.home.join("store"), StoreOptions::default())?;
+    let old = Heads::of(Home::at(Some(&one.home))?.trust_root()?, &store.signed_heads()?);
     let line = Assets::kernel_line("lab.release=2");
     one.operate(&["image", "set", "busybox", "--cmdline", &line])?;
     one.operate(&["image", "release", "busybox@2"])?;

@@ -46,7 +46,7 @@ fn wait_until_booted(site: &Site, name: &str) -> anyhow::Result<()> {
 }
 
 fn wait_for_secret(site: &Site, name: &str) -> anyhow::Result<()> {
-    let file = site.machines[name].agent()?.0.path("/etc/key");
+    let file = site.machines[name].agent()?.0.path("/proc/2/root/etc/key");
     eventually("the secret", DEADLINE, || {
         fs::read_to_string(&file).is_ok_and(|text| text == SECRET).then_some(())
     })
@@ -82,6 +82,20 @@ fn members_admit_known_machines_until_an_operator_revokes_one_or_takes_that_over
     wait_until_booted(&site, "m3")?;
     wait_for_secret(&site, "m3")?;
     assert_eq!(site.machines["m3"].boots, 1);
+
+    // A revoked machine waits, and needs no reboot to return.
+    site.home.tell("member revoke m1")?;
+    let m1 = site.machines["m1"].mac.to_string();
+    eventually("the revoked machine to wait", DEADLINE, || {
+        each(&json(&site, "member ls").ok()?["waiting"]).any(|machine| machine["mac"] == m1).then_some(())
+    })?;
+    site.home.tell("member admit m1")?;
+    eventually("its return", DEADLINE, || {
+        let members = json(&site, "member ls").ok()?;
+        each(&members["members"]).any(|member| member["name"] == "m1" && member["live"] == true).then_some(())
+    })?;
+    reset(&mut site, "m1")?;
+    wait_until_booted(&site, "m1")?;
 
     // A revocation outlasts the machine's key.
     site.home.tell("member revoke m2")?;

@@ -77,6 +77,7 @@ fn a_crowd_can_mount_its_root_with_what_an_earlier_machine_has_read() -> anyhow:
         (0..root_in(&origin.home)?.index().count()).filter(|chunk| chunk % 100 < 8).collect();
 
     let operator = Operator::new(program, cluster.lab().directory().to_owned())?;
+    std::os::unix::fs::symlink(&origin.home, operator.path("home"))?;
     let (host, config) = add_machine(&cluster, &origin, 2, &reads)?;
     let earlier = operator.start_agent(program, &host, &config)?;
     let published = LazyFiles::of(&config.state).reads_file();

@@ -1,21 +1,27 @@
 //! Fetching under difficulties: blocked HTTP ports, peers that send bad chunks, kill -9. Real programs in namespaces.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use fabric::exchange::Route;
 use fabric::store::{Store, StoreOptions};
+use fabric::swarm::NodeKey;
+use fabric::tls::TlsServer;
 use model::event::Event;
 use netlab::LinkShape;
 use testkit::cluster::assets::RootKind;
 use testkit::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE, StartingNode, by_address, parse};
 use testkit::parts::run;
 use testkit::this_program;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
 
 /// Slow enough to change something during a fetch.
 const SLOW_BIT: u64 = 24_000_000;
+/// The port of the service for members.
+const BULK: u16 = 7745;
 
 fn cluster(name: &'static str) -> anyhow::Result<Option<Cluster>> {
     Cluster::in_test(Path::new(this_program()), name, RootKind::Busybox, Boot::Bios)
@@ -42,11 +48,11 @@ fn fetcher(cluster: &Cluster, name: &str, from: &[Ipv4Addr]) -> anyhow::Result<S
     cluster.spawn_host(name, home, &more)
 }
 
-/// Blocks the HTTP port of `node` with a verdict of nftables: `drop` or `reject with tcp reset`.
+/// Blocks the port on which `node` serves chunks, with a verdict of nftables: `drop` or `reject with tcp reset`.
 fn block_http(node: &HostNode, verdict: &str) {
     let rules = format!(
         "add table inet planes; add chain inet planes in {{ type filter hook input priority 0; }}; \
-         add rule inet planes in tcp dport 80 {verdict}"
+         add rule inet planes in tcp dport {BULK} {verdict}"
     );
     run(node.host.command("nft").arg(rules));
 }
@@ -161,15 +167,17 @@ fn a_killed_node_fetches_only_missing_chunks() -> anyhow::Result<()> {
 const LIARS_PORT: u16 = 8080;
 
 /// Answers each request for a range with zeros.
-fn send_zeros(mut stream: &TcpStream) -> anyhow::Result<()> {
-    for line in BufReader::new(stream).lines() {
-        let line = line?;
+async fn send_zeros(tls: Arc<TlsServer>, stream: TcpStream) -> anyhow::Result<()> {
+    let (reader, mut writer) = tokio::io::split(tls.accept(stream).await?);
+    let mut lines = BufReader::new(reader).lines();
+    while let Some(line) = lines.next_line().await? {
         let Some(range) = line.strip_prefix("Range: bytes=") else { continue };
         let (first, last) = range.split_once('-').context("no range")?;
         let length = last.parse::<usize>()? + 1 - first.parse::<usize>()?;
         let fields = format!("Content-Length: {length}\r\nContent-Range: bytes {range}/*\r\n");
-        stream.write_all(format!("HTTP/1.1 206 Partial Content\r\n{fields}\r\n").as_bytes())?;
-        stream.write_all(&vec![0; length])?;
+        writer.write_all(format!("HTTP/1.1 206 Partial Content\r\n{fields}\r\n").as_bytes()).await?;
+        writer.write_all(&vec![0; length]).await?;
+        writer.flush().await?;
     }
     Ok(())
 }
@@ -184,15 +192,19 @@ fn a_peer_that_sends_bad_chunks_is_disconnected_and_listed_with_proof() -> anyho
     let Event::NodeStarted { node: liars_key, address, .. } = parse(&event)? else {
         anyhow::bail!("{event}")
     };
-    let listener = liar.host.run_in(|| TcpListener::bind((address, LIARS_PORT)))??;
-    std::thread::spawn(move || {
-        for stream in listener.incoming().flatten() {
-            std::thread::spawn(move || send_zeros(&stream));
+    let listener = liar.host.run_in(|| std::net::TcpListener::bind((address, LIARS_PORT)))??;
+    listener.set_nonblocking(true)?;
+    let tls = Arc::new(TlsServer::new(&NodeKey::load_or_create(&liar.state.join("node.key"))?)?);
+    let runtime = tokio::runtime::Runtime::new()?;
+    runtime.spawn(async move {
+        let listener = TcpListener::from_std(listener).unwrap();
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(send_zeros(Arc::clone(&tls), stream));
         }
     });
     let redirect = format!(
         "add table ip lies; add chain ip lies in {{ type nat hook prerouting priority -100; }}; \
-         add rule ip lies in tcp dport 80 redirect to :{LIARS_PORT}"
+         add rule ip lies in tcp dport {BULK} redirect to :{LIARS_PORT}"
     );
     run(liar.host.command("nft").arg(redirect));
     // The honest node is slow, so that the peer with bad chunks gets many requests.

@@ -134,6 +134,8 @@ impl State {
         let withdrawn = self.merge_all([&credentials.yours, &credentials.mine]);
         match self.decide(from.node, fresh) {
             Reply::Refused { applicant, .. } if withdrawn => {
+                // A machine goes on showing its voucher after it has learnt of the revocation, and then applies too.
+                self.add_waiting(from, credentials.applicant, now);
                 Reply::Refused { why: Refusal::Withdrawn, applicant }
             }
             refused @ Reply::Refused { .. } => {

@@ -235,7 +235,7 @@ async fn connect(address: SocketAddr) -> io::Result<()> {
         if connected.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
             && has_local_ports()
         {
-            connected = timeout(ANSWER_TIMEOUT, connect_as_root(address)).await?;
+            connected = timeout(ANSWER_TIMEOUT, connect_as_root(None, address)).await?;
         }
         let Err(error) = connected else { return Ok(()) };
         match error.raw_os_error().map(Errno::from_raw) {

@@ -46,6 +46,8 @@ pub(crate) struct Applicant {
     file: PathBuf,
     /// The port of the members' HTTP service.
     http_port: u16,
+    /// The address by which members know the machine. With IPv6, the kernel would prefer a newer one of SLAAC.
+    address: Option<IpAddr>,
 }
 
 impl Applicant {
@@ -53,7 +55,8 @@ impl Applicant {
     pub(crate) fn new(config: &NodeConfig, node: NodeId, http_port: u16) -> Option<Self> {
         let mac: Mac = config.mac.parse().ok()?;
         let request = Request::new(&config.trust_root, mac, node, machine_id());
-        Some(Self { request, file: config.state.join(FILE), http_port })
+        let address = config.address.map(|number| config.families.main(number.addr()));
+        Some(Self { request, file: config.state.join(FILE), http_port, address })
     }
 
     /// Adds a voucher to the `heads` of a starting node, if it can get one. Returns whether a member of a closed fabric
@@ -123,7 +126,8 @@ impl Applicant {
 
     async fn ask_one(&self, peer: IpAddr) -> anyhow::Result<Option<Answer>> {
         let address = SocketAddr::new(peer, self.http_port);
-        let stream = connect_as_root(address).await.inspect_err(|error: &io::Error| {
+        let source = self.address.filter(|own| own.is_ipv6() && peer.is_ipv6());
+        let stream = connect_as_root(source, address).await.inspect_err(|error: &io::Error| {
             tracing::debug!(%address, %error, "cannot ask for a voucher");
         })?;
         let body = Get::new(address, &self.request.route(), MAX_ANSWER).send(stream).await?;

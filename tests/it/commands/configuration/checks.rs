@@ -159,11 +159,11 @@ fn equal_errors_are_folded() {
 #[test]
 fn check_and_set_name_the_same_limits() {
     let ranges: String = ('a'..='z').map(|letter| format!("[node.'{letter}[1-60000]']\n")).collect();
-    let many = (0..1100).map(|n| (format!("key{n}"), String::new())).collect();
+    let many = (0..1100).map(|n| (format!("part{n}.toml"), String::new())).collect();
     let one = |name: &str, text: String| vec![(name.to_owned(), text)];
     for (files, limit) in [
         (many, "1024 files"),
-        (one("large", "x".repeat(5 << 20)), "4194304 bytes"),
+        (one("large.toml", "#".repeat(5 << 20)), "4194304 bytes"),
         (one(&format!("{}.toml", "x".repeat(220)), String::new()), "200"),
         (one("nodes.toml", ranges), "100000 names"),
         (one("nodes.toml", "[node.'n[1-999]x[1-999]']".to_owned()), "65536 names"),

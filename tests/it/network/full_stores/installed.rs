@@ -74,7 +74,9 @@ impl InstalledDisk {
         bytes: u64,
     ) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new(name)? else { return Ok(None) };
-        let operator = link.operator_with_parts(NETWORK)?.using(program);
+        let operator = link.operator("operator")?.using(program);
+        operator.done(&format!("init {NETWORK}"))?;
+        operator.make_parts()?;
         let builtin = operator.path(&format!("kernel/lib/modules/{KERNEL}/modules.builtin"));
         fs::write(&builtin, fs::read_to_string(&builtin)? + "kernel/ext4.ko\n")?;
         for directory in ["root/bin", "root/etc"] {

@@ -39,10 +39,9 @@ fn a_failed_health_check_needs_a_person_until_it_passes() -> anyhow::Result<()> 
     ensure!(machine.status()?.0["serves_boot"] == true, "it has stepped back");
     let url = format!("http://{}/metrics", machine.address().unwrap());
     let metrics = String::from_utf8(machine.get(&url)?)?;
-    for sample in [
-        r#"bootfabric_health_check_failed{check="10-disk",line="\"m1\" run 1"} 1"#,
-        r#"{kind="health-check"} 1"#,
-    ] {
+    for sample in
+        [r#"bootfabric_health_check_failed{check="10-disk",line=""} 1"#, r#"{kind="health-check"} 1"#]
+    {
         ensure!(metrics.contains(sample), "{metrics}");
     }
 

@@ -146,13 +146,9 @@ fn the_computer_remembers_the_command_of_the_guide_that_prints_secrets() -> anyh
 fn no_mistake_publishes_an_encrypted_file() -> anyhow::Result<()> {
     let entry = format!("{N1}files.'/etc/krb5.keytab'.encrypted = 'n1.keytab'\n");
     let set = "config set --yes cluster";
-    let open = Operator::with_fabric("");
-    let operator = Operator::with_fabric("--private");
-    for operator in [&open, &operator] {
-        operator.write("cluster/cluster.toml", &entry);
-        operator.write("cluster/n1.keytab", KEYTAB);
-    }
-    has(&open.refused(set).unwrap(), &["cluster.toml:3", "init --private"]);
+    let operator = Operator::with_fabric("");
+    operator.write("cluster/cluster.toml", &entry);
+    operator.write("cluster/n1.keytab", KEYTAB);
     operator.done(set).unwrap();
     for command in [&["config", "show"][..], &["config", "render", "n1"], &["config", "show", "n1"]] {
         assert!(!operator.printed(&command.join(" ")).unwrap().contains(KEYTAB), "{command:?}");

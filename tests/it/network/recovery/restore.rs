@@ -141,7 +141,7 @@ fn keys_of_another_fabric_restore_nothing() -> anyhow::Result<()> {
     let (other, _) = computer(&link, "other", 2)?;
     let (new, _) = computer(&link, "new", 3)?;
     init(&other, false)?;
-    refuses(&new, "restore --keys ../other/home/keys --peer 10.77.0.1", "belongs to another fabric")?;
+    refuses(&new, "restore --keys ../other/home/keys --peer 10.77.0.1", "keys of another fabric?")?;
     refuses(&new, "restore --keys ../ann/home/keys --peer 10.77.0.2", "no node answers")?;
     assert!(!new.path("home").exists());
     Ok(())

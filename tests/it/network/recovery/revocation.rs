@@ -48,7 +48,7 @@ fn a_revocation_undoes_what_the_key_signs_in_a_partition(
     wait_configured(&ann, "approved")?;
     wait_connected(&ann, 2)?;
     // The key has signed version 3, and the revocation approves it.
-    let approved = release(&bob, "3")?;
+    release(&bob, "3")?;
 
     link.switch.split(&[bob_host.port(), far_node.host.port()]).unwrap();
     wait_connected(&ann, 0)?;
@@ -59,9 +59,12 @@ fn a_revocation_undoes_what_the_key_signs_in_a_partition(
     put_version(&bob.path("home"), "4").unwrap();
     let stolen = release(&bob, "4")?;
     let settings = bob.done_json("config log")?[0]["id"].as_str().unwrap().parse();
-    let mut heads =
-        vec![("config", settings.ok()), ("image/test/x86_64", Some(stolen.0)), ("rollout/all", None)];
-    heads.extend(private.then_some(("member/ann", None)));
+    let heads = [
+        ("config", settings.ok()),
+        ("image/test/x86_64", Some(stolen.0)),
+        ("rollout/all", None),
+        ("member/ann", None),
+    ];
     sign_for_ever(&bob, &heads);
     let _node = up(&bob, &bob_host, "10.77.0.11")?;
     wait_configured(&far, "stolen")?;
@@ -79,18 +82,9 @@ fn a_revocation_undoes_what_the_key_signs_in_a_partition(
 
     configure(&ann, "afterwards")?;
     wait_configured(&far, "afterwards")?;
-    if private {
-        // Only the revoked key has admitted the node of its holder, which started during the partition.
-        wait_peers(&ann, 1)?;
-        boot(&link, 12, 1, &ann)?;
-    } else {
-        let node = power_on(&link, 12, 2, approved, &ann)?;
-        node.process.wait_for_log(r#""event":"blob-complete","role":"root""#, TIMEOUT).unwrap();
-        power_on(&link, 13, 2, stolen, &ann)?
-            .process
-            .wait_for_log("is signed by the revoked key `bob`", TIMEOUT)
-            .unwrap();
-    }
+    // Only the revoked key has admitted the node of its holder, which started during the partition.
+    wait_peers(&ann, 1)?;
+    boot(&link, 12, 1, &ann)?;
     assert!(!fs::read_to_string(far_node.process.log_path()).unwrap().contains("peer-banned"));
     Ok(())
 }

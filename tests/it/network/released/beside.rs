@@ -116,7 +116,7 @@ fn thousand_machines() -> String {
 #[test]
 fn the_last_release_takes_a_thousand_machines_from_this_program() -> anyhow::Result<()> {
     let new = Path::new(this_program());
-    let Some(mixed) = Mixed::start(new, &last_release()?, false)? else { return Ok(()) };
+    let Some(mixed) = Mixed::start(new, &last_release()?, true)? else { return Ok(()) };
     mixed.configure(new, "first", &thousand_machines())?;
     mixed.configure(new, "second", &thousand_machines())?;
     let hosts = fs::read_to_string(mixed.operator.path("old.etc/hosts"))?;

@@ -42,7 +42,9 @@ impl Trial {
         program: &Path,
     ) -> anyhow::Result<Option<Self>> {
         let Some(link) = Link::new(name)? else { return Ok(None) };
-        Ok(Some(Self::of(Cluster::start(link, count, Vec::new(), false, program)?)))
+        // The last release knows no vouchers.
+        let is_private = program != Path::new(this_program());
+        Ok(Some(Self::of(Cluster::start(link, count, Vec::new(), is_private, program)?)))
     }
 
     pub(super) fn of(cluster: Cluster) -> Self {

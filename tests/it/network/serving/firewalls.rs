@@ -8,8 +8,9 @@ use crate::network::serving::{BUS, Laptop, boot, install};
 /// Starts the node behind a firewall, and runs the command that the node prints.
 fn follow_the_remedy(laptop: &Laptop, program: &str) -> anyhow::Result<()> {
     let node = laptop.up("")?;
-    let remedy =
-        laptop.wait_until_explained("firewall blocks 67/udp, 69/udp, 4011/udp, 80/tcp, 7744/tcp on eth0")?;
+    let remedy = laptop.wait_until_explained(
+        "firewall blocks 67/udp, 69/udp, 4011/udp, 80/tcp, 7744/tcp, 7745/tcp on eth0",
+    )?;
     ensure!(boot(&laptop.client).is_err(), "the firewall blocks nothing");
     let command = remedy.split('`').nth(1).context("there is no command")?;
     ensure!(command.starts_with(&format!("sudo {program} ")), "{remedy}");

@@ -111,8 +111,6 @@ fn a_damaged_or_outdated_proposal_changes_nothing() -> anyhow::Result<()> {
     let (_directory, ann) = approver()?;
     let build = build_words("node");
     propose(&ann, &build)?;
-    is_refused(&ann, "--yes", "failed", "keys/root.pub, and with --private")?;
-    propose(&ann, &format!("{build} --private"))?;
     let whole = fs::read(ann.path("proposal"))?;
     let mut changed = whole.clone();
     changed[whole.len() - 100] ^= 1;
