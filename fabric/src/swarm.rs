@@ -140,6 +140,7 @@ pub enum Incompatibility {
 
 /// An event of the swarm.
 #[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "events are rare, and their channel is short")]
 pub enum SwarmEvent {
     /// A peer connected.
     /// The first event of that peer. Its messages for the exchange wait until [`Channel::deliver_to`].

@@ -70,7 +70,7 @@ pub struct Checks<'a> {
     pub settings: &'a Settings,
     /// Checks that an image exists.
     pub image: &'a dyn Fn(&str) -> Result<(), String>,
-    /// Whether members vouch for machines, unless the field `admit` ends that.
+    /// Whether members vouch for machines if the field `admit` is not set.
     pub members_vouch: bool,
     /// Whether files that anybody on the switch could get may have private keys.
     pub allows_private_keys: bool,
@@ -215,7 +215,8 @@ impl Configuration {
         problems.extend(of_machines);
         problems.extend(of_fields);
         problems.extend(encrypted::problems(&configuration, files));
-        let members_vouch = checks.members_vouch && configuration.admit().is_none();
+        let members_vouch =
+            configuration.admit().map_or(checks.members_vouch, |admit| admit == Admit::Members);
         let may_have_key = |name: &str| {
             checks.allows_private_keys
                 || checks.settings.private && (!members_vouch || configuration.is_secret(name))

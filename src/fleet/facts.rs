@@ -4,7 +4,6 @@ mod condition;
 mod difference;
 mod failure;
 mod machine;
-mod public;
 mod stage;
 mod symptom;
 mod system;

@@ -14,6 +14,7 @@
 //! | [`addresses`] | the machines and devices that do not have their fixed address |
 //! | [`boots`] | what one machine boots next |
 //! | [`cold_start`] | the machines that would not come back after a power failure |
+//! | `public` | what everybody may read of the facts |
 //! | [`feed`] | what changed since a reader last asked |
 //!
 //! Field names are an interface: `docs/reference.md` lists them.
@@ -29,6 +30,7 @@ pub mod facts;
 pub mod feed;
 pub mod images;
 pub mod overview;
+mod public;
 #[cfg(test)]
 mod situations;
 pub mod terminal;

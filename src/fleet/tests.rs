@@ -149,7 +149,7 @@ fn each_gap_of_a_boot_has_its_state_and_its_likeliest_cause() {
         ),
         (at("first-stage", "", "report", "memory: too little"), Failed, "phase:memory", "too little memory"),
         (at("first-stage", "", "report", "later: new"), Failed, "phase:later", "does not know"),
-        (at("first-stage", "", "report", waits), Waiting, "admission", "private fabric"),
+        (at("first-stage", "", "report", waits), Waiting, "admission", "has admitted it"),
         (
             at("first-stage", "", "report", "waiting: it was revoked, its id is 3f"),
             Waiting,

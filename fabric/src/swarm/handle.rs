@@ -66,6 +66,7 @@ pub(super) enum Purpose {
 pub type MemberCheck = Box<dyn Fn(&MemberInfo, &Heads) -> Option<MemberInfo> + Send + Sync>;
 
 /// A command to the driver.
+#[expect(clippy::large_enum_variant, reason = "the channel of commands is short")]
 pub(super) enum Command {
     Open {
         to: NodeId,

@@ -10,6 +10,7 @@ use fabric::trust::{Arch, ConfigurationFiles, Release, Settings};
 use lab::topology::configuration::keep_own_entries;
 use model::arch;
 use model::identity::KeepIdentity;
+use model::identity::policy::Admit;
 use model::kernel_line::sealed;
 use model::secure_boot::{self, SIGNED_IMAGE};
 use model::settings;
@@ -125,7 +126,7 @@ impl Checked {
         let checks = review::Checks {
             settings,
             image: &|image| fabric.map_or(Ok(()), |fabric| has_image(fabric, image)),
-            members_vouch: fabric.is_none_or(|fabric| fabric.heads.admission_id().is_some()),
+            members_vouch: fabric.is_none_or(|fabric| Admit::default_of(&fabric.heads) == Admit::Members),
             allows_private_keys,
             is_thorough,
         };

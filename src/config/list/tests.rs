@@ -186,13 +186,13 @@ fn a_uuid_that_follows_from_a_mac_address_is_noticed() {
 }
 
 #[test]
-fn only_a_private_fabric_can_admit_by_its_list() {
+fn an_open_fabric_cannot_admit_by_its_list() {
     let read = |private, text: &str| {
         let settings = Settings { private, ..Settings::default_for_bare_switch("test") };
         let read = Configuration::read_for_operator(&one_text(text), &settings, &Heads::default());
         read.map(|configuration| configuration.admits_listed()).map_err(|error| error.to_string())
     };
     assert_eq!((read(true, &listed()), read(true, N2)), (Ok(true), Ok(false)));
-    assert!(read(false, &listed()).unwrap_err().contains("init --private"));
-    assert!(read(true, "admit = 'all'").unwrap_err().contains("`operator` or `listed`"));
+    assert!(read(false, &listed()).unwrap_err().contains("bootfabric upgrade"));
+    assert!(read(true, "admit = 'all'").unwrap_err().contains("`members`, `operator`, `listed`"));
 }

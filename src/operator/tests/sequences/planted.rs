@@ -178,7 +178,7 @@ fn finds_commands_that_overlook_marks() {
 
 #[test]
 fn finds_a_rule_that_removes_the_versions_that_machines_run() {
-    assert_found(Planted::OverlooksVersions, Rule::UsedVersionsStay, 3);
+    assert_found_from(31, Planted::OverlooksVersions, Rule::UsedVersionsStay, 3);
 }
 
 #[test]

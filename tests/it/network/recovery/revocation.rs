@@ -7,11 +7,10 @@ use fabric::store::{Store, StoreOptions};
 use fabric::trust::{Head, KeyDir, SignedHead};
 use operator::publish::{Publication, publish};
 use serde_json::Value;
-use testkit::TIMEOUT;
 
 use super::{
-    add_operator, boot, computer, configure, list, power_on, refuses, release, start, stop, up,
-    wait_configured, wait_connected, wait_peers,
+    add_operator, boot, computer, configure, list, refuses, release, start, stop, up, wait_configured,
+    wait_connected, wait_peers,
 };
 use testkit::link::put_version;
 use testkit::operator::Operator;

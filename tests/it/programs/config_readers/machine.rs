@@ -115,7 +115,7 @@ impl Machine {
         let trust_root = KeyDir::new(home.join("keys")).trust_root()?;
         let defaults = NodeConfig::booted(host.name(), host.interface(), host.mac().to_string(), trust_root);
         let config = NodeConfig { events: Some("/events".into()), ..with_line(defaults, &line) };
-        carry_voucher(&home, &root.join("run/bootfabric"), &config.mac)?;
+        carry_voucher(home, &root.join("run/bootfabric"), &config.mac)?;
         config.write(&root.join("node.json"))?;
         let machine = Self { agent: start(&host, &root)?, root, host, origin, link };
         machine.wait_for("done", "")?;

@@ -149,6 +149,8 @@ fn a_twin_has_the_subnets_and_images_of_its_configuration_and_no_real_secret() {
     assert_eq!(lab.inspect("n2", "switches"), serde_json::json!(["far"]));
     lab.done("exec n1 -- sh -c 'ip route | grep \"default via 10.88.1.254\" && ping -c 1 head'");
 
+    // Waves are planned for the machines that the origin knows to be running.
+    lab.done("exec origin --within 2m -- sh -c 'bootfabric status | grep \"All 3 machines are up\"'");
     write(&lab.0, "cluster/cluster.toml", &ROUTED.replace("first", "second"));
     let plan = lab.done(&format!(
         "exec origin -- sh -c 'bootfabric config set --yes --waves {} 2>&1'",

@@ -2,7 +2,7 @@
 //!
 //! That output can quote a file of the configuration or of a root.
 
-use super::{Condition, ConfigProgress, Facts, FailureKind, FaultKind, MachineStatus};
+use crate::facts::{Condition, ConfigProgress, Facts, FailureKind, FaultKind, MachineStatus};
 use crate::text::sentence::FOR_MEMBERS;
 
 impl Facts {
@@ -33,7 +33,7 @@ fn withhold_from(machine: &mut MachineStatus) {
     for condition in &mut machine.conditions {
         match condition {
             Condition::Fault(symptom) if symptom.kind == FaultKind::HealthCheck => {
-                withhold(&mut symptom.detail)
+                withhold(&mut symptom.detail);
             }
             Condition::NeedsReboot(changes) => *changes = None,
             _ => {}
