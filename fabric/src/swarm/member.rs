@@ -446,7 +446,7 @@ mod tests {
     fn fields_of_a_later_version_are_ignored() {
         let key = NodeKey::generate();
         let tag = FabricTag::of(b"a");
-        let known = (Revision(1), member(&key), 1u8, 1u8, 0u8, None::<MemberIpv6>);
+        let known = (Revision(1), member(&key), 1u8, 1u8, 0u8, None::<MemberIpv6>, None::<Voucher>);
         let body = codec::encode("member", &(known, "a new field", 7u64)).unwrap();
         let signature = key.sign(&signed_bytes(tag, &body)).unwrap();
         let signed = SignedMember { key: *key.public().as_bytes(), body, signature };

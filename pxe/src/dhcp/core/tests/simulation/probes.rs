@@ -229,13 +229,14 @@ fn all_nodes_yield_within_five_minutes_to_a_server_that_appears() {
         assert!(link.probes <= most_probes, "{server:?}: {} probes", link.probes);
         assert!(link.reminders <= 3 * link.probes, "{server:?}: {} reminders", link.reminders);
 
-        // A new node finds the server itself. When the server has gone, the proxies stay proxies.
+        // A new node finds the server itself. When the server has gone, the proxies stay proxies until a machine asks, and
+        // tell a new node.
         link.start(NODES..NODES + 1);
         assert_eq!((link.ask(), link.proxies()), (vec![], link.nodes.len()));
         link.server = Server::Absent;
         link.start(NODES + 1..NODES + 2);
         link.run(FIVE_MINUTES);
-        assert_eq!(link.proxies(), link.nodes.len() - 1);
+        assert_eq!(link.proxies(), link.nodes.len());
     }
 }
 
