@@ -352,6 +352,13 @@ case ${1:-build} in
         ;;
 esac
 
+# A test of `network::slurm` runs the Slurm of Debian 13, and has no network to download it.
+if [[ ${1:-build} =~ ^(test|soak)$ ]]; then
+    slurm=(libc6 slurmctld slurmd slurm-client slurm-wlm-basic-plugins)
+    directory=$cache/trixie$(printf -- -%s "${slurm[@]}")
+    [ -e "$directory" ] || "$(dirname "$0")/unpack.sh" trixie amd64 "$directory" "${slurm[@]}"
+fi
+
 # Debian 12 has no package of it. The build of conda-forge saves compiling it.
 deny_version=0.22.3
 if [ "${1:-build}" = check ] &&

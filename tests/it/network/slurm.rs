@@ -118,7 +118,7 @@ impl Slurm {
                 ("PATH", path(link.lab.directory())),
             ]
         };
-        // Inside the cluster's namespaces, no mirror can be found.
+        // `tests/setup.sh` has unpacked these.
         let packages = ["libc6", "slurmctld", "slurmd", "slurm-client", "slurm-wlm-basic-plugins"];
         let recent = (is_recent && netlab::ready_or_skip()?).then(|| unpacked("trixie", &packages));
         let Some(cluster) = Cluster::new(name, 2, environment)? else { return Ok(None) };

@@ -146,7 +146,7 @@ fn the_computer_remembers_the_command_of_the_guide_that_prints_secrets() -> anyh
 fn no_mistake_publishes_an_encrypted_file() -> anyhow::Result<()> {
     let entry = format!("{N1}files.'/etc/krb5.keytab'.encrypted = 'n1.keytab'\n");
     let set = "config set --yes cluster";
-    let operator = Operator::with_fabric("");
+    let operator = Operator::with_fabric("--private");
     operator.write("cluster/cluster.toml", &entry);
     operator.write("cluster/n1.keytab", KEYTAB);
     operator.done(set).unwrap();
