@@ -89,7 +89,7 @@ pub struct MemberStatus {
     /// The operator who did so last; empty if a member has vouched for the machine instead.
     pub operator: String,
     /// The MAC address for which a member has vouched.
-    pub vouched_mac: Option<Mac>,
+    pub vouched_mac: Option<String>,
     /// Whether the machine is online.
     pub live: bool,
     /// Where the machine's key comes from; none if that is not known.
@@ -167,7 +167,7 @@ impl Members {
             .collect();
         for member in &mut members {
             member.vouched_mac =
-                member.node.and_then(|node| vouched.remove(&node)).map(|machine| machine.mac);
+                member.node.and_then(|node| vouched.remove(&node)).map(|machine| machine.mac.to_string());
         }
         for machine in vouched.into_values() {
             let identity = identities.get(&machine.node).cloned();
@@ -177,7 +177,7 @@ impl Members {
                 live: true,
                 source: identity.as_ref().map(|identity| identity.source),
                 identity,
-                vouched_mac: Some(machine.mac),
+                vouched_mac: Some(machine.mac.to_string()),
                 ..MemberStatus::default()
             });
         }

@@ -86,6 +86,12 @@ impl Words<'_> {
                 return Some((Some(name), words.to_owned()));
             }
             Decision::Policy(_) if head.name == Admit::HEAD => "fabric closed".to_owned(),
+            Decision::Admission(_) if head.name == Head::ADMISSION_KEY => {
+                if target.is_some() { "members vouch" } else { "members stop vouching" }.to_owned()
+            }
+            Decision::Admission(_) if head.name.starts_with(Head::ADMISSION_SECRET) => {
+                "admission key added".to_owned()
+            }
             Decision::Accepted(mac) => {
                 let words = if target.is_some() { "accepted" } else { "no longer accepted" };
                 return Some((Some(mac), words.to_owned()));

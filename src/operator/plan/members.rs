@@ -257,7 +257,8 @@ pub(super) fn revoke(planner: &Planner<'_>, member: &str) -> Decided {
     }
     let revoked = members.members.iter().filter(|known| names.contains(&known.name));
     if members_vouch {
-        let mut macs: BTreeSet<Mac> = revoked.clone().filter_map(|known| known.vouched_mac).collect();
+        let mut macs: BTreeSet<Mac> =
+            revoked.clone().filter_map(|known| known.vouched_mac.as_ref()?.parse().ok()).collect();
         macs.extend(names.iter().flat_map(|name| macs_of(view, name)));
         for mac in macs {
             signer.head(Head::revoked_machine(mac.0), Some(Hash::of(&mac.0)))?;
