@@ -28,6 +28,7 @@ mod upload;
 mod wire;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 pub use counters::{HttpCounters, HttpStats};
@@ -69,6 +70,8 @@ pub struct HttpConfig {
     pub max_downloads: Option<usize>,
     /// Limits the bytes sent in all answers together, and in other services that share it; `None` for no limit.
     pub upload_limit: Option<Arc<UploadLimit>>,
+    /// Counts the bytes sent. Services on one link must share it: downloads are paced by how full that link is.
+    pub sent: Arc<AtomicU64>,
     /// Longest time between two requests.
     pub idle: Duration,
     /// Longest time for a head to arrive.
@@ -87,6 +90,7 @@ impl Default for HttpConfig {
             max_connections: MAX_CONNECTIONS,
             max_downloads: Some(MAX_DOWNLOADS),
             upload_limit: None,
+            sent: Arc::default(),
             idle: IDLE,
             head_deadline: HEAD_DEADLINE,
             stall: STALL,

@@ -59,16 +59,20 @@ pub(super) struct Downloads {
 
 impl Downloads {
     /// Admits `max` downloads at once, all of them if `None`.
-    /// Above it clients are told to retry after `retry_after` seconds.
-    pub(super) fn new(max: Option<usize>, retry_after: u32) -> Self {
+    /// Above it clients are told to retry after `retry_after` seconds. `sent` counts all bytes that leave on the link.
+    pub(super) fn on_link(sent: &Arc<AtomicU64>, max: Option<usize>, retry_after: u32) -> Self {
         let max = max.map(|max| max.max(1));
-        let sent = Arc::new(AtomicU64::new(0));
         let queue = || {
             let state = Mutex::new(Slots::new(max.unwrap_or(usize::MAX)));
-            Arc::new(Queue { max, sent: Arc::clone(&sent), sent_paced: AtomicU64::new(0), state })
+            Arc::new(Queue { max, sent: Arc::clone(sent), sent_paced: AtomicU64::new(0), state })
         };
         let quota = Quota::new(MAX_PER_SLOT * max.unwrap_or(0).min(LEAST_SLOTS));
         Self { firmware: queue(), others: queue(), quota, retry_after }
+    }
+
+    #[cfg(test)]
+    pub(super) fn new(max: Option<usize>, retry_after: u32) -> Self {
+        Self::on_link(&Arc::default(), max, retry_after)
     }
 
     /// Returns the counter to which the service must add all bytes that it sends.

@@ -74,7 +74,7 @@ impl HttpServer {
     ) -> io::Result<Self> {
         let local_addr = listener.local_addr()?;
         let listeners = [listener].into_iter().chain(second).collect();
-        let downloads = Arc::new(Downloads::new(config.max_downloads, RETRY_AFTER));
+        let downloads = Arc::new(Downloads::on_link(&config.sent, config.max_downloads, RETRY_AFTER));
         let shared = Arc::new(Shared {
             files,
             connections: Mutex::new(Connections::new(config.max_connections)),

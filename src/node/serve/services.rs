@@ -5,6 +5,7 @@
 use std::net::{SocketAddr, SocketAddrV4};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use anyhow::Context;
 use model::families::Families;
@@ -31,6 +32,8 @@ pub(crate) struct Bounds {
     pub(crate) limits: Limits,
     /// The node's common upload limit.
     pub(crate) upload: Option<Arc<UploadLimit>>,
+    /// The bytes that all HTTP services of the node have sent.
+    pub(crate) sent: Arc<AtomicU64>,
 }
 
 /// An HTTP service to start.
@@ -73,6 +76,7 @@ impl Http {
             max_connections: bound(bounds.limits.max_connections).unwrap_or(usual.max_connections),
             max_downloads: bound(bounds.limits.max_downloads).or(usual.max_downloads),
             upload_limit: bounds.upload.clone(),
+            sent: Arc::clone(&bounds.sent),
             events,
             wrapper: self.wrapper,
             ..usual

@@ -71,7 +71,7 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
     let limits = startup.config.limits;
     let jobs = JobLimit::new(&options.state);
     let upload = Some(jobs.combined(limits.upload_limit));
-    let bounds = Bounds { limits, upload };
+    let bounds = Bounds { limits, upload, sent: Arc::default() };
     let me = describe(&startup, &options, http, own_swarm_port);
     let hardware = Local::new(&startup.config.interface, options.hardware_address());
     let recorder = Recorder { records: events.subscribe(), journal: Journal::default() };

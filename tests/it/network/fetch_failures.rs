@@ -13,6 +13,7 @@ use model::event::Event;
 use netlab::LinkShape;
 use testkit::cluster::assets::RootKind;
 use testkit::cluster::{Boot, Cluster, HostNode, STEP_DEADLINE, StartingNode, by_address, parse};
+use testkit::operator::get;
 use testkit::parts::run;
 use testkit::this_program;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -160,6 +161,10 @@ fn a_killed_node_fetches_only_missing_chunks() -> anyhow::Result<()> {
     ensure!(status.blobs.iter().all(|blob| blob.held == blob.size), "{:?}", status.blobs);
     let fetched: u64 = status.peers.iter().map(|peer| peer.fetched).sum();
     ensure!(fetched <= total - held, "the status reports {fetched} fetched bytes");
+    // Kernels are paced by this counter, so it must include the chunks that members get.
+    let metrics = String::from_utf8(get(&one.host, one.node.address, "/metrics")?.1)?;
+    let sent = metrics.lines().find_map(|line| line.strip_prefix("bootfabric_http_sent_bytes_total "));
+    ensure!(sent.context("no counter")?.parse::<f64>()? > 1e6, "{metrics}");
     Ok(())
 }
 

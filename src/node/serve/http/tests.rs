@@ -45,7 +45,7 @@ fn setup(settings: &Writer<Option<Shared<ActiveSettings>>>, clients: Reader<Fore
     Setup {
         files: Arc::new(NoFiles),
         families: Families::Ipv4,
-        bounds: Bounds { limits: Limits::default(), upload: None },
+        bounds: Bounds { limits: Limits::default(), upload: None, sent: Arc::default() },
         steps: Steps::new(Events::new(), Writer::default()),
         stop: CancellationToken::new(),
         settings: settings.reader(),
