@@ -25,6 +25,8 @@ use node::control::status::Status;
 use operator::home::Home;
 use operator::publish::Fabric;
 
+use crate::first_stage::append_voucher;
+
 /// Timeout of a machine's boot, under emulation on a busy machine.
 pub const BOOT_DEADLINE: Duration = Duration::from_secs(420);
 /// Timeout of anything that takes seconds.
@@ -327,7 +329,7 @@ impl HostNode {
 
     /// Describes a machine that boots this node's image without firmware or DHCP: QEMU loads the kernel.
     /// This is faster, for tests that cover neither. The machine gets the address 10.77.0.`last`, with `last` from 2 to
-    /// 15, which is not in the pool, and `more` on its kernel line.
+    /// 15, which is not in the pool, and `more` on its kernel line. It brings a voucher along, as after a kexec.
     ///
     /// # Errors
     /// If the node's directory does not hold the image.
@@ -353,7 +355,8 @@ impl HostNode {
             release.cmdline, self.node.address
         );
         let kernel = path(&release.kernel.blob)?;
-        let first_stage = path(&release.first_stage.blob)?;
+        let first_stage = self.home.with_file_name(format!("{name}.first-stage"));
+        append_voucher(&self.home, &path(&release.first_stage.blob)?, mac, &first_stage)?;
         let firmware = Firmware::Kernel(DirectKernel::new(&kernel, &first_stage, &line));
         Ok(MachineSpec::new(name, firmware).memory_mib(MACHINE_MEMORY_MIB).mac(mac))
     }

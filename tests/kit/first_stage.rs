@@ -1,9 +1,11 @@
 //! What a machine's loader and first stage make of the kernel line, for tests that start an agent without a kernel.
 
+use std::io::Cursor;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::Context;
+use cpio::NewcBuilder;
 use fabric::heads::Heads;
 use fabric::store::{Store, StoreOptions};
 use fabric::swarm::NodeKey;
@@ -62,6 +64,23 @@ pub fn carry_voucher(home: &Path, state: &Path, mac: &str) -> anyhow::Result<()>
     let node = NodeKey::load_or_create(&state.join("node.key"))?.node_id();
     let mac: Mac = mac.parse()?;
     Ok(std::fs::write(state.join(voucher::FILE), heads.present(node, key.vouch(node, mac.0)))?)
+}
+
+/// Writes to `output` the `first_stage`, followed by the key and the voucher of [`carry_voucher`], as a kexec does.
+pub fn append_voucher(home: &Path, first_stage: &Path, mac: Mac, output: &Path) -> anyhow::Result<()> {
+    let state = tempfile::tempdir()?;
+    carry_voucher(home, state.path(), &mac.to_string())?;
+    let mut bytes = std::fs::read(first_stage)?;
+    if state.path().join(voucher::FILE).exists() {
+        bytes.resize(bytes.len().next_multiple_of(4), 0);
+        let mut entries = vec![(NewcBuilder::new("carried").mode(0o040_700), Cursor::new(Vec::new()))];
+        for name in ["node.key", voucher::FILE] {
+            let content = Cursor::new(std::fs::read(state.path().join(name))?);
+            entries.push((NewcBuilder::new(&format!("carried/{name}")).mode(0o100_600), content));
+        }
+        cpio::write_cpio(entries.into_iter(), &mut bytes)?;
+    }
+    Ok(std::fs::write(output, bytes)?)
 }
 
 impl Operator {

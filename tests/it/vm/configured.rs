@@ -16,6 +16,7 @@ use testkit::{eventually, this_program};
 
 /// The configuration for the first boot. It does not name the machine.
 const FIRST: &str = r#"
+strangers = "yes"
 [all]
 timezone = "Etc/UTC"
 users.ann = {uid = 1234, admin = true, ssh-keys = "ssh-ed25519 AAAA ann"}
@@ -43,6 +44,7 @@ users.bob.uid = 1
 
 /// The same without the user, with another unit.
 pub(super) const SECOND: &str = r#"
+strangers = "yes"
 [all]
 files."/etc/greeting".text = "changed"
 syslog = "tcp:ORIGIN:5140"

@@ -85,6 +85,8 @@ fn a_build_that_has_lost_its_name_outlasts_the_revocation_of_its_key() -> anyhow
     build(&team.ann)?;
     let _node = team.join(&bob)?;
     assert_eq!(the_conflict(&team.ann)?["lost"]["operator"], "bob");
+    // The revocation disconnects his computer, which has the only copy at first.
+    team.wait_until_all_give(&team.machines[0].host, &pinned)?;
 
     team.ann.done("key revoke bob --yes")?;
     team.wait_on(&team.machines[0], "status", |status| each(&status["conflicts"]).count() == 0)?;
