@@ -36,6 +36,9 @@ use crate::swarm::{BulkAccess, NodeKey, NodePublicKey};
 /// Bytes that a client reads at once. rustls alone makes a system call for each 4 KiB.
 const READ_BUFFER: usize = 128 << 10;
 
+/// Most bytes of content in one record (RFC 8446 section 5.1). None of them can be read before the record is complete.
+const MAX_RECORD: usize = 16 << 10;
+
 /// TLS cannot be set up.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot set up TLS with this node's key")]
@@ -120,7 +123,15 @@ impl TlsClient {
     }
 }
 
-impl ByteStream for client::TlsStream<BufReader<TcpStream>> {}
+impl ByteStream for client::TlsStream<BufReader<TcpStream>> {
+    fn socket(&self) -> &TcpStream {
+        self.get_ref().0.get_ref()
+    }
+
+    fn held_back(&self) -> usize {
+        MAX_RECORD
+    }
+}
 
 #[async_trait]
 impl Secure for TlsClient {

@@ -68,15 +68,18 @@ impl Default for HttpTimeouts {
 
 /// The byte stream that carries HTTP: TCP or TLS.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {
-    /// Returns the TCP connection if it is not encrypted.
-    fn plain(&self) -> Option<&TcpStream> {
-        None
+    /// Returns the TCP connection below it.
+    fn socket(&self) -> &TcpStream;
+
+    /// Returns the most bytes that it may have taken from the socket while it waits for more.
+    fn held_back(&self) -> usize {
+        0
     }
 }
 
 impl ByteStream for TcpStream {
-    fn plain(&self) -> Option<&TcpStream> {
-        Some(self)
+    fn socket(&self) -> &TcpStream {
+        self
     }
 }
 

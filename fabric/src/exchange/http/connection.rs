@@ -202,7 +202,8 @@ impl<'a> Connection<'a> {
                 self.window = (Instant::now() + self.timeouts.stall, 0);
                 continue;
             }
-            self.watermark.expect(self.stream.plain(), self.bytes_due(waiting));
+            let to_come = self.bytes_due(waiting).saturating_sub(self.stream.held_back());
+            self.watermark.expect(self.stream.socket(), to_come);
             let lower = self.watermark.deadline().filter(|&at| at < self.window.0);
             tokio::select! {
                 request = queue.recv(), if waiting.len() < PIPELINE => match request {
@@ -211,7 +212,7 @@ impl<'a> Connection<'a> {
                 },
                 // The next round drops the cancelled request.
                 () = abandoned.notified() => {}
-                () = sleep_until(lower.unwrap_or(self.window.0)), if lower.is_some() => self.watermark.lower(self.stream.plain()),
+                () = sleep_until(lower.unwrap_or(self.window.0)), if lower.is_some() => self.watermark.lower(self.stream.socket()),
                 read = timeout_at(self.window.0, read_some(&mut self.stream, &mut self.ahead, self.current.as_ref(), waiting)) => {
                     self.received(read)?;
                     if !self.advance(waiting)? {

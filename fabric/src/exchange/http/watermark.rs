@@ -38,9 +38,7 @@ impl Watermark {
     }
 
     /// Sets the mark to `bytes`, which are still to come; 1 or less to wake at any byte.
-    /// Does nothing for TLS, where the bytes on the socket do not match those of the answer.
-    pub(super) fn expect(&mut self, stream: Option<&TcpStream>, bytes: usize) {
-        let Some(stream) = stream else { return };
+    pub(super) fn expect(&mut self, stream: &TcpStream, bytes: usize) {
         let mark = if self.suspended { 1 } else { bytes.clamp(1, HIGHEST) };
         if mark == self.mark || self.unavailable {
             return;
@@ -57,7 +55,7 @@ impl Watermark {
     }
 
     /// Removes the mark until bytes arrive.
-    pub(super) fn lower(&mut self, stream: Option<&TcpStream>) {
+    pub(super) fn lower(&mut self, stream: &TcpStream) {
         self.suspended = true;
         self.expect(stream, 1);
     }
