@@ -1,6 +1,6 @@
 //! The plans of `key add`, `key replace` and `key revoke`, which the root key signs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{bail, ensure};
 use derive_more::Display;
@@ -11,8 +11,10 @@ use model::foreign::once;
 
 use crate::conflicts;
 use crate::keys::{self, Exposure, Key, check_name};
+use crate::machines::Machine;
 use crate::plan::{Decided, Harm, Mandate, Outcome, Plan, Planner, Question};
 use crate::publish::{Intent, Publication};
+use crate::versions::{self, Version};
 use crate::view::View;
 
 /// Fewest digits that select a key by its fingerprint.
@@ -36,6 +38,12 @@ pub enum Note {
     OwnKey,
     #[display("The key's computers lose their membership: {}", _0.join(", "))]
     ComputersLeave(Vec<String>),
+    #[display(
+        "Warning: machines are to boot {}, of which only the key's computers may have a copy. Unless the key is stolen, \
+         wait until `bootfabric status` shows other copies. Otherwise give those machines another version.",
+        _0.join(", ")
+    )]
+    OnlyCopies(Vec<String>),
     #[display("Warning: this drops the key's change of `{_0}`, which is in conflict")]
     DropsLostChange(String),
     #[display("Warning: without a node on this computer, the key's orders to boot once end: repeat them")]
@@ -209,7 +217,22 @@ fn explain(planner: &mut Planner<'_>, key: &Key, kept: &[&KnownHead], computers:
     }
     if !computers.is_empty() {
         planner.note(Note::ComputersLeave(computers));
+        let labels = only_on_its_computers(planner.view, key.key);
+        planner.note_all((!labels.is_empty()).then_some(Note::OnlyCopies(labels)));
     }
+}
+
+/// Returns the versions in use that `key` has built, and that neither this computer nor a running machine has.
+fn only_on_its_computers(view: &View<'_>, key: OperatorId) -> Vec<String> {
+    let heads = &view.fabric.heads;
+    let own = heads.signed_by(key).chain(heads.lost().filter(|lost| lost.operator == key));
+    let built: BTreeSet<_> = own.filter_map(|known| known.head.object()).collect();
+    let running: BTreeSet<_> =
+        view.machines.iter().filter(|machine| machine.is_online).filter_map(Machine::release).collect();
+    let mut versions = versions::list_with(view.fabric, view.choices().ok()).unwrap_or_default();
+    versions.retain(|version| version.is_booted() && built.contains(&version.id));
+    versions.retain(|version| !version.complete && !running.contains(&version.id));
+    versions.iter().map(Version::label).collect()
 }
 
 fn describe(known: &KnownHead) -> String {
