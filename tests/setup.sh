@@ -83,6 +83,7 @@ dropbearkey                            dropbear-bin      reading the SSH host ke
 tftp                                   tftp-hpa          a TFTP client
 dhcpcd                                 dhcpcd-base       a DHCP client
 /lib/systemd/systemd-networkd          systemd           a DHCP client
+dbus-daemon                            dbus-daemon       a bus for logind and firewalld
 dnsmasq                                dnsmasq-base      a DHCP and TFTP server
 tshark                                 tshark            decoding DHCPv6 and router advertisements
 iptables                               iptables          the rules of ufw

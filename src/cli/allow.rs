@@ -6,7 +6,7 @@ use operator::plan::Harm;
 /// The option of the commands that can keep machines from booting.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(super) struct AllowArgs {
-    /// Accept a harm: unbootable or losing-machines
+    /// Accept a harm: unbootable, losing-machines or ending-jobs
     #[arg(long = "allow", value_name = "HARM", value_delimiter = ',', value_parser = harm(), hide_possible_values = true)]
     pub(super) harms: Vec<Harm>,
 }

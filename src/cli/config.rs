@@ -50,6 +50,7 @@ use basis::{Basis, BasisArgs};
 pub(super) use images::Roots;
 use load::{CheckArgs, listed};
 pub(super) use load::{review, signed};
+pub(super) use restarts::restarting;
 pub(super) use set::{present, print_changes};
 
 #[derive(Debug, clap::Args)]
@@ -66,8 +67,8 @@ PATH is a TOML file, or a directory of TOML files, templates and other files. It
 replaces the whole configuration. See docs/guide/config.md for the format.
 
 If PATH lacks changes that were made since it was copied, the command names them
-and their operator. On a terminal it then asks, even with --yes. A script that
-must never undo a colleague's change adds --no-undo.
+and their operator. On a terminal it then asks, even with --yes. Without one it
+undoes a colleague's change only with --parent.
 
 With --waves, the machines change in turns, as in `bootfabric rollout start`. A
 machine that is not healthy goes back, and the others keep what they have. The

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Subcommand;
-use linux::kexec::{Restart, restart, restart_at_once};
+use linux::kexec::{Inhibitors, Restart, restart, restart_at_once};
 use model::event::{Event, Events};
 use model::paths::PROGRAM;
 use node::Start;
@@ -88,7 +88,7 @@ struct KexecArgs {
 
 impl KexecArgs {
     fn restart(&self, how: Restart) -> anyhow::Result<()> {
-        if self.force { restart_at_once(how) } else { restart(how) }
+        if self.force { restart_at_once(how) } else { restart(how, Inhibitors::Respect) }
     }
 }
 

@@ -7,6 +7,7 @@ pub(super) mod commands;
 pub(super) mod print;
 pub(super) mod reboot;
 mod reset;
+pub(super) mod rules;
 pub(super) mod sign;
 pub(super) mod wait;
 
@@ -48,6 +49,10 @@ the new version fails to boot, the rollout stops at the first machine, which
 rolls back. Machines that are off boot the new version once it is proven, or at
 once if all machines of the group are off. If they have only stopped answering,
 that needs --all-off.
+
+Each machine follows the rules that the configuration gives it: drain, resume,
+health, soak and max-down. An option overrides them. A machine with a job or a
+shutdown inhibitor waits, unless you add --allow ending-jobs.
 
 Commands run on each machine, as root, with BOOTFABRIC_NODE, _FROM, _TO,
 _ROLLOUT and _TIMEOUT set. If the drain command exits with status 75, the machine
@@ -128,10 +133,10 @@ pub(super) struct PaceArgs {
     /// Wave size, as a count or percentage
     #[arg(long, value_name = "N|N%", default_value = "10%")]
     wave: String,
-    /// Maximum machines down at once
-    #[arg(long, value_name = "N|N%", default_value = "1")]
-    max_down: Amount,
-    /// How long each wave must stay healthy [default: 0]
+    /// Maximum machines down at once [default: as configured, or 1]
+    #[arg(long, value_name = "N|N%")]
+    max_down: Option<Amount>,
+    /// How long each wave must stay healthy [default: as configured]
     #[arg(long, value_name = "TIME", value_parser = time::seconds)]
     soak: Option<u32>,
 }

@@ -7,6 +7,8 @@
 //! | [`mod@file`], [`layer`] | the sections and fields as they are written; how layers override each other |
 //! | [`words`], `options`, [`names`] | the values: names, addresses, DHCP options, `n[01-32]` |
 //! | `check`, `nodes`, `problem`, `hints` | validation, which reports all errors at once |
+//! | `members` | the groups that list their machines |
+//! | [`rules`] | how machines may be restarted |
 //! | `reservations` | the DHCP reservations, with indexes |
 //! | [`bmc`] | the BMC of each machine |
 //! | `devices`, `taken` | the hosts that are no machines, and the addresses that DHCP must not give |
@@ -51,6 +53,7 @@ pub mod hosts;
 pub(crate) mod interfaces;
 pub mod layer;
 mod leased_network;
+mod members;
 pub mod modes;
 mod module_args;
 pub mod names;
@@ -59,6 +62,7 @@ mod options;
 mod problem;
 pub mod progress;
 mod reservations;
+pub mod rules;
 pub mod saved;
 mod secrets;
 mod select;

@@ -20,12 +20,26 @@ impl JobFinder {
 
     /// Whether a job runs now.
     pub fn any(&mut self) -> bool {
+        self.find().is_some()
+    }
+
+    /// Returns the name of a job that runs now: that of its marker, or the id of its step.
+    pub fn find(&mut self) -> Option<String> {
         let entries = |directory| fs::read_dir(directory).into_iter().flatten().flatten();
-        if entries(&self.markers).next().is_some() || self.last_step.as_deref().is_some_and(is_slurm_step) {
-            return true;
+        if let Some(marker) = entries(&self.markers).next() {
+            return Some(marker.file_name().to_string_lossy().into_owned());
         }
-        self.last_step = entries(&self.processes).map(|entry| entry.path()).find(|it| is_slurm_step(it));
-        self.last_step.is_some()
+        // Several machines of a lab see the same processes.
+        let network = |process: &Path| fs::read_link(process.join("ns/net")).ok();
+        let own = network(&self.processes.join("self"));
+        let is_own_step = |process: &PathBuf| {
+            is_slurm_step(process) && network(process).is_none_or(|other| own.is_none() || own == Some(other))
+        };
+        let last = self.last_step.take().filter(is_own_step);
+        self.last_step =
+            last.or_else(|| entries(&self.processes).map(|entry| entry.path()).find(is_own_step));
+        let title = fs::read_to_string(self.last_step.as_ref()?.join("cmdline")).unwrap_or_default();
+        Some(title.split(['[', ']']).nth(1).unwrap_or_default().to_owned())
     }
 }
 
@@ -64,7 +78,12 @@ mod tests {
         start("3", "slurmstepd", "slurmstepd: [7.batch]\0", 1001);
         assert!(!finder.any());
         start("4", "slurmstepd-wlm", "slurmstepd-wlm: [7.0]\0", 0);
-        assert!(finder.any() && finder.any());
+        assert!(finder.any() && finder.find().unwrap() == "7.0");
+        for (pid, network) in [("self", "net:[1]"), ("4", "net:[2]")] {
+            fs::create_dir_all(processes.join(pid).join("ns")).unwrap();
+            std::os::unix::fs::symlink(network, processes.join(pid).join("ns/net")).unwrap();
+        }
+        assert!(!finder.any(), "that is the step of another machine of a lab");
         fs::remove_dir_all(processes.join("4")).unwrap();
         fs::create_dir(&markers).unwrap();
         assert!(!finder.any());

@@ -130,17 +130,26 @@ fn done_within(timeout: Duration, work: impl FnOnce() + Send + 'static) -> bool 
     wait.recv_timeout(timeout).is_ok()
 }
 
+/// Whether a program's lock can prevent a shutdown. It binds root from systemd 257 on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Inhibitors {
+    /// systemd decides.
+    Respect,
+    /// The caller has looked for locks already.
+    Ignore,
+}
+
 /// Asks the machine's init for a reboot; returns when the shutdown has started.
 ///
 /// # Errors
 /// If the reboot command is missing or fails.
-pub fn restart(how: Restart) -> anyhow::Result<()> {
+pub fn restart(how: Restart, inhibitors: Inhibitors) -> anyhow::Result<()> {
     if how == Restart::Firmware {
         // `systemctl reboot` starts a loaded kernel instead of the firmware.
         unload();
     }
     if has_systemd() {
-        return run("systemctl", &[if how == Restart::Firmware { "reboot" } else { "kexec" }]);
+        return systemctl(if how == Restart::Firmware { "reboot" } else { "kexec" }, inhibitors);
     }
     match how {
         Restart::Firmware => run("reboot", &[]),
@@ -153,8 +162,15 @@ pub fn restart(how: Restart) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If systemd refuses.
-pub fn soft_reboot() -> anyhow::Result<()> {
-    run("systemctl", &["soft-reboot"])
+pub fn soft_reboot(inhibitors: Inhibitors) -> anyhow::Result<()> {
+    systemctl("soft-reboot", inhibitors)
+}
+
+fn systemctl(verb: &str, inhibitors: Inhibitors) -> anyhow::Result<()> {
+    match inhibitors {
+        Inhibitors::Respect => run("systemctl", &[verb]),
+        Inhibitors::Ignore => run("systemctl", &[verb, "--ignore-inhibitors"]),
+    }
 }
 
 /// Runs a program that asks init for a shutdown.

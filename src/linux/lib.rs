@@ -35,6 +35,7 @@ pub mod directory_watch;
 pub mod efi;
 pub mod elf;
 pub mod file_head;
+pub mod inhibitors;
 pub mod initrd;
 pub mod interface;
 pub mod jobs;

@@ -110,8 +110,11 @@ pub fn remember_settings(store: &Store, id: ObjectId, settings: &Settings) -> an
     let active = store.head(SETTINGS_HEAD)?.map(|id| id.to_string());
     let active = settings.iter().find(|name| active.as_ref().is_some_and(|id| name.ends_with(id)));
     let active = active.and_then(|name| generation(name)).unwrap_or(u64::MAX);
-    settings.sort_by_cached_key(|name| (generation(name) <= Some(active), generation(name)));
     let forgotten = settings.len().saturating_sub(MAX_EARLIER);
+    let repeated = if forgotten > 0 { signed_again(store, &settings) } else { Vec::new() };
+    settings.sort_by_cached_key(|name| {
+        (generation(name) <= Some(active), !repeated.contains(name), generation(name))
+    });
     let mut objects = Vec::new();
     for name in settings.iter().take(forgotten) {
         let files = files.iter().find(|files| files.strip_suffix(FILES) == Some(name));
@@ -121,6 +124,28 @@ pub fn remember_settings(store: &Store, id: ObjectId, settings: &Settings) -> an
         }
     }
     Ok(objects)
+}
+
+/// Whether `later` takes the place of `earlier` in the history.
+///
+/// Settings that only sign the active files again name the last change as their predecessor, and so skip each other.
+pub fn takes_place_of(later: &Verified<Settings>, earlier: &Verified<Settings>) -> bool {
+    later.operator == earlier.operator
+        && later.statement.previous == earlier.statement.previous
+        && later.statement.generation > earlier.statement.generation
+}
+
+/// Returns those of the log's heads `names` whose place other settings have taken.
+fn signed_again(store: &Store, names: &[String]) -> Vec<String> {
+    let read = |name: &String| {
+        let signed = SignedSettings::decode(&store.object(&store.head(name).ok()??)?).ok()?;
+        // They were verified before they came into the log.
+        Some((name.clone(), signed.verify_signer(&signed.claimed_root()).ok()?))
+    };
+    let all: Vec<_> = names.iter().filter_map(read).collect();
+    let is_replaced =
+        |earlier: &Verified<Settings>| all.iter().any(|(_, later)| takes_place_of(later, earlier));
+    all.iter().filter(|(_, known)| is_replaced(known)).map(|(name, _)| name.clone()).collect()
 }
 
 /// Returns the settings that the store keeps for the log, the newest first.

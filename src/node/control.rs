@@ -64,6 +64,11 @@ pub enum Request {
     Store(store::StoreRequest),
     /// The machines that the node sees: members, and those that wait to be admitted.
     Members,
+    /// Whether machines have a job or a shutdown inhibitor now.
+    Busy {
+        /// The machines' MAC addresses.
+        macs: std::collections::BTreeSet<Mac>,
+    },
     /// The hardware of machines.
     Hardware {
         /// The machines' hardware addresses.

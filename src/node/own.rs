@@ -1,5 +1,6 @@
 //! The machine that the node runs on: its release, its system, its network, its next boot and its upgrade.
 
+pub(crate) mod busy;
 pub(crate) mod crash;
 mod demand;
 mod disk;

@@ -5,6 +5,7 @@ pub(crate) mod applicants;
 mod ask;
 pub(crate) mod boot_logs;
 pub(crate) mod boot_sets;
+pub(crate) mod busy;
 pub(crate) mod candidates;
 pub(crate) mod claims;
 pub(crate) mod clock;

@@ -2,6 +2,9 @@
 //!
 //! The table of heads finds them ([`Heads::lost`]). To settle one, an operator signs one side again, with a history that
 //! has both.
+//!
+//! A decision about waves signs their head and that of the configuration, and either side may win each. The two make one
+//! conflict, which is shown by the head that decides what machines have.
 
 use std::collections::BTreeMap;
 
@@ -13,15 +16,15 @@ use model::builds;
 use model::decision::Decision as Subject;
 use model::names::version_of;
 use model::settings::configuration_files;
-use rollout::Rollout;
 use rollout::operator::Situation;
 use rollout::status::RolloutStatus;
+use rollout::{Action, CONFIG, Rollout};
 use serde::{Deserialize, Serialize};
 
 use crate::decisions::{Decision, Reader};
-use crate::publish::{Draft, Intent, Signer};
-use crate::rollouts;
+use crate::publish::{Draft, Fabric, Intent, Signer};
 use crate::subject::subject;
+use crate::{rollouts, waves};
 
 /// The remedy if this computer lacks the object of a head.
 const FETCH: &str = "run this command beside a connected node, or on the computer that signed it";
@@ -29,6 +32,10 @@ const FETCH: &str = "run this command beside a connected node, or on the compute
 /// The error if an operator keeps a lost change whose version has been removed.
 const REMOVED: &str =
     "the version that this change names has been removed, so nothing was changed: keep the other change";
+
+/// The error if an operator keeps waves whose base is not active any more.
+const WAVES_ENDED: &str = "the other change has ended these waves, so nothing was changed: keep that one, and then repeat \
+                           `bootfabric config set --waves`";
 
 /// Two changes of the same thing. Field names are an interface.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,11 +68,21 @@ impl Conflict {
     }
 }
 
+/// Returns the lost heads that stand for a conflict of their own.
+fn shown(heads: &Heads) -> impl Iterator<Item = &KnownHead> {
+    let waves = waves::head();
+    let active = heads.object(Head::CONFIG);
+    let has_other_settings = heads.lost_of(Head::CONFIG).iter().any(|lost| lost.head.object() != active);
+    let hidden =
+        if has_other_settings || heads.lost_of(&waves).is_empty() { waves } else { Head::CONFIG.to_owned() };
+    heads.lost().filter(move |lost| lost.head.name != hidden)
+}
+
 /// Returns the conflicts in `heads`: one for each pair of commands.
 #[must_use]
 pub fn list(heads: &Heads, store: &Store, trust_root: TrustRoot) -> Vec<Conflict> {
     let mut pairs = BTreeMap::<_, (Vec<&KnownHead>, Vec<&KnownHead>)>::new();
-    for lost in heads.lost() {
+    for lost in shown(heads) {
         let Some(winner) = heads.get(&lost.head.name) else { continue };
         let (winners, losers) = pairs.entry((winner.basis.change, lost.basis.change)).or_default();
         winners.push(winner);
@@ -88,8 +105,8 @@ pub fn list(heads: &Heads, store: &Store, trust_root: TrustRoot) -> Vec<Conflict
 /// Returns the heads of the change `id` that are in a conflict.
 #[must_use]
 pub fn heads_of<'a>(heads: &'a Heads, id: &str) -> Vec<&'a KnownHead> {
-    let winners = heads.lost().filter_map(|lost| heads.get(&lost.head.name));
-    let chosen = winners.chain(heads.lost()).filter(|known| known.basis.change.to_string() == id);
+    let winners = shown(heads).filter_map(|lost| heads.get(&lost.head.name));
+    let chosen = winners.chain(shown(heads)).filter(|known| known.basis.change.to_string() == id);
     let by_name: BTreeMap<&str, &KnownHead> = chosen.map(|known| (known.head.name.as_str(), known)).collect();
     by_name.into_values().collect()
 }
@@ -105,8 +122,12 @@ pub fn settle(signer: &mut Signer<'_>, chosen: &KnownHead, statuses: &[RolloutSt
     let draft = Draft::repeating(chosen, heads.next_generation(name), Intent::Settle);
     let is_lost = heads.get(name).is_some_and(|winner| winner.bytes != chosen.bytes);
     match Subject::parse(name) {
-        Subject::Rollout(group) => settle_rollout(signer, draft, group, statuses),
-        Subject::Config if is_lost => settle_settings(signer, draft),
+        Subject::Rollout(group) => {
+            settle_rollout(signer, draft, group, statuses)?;
+            let shares_conflict = *name == waves::head() && !heads.lost_of(Head::CONFIG).is_empty();
+            if shares_conflict { signer.keep_settings(Intent::Settle) } else { Ok(()) }
+        }
+        Subject::Config => settle_configuration(signer, chosen, draft, statuses),
         // The key of a listed machine derives from this generation.
         Subject::Member(_) if draft.number == 0 && chosen.head.target.is_some() => {
             signer.sign_draft(Draft { number: chosen.head.generation, ..draft })
@@ -148,7 +169,49 @@ fn settle_rollout(
     signer.sign_draft(Draft { head, ..chosen })
 }
 
-/// Signs the content of lost settings as the next generation.
+/// Settles the configuration for the head `chosen`, and with it the waves.
+fn settle_configuration(
+    signer: &mut Signer<'_>,
+    chosen: &KnownHead,
+    draft: Draft,
+    statuses: &[RolloutStatus],
+) -> anyhow::Result<()> {
+    let fabric = signer.fabric;
+    let heads = &fabric.heads;
+    let name = waves::head();
+    let all_waves = || heads.get(&name).into_iter().chain(heads.lost_of(&name));
+    let own_waves = all_waves().find(|waves| waves.basis.change == chosen.basis.change);
+    let is_lost = heads.object(Head::CONFIG) != chosen.head.object();
+    let is_going = |waves: &KnownHead| {
+        let rollout = Rollout::decode(&fabric.store.object(&waves.head.object()?)?).ok()?;
+        Some(rollout.target_candidate().is_some() && rollout.action != Action::Finished)
+    };
+    let has_waves = own_waves.and_then(is_going) == Some(true);
+    ensure!(!is_lost || !has_waves, WAVES_ENDED);
+    // Machines on both sides may report one number for different files, so the kept ones get a new number. Waves bring one.
+    if is_lost || !has_waves && has_twin(fabric)? {
+        settle_settings(signer, draft)?;
+    } else {
+        signer.sign_draft(draft)?;
+    }
+    match own_waves.or(heads.get(&name)).filter(|_| !heads.lost_of(&name).is_empty()) {
+        Some(waves) => {
+            let draft = Draft::repeating(waves, heads.next_generation(&name), Intent::Settle);
+            settle_rollout(signer, draft, CONFIG, statuses)
+        }
+        None => Ok(()),
+    }
+}
+
+/// Whether settings that have lost have the generation of the active ones.
+fn has_twin(fabric: &Fabric) -> anyhow::Result<bool> {
+    let active = fabric.settings()?;
+    let lost = fabric.heads.lost_of(Head::CONFIG).iter();
+    let mut lost = lost.filter_map(|known| fabric.settings_at(known.head.object()?).ok());
+    Ok(lost.any(|settings| settings.generation == active.generation && settings != active))
+}
+
+/// Signs the content of the `chosen` settings as the next generation.
 fn settle_settings(signer: &mut Signer<'_>, chosen: Draft) -> anyhow::Result<()> {
     let fabric = signer.fabric;
     let lost = chosen.head.object().and_then(|id| fabric.settings_at(id).ok());

@@ -85,7 +85,12 @@ pub fn message(text: &str) -> String {
 pub fn describe(publication: &Publication, fabric: &Fabric) -> String {
     let is_decision =
         |it: &DatedHead| it.basis.as_ref().is_some_and(|basis| basis.history.is_decided_by(&it.head));
-    let decided: Vec<DatedHead> = publication.read().filter(is_decision).collect();
+    let mut decided: Vec<DatedHead> = publication.read().filter(is_decision).collect();
+    // A decision about waves repeats the active settings.
+    if decided.iter().any(|dated| dated.head.name == crate::waves::head()) {
+        let active = fabric.heads.object(Head::CONFIG);
+        decided.retain(|dated| dated.head.name != Head::CONFIG || dated.head.object() != active);
+    }
     let words = Words {
         heads: &fabric.heads,
         store: &fabric.store,

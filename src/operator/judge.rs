@@ -9,11 +9,12 @@ mod rollouts;
 use config::list;
 use fabric::id::{Hash, ObjectId};
 use fabric::trust::{
-    ConfigurationFiles, DatedHead, Operator, Settings, SignedSettings, decode_configuration,
+    ConfigurationFiles, DatedHead, Head, Operator, Settings, SignedSettings, decode_configuration,
 };
 use model::arch;
 use model::decision::Decision;
 use model::secure_boot::SHIM_HEAD;
+use rollout::CONFIG;
 
 use crate::loaded::LoadedConfig;
 use crate::plan::Plan;
@@ -68,6 +69,12 @@ impl Judge<'_> {
         let known = self.before.heads.get(&head.name).and_then(|known| known.head.target);
         match (Decision::of(head), head.target) {
             (Decision::Log(_), _) => Ok(()),
+            // A decision about waves repeats the active settings, and the waves are judged.
+            (Decision::Config, _)
+                if head.target == known && self.has_head(|other| other == Decision::Rollout(CONFIG)) =>
+            {
+                Ok(())
+            }
             (Decision::Config, Some(id)) => self.settings(id),
             // The configuration's list decides these, and that is judged.
             (Decision::Member(name), _) if list::is_listed(name) && self.has_settings() => Ok(()),
@@ -115,7 +122,7 @@ impl Judge<'_> {
     }
 
     fn has_settings(&self) -> bool {
-        self.has_head(|decision| decision == Decision::Config)
+        self.before.heads.object(Head::CONFIG) != self.after.heads.object(Head::CONFIG)
     }
 
     fn has_build(&self) -> bool {

@@ -40,6 +40,7 @@ pub mod reboot;
 pub mod restart;
 pub mod retire;
 pub mod rollouts;
+pub mod rules;
 pub mod secure_boot;
 pub mod set_config;
 pub mod simple;

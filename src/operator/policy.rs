@@ -80,9 +80,9 @@ pub struct Policy {
     pub canary: u32,
     /// Shortest soak time, in seconds.
     pub soak: u32,
-    /// Most machines that are down at once.
-    pub max_down: Amount,
-    /// The only shell commands that machines may get. With a drain, machines must be drained before they go down.
+    /// Most machines that are down at once; `None` for as many as the configuration allows.
+    pub max_down: Option<Amount>,
+    /// The shell commands of machines to which the configuration gives none. A proposal may name no others.
     pub commands: Commands,
 }
 

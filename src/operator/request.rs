@@ -318,7 +318,7 @@ pub struct Reboot {
     /// The machines and groups.
     pub range: String,
     /// How many machines may be down at once.
-    pub max_down: Amount,
+    pub max_down: Option<Amount>,
     /// Each machine's turn.
     pub turn: Turn,
     /// The harms that the operator accepts.

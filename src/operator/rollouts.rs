@@ -146,6 +146,9 @@ impl Fabric {
 pub fn sign(signer: &mut Signer<'_>, group: &str, rollout: &Rollout) -> anyhow::Result<()> {
     let draft = draft(signer, group, rollout)?;
     signer.sign_draft(draft)?;
+    if rollout.as_waves().is_some() {
+        signer.keep_settings(Intent::Decide)?;
+    }
     if rollout.kind == Kind::Back && rollout.action == Action::Go {
         take_over_machines(signer, rollout)
     } else {

@@ -309,9 +309,8 @@ fn after(version: &str) -> String {
     }
 }
 
-/// Signs `release` as a new version. The first image of a fabric is released at once and becomes the default image.
-/// A foreign image never does, but its first version is released too.
-/// So is the first release for an architecture, if it joins the released version.
+/// Signs `release` as a new version. The first version of an image is released at once, and so is the first release for
+/// an architecture if it joins the released version. The first built image of a fabric becomes the default image.
 ///
 /// # Errors
 /// If [`check_new`] fails, or the release is invalid.
@@ -338,7 +337,7 @@ pub fn add(signer: &mut Signer<'_>, release: &mut Release) -> anyhow::Result<Obj
         signer.head(mark, is_foreign.then(|| Hash::of(foreign::MARK.as_bytes())))?;
     }
     let is_default = !is_foreign && fabric.settings()?.image.is_none();
-    let is_due = is_foreign || joined.is_some_and(|other| other.released);
+    let is_due = is_foreign || same_image.is_empty() || joined.is_some_and(|other| other.released);
     if is_default || is_due && fabric.heads.object(&released).is_none() {
         signer.head(released, Some(id.0))?;
     }

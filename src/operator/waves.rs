@@ -41,6 +41,18 @@ impl Fabric {
         (has_active_base && !is_withdrawn).then_some(waves)
     }
 
+    /// Returns the highest generation of settings that are not active: those of waves, and those that have lost a conflict.
+    pub(crate) fn highest_other_generation(&self) -> u64 {
+        let name = head();
+        let waves = self.heads.get(&name).into_iter().chain(self.heads.lost_of(&name));
+        let candidates = waves.filter_map(|known| {
+            Rollout::decode(&self.store.object(&known.head.object()?)?).ok()?.candidate_generation()
+        });
+        let lost = self.heads.lost_of(Head::CONFIG).iter();
+        let lost = lost.filter_map(|known| Some(self.settings_at(known.head.object()?).ok()?.generation));
+        candidates.chain(lost).max().unwrap_or(0)
+    }
+
     /// Returns the settings of the latest waves, whatever became of them. Machines may have had their secrets.
     pub fn last_candidate(&self) -> Option<Settings> {
         self.candidate(self.waves()?.as_waves()?.candidate).ok()

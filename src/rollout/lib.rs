@@ -6,6 +6,7 @@
 //! | module | owns |
 //! |---|---|
 //! | `plan` | what the operator signs: [`Rollout`] |
+//! | `rules` | what differs between its machines: [`Rules`] and each [`Limit`] |
 //! | `wire` | its encoding |
 //! | `waves` | the rollout of a configuration: [`Waves`], and its settings, the [`Candidate`] |
 //! | `program` | the rollouts of `bootfabric upgrade`: [`ProgramStage`] |
@@ -27,6 +28,7 @@ pub mod operator;
 mod plan;
 mod program;
 mod progress;
+mod rules;
 #[cfg(test)]
 mod simulation;
 pub mod status;
@@ -41,6 +43,7 @@ pub use baseline::{Baseline, Part};
 pub use plan::{ALL, Action, CONFIG, HEAD, Kind, Proof, REBOOT, RestartBy, Rollout, Summary};
 pub use program::ProgramStage;
 pub use progress::{Knowledge, Progress};
+pub use rules::{Limit, OwnResume, OwnRules, Rules};
 pub use step::{Mac, Report, Reports, State, Step};
 pub use terms::Terms;
 pub use waves::{Candidate, SettingsId, Waves};

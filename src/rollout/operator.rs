@@ -124,7 +124,7 @@ impl Situation<'_> {
     ///
     /// # Errors
     /// If there is no machine, or there is no other version to return to.
-    pub fn start(&self, requested: Rollout, wave: Amount, max_down: Amount) -> Result<Rollout, Refusal> {
+    pub fn start(&self, requested: Rollout, wave: Amount) -> Result<Rollout, Refusal> {
         let group = self.group.to_owned();
         if self.participants.is_empty() {
             return Err(Refusal::NoMachines {
@@ -159,8 +159,6 @@ impl Situation<'_> {
             number: self.next_number(),
             from: from.to_owned(),
             wave: wave.of(machines.len(), 99),
-            // A limit is rounded down, so that it holds.
-            max_down: max_down.of(machines.len(), 0),
             machines,
             abandoned,
             ..requested
@@ -177,6 +175,9 @@ impl Situation<'_> {
         let kind =
             waves.map_or(Kind::Back, |waves| Kind::Config { candidate: waves.candidate, is_back: true });
         let mut back = Rollout { kind, canary: 0, soak: 0, soft: false, ..known.rollout.clone() };
+        for own in &mut back.own_rules {
+            own.rules.soak = 0;
+        }
         if !known.rollout.is_back() {
             std::mem::swap(&mut back.from, &mut back.to);
             if back.moved_image().is_some() {
@@ -203,7 +204,7 @@ impl Situation<'_> {
 
     /// Returns a rollout that reboots the participants. `requested` has the times and the commands.
     #[must_use]
-    pub fn reboot(&self, requested: Rollout, boots: &[u32], max_down: Amount) -> Rollout {
+    pub fn reboot(&self, requested: Rollout, boots: &[u32]) -> Rollout {
         let machines: Vec<Mac> = self.participants.iter().map(|machine| machine.mac).collect();
         self.renew(Rollout {
             number: self.next_number(),
@@ -212,7 +213,6 @@ impl Situation<'_> {
             to: "rebooted".to_owned(),
             canary: 1,
             wave: Amount::Percent(100).of(machines.len(), 0),
-            max_down: max_down.of(machines.len(), 0),
             restart: RestartBy::Firmware,
             // The id distinguishes this reboot from one that somebody else starts meanwhile.
             id: boots.first().copied().unwrap_or_default(),
@@ -224,20 +224,13 @@ impl Situation<'_> {
     /// Returns a rollout that gives a `candidate` to the participants. `requested` has the two generations, the canaries,
     /// the times and the commands.
     #[must_use]
-    pub fn start_waves(
-        &self,
-        requested: Rollout,
-        candidate: Candidate,
-        wave: Amount,
-        max_down: Amount,
-    ) -> Rollout {
+    pub fn start_waves(&self, requested: Rollout, candidate: Candidate, wave: Amount) -> Rollout {
         let machines: Vec<Mac> = self.participants.iter().map(|machine| machine.mac).collect();
         let [a, b, c, d, ..] = candidate.settings;
         self.renew(Rollout {
             number: self.next_number(),
             kind: Kind::Config { candidate, is_back: false },
             wave: wave.of(machines.len(), 99),
-            max_down: max_down.of(machines.len(), 0),
             id: u32::from_le_bytes([a, b, c, d]),
             machines,
             ..requested
@@ -266,9 +259,10 @@ impl Situation<'_> {
         for other in lost {
             if settled.summary_of(other.id).is_none() {
                 settled.replaced.insert(0, other.summary());
+                settled.replaced_resumes.extend(other.own_resumes());
             }
         }
-        settled.replaced.truncate(HISTORY);
+        settled.truncate_replaced(HISTORY);
         settled
     }
 
@@ -347,6 +341,7 @@ impl Situation<'_> {
         let old = self.rollouts.iter().find(|known| known.group == self.group).map(|known| &known.rollout);
         let replaced =
             old.into_iter().flat_map(|old| [old.summary()].into_iter().chain(old.replaced.clone()));
+        let resumes = old.into_iter().flat_map(|old| old.own_resumes().chain(old.replaced_resumes.clone()));
         let Rollout { id, number, from, to, .. } = &rollout;
         let image = rollout.signed_image();
         // Two operators may sign one with the same number.
@@ -354,15 +349,18 @@ impl Situation<'_> {
             format!("{} {id} {number} {image} {from} {to} {}", self.group, old.map_or(0, |old| old.id));
         let [a, b, c, d, ..] = *blake3::hash(name.as_bytes()).as_bytes();
         let unfinished = self.unfinished();
-        Rollout {
+        let mut renewed = Rollout {
             id: u32::from_le_bytes([a, b, c, d]).max(1),
             revision: 0,
             action: Action::Go,
             resumed: 0,
             unfinished: numbers(&rollout.machines, |mac| unfinished.contains_key(mac)),
-            replaced: replaced.take(HISTORY).collect(),
+            replaced: replaced.collect(),
+            replaced_resumes: resumes.collect(),
             ..rollout
-        }
+        };
+        renewed.truncate_replaced(HISTORY);
+        renewed
     }
 }
 
@@ -499,7 +497,7 @@ mod tests {
             released: Some("6"),
         };
         let requested = Rollout { image: "debian".into(), to: "8".into(), canary: 2, ..Rollout::default() };
-        situation.start(requested, Amount::Count(1), Amount::Count(1)).unwrap()
+        situation.start(requested, Amount::Count(1)).unwrap()
     }
 
     #[test]

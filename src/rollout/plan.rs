@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::wire::Wire;
-use crate::{Candidate, Mac, ProgramStage};
+use crate::{Candidate, Limit, Mac, OwnResume, OwnRules, ProgramStage};
 
 /// Prefix of the heads that name rollouts: `rollout/GROUP`.
 pub const HEAD: &str = "rollout/";
@@ -102,6 +102,16 @@ pub struct Rollout {
     pub drain_timeout: Option<u32>,
     /// Its part in an upgrade of the program, if it has one.
     pub program: Option<ProgramStage>,
+    /// The machines with other commands, or with a shorter soak time.
+    pub own_rules: Vec<OwnRules>,
+    /// The limits of groups. If there are any, machines obey these, and `max_down` is the most that they allow together.
+    pub limits: Vec<Limit>,
+    /// The resume commands that some machines had in the `replaced` rollouts.
+    pub replaced_resumes: Vec<OwnResume>,
+    /// The machines that a configuration neither reboots nor restarts a unit on. They keep their jobs, and never reboot.
+    pub undisturbed: BTreeSet<Mac>,
+    /// Whether machines go down although they have jobs or a shutdown inhibitor.
+    pub ends_jobs: bool,
 }
 
 /// What a machine needs to know about the rollout that drained it.

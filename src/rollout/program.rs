@@ -56,24 +56,23 @@ impl Rollout {
 impl Situation<'_> {
     /// Returns the trial of a new build on the participants. `requested` has the versions, the number and the stage.
     #[must_use]
-    pub fn program_trial(&self, requested: Rollout, max_down: Amount) -> Rollout {
-        self.renew(Rollout { kind: Kind::Upgrade, ..self.in_waves(requested, max_down) })
+    pub fn program_trial(&self, requested: Rollout) -> Rollout {
+        self.renew(Rollout { kind: Kind::Upgrade, ..self.in_waves(requested) })
     }
 
     /// Returns the handover of the participants. `boots` has the number of the present boot of each that runs 0.6.0.
     #[must_use]
-    pub fn program_handover(&self, requested: Rollout, boots: &[u32], max_down: Amount) -> Rollout {
-        let reboot = self.reboot(requested, boots, max_down);
-        self.in_waves(Rollout { to: "upgraded".to_owned(), ..reboot }, max_down)
+    pub fn program_handover(&self, requested: Rollout, boots: &[u32]) -> Rollout {
+        let reboot = self.reboot(requested, boots);
+        self.in_waves(Rollout { to: "upgraded".to_owned(), ..reboot })
     }
 
-    fn in_waves(&self, requested: Rollout, max_down: Amount) -> Rollout {
+    fn in_waves(&self, requested: Rollout) -> Rollout {
         let count = self.participants.len();
         Rollout {
             machines: self.participants.iter().map(|machine| machine.mac).collect(),
             canary: 1,
             wave: Amount::Percent(10).of(count, 99),
-            max_down: max_down.of(count, 0),
             ..requested
         }
     }

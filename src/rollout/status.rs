@@ -157,7 +157,18 @@ impl RolloutStatus {
         staged.sort_by_key(|(number, it)| (it.step.round, *number));
         let mut has_turn = false;
         let is_still = status.machines.iter().all(|it| it.seconds > u64::from(status.rollout.patience));
-        for (number, standing) in staged.into_iter().filter(|(_, it)| it.is_online).take(MAX_EXPLAINED) {
+        staged.retain(|(_, standing)| standing.is_online);
+        let mut explained: Vec<_> = staged.iter().copied().take(MAX_EXPLAINED).collect();
+        // A group may continue while those before it wait.
+        for limit in &status.rollout.limits {
+            let is_in_group = |number: usize| {
+                status.rollout.machines.get(number).is_some_and(|mac| limit.machines.contains(mac))
+            };
+            explained.extend(staged.iter().find(|(number, _)| is_in_group(*number)));
+        }
+        explained.sort_by_key(|(number, _)| *number);
+        explained.dedup_by_key(|(number, _)| *number);
+        for (number, standing) in explained {
             let reason = progress.wait_reason(number, standing.step.round);
             has_turn |= reason.is_none();
             let Some(machine) = status.machines.get_mut(number) else { continue };

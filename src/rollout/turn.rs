@@ -6,13 +6,15 @@
 //! down, whatever the network does: if one more were, the one with the highest position would have seen `max_down`
 //! unfinished machines ahead of it, and could not have proceeded.
 //!
+//! The same holds for the machines of each [`Limit`] by themselves. A machine proceeds if all of its groups let it.
+//!
 //! A machine that an earlier rollout may have down counts too, until it reports a step of this one.
 
 use std::fmt;
 
 use crate::progress::Standing;
 use crate::step::LAST_ROUND;
-use crate::{Action, Knowledge, Mac, Progress, Rollout, State};
+use crate::{Action, Knowledge, Limit, Mac, Progress, Rollout, State};
 
 /// Why a machine waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,15 +66,50 @@ struct Others {
     staging: usize,
 }
 
-impl Rollout {
+/// How fast the machines of a rollout, or of one of its groups, take their turns.
+#[derive(Clone, Copy)]
+struct Pace {
+    canary: usize,
+    wave: usize,
+    max_down: usize,
+}
+
+impl Pace {
+    fn of(rollout: &Rollout) -> Self {
+        let max_down = rollout.max_down.max(1) as usize;
+        Self { canary: rollout.canary as usize, wave: rollout.wave as usize, max_down }
+    }
+
+    /// Returns the pace of a group, whose waves have the same share of its machines.
+    fn of_group(rollout: &Rollout, limit: &Limit) -> Self {
+        let all = Self::of(rollout);
+        let wave = (all.wave * limit.machines.len()).div_ceil(rollout.machines.len().max(1));
+        Self { wave, max_down: limit.max_down.max(1) as usize, ..all }
+    }
+
     /// Returns how many machines may have started once `proven` ones have proven the new version.
-    pub(crate) fn horizon(&self, proven: usize) -> usize {
-        let canary = self.canary.max(1) as usize;
-        let down = self.max_down.max(1) as usize;
-        let wave = (self.wave as usize).max(down);
+    fn horizon(self, proven: usize) -> usize {
+        let canary = self.canary.max(1);
+        let wave = self.wave.max(self.max_down);
         match proven.checked_sub(canary) {
             None => canary,
-            Some(more) => canary + wave * (1 + (more + down - 1) / wave),
+            Some(more) => canary + wave * (1 + (more + self.max_down - 1) / wave),
+        }
+    }
+
+    /// Returns why a machine waits for the `others`. Those that are unreachable count only if `counts_missing`.
+    fn wait_reason(self, others: &Others, counts_missing: bool) -> Option<WaitReason> {
+        let Others { done, proven, before, down, missing, .. } = *others;
+        if before >= self.max_down {
+            Some(WaitReason::Before(before))
+        } else if done + before >= self.horizon(proven) {
+            Some(WaitReason::Wave)
+        } else if before + down >= self.max_down {
+            Some(WaitReason::Down(down))
+        } else if counts_missing && before + down + missing >= self.max_down {
+            Some(WaitReason::Missing(missing))
+        } else {
+            None
         }
     }
 }
@@ -107,7 +144,7 @@ impl Knowledge<'_> {
 impl Progress<'_> {
     /// Whether all machines before number `me`, which is in this round, are healthy, and no other one is down.
     pub(crate) fn is_alone(&self, me: usize, round: u16) -> bool {
-        let others = self.others(me, round);
+        let others = self.others(me, round, None);
         others.before + others.down == 0
     }
 
@@ -127,27 +164,41 @@ impl Progress<'_> {
         if let Some(veto) = self.veto(me) {
             return Some(veto);
         }
-        let Others { done, proven, before, down, missing, staging } = self.others(me, round);
-        let max_down = self.rollout.max_down.max(1) as usize;
-        let is_canary = done + before < self.rollout.canary as usize;
-        if before >= max_down {
-            Some(WaitReason::Before(before))
-        } else if done + before >= self.rollout.horizon(proven) {
+        let pace = Pace::of(self.rollout);
+        let all = self.others(me, round, None);
+        let is_canary = all.done + all.before < pace.canary;
+        let reason = if self.rollout.limits.is_empty() {
+            pace.wait_reason(&all, !is_canary)
+        } else if !is_canary && all.proven < pace.canary {
             Some(WaitReason::Wave)
-        } else if before + down >= max_down {
-            Some(WaitReason::Down(down))
-        } else if !is_canary && before + down + missing >= max_down {
-            Some(WaitReason::Missing(missing))
-        } else if is_canary && done == 0 && staging >= max_down {
-            Some(WaitReason::Staging(staging))
         } else {
-            None
-        }
+            self.wait_in_groups(me, round, &all)
+        };
+        let is_first = is_canary && all.done == 0;
+        reason.or((is_first && all.staging >= pace.max_down).then_some(WaitReason::Staging(all.staging)))
     }
 
-    fn others(&self, me: usize, round: u16) -> Others {
+    /// Returns why the limit of one of its groups keeps machine number `me` waiting. Each group has canaries of its own.
+    fn wait_in_groups(&self, me: usize, round: u16, all: &Others) -> Option<WaitReason> {
+        let rollout = self.rollout;
+        let mac = rollout.machines.get(me)?;
+        let mut limits = rollout.limits.iter().filter(|limit| limit.machines.contains(mac)).peekable();
+        if limits.peek().is_none() {
+            // The machine was unknown at the start, and so are its groups.
+            return Pace { max_down: 1, ..Pace::of(rollout) }.wait_reason(all, true);
+        }
+        limits.find_map(|limit| {
+            Pace::of_group(rollout, limit).wait_reason(&self.others(me, round, Some(limit)), true)
+        })
+    }
+
+    /// Counts the other machines: all of them, or those of a `limit`.
+    fn others(&self, me: usize, round: u16, limit: Option<&Limit>) -> Others {
         let mut others = Others::default();
-        for (number, machine) in self.machines.iter().enumerate().filter(|(number, _)| *number != me) {
+        for (number, (machine, mac)) in self.machines.iter().zip(&self.rollout.machines).enumerate() {
+            if number == me || limit.is_some_and(|limit| !limit.machines.contains(mac)) {
+                continue;
+            }
             let Standing { step, has_reported, down_elsewhere, has_left, is_skipped, is_online } = *machine;
             let is_proven = self.rollout.is_proven_by(step.state);
             others.proven += usize::from(is_proven);
@@ -232,6 +283,29 @@ mod tests {
             known.extend(reports(&Rollout { id: 8, ..example(1) }, &[state]));
             assert_eq!(reason(&rollout, &known, &[], 1), waits, "{state:?}");
         }
+    }
+
+    #[test]
+    fn each_group_has_its_own_limit_and_its_own_canary() {
+        let mut rollout = Rollout { max_down: 4, wave: 8, ..example(8) };
+        let limit = |numbers: std::ops::Range<usize>, max_down| Limit {
+            group: String::new(),
+            machines: rollout.machines[numbers].iter().copied().collect(),
+            max_down,
+        };
+        rollout.limits = vec![limit(0..5, 3), limit(5..8, 1)];
+        let turns = |states: [State; 8], offline: &[usize]| -> Vec<usize> {
+            let known = reports(&rollout, &states);
+            let has_turn = |me: &usize| reason(&rollout, &known, offline, *me).is_none();
+            (0..8).filter(|me| states[*me] == Staged).filter(has_turn).collect()
+        };
+        let mut states = [Staged; 8];
+        assert_eq!(turns(states, &[]), [0]);
+        states[0] = Healthy;
+        assert_eq!(turns(states, &[]), [1, 2, 3, 5]);
+        assert_eq!(turns(states, &[7]), [1, 2, 3], "one machine of the second group is down already");
+        states[5] = Returned;
+        assert_eq!(turns(states, &[]), [1, 2, 3], "a failure stops only its own group");
     }
 
     /// Starts all machines whose turn it is, and returns how many these are.

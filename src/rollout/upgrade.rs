@@ -466,7 +466,7 @@ impl Upgrade {
 
     fn drain(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
         let step = self.memory.step;
-        if !rollout.resume.is_empty() {
+        if !rollout.own_summary(seen.mac).resume.is_empty() {
             // After a crash, only other nodes know that the machine has to be resumed.
             self.announce()?;
         }
@@ -606,7 +606,7 @@ impl Upgrade {
 
     /// Checks the machine until the soak time is over. One failure stops the rollout.
     fn soak(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
-        let soak = Duration::from_secs(rollout.soak.into());
+        let soak = Duration::from_secs(rollout.soak_of(seen.mac).into());
         let end = self.since + soak;
         let outcome = match self.memory.failed_part(rollout, seen) {
             Some(why) => Err(Failure::Error(why)),
@@ -629,8 +629,9 @@ impl Upgrade {
     /// Returns the rollout that has this machine down. If that is forgotten, the current one's resume command has to do.
     fn drained_by(&self, seen: &Observation<'_>) -> Summary {
         let id = self.memory.step.rollout;
-        seen.rollouts.iter().find_map(|rollout| rollout.summary_of(id)).unwrap_or_else(|| {
-            let current = seen.progress.as_ref().map(|progress| progress.rollout.resume.clone());
+        seen.rollouts.iter().find_map(|rollout| rollout.summary_for(id, seen.mac)).unwrap_or_else(|| {
+            let current =
+                seen.progress.as_ref().map(|progress| progress.rollout.own_summary(seen.mac).resume);
             Summary { id, resume: current.unwrap_or_default(), ..Summary::default() }
         })
     }
@@ -679,7 +680,7 @@ impl Upgrade {
         }
         if let Some(rollout) = current {
             // The operator may have started it to correct the command.
-            exit.by = rollout.summary();
+            exit.by = rollout.own_summary(seen.mac);
             self.memory.exit = Some(exit);
         }
         Continue(())

@@ -16,12 +16,15 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Action, CONFIG, Candidate, Kind, Mac, ProgramStage, REBOOT, RestartBy, Rollout, Summary};
+use crate::{
+    Action, CONFIG, Candidate, Kind, Limit, Mac, OwnResume, OwnRules, ProgramStage, REBOOT, RestartBy,
+    Rollout, Summary,
+};
 
 /// First line of the object.
 const FORMAT: &[u8] = b"bootfabric rollout 1\n";
 /// The encoded defaults of the fields from `resumed` on, which an object may lack.
-const OPTIONAL_FIELDS: [u8; 8] = [0; 8];
+const OPTIONAL_FIELDS: [u8; 13] = [0; 13];
 /// Ends the `image` of a withdrawn rollout.
 const WITHDRAWN: &str = " (withdrawn)";
 /// Maximum number of machines in a rollout.
@@ -64,6 +67,16 @@ pub(crate) struct Wire {
     drain_timeout: Option<u32>,
     #[serde(default)]
     program: Option<ProgramStage>,
+    #[serde(default)]
+    own_rules: Vec<OwnRules>,
+    #[serde(default)]
+    limits: Vec<Limit>,
+    #[serde(default)]
+    replaced_resumes: Vec<OwnResume>,
+    #[serde(default)]
+    undisturbed: BTreeSet<Mac>,
+    #[serde(default)]
+    ends_jobs: bool,
 }
 
 impl From<Wire> for Rollout {
@@ -115,6 +128,11 @@ impl From<Wire> for Rollout {
             ordered: wire.ordered,
             drain_timeout: wire.drain_timeout,
             program: wire.program,
+            own_rules: wire.own_rules,
+            limits: wire.limits,
+            replaced_resumes: wire.replaced_resumes,
+            undisturbed: wire.undisturbed,
+            ends_jobs: wire.ends_jobs,
         }
     }
 }
@@ -162,6 +180,11 @@ impl From<Rollout> for Wire {
             ordered: rollout.ordered,
             drain_timeout: rollout.drain_timeout,
             program: rollout.program,
+            own_rules: rollout.own_rules,
+            limits: rollout.limits,
+            replaced_resumes: rollout.replaced_resumes,
+            undisturbed: rollout.undisturbed,
+            ends_jobs: rollout.ends_jobs,
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
+use config::configuration::rules::{MaxDown, Soak};
 use config::configuration::{OneOrMany, saved};
 use operator::author::Approver;
 use operator::decisions::MAX_PROPOSER;
@@ -10,12 +11,10 @@ use operator::policy::{Policy, Right};
 use operator::proposal::plain_name;
 use operator::request::Commands;
 use rollout::ALL;
-use rollout::operator::Amount;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error};
 
 use crate::cli::rollout::commands::check_syntax;
-use crate::cli::time::seconds;
 
 /// The file as it is written. Field names are an interface.
 #[derive(Deserialize)]
@@ -28,10 +27,8 @@ struct Written {
     secrets: Option<OneOrMany<String>>,
     #[serde(default, deserialize_with = "count")]
     canary: Option<u32>,
-    #[serde(default, deserialize_with = "time")]
-    soak: u32,
-    #[serde(default, deserialize_with = "amount")]
-    max_down: Option<Amount>,
+    soak: Option<Soak>,
+    max_down: Option<MaxDown>,
     drain: Option<String>,
     health: Option<String>,
     resume: Option<String>,
@@ -49,14 +46,6 @@ fn text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
 fn count<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
     let count = text(from)?.trim().parse().ok().filter(|count| *count > 0);
     count.map(Some).ok_or_else(|| Error::custom("use a number of machines, at least 1"))
-}
-
-fn time<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
-    seconds(&text(from)?).map_err(Error::custom)
-}
-
-fn amount<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Amount>, D::Error> {
-    text(from)?.parse().map(Some).map_err(|_| Error::custom("use a count of at least 1, or 1% to 100%"))
 }
 
 /// Returns the policy at `path`, as the approver of its proposer.
@@ -84,8 +73,8 @@ fn approver(written: Written) -> anyhow::Result<Approver> {
         images: names(images).collect(),
         secrets: names(secrets).collect(),
         canary: canary.unwrap_or(1),
-        soak,
-        max_down: max_down.unwrap_or(Amount::Count(1)),
+        soak: soak.map_or(0, |soak| soak.0),
+        max_down: max_down.map(|most| most.0),
         commands: Commands {
             drain: drain.unwrap_or_default(),
             health: health.unwrap_or_default(),

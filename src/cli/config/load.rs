@@ -22,6 +22,7 @@ use operator::secrecy::opened;
 use operator::view::Reviewed;
 
 use super::images::{Releases, Roots};
+use crate::cli::rollout::commands::check_syntax;
 use crate::cli::secret_command::SecretArgs;
 use crate::cli::target::TargetArgs;
 
@@ -140,18 +141,20 @@ impl Checked {
         let mut problems = review::foreign_images(&configuration, &folder.files, &|image| {
             fabric?.foreign_image(image, &configuration)
         });
-        if !allows_private_keys {
-            let found = review::public_secrets(&configuration, &folder.files, &|| {
-                let fabric = fabric?;
-                let active = fabric.settings().ok()?;
-                Configuration::read(&settings::configuration_files(&fabric.store, &active).ok()?, &active)
-                    .ok()
-            });
+        let active = || fabric?.configuration(&fabric?.settings().ok()?).ok();
+        let secrets =
+            (!allows_private_keys).then(|| review::public_secrets(&configuration, &folder.files, &active));
+        for found in
+            secrets.into_iter().chain([review::undecided_scratch(&configuration, &folder.files, &active)])
+        {
             problems.extend(found.problems);
             notes.extend(found.notes);
         }
         folder.name_as_given(&mut problems);
         anyhow::ensure!(problems.is_empty(), Problems(problems));
+        for (section, field, command) in configuration.commands() {
+            check_syntax(&format!("`{field}` of {section}"), command)?;
+        }
         let loaded = LoadedConfig { files: folder.files.clone(), configuration };
         Ok(Self { folder, loaded, notes, is_thorough })
     }

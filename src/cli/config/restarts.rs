@@ -3,11 +3,12 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use config::configuration::compare::Difference;
 use config::configuration::system::{Os, System};
 use config::configuration::{Configuration, compare};
 use config::review::image::SharedImage;
-use config::review::restarts::{self, Images};
-use fabric::trust::Arch;
+use config::review::restarts::{self, Images, Restarts};
+use fabric::trust::{Arch, Settings};
 use machine::system::{Root, live};
 use model::text::Printable;
 use operator::choice::Cohort;
@@ -39,10 +40,7 @@ pub(super) fn find(
 ) -> Vec<Restart> {
     let running = &old.config.configuration;
     let changes = compare::of_machines(running, &new.configuration);
-    let machines: Vec<_> = changes.systems().collect();
-    let releases = Releases::new(fabric, old.settings, running, Arch::X86_64);
-    let images = Stored { fabric, releases, roots, known: RefCell::default() };
-    let found = restarts::find([running, &new.configuration], &machines, &images, is_thorough);
+    let found = of_changes(fabric, old.settings, [old.config, new], &changes, roots, is_thorough);
     let found = found.inspect_err(|error| eprintln!("note: the restarts of units are not known: {error:#}"));
     let found = found.unwrap_or_default();
     if found.estimated > 0 {
@@ -58,6 +56,35 @@ pub(super) fn find(
         machines: machines.into_iter().flatten().map(str::to_owned).collect(),
     };
     found.machines.into_iter().map(restart).collect()
+}
+
+/// Returns the machines that restart a unit when the active configuration `now` becomes `next`; `None` if that is not certain.
+pub(in crate::cli) fn restarting(
+    fabric: &Fabric,
+    now: &LoadedConfig,
+    next: &LoadedConfig,
+    roots: &Roots,
+) -> Option<BTreeSet<Option<String>>> {
+    let changes = compare::of_machines(&now.configuration, &next.configuration);
+    let found = of_changes(fabric, &fabric.settings().ok()?, [now, next], &changes, roots, false).ok()?;
+    if found.estimated > 0 {
+        return None;
+    }
+    Some(found.machines.into_values().flatten().map(|machine| machine.map(str::to_owned)).collect())
+}
+
+fn of_changes<'a>(
+    fabric: &Fabric,
+    settings: &Settings,
+    [old, new]: [&LoadedConfig; 2],
+    changes: &'a Difference,
+    roots: &Roots,
+    is_thorough: bool,
+) -> anyhow::Result<Restarts<'a>> {
+    let machines: Vec<_> = changes.systems().collect();
+    let releases = Releases::new(fabric, settings, &old.configuration, Arch::X86_64);
+    let images = Stored { fabric, releases, roots, known: RefCell::default() };
+    restarts::find([&old.configuration, &new.configuration], &machines, &images, is_thorough)
 }
 
 /// Returns the groups of several machines that consist only of these `machines`, before or after the change.

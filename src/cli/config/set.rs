@@ -1,5 +1,6 @@
 //! `bootfabric config set`: reads the files, and prints what they change. `operator::plan::set_config` decides.
 
+use std::io::IsTerminal;
 use std::path::Path;
 
 use config::configuration::folder::Folder;
@@ -37,7 +38,8 @@ impl SetArgs {
             source,
             checks: self.files.checks.into(),
             parent: self.parent.clone(),
-            no_undo: self.no_undo,
+            // Without a terminal, nobody would read the warning.
+            no_undo: self.no_undo || self.parent.is_none() && !std::io::stdin().is_terminal(),
             retry: self.retry,
             subnet: self.subnet,
             allowed: self.allow.harms.clone(),
@@ -77,7 +79,7 @@ pub(super) fn commit(pending: &Pending<'_>, configured: Configured) -> anyhow::R
         for line in effects.iter().flat_map(|effects| effects.lines(replaced.wants_waves)) {
             eprintln!("{line}");
         }
-        waves.iter().for_each(waves::describe);
+        waves.iter().for_each(|waves| waves::describe(session, waves));
     }
     if pending.commit()?.is_none() {
         warn_of_conflicts(pending.fabric());

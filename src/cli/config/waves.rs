@@ -4,13 +4,13 @@ use anyhow::ensure;
 use config::configuration::names::fold;
 use fabric::trust::Settings;
 use model::text::Printable;
-use model::units::human_seconds;
 use operator::plan::set_config::waves::{InWaves, Sequel};
 use operator::request;
 use rollout::{Action, Rollout};
 use serde::Serialize;
 
 use crate::cli::rollout::commands::TurnArgs;
+use crate::cli::rollout::rules::Outlook;
 use crate::cli::rollout::{How, PaceArgs, print, wait};
 use crate::cli::session::Session;
 
@@ -61,12 +61,12 @@ impl WaveArgs {
     }
 }
 
-pub(super) fn describe(InWaves { rollout, machines, .. }: &InWaves) {
+pub(super) fn describe(session: &Session, InWaves { rollout, machines, rules, .. }: &InWaves) {
     let names: Vec<&str> = machines.iter().map(String::as_str).collect();
     let text = format!("waves on {}: {}", fold(names.iter().copied()), print::pace(rollout, &names));
     eprintln!("{}", Printable::line(&text));
-    if rollout.soak > 0 {
-        eprintln!("  each wave must stay healthy for {}", human_seconds(rollout.soak.into()));
+    for line in Outlook::ask(session, rollout, machines, rules).lines(rollout, machines) {
+        eprintln!("{line}");
     }
     eprintln!("  a machine reboots in its turn if the change needs that, and goes back if it is not healthy");
     eprintln!("  where a reboot is needed, {}", print::reboot_method(rollout));
@@ -74,7 +74,7 @@ pub(super) fn describe(InWaves { rollout, machines, .. }: &InWaves) {
 
 /// Waits for signed `waves`, unless the operator does not want that, and finishes them. `target` must be active in the end.
 pub(super) fn follow(session: &Session, waves: InWaves, target: &Settings) -> anyhow::Result<Waves> {
-    let InWaves { rollout, machines, sequel } = waves;
+    let InWaves { rollout, machines, sequel, .. } = waves;
     match &sequel {
         Sequel::Done => {}
         Sequel::Leave => ensure!(session.open()?.pending_waves().is_some(), REPLACED),

@@ -22,14 +22,14 @@ use crate::cli::target::TargetArgs;
 To roll back, release an earlier version. Machines that use other images are not
 affected; the configuration assigns images to machines.
 
-A rollout takes precedence over the released version, even if it is finished.
-With --all, every machine of the image boots this version, unless the
-configuration pins another. No machine reboots because of this command.")]
+The newest decision counts: the command withdraws the image's rollouts to other
+versions. A version that the configuration pins stays. No machine reboots
+because of this command.")]
 pub(super) struct ReleaseArgs {
     /// NAME (the newest version) or NAME@VERSION; /ARCH may follow
     #[arg(value_name = "IMAGE")]
     name: String,
-    /// Also withdraw the image's rollouts, finished or not
+    /// Also withdraw the rollouts to this version
     #[arg(long)]
     all: bool,
     #[command(flatten)]

@@ -16,14 +16,14 @@ pub(crate) struct TurnArgs {
     /// Timeout for draining a machine [default: --patience]
     #[arg(long, value_name = "TIME", value_parser = patience)]
     drain_timeout: Option<u32>,
-    /// Health check command
-    #[arg(long, value_name = "COMMAND", default_value = "")]
+    /// Health check command [default: as configured]
+    #[arg(long, value_name = "COMMAND", default_value = "", hide_default_value = true)]
     health: String,
-    /// Drain command, or slurm, kubernetes, ceph
-    #[arg(long, value_name = "COMMAND", default_value = "")]
+    /// Drain command, or slurm, kubernetes, ceph [default: as configured]
+    #[arg(long, value_name = "COMMAND", default_value = "", hide_default_value = true)]
     drain: String,
-    /// Command that returns a machine to service
-    #[arg(long, value_name = "COMMAND", default_value = "")]
+    /// Command that returns a machine to service [default: as configured]
+    #[arg(long, value_name = "COMMAND", default_value = "", hide_default_value = true)]
     resume: String,
 }
 

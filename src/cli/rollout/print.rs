@@ -66,7 +66,13 @@ pub(super) fn log(target: &TargetArgs, rollouts: &[RolloutStatus]) -> anyhow::Re
 }
 
 /// Prints the plan of a rollout; with `order`, also lists its machines.
-pub(super) fn plan(group: &str, rollout: &Rollout, names: &[&str], order: bool) -> anyhow::Result<()> {
+pub(super) fn plan(
+    group: &str,
+    rollout: &Rollout,
+    names: &[&str],
+    rules: &[String],
+    order: bool,
+) -> anyhow::Result<()> {
     let Rollout { image, from, to, canary, max_down, .. } = rollout;
     print_line(&format!("{group}: {image} {from} → {to} on {}", counted(names.len(), "machine")))?;
     if rollout.action == Action::Finished {
@@ -79,9 +85,7 @@ pub(super) fn plan(group: &str, rollout: &Rollout, names: &[&str], order: bool) 
         print_line(&format!("  each machine may drain for {}", human_seconds(seconds.into())))?;
     }
     print_line(&format!("  {}", reboot_method(rollout)))?;
-    if rollout.soak > 0 {
-        print_line(&format!("  each wave must stay healthy for {}", human_seconds(rollout.soak.into())))?;
-    }
+    rules.iter().try_for_each(|line| print_line(line))?;
     print_line(&format!(
         "  if the version fails to boot, the rollout stops after {}; the rest follow once it works",
         match (*canary).min(*max_down) {

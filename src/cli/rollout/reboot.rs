@@ -8,6 +8,7 @@ use rollout::operator::Amount;
 use crate::cli::allow::AllowArgs;
 use crate::cli::output::print_line;
 use crate::cli::rollout::commands::TurnArgs;
+use crate::cli::rollout::rules::Outlook;
 use crate::cli::rollout::wait;
 use crate::cli::session::{Pending, Session};
 use crate::cli::target::TargetArgs;
@@ -26,9 +27,9 @@ pub(crate) struct Args {
     /// Machines and groups, such as n[01-32],@gpu
     #[arg(value_name = "RANGE", required = true)]
     range: Vec<String>,
-    /// Maximum machines down at once
-    #[arg(long, value_name = "N|N%", default_value = "1")]
-    max_down: Amount,
+    /// Maximum machines down at once [default: as configured, or 1]
+    #[arg(long, value_name = "N|N%")]
+    max_down: Option<Amount>,
     #[command(flatten)]
     turn: TurnArgs,
     #[command(flatten)]
@@ -65,7 +66,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 
 pub(in crate::cli) fn present(pending: &Pending<'_>, rebooting: &Rebooting) -> anyhow::Result<()> {
     let session = pending.session;
-    let Rebooting { rollout, machines, is_dry_run, is_followed } = rebooting;
+    let Rebooting { rollout, machines, rules, is_dry_run, is_followed } = rebooting;
+    let outlook = Outlook::ask(session, rollout, machines, rules);
     if !session.wants_json() {
         print_line(&format!(
             "reboot of {}: first {}; at most {} down at once",
@@ -73,6 +75,7 @@ pub(in crate::cli) fn present(pending: &Pending<'_>, rebooting: &Rebooting) -> a
             machines.first().map_or("", String::as_str),
             rollout.max_down
         ))?;
+        outlook.lines(rollout, machines).iter().try_for_each(|line| print_line(line))?;
     }
     pending.commit()?;
     let mut rebooted = None;
@@ -84,7 +87,7 @@ pub(in crate::cli) fn present(pending: &Pending<'_>, rebooting: &Rebooting) -> a
     if session.wants_json() {
         let names = rebooted.as_ref().unwrap_or(machines);
         return session.print_json(
-            &serde_json::json!({ "machines": names, "rollout": rollout, "done": rebooted.is_some() }),
+            &serde_json::json!({ "machines": names, "rollout": rollout, "plan": outlook, "done": rebooted.is_some() }),
         );
     }
     match rebooted {

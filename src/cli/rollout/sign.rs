@@ -9,19 +9,22 @@ use operator::publish::Fabric;
 use rollout::{Action, Kind, Rollout};
 
 use crate::cli::output::print_line;
+use crate::cli::rollout::rules::Outlook;
 use crate::cli::rollout::{GroupArgs, print, wait};
 use crate::cli::session::{Pending, Session};
 
 pub(in crate::cli) fn present_start(pending: &Pending<'_>, started: &Started) -> anyhow::Result<()> {
     let session = pending.session;
-    let Started { group, rollout, machines, left_out, is_dry_run, is_followed, allowed } = started;
+    let Started { group, rollout, machines, rules, left_out, is_dry_run, is_followed, allowed } = started;
     // The comparison may run an image's `rpm`, and an approver runs nothing of a proposer's.
     let differences = match session.author.proposer() {
         Some(_) => BTreeMap::new(),
         None => differences(pending.fabric(), rollout),
     };
+    let outlook = Outlook::ask(session, rollout, machines, rules);
     if !session.wants_json() {
-        print::plan(group, rollout, &machines.iter().map(String::as_str).collect::<Vec<_>>(), *is_dry_run)?;
+        let names: Vec<&str> = machines.iter().map(String::as_str).collect();
+        print::plan(group, rollout, &names, &outlook.lines(rollout, machines), *is_dry_run)?;
         print::differences(&differences)?;
     }
     pending.commit()?;
@@ -32,7 +35,7 @@ pub(in crate::cli) fn present_start(pending: &Pending<'_>, started: &Started) ->
     }
     if session.wants_json() {
         return session.print_json(
-            &serde_json::json!({ "group": group, "rollout": rollout, "left_out": left_out, "differences": differences }),
+            &serde_json::json!({ "group": group, "rollout": rollout, "plan": outlook, "left_out": left_out, "differences": differences }),
         );
     }
     if *is_dry_run {

@@ -1,6 +1,6 @@
 //! Answers the questions that a plan puts to this computer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use node::control::status::Status;
 use node::control::{Request, ask_node};
 use node::defects::DefectFinder;
 use operator::cold_start::shims::Chain;
-use operator::loaded::History;
+use operator::loaded::{History, LoadedConfig};
 use operator::members::{MemberPresence, WaitingStatus};
 use operator::plan::Refused;
 use operator::publish::Fabric;
@@ -94,6 +94,10 @@ impl Lookups for Computer<'_> {
             Blobs::find(&self.fabric.store, old, new).map_or(Ok(()), |blobs| blobs.check())
         };
         check().err().map(|why: anyhow::Error| format!("{why:#}"))
+    }
+
+    fn restarting(&self, now: &LoadedConfig, next: &LoadedConfig) -> Option<BTreeSet<Option<String>>> {
+        files::restarting(self.fabric, now, next, &self.session.roots)
     }
 
     fn history(&self) -> anyhow::Result<History> {

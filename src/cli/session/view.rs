@@ -136,6 +136,7 @@ fn local_node(status: Status, Nodes { own, peers, has_restarted }: Nodes) -> Loc
         mac: status.mac.parse().ok(),
         own: own.into(),
         peers: peers.into_iter().map(Node::from).collect(),
+        waits_for_site: status.dhcp.as_ref().is_some_and(|dhcp| dhcp.waiting_for_site),
         addressing: match status.dhcp {
             None => Addressing::Nothing,
             Some(dhcp) if dhcp.gives_addresses => Addressing::Addresses,

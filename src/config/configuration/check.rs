@@ -17,7 +17,7 @@ use super::layer::{Entry, File, Layered, SystemLayer};
 use super::nodes::Nodes;
 use super::text::{Mistake, Texts};
 use super::words::{FilePath, domain, group_name, kernel_args, network, rack, range};
-use super::{Configuration, Problem, bmc, devices, families, hints, hosts, options};
+use super::{Configuration, Problem, bmc, devices, families, hints, hosts, options, rules};
 
 const MISSING_FILE: &str =
     "put it, or a link to it, into the directory of the configuration, and write its relative path";
@@ -184,9 +184,9 @@ impl<'a> Checker<'a> {
                 let place = field(&field("os", name.get_ref()), "network");
                 self.problem(name.span(), field(&place, interface), why.into());
             }
-            if system.restart.is_some() {
+            for rule in system.rollout_fields() {
                 let why = "a rollout does not know the distributions of machines: move this to [all], a group or a node";
-                self.problem(name.span(), field(&field("os", name.get_ref()), "restart"), why.into());
+                self.problem(name.span(), field(&field("os", name.get_ref()), rule), why.into());
             }
             self.system(&field("os", name.get_ref()), &system);
             base.systems.insert(name.into_inner(), system);
@@ -202,7 +202,7 @@ impl<'a> Checker<'a> {
         base.groups = systems.collect();
         base.group_images = groups.values().filter_map(|layer| layer.image.clone()).collect();
         base.group_sections = groups.keys().cloned().collect();
-        let mut devices = Nodes::new(self, &groups, &all).read(written.nodes, &mut base);
+        let mut devices = Nodes::new(self, &groups, &all).read(written.nodes, written.listings, &mut base);
         devices.extend(devices::read(self, written.devices));
         devices::add(self, devices, &mut base);
         base.outside = hosts::check(self, written.hosts, &base);
@@ -213,6 +213,13 @@ impl<'a> Checker<'a> {
     pub(super) fn layer(&mut self, place: &str, written: super::file::Layer) -> Layer {
         let super::file::Layer { boot, system } = written;
         self.system(place, &system);
+        if let Some(drain) = &system.drain {
+            self.take(
+                drain.span(),
+                &field(place, "drain"),
+                rules::check_drain(rules::command(drain.get_ref())),
+            );
+        }
         let mut layer = self.boot_layer(place, boot);
         // Also announce the time servers by DHCP, for firmware and other systems.
         let ntp = system.ntp.iter().flat_map(|hosts| &hosts.0);

@@ -18,7 +18,7 @@ use crate::configuration::system::Os;
 use crate::configuration::template::Reach;
 use crate::configuration::{Configuration, names, stored};
 
-/// Names a change of what all machines share: which ones exist, their groups, addresses and BMCs, and the networks.
+/// Names a change of what all machines share: which ones exist, their groups, addresses, BMCs and rules, and the networks.
 pub fn of_inventory(old: &Configuration, new: &Configuration) -> Option<String> {
     let [old_names, new_names] = [old, new].map(|side| side.names().collect::<BTreeSet<_>>());
     let list =
@@ -49,6 +49,9 @@ pub fn of_inventory(old: &Configuration, new: &Configuration) -> Option<String> 
         if old.bmc != new.bmc {
             return Some(format!("the BMC of {name}"));
         }
+    }
+    if !old.has_same_rules(new) {
+        return Some("`drain`, `resume`, `health`, `soak` or `max-down`".to_owned());
     }
     if old.hosts("", None) != new.hosts("", None) {
         return Some("/etc/hosts of all machines".to_owned());

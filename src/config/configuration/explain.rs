@@ -94,9 +94,13 @@ pub fn explain(
         explained.layer(section(&whole, "os", name), &field("os", name), place);
     }
     let groups = sections.iter().rev().find_map(|name| section(&whole, "node", name)?.get("group"));
-    for name in groups.map_or_default(|groups| texts_of(groups.get_ref())) {
+    let own = groups.map_or_default(|groups| texts_of(groups.get_ref()));
+    let mut listing = groups_listing(&whole, machine);
+    listing.retain(|group| !own.contains(group));
+    for name in listing.into_iter().chain(own) {
         explained.layer(section(&whole, "group", &name), &field("group", &name), place);
     }
+    explained.remove("nodes");
     for name in &sections {
         explained.layer(section(&whole, "node", name), &field("node", name), place);
     }
@@ -157,6 +161,21 @@ fn texts_of(value: &DeValue<'_>) -> Vec<String> {
     one.into_iter().chain(many.filter_map(|one| Some(one.get_ref().as_str()?.to_owned()))).collect()
 }
 
+/// Returns the groups whose field `nodes` has `machine`, sorted by name.
+fn groups_listing(whole: &DeTable<'_>, machine: &str) -> Vec<String> {
+    let mut listing = Vec::new();
+    for (name, group) in
+        whole.get("group").and_then(|groups| groups.get_ref().as_table()).into_iter().flatten()
+    {
+        let lists = group.get_ref().get("nodes").map_or_default(|nodes| texts_of(nodes.get_ref()));
+        if lists.iter().flat_map(|list| names::expand(list).unwrap_or_default()).any(|name| name == machine) {
+            listing.push(name.get_ref().to_string());
+        }
+    }
+    listing.sort();
+    listing
+}
+
 fn section<'a, 'i>(whole: &'a DeTable<'i>, kind: &str, name: &str) -> Option<&'a DeTable<'i>> {
     whole.get(kind)?.get_ref().as_table()?.get(name)?.get_ref().as_table()
 }
@@ -174,6 +193,9 @@ impl Values {
         place: impl Fn(usize) -> (String, usize) + Copy,
     ) {
         if let Some(layer) = layer {
+            if layer.contains_key("drain") {
+                self.remove("resume");
+            }
             self.table(layer, "", &[], &|position| {
                 let (file, line) = place(position);
                 Location { file, line, layer: name.to_owned() }

@@ -18,6 +18,7 @@ use super::bmc::BmcLayer;
 use super::devices::WrittenDevice;
 use super::hosts::WrittenHosts;
 use super::layer::{Entry, SystemLayer};
+use super::members::{Listed, Listing};
 use super::text::{Mistake, Texts};
 
 /// Number of errors after which each section reports only its first. Each further one costs a copy of the section.
@@ -38,6 +39,8 @@ pub(crate) struct Written {
     pub(super) subnets: Named<Subnet>,
     pub(crate) systems: Named<SystemLayer>,
     pub(crate) groups: Named<Layer>,
+    /// The groups that have the field `nodes`.
+    pub(super) listings: BTreeMap<String, Listing>,
     pub(crate) nodes: Named<Node>,
     pub(super) devices: Named<WrittenDevice>,
 }
@@ -57,7 +60,10 @@ impl Written {
         }
         written.subnets = reader.named(&mut top, "subnet", Reader::whole);
         written.systems = reader.named(&mut top, "os", Reader::whole);
-        written.groups = reader.named(&mut top, "group", Reader::layer);
+        for (name, (layer, listing)) in reader.named(&mut top, "group", Reader::group) {
+            written.listings.extend(listing.map(|listing| (name.get_ref().clone(), listing)));
+            written.groups.push((name, layer));
+        }
         written.nodes = reader.named(&mut top, "node", |reader, mut section| Node {
             identity: reader.part(&mut section),
             layer: reader.layer(section),
@@ -159,6 +165,16 @@ impl Reader {
 
     fn layer(&mut self, mut section: Section<'_>) -> Layer {
         Layer { boot: self.part(&mut section), system: self.whole(section) }
+    }
+
+    fn group(&mut self, mut section: Section<'_>) -> (Layer, Option<Listing>) {
+        let Listed { nodes } = self.part(&mut section);
+        let listing = nodes.map(|nodes| {
+            let fields = toml::de::Deserializer::from(Spanned::new(0..0, section.table.clone()));
+            // Reading the layer reports a value that is not valid.
+            Listing { nodes, fields: toml::Table::deserialize(fields).unwrap_or_default() }
+        });
+        (self.layer(section), listing)
     }
 
     /// Reads `T` from a section, and reports all other fields as unknown.

@@ -14,6 +14,7 @@ use super::check::{Checker, Layer};
 use super::devices::Device;
 use super::file::{Identity, Named, Node, OneOrMany, field};
 use super::layer::SystemLayer;
+use super::members::{Listing, Members};
 use super::words::{MAX_KERNEL_ARGS, client_id, group_name, is_host_name, mac, misspelt, uuid};
 use super::{Configuration, Machine, names, options};
 
@@ -26,6 +27,7 @@ pub(super) struct Nodes<'a, 'b> {
     seen: BTreeSet<ClientMatch>,
     addresses: BTreeSet<Ipv4Addr>,
     bmcs: Bmcs,
+    members: Members,
 }
 
 /// A section of the text: one node, or several whose names differ in a number.
@@ -55,11 +57,17 @@ impl<'a, 'b> Nodes<'a, 'b> {
             seen: BTreeSet::new(),
             addresses: BTreeSet::new(),
             bmcs: Bmcs::default(),
+            members: Members::default(),
         }
     }
 
     /// Adds the nodes to `base`. Returns their BMCs that get an address by DHCP.
-    pub(super) fn read(mut self, written: Named<Node>, base: &mut Configuration) -> Vec<Device> {
+    pub(super) fn read(
+        mut self,
+        written: Named<Node>,
+        listings: BTreeMap<String, Listing>,
+        base: &mut Configuration,
+    ) -> Vec<Device> {
         let mut ranges: Vec<Section> = Vec::new();
         // The range section that includes a machine, and the machine's index in it.
         let mut in_range: BTreeMap<String, (usize, usize)> = BTreeMap::new();
@@ -102,6 +110,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
             ranges.push(section);
         }
         let names: BTreeSet<String> = in_range.keys().chain(single.keys()).cloned().collect();
+        self.members = Members::read(self.checker, listings, &names);
         for name in names {
             let range = in_range.get(&name).and_then(|(range, n)| Some((ranges.get(*range)?, *n)));
             self.add(&name, range, single.remove(&name), base);
@@ -160,6 +169,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
         let Some(last) = sections().last() else { return };
         let groups =
             sections().rev().find_map(|section| section.groups.as_ref()).cloned().unwrap_or_default();
+        let groups = self.members.groups_of(self.checker, name, groups);
         // Excludes `[all]`, whose settings are already in the subnets and the loader table.
         let mut own = Layer::default();
         let layers = groups.iter().filter_map(|group| self.groups.get(group));

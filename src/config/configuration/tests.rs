@@ -513,6 +513,7 @@ fn the_schema_has_all_fields() {
     let boot = file::fields_of::<file::BootLayer>();
     let system = file::fields_of::<SystemLayer>();
     check("layer", &[boot, system]);
+    check("group", &[file::fields_of::<members::Listed>(), boot, system]);
     check("system", &[system]);
     check("node", &[file::fields_of::<file::Identity>(), boot, system]);
     check("subnet", &[file::fields_of::<file::Subnet>()]);

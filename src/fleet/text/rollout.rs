@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use linux::mac::Mac;
 use model::text::Table;
 use model::units::human_seconds;
 use rollout::operator::release_for_all;
@@ -284,7 +285,8 @@ pub fn describe(known: &RolloutStatus, machine: &RolloutMachine) -> String {
             format!("FAILED, still running {from}, for {time}")
         }
         RolloutMachine { state: State::Healthy, .. } if known.is_pending(machine) => {
-            format!("healthy, in its soak time for {time} of {}", human_seconds(known.rollout.soak.into()))
+            let soak = machine.mac.parse().map_or(known.rollout.soak, |Mac(mac)| known.rollout.soak_of(mac));
+            format!("healthy, in its soak time for {time} of {}", human_seconds(soak.into()))
         }
         RolloutMachine { state: State::Waiting, why, .. } if !why.is_empty() => "not ready".to_owned(),
         RolloutMachine { state: State::Waiting | State::Staged, .. } => machine.activity(),

@@ -160,3 +160,21 @@ fn a_root_that_ext4_cannot_hold_is_refused_while_the_spare_version_is_whole() {
         assert_eq!(it.slots.state().unwrap().spare_release, Some(spare));
     }
 }
+
+#[test]
+fn a_spare_root_with_the_only_copy_of_a_users_file_is_not_overwritten() {
+    let Some(it) = Installation::new() else { return };
+    let spare = it.write_next(&["-p", "home d 755 0 0"]).unwrap();
+    let partition = it.disk.part(7);
+    let in_home = |name: &str, change: &dyn Fn(PathBuf) -> std::io::Result<()>| {
+        change(Mounted::new(partition.node()).0.path().join("home").join(name)).unwrap();
+    };
+    in_home(".bash_history", &|path| fs::write(path, "ls"));
+    in_home("thesis.tex", &|path| fs::write(path, "years of work"));
+
+    let error = it.write_next(&[]).unwrap_err();
+    assert!(error.is::<Unfit>() && error.to_string().contains("/home/thesis.tex"), "{error}");
+    assert_eq!(it.slots.state().unwrap().spare_release, Some(spare));
+    in_home("thesis.tex", &fs::remove_file);
+    it.write_next(&[]).unwrap();
+}

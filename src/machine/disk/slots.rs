@@ -7,6 +7,7 @@
 //! Two builds of a version that differ only in their program share one root, with all that the machine has written to it.
 //! The menu of a slot names its root.
 
+mod own_files;
 mod root;
 mod state;
 
@@ -24,6 +25,7 @@ use model::kernel_line::installed::kept_words;
 use model::paths::LOADER;
 use serde::{Deserialize, Serialize};
 
+use self::own_files::Staying;
 pub use self::state::{Slot, SpareStart, State};
 use super::check::{Installed, ext_on};
 use super::device::{self, Disk};
@@ -34,7 +36,7 @@ use super::layout::{Extent, Layout, Pair};
 use super::loader::{self, Entry, Loader, SELECT};
 use super::prepare::Prepared;
 use super::probe::Content;
-use super::snapshot;
+use super::{partitions, snapshot};
 
 /// GRUB's configuration of a disk with slots.
 pub(super) const SELECT_SCRIPT: &str = include_str!("slots/select.cfg");
@@ -252,6 +254,12 @@ impl Slots {
         let new_root = place.filter(|_| !keeps_root);
         let root =
             new_root.map(|place| root::Root::plan(&self.disk, place, &blob(&image.root))).transpose()?;
+        // A root that is only half written has nothing of people.
+        if let Some(root) =
+            root.as_ref().filter(|_| systems[number].is_some() || state.spare_release.is_some())
+        {
+            self.refuse_loss(&root.partition, in_use, &mount_point)?;
+        }
 
         if !keeps_root {
             systems[number] = None;
@@ -283,6 +291,17 @@ impl Slots {
             state.systems[number] = system;
         })?;
         Ok(installed)
+    }
+
+    /// Refuses to overwrite the root on `partition` if it has files of people. The root number `in_use` stays.
+    fn refuse_loss(&self, partition: &Path, in_use: usize, mount_point: &Path) -> anyhow::Result<()> {
+        if self.holds(Path::new("/")) {
+            return own_files::refuse_loss(partition, &Staying::Running, mount_point);
+        }
+        let place = self.roots().nth(in_use);
+        let other = partitions::known(&self.disk).into_iter().find(|part| Some(part.place) == place);
+        let other = other.context("the kernel does not know the partition of the root")?;
+        own_files::refuse_loss(partition, &Staying::On(&other.path), mount_point)
     }
 
     /// Returns the system in each root: by the release of its slot if the `store` has that, else as `state` records it.

@@ -26,6 +26,7 @@ use super::fleet::{Query, Source};
 use super::status::reader::StatusReader;
 use super::{NodeFabric, Pending, Request, accept, answer, boot_once, outcome, read_request, store};
 use crate::own::next_boot::BootPlanner;
+use crate::peers::busy;
 use crate::peers::diagnostics::Collector;
 use crate::peers::hardware::Inventory;
 use crate::peers::members;
@@ -122,6 +123,11 @@ impl Answers {
                     )),
                 )
                 .await
+            }
+            Request::Busy { macs } => {
+                let reasons =
+                    busy::reasons(&self.swarm, &self.inventory.key, &self.status.options.state, &macs).await;
+                answer(to, &outcome(Ok(Vec::from_iter(reasons)))).await
             }
             Request::Hardware { macs } => answer(to, &outcome(self.inventory.reports(&macs).await)).await,
             Request::Diagnostics { mac } => answer(to, &outcome(self.collector.diagnostics(mac).await)).await,

@@ -108,7 +108,7 @@ fn page(report: Report) -> String {
 #[derive(Clone)]
 pub(crate) struct Inventory {
     swarm: SwarmHandle,
-    key: NodeKey,
+    pub(crate) key: NodeKey,
     local: Local,
     /// Only the node of an operator's computer has one.
     memory: Option<Memory>,

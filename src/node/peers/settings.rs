@@ -192,10 +192,13 @@ impl Applier {
         let mut next = Some(id);
         let mut lost = before;
         let mut oldest = u64::MAX;
+        let mut history = Vec::new();
         for _ in 0..settings::MAX_EARLIER {
             let Some(id) = next else { break };
-            let settings =
-                SignedSettings::decode(&self.fetcher.object(id).await?)?.verify(&self.options.trust_root)?;
+            let signed = SignedSettings::decode(&self.fetcher.object(id).await?)?;
+            let verified = signed.verify_signer(&self.options.trust_root)?;
+            let settings = verified.statement.clone();
+            history.push(verified);
             if let Some(configuration) = settings.configuration {
                 self.fetcher.configuration(configuration).await?;
             }
@@ -208,6 +211,9 @@ impl Applier {
         }
         let Some(lost) = lost.and_then(|id| self.fetcher.store.object(&id)) else { return Ok(()) };
         let lost = SignedSettings::decode(&lost)?.verify_signer(&self.options.trust_root)?;
+        if history.iter().any(|later| settings::takes_place_of(later, &lost)) {
+            return Ok(());
+        }
         // The fetched history does not go back as far as `before`. This node may simply have missed many changes.
         if next.is_some() && lost.statement.generation < oldest {
             return Ok(());

@@ -9,6 +9,8 @@ pub enum Obstacle {
     NoBootServer,
     /// An operator has stopped DHCP on all nodes.
     DhcpStopped,
+    /// The site's DHCP server is to give the addresses, and gives none.
+    NoAddress,
     /// Nodes answer only listed machines, and would not recognise this one.
     NotListed,
     /// The configuration has no subnet with the machine's address. Another DHCP server may serve it.
@@ -47,6 +49,7 @@ pub enum Obstacle {
 pub enum ObstacleKind {
     NoBootServer,
     DhcpStopped,
+    NoAddress,
     NotListed,
     NoSubnet,
     PoolTooSmall,
@@ -71,6 +74,7 @@ impl Obstacle {
         match self {
             Self::NoBootServer => ObstacleKind::NoBootServer,
             Self::DhcpStopped => ObstacleKind::DhcpStopped,
+            Self::NoAddress => ObstacleKind::NoAddress,
             Self::NotListed => ObstacleKind::NotListed,
             Self::NoSubnet => ObstacleKind::NoSubnet,
             Self::PoolTooSmall(_) => ObstacleKind::PoolTooSmall,
@@ -92,6 +96,7 @@ impl Obstacle {
         match self {
             Self::NoBootServer => "would get no answer, because no node boots machines".to_owned(),
             Self::DhcpStopped => "would get no answer, because DHCP is stopped".to_owned(),
+            Self::NoAddress => "would get no address, because the site's DHCP server does not answer".to_owned(),
             Self::NotListed => {
                 "would get no answer, because `strangers = \"no\"` and the configuration lacks the MAC address".to_owned()
             }
@@ -117,6 +122,7 @@ impl Obstacle {
         Some(match self {
             Self::NoBootServer => "Run `bootfabric up` on the machines' switch, without `--dhcp off`",
             Self::DhcpStopped => "`bootfabric dhcp resume` ends that",
+            Self::NoAddress => "Start that server, or write `dhcp = \"fabric\"` for the subnet",
             Self::NotListed => {
                 "List each machine with its `mac`, or run `bootfabric mark off` if it is leaving"
             }
@@ -164,6 +170,7 @@ impl Obstacle {
     /// Whether the obstacle stops a reboot through the firmware while the other machines keep running.
     #[must_use]
     pub fn stops_reboot(&self) -> bool {
-        self.is_about_version() || matches!(self, Self::DhcpStopped | Self::NotListed | Self::NoLoader { .. })
+        self.is_about_version()
+            || matches!(self, Self::DhcpStopped | Self::NoAddress | Self::NotListed | Self::NoLoader { .. })
     }
 }

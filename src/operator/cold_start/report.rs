@@ -41,7 +41,7 @@ pub fn report<'a>(machines: &'a [Machine], prospects: &[Prospect<'_>], service: 
             continue;
         }
         let needs_person = |obstacle: &&Obstacle| match obstacle {
-            Obstacle::NoBootServer | Obstacle::DhcpStopped => false,
+            Obstacle::NoBootServer | Obstacle::DhcpStopped | Obstacle::NoAddress => false,
             // Both are normal: beside another DHCP server, and in a fabric that admits by hand.
             Obstacle::NoSubnet | Obstacle::NotAdmitted => false,
             Obstacle::PoolTooSmall(_) => is_expected && !service.is_proxy,

@@ -10,6 +10,7 @@ use rollout::{ALL, Action, Kind, Rollout};
 
 use crate::judge::Judge;
 use crate::plan::rollouts::{is_unfinished, without_excused};
+use crate::plan::rules::Limits;
 use crate::policy::{Right, may_skip, require};
 use crate::waves::object_id;
 
@@ -25,6 +26,12 @@ impl Judge<'_> {
         }
         if known.is_some_and(|known| only_closes(known, &new)) {
             return Ok(());
+        }
+        // A release outranks what is over. `Judge::versions` keeps that within the policy's groups.
+        let is_released = self.has_head(|decision| matches!(decision, Decision::Released { .. }));
+        if is_released && new.is_withdrawn() && known.is_some_and(RolloutStatus::is_over) {
+            self.policy.check_right(Right::Release)?;
+            return self.policy.check_image(&new.image);
         }
         self.scope(group, &new)?;
         self.pauses(group, &new)?;
@@ -175,21 +182,31 @@ impl Judge<'_> {
         if new.is_reboot() {
             return Ok(());
         }
-        require(new.soak >= policy.soak, || format!("it wants at least --soak {}", policy.soak))?;
+        let has_soak = new.machines.iter().all(|mac| new.soak_of(*mac) >= policy.soak);
+        require(has_soak, || format!("it wants at least --soak {}", policy.soak))?;
         require(new.canary >= policy.canary, || format!("it wants at least --canary {}", policy.canary))?;
         // Canaries wait for no soak time.
-        let most = policy.canary.max(policy.max_down.of(new.machines.len(), 0));
+        let most = policy.canary.max(self.most_down(&new.machines, 0)?);
         require(new.canary <= most, || format!("it allows at most --canary {most}"))
+    }
+
+    /// Returns how many of these `machines` may be down at once. A percentage counts at least `earlier` machines.
+    fn most_down(&self, machines: &[rollout::Mac], earlier: usize) -> anyhow::Result<u32> {
+        Ok(match self.policy.max_down {
+            Some(most) => most.of(machines.len().max(earlier), 0),
+            None => Limits::configured(self.view, machines, &BTreeSet::new())?.total,
+        })
     }
 
     /// Checks how machines go down. A percentage counts at least `earlier` machines.
     fn limits(&self, group: &str, new: &Rollout, earlier: usize) -> anyhow::Result<()> {
-        let most = self.policy.max_down.of(new.machines.len().max(earlier), 0);
+        let most = self.most_down(&new.machines, earlier)?;
         require(new.max_down <= most, || {
             format!("its `max-down` allows {most} of these machines down at once")
         })?;
         self.beside_others(group, new)?;
-        require(self.policy.commands.drain.is_empty() || !new.drain.is_empty(), || {
+        let is_careful = |mac: &rollout::Mac| new.drains(*mac) || new.undisturbed.contains(mac);
+        require(self.policy.commands.drain.is_empty() || new.machines.iter().all(is_careful), || {
             "it wants machines drained, and this rollout has no --drain".to_owned()
         })
     }
@@ -199,8 +216,8 @@ impl Judge<'_> {
         // A rollout waits for no machine that it skips.
         let awaited = new.machines.iter().enumerate().filter(|(number, _)| !new.is_skipped(*number));
         let mut counted: BTreeSet<&rollout::Mac> = awaited.map(|(_, mac)| mac).collect();
-        let mut machines = new.machines.len();
-        let mut down = machines.min(new.max_down as usize);
+        let mut machines = new.machines.clone();
+        let mut down = machines.len().min(new.max_down as usize);
         let mut busy = Vec::new();
         for known in &self.view.rollouts {
             let mut names = Vec::new();
@@ -221,12 +238,12 @@ impl Judge<'_> {
                     )
                 })?;
             } else if !names.is_empty() {
-                machines += known.machines.len();
+                machines.extend(&known.rollout.machines);
                 down += names.len().min(known.rollout.max_down as usize).max(is_down.len());
                 busy.extend(names);
             }
         }
-        let most = self.policy.max_down.of(machines, 0);
+        let most = self.most_down(&machines, 0)?;
         require(busy.is_empty() || down <= most as usize, || {
             format!(
                 "its `max-down` allows {most} machines down at once, and another rollout still has {}",

@@ -28,6 +28,8 @@ pub(super) struct Request<'a> {
     pub(super) configuration: Arc<Configuration>,
     /// Settings with the fabric's own subnet as it is to be.
     pub(super) subnet: &'a Settings,
+    /// The settings that first had these files, if they are the active ones. The history then skips those in between.
+    pub(super) first_signed: Option<ObjectId>,
     /// Whether these files have lost a conflict. Setting them again settles it.
     pub(super) settles: bool,
     /// The harms that the operator has allowed.
@@ -58,7 +60,7 @@ pub(super) struct Signed {
 /// # Errors
 /// If the change does a harm that is not allowed, or its subject is in conflict.
 pub(super) fn set(view: &View<'_>, operator: &Operator, request: Request<'_>) -> anyhow::Result<Signed> {
-    let Request { mut files, configuration, subnet, settles, allowed, succession } = request;
+    let Request { mut files, configuration, subnet, first_signed, settles, allowed, succession } = request;
     let mut secret = None;
     if configuration.admits_listed() {
         secret = Some(lasting_secret(view)?.map_or_else(|| view.lookups.new_secret(), Ok)?);
@@ -75,6 +77,7 @@ pub(super) fn set(view: &View<'_>, operator: &Operator, request: Request<'_>) ->
     let (id, settings) = signer.next_settings_with(draft, |settings| {
         settings.configuration = Some(object);
         settings.take_subnet(subnet);
+        settings.previous = first_signed.or(settings.previous);
     })?;
     let memberships = follow_list(view, &mut signer, &configuration, secret.as_ref())?;
     let notes = admission::follow(view, &mut signer, &configuration)?;

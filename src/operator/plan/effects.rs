@@ -190,6 +190,17 @@ fn prospects<'a>(view: &View<'_>, choices: &'a Choices<'_>, machines: &[Machine]
             prospect.obstacles.retain(|obstacle| !matches!(obstacle, Obstacle::PoolTooSmall(_)));
         }
     }
+    if view.node.as_ref().is_some_and(|node| node.waits_for_site) {
+        let configuration = &choices.configuration;
+        for (machine, prospect) in machines.iter().zip(&mut prospects) {
+            let subnet = machine.address.and_then(|address| configuration.subnet_of(address));
+            // The node observes only its own subnet.
+            let own = view.node.as_ref().and_then(|node| configuration.subnet_of(node.own.address?));
+            if subnet.is_some_and(|subnet| Some(subnet) == own && subnet.authority != Authority::Fabric) {
+                prospect.obstacles.push(Obstacle::NoAddress);
+            }
+        }
+    }
     prospects
 }
 
@@ -271,6 +282,7 @@ pub(super) fn refuse(effects: &[Effect], allowed: &[Harm]) -> Result<(), Refused
         None => return Ok(()),
         Some(Harm::Unbootable) => "this would keep machines from booting",
         Some(Harm::LosingMachines) => "this would lose most machines of the fabric or of a group at once",
+        Some(Harm::EndingJobs) => "this would end jobs",
     };
     let names: Vec<&str> = harms.iter().map(|harm| harm.name()).collect();
     let text = format!(

@@ -63,7 +63,9 @@ pub(super) fn add(planner: &Planner<'_>, request: AddVersion) -> Decided {
     Ok((plan, Outcome::Added { id, release: Box::new(release) }))
 }
 
-/// Plans the release of the version that `selector` names. `for_all` also withdraws the rollouts of its image.
+/// Plans the release of the version that `selector` names.
+///
+/// The newest decision counts, so it withdraws the rollouts of the image to other versions. `for_all` withdraws all.
 pub(super) fn release(
     planner: &mut Planner<'_>,
     selector: &str,
@@ -82,7 +84,7 @@ pub(super) fn release(
         foreign::check_machines(view.fabric, configuration, &version.label(), machines)?;
     }
     let new = versions.first().context("there is no such version")?;
-    let withdrawn = if for_all { withdraw_rollouts(view, &mut signer, new)? } else { Vec::new() };
+    let withdrawn = withdraw_rollouts(view, &mut signer, new, for_all)?;
     let plan = Plan::new(view, signer, allowed)?;
     if !accepts_new_ids {
         owners::refuse(planner, &plan)?;
@@ -99,11 +101,12 @@ pub(super) fn release(
     Ok((plan.ending_with(notes), Outcome::Released(versions)))
 }
 
-/// Signs the withdrawal of each rollout of the image of `new`, and returns those rollouts.
+/// Signs the withdrawal of rollouts of the image of `new`, and returns them.
 fn withdraw_rollouts(
     view: &View<'_>,
     signer: &mut Signer<'_>,
     new: &Version,
+    for_all: bool,
 ) -> anyhow::Result<Vec<RolloutStatus>> {
     for known in view.fabric.heads.below(HEAD).filter(|known| known.head.target.is_some()) {
         let group = known.head.name.trim_start_matches(HEAD);
@@ -116,6 +119,8 @@ fn withdraw_rollouts(
     }
     let mut withdrawn = view.rollouts.clone();
     withdrawn.retain(|known| known.rollout.moved_image() == Some(&new.name));
+    // A rollout to this version goes on at its pace, and keeps its way back. A trial of `upgrade` changes no version.
+    withdrawn.retain(|known| for_all || known.rollout.to != new.version && !known.rollout.is_program_trial());
     // The oldest goes first. Otherwise it would apply again on a node that has received only a part of the change.
     withdrawn.sort_by_key(|known| known.rollout.number);
     for known in &withdrawn {

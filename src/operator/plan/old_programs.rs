@@ -19,7 +19,24 @@ use crate::view::View;
 /// The fields of the configuration that the previous release lacks, such as `group.*.users.*.uid`.
 ///
 /// A node refuses a whole configuration for one unknown field. Each release empties this list.
-const NEW_FIELDS: &[&str] = &[];
+const NEW_FIELDS: &[&str] = &[
+    "all.drain",
+    "all.resume",
+    "all.health",
+    "all.soak",
+    "all.max-down",
+    "group.*.drain",
+    "group.*.resume",
+    "group.*.health",
+    "group.*.soak",
+    "group.*.max-down",
+    "node.*.drain",
+    "node.*.resume",
+    "node.*.health",
+    "node.*.soak",
+    "node.*.max-down",
+    "group.*.nodes",
+];
 
 /// Whether all programs in use must understand what `request` signs.
 pub(super) fn concerns(request: &Request) -> bool {

@@ -133,6 +133,11 @@ impl<'a> Participants<'a> {
         self.free.iter().chain(&self.marked_off).copied()
     }
 
+    /// Returns the MAC addresses of the machines that may take a turn, now or later.
+    pub(super) fn macs(&self) -> BTreeSet<rollout::Mac> {
+        self.concerned().filter_map(|machine| Some(machine.mac?.0)).chain(self.ordered.clone()).collect()
+    }
+
     /// Refuses `label`, a `NAME@VERSION`, if it lacks the architecture of a machine that has no mark.
     pub(super) fn check_arch(&self, heads: &Heads, label: &str) -> anyhow::Result<()> {
         check_arch(heads, label, self.concerned().filter(|machine| !machine.is_excused()))

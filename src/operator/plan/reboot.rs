@@ -1,16 +1,17 @@
 //! The plan of `reboot`: a rollout that changes no version.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, ensure};
 use config::configuration::names::{fold, sorted};
 use linux::mac::Mac;
 use model::foreign;
-use rollout::operator::{Amount, Participant, Situation};
+use rollout::operator::{Participant, Situation};
 use rollout::{REBOOT, Rollout};
 
 use crate::machines::{Machine, Stage, names};
 use crate::plan::rollouts::{NEEDS_NODE, Note, is_unfinished, refuse_busy, sign};
+use crate::plan::rules::{self, GroupRules, Typed};
 use crate::plan::{Decided, Mandate, Names, Outcome, Plan, Planner, Question, require_contact};
 use crate::request;
 use crate::view::View;
@@ -22,6 +23,8 @@ pub struct Rebooting {
     pub rollout: Rollout,
     /// The names of its machines, in the order of their turns.
     pub machines: Vec<String>,
+    /// The rules of its machines.
+    pub rules: Vec<GroupRules>,
     /// Whether nothing is signed.
     pub is_dry_run: bool,
     /// Whether the command waits, and finishes the reboot.
@@ -36,7 +39,12 @@ pub(super) fn reboot(planner: &mut Planner<'_>, request: &request::Reboot) -> De
     let seen = view.machines.iter().filter(|machine| !machine.name.is_empty() && machine.system.is_some());
     let wanted = view.select(&request.range, seen)?;
     let chosen = Reboot::of(view, &sorted(wanted.iter().map(String::as_str)), node.mac)?;
-    let rollout = chosen.rollout(view, request.turn.rollout(), &view.lookups.boots()?, request.max_down)?;
+    let mut rollout = chosen.rollout(view, request.turn.rollout(), &view.lookups.boots()?)?;
+    let request::Reboot { max_down, turn, allowed, .. } = request;
+    // A policy's soak time is for new versions. A person's reboot has no option for it, so the configuration decides.
+    let soak = planner.author.policy().map(|_| 0);
+    let typed = Typed { commands: &turn.commands, soak, max_down: *max_down, allowed };
+    let rules = rules::apply(planner, &mut rollout, &typed, &BTreeSet::new())?;
     planner.note_all(Names::of(chosen.left_out).any().map(Note::MarkedStayUp));
     let behind = chosen.machines.iter().copied().filter(|machine| machine.is_behind);
     planner.note_all(Names::of(behind).any().map(Note::BootOtherVersion));
@@ -51,7 +59,7 @@ pub(super) fn reboot(planner: &mut Planner<'_>, request: &request::Reboot) -> De
     };
     let machines = chosen.machines.iter().map(|machine| machine.name.clone()).collect();
     let rebooting =
-        Rebooting { rollout, machines, is_dry_run: request.is_dry_run, is_followed: !request.no_wait };
+        Rebooting { rollout, machines, rules, is_dry_run: request.is_dry_run, is_followed: !request.no_wait };
     Ok((plan, Outcome::Rebooting(Box::new(rebooting))))
 }
 
@@ -126,7 +134,6 @@ impl<'a> Reboot<'a> {
         view: &View<'_>,
         requested: Rollout,
         boots: &BTreeMap<Mac, u32>,
-        max_down: Amount,
     ) -> anyhow::Result<Rollout> {
         let mut numbers = Vec::new();
         let mut candidates = Vec::new();
@@ -145,7 +152,7 @@ impl<'a> Reboot<'a> {
             versions: &[],
             released: None,
         };
-        Ok(situation.reboot(requested, &numbers, max_down))
+        Ok(situation.reboot(requested, &numbers))
     }
 }
 

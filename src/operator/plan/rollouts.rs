@@ -136,8 +136,9 @@ pub(super) fn take_back(
         Kind::Back | Kind::Upgrade => way_back(planner, known)?,
     };
     if let Some(health) = health {
-        rollout.health = with_own_health(&rollout.health, health);
+        rollout.change_health(|signed| with_own_health(signed, health));
     }
+    rollout.ends_jobs |= allowed.contains(&Harm::EndingJobs);
     let group = known.group.clone();
     let plan = sign(planner, &group, &rollout, allowed)?;
     let is_of_all = all_get_target(planner, &group, &rollout, &plan);
@@ -254,7 +255,8 @@ pub(super) fn hold(planner: &Planner<'_>, group: Option<&str>) -> Decided {
 /// Plans `rollout resume`.
 pub(super) fn resume(planner: &mut Planner<'_>, group: Option<&str>, allowed: &[Harm]) -> Decided {
     let known = select(&planner.view.rollouts, group)?;
-    let rollout = known.rollout.changed(RolloutChange::Resume)?;
+    let mut rollout = known.rollout.changed(RolloutChange::Resume)?;
+    rollout.ends_jobs |= allowed.contains(&Harm::EndingJobs);
     let plan = sign(planner, &known.group, &rollout, allowed)?;
     if known.machines.iter().any(|machine| machine.state == State::Returned && !machine.skipped) {
         planner.note(Note::ReturnedStayOut);

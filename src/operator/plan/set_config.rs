@@ -319,10 +319,12 @@ fn apply(
     files.extend(encryption.files);
     network::note_http_port(planner, &active, &next.configuration);
     let succession = Succession::to(&next.configuration, view, planner.author.policy());
+    let repeats_active = moved == active && now.as_ref().is_some_and(|now| now.files == next.files);
     let request = configure::Request {
         files,
         configuration: next.configuration.clone(),
         subnet: &moved,
+        first_signed: repeats_active.then(|| undo::first_signed(planner)).flatten(),
         settles: has_lost(planner, &next),
         allowed: &options.allowed,
         succession: &succession,

@@ -11,6 +11,7 @@ use rollout::{Action, CONFIG, Candidate, Rollout, State};
 
 use super::configure::{self, Signed};
 use super::rollouts::{is_unfinished, refuse_busy, skip_excused};
+use super::rules::{self, GroupRules, Typed};
 use super::{Harm, Plan, Planner, require_contact};
 use crate::machines::{Machine, Stage};
 use crate::rollouts;
@@ -22,16 +23,15 @@ pub(super) const END_WAVES: &str = "wait for the waves and run `bootfabric rollo
                                     with `bootfabric config undo`";
 
 /// The options of `config set --waves`.
-#[derive(Debug, Clone)]
 pub(super) struct Request<'a> {
     /// The machines, in the order of their turns.
     pub(super) machines: &'a [&'a Machine],
-    /// The canaries, the times and the commands.
+    /// The canaries, the times, and the machines that keep their jobs.
     pub(super) rollout: Rollout,
     /// The size of a wave.
     pub(super) wave: Amount,
-    /// How many machines may be down at once.
-    pub(super) max_down: Amount,
+    /// The options about the rules.
+    pub(super) typed: Typed<'a>,
 }
 
 /// Returns the running machines that a change `concerns`, and those that earlier waves may have down. A marked machine
@@ -68,10 +68,9 @@ pub(super) fn start(
     planner: &Planner<'_>,
     configured: &Signed,
     request: Request<'_>,
-    allowed: &[Harm],
-) -> anyhow::Result<(Plan, Rollout)> {
+) -> anyhow::Result<(Plan, Rollout, Vec<GroupRules>)> {
     let view = planner.view;
-    let Request { machines, rollout, wave, max_down } = request;
+    let Request { machines, rollout, wave, typed } = request;
     refuse_busy(view, machines, CONFIG)?;
     let candidate =
         Candidate { base: settings_id(view.fabric.settings_id()?), settings: settings_id(configured.id) };
@@ -84,7 +83,8 @@ pub(super) fn start(
         ..rollout
     };
     let participants: Vec<Participant> = machines.iter().filter_map(participant).collect();
-    let rollout = situation(view, &participants).start_waves(requested, candidate, wave, max_down);
+    let mut rollout = situation(view, &participants).start_waves(requested, candidate, wave);
+    let rules = rules::apply(planner, &mut rollout, &typed, &BTreeSet::new())?;
     let mut signer = planner.signer()?;
     let needed = [Some(configured.id), configured.settings.configuration];
     for object in &configured.plan.publication().objects {
@@ -95,7 +95,7 @@ pub(super) fn start(
     // A machine must be known when its turn comes.
     configured.acceptance.sign(&mut signer)?;
     rollouts::sign(&mut signer, CONFIG, &rollout)?;
-    Ok((Plan::new(view, signer, allowed)?, rollout))
+    Ok((Plan::new(view, signer, typed.allowed)?, rollout, rules))
 }
 
 fn situation<'a>(view: &'a View<'_>, participants: &'a [Participant]) -> Situation<'a> {

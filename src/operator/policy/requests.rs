@@ -1,7 +1,7 @@
 //! Judges a request before anything is read for it, and gives it the policy's own options.
 
 use crate::policy::{Forbidden, Policy, Right, require};
-use crate::request::{Commands, Harm, Pace, Power, Reboot, Request, SetConfig, StartRollout, Waves};
+use crate::request::{Commands, Harm, Power, Reboot, Request, SetConfig, StartRollout, Waves};
 
 /// Refuses an `option` that overrides a check, if it `is_given`.
 fn refuse_option(option: &str, is_given: bool) -> anyhow::Result<()> {
@@ -103,25 +103,13 @@ impl Policy {
         Ok(())
     }
 
-    /// Gives `request` the policy's shell commands, and its pace where the request has none. A configuration goes in waves.
+    /// Gives `request` the policy's canaries, unless it names some. A configuration goes in waves.
     pub(crate) fn complete(&self, request: &mut Request) {
-        match request {
-            Request::SetConfig(set) => {
-                let waves = set.waves.get_or_insert_with(Waves::default);
-                waves.turn.commands.clone_from(&self.commands);
-                self.complete_pace(&mut waves.pace);
-            }
-            Request::StartRollout(start) => {
-                start.turn.commands.clone_from(&self.commands);
-                self.complete_pace(&mut start.pace);
-            }
-            Request::Reboot(reboot) => reboot.turn.commands.clone_from(&self.commands),
-            _ => {}
-        }
-    }
-
-    fn complete_pace(&self, pace: &mut Pace) {
+        let pace = match request {
+            Request::SetConfig(set) => &mut set.waves.get_or_insert_with(Waves::default).pace,
+            Request::StartRollout(start) => &mut start.pace,
+            _ => return,
+        };
         pace.canary.get_or_insert(self.canary);
-        pace.soak.get_or_insert(self.soak);
     }
 }

@@ -2,6 +2,7 @@
 
 use config::configuration::folder::secret_names;
 use config::configuration::names::fold;
+use config::configuration::rules::check_drain;
 use config::configuration::words::misspelt;
 use fabric::heads::Heads;
 use fabric::trust::Head;
@@ -12,7 +13,6 @@ use serde::Serialize;
 
 use crate::loaded::LoadedConfig;
 use crate::policy::{Policy, Right, matches};
-use crate::request::Commands;
 
 /// What a policy means in a fabric. Field names are an interface.
 #[derive(Debug, Default, Serialize)]
@@ -63,12 +63,7 @@ impl Policy {
             }
         }
 
-        let drain = self.commands.drain.as_str();
-        if let Some(meant) = misspelt(drain, Commands::built_in()).filter(|meant| *meant != drain) {
-            review.errors.push(format!(
-                "drain: machines would run `{drain}` as a shell command: did you mean `{meant}`?"
-            ));
-        }
+        review.errors.extend(check_drain(&self.commands.drain).err().map(|why| format!("drain: {why}")));
         review
     }
 }

@@ -260,6 +260,18 @@ impl<'a> Signer<'a> {
         Draft { builds: builds.unwrap_or_default(), ..self.draft(Head::CONFIG.into(), None) }
     }
 
+    /// Signs that the active settings stay, unless this change has a head for them already.
+    ///
+    /// A decision about waves thereby joins the history of the configuration, and conflicts with changes of that.
+    pub(crate) fn keep_settings(&mut self, intent: Intent) -> anyhow::Result<()> {
+        let heads = &self.fabric.heads;
+        let Some(known) = heads.get(Head::CONFIG) else { return Ok(()) };
+        if self.publication.read().any(|dated| dated.head.name == Head::CONFIG) {
+            return Ok(());
+        }
+        self.sign_draft(Draft::repeating(known, heads.next_generation(Head::CONFIG), intent))
+    }
+
     pub(crate) fn sign_settings(
         &mut self,
         settings: &Settings,
@@ -267,6 +279,8 @@ impl<'a> Signer<'a> {
     ) -> anyhow::Result<ObjectId> {
         let id = self.object(SignedSettings::sign(self.operator, settings)?.bytes());
         draft.head.target = Some(id.0);
+        // New settings win against the heads that only repeat the active ones, for a decision about waves.
+        draft.head.generation = leap(draft.head.generation);
         self.sign_draft(draft)?;
         let log = signature::log_head(settings.generation, self.operator.grant().operator());
         self.sign_draft(Draft { intent: Intent::Record, ..self.draft(log, Some(id.0)) })?;
@@ -303,9 +317,9 @@ impl<'a> Signer<'a> {
     ) -> anyhow::Result<(ObjectId, Settings)> {
         let previous = self.fabric.settings_id()?;
         let mut settings = self.fabric.settings()?;
-        // Machines report only the generation, and some may have a proposal.
-        let proposed = self.fabric.waves().and_then(|waves| waves.candidate_generation());
-        settings.generation = settings.generation.max(proposed.unwrap_or(0)).saturating_add(1);
+        // Machines report only the generation, so no number may return.
+        settings.generation =
+            settings.generation.max(self.fabric.highest_other_generation()).saturating_add(1);
         settings.previous = Some(previous);
         change(&mut settings);
         Ok((self.sign_settings(&settings, draft)?, settings))

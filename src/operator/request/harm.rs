@@ -7,11 +7,13 @@ pub enum Harm {
     Unbootable,
     /// The fabric or a group loses most of its machines at once.
     LosingMachines,
+    /// A machine reboots, or restarts a unit, although it has a job or a shutdown inhibitor.
+    EndingJobs,
 }
 
 impl Harm {
     /// All harms: for a command whose name says what it does, such as `dhcp stop`.
-    pub const ALL: &'static [Self] = &[Self::Unbootable, Self::LosingMachines];
+    pub const ALL: &'static [Self] = &[Self::Unbootable, Self::LosingMachines, Self::EndingJobs];
 
     /// Returns its name in the option `--allow`.
     #[must_use]
@@ -19,6 +21,7 @@ impl Harm {
         match self {
             Self::Unbootable => "unbootable",
             Self::LosingMachines => "losing-machines",
+            Self::EndingJobs => "ending-jobs",
         }
     }
 }

@@ -13,6 +13,7 @@ same_boot=/run/bootfabric-slurm-$node
 # Has `turn` in it from the moment that a rollout has returned the node to service, until the next drain.
 returned=/run/bootfabric-slurm-returned-$node
 turn="$BOOTFABRIC_ROLLOUT $BOOTFABRIC_FROM $BOOTFABRIC_TO"
+began=$(date +%s)
 export SLURM_TIME_FORMAT=%s
 
 # Sets `state`, `reason`, `started`, `mark`, and `comment` without the mark. Unlike sinfo, scontrol also shows nodes
@@ -181,19 +182,32 @@ release() {
     return 1
 }
 
+# Runs Slurm's health check for as long as Slurm allows, and the rollout. Sets `unchecked` if it does not run to its end.
+run_check() {
+    seconds=$(printf '%s\n' "$config" | sed -n 's/^HealthCheckTimeout *= *\([1-9][0-9]*\).*/\1/p')
+    left=$((began + BOOTFABRIC_TIMEOUT - 10 - $(date +%s)))
+    seconds=$((${seconds:-60} < left ? ${seconds:-60} : left))
+    if [ ! -x "$program" ]; then
+        unchecked="Slurm's health check $program cannot be run"
+        return
+    fi
+    check_began=$(date +%s)
+    [ "$seconds" -le 0 ] || SLURMD_NODENAME=$node timeout -k 2 "$seconds" "$program" </dev/null >/dev/null 2>&1
+    [ $(($(date +%s) - check_began)) -lt "$seconds" ] || unchecked="Slurm's health check has not ended within $seconds s"
+}
+
 # Lets Slurm's health check judge a node that has just returned to service. NHC replaces no reason of somebody else, so it
 # could not do that earlier. As for Slurm, its exit status means nothing.
 confirm() {
     printf '%s\n' "$turn" >"$returned"
     config=$(scontrol show config) || return 1
     program=$(printf '%s\n' "$config" | sed -n 's|^HealthCheckProgram *= */|/|p')
-    interval=$(printf '%s\n' "$config" | sed -n 's/^HealthCheckInterval *= *\([0-9]*\).*/\1/p')
-    if [ -x "$program" ] && [ "$interval" != 0 ]; then
-        SLURMD_NODENAME=$node timeout -k 2 45 "$program" </dev/null >/dev/null 2>&1
-    fi
+    unchecked=
+    [ -z "$program" ] || run_check
     look || return 1
     # Jobs may have started meanwhile, so the machine must not reboot.
     (stays_in_service) || exit 76
+    [ -z "$unchecked" ] || { printf '%s\n' "$unchecked"; exit 76; }
 }
 
 resume() {

@@ -1,15 +1,16 @@
 //! What rollouts, reboots and waves have in common: the order of the turns, their times, and their shell commands.
 
+use config::configuration::rules::BUILT_IN_DRAINS;
 use rollout::operator::Amount;
-use rollout::{Rollout, booted};
+use rollout::{Proof, Rollout, Rules, booted};
 
 /// The only built-in drain whose resume command an operator can replace. Its function `forget` then removes its mark.
-const SLURM: &str = "slurm";
+const SLURM: &str = BUILT_IN_DRAINS[0];
 /// The values of `--drain` that select built-in commands, each with its shell functions: `drain`, `ready` and `resume`.
 const BUILT_IN: [(&str, &str); 3] = [
     (SLURM, include_str!("slurm.sh")),
-    ("kubernetes", include_str!("kubernetes.sh")),
-    ("ceph", include_str!("ceph.sh")),
+    (BUILT_IN_DRAINS[1], include_str!("kubernetes.sh")),
+    (BUILT_IN_DRAINS[2], include_str!("ceph.sh")),
 ];
 /// How long before the drain's timeout a machine that is still busy gives up its turn, in seconds.
 const MARGIN: u32 = 10;
@@ -33,7 +34,7 @@ pub(crate) fn with_own_health(signed: &str, own: &str) -> String {
     }
 }
 
-/// The order of the turns. A policy supplies the values that are `None`.
+/// The order of the turns. The configuration or a policy supplies the values that are `None`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pace {
     /// How many machines go first; 1 by default.
@@ -41,21 +42,21 @@ pub struct Pace {
     /// The size of a wave.
     pub wave: Amount,
     /// How many machines may be down at once.
-    pub max_down: Amount,
+    pub max_down: Option<Amount>,
     /// How long each wave must stay healthy, in seconds; 0 by default.
     pub soak: Option<u32>,
 }
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { canary: None, wave: Amount::Percent(10), max_down: Amount::Count(1), soak: None }
+        Self { canary: None, wave: Amount::Percent(10), max_down: None, soak: None }
     }
 }
 
 impl Pace {
-    /// Returns `rollout` with its canaries and its soak time.
+    /// Returns `rollout` with its canaries.
     pub(crate) fn applied_to(self, rollout: Rollout) -> Rollout {
-        Rollout { canary: self.canary.unwrap_or(1), soak: self.soak.unwrap_or(0), ..rollout }
+        Rollout { canary: self.canary.unwrap_or(1), ..rollout }
     }
 }
 
@@ -77,26 +78,14 @@ impl Default for Turn {
 }
 
 impl Turn {
-    /// Returns a rollout that has only what these options give.
-    #[must_use]
-    pub fn rollout(&self) -> Rollout {
-        self.rollout_with(&usual_health())
-    }
-
-    /// The same for turns without a reboot, in which a unit that has failed earlier must not count.
-    pub(crate) fn rollout_without_usual_health(&self) -> Rollout {
-        self.rollout_with("true")
-    }
-
-    fn rollout_with(&self, usual_health: &str) -> Rollout {
-        let Commands { drain, health, resume } = self.commands.clone().expanded(usual_health);
-        let Self { patience, drain_timeout, .. } = *self;
-        Rollout { patience, drain_timeout, drain, health, resume, ..Rollout::default() }
+    /// Returns a rollout that has only these timeouts.
+    pub(crate) fn rollout(&self) -> Rollout {
+        Rollout { patience: self.patience, drain_timeout: self.drain_timeout, ..Rollout::default() }
     }
 }
 
 /// The shell commands that machines run as root. An empty one is not set.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 pub struct Commands {
     /// Takes a machine out of service, or names a built-in drain.
     pub drain: String,
@@ -107,9 +96,28 @@ pub struct Commands {
 }
 
 impl Commands {
-    /// Returns the values of `drain` that stand for built-in commands.
-    pub(crate) fn built_in<'a>() -> impl Iterator<Item = &'a str> {
-        BUILT_IN.into_iter().map(|(name, _)| name)
+    /// Takes the commands that are not set from `others`. Their resume command comes only with their drain.
+    pub(crate) fn or(mut self, others: &Self) -> Self {
+        if self.drain.is_empty() {
+            self.drain.clone_from(&others.drain);
+        }
+        if self.resume.is_empty() && self.drain == others.drain {
+            self.resume.clone_from(&others.resume);
+        }
+        if self.health.is_empty() {
+            self.health.clone_from(&others.health);
+        }
+        self
+    }
+
+    /// Returns the rules that machines get in a rollout with this `proof`.
+    pub(crate) fn signed(self, proof: Proof, soak: u32) -> Rules {
+        let Self { drain, health, resume } = match proof {
+            Proof::Booted => self.expanded(&usual_health()),
+            // Without a reboot, a unit that has failed earlier must not count.
+            Proof::Applied => self.expanded("true"),
+        };
+        Rules { drain, health, resume, soak }
     }
 
     /// Returns each command with the name of its option.

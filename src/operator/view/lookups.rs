@@ -1,6 +1,6 @@
 //! What a plan reads only if it needs it, because that is slow, asks the node, or runs another program.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -58,6 +58,10 @@ pub trait Lookups {
 
     /// Says why no soft reboot leads from one release to the other; `None` if it does, as far as the store knows.
     fn soft_reboot_obstacle(&self, old: &Release, new: &Release) -> Option<String>;
+
+    /// Returns the machines on which the change from `now` to `next` restarts a unit; `None` if that is not known.
+    /// A `None` among them stands for unlisted machines.
+    fn restarting(&self, now: &LoadedConfig, next: &LoadedConfig) -> Option<BTreeSet<Option<String>>>;
 
     /// Returns the settings of `config log`.
     fn history(&self) -> anyhow::Result<History>;

@@ -50,6 +50,8 @@ pub struct LocalNode {
     pub peers: Vec<Node>,
     /// What its DHCP service gives.
     pub addressing: Addressing,
+    /// Whether machines ask the site's DHCP server for addresses, and get none.
+    pub waits_for_site: bool,
     /// Why the fabric refuses it.
     pub refusal: Option<String>,
     /// Whether it has had peers in an earlier run. It may then have forgotten machines, as after a power failure.

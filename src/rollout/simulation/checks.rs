@@ -1,5 +1,6 @@
 //! What must hold in every simulation: after each decision, after each event, and when the machines have come to rest.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::machine::{CHECK_SECONDS, View};
@@ -11,7 +12,7 @@ use crate::{Action, Kind, Rollout, State, Step, Waves};
 /// What the simulations must reach between them, so that they cannot pass by doing nothing.
 ///
 /// A case that fewer than one seed in a hundred reaches belongs in [`scenarios`](super::scenarios) instead.
-pub(super) const NOTABLE: [&str; 10] = [
+pub(super) const NOTABLE: [&str; 11] = [
     "a boot after `back`",
     "a busy machine",
     "a complete rollout",
@@ -22,6 +23,7 @@ pub(super) const NOTABLE: [&str; 10] = [
     "a soft reboot",
     "an early finish",
     "several machines down",
+    "two groups down at once",
 ];
 
 impl World {
@@ -133,7 +135,28 @@ impl World {
         if down > 1 {
             self.reached.insert("several machines down");
         }
+        self.check_groups();
         self.check_status(&self.current_status());
+    }
+
+    /// Checks the limit of each group, by the most lenient of the rollouts that have its machines down.
+    fn check_groups(&mut self) {
+        let mut drained = Vec::new();
+        for me in (0..self.machines.len()).filter(|me| !self.is_excused(*me)) {
+            let id = self.machines[me].drained_by;
+            drained.extend(self.signed.iter().find(|rollout| Some(rollout.id) == id).map(|by| (mac(me), by)));
+        }
+        let mut busy_roles = BTreeSet::new();
+        for (number, limit) in drained.iter().flat_map(|(_, by)| by.limits.iter().enumerate()) {
+            let down: Vec<_> = drained.iter().filter(|(mac, _)| limit.machines.contains(mac)).collect();
+            let allowed = |by: &Rollout| by.limits.get(number).map_or(by.max_down, |limit| limit.max_down);
+            let most = down.iter().map(|(_, by)| allowed(by)).max().unwrap_or(0);
+            assert!(down.len() <= most as usize, "{} machines of {} are down", down.len(), limit.group);
+            busy_roles.extend((number < 2 && !down.is_empty()).then_some(number));
+        }
+        if busy_roles.len() == 2 {
+            self.reached.insert("two groups down at once");
+        }
     }
 
     /// Whether the operator has said that the others shall not wait for a drained machine: by `skip`, or by `finish` and a

@@ -331,7 +331,7 @@ impl World {
                 let drained_by = self.machines[me].drained_by;
                 let owed = self.signed.iter().find(|rollout| Some(rollout.id) == drained_by);
                 // A command that has failed several times may be replaced.
-                let is_right = owed.is_none_or(|owed| owed.resume == by.resume)
+                let is_right = owed.is_none_or(|owed| owed.rules_of(mac(me)).resume == by.resume)
                     || self.machines[me].written.has_failure
                     || self.machines[me].has_lost_step;
                 assert!(is_right, "m{me} runs {by:?} after the drain of {owed:?}");

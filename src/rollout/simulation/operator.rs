@@ -1,12 +1,12 @@
 //! The simulated operator, who gives any command at any moment.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::machine::{Power, View};
 use super::world::{Subject, VERSIONS, World, mac, trace};
 use crate::operator::{Amount, Participant, RolloutChange, Situation, finish_warning};
 use crate::status::{Details, RolloutStatus};
-use crate::{ALL, Knowledge, Progress, RestartBy, Rollout};
+use crate::{ALL, Knowledge, Limit, Mac, Progress, RestartBy, Rollout, Rules};
 
 impl World {
     pub(super) fn command(&mut self) {
@@ -73,16 +73,38 @@ impl World {
         };
         requested.soft = requested.restart == RestartBy::Firmware && random.bool();
         let wave = Amount::Count(random.u32(1..=4));
-        let max_down = Amount::Count(random.u32(1..=3));
+        requested.max_down = random.u32(1..=3);
+        if random.u32(0..3) == 0 {
+            self.add_groups(&mut requested);
+            requested.max_down = requested.limits.iter().map(|limit| limit.max_down).sum();
+        }
         match self.subject {
-            Subject::Image => self.start(requested, wave, max_down),
-            Subject::Configuration => self.start_waves(requested, wave, max_down),
+            Subject::Image => self.start(requested, wave),
+            Subject::Configuration => self.start_waves(requested, wave),
         }
     }
 
+    /// Divides the machines into two roles with their own rules and limits, and two racks that overlap both.
+    fn add_groups(&mut self, rollout: &mut Rollout) {
+        let count = self.machines.len();
+        let mut rules = BTreeMap::<Rules, BTreeSet<Mac>>::new();
+        for (number, group) in ["compute", "storage", "even", "odd"].into_iter().enumerate() {
+            let is_member =
+                |me: &usize| if number < 2 { (*me >= 4) == (number == 1) } else { me % 2 == number - 2 };
+            let machines: BTreeSet<Mac> = (0..count).filter(is_member).map(mac).collect();
+            if number < 2 {
+                let resume = format!("{} {group}", rollout.resume);
+                let soak = self.random.choice([0, 0, 20, 60]).unwrap();
+                rules.insert(Rules { resume, soak, ..Rules::default() }, machines.clone());
+            }
+            rollout.limits.push(Limit { group: group.into(), machines, max_down: self.random.u32(1..=3) });
+        }
+        rollout.set_rules(rules);
+    }
+
     /// Signs a new rollout, unless `rollout start` would refuse it.
-    pub(super) fn start(&mut self, requested: Rollout, wave: Amount, max_down: Amount) {
-        if let Ok(rollout) = self.decide(|situation| situation.start(requested, wave, max_down)) {
+    pub(super) fn start(&mut self, requested: Rollout, wave: Amount) {
+        if let Ok(rollout) = self.decide(|situation| situation.start(requested, wave)) {
             let mut abandoned = self.abandoned.last().cloned().unwrap_or_default();
             abandoned.remove(&rollout.to);
             self.sign("start", rollout, abandoned);

@@ -29,7 +29,7 @@ fn start_rollout(defect: Option<Defect>) -> World {
         resume: "undrain".into(),
         ..Rollout::default()
     };
-    world.start(requested, Amount::Count(1), Amount::Count(1));
+    world.start(Rollout { max_down: 1, ..requested }, Amount::Count(1));
     world.gossip_fully();
     world
 }

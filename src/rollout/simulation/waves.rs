@@ -124,7 +124,7 @@ impl World {
     }
 
     /// Signs the waves of the next generation, for the machines that `config set --waves` would list.
-    pub(super) fn start_waves(&mut self, requested: Rollout, wave: Amount, max_down: Amount) {
+    pub(super) fn start_waves(&mut self, requested: Rollout, wave: Amount) {
         let active = self.active_at(self.operator());
         let generation = self.next_generation();
         let candidate = Candidate { base: [active; 32], settings: [generation; 32] };
@@ -145,8 +145,7 @@ impl World {
                     })
             });
             participants.sort_by_key(|participant| !participant.is_online);
-            Situation { participants: &participants, ..*situation }
-                .start_waves(requested, candidate, wave, max_down)
+            Situation { participants: &participants, ..*situation }.start_waves(requested, candidate, wave)
         });
         if !waves.machines.is_empty() {
             self.sign("config set --waves", waves, BTreeSet::new());

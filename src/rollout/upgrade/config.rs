@@ -32,6 +32,9 @@ pub(super) struct Configuration {
     pending_reboot: Option<u32>,
     /// Whether the machine has changed its settings since it booted. So no change reboots the machine twice.
     may_reboot: bool,
+    /// Whether the machine has kept its jobs in this turn. What needs a reboot then waits for the next one.
+    #[serde(default)]
+    is_undisturbed: bool,
 }
 
 impl<'a> Observation<'a> {
@@ -89,7 +92,8 @@ impl Memory {
     }
 
     fn has_new_reason_to_reboot(&self, applied: &Applied) -> bool {
-        applied.pending_reboot.is_some() && applied.pending_reboot != self.config.pending_reboot
+        let Configuration { pending_reboot, is_undisturbed, .. } = self.config;
+        !is_undisturbed && applied.pending_reboot.is_some() && applied.pending_reboot != pending_reboot
     }
 
     fn must_reboot(&self, applied: &Applied) -> bool {
@@ -135,6 +139,7 @@ impl Upgrade {
     /// Gives the target of its rollout to a drained machine.
     fn change_config(&mut self, rollout: &Rollout, seen: &Observation<'_>) -> Flow {
         self.memory.config.pending_reboot = seen.applied.and_then(|applied| applied.pending_reboot);
+        self.memory.config.is_undisturbed = rollout.undisturbed.contains(&seen.mac);
         self.want(rollout.target_candidate());
         self.enter(State::Checking, "")
     }

@@ -30,7 +30,7 @@ SlurmctldPidFile=DIRECTORY/slurmctld.pid
 SlurmdPidFile=DIRECTORY/%n.pid
 GresTypes=gpu
 HealthCheckProgram=DIRECTORY/check
-HealthCheckInterval=3600
+HealthCheckInterval=0
 NodeName=m01 NodeAddr=10.77.0.1 Gres=gpu:1
 NodeName=m02 NodeAddr=10.77.0.2
 NodeName=lonely NodeAddr=10.77.0.2 Port=7001
@@ -44,6 +44,7 @@ PartitionName=hidden Nodes=m01,secret Hidden=YES
 
 /// Fails while the file `check.NODE` exists. As NHC does, it replaces no reason of somebody else.
 const CHECK: &str = r#"#!/bin/sh
+[ ! -e "$0.hangs" ] || exec sleep 30
 [ -e "$0.$SLURMD_NODENAME" ] || exit 0
 scontrol show node "$SLURMD_NODENAME" | grep -q 'State=.*DRAIN' ||
     scontrol update nodename="$SLURMD_NODENAME" state=drain reason='NHC: no scratch'
@@ -177,7 +178,7 @@ impl Slurm {
         let mut shell = self.head.command("unshare");
         shell.args(["--mount", "sh", "-c", "mount --bind slurm/run /run && exec sh -c \"$0\"", script]);
         shell.env("PATH", path(&self.directory)).env("SLURM_CONF", &self.config).env("BOOTFABRIC_NODE", node);
-        shell.current_dir(&self.directory).output()
+        shell.env("BOOTFABRIC_TIMEOUT", "60").current_dir(&self.directory).output()
     }
 
     fn run(&self, script: &str) -> anyhow::Result<String> {
@@ -357,6 +358,12 @@ fn the_commands_for_slurm_keep_what_an_administrator_has_decided() -> anyhow::Re
     ends(&slurm, "m01", resume, 0);
     slurm.becomes("m01", "drained Low fan speed")?;
     slurm.run("scontrol update nodename=m01 state=resume")?;
+
+    // A health check that is cut off is no pass.
+    slurm.run("touch slurm/check.hangs")?;
+    ends(&slurm, "m01", drain, 0);
+    ends(&slurm, "m01", &format!("BOOTFABRIC_TIMEOUT=12\n{resume}"), 76);
+    slurm.run("rm slurm/check.hangs")?;
 
     // A suspended job is a job.
     slurm.run(&format!("scontrol suspend {}", slurm.start_job()?))?;

@@ -2,6 +2,7 @@
 
 mod conflicts;
 mod cut_off;
+mod harms;
 mod isolation;
 mod keys;
 mod pipeline;

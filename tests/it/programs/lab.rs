@@ -4,6 +4,7 @@ mod checks;
 mod light;
 mod mistakes;
 mod reports;
+mod rules;
 mod site;
 
 use std::fs;

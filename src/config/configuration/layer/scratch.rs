@@ -27,6 +27,9 @@ const NEEDED: [&str; 8] = ["/boot", "/root", "/usr", "/usr/bin", "/usr/lib", "/u
 /// The same, with everything below.
 const NEEDED_TREES: [&str; 6] = ["/bin", "/etc", "/lib", "/lib64", "/run", "/sbin"];
 
+/// Directories in which programs and users keep what must last.
+const LASTING: [&str; 3] = ["/home", "/srv", "/var/lib"];
+
 /// An entry as it is written in one layer.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
@@ -309,6 +312,17 @@ impl SystemLayer {
             (name.0.clone(), volume)
         };
         present(&self.scratch).map(volume).collect()
+    }
+
+    /// Returns the entries that may hold lasting data and do not set `keep`, each with one of its paths.
+    pub(crate) fn scratch_without_keep(&self) -> Vec<(String, String)> {
+        let mut found = Vec::new();
+        for (ScratchName(name), entry) in present(&self.scratch).filter(|(_, entry)| entry.keep.is_none()) {
+            let point = entry.mount.as_ref().map(|point| point.0.as_str());
+            let point = point.filter(|point| LASTING.iter().any(|top| Path::new(point).starts_with(top)));
+            found.extend(entry.directories().chain(point).next().map(|path| (name.clone(), path.to_owned())));
+        }
+        found
     }
 
     /// Returns field and explanation of each entry of `scratch` that cannot be used.

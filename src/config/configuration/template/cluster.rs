@@ -108,6 +108,7 @@ pub(super) struct Host {
     pub(super) subject: Subject,
     pub(super) groups: Vec<String>,
     pub(super) image: Option<String>,
+    pub(super) rack: Option<String>,
     /// Indexes of its `vars` in [`Cluster::vars`], lowest precedence first.
     pub(super) layers: Vec<usize>,
 }
@@ -164,6 +165,7 @@ impl Cluster {
                 subject: Subject::of(configuration, machine, machine.unwrap_or_default(), None),
                 groups: configuration.groups_of(machine).to_vec(),
                 image: configuration.image_of(machine).map(str::to_owned),
+                rack: Some(configuration.rack_of(machine, None)).filter(|rack| !rack.is_empty()),
                 layers: layers.collect(),
             }
         };

@@ -69,6 +69,7 @@ pub(super) enum Input {
     Domain,
     Groups,
     Image,
+    Rack,
     /// The distribution.
     Os,
     /// One entry of `vars`.
@@ -146,6 +147,7 @@ impl View {
             Input::Domain => subject.domain.as_deref().map(Value::from),
             Input::Groups => Some(Value::from(host.groups.clone())),
             Input::Image => host.image.as_deref().map(Value::from),
+            Input::Rack => host.rack.as_deref().map(Value::from),
             Input::Os => self.own.as_ref().map(|own| Value::from(own.os.id.as_str())),
             Input::Var(name) => layers
                 .filter_map(|vars| vars.get(name).cloned())
@@ -256,13 +258,14 @@ impl Object for Node {
             "domain" => Input::Domain,
             "groups" => Input::Groups,
             "image" => Input::Image,
+            "rack" => Input::Rack,
             "vars" => return Some(Value::from_object(Vars(Arc::clone(&self.0)))),
             _ => return None,
         })
     }
 
     fn enumerate(self: &Arc<Self>) -> Enumerator {
-        let names = ["address", "domain", "groups", "image", "name", "vars"].map(Value::from);
+        let names = ["address", "domain", "groups", "image", "name", "rack", "vars"].map(Value::from);
         Enumerator::Values(names.into_iter().filter(|name| self.get_value(name).is_some()).collect())
     }
 }

@@ -31,7 +31,7 @@ struct Unusable;
 
 /// A root that fits into its partition.
 pub(super) struct Root {
-    partition: PathBuf,
+    pub(super) partition: PathBuf,
     length: u64,
     blob: File,
     tree: Tree,
@@ -76,13 +76,10 @@ impl Root {
             .with_context(|| format!("{Unusable}, and cannot be made again"))
     }
 
-    /// Mounts the partition for one thread only: no program keeps it busy, and it is unmounted however this process ends.
     fn fill_filesystem(&self, mount_point: &Path) -> anyhow::Result<()> {
         let uuid = ext_on(&File::open(&self.partition)?, self.whole())?.ok_or(Unusable)?.uuid;
-        let work = || {
+        in_own_namespace(|| {
             let none = None::<&str>;
-            unshare(CloneFlags::CLONE_NEWNS)?;
-            mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?;
             match mount(Some(&self.partition), mount_point, Some("ext4"), MsFlags::MS_NOATIME, none) {
                 Err(
                     error @ (Errno::EINVAL | Errno::EUCLEAN | Errno::EBADMSG | Errno::EIO | Errno::ESTALE),
@@ -94,10 +91,8 @@ impl Root {
             let written = self.write(mount_point, &uuid);
             let unmounted = umount(mount_point);
             written?;
-            anyhow::Ok(unmounted?)
-        };
-        let done = std::thread::scope(|scope| scope.spawn(work).join());
-        done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            Ok(unmounted?)
+        })
     }
 
     fn write(&self, directory: &Path, uuid: &str) -> anyhow::Result<()> {
@@ -107,6 +102,20 @@ impl Root {
         new_root::adapt(directory, Some(uuid))?;
         sync(directory)
     }
+}
+
+/// Runs `work` on a thread with its own mounts. No program keeps those busy, and they end however this process ends.
+pub(super) fn in_own_namespace<T: Send>(
+    work: impl FnOnce() -> anyhow::Result<T> + Send,
+) -> anyhow::Result<T> {
+    let isolated = || {
+        let none = None::<&str>;
+        unshare(CloneFlags::CLONE_NEWNS)?;
+        mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?;
+        work()
+    };
+    let done = std::thread::scope(|scope| scope.spawn(isolated).join());
+    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// Checks that ext4 at `place` has the blocks and the inodes for `tree`, and can store its attributes.

@@ -8,7 +8,7 @@ use anyhow::Context;
 use fabric::content::BlobRef;
 use fabric::id::{BlobId, ObjectId};
 use linux::command::{Failed, Job, Runner};
-use linux::kexec::{self, Restart, has_systemd};
+use linux::kexec::{self, Inhibitors, Restart, has_systemd};
 use linux::memory;
 use machine::carry::room::Load;
 use machine::disk::slots::Unfit;
@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use super::{failed_units, health};
 use crate::content::cleaning::node_facts;
 use crate::content::fetch::Fetcher;
+use crate::own::busy;
 use crate::own::disk::OwnDisk;
 use crate::own::next_boot::{self, BootPlanner};
 use crate::own::soft_reboot::Comparison;
@@ -40,8 +41,10 @@ use crate::tables::Topic;
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the settings of waves may take to arrive, before the machine reports that.
 const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout of the resume command.
-const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
+/// Shortest timeout of the resume command, in seconds. It may take as long as a machine has to become healthy.
+const MIN_RESUME_SECONDS: u32 = 60;
+/// How often, a second apart, a drained machine looks for jobs. Their last processes may outlast the drain.
+const LOOKS_AFTER_DRAIN: u32 = 5;
 /// Exit status of a drain command that means "busy, retry later".
 const BUSY: i32 = 75;
 /// The exit status of a resume command that has returned the machine to service, and has then found it unhealthy.
@@ -134,7 +137,9 @@ impl Tasks {
                 if memory.is_handover {
                     self.end_handover().await.map_err(failure)?;
                 }
-                self.resume(group, &by, &cancel).await
+                let patience = current.as_ref().map_or(0, |current| current.rollout.patience);
+                let timeout = Duration::from_secs(patience.max(MIN_RESUME_SECONDS).into());
+                self.resume(group, &by, timeout, &cancel).await
             }
         }
     }
@@ -272,7 +277,9 @@ impl Tasks {
         cancel: &CancellationToken,
     ) -> Outcome {
         let limit = Duration::from_secs(rollout.drain_seconds().into());
-        let done = self.execute(shell(&rollout.drain), group, &rollout.summary(), limit, cancel).await;
+        let mac = self.mac();
+        let done =
+            self.execute(shell(&rollout.rules_of(mac).drain), group, &rollout.summary(), limit, cancel).await;
         done.map_err(|failed| match failed.code {
             Some(BUSY) if failed.is_silent() => Failure::Busy,
             Some(BUSY) => {
@@ -281,10 +288,31 @@ impl Tasks {
             }
             _ => Failure::Error(failed.why),
         })?;
+        if rollout.waits_for_jobs(mac) {
+            self.refuse_if_busy(if rollout.drains(mac) { LOOKS_AFTER_DRAIN } else { 1 }).await?;
+        }
         if rollout.proof() == Proof::Applied {
             failed_units::record(&self.options.state).await.map_err(Failure::Error)?;
         }
         Ok(())
+    }
+
+    /// Gives up the turn if the machine is busy at each of this many `looks`.
+    async fn refuse_if_busy(&self, looks: u32) -> Outcome {
+        for _ in 1..looks {
+            if busy::reason(&self.options.state).await.is_none() {
+                return Ok(());
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+        let Some(why) = busy::reason(&self.options.state).await else { return Ok(()) };
+        tracing::info!("rollout: this machine is busy: {why}");
+        Err(Failure::BusyBecause(why))
+    }
+
+    /// Returns the MAC address by which rollouts list this machine.
+    fn mac(&self) -> rollout::Mac {
+        self.options.mac.map_or_default(|mac| mac.0)
     }
 
     /// Runs the health command (by default, checks that the system has booted) and the image's own checks, once the
@@ -298,14 +326,17 @@ impl Tasks {
         if LazyFiles::of(&self.options.state).is_arriving() {
             return Err(Failure::Error("its root is still being downloaded".to_owned()));
         }
+        let own_health = rollout.rules_of(self.mac()).health;
         let first = match (&rollout.program, rollout.proof()) {
             (Some(ProgramStage::Handover { health, .. }), _) if is_handover => {
+                // With a drain, the machine's own command has the check of that drain.
+                let health = if rollout.drains(self.mac()) { health } else { &own_health };
                 (health.as_str(), shell(health))
             }
-            (_, Proof::Booted) if rollout.health.is_empty() && has_systemd() => {
+            (_, Proof::Booted) if own_health.is_empty() && has_systemd() => {
                 (booted::NAME, shell(&booted::command()))
             }
-            _ => (rollout.health.as_str(), shell(&rollout.health)),
+            _ => (own_health.as_str(), shell(&own_health)),
         };
         let own = health::programs(health::DIRECTORY.as_ref()).map_err(Failure::Error)?;
         let own = own.iter().map(|path| (path.as_str(), health::words(path)));
@@ -321,7 +352,13 @@ impl Tasks {
         Ok(())
     }
 
-    async fn resume(&self, group: &str, by: &Summary, cancel: &CancellationToken) -> Outcome {
+    async fn resume(
+        &self,
+        group: &str,
+        by: &Summary,
+        timeout: Duration,
+        cancel: &CancellationToken,
+    ) -> Outcome {
         if self.has_loaded.swap(false, Ordering::Relaxed) {
             // Otherwise `systemctl reboot` would start a version that the rollout has given up.
             kexec::unload();
@@ -330,7 +367,7 @@ impl Tasks {
         if by.resume.is_empty() {
             self.runner().stop(UNIT).await;
         }
-        let done = self.execute(shell(&by.resume), group, by, RESUME_TIMEOUT, cancel).await;
+        let done = self.execute(shell(&by.resume), group, by, timeout, cancel).await;
         done.map_err(|failed| match failed.code {
             Some(UNHEALTHY) => Failure::InService(failed.why),
             _ => Failure::Error(failed.why),
@@ -408,12 +445,12 @@ impl Tasks {
     }
 }
 
-/// Reboots this machine. Returns only if that fails.
+/// Reboots this machine, whose drain has waited for inhibitors. Returns only if that fails.
 async fn reboot(how: Reboot) -> anyhow::Result<()> {
     tokio::task::spawn_blocking(move || match how {
-        Reboot::Kexec => kexec::restart(Restart::Kexec),
-        Reboot::Firmware => kexec::restart(Restart::Firmware),
-        Reboot::Soft => kexec::soft_reboot(),
+        Reboot::Kexec => kexec::restart(Restart::Kexec, Inhibitors::Ignore),
+        Reboot::Firmware => kexec::restart(Restart::Firmware, Inhibitors::Ignore),
+        Reboot::Soft => kexec::soft_reboot(Inhibitors::Ignore),
     })
     .await??;
     // The shutdown kills this process.

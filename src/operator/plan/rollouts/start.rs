@@ -16,12 +16,13 @@ use crate::outlook::{Outlook, architectures};
 use crate::plan::known::{Since, accept_running};
 use crate::plan::participants::{Absence, Participants};
 use crate::plan::rollouts::{NEEDS_NODE, Note};
+use crate::plan::rules::{self, GroupRules, Typed};
 use crate::plan::{
     Decided, Harm, Mandate, Outcome, Plan, Planner, Question, Refused, owners, require_contact, restart,
     waves,
 };
 use crate::publish::Fabric;
-use crate::request::StartRollout;
+use crate::request::{Pace, StartRollout};
 use crate::view::View;
 use crate::{rollouts, versions};
 
@@ -37,6 +38,8 @@ pub struct Started {
     pub rollout: Rollout,
     /// The names of its machines, in the order of their turns.
     pub machines: Vec<String>,
+    /// The rules of its machines.
+    pub rules: Vec<GroupRules>,
     /// The names of the group's other machines, by reason.
     pub left_out: BTreeMap<Absence, BTreeSet<String>>,
     /// Whether nothing is signed.
@@ -66,6 +69,13 @@ pub(in crate::plan) fn start(planner: &mut Planner<'_>, request: &StartRollout) 
     planner.note_all(restart::choose(&mut rollout, request.restart, view.configuration()?, &machines)?);
     planner.note_all(participants.notes(Some(&rollout)));
     planner.note_all(warnings);
+    let Pace { soak, max_down, .. } = request.pace;
+    let typed = Typed { commands: &request.turn.commands, soak, max_down, allowed: &request.allowed };
+    let rules = rules::apply(planner, &mut rollout, &typed, &participants.macs())?;
+    let allows_all = rollout.limits.is_empty() && rollout.max_down as usize >= machines.len();
+    if allows_all && machines.len() > 1 && rollout.action != Action::Finished {
+        planner.note(Note::AllDown(rollout.max_down));
+    }
     note_other_image(planner, group, &rollout)?;
     planner.note_all(soft_reboot_obstacle(view, &rollout));
 
@@ -89,6 +99,7 @@ pub(in crate::plan) fn start(planner: &mut Planner<'_>, request: &StartRollout) 
         left_out: participants.left_out(&rollout),
         rollout,
         machines,
+        rules,
         is_dry_run: request.is_dry_run,
         is_followed: request.waits || planner.author.policy().is_some(),
         allowed: request.allowed.clone(),
@@ -147,7 +158,7 @@ impl Draft {
             ordered: participants.ordered.clone(),
             ..pace.applied_to(request.turn.rollout())
         };
-        let rollout = situation.start(requested, pace.wave, pace.max_down)?;
+        let rollout = situation.start(requested, pace.wave)?;
         waves::refuse_reboots(view, &rollout)?;
         let silent = names(participants.silent());
         if rollout.action == Action::Finished && !all_off && !silent.is_empty() {
@@ -167,7 +178,7 @@ impl Draft {
 }
 
 fn warnings(situation: &Situation<'_>, rollout: &Rollout) -> Vec<Note> {
-    let Rollout { image, to, max_down, machines, .. } = rollout;
+    let Rollout { image, to, .. } = rollout;
     let group = situation.group.to_owned();
     let mut warnings = Vec::new();
     if situation.previous(image).is_some_and(is_open) {
@@ -178,8 +189,6 @@ fn warnings(situation: &Situation<'_>, rollout: &Rollout) -> Vec<Note> {
     }
     if rollout.action == Action::Finished {
         warnings.push(Note::NoCanary { group, image: image.clone(), version: to.clone() });
-    } else if *max_down as usize >= machines.len() && machines.len() > 1 {
-        warnings.push(Note::AllDown(*max_down));
     }
     warnings
 }

@@ -136,6 +136,7 @@ pub(in crate::plan) fn again(planner: &mut Planner<'_>) -> Decided {
         files,
         configuration: config.configuration,
         subnet: &active,
+        first_signed: set_config::undo::first_signed(planner),
         settles: false,
         allowed: &[],
         succession: &Succession::default(),

@@ -141,13 +141,18 @@ impl Losses {
         let fabric = planner.view.fabric;
         let key = planner.key()?;
         let own = key.grant().operator();
-        let chain = planner.view.lookups.history()?.leading_to(fabric.settings_id()?);
+        let logged = planner.view.lookups.history()?;
+        let copy = logged.0.iter().find(|(id, _)| Some(*id) == copied).map(|(_, known)| known.clone());
+        let chain = logged.leading_to(fabric.settings_id()?);
         let read = |(_, known): &(ObjectId, Verified<Settings>)| {
             let signed = settings::configuration_files(&fabric.store, &known.statement).ok()?;
             Some(planner.author.access().open(&signed))
         };
         let history: Vec<ConfigurationFiles> = chain.iter().map_while(read).collect();
-        let seen = copied.and_then(|seen| chain.iter().take(history.len()).position(|(id, _)| *id == seen));
+        let is_copied = |(id, known): &(ObjectId, Verified<Settings>)| {
+            Some(*id) == copied || copy.as_ref().is_some_and(|copy| settings::takes_place_of(known, copy))
+        };
+        let seen = chain.iter().take(history.len()).position(is_copied);
         // Files that git has brought up to date differ least from the active configuration, and undo nothing.
         let is_unrelated = copied.is_some() && seen.is_none() && !is_nearest_to_active(&history, files);
         let seen = if is_unrelated { history.len().checked_sub(1) } else { seen };
@@ -204,19 +209,18 @@ impl Losses {
 
     /// Refuses to undo what other keys have changed, for a script. `active` is the active generation.
     pub(super) fn refuse_others(&self, planner: &mut Planner<'_>, active: u64) -> anyhow::Result<()> {
-        let place =
-            if planner.author.proposer().is_some() { "in a new proposal" } else { "instead of --no-undo" };
+        let place = if planner.author.proposer().is_some() { " in a new proposal" } else { "" };
         let why = match &self.repeated {
             Some(TakenBack { generation, author, is_own: false }) => format!(
                 "`{author}` has taken this change back as configuration {generation}, so nothing was changed: correct \
-                 or revert it in your files, or bring it again with --parent {active} {place}"
+                 or revert it in your files, or bring it again with --parent {active}{place}"
             ),
             _ if self.others.is_empty() => return Ok(()),
             _ => {
                 let others: Vec<String> = self.others.iter().map(|name| format!("`{name}`")).collect();
                 format!(
                     "this would undo changes by {}, so nothing was changed: add them to your files, or undo them with \
-                     --parent {active} {place}",
+                     --parent {active}{place}",
                     others.join(" and ")
                 )
             }

@@ -4,7 +4,7 @@ use anyhow::{Context, bail, ensure};
 use config::configuration::folder::Folder;
 use config::configuration::one_text;
 use fabric::id::ObjectId;
-use fabric::trust::{ConfigurationFiles, Encrypted, Head, Settings};
+use fabric::trust::{ConfigurationFiles, Encrypted, Settings};
 use model::settings::{MAX_EARLIER, configuration_files};
 use model::text::Printable;
 use serde::Serialize;
@@ -63,6 +63,14 @@ pub(in crate::plan) fn undo(planner: &mut Planner<'_>, request: &UndoConfig) -> 
     Ok((plan, Outcome::Configured(Box::new(configured))))
 }
 
+/// Returns the settings that first had the active files; `None` if this computer does not know them.
+pub(super) fn first_signed(planner: &Planner<'_>) -> Option<ObjectId> {
+    let fabric = planner.view.fabric;
+    let active = files(planner, &fabric.settings().ok()?).ok()?;
+    let has_same_files = |earlier: &Settings| files(planner, earlier).is_ok_and(|files| files == active);
+    Some(last_change(fabric, &has_same_files).ok()?.id)
+}
+
 /// Returns the settings before the last change.
 ///
 /// Fails if that change was an undo: of two operators who answer one outage, the second would bring it back.
@@ -83,8 +91,7 @@ fn previous(planner: &Planner<'_>) -> anyhow::Result<(ObjectId, Settings)> {
         active.generation
     );
     let log = Reader::new(&fabric.heads, &fabric.store, fabric.trust_root);
-    let decision =
-        if changed == fabric.settings_id()? { log.latest(Head::CONFIG) } else { log.of_settings(changed) };
+    let decision = log.of_settings(changed);
     if let Some(undo) = decision.filter(|decision| decision.command == COMMAND) {
         bail!(Refused::Outdated(format!(
             "`{}` has undone configuration {undone} already, so nothing was changed. To choose a configuration from \

@@ -5,16 +5,18 @@ use std::collections::BTreeSet;
 use anyhow::{Context, bail, ensure};
 use config::configuration::Configuration;
 use config::configuration::layer::Restart;
+use config::known;
 use derive_more::Display;
 use linux::mac::Mac;
 use model::text::Printable;
-use rollout::{CONFIG, Rollout, State};
+use rollout::{CONFIG, Proof, Rollout, State};
 
 use crate::decisions::Reader;
 use crate::loaded::LoadedConfig;
 use crate::machines::Machine;
 use crate::plan::configure::Signed;
 use crate::plan::rollouts::{NEEDS_NODE, select, sign};
+use crate::plan::rules::{GroupRules, Typed};
 use crate::plan::set_config::Options;
 use crate::plan::{Harm, Names, Plan, Planner, Question, Refused, reboot, restart, waves};
 use crate::policy::Forbidden;
@@ -64,6 +66,8 @@ pub struct InWaves {
     pub rollout: Rollout,
     /// The machines that take turns, in their order.
     pub machines: Vec<String>,
+    /// Their rules; empty for a way back, which keeps those of the waves.
+    pub rules: Vec<GroupRules>,
     /// What the command does once they are signed.
     pub sequel: Sequel,
 }
@@ -112,16 +116,21 @@ pub(super) fn start(
     }
     let chosen = without_leaving(planner, concerned)?;
     let machines: Vec<String> = chosen.iter().map(|machine| machine.label()).collect();
-    let mut rollout = wanted.pace.applied_to(wanted.turn.rollout_without_usual_health());
+    let mut rollout = wanted.pace.applied_to(wanted.turn.rollout());
     planner.note_all(restart::choose(&mut rollout, wanted.restart, &next.configuration, &machines)?);
     // A soft reboot would keep the kernel arguments.
     rollout.soft = false;
-    let request =
-        waves::Request { machines: &chosen, rollout, wave: wanted.pace.wave, max_down: wanted.pace.max_down };
-    let (plan, rollout) = waves::start(planner, signed, request, &options.allowed)?;
+    // A person who names a drain wants it for each machine.
+    if wanted.turn.commands.drain.is_empty() || planner.author.policy().is_some() {
+        rollout.undisturbed = undisturbed(planner, &chosen, [now, next])?;
+    }
+    let request::Pace { wave, max_down, soak, .. } = wanted.pace;
+    let typed = Typed { commands: &wanted.turn.commands, soak, max_down, allowed: &options.allowed };
+    let (plan, rollout, rules) =
+        waves::start(planner, signed, waves::Request { machines: &chosen, rollout, wave, typed })?;
     note_lost_commands(planner, &rollout);
     note_reboots(planner, &chosen, [&now.configuration, &next.configuration]);
-    Ok(Some((plan, InWaves { rollout, machines, sequel: Sequel::of(wanted, options) })))
+    Ok(Some((plan, InWaves { rollout, machines, rules, sequel: Sequel::of(wanted, options) })))
 }
 
 /// Returns the running machines for which something changes. That includes those that are ahead of the active settings.
@@ -159,6 +168,37 @@ fn concerned<'a>(
     Ok(machines)
 }
 
+/// Returns those of the `chosen` machines that the change neither reboots nor restarts a unit on.
+fn undisturbed(
+    planner: &Planner<'_>,
+    chosen: &[&Machine],
+    [now, next]: [&LoadedConfig; 2],
+) -> anyhow::Result<BTreeSet<rollout::Mac>> {
+    let view = planner.view;
+    let Some(restarting) = view.lookups.restarting(now, next) else { return Ok(BTreeSet::new()) };
+    let generation = view.choices()?.settings.generation;
+    let pending = view.fabric.pending_waves();
+    let mut undisturbed = BTreeSet::new();
+    for machine in chosen {
+        let Some(Mac(mac)) = machine.mac else { continue };
+        let name = Some(machine.name.as_str()).filter(|name| now.configuration.lists(name));
+        // What a machine has got from other waves is not in the comparison.
+        let has_active = match pending.as_ref().filter(|waves| waves.number_of(mac).is_some()) {
+            Some(waves) => waves.undisturbed.contains(&mac),
+            None => machine.configured == generation,
+        };
+        let gets_name = name.is_none() && known::is_listed(&next.configuration, Mac(mac));
+        if has_active
+            && !gets_name
+            && !restarting.contains(&name.map(str::to_owned))
+            && !now.configuration.is_disturbed_by(&next.configuration, name)
+        {
+            undisturbed.insert(mac);
+        }
+    }
+    Ok(undisturbed)
+}
+
 /// Leaves out the machines that a reboot would take to another system, and warns of them.
 fn without_leaving<'a>(
     planner: &mut Planner<'_>,
@@ -179,12 +219,12 @@ fn without_leaving<'a>(
 /// Warns if the waves `next` lack a command that the pending ones have. It may be the check that has stopped those.
 fn note_lost_commands(planner: &mut Planner<'_>, next: &Rollout) {
     let Some(earlier) = planner.view.fabric.pending_waves().filter(|waves| !waves.is_back()) else { return };
-    for (option, had, has) in
-        [("--health", &earlier.health, &next.health), ("--drain", &earlier.drain, &next.drain)]
-    {
-        if !had.is_empty() && has.is_empty() {
-            planner.note(Note::LostCommand(option));
-        }
+    if !earlier.health.is_empty() && next.health.is_empty() {
+        planner.note(Note::LostCommand("--health"));
+    }
+    let lacks_drain = |mac: &rollout::Mac| !next.drains(*mac) && !next.undisturbed.contains(mac);
+    if next.machines.iter().any(|mac| earlier.drains(*mac) && lacks_drain(mac)) {
+        planner.note(Note::LostCommand("--drain"));
     }
 }
 
@@ -256,8 +296,12 @@ pub(super) fn take_back(
     let wanted = options.waves.as_ref().filter(|_| !(known.rollout.is_back() && known.is_over()));
     let (rollout, sequel) = match wanted {
         Some(wanted) => {
-            let health = wanted.turn.rollout_without_usual_health().health;
-            (Rollout { health, ..waves::back(view, known)? }, Sequel::of(wanted, options))
+            let mut back = waves::back(view, known)?;
+            // The earlier check may need the files that are taken back.
+            let own = planner.author.policy().map_or(&wanted.turn.commands, |policy| &policy.commands);
+            let health = own.clone().signed(Proof::Applied, 0).health;
+            back.change_health(|_| health.clone());
+            (back, Sequel::of(wanted, options))
         }
         None => (waves::withdrawal(view, known)?, Sequel::Done),
     };
@@ -270,5 +314,5 @@ pub(super) fn take_back(
         Note::ReturnAtOnce { from, to }
     });
     let machines = known.machines.iter().map(|machine| machine.name.clone()).collect();
-    Ok((plan.asking([Question::Sign]), Some(InWaves { rollout, machines, sequel })))
+    Ok((plan.asking([Question::Sign]), Some(InWaves { rollout, machines, rules: Vec::new(), sequel })))
 }

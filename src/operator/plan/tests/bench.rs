@@ -1,6 +1,6 @@
 //! A small fabric that takes real requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -19,7 +19,6 @@ use linux::mac::Mac;
 use model::identity::Identity;
 use model::version::Version;
 use rollout::State;
-use rollout::operator::Amount;
 use tempfile::TempDir;
 
 use crate::author::{Approver, Author};
@@ -179,6 +178,7 @@ impl Bench {
             own,
             peers: self.peers.clone(),
             addressing: Addressing::Addresses,
+            waits_for_site: false,
             refusal: None,
             has_restarted: self.has_restarted,
         })
@@ -252,7 +252,7 @@ impl Bench {
     pub(super) fn reboot(&self, names: &[&str]) -> anyhow::Result<Vec<String>> {
         self.run(Request::Reboot(Box::new(Reboot {
             range: names.join(","),
-            max_down: Amount::Count(1),
+            max_down: None,
             turn: Turn::default(),
             allowed: Vec::new(),
             no_wait: true,
@@ -331,6 +331,10 @@ impl Lookups for &Bench {
 
     fn soft_reboot_obstacle(&self, _: &Release, _: &Release) -> Option<String> {
         None
+    }
+
+    fn restarting(&self, _: &LoadedConfig, _: &LoadedConfig) -> Option<BTreeSet<Option<String>>> {
+        Some(BTreeSet::new())
     }
 
     fn history(&self) -> anyhow::Result<History> {

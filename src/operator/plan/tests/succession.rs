@@ -56,7 +56,7 @@ fn job() -> Approver {
         secrets: [].into(),
         canary: 1,
         soak: 0,
-        max_down: Amount::Percent(100),
+        max_down: Some(Amount::Percent(100)),
         commands: Commands::default(),
     };
     Approver::Policy { proposer: "ci".into(), policy: Box::new(policy) }

@@ -12,6 +12,7 @@ use rollout::{Action, ProgramStage, REBOOT, Rollout};
 use super::fleet::{Fleet, Running};
 use super::switch::{self, Drafts};
 use crate::plan::rollouts::{Changed, Step};
+use crate::plan::rules::{self, Typed};
 use crate::plan::{Decided, Harm, Outcome, Planner, Question, require_contact};
 use crate::publish::{Draft, Signer};
 use crate::request::{Upgrade, with_own_health};
@@ -27,8 +28,9 @@ pub(super) fn start(
 ) -> anyhow::Result<Option<Rollout>> {
     let health = request.turn.commands.health.clone();
     let program = Some(ProgramStage::Handover { is_back: false, reboots_all: false, health });
-    let rollout =
-        add(planner, signer, Rollout { program, ..request.turn.rollout() }, request.max_down, fleet, drafts)?;
+    let mut rollout = list(planner, Rollout { program, ..request.turn.rollout() }, request.max_down, fleet)?;
+    rules::apply(planner, &mut rollout, &Typed { soak: Some(0), ..request.typed() }, &BTreeSet::new())?;
+    add(signer, &rollout, fleet, drafts)?;
     Ok((!rollout.machines.is_empty()).then_some(rollout))
 }
 
@@ -63,13 +65,14 @@ pub(in crate::plan) fn take_back(
         requested.program = Some(ProgramStage::Handover { is_back: true, reboots_all, health: own });
     }
     if let Some(health) = health {
-        requested.health = with_own_health(&requested.health, health);
+        requested.change_health(|signed| with_own_health(signed, health));
     }
     requested.skipped.clear();
     let max_down = (!reboots_all).then_some(Amount::Count(known.rollout.max_down));
     let mut drafts = Drafts::default();
     switch::apply(&signer, &switches, &mut drafts);
-    let rollout = add(planner, &mut signer, requested, max_down, &fleet, &mut drafts)?;
+    let rollout = list(planner, requested, max_down, &fleet)?;
+    add(&mut signer, &rollout, &fleet, &mut drafts)?;
     let what =
         if reboots_all { "reboot into their earlier program" } else { "return to their earlier program" };
     let question =
@@ -79,14 +82,12 @@ pub(in crate::plan) fn take_back(
     Ok((plan, Outcome::Changed(vec![Changed { group: REBOOT.to_owned(), rollout, step }])))
 }
 
-/// Adds the rollout of the outdated machines to `drafts`. `requested` has the stage, the times and the commands.
-fn add(
+/// Returns the rollout of the outdated machines. `requested` has the stage and the times.
+fn list(
     planner: &Planner<'_>,
-    signer: &mut Signer<'_>,
     requested: Rollout,
     max_down: Option<Amount>,
     fleet: &Fleet<'_>,
-    drafts: &mut Drafts,
 ) -> anyhow::Result<Rollout> {
     let view = planner.view;
     let mut machines = fleet.outdated.clone();
@@ -106,19 +107,30 @@ fn add(
         versions: &[],
         released: None,
     };
-    let mut rollout = situation.program_handover(requested, &boots, max_down);
+    let mut rollout = situation.program_handover(requested, &boots);
+    rollout.max_down = max_down.of(machines.len(), 0);
     if machines.is_empty() {
         rollout.action = Action::Finished;
     }
+    Ok(rollout)
+}
+
+/// Adds the `rollout` of the outdated machines to `drafts`.
+fn add(
+    signer: &mut Signer<'_>,
+    rollout: &Rollout,
+    fleet: &Fleet<'_>,
+    drafts: &mut Drafts,
+) -> anyhow::Result<()> {
     // A node that has the rollout before the head of its version must not take its present build for the target.
     let mut builds = BTreeSet::new();
-    for Running { machine, arch, target, .. } in machines {
+    for Running { machine, arch, target, .. } in fleet.outdated.iter().copied() {
         if let Some((system, target)) = machine.system.as_ref().zip(target) {
             builds.insert(Build::new(&Head::version(&system.image, &system.version, arch), target));
         }
     }
-    drafts.add(Draft { builds: builds.into_iter().collect(), ..rollouts::draft(signer, REBOOT, &rollout)? });
-    Ok(rollout)
+    drafts.add(Draft { builds: builds.into_iter().collect(), ..rollouts::draft(signer, REBOOT, rollout)? });
+    Ok(())
 }
 
 /// Returns the number of the present boot of each machine whose node cannot hand over.

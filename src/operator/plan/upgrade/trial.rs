@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{bail, ensure};
 use model::builds;
 use model::version::HANDS_OVER;
-use rollout::operator::{Amount, Participant, Situation};
+use rollout::operator::{Participant, Situation};
 use rollout::status::RolloutStatus;
 use rollout::{ALL, HEAD, ProgramStage, Rollout};
 
@@ -18,7 +18,7 @@ use super::switch::{Drafts, Switch};
 use crate::choice::{Chooser, Reason};
 use crate::machines::{Machine, names};
 use crate::plan::rollouts::skip_excused;
-use crate::plan::{Harm, Plan, Planner, restart};
+use crate::plan::{Harm, Plan, Planner, restart, rules};
 use crate::publish::Signer;
 use crate::request::Upgrade;
 use crate::rollouts::Choices;
@@ -231,7 +231,8 @@ impl Trial<'_> {
             versions: &[],
             released: None,
         };
-        let mut rollout = situation.program_trial(requested, request.max_down.unwrap_or(Amount::Count(1)));
+        let mut rollout = situation.program_trial(requested);
+        rules::apply(planner, &mut rollout, &request.typed(), &BTreeSet::new())?;
         let names: Vec<String> = self.machines.iter().map(|running| running.machine.name.clone()).collect();
         planner.note_all(restart::choose(&mut rollout, None, view.configuration()?, &names)?);
         Ok(rollout)

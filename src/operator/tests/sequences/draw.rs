@@ -117,6 +117,7 @@ impl Draw<'_> {
             35 | 40..=41 => self.repeated_job(who),
             36..=37 if !self.beginning.is_private => self.replacement(who),
             38..=39 if !self.beginning.is_private => self.rename(who),
+            42..=45 => self.waves_apart(who),
             _ => vec![self.run(who, Self::command)],
         }
     }
@@ -280,6 +281,27 @@ impl Draw<'_> {
             Step::Link(who, Link::Connected),
             Step::Run(who, Command::Settle { keeps_lost: self.rng.bool() }, Harm::ALL),
         ]
+    }
+
+    /// Files go in waves, and two operators decide about them without seeing each other. One settles the conflict.
+    fn waves_apart(&mut self, who: usize) -> Vec<Step> {
+        let mut steps = vec![Step::Run(who, Command::Waves(self.files(who)), Harm::ALL), Step::Wait(5)];
+        steps.push(Step::Link(who, Link::CutOff));
+        for side in [who, 1 - who, pick(self.rng, &[0, 1])] {
+            let commands = [
+                Command::Undo(None),
+                Command::Back(CONFIG.into()),
+                Command::Change(CONFIG.into(), RolloutChange::Finish),
+                Command::Change(CONFIG.into(), RolloutChange::Hold),
+                Command::Waves(self.files(side)),
+                Command::Set(self.files(side)),
+                if self.beginning.is_private { Command::Admit(self.machine()) } else { Command::Undo(None) },
+            ];
+            steps.push(Step::Run(side, pick(self.rng, &commands), &[]));
+        }
+        steps.push(Step::Link(who, Link::Connected));
+        steps.push(Step::Run(who, Command::Settle { keeps_lost: self.rng.bool() }, Harm::ALL));
+        steps
     }
 
     /// A machine is marked, and a command concerns it.

@@ -284,6 +284,7 @@ fn local_node(hosts: &[Host], table: &Table, network: &Network) -> LocalNode {
         } else {
             Addressing::Addresses
         },
+        waits_for_site: false,
         refusal: None,
         has_restarted: hosts.iter().any(|host| host.is_forgotten),
     }

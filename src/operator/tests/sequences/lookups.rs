@@ -1,6 +1,6 @@
 //! Answers the questions that a plan puts to a computer of the model.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -90,6 +90,10 @@ impl Lookups for Answers<'_> {
 
     fn soft_reboot_obstacle(&self, _: &Release, _: &Release) -> Option<String> {
         None
+    }
+
+    fn restarting(&self, _: &LoadedConfig, _: &LoadedConfig) -> Option<BTreeSet<Option<String>>> {
+        Some(BTreeSet::new())
     }
 
     fn history(&self) -> anyhow::Result<History> {

@@ -83,6 +83,7 @@ const SITUATIONS: &[&str] = &[
     "rollout start",
     "a conflict",
     "a conflict between a removal and a use",
+    "a conflict of waves is settled",
     "a deployment beside a marked machine",
     "a harm is allowed",
     "a harm is refused",

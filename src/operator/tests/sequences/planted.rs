@@ -31,6 +31,7 @@ pub enum Planted {
     RenamesWithoutMark,
     FinishesWavesAsOldProgram,
     SettlesWithoutPlan,
+    KeepsOtherChange,
     OverlooksBooting,
     OverlooksMarks,
     OverlooksVersions,
@@ -77,6 +78,9 @@ pub fn run(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyh
     let allowed = if terminal.planted == Some(Planted::AllowsAllHarms) { Harm::ALL } else { allowed };
     if terminal.planted == Some(Planted::BackMeansAll) && *command == Command::PlainBack {
         return terminal.run_faithfully(&Command::Back(ALL.into()), allowed);
+    }
+    if let (Some(Planted::KeepsOtherChange), Command::Settle { keeps_lost }) = (terminal.planted, command) {
+        return terminal.run_faithfully(&Command::Settle { keeps_lost: !keeps_lost }, allowed);
     }
     let done = terminal.run_faithfully(command, allowed)?;
     match (terminal.planted, command, &done.outcome) {
@@ -200,6 +204,11 @@ fn finds_a_way_back_that_is_signed_without_a_plan() {
 #[test]
 fn finds_a_settled_conflict_that_leaves_memberships_behind() {
     assert_found(Planted::SettlesWithoutPlan, Rule::SettlingRepairsList, 5);
+}
+
+#[test]
+fn finds_a_kept_change_that_machines_do_not_get() {
+    assert_found(Planted::KeepsOtherChange, Rule::DecisionsTakeEffect, 6);
 }
 
 #[test]

@@ -22,7 +22,8 @@ use crate::steps::{CI, Command};
 use crate::terminal::Terminal;
 
 /// One machine at a time.
-const PACE: Pace = Pace { canary: None, wave: Amount::Count(1), max_down: Amount::Count(1), soak: None };
+const PACE: Pace =
+    Pace { canary: None, wave: Amount::Count(1), max_down: Some(Amount::Count(1)), soak: None };
 
 /// Returns the request of `command`. Fails if an argument names something that `terminal` does not have.
 pub fn of(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyhow::Result<Request> {

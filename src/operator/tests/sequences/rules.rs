@@ -1,6 +1,7 @@
 //! What must hold after each step. The rules compare what the product did with what the [judge](crate::judge) says.
 
 pub mod corrections;
+pub mod in_force;
 pub mod known;
 pub mod policy;
 pub mod present;
@@ -31,6 +32,9 @@ pub enum Rule {
     /// A removal does not defeat a choice that its signer has not seen, unless there is a conflict, or the signer's side
     /// has used the version too.
     ChoiceSurvivesMeeting,
+    /// Machines have the configuration that a conflict shows as in force, or that an operator has kept. No decision about
+    /// it is lost without a conflict.
+    DecisionsTakeEffect,
     /// When the last conflict is settled, the list admits its machines.
     SettlingRepairsList,
     /// `status` reports each machine in service that would not start, and no other.

@@ -206,7 +206,7 @@ impl Site {
     fn play(mut self, seed: u64, refusals: &mut [(&str, usize)]) -> Result<(), String> {
         let mut rng = Rng::with_seed(seed);
         let policy = rng.choice(policy::all()).unwrap();
-        let most = policy.max_down.of(3, 0) as usize;
+        let most = policy.max_down.map_or(1, |most| most.of(3, 0)) as usize;
         for _ in 0..16 {
             let down = rng.choice(self.down());
             let mut is_held_back = false;

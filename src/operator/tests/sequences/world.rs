@@ -17,6 +17,7 @@ use crate::judge::Network;
 use crate::lookups::Answers;
 use crate::planted::Planted;
 use crate::rules::corrections::{self, Undone};
+use crate::rules::in_force::Decisions;
 use crate::rules::known;
 use crate::rules::undo::{self, Memory};
 use crate::rules::{RuleResult, policy, present, signing::Signing, succession, waves};
@@ -64,6 +65,7 @@ pub struct World {
     pub reached: BTreeSet<&'static str>,
     memory: Memory,
     undone: Option<Undone>,
+    decisions: Decisions,
     /// Whether an operator has removed a version with `--force`.
     has_forced: bool,
     /// The number of commands so far.
@@ -87,6 +89,7 @@ impl World {
             planted: None,
             has_site_server: false,
             undone: None,
+            decisions: Decisions::default(),
             cluster,
             computers: vec![computer; OPERATORS.len()],
             hosts: Host::all(),
@@ -170,6 +173,7 @@ impl World {
             self.memory = Memory::default();
         }
         self.spread(&merged);
+        self.decisions.check_meeting(&self.shared, &common, [&before, &own], &merged)?;
         if self.has_forced { Ok(()) } else { present::check_meeting(self, &common, [&before, &own]) }
     }
 
@@ -337,6 +341,7 @@ impl World {
         succession::check(&signing, after, &mut self.reached)?;
         policy::check(terminal, typed, after, &mut self.reached)?;
         waves::check(terminal, command, allowed, after, &mut self.reached)?;
+        self.decisions.check_command(shared, command, [before, after], &mut self.reached)?;
         undo::check_choice(shared, before, after, command)?;
         self.reached.insert(typed.name());
         let restored = self.memory(terminal.who).check(shared, after, command)?;

@@ -34,6 +34,28 @@ fn start_spanning_tree(link: &Link, forward_delay: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_home_router_that_is_plugged_in_for_a_while_ends_no_boots() -> anyhow::Result<()> {
+    let Some(link) = Link::new("home-router")? else { return Ok(()) };
+    let operator = link.operator_with_image("")?;
+    let _origin = operator.up(&link, "origin", 1)?;
+    let farm = Farm::new(&link.host("clients", CLIENTS)?)?;
+    farm.lease(&BTreeSet::from([1]))?;
+
+    let router = start_dnsmasq(&link, SITE_OF_ITS_OWN)?;
+    testkit::eventually("the node notices the router", TIMEOUT, || {
+        farm.send(2, 1, Ipv4Addr::UNSPECIFIED, &PXE_CLIENT).ok()?;
+        let offer = farm.within(RETRY).find(|offer| offer.yiaddr.octets()[0] == 192)?;
+        farm.request(2, Offer { address: offer.yiaddr, server: offer.server_id()? }).ok()?;
+        operator.shown("status").contains("192.168.7.1").then_some(())
+    })?;
+    router.namespace().ip(&["link", "set", router.interface(), "down"])?;
+
+    let leases = farm.lease(&BTreeSet::from([3]))?;
+    assert_eq!(leases[&3].0.address.octets()[..2], [10, 77]);
+    Ok(())
+}
+
 /// Lets a computer of the site and firmware ask all the time, until the node offers a boot file from its address in the site.
 fn check_is_a_good_guest(clients: &Host, node: &Host) -> anyhow::Result<()> {
     let farm = Farm::new(clients)?;

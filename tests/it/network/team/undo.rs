@@ -6,7 +6,8 @@ use anyhow::ensure;
 use serde_json::{Value, json};
 
 use super::{Team, alone, build, colleague, refused};
-use testkit::operator::Operator;
+use testkit::link::Link;
+use testkit::operator::{ORIGIN, Operator, release_for};
 use testkit::parts::has;
 use testkit::this_program;
 
@@ -46,7 +47,7 @@ fn an_undo_reaches_machines_and_a_colleagues_second_one_does_not_bring_the_mista
 
     let why = refused(ann, "config undo --yes", "outdated")?;
     has(&why, &["`bob`", &format!("`--to {}`", wrong["generation"])]);
-    has(&refused(ann, "config set cluster.toml --yes --no-undo", "outdated")?, &["`bob`"]);
+    has(&refused(ann, "config set cluster.toml --yes", "outdated")?, &["`bob`"]);
 
     has(
         &ann.done(&format!("config undo --to {} --yes", first["generation"]))?,
@@ -112,4 +113,45 @@ fn an_undo_restores_the_subnet_and_an_encrypted_file() -> anyhow::Result<()> {
     set(&ann, &text)?;
     has(&refused(&ann, "config undo --yes", "failed")?, &["cannot read the encrypted files"]);
     Ok(())
+}
+
+#[test]
+fn admissions_do_not_push_a_change_out_of_the_history() -> anyhow::Result<()> {
+    let Some(link) = Link::new("admissions")? else { return Ok(()) };
+    let ann = alone(&link.lab.directory().join("ann"), "--private")?;
+    let host = |number: u8| link.host(&format!("n{number}"), &format!("10.77.0.{number}/22"));
+    let hosts = (10..27).map(host).collect::<anyhow::Result<Vec<_>>>()?;
+    let nodes: String = hosts.iter().map(|it| format!("node.{}.mac = '{}'\n", it.name(), it.mac())).collect();
+    let text = |zone| format!("{nodes}all.files.'/etc/token'.encrypted = 'token'\nall.timezone = '{zone}'\n");
+    ann.write("token", "chestnut");
+    set(&ann, &text("UTC"))?;
+    let wrong = set(&ann, &text("Asia/Tokyo"))?["generation"].as_u64().unwrap();
+    let _origin = ann.up(&link, "ann", 1)?;
+    for (host, number) in hosts.iter().zip(10..) {
+        let machine = ann.boot(this_program().as_ref(), host, number, &release_for(host, ORIGIN)?, true)?;
+        ann.admit_when_waiting(host.name())?;
+        machine.process.terminate()?;
+    }
+    assert_eq!(ann.json("config log")?[0]["generation"], wrong + 17);
+
+    ann.done("config undo --yes")?;
+    assert_eq!(active(&ann)?, text("UTC"));
+    Ok(())
+}
+
+#[test]
+fn a_script_with_an_older_copy_does_not_restore_what_a_colleague_has_removed() -> anyhow::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let ann = alone(&directory.path().join("ann"), "")?;
+    let eve = "all.users.eve = {uid = 1001, admin = true}\n";
+    set(&ann, &format!("{N1}{eve}"))?;
+    ann.done("config get copy")?;
+    ann.done("key replace bob")?;
+    let removed = set(&ann, N1)?["generation"].take();
+    ann.done("key replace script")?;
+
+    ann.write("copy/zone.toml", "all.timezone = 'UTC'\n");
+    has(&refused(&ann, "config set copy --yes", "outdated")?, &["would undo changes by"]);
+    assert_eq!(active(&ann)?, N1);
+    ann.done(&format!("config set copy --yes --parent {removed}")).map(drop)
 }

@@ -7,7 +7,7 @@ use std::fs;
 use anyhow::ensure;
 use serde_json::{Value, json};
 
-use super::{START, Team, build, colleague, refused};
+use super::{START, Team, build, change_by, colleague, refused, the_conflict};
 use testkit::operator::{Operator, each};
 use testkit::{TIMEOUT, eventually};
 
@@ -53,7 +53,7 @@ fn a_colleague_finishes_waves() -> anyhow::Result<()> {
     let _node = team.join(&bob)?;
     bob.wait("rollout log", are_all_healthy)?;
     write(&team, &bob, "second")?;
-    ensure!(refused(&bob, "config set cluster.toml --yes --no-undo", "outdated")?.contains("goes in waves"));
+    ensure!(refused(&bob, "config set cluster.toml --yes", "outdated")?.contains("goes in waves"));
     bob.wait("rollout finish", |_| true)?;
     bob.done("config status --wait --timeout 60")?;
     wait_for_groups(&team, &["first"; 3])
@@ -104,4 +104,27 @@ fn waves_are_taken_back_or_replaced() -> anyhow::Result<()> {
 
     ann.done("config status --wait --timeout 60")?;
     ann.done(&format!("{START} node@2")).map(drop)
+}
+
+#[test]
+fn a_kept_undo_of_waves_outranks_their_finish_on_the_other_side_of_a_partition() -> anyhow::Result<()> {
+    let Some(team) = Team::with_machines("waves-apart", 1)? else { return Ok(()) };
+    let ann = &team.ann;
+    write(&team, ann, "wrong")?;
+    ann.done(&format!("{WAVES} --no-wait"))?;
+    ann.done("rollout status --follow")?;
+    let bob = colleague(ann, "bob")?;
+    bob.done("config undo --yes")?;
+    ann.done("rollout finish")?;
+    let finished = ann.json("config status")?["generation"].take();
+    let _node = team.join(&bob)?;
+
+    let conflict = the_conflict(ann)?;
+    assert_eq!(conflict["in_force"]["operator"], "operator");
+    wait_for_groups(&team, &["wrong"])?;
+    ann.done(&format!("conflict keep {}", change_by(&conflict, "bob")?))?;
+    wait_for_groups(&team, &[""])?;
+    bob.wait("conflict ls", |all| each(all).count() == 0)?;
+    assert!(ann.json("config status --wait --timeout 60")?["generation"].as_u64() > finished.as_u64());
+    Ok(())
 }

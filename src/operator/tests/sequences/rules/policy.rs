@@ -36,7 +36,7 @@ pub fn of_group_a() -> Policy {
         secrets: ["a/*".to_owned()].into(),
         canary: 1,
         soak: 0,
-        max_down: Amount::Count(1),
+        max_down: None,
         commands: Commands::default(),
     }
 }
@@ -46,7 +46,7 @@ pub fn all() -> [Policy; 4] {
     let widest = of_group_a();
     let with = |rights: &[Right], max_down| Policy {
         rights: rights.iter().copied().collect(),
-        max_down,
+        max_down: Some(max_down),
         ..of_group_a()
     };
     [

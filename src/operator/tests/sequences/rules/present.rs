@@ -7,7 +7,7 @@ use bootfabric_operator::view::Sight;
 use fabric::trust::{Arch, Head};
 use model::settings::RELEASE_HEAD;
 
-use super::{Rule, RuleResult};
+use super::{Rule, RuleResult, in_force};
 use crate::files::{IMAGE, mac};
 use crate::hosts::{self, Host, Power, Standing};
 use crate::judge::{self, Fault};
@@ -67,7 +67,12 @@ fn check_conflicts(world: &World) -> RuleResult {
     let is_omitted = world.planted == Some(Planted::StatusOmitsConflicts);
     let reported = if is_omitted { Vec::new() } else { table.conflicts() };
     for known in table.heads().lost() {
-        let is_reported = reported.iter().any(|conflict| conflict.lost.id == known.basis.change.to_string());
+        // The configuration and its waves have one conflict.
+        let shares = |conflict| in_force::conflicts(table).contains(conflict);
+        let is_reported = reported.iter().any(|conflict| {
+            conflict.lost.id == known.basis.change.to_string()
+                || in_force::is_about_configuration(&known.head.name) && shares(conflict)
+        });
         Rule::StatusReports
             .require(is_reported, || format!("nobody reports the conflict of {}", known.head.name))?;
     }

@@ -62,15 +62,14 @@ pub fn check(
     }
 }
 
-/// Checks that only the head of the waves has changed, beside those that accept machines.
-/// Old nodes know no other way to a configuration.
+/// Checks that only the head of the waves names something else, beside those that accept machines.
 fn check_unchanged(before: &Table, after: &Table) -> RuleResult {
     let own = waves::head();
     let is_new = |known: &&fabric::heads::KnownHead| {
         known.head.name != own
             && !known.head.name.starts_with(LOG_ENTRY)
             && !known.head.name.starts_with(config::known::HEAD)
-            && before.heads().get(&known.head.name).is_none_or(|old| old.head != known.head)
+            && before.heads().get(&known.head.name).is_none_or(|old| old.head.target != known.head.target)
     };
     let changed = after.heads().below("").find(is_new);
     Rule::WavesEndAsSet

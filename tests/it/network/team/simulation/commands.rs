@@ -131,7 +131,7 @@ fn start(world: &mut World, signer: &mut Signer<'_>) -> anyhow::Result<String> {
     };
     let requested =
         Rollout { image: "node".into(), to: version.version.clone(), canary: 1, ..Rollout::default() };
-    let rollout = situation.start(requested, Amount::Count(1), Amount::Count(1))?;
+    let rollout = situation.start(Rollout { max_down: 1, ..requested }, Amount::Count(1))?;
     match world.defect {
         None => {
             rollouts::start(signer, group, &rollout, situation.previous("node").map(|it| it.group.as_str()))?;
