@@ -295,7 +295,7 @@ impl GroupArgs {
     /// Asks this machine's node for the rollouts.
     fn rollouts(&self) -> anyhow::Result<Vec<RolloutStatus>> {
         let mut all: Vec<RolloutStatus> = self.target.node.ask(&node::control::Request::Rollouts, None)?;
-        all.retain(|known| self.group.as_ref().is_none_or(|group| *group == known.group));
+        all.retain(|known| self.group.as_ref().is_none_or(|group| group == known.scope.text()));
         if all.is_empty() {
             return Err(Kind::NoRollout.error("there is no rollout: `bootfabric rollout start` starts one"));
         }

@@ -147,7 +147,7 @@ fn rollout_of(machine: &MachineStatus, step: RolloutMachine) -> RolloutStatus {
     };
     let [image, from, to] = ["debian", "12", "13"].map(str::to_owned);
     let rollout = Rollout { image, from, to, canary: 1, max_down: 1, patience: 600, ..Rollout::default() };
-    RolloutStatus { group: "all".into(), rollout, machines: vec![step], ..RolloutStatus::default() }
+    RolloutStatus { scope: "all".into(), rollout, machines: vec![step], ..RolloutStatus::default() }
 }
 
 fn outputs(machine: MachineStatus, rollouts: Vec<RolloutStatus>) -> String {

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use model::text::Table;
 use model::units::human_seconds;
 use operator::conflicts::Conflict;
+use rollout::Scope;
 
 use crate::explain::{Cause, Command, Explanation, Log};
 use crate::facts::Difference;
@@ -86,13 +87,13 @@ pub fn summary(
     if !rollouts.is_empty() {
         lines.push(format!("\nrollouts ({})", rollouts.len()));
     }
-    for RolloutSummary { group, image, from, to, state, machines, healthy, why, .. } in rollouts {
-        let change = match group.as_str() {
-            ::rollout::REBOOT => String::new(),
-            ::rollout::CONFIG => format!("  configuration {from} → {to}"),
-            _ => format!("  {image} {from} → {to}"),
+    for RolloutSummary { scope, image, from, to, state, machines, healthy, why, .. } in rollouts {
+        let change = match scope {
+            Scope::Reboot => String::new(),
+            Scope::Waves => format!("  configuration {from} → {to}"),
+            Scope::Group(_) => format!("  {image} {from} → {to}"),
         };
-        lines.push(format!("  {group}{change}  {healthy} of {machines} healthy, {}. {why}", state.name()));
+        lines.push(format!("  {scope}{change}  {healthy} of {machines} healthy, {}. {why}", state.name()));
     }
     lines
 }

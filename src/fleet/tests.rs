@@ -334,7 +334,7 @@ fn rollout(steps: &[Step]) -> RolloutStatus {
         RolloutMachine { mac, name: name.unwrap(), state: *state, online: true, ..RolloutMachine::default() }
     };
     RolloutStatus {
-        group: "all".into(),
+        scope: "all".into(),
         rollout: Rollout {
             image: "debian".into(),
             from: "12".into(),

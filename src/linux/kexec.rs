@@ -135,7 +135,7 @@ fn done_within(timeout: Duration, work: impl FnOnce() + Send + 'static) -> bool 
 pub enum Inhibitors {
     /// systemd decides.
     Respect,
-    /// The caller has looked for locks already.
+    /// systemd starts the shutdown without asking logind, which lets only polkit override a lock.
     Ignore,
 }
 
@@ -169,7 +169,10 @@ pub fn soft_reboot(inhibitors: Inhibitors) -> anyhow::Result<()> {
 fn systemctl(verb: &str, inhibitors: Inhibitors) -> anyhow::Result<()> {
     match inhibitors {
         Inhibitors::Respect => run("systemctl", &[verb]),
-        Inhibitors::Ignore => run("systemctl", &[verb, "--ignore-inhibitors"]),
+        Inhibitors::Ignore => run(
+            "systemctl",
+            &["start", &format!("{verb}.target"), "--job-mode=replace-irreversibly", "--no-block"],
+        ),
     }
 }
 

@@ -28,7 +28,7 @@ use model::builds::{self, Meant};
 use model::foreign::once::Orders;
 use model::foreign::{self, once};
 use model::names::split;
-use rollout::{ALL, Action, HEAD, Reports, Rollout};
+use rollout::{ALL, Action, HEAD, Reports, Rollout, Scope};
 use serde::{Deserialize, Serialize};
 
 pub use self::cohorts::Cohort;
@@ -257,6 +257,12 @@ impl<'a> Chooser<'a> {
             known.rollout.moved_image() == Some(image) && self.is_in(machine, known.group)
         };
         self.rollouts.iter().filter(applies).max_by_key(|known| (known.rollout.number, known.group))
+    }
+
+    /// Whether the rollout of `scope` gives `machine` its version of `image`.
+    #[must_use]
+    pub fn follows(&self, machine: &str, image: &str, scope: &Scope) -> bool {
+        scope.group().is_some_and(|group| self.rollout_group(Some(machine), image) == Some(group))
     }
 
     fn is_in(&self, machine: Option<&str>, group: &str) -> bool {

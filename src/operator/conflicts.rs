@@ -18,7 +18,7 @@ use model::names::version_of;
 use model::settings::configuration_files;
 use rollout::operator::Situation;
 use rollout::status::RolloutStatus;
-use rollout::{Action, CONFIG, Rollout};
+use rollout::{Action, Rollout, Scope};
 use serde::{Deserialize, Serialize};
 
 use crate::decisions::{Decision, Reader};
@@ -122,8 +122,8 @@ pub fn settle(signer: &mut Signer<'_>, chosen: &KnownHead, statuses: &[RolloutSt
     let draft = Draft::repeating(chosen, heads.next_generation(name), Intent::Settle);
     let is_lost = heads.get(name).is_some_and(|winner| winner.bytes != chosen.bytes);
     match Subject::parse(name) {
-        Subject::Rollout(group) => {
-            settle_rollout(signer, draft, group, statuses)?;
+        Subject::Rollout(scope) => {
+            settle_rollout(signer, draft, &scope.into(), statuses)?;
             let shares_conflict = *name == waves::head() && !heads.lost_of(Head::CONFIG).is_empty();
             if shares_conflict { signer.keep_settings(Intent::Settle) } else { Ok(()) }
         }
@@ -147,13 +147,13 @@ pub fn settle(signer: &mut Signer<'_>, chosen: &KnownHead, statuses: &[RolloutSt
 fn settle_rollout(
     signer: &mut Signer<'_>,
     chosen: Draft,
-    group: &str,
+    scope: &Scope,
     statuses: &[RolloutStatus],
 ) -> anyhow::Result<()> {
     let fabric = signer.fabric;
     let read = |head: &Head| Rollout::decode(&fabric.store.object(&head.object()?)?).ok();
     let Some(rollout) = read(&chosen.head) else {
-        bail!("that rollout of {group} has not arrived on this computer: {FETCH}")
+        bail!("that rollout of {scope} has not arrived on this computer: {FETCH}")
     };
     let is_lost = fabric.heads.object(&chosen.head.name) != chosen.head.object();
     if let Some(proposal) = rollout.target_candidate().filter(|_| is_lost) {
@@ -164,8 +164,8 @@ fn settle_rollout(
     ensure!(!needs_version || model::arch::ALL.into_iter().any(exists), REMOVED);
     let lost: Vec<Rollout> =
         fabric.heads.lost_of(&chosen.head.name).iter().filter_map(|it| read(&it.head)).collect();
-    let situation = Situation { group, rollouts: statuses, participants: &[], versions: &[], released: None };
-    let head = rollouts::draft(signer, group, &situation.settle(&rollout, &lost))?.head;
+    let situation = Situation { scope, rollouts: statuses, participants: &[], versions: &[], released: None };
+    let head = rollouts::draft(signer, scope, &situation.settle(&rollout, &lost))?.head;
     signer.sign_draft(Draft { head, ..chosen })
 }
 
@@ -197,7 +197,7 @@ fn settle_configuration(
     match own_waves.or(heads.get(&name)).filter(|_| !heads.lost_of(&name).is_empty()) {
         Some(waves) => {
             let draft = Draft::repeating(waves, heads.next_generation(&name), Intent::Settle);
-            settle_rollout(signer, draft, CONFIG, statuses)
+            settle_rollout(signer, draft, &Scope::Waves, statuses)
         }
         None => Ok(()),
     }

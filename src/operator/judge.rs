@@ -14,7 +14,7 @@ use fabric::trust::{
 use model::arch;
 use model::decision::Decision;
 use model::secure_boot::SHIM_HEAD;
-use rollout::CONFIG;
+use rollout::Scope;
 
 use crate::loaded::LoadedConfig;
 use crate::plan::Plan;
@@ -71,7 +71,8 @@ impl Judge<'_> {
             (Decision::Log(_), _) => Ok(()),
             // A decision about waves repeats the active settings, and the waves are judged.
             (Decision::Config, _)
-                if head.target == known && self.has_head(|other| other == Decision::Rollout(CONFIG)) =>
+                if head.target == known
+                    && self.has_head(|other| other == Decision::Rollout(Scope::Waves.text())) =>
             {
                 Ok(())
             }
@@ -105,7 +106,7 @@ impl Judge<'_> {
                 })?;
                 policy.check_image(image)
             }
-            (Decision::Rollout(group), Some(id)) => self.rollout(group, &self.object(id)?),
+            (Decision::Rollout(scope), Some(id)) => self.rollout(&scope.into(), &self.object(id)?),
             (Decision::Mark(machine), _) => {
                 let is_decision = basis.as_ref().is_none_or(|basis| basis.history.is_decided_by(head));
                 policy.check_right(if is_decision { Right::Mark } else { Right::Power })?;

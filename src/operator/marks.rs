@@ -10,9 +10,9 @@ use config::configuration::names::fold;
 use fabric::heads::Heads;
 use fabric::id::Hash;
 use fabric::trust::Head;
-use rollout::State;
 use rollout::operator::RolloutChange;
 use rollout::status::{RolloutMachine, RolloutStatus};
+use rollout::{Scope, State};
 use serde::{Deserialize, Serialize};
 
 use crate::publish::{Draft, Intent, Signer};
@@ -161,7 +161,7 @@ pub fn change(
 #[derive(Debug)]
 pub struct Skipped {
     /// The group of the rollout.
-    pub group: String,
+    pub scope: Scope,
     /// The names of the machines.
     pub machines: Vec<String>,
 }
@@ -188,8 +188,8 @@ pub fn skip_in_rollouts(
             }
         }
         if !skipped.is_empty() {
-            rollouts::adjust(signer, &status.group, &rollout)?;
-            all.push(Skipped { group: status.group.clone(), machines: skipped });
+            rollouts::adjust(signer, &status.scope, &rollout)?;
+            all.push(Skipped { scope: status.scope.clone(), machines: skipped });
         }
     }
     Ok(all)
@@ -248,7 +248,7 @@ mod tests {
     #[test]
     fn switching_off_a_machine_on_trial_does_not_let_the_next_one_try() {
         let status = RolloutStatus {
-            group: "all".into(),
+            scope: Scope::all(),
             rollout: Rollout::default(),
             machines: Vec::new(),
             held_by_member: false,

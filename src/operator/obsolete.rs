@@ -7,19 +7,18 @@ use config::list::machine_name;
 use fabric::heads::{Heads, KnownHead};
 use model::decision::Decision;
 use model::{builds, secure_boot};
-use rollout::{ALL, Action, CONFIG, REBOOT, Rollout};
+use rollout::{ALL, Action, Rollout, Scope};
 
 use crate::marks::Kind;
 
 /// Seconds for which a decision about a machine stays in listings after it has ended.
 const RECENT: u64 = 30 * 24 * 3600;
 
-/// Whether the `rollout` of `group` is over, and `configuration` no longer has that group.
+/// Whether the `rollout` of `scope` is over, and `configuration` no longer has its group.
 #[must_use]
-pub fn is_orphan(configuration: &Configuration, group: &str, rollout: &Rollout) -> bool {
-    let is_gone = ![ALL, REBOOT, CONFIG].contains(&group)
-        && configuration.is_understood()
-        && !configuration.has_group(group);
+pub fn is_orphan(configuration: &Configuration, scope: &Scope, rollout: &Rollout) -> bool {
+    let is_gone = configuration.is_understood()
+        && scope.group().is_some_and(|group| group != ALL && !configuration.has_group(group));
     is_gone && rollout.action == Action::Finished
 }
 

@@ -13,6 +13,7 @@ use fabric::id::ObjectId;
 use fabric::trust::Release;
 use linux::mac::Mac;
 use model::foreign::{self, Manifest, once};
+use rollout::Scope;
 use rollout::operator::RolloutChange;
 use rollout::status::RolloutStatus;
 
@@ -104,7 +105,7 @@ pub fn leave_rollouts(
 #[derive(Debug)]
 pub struct Rejoined {
     /// The group of the rollout.
-    pub group: String,
+    pub scope: Scope,
     /// Those that take part again.
     pub returned: Vec<String>,
     /// Those that stay out, because they are offline or marked. The others would have to wait for them.
@@ -126,11 +127,11 @@ pub fn rejoin_rollouts(
         seen.iter().filter(is_meant).filter_map(|machine| Some((machine, machine.mac?))).collect();
     let chooser = choices.chooser();
     let mut all = Vec::new();
-    for (group, old) in &choices.rollouts {
+    for (scope, old) in &choices.rollouts {
         let mut rollout = old.clone();
-        let mut rejoined = Rejoined { group: group.clone(), returned: Vec::new(), absent: Vec::new() };
+        let mut rejoined = Rejoined { scope: scope.clone(), returned: Vec::new(), absent: Vec::new() };
         for (machine, mac) in meant.iter().filter(|(_, mac)| old.can_rejoin(mac.0)) {
-            if chooser.rollout_group(Some(&machine.name), &old.image) != Some(group) {
+            if !chooser.follows(&machine.name, &old.image, scope) {
                 continue;
             }
             if machine.is_online && machine.stage == Stage::Running && machine.mark.is_none() {
@@ -141,7 +142,7 @@ pub fn rejoin_rollouts(
             }
         }
         if !rejoined.returned.is_empty() {
-            rollouts::adjust(signer, group, &rollout)?;
+            rollouts::adjust(signer, scope, &rollout)?;
         }
         all.push(rejoined);
     }

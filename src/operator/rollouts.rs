@@ -9,9 +9,8 @@ use config::configuration::Configuration;
 use fabric::heads::Heads;
 use fabric::id::{Hash, ObjectId};
 use fabric::trust::{Head, Settings, SignedSettings, decode_configuration};
-use model::decision::Decision;
 use rollout::status::{Details, RolloutMachine, RolloutStatus};
-use rollout::{Action, CONFIG, HEAD, Kind, Knowledge, Progress, Reports, Rollout};
+use rollout::{Action, HEAD, Kind, Knowledge, Progress, Reports, Rollout, Scope};
 
 use crate::choice::Chooser;
 use crate::publish::{Draft, Fabric, Intent, LEAP, Publication, Signer, leap};
@@ -29,8 +28,8 @@ pub struct Choices<'a> {
     pub settings: Settings,
     /// The configuration.
     pub configuration: Arc<Configuration>,
-    /// The latest rollout of each group.
-    pub rollouts: Vec<(String, Rollout)>,
+    /// The latest rollout of each scope.
+    pub rollouts: Vec<(Scope, Rollout)>,
 }
 
 impl Choices<'_> {
@@ -40,10 +39,10 @@ impl Choices<'_> {
         Chooser::new(&self.heads, &self.settings, &self.configuration, borrowed(&self.rollouts))
     }
 
-    /// Replaces the rollout of a group.
-    pub fn set_rollout(&mut self, group: &str, rollout: &Rollout) {
-        self.rollouts.retain(|(other, _)| other != group);
-        self.rollouts.push((group.to_owned(), rollout.clone()));
+    /// Replaces the rollout of a scope.
+    pub fn set_rollout(&mut self, scope: &Scope, rollout: &Rollout) {
+        self.rollouts.retain(|(other, _)| other != scope);
+        self.rollouts.push((scope.clone(), rollout.clone()));
     }
 
     /// Returns what will be in force after `publication`. `next` is its configuration, if the caller has read that already.
@@ -89,43 +88,43 @@ impl Choices<'_> {
 }
 
 /// Reads the rollouts that `heads` name.
-fn read(heads: &Heads, object: impl Fn(ObjectId) -> Option<Bytes>) -> Vec<(String, Rollout)> {
+fn read(heads: &Heads, object: impl Fn(ObjectId) -> Option<Bytes>) -> Vec<(Scope, Rollout)> {
     let mut rollouts = Vec::new();
     for known in heads.below(HEAD) {
         // The object may not have arrived yet, or may be from a later version of this program.
-        if let Decision::Rollout(group) = Decision::of(&known.head)
+        if let Some(scope) = Scope::of_head(&known.head.name)
             && let Some(object) = known.head.object().and_then(&object)
             && let Ok(rollout) = Rollout::decode(&object)
         {
-            rollouts.push((group.to_owned(), rollout.beside(heads.object(Head::CONFIG).map(settings_id))));
+            rollouts.push((scope, rollout.beside(heads.object(Head::CONFIG).map(settings_id))));
         }
     }
     rollouts
 }
 
-/// Returns rollouts in the form that [`Chooser::new`] takes.
-pub fn borrowed(rollouts: &[(String, Rollout)]) -> impl Iterator<Item = (&str, &Rollout)> {
-    rollouts.iter().map(|(group, rollout)| (group.as_str(), rollout))
+/// Returns the rollouts of groups in the form that [`Chooser::new`] takes.
+pub fn borrowed(rollouts: &[(Scope, Rollout)]) -> impl Iterator<Item = (&str, &Rollout)> {
+    rollouts.iter().filter_map(|(scope, rollout)| Some((scope.group()?, rollout)))
 }
 
 impl Fabric {
-    /// Returns all rollouts that operators have signed, with their groups.
-    pub fn rollouts(&self) -> Vec<(String, Rollout)> {
+    /// Returns all rollouts that operators have signed, with their scopes.
+    pub fn rollouts(&self) -> Vec<(Scope, Rollout)> {
         read(&self.heads, |id| self.store.object(&id))
     }
 
     /// Returns the signed rollouts with the progress that a node has `seen`. In all others, no machine has begun.
     pub fn rollout_statuses(&self, seen: &[RolloutStatus]) -> Vec<RolloutStatus> {
         let mut statuses = Vec::new();
-        for (group, rollout) in self.rollouts() {
+        for (scope, rollout) in self.rollouts() {
             let nothing = Knowledge { rollouts: &[], reports: &Reports::new(), online: &BTreeSet::new() };
             let mut status =
-                RolloutStatus::new(group, &Progress::new(&rollout, false, nothing), |_| Details::default());
-            if let Some(seen) = seen.iter().find(|it| it.group == status.group && it.rollout.id == rollout.id)
+                RolloutStatus::new(scope, &Progress::new(&rollout, false, nothing), |_| Details::default());
+            if let Some(seen) = seen.iter().find(|it| it.scope == status.scope && it.rollout.id == rollout.id)
             {
                 add_progress(&mut status, seen);
             }
-            status.in_conflict = !self.heads.lost_of(&format!("{HEAD}{}", status.group)).is_empty();
+            status.in_conflict = !self.heads.lost_of(&status.scope.head()).is_empty();
             statuses.push(status);
         }
         statuses
@@ -142,9 +141,9 @@ impl Fabric {
     }
 }
 
-/// Signs a change of the rollout of a group. Its versions keep their builds.
-pub fn sign(signer: &mut Signer<'_>, group: &str, rollout: &Rollout) -> anyhow::Result<()> {
-    let draft = draft(signer, group, rollout)?;
+/// Signs a change of the rollout of a scope. Its versions keep their builds.
+pub fn sign(signer: &mut Signer<'_>, scope: &Scope, rollout: &Rollout) -> anyhow::Result<()> {
+    let draft = draft(signer, scope, rollout)?;
     signer.sign_draft(draft)?;
     if rollout.as_waves().is_some() {
         signer.keep_settings(Intent::Decide)?;
@@ -156,18 +155,18 @@ pub fn sign(signer: &mut Signer<'_>, group: &str, rollout: &Rollout) -> anyhow::
     }
 }
 
-/// Signs a new rollout. `previous` is the group whose rollout has decided so far what these machines boot.
+/// Signs a new rollout. `previous` is the scope whose rollout has decided so far what these machines boot.
 pub fn start(
     signer: &mut Signer<'_>,
-    group: &str,
+    scope: &Scope,
     rollout: &Rollout,
-    previous: Option<&str>,
+    previous: Option<&Scope>,
 ) -> anyhow::Result<()> {
     let Rollout { image, from, to, .. } = rollout;
-    let earlier = previous.map(|group| format!("{HEAD}{group}"));
+    let earlier = previous.map(Scope::head);
     let mut builds = signer.builds(&format!("{image}@{to}"), None)?;
     builds.extend(signer.builds(&format!("{image}@{from}"), earlier.as_deref())?);
-    let draft = Draft { builds, ..draft(signer, group, rollout)? };
+    let draft = Draft { builds, ..draft(signer, scope, rollout)? };
     signer.sign_draft(draft)?;
     take_over_machines(signer, rollout)
 }
@@ -177,14 +176,14 @@ pub fn start(
 fn take_over_machines(signer: &mut Signer<'_>, rollout: &Rollout) -> anyhow::Result<()> {
     let taken: BTreeSet<&rollout::Mac> = rollout.machines.iter().collect();
     let is_open = |it: &Rollout| it.keeps_version() && it.action != Action::Finished;
-    for (group, known) in signer.fabric.rollouts().into_iter().filter(|(_, it)| is_open(it)) {
+    for (scope, known) in signer.fabric.rollouts().into_iter().filter(|(_, it)| is_open(it)) {
         let mut next = known.clone();
         next.skipped.extend(
             (0..).zip(&known.machines).filter(|(_, mac)| taken.contains(mac)).map(|(number, _)| number),
         );
         if next != known {
             next.revision = known.revision.wrapping_add(1);
-            adjust(signer, &group, &next)?;
+            adjust(signer, &scope, &next)?;
         }
     }
     Ok(())
@@ -202,34 +201,34 @@ pub(crate) fn supersede_waves(
     let places = (0..).zip(&waves.machines).filter(|(_, mac)| retired.contains(*mac));
     waves.skipped.extend(places.map(|(place, _)| place));
     let revision = waves.revision.wrapping_add(1);
-    adjust(signer, CONFIG, &Rollout { action: Action::Finished, revision, ..waves })
+    adjust(signer, &Scope::Waves, &Rollout { action: Action::Finished, revision, ..waves })
 }
 
-/// Signs that the `rollout` of the group `former` is now that of `group`. Its versions keep their builds.
+/// Signs that the `rollout` of the group `former` is now that of `scope`. Its versions keep their builds.
 pub(crate) fn rename(
     signer: &mut Signer<'_>,
-    former: &str,
-    group: &str,
+    former: &Scope,
+    scope: &Scope,
     rollout: &Rollout,
 ) -> anyhow::Result<()> {
-    let former = format!("{HEAD}{former}");
+    let former = former.head();
     let builds = signer.fabric.heads.get(&former).map(|known| known.basis.builds.clone());
-    let draft = Draft { builds: builds.unwrap_or_default(), ..draft(signer, group, rollout)? };
+    let draft = Draft { builds: builds.unwrap_or_default(), ..draft(signer, scope, rollout)? };
     signer.sign_draft(draft)?;
     signer.head(former, None)
 }
 
 /// Signs a change that only follows from another decision, such as a mark. It loses against any decision about the rollout.
-pub(crate) fn adjust(signer: &mut Signer<'_>, group: &str, rollout: &Rollout) -> anyhow::Result<()> {
-    let mut draft = Draft { intent: Intent::Adjust, ..draft(signer, group, rollout)? };
+pub(crate) fn adjust(signer: &mut Signer<'_>, scope: &Scope, rollout: &Rollout) -> anyhow::Result<()> {
+    let mut draft = Draft { intent: Intent::Adjust, ..draft(signer, scope, rollout)? };
     draft.head.generation = signer.fabric.heads.next_generation(&draft.head.name);
     signer.sign_draft(draft)
 }
 
 /// Returns the head for a rollout. If two operators sign one at the same time, a pause or a way back wins.
-pub(crate) fn draft(signer: &mut Signer<'_>, group: &str, rollout: &Rollout) -> anyhow::Result<Draft> {
+pub(crate) fn draft(signer: &mut Signer<'_>, scope: &Scope, rollout: &Rollout) -> anyhow::Result<Draft> {
     let object = signer.object(&rollout.encode()?);
-    let mut draft = signer.draft(format!("{HEAD}{group}"), Some(object.0));
+    let mut draft = signer.draft(scope.head(), Some(object.0));
     let is_back = rollout.is_back() || rollout.kind == Kind::Withdrawn { was_back: true };
     let is_careful = rollout.action == Action::Hold || is_back;
     draft.head.generation = leap(draft.head.generation).saturating_add(if is_careful { CAREFUL } else { 0 });

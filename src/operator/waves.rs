@@ -4,7 +4,7 @@ use anyhow::Context;
 use fabric::id::{Hash, ObjectId};
 use fabric::trust::{Head, Settings};
 use model::settings::configuration_files;
-use rollout::{Action, CONFIG, Candidate, HEAD, Rollout, SettingsId};
+use rollout::{Action, Candidate, Rollout, Scope, SettingsId};
 
 use crate::publish::Fabric;
 
@@ -23,7 +23,7 @@ pub fn object_id(id: SettingsId) -> ObjectId {
 /// Returns the name of the head of the waves.
 #[must_use]
 pub fn head() -> String {
-    format!("{HEAD}{CONFIG}")
+    Scope::Waves.head()
 }
 
 impl Fabric {

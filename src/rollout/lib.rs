@@ -6,6 +6,7 @@
 //! | module | owns |
 //! |---|---|
 //! | `plan` | what the operator signs: [`Rollout`] |
+//! | `scope` | what it is about: [`Scope`] |
 //! | `rules` | what differs between its machines: [`Rules`] and each [`Limit`] |
 //! | `wire` | its encoding |
 //! | `waves` | the rollout of a configuration: [`Waves`], and its settings, the [`Candidate`] |
@@ -29,6 +30,7 @@ mod plan;
 mod program;
 mod progress;
 mod rules;
+mod scope;
 #[cfg(test)]
 mod simulation;
 pub mod status;
@@ -40,11 +42,12 @@ mod waves;
 mod wire;
 
 pub use baseline::{Baseline, Part};
-pub use plan::{ALL, Action, CONFIG, HEAD, Kind, Proof, REBOOT, RestartBy, Rollout, Summary};
+pub use plan::{Action, Kind, Proof, RestartBy, Rollout, Summary};
 pub use program::ProgramStage;
 pub use progress::{Knowledge, Progress};
 pub use rules::{Limit, OwnResume, OwnRules, Rules};
+pub use scope::{ALL, HEAD, Scope};
 pub use step::{Mac, Report, Reports, State, Step};
 pub use terms::Terms;
-pub use waves::{Candidate, SettingsId, Waves};
+pub use waves::{Candidate, Generations, SettingsId, Waves};
 pub use wire::FormatError;

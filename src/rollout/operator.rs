@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use crate::status::{RolloutStatus, RolloutVerdict};
-use crate::{ALL, Action, Candidate, Kind, Mac, RestartBy, Rollout, State};
+use crate::{Action, Candidate, Generations, Kind, Mac, RestartBy, Rollout, Scope, State, Waves};
 
 /// How many replaced rollouts and abandoned versions a rollout remembers.
 const HISTORY: usize = 16;
@@ -23,9 +23,9 @@ pub struct Participant {
 /// The fabric, as the operator's computer sees it.
 #[derive(Debug, Clone, Copy)]
 pub struct Situation<'a> {
-    /// The group that the command names.
-    pub group: &'a str,
-    /// The latest rollout of each group.
+    /// What the command is about.
+    pub scope: &'a Scope,
+    /// The latest rollout of each scope.
     pub rollouts: &'a [RolloutStatus],
     /// The group's machines, in the order of their turns.
     pub participants: &'a [Participant],
@@ -125,7 +125,7 @@ impl Situation<'_> {
     /// # Errors
     /// If there is no machine, or there is no other version to return to.
     pub fn start(&self, requested: Rollout, wave: Amount) -> Result<Rollout, Refusal> {
-        let group = self.group.to_owned();
+        let group = self.scope.to_string();
         if self.participants.is_empty() {
             return Err(Refusal::NoMachines {
                 group,
@@ -172,8 +172,11 @@ impl Situation<'_> {
         // The old version is proven, so machines do not wait on the bad one for canaries or a soak time. They reboot
         // fully, because the bad one may have changed their kernel.
         let waves = known.rollout.as_waves();
-        let kind =
-            waves.map_or(Kind::Back, |waves| Kind::Config { candidate: waves.candidate, is_back: true });
+        let kind = waves.map_or(Kind::Back, |Waves { candidate, generations, .. }| Kind::Config {
+            candidate,
+            generations,
+            is_back: true,
+        });
         let mut back = Rollout { kind, canary: 0, soak: 0, soft: false, ..known.rollout.clone() };
         for own in &mut back.own_rules {
             own.rules.soak = 0;
@@ -186,7 +189,7 @@ impl Situation<'_> {
             }
         }
         // Newer rollouts of single groups stay in force.
-        if self.group != ALL {
+        if !self.scope.is_all() {
             back.number = self.next_number();
         }
         let online = self.participants.iter().filter(|machine| machine.is_online);
@@ -221,15 +224,22 @@ impl Situation<'_> {
         })
     }
 
-    /// Returns a rollout that gives a `candidate` to the participants. `requested` has the two generations, the canaries,
-    /// the times and the commands.
+    /// Returns a rollout that gives a `candidate` to the participants. `requested` has the canaries and the times.
     #[must_use]
-    pub fn start_waves(&self, requested: Rollout, candidate: Candidate, wave: Amount) -> Rollout {
+    pub fn start_waves(
+        &self,
+        requested: Rollout,
+        candidate: Candidate,
+        generations: Generations,
+        wave: Amount,
+    ) -> Rollout {
         let machines: Vec<Mac> = self.participants.iter().map(|machine| machine.mac).collect();
         let [a, b, c, d, ..] = candidate.settings;
         self.renew(Rollout {
             number: self.next_number(),
-            kind: Kind::Config { candidate, is_back: false },
+            kind: Kind::Config { candidate, generations, is_back: false },
+            from: generations.base.to_string(),
+            to: generations.candidate.to_string(),
             wave: wave.of(machines.len(), 99),
             id: u32::from_le_bytes([a, b, c, d]),
             machines,
@@ -244,14 +254,14 @@ impl Situation<'_> {
     #[must_use]
     pub fn settle(&self, chosen: &Rollout, lost: &[Rollout]) -> Rollout {
         let in_force =
-            self.rollouts.iter().find(|known| known.group == self.group).map(|known| &known.rollout);
+            self.rollouts.iter().find(|known| known.scope == *self.scope).map(|known| &known.rollout);
         let mut settled = chosen.clone();
         if let Some(same) = in_force.filter(|rollout| rollout.id == chosen.id) {
             settled.revision = same.revision.max(chosen.revision).wrapping_add(1);
             settled.resumed = same.resumed.max(chosen.resumed);
         } else {
             // Newer rollouts of single groups stay in force.
-            if self.group != ALL {
+            if !self.scope.is_all() {
                 settled.number = self.next_number();
             }
             settled = Rollout { action: chosen.action, ..self.renew(settled) };
@@ -281,7 +291,7 @@ impl Situation<'_> {
 
     fn newest(&self, is_meant: impl Fn(&Rollout) -> bool) -> Option<&RolloutStatus> {
         let applies = |known: &&RolloutStatus| {
-            (known.group == self.group || known.group == ALL) && is_meant(&known.rollout)
+            (known.scope == *self.scope || known.scope.is_all()) && is_meant(&known.rollout)
         };
         self.rollouts.iter().filter(applies).max_by_key(|known| known.rollout.number)
     }
@@ -338,7 +348,7 @@ impl Situation<'_> {
 
     /// Gives a rollout a new id, so that earlier steps of its machines do not count, and records what it replaces.
     pub(crate) fn renew(&self, rollout: Rollout) -> Rollout {
-        let old = self.rollouts.iter().find(|known| known.group == self.group).map(|known| &known.rollout);
+        let old = self.rollouts.iter().find(|known| known.scope == *self.scope).map(|known| &known.rollout);
         let replaced =
             old.into_iter().flat_map(|old| [old.summary()].into_iter().chain(old.replaced.clone()));
         let resumes = old.into_iter().flat_map(|old| old.own_resumes().chain(old.replaced_resumes.clone()));
@@ -346,7 +356,7 @@ impl Situation<'_> {
         let image = rollout.signed_image();
         // Two operators may sign one with the same number.
         let name =
-            format!("{} {id} {number} {image} {from} {to} {}", self.group, old.map_or(0, |old| old.id));
+            format!("{} {id} {number} {image} {from} {to} {}", self.scope, old.map_or(0, |old| old.id));
         let [a, b, c, d, ..] = *blake3::hash(name.as_bytes()).as_bytes();
         let unfinished = self.unfinished();
         let mut renewed = Rollout {
@@ -374,7 +384,7 @@ pub fn withdrawal(rollouts: &[RolloutStatus], known: &RolloutStatus, released: &
     rollout.kind = Kind::Withdrawn { was_back: rollout.kind == Kind::Back };
     rollout.abandoned.retain(|version| version != released);
     let situation =
-        Situation { group: &known.group, rollouts, participants: &[], versions: &[], released: None };
+        Situation { scope: &known.scope, rollouts, participants: &[], versions: &[], released: None };
     Rollout { action: Action::Finished, ..situation.renew(rollout) }
 }
 
@@ -482,7 +492,7 @@ mod tests {
 
     fn status(rollout: &Rollout, reports: &Reports) -> RolloutStatus {
         let known = Knowledge { rollouts: &[], reports, online: &BTreeSet::new() };
-        RolloutStatus::new(ALL.into(), &Progress::new(rollout, false, known), |_| Details::default())
+        RolloutStatus::new(Scope::all(), &Progress::new(rollout, false, known), |_| Details::default())
     }
 
     /// Starts a rollout of version 8 with two canaries. The machines are those of the example, and run version 6.
@@ -490,7 +500,7 @@ mod tests {
         let participant = |(mac, is_online)| Participant { mac, version: "6".into(), is_online };
         let participants: Vec<_> = example(3).machines.into_iter().zip(online).map(participant).collect();
         let situation = Situation {
-            group: ALL,
+            scope: &Scope::all(),
             rollouts,
             participants: &participants,
             versions: &[],
@@ -523,7 +533,7 @@ mod tests {
             let participants =
                 running.map(|machine| Participant { mac: [2; 6], version: machine.into(), is_online: true });
             let situation = Situation {
-                group: ALL,
+                scope: &Scope::all(),
                 rollouts: &[],
                 participants: &participants,
                 versions: &versions,
@@ -583,8 +593,13 @@ mod tests {
         let winner = Rollout { resume: "uncordon".into(), ..example(2) };
         let lost = Rollout { id: 9, resume: "undrain".into(), action: Action::Hold, ..example(2) };
         let rollouts = [status(&winner, &Reports::new())];
-        let situation =
-            Situation { group: ALL, rollouts: &rollouts, participants: &[], versions: &[], released: None };
+        let situation = Situation {
+            scope: &Scope::all(),
+            rollouts: &rollouts,
+            participants: &[],
+            versions: &[],
+            released: None,
+        };
         for chosen in [&winner, &lost] {
             let settled = situation.settle(chosen, std::slice::from_ref(&lost));
             assert_eq!(settled.action, chosen.action);

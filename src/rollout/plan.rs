@@ -5,16 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::wire::Wire;
-use crate::{Candidate, Limit, Mac, OwnResume, OwnRules, ProgramStage};
-
-/// Prefix of the heads that name rollouts: `rollout/GROUP`.
-pub const HEAD: &str = "rollout/";
-/// The group of all machines.
-pub const ALL: &str = "all";
-/// Stands for the group of a rollout that only [reboots](Kind::Reboot) its machines. No group has such a name.
-pub const REBOOT: &str = "@reboot";
-/// The same for a rollout that changes the [configuration](Kind::Config).
-pub const CONFIG: &str = "@config";
+use crate::{Candidate, Generations, Limit, Mac, OwnResume, OwnRules, ProgramStage};
 
 /// What a rollout does.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -29,11 +20,12 @@ pub enum Kind {
         /// The numbers of the boots that it ends. So no machine reboots twice, whatever the nodes forget.
         boots: Vec<u32>,
     },
-    /// Machines change their configuration, and return to the active one if that fails. It has no image, and its two
-    /// versions are generations of the settings.
+    /// Machines change their configuration, and return to the active one if that fails. It has no image.
     Config {
         /// The new settings.
         candidate: Candidate,
+        /// Their generation, and that of their base.
+        generations: Generations,
         /// Whether machines give them up again.
         is_back: bool,
     },
@@ -60,9 +52,9 @@ pub struct Rollout {
     pub action: Action,
     /// The image; empty if machines [keep their version](Self::keeps_version).
     pub image: String,
-    /// The version that machines leave.
+    /// The version that machines leave. Without an image it is only a label for people.
     pub from: String,
-    /// The version that machines change to.
+    /// The same for the version that machines change to.
     pub to: String,
     /// The machines in the order of their turns.
     pub machines: Vec<Mac>,

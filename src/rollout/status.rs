@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::progress::Standing;
 use crate::step::LAST_ROUND;
 use crate::upgrade::Trouble;
-use crate::{Action, Mac, Progress, Rollout, State};
+use crate::{Action, Mac, Progress, Rollout, Scope, State};
 
 /// Maximum number of waiting machines whose reason the status shows; each takes time to compute.
 const MAX_EXPLAINED: usize = 20;
@@ -20,8 +20,9 @@ pub const WATCH: Duration = Duration::from_secs(60);
 /// A rollout with all its machines.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct RolloutStatus {
-    /// The group that it applies to.
-    pub group: String,
+    /// What it is about.
+    #[serde(rename = "group")]
+    pub scope: Scope,
     /// What the operator signed.
     pub rollout: Rollout,
     /// The machines, in the order of the rollout's list.
@@ -146,12 +147,12 @@ impl RolloutMachine {
 impl RolloutStatus {
     /// Describes the rollout of `group`.
     #[must_use]
-    pub fn new(group: String, progress: &Progress<'_>, details: impl Fn(&Mac) -> Details) -> Self {
+    pub fn new(scope: Scope, progress: &Progress<'_>, details: impl Fn(&Mac) -> Details) -> Self {
         let rollout = progress.rollout.clone();
         let machines = rollout.machines.iter().zip(&progress.machines);
         let machines = machines.map(|(mac, standing)| describe(mac, standing, details(mac))).collect();
         let mut status =
-            Self { group, rollout, machines, held_by_member: progress.is_held, ..Self::default() };
+            Self { scope, rollout, machines, held_by_member: progress.is_held, ..Self::default() };
         let is_staged = |(_, it): &(usize, &Standing)| it.step.state == State::Staged && !it.is_skipped;
         let mut staged: Vec<_> = progress.machines.iter().enumerate().filter(is_staged).collect();
         staged.sort_by_key(|(number, it)| (it.step.round, *number));
@@ -208,7 +209,7 @@ impl RolloutStatus {
             State::Returned if machine.trouble == Some(Trouble::DrainFailed) => {
                 "FAILED, unchanged".to_owned()
             }
-            State::Returned => format!("FAILED, back on configuration {}", waves.base_version()),
+            State::Returned => format!("FAILED, back on configuration {}", waves.generations.base),
             _ => machine.activity(),
         }
     }

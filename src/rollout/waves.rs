@@ -19,6 +19,15 @@ pub struct Candidate {
     pub settings: SettingsId,
 }
 
+/// The generations of the two settings of a [`Candidate`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Generations {
+    /// That of the settings that were active when the waves began.
+    pub base: u64,
+    /// That of the new settings. No other settings get that number.
+    pub candidate: u64,
+}
+
 /// A rollout that changes the [configuration](Kind::Config).
 #[derive(Debug, Clone, Copy)]
 pub struct Waves<'a> {
@@ -26,26 +35,16 @@ pub struct Waves<'a> {
     pub rollout: &'a Rollout,
     /// The settings that the waves are about, also if they are the way back.
     pub candidate: Candidate,
+    /// Their generation, and that of their base.
+    pub generations: Generations,
     is_back: bool,
 }
 
-impl<'a> Waves<'a> {
+impl Waves<'_> {
     /// Returns the candidate that a machine has after its turn; `None` for the active settings.
     #[must_use]
     pub fn target(self) -> Option<Candidate> {
         (!self.is_back).then_some(self.candidate)
-    }
-
-    /// Returns the generation of the settings that were active when the waves began.
-    #[must_use]
-    pub fn base_version(self) -> &'a str {
-        if self.is_back { &self.rollout.to } else { &self.rollout.from }
-    }
-
-    /// Returns the generation of the candidate.
-    #[must_use]
-    pub fn candidate_version(self) -> &'a str {
-        if self.is_back { &self.rollout.from } else { &self.rollout.to }
     }
 
     /// Whether no further machine takes a turn: an operator has finished the waves, or the candidate is void.
@@ -71,7 +70,9 @@ impl Rollout {
     #[must_use]
     pub fn as_waves(&self) -> Option<Waves<'_>> {
         match self.kind {
-            Kind::Config { candidate, is_back } => Some(Waves { rollout: self, candidate, is_back }),
+            Kind::Config { candidate, generations, is_back } => {
+                Some(Waves { rollout: self, candidate, generations, is_back })
+            }
             Kind::Upgrade | Kind::Back | Kind::Reboot { .. } | Kind::Withdrawn { .. } => None,
         }
     }
@@ -99,10 +100,10 @@ impl Rollout {
         self
     }
 
-    /// Returns the generation of its candidate. No other settings get that number.
+    /// Returns the generation of its candidate.
     #[must_use]
     pub fn candidate_generation(&self) -> Option<u64> {
-        self.as_waves()?.candidate_version().parse().ok()
+        Some(self.as_waves()?.generations.candidate)
     }
 }
 
@@ -110,7 +111,7 @@ impl Rollout {
 pub(crate) fn example(machines: u16) -> Rollout {
     let candidate = Candidate { base: [6; 32], settings: [7; 32] };
     Rollout {
-        kind: Kind::Config { candidate, is_back: false },
+        kind: Kind::Config { candidate, generations: Generations { base: 6, candidate: 7 }, is_back: false },
         image: String::new(),
         ..crate::plan::example(machines)
     }
@@ -136,13 +137,13 @@ mod tests {
     fn the_way_back_has_the_same_candidate_and_base() {
         let forth = example(1);
         let candidate = forth.target_candidate().unwrap();
-        let kind = Kind::Config { candidate, is_back: true };
+        let generations = Generations { base: 6, candidate: 7 };
+        let kind = Kind::Config { candidate, generations, is_back: true };
         let back = Rollout { kind, from: forth.to.clone(), to: forth.from.clone(), ..forth.clone() };
-        for waves in [&forth, &back].map(|rollout| rollout.as_waves().unwrap()) {
-            assert_eq!(
-                (waves.candidate, waves.base_version(), waves.candidate_version()),
-                (candidate, "6", "7")
-            );
+        for rollout in [&forth, &back] {
+            let signed = Rollout::decode(&rollout.encode().unwrap()).unwrap();
+            let waves = signed.as_waves().unwrap();
+            assert_eq!((waves.candidate, waves.generations), (candidate, generations));
         }
         assert_eq!(back.target_candidate(), None);
         assert!(crate::plan::example(1).as_waves().is_none());

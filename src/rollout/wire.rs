@@ -17,8 +17,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Action, CONFIG, Candidate, Kind, Limit, Mac, OwnResume, OwnRules, ProgramStage, REBOOT, RestartBy,
-    Rollout, Summary,
+    Action, Candidate, Generations, Kind, Limit, Mac, OwnResume, OwnRules, ProgramStage, RestartBy, Rollout,
+    Scope, Summary,
 };
 
 /// First line of the object.
@@ -83,14 +83,18 @@ impl From<Wire> for Rollout {
     fn from(wire: Wire) -> Self {
         let mut image = wire.image;
         let mut abandoned = wire.abandoned;
-        let kind = if image == REBOOT {
+        let kind = if image == Scope::Reboot.text() {
             image.clear();
             Kind::Reboot { boots: abandoned.drain(..).filter_map(|boot| boot.parse().ok()).collect() }
-        } else if image == CONFIG {
+        } else if image == Scope::Waves.text() {
             image.clear();
+            let is_back = wire.canary == 0;
+            let [from, to] = [&wire.from, &wire.to].map(|label| label.parse().unwrap_or(0));
+            let (base, candidate) = if is_back { (to, from) } else { (from, to) };
             Kind::Config {
                 candidate: read_candidate(&std::mem::take(&mut abandoned)),
-                is_back: wire.canary == 0,
+                generations: Generations { base, candidate },
+                is_back,
             }
         } else if let Some(name) = image.strip_suffix(WITHDRAWN) {
             image = name.to_owned();
@@ -247,8 +251,8 @@ impl Rollout {
     pub fn signed_image(&self) -> String {
         match self.kind {
             Kind::Upgrade | Kind::Back => self.image.clone(),
-            Kind::Reboot { .. } => REBOOT.to_owned(),
-            Kind::Config { .. } => CONFIG.to_owned(),
+            Kind::Reboot { .. } => Scope::Reboot.into(),
+            Kind::Config { .. } => Scope::Waves.into(),
             Kind::Withdrawn { .. } => format!("{}{WITHDRAWN}", self.image),
         }
     }
@@ -279,13 +283,20 @@ mod tests {
 
     #[test]
     fn each_kind_is_written_as_earlier_releases_read_it() {
+        const FORTH: Generations = Generations { base: 6, candidate: 7 };
+        const BACK: Generations = Generations { base: 7, candidate: 6 };
         let of_kind = |kind, image: &str, canary| Rollout { kind, image: image.into(), canary, ..example(2) };
         let candidate = Candidate { base: [6; 32], settings: [7; 32] };
         let ids = ["06", "07"].map(|byte| byte.repeat(32));
         let ids = Vec::from_iter(ids.iter().map(String::as_str));
         for (rollout, image, canary, abandoned) in [
-            (of_kind(Kind::Config { candidate, is_back: false }, "", 2), "@config", 2, ids.clone()),
-            (of_kind(Kind::Config { candidate, is_back: true }, "", 0), "@config", 0, ids),
+            (
+                of_kind(Kind::Config { candidate, generations: FORTH, is_back: false }, "", 2),
+                "@config",
+                2,
+                ids.clone(),
+            ),
+            (of_kind(Kind::Config { candidate, generations: BACK, is_back: true }, "", 0), "@config", 0, ids),
             (of_kind(Kind::Upgrade, "os", 2), "os", 2, vec![]),
             (of_kind(Kind::Back, "os", 0), "os", 0, vec![]),
             (of_kind(Kind::Reboot { boots: vec![17, 4] }, "", 1), "@reboot", 1, vec!["17", "4"]),

@@ -52,7 +52,7 @@ pub(super) fn log(target: &TargetArgs, rollouts: &[RolloutStatus]) -> anyhow::Re
                 format!("{} {from}", known.rollout.signed_image())
             }
         };
-        print_line(&format!("{}  {origin} → {to}", known.group))?;
+        print_line(&format!("{}  {origin} → {to}", known.scope))?;
         let mut machines: Vec<&RolloutMachine> = known.machines.iter().collect();
         machines.sort_by_key(|machine| machine.seconds);
         let mut table = Table::indented().right(&[0]);

@@ -61,7 +61,7 @@ fn differences(fabric: &Fabric, rollout: &Rollout) -> BTreeMap<String, Differenc
 pub(in crate::cli) fn present_changes(pending: &Pending<'_>, all: &[Changed]) -> anyhow::Result<()> {
     let session = pending.session;
     pending.commit()?;
-    for Changed { group, rollout, step } in all {
+    for Changed { scope, rollout, step } in all {
         // The way back to the active configuration needs no `finish`.
         if let Step::TakenBack { finishes_with: Some(allowed), .. } = step
             && !wait::until_done(session, rollout)?.is_over()
@@ -69,9 +69,9 @@ pub(in crate::cli) fn present_changes(pending: &Pending<'_>, all: &[Changed]) ->
             wait::finish(session, rollout, allowed)?;
         }
         if session.wants_json() {
-            session.print_json(&serde_json::json!({ "group": group, "rollout": rollout }))?;
+            session.print_json(&serde_json::json!({ "group": scope, "rollout": rollout }))?;
         } else {
-            print_line(&format!("{group}: {}", describe(rollout, step)))?;
+            print_line(&format!("{scope}: {}", describe(rollout, step)))?;
         }
     }
     Ok(())
@@ -109,7 +109,7 @@ pub(super) fn hold_as_member(args: &GroupArgs) -> anyhow::Result<()> {
     let target = &args.target;
     let session = Session::new(target, false);
     let fabric = session.open()?;
-    let group = select(&target.rollouts(&fabric)?, args.group.as_deref())?.group.clone();
+    let group = select(&target.rollouts(&fabric)?, args.group.as_deref())?.scope.to_string();
     let reach = target.node.ask(&Request::HoldRollout { group: group.clone(), confirm: true }, None)?;
     session.note_reach(&fabric, reach);
     session.report_reach();

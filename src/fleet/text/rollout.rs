@@ -48,16 +48,15 @@ pub fn without_times(rollouts: &[RolloutStatus]) -> String {
 }
 
 fn headline(known: &RolloutStatus) -> String {
-    let RolloutStatus { group, rollout, machines, .. } = known;
+    let RolloutStatus { scope, rollout, machines, .. } = known;
     let Rollout { image, from, to, max_down, .. } = rollout;
     if rollout.is_withdrawn() {
-        return format!("{group}  {image} {from} → {to}  withdrawn");
+        return format!("{scope}  {image} {from} → {to}  withdrawn");
     }
     if let Some(waves) = rollout.as_waves().filter(|waves| waves.is_withdrawn() && !known.in_conflict) {
         return format!(
-            "{group}  configuration {} → {}  withdrawn",
-            waves.base_version(),
-            waves.candidate_version()
+            "{scope}  configuration {} → {}  withdrawn",
+            waves.generations.base, waves.generations.candidate
         );
     }
     let healthy = known.healthy();
@@ -85,9 +84,9 @@ fn headline(known: &RolloutStatus) -> String {
     // Machines forget a finished reboot and ended waves at their next rollout, or in a power failure.
     let is_past = is_finished && rollout.keeps_version() || counted == 0 && !machines.is_empty();
     if is_past {
-        return format!("{group}{change}  {note}");
+        return format!("{scope}{change}  {note}");
     }
-    format!("{group}{change}  {bar} {healthy} of {counted} healthy  {note}")
+    format!("{scope}{change}  {bar} {healthy} of {counted} healthy  {note}")
 }
 
 /// Whether a later rollout, such as a reboot, has the machine. Its steps in this one are then no longer known.
@@ -176,7 +175,7 @@ fn remedies_in_reboot(known: &RolloutStatus) -> Vec<String> {
         lines.push("`bootfabric rollout resume` checks the unhealthy machines again".to_owned());
     }
     if known.verdict() == RolloutVerdict::NeedsAttention {
-        lines.push(format!("`bootfabric rollout finish --group {}` ends the reboot", known.group));
+        lines.push(format!("`bootfabric rollout finish --group {}` ends the reboot", known.scope));
     }
     lines
 }
@@ -352,7 +351,7 @@ mod tests {
             ..Rollout::default()
         };
         let mut known = RolloutStatus {
-            group: "compute".into(),
+            scope: "compute".into(),
             rollout,
             machines,
             held_by_member: false,
@@ -398,7 +397,7 @@ mod tests {
     fn a_reset_is_advised_only_after_the_patience() {
         let rollout = Rollout { patience: 600, ..Rollout::default() };
         let known = RolloutStatus {
-            group: "all".into(),
+            scope: "all".into(),
             rollout,
             machines: Vec::new(),
             held_by_member: false,

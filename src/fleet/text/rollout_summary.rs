@@ -1,7 +1,7 @@
 //! Rollouts in a few lines: how far each is, which machines are next, and why it waits.
 
 use rollout::status::{RolloutMachine, RolloutStatus, RolloutVerdict};
-use rollout::{Action, Kind, Rollout, State as Step};
+use rollout::{Action, Kind, Rollout, Scope, State as Step};
 use serde::{Deserialize, Serialize};
 
 use super::rollout::{name, step};
@@ -43,7 +43,8 @@ impl RolloutState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutSummary {
     /// The group that it applies to.
-    pub group: String,
+    #[serde(rename = "group")]
+    pub scope: Scope,
     /// The image.
     pub image: String,
     /// The version that machines leave.
@@ -125,7 +126,7 @@ fn summary(status: &RolloutStatus) -> RolloutSummary {
         (_, None) => Vec::new(),
     };
     RolloutSummary {
-        group: status.group.clone(),
+        scope: status.scope.clone(),
         image: status.rollout.signed_image(),
         from: from.clone(),
         to: to.clone(),
@@ -141,7 +142,7 @@ fn summary(status: &RolloutStatus) -> RolloutSummary {
 }
 
 fn command(status: &RolloutStatus, purpose: &str, words: &str) -> Command {
-    Command::new(purpose, format!("sudo bootfabric rollout {words} --group {}", status.group))
+    Command::new(purpose, format!("sudo bootfabric rollout {words} --group {}", status.scope))
 }
 
 /// Returns what an operator can do about a machine that is stuck in a rollout.

@@ -140,7 +140,7 @@ fn with_clauses(
     }
     let halted = rollouts.iter().filter(|it| matches!(it.state, RolloutState::Stuck | RolloutState::Paused));
     clauses.extend(
-        halted.take(MAX_CLAUSES).map(|it| format!("the rollout of {} is {}", it.group, it.state.name())),
+        halted.take(MAX_CLAUSES).map(|it| format!("the rollout of {} is {}", it.scope, it.state.name())),
     );
     if no_responder {
         clauses.push("no node boots machines".to_owned());

@@ -18,7 +18,7 @@ pub(crate) use operator::choice::BootingMachine;
 use operator::choice::{Boot, Chooser, release_meant};
 use operator::cold_start::ColdStart;
 use pxe::dhcp::ClientKey;
-use rollout::{ALL, CONFIG, HEAD, REBOOT};
+use rollout::{ALL, Scope};
 
 use crate::subjects::{
     ActiveSettings, KnownRollout, NOT_KNOWN, Reader, Revision, Rollouts, Shared, any_change,
@@ -81,7 +81,7 @@ impl<'a> Choice<'a> {
     /// Returns the rules with all that this node knows, apart from orders to boot once.
     pub(crate) fn chooser(self) -> Chooser<'a> {
         let ActiveSettings { signed, configuration, .. } = self.settings;
-        let rollouts = self.rollouts.by_group.iter().map(|(group, known)| (group.as_str(), &*known.rollout));
+        let rollouts = self.rollouts.of_groups();
         Chooser::new(self.heads, signed, configuration, rollouts).with_steps(&self.rollouts.steps)
     }
 
@@ -166,8 +166,8 @@ impl<'a> Choice<'a> {
         self,
         machine: Option<&str>,
         image: &str,
-    ) -> Option<(&'a String, &'a KnownRollout)> {
-        self.rollouts.by_group.get_key_value(self.chooser().rollout_group(machine, image)?)
+    ) -> Option<(&'a Scope, &'a KnownRollout)> {
+        self.rollouts.by_scope.get_key_value(&self.chooser().rollout_group(machine, image)?.into())
     }
 
     /// Checks that everything has arrived that decides which version a machine boots.
@@ -175,16 +175,19 @@ impl<'a> Choice<'a> {
         ensure!(self.heads.epoch() >= self.least_epoch, "newer images are signed, but have not arrived yet");
         let mut groups =
             self.settings.configuration.groups_of(machine).iter().map(String::as_str).chain([ALL]);
-        ensure!(groups.all(|group| self.has_rollout(group)), "a rollout is signed, but has not arrived yet");
+        ensure!(
+            groups.all(|group| self.has_rollout(&group.into())),
+            "a rollout is signed, but has not arrived yet"
+        );
         Ok(())
     }
 
-    /// Whether the latest rollout of `group` has arrived, if it has one.
-    pub(crate) fn has_rollout(self, group: &str) -> bool {
-        let Rollouts { by_group, ignored, .. } = self.rollouts;
+    /// Whether the latest rollout of `scope` has arrived, if it has one.
+    pub(crate) fn has_rollout(self, scope: &Scope) -> bool {
+        let Rollouts { by_scope, ignored, .. } = self.rollouts;
         let is_known =
-            |object| ignored.contains(&object) || by_group.values().any(|known| known.object == object);
-        self.heads.object(&format!("{HEAD}{group}")).is_none_or(is_known)
+            |object| ignored.contains(&object) || by_scope.values().any(|known| known.object == object);
+        self.heads.object(&scope.head()).is_none_or(is_known)
     }
 
     /// Returns the rollout in which the machine `mac` takes its steps: that of its `image`, a reboot, or the waves of a
@@ -193,23 +196,23 @@ impl<'a> Choice<'a> {
         self,
         mac: Mac,
         image: &str,
-    ) -> anyhow::Result<Option<(&'a String, &'a KnownRollout)>> {
+    ) -> anyhow::Result<Option<(&'a Scope, &'a KnownRollout)>> {
         let mut newest = self.rollout_for(self.settings.own_name.as_deref(), image);
-        for group in [REBOOT, CONFIG] {
-            ensure!(self.has_rollout(group), "a rollout is signed, but has not arrived yet");
-            if let Some((group, known)) = self.rollouts.by_group.get_key_value(group)
+        for scope in [&Scope::Reboot, &Scope::Waves] {
+            ensure!(self.has_rollout(scope), "a rollout is signed, but has not arrived yet");
+            if let Some((scope, known)) = self.rollouts.by_scope.get_key_value(scope)
                 && known.rollout.number_of(mac.0).is_some()
                 && newest.is_none_or(|(_, other)| known.rollout.outranks(&other.rollout))
             {
-                newest = Some((group, known));
+                newest = Some((scope, known));
             }
         }
         Ok(newest)
     }
 
-    /// Returns the release that the rollout of `group` means by `label`, a `NAME@VERSION`.
-    pub(crate) fn rolled_out(self, group: &str, label: &str, arch: Arch) -> Option<ObjectId> {
-        release_meant(self.heads, &format!("{HEAD}{group}"), label, arch).ok()
+    /// Returns the release that the rollout of `scope` means by `label`, a `NAME@VERSION`.
+    pub(crate) fn rolled_out(self, scope: &Scope, label: &str, arch: Arch) -> Option<ObjectId> {
+        release_meant(self.heads, &scope.head(), label, arch).ok()
     }
 
     /// Returns the releases that machines of the fabric boot, and the foreign ones that they may be told to boot.
@@ -220,7 +223,7 @@ impl<'a> Choice<'a> {
     /// Returns what machines would get after a power failure.
     pub(crate) fn cold_start(self) -> ColdStart<'a> {
         let ActiveSettings { signed, configuration, .. } = self.settings;
-        let rollouts = self.rollouts.by_group.iter().map(|(group, known)| (group.as_str(), &*known.rollout));
+        let rollouts = self.rollouts.of_groups();
         ColdStart::new(self.heads, signed, configuration, rollouts)
     }
 }
@@ -252,7 +255,7 @@ mod tests {
             (Head::version("os", "1", OWN_ARCH), "1"),
             (Head::version("os", "2", OWN_ARCH), "2"),
             (Head::version("os", "3", OWN_ARCH), "3"),
-            (format!("{HEAD}{ALL}"), "rollout"),
+            (Scope::all().head(), "rollout"),
         ] {
             let head =
                 Head { generation: heads.next_generation(&name), name, target: Some(object(target).0) };
@@ -293,7 +296,7 @@ mod tests {
         };
         let report = Report { step: Step { rollout: 7, state, ..Step::default() }, is_confirmed: true };
         let steps = Arc::new([(MAC.0, report)].into());
-        Rollouts { by_group: [(ALL.to_owned(), known)].into(), steps, ..Rollouts::default() }
+        Rollouts { by_scope: [(Scope::all(), known)].into(), steps, ..Rollouts::default() }
     }
 
     #[test]

@@ -18,7 +18,6 @@ use super::fleet::{LiveFleet, Public};
 use super::page::{self, Readers};
 use super::status::reader::StatusReader;
 use super::{exporters, metrics};
-use crate::own::busy;
 use crate::own::job_limit::JobLimit;
 use crate::peers::boot_logs::BootLogs;
 use crate::peers::clock;
@@ -115,10 +114,6 @@ impl BootFiles for Pages {
             Route::Hardware => {
                 Ok(ServedFile::memory("application/json", self.inventory.page(&request.query).await))
             }
-            Route::Busy => {
-                let reason = busy::reason(&self.status.options.state).await;
-                Ok(ServedFile::memory("text/plain", reason.unwrap_or_default()))
-            }
             Route::Diagnostics => self.diagnostics.file(&request.query).await,
             Route::SpeedTest => self.witness.measure(request.client.ip()).await,
             Route::SpeedSample => Ok(Witness::sample()),
@@ -138,10 +133,7 @@ impl BootFiles for Pages {
     }
 
     fn checks_host(&self, name: &str) -> bool {
-        matches!(
-            Route::of(name),
-            Route::Page(_) | Route::Hardware | Route::Busy | Route::Diagnostics | Route::BootLog(_)
-        )
+        matches!(Route::of(name), Route::Page(_) | Route::Hardware | Route::Diagnostics | Route::BootLog(_))
     }
 
     fn accepts_host(&self, host: &str) -> bool {

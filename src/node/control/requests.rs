@@ -133,7 +133,7 @@ impl Answers {
             Request::Diagnostics { mac } => answer(to, &outcome(self.collector.diagnostics(mac).await)).await,
             Request::Trace { mac } => answer(to, &outcome(Ok(self.collector.trace(mac).await))).await,
             Request::HoldRollout { group, .. } => {
-                answer(to, &outcome(self.rollouts.hold(&group).await)).await
+                answer(to, &outcome(self.rollouts.hold(&group.into()).await)).await
             }
             Request::Rollouts => answer(to, &outcome(Ok(self.rollouts.list().await))).await,
             Request::NextBoot { image } => answer(to, &outcome(self.planner.next_boot(image).await)).await,

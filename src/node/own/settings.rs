@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use linux::mac::Mac;
 use operator::waves::object_id;
-use rollout::{CONFIG, Rollout};
+use rollout::{Rollout, Scope};
 use tokio::time::timeout;
 
 use crate::content::choice::Catalog;
@@ -74,7 +74,7 @@ impl OwnSettings {
             Wanted::Unknown => self
                 .catalog
                 .read(|choice| {
-                    choice.has_rollout(CONFIG) && !choice.rollouts.waves().is_some_and(may_have_turn)
+                    choice.has_rollout(&Scope::Waves) && !choice.rollouts.waves().is_some_and(may_have_turn)
                 })
                 .unwrap_or(false),
         }

@@ -23,7 +23,7 @@ use machine::carry;
 use model::arch;
 use model::event::{Event, Events};
 use rollout::upgrade::{LastCopy, Memory, Next, Observation, Outcome, Task, Upgrade};
-use rollout::{Action, CONFIG, Candidate, Kind, Report, Rollout, State, Step};
+use rollout::{Action, Candidate, Kind, Report, Rollout, Scope, State, Step};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -136,7 +136,7 @@ impl Upgrader {
     /// Returns the candidate for which this machine has rebooted, if it has done that through its firmware.
     async fn candidate_at_boot(&self, step: Step) -> Option<Candidate> {
         let mut catalog = self.catalog.clone();
-        while step.is_down() && !catalog.read(|choice| choice.has_rollout(CONFIG)).unwrap_or(false) {
+        while step.is_down() && !catalog.read(|choice| choice.has_rollout(&Scope::Waves)).unwrap_or(false) {
             catalog.changed().await;
         }
         catalog.rollouts.read(|rollouts| rollouts.waves()?.candidate_at_boot(step))
@@ -264,7 +264,7 @@ impl Upgrader {
 
     /// Returns a root that would be lost if the machine `mac` rebooted now.
     fn last_copy(&self, mac: Mac, rollouts: &Rollouts, members: &[Member]) -> Option<LastCopy> {
-        let is_open = rollouts.by_group.values().any(|known| known.rollout.action != Action::Finished);
+        let is_open = rollouts.by_scope.values().any(|known| known.rollout.action != Action::Finished);
         if !is_open || self.options.role.stores_on_disk() {
             return None;
         }
@@ -305,7 +305,7 @@ impl Upgrader {
             downloaded: if is_downloading { self.tasks.downloaded.get() } else { 0 },
         });
         for (step, why) in upgrade.take_steps() {
-            let group = assignment.map_or_default(|it| it.group.clone());
+            let group = assignment.map_or_default(|it| it.scope.to_string());
             self.events.emit(Event::RolloutStep { group, state: state_name(step.state), why });
         }
     }
@@ -343,17 +343,17 @@ fn observe<T>(
 ) -> Option<(T, Option<Assignment>)> {
     choice.check_complete(choice.settings.own_name.as_deref()).ok()?;
     let current = choice.turn_of(mac, &runs.release.name).ok()?;
-    let assignment = current.map(|(group, known)| {
+    let assignment = current.map(|(scope, known)| {
         let Rollout { from, to, .. } = &*known.rollout;
         let image = known.rollout.moved_image();
-        let release = |version| choice.rolled_out(group, &format!("{}@{version}", image?), runs.release.arch);
+        let release = |version| choice.rolled_out(scope, &format!("{}@{version}", image?), runs.release.arch);
         let Release { name, version, arch, .. } = &runs.release;
         let target = if known.rollout.is_program_handover() {
-            choice.rolled_out(group, &format!("{name}@{version}"), *arch)
+            choice.rolled_out(scope, &format!("{name}@{version}"), *arch)
         } else {
             release(to)
         };
-        Assignment { group: group.clone(), rollout: known.rollout.clone(), source: release(from), target }
+        Assignment { scope: scope.clone(), rollout: known.rollout.clone(), source: release(from), target }
     });
     let version = version_in(assignment.as_ref(), runs);
     let decided = choice.rollouts.with_knowledge(&online(members, Some(mac)), |knowledge| {

@@ -131,7 +131,7 @@ impl TrialWatchdog {
         let rollouts = self.rollouts.get();
         let step = self.step.get().step.or_else(|| rollouts.step_of(self.options.mac?))?;
         let mut own = rollouts
-            .by_group
+            .by_scope
             .values()
             .filter(|known| known.rollout.moved_image() == Some(&runs.release.name));
         let version = &runs.release.version;

@@ -31,7 +31,7 @@ impl CurrentRollouts for LastSteps {
             known.rollout.action != Action::Finished && known.rollout.number_of(mac.0).is_some()
         };
         // Reading one state copies those of all machines, so only the machines of an unfinished rollout pay for that.
-        if !self.rollouts.read(|rollouts| rollouts.by_group.values().any(takes_part)) {
+        if !self.rollouts.read(|rollouts| rollouts.by_scope.values().any(takes_part)) {
             return (self.rollouts.get(), None);
         }
         let state = self.states.read_some(|key| key == mac.0).await;
@@ -78,7 +78,7 @@ mod tests {
         };
         let rollouts = Writer::default();
         rollouts.set(Rollouts {
-            by_group: [("all".to_owned(), known)].into(),
+            by_scope: [(rollout::Scope::all(), known)].into(),
             steps: Arc::new([(MAC.0, Report { step: step(tracked), is_confirmed: true })].into()),
             ..Rollouts::default()
         });

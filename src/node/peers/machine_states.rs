@@ -199,7 +199,7 @@ impl MachineState {
         if stage == BootStage::Foreign {
             return self.start_foreign(progress.release);
         }
-        let mut rollouts = rollouts.by_group.values().map(|known| &known.rollout);
+        let mut rollouts = rollouts.by_scope.values().map(|known| &known.rollout);
         let runs = |version: &str| {
             self.release
                 .is_some_and(|id| model::builds::plain(version.trim_suffix(ON_TRIAL), id) == self.version)

@@ -34,7 +34,7 @@ use super::hardware::local::Local;
 use super::{diagnostics, identities};
 use crate::content::fetch::lacks_room;
 use crate::peers::vouchers::issuer::Refusals;
-use crate::serve::route::{BOOT_LOG, DIAGNOSTICS, HARDWARE};
+use crate::serve::route::{BOOT_LOG, BUSY, DIAGNOSTICS, HARDWARE};
 use crate::serve::services;
 use crate::serve::sockets::{SocketRole, Sockets};
 use crate::tables::Topic;
@@ -130,6 +130,8 @@ pub(crate) struct OwnFacts {
     pub(crate) hardware: Local,
     pub(crate) boot_logs: StoredLogs,
     pub(crate) diagnostics: diagnostics::Own,
+    /// The directory of the node.
+    pub(crate) state: std::path::PathBuf,
 }
 
 /// The blobs and the node's own facts, for members only.
@@ -147,6 +149,10 @@ impl BootFiles for MemberFiles {
         let has_pass = holder.is_some_and(|node| self.swarm.heads(|heads| heads.admits(node)));
         if has_pass && request.name == HARDWARE {
             return Ok(ServedFile::memory("application/json", self.own.hardware.page().await));
+        }
+        if has_pass && request.name == BUSY {
+            let reason = crate::own::busy::reason(&self.own.state).await;
+            return Ok(ServedFile::memory("text/plain", reason.unwrap_or_default()));
         }
         if has_pass && request.name == DIAGNOSTICS {
             return self.own.diagnostics.file(&request.query).await;

@@ -19,7 +19,7 @@ use linux::mac::Mac;
 use operator::marks::{self, Kind};
 use operator::waves::settings_id;
 use rollout::status::{Details, RolloutStatus};
-use rollout::{CONFIG, HEAD, Rollout};
+use rollout::{HEAD, Rollout, Scope};
 use tokio::time::{sleep, sleep_until, timeout};
 
 pub(super) use self::steps::reports;
@@ -86,14 +86,14 @@ impl Task for RolloutTracker {
             let mut known = self.rollouts.get();
             let learned = self.learn_rollouts(&mut known).await;
             let mut change = None;
-            if known.by_group.is_empty() {
+            if known.by_scope.is_empty() {
                 reader = None;
             } else {
                 self.learn_holds(&mut known).await;
                 let reader = reader.get_or_insert_with(|| StepReader::new(self.states.clone()));
                 change = Some(reader.read(self.nodes.get(), &known.steps).await);
             }
-            let is_held = known.by_group.values().any(|known| known.is_held);
+            let is_held = known.by_scope.values().any(|known| known.is_held);
             self.publish(known, change);
             if let Err(error) = learned {
                 tracing::warn!("a rollout is not known yet: {error:#}");
@@ -132,18 +132,18 @@ impl RolloutTracker {
         let mut missing = None;
         let (signed, settings) =
             self.fetcher.swarm.heads(|heads| (signed_rollouts(heads), heads.object(Head::CONFIG)));
-        for (group, object) in signed {
-            let is_current = group != CONFIG || known.settings == settings;
+        for (scope, object) in signed {
+            let is_current = scope != Scope::Waves || known.settings == settings;
             if let Some(same) =
-                known.by_group.get(&group).filter(|known| known.object == object && is_current)
+                known.by_scope.get(&scope).filter(|known| known.object == object && is_current)
             {
-                latest.insert(group, same.clone());
+                latest.insert(scope, same.clone());
             } else if !known.ignored.contains(&object) {
                 match self.fetcher.object(object).await.map(|bytes| Rollout::decode(&bytes)) {
                     Ok(Ok(rollout)) => {
                         store.set_head(&format!("{STORE_HEAD_PREFIX}{object}"), &object)?;
                         latest.insert(
-                            group,
+                            scope,
                             KnownRollout {
                                 object,
                                 rollout: Arc::new(rollout.beside(settings.map(settings_id))),
@@ -153,17 +153,17 @@ impl RolloutTracker {
                         );
                     }
                     Ok(Err(error)) => {
-                        tracing::warn!("ignoring the rollout of {group}: {error:#}");
+                        tracing::warn!("ignoring the rollout of {scope}: {error:#}");
                         known.ignored.insert(object);
                     }
                     Err(error) => missing = Some(error),
                 }
             }
         }
-        for old in known.by_group.values().filter(|old| latest.values().all(|new| new.object != old.object)) {
+        for old in known.by_scope.values().filter(|old| latest.values().all(|new| new.object != old.object)) {
             store.remove_head(&format!("{STORE_HEAD_PREFIX}{}", old.object))?;
         }
-        known.by_group = latest;
+        known.by_scope = latest;
         known.settings = settings;
         self.fetcher.swarm.heads(|heads| note_conflicts(known, heads));
         match missing {
@@ -176,7 +176,7 @@ impl RolloutTracker {
     async fn learn_holds(&self, known: &mut Rollouts) {
         if self.private {
             let Holds(held) = self.holds.read().await;
-            for known in known.by_group.values_mut() {
+            for known in known.by_scope.values_mut() {
                 known.is_held = held.contains(known.object.0.as_bytes().as_slice());
             }
         }
@@ -184,16 +184,14 @@ impl RolloutTracker {
 }
 
 /// Returns the object of each group's latest signed rollout.
-fn signed_rollouts(heads: &Heads) -> BTreeMap<String, ObjectId> {
+fn signed_rollouts(heads: &Heads) -> BTreeMap<Scope, ObjectId> {
     let named = heads.below(HEAD);
-    named
-        .filter_map(|known| Some((known.head.name.strip_prefix(HEAD)?.to_owned(), known.head.object()?)))
-        .collect()
+    named.filter_map(|known| Some((Scope::of_head(&known.head.name)?, known.head.object()?))).collect()
 }
 
 fn note_conflicts(rollouts: &mut Rollouts, heads: &Heads) {
-    for (group, known) in &mut rollouts.by_group {
-        known.in_conflict = !heads.lost_of(&format!("{HEAD}{group}")).is_empty();
+    for (scope, known) in &mut rollouts.by_scope {
+        known.in_conflict = !heads.lost_of(&scope.head()).is_empty();
     }
 }
 
@@ -205,9 +203,9 @@ pub(crate) fn current(rollouts: &Reader<Rollouts>, swarm: &SwarmHandle) -> Rollo
 }
 
 /// Whether the tracker has read each of the `signed` rollouts.
-fn has_read(known: &Rollouts, signed: &BTreeMap<String, ObjectId>) -> bool {
-    signed.iter().all(|(group, object)| {
-        known.ignored.contains(object) || known.by_group.get(group).is_some_and(|it| it.object == *object)
+fn has_read(known: &Rollouts, signed: &BTreeMap<Scope, ObjectId>) -> bool {
+    signed.iter().all(|(scope, object)| {
+        known.ignored.contains(object) || known.by_scope.get(scope).is_some_and(|it| it.object == *object)
     })
 }
 
@@ -226,17 +224,17 @@ pub(crate) struct RolloutRequests {
 impl RolloutRequests {
     /// Pauses a rollout for an hour, or until an operator signs a change to it.
     /// Waits for the peers, and returns how many it reached.
-    pub(crate) async fn hold(&self, group: &str) -> anyhow::Result<Reach> {
+    pub(crate) async fn hold(&self, scope: &Scope) -> anyhow::Result<Reach> {
         ensure!(
             self.options.private,
             "in an open fabric pausing a rollout needs the operator's key: run this on the computer that has it"
         );
-        let object = self.rollouts.get().by_group.get(group).map(|known| known.object);
+        let object = self.rollouts.get().by_scope.get(scope).map(|known| known.object);
         let key = object.context("there is no such rollout")?.0.as_bytes().to_vec();
         let hold = topic::record(topic::HOLDS, key.clone(), Vec::new());
         self.holds.write(vec![hold]).await?;
         self.holds.notify();
-        let is_held = |known: &Rollouts| known.by_group.get(group).is_some_and(|it| it.is_held);
+        let is_held = |known: &Rollouts| known.by_scope.get(scope).is_some_and(|it| it.is_held);
         let _ = timeout(READ_TIMEOUT, self.rollouts.until(is_held)).await;
         Ok(Reach::new(&self.swarm, self.holds.confirm(key).await))
     }
@@ -304,16 +302,16 @@ pub(crate) fn describe(
     online: &BTreeSet<Mac>,
     details: &dyn Fn(Mac) -> Details,
 ) -> Vec<RolloutStatus> {
-    if rollouts.by_group.is_empty() {
+    if rollouts.by_scope.is_empty() {
         return Vec::new();
     }
     // The tracker may not have read these states yet. A machine's step and its reason must come from the same one.
     rollouts.steps = Arc::new(reports(states, nodes, &rollouts.steps));
     let health_timeout = settings.map_or(0, |settings| settings.configuration.longest_health_timeout());
     rollouts.with_knowledge(online, |knowledge| {
-        let status = |(group, known): (&String, &KnownRollout)| {
+        let status = |(scope, known): (&Scope, &KnownRollout)| {
             let status =
-                RolloutStatus::new(group.clone(), &known.progress(knowledge), |mac| details(Mac(*mac)));
+                RolloutStatus::new(scope.clone(), &known.progress(knowledge), |mac| details(Mac(*mac)));
             RolloutStatus {
                 held_by_member: known.is_held,
                 in_conflict: known.in_conflict,
@@ -321,7 +319,7 @@ pub(crate) fn describe(
                 ..status
             }
         };
-        rollouts.by_group.iter().map(status).collect()
+        rollouts.by_scope.iter().map(status).collect()
     })
 }
 
@@ -346,8 +344,7 @@ mod tests {
         };
         let checking = Step { rollout: 7, state: State::Checking, ..Step::default() };
         let steps = Arc::new([(mac.0, Report { step: checking, is_confirmed: true })].into());
-        let rollouts =
-            Rollouts { by_group: [("all".to_owned(), known)].into(), steps, ..Rollouts::default() };
+        let rollouts = Rollouts { by_scope: [(Scope::all(), known)].into(), steps, ..Rollouts::default() };
 
         let mut state = MachineState::default();
         state.step = Step { state: State::Failed, ..checking };

@@ -14,7 +14,7 @@ pub(crate) const BOOT_LOG: &str = "boot-log/";
 /// The names of [`Route::SpeedTest`] and [`Route::SpeedSample`].
 pub(crate) const SPEED_TEST: &str = "speed-test";
 pub(crate) const SPEED_SAMPLE: &str = "speed-sample";
-/// The name of [`Route::Busy`].
+/// The name under which members get what a reboot of this machine would end. It is no route of the public port.
 pub(crate) const BUSY: &str = "busy.txt";
 /// The name of [`Route::Clock`].
 pub(crate) const CLOCK: &str = "clock";
@@ -38,8 +38,6 @@ pub(crate) enum Route<'a> {
     Applicant(&'a str),
     /// The hardware of this machine, or of the one that the query names.
     Hardware,
-    /// What a reboot of this machine would end; empty if nothing.
-    Busy,
     /// The logs of this machine, or the packets of the one that the query names, for bug reports.
     Diagnostics,
     /// How fast the asking node sends, and how fast others do.
@@ -124,7 +122,6 @@ impl<'a> Route<'a> {
         match (name, name.split_once('/')) {
             ("boot.ipxe" | FORWARDED, _) => Self::Script,
             (HARDWARE, _) => Self::Hardware,
-            (BUSY, _) => Self::Busy,
             (DIAGNOSTICS, _) => Self::Diagnostics,
             (SPEED_TEST, _) => Self::SpeedTest,
             (SPEED_SAMPLE, _) => Self::SpeedSample,
@@ -172,7 +169,6 @@ impl<'a> Route<'a> {
             Self::Blob(_)
             | Self::BootLog(_)
             | Self::Hardware
-            | Self::Busy
             | Self::Diagnostics
             | Self::Page(Page::Status) => true,
             Self::Script
@@ -197,7 +193,7 @@ mod tests {
     #[test]
     fn the_reference_lists_every_route() {
         let rows = include_str!("../../../docs/reference.md").lines().filter(|line| line.starts_with("| `/"));
-        let mut listed = [false; 19];
+        let mut listed = [false; 18];
         for row in rows {
             for name in row.split(" | ").next().unwrap().split('`').skip(1).step_by(2) {
                 let name = name.replace("RELEASE", &"0".repeat(64));
@@ -222,14 +218,13 @@ mod tests {
                     Route::SpeedSample => 15,
                     Route::Clock => 16,
                     Route::Diagnostics => 17,
-                    Route::Busy => 18,
                     Route::File(_) => panic!("{name} is no route"),
                 };
                 listed[number] = true;
                 assert_eq!(route.is_for_members(), row.contains("members only"), "{name}");
             }
         }
-        assert_eq!(listed, [true; 19]);
+        assert_eq!(listed, [true; 18]);
         assert_eq!(Route::of("boot/grub/grub.cfg"), Route::File("boot/grub/grub.cfg"));
         assert_eq!(Route::of("status/x.efi"), Route::File("status/x.efi"));
     }

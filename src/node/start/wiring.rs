@@ -81,7 +81,8 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         journal: recorder.journal.clone(),
         reading: Arc::default(),
     };
-    let own = OwnFacts { hardware: hardware.clone(), boot_logs: StoredLogs::default(), diagnostics };
+    let state = options.state.clone();
+    let own = OwnFacts { hardware: hardware.clone(), boot_logs: StoredLogs::default(), diagnostics, state };
     let (swarm, exchange, peering, bulk) =
         start_swarm(&mut startup, &store, &own, (&me, swarm_port, heads), &bounds, events, &stop).await?;
     let topics = Topics::new(Arc::new(swarm.clone()));

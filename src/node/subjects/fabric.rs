@@ -16,7 +16,7 @@ use model::foreign::{self, Manifest};
 use model::identity::admission::{NOT_ADMITTED, REVOKED};
 use model::{arch, secure_boot};
 use operator::waves::object_id;
-use rollout::{CONFIG, Candidate, Knowledge, Progress, Reports, Rollout, Step};
+use rollout::{Candidate, Knowledge, Progress, Reports, Rollout, Scope, Step};
 
 use super::{Reader, Shared};
 
@@ -226,7 +226,7 @@ impl KnownRollout {
 /// The rollouts and the steps of all machines. They are one subject, because a machine decides by both.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Rollouts {
-    pub(crate) by_group: BTreeMap<String, KnownRollout>,
+    pub(crate) by_scope: BTreeMap<Scope, KnownRollout>,
     /// Objects of rollouts that this program does not understand.
     pub(crate) ignored: BTreeSet<ObjectId>,
     pub(crate) steps: Arc<Reports>,
@@ -235,15 +235,20 @@ pub(crate) struct Rollouts {
 }
 
 impl Rollouts {
+    /// Returns the rollout of each group.
+    pub(crate) fn of_groups(&self) -> impl Iterator<Item = (&str, &Rollout)> {
+        self.by_scope.iter().filter_map(|(scope, known)| Some((scope.group()?, &*known.rollout)))
+    }
+
     /// Returns the latest rollout of a configuration.
     pub(crate) fn waves(&self) -> Option<&Rollout> {
-        self.by_group.get(CONFIG).map(|known| &*known.rollout)
+        self.by_scope.get(&Scope::Waves).map(|known| &*known.rollout)
     }
 
     /// Whether at most the steps differ from those of `other`.
     pub(crate) fn has_same_plans(&self, other: &Self) -> bool {
-        let Self { by_group, ignored, steps: _, settings } = self;
-        *by_group == other.by_group && *ignored == other.ignored && *settings == other.settings
+        let Self { by_scope, ignored, steps: _, settings } = self;
+        *by_scope == other.by_scope && *ignored == other.ignored && *settings == other.settings
     }
 
     /// Returns the step that other nodes know of a machine.
@@ -257,7 +262,7 @@ impl Rollouts {
         online: &BTreeSet<Mac>,
         read: impl FnOnce(Knowledge<'_>) -> T,
     ) -> T {
-        let rollouts: Vec<&Rollout> = self.by_group.values().map(|known| &*known.rollout).collect();
+        let rollouts: Vec<&Rollout> = self.by_scope.values().map(|known| &*known.rollout).collect();
         let online = online.iter().map(|mac| mac.0).collect();
         read(Knowledge { rollouts: &rollouts, reports: &self.steps, online: &online })
     }

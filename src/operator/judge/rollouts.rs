@@ -6,7 +6,7 @@ use config::configuration::names::fold;
 use model::decision::Decision;
 use rollout::operator::finish_warning;
 use rollout::status::RolloutStatus;
-use rollout::{ALL, Action, Kind, Rollout};
+use rollout::{ALL, Action, Kind, Rollout, Scope};
 
 use crate::judge::Judge;
 use crate::plan::rollouts::{is_unfinished, without_excused};
@@ -16,9 +16,9 @@ use crate::waves::object_id;
 
 impl Judge<'_> {
     /// Judges the `encoded` rollout as the next one of `group`.
-    pub(super) fn rollout(&self, group: &str, encoded: &[u8]) -> anyhow::Result<()> {
+    pub(super) fn rollout(&self, scope: &Scope, encoded: &[u8]) -> anyhow::Result<()> {
         let new = Rollout::decode(encoded)?;
-        let known = self.view.rollouts.iter().find(|known| known.group == group);
+        let known = self.view.rollouts.iter().find(|known| known.scope == *scope);
         if let Some(known) =
             known.filter(|known| known.rollout.id == new.id && known.rollout.skipped != new.skipped)
         {
@@ -33,20 +33,20 @@ impl Judge<'_> {
             self.policy.check_right(Right::Release)?;
             return self.policy.check_image(&new.image);
         }
-        self.scope(group, &new)?;
-        self.pauses(group, &new)?;
+        self.reach(scope, &new)?;
+        self.pauses(scope, &new)?;
         if known.is_none_or(|known| known.rollout.id != new.id) {
-            self.takes_over(group, &new)?;
+            self.takes_over(scope, &new)?;
         }
         if let Some(known) = known {
             require(new.is_back() || new.resumed <= known.rollout.resumed, || {
-                format!("only a person can resume the stopped rollout of {group}")
+                format!("only a person can resume the stopped rollout of {scope}")
             })?;
             if known.rollout.id == new.id {
                 return self.end(known, &new);
             }
             if is_unfinished(known) || new.is_back() {
-                self.scope(group, &known.rollout)?;
+                self.reach(scope, &known.rollout)?;
             }
             // A group has one rollout, so the machines of that image lose their version.
             known.rollout.moved_image().map_or(Ok(()), |image| self.policy.check_image(image))?;
@@ -56,9 +56,9 @@ impl Judge<'_> {
         }
         if new.is_back() {
             // The new rollout has the limits of the one that it takes back, which may be a person's.
-            return self.limits(group, &new, known.map_or(0, |known| known.machines.len()));
+            return self.limits(scope, &new, known.map_or(0, |known| known.machines.len()));
         }
-        self.care(group, &new)?;
+        self.care(scope, &new)?;
         new.target_candidate().map_or(Ok(()), |proposal| self.settings(object_id(proposal.settings).0))
     }
 
@@ -75,7 +75,7 @@ impl Judge<'_> {
     }
 
     /// Checks that the policy has the kind, the group, the image and the machines of `rollout`.
-    fn scope(&self, group: &str, rollout: &Rollout) -> anyhow::Result<()> {
+    fn reach(&self, scope: &Scope, rollout: &Rollout) -> anyhow::Result<()> {
         let policy = self.policy;
         match rollout.kind {
             Kind::Reboot { .. } => policy.check_right(Right::Reboot)?,
@@ -83,8 +83,9 @@ impl Judge<'_> {
             Kind::Upgrade | Kind::Back | Kind::Withdrawn { .. } => {
                 policy.check_right(Right::Rollout)?;
                 policy.check_image(&rollout.image)?;
-                let has_group = policy.groups.contains(group) || policy.groups.contains(ALL);
-                require(has_group, || format!("its `groups` lack \"{group}\""))?;
+                let has_group =
+                    scope.group().into_iter().chain([ALL]).any(|group| policy.groups.contains(group));
+                require(has_group, || format!("its `groups` lack \"{scope}\""))?;
             }
         }
         if policy.groups.contains(ALL) {
@@ -95,17 +96,17 @@ impl Judge<'_> {
     }
 
     /// Allows only a pause while a rollout of `group`, or with one of the same machines, is paused.
-    fn pauses(&self, group: &str, new: &Rollout) -> anyhow::Result<()> {
+    fn pauses(&self, scope: &Scope, new: &Rollout) -> anyhow::Result<()> {
         let is_paused = |it: &&RolloutStatus| it.rollout.action == Action::Hold || it.held_by_member;
         let overlaps = |it: &RolloutStatus| {
             is_unfinished(it) && it.rollout.machines.iter().any(|mac| new.number_of(*mac).is_some())
         };
         let mut paused = self.view.rollouts.iter().filter(is_paused);
-        match paused.find(|it| it.group == group || overlaps(it)) {
+        match paused.find(|it| it.scope == *scope || overlaps(it)) {
             Some(paused) => require(new.action == Action::Hold, || {
                 format!(
                     "only a person can resume, replace or take back the paused rollout of {}",
-                    paused.group
+                    paused.scope
                 )
             }),
             None => Ok(()),
@@ -113,8 +114,8 @@ impl Judge<'_> {
     }
 
     /// Checks that no other rollout continues because `new` takes the machine over that has stopped it.
-    fn takes_over(&self, group: &str, new: &Rollout) -> anyhow::Result<()> {
-        for known in self.view.rollouts.iter().filter(|known| known.group != group) {
+    fn takes_over(&self, scope: &Scope, new: &Rollout) -> anyhow::Result<()> {
+        for known in self.view.rollouts.iter().filter(|known| known.scope != *scope) {
             let all = known.rollout.machines.iter().zip(&known.machines);
             let pending = all.filter(|(_, machine)| known.is_pending(machine));
             let (taken, left): (Vec<_>, Vec<_>) =
@@ -123,7 +124,7 @@ impl Judge<'_> {
                 require(left.is_empty(), || {
                     format!(
                         "only a person can let the rollout of {} continue without {}",
-                        known.group, machine.name
+                        known.scope, machine.name
                     )
                 })?;
             }
@@ -158,7 +159,7 @@ impl Judge<'_> {
         }
         let Rollout { skipped, ordered, revision, .. } = new.clone();
         require(*new == Rollout { skipped, ordered, revision, ..known.rollout.clone() }, || {
-            format!("it changes more of the rollout of {} than the marks need", known.group)
+            format!("it changes more of the rollout of {} than the marks need", known.scope)
         })
     }
 
@@ -172,12 +173,12 @@ impl Judge<'_> {
         require(warning.is_none(), || warning.unwrap_or_default())
     }
 
-    fn care(&self, group: &str, new: &Rollout) -> anyhow::Result<()> {
+    fn care(&self, scope: &Scope, new: &Rollout) -> anyhow::Result<()> {
         let policy = self.policy;
         require(new.action != Action::Finished, || {
             "no machine is online to try the version first".to_owned()
         })?;
-        self.limits(group, new, 0)?;
+        self.limits(scope, new, 0)?;
         // A reboot has neither option.
         if new.is_reboot() {
             return Ok(());
@@ -199,12 +200,12 @@ impl Judge<'_> {
     }
 
     /// Checks how machines go down. A percentage counts at least `earlier` machines.
-    fn limits(&self, group: &str, new: &Rollout, earlier: usize) -> anyhow::Result<()> {
+    fn limits(&self, scope: &Scope, new: &Rollout, earlier: usize) -> anyhow::Result<()> {
         let most = self.most_down(&new.machines, earlier)?;
         require(new.max_down <= most, || {
             format!("its `max-down` allows {most} of these machines down at once")
         })?;
-        self.beside_others(group, new)?;
+        self.beside_others(scope, new)?;
         let is_careful = |mac: &rollout::Mac| new.drains(*mac) || new.undisturbed.contains(mac);
         require(self.policy.commands.drain.is_empty() || new.machines.iter().all(is_careful), || {
             "it wants machines drained, and this rollout has no --drain".to_owned()
@@ -212,7 +213,7 @@ impl Judge<'_> {
     }
 
     /// Checks that `max-down` also holds for the `new` rollout of `group` together with all others.
-    fn beside_others(&self, group: &str, new: &Rollout) -> anyhow::Result<()> {
+    fn beside_others(&self, scope: &Scope, new: &Rollout) -> anyhow::Result<()> {
         // A rollout waits for no machine that it skips.
         let awaited = new.machines.iter().enumerate().filter(|(number, _)| !new.is_skipped(*number));
         let mut counted: BTreeSet<&rollout::Mac> = awaited.map(|(_, mac)| mac).collect();
@@ -229,11 +230,11 @@ impl Judge<'_> {
                     is_down.extend(machine.is_down().then_some(machine.name.as_str()));
                 }
             }
-            if known.group == group {
+            if known.scope == *scope {
                 // The new rollout takes its place, and the next proposal would not count these.
                 require(is_down.is_empty(), || {
                     format!(
-                        "{} is still down from the last rollout of {group}",
+                        "{} is still down from the last rollout of {scope}",
                         fold(is_down.iter().copied())
                     )
                 })?;

@@ -7,6 +7,7 @@ use anyhow::Context;
 use derive_more::Display;
 use model::foreign::once;
 use model::text::Printable;
+use rollout::Scope;
 use rollout::operator::RolloutChange;
 use rollout::status::{RolloutMachine, RolloutStatus};
 
@@ -31,22 +32,22 @@ const NEEDS_NODE: &str = "this command needs a node on this computer: start `boo
 #[derive(Debug, Clone, Display)]
 #[expect(missing_docs, reason = "the text of each note describes it")]
 pub enum Note {
-    #[display("note: the rollout of {group} continues without {machines}")]
-    Skipped { group: String, machines: Names },
+    #[display("note: the rollout of {scope} continues without {machines}")]
+    Skipped { scope: Scope, machines: Names },
     #[display(
-        "note: the rollout of {group} still waits for {machines}, which has failed or is in its turn. Only an operator \
+        "note: the rollout of {scope} still waits for {machines}, which has failed or is in its turn. Only an operator \
          can let it continue, with `bootfabric rollout skip`"
     )]
-    Awaited { group: String, machines: Names },
-    #[display("note: back in the rollout of {group}, with the last turns: {machines}")]
-    Rejoined { group: String, machines: Names },
-    #[display("note: not back in the rollout of {group}, because they are offline or marked: {machines}")]
-    NotRejoined { group: String, machines: Names },
+    Awaited { scope: Scope, machines: Names },
+    #[display("note: back in the rollout of {scope}, with the last turns: {machines}")]
+    Rejoined { scope: Scope, machines: Names },
+    #[display("note: not back in the rollout of {scope}, because they are offline or marked: {machines}")]
+    NotRejoined { scope: Scope, machines: Names },
 }
 
 impl From<Skipped> for Note {
-    fn from(Skipped { group, machines }: Skipped) -> Self {
-        Self::Skipped { group, machines: machines.into_iter().collect() }
+    fn from(Skipped { scope, machines }: Skipped) -> Self {
+        Self::Skipped { scope, machines: machines.into_iter().collect() }
     }
 }
 
@@ -123,7 +124,7 @@ fn sign_marks(
             marks::skip_in_rollouts(&mut signer, slice::from_ref(known), &others, kind, RolloutChange::Skip)?;
         notes.extend(skipped.into_iter().map(Note::from));
         let machines = Names::from_iter(awaited).any();
-        notes.extend(machines.map(|machines| Note::Awaited { group: known.group.clone(), machines }));
+        notes.extend(machines.map(|machines| Note::Awaited { scope: known.scope.clone(), machines }));
     }
     Ok(Plan::on_purpose(view, signer.publication).unless_empty().ending_with(notes))
 }
@@ -279,12 +280,12 @@ pub(super) fn rejoin_rollouts(planner: &Planner<'_>, machines: &[String]) -> Dec
     let rejoined =
         orders::rejoin_rollouts(&mut signer, view.choices()?, &view.machines, &borrowed(machines))?;
     let mut notes = Vec::new();
-    for Rejoined { group, returned, absent } in rejoined {
+    for Rejoined { scope, returned, absent } in rejoined {
         if let Some(machines) = Names::from_iter(returned).any() {
-            notes.push(Note::Rejoined { group: group.clone(), machines });
+            notes.push(Note::Rejoined { scope: scope.clone(), machines });
         }
         if let Some(machines) = Names::from_iter(absent).any() {
-            notes.push(Note::NotRejoined { group, machines });
+            notes.push(Note::NotRejoined { scope, machines });
         }
     }
     Ok((Plan::on_purpose(view, signer.publication).unless_empty().ending_with(notes), Outcome::Plain))

@@ -398,10 +398,11 @@ fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> BTreeMap<rollout:
     });
     // A machine that two rollouts list follows the newer one.
     going.sort_by_key(|(_, rollout)| rollout.number);
-    for (group, rollout) in going {
-        let targets = ColdStart::of(choices).rolled_out(group, &format!("{}@{}", rollout.image, rollout.to));
+    for (scope, rollout) in going {
+        let label = format!("{}@{}", rollout.image, rollout.to);
+        let targets = scope.group().map_or_default(|group| ColdStart::of(choices).rolled_out(group, &label));
         let mut done = BTreeSet::new();
-        for status in view.rollouts.iter().filter(|it| it.group == *group && it.rollout.id == rollout.id) {
+        for status in view.rollouts.iter().filter(|it| it.scope == *scope && it.rollout.id == rollout.id) {
             let machines = status.rollout.machines.iter().zip(&status.machines);
             done.extend(machines.filter(|(_, it)| it.state.is_done() || it.skipped).map(|(mac, _)| *mac));
         }

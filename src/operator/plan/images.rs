@@ -6,9 +6,9 @@ use anyhow::{Context, bail, ensure};
 use derive_more::Display;
 use fabric::id::ObjectId;
 use model::secure_boot::SHIM_HEAD;
-use rollout::HEAD;
 use rollout::operator::withdrawal;
 use rollout::status::{RolloutMachine, RolloutStatus};
+use rollout::{HEAD, Scope};
 
 use crate::choice::Reason;
 use crate::cold_start::{ColdStart, Why};
@@ -29,7 +29,7 @@ pub enum Note {
     )]
     Incomplete(String),
     #[display("The rollout of {_0} is withdrawn.")]
-    Withdrawn(String),
+    Withdrawn(Scope),
     #[display(
         "It had taken {_0} out of service. Each returns with the version that it runs then, without a health check: \
          see `bootfabric rollout status`."
@@ -93,7 +93,7 @@ pub(super) fn release(
     let incomplete = versions.iter().filter(|version| !version.complete);
     let mut notes: Vec<Note> = incomplete.map(|version| Note::Incomplete(version.label())).collect();
     for known in withdrawn {
-        notes.push(Note::Withdrawn(known.group));
+        notes.push(Note::Withdrawn(known.scope));
         let down = known.machines.into_iter().filter(RolloutMachine::is_down);
         let down = down.map(|machine| if machine.name.is_empty() { machine.mac } else { machine.name });
         notes.extend(Names::from_iter(down).any().map(Note::WereDown));
@@ -109,10 +109,10 @@ fn withdraw_rollouts(
     for_all: bool,
 ) -> anyhow::Result<Vec<RolloutStatus>> {
     for known in view.fabric.heads.below(HEAD).filter(|known| known.head.target.is_some()) {
-        let group = known.head.name.trim_start_matches(HEAD);
-        if view.rollouts.iter().all(|status| status.group != group) {
+        let scope = Scope::of_head(&known.head.name).unwrap_or_default();
+        if view.rollouts.iter().all(|status| status.scope != scope) {
             bail!(
-                "the rollout of {group} has not arrived on this computer, or is from a later version of this program: \
+                "the rollout of {scope} has not arrived on this computer, or is from a later version of this program: \
                  run `bootfabric up`, and try again"
             );
         }
@@ -124,7 +124,7 @@ fn withdraw_rollouts(
     // The oldest goes first. Otherwise it would apply again on a node that has received only a part of the change.
     withdrawn.sort_by_key(|known| known.rollout.number);
     for known in &withdrawn {
-        rollouts::sign(signer, &known.group, &withdrawal(&view.rollouts, known, &new.version))?;
+        rollouts::sign(signer, &known.scope, &withdrawal(&view.rollouts, known, &new.version))?;
     }
     Ok(withdrawn)
 }

@@ -2,6 +2,7 @@
 
 use fabric::id::NodeId;
 use model::text::Printable;
+use rollout::Scope;
 
 use crate::names::Names;
 use crate::plan::set_config::Losses;
@@ -17,7 +18,7 @@ pub enum Question {
     Reboot,
     Upgrade,
     Close,
-    GoBack { group: String, what: String, max_down: u32 },
+    GoBack { scope: Scope, what: String, max_down: u32 },
     FinishAnyway(String),
     RemoveVersions(String),
     CutPower(Names),
@@ -112,8 +113,8 @@ impl Question {
     #[must_use]
     pub fn context(&self) -> Option<String> {
         match self {
-            Self::GoBack { group, what, max_down } => {
-                Some(format!("{group}: machines {what}; at most {max_down} down at once"))
+            Self::GoBack { scope, what, max_down } => {
+                Some(format!("{scope}: machines {what}; at most {max_down} down at once"))
             }
             Self::RemoveVersions(names) => Some(format!("This removes {names} from the whole fabric.")),
             Self::CutPower(machines) => {

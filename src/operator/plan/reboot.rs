@@ -7,7 +7,7 @@ use config::configuration::names::{fold, sorted};
 use linux::mac::Mac;
 use model::foreign;
 use rollout::operator::{Participant, Situation};
-use rollout::{REBOOT, Rollout};
+use rollout::{Rollout, Scope};
 
 use crate::machines::{Machine, Stage, names};
 use crate::plan::rollouts::{NEEDS_NODE, Note, is_unfinished, refuse_busy, sign};
@@ -50,9 +50,9 @@ pub(super) fn reboot(planner: &mut Planner<'_>, request: &request::Reboot) -> De
     planner.note_all(Names::of(behind).any().map(Note::BootOtherVersion));
 
     let plan = if !request.is_dry_run {
-        sign(planner, REBOOT, &rollout, &request.allowed)?.asking([Question::Reboot])
+        sign(planner, &Scope::Reboot, &rollout, &request.allowed)?.asking([Question::Reboot])
     } else if planner.key().is_ok() {
-        sign(planner, REBOOT, &rollout, &request.allowed)?.under(Mandate::Nothing)
+        sign(planner, &Scope::Reboot, &rollout, &request.allowed)?.under(Mandate::Nothing)
     } else {
         // A dry run needs no key, and then checks less.
         Plan::nothing()
@@ -107,9 +107,9 @@ impl<'a> Reboot<'a> {
             view.rollouts.iter().any(|known| known.rollout.is_reboot() && is_unfinished(known));
         ensure!(
             !is_under_way,
-            "another reboot is under way: wait for it, or end it with `bootfabric rollout finish --group {REBOOT}`"
+            "another reboot is under way: wait for it, or end it with `bootfabric rollout finish --group @reboot`"
         );
-        refuse_busy(view, &reboot.machines, REBOOT)?;
+        refuse_busy(view, &reboot.machines, &Scope::Reboot)?;
         reboot.refuse_foreign(view)?;
         Ok(reboot)
     }
@@ -146,7 +146,7 @@ impl<'a> Reboot<'a> {
             candidates.push(Participant { mac: mac.0, version: String::new(), is_online: true });
         }
         let situation = Situation {
-            group: REBOOT,
+            scope: &Scope::Reboot,
             rollouts: &view.rollouts,
             participants: &candidates,
             versions: &[],

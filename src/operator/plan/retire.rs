@@ -82,7 +82,7 @@ fn remove(view: &View<'_>, mut signer: Signer<'_>, rules: &Heads) -> anyhow::Res
     let all = versions::list_with(fabric, Some(choices))?;
     let mut old = beyond_rules(&all, rules);
     let mut orphans = choices.rollouts.clone();
-    orphans.retain(|(group, rollout)| is_orphan(&choices.configuration, group, rollout));
+    orphans.retain(|(scope, rollout)| is_orphan(&choices.configuration, scope, rollout));
     // The active configuration may be a mistake. What an earlier one needs stays until that has left the log.
     let mut log = Vec::new();
     if !old.is_empty() || !orphans.is_empty() {
@@ -90,7 +90,7 @@ fn remove(view: &View<'_>, mut signer: Signer<'_>, rules: &Heads) -> anyhow::Res
         // Finished waves make their configuration the active one.
         log.extend(view.candidate()?);
     }
-    orphans.retain(|(group, rollout)| log.iter().all(|earlier| is_orphan(earlier, group, rollout)));
+    orphans.retain(|(scope, rollout)| log.iter().all(|earlier| is_orphan(earlier, scope, rollout)));
     if !old.is_empty() {
         let cold_start = ColdStart::of(choices);
         let mut needs = cold_start.needs(view.moment.seconds);
@@ -103,13 +103,13 @@ fn remove(view: &View<'_>, mut signer: Signer<'_>, rules: &Heads) -> anyhow::Res
         old.retain(|version| !labels.contains(&version.label()));
     }
 
-    for (group, _) in &orphans {
-        signer.head(format!("{}{group}", rollout::HEAD), None)?;
+    for (scope, _) in &orphans {
+        signer.head(scope.head(), None)?;
     }
     versions::sign_removal(&mut signer, Some(choices), &old)?;
     let mut versions: Vec<String> = old.iter().map(Version::label).collect();
     versions.dedup();
-    let rollouts = orphans.into_iter().map(|(group, _)| group).collect();
+    let rollouts = orphans.into_iter().map(|(scope, _)| scope.into()).collect();
     Ok((Plan::new(view, signer, &[])?, Retired { versions, rollouts }))
 }
 

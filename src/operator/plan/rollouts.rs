@@ -13,7 +13,7 @@ use linux::mac::Mac;
 use model::arch;
 use rollout::operator::{Refusal, RolloutChange, Situation, finish_warning};
 use rollout::status::RolloutStatus;
-use rollout::{Action, HEAD, Kind, Rollout, State};
+use rollout::{Action, Kind, Rollout, Scope, State};
 
 pub use self::note::Note;
 pub use self::start::{Started, releases};
@@ -33,7 +33,7 @@ pub(super) const NEEDS_NODE: &str =
 #[derive(Debug)]
 pub struct Changed {
     /// Its group.
-    pub group: String,
+    pub scope: Scope,
     /// The rollout as it is to be.
     pub rollout: Rollout,
     /// What has changed.
@@ -69,24 +69,24 @@ pub fn is_unfinished(known: &RolloutStatus) -> bool {
     known.rollout.action != Action::Finished && !known.is_over()
 }
 
-/// Refuses `machines` that the unfinished rollout of another group than `own` has. A machine reports its step in only one
+/// Refuses `machines` that the unfinished rollout of another scope than `own` has. A machine reports its step in only one
 /// rollout, so a second one would erase the proof that it is healthy.
-pub(super) fn refuse_busy(view: &View<'_>, machines: &[&Machine], own: &str) -> anyhow::Result<()> {
+pub(super) fn refuse_busy(view: &View<'_>, machines: &[&Machine], own: &Scope) -> anyhow::Result<()> {
     let chooser = view.choices()?.chooser();
-    for known in view.rollouts.iter().filter(|known| known.group != own && is_unfinished(known)) {
-        let group = &known.group;
+    for known in view.rollouts.iter().filter(|known| known.scope != *own && is_unfinished(known)) {
+        let scope = &known.scope;
         let listed: BTreeSet<&rollout::Mac> = known.rollout.machines.iter().collect();
         // A machine that was off at the start is not listed, and has its version from the rollout too.
         let shared = names(machines.iter().copied().filter(|machine| {
             machine.mac.is_some_and(|mac| listed.contains(&mac.0))
-                || chooser.rollout_group(Some(&machine.name), &known.rollout.image) == Some(group)
+                || chooser.follows(&machine.name, &known.rollout.image, scope)
         }));
         let remedy = if known.rollout.as_waves().is_some() {
             waves::END_WAVES.to_owned()
         } else {
-            format!("wait for it, or end it with `bootfabric rollout finish --group {group}`")
+            format!("wait for it, or end it with `bootfabric rollout finish --group {scope}`")
         };
-        ensure!(shared.is_empty(), "the rollout of {group} has {shared}, and is not finished: {remedy}");
+        ensure!(shared.is_empty(), "the rollout of {scope} has {shared}, and is not finished: {remedy}");
     }
     Ok(())
 }
@@ -97,7 +97,7 @@ pub(super) fn refuse_busy(view: &View<'_>, machines: &[&Machine], own: &str) -> 
 /// If there is none, or there are several.
 pub fn select<'a>(rollouts: &'a [RolloutStatus], group: Option<&str>) -> anyhow::Result<&'a RolloutStatus> {
     let is_meant = |known: &&RolloutStatus| match group {
-        Some(wanted) => known.group == wanted,
+        Some(wanted) => known.scope.text() == wanted,
         None => is_unfinished(known) || !known.rollout.keeps_version() && !rollouts.iter().any(is_unfinished),
     };
     match rollouts.iter().filter(is_meant).collect::<Vec<_>>().as_slice() {
@@ -108,7 +108,7 @@ pub fn select<'a>(rollouts: &'a [RolloutStatus], group: Option<&str>) -> anyhow:
             .find(|known| group.is_none() && known.rollout.as_waves().is_some())
             .ok_or(Refused::NoRollout)?),
         several => {
-            let groups: Vec<&str> = several.iter().map(|known| known.group.as_str()).collect();
+            let groups: Vec<&str> = several.iter().map(|known| known.scope.text()).collect();
             bail!("there are several rollouts: select one with --group ({})", groups.join(", "))
         }
     }
@@ -139,14 +139,14 @@ pub(super) fn take_back(
         rollout.change_health(|signed| with_own_health(signed, health));
     }
     rollout.ends_jobs |= allowed.contains(&Harm::EndingJobs);
-    let group = known.group.clone();
-    let plan = sign(planner, &group, &rollout, allowed)?;
-    let is_of_all = all_get_target(planner, &group, &rollout, &plan);
+    let scope = known.scope.clone();
+    let plan = sign(planner, &scope, &rollout, allowed)?;
+    let is_of_all = all_get_target(planner, &scope, &rollout, &plan);
     let verb = if rollout.keeps_version() { "change" } else { "reboot" };
     let what = format!("{verb} from {} to {}", rollout.title(&rollout.from), rollout.title(&rollout.to));
-    let plan = plan.asking([Question::GoBack { group: group.clone(), what, max_down: rollout.max_down }]);
+    let plan = plan.asking([Question::GoBack { scope: scope.clone(), what, max_down: rollout.max_down }]);
     let step = Step::TakenBack { is_of_all, finishes_with: waits.then(|| allowed.to_vec()) };
-    Ok((plan, Outcome::Changed(vec![Changed { group, rollout, step }])))
+    Ok((plan, Outcome::Changed(vec![Changed { scope, rollout, step }])))
 }
 
 /// Returns the rollout that `rollout back` means. Without a group, that is never one that waves have followed.
@@ -159,7 +159,7 @@ fn select_way_back<'a>(
     let newest = rollouts.iter().max_by_key(|known| known.rollout.number);
     if let Some(upgrade) = newest.filter(|known| known.rollout.is_program_handover())
         && group.is_none()
-        && !rollouts.iter().any(|other| other.group != upgrade.group && is_unfinished(other))
+        && !rollouts.iter().any(|other| other.scope != upgrade.scope && is_unfinished(other))
     {
         return Ok(upgrade);
     }
@@ -167,7 +167,7 @@ fn select_way_back<'a>(
     let later = rollouts.iter().filter(|other| other.rollout.number > known.rollout.number);
     let waves = later.filter_map(|other| other.rollout.as_waves()).next();
     let Some(waves) = waves.filter(|_| group.is_none() && !is_unfinished(known)) else { return Ok(known) };
-    let candidate = waves.candidate_version();
+    let candidate = waves.generations.candidate;
     let state = match waves.target() {
         None => format!("configuration {candidate} is taken back already"),
         Some(_) => format!(
@@ -178,22 +178,22 @@ fn select_way_back<'a>(
     bail!(Refused::Outdated(format!(
         "nothing was changed: {state}. The rollout of {image} from {from} to {to} is older. To take that one back, add \
          --group {}",
-        known.group
+        known.scope
     )))
 }
 
 /// Returns the way back from the rollout of an image.
 fn way_back(planner: &mut Planner<'_>, known: &RolloutStatus) -> anyhow::Result<Rollout> {
     let view = planner.view;
-    let group = &known.group;
+    let scope = &known.scope;
     let Rollout { image, from, .. } = &known.rollout;
     if known.rollout.kind == Kind::Back {
-        planner.note(Note::GoingBackAlready { group: group.clone(), label: format!("{image}@{from}") });
+        planner.note(Note::GoingBackAlready { group: scope.to_string(), label: format!("{image}@{from}") });
     }
-    let participants = Participants::of_way_back(view, image, group)?;
+    let participants = Participants::of_way_back(view, image, scope.text())?;
     let candidates = &participants.in_turn();
     let situation = Situation {
-        group,
+        scope,
         rollouts: &view.rollouts,
         participants: candidates,
         versions: &[],
@@ -205,7 +205,7 @@ fn way_back(planner: &mut Planner<'_>, known: &RolloutStatus) -> anyhow::Result<
 
     let heads = &view.fabric.heads;
     let label = format!("{image}@{}", rollout.to);
-    let meant = |arch| release_meant(heads, &format!("{HEAD}{group}"), &label, arch);
+    let meant = |arch| release_meant(heads, &scope.head(), &label, arch);
     if !arch::ALL.into_iter().any(|arch| meant(arch).is_ok()) {
         if let Err(error) = find_release(heads, &label, None) {
             bail!("the way back is gone: {error}. `bootfabric rollout start` can lead to any other version");
@@ -220,10 +220,8 @@ fn way_back(planner: &mut Planner<'_>, known: &RolloutStatus) -> anyhow::Result<
 }
 
 /// Whether all machines of the group that have the image will get the target of `rollout`. If not, notes what they boot.
-fn all_get_target(planner: &mut Planner<'_>, group: &str, rollout: &Rollout, plan: &Plan) -> bool {
-    if rollout.keeps_version() || rollout.is_program_trial() {
-        return true;
-    }
+fn all_get_target(planner: &mut Planner<'_>, scope: &Scope, rollout: &Rollout, plan: &Plan) -> bool {
+    let Some(group) = scope.group().filter(|_| !rollout.is_program_trial()) else { return true };
     let Some(after) = &plan.after else { return false };
     let label = format!("{}@{}", rollout.image, rollout.to);
     let architectures = architectures(planner.view.fabric, &label);
@@ -248,8 +246,8 @@ pub(super) fn skip_excused(view: &View<'_>, rollout: &mut Rollout) {
 pub(super) fn hold(planner: &Planner<'_>, group: Option<&str>) -> Decided {
     let known = select(&planner.view.rollouts, group)?;
     let rollout = known.rollout.changed(RolloutChange::Hold)?;
-    let plan = sign(planner, &known.group, &rollout, &[])?;
-    Ok((plan, Outcome::Changed(vec![Changed { group: known.group.clone(), rollout, step: Step::Held }])))
+    let plan = sign(planner, &known.scope, &rollout, &[])?;
+    Ok((plan, Outcome::Changed(vec![Changed { scope: known.scope.clone(), rollout, step: Step::Held }])))
 }
 
 /// Plans `rollout resume`.
@@ -257,11 +255,11 @@ pub(super) fn resume(planner: &mut Planner<'_>, group: Option<&str>, allowed: &[
     let known = select(&planner.view.rollouts, group)?;
     let mut rollout = known.rollout.changed(RolloutChange::Resume)?;
     rollout.ends_jobs |= allowed.contains(&Harm::EndingJobs);
-    let plan = sign(planner, &known.group, &rollout, allowed)?;
+    let plan = sign(planner, &known.scope, &rollout, allowed)?;
     if known.machines.iter().any(|machine| machine.state == State::Returned && !machine.skipped) {
         planner.note(Note::ReturnedStayOut);
     }
-    Ok((plan, Outcome::Changed(vec![Changed { group: known.group.clone(), rollout, step: Step::Resumed }])))
+    Ok((plan, Outcome::Changed(vec![Changed { scope: known.scope.clone(), rollout, step: Step::Resumed }])))
 }
 
 /// Plans `rollout skip`. Each of the `machines` leaves the newest unfinished rollout that has it.
@@ -269,11 +267,11 @@ pub(super) fn skip(planner: &Planner<'_>, group: Option<&str>, machines: &str) -
     let view = planner.view;
     view.require_node(NEEDS_NODE)?;
     let mut known = Vec::from_iter(&view.rollouts);
-    known.retain(|known| group.is_none_or(|group| known.group == group));
+    known.retain(|known| group.is_none_or(|group| known.scope.text() == group));
     ensure!(!known.is_empty(), Refused::NoRollout);
     known.sort_by_key(|known| (known.rollout.action == Action::Finished, Reverse(known.rollout.number)));
     let directory = view.directory(view.machines.iter());
-    let mut by_group = BTreeMap::<&str, (Rollout, Vec<String>)>::new();
+    let mut by_scope = BTreeMap::<&Scope, (Rollout, Vec<String>)>::new();
     for word in typed(machines).map_err(anyhow::Error::msg)? {
         let find = |is_meant: &dyn Fn(&rollout::Mac, &str) -> bool| {
             known.iter().find_map(|known| {
@@ -290,17 +288,17 @@ pub(super) fn skip(planner: &Planner<'_>, group: Option<&str>, machines: &str) -
                 format!("`{word}` is not part of any rollout: `bootfabric rollout log` lists all machines")
             })?;
         let (rollout, skipped) =
-            by_group.entry(&status.group).or_insert_with(|| (status.rollout.clone(), Vec::new()));
+            by_scope.entry(&status.scope).or_insert_with(|| (status.rollout.clone(), Vec::new()));
         *rollout = rollout.changed(RolloutChange::Skip(u32::try_from(place)?))?;
         skipped.push(word);
     }
 
     let mut signer = planner.signer()?;
     let mut changed = Vec::new();
-    for (group, (rollout, skipped)) in by_group {
-        rollouts::sign(&mut signer, group, &rollout)?;
+    for (scope, (rollout, skipped)) in by_scope {
+        rollouts::sign(&mut signer, scope, &rollout)?;
         let step = Step::Skipped(skipped.into_iter().collect());
-        changed.push(Changed { group: group.to_owned(), rollout, step });
+        changed.push(Changed { scope: scope.clone(), rollout, step });
     }
     Ok((Plan::new(view, signer, &[])?, Outcome::Changed(changed)))
 }
@@ -317,8 +315,8 @@ pub(super) fn finish(planner: &mut Planner<'_>, group: Option<&str>, allowed: &[
         ),
         _ => finish_warning(&without_excused(view, known)),
     };
-    let step = Step::Finished { is_of_all: all_get_target(planner, &known.group, &rollout, &plan) };
-    let changed = Changed { group: known.group.clone(), rollout, step };
+    let step = Step::Finished { is_of_all: all_get_target(planner, &known.scope, &rollout, &plan) };
+    let changed = Changed { scope: known.scope.clone(), rollout, step };
     Ok((plan.asking(doubt.map(Question::FinishAnyway)), Outcome::Changed(vec![changed])))
 }
 
@@ -365,7 +363,7 @@ fn sign_finished(
     let plan = match rollout.kind {
         _ if rollout.is_program_trial() => upgrade::abandon(planner, known, allowed)?,
         Kind::Config { .. } => waves::finish(planner, &rollout, allowed)?,
-        _ => sign(planner, &known.group, &rollout, allowed)?,
+        _ => sign(planner, &known.scope, &rollout, allowed)?,
     };
     Ok((plan, rollout))
 }
@@ -399,11 +397,11 @@ pub(crate) fn without_excused(view: &View<'_>, known: &RolloutStatus) -> Rollout
 /// Plans `rollout` as the next one of `group`.
 pub(super) fn sign(
     planner: &Planner<'_>,
-    group: &str,
+    scope: &Scope,
     rollout: &Rollout,
     allowed: &[Harm],
 ) -> anyhow::Result<Plan> {
     let mut signer = planner.signer()?;
-    rollouts::sign(&mut signer, group, rollout)?;
+    rollouts::sign(&mut signer, scope, rollout)?;
     Plan::new(planner.view, signer, allowed)
 }

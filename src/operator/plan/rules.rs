@@ -209,7 +209,7 @@ fn refuse_shared_limits(view: &View<'_>, rollout: &Rollout) -> anyhow::Result<()
                 shared.is_empty(),
                 "the rollout of {} may have {shared} down, so the `max-down` of {} could not hold, and nothing was changed: \
                  wait for that rollout, or override the limits with --max-down",
-                known.group,
+                known.scope,
                 section.name
             );
         }

@@ -15,7 +15,7 @@ use model::foreign::once;
 use model::names::split;
 use rollout::operator::RolloutChange;
 use rollout::status::{RolloutMachine, RolloutStatus};
-use rollout::{ALL, Action, CONFIG, HEAD, Rollout};
+use rollout::{ALL, Action, Rollout, Scope};
 
 use self::lineage::Lineage;
 use crate::choice::Chooser;
@@ -47,11 +47,11 @@ pub enum Fate {
     )]
     BootIsCancelled(String),
     #[display("note: the rollout of {_0} continues without the old hardware")]
-    TurnEnds(String),
+    TurnEnds(Scope),
     #[display(
         "Warning: the rollout of {_0} waits for the old hardware, until an operator runs `bootfabric rollout skip`"
     )]
-    TurnStays(String),
+    TurnStays(Scope),
     #[display(
         "Warning: the group {former} is gone, so its rollout no longer decides the next boot. To keep {label}, run \
          `bootfabric rollout start {label} --group {group}`"
@@ -65,8 +65,8 @@ pub enum Fate {
 pub enum Note {
     #[display("{_0}: {_1}")]
     Machines(Fate, Names),
-    #[display("note: the rollout of {former} becomes that of {group}, so its machines keep their version")]
-    RolloutMoves { former: String, group: String },
+    #[display("note: the rollout of {former} becomes that of {scope}, so its machines keep their version")]
+    RolloutMoves { former: Scope, scope: Scope },
 }
 
 /// The next head of a mark.
@@ -83,7 +83,7 @@ struct NextMark {
 struct NextRollout {
     rollout: Rollout,
     /// The former name of the group, if it had another one.
-    former: Option<String>,
+    former: Option<Scope>,
 }
 
 /// The heads that follow from a new configuration.
@@ -93,7 +93,7 @@ pub(crate) struct Succession {
     marks: BTreeMap<String, NextMark>,
     /// The heads of the one-time boots that end.
     cancelled: BTreeSet<String>,
-    rollouts: BTreeMap<String, NextRollout>,
+    rollouts: BTreeMap<Scope, NextRollout>,
     /// The MAC addresses that waves need not wait for, if the configuration ends them.
     pub(super) retired: BTreeSet<rollout::Mac>,
     fates: BTreeMap<Fate, BTreeSet<String>>,
@@ -192,9 +192,10 @@ impl Succession {
         known: &RolloutStatus,
         may_skip: &dyn Fn(&RolloutMachine) -> bool,
     ) {
-        let RolloutStatus { group, .. } = known;
+        let RolloutStatus { scope, .. } = known;
         // A new configuration ends unfinished waves, with a head of their own.
-        if group == CONFIG && view.fabric.waves().is_none_or(|waves| waves.action != Action::Finished) {
+        if *scope == Scope::Waves && view.fabric.waves().is_none_or(|waves| waves.action != Action::Finished)
+        {
             return;
         }
         let mut rollout = known.rollout.clone();
@@ -204,26 +205,30 @@ impl Succession {
             };
             let is_awaited = known.is_pending(machine) || known.is_stuck(machine);
             if is_awaited && !may_skip(machine) && rollout.action != Action::Finished {
-                self.note(Fate::TurnStays(group.clone()), name);
+                self.note(Fate::TurnStays(scope.clone()), name);
             } else if let Ok(next) = rollout.changed(RolloutChange::Skip(place)) {
                 rollout = next;
                 if is_awaited {
-                    self.note(Fate::TurnEnds(group.clone()), name);
+                    self.note(Fate::TurnEnds(scope.clone()), name);
                 }
             }
         }
-        let is_settled = |group: &str| view.fabric.heads.lost_of(&format!("{HEAD}{group}")).is_empty();
-        let renamed = lineage.groups.get(group.as_str()).filter(|new| is_settled(group) && is_settled(new));
-        if let Some(new) = renamed {
-            self.rollouts.insert((*new).to_owned(), NextRollout { rollout, former: Some(group.clone()) });
-        } else if rollout != known.rollout && !self.rollouts.contains_key(group) {
-            self.rollouts.insert(group.clone(), NextRollout { rollout, former: None });
+        let is_settled = |scope: &Scope| view.fabric.heads.lost_of(&scope.head()).is_empty();
+        let renamed = scope
+            .group()
+            .and_then(|group| lineage.groups.get(group))
+            .map(|new| Scope::Group((*new).to_owned()));
+        if let Some(new) = renamed.filter(|new| is_settled(scope) && is_settled(new)) {
+            self.rollouts.insert(new, NextRollout { rollout, former: Some(scope.clone()) });
+        } else if rollout != known.rollout && !self.rollouts.contains_key(scope) {
+            self.rollouts.insert(scope.clone(), NextRollout { rollout, former: None });
         }
     }
 
     /// Warns of the machines that lose their version with a group that is split, merged or dropped.
     fn note_lost_versions(&mut self, before: &Choices<'_>, next: &Configuration, lineage: &Lineage<'_>) {
-        let moved: BTreeSet<String> = self.rollouts.values().filter_map(|next| next.former.clone()).collect();
+        let moved: BTreeSet<String> =
+            self.rollouts.values().filter_map(|next| next.former.clone().map(String::from)).collect();
         let remaining = next.group_names();
         let old = before.chooser();
         let new = Chooser::new(&before.heads, &before.settings, next, borrowed(&before.rollouts));
@@ -247,9 +252,9 @@ impl Succession {
     /// Returns what the operator should know.
     pub(super) fn notes(&self) -> Vec<Note> {
         let mut notes = Vec::new();
-        for (group, next) in &self.rollouts {
+        for (scope, next) in &self.rollouts {
             notes.extend(
-                next.former.clone().map(|former| Note::RolloutMoves { former, group: group.clone() }),
+                next.former.clone().map(|former| Note::RolloutMoves { former, scope: scope.clone() }),
             );
         }
         for (fate, machines) in &self.fates {
@@ -268,10 +273,10 @@ impl Succession {
         for head in &self.cancelled {
             signer.sign_draft(Draft { intent: Intent::Record, ..signer.draft(head.clone(), None) })?;
         }
-        for (group, NextRollout { rollout, former }) in &self.rollouts {
+        for (scope, NextRollout { rollout, former }) in &self.rollouts {
             match former {
-                Some(former) => rollouts::rename(signer, former, group, rollout)?,
-                None => rollouts::adjust(signer, group, rollout)?,
+                Some(former) => rollouts::rename(signer, former, scope, rollout)?,
+                None => rollouts::adjust(signer, scope, rollout)?,
             }
         }
         Ok(())
@@ -282,13 +287,13 @@ impl Succession {
         if let Some(machine) = head.name.strip_prefix(marks::HEAD) {
             return self.marks.get(machine).is_some_and(|next| head.target == next.kind.map(Kind::target));
         }
-        let Some(group) = head.name.strip_prefix(HEAD) else {
+        let Some(scope) = Scope::of_head(&head.name) else {
             return head.target.is_none() && self.cancelled.contains(&head.name);
         };
         let Some(target) = head.target else {
-            return self.rollouts.values().any(|next| next.former.as_deref() == Some(group));
+            return self.rollouts.values().any(|next| next.former.as_ref() == Some(&scope));
         };
-        let encoded = self.rollouts.get(group).and_then(|next| next.rollout.encode().ok());
+        let encoded = self.rollouts.get(&scope).and_then(|next| next.rollout.encode().ok());
         encoded.is_some_and(|encoded| Hash::of(&encoded) == target)
     }
 }

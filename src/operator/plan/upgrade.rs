@@ -115,13 +115,13 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
         trial::restore_rollouts(view, &mut signer, &mut drafts)?;
         for known in view.rollouts.iter().filter(|known| known.rollout.is_program_handover()) {
             if known.rollout.action != Action::Finished {
-                drafts.rollout(&mut signer, &known.group, &known.rollout.changed(RolloutChange::Finish)?)?;
+                drafts.rollout(&mut signer, &known.scope, &known.rollout.changed(RolloutChange::Finish)?)?;
             }
         }
         if let Some(trial) = trials.first() {
             switch::add_twins(&signer, &switches, &mut drafts);
             let rollout = trial.rollout(planner, request)?;
-            drafts.rollout(&mut signer, &trial.place.group, &rollout)?;
+            drafts.rollout(&mut signer, &trial.place.scope, &rollout)?;
             upgrading.rollout = Some(rollout);
         } else {
             switch::apply(&signer, &switches, &mut drafts);
@@ -209,12 +209,12 @@ fn check(view: &View<'_>, request: &Upgrade, switches: &[Switch], fleet: &Fleet<
     let is_other = |known: &&RolloutStatus| {
         is_unfinished(known) && !known.rollout.is_program_trial() && !known.rollout.is_program_handover()
     };
-    if let Some(RolloutStatus { group, .. }) =
+    if let Some(RolloutStatus { scope, .. }) =
         view.rollouts.iter().find(is_other).filter(|_| !fleet.running.is_empty())
     {
         bail!(
-            "the rollout of {group} is not finished, so nothing was changed: wait for it, and end it with `bootfabric rollout \
-             finish --group {group}`"
+            "the rollout of {scope} is not finished, so nothing was changed: wait for it, and end it with `bootfabric rollout \
+             finish --group {scope}`"
         );
     }
     if !request.replaces_roots

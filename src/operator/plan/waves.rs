@@ -7,7 +7,7 @@ use fabric::id::{Hash, ObjectId};
 use linux::mac::Mac;
 use rollout::operator::{Amount, Participant, RolloutChange, Situation};
 use rollout::status::RolloutStatus;
-use rollout::{Action, CONFIG, Candidate, Rollout, State};
+use rollout::{Action, Candidate, Generations, Rollout, Scope, State};
 
 use super::configure::{self, Signed};
 use super::rollouts::{is_unfinished, refuse_busy, skip_excused};
@@ -71,19 +71,16 @@ pub(super) fn start(
 ) -> anyhow::Result<(Plan, Rollout, Vec<GroupRules>)> {
     let view = planner.view;
     let Request { machines, rollout, wave, typed } = request;
-    refuse_busy(view, machines, CONFIG)?;
+    refuse_busy(view, machines, &Scope::Waves)?;
     let candidate =
         Candidate { base: settings_id(view.fabric.settings_id()?), settings: settings_id(configured.id) };
     let participant = |machine: &&Machine| {
         Some(Participant { mac: machine.mac?.0, version: String::new(), is_online: machine.is_online })
     };
-    let requested = Rollout {
-        from: view.choices()?.settings.generation.to_string(),
-        to: configured.settings.generation.to_string(),
-        ..rollout
-    };
+    let generations =
+        Generations { base: view.choices()?.settings.generation, candidate: configured.settings.generation };
     let participants: Vec<Participant> = machines.iter().filter_map(participant).collect();
-    let mut rollout = situation(view, &participants).start_waves(requested, candidate, wave);
+    let mut rollout = situation(view, &participants).start_waves(rollout, candidate, generations, wave);
     let rules = rules::apply(planner, &mut rollout, &typed, &BTreeSet::new())?;
     let mut signer = planner.signer()?;
     let needed = [Some(configured.id), configured.settings.configuration];
@@ -94,12 +91,12 @@ pub(super) fn start(
     }
     // A machine must be known when its turn comes.
     configured.acceptance.sign(&mut signer)?;
-    rollouts::sign(&mut signer, CONFIG, &rollout)?;
+    rollouts::sign(&mut signer, &Scope::Waves, &rollout)?;
     Ok((Plan::new(view, signer, typed.allowed)?, rollout, rules))
 }
 
 fn situation<'a>(view: &'a View<'_>, participants: &'a [Participant]) -> Situation<'a> {
-    Situation { group: CONFIG, rollouts: &view.rollouts, participants, versions: &[], released: None }
+    Situation { scope: &Scope::Waves, rollouts: &view.rollouts, participants, versions: &[], released: None }
 }
 
 /// Signs the `finished` waves, and makes their candidate active. After a way back, the active settings stay.
@@ -113,7 +110,7 @@ pub(super) fn finish(planner: &Planner<'_>, finished: &Rollout, allowed: &[Harm]
         refuse_ended(view)?;
         notes = configure::adopt(planner, &mut signer, &view.fabric.candidate(candidate)?)?.notes();
     }
-    rollouts::sign(&mut signer, CONFIG, finished)?;
+    rollouts::sign(&mut signer, &Scope::Waves, finished)?;
     Ok(Plan::new(view, signer, allowed)?.ending_with(notes))
 }
 

@@ -187,17 +187,23 @@ run_check() {
     seconds=$(printf '%s\n' "$config" | sed -n 's/^HealthCheckTimeout *= *\([1-9][0-9]*\).*/\1/p')
     left=$((began + BOOTFABRIC_TIMEOUT - 10 - $(date +%s)))
     seconds=$((${seconds:-60} < left ? ${seconds:-60} : left))
-    if [ ! -x "$program" ]; then
-        unchecked="Slurm's health check $program cannot be run"
-        return
-    fi
-    check_began=$(date +%s)
-    [ "$seconds" -le 0 ] || SLURMD_NODENAME=$node timeout -k 2 "$seconds" "$program" </dev/null >/dev/null 2>&1
-    [ $(($(date +%s) - check_began)) -lt "$seconds" ] || unchecked="Slurm's health check has not ended within $seconds s"
+    unchecked="Slurm's health check has not ended within $seconds s"
+    end=$(($(date +%s) + seconds))
+    while left=$((end - $(date +%s))) && [ "$left" -gt 0 ]; do
+        # With NHC_DETACHED, NHC stays in the foreground whatever its DETACHED_MODE says.
+        (unset SLURM_TIME_FORMAT; SLURMD_NODENAME=$node NHC_DETACHED=$$ timeout -k 2 "$left" "$program") </dev/null >/dev/null 2>&1
+        status=$?
+        # NHC ends with 145 while another one runs.
+        [ "$status" = 145 ] || break
+        sleep 1
+    done
+    [ "$(date +%s)" -lt "$end" ] || return 0
+    unchecked=
+    [ "$status" -lt 124 ] || unchecked="Slurm's health check $program has not run to its end (status $status)"
 }
 
 # Lets Slurm's health check judge a node that has just returned to service. NHC replaces no reason of somebody else, so it
-# could not do that earlier. As for Slurm, its exit status means nothing.
+# could not do that earlier. As for Slurm, its own exit status means nothing.
 confirm() {
     printf '%s\n' "$turn" >"$returned"
     config=$(scontrol show config) || return 1

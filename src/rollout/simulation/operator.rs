@@ -6,7 +6,7 @@ use super::machine::{Power, View};
 use super::world::{Subject, VERSIONS, World, mac, trace};
 use crate::operator::{Amount, Participant, RolloutChange, Situation, finish_warning};
 use crate::status::{Details, RolloutStatus};
-use crate::{ALL, Knowledge, Limit, Mac, Progress, RestartBy, Rollout, Rules};
+use crate::{Knowledge, Limit, Mac, Progress, RestartBy, Rollout, Rules, Scope};
 
 impl World {
     pub(super) fn command(&mut self) {
@@ -39,7 +39,7 @@ impl World {
             let why = if view.records[usize::from(mac[5])].has_failure { "a failure" } else { "" };
             Details { why: why.to_owned(), ..Details::default() }
         };
-        Some(RolloutStatus::new(ALL.to_owned(), &Progress::new(rollout, false, known), details))
+        Some(RolloutStatus::new(Scope::all(), &Progress::new(rollout, false, known), details))
     }
 
     /// Runs `command` on what the operator's node knows.
@@ -51,7 +51,7 @@ impl World {
             is_online: view.online & 1 << me != 0,
         };
         command(&Situation {
-            group: ALL,
+            scope: &Scope::all(),
             rollouts: self.status(view).as_slice(),
             participants: &(0..self.machines.len()).map(participant).collect::<Vec<_>>(),
             versions: &VERSIONS.map(str::to_owned),

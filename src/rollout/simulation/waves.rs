@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::world::{Quality, World, mac, trace};
 use crate::operator::{Amount, RolloutChange, Situation};
 use crate::upgrade::{Applied, TrialState};
-use crate::{Action, Candidate, Rollout, State, Step};
+use crate::{Action, Candidate, Generations, Rollout, State, Step};
 
 /// What these simulations must reach between them.
 pub(super) const NOTABLE: [&str; 10] = [
@@ -128,13 +128,8 @@ impl World {
         let active = self.active_at(self.operator());
         let generation = self.next_generation();
         let candidate = Candidate { base: [active; 32], settings: [generation; 32] };
-        let requested = Rollout {
-            image: String::new(),
-            from: active.to_string(),
-            to: generation.to_string(),
-            soft: false,
-            ..requested
-        };
+        let generations = Generations { base: active.into(), candidate: generation.into() };
+        let requested = Rollout { image: String::new(), soft: false, ..requested };
         let waves = self.decide(|situation| {
             let mut participants = situation.participants.to_vec();
             participants.retain(|participant| {
@@ -145,7 +140,12 @@ impl World {
                     })
             });
             participants.sort_by_key(|participant| !participant.is_online);
-            Situation { participants: &participants, ..*situation }.start_waves(requested, candidate, wave)
+            Situation { participants: &participants, ..*situation }.start_waves(
+                requested,
+                candidate,
+                generations,
+                wave,
+            )
         });
         if !waves.machines.is_empty() {
             self.sign("config set --waves", waves, BTreeSet::new());

@@ -44,7 +44,7 @@ PartitionName=hidden Nodes=m01,secret Hidden=YES
 
 /// Fails while the file `check.NODE` exists. As NHC does, it replaces no reason of somebody else.
 const CHECK: &str = r#"#!/bin/sh
-[ ! -e "$0.hangs" ] || exec sleep 30
+[ ! -e "$0.first" ] || . "$0.first"
 [ -e "$0.$SLURMD_NODENAME" ] || exit 0
 scontrol show node "$SLURMD_NODENAME" | grep -q 'State=.*DRAIN' ||
     scontrol update nodename="$SLURMD_NODENAME" state=drain reason='NHC: no scratch'
@@ -360,10 +360,12 @@ fn the_commands_for_slurm_keep_what_an_administrator_has_decided() -> anyhow::Re
     slurm.run("scontrol update nodename=m01 state=resume")?;
 
     // A health check that is cut off is no pass.
-    slurm.run("touch slurm/check.hangs")?;
-    ends(&slurm, "m01", drain, 0);
-    ends(&slurm, "m01", &format!("BOOTFABRIC_TIMEOUT=12\n{resume}"), 76);
-    slurm.run("rm slurm/check.hangs")?;
+    for end in ["exec sleep 30", "kill -KILL $$", "exit 145"] {
+        slurm.run(&format!("echo '{end}' >slurm/check.first"))?;
+        ends(&slurm, "m01", drain, 0);
+        ends(&slurm, "m01", &format!("BOOTFABRIC_TIMEOUT=13\n{resume}"), 76);
+    }
+    slurm.run("rm slurm/check.first")?;
 
     // A suspended job is a job.
     slurm.run(&format!("scontrol suspend {}", slurm.start_job()?))?;

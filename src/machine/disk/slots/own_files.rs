@@ -38,7 +38,7 @@ pub(super) fn refuse_loss(partition: &Path, staying: &Staying<'_>, directory: &P
             // Without what is mounted below it.
             Staying::Running => mount(Some("/"), &new, none, MsFlags::MS_BIND, none)?,
             Staying::On(other) => {
-                mount(Some(*other), &new, Some("ext4"), MsFlags::MS_RDONLY, Some("noload"))?
+                mount(Some(*other), &new, Some("ext4"), MsFlags::MS_RDONLY, Some("noload"))?;
             }
         }
         let lost = DIRECTORIES.iter().find_map(|top| first_missing(&old, &new, Path::new(top)));

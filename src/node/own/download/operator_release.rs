@@ -90,8 +90,8 @@ fn replacement(choice: Choice<'_>, own: ObjectId, held: &ReleaseMap, whole: &Rel
 /// Returns the releases that machines boot; none while a rollout has not arrived.
 pub(super) fn booted_releases(choice: Choice<'_>) -> Vec<ObjectId> {
     let heads = choice.heads.below(rollout::HEAD);
-    let mut groups = heads.filter_map(|known| known.head.name.strip_prefix(rollout::HEAD));
-    if !groups.all(|group| choice.has_rollout(group)) {
+    let mut scopes = heads.filter_map(|known| rollout::Scope::of_head(&known.head.name));
+    if !scopes.all(|scope| choice.has_rollout(&scope)) {
         return Vec::new();
     }
     booted(&choice.chooser(), &choice.settings.configuration).collect()

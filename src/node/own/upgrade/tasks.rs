@@ -19,7 +19,7 @@ use operator::store_plan::{RootFacts, StoreDecision, plan};
 use operator::waves::object_id;
 use parking_lot::Mutex;
 use rollout::upgrade::{Failure, Memory, Outcome, Reboot, Task};
-use rollout::{ProgramStage, Proof, Rollout, Step, Summary, Waves, booted};
+use rollout::{ProgramStage, Proof, Rollout, Scope, Step, Summary, Waves, booted};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -59,7 +59,7 @@ const PROGRESS_PACE: Duration = Duration::from_secs(5);
 
 /// The rollout that applies to this machine.
 pub(crate) struct Assignment {
-    pub(crate) group: String,
+    pub(crate) scope: Scope,
     pub(crate) rollout: Arc<Rollout>,
     /// The old version for this machine's architecture, if there is one.
     pub(crate) source: Option<ObjectId>,
@@ -107,7 +107,7 @@ impl Tasks {
         current: Option<Assignment>,
         cancel: CancellationToken,
     ) -> Outcome {
-        let group = current.as_ref().map_or_default(|it| it.group.as_str());
+        let scope = current.as_ref().map_or_default(|it| it.scope.text());
         let assigned = || current.as_ref().ok_or_else(|| Failure::Error("there is no rollout".to_owned()));
         match task {
             Task::Download(_) => {
@@ -139,7 +139,7 @@ impl Tasks {
                 }
                 let patience = current.as_ref().map_or(0, |current| current.rollout.patience);
                 let timeout = Duration::from_secs(patience.max(MIN_RESUME_SECONDS).into());
-                self.resume(group, &by, timeout, &cancel).await
+                self.resume(scope, &by, timeout, &cancel).await
             }
         }
     }
@@ -273,13 +273,14 @@ impl Tasks {
 
     async fn drain(
         &self,
-        Assignment { group, rollout, .. }: &Assignment,
+        Assignment { scope, rollout, .. }: &Assignment,
         cancel: &CancellationToken,
     ) -> Outcome {
         let limit = Duration::from_secs(rollout.drain_seconds().into());
         let mac = self.mac();
-        let done =
-            self.execute(shell(&rollout.rules_of(mac).drain), group, &rollout.summary(), limit, cancel).await;
+        let done = self
+            .execute(shell(&rollout.rules_of(mac).drain), scope.text(), &rollout.summary(), limit, cancel)
+            .await;
         done.map_err(|failed| match failed.code {
             Some(BUSY) if failed.is_silent() => Failure::Busy,
             Some(BUSY) => {
@@ -319,7 +320,7 @@ impl Tasks {
     /// root is complete.
     async fn check(
         &self,
-        Assignment { group, rollout, .. }: &Assignment,
+        Assignment { scope, rollout, .. }: &Assignment,
         is_handover: bool,
         cancel: &CancellationToken,
     ) -> Outcome {
@@ -343,7 +344,7 @@ impl Tasks {
         let limit = health::timeout(self.settings.get().as_deref());
         let _running = cancel.run_until_cancelled(health::RUNNING.lock()).await;
         for (name, words) in [first].into_iter().chain(own).collect::<Vec<_>>() {
-            let done = self.execute(words, group, &rollout.summary(), limit, cancel).await;
+            let done = self.execute(words, scope.text(), &rollout.summary(), limit, cancel).await;
             done.map_err(|failed| Failure::Error(format!("`{}`: {failed}", shortened(name))))?;
         }
         if rollout.proof() == Proof::Applied || is_handover {
@@ -354,7 +355,7 @@ impl Tasks {
 
     async fn resume(
         &self,
-        group: &str,
+        scope: &str,
         by: &Summary,
         timeout: Duration,
         cancel: &CancellationToken,
@@ -367,7 +368,7 @@ impl Tasks {
         if by.resume.is_empty() {
             self.runner().stop(UNIT).await;
         }
-        let done = self.execute(shell(&by.resume), group, by, timeout, cancel).await;
+        let done = self.execute(shell(&by.resume), scope, by, timeout, cancel).await;
         done.map_err(|failed| match failed.code {
             Some(UNHEALTHY) => Failure::InService(failed.why),
             _ => Failure::Error(failed.why),
@@ -378,7 +379,7 @@ impl Tasks {
     async fn execute(
         &self,
         words: Vec<String>,
-        group: &str,
+        scope: &str,
         of: &Summary,
         timeout: Duration,
         cancel: &CancellationToken,
@@ -391,7 +392,7 @@ impl Tasks {
             ("BOOTFABRIC_NODE", name.unwrap_or_else(|| self.options.name.clone())),
             ("BOOTFABRIC_FROM", of.from.clone()),
             ("BOOTFABRIC_TO", of.to.clone()),
-            ("BOOTFABRIC_ROLLOUT", group.to_owned()),
+            ("BOOTFABRIC_ROLLOUT", scope.to_owned()),
             ("BOOTFABRIC_TIMEOUT", timeout.as_secs().to_string()),
         ];
         let job = Job { unit: UNIT.to_owned(), words, variables, timeout, uses_journal: false };
@@ -447,10 +448,12 @@ impl Tasks {
 
 /// Reboots this machine, whose drain has waited for inhibitors. Returns only if that fails.
 async fn reboot(how: Reboot) -> anyhow::Result<()> {
+    let is_blocked = has_systemd() && linux::inhibitors::blocking_shutdown().await.is_some();
+    let inhibitors = if is_blocked { Inhibitors::Ignore } else { Inhibitors::Respect };
     tokio::task::spawn_blocking(move || match how {
-        Reboot::Kexec => kexec::restart(Restart::Kexec, Inhibitors::Ignore),
-        Reboot::Firmware => kexec::restart(Restart::Firmware, Inhibitors::Ignore),
-        Reboot::Soft => kexec::soft_reboot(Inhibitors::Ignore),
+        Reboot::Kexec => kexec::restart(Restart::Kexec, inhibitors),
+        Reboot::Firmware => kexec::restart(Restart::Firmware, inhibitors),
+        Reboot::Soft => kexec::soft_reboot(inhibitors),
     })
     .await??;
     // The shutdown kills this process.

@@ -9,7 +9,7 @@ use model::arch;
 use model::names::split;
 use model::secure_boot::signed_image_of;
 use rollout::operator::{Refusal, Situation, is_open, release_for_all};
-use rollout::{Action, Rollout};
+use rollout::{Action, Rollout, Scope};
 
 use crate::machines::names;
 use crate::outlook::{Outlook, architectures};
@@ -81,7 +81,7 @@ pub(in crate::plan) fn start(planner: &mut Planner<'_>, request: &StartRollout) 
 
     let plan = match planner.signer() {
         Ok(mut signer) => {
-            rollouts::start(&mut signer, group, &rollout, previous.as_deref())?;
+            rollouts::start(&mut signer, &Scope::Group(group.clone()), &rollout, previous.as_ref())?;
             planner.note_all(accept_running(view, &mut signer, None, Since::Present)?.note());
             Plan::new(view, signer, &request.allowed)?
         }
@@ -128,7 +128,7 @@ fn check_target(fabric: &Fabric, label: &str) -> anyhow::Result<()> {
 struct Draft {
     rollout: Rollout,
     /// The group whose rollout has decided so far what these machines boot.
-    previous: Option<String>,
+    previous: Option<Scope>,
     warnings: Vec<Note>,
 }
 
@@ -144,7 +144,7 @@ impl Draft {
         let mut known = versions::list_with(view.fabric, None)?;
         known.retain(|version| version.name == image);
         let situation = Situation {
-            group,
+            scope: &Scope::Group(group.clone()),
             rollouts: &view.rollouts,
             participants: &participants.in_turn(),
             versions: &known.iter().map(|version| version.version.clone()).collect::<Vec<_>>(),
@@ -172,14 +172,14 @@ impl Draft {
         if rollout.can_return() && find_release(heads, &old, None).is_ok() {
             participants.check_arch(heads, &old).context("a machine that fails could not roll back")?;
         }
-        let previous = situation.previous(image).map(|known| known.group.clone());
+        let previous = situation.previous(image).map(|known| known.scope.clone());
         Ok(Self { warnings: warnings(&situation, &rollout), rollout, previous })
     }
 }
 
 fn warnings(situation: &Situation<'_>, rollout: &Rollout) -> Vec<Note> {
     let Rollout { image, to, .. } = rollout;
-    let group = situation.group.to_owned();
+    let group = situation.scope.to_string();
     let mut warnings = Vec::new();
     if situation.previous(image).is_some_and(is_open) {
         warnings.push(Note::ReplacesUnfinished(group.clone()));
@@ -218,12 +218,13 @@ fn explain_refusal(
 /// Warns if `rollout` replaces that of another image.
 fn note_other_image(planner: &mut Planner<'_>, group: &str, rollout: &Rollout) -> anyhow::Result<()> {
     let view = planner.view;
-    let replaced = view.rollouts.iter().find(|known| known.group == group).map(|known| &known.rollout);
+    let scope = Scope::Group(group.to_owned());
+    let replaced = view.rollouts.iter().find(|known| known.scope == scope).map(|known| &known.rollout);
     let is_of_other_image =
         |other: &&Rollout| other.moved_image().is_some_and(|image| image != rollout.image);
     let Some(other) = replaced.filter(is_of_other_image) else { return Ok(()) };
     let mut choices = view.choices()?.clone();
-    choices.set_rollout(group, rollout);
+    choices.set_rollout(&scope, rollout);
     let architectures = architectures(view.fabric, &format!("{}@{}", other.image, other.to));
     let outlook = Outlook::new(&choices, &other.image, group, &architectures).sentences("then ");
     planner.note(Note::ReplacesOtherImage { image: other.image.clone(), outlook });

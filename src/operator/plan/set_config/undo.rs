@@ -7,6 +7,7 @@ use fabric::id::ObjectId;
 use fabric::trust::{ConfigurationFiles, Encrypted, Settings};
 use model::settings::{MAX_EARLIER, configuration_files};
 use model::text::Printable;
+use rollout::Rollout;
 use serde::Serialize;
 
 use crate::decisions::Reader;
@@ -130,15 +131,15 @@ fn reverted(planner: &Planner<'_>, id: ObjectId) -> anyhow::Result<Option<u64>> 
 /// Its files are active `since` this generation.
 fn refuse_after_waves(fabric: &Fabric, since: u64) -> anyhow::Result<()> {
     let active = fabric.settings()?.generation;
-    let has_active_files =
-        |generation: &str| generation.parse().is_ok_and(|number| (since..=active).contains(&number));
-    let Some(waves) = fabric.waves().filter(|waves| waves.is_back() && has_active_files(&waves.to)) else {
+    let waves = fabric.waves().filter(Rollout::is_back);
+    let generations = waves.as_ref().and_then(Rollout::as_waves).map(|waves| waves.generations);
+    let Some(generations) = generations.filter(|it| (since..=active).contains(&it.base)) else {
         return Ok(());
     };
     bail!(Refused::Outdated(format!(
         "configuration {} is taken back already, so nothing was changed. To leave configuration {active} too, choose one \
          from `bootfabric config log` with --to",
-        waves.from
+        generations.candidate
     )))
 }
 

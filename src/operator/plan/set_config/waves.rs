@@ -9,7 +9,7 @@ use config::known;
 use derive_more::Display;
 use linux::mac::Mac;
 use model::text::Printable;
-use rollout::{CONFIG, Proof, Rollout, State};
+use rollout::{Proof, Rollout, Scope, State};
 
 use crate::decisions::Reader;
 use crate::loaded::LoadedConfig;
@@ -270,8 +270,11 @@ pub(super) fn note_pending(
     }
     planner.note(Note::ReplacesPending { generation: generation.clone(), signer });
     if at_once {
-        let known =
-            view.rollouts.iter().filter(|known| known.group == CONFIG).flat_map(|known| &known.machines);
+        let known = view
+            .rollouts
+            .iter()
+            .filter(|known| known.scope == Scope::Waves)
+            .flat_map(|known| &known.machines);
         let failed = known.filter(|machine| machine.state == State::Returned || machine.unhealthy);
         if let Some(machines) = failed.map(|machine| machine.name.as_str()).collect::<Names>().any() {
             planner.note(Note::PendingHasFailed { generation, machines });
@@ -291,7 +294,7 @@ pub(super) fn take_back(
         return Ok((Plan::nothing(), None));
     }
     note_pending(planner, options, false)?;
-    let known = select(&view.rollouts, Some(CONFIG))?;
+    let known = select(&view.rollouts, Some(Scope::Waves.text()))?;
     // A way back that is done has no turn left.
     let wanted = options.waves.as_ref().filter(|_| !(known.rollout.is_back() && known.is_over()));
     let (rollout, sequel) = match wanted {
@@ -305,7 +308,7 @@ pub(super) fn take_back(
         }
         None => (waves::withdrawal(view, known)?, Sequel::Done),
     };
-    let plan = sign(planner, CONFIG, &rollout, &options.allowed)?;
+    let plan = sign(planner, &Scope::Waves, &rollout, &options.allowed)?;
     let from = rollout.from.clone();
     let to = rollout.to.clone();
     planner.note(if wanted.is_some() {

@@ -5,7 +5,7 @@ use fabric::trust::Arch;
 use linux::mac::Mac;
 use model::foreign::{LOCAL_DISK, once};
 use rollout::operator::Amount;
-use rollout::{ALL, Action, REBOOT, Rollout};
+use rollout::{ALL, Action, Rollout};
 
 use super::bench::{Bench, EVERY, LISTED_ONLY, listing, set_config};
 use crate::author::{Approver, Author};
@@ -79,7 +79,7 @@ fn marks_of<const N: usize>(bench: &Bench, names: [&str; N]) -> [Option<Kind>; N
 }
 
 fn rollout_of(bench: &Bench, group: &str) -> Option<Rollout> {
-    bench.fabric().rollouts().into_iter().find(|(own, _)| own == group).map(|(_, rollout)| rollout)
+    bench.fabric().rollouts().into_iter().find(|(own, _)| own.text() == group).map(|(_, rollout)| rollout)
 }
 
 fn next_boot(bench: &Bench, name: &str) -> Vec<String> {
@@ -111,7 +111,7 @@ fn replaced_hardware_holds_up_no_rollout() {
     let old = machine(&mut bench, "m3").clone();
     bench.machines.push(Machine { mac: Some(Mac([2, 0, 0, 0, 1, 3])), is_online: true, ..old.clone() });
     bench.reboot(&["m1"]).unwrap();
-    bench.finish(REBOOT);
+    bench.finish("@reboot");
     bench.start(ALL, "2", Restart::Kexec).unwrap();
     let listed = rollout_of(&bench, ALL).unwrap().machines;
     assert!(listed.len() == 4 && !listed.contains(&old.mac.unwrap().0), "{listed:?}");
@@ -223,7 +223,7 @@ fn a_job_that_may_not_mark_ends_no_turn() {
     machine(&mut bench, "m3").is_online = false;
     let notes = propose(&mut bench, &with_new_m3());
     assert!(notes.contains("waits for the old hardware"), "{notes}");
-    assert!(rollout_of(&bench, REBOOT).unwrap().skipped.is_empty());
+    assert!(rollout_of(&bench, "@reboot").unwrap().skipped.is_empty());
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use rollout::{ALL, CONFIG};
+use rollout::ALL;
 
 use crate::author::{Approver, Author};
 use crate::plan::tests::bench::{Bench, EVERY, listing, set_config};
@@ -39,7 +39,7 @@ fn outdated<T: std::fmt::Debug>(result: anyhow::Result<T>) -> String {
 fn rollout_back_after_waves_leaves_an_older_rollout_alone() {
     for (end, advice) in [
         (undo(), "taken back already"),
-        (Request::Finish { group: Some(CONFIG.into()), allowed: Vec::new() }, "`bootfabric config undo`"),
+        (Request::Finish { group: Some("@config".into()), allowed: Vec::new() }, "`bootfabric config undo`"),
     ] {
         let mut bench = Bench::new("");
         bench.roll_out(ALL, "2");

@@ -7,7 +7,7 @@ use fabric::trust::{Build, Head};
 use model::version::HANDS_OVER;
 use rollout::operator::{Amount, Participant, Situation};
 use rollout::status::RolloutStatus;
-use rollout::{Action, ProgramStage, REBOOT, Rollout};
+use rollout::{Action, ProgramStage, Rollout, Scope};
 
 use super::fleet::{Fleet, Running};
 use super::switch::{self, Drafts};
@@ -76,10 +76,10 @@ pub(in crate::plan) fn take_back(
     let what =
         if reboots_all { "reboot into their earlier program" } else { "return to their earlier program" };
     let question =
-        Question::GoBack { group: REBOOT.to_owned(), what: what.to_owned(), max_down: rollout.max_down };
+        Question::GoBack { scope: Scope::Reboot, what: what.to_owned(), max_down: rollout.max_down };
     let plan = super::finish(view, signer, drafts, allowed)?.asking([question]);
     let step = Step::TakenBack { is_of_all: true, finishes_with: waits.then(|| allowed.to_vec()) };
-    Ok((plan, Outcome::Changed(vec![Changed { group: REBOOT.to_owned(), rollout, step }])))
+    Ok((plan, Outcome::Changed(vec![Changed { scope: Scope::Reboot, rollout, step }])))
 }
 
 /// Returns the rollout of the outdated machines. `requested` has the stage and the times.
@@ -101,7 +101,7 @@ fn list(
         .map(|running| Participant { mac: running.mac, version: String::new(), is_online: true })
         .collect();
     let situation = Situation {
-        group: REBOOT,
+        scope: &Scope::Reboot,
         rollouts: &view.rollouts,
         participants: &participants,
         versions: &[],
@@ -129,7 +129,10 @@ fn add(
             builds.insert(Build::new(&Head::version(&system.image, &system.version, arch), target));
         }
     }
-    drafts.add(Draft { builds: builds.into_iter().collect(), ..rollouts::draft(signer, REBOOT, rollout)? });
+    drafts.add(Draft {
+        builds: builds.into_iter().collect(),
+        ..rollouts::draft(signer, &Scope::Reboot, rollout)?
+    });
     Ok(())
 }
 

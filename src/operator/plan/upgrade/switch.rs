@@ -7,7 +7,7 @@ use fabric::heads::KnownHead;
 use fabric::id::ObjectId;
 use fabric::trust::{Build, Head, Release, SignedRelease};
 use model::builds::{self, is_same_system};
-use rollout::Rollout;
+use rollout::{Rollout, Scope};
 
 use crate::plan::Refused;
 use crate::publish::{Draft, Intent, Signer};
@@ -68,10 +68,10 @@ impl Drafts {
     pub(super) fn rollout(
         &mut self,
         signer: &mut Signer<'_>,
-        group: &str,
+        scope: &Scope,
         rollout: &Rollout,
     ) -> anyhow::Result<()> {
-        self.add(rollouts::draft(signer, group, rollout)?);
+        self.add(rollouts::draft(signer, scope, rollout)?);
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use model::builds;
 use model::version::HANDS_OVER;
 use rollout::operator::{Participant, Situation};
 use rollout::status::RolloutStatus;
-use rollout::{ALL, HEAD, ProgramStage, Rollout};
+use rollout::{ALL, ProgramStage, Rollout, Scope};
 
 use super::fleet::{Fleet, Running};
 use super::switch::{Drafts, Switch};
@@ -30,7 +30,7 @@ const PINNED: &str = "@upgrade";
 /// Where the rollout of a trial stands among the others.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Place {
-    pub(super) group: String,
+    pub(super) scope: Scope,
     number: u32,
     image: String,
     version: String,
@@ -171,7 +171,7 @@ fn place(
         return None;
     }
     let place = |group: &str, number| Place {
-        group: group.to_owned(),
+        scope: Scope::Group(group.to_owned()),
         number,
         image: switch.release.name.clone(),
         version: switch.release.version.clone(),
@@ -184,7 +184,7 @@ fn place(
                 !choices
                     .rollouts
                     .iter()
-                    .any(|(other, rollout)| other == group && rollout.moved_image().is_some())
+                    .any(|(other, rollout)| other.group() == Some(group) && rollout.moved_image().is_some())
             };
             let groups = choices.configuration.groups_of(name).iter().map(String::as_str);
             // With the number 0, it decides only for machines without any other rollout.
@@ -204,9 +204,9 @@ impl Trial<'_> {
     /// Returns its rollout.
     pub(super) fn rollout(&self, planner: &mut Planner<'_>, request: &Upgrade) -> anyhow::Result<Rollout> {
         let view = planner.view;
-        let Place { group, number, image, version, pinned } = &self.place;
+        let Place { scope, number, image, version, pinned } = &self.place;
         let before = without_trials(view)?;
-        let displaced = before.rollouts.iter().find(|(other, _)| other == group);
+        let displaced = before.rollouts.iter().find(|(other, _)| other == scope);
         let displaced = displaced.map(|(_, rollout)| rollout.encode()).transpose()?.unwrap_or_default();
         let [a, b, c, d, ..] = view.moment.nonce.to_le_bytes();
         let requested = Rollout {
@@ -225,7 +225,7 @@ impl Trial<'_> {
             .map(|running| Participant { mac: running.mac, version: version.clone(), is_online: true })
             .collect();
         let situation = Situation {
-            group,
+            scope,
             rollouts: &view.rollouts,
             participants: &participants,
             versions: &[],
@@ -252,9 +252,9 @@ fn displaced(trial: &Rollout) -> anyhow::Result<Option<Rollout>> {
 /// Returns what decides the versions of machines once the trials have ended.
 fn without_trials<'a>(view: &View<'a>) -> anyhow::Result<Choices<'a>> {
     let mut choices = view.choices()?.clone();
-    for (group, rollout) in std::mem::take(&mut choices.rollouts) {
+    for (scope, rollout) in std::mem::take(&mut choices.rollouts) {
         let own = if rollout.is_program_trial() { displaced(&rollout)? } else { Some(rollout) };
-        choices.rollouts.extend(own.map(|rollout| (group, rollout)));
+        choices.rollouts.extend(own.map(|rollout| (scope, rollout)));
     }
     Ok(choices)
 }
@@ -265,12 +265,12 @@ pub(super) fn restore_rollouts(
     signer: &mut Signer<'_>,
     drafts: &mut Drafts,
 ) -> anyhow::Result<()> {
-    for RolloutStatus { group, rollout, .. } in
+    for RolloutStatus { scope, rollout, .. } in
         view.rollouts.iter().filter(|known| known.rollout.is_program_trial())
     {
         match displaced(rollout)? {
-            Some(own) => drafts.rollout(signer, group, &own)?,
-            None => drafts.add(signer.draft(format!("{HEAD}{group}"), None)),
+            Some(own) => drafts.rollout(signer, scope, &own)?,
+            None => drafts.add(signer.draft(scope.head(), None)),
         }
     }
     Ok(())
@@ -285,14 +285,14 @@ pub(in crate::plan) fn back(view: &View<'_>, known: &RolloutStatus) -> anyhow::R
     for machine in view.machines.iter().filter(|machine| machine.is_online) {
         let (Some(mac), Some(system)) = (machine.mac, &machine.system) else { continue };
         let runs_twin = system.release.is_some_and(|release| twins.contains(&release));
-        let follows_it = chooser.rollout_group(Some(&machine.name), &system.image) == Some(&known.group);
+        let follows_it = chooser.follows(&machine.name, &system.image, &known.scope);
         if known.rollout.number_of(mac.0).is_some() || runs_twin && follows_it {
             let version = if runs_twin { builds::on_trial(&system.version) } else { system.version.clone() };
             participants.push(Participant { mac: mac.0, version, is_online: true });
         }
     }
     let situation = Situation {
-        group: &known.group,
+        scope: &known.scope,
         rollouts: &view.rollouts,
         participants: &participants,
         versions: &[],

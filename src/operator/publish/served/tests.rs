@@ -89,7 +89,7 @@ impl Home {
             max_down: 1,
             ..Rollout::default()
         };
-        self.sign(|signer| crate::rollouts::start(signer, group, &rollout, None));
+        self.sign(|signer| crate::rollouts::start(signer, &group.into(), &rollout, None));
     }
 
     fn remove(&self, version: &str) {

@@ -5,11 +5,11 @@ use std::rc::Rc;
 use bootfabric_operator::marks::Kind;
 use bootfabric_operator::plan::Harm;
 use fastrand::Rng;
+use rollout::ALL;
 use rollout::operator::RolloutChange;
-use rollout::{ALL, CONFIG};
 
 use crate::files::{Dhcp, Files, GROUPS, Init, Loader, MACHINES, RENAMED, REPLACED};
-use crate::steps::{ANN, CI, Command, Link, Step};
+use crate::steps::{ANN, CI, CONFIG, Command, Link, Step};
 use crate::table::Table;
 use crate::world::World;
 

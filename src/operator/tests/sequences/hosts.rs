@@ -216,7 +216,7 @@ pub fn wait(hosts: &mut [Host], shared: &Shared, table: &Table, turns: usize) {
 
 /// Whether no pin and no newer rollout has taken `host` from the rollout of `group`.
 fn follows(table: &Table, group: &str, host: &Host) -> bool {
-    [rollout::REBOOT, rollout::CONFIG].contains(&group)
+    rollout::Scope::from(group).group().is_none()
         || judge::deciding_rollout(table, host.name).is_some_and(|(own, _)| own == group)
 }
 
@@ -247,14 +247,14 @@ pub fn network(hosts: &[Host], table: &Table, sight: Sight, has_site_server: boo
 pub fn observe(hosts: &[Host], table: &Table, sight: Sight, network: &Network) -> Observed {
     let mut rollouts = table.fabric.rollout_statuses(&[]);
     if sight != Sight::NoNode {
-        for RolloutStatus { group, rollout, machines, .. } in &mut rollouts {
+        for RolloutStatus { scope: group, rollout, machines, .. } in &mut rollouts {
             for (listed, machine) in rollout.machines.iter().zip(machines) {
                 let host = hosts.iter().find(|host| mac(host.name).0 == *listed).unwrap();
                 table.files.name_of(host.name).clone_into(&mut machine.name);
                 machine.online = sight == Sight::Current && host.is_online(table);
                 if host.had_turn(rollout) {
                     machine.state = State::Settled;
-                } else if !follows(table, group, host) {
+                } else if !follows(table, group.text(), host) {
                     machine.skipped = true;
                 }
             }

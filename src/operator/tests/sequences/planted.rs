@@ -9,13 +9,13 @@ use bootfabric_operator::plan::{Harm, Outcome};
 use bootfabric_operator::publish::Intent;
 use bootfabric_operator::rollouts;
 use bootfabric_operator::view::{Addressing, Observed};
+use rollout::ALL;
 use rollout::operator::RolloutChange;
-use rollout::{ALL, CONFIG};
 
 use crate::files::{RENAMED, REPLACED, mac};
 use crate::rules::Rule;
 use crate::search::Search;
-use crate::steps::Command;
+use crate::steps::{CONFIG, Command};
 use crate::terminal::{Done, Terminal};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,7 +86,7 @@ pub fn run(terminal: &Terminal<'_>, command: &Command, allowed: &[Harm]) -> anyh
     match (terminal.planted, command, &done.outcome) {
         (Some(Planted::DropsWarnings), ..) => Ok(Done { effects: Vec::new(), ..done }),
         (Some(Planted::BackWithoutPlan), Command::Back(_), Outcome::Changed(changed)) => terminal
-            .sign_without_plan(|signer| rollouts::sign(signer, &changed[0].group, &changed[0].rollout)),
+            .sign_without_plan(|signer| rollouts::sign(signer, &changed[0].scope, &changed[0].rollout)),
         (Some(Planted::RenamesWithoutMark), ..) if done.after.files.is_renamed => {
             let name = done.after.files.name_of(RENAMED);
             let later = Terminal { table: &done.after, ..*terminal };

@@ -14,6 +14,10 @@ pub const OPERATORS: [&str; 3] = ["ann", "bob", "ci"];
 pub const ANN: usize = 0;
 pub const CI: usize = 2;
 
+/// What `--group` takes for waves and for a reboot.
+pub const CONFIG: &str = "@config";
+pub const REBOOT: &str = "@reboot";
+
 /// How a computer is connected to the machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Link {

@@ -65,7 +65,7 @@ impl Table {
             heads: Cow::Borrowed(self.heads()),
             settings: self.settings.clone(),
             configuration: self.configuration.clone(),
-            rollouts: self.rollouts.clone(),
+            rollouts: self.rollouts.iter().map(|(group, it)| (group.as_str().into(), it.clone())).collect(),
         }
     }
 
@@ -205,7 +205,8 @@ impl Shared {
         let settings = signed.statement.clone();
         let configuration = self.read(&self.signed_files(&settings), &settings);
         let files = self.files_of(&settings);
-        Rc::new(Table { rollouts: fabric.rollouts(), fabric, settings, signed, files, configuration })
+        let rollouts = fabric.rollouts().into_iter().map(|(scope, it)| (scope.into(), it)).collect();
+        Rc::new(Table { rollouts, fabric, settings, signed, files, configuration })
     }
 
     fn settings_at(&self, id: ObjectId) -> Verified<Settings> {

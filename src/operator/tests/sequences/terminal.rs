@@ -13,12 +13,11 @@ use bootfabric_operator::request::Request;
 use bootfabric_operator::rollouts;
 use bootfabric_operator::view::View;
 use fabric::heads::Heads;
-use rollout::CONFIG;
 use rollout::operator::RolloutChange;
 
 use crate::planted::{self, Planted};
 use crate::requests;
-use crate::steps::{CI, Command};
+use crate::steps::{CI, CONFIG, Command};
 use crate::table::{Shared, Table};
 
 /// The refusal of `rollout finish` in a script.
@@ -51,7 +50,7 @@ impl Done {
     /// Returns the `typed` command with the group that the product has chosen for it.
     pub fn meant(&self, typed: &Command) -> Command {
         match (typed, &self.outcome) {
-            (Command::PlainBack, Outcome::Changed(changed)) => Command::Back(changed[0].group.clone()),
+            (Command::PlainBack, Outcome::Changed(changed)) => Command::Back(changed[0].scope.to_string()),
             _ => typed.clone(),
         }
     }
@@ -99,7 +98,7 @@ impl Terminal<'_> {
     pub fn finish_as_old_program(&self) -> anyhow::Result<Done> {
         let finished =
             self.table.fabric.waves().context("there are no waves")?.changed(RolloutChange::Finish)?;
-        self.sign_without_plan(|signer| rollouts::sign(signer, CONFIG, &finished))
+        self.sign_without_plan(|signer| rollouts::sign(signer, &CONFIG.into(), &finished))
     }
 
     /// Signs heads as only an old program or a planted fault can.

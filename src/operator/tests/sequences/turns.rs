@@ -12,14 +12,14 @@ use bootfabric_operator::view::{Sight, View};
 use fastrand::Rng;
 use rollout::operator::RolloutChange;
 use rollout::status::{Details, RolloutStatus};
-use rollout::{ALL, Action, CONFIG, Knowledge, Mac, Progress, REBOOT, Report, Reports, Rollout, State, Step};
+use rollout::{ALL, Action, Knowledge, Mac, Progress, Report, Reports, Rollout, State, Step};
 
 use crate::draw::{Beginning, Past};
 use crate::files::{Files, Init, MACHINES, mac};
 use crate::hosts::{self, Host, Power};
 use crate::lookups::Answers;
 use crate::rules::policy;
-use crate::steps::{CI, Command};
+use crate::steps::{CI, CONFIG, Command, REBOOT};
 use crate::table::{Shared, Table};
 use crate::terminal::Terminal;
 use crate::world::World;
@@ -106,7 +106,7 @@ impl Site {
             ..Details::default()
         };
         let status = |(group, rollout): &(String, Rollout)| {
-            RolloutStatus::new(group.clone(), &Progress::new(rollout, false, known), details)
+            RolloutStatus::new(group.as_str().into(), &Progress::new(rollout, false, known), details)
         };
         self.table.rollouts.iter().map(status).collect()
     }

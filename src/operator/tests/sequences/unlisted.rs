@@ -5,11 +5,10 @@ use std::rc::Rc;
 
 use bootfabric_operator::plan::Harm;
 use fastrand::Rng;
-use rollout::CONFIG;
 use rollout::operator::RolloutChange;
 
 use crate::files::{Files, MACHINES};
-use crate::steps::{ANN, CI, Command, Link, Step};
+use crate::steps::{ANN, CI, CONFIG, Command, Link, Step};
 use crate::table::Shared;
 use crate::world::World;
 

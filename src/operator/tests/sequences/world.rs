@@ -8,8 +8,8 @@ use bootfabric_operator::plan::{Harm, Outcome, Refused};
 use bootfabric_operator::publish::{Moment, Retention};
 use bootfabric_operator::view::{Sight, View};
 use model::settings::MAX_EARLIER;
+use rollout::ALL;
 use rollout::operator::RolloutChange;
-use rollout::{ALL, CONFIG};
 
 use crate::files::{Files, MACHINES};
 use crate::hosts::{self, Host, Power, Standing};
@@ -21,7 +21,7 @@ use crate::rules::in_force::Decisions;
 use crate::rules::known;
 use crate::rules::undo::{self, Memory};
 use crate::rules::{RuleResult, policy, present, signing::Signing, succession, waves};
-use crate::steps::{CI, Command, Link, OPERATORS, Step};
+use crate::steps::{CI, CONFIG, Command, Link, OPERATORS, Step};
 use crate::table::{Shared, Table};
 use crate::terminal::{Done, Terminal};
 

@@ -22,7 +22,7 @@ fn machine(number: u8, state: State, online: bool, seconds: u64) -> RolloutMachi
 fn blocked(machines: Vec<RolloutMachine>) -> RolloutStatus {
     let rollout = Rollout { id: 7, patience: 600, max_down: 1, ..Rollout::default() };
     RolloutStatus {
-        group: "all".into(),
+        scope: "all".into(),
         rollout,
         machines,
         held_by_member: false,

@@ -133,7 +133,7 @@ pub(super) fn fabric(count: usize) -> Facts {
         let rollout =
             Rollout { image, from, to, canary: 1, max_down: 2, patience: 600, ..Rollout::default() };
         rollouts.push(RolloutStatus {
-            group: "compute".into(),
+            scope: "compute".into(),
             rollout,
             machines: listed,
             held_by_member: false,

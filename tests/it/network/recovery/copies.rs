@@ -23,11 +23,14 @@ fn colleagues(parent: &std::path::Path) -> anyhow::Result<(Operator, Operator)> 
     Ok((ann, bob))
 }
 
-/// Sets the `lines` from `file`, and returns the warning about undone changes.
+/// Sets the `lines` from `file`. If that is refused, it names the parent, and returns the warning about undone changes.
 fn set(operator: &Operator, file: &str, lines: &[&str]) -> Option<String> {
     fs::write(operator.path(file), lines.concat()).unwrap();
-    let messages = operator.done(&format!("config set --yes {}", file.split('/').next().unwrap())).unwrap();
-    Some(messages.split_once(" undoes ")?.1.to_owned())
+    let command = format!("config set --yes {}", file.split('/').next().unwrap());
+    let refusal = operator.done(&command).err()?.to_string();
+    let (_, parent) = refusal.rsplit_once("--parent ").expect(&refusal);
+    operator.done(&format!("{command} --parent {parent}")).unwrap();
+    Some(refusal.split_once(" undoes ").unwrap().1.to_owned())
 }
 
 #[test]
@@ -68,7 +71,8 @@ fn a_script_names_the_parent_that_it_expects() -> anyhow::Result<()> {
     }
     assert_eq!(ann.done_json("config log")?, log);
     copy(&ann.path("got"), &ann.path("second"));
-    let undone = ann.done_json("config set --yes second")?;
+    refuses(&ann, "config set --yes second", "would undo changes by `bob`")?;
+    let undone = ann.done_json(&format!("config set --yes second --parent {}", log[0]["generation"]))?;
     assert_eq!(undone["undone"][0]["operator"], "bob");
     assert_eq!(undone["undone"][0]["lines"], json!(["- all.users.eve.uid = 1003"]));
     let id = undone["id"].as_str().unwrap();

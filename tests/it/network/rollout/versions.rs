@@ -56,8 +56,6 @@ fn after_a_finished_rollout_both_commands_give_machines_that_are_off_another_ver
     trial.start("test@2", &[])?;
     trial.says("rollout finish --yes", true, &["machines boot test 2 from now on"])?;
     trial.hang("m01")?;
-    let holds = "Machines boot test@2 (the finished rollout of all).";
-    trial.says("image release test@3", true, &[holds, "bootfabric image release test@3 --all"])?;
     trial.says("image rm test@2", false, &["bootfabric image release test@VERSION --all"])?;
     trial.offers("m01", "test@2")?;
     let boots = trial.operator.json("explain m01")?["boots"].take();
@@ -70,7 +68,7 @@ fn after_a_finished_rollout_both_commands_give_machines_that_are_off_another_ver
         &["no machine of all is online", "each boots test@1 next"],
     )?;
     trial.offers("m01", "test@1")?;
-    trial.says("image release test@3 --all", true, &["boot version 3 after their next reboot"])?;
+    trial.says("image release test@3", true, &["boot version 3 after their next reboot", "withdrawn"])?;
     trial.offers("m01", "test@3")?;
     trial.says("rollout back", false, &["withdrawn"])?;
     // A withdrawn rollout does not come before later releases.

@@ -192,16 +192,3 @@ fn a_removal_conflicts_with_a_release_and_a_removed_version_is_not_kept() -> any
     ensure!(refused(ann, &format!("conflict keep {release}"), "failed")?.contains("has been removed"));
     Ok(())
 }
-
-#[test]
-fn a_release_outranks_an_earlier_rollout() -> anyhow::Result<()> {
-    let Some(team) = Team::with_machines("release-outranks", 1)? else { return Ok(()) };
-    let machine = &team.machines[0].host;
-    let rolled_out = build(&team.ann)?;
-    team.ann.done(&format!("{START} node@2"))?;
-    team.ann.done("rollout finish --yes")?;
-    let released = build(&team.ann)?;
-    team.wait_until_all_give(machine, &rolled_out)?;
-    team.ann.done("image release node@3")?;
-    team.wait_until_all_give(machine, &released)
-}

@@ -74,7 +74,7 @@ fn a_script_can_refuse_to_undo_another_keys_change() -> anyhow::Result<()> {
 
         let active = operator.json("config check old.toml")?["generation"].clone();
         let why = refused(&operator, "config set old.toml --yes --no-undo", "outdated")?;
-        ensure!(why.contains("`bob`") && why.contains(&format!("--parent {active} ")), "{why}");
+        ensure!(why.contains("`bob`") && why.ends_with(&format!("--parent {active}")), "{why}");
         let said = set(&operator, "pulled.toml", &format!("{latest}all.vars.more = 1\n"))?;
         ensure!(!said.contains("undo"), "{said}");
         let active = operator.json("config check old.toml")?["generation"].clone();

@@ -147,7 +147,9 @@ fn a_script_with_an_older_copy_does_not_restore_what_a_colleague_has_removed() -
     set(&ann, &format!("{N1}{eve}"))?;
     ann.done("config get copy")?;
     ann.done("key replace bob")?;
-    let removed = set(&ann, N1)?["generation"].take();
+    ann.done("config get bobs")?;
+    ann.write("bobs/cluster.toml", N1);
+    let removed = ann.json("config set bobs --yes")?["generation"].take();
     ann.done("key replace script")?;
 
     ann.write("copy/zone.toml", "all.timezone = 'UTC'\n");

@@ -46,10 +46,8 @@ fn roll_out(machine: &Machine) -> anyhow::Result<String> {
 /// Waits until the machine asks systemd for a reboot of any kind, and returns the verb.
 fn requested_reboot(machine: &Machine) -> anyhow::Result<String> {
     let is_reboot = |call: &&str| ["soft-reboot", "reboot", "kexec"].contains(call);
-    eventually("a reboot", TIMEOUT, || {
-        machine.read("/run/calls").split_whitespace().find(is_reboot).map(str::to_owned)
-    })
-    .with_context(|| machine.agent.describe())
+    eventually("a reboot", TIMEOUT, || machine.read("/run/calls").lines().find(is_reboot).map(str::to_owned))
+        .with_context(|| machine.agent.describe())
 }
 
 #[test]

@@ -2,11 +2,11 @@
 
 use std::rc::Rc;
 
-use rollout::{Action, CONFIG};
+use rollout::Action;
 
 use super::{Reached, Rule, RuleResult};
 use crate::files::Files;
-use crate::steps::{CI, Command};
+use crate::steps::{CI, CONFIG, Command};
 use crate::table::Table;
 use crate::terminal::Terminal;
 

@@ -70,14 +70,16 @@ impl Decisions {
         let now = given(shared, merged);
         for decided in sides.map(|side| given(shared, side)) {
             let is_lost = decided != given(shared, common) && decided != now;
-            Rule::DecisionsTakeEffect
-                .require(!is_lost || !conflicts.is_empty(), || format!("{decided:?} is lost without a conflict"))?;
+            Rule::DecisionsTakeEffect.require(!is_lost || !conflicts.is_empty(), || {
+                format!("{decided:?} is lost without a conflict")
+            })?;
         }
         // During a conflict, no machine takes a turn in waves.
         for conflict in conflicts {
             let files = self.0.get(&conflict.in_force.id).map(|(files, _)| files);
-            Rule::DecisionsTakeEffect
-                .require(files == Some(&now.0), || format!("{files:?} is in force, and machines get {now:?}"))?;
+            Rule::DecisionsTakeEffect.require(files == Some(&now.0), || {
+                format!("{files:?} is in force, and machines get {now:?}")
+            })?;
         }
         Ok(())
     }

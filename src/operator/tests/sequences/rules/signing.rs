@@ -4,13 +4,13 @@ use bootfabric_operator::marks::Kind;
 use bootfabric_operator::plan::{Effect, Harm};
 use bootfabric_operator::view::Sight;
 use fabric::trust::Head;
-use rollout::{ALL, Action, CONFIG, REBOOT};
+use rollout::{ALL, Action};
 
 use super::{Reached, Rule, RuleResult};
 use crate::files::{GROUPS, IMAGE, mac};
 use crate::hosts::{Host, Power, Standing};
 use crate::judge::{self, Answer, Fault, Network};
-use crate::steps::Command;
+use crate::steps::{CONFIG, Command, REBOOT};
 use crate::table::{Shared, Table};
 use crate::terminal::Asks;
 

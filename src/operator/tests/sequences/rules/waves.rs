@@ -2,13 +2,13 @@
 
 use bootfabric_operator::plan::Harm;
 use bootfabric_operator::waves;
+use rollout::Action;
 use rollout::operator::RolloutChange;
-use rollout::{Action, CONFIG};
 
 use super::{Reached, Rule, RuleResult};
 use crate::files::hardware;
 use crate::judge;
-use crate::steps::Command;
+use crate::steps::{CONFIG, Command};
 use crate::table::Table;
 use crate::terminal::{Done, Terminal};
 

@@ -108,9 +108,9 @@ fn participants(world: &mut World, signer: &Signer<'_>, group: &str) -> Vec<Part
 }
 
 /// Signs a rollout as earlier releases did.
-fn sign_plainly(signer: &mut Signer<'_>, group: &str, rollout: &Rollout) -> anyhow::Result<()> {
+fn sign_plainly(signer: &mut Signer<'_>, scope: &rollout::Scope, rollout: &Rollout) -> anyhow::Result<()> {
     let object = signer.object(&rollout.encode()?);
-    let head = signer.draft(format!("{}{group}", rollout::HEAD), Some(object.0)).head;
+    let head = signer.draft(scope.head(), Some(object.0)).head;
     signer
         .publication
         .heads
@@ -122,8 +122,9 @@ fn start(world: &mut World, signer: &mut Signer<'_>) -> anyhow::Result<String> {
     let group = world.dice.pick(&[ALL_MACHINES, "some"]);
     let version = any_version(world, signer)?;
     let all = versions::list(signer.fabric)?;
+    let scope = &group.into();
     let situation = Situation {
-        group,
+        scope,
         rollouts: &statuses(signer),
         participants: &participants(world, signer, group),
         versions: &all.iter().map(|it| it.version.clone()).collect::<Vec<_>>(),
@@ -134,10 +135,10 @@ fn start(world: &mut World, signer: &mut Signer<'_>) -> anyhow::Result<String> {
     let rollout = situation.start(Rollout { max_down: 1, ..requested }, Amount::Count(1))?;
     match world.defect {
         None => {
-            rollouts::start(signer, group, &rollout, situation.previous("node").map(|it| it.group.as_str()))?;
+            rollouts::start(signer, scope, &rollout, situation.previous("node").map(|it| &it.scope))?;
         }
-        Some(Defect::RolloutNamesNoBuild) => rollouts::sign(signer, group, &rollout)?,
-        Some(Defect::MarkSignsWholeRollout) => sign_plainly(signer, group, &rollout)?,
+        Some(Defect::RolloutNamesNoBuild) => rollouts::sign(signer, scope, &rollout)?,
+        Some(Defect::MarkSignsWholeRollout) => sign_plainly(signer, scope, &rollout)?,
     }
     choose(world, members(group), version.id);
     // The way back leads to what these machines could boot so far, or to the released version.
@@ -153,7 +154,7 @@ fn change(world: &mut World, signer: &mut Signer<'_>) -> anyhow::Result<String> 
     let statuses = statuses(signer);
     ensure!(!statuses.is_empty(), "there is no rollout");
     let known = world.dice.pick(&statuses);
-    let group = &known.group;
+    let scope = &known.scope;
     let change = world.dice.pick(&[
         None,
         None,
@@ -161,18 +162,18 @@ fn change(world: &mut World, signer: &mut Signer<'_>) -> anyhow::Result<String> 
         Some(RolloutChange::Resume),
         Some(RolloutChange::Finish),
     ]);
-    let participants = &participants(world, signer, group);
+    let participants = &participants(world, signer, scope.text());
     let rollout = match change {
         Some(change) => known.rollout.changed(change)?,
         None => {
-            Situation { group, rollouts: &statuses, participants, versions: &[], released: None }.back(&known)
+            Situation { scope, rollouts: &statuses, participants, versions: &[], released: None }.back(&known)
         }
     };
     match world.defect {
-        Some(Defect::MarkSignsWholeRollout) => sign_plainly(signer, group, &rollout)?,
-        _ => rollouts::sign(signer, group, &rollout)?,
+        Some(Defect::MarkSignsWholeRollout) => sign_plainly(signer, scope, &rollout)?,
+        _ => rollouts::sign(signer, scope, &rollout)?,
     }
-    Ok(format!("rollout {} --group {group}", change.map_or("Back".into(), |change| format!("{change:?}"))))
+    Ok(format!("rollout {} --group {scope}", change.map_or("Back".into(), |change| format!("{change:?}"))))
 }
 
 fn mark(world: &mut World, signer: &mut Signer<'_>) -> anyhow::Result<String> {
@@ -187,7 +188,7 @@ fn mark(world: &mut World, signer: &mut Signer<'_>) -> anyhow::Result<String> {
         for known in statuses {
             sign_plainly(
                 signer,
-                &known.group,
+                &known.scope,
                 &known.rollout.changed(RolloutChange::Skip(u32::try_from(number)?))?,
             )?;
         }
