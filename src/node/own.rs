@@ -1,6 +1,5 @@
 //! The machine that the node runs on: its release, its system, its network, its next boot and its upgrade.
 
-pub(crate) mod busy;
 pub(crate) mod crash;
 mod demand;
 mod disk;

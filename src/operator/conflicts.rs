@@ -194,13 +194,22 @@ fn settle_configuration(
     } else {
         signer.sign_draft(draft)?;
     }
-    match own_waves.or(heads.get(&name)).filter(|_| !heads.lost_of(&name).is_empty()) {
-        Some(waves) => {
-            let draft = Draft::repeating(waves, heads.next_generation(&name), Intent::Settle);
-            settle_rollout(signer, draft, &Scope::Waves, statuses)
-        }
-        None => Ok(()),
-    }
+    settle_waves(signer, own_waves, statuses)
+}
+
+/// Settles a conflict of the waves, if there is one: for the head `chosen`, or else for the one in force.
+pub(crate) fn settle_waves(
+    signer: &mut Signer<'_>,
+    chosen: Option<&KnownHead>,
+    statuses: &[RolloutStatus],
+) -> anyhow::Result<()> {
+    let heads = &signer.fabric.heads;
+    let name = waves::head();
+    let Some(waves) = chosen.or(heads.get(&name)).filter(|_| !heads.lost_of(&name).is_empty()) else {
+        return Ok(());
+    };
+    let draft = Draft::repeating(waves, heads.next_generation(&name), Intent::Settle);
+    settle_rollout(signer, draft, &Scope::Waves, statuses)
 }
 
 /// Whether settings that have lost have the generation of the active ones.

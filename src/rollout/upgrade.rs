@@ -193,6 +193,8 @@ pub struct Upgrade {
     pause_until: Duration,
     /// The time before which a machine that was busy takes no turn.
     busy_until: Duration,
+    /// How often operators had resumed the rollout when the machine last waited for its turn.
+    resumed: u32,
     /// The result of the download, once it has one that will not change.
     download: Option<Result<(), String>>,
     /// Whether the drain command has succeeded in this turn.
@@ -224,6 +226,7 @@ impl Upgrade {
             failures: 0,
             pause_until: now,
             busy_until: now,
+            resumed: 0,
             download: None,
             is_drained: false,
             loaded: None,
@@ -374,6 +377,10 @@ impl Upgrade {
             }
             (None, State::Waiting) => return self.enter(State::Staged, ""),
             (None, _) => self.memory.set_reason("", None),
+        }
+        // A busy machine tries again at once when an operator resumes the rollout.
+        if std::mem::replace(&mut self.resumed, progress.rollout.resumed) != progress.rollout.resumed {
+            self.busy_until = self.now;
         }
         // A part that is still starting would count as broken, and the new version could then break it unnoticed.
         let is_settled = seen.broken.is_some_and(|broken| broken.iter().all(|part| part.has_failed));

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
-use config::configuration::rules::{MaxDown, Soak};
+use config::configuration::rules::{MaxDown, Seconds};
 use config::configuration::{OneOrMany, saved};
 use operator::author::Approver;
 use operator::decisions::MAX_PROPOSER;
@@ -27,7 +27,7 @@ struct Written {
     secrets: Option<OneOrMany<String>>,
     #[serde(default, deserialize_with = "count")]
     canary: Option<u32>,
-    soak: Option<Soak>,
+    soak: Option<Seconds>,
     max_down: Option<MaxDown>,
     drain: Option<String>,
     health: Option<String>,

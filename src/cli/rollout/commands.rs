@@ -13,7 +13,7 @@ pub(crate) struct TurnArgs {
     /// Timeout for becoming healthy
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = patience)]
     patience: u32,
-    /// Timeout for draining a machine [default: --patience]
+    /// Timeout for draining a machine [default: as configured, or --patience]
     #[arg(long, value_name = "TIME", value_parser = patience)]
     drain_timeout: Option<u32>,
     /// Health check command [default: as configured]

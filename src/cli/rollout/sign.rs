@@ -85,6 +85,7 @@ fn describe(rollout: &Rollout, step: &Step) -> String {
             "the rollout continues; when it is done, `bootfabric rollout finish` makes the configuration active"
                 .to_owned()
         }
+        Step::Resumed if rollout.ends_jobs => "the rollout continues, and ends jobs".to_owned(),
         Step::Resumed => "the rollout continues".to_owned(),
         Step::Skipped(machines) => format!("the others continue without {machines}"),
         Step::TakenBack { finishes_with, .. } if rollout.program.is_some() => match finishes_with {

@@ -51,7 +51,7 @@ pub fn of_inventory(old: &Configuration, new: &Configuration) -> Option<String> 
         }
     }
     if !old.has_same_rules(new) {
-        return Some("`drain`, `resume`, `health`, `soak` or `max-down`".to_owned());
+        return Some("`drain`, `drain-timeout`, `resume`, `health`, `soak` or `max-down`".to_owned());
     }
     if old.hosts("", None) != new.hosts("", None) {
         return Some("/etc/hosts of all machines".to_owned());

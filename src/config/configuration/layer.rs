@@ -21,7 +21,7 @@ use toml::Spanned;
 
 use super::file::OneOrMany;
 use super::modes::{BondMode, HashPolicy, InfinibandMode, LacpRate};
-use super::rules::{Command, MaxDown, Soak};
+use super::rules::{Command, MaxDown, Seconds};
 use super::words::{
     AccountPath, Collector, Destination, FileMode, FilePath, HealthTimeout, InterfaceAddress, InterfaceName,
     Line, Metric, ModuleName, Mtu, NameSuffix, Offload, PackageName, PasswordHash, PortName, Router,
@@ -212,12 +212,14 @@ pub struct SystemLayer {
     pub(crate) restart: Option<Restart>,
     /// The command that takes the machine out of service.
     pub(crate) drain: Option<Spanned<Entry<Command>>>,
+    /// How long its drain may take.
+    pub(crate) drain_timeout: Option<Seconds>,
     /// The command that returns it to service.
     pub(crate) resume: Option<Entry<Command>>,
     /// The command that checks its health in a rollout.
     pub(crate) health: Option<Entry<Command>>,
     /// How long it must stay healthy before the next wave.
-    pub(crate) soak: Option<Soak>,
+    pub(crate) soak: Option<Seconds>,
     /// How many machines of this section may be down at once.
     pub(crate) max_down: Option<MaxDown>,
     /// Name of a file of the configuration for cloud-init.
@@ -233,7 +235,7 @@ pub struct SystemLayer {
 }
 
 layered!(SystemLayer: timezone ntp users groups files units mounts swap sysctl modules network packages syslog
-    scratch agent health_checks health_timeout restart drain resume health soak max_down user_data vars admin_group unit_names time_sources);
+    scratch agent health_checks health_timeout restart drain drain_timeout resume health soak max_down user_data vars admin_group unit_names time_sources);
 layered!(Agent: cpus job_upload_limit open_ports);
 
 impl SystemLayer {

@@ -1,4 +1,4 @@
-//! The fields that say how machines may be restarted: `drain`, `resume`, `health`, `soak` and `max-down`.
+//! The fields that say how machines may be restarted: `drain`, `drain-timeout`, `resume`, `health`, `soak` and `max-down`.
 
 use model::units::parse_duration;
 use rollout::operator::Amount;
@@ -30,12 +30,12 @@ impl Layered for Command {
     }
 }
 
-/// How long a machine must stay healthy, in seconds.
+/// A time in whole seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "toml::Value")]
-pub struct Soak(pub u32);
+pub struct Seconds(pub u32);
 
-impl TryFrom<toml::Value> for Soak {
+impl TryFrom<toml::Value> for Seconds {
     type Error = &'static str;
 
     fn try_from(value: toml::Value) -> Result<Self, Self::Error> {
@@ -73,6 +73,8 @@ fn text_of(value: toml::Value) -> String {
 pub struct MachineRules<'a> {
     /// Takes the machine out of service, or names a built-in drain.
     pub drain: &'a str,
+    /// How long that may take, in seconds.
+    pub drain_timeout: Option<u32>,
     /// Returns it to service.
     pub resume: &'a str,
     /// Checks its health.
@@ -102,7 +104,8 @@ pub(super) fn command(entry: &Entry<Command>) -> &str {
 
 /// Says what is wrong with a `drain` that is nearly the name of a built-in one.
 pub fn check_drain(drain: &str) -> Result<(), String> {
-    match misspelt(drain, BUILT_IN_DRAINS.into_iter()).filter(|meant| *meant != drain) {
+    let abbreviated = ["k8s", "k3s", "kube"].contains(&drain).then_some("kubernetes");
+    match abbreviated.or(misspelt(drain, BUILT_IN_DRAINS.into_iter())).filter(|meant| *meant != drain) {
         Some(meant) => {
             Err(format!("machines would run `{drain}` as a shell command: did you mean `{meant}`?"))
         }
@@ -116,6 +119,7 @@ impl SystemLayer {
         let fields = [
             ("restart", self.restart.is_some()),
             ("drain", self.drain.is_some()),
+            ("drain-timeout", self.drain_timeout.is_some()),
             ("resume", self.resume.is_some()),
             ("health", self.health.is_some()),
             ("soak", self.soak.is_some()),
@@ -141,6 +145,7 @@ impl Configuration {
                 rules.drain = command(drain.get_ref());
                 rules.resume = "";
             }
+            rules.drain_timeout = layer.drain_timeout.map(|time| time.0.max(1)).or(rules.drain_timeout);
             rules.resume = layer.resume.as_ref().map_or(rules.resume, command);
             rules.health = layer.health.as_ref().map_or(rules.health, command);
             rules.soak = layer.soak.map_or(rules.soak, |soak| soak.0);
@@ -251,7 +256,8 @@ mod tests {
         let text = "all = {drain = 'stop', resume = 'start', health = 'ok', soak = '5m'}\n\
                     group.a = {nodes = 'n[1-2]', drain = 'slurm', soak = 0}\nnode.n2 = {drain = false, health = false}";
         let configuration = read(text).unwrap();
-        let rules = |drain, resume, health, soak| MachineRules { drain, resume, health, soak };
+        let rules =
+            |drain, resume, health, soak| MachineRules { drain, drain_timeout: None, resume, health, soak };
         assert_eq!(configuration.rules(Some("n1")), rules("slurm", "", "ok", 0));
         assert_eq!(configuration.rules(Some("n2")), rules("", "", "", 0));
         assert_eq!(configuration.rules(Some("n3")), rules("stop", "start", "ok", 300));
@@ -261,6 +267,7 @@ mod tests {
     fn a_wrong_rule_is_named_with_its_remedy() {
         for (text, wanted) in [
             ("all.drain = 'slrum'", "all.drain: machines would run `slrum`"),
+            ("all.drain = 'k8s'", "did you mean `kubernetes`?"),
             ("all.max-down = 0", "all.max-down: use a count of at least 1"),
             ("all.soak = 'soon'", "all.soak: use whole seconds"),
             ("os.debian.max-down = 2", "os.debian.max-down: a rollout does not know the distributions"),

@@ -164,10 +164,7 @@ pub(crate) fn commands(finding: &Finding<'_>, machine: &MachineStatus, awaits_tu
         let purpose = "Before you reboot it: it has the only copy of an image";
         commands.push(Command::new(purpose, "sudo bootfabric status"));
     } else if is_due && machine.online && machine.is_running() {
-        commands.push(Command::new(
-            "Reboot it; add --drain if it runs jobs",
-            format!("sudo bootfabric reboot {name}"),
-        ));
+        commands.push(Command::new("Reboot it when it has no job", format!("sudo bootfabric reboot {name}")));
     }
     if machine.has_bmc {
         commands.push(Command::new("Watch its console", format!("sudo bootfabric console {name}")));

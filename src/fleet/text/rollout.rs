@@ -390,7 +390,8 @@ mod tests {
         known.machines.push(machine("n2", State::Healthy));
         assert!(headline(&known).ends_with("█ 1 of 1 healthy  finished"), "{}", headline(&known));
         known.rollout.kind = Kind::Reboot { boots: Vec::new() };
-        assert_eq!(headline(&known).trim(), "finished");
+        known.scope = rollout::Scope::Reboot;
+        assert_eq!(headline(&known), "@reboot  finished");
     }
 
     #[test]

@@ -167,7 +167,7 @@ fn a_spare_root_with_the_only_copy_of_a_users_file_is_not_overwritten() {
     let spare = it.write_next(&["-p", "home d 755 0 0"]).unwrap();
     let partition = it.disk.part(7);
     let in_home = |name: &str, change: &dyn Fn(PathBuf) -> std::io::Result<()>| {
-        change(Mounted::new(partition.node()).0.path().join("home").join(name)).unwrap();
+        change(Mounted::writable(partition.node()).0.path().join("home").join(name)).unwrap();
     };
     in_home(".bash_history", &|path| fs::write(path, "ls"));
     in_home("thesis.tex", &|path| fs::write(path, "years of work"));

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use pxe::http::UploadLimit;
 use tokio::sync::Notify;
 
-/// Subdirectory of the state directory in which each entry stands for a running job.
-pub(super) const MARKERS: &str = "jobs";
+use crate::peers::busy::MARKERS;
+
 /// Time from one search for jobs to the next, while the node uploads.
 const SEARCH_EVERY: Duration = Duration::from_secs(1);
 /// How long the result of a search counts. Without a result, the node assumes a job until the search has ended.

@@ -1,4 +1,4 @@
-//! Asks machines whether they are busy now. That changes with each job, so it is not replicated.
+//! Finds out what a reboot would end on this machine, and asks others. That changes with each job, so it is not replicated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use fabric::swarm::{MemberInfo, NodeKey, SwarmHandle};
 use futures::{StreamExt, stream};
+use linux::inhibitors;
+use linux::jobs::JobFinder;
+use linux::kexec::has_systemd;
 use linux::mac::Mac;
 use model::text::Printable;
 use tokio::time::{sleep, timeout};
 
 use super::ask::get;
-use crate::own;
 use crate::serve::route::BUSY;
 
 /// How long the node asks. A plan must not wait for thousands of machines.
@@ -23,6 +25,21 @@ const AT_ONCE: usize = 128;
 /// Longest answer that is passed on, in characters.
 const MAX_REASON: usize = 120;
 
+/// Subdirectory of the state directory in which each entry stands for a running job.
+pub(crate) const MARKERS: &str = "jobs";
+
+/// Says why this machine is busy; `None` if it is not. `state` is the directory of its node.
+pub(crate) async fn reason(state: &Path) -> Option<String> {
+    let mut finder = JobFinder::new(Path::new("/proc"), &state.join(MARKERS));
+    let reason = match tokio::task::spawn_blocking(move || finder.find()).await {
+        Ok(Some(job)) => format!("job {job} is running"),
+        Ok(None) if has_systemd() => inhibitors::blocking_shutdown().await?,
+        Ok(None) => return None,
+        Err(error) => format!("cannot look for jobs: {error}"),
+    };
+    Some(Printable::line(&reason).to_string())
+}
+
 /// Returns the answers of those `machines` that give one in time: why each is busy, or an empty text.
 pub(crate) async fn reasons(
     swarm: &SwarmHandle,
@@ -33,7 +50,7 @@ pub(crate) async fn reasons(
     let ask = async |member: MemberInfo| {
         let mac = Mac(member.mac?);
         if member.node == swarm.node() {
-            return Some((mac, own::busy::reason(state).await.unwrap_or_default()));
+            return Some((mac, reason(state).await.unwrap_or_default()));
         }
         let answer = timeout(TIMEOUT, get(swarm, key, &member, BUSY)).await.ok()?.ok()??;
         Some((mac, Printable::line(&answer).to_string().chars().take(MAX_REASON).collect()))

@@ -151,7 +151,7 @@ impl BootFiles for MemberFiles {
             return Ok(ServedFile::memory("application/json", self.own.hardware.page().await));
         }
         if has_pass && request.name == BUSY {
-            let reason = crate::own::busy::reason(&self.own.state).await;
+            let reason = super::busy::reason(&self.own.state).await;
             return Ok(ServedFile::memory("text/plain", reason.unwrap_or_default()));
         }
         if has_pass && request.name == DIAGNOSTICS {

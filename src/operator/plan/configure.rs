@@ -82,7 +82,12 @@ pub(super) fn set(view: &View<'_>, operator: &Operator, request: Request<'_>) ->
     let memberships = follow_list(view, &mut signer, &configuration, secret.as_ref())?;
     let notes = admission::follow(view, &mut signer, &configuration)?;
     succession.sign(&mut signer)?;
-    supersede_waves(&mut signer, &succession.retired)?;
+    // The configuration and its waves have one conflict.
+    if settles && !view.fabric.heads.lost_of(&crate::waves::head()).is_empty() {
+        crate::conflicts::settle_waves(&mut signer, None, &view.rollouts)?;
+    } else {
+        supersede_waves(&mut signer, &succession.retired)?;
+    }
     let acceptance = accept_running(view, &mut signer, Some(Arc::clone(&configuration)), Since::Present)?;
     let plan = Plan::with(view, signer, Some(configuration), allowed)?;
     Ok(Signed { plan, id, settings, memberships, notes, acceptance })

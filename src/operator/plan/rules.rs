@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::ensure;
 use config::configuration::Configuration;
 use config::configuration::names::fold;
+use config::configuration::rules::BUILT_IN_DRAINS;
 use rollout::operator::Amount;
 use rollout::{ALL, Limit, Mac, Rollout};
 
@@ -67,6 +68,10 @@ pub(super) fn apply(
     let listed: BTreeSet<Mac> = rollout.machines.iter().copied().collect();
     rollout.ends_jobs = typed.allowed.contains(&Harm::EndingJobs);
 
+    let rules_of = |mac: &Mac| configuration.rules(names.get(mac).copied());
+    let longest = listed.iter().filter_map(|mac| rules_of(mac).drain_timeout).max();
+    rollout.drain_timeout = rollout.drain_timeout.or(longest);
+
     let mut alike = BTreeMap::<(Commands, u32, bool), BTreeSet<Mac>>::new();
     for mac in listed.union(later) {
         let (mut commands, soak) = choose(configuration, names.get(mac).copied(), typed, policy);
@@ -113,7 +118,14 @@ fn choose(
         Commands { drain: rules.drain.into(), health: rules.health.into(), resume: rules.resume.into() };
     match policy {
         Some(policy) => (configured.or(&policy.commands), typed.soak.unwrap_or(policy.soak).max(rules.soak)),
-        None => (typed.commands.clone().or(&configured), typed.soak.unwrap_or(rules.soak)),
+        None => {
+            let mut commands = typed.commands.clone().or(&configured);
+            // Otherwise a corrected drain would leave the machine out of service.
+            if commands.resume.is_empty() && !BUILT_IN_DRAINS.contains(&commands.drain.as_str()) {
+                commands.resume = configured.resume;
+            }
+            (commands, typed.soak.unwrap_or(rules.soak))
+        }
     }
 }
 
@@ -184,8 +196,26 @@ impl Limits {
             return Ok(Self { groups, total: others.max_down });
         }
         groups.extend(Some(others).filter(|others| !others.machines.is_empty()));
-        let sum = groups.iter().fold(0_u32, |sum, limit| sum.saturating_add(limit.max_down));
-        Ok(Self { groups, total: sum.min(Amount::Percent(100).of(listed.len(), 0)) })
+        Ok(Self { total: most_down(&groups, listed), groups })
+    }
+}
+
+/// Returns a bound on how many `machines` the `limits` let go down together: the sum of strict ones that cover them all.
+fn most_down(limits: &[Limit], machines: &[Mac]) -> u32 {
+    let mut left: BTreeSet<&Mac> = machines.iter().collect();
+    let mut total = 0;
+    loop {
+        let count = |limit: &Limit| limit.machines.iter().filter(|mac| left.contains(mac)).count();
+        let shares = limits.iter().map(|limit| (limit, count(limit))).filter(|(_, count)| *count > 0);
+        let shares = shares.map(|(limit, count)| (limit, count.min(limit.max_down as usize), count));
+        // The smallest share of its machines that a limit lets go down, compared without a division.
+        let Some((strictest, down, _)) =
+            shares.min_by(|(_, a, of_a), (_, b, of_b)| (a * of_b).cmp(&(b * of_a)))
+        else {
+            return u32::try_from(total).unwrap_or(u32::MAX).max(1);
+        };
+        total += down;
+        left.retain(|mac| !strictest.machines.contains(*mac));
     }
 }
 
@@ -221,5 +251,24 @@ impl request::Upgrade {
     /// Returns what the options of `upgrade` say about the rules.
     pub(super) fn typed(&self) -> Typed<'_> {
         Typed { commands: &self.turn.commands, soak: None, max_down: self.max_down, allowed: &self.allowed }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overlapping_limits_do_not_add_up() {
+        let macs = |numbers: &[u8]| numbers.iter().map(|number| [*number; 6]).collect::<Vec<Mac>>();
+        let limit = |numbers, max_down| Limit {
+            group: String::new(),
+            machines: macs(numbers).into_iter().collect(),
+            max_down,
+        };
+        let limits = [limit(&[1, 2, 3], 2), limit(&[4, 5], 1), limit(&[1, 2, 4], 1), limit(&[1], 3)];
+        for (machines, most) in [(&[4, 5][..], 1), (&[1, 2, 3], 2), (&[1, 2, 3, 4, 5], 3)] {
+            assert_eq!(most_down(&limits, &macs(machines)), most, "{machines:?}");
+        }
     }
 }

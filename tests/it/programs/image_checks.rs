@@ -253,7 +253,7 @@ fn a_small_root_is_told_what_it_lacks() {
         &operator,
         &[
             ("scratch.a = {disks = 'serial:1', mount = '/opt'}", "it hides /opt/mpi/bin/mpirun"),
-            ("scratch.b = {disks = 'serial:2', mount = '/srv'}", ""),
+            ("scratch.b = {disks = 'serial:2', mount = '/srv', keep = false}", ""),
             ("scratch.c = {disks = 'serial:3', mount = '/data'}", "/data is a file"),
             ("scratch.d = {disks = 'serial:4', mount = '/d', keep = true}", "no e2fsck"),
             ("scratch.e = {disks = 'nvme', mount = '/e'}", "no dmsetup"),

@@ -9,7 +9,7 @@ const LAYERS: [(&str, &[&str]); 12] = [
     ("linux", &[]),
     ("rollout", &[]),
     ("model", &["linux", "fabric", "pxe"]),
-    ("config", &["linux", "model", "fabric", "pxe"]),
+    ("config", &["linux", "model", "rollout", "fabric", "pxe"]),
     ("operator", &["linux", "model", "config", "rollout", "fabric"]),
     ("machine", &["linux", "model", "config", "fabric"]),
     ("fleet", &["linux", "model", "config", "operator", "rollout", "fabric", "pxe"]),

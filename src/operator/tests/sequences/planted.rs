@@ -203,7 +203,7 @@ fn finds_a_way_back_that_is_signed_without_a_plan() {
 
 #[test]
 fn finds_a_settled_conflict_that_leaves_memberships_behind() {
-    assert_found(Planted::SettlesWithoutPlan, Rule::SettlingRepairsList, 5);
+    assert_found_from(7, Planted::SettlesWithoutPlan, Rule::SettlingRepairsList, 5);
 }
 
 #[test]

@@ -29,6 +29,7 @@ fn status_reports_machines_whose_version_the_other_side_has_used_and_removed() {
         Step::Run(ANN, Command::Back(ALL.into()), &[]),
         Step::Link(ANN, Link::CutOff),
         Step::Run(ANN, Command::Release { version: "2".into(), for_all: false }, &[]),
+        Step::Run(ANN, Command::Release { version: "1".into(), for_all: false }, &[]),
         Step::Run(ANN, Command::Remove("2".into()), &[]),
         Step::Run(CI, Command::Start { version: "2".into(), group: "a", all_off: false }, &[]),
     ];

@@ -119,8 +119,9 @@ fn nightly_builds_leave_only_what_is_in_use_and_an_old_disk_brings_nothing_back(
     }
     assert_eq!(archives(&operator)?, 1);
     let kept = labels(&operator)?;
-    // Besides the newest: the pinned version, and the way back at the last build.
-    let in_use = ["gpu@33", "gpu@32", "login@33", "login@32", "login@2", "node@34", "node@33", "node@32"];
+    // Besides the newest: the pinned and the released version, and the way back at the last build.
+    let in_use =
+        ["gpu@33", "gpu@32", "login@33", "login@32", "login@2", "login@1", "node@34", "node@33", "node@32"];
     assert_eq!(kept, in_use);
 
     old_disk.up_on(&link.host("old", "172.19.8.2/25")?)?;

@@ -4,8 +4,6 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::process::{Child, Stdio};
 
-use serde_json::json;
-
 use super::directory::computers;
 use super::{add_operator, copy, refuses, wait_configured};
 use testkit::operator::Operator;
@@ -71,10 +69,8 @@ fn a_script_names_the_parent_that_it_expects() -> anyhow::Result<()> {
     }
     assert_eq!(ann.done_json("config log")?, log);
     copy(&ann.path("got"), &ann.path("second"));
-    refuses(&ann, "config set --yes second", "would undo changes by `bob`")?;
+    refuses(&ann, "config set --yes second", "- all.users.eve.uid = 1003")?;
     let undone = ann.done_json(&format!("config set --yes second --parent {}", log[0]["generation"]))?;
-    assert_eq!(undone["undone"][0]["operator"], "bob");
-    assert_eq!(undone["undone"][0]["lines"], json!(["- all.users.eve.uid = 1003"]));
     let id = undone["id"].as_str().unwrap();
     assert_eq!(ann.done_json(&format!("config set --yes ../bob/bob.toml --parent {id}"))?["set"], true);
     Ok(())

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use testkit::operator::each;
 use testkit::parts::{User, has};
 
@@ -23,6 +23,7 @@ resume = 'echo $BOOTFABRIC_NODE returns | nc 10.77.3.250 9000'
 [group.compute]
 nodes = 'c[1-2],g[1-2]'
 max-down = '50%'
+drain-timeout = '2h'
 drain = 'echo $BOOTFABRIC_NODE drains | nc 10.77.3.250 9000'
 resume = 'echo $BOOTFABRIC_NODE returns | nc 10.77.3.250 9000'
 [group.gpu]
@@ -89,6 +90,9 @@ fn a_person_and_a_pipeline_keep_the_rules_of_each_group_and_end_no_job() {
         lab.done(&format!("exec origin -- bootfabric image set minimal --cmdline {word}"));
     }
     start_job(&lab);
+    let planned = json_of(&lab, "reboot c1 --dry-run --drain true");
+    assert_eq!(planned["rollout"]["drain_timeout"], 7200);
+    has(&planned["rollout"]["resume"].to_string(), &["returns"]);
 
     let plan = lab.done("exec origin -- sh -c 'bootfabric rollout start minimal@2 --yes 2>&1'");
     has(&plan, &["storage (s[1-2]): at most 1 down", "compute (c[1-2],g[1-2]): at most 2 down"]);
@@ -101,8 +105,7 @@ fn a_person_and_a_pipeline_keep_the_rules_of_each_group_and_end_no_job() {
 
     propose("rollout start minimal@3");
     check_turns(&take_log(&lab));
-    let status = json_of(&lab, "status");
-    assert_eq!(each(&status["machines"]).map(|it| &it["version"]).collect::<Vec<_>>(), [&json!("3"); 6]);
+    assert_eq!(each(&json_of(&lab, "status")["machines"]).filter(|it| it["version"] == "3").count(), 6);
 
     start_job(&lab);
     lab.0.write("cluster/cluster.toml", CLUSTER.replace("first", "second"));

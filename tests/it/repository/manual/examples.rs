@@ -168,6 +168,10 @@ fn machines_for(example: &Table) -> String {
     for (name, _) in names("node").filter(|(name, _)| !name.contains('[')) {
         sections.push(format!("[node.{name}]"));
     }
+    let lists = names("group").filter_map(|(_, group)| group.get("nodes")?.as_str());
+    let members: std::collections::BTreeSet<_> =
+        lists.flat_map(|list| config::configuration::names::expand(list).unwrap()).collect();
+    sections.extend(members.iter().map(|name| format!("[node.{name}]")));
     for ((group, _), number) in names("group").zip(201..) {
         sections.push(format!("[node.m{number}]\ngroup = '{group}'\naddress = '10.77.0.{number}'"));
     }
