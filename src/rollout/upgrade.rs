@@ -193,7 +193,7 @@ pub struct Upgrade {
     pause_until: Duration,
     /// The time before which a machine that was busy takes no turn.
     busy_until: Duration,
-    /// How often operators had resumed the rollout when the machine last waited for its turn.
+    /// How often operators had resumed the rollout when the machine was last busy.
     resumed: u32,
     /// The result of the download, once it has one that will not change.
     download: Option<Result<(), String>>,
@@ -379,7 +379,7 @@ impl Upgrade {
             (None, _) => self.memory.set_reason("", None),
         }
         // A busy machine tries again at once when an operator resumes the rollout.
-        if std::mem::replace(&mut self.resumed, progress.rollout.resumed) != progress.rollout.resumed {
+        if self.resumed != progress.rollout.resumed {
             self.busy_until = self.now;
         }
         // A part that is still starting would count as broken, and the new version could then break it unnoticed.
@@ -494,6 +494,7 @@ impl Upgrade {
                 let round = if step.round < LAST_ROUND - 1 { step.round + 1 } else { step.round };
                 self.leave(Step { round, ..step.with(State::Staged) }, "", seen)?;
                 self.busy_until = self.now + pause(step.round.into());
+                self.resumed = rollout.resumed;
                 Continue(())
             }
             Err(failure) => {

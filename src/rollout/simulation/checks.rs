@@ -65,13 +65,15 @@ impl World {
             self.reached.insert("a failure during the soak time");
         } else if before.state == State::Draining && step.round > before.round {
             assert!(!self.machines[me].written.has_failure, "m{me} reports being busy as a failure");
+            self.machines[me].node_mut().unwrap().resumed = rollout.resumed;
             self.reached.insert("a busy machine");
         }
         let (Next::Run(task), true) = (next, is_new) else { return };
         match task {
             Task::Drain => {
                 self.check_allowed(me, &rollout);
-                if let Some((since, times)) = self.machines[me].node().unwrap().busy {
+                let node = self.machines[me].node().unwrap();
+                if let Some((since, times)) = node.busy.filter(|_| node.resumed == rollout.resumed) {
                     let pause = (FIRST_PAUSE * 2_u32.pow(times.min(10) - 1)).min(LONGEST_PAUSE);
                     assert!(now >= since + pause, "m{me} was busy {times} times, and hardly pauses");
                 }

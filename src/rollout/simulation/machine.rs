@@ -80,6 +80,8 @@ pub(super) struct Node {
     ends: Duration,
     /// When the drain command was last busy, and how many times in a row.
     pub(super) busy: Option<(Duration, u32)>,
+    /// How often the rollout had been resumed when the machine last gave up its turn.
+    pub(super) resumed: u32,
     /// When the last health check succeeded.
     pub(super) checked: Option<Duration>,
 }
@@ -174,6 +176,7 @@ impl Node {
             next: Next::Idle,
             ends: now,
             busy: None,
+            resumed: 0,
             checked: None,
         })
     }

@@ -12,9 +12,12 @@ use super::Running;
 /// Each command reports to the host `log`.
 const CLUSTER: &str = "\
 all.files.'/etc/motd'.text = 'first'
-node.'s[1-2]' = {}
-node.'g[1-2]' = {}
-node.'c[1-2]' = {}
+node.s1.mac = '52:54:00:00:01:01'
+node.s2.mac = '52:54:00:00:01:02'
+node.g1.mac = '52:54:00:00:01:03'
+node.g2.mac = '52:54:00:00:01:04'
+node.c1.mac = '52:54:00:00:01:05'
+node.c2.mac = '52:54:00:00:01:06'
 [group.storage]
 nodes = 's[1-2]'
 max-down = 1
