@@ -1,4 +1,4 @@
-//! Finds entries of `scratch` that would erase lasting data at each boot, because nobody has thought of `keep`.
+//! Finds entries of `scratch` that would erase lasting data at each boot, and do not set `keep`.
 
 use std::collections::BTreeMap;
 

@@ -65,7 +65,6 @@ impl World {
             self.reached.insert("a failure during the soak time");
         } else if before.state == State::Draining && step.round > before.round {
             assert!(!self.machines[me].written.has_failure, "m{me} reports being busy as a failure");
-            self.machines[me].node_mut().unwrap().resumed = rollout.resumed;
             self.reached.insert("a busy machine");
         }
         let (Next::Run(task), true) = (next, is_new) else { return };

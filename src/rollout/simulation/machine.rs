@@ -80,7 +80,7 @@ pub(super) struct Node {
     ends: Duration,
     /// When the drain command was last busy, and how many times in a row.
     pub(super) busy: Option<(Duration, u32)>,
-    /// How often the rollout had been resumed when the machine last gave up its turn.
+    /// How often the rollout had been resumed then.
     pub(super) resumed: u32,
     /// When the last health check succeeded.
     pub(super) checked: Option<Duration>,
@@ -312,8 +312,10 @@ impl World {
             Task::Download(_) if self.is_unlucky(5) => return Err(Failure::Unable("too small".into())),
             Task::Download(_) => {}
             Task::Drain if self.machines[me].is_busy && !self.is_calm => {
-                let busy = &mut self.machines[me].node_mut().unwrap().busy;
-                *busy = Some((now, busy.map_or(1, |(_, times)| times + 1)));
+                let resumed = self.known_by(me).unwrap().resumed;
+                let node = self.machines[me].node_mut().unwrap();
+                node.busy = Some((now, node.busy.map_or(1, |(_, times)| times + 1)));
+                node.resumed = resumed;
                 return Err(Failure::Busy);
             }
             Task::Drain => self.machines[me].is_empty = true,

@@ -178,8 +178,10 @@ fn the_reference_of_configuration_fields_is_up_to_date() {
         .to_owned();
     page += &fields(&schema, &Value::Null);
     for (name, definition) in schema["definitions"].as_object().unwrap() {
-        let base =
-            [("node", "layer"), ("layer", "system")].into_iter().find(|it| it.0 == name).map(|it| it.1);
+        let base = [("node", "layer"), ("group", "layer"), ("layer", "system")]
+            .into_iter()
+            .find(|it| it.0 == name)
+            .map(|it| it.1);
         let more = base.map_or_default(|base| format!("It also has all fields of [{base}](#{base}).\n\n"));
         page += &format!(
             "\n## {name}\n\n{more}{}",

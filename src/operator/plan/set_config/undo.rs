@@ -133,7 +133,7 @@ fn refuse_after_waves(fabric: &Fabric, since: u64) -> anyhow::Result<()> {
     let active = fabric.settings()?.generation;
     let waves = fabric.waves().filter(Rollout::is_back);
     let generations = waves.as_ref().and_then(Rollout::as_waves).map(|waves| waves.generations);
-    let Some(generations) = generations.filter(|it| (since..=active).contains(&it.base)) else {
+    let Some(generations) = generations.filter(|numbers| (since..=active).contains(&numbers.base)) else {
         return Ok(());
     };
     bail!(Refused::Outdated(format!(

@@ -114,7 +114,9 @@ fn a_person_and_a_pipeline_keep_the_rules_of_each_group_and_end_no_job() {
     lab.0.write("cluster/cluster.toml", CLUSTER.replace("first", "second"));
     let said = propose(&format!("config set {}", lab.0.path("cluster").display()));
     has(&said, &["no drain, because nothing restarts"]);
-    lab.done("exec s* g* c* -- grep second /etc/motd");
+    for group in ["s*", "g*", "c*"] {
+        lab.done(&format!("exec {group} -- grep second /etc/motd"));
+    }
     lab.done(&format!("exec c2 -- test -e {JOB}"));
     assert_eq!(take_log(&lab), "");
 
