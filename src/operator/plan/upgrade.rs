@@ -99,6 +99,7 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
         trials = trial::plan(view, request, &switches, &fleet)?;
     }
     let mut upgrading = fleet.describe(&switches, &trials);
+    refuse_ending_jobs(request, &upgrading.old_nodes)?;
     let is_confirmed = upgrading.is_confirmed(request);
     if !is_confirmed {
         planner.note_all(fleet.notes(&switches));
@@ -147,6 +148,19 @@ pub(super) fn upgrade(planner: &mut Planner<'_>, request: &Upgrade) -> Decided {
         plan = plan.asking([Question::Upgrade]);
     }
     Ok((plan, Outcome::Upgrading(Box::new(upgrading))))
+}
+
+/// Refuses to reboot the machines of `old_nodes` without a drain. Such a node neither looks for jobs nor waits for them.
+fn refuse_ending_jobs(request: &Upgrade, old_nodes: &Names) -> anyhow::Result<()> {
+    let is_safe = !request.turn.commands.drain.is_empty() || request.allowed.contains(&Harm::EndingJobs);
+    if is_safe || old_nodes.iter().next().is_none() {
+        return Ok(());
+    }
+    let text = format!(
+        "this would reboot {old_nodes} whatever runs there, because nodes of 0.6.0 do not wait for jobs. Nothing was \
+         changed: add --drain, or --allow ending-jobs"
+    );
+    Err(crate::plan::Refused::Harm { harms: [Harm::EndingJobs].into(), text }.into())
 }
 
 /// Signs the `drafts`, and returns their plan.

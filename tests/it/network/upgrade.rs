@@ -220,7 +220,9 @@ fn from_the_last_release(name: &str, private: bool) -> anyhow::Result<()> {
     site.home.tell("status")?;
     ensure!(site.home.said.contains("bootfabric upgrade"), "{}", site.home.said);
     assert_eq!(site.home.said.contains("this fabric is open"), !private, "{}", site.home.said);
-    let command = site.home.start("upgrade --yes --json")?;
+    let is_refused = site.home.tell("upgrade --yes").is_err();
+    ensure!(is_refused && site.home.said.contains("do not wait for jobs"), "{}", site.home.said);
+    let command = site.home.start("upgrade --yes --json --allow ending-jobs")?;
     let done = json_of(&site.with_reboots(command, |_| own.clone())?);
 
     assert_eq!(each(&done["reboots"]).count(), 3, "{done}");

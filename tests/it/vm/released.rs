@@ -90,7 +90,7 @@ fn an_image_of_the_last_release_boots_after_an_upgrade_and_its_machines_take_the
     let origin = cluster.start_host("origin", home, &[])?;
     let lab = Debian { cluster, origin };
     lab.origin.configure("node.a.mac = '52:54:00:00:09:01'\nnode.b.mac = '52:54:00:00:09:02'\n")?;
-    lab.log(&lab.origin.operate(&["upgrade", "--yes"])?);
+    lab.log(&lab.origin.operate(&["upgrade", "--yes", "--allow", "ending-jobs"])?);
 
     let power_on = |name: &str, number: u8| {
         let mac = Mac([0x52, 0x54, 0, 0, 9, number]);

@@ -122,13 +122,18 @@ impl Tasks {
                 self.load_soft(image, &memory.after_kexec(), &cancel).await.map_err(failure)
             }
             Task::Reboot(how) => {
+                let ends_jobs = current.as_ref().is_some_and(|current| current.rollout.ends_jobs);
+                // A job may have begun since the drain.
+                if !ends_jobs && let Some(why) = busy::reason(&self.options.state).await {
+                    return Err(Failure::Error(why));
+                }
                 // A disk that cannot be changed starts the old version, which the rollout notices.
                 if let Some(disk) = &self.disk
                     && let Err(error) = disk.choose().await
                 {
                     tracing::warn!("{error:#}");
                 }
-                reboot(how).await.map_err(failure)
+                reboot(how, ends_jobs).await.map_err(failure)
             }
             Task::HandOver => self.hand_over(assigned()?, &cancel).await.map_err(failure),
             Task::HandBack => self.hand_back(&cancel).await.map_err(failure),
@@ -446,9 +451,9 @@ impl Tasks {
     }
 }
 
-/// Reboots this machine, whose drain has waited for inhibitors. Returns only if that fails.
-async fn reboot(how: Reboot) -> anyhow::Result<()> {
-    let is_blocked = has_systemd() && linux::inhibitors::blocking_shutdown().await.is_some();
+/// Reboots this machine. Only a rollout that `ends_jobs` overrides an inhibitor. Returns only if that fails.
+async fn reboot(how: Reboot, ends_jobs: bool) -> anyhow::Result<()> {
+    let is_blocked = ends_jobs && has_systemd() && linux::inhibitors::blocking_shutdown().await.is_some();
     let inhibitors = if is_blocked { Inhibitors::Ignore } else { Inhibitors::Respect };
     tokio::task::spawn_blocking(move || match how {
         Reboot::Kexec => kexec::restart(Restart::Kexec, inhibitors),

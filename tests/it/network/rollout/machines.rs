@@ -129,6 +129,21 @@ fn a_machine_that_cannot_use_kexec_reboots_through_its_firmware() -> anyhow::Res
     trial.shows(0, "1 of 1 healthy")
 }
 
+#[test]
+fn a_job_that_begins_after_the_drain_prevents_the_reboot() -> anyhow::Result<()> {
+    let Some(mut trial) = Trial::new("late-job", 1)? else { return Ok(()) };
+    let reboot = format!("#!/bin/sh\necho reboot >>{}", trial.path("log").display());
+    trial.shell("m01", &format!("echo '{reboot}' >/run/bin/reboot; chmod +x /run/bin/reboot"))?;
+    // The machine would return to the old version by a second reboot.
+    let health = "mkdir -p DIR/m01.state/jobs; touch DIR/m01.state/jobs/7; false";
+    trial.start("test@2", &[("--restart", "kexec"), ("--patience", "10s"), ("--health", health)])?;
+    trial.logs(&["drain m01", "reboot"])?;
+    trial.reboot("m01")?;
+    let reason = || trial.status().1.contains("it cannot reboot: job 7 is running").then_some(());
+    eventually("the status names the job", TIMEOUT, reason).with_context(|| trial.status().1)?;
+    trial.logs(&["drain m01", "reboot"])
+}
+
 /// Whether a machine has the root of a version.
 fn holds(trial: &Trial, name: &str, version: &str) -> bool {
     let root = blake3::hash(format!("root {version}").as_bytes()).to_string();
