@@ -44,8 +44,11 @@ const MAX_LAYERS: usize = 512;
 /// Most indexes above a manifest.
 const MAX_INDEXES: usize = 4;
 
-/// Where the signature policy of container tools is (containers-policy.json(5)).
-const POLICIES: [&str; 2] = ["/etc/containers/policy.json", ".config/containers/policy.json"];
+/// How old and new versions of `skopeo` say that this computer has no signature policy.
+const NO_POLICY: [&str; 2] = [
+    "trust policy: open /etc/containers/policy.json: no such file or directory",
+    "trust policy: no policy.json file found",
+];
 
 /// A root, and how it was chosen.
 #[derive(Debug)]
@@ -146,10 +149,6 @@ fn download(
 /// Returns `skopeo` with the caller's environment: it names proxies, credentials and the programs that keep them.
 fn skopeo() -> Result<Command, ToolError> {
     let mut command = Command::new(SKOPEO.find()?);
-    let home = std::env::home_dir().unwrap_or_default();
-    if !POLICIES.iter().any(|path| home.join(path).exists()) {
-        command.arg("--insecure-policy");
-    }
     command.stdin(Stdio::null());
     Ok(command)
 }
@@ -170,13 +169,23 @@ fn inspect(image: &str, plain_http: bool) -> Result<Vec<u8>, ToolError> {
 
 /// Copies the variant of `image` for exactly this `platform`. `skopeo` shows its progress on standard error.
 fn copy(image: &str, platform: &Platform, directory: &Path, plain_http: bool) -> Result<(), ToolError> {
-    let mut command = skopeo()?;
-    command.args(["--override-os=linux", &format!("--override-arch={}", arch::debian(platform.arch))]);
-    command.args(platform.variant.iter().map(|variant| format!("--override-variant={variant}")));
-    command.arg("copy").args(plain_http.then_some("--src-tls-verify=false"));
-    command.arg(format!("docker://{image}")).arg(format!("oci:{}", directory.display()));
-    command.stdout(io::stderr());
-    SKOPEO.start(command)?.finish()
+    let run = |options: &[&str]| {
+        let mut command = skopeo()?;
+        command.args(options);
+        command.args(["--override-os=linux", &format!("--override-arch={}", arch::debian(platform.arch))]);
+        command.args(platform.variant.iter().map(|variant| format!("--override-variant={variant}")));
+        // A layout cannot hold signatures. `skopeo` verifies them before it drops them.
+        command.args(["copy", "--remove-signatures"]).args(plain_http.then_some("--src-tls-verify=false"));
+        command.arg(format!("docker://{image}")).arg(format!("oci:{}", directory.display()));
+        command.stdout(io::stderr());
+        SKOPEO.start(command)?.finish()
+    };
+    match run(&[]) {
+        Err(ToolError::Failed { stderr, .. }) if NO_POLICY.iter().any(|words| stderr.contains(words)) => {
+            run(&["--insecure-policy"])
+        }
+        done => done,
+    }
 }
 
 #[cfg(test)]

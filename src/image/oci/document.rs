@@ -101,6 +101,11 @@ impl Descriptor {
         self.annotations.get(NAME).map(String::as_str)
     }
 
+    /// Whether it is an attestation or a signature of another entry, as `docker save` lists them.
+    pub(super) fn is_referrer(&self) -> bool {
+        self.annotations.contains_key("io.containerd.manifest.subject")
+    }
+
     pub(super) fn is_called(&self, tag: &str) -> bool {
         self.name()
             .is_some_and(|name| name == tag || name.rsplit_once(':').is_some_and(|(_, end)| end == tag))

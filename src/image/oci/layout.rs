@@ -83,12 +83,15 @@ impl Layout {
             let names: Vec<_> = all.iter().map(|one| one.name().unwrap_or("one without a name")).collect();
             if names.is_empty() { "no image".into() } else { names.join(", ") }
         };
-        let there = names(&index.manifests);
         let mut fitting = index.manifests;
+        fitting.retain(|one| !one.is_referrer());
+        let there = names(&fitting);
         fitting.retain(|one| self.tag.as_deref().is_none_or(|tag| one.is_called(tag)));
         let several = fitting.iter().any(|one| one.name() != fitting.first().and_then(Descriptor::name));
         if fitting.is_empty() || several {
-            bail!("`oci:{0}` contains {there}: name one as oci:{0}:TAG", self.directory.display());
+            let source =
+                self.tag.as_ref().map_or(&*self.name, |tag| self.name.trim_suffix(&format!(":{tag}")));
+            bail!("`{source}` contains {there}: name one as {source}:TAG");
         }
         Index { manifests: fitting }.choose(&self.name, &self.platform)
     }

@@ -118,6 +118,60 @@ fn all_sources_of_a_container_image_give_the_same_root() {
     }
 }
 
+/// Signs the image of `layout` as `$IMAGE`, and lets `skopeo` demand that signature. It finds it once `signed` is renamed.
+const SIGN: &str = r#"export GNUPGHOME=$PWD/gnupg; mkdir -m 700 gnupg; trap 'gpgconf --kill all' EXIT
+gpg -q --batch --passphrase '' --quick-generate-key site ed25519 sign; gpg --export site >site.gpg
+key=$(gpg --list-keys --with-colons site | grep -m1 ^fpr | cut -d: -f10)
+digest=$(grep -o 'sha256:[0-9a-f]*' layout/index.json | cut -d: -f2); place=signed/some/test@sha256=$digest
+mkdir -p $place .config/containers/registries.d
+skopeo standalone-sign -o $place/signature-1 layout/blobs/sha256/$digest $IMAGE $key
+echo "default-docker: {sigstore: 'file://$PWD/signatures'}" >.config/containers/registries.d/site.yaml
+echo '{"default": [{"type": "signedBy", "keyType": "GPGKeys", "keyPath": "'$PWD'/site.gpg"}]}' >.config/containers/policy.json"#;
+
+#[test]
+fn skopeo_alone_decides_which_signatures_an_image_needs() {
+    if !netlab::ready_or_skip().unwrap() {
+        return;
+    }
+    let operator = with_parts();
+    operator.shell(LAYOUT);
+    let image = format!("127.0.0.1:{}/some/test:1", registry(&operator.path("layout")));
+    // The computer has no policy of its own, and keeps the user's where only a newer skopeo would look.
+    operator.write(
+        "programs/skopeo",
+        "#!/bin/sh\ncase \"$*\" in *--insecure-policy*) ;; *) test ! -e policy.json || set -- --policy policy.json \"$@\" ;; esac\n\
+         exec unshare -m sh -c 'mount -t tmpfs none /etc/containers; exec /usr/bin/skopeo \"$@\"' sh \"$@\"\n",
+    );
+    operator.shell("chmod +x programs/skopeo");
+    let path = format!("{}:{}", operator.path("programs").display(), std::env::var("PATH").unwrap());
+    let run = || {
+        let mut command = operator.command(&format!("{} --plain-http", build(&format!("docker://{image}"))));
+        command.env("PATH", &path).env("HOME", operator.path("")).output().unwrap()
+    };
+    parts::succeeded(&run());
+    operator.shell(&format!("IMAGE={image}\n{SIGN}\nmv .config/containers/policy.json ."));
+    has(&refused(&run()), &["no signature exists"]);
+    operator.shell("mv signed signatures");
+    parts::succeeded(&run());
+}
+
+#[test]
+fn the_attestations_in_an_archive_are_no_images() {
+    if !netlab::ready_or_skip().unwrap() {
+        return;
+    }
+    let operator = with_parts();
+    operator.shell(LAYOUT);
+    let mut index: Value = serde_json::from_str(&operator.read("layout/index.json")).unwrap();
+    let mut attestation = index["manifests"][0].clone();
+    attestation["annotations"] = json!({"io.containerd.manifest.subject": attestation["digest"]});
+    index["manifests"].as_array_mut().unwrap().push(attestation);
+    operator.write("layout/index.json", index.to_string());
+    operator.shell("tar -C layout -cf saved.tar .");
+    has(&error_of(&operator, "docker-archive:saved.tar:other"), &["name one as oci-archive:saved.tar:TAG"]);
+    built(&operator, "docker-archive:saved.tar");
+}
+
 #[test]
 fn unusable_sources_are_refused_and_leave_nothing() {
     // umoci keeps owners and devices only as root, which the lab needs too.
