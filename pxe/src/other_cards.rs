@@ -18,6 +18,7 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep_until};
 
 use crate::bind;
+use crate::dhcp::interface::name_of;
 use crate::link_changes::{LinkChanges, rest_for};
 
 /// Most further sockets for one port. A server has up to eight cards, but may have hundreds of interfaces of containers.
@@ -125,7 +126,7 @@ fn open((card, address): &Place, port: u16) -> Option<UdpSocket> {
 /// Returns where requests for the addresses of `interface` may arrive too.
 fn places(entries: &[InterfaceAddress], interface: &str, cards: OtherCards) -> BTreeSet<Place> {
     let addresses_of = |name: &str| -> Vec<(Ipv4Addr, Ipv4Addr)> {
-        entries.iter().filter(|entry| entry.interface_name == name).filter_map(address_and_mask).collect()
+        entries.iter().filter(|entry| name_of(entry) == name).filter_map(address_and_mask).collect()
     };
     let own = addresses_of(interface);
     let mut near = Vec::new();

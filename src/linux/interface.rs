@@ -86,10 +86,13 @@ pub fn lacks_ethernet(interface: &str) -> bool {
 
 /// Returns the first IPv4 address of `interface`, of whatever kind that is.
 pub fn first_address(interface: &str) -> Option<Ipv4Net> {
-    getifaddrs().ok()?.filter(|entry| entry.interface_name == interface).find_map(|entry| {
-        let address = entry.address?.as_sockaddr_in()?.ip();
-        Ipv4Net::with_netmask(address, entry.netmask?.as_sockaddr_in()?.ip()).ok()
-    })
+    // An address may have a label, such as `eth0:1`.
+    getifaddrs().ok()?.filter(|entry| entry.interface_name.split(':').next() == Some(interface)).find_map(
+        |entry| {
+            let address = entry.address?.as_sockaddr_in()?.ip();
+            Ipv4Net::with_netmask(address, entry.netmask?.as_sockaddr_in()?.ip()).ok()
+        },
+    )
 }
 
 /// Returns the name of the interface with the hardware address `mac`.

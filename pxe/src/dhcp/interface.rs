@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use nix::ifaddrs::getifaddrs;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::if_nametoindex;
 
 /// An interface and its current addresses.
@@ -37,6 +37,11 @@ pub enum InterfaceError {
     List(#[source] nix::Error),
 }
 
+/// Returns the interface of an address. getifaddrs(3) gives its label, such as `eth0:1`, and no interface's name has a colon.
+pub(crate) fn name_of(entry: &InterfaceAddress) -> &str {
+    entry.interface_name.split(':').next().unwrap_or_default()
+}
+
 impl Interface {
     /// Finds an interface in the calling thread's network namespace.
     ///
@@ -47,8 +52,8 @@ impl Interface {
         let mut mac = None;
         let mut addresses = Vec::new();
         for entry in getifaddrs().map_err(InterfaceError::List)? {
-            present.push(entry.interface_name.clone());
-            if entry.interface_name != name {
+            present.push(name_of(&entry).to_owned());
+            if name_of(&entry) != name {
                 continue;
             }
             let Some(address) = entry.address else { continue };

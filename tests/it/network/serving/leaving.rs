@@ -32,3 +32,15 @@ fn up_warns_at_its_end_until_a_machine_has_all_of_the_image() -> anyhow::Result<
     assert_eq!(server, machine.address);
     Ok(())
 }
+
+#[test]
+fn an_address_with_a_label_stays_when_up_ends() -> anyhow::Result<()> {
+    let Some(laptop) = Laptop::new("label")? else { return Ok(()) };
+    laptop.run("ip address add 10.77.0.1/22 dev eth0 label eth0:1")?;
+    let node = laptop.up("--address 10.77.0.1/22")?;
+    laptop.wait_until_it_serves()?;
+    node.signal(Signal::SIGINT)?;
+    node.wait(TIMEOUT)?;
+    ensure!(laptop.addresses()?.contains(&"10.77.0.1/22".to_owned()), "{:?}", laptop.addresses());
+    Ok(())
+}
