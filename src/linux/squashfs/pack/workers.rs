@@ -15,6 +15,8 @@ use super::earlier::Earlier;
 
 /// Maximum number of threads. Each needs about 4 MB.
 const MAX_THREADS: usize = 64;
+/// The level that finds out whether a block is worth a higher one. It adds 4 % to the time of level 15.
+const TRIAL_LEVEL: i32 = 3;
 
 /// A block that is ready to be written.
 pub(super) struct Block {
@@ -61,7 +63,8 @@ impl Workers {
         let earlier = earlier.map(Arc::new);
         let mut workers = Self { jobs: Some(jobs), threads: Vec::new() };
         for _ in 0..thread_count() {
-            let worker = Worker { compressor: Compressor::new(level)?, earlier: earlier.clone() };
+            let trial = (level > TRIAL_LEVEL).then(|| Compressor::new(TRIAL_LEVEL)).transpose()?;
+            let worker = Worker { compressor: Compressor::new(level)?, trial, earlier: earlier.clone() };
             let queue = queue.clone();
             workers.threads.push(thread::Builder::new().spawn(move || worker.run(&queue))?);
         }
@@ -96,6 +99,8 @@ fn stopped() -> io::Error {
 
 struct Worker {
     compressor: Compressor<'static>,
+    /// `None` if the compressor is as fast.
+    trial: Option<Compressor<'static>>,
     earlier: Option<Arc<Earlier>>,
 }
 
@@ -111,6 +116,11 @@ impl Worker {
     fn block(&mut self, hash: blake3::Hash, content: Vec<u8>) -> io::Result<Block> {
         if let Some(stored) = self.earlier.as_ref().and_then(|earlier| earlier.stored(&hash)) {
             return Ok(Block { hash, stored, is_reused: true });
+        }
+        if let Some(trial) = &mut self.trial
+            && trial.compress(&content)?.len() >= content.len()
+        {
+            return Ok(Block { hash, stored: content, is_reused: false });
         }
         let compressed = self.compressor.compress(&content)?;
         let stored = if compressed.len() < content.len() { compressed } else { content };
