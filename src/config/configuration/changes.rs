@@ -26,6 +26,8 @@ pub(super) enum Cause {
     Image,
     /// Its fixed address, its netmask or its routes.
     Address,
+    /// What cloud-init gets at the next boot.
+    UserData,
     /// Whether it is listed, its hardware, or its groups.
     Listing,
     Settings,
@@ -39,7 +41,7 @@ pub(super) enum Cause {
 
 impl Cause {
     pub(super) fn needs_reboot(&self) -> bool {
-        matches!(self, Self::KernelArgs | Self::Image | Self::Address)
+        matches!(self, Self::KernelArgs | Self::Image | Self::Address | Self::UserData)
     }
 
     /// Names it for `machine`.
@@ -49,6 +51,7 @@ impl Cause {
             Self::KernelArgs => format!("the kernel arguments of {name}"),
             Self::Image => format!("the image of {name}"),
             Self::Address => format!("the address or the routes of {name}"),
+            Self::UserData => format!("the user data of {name}"),
             Self::Listing => format!("the hardware or the groups of {name}"),
             Self::Settings => format!("the settings of {name}"),
             Self::Distribution => {
@@ -115,6 +118,12 @@ pub(super) fn changed_files(old: &Configuration, new: &Configuration) -> BTreeSe
     changed.extend(old.secrets.symmetric_difference(&new.secrets).cloned());
     changed.extend(old.encrypted_files().symmetric_difference(&new.encrypted_files()).cloned());
     changed
+}
+
+/// Returns the user data of a machine, unless only its distribution has any.
+fn user_data<'a>(configuration: &'a Configuration, machine: Name<'_>) -> Option<&'a Vec<u8>> {
+    let name = configuration.layers_of(machine).filter_map(|layer| layer.user_data.as_ref()).last()?;
+    configuration.files.get(name.get_ref())
 }
 
 /// The comparison of the merged settings of a machine, without its network and its `vars`.
@@ -190,6 +199,9 @@ impl<'a> Pair<'a> {
         let moves = before.is_some() && !has_same_addresses && !new.addresses_of(name).is_empty();
         if moves || !has_same_answers && old.changes_leased_network(new, machine) {
             return Some(Cause::Address);
+        }
+        if before.is_some() == after.is_some() && user_data(old, machine) != user_data(new, machine) {
+            return Some(Cause::UserData);
         }
         let [old_clients, new_clients] = self
             .reservations_of(machine)
@@ -300,6 +312,47 @@ mod tests {
     }
 
     #[test]
+    fn a_variable_counts_however_a_template_reads_it() {
+        for expression in [
+            "hostvars.g1.x",
+            "hostvars['g1']['x']",
+            "hostvars[groups.gpu[0]].x",
+            "hostvars.g1['X' | lower]",
+            "hostvars.g1.get('X' | lower)",
+            "hostvars.g1 | attr('X' | lower)",
+            "hostvars.g1 | tojson",
+            "hostvars.values() | list | tojson",
+            "hostvars | tojson",
+            "nodes.g1 | tojson",
+            "nodes['g1']['vars'] | tojson",
+            "nodes.g1['v' ~ 'ars'] | tojson",
+            "nodes.g1.vars.values() | list",
+            "nodes.g1.vars['\\x78']",
+        ] {
+            assert_eq!(
+                changed(&format!("{{{{ {expression} }}}}"), "x = 1", "x = 2"),
+                "- d1 g1",
+                "{expression}"
+            );
+        }
+        assert_eq!(changed("{{ node | tojson }}", "x = 1", "x = 2"), "g1");
+    }
+
+    #[test]
+    fn a_variable_that_no_template_reads_changes_no_machine_of_a_large_site() {
+        let read = |value: u8| {
+            let text =
+                format!("all.files.'/t'.template = 't'\nnode.'n[1-2000]' = {{}}\nnode.n7.vars.x = {value}");
+            let mut files = one_text(&text);
+            let hosts = "{{ inventory_hostname }}{% for h in nodes %}{{ hostvars[h].inventory_hostname }}{% endfor %}";
+            files.insert("t".into(), hosts.into());
+            Configuration::read(&files, &Settings::default_for_bare_switch("test")).unwrap()
+        };
+        let [old, new] = [1, 2].map(read);
+        assert_eq!(find([&old, &new], old.names().map(Some).chain([None]), false), BTreeMap::new());
+    }
+
+    #[test]
     fn a_change_counts_if_it_depends_on_what_only_the_machine_knows() {
         for (template, from, to, expected) in [
             ("{% if os.id == 'gentoo' %}old{% endif %}", "old", "new", "- d1 g1"),
@@ -308,7 +361,7 @@ mod tests {
             ("{% if node.name == 'node-020000000003' %}old{% endif %}", "old", "new", "-"),
             ("{% if os.id == 'rocky' %}{{ nodes.g1.vars.x }}{% endif %}", "x = 1", "x = 2", "- d1 g1"),
             ("{% if os.version == '12' %}{{ nodes.g1.vars.x }}{% endif %}", "x = 1", "x = 2", "- d1 g1"),
-            ("{% if os.id == 'almalinux' %}{{ groups.gpu.nodes }}{% endif %}", "x = 1", "x = 2", "g1"),
+            ("{% if os.id == 'almalinux' %}{{ groups.gpu.nodes }}{% endif %}", "x = 1", "x = 2", ""),
             ("{% if os.id == 'almalinux' %}{{ groups.gpu }}{% endif %}", ", group = 'gpu'", "", "- d1 g1"),
         ] {
             assert_eq!(changed(template, from, to), expected, "{template}");

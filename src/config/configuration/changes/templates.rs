@@ -1,5 +1,6 @@
 //! Compares the output of a template in two configurations.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use crate::configuration::Configuration;
@@ -14,8 +15,8 @@ pub(super) struct Comparer<'a> {
     sides: [&'a Configuration; 2],
     renderers: [Renderer<'a>; 2],
     changed_files: &'a BTreeSet<String>,
-    /// Whether templates read the same about all machines. That is found out when it is first needed.
-    has_same_data: Option<bool>,
+    /// The entries of `vars` that differ; `None` if more than those does. That is found out when it is first needed.
+    changed_variables: OnceCell<Option<BTreeSet<String>>>,
     is_thorough: bool,
 }
 
@@ -29,7 +30,7 @@ impl<'a> Comparer<'a> {
             sides,
             renderers: sides.map(Renderer::for_checks),
             changed_files,
-            has_same_data: None,
+            changed_variables: OnceCell::new(),
             is_thorough,
         }
     }
@@ -39,7 +40,11 @@ impl<'a> Comparer<'a> {
         let [old, new] = self.sides;
         let reach = Reach::of(old, [template]);
         let has_other_text = self.changed_files.iter().any(|file| reach.has(file));
-        if !has_other_text && *self.has_same_data.get_or_insert_with(|| old.has_same_data_as(new)) {
+        let reads_same_data = || {
+            let changed = self.changed_variables.get_or_init(|| old.changed_variables(new));
+            changed.as_ref().is_some_and(|names| !names.iter().any(|name| reach.variables.has(name)))
+        };
+        if !has_other_text && reads_same_data() {
             return Vec::new();
         }
         let may_change_all =

@@ -1,6 +1,6 @@
 //! What a worker is told about a configuration, and about the machine that it renders a template for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -133,9 +133,48 @@ impl Configuration {
         let data = |side| Cluster { files: BTreeMap::new(), ..Cluster::of(side) };
         data(self) == data(other)
     }
+
+    /// Returns the entries of `vars` that differ in `other` for any machine; `None` if other data for templates differs.
+    pub(crate) fn changed_variables(&self, other: &Self) -> Option<BTreeSet<String>> {
+        let [old, new] = [self, other].map(Cluster::of);
+        if old.groups != new.groups || old.hosts.len() != new.hosts.len() {
+            return None;
+        }
+        let mut changed = BTreeSet::new();
+        let mut compared = BTreeSet::new();
+        for (before, after) in old.hosts.iter().zip(&new.hosts).chain([(&old.stranger, &new.stranger)]) {
+            if before.facts() != after.facts() {
+                return None;
+            }
+            if !compared.insert((&before.layers, &after.layers)) || old.vars_of(before).eq(new.vars_of(after))
+            {
+                continue;
+            }
+            for name in old.vars_of(before).chain(new.vars_of(after)).flat_map(Table::keys) {
+                let values = |table: &'_ Table| table.get(name).cloned();
+                if !old.vars_of(before).filter_map(values).eq(new.vars_of(after).filter_map(values)) {
+                    changed.insert(name.clone());
+                }
+            }
+        }
+        Some(changed)
+    }
+}
+
+impl Host {
+    /// Returns all but its `vars`.
+    fn facts(&self) -> (&Subject, &[String], &Option<String>, &Option<String>) {
+        let Self { subject, groups, image, rack, layers: _ } = self;
+        (subject, groups, image, rack)
+    }
 }
 
 impl Cluster {
+    /// Returns the layers of the `vars` of a host, lowest precedence first.
+    fn vars_of<'a>(&'a self, host: &'a Host) -> impl Iterator<Item = &'a Table> {
+        host.layers.iter().filter_map(|index| self.vars.get(*index))
+    }
+
     pub(super) fn of(configuration: &Configuration) -> Self {
         Self::with_machines(configuration, configuration.names_in_order())
     }

@@ -2,10 +2,13 @@
 //!
 //! A computed name counts as each name that it could become. So the answer may have too many files, and never too few.
 
+mod variables;
+
 use std::collections::BTreeSet;
 
 use minijinja::machinery::{Token, tokenize};
 
+use self::variables::Variables;
 use crate::configuration::Configuration;
 use crate::configuration::template::source;
 
@@ -54,6 +57,7 @@ pub(crate) struct Reach {
     pub(crate) reads_other_machines: bool,
     /// Whether they can read which machines are in which group.
     pub(crate) reads_groups: bool,
+    pub(crate) variables: Variables,
 }
 
 impl Reach {
@@ -77,6 +81,7 @@ impl Reach {
                 let (tokens, _) = tokens(str::from_utf8(content).unwrap_or_default());
                 reach.reads_other_machines |= reads(&tokens, "nodes") || reads(&tokens, "hostvars");
                 reach.reads_groups |= reads(&tokens, "groups");
+                reach.variables.add(&tokens);
                 waiting.extend(included(&tokens).into_iter().map(|(_, pattern)| pattern));
             }
         }

@@ -1,0 +1,95 @@
+//! Finds the entries of `vars` that a template can read, of any machine and without rendering it.
+//!
+//! The answer may have too many names, and never too few.
+
+use std::collections::BTreeSet;
+
+use minijinja::machinery::Token;
+
+/// The entries of `vars` that templates can read.
+#[derive(Debug, Default)]
+pub(crate) struct Variables {
+    /// Each word and each string in the templates.
+    named: BTreeSet<String>,
+    /// Whether a template computes a name, or takes the `vars` of a machine as a whole.
+    reads_any: bool,
+}
+
+impl Variables {
+    /// Adds what the template with these `tokens` can read.
+    pub(super) fn add(&mut self, tokens: &[Token<'_>]) {
+        let mut previous = None;
+        let mut rest = tokens;
+        while let Some((token, after)) = rest.split_first() {
+            match token {
+                Token::Ident(word) | Token::Str(word) => drop(self.named.insert((*word).to_owned())),
+                Token::String(text) => drop(self.named.insert(text.to_string())),
+                _ => {}
+            }
+            if let Token::Ident(word) = token
+                && !matches!(previous, Some(&Token::Dot))
+            {
+                self.reads_any |= !names_its_value(word, previous, after);
+            }
+            previous = Some(token);
+            rest = after;
+        }
+    }
+
+    /// Whether they can read the entry `name`.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.reads_any || self.named.contains(name)
+    }
+}
+
+/// Whether the variable `word`, between these tokens, gives away no entry of `vars` that the template does not name.
+fn names_its_value(word: &str, previous: Option<&Token<'_>>, after: &[Token<'_>]) -> bool {
+    // Both give only the names of the machines.
+    let lists_names = matches!(after, [Token::Pipe, Token::Ident("length" | "count"), ..])
+        || matches!(
+            (previous, after),
+            (Some(Token::Ident("in")), [Token::BlockEnd | Token::Ident("if"), ..])
+        );
+    match word {
+        "node" => names_field(after),
+        "nodes" => lists_names || after_machine(after).is_some_and(names_field),
+        "hostvars" => lists_names || after_machine(after).and_then(attribute).is_some(),
+        // It prints all variables.
+        "debug" => false,
+        _ => true,
+    }
+}
+
+/// Whether the `tokens` after a machine take one of its fields, or one entry of its `vars`.
+fn names_field(tokens: &[Token<'_>]) -> bool {
+    attribute(tokens).is_some_and(|(name, rest)| name != "vars" || attribute(rest).is_some())
+}
+
+/// Returns the name in a leading `.NAME` or `["NAME"]`, and the tokens after it. A call of a method does not count.
+fn attribute<'a, 'b>(tokens: &'a [Token<'b>]) -> Option<(&'b str, &'a [Token<'b>])> {
+    match tokens {
+        [Token::Dot, Token::Ident(_), Token::ParenOpen, ..] => None,
+        [Token::Dot, Token::Ident(name), rest @ ..]
+        | [Token::BracketOpen, Token::Str(name), Token::BracketClose, rest @ ..] => Some((name, rest)),
+        _ => None,
+    }
+}
+
+/// Returns the tokens after a leading `.NAME` or `[EXPRESSION]`, which chooses one machine.
+fn after_machine<'a, 'b>(tokens: &'a [Token<'b>]) -> Option<&'a [Token<'b>]> {
+    if !matches!(tokens.first(), Some(Token::BracketOpen)) {
+        return attribute(tokens).map(|(_, rest)| rest);
+    }
+    let mut depth = 0_usize;
+    for (index, token) in tokens.iter().enumerate() {
+        match token {
+            Token::BracketOpen => depth += 1,
+            Token::BracketClose if depth == 1 => return tokens.get(index + 1..),
+            Token::BracketClose => depth -= 1,
+            // A slice has several machines.
+            Token::Colon if depth == 1 => return None,
+            _ => {}
+        }
+    }
+    None
+}
