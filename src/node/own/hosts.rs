@@ -11,6 +11,7 @@
 
 pub(crate) mod ssh_client;
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr};
@@ -95,6 +96,7 @@ impl Task for Hosts {
         init::started().await;
         let mut published = Vec::new();
         let mut machines = Addresses::new();
+        let mut named = None;
         loop {
             let own = own_keys(Path::new(KEYS));
             if own != published {
@@ -108,8 +110,11 @@ impl Task for Hosts {
             }
             if let Some(settings) = self.settings.get() {
                 machines = self.current_addresses(&settings.configuration, &machines);
-                if let Err(error) = self.write_files(&settings.configuration, &machines).await {
-                    tracing::warn!("{error:#}");
+                // `/etc/hosts` has a line for each listed machine, and most boots change nothing in it.
+                let inputs = Some((settings.id, self.configured.get(), machines.clone()));
+                match self.write_files(&settings.configuration, &machines, inputs != named).await {
+                    Ok(()) => named = inputs,
+                    Err(error) => tracing::warn!("{error:#}"),
                 }
             }
             let Self { options, nodes, settings, configured, heads, host_keys, .. } = self;
@@ -137,21 +142,28 @@ impl Hosts {
         accepted
     }
 
-    /// Writes both files on the blocking pool, because applying a configuration holds the same lock.
-    async fn write_files(&self, configuration: &Configuration, machines: &Addresses) -> anyhow::Result<()> {
+    /// Writes the host keys, and `/etc/hosts` if it `has_new_names`. That needs the blocking pool, because applying a
+    /// configuration holds the same lock.
+    async fn write_files(
+        &self,
+        configuration: &Configuration,
+        machines: &Addresses,
+        has_new_names: bool,
+    ) -> anyhow::Result<()> {
         let mut names = BTreeMap::new();
         for (name, number) in machines {
             for address in configuration.addresses_at(*number) {
                 names.insert(address, configuration.host_names(name, *number));
             }
         }
-        let wrong = wrong_addresses(configuration, machines, self.options.address.addr());
+        let wrong =
+            has_new_names.then(|| wrong_addresses(configuration, machines, self.options.address.addr()));
         let mut keys = None;
         if self.options.private {
             let HostKeys(records) = self.host_keys.read().await;
             // A member chooses its address, and must not get its key listed for that of a server.
             let mut leased = machines.clone();
-            let may_be_leased = configuration.may_be_leased();
+            let may_be_leased = LazyCell::new(|| configuration.may_be_leased());
             leased.retain(|_, address| may_be_leased(*address));
             let names = names_of(&self.swarm.members(), &self.options, &self.swarm, configuration);
             keys = Some(self.swarm.heads(|heads| {
@@ -160,8 +172,8 @@ impl Hosts {
             }));
         }
         let write = move || {
-            let named =
-                Root::open(Path::new("/")).and_then(|root| system::name_others(&root, &names, &wrong));
+            let name_others = |wrong| system::name_others(&Root::open(Path::new("/"))?, &names, &wrong);
+            let named = wrong.map_or(Ok(()), name_others);
             if let Some(keys) = &keys {
                 write_known_hosts(keys)?;
             }
@@ -193,13 +205,13 @@ fn names_of(
     swarm: &SwarmHandle,
     configuration: &Configuration,
 ) -> BTreeMap<NodeId, String> {
-    let without_mac = without_mac(configuration);
+    let without_mac = LazyCell::new(|| without_mac(configuration));
     // An operator's own computer runs no image of the fabric.
     let machines = nodes.iter().filter(|member| member.release.is_some());
     swarm.heads(|heads| {
         let name = |member: &MemberInfo| {
             if !options.private || heads.voucher_of(member.node).is_some() {
-                return name_by_mac(member, configuration, &without_mac);
+                return name_by_mac(member, configuration, |name| without_mac.contains(name));
             }
             heads.name_of(member.node).map(machine_name).filter(|name| is_host_name(name)).map(str::to_owned)
         };
@@ -237,11 +249,11 @@ fn without_mac(configuration: &Configuration) -> BTreeSet<&str> {
 fn name_by_mac(
     member: &MemberInfo,
     configuration: &Configuration,
-    without_mac: &BTreeSet<&str>,
+    lacks_mac: impl Fn(&str) -> bool,
 ) -> Option<String> {
     let mac = member.mac?;
     let configured = configuration.name_of(Some(ClientKey::ethernet(mac)), None);
-    match configured.or_else(|| without_mac.get(member.name.as_str()).copied()) {
+    match configured.or_else(|| Some(member.name.as_str()).filter(|name| lacks_mac(name))) {
         Some(name) => Some(name.to_owned()),
         None => configuration.allows_strangers().then(|| format!("node-{}", hex::encode(mac))),
     }
@@ -428,7 +440,7 @@ mod tests {
         let name = |configuration: &Configuration, claim: &str, last: u8| {
             let mac = Some([0x52, 0x54, 0, 0, 0, last]);
             let member = MemberInfo { mac, ..MemberInfo::new(claim, Ipv4Addr::UNSPECIFIED) };
-            name_by_mac(&member, configuration, &without_mac(configuration))
+            name_by_mac(&member, configuration, |name| without_mac(configuration).contains(name))
         };
         let open = cluster("");
         assert_eq!(name(&open, "other", 2).unwrap(), "n2");
