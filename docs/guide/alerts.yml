@@ -32,6 +32,13 @@ groups:
         annotations:
           summary: "Machines with a configuration error: {{ $value }}. Run `bootfabric config status`."
 
+      - alert: BootfabricMachinesDiffer
+        expr: max by (job) (bootfabric_machines_with_drift) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Machines that were changed by hand: {{ $value }}. Run `bootfabric config status`."
+
       # Also while no node boots machines, as after `dhcp stop`.
       - alert: BootfabricMachinesWouldNotBoot
         expr: max by (job) (bootfabric_unbootable_machines) > 0

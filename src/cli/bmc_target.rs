@@ -1,6 +1,7 @@
 //! What the commands for BMCs share: their options, the machines that they name, and the folded results.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -77,7 +78,7 @@ impl PaceArgs {
 
 /// The active configuration, and what this computer knows about its BMCs.
 pub(super) struct Bmcs {
-    pub(super) configuration: Configuration,
+    pub(super) configuration: Arc<Configuration>,
     pub(super) vault: Vault,
 }
 

@@ -158,9 +158,6 @@ struct SetArgs {
     /// Fail if this would undo a change by another key
     #[arg(long, conflicts_with = "parent")]
     no_undo: bool,
-    /// Make machines try the entries again that they have undone
-    #[arg(long)]
-    retry: bool,
     /// Make this the fabric's own subnet
     #[arg(long, value_name = "A.B.C.D/N", value_parser = linux::interface::parse_cidr)]
     subnet: Option<ipnet::Ipv4Net>,
@@ -295,10 +292,12 @@ fn check(CheckOnlyArgs { files: args, secrets, basis }: &CheckOnlyArgs) -> anyho
     let folder = secrets.chosen(&args.target).read(&args.path);
     let reviewed = folder
         .and_then(|folder| review(folder, fabric.as_ref(), &settings, args.checks.into(), &Roots::default()));
-    let checked = reviewed.and_then(|Reviewed { config, faults, remarks }| {
+    let checked = reviewed.and_then(|Reviewed { config, errors, mut faults, remarks }| {
         for line in Problems(remarks).lines() {
             eprintln!("note: {line}");
         }
+        faults.extend(errors);
+        faults.sort();
         ensure!(faults.is_empty(), Problems(faults));
         if let Some(fabric) = &fabric {
             let key = args.target.home().and_then(|home| home.operator()).ok();

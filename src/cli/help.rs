@@ -6,6 +6,7 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, Command};
+use config::vocabulary;
 
 /// The headings of `bootfabric --help`, each with its commands.
 ///
@@ -81,7 +82,7 @@ pub(super) fn parse(mut program: Command, words: &[OsString]) -> Result<ArgMatch
     }
     let mut parsed = program.try_get_matches_from_mut(words);
     if let Err(error) = &mut parsed {
-        remove_hidden_commands(error, &program, words);
+        correct_tips(error, &program, words);
     }
     parsed
 }
@@ -108,14 +109,24 @@ fn hide_rare_options(mut command: Command) -> Command {
     command.mut_subcommands(hide_rare_options)
 }
 
-/// Removes the names that no help lists from the tip about similar commands.
-fn remove_hidden_commands(error: &mut clap::Error, program: &Command, words: &[OsString]) {
+/// Names our command for that of another tool. Otherwise removes the names that no help lists from the similar ones.
+fn correct_tips(error: &mut clap::Error, program: &Command, words: &[OsString]) {
     let Some(ContextValue::String(mistyped)) = error.get(ContextKind::InvalidSubcommand) else { return };
     let mut group = program;
+    let mut path = String::new();
     for word in words.iter().skip(1).take_while(|word| *word != mistyped.as_str()) {
         if let Some(command) = group.find_subcommand(word) {
             group = command;
+            path = format!("{path}{} ", command.get_name());
         }
+    }
+    let verb = vocabulary::for_verb(mistyped).filter(|verb| group.find_subcommand(verb).is_some());
+    let ours = vocabulary::for_command(&format!("{path}{mistyped}")).map(str::to_owned);
+    if let Some(ours) = ours.or(verb.map(|verb| format!("{path}{verb}"))) {
+        error.remove(ContextKind::SuggestedSubcommand);
+        let tip = format!("use `bootfabric {ours}`");
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        return;
     }
     let Some(ContextValue::Strings(mut similar)) = error.remove(ContextKind::SuggestedSubcommand) else {
         return;

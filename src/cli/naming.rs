@@ -1,6 +1,7 @@
 //! The machines that commands can name, by what the configuration lists and a node has seen.
 
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use config::configuration::Configuration;
 use config::configuration::directory::Directory;
@@ -47,6 +48,6 @@ pub(super) fn device(node: &NodeArgs, word: &str) -> Option<(String, Ipv4Addr)> 
     configuration.find_device(word).map(|(name, address)| (name.to_owned(), address))
 }
 
-fn configuration(fabric: &Fabric) -> Option<Configuration> {
+fn configuration(fabric: &Fabric) -> Option<Arc<Configuration>> {
     fabric.configuration(&fabric.settings().ok()?).ok()
 }

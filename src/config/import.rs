@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `format` | which reader a file needs |
 //! | `list` | reading CSV lists |
-//! | `warewulf`, `ansible`, `yaml` | reading Warewulf's nodes.conf, and Ansible's inventories |
+//! | `warewulf`, `ansible` | reading Warewulf's nodes.conf, and Ansible's inventories |
 //! | `dhcpd`, `dnsmasq`, `kea` | reading the host lists of DHCP servers, and `/etc/ethers` |
 //! | `hosts` | which hosts of those lists are one machine, or its BMC |
 //! | `files` | the files that another one includes, and the numbers of their lines |
@@ -30,4 +30,3 @@ mod site;
 pub mod subnets;
 mod values;
 mod warewulf;
-mod yaml;

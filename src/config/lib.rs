@@ -11,7 +11,9 @@
 //! | [`racks`] | the rack of a machine |
 //! | [`release`] | which release a machine boots |
 //! | [`review`] | the checks of a configuration before it is signed |
+//! | [`vocabulary`] | other tools' words for our fields and commands |
 //! | [`vouch`] | whether a member vouches for a machine |
+//! | `yaml` | reading YAML |
 
 pub mod assignment;
 pub mod configuration;
@@ -23,4 +25,6 @@ pub mod racks;
 pub mod release;
 pub mod review;
 pub mod site_server;
+pub mod vocabulary;
 pub mod vouch;
+mod yaml;

@@ -12,6 +12,8 @@
 //! | `families` | subnets without a prefix, and settings that need IPv4 |
 //! | [`restarts`] | the units that a change restarts |
 //! | `faults`, [`image`] | entries that machines could not apply |
+//! | `no_effect` | removals that remove nothing, and groups without machines |
+//! | `user_data` | what cloud-init would ignore, or repeat at each boot |
 //! | `accounts`, `infiniband`, `kernel_args`, `modules`, `mounts`, [`ssh_keys`], `sysctl`, `units` | such entries of one kind each |
 //!
 //! Nodes make none of them. A signed configuration keeps applying when images come and go, and when checks are added.
@@ -30,6 +32,7 @@ mod machines;
 mod modules;
 mod mounts;
 mod network;
+mod no_effect;
 mod places;
 mod public;
 pub mod restarts;
@@ -38,6 +41,7 @@ pub mod ssh_keys;
 mod subnets;
 mod sysctl;
 mod units;
+mod user_data;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -54,7 +58,7 @@ use crate::configuration::system::Os;
 use crate::configuration::text::Texts;
 use crate::configuration::words::misspelt;
 use crate::configuration::{Configuration, Problem, Problems, names};
-pub use faults::faults;
+pub use faults::{Faults, faults};
 pub use foreign::foreign_images;
 pub use kept_data::undecided_scratch;
 pub use kernel_args::Signed;

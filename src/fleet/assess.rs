@@ -7,6 +7,7 @@ mod plans;
 
 use std::collections::HashMap;
 
+use model::drift::Drift;
 use operator::marks::{Kind, Mark};
 use operator::waves::object_id;
 use rollout::Rollout;
@@ -82,6 +83,8 @@ pub(crate) enum Finding<'a> {
     /// The machine has started a foreign image, or has one and was not seen.
     Foreign,
     Misconfigured(&'a ConfigProblem),
+    /// Somebody has changed what the machine's configuration sets.
+    Differs(&'a Drift),
     /// The machine runs on another address than its fixed one.
     OtherAddress(&'a Difference),
     /// The machine's system has started several times within a short time.
@@ -249,6 +252,8 @@ impl<'a> Findings<'a> {
             sick
         } else if let Some(difference) = self.address_of(machine).filter(|it| !is_pending(it)) {
             Finding::OtherAddress(difference)
+        } else if let Some(drift) = machine.drift().filter(|_| !is_applying) {
+            Finding::Differs(drift)
         } else {
             Finding::Running { is_applying }
         }
@@ -364,6 +369,7 @@ impl<'a> Finding<'a> {
             },
             Self::Running { .. } => State::Running,
             Self::Misconfigured(_)
+            | Self::Differs(_)
             | Self::OtherAddress(_)
             | Self::FewHolders
             | Self::Unreachable { .. }
@@ -383,7 +389,14 @@ impl<'a> Finding<'a> {
 
     /// Whether the time at which this state began is unknown. The state began at some time before the machine's last report.
     pub(crate) fn has_no_beginning(&self) -> bool {
-        matches!(self, Self::Running { .. } | Self::Misconfigured(_) | Self::OtherAddress(_) | Self::Operator)
+        matches!(
+            self,
+            Self::Running { .. }
+                | Self::Misconfigured(_)
+                | Self::Differs(_)
+                | Self::OtherAddress(_)
+                | Self::Operator
+        )
     }
 
     /// Returns for how long this has been so; `None` if that is not known.

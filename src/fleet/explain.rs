@@ -5,6 +5,7 @@ mod addresses;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use linux::mac::Mac;
+use model::drift::Difference;
 use operator::cold_start::Obstacle as BootObstacle;
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +42,9 @@ pub struct Explanation {
     /// What the machine boots next; `None` if there is nothing, or that is not known.
     #[serde(default)]
     pub boots: Option<Boots>,
+    /// How the machine differs from its configuration, if it has answered.
+    #[serde(default)]
+    pub differences: Vec<Difference>,
 }
 
 /// The messages of the kernel and the first stage until a failure.
@@ -115,6 +119,7 @@ fn explanation(facts: &Facts, machine: &MachineStatus) -> Explanation {
         commands: commands(&shown, machine, findings.awaits_turn(machine)),
         sources: machine.sources.iter().map(|(address, percent)| (name(*address), *percent)).collect(),
         log: None,
+        differences: Vec::new(),
         boots: machine.boots.as_ref().map(|boot| Boots::new(boot, cannot_boot)),
     };
     if let (Finding::Unseen, Some(address)) = (shown, facts.leases.get(&machine.id)) {
@@ -165,6 +170,7 @@ fn gap(finding: &Finding<'_>) -> String {
         | Finding::Upgrading(..) => "",
         Finding::Unseen | Finding::Down => "discover",
         Finding::Misconfigured(_) => "configuration",
+        Finding::Differs(_) => "drift",
         Finding::OtherAddress(_) => addresses::GAP,
         Finding::RootMissing => "root",
         Finding::OtherArch => "kernel",

@@ -43,6 +43,9 @@ pub struct Overview {
     pub counts: BTreeMap<State, usize>,
     /// How many machines that are up have a configuration error, whatever their state.
     pub config_errors: usize,
+    /// How many machines that are up differ from their configuration, whatever their state.
+    #[serde(default)]
+    pub drifted: usize,
     /// How many machines and operators' computers have each kind of fault. Those in repair do not count.
     #[serde(default)]
     pub faults: BTreeMap<String, usize>,
@@ -128,6 +131,7 @@ impl Overview {
             cut_off: facts.lost_peers && (facts.has_network_fault || count(State::Down) > 1),
             counts: State::ALL.into_iter().map(|state| (state, count(state))).collect(),
             config_errors: facts.machines.iter().filter(|machine| machine.config_error().is_some()).count(),
+            drifted: facts.machines.iter().filter(|machine| machine.drift().is_some()).count(),
             faults: count_faults(machines),
             problems,
             conflicts: facts.conflicts.iter().take(MAX_PROBLEMS).cloned().collect(),

@@ -36,6 +36,7 @@ fn withhold_from(machine: &mut MachineStatus) {
                 withhold(&mut symptom.detail);
             }
             Condition::NeedsReboot(changes) => *changes = None,
+            Condition::Differs(drift) => while drift.shorten() {},
             _ => {}
         }
     }
@@ -63,6 +64,7 @@ mod tests {
             conditions: vec![
                 Condition::Fault(Symptom::new(FaultKind::HealthCheck, SECRET.into())),
                 Condition::NeedsReboot(Some(SECRET.into())),
+                Condition::Differs(model::drift::Drift { named: vec![SECRET.into()], more: 0 }),
             ],
             ..MachineStatus::default()
         };

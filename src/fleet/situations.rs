@@ -99,6 +99,13 @@ fn outside_of_rollouts() -> Vec<(&'static str, MachineStatus)> {
             ),
         ),
         ("needs a reboot", running().with(Condition::NeedsReboot(Some("kernel-args".into())))),
+        (
+            "drift",
+            running().with(Condition::Differs(model::drift::Drift {
+                named: vec!["/etc/motd".into(), "/home".into()],
+                more: 0,
+            })),
+        ),
         ("behind", running().with(Condition::Behind)),
         ("rebooting", running().with(Condition::RebootsOften(3))),
         ("firewall", running().with(firewall)),

@@ -205,6 +205,13 @@ pub fn explanation(explanation: &Explanation) -> Vec<String> {
     if !machine.detail.is_empty() {
         lines.push(format!("Reported: {}", machine.detail));
     }
+    if !explanation.differences.is_empty() {
+        lines.push("\nDifferences from its configuration:".to_owned());
+    }
+    for difference in &explanation.differences {
+        lines.push(format!("  {}: {}", difference.entry, difference.found));
+        lines.extend(difference.diff.iter().map(|line| format!("    {line}")));
+    }
     if let Some(log) = log {
         let what = if log.crash { "when its kernel crashed" } else { "at the failure" };
         lines.push(format!("\nIts log {what} {} ago (--log prints all):", age(log.at, *now)));

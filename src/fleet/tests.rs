@@ -701,5 +701,5 @@ fn a_machine_that_is_lost_just_after_a_change_is_explained_by_that_change() {
     }
     let problem = ConfigProblem { kind: ProblemKind::UndoneEntries, text: "any words".into() };
     let remedy = first_cause(MachineStatus { config: ConfigProgress::Failed(problem), ..running(1) }).remedy;
-    assert!(remedy.contains("--retry"), "{remedy}");
+    assert!(remedy.contains("with the same files"), "{remedy}");
 }

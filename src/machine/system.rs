@@ -8,6 +8,7 @@
 //! | `present` | names of machines whose address is not in the configuration |
 //! | [`live`] | the commands that a running system needs after a change |
 //! | [`inquiry`] | whether the running system has obeyed |
+//! | [`drift`] | the files and accounts that somebody has changed since |
 //! | `notes` | the changes whose commands are still to come |
 //! | [`packages`] | packages installed after each boot |
 //!
@@ -17,6 +18,7 @@
 
 mod accounts;
 mod distribution;
+pub mod drift;
 pub mod inquiry;
 mod lines;
 pub mod live;
@@ -43,6 +45,7 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 pub use distribution::{distribution, read_distribution};
+use drift::{Expected, Fingerprints};
 use inquiry::Questions;
 use lines::Changed;
 use notes::Notes;
@@ -124,6 +127,8 @@ pub struct Applied {
     pub failed: BTreeSet<String>,
     /// What the running system must confirm.
     pub questions: Questions,
+    /// What the paths must go on having.
+    pub expected: Expected,
 }
 
 /// How [`apply_with`] changes a running system.
@@ -131,8 +136,10 @@ pub struct Applied {
 pub struct Options {
     /// The file for the `notes`. The changes that it already lists are part of the result.
     pub notes: Option<PathBuf>,
-    /// The only paths to write, so that a retry overwrites no manual change elsewhere. `None` for all.
-    pub only: Option<BTreeSet<String>>,
+    /// What an earlier call has written. A path whose plan is still the same is left as it is, unless this call `repairs`.
+    pub written: Fingerprints,
+    /// Whether to overwrite what somebody has changed since, except for the entries of `may-differ`.
+    pub repairs: bool,
 }
 
 /// The originals of everything that the configuration has replaced in a system.
@@ -194,6 +201,9 @@ impl Root {
                 Some(link) => io::Error::other(format!(
                     "the link {link} leads to nothing in the root: choose another path, or make its target in the image"
                 )),
+                None if matches!(self.node(path), Ok(Node::Directory(_))) && !matches!(node, Node::Directory(_)) => {
+                    io::Error::other("a directory is in its place: remove that on the machine")
+                }
                 None => error,
             }
         })
@@ -296,7 +306,10 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
 
     let mut applied = Applied { problems, questions: Questions(questions), ..Applied::default() };
     let notes = options.notes.as_ref().and_then(|path| Notes::open(path, &mut applied).ok());
-    let mut writer = Writer { applied, notes, only: options.only.as_ref() };
+    let mut expected = Expected::of(&texts, &nodes);
+    let mut untouched = expected.same_as(&options.written);
+    untouched.retain(|path| !options.repairs || drift::may_differ(system, path));
+    let mut writer = Writer { applied, notes, untouched };
     let dropped = backup.nodes.iter().filter(|(path, _)| !next.nodes.contains_key(*path));
     for (path, before) in dropped.collect::<Vec<_>>().into_iter().rev() {
         if before.only_if.as_ref().is_some_and(|node| root.node(path).ok().as_ref() != Some(node)) {
@@ -354,7 +367,9 @@ pub fn apply_with(system: &System, root: &Root, options: &Options) -> io::Result
     if next != both {
         root.save_backup(&next)?;
     }
-    Ok(writer.applied)
+    let is_planned = |path: &str| next.nodes.contains_key(path) || !nodes.contains_key(path);
+    expected.retain(|path| is_planned(path) && !writer.applied.failed.contains(path));
+    Ok(Applied { expected, ..writer.applied })
 }
 
 /// Adds machines that do not run on a fixed address to `/etc/hosts`. `now` maps their addresses to their names.
@@ -398,13 +413,14 @@ impl Applied {
 }
 
 /// Changes paths, and collects the results.
-struct Writer<'a> {
+struct Writer {
     applied: Applied,
     notes: Option<Notes>,
-    only: Option<&'a BTreeSet<String>>,
+    /// The paths that keep what somebody has made of them.
+    untouched: BTreeSet<String>,
 }
 
-impl Writer<'_> {
+impl Writer {
     /// Calls `write`, which puts `node` at `path`. Returns whether the path has changed.
     fn write(
         &mut self,
@@ -413,7 +429,7 @@ impl Writer<'_> {
         is_removed: bool,
         write: impl FnOnce() -> io::Result<()>,
     ) -> bool {
-        if self.only.is_some_and(|only| !only.contains(path)) {
+        if self.untouched.contains(path) {
             return false;
         }
         let exists = *node != Node::Nothing;

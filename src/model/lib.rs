@@ -10,6 +10,7 @@
 //! | [`crowd`] | how many machines boot at once: the peers of a boot script, and what a machine downloads first |
 //! | [`decision`] | what a signed head decides |
 //! | [`disk_name`] | the names that operators use for disks |
+//! | [`drift`] | how a machine differs from the configuration that it has applied |
 //! | [`encoding`] | bytes as text |
 //! | [`event`] | events of a node, for programs and for people |
 //! | [`families`] | the kinds of addresses that a machine has |
@@ -41,6 +42,7 @@ pub mod calendar;
 pub mod crowd;
 pub mod decision;
 pub mod disk_name;
+pub mod drift;
 pub mod encoding;
 pub mod event;
 pub mod families;

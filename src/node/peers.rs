@@ -12,6 +12,7 @@ pub(crate) mod clock;
 pub(crate) mod clones;
 pub(crate) mod conflicts;
 pub mod diagnostics;
+pub(crate) mod differences;
 pub(crate) mod downloaders;
 pub(crate) mod faults;
 pub(crate) mod fitness;

@@ -12,7 +12,8 @@ mod cohorts;
 #[cfg(test)]
 mod tests;
 
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
+use std::collections::HashMap;
 use std::fmt;
 use std::rc::Rc;
 
@@ -86,6 +87,8 @@ impl fmt::Display for Reason {
     }
 }
 
+type ImageBoots = HashMap<(Option<String>, Arch), Option<Boot>>;
+
 /// All that decides what machines boot. Ask one value about many machines: it looks at the steps of a rollout only once.
 #[derive(Debug, Clone)]
 pub struct Chooser<'a> {
@@ -97,6 +100,8 @@ pub struct Chooser<'a> {
     orders: &'a Orders,
     /// Whether a machine without a name stands for an unknown one, instead of one that an operator has accepted.
     is_for_unknown: bool,
+    /// What each image of the configuration means for each architecture. Most machines have the same one.
+    of_image: RefCell<ImageBoots>,
 }
 
 #[derive(Debug)]
@@ -126,6 +131,7 @@ impl<'a> Chooser<'a> {
             steps: &NO_STEPS,
             orders: &NO_ORDERS,
             is_for_unknown: false,
+            of_image: RefCell::default(),
         }
     }
 
@@ -201,7 +207,11 @@ impl<'a> Chooser<'a> {
     #[must_use]
     pub fn possible_boots(&self, machine: Option<&str>, arch: Arch) -> Vec<Boot> {
         let Some(known) = self.deciding_rollout(machine) else {
-            return self.configured(machine, arch).into_iter().collect();
+            let mut known = self.of_image.borrow_mut();
+            let boot = known
+                .entry((self.image_of(machine).map(str::to_owned), arch))
+                .or_insert_with(|| self.configured(machine, arch).ok());
+            return Vec::from_iter(boot.clone());
         };
         let labels = known.rollout.versions();
         let mut boots: Vec<Boot> =

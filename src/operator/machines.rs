@@ -78,6 +78,9 @@ pub struct Machine {
     pub is_behind: bool,
     /// Whether it has failed to apply a part of its configuration, or has undone one.
     pub has_config_problem: bool,
+    /// The entries of its configuration that somebody has changed on it.
+    #[serde(default)]
+    pub drift: Option<model::drift::Drift>,
     /// Whether it has undone entries other than `network`, which have cut it off.
     pub has_undone_entries: bool,
 }

@@ -23,6 +23,7 @@ use fabric::store::{Store, StoreOptions};
 use fabric::trust::{ChangeId, DatedHead, Head, Release, Settings, SignedRelease, SignedSettings, TrustRoot};
 use model::settings::SETTINGS_HEAD;
 use model::{builds, foreign, settings};
+use parking_lot::Mutex;
 pub use progress::Progress;
 pub use retention::Retention;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,7 @@ pub use served::{booted, update_first_release};
 pub use signature::{Moment, Signature, now};
 pub use signer::{Draft, Intent, Signer};
 pub(crate) use signer::{LEAP, leap};
+use std::sync::Arc;
 use store_heads::{clean, drop_rollouts, protect_rollouts, tidy};
 pub use store_heads::{
     drop_release, follow_heads, protect_release, protected_releases, remove_releases, save, save_heads,
@@ -105,8 +107,19 @@ impl Fabric {
     ///
     /// # Errors
     /// If the store does not have it, or this program does not understand it.
-    pub fn configuration(&self, settings: &Settings) -> anyhow::Result<Configuration> {
-        Configuration::read(&settings::configuration_files(&self.store, settings)?, settings)
+    pub fn configuration(&self, settings: &Settings) -> anyhow::Result<Arc<Configuration>> {
+        // The steps of one command open the fabric again and again, and 10,000 machines take half a second to parse.
+        static LAST: Mutex<Option<(Settings, Arc<Configuration>)>> = Mutex::new(None);
+        let files = settings::configuration_files(&self.store, settings)?;
+        // The settings name the files by their hash. These fields do not affect the result.
+        let key = Settings { generation: 0, previous: None, image: None, ..settings.clone() };
+        let mut last = LAST.lock();
+        if let Some((_, configuration)) = last.as_ref().filter(|(known, _)| *known == key) {
+            return Ok(Arc::clone(configuration));
+        }
+        let configuration = Arc::new(Configuration::read(&files, settings)?);
+        *last = Some((key, Arc::clone(&configuration)));
+        Ok(configuration)
     }
 
     /// Returns a release; `None` if the store does not have it.

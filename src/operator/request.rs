@@ -240,8 +240,6 @@ pub struct SetConfig {
     pub parent: Option<String>,
     /// Whether the command fails if it would undo a change by another key.
     pub no_undo: bool,
-    /// Whether machines try the entries again that they have undone.
-    pub retry: bool,
     /// The fabric's own subnet, if that changes.
     pub subnet: Option<Ipv4Net>,
     /// The harms that the operator accepts.

@@ -79,7 +79,7 @@ impl Choices<'_> {
             (None, None, Some(object)) => {
                 Arc::new(Configuration::read(&decode_configuration(object)?, &settings)?)
             }
-            (None, None, None) => Arc::new(fabric.configuration(&settings)?),
+            (None, None, None) => fabric.configuration(&settings)?,
         };
         let object = |id| new_object(id).cloned().map(Bytes::from).or_else(|| fabric.store.object(&id));
         let rollouts = read(&heads, object);
@@ -136,7 +136,7 @@ impl Fabric {
     /// If the store lacks the settings or the configuration, or this program does not understand them.
     pub fn choices(&self) -> anyhow::Result<Choices<'_>> {
         let settings = self.settings()?;
-        let configuration = Arc::new(self.configuration(&settings)?);
+        let configuration = self.configuration(&settings)?;
         Ok(Choices { heads: Cow::Borrowed(&self.heads), settings, configuration, rollouts: self.rollouts() })
     }
 }

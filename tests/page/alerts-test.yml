@@ -13,6 +13,7 @@ tests:
       - {series: 'bootfabric_machines{job="j", instance="b", state="silent"}', values: 0x9 2x20}
       - {series: 'bootfabric_machines{job="j", instance="a", state="booting"}', values: 9x30}
       - {series: 'bootfabric_machines_with_config_errors{job="j", instance="a"}', values: 0x9 4x20}
+      - {series: 'bootfabric_machines_with_drift{job="j", instance="a"}', values: 0x9 2x20}
       - {series: 'bootfabric_rollouts{job="j", instance="a", state="paused"}', values: 1x30}
       - {series: 'bootfabric_rollouts{job="j", instance="a", state="stuck"}', values: 0x11 1x18}
       - {series: 'bootfabric_conflicts{job="j", instance="a"}', values: 0x11 1x18}
@@ -36,6 +37,11 @@ tests:
         exp_alerts:
           - exp_labels: {job: j, severity: warning}
             exp_annotations: {summary: "Machines with a configuration error: 4. Run `bootfabric config status`."}
+      - eval_time: 25m
+        alertname: BootfabricMachinesDiffer
+        exp_alerts:
+          - exp_labels: {job: j, severity: warning}
+            exp_annotations: {summary: "Machines that were changed by hand: 2. Run `bootfabric config status`."}
       - eval_time: 25m
         alertname: BootfabricRolloutStuck
         exp_alerts:

@@ -43,6 +43,8 @@ has which.
   --column mac=\"LAN2 MAC\"   takes the column with this title
   --column name=3           takes the third column
   --column address=         takes no column
+  --only Role=Server        takes only these rows
+In an Ansible inventory, --column names a variable.
 See docs/guide/import.md and docs/guide/warewulf.md.
 
 Exit status: 1 if the file has errors. The other machines are still printed.")]
@@ -56,6 +58,9 @@ pub(super) struct Args {
     /// Read a field from the column with this title or number; repeatable
     #[arg(long, value_name = "FIELD=TITLE")]
     column: Vec<list::Choice>,
+    /// Read only the rows with this value in a column; repeatable
+    #[arg(long, value_name = "TITLE=VALUE")]
+    only: Vec<list::Filter>,
     #[command(flatten)]
     target: TargetArgs,
 }
@@ -78,6 +83,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         disk: &OwnDisk,
         subnets,
         columns: &args.column,
+        filters: &args.only,
         bmc_user: args.bmc_user.as_deref(),
     })?;
     let active = configuration_files(&fabric.store, &settings).unwrap_or_default();
@@ -150,7 +156,7 @@ fn check(
         .and_then(|folder| review(folder, Some(fabric), settings, Checks::default(), &Roots::default()))
     {
         Ok(checked) => {
-            let mut faults = checked.faults;
+            let mut faults = [checked.errors, checked.faults].concat();
             // The first line has no field. It gets the faults that an image has with any configuration.
             faults.retain(|fault| fault.line > 1);
             faults

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::Context;
 use config::configuration::folder::Folder;
 use config::configuration::{Configuration, Problem, Problems, stored};
-use config::review::{self, Findings, Signed};
+use config::review::{self, Faults, Findings, Signed};
 use fabric::trust::{Arch, ConfigurationFiles, Release, Settings};
 use lab::topology::configuration::keep_own_entries;
 use model::arch;
@@ -98,8 +98,8 @@ pub(in crate::cli) fn review(
     roots: &Roots,
 ) -> anyhow::Result<Reviewed> {
     let checked = Checked::of(folder, fabric, settings, checks)?;
-    let findings = checked.faults(fabric, settings, roots);
-    Ok(Reviewed { config: checked.loaded, faults: findings.problems, remarks: findings.notes })
+    let Faults { errors, others } = checked.faults(fabric, settings, roots);
+    Ok(Reviewed { config: checked.loaded, errors, faults: others.problems, remarks: others.notes })
 }
 
 /// A valid configuration.
@@ -160,20 +160,23 @@ impl Checked {
     }
 
     /// Finds the entries that machines could not apply, with the images that the store has.
-    fn faults(&self, fabric: Option<&Fabric>, settings: &Settings, roots: &Roots) -> Findings {
-        let mut findings = self.faults_on(Arch::X86_64, fabric, settings, roots);
+    fn faults(&self, fabric: Option<&Fabric>, settings: &Settings, roots: &Roots) -> Faults {
+        let Faults { mut errors, others: mut findings } =
+            self.faults_on(Arch::X86_64, fabric, settings, roots);
         if fabric.is_some_and(|it| arch::ALL.into_iter().all(|arch| arch::has_image(&it.heads, arch))) {
-            findings = Findings::of_both(findings, self.faults_on(Arch::Aarch64, fabric, settings, roots));
+            findings =
+                Findings::of_both(findings, self.faults_on(Arch::Aarch64, fabric, settings, roots).others);
         }
         findings.notes.extend(self.notes.iter().cloned());
+        self.folder.name_as_given(&mut errors);
         self.folder.name_as_given(&mut findings.problems);
         self.folder.name_as_given(&mut findings.notes);
         findings.notes.extend(self.folder.notes());
-        findings
+        Faults { errors, others: findings }
     }
 
     /// Finds the faults with the releases for `arch`. An image without one is checked with the release that it has.
-    fn faults_on(&self, arch: Arch, fabric: Option<&Fabric>, settings: &Settings, roots: &Roots) -> Findings {
+    fn faults_on(&self, arch: Arch, fabric: Option<&Fabric>, settings: &Settings, roots: &Roots) -> Faults {
         let LoadedConfig { files, configuration } = &self.loaded;
         let releases = fabric.map(|fabric| Releases::new(fabric, settings, configuration, arch));
         let release_of = |image: Option<&str>| releases.as_ref()?.of(image).filter(|it| !it.is_foreign());

@@ -40,7 +40,6 @@ admits it, and encrypts its files for it.
 
 Example:
   bootfabric config replace n07 3c:ec:ef:0a:1b:2c cluster")]
-#[command(mut_arg("retry", |retry| retry.hide(true)))]
 pub(super) struct Args {
     /// Machine name
     #[arg(value_name = "NODE")]

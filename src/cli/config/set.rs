@@ -40,7 +40,6 @@ impl SetArgs {
             parent: self.parent.clone(),
             // Without a terminal, nobody would read the warning.
             no_undo: self.no_undo || self.parent.is_none() && !std::io::stdin().is_terminal(),
-            retry: self.retry,
             subnet: self.subnet,
             allowed: self.allow.harms.clone(),
             waves: waves.map(WaveArgs::request).transpose()?,

@@ -144,8 +144,8 @@ fn changes_families(fabric: &Fabric) -> anyhow::Result<bool> {
     let settings = fabric.settings()?;
     let Some(previous) = settings.previous else { return Ok(false) };
     Ok(families::differ(
-        &fabric.configuration(&fabric.settings_at(previous)?)?,
-        &fabric.configuration(&settings)?,
+        &*fabric.configuration(&fabric.settings_at(previous)?)?,
+        &*fabric.configuration(&settings)?,
     ))
 }
 
@@ -176,6 +176,7 @@ fn to_json(summary: &Summary<'_>, overview: &Overview, id: fabric::id::ObjectId)
             "problem": config.problem.as_deref().unwrap_or_default(),
             "needs_reboot": config.needs_reboot,
             "reboot_reason": config.reboot_reason,
+            "differs": config.differs,
             "state": config.state,
             "needs_person": machine.needs_person(),
             "mark": machine.mark.as_ref().filter(|_| machine.is_excused()).map(|mark| mark.kind),
@@ -205,6 +206,13 @@ fn verdict(summary: &Summary<'_>, overview: &Overview, args: &Args) -> anyhow::R
         let name = Printable::line(first.label());
         bail!(
             "{failed} of {all} machines could not apply configuration {generation}: see `bootfabric explain {name}`"
+        );
+    }
+    if let Some((first, _)) = summary.counted().find(|(_, config)| config.state == ConfigState::Differs) {
+        let changed = summary.count(&[ConfigState::Differs]);
+        let name = Printable::line(first.label());
+        bail!(
+            "{changed} of {all} machines differ from configuration {generation}: see `bootfabric explain {name}`"
         );
     }
     let busy = summary.count(&[ConfigState::Applying, ConfigState::Booting]);

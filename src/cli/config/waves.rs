@@ -19,7 +19,7 @@ const REPLACED: &str =
 
 // Each of these options implies `--waves`.
 #[derive(Debug, clap::Args)]
-#[group(id = "in-waves", conflicts_with = "retry", args = [
+#[group(id = "in-waves", args = [
     "waves", "canary", "wave", "max_down", "soak", "patience", "drain_timeout", "health", "drain", "resume", "restart",
     "no_wait",
 ])]
@@ -105,8 +105,6 @@ mod tests {
     struct Alone {
         #[command(flatten)]
         waves: WaveArgs,
-        #[arg(long)]
-        retry: bool,
     }
 
     #[test]

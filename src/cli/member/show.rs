@@ -41,7 +41,7 @@ pub(super) struct Listing<'a> {
 pub(super) fn read(target: &TargetArgs, fabric: &Fabric) -> anyhow::Result<Members> {
     let configuration = fabric.configuration(&fabric.settings()?).ok();
     let remembered = identities::remembered(&target.home()?);
-    Members::of(fabric, configuration.as_ref(), target.presence(fabric)?, remembered)
+    Members::of(fabric, configuration.as_deref(), target.presence(fabric)?, remembered)
 }
 
 /// Combines the members with what the waiting machines have `said`.

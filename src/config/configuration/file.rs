@@ -216,14 +216,11 @@ impl Reader {
     fn end(&mut self, section: Section<'_>) {
         for (name, _) in section.table {
             let unknown = name.get_ref().as_ref();
-            let alike = |known: &&&str| {
-                known.len().abs_diff(unknown.len()) <= 2 && strsim::damerau_levenshtein(known, unknown) <= 2
-            };
-            let why = match section.known.iter().find(alike) {
-                _ if ["arch", "architecture"].contains(&unknown) => {
-                    "unknown field: remove it, because each machine gets the release for its own architecture \
-                     (docs/guide/arm64.md)".to_owned()
-                }
+            // In a short word, two edits lead to an unrelated one.
+            let most_edits = if unknown.len() < 5 { 1 } else { 2 };
+            let edits = |known: &&&str| strsim::damerau_levenshtein(known, unknown);
+            let near = section.known.iter().filter(|known| known.len().abs_diff(unknown.len()) <= most_edits);
+            let why = match near.min_by_key(edits).filter(|known| edits(known) <= most_edits) {
                 Some(known) => format!("unknown field: did you mean `{known}`?"),
                 None => format!("unknown field; expected one of {}", section.known.join(", ")),
             };

@@ -3,6 +3,7 @@
 use super::modes::BondMode;
 use super::saved::without_type_names;
 use super::text::{Mistake, Texts};
+use crate::vocabulary::{self, Table, WITH_ENTRIES};
 
 /// Returns the explanation of a mistake.
 pub(super) fn explain(texts: &Texts<'_>, mistake: &Mistake) -> String {
@@ -39,6 +40,27 @@ pub(super) fn explain(texts: &Texts<'_>, mistake: &Mistake) -> String {
         "ipv6" | "dns6" | "dhcp" if why.starts_with("unknown field") => {
             "this is a setting of a subnet: move it to the section of your subnet, like [subnet.\"10.77.0.0/22\"]".to_owned()
         }
+        _ if let Some(advice) = table_of_unknown(mistake).and_then(|table| vocabulary::for_field(table, name)) => {
+            format!("unknown field: {advice}")
+        }
+        "dhcp" if field.starts_with("subnet.") && value == "false" => {
+            "if another server gives the addresses, write dhcp = \"site\"".to_owned()
+        }
+        "syslog" if bare.starts_with("udp:") => {
+            format!("machines forward their journal only over TCP: write \"{}\"", bare.replacen("udp:", "tcp:", 1))
+        }
+        "kernel-args" if why.starts_with("invalid type: sequence") => {
+            "write one string with spaces, like \"quiet console=ttyS0\"".to_owned()
+        }
+        "options" if field.contains(".mounts.") && why.starts_with("invalid type: sequence") => {
+            "write one string with commas, like \"ro,nofail\"".to_owned()
+        }
+        "modules" if why.starts_with("invalid type: sequence") => {
+            "write one entry for each module, like modules.nvidia = true".to_owned()
+        }
+        "may-differ" if why.starts_with("invalid type") => {
+            "write one entry for each name, like may-differ.\"/etc/motd\" = true".to_owned()
+        }
         "groups"
             if field.starts_with("node.")
                 && field.matches('.').count() == 2
@@ -65,5 +87,21 @@ pub(super) fn explain(texts: &Texts<'_>, mistake: &Mistake) -> String {
             format!("a number has no quotes: write {name} = {bare}")
         }
         _ => without_type_names(why),
+    }
+}
+
+/// Returns the table that lacks the field of a `mistake`; `None` for other mistakes.
+fn table_of_unknown(Mistake { field, why, .. }: &Mistake) -> Option<Table> {
+    // serde reports the fields of entries, and `file` those of sections.
+    if why.starts_with("unknown field `") {
+        let kind =
+            WITH_ENTRIES.into_iter().filter_map(|kind| Some((field.find(&format!(".{kind}."))?, kind)));
+        return kind.min().map(|(_, kind)| Table::Entry(kind));
+    }
+    match field.split('.').next() {
+        _ if !why.starts_with("unknown field") => None,
+        Some("subnet") => Some(Table::Subnet),
+        Some("device") => None,
+        _ => Some(Table::Layer),
     }
 }

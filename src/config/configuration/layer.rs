@@ -24,8 +24,8 @@ use super::modes::{BondMode, HashPolicy, InfinibandMode, LacpRate};
 use super::rules::{Command, MaxDown, Seconds};
 use super::words::{
     AccountPath, Collector, Destination, FileMode, FilePath, HealthTimeout, InterfaceAddress, InterfaceName,
-    Line, Metric, ModuleName, Mtu, NameSuffix, Offload, PackageName, PasswordHash, PortName, Router,
-    SysctlName, TimeSource, TimeZone, UnitName, UserName, VlanId,
+    Line, Locale, Metric, ModuleName, Mtu, NameSuffix, Offload, PackageName, PasswordHash, PortName, Router,
+    SysctlName, TimeSource, TimeZone, UnitName, UserName, VlanId, Watched,
 };
 pub use agent::Agent;
 pub use health_checks::HealthChecks;
@@ -142,7 +142,7 @@ impl<'de, T: Deserialize<'de> + Shorthand> Deserialize<'de> for Entry<T> {
         impl<'de, T: Deserialize<'de> + Shorthand> Visitor<'de> for Reader<T> {
             type Value = Entry<T>;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, "{}, or false to remove it", T::FORM)
+                write!(f, "{}, or false to remove an inherited entry", T::FORM)
             }
             fn visit_bool<E: Error>(self, is: bool) -> Result<Entry<T>, E> {
                 let entry = if is { T::plain().map(Entry::Is) } else { Some(Entry::Removed) };
@@ -176,6 +176,10 @@ impl<'de, T: Deserialize<'de> + Shorthand> Deserialize<'de> for Entry<T> {
 pub struct SystemLayer {
     /// A name of the time zone database, such as `Europe/Berlin`.
     pub(crate) timezone: Option<TimeZone>,
+    /// The locale of logins and services, such as `en_US.UTF-8`.
+    pub(crate) locale: Option<Locale>,
+    /// The entries that another program may change.
+    pub(crate) may_differ: BTreeMap<Watched, bool>,
     /// Time servers, and a group that keeps the time.
     pub(crate) ntp: Option<OneOrMany<TimeSource>>,
     /// Users of the system.
@@ -234,7 +238,7 @@ pub struct SystemLayer {
     pub(crate) time_sources: Option<FilePath>,
 }
 
-layered!(SystemLayer: timezone ntp users groups files units mounts swap sysctl modules network packages syslog
+layered!(SystemLayer: timezone locale may_differ ntp users groups files units mounts swap sysctl modules network packages syslog
     scratch agent health_checks health_timeout restart drain drain_timeout resume health soak max_down user_data vars admin_group unit_names time_sources);
 layered!(Agent: cpus job_upload_limit open_ports);
 

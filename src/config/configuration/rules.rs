@@ -218,11 +218,14 @@ impl Configuration {
             }
             merged
         };
+        let [before, after] = [self, next].map(lasting);
+        let user_data = before.user_data.as_ref().map(toml::Spanned::get_ref);
         self.kernel_args(machine) != next.kernel_args(machine)
+            || user_data.is_some_and(|name| self.files.get(name) != next.files.get(name))
             || self.lists(name) != next.lists(name)
             || self.addresses_of(name) != next.addresses_of(name)
             || self.changes_leased_network(next, machine)
-            || !lasting(self).stays_in(&lasting(next))
+            || !before.stays_in(&after)
     }
 }
 

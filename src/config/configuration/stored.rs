@@ -32,14 +32,15 @@ pub(super) fn is_generated(name: &str) -> bool {
     name.starts_with(LATER)
 }
 
-/// Whether the texts of a valid configuration set the field at `path`, in which `*` stands for any name.
-pub fn has_field(files: &ConfigurationFiles, path: &str) -> bool {
+/// Returns the first of the fields at `paths` that a valid configuration sets. `*` stands for any name.
+pub fn first_set<'a>(files: &ConfigurationFiles, paths: &[&'a str]) -> Option<&'a str> {
     fn has(table: &Table, path: &str) -> bool {
         let (first, rest) = path.split_once('.').unwrap_or((path, ""));
         let mut matches = table.iter().filter(|(name, _)| first == "*" || *name == first);
         matches.any(|(_, value)| rest.is_empty() || value.as_table().is_some_and(|inner| has(inner, rest)))
     }
-    merged(files).is_ok_and(|table| has(&table, path))
+    let table = merged(files).ok()?;
+    paths.iter().copied().find(|path| has(&table, path))
 }
 
 /// Returns the only text of a valid configuration, or all its texts merged into one.

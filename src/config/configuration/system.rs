@@ -14,7 +14,7 @@ pub use super::interfaces::Interfaces;
 use super::layer::{self, Entries, Entry, Layered, SystemLayer, Unit};
 use super::template::Templates;
 use super::time::TimeGroup;
-use super::words::{FileMode, UnitName};
+use super::words::{FileMode, UnitName, Watched};
 use super::{Configuration, Problem};
 
 /// Names that differ between distributions, in the language of the configuration.
@@ -45,6 +45,10 @@ pub struct System {
     pub time_sources: Option<String>,
     /// A name of the time zone database.
     pub timezone: Option<String>,
+    /// The locale of logins and services.
+    pub locale: Option<String>,
+    /// What another program may change, by the names that differences have.
+    pub may_differ: BTreeSet<String>,
     /// The group whose members may become root.
     pub admin_group: Option<String>,
     /// Users by name.
@@ -91,6 +95,7 @@ impl System {
         self.ntp.clear();
         self.time_group = None;
         self.timezone = None;
+        self.locale = None;
         self.user_data = None;
         self.syslog = None;
         self.mounts.clear();
@@ -293,6 +298,8 @@ impl Configuration {
             time_group,
             time_sources: layer.time_sources.map(|path| path.0),
             timezone: layer.timezone.map(|zone| zone.0),
+            locale: layer.locale.map(|locale| locale.0),
+            may_differ: may_differ(&layer.may_differ, &layer.unit_names),
             admin_group: layer.admin_group.map(|name| name.0),
             users: present(layer.users).map(|(name, user)| (name.0, user)).collect(),
             groups: present(layer.groups).map(|(name, group)| (name.0, group)).collect(),
@@ -324,6 +331,13 @@ impl Configuration {
         let mut network = Entries::new();
         self.layers_of(machine).for_each(|layer| network.override_with(&layer.network));
         present(network).map(|(name, interface)| (name.0, interface)).collect()
+    }
+
+    /// Returns what another program may change on a machine of any distribution.
+    pub fn may_differ(&self, machine: Option<&str>) -> BTreeSet<String> {
+        let mut entries = BTreeMap::new();
+        self.layers_of(machine).for_each(|layer| entries.override_with(&layer.may_differ));
+        may_differ(&entries, &BTreeMap::new())
     }
 
     /// Returns how much of a machine its node may use.
@@ -532,6 +546,15 @@ fn present<K: Ord, T>(entries: Entries<K, T>) -> impl Iterator<Item = (K, T)> {
 /// Returns the name that a unit has in this distribution.
 fn renamed(unit: &UnitName, names: &BTreeMap<UnitName, UnitName>) -> String {
     names.get(unit).unwrap_or(unit).0.clone()
+}
+
+/// Returns the entries of `may-differ` that are true, with the full names that units have in this distribution.
+fn may_differ(entries: &BTreeMap<Watched, bool>, names: &BTreeMap<UnitName, UnitName>) -> BTreeSet<String> {
+    let named = |entry: &Watched| match entry.strip_prefix("unit ").map(|unit| unit.to_owned().try_into()) {
+        Some(Ok(unit)) => format!("unit {}", renamed(&unit, names)),
+        _ => entry.0.clone(),
+    };
+    entries.iter().filter(|(_, may)| **may).map(|(entry, _)| named(entry)).collect()
 }
 
 #[cfg(test)]

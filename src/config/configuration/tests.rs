@@ -400,7 +400,7 @@ fn mistakes_in_the_system_have_their_place_and_a_remedy() {
     for (text, place, word) in [
         ("[all]\ntimezone = 'Eu rope'", "2: all.timezone", "timedatectl"),
         ("[all]\nusers.Ann = {}", "2: all.users", "lower-case"),
-        ("[all]\nusers.ann = true", "2: all.users.ann", "false to remove it"),
+        ("[all]\nusers.ann = true", "2: all.users.ann", "false to remove an inherited entry"),
         ("[all]\nusers.ann.password-hash = 'secret'", "2: all.users.ann.password-hash", "mkpasswd"),
         ("[all.users.ann]\nuid = 'x'\nkeys = 1", "3: all.users.ann.keys", "unknown field"),
         ("[all.files.'etc/x']\ntext = ''", "1: all.files", "absolute"),

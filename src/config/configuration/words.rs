@@ -237,6 +237,34 @@ word!(
     }
 );
 word!(
+    /// The name of a locale (locale(7)).
+    Locale,
+    |text| {
+        let name = text.split(['.', '@']).next().unwrap_or_default();
+        let (language, country) = name.split_once('_').unwrap_or((name, "XX"));
+        let is_language =
+            (2..=3).contains(&language.len()) && language.bytes().all(|b| b.is_ascii_lowercase());
+        let is_country = country.len() == 2 && country.bytes().all(|b| b.is_ascii_uppercase());
+        let is_locale =
+            is_plain(text, 64, b"_.-@") && (["C", "POSIX"].contains(&name) || is_language && is_country);
+        need(is_locale, text, "a locale, like en_US.UTF-8 or C.UTF-8")
+    }
+);
+word!(
+    /// Something that a machine compares with its configuration, by the name that `status` gives it.
+    Watched,
+    |text| match text.split_once(' ') {
+        _ if text.starts_with('/') && (text.contains('*') || text.ends_with('/')) => {
+            Err("write the path of a file or a directory, like \"/etc/slurm\"".to_owned())
+        }
+        _ if text.starts_with('/') => Line::try_from(text.to_owned()).map(drop),
+        Some(("unit", unit)) => UnitName::try_from(unit.to_owned()).map(drop),
+        Some(("sysctl" | "module" | "swap", _)) => Ok(()),
+        Some(("user" | "group", _)) => Err("for an account, name its file, like \"/etc/shadow\"".to_owned()),
+        _ => need(false, text, "a path, or a name like \"unit slurmd\" or \"sysctl vm.swappiness\""),
+    }
+);
+word!(
     /// What follows a machine's name in the name of a further interface.
     NameSuffix,
     |text| {

@@ -1,6 +1,6 @@
 //! Reads an Ansible inventory: its hosts, its groups, and the variables that hold addresses.
 //!
-//! A variable counts if a column of a list could have its name. The others stay Ansible's, and are reported by name.
+//! A variable counts if a column of a list could have its name, or if `--column` names it. The others stay Ansible's, and are reported by name.
 //! A host has the variables of its groups, in Ansible's order, and then its own.
 
 pub(super) mod ini;
@@ -17,7 +17,7 @@ use linux::mac::Mac;
 use super::draft::{Draft, Listed, Remarks, Unreadable};
 use super::files::{Files, MAX_DEPTH};
 use super::hosts::is_inside;
-use super::list::{self, Column};
+use super::list::{self, Choice, Column};
 use super::values::{PASSWORD, is_secret};
 pub(super) use ini::is_ini;
 pub(super) use tree::is_yaml;
@@ -64,15 +64,28 @@ pub(super) struct Inventory {
     hosts: BTreeMap<String, Host>,
     /// How many names the patterns have had so far.
     names: usize,
+    /// The values of `--column`.
+    choices: Vec<Choice>,
 }
 
 /// A variable as it is written: its line, its name, and its values. `None` stands for a nested value.
 type Written = (usize, String, Option<Vec<String>>);
 
 /// Returns a variable if it fills a field, and else reports it.
-fn variable((line, name, values): Written, owner: &str, remarks: &mut Remarks) -> Option<(String, Variable)> {
-    let column =
+fn variable(
+    (line, name, values): Written,
+    choices: &[Choice],
+    owner: &str,
+    remarks: &mut Remarks,
+) -> Option<(String, Variable)> {
+    let usual =
         if HOST_VARIABLES.contains(&name.as_str()) { Some(Column::Address) } else { Column::titled(&name) };
+    let chosen = choices.iter().find(|choice| choice.title() == name).map(Choice::column);
+    let column = chosen.or(usual.filter(|column| choices.iter().all(|choice| choice.column() != *column)));
+    let values = match column {
+        Some(Column::Mac | Column::BmcMac) => values.map(|all| all.into_iter().map(restored_mac).collect()),
+        _ => values,
+    };
     let is_computed = |value: &String| value.contains("{{") || value.starts_with("$ANSIBLE_VAULT");
     let why = match column.zip(values) {
         Some((Column::Name | Column::Group | Column::Image | Column::KernelArgs, _)) | None => {
@@ -100,7 +113,39 @@ fn variable((line, name, values): Written, owner: &str, remarks: &mut Remarks) -
     None
 }
 
+/// Returns the MAC address that `ansible-inventory` has printed as a number. YAML 1.1 reads `52:54:00:12:34:56` in base 60.
+fn restored_mac(value: String) -> String {
+    const FIRST_BYTE: u64 = 60_u64.pow(5);
+    match value.parse::<u64>() {
+        Ok(number) if value.len() < 12 && (10..100).contains(&(number / FIRST_BYTE)) => {
+            let rest = (0..5).rev().map(|place| format!(":{:02}", number / 60_u64.pow(place) % 60));
+            format!("{}{}", number / FIRST_BYTE, rest.collect::<String>())
+        }
+        _ => value,
+    }
+}
+
 impl Inventory {
+    fn new(choices: &[Choice]) -> Self {
+        Self { choices: choices.to_vec(), ..Self::default() }
+    }
+
+    /// Fails if a value of `--column` fills no field.
+    fn check_choices(&self) -> Result<(), Unreadable> {
+        for choice in self.choices.iter().filter(|choice| !choice.title().is_empty()) {
+            let of_hosts = self.hosts.values().map(|host| &host.variables);
+            let mut all = of_hosts.chain(self.groups.values().map(|group| &group.variables));
+            if !all.any(|variables| variables.contains_key(choice.title())) {
+                let why = format!(
+                    "no variable `{}` fills that field: --column takes one for mac, address, rack or the BMC",
+                    choice.title()
+                );
+                return Err((1, why));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns a group, which may be new.
     fn group(&mut self, line: usize, name: &str) -> Result<&mut Group, Unreadable> {
         if self.groups.len() > MAX_GROUPS {
@@ -110,11 +155,13 @@ impl Inventory {
     }
 
     fn set(&mut self, name: &str, written: Written, remarks: &mut Remarks) -> Result<(), Unreadable> {
-        let group = self.group(written.0, name)?;
+        let line = written.0;
         if written.1 == "ansible_group_priority" {
-            group.priority = written.2.unwrap_or_default().first().and_then(|value| value.parse().ok());
+            let priority = written.2.unwrap_or_default().first().and_then(|value| value.parse().ok());
+            self.group(line, name)?.priority = priority;
         } else {
-            group.variables.extend(variable(written, name, remarks));
+            let variable = variable(written, &self.choices, name, remarks);
+            self.group(line, name)?.variables.extend(variable);
         }
         Ok(())
     }
@@ -141,8 +188,10 @@ impl Inventory {
         }
         let names = pattern::expand(pattern, MAX_NAMES - self.names).map_err(|why| (line, why))?;
         self.names += names.len();
-        let variables: Variables =
-            written.into_iter().filter_map(|it| variable(it, pattern, remarks)).collect();
+        let variables: Variables = written
+            .into_iter()
+            .filter_map(|written| variable(written, &self.choices, pattern, remarks))
+            .collect();
         for name in names {
             let host = self.hosts.entry(name).or_insert_with(|| Host { line, ..Host::default() });
             host.groups.insert(group.to_owned());
@@ -206,6 +255,7 @@ impl Inventory {
             let why = "it is not read: import the output of `ansible-inventory -i FILE --list --yaml`, which has its variables";
             draft.remarks.note(1, &format!("directory {directory}"), "", why);
         }
+        self.check_choices()?;
         let depths = self.depths()?;
         for (name, group) in self.groups.iter().filter(|(name, _)| !BUILT_IN.contains(&name.as_str())) {
             draft.group(group.line, name, Vec::new());

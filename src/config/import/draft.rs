@@ -2,6 +2,8 @@
 //!
 //! The checks of `config check` judge the text. A field that they refuse becomes a comment, and is reported.
 
+mod ranges;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -27,6 +29,8 @@ pub type Unreadable = (usize, String);
 const MAX_ROUNDS: usize = 16;
 /// Most lines that a remark lists.
 const MAX_LINES: usize = 4;
+/// Longest list of names in a printed remark, in bytes.
+const MAX_NAMES: usize = 200;
 
 /// One line of the configuration.
 #[derive(Debug, Clone)]
@@ -47,9 +51,9 @@ impl Entry {
         Self::new(key, quoted(text), line)
     }
 
-    /// Returns its value, if that is an IPv4 address and no comment.
+    /// Returns its value, if that is an IPv4 address.
     fn address(&self) -> Option<Ipv4Addr> {
-        self.value.trim_matches('"').parse().ok().filter(|_| !self.is_comment)
+        self.value.trim_matches('"').parse().ok()
     }
 
     /// Returns it as a comment, for the operator to complete.
@@ -141,7 +145,12 @@ pub struct Remark {
 impl fmt::Display for Remark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let of = if self.of.is_empty() { "" } else { " of " };
-        write!(f, "{}{of}{}: {}", self.field, fold(self.of.iter().map(String::as_str)), self.why)
+        let mut names = fold(self.of.iter().map(String::as_str));
+        if names.len() > MAX_NAMES {
+            names.truncate(names.floor_char_boundary(MAX_NAMES));
+            names = format!("{names}… ({} in all, which --json lists)", self.of.len());
+        }
+        write!(f, "{}{of}{names}: {}", self.field, self.why)
     }
 }
 
@@ -216,6 +225,7 @@ pub struct Draft {
 }
 
 /// A section of the text; without a `header`, the fields before the first one. `owner` is its name in remarks.
+#[derive(Clone)]
 struct Section {
     header: String,
     owner: String,
@@ -344,10 +354,14 @@ impl Draft {
             subnets.own
         );
         for Machine { name, entries, .. } in &mut self.machines {
-            let address = entries.iter().find(|entry| entry.key == "bmc.address").and_then(Entry::address);
-            if address.and_then(|address| subnets.of(address)).is_none() {
-                for entry in entries.iter_mut().filter(|entry| entry.key == "bmc.mac") {
-                    entry.is_comment = true;
+            let address = entries.iter().find(|entry| entry.key == "bmc.address");
+            let is_served =
+                address.and_then(Entry::address).is_some_and(|address| subnets.of(address).is_some());
+            // An address that is a comment has a remark of its own.
+            let is_comment = address.is_some_and(|entry| entry.is_comment);
+            for entry in entries.iter_mut().filter(|entry| entry.key == "bmc.mac") {
+                entry.is_comment |= is_comment || !is_served;
+                if !is_served {
                     self.remarks.note(entry.line, "bmc.mac", name, &why);
                 }
             }
@@ -465,6 +479,11 @@ impl Draft {
             let (configuration, places) = write(&sections);
             let problems = check(&configuration)?;
             if problems.is_empty() {
+                // A machine can be in only one range, so a section of those without a MAC address may be in the way.
+                let configuration = match ranges::fold_runs(&sections).map(|sections| write(&sections).0) {
+                    Some(shorter) if check(&shorter)?.is_empty() => shorter,
+                    _ => configuration,
+                };
                 return Ok(Imported {
                     configuration,
                     machines: self.machines.len(),
@@ -548,7 +567,7 @@ fn write(sections: &[Section]) -> (String, BTreeMap<usize, Place>) {
     let mut places = BTreeMap::new();
     for (section, Section { header, entries, .. }) in sections.iter().enumerate() {
         // Only a range is in quotes.
-        if header.starts_with("node.\"") {
+        if header.starts_with("node.\"") && entries.is_empty() {
             lines.push("# Machines may lack `mac` if a range lists them.".to_owned());
         }
         lines.push(if header.is_empty() { site::HEADING.to_owned() } else { format!("[{header}]") });

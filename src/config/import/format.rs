@@ -8,8 +8,8 @@ use model::encoding;
 use super::draft::{Draft, Unreadable};
 use super::files::{Disk, Files};
 use super::subnets::Subnets;
-use super::yaml::{self, Value};
 use super::{ansible, dhcpd, dnsmasq, hosts, kea, list, warewulf};
+use crate::yaml::{self, Value};
 
 /// The end of the error about a file of no known format.
 const OTHER_FORMATS: &str = "The import reads CSV lists, dhcpd.conf, kea-dhcp4.conf, dnsmasq's host lines, /etc/ethers, \
@@ -27,6 +27,8 @@ pub struct Input<'a> {
     pub subnets: Subnets<'a>,
     /// The values of `--column`.
     pub columns: &'a [list::Choice],
+    /// The values of `--only`.
+    pub filters: &'a [list::Filter],
     /// The user for the BMCs that have none in the file.
     pub bmc_user: Option<&'a str>,
 }
@@ -72,7 +74,7 @@ impl Format {
         } else if dhcpd::is_configuration(text) {
             Self::Dhcpd
         } else if !columns.is_empty() {
-            return None;
+            return ansible::is_ini(text, has_header).then_some(Self::AnsibleIni);
         } else if dnsmasq::is_ethers(text, has_header) {
             Self::Ethers
         } else if dnsmasq::is_hostsfile(text, has_header) {
@@ -154,8 +156,13 @@ pub fn read(input: &Input<'_>) -> anyhow::Result<Draft> {
     }
     let format = known.unwrap_or(Format::List);
     ensure!(
-        columns.is_empty() || format == Format::List,
+        columns.is_empty() || matches!(format, Format::List | Format::AnsibleIni | Format::AnsibleYaml),
         "{file} is read as {}, which has no columns: remove --column",
+        format.name()
+    );
+    ensure!(
+        input.filters.is_empty() || format == Format::List,
+        "{file} is read as {}, which has no rows: remove --only",
         format.name()
     );
     let mut files = Files::new(disk, path, text);
@@ -177,7 +184,7 @@ pub fn read(input: &Input<'_>) -> anyhow::Result<Draft> {
 }
 
 fn read_as(format: Format, input: &Input<'_>, files: &mut Files<'_>) -> Result<Draft, Unreadable> {
-    let Input { text, subnets, columns, bmc_user, .. } = *input;
+    let Input { text, subnets, columns, filters, bmc_user, .. } = *input;
     let subnet = subnets.own;
     let mut draft = Draft::default();
     draft.notes.push(format!(
@@ -187,7 +194,7 @@ fn read_as(format: Format, input: &Input<'_>, files: &mut Files<'_>) -> Result<D
     draft.is_of_dhcp_server =
         matches!(format, Format::Dhcpd | Format::Kea | Format::Dnsmasq | Format::Hostsfile);
     let hosts = match format {
-        Format::List => return list::read(text, columns, subnet, bmc_user),
+        Format::List => return list::read(text, columns, filters, subnet, bmc_user),
         Format::Warewulf => return warewulf::read(text, subnet, bmc_user),
         Format::Dhcpd => dhcpd::read(text, subnets, files, &mut draft)?,
         Format::Kea => kea::read(text, subnets, files, &mut draft)?,
@@ -195,11 +202,10 @@ fn read_as(format: Format, input: &Input<'_>, files: &mut Files<'_>) -> Result<D
         Format::Hostsfile => dnsmasq::read(dnsmasq::Kind::Hosts, text, files, &mut draft),
         Format::Ethers => dnsmasq::read(dnsmasq::Kind::Ethers, text, files, &mut draft),
         Format::AnsibleIni => {
-            ansible::ini::read(text, &mut draft)?.hosts(subnet, bmc_user, files, &mut draft)?
+            ansible::ini::read(text, columns, &mut draft)?.hosts(subnet, bmc_user, files, &mut draft)?
         }
-        Format::AnsibleYaml => {
-            ansible::tree::read(text, subnet, &mut draft)?.hosts(subnet, bmc_user, files, &mut draft)?
-        }
+        Format::AnsibleYaml => ansible::tree::read(text, columns, subnet, &mut draft)?
+            .hosts(subnet, bmc_user, files, &mut draft)?,
     };
     hosts::add(hosts, subnet, bmc_user, &mut draft);
     Ok(draft)

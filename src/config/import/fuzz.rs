@@ -32,8 +32,15 @@ impl Disk for Mirror<'_> {
 pub fn any(bytes: &[u8]) -> Option<()> {
     let text = &text(bytes)?;
     let path = Path::new("input.conf");
-    let input =
-        Input { path, text, disk: &Mirror(text), subnets: SUBNETS, columns: &[], bmc_user: Some("admin") };
+    let input = Input {
+        path,
+        text,
+        disk: &Mirror(text),
+        subnets: SUBNETS,
+        columns: &[],
+        filters: &[],
+        bmc_user: Some("admin"),
+    };
     finish(format::read(&input).ok()?)
 }
 
@@ -41,8 +48,8 @@ pub fn any(bytes: &[u8]) -> Option<()> {
 pub fn csv(bytes: &[u8]) -> Option<()> {
     let text = text(bytes)?;
     let choices = ["name=1".parse::<list::Choice>().ok()?];
-    let draft = list::read(&text, &[], SUBNET, None);
-    finish(draft.or_else(|_| list::read(&text, &choices, SUBNET, Some("admin"))).ok()?)
+    let draft = list::read(&text, &[], &[], SUBNET, None);
+    finish(draft.or_else(|_| list::read(&text, &choices, &[], SUBNET, Some("admin"))).ok()?)
 }
 
 fn text(bytes: &[u8]) -> Option<String> {

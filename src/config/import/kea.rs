@@ -13,7 +13,7 @@ use super::files::Files;
 use super::hosts::{add_client_id, colon_bytes};
 use super::subnets::Subnets;
 use super::values::{BOOT_FILES, CONDITIONS, LEASES, NO_SETTING, OPTIONS, POOLS, REFUSED, keyword};
-use super::yaml::{Node, Value};
+use crate::yaml::{Node, Value};
 
 /// The options that become fields of the subnet: name, code and field.
 const SUBNET_FIELDS: [(&str, &str, &str); 3] =

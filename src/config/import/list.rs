@@ -1,6 +1,7 @@
 //! Reads a list of machines as spreadsheets save it: with any usual separator, titles, empty rows and further columns.
 
 mod columns;
+mod filter;
 
 use std::collections::BTreeSet;
 
@@ -14,6 +15,7 @@ use super::values::{REFUSED, bmc_address, bmc_mac, is_secret, kernel_args, kerne
 pub use columns::Choice;
 pub(super) use columns::{Column, is_bmc};
 use columns::{Columns, address, is_mac};
+pub use filter::Filter;
 
 const SEPARATORS: [u8; 4] = *b",;\t|";
 /// How many rows of titles may precede the header.
@@ -22,6 +24,8 @@ const MAX_TITLES: usize = 100;
 const NOTHING: [&str; 10] = ["-", "--", "–", "—", "?", "n/a", "#n/a", "null", "nan", "\\n"];
 /// What spreadsheets save for a formula that fails.
 const FAILURES: [&str; 6] = ["#REF!", "#VALUE!", "#NAME?", "#DIV/0!", "#NUM!", "#NULL!"];
+/// The titles of columns that tell servers from other devices, in lower case.
+const KINDS: [&str; 6] = ["role", "device role", "device_role", "type", "device type", "kind"];
 /// The fields of which a machine needs one.
 const ADDRESSES: [Column; 3] = [Column::Mac, Column::Address, Column::Bmc];
 
@@ -138,21 +142,38 @@ fn cell(text: &str) -> String {
 pub(super) fn read(
     text: &str,
     choices: &[Choice],
+    filters: &[Filter],
     subnet: Ipv4Net,
     bmc_user: Option<&str>,
 ) -> Result<Draft, Unreadable> {
     let no_header = || {
+        let is_header = |row: &Row| row.cells.len() > 1 && row.has_title(Column::Name, choices);
+        if let Some(row) = SEPARATORS
+            .iter()
+            .find_map(|separator| rows(text, *separator, MAX_TITLES).into_iter().find(is_header))
+        {
+            return (
+                row.line,
+                "no column has addresses: export the list with MAC addresses or IP addresses".to_owned(),
+            );
+        }
         let why = "there is no header: add a row with the titles `name` and `mac`, `address` or `bmc`, or name the \
                    columns like --column name=1";
         (1, why.to_owned())
     };
-    let (all, titles) = table(text, choices).ok_or_else(no_header)?;
+    let (mut all, titles) = table(text, choices).ok_or_else(no_header)?;
     if let Some(row) = all.last().filter(|row| row.is_open) {
         return Err((row.line, "a quote in this row is never closed: remove it, or close it".into()));
     }
-    let (header, rows) = all.get(titles..).and_then(<[Row]>::split_first).ok_or_else(no_header)?;
+    let mut rows = all.split_off(all.len().min(titles + 1));
+    let header = all.get(titles).ok_or_else(no_header)?;
+    filter::apply(filters, header, &mut rows)?;
     let mut draft = Draft::default();
-    let columns = Columns::new(header, rows, choices, subnet, &mut draft)?;
+    if filters.is_empty() && header.cells.iter().any(|title| KINDS.contains(&title.to_lowercase().as_str())) {
+        let note = "each row is read as a machine: leave out switches and the like, as in --only Role=Server";
+        draft.notes.push(note.to_owned());
+    }
+    let columns = Columns::new(header, &rows, choices, subnet, &mut draft)?;
     for row in all.iter().take(titles).filter(|row| row.has_address()) {
         let why = format!("line {} is above the header: move it down if it is a machine", row.line);
         if columns.get(row, Column::Mac).parse::<Mac>().is_ok() && !row.cell(0).starts_with('#') {
@@ -162,7 +183,7 @@ pub(super) fn read(
         }
     }
     let mut seen = BTreeSet::from([&header.cells]);
-    for row in rows {
+    for row in &rows {
         if row.is_comment(header) {
             draft.remarks.note(row.line, "row", "", "rows that begin with `#` are comments");
         } else if !seen.insert(&row.cells) {

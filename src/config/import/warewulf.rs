@@ -12,8 +12,8 @@ use ipnet::Ipv4Net;
 
 use super::draft::{Draft, Entry, Listed, Remarks, Unreadable, number, one_or_many};
 use super::values::{PASSWORD, SECRET, bmc_address, has_login, is_secret, kernel_args, kernel_words};
-use super::yaml::{self, Node, Value};
 use crate::configuration::file::field;
+use crate::yaml::{self, Node, Value};
 
 /// Most profiles, which bounds their nesting.
 const MAX_PROFILES: usize = 1000;

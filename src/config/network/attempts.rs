@@ -93,7 +93,7 @@ impl Attempts {
             Some(error) => Err(format!("cannot restore {}: {error}", setting(step))),
             None if is_allowed => Ok(()),
             None => Err(format!(
-                "another program keeps undoing {}: stop that program, then run `bootfabric config set --retry`",
+                "another program keeps undoing {}: stop that program, then run `bootfabric config set` again",
                 setting(step)
             )),
         };

@@ -126,7 +126,7 @@ device.leaf = {mac = '02:00:00:00:00:02', address = '10.9.0.3', options.114 = 'h
     fn all_notes(text: &str) -> Vec<String> {
         let files = with_prefix(text);
         let configuration = Arc::new(Configuration::read(&files, &other_settings()).unwrap());
-        let findings = faults(&configuration, &files, &|_| None, &|_| None, false);
+        let findings = faults(&configuration, &files, &|_| None, &|_| None, false).others;
         findings.notes.iter().map(ToString::to_string).collect()
     }
 

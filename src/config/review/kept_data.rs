@@ -1,6 +1,7 @@
 //! Finds entries of `scratch` that would erase lasting data at each boot, and do not set `keep`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use fabric::trust::ConfigurationFiles;
 
@@ -17,14 +18,14 @@ use crate::configuration::text::Texts;
 pub fn undecided_scratch(
     configuration: &Configuration,
     files: &ConfigurationFiles,
-    active: &dyn Fn() -> Option<Configuration>,
+    active: &dyn Fn() -> Option<Arc<Configuration>>,
 ) -> Findings {
     let mut findings = Findings::default();
     let entries = entries_of(configuration);
     let Some(Ok(texts)) = (!entries.is_empty()).then(|| Texts::of(files)) else { return findings };
     let places = Places::new(&texts);
     let active = active();
-    let known = active.as_ref().map_or_default(entries_of);
+    let known = active.as_deref().map_or_default(entries_of);
     for (entry, layers) in entries {
         let (name, path) = &entry;
         let why = format!(
@@ -79,7 +80,7 @@ mod tests {
                     .unwrap();
             let new = undecided_scratch(&configuration, &files, &|| None);
             assert_eq!(new.problems.len(), usize::from(needs_keep), "{fields}");
-            let signed = undecided_scratch(&configuration, &files, &|| Some(configuration.clone()));
+            let signed = undecided_scratch(&configuration, &files, &|| Some(Arc::new(configuration.clone())));
             assert_eq!((signed.problems.len(), signed.notes.len()), (0, usize::from(needs_keep)), "{fields}");
         }
     }

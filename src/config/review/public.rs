@@ -1,6 +1,7 @@
 //! Finds secrets on the kernel command lines of machines. Everybody can download those with a boot script.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use fabric::trust::ConfigurationFiles;
 use model::secrets::{SecretArgument, in_arguments};
@@ -17,14 +18,14 @@ use crate::configuration::text::Texts;
 pub fn public_secrets(
     configuration: &Configuration,
     files: &ConfigurationFiles,
-    active: &dyn Fn() -> Option<Configuration>,
+    active: &dyn Fn() -> Option<Arc<Configuration>>,
 ) -> Findings {
     let mut findings = Findings::default();
     let secrets = secrets_of(configuration);
     let Some(Ok(texts)) = (!secrets.is_empty()).then(|| Texts::of(files)) else { return findings };
     let places = Places::new(&texts);
     let active = active();
-    let published = active.as_ref().map_or_default(secrets_of);
+    let published = active.as_deref().map_or_default(secrets_of);
     for (secret, (path, layers)) in secrets {
         let found = format!("{secret} has a password or a token, and everybody on the switch");
         let remark = if published.contains_key(&secret) {

@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
-/// The types of keys, each with the number of fields behind its name (RFC 4253, 5656, 8709; OpenSSH's PROTOCOL.u2f).
+/// The types of keys whose layout is checked, each with the number of fields behind its name (RFC 4253, 5656, 8709; OpenSSH's PROTOCOL.u2f).
 const TYPES: [(&str, usize); 8] = [
     ("ssh-ed25519", 1),
     ("ssh-rsa", 2),
@@ -69,9 +69,15 @@ pub(super) fn check(line: &str) -> Result<(), String> {
     }
     let words = split_unquoted(line, &[' ', '\t']);
     let fields = |word: &str| TYPES.iter().find(|(name, _)| *name == word).map(|(_, fields)| *fields);
+    // OpenSSH gains types. Each key begins with the name of its own, and a certificate is no key.
+    let is_key = |kind: &str, key: &str| {
+        let bytes = BASE64.decode(key).unwrap_or_default();
+        let begins_with_kind = bytes.get(4..).is_some_and(|name| name.starts_with(kind.as_bytes()));
+        fields(kind).is_some() || begins_with_kind && !kind.contains("-cert-")
+    };
     let (options, kind, key, comment) = match words.as_slice() {
-        [kind, key, comment @ ..] if fields(kind).is_some() => ("", *kind, *key, comment),
-        [options, kind, key, comment @ ..] if fields(kind).is_some() => (*options, *kind, *key, comment),
+        [kind, key, comment @ ..] if is_key(kind, key) => ("", *kind, *key, comment),
+        [options, kind, key, comment @ ..] if is_key(kind, key) => (*options, *kind, *key, comment),
         _ => {
             return Err(
                 "this is not a public key: paste the line from a .pub file, like `ssh-ed25519 AAAA… ann`"
@@ -94,6 +100,7 @@ pub(super) fn check(line: &str) -> Result<(), String> {
     }
     let bytes = BASE64.decode(key).unwrap_or_default();
     let is_whole = strings(&bytes).is_some_and(|all| match all.as_slice() {
+        [name, _, ..] if fields(kind).is_none() => *name == kind.as_bytes(),
         [name, rest @ ..] if *name == kind.as_bytes() && Some(rest.len()) == fields(kind) => {
             !kind.contains("ed25519") || rest.first().is_some_and(|point| point.len() == 32)
         }
@@ -104,7 +111,7 @@ pub(super) fn check(line: &str) -> Result<(), String> {
     }
     if comment
         .windows(2)
-        .any(|pair| matches!(pair, [kind, key] if fields(kind).is_some() && key.starts_with("AAAA")))
+        .any(|pair| matches!(pair, [kind, key] if is_key(kind, key) && key.starts_with("AAAA")))
     {
         return Err("this line has two keys, and sshd reads only the first: write a list".into());
     }
@@ -133,4 +140,24 @@ fn strings(mut bytes: &[u8]) -> Option<Vec<&[u8]>> {
         bytes = rest;
     }
     Some(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_of_a_new_type_passes_unless_it_is_damaged() {
+        let line = |kind: &str| {
+            let fields = [kind.as_bytes(), &[7; 1344]]
+                .map(|field| [&(field.len() as u32).to_be_bytes(), field].concat());
+            format!("{kind} {}", BASE64.encode(fields.concat()))
+        };
+        let new = line("ssh-mldsa44-ed25519");
+        assert_eq!(check(&new), Ok(()));
+        assert_eq!(check(&format!("restrict {new} ann")), Ok(()));
+        assert!(check(new.get(..100).unwrap()).unwrap_err().contains("incomplete"));
+        assert!(check(&new.replacen("mldsa44", "mldsa65", 1)).is_err());
+        assert!(check(&line("ssh-ed25519-cert-v01@openssh.com")).is_err());
+    }
 }

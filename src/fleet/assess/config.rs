@@ -15,6 +15,8 @@ pub enum ConfigState {
     Done,
     /// The same, but a part takes effect at the next boot.
     NeedsReboot,
+    /// The machine has applied the configuration, and somebody has changed a part since.
+    Differs,
     /// The machine has an earlier configuration, or a step has not ended.
     Applying,
     /// The machine applies the configuration before its init starts.
@@ -49,6 +51,9 @@ pub struct ConfigStatus {
     /// Those changes, if the machine has named them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reboot_reason: Option<String>,
+    /// The entries that somebody has changed on the machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub differs: Option<String>,
 }
 
 impl Findings<'_> {
@@ -71,6 +76,7 @@ impl Findings<'_> {
             },
             needs_reboot: machine.needs_reboot(),
             reboot_reason: machine.reboot_reason().map(str::to_owned),
+            differs: machine.drift().map(ToString::to_string),
         })
     }
 
@@ -98,6 +104,7 @@ impl Findings<'_> {
             _ if own < self.generation => ConfigState::Applying,
             ConfigProgress::Waits(_) => ConfigState::Applying,
             ConfigProgress::Failed(_) => ConfigState::Failed,
+            ConfigProgress::Done if machine.drift().is_some() => ConfigState::Differs,
             ConfigProgress::Done if machine.needs_reboot() => ConfigState::NeedsReboot,
             ConfigProgress::Done => ConfigState::Done,
         }

@@ -4,7 +4,7 @@ use operator::machines::{Machine, Stage};
 
 use super::Findings;
 use crate::State;
-use crate::facts::{BootStage, Condition, ConfigProgress, Facts, MachineStatus, ProblemKind};
+use crate::facts::{BootStage, Condition, Facts, MachineStatus, ProblemKind};
 
 /// Returns the machines of `facts`, by name.
 #[must_use]
@@ -34,7 +34,8 @@ pub fn for_plans(facts: &Facts) -> Vec<Machine> {
             order: machine.next_boot.clone(),
             configured: machine.configured.unwrap_or(0),
             is_behind: machine.has(&Condition::Behind),
-            has_config_problem: machine.config != ConfigProgress::Done,
+            has_config_problem: machine.config.problem().is_some(),
+            drift: machine.drift().cloned(),
             has_undone_entries: machine
                 .config
                 .problem()

@@ -40,6 +40,7 @@ pub(super) fn explain_device(differences: &[Difference], name: &str, now: Time) 
         commands: Vec::new(),
         sources: Vec::new(),
         log: None,
+        differences: Vec::new(),
         boots: None,
     })
 }

@@ -33,6 +33,8 @@ pub enum Condition {
     ImageLost,
     /// Changes of its configuration wait for a reboot. The text names them, unless its state had no room for that.
     NeedsReboot(Option<String>),
+    /// Somebody has changed what its configuration sets.
+    Differs(model::drift::Drift),
     /// It had a mark, which a boot has ended or may have ended.
     MarkHasEnded,
     /// It is neither listed nor accepted, and so does not get these things.

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use fabric::id::ObjectId;
 use fabric::trust::Arch;
+use model::drift::Drift;
 use model::families::Families;
 use model::identity::WAITING;
 use model::identity::admission::Request;
@@ -162,6 +163,11 @@ impl MachineStatus {
     #[must_use]
     pub fn reboot_reason(&self) -> Option<&str> {
         find!(self, Condition::NeedsReboot(Some(changes)) => changes.as_str())
+    }
+
+    /// Returns how it differs from its configuration, while it runs.
+    pub(crate) fn drift(&self) -> Option<&Drift> {
+        find!(self, Condition::Differs(drift) => drift).filter(|_| self.online && self.is_running())
     }
 
     /// Returns the faults of its node, the worst first.

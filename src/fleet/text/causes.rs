@@ -220,8 +220,20 @@ const CONFIGURATION: Text = (
     "An entry of the configuration is wrong for this machine, or something that it needs is missing.",
     "Correct the entry and run `bootfabric config set`. The machine has applied all other entries.",
 );
-const NO_SPACE: Text =
-    ("Its root filesystem or /run is full.", "Free space there. Then run `bootfabric config set --retry`.");
+const DRIFT: [Text; 2] = [
+    (
+        "A person has made the change.",
+        "To keep it, put it into the configuration. To undo it, run `bootfabric config set` with the same files.",
+    ),
+    (
+        "Another program is meant to make such changes.",
+        "Name the entry in `may-differ` (docs/guide/drift.md).",
+    ),
+];
+const NO_SPACE: Text = (
+    "Its root filesystem or /run is full.",
+    "Free space there. Then run `bootfabric config set` with the same files.",
+);
 const STORE_FULL: Text = (
     "The filesystem of its store is full, so it keeps the configuration that it has.",
     "Free space in /run/bootfabric/store. The machine takes the change within a minute.",
@@ -232,7 +244,7 @@ const NOT_TAKEN: Text = (
 );
 const UNDONE: Text = (
     "It lost the other nodes after a change of the configuration, and returned to the entries before.",
-    "Correct these entries and run `bootfabric config set`, or run `bootfabric config undo --to` with the configuration before. If they are right, run `config set --retry`.",
+    "Correct these entries and run `bootfabric config set`, or run `bootfabric config undo --to` with the configuration before. If they are right, run `config set` with the same files.",
 );
 const ROOT_MISSING: [Text; 2] = [
     (
@@ -373,6 +385,7 @@ pub(crate) fn of(
             ProblemKind::NotTaken { lacks_space: false } => NOT_TAKEN,
             ProblemKind::Other | ProblemKind::Retrying(_) => CONFIGURATION,
         }],
+        Finding::Differs(_) => DRIFT.to_vec(),
         Finding::RootMissing => ROOT_MISSING.to_vec(),
         Finding::FewHolders => vec![FEW_HOLDERS],
         Finding::Unreachable { obstacle, is_operator, .. } => match obstacle {

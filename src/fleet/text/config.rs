@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use model::text::Table;
 use operator::marks::Kind;
 
+use super::notes::DIFFERS;
 use crate::assess::{ConfigState, ConfigStatus};
 use crate::{Machine, State, fold_within};
 
@@ -56,6 +57,7 @@ impl<'a> Summary<'a> {
         let mut parts = vec![format!("{done} of {all} machines have configuration {}", self.generation)];
         for (state, word) in [
             (ConfigState::NeedsReboot, "to reboot"),
+            (ConfigState::Differs, "changed since"),
             (ConfigState::Applying, "applying"),
             (ConfigState::Booting, "booting"),
             (ConfigState::Failed, "failed"),
@@ -118,6 +120,9 @@ impl<'a> Summary<'a> {
                 notes.extend(config.generation.is_none().then(|| "has not applied it yet".to_owned()));
                 notes.extend(other.map(|own| format!("has configuration {own}")));
                 notes.extend(config.problem.clone());
+                let differs = config.differs.as_ref().map(|entries| format!("{DIFFERS}{entries}"));
+                // The machine's own note comes last.
+                notes.extend(differs.filter(|differs| *differs != machine.note));
                 let reason =
                     config.reboot_reason.as_ref().map_or_default(|changes| format!(" for {changes}"));
                 notes.extend(

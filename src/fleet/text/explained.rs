@@ -61,6 +61,7 @@ pub(crate) fn reached(finding: &Finding<'_>, machine: &MachineStatus) -> String 
             "It booted and runs, with an earlier configuration."
         }
         Finding::Misconfigured(_) => "It booted and runs, but a part of its configuration failed.",
+        Finding::Differs(_) => "It booted and runs. Somebody has changed what its configuration sets.",
         Finding::RootMissing => {
             "Its system runs, and a program waits for a part of the root that is not on the machine."
         }
@@ -149,7 +150,7 @@ pub(crate) fn commands(finding: &Finding<'_>, machine: &MachineStatus, awaits_tu
             vec![Command::new("End the repair", format!("sudo bootfabric mark clear {name}"))]
         }
         Finding::Upgrading(..) => vec![Command::new("Show the rollout", "sudo bootfabric rollout status")],
-        Finding::Misconfigured(_) => {
+        Finding::Misconfigured(_) | Finding::Differs(_) => {
             vec![Command::new(
                 "Show where each value is set",
                 format!("sudo bootfabric config show {name} --why"),

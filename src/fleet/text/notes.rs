@@ -10,6 +10,9 @@ use crate::facts::{
     BootStage, Condition, ConfigProblem, ConfigProgress, FaultKind, MachineStatus, Obstacle, ProblemKind,
 };
 
+/// How the note about drift begins.
+pub(crate) const DIFFERS: &str = "differs: ";
+
 impl Finding<'_> {
     /// Returns the [note](crate::Machine::note).
     pub(crate) fn note(&self, machine: &MachineStatus) -> String {
@@ -53,6 +56,7 @@ impl Finding<'_> {
                 "could not take the new configuration"
             }
             Self::Misconfigured(_) => "could not apply the configuration",
+            Self::Differs(drift) => return format!("{DIFFERS}{drift}"),
             Self::OtherAddress(Difference { observed: None, .. }) => "could not get the configured address",
             Self::OtherAddress(_) => addresses::NOTE,
             Self::Waiting { .. } if machine.has_run_since_revoked() => faults::note(FaultKind::Revoked),

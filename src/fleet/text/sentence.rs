@@ -4,6 +4,7 @@ use model::units::counted;
 use operator::cold_start::ObstacleKind;
 use operator::conflicts::Conflict;
 
+use super::notes::DIFFERS;
 use super::rollout_summary::{RolloutState, RolloutSummary};
 use crate::addresses::{self, Difference};
 use crate::cold_start::Unbootable;
@@ -130,6 +131,9 @@ fn with_clauses(
         }
         match alike.as_slice() {
             [only] if *note == addresses::NOTE => clauses.push(format!("{names} {}", only.detail)),
+            [_, _, ..] if let Some(entries) = note.strip_prefix(DIFFERS) => {
+                clauses.push(format!("{names} differ: {entries}"));
+            }
             _ => clauses.push(format!("{names} {note}")),
         }
     }

@@ -1,6 +1,7 @@
 //! The addresses of a lab's hosts and machines. Their families follow the fabric's present configuration.
 
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use config::configuration::Configuration;
 use fabric::store::{Store, StoreOptions};
@@ -20,7 +21,7 @@ impl Daemon {
     }
 
     /// Returns the configuration that the first node has; `None` if the lab has no fabric.
-    pub(super) fn configuration(&self) -> Option<Configuration> {
+    pub(super) fn configuration(&self) -> Option<Arc<Configuration>> {
         let read = || {
             let fabric = self.fabric()?;
             fabric.configuration(&fabric.settings()?)

@@ -52,7 +52,7 @@ impl Daemon {
             };
             ports.push(port);
             if let Some(address) = addresses.get(number) {
-                let families = families_at(configuration.as_ref(), address);
+                let families = families_at(configuration.as_deref(), address);
                 // A node adds its IPv6 address by itself. Without IPv4 it takes the written address as its number.
                 if !text.node || number > 0 {
                     add_ipv6(host, &interface, address, families)?;

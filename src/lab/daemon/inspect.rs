@@ -94,7 +94,7 @@ impl Daemon {
                 (None, Some(machine)) => self.inspect_machine(&name, machine.text, &node),
                 (None, None) => NodeStatus::default(),
             };
-            let address = main_address(configuration.as_ref(), status.address.clone());
+            let address = main_address(configuration.as_deref(), status.address.clone());
             Ok(NodeStatus { faults: self.faults_of(&name), name, address, ..status })
         });
         switches.chain(nodes).collect()

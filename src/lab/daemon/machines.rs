@@ -33,7 +33,7 @@ impl Daemon {
         let name = machine.name.as_str();
         let text = machine.text;
         let uefi = |over_ipv4: UefiBoot, over_ipv6: UefiBoot| {
-            let family = self.topology.boot_over(text, self.configuration().as_ref());
+            let family = self.topology.boot_over(text, self.configuration().as_deref());
             let boot = match family.with_context(|| format!("machine {name}"))? {
                 BootOver::Ipv4 => over_ipv4,
                 BootOver::Ipv6 => over_ipv6,

@@ -4,6 +4,8 @@
 //! One task asks them; it ends with the [`Inquiry`].
 
 mod accounts;
+mod cloud_init;
+mod homes;
 mod services;
 mod stores;
 
@@ -15,6 +17,7 @@ use config::configuration::progress::retrying;
 use linux::kexec::has_systemd;
 use tokio::task::JoinSet;
 
+pub(super) use self::homes::Home;
 use super::live::{is_booting, retry_pause};
 use super::name_service::Database;
 
@@ -44,6 +47,10 @@ pub(super) enum Question {
     Resolver,
     /// Can this directory hold the layers of containers?
     Store(String),
+    /// Has cloud-init run without complaint, if it has booted with the seed of this instance?
+    CloudInit { instance: String },
+    /// Does this home directory on a mount exist? The node makes it if it can.
+    Home(Home),
 }
 
 /// The names to look up in the directory services.
@@ -66,6 +73,8 @@ struct Answer {
     problems: Vec<(String, String)>,
     /// The accounts that the system lacks, such as `user ann`.
     missing: Vec<String>,
+    /// Whether the problems stay until the next boot.
+    is_final: bool,
     /// Whether a later answer may add something, although nothing is wrong.
     is_open: bool,
     /// Whether a directory service has reported something that the plan did not know.
@@ -88,6 +97,8 @@ impl Question {
             }
             Self::Resolver => Answer::of("dns", services::resolver().await),
             Self::Store(directory) => Answer::of("containers", stores::check(directory)),
+            Self::CloudInit { instance } => cloud_init::verdict(instance),
+            Self::Home(home) => home.make().await,
         }
     }
 }
@@ -175,8 +186,14 @@ impl Inquiry {
 
     /// Returns where the system disagrees.
     pub fn problems(&self) -> Vec<String> {
-        let problems = self.answers().flat_map(|answer| &answer.problems).filter(|_| self.reports());
-        problems.map(|(field, why)| format!("{field}: {}", retrying(why))).collect()
+        let mut problems = Vec::new();
+        for answer in self.answers().filter(|_| self.reports()) {
+            for (field, why) in &answer.problems {
+                problems
+                    .push(format!("{field}: {}", if answer.is_final { why.clone() } else { retrying(why) }));
+            }
+        }
+        problems
     }
 
     /// Returns what is neither confirmed nor a problem yet.

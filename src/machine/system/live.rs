@@ -5,12 +5,16 @@
 //! | this one | which actions a change needs; no I/O |
 //! | `queue` | their order and their retries; no I/O |
 //! | `action`, `systemd` | how each is done, mostly by the system's own programs |
+//! | `drift` | the parameters, modules, mounts and swap devices that somebody has changed since |
+//! | `locale` | compiling a locale that the image lacks |
 //! | `parameters` | the values that kernel parameters had before |
 //! | `persistent` | settings that stay in effect until the next boot |
 //! | `restarts` | the restarts that a change would cause, for its operator |
 //! | `runner` | the tasks, and the record for a successor process |
 
 mod action;
+mod drift;
+mod locale;
 mod parameters;
 mod persistent;
 mod queue;
@@ -27,7 +31,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Applied;
 pub use super::plan::firewall::{firewall_of, is_firewall};
-use super::plan::{FSTAB, MODULES, PARAMETERS, RESOLVED, SSHD, TIMESYNCD, is_of_init};
+use super::plan::{FSTAB, LOCALE, MODULES, PARAMETERS, RESOLVED, SSHD, TIMESYNCD, certificates, is_of_init};
 use super::units::DIRECTORIES;
 use super::units::install::{DEPENDENCIES, Name};
 use action::{Action, parameter_file};
@@ -103,6 +107,12 @@ impl SystemChange<'_> {
         }
         if self.has_changed(PARAMETERS) {
             actions.extend(parameters(system));
+        }
+        if self.has_changed(LOCALE) {
+            actions.extend(system.locale.clone().map(Action::Locale));
+        }
+        if applied.changed.keys().any(|path| certificates::is_certificate(path)) {
+            actions.insert(Action::Trust);
         }
         let now = Persistent::of(system);
         let nothing = Persistent::default();
@@ -235,7 +245,11 @@ fn mounts(system: &System, known: &Persistent) -> Vec<Action> {
 
 /// Returns the actions that repeat, and so report, what init fails to do at boot.
 fn at_boot(system: &System) -> Vec<Action> {
-    modules(system).chain(parameters(system)).chain(mounts(system, &Persistent::default())).collect()
+    let mut actions: Vec<Action> = modules(system).chain(parameters(system)).collect();
+    actions.extend(mounts(system, &Persistent::default()));
+    actions.extend(system.locale.clone().map(Action::Locale));
+    actions.extend(certificates::of(system).next().map(|_| Action::TrustAtBoot));
+    actions
 }
 
 /// Whether an action of an earlier change is still needed for `system`.
@@ -243,7 +257,7 @@ fn is_still_needed(action: &Action, has_failed: bool, system: &System) -> bool {
     match action {
         // Each change derives these from what is mounted.
         Action::Unmount(_) => false,
-        Action::Reload | Action::StopIfDisabled(_) => true,
+        Action::Reload | Action::StopIfDisabled(_) | Action::Trust => true,
         Action::Remount(point, options) => system
             .mounts
             .get(point)

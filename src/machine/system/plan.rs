@@ -1,5 +1,7 @@
 //! Computes the desired state of each path in a system. Reads the root, changes nothing.
 
+pub(super) mod certificates;
+mod cloud_init;
 pub(super) mod containers;
 mod directories;
 pub(super) mod firewall;
@@ -18,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::configuration::file::field;
 use config::configuration::system::{Content, File, System};
 use config::review::image::Fault;
+use fabric::id::Hash;
 use linux::root_dir::{Node, Owner};
 
 use super::inquiry::{Lookup, Question};
@@ -34,6 +37,12 @@ const ROOT: Owner = Owner { mode: 0o644, uid: 0, gid: 0 };
 /// Where the programs of a service may be.
 const PROGRAMS: [&str; 4] = ["/usr/sbin", "/usr/bin", "/usr/lib/systemd", "/lib/systemd"];
 
+/// The address that Debian gives to the name of a machine without a fixed one.
+const DEBIAN_LOOPBACK: &str = "127.0.1.1";
+
+/// The locale that systemd reads, and the one that Debian's PAM reads.
+pub(super) const LOCALE: &str = "/etc/locale.conf";
+const DEBIAN_LOCALE: &str = "/etc/default/locale";
 /// Lists what is mounted at boot.
 pub(super) const FSTAB: &str = "/etc/fstab";
 /// Tells the ssh server where keys are.
@@ -86,6 +95,9 @@ pub(super) struct Text {
     pub(super) found: String,
     pub(super) now: String,
     pub(super) changed: Changed,
+    pub(super) format: Format,
+    /// A hash of the configured lines; `None` if there are none.
+    pub(super) fingerprint: Option<Hash>,
     pub(super) owner: Owner,
 }
 
@@ -107,11 +119,13 @@ pub(super) struct Wanted {
     pub(super) only_at_first: bool,
     /// Whether to leave both the path and its saved original untouched.
     pub(super) stays: bool,
+    /// Whether the program that reads the file may give it to a group, and let that group read it.
+    pub(super) may_be_shared: bool,
 }
 
 impl Wanted {
     pub(super) fn new(node: Node) -> Self {
-        Self { node, home: None, only_at_first: false, stays: false }
+        Self { node, home: None, only_at_first: false, stays: false, may_be_shared: false }
     }
 
     /// Returns a file with this text that belongs to root.
@@ -126,7 +140,16 @@ impl Wanted {
 
     /// Whether `found` already satisfies this state.
     pub(super) fn is_met_by(&self, found: &Node) -> bool {
-        *found == self.node || self.only_at_first && *found != Node::Nothing
+        match (&self.node, found) {
+            (Node::File { content, owner }, Node::File { content: found, owner: found_owner })
+                if self.may_be_shared =>
+            {
+                content == found
+                    && owner.uid == found_owner.uid
+                    && [owner.mode, owner.mode | 0o040].contains(&found_owner.mode)
+            }
+            _ => *found == self.node || self.only_at_first && *found != Node::Nothing,
+        }
     }
 }
 
@@ -160,12 +183,14 @@ pub(super) fn plan(system: &System, root: &Root, backup: &Backup) -> Plan {
     planner.names();
     planner.resolver();
     planner.time_zone();
+    planner.locale();
     planner.time_servers();
     planner.kernel();
     planner.mounts();
     units::plan(&mut planner);
     planner.cloud_init();
     planner.files();
+    planner.certificates();
     planner.ask_directory();
     planner.time_group();
     planner.firewall();
@@ -270,11 +295,29 @@ impl Planner<'_> {
         let is_new = was_made || text.is_none();
         let Source { found, before, owner } =
             text.unwrap_or(Source { found: String::new(), before: String::new(), owner: ROOT });
+        let fingerprint = (!lines.is_empty()).then(|| self.fingerprint(path, &lines));
         let (now, mut changed) = redo(&before, lines, format);
         changed.is_new = is_new;
         let now = present::keep(now, &found);
-        self.plan.texts.push(Text { path, found, now: now.clone(), changed, owner });
+        self.plan.texts.push(Text { path, found, now: now.clone(), changed, format, fingerprint, owner });
         now
+    }
+
+    /// Hashes what the configuration says about the `lines` of a file. Those of accounts also have what users have set.
+    fn fingerprint(&self, path: &str, lines: &BTreeMap<String, String>) -> Hash {
+        let System { users, groups, admin_group, .. } = self.system;
+        // The name and the IDs.
+        let settled_fields = match path {
+            accounts::PASSWD => 4,
+            accounts::GROUP => 3,
+            accounts::SHADOW | accounts::GSHADOW => 1,
+            _ => {
+                return Hash::of(lines.values().flat_map(|line| [line, "\n"]).collect::<String>().as_bytes());
+            }
+        };
+        let settled: Vec<&str> =
+            lines.values().flat_map(|line| line.split(':').take(settled_fields)).collect();
+        Hash::of(format!("{settled:?}{users:?}{groups:?}{admin_group:?}{:?}", self.of_directory).as_bytes())
     }
 
     /// Plans the host name and `/etc/hosts`.
@@ -295,6 +338,13 @@ impl Planner<'_> {
             if !before.lines().any(|line| key(line) == Some(address)) {
                 lines.insert(address.to_owned(), format!("{address}\t{names}"));
             }
+        }
+        // cloud-init's `manage_etc_hosts` writes this line. MPI would then give other machines a loopback address.
+        let is_own = |line: &str| {
+            key(line) == Some(DEBIAN_LOOPBACK) && line.split_whitespace().any(|word| word == name)
+        };
+        if before.lines().any(is_own) {
+            lines.insert(DEBIAN_LOOPBACK.to_owned(), format!("{DEBIAN_LOOPBACK}\tlocalhost"));
         }
         lines.extend(
             hosts
@@ -333,6 +383,17 @@ impl Planner<'_> {
         }
     }
 
+    /// Plans the locale.
+    fn locale(&mut self) {
+        let Some(locale) = &self.system.locale else { return };
+        let text = Wanted::text(format!("LANG={locale}\n"));
+        // Since Debian 13 it is a link to the other file.
+        if self.exists("/etc/debian_version") && !matches!(self.before(DEBIAN_LOCALE), Node::Link(_)) {
+            self.want(DEBIAN_LOCALE, text.clone());
+        }
+        self.want(LOCALE, text);
+    }
+
     /// Plans the kernel parameters and modules.
     fn kernel(&mut self) {
         let System { sysctl, modules, .. } = self.system;
@@ -350,44 +411,6 @@ impl Planner<'_> {
         if !options.is_empty() {
             self.want("/etc/modprobe.d/bootfabric.conf", Wanted::text(options));
         }
-    }
-
-    /// Plans the seed of cloud-init (data source NoCloud), and disables its network configuration.
-    fn cloud_init(&mut self) {
-        const SEED: &str = "/var/lib/cloud/seed/nocloud";
-        const SETTINGS: &str = "/etc/cloud/cloud.cfg.d/99-bootfabric.cfg";
-        const DISABLED: &str = "/etc/cloud/cloud-init.disabled";
-        // The fabric manages the host name and keys.
-        const OWN: &str = "network: {config: disabled}\npreserve_hostname: true\nssh_deletekeys: false\n";
-        if !self.has_program("cloud-init") {
-            if self.system.user_data.is_some() {
-                self.problem(
-                    "user-data: the image has no cloud-init: add the package, or remove the field".to_owned(),
-                );
-            }
-            return;
-        }
-        if self.system.user_data.is_some() && self.given(DISABLED) != Node::Nothing {
-            self.note("user-data", format!("cloud-init does not run: remove {DISABLED}"));
-        }
-        // The image may have a seed of its own.
-        if self.system.user_data.is_none() && self.before(&format!("{SEED}/user-data")) != Node::Nothing {
-            return self.want(SETTINGS, Wanted::text(OWN));
-        }
-        let nothing = b"#cloud-config\n{}\n".to_vec();
-        let user_data = self.system.user_data.as_ref().unwrap_or(&nothing);
-        // A new instance id makes cloud-init run again.
-        let id: String = blake3::hash(user_data).to_hex().chars().take(16).collect();
-        let name = &self.system.name;
-        for (file, text) in [
-            ("user-data", user_data.clone()),
-            ("meta-data", format!("instance-id: bootfabric-{id}\nlocal-hostname: {name}\n").into_bytes()),
-            ("network-config", b"config: disabled\n".to_vec()),
-        ] {
-            let node = Node::File { content: text, owner: Owner { mode: 0o600, ..ROOT } };
-            self.want(format!("{SEED}/{file}"), Wanted::new(node));
-        }
-        self.want(SETTINGS, Wanted::text(format!("datasource_list: [NoCloud, None]\n{OWN}")));
     }
 
     /// Plans the entries of `files`.
@@ -446,7 +469,9 @@ impl Planner<'_> {
                     self.plan.nodes.entry(directory.to_owned()).or_insert(wanted);
                 }
             }
-            self.want(path.clone(), Wanted { home: inside, ..Wanted::new(node) });
+            // Since version 2.10, sssd's unit does that at each start.
+            let may_be_shared = is_below(path, "/etc/sssd");
+            self.want(path.clone(), Wanted { home: inside, may_be_shared, ..Wanted::new(node) });
         }
     }
 

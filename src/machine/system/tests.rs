@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use super::*;
 
 /// A small Debian.
-fn debian() -> tempfile::TempDir {
+pub(super) fn debian() -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
     let write = |path: &str, text: &str| {
         let path = root.path().join(path);
@@ -101,10 +101,11 @@ fn apply_to(root: &tempfile::TempDir, system: &System) -> Applied {
     apply(system, &Root::with_own_run(root.path()).unwrap()).unwrap()
 }
 
-/// The questions do not depend on what has changed.
+/// The questions and the expected files do not depend on what has changed.
 #[track_caller]
 fn assert_no_change(applied: &Applied) {
-    assert_eq!(*applied, Applied { questions: applied.questions.clone(), ..Applied::default() });
+    let Applied { questions, expected, .. } = applied.clone();
+    assert_eq!(*applied, Applied { questions, expected, ..Applied::default() });
 }
 
 const EVERYTHING: &str = "[all]\ntimezone = 'Europe/Berlin'\nntp = '10.77.0.1'\n\
@@ -437,6 +438,41 @@ fn an_image_with_cloud_init_gets_a_seed() {
     assert!(!own("etc/cloud/cloud.cfg.d/99-bootfabric.cfg").contains("NoCloud"));
 }
 
+#[test]
+fn the_name_of_a_machine_with_an_address_leaves_the_loopback() {
+    let root = debian();
+    fs::write(root.path().join("etc/hosts"), "127.0.1.1 n1.lab.example n1\n").unwrap();
+    apply_to(&root, &system(""));
+    let hosts = fs::read_to_string(root.path().join("etc/hosts")).unwrap();
+    assert!(hosts.lines().find(|line| line.contains("n1")).unwrap().starts_with("10.77.0.9"), "{hosts}");
+}
+
+#[test]
+fn a_ca_in_the_place_of_any_distribution_reaches_the_place_of_the_image() {
+    let text = "all.files = {'/usr/local/share/ca-certificates/a.pem'.text = 'a', '/etc/pki/ca-trust/source/anchors/b.crt'.text = 'b'}";
+    assert!(apply_to(&debian(), &system(text)).problems[0].contains("add the package ca-certificates"));
+    for (program, files) in [
+        (
+            "update-ca-certificates",
+            ["/usr/local/share/ca-certificates/a.pem.crt", "/usr/local/share/ca-certificates/b.crt"],
+        ),
+        (
+            "update-ca-trust",
+            ["/etc/pki/ca-trust/source/anchors/a.pem.crt", "/etc/pki/ca-trust/source/anchors/b.crt"],
+        ),
+    ] {
+        let root = debian();
+        fs::create_dir(root.path().join("usr/sbin")).unwrap();
+        fs::write(root.path().join("usr/sbin").join(program), "").unwrap();
+        assert_eq!(apply_to(&root, &system(text)).problems, [""; 0]);
+        let opened = RootDir::open(root.path()).unwrap();
+        assert_eq!(files.map(|path| opened.read(path).unwrap()), ["a", "b"]);
+        let unit =
+            opened.read("/run/systemd/system/sysinit.target.wants/bootfabric-certificates.service").unwrap();
+        assert!(unit.contains(&format!("ExecStart={program} ")), "{unit}");
+    }
+}
+
 /// Directory links in an image cannot affect files outside of that image.
 #[test]
 fn links_of_an_image_stay_inside_its_root() {
@@ -541,15 +577,15 @@ fn a_successor_learns_what_has_changed_and_a_retry_writes_only_what_has_failed()
     let opened = Root::with_own_run(root.path()).unwrap();
     symlink("/later", root.path().join("opt")).unwrap();
     let system = system("all.files = {'/etc/motd'.text = 'new', '/opt/a'.text = 'a'}");
-    let options = |only| Options { notes: Some(state.path().join("notes")), only };
-    let first = apply_with(&system, &opened, &options(None)).unwrap();
+    let options = |written| Options { notes: Some(state.path().join("notes")), written, repairs: false };
+    let first = apply_with(&system, &opened, &options(Fingerprints::default())).unwrap();
     assert!(first.changed.contains_key("/etc/motd") && first.failed.iter().eq(["/opt/a"]), "{first:?}");
-    assert_eq!(apply_with(&system, &opened, &options(None)).unwrap(), first);
+    assert_eq!(apply_with(&system, &opened, &options(Fingerprints::default())).unwrap(), first);
 
     fs::remove_file(state.path().join("notes")).unwrap();
     fs::create_dir(root.path().join("later")).unwrap();
     fs::write(root.path().join("etc/motd"), "by hand").unwrap();
-    let retry = apply_with(&system, &opened, &options(Some(first.failed))).unwrap();
+    let retry = apply_with(&system, &opened, &options(first.expected.fingerprints())).unwrap();
     assert!(retry.changed.keys().eq(["/opt/a"]) && retry.problems.is_empty(), "{retry:?}");
 }
 

@@ -138,7 +138,8 @@ impl Image for Unpacked {
     }
 
     fn try_system(&mut self, system: &System) -> anyhow::Result<ImageFindings> {
-        let zone = system.timezone.iter().map(|zone| format!("/usr/share/zoneinfo/{zone}"));
+        let zones = system.timezone.iter().flat_map(|zone| [zone, "Etc/UTC"]);
+        let zone = zones.map(|zone| format!("/usr/share/zoneinfo/{zone}"));
         let directories: Vec<String> =
             system.files.keys().filter(|path| self.excerpt.is_directory(path)).cloned().collect();
         let on_disks = system.scratch.values().flat_map(|entry| entry.directories.keys());

@@ -20,6 +20,7 @@ use fleet::overview::Overview;
 use fleet::{assess, explain, terminal};
 use futures::FutureExt;
 use linux::mac::Mac;
+use model::drift::Difference;
 use model::text::Printable;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
@@ -75,6 +76,11 @@ pub trait Observer: Send + Sync + 'static {
 
     /// Returns the log of a machine's last crash, or of its last failed boot while it is booting.
     async fn boot_log(&self, _mac: Mac, _is_booting: bool) -> Option<FoundLog> {
+        None
+    }
+
+    /// Asks a machine how it differs from its configuration; `None` if this observer cannot.
+    async fn differences(&self, _mac: Mac) -> Option<Vec<Difference>> {
         None
     }
 }
@@ -248,6 +254,11 @@ impl<O: Observer> Source for LiveFleet<O> {
                         crash: is_crash,
                         lines,
                     });
+                }
+                if explained.machine.config.as_ref().is_some_and(|config| config.differs.is_some())
+                    && let Ok(mac) = explained.machine.id.parse()
+                {
+                    explained.differences = self.observer.differences(mac).await.unwrap_or_default();
                 }
                 Ok(json(&explained))
             }

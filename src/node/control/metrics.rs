@@ -149,6 +149,11 @@ fn fabric_families(overview: &Overview) -> Vec<Family> {
             "Running machines that could not apply a part of the configuration.",
             overview.config_errors as u64,
         ),
+        gauge(
+            "machines_with_drift",
+            "Running machines on which somebody has changed what the configuration sets.",
+            overview.drifted as u64,
+        ),
         gauge_by(
             "faults",
             "Machines and operators' computers that have a fault, by its kind.",

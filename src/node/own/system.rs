@@ -10,9 +10,9 @@
 pub(crate) mod background;
 mod files;
 pub(crate) mod footprint;
+mod last_write;
 mod modules;
 
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,9 +25,10 @@ use config::configuration::words::InterfaceAddress;
 use fabric::id::Hash;
 use fabric::swarm::NodeKey;
 use fleet::facts::{ConfigProblem, ConfigProgress, ProblemKind};
+use machine::system::Applied;
 use machine::system::inquiry::Inquiry;
 use machine::system::live::{Runner, retry_pause};
-use machine::system::{self, Applied};
+use model::drift::Difference;
 use model::event::{Event, Events};
 use model::kernel_line::{sealed, unknown};
 use model::paths::replace_file;
@@ -40,6 +41,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use self::background::{Journal, Packages};
+use self::files::{Running, Watch};
 use self::footprint::Footprint;
 pub(super) use self::modules::RECORD as LOADED_MODULES;
 use super::init;
@@ -56,6 +58,10 @@ const NETWORKD: &str = "systemd-networkd.service";
 const NETWORK_MANAGER: &str = "NetworkManager.service";
 /// How long packages and the event `configured` wait for the other steps of a change.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Most differences that the machine reports, and most of them with a diff.
+const MAX_DIFFERENCES: usize = 500;
+const MAX_DIFFS: usize = 20;
 
 /// File in the state directory with the image and the kernel arguments that the configuration had when the machine booted.
 const BOOTED_WITH: &str = "booted-with";
@@ -96,6 +102,14 @@ fn summary(problems: &[String], waiting: &[String], undone: Option<ProblemKind>)
     ConfigProgress::Failed(ConfigProblem { kind, text })
 }
 
+/// Sorts differences by their entries. Only the first ones keep their diff, so that one answer has room for all.
+fn differences<'a>(all: impl Iterator<Item = &'a Difference>) -> Vec<Difference> {
+    let mut all: Vec<Difference> = all.take(MAX_DIFFERENCES).cloned().collect();
+    all.sort_by(|a, b| a.entry.cmp(&b.entry));
+    all.iter_mut().skip(MAX_DIFFS).for_each(|difference| difference.diff.clear());
+    all
+}
+
 /// Whether a filesystem that can be written to has no free block or inode.
 fn is_full(path: &str) -> bool {
     statvfs(path).is_ok_and(|found| {
@@ -122,8 +136,8 @@ struct Written {
     /// How many paths have changed since the last event.
     changed: usize,
     problems: Vec<String>,
-    /// The paths that could not be written; `None` for all.
-    failed: Option<BTreeSet<String>>,
+    /// Compares the files with what was written.
+    watch: Watch,
     attempts: u32,
     retry: Option<Instant>,
     inquiry: Inquiry,
@@ -215,7 +229,9 @@ impl OwnSystem {
             let settings = self.settings.known().await;
             self.note_booted_with(&settings, &*self.active.known().await)?;
             let rendered = self.render(&settings, &root).await?;
-            let (system, applied) = self.write(rendered, root, system::Options::default()).await?;
+            // Init mounts filesystems over some of the files, so the running system gets all of them once more.
+            last_write::forget(&self.options.state);
+            let (system, applied, _) = self.write(rendered, root, None).await?;
             trials.before_init(&settings.signed, &system);
             Runner::before_init(&self.options.state, &system);
             anyhow::Ok((settings.signed.generation, applied))
@@ -326,6 +342,7 @@ impl OwnSystem {
                 generation,
                 progress: summary(&problems, &waiting, trials.undone()),
                 until_reboot,
+                differences: differences(written.watch.differences().iter().chain(runner.differences())),
                 broken: Some(broken.collect()),
                 applied: Some(upgrade::Applied {
                     candidate: settings.id.filter(|_| settings.id != active.id).map(settings_id),
@@ -349,9 +366,9 @@ impl OwnSystem {
                     let _ = answer.send(());
                 }
                 has_news = written.inquiry.advance(self.options.main_address()), if is_settled => if has_news {
-                    written.failed = None;
                     self.write_files(settings, workers, &mut written).await;
                 },
+                () = written.watch.changed() => {}
                 () = packages.changed() => {}
                 () = journal.changed() => {}
                 () = self.firmware_problems.until(|now| *now != firmware) => {}
@@ -373,28 +390,31 @@ impl OwnSystem {
         workers: &mut Workers<'_>,
         written: &mut Written,
     ) {
-        let options = system::Options { notes: Some(workers.runner.notes()), only: written.failed.clone() };
+        let running = Running { notes: workers.runner.notes(), settings: settings.signed.clone() };
         let done = match self.render_on_trial(settings, &mut workers.trials).await {
-            Ok(rendered) => self.write(rendered, "/".into(), options).await,
+            Ok(rendered) => self.write(rendered, "/".into(), Some(running)).await,
             Err(error) => Err(error),
         };
         let is_complete = match done {
-            Ok((system, applied)) => {
+            Ok((system, applied, has_repaired)) => {
                 let _ = nix::unistd::sethostname(&system.name);
                 workers.runner.change(&system, &applied);
+                if has_repaired {
+                    let is_in_waves = self.active.get().is_some_and(|active| active.id != settings.id);
+                    workers.runner.repair(!is_in_waves);
+                }
                 if workers.trials.has_undone_boot() {
                     workers.runner.follow_undone_boot(&system, &applied);
                 }
                 workers.journal.send_to(system.syslog.clone());
-                let Applied { changed, problems, failed, questions, .. } = applied;
+                let Applied { changed, problems, failed, questions, expected, .. } = applied;
+                written.watch = Watch::start(system.clone(), expected);
                 written.inquiry.ask(questions);
                 written.changed += changed.len();
                 written.problems =
                     problems.into_iter().chain(lacks_dhcp(&self.options.interfaces(settings))).collect();
                 written.system = Some(system);
-                let is_complete = failed.is_empty();
-                written.failed = Some(failed);
-                is_complete
+                failed.is_empty()
             }
             Err(error) => {
                 written.problems = vec![format!("{error:#}")];

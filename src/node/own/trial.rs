@@ -176,9 +176,7 @@ impl Trials {
         let Some(before) = self.record.wanted.replace(settings.clone()).filter(|it| it != settings) else {
             return;
         };
-        // `config set --retry` signs the same settings again.
-        let is_retry =
-            *settings == Settings { generation: settings.generation, previous: settings.previous, ..before };
+        let is_retry = is_repetition(&before, settings);
         for scope in [Scope::Network, Scope::System] {
             self.record.trial(scope).settings_arrived(is_retry, self.started.elapsed());
         }
@@ -319,6 +317,12 @@ impl Trials {
             Err(_) => network.ask(request).await.unwrap_or_else(|error| Outcome::failed(&error)),
         }
     }
+}
+
+/// Whether `settings` are those `before`, signed again. `config set` does that with the same files.
+pub(super) fn is_repetition(before: &Settings, settings: &Settings) -> bool {
+    let Settings { generation, previous, .. } = *settings;
+    before != settings && *settings == Settings { generation, previous, ..before.clone() }
 }
 
 fn names(change: &ChangedEntries) -> Vec<String> {

@@ -20,6 +20,7 @@ use fabric::trust::Arch;
 use fleet::facts::{BootStage, ConfigProgress, Failure, FailureKind, LastStep, Lazy, OtherFile};
 use linux::mac::Mac;
 use model::builds::ON_TRIAL;
+use model::drift::Drift;
 use model::foreign;
 use pxe::dhcp::lease::compare_counters;
 use rollout::upgrade::Trouble;
@@ -62,6 +63,7 @@ pub(crate) struct MachineState {
     pub(crate) needs_reboot: bool,
     /// Which changes wait. Older nodes do not say.
     pub(crate) reboot_reason: String,
+    pub(crate) drift: Drift,
     /// The machine's progress in a rollout.
     pub(crate) step: Step,
     pub(crate) boot: Attempt,
@@ -228,6 +230,7 @@ impl MachineState {
         self.config = ConfigProgress::default();
         self.needs_reboot = false;
         self.reboot_reason.clear();
+        self.drift = Drift::default();
     }
 
     fn set_release(&mut self, release: Option<&KnownRelease>) {

@@ -34,9 +34,10 @@ use super::hardware::local::Local;
 use super::{diagnostics, identities};
 use crate::content::fetch::lacks_room;
 use crate::peers::vouchers::issuer::Refusals;
-use crate::serve::route::{BOOT_LOG, BUSY, DIAGNOSTICS, HARDWARE};
+use crate::serve::route::{BOOT_LOG, BUSY, DIAGNOSTICS, DIFFERENCES, HARDWARE};
 use crate::serve::services;
 use crate::serve::sockets::{SocketRole, Sockets};
+use crate::subjects::{Configured, Reader};
 use crate::tables::Topic;
 use crate::transfer::blobs::blob_for_peer;
 
@@ -130,6 +131,7 @@ pub(crate) struct OwnFacts {
     pub(crate) hardware: Local,
     pub(crate) boot_logs: StoredLogs,
     pub(crate) diagnostics: diagnostics::Own,
+    pub(crate) configured: Reader<Configured>,
     /// The directory of the node.
     pub(crate) state: std::path::PathBuf,
 }
@@ -153,6 +155,10 @@ impl BootFiles for MemberFiles {
         if has_pass && request.name == BUSY {
             let reason = super::busy::reason(&self.own.state).await;
             return Ok(ServedFile::memory("text/plain", reason.unwrap_or_default()));
+        }
+        if has_pass && request.name == DIFFERENCES {
+            let text = self.own.configured.read(|configured| serde_json::to_vec(&configured.differences));
+            return Ok(ServedFile::memory("application/json", text.unwrap_or_default()));
         }
         if has_pass && request.name == DIAGNOSTICS {
             return self.own.diagnostics.file(&request.query).await;

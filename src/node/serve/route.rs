@@ -16,6 +16,8 @@ pub(crate) const SPEED_TEST: &str = "speed-test";
 pub(crate) const SPEED_SAMPLE: &str = "speed-sample";
 /// The name under which members get what a reboot of this machine would end. It is no route of the public port.
 pub(crate) const BUSY: &str = "busy.txt";
+/// The name under which members get how this machine differs from its configuration. It is no such route either.
+pub(crate) const DIFFERENCES: &str = "differences.json";
 /// The name of [`Route::Clock`].
 pub(crate) const CLOCK: &str = "clock";
 

@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
 use super::hosts::number_of;
-use super::route::{BUSY, CLOCK, DIAGNOSTICS, HARDWARE, SPEED_SAMPLE, SPEED_TEST};
+use super::route::{BUSY, CLOCK, DIAGNOSTICS, DIFFERENCES, HARDWARE, SPEED_SAMPLE, SPEED_TEST};
 use super::sockets::{Cards, SocketRole, Sockets, bind_tftp};
 use super::step::{Step, Transfer};
 use super::steps::Steps;
@@ -116,7 +116,8 @@ pub(crate) fn sink(report: impl Fn(Transfer) + Send + Sync + 'static) -> EventSi
         let name = finished.name.as_str();
         // Peers download chunks by the hundred: those are counted only.
         if name.starts_with("blob/")
-            || ["status", BUSY, CLOCK, DIAGNOSTICS, HARDWARE, SPEED_TEST, SPEED_SAMPLE].contains(&name)
+            || ["status", BUSY, CLOCK, DIAGNOSTICS, DIFFERENCES, HARDWARE, SPEED_TEST, SPEED_SAMPLE]
+                .contains(&name)
         {
             return;
         }

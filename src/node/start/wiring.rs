@@ -82,7 +82,14 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         reading: Arc::default(),
     };
     let state = options.state.clone();
-    let own = OwnFacts { hardware: hardware.clone(), boot_logs: StoredLogs::default(), diagnostics, state };
+    let read = write.readers();
+    let own = OwnFacts {
+        hardware: hardware.clone(),
+        boot_logs: StoredLogs::default(),
+        diagnostics,
+        configured: read.configured.clone(),
+        state,
+    };
     let (swarm, exchange, peering, bulk) =
         start_swarm(&mut startup, &store, &own, (&me, swarm_port, heads), &bounds, events, &stop).await?;
     let topics = Topics::new(Arc::new(swarm.clone()));
@@ -95,7 +102,6 @@ pub(super) async fn start(mut startup: Startup, events: &Events) -> anyhow::Resu
         own: own.diagnostics,
         states: topics.get(),
     };
-    let read = write.readers();
     let tasks = Supervisor::new(events.clone());
     let has_restarted = KnownPeers::exist_in(store.path());
     let mut wiring = Wiring {

@@ -7,6 +7,7 @@ use fabric::swarm::OwnRoot;
 use fleet::facts::ConfigProgress;
 use machine::network::netlink::LinkIndex;
 use machine::network::ports::Port;
+use model::drift::Difference;
 use rollout::upgrade::Applied;
 use rollout::{Baseline, Candidate, Part, Step};
 use serde::{Deserialize, Serialize};
@@ -89,6 +90,8 @@ pub(crate) struct Configured {
     pub(crate) progress: ConfigProgress,
     /// The changes that wait for a reboot.
     pub(crate) until_reboot: Vec<String>,
+    /// What somebody has changed since it was applied.
+    pub(crate) differences: Vec<Difference>,
     /// The mounts, scratch entries and units that do not work; `None` until the running system has been examined.
     pub(crate) broken: Option<Vec<Part>>,
     /// What the waves of a configuration need to know; `None` while the system changes to other settings.

@@ -21,7 +21,7 @@ pub fn is_due(fabric: &Fabric, now: Option<u64>) -> anyhow::Result<bool> {
     if fabric.heads.signed().count() < ENOUGH {
         return Ok(false);
     }
-    Ok(obsolete::dead(&fabric.heads, &fabric.configuration(&fabric.settings()?)?, now).len() >= ENOUGH)
+    Ok(obsolete::dead(&fabric.heads, &*fabric.configuration(&fabric.settings()?)?, now).len() >= ENOUGH)
 }
 
 /// Plans the archives of the dead heads, if all nodes can read them.

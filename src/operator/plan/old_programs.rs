@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{bail, ensure};
-use config::configuration::stored::has_field;
+use config::configuration::stored::first_set;
 use model::foreign;
 use model::version::{EDITION, PREVIOUS_EDITION, VOUCHER_EDITION};
 
@@ -39,6 +39,14 @@ const NEW_FIELDS: &[&str] = &[
     "node.*.soak",
     "node.*.max-down",
     "group.*.nodes",
+    "all.locale",
+    "os.*.locale",
+    "group.*.locale",
+    "node.*.locale",
+    "all.may-differ",
+    "os.*.may-differ",
+    "group.*.may-differ",
+    "node.*.may-differ",
 ];
 
 /// Whether all programs in use must understand what `request` signs.
@@ -61,7 +69,7 @@ pub(super) fn check(view: &View<'_>, plan: &Plan, outcome: &Outcome) -> anyhow::
         if configured.replaced.is_none() {
             return Ok(());
         }
-        if let Some(field) = NEW_FIELDS.iter().find(|field| has_field(&configured.config.files, field))
+        if let Some(field) = first_set(&configured.config.files, NEW_FIELDS)
             && let Some(old) = older_than(EDITION, view, choices)
         {
             bail!(

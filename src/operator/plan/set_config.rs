@@ -7,12 +7,14 @@
 //! | [`encryption`] | the files of the field `encrypted` |
 //! | [`list`] | what the list admits |
 //! | [`network`] | the subnet, the HTTP port, and the site's own DHCP server |
+//! | `repair` | when the active files are signed again, and what machines then overwrite |
 //! | [`waves`] | the machines of `--waves`, and the waves that are pending |
 
 pub mod encryption;
 pub mod list;
 mod losses;
 pub mod network;
+mod repair;
 pub(super) mod undo;
 pub mod waves;
 
@@ -22,6 +24,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail, ensure};
 use config::configuration::folder::{Folder, secret_names};
 use config::configuration::{Problem, Problems, stored};
+use config::review::faults::cause;
 use derive_more::Display;
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
@@ -58,9 +61,15 @@ pub enum Note {
     OpensToUnknownHosts,
     #[display(
         "note: not all of these files are in effect on {_0}: `bootfabric config status` says why. If the files are \
-         right, --retry makes the machines try again."
+         right, an operator's `bootfabric config set` without waves repairs the machines."
     )]
     NotApplied(Names),
+    #[display("the files are the active ones, so {_0} will try again what has failed or was undone")]
+    TriesAgain(Names),
+    #[display("this overwrites what was changed on {machines}: {entries}")]
+    Overwrites { machines: Names, entries: String },
+    #[display("and what was changed on {_0}, which `bootfabric config status` lists")]
+    OverwritesMore(Names),
     #[display(
         "Note: this is the first configuration. `init` and the first image have used the numbers up to {_0}."
     )]
@@ -163,7 +172,6 @@ struct Options {
     checks: Checks,
     parent: Option<String>,
     no_undo: bool,
-    retry: bool,
     allowed: Vec<Harm>,
     waves: Option<request::Waves>,
 }
@@ -184,7 +192,7 @@ pub fn listed_as(name: &str, error: anyhow::Error) -> anyhow::Error {
 /// Plans `config set`.
 pub(super) fn set(planner: &mut Planner<'_>, request: SetConfig) -> Decided {
     let view = planner.view;
-    let SetConfig { source, checks, parent, no_undo, retry, subnet, allowed, waves } = request;
+    let SetConfig { source, checks, parent, no_undo, subnet, allowed, waves } = request;
     waves.as_ref().map_or(Ok(()), waves::check)?;
     let settings = network::assume_subnet(view.fabric.settings()?, subnet)?;
     let (origin, folder) = match source {
@@ -193,7 +201,7 @@ pub(super) fn set(planner: &mut Planner<'_>, request: SetConfig) -> Decided {
     };
     let reviewed = folder.and_then(|folder| view.lookups.review(folder, &settings, checks));
     let reviewed = reviewed.map_err(|error| listed_as(&origin.name(), error))?;
-    let options = Options { origin, checks, parent, no_undo, retry, allowed, waves };
+    let options = Options { origin, checks, parent, no_undo, allowed, waves };
     let (plan, configured) = apply(planner, &options, reviewed)?;
     Ok((plan, Outcome::Configured(Box::new(configured))))
 }
@@ -251,7 +259,7 @@ fn apply(
     options: &Options,
     reviewed: Reviewed,
 ) -> anyhow::Result<(Plan, Configured)> {
-    let Reviewed { config: next, faults, remarks } = reviewed;
+    let Reviewed { config: next, errors, faults, remarks } = reviewed;
     let view = planner.view;
     let active = view.fabric.settings()?;
     if !remarks.is_empty() {
@@ -259,11 +267,17 @@ fn apply(
     }
     // This program may be unable to read the active configuration. Then no changes are shown.
     let now = load(planner, &active).ok();
-    if !faults.is_empty() {
+    let mut faults = [errors.clone(), faults].concat();
+    faults.sort();
+    let refused = match options.origin {
         // Nobody reads a warning there, and the proposer lacks the images for `config check`.
-        if planner.author.policy().is_some() {
-            refuse_new_faults(planner, now.as_ref(), &active, faults.clone())?;
-        }
+        _ if planner.author.policy().is_some() => faults.clone(),
+        // A way back must not depend on checks that are newer than its files.
+        Origin::Log(..) => Vec::new(),
+        Origin::Disk(..) | Origin::Proposal => errors,
+    };
+    refuse_new_faults(planner, now.as_ref(), &options.origin, refused)?;
+    if !faults.is_empty() {
         planner.note(Note::Faults(faults));
     }
     planner.key()?;
@@ -278,16 +292,11 @@ fn apply(
             && moved == active
             && !encryption.is_changed
             && view.configuration().is_ok_and(|own| configure::is_in_force(&view.fabric.heads, own));
-        // Machines take the same settings under a new generation as the request.
-        ensure!(
-            is_same || !options.retry,
-            "--retry needs the active configuration: set these files without it first"
-        );
-        if is_same && !options.retry {
+        if is_same && !repair::is_due(planner, options) {
             let (plan, waves) = waves::take_back(planner, options)?;
-            let failed =
-                view.machines.iter().filter(|machine| machine.is_online && machine.has_config_problem);
-            planner.note_all(Names::of(failed).any().filter(|_| waves.is_none()).map(Note::NotApplied));
+            planner.note_all(
+                Names::of(repair::concerned(view)).any().filter(|_| waves.is_none()).map(Note::NotApplied),
+            );
             let id = view.fabric.settings_id()?;
             let configured = Configured {
                 path,
@@ -300,7 +309,9 @@ fn apply(
             };
             return Ok((plan, configured));
         }
-        if !options.retry && (moved == active || now.files != next.files) {
+        if is_same {
+            repair::note_retries(planner);
+        } else if moved == active || now.files != next.files {
             let changes =
                 Changes { now: now.clone(), next: next.clone(), is_encrypted_again: encryption.is_changed };
             planner.note(Note::Changes(Box::new(changes)));
@@ -311,6 +322,7 @@ fn apply(
         }
     }
 
+    repair::note_overwritten(planner, &next.configuration);
     if active.configuration.is_none() && active.image.is_some() {
         planner.note(Note::First(active.generation));
     }
@@ -364,24 +376,29 @@ fn apply(
     Ok((plan.asking([question]).ending_with(epilogue), configured))
 }
 
-/// Refuses those of the `faults` that the active configuration does not have. A proposer may be unable to correct the others.
+/// Refuses those of the `faults` that the active configuration does not have. The others must not hold up an urgent change.
 fn refuse_new_faults(
     planner: &Planner<'_>,
     now: Option<&LoadedConfig>,
-    active: &Settings,
+    origin: &Origin,
     mut faults: Vec<Problem>,
 ) -> anyhow::Result<()> {
+    if faults.is_empty() {
+        return Ok(());
+    }
+    let active = &planner.view.fabric.settings()?;
     let checks = Checks { is_thorough: false, allows_private_keys: true };
     let review = |now: &LoadedConfig| {
         planner.view.lookups.review(Folder::of_signed(now.files.clone()), active, checks).ok()
     };
     if let Some(known) = now.and_then(review) {
-        faults.retain(|new| !known.faults.iter().any(|old| old.field == new.field && old.why == new.why));
+        let known = [known.errors, known.faults].concat();
+        faults.retain(|new| !known.iter().any(|old| old.field == new.field && cause(old) == cause(new)));
     }
     if faults.is_empty() {
         return Ok(());
     }
-    Err(listed_as(&Origin::Proposal.name(), Problems(faults).into()))
+    Err(listed_as(&origin.name(), Problems(faults).into()))
 }
 
 fn find_losses(planner: &Planner<'_>, options: &Options, next: &LoadedConfig) -> anyhow::Result<Losses> {

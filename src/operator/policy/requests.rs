@@ -22,11 +22,10 @@ impl Policy {
     pub fn check_request(&self, request: &Request, command: &str) -> anyhow::Result<()> {
         match request {
             Request::SetConfig(set) => {
-                let SetConfig { source: _, checks, parent: _, no_undo: _, retry, subnet, allowed, waves: _ } =
+                let SetConfig { source: _, checks, parent: _, no_undo: _, subnet, allowed, waves: _ } =
                     &**set;
                 self.check_right(Right::Config)?;
                 refuse_option("allow-private-keys", checks.allows_private_keys)?;
-                refuse_option("retry", *retry)?;
                 refuse_option("subnet", subnet.is_some())?;
                 refuse_harms(allowed)?;
             }

@@ -24,7 +24,9 @@ use crate::request::Checks;
 pub struct Reviewed {
     /// The files, and what they say.
     pub config: LoadedConfig,
-    /// The entries that machines could not apply, with the images that the store has.
+    /// The entries that cannot work with any image.
+    pub errors: Vec<Problem>,
+    /// The further entries that machines could not apply, with the images that the store has.
     pub faults: Vec<Problem>,
     /// What is only worth a remark.
     pub remarks: Vec<Problem>,

@@ -2,6 +2,7 @@
 
 mod checks;
 pub(crate) mod import;
+mod no_effect;
 mod restarts;
 mod text;
 mod without_fabric;

@@ -257,7 +257,7 @@ fn each_kind_of_change_is_undone_only_if_it_is_at_fault_and_until_it_changes() -
         format!("configuration {generation} cut it off, so the change was undone: correct {FIREWALL_ENTRY}");
     let problems = [&named, &named, "correct sysctl.", "network: no other node answered for 45 s", "", ""];
     report(&site, &problems)?;
-    site.operator.wait("explain m2", |it| it["causes"][0].to_string().contains("--retry"))?;
+    site.operator.wait("explain m2", |it| it["causes"][0].to_string().contains("with the same files"))?;
     ensure!(!no_ports.root.join("run/reboot-required").exists());
     let warned = site.operator.done("reboot m2 --dry-run")?;
     ensure!(warned.contains("a boot applies undone entries again"), "{warned}");
@@ -274,13 +274,12 @@ fn each_kind_of_change_is_undone_only_if_it_is_at_fault_and_until_it_changes() -
     // The unit comes with the corrected firewall.
     let corrected = [harmful[0], &(firewall(HARMLESS) + unit), "", "", motd, motd];
     site.write("cluster.toml", &configuration(&corrected))?;
-    ensure!(site.run("config set --yes --retry configuration").is_err(), "the files differ");
     site.run("config set --yes configuration")?;
     report(&site, &[&named, "", "", "", "", ""])?;
     only_ssh.unit("extra.service")?;
 
     // The operator asks for another trial, and a correction arrives during it.
-    site.run("config set --yes --retry configuration")?;
+    site.run("config set --yes configuration")?;
     shows(stateful, "nft list ruleset", "policy drop")?;
     site.configure(&configuration(&[""; 6]))?;
     report(&site, &[""; 6])?;

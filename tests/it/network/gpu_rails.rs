@@ -164,7 +164,7 @@ fn the_boot_card_returns_with_its_lease_and_a_program_that_keeps_undoing_is_repo
     let other = machine.host.spawn("other", machine.host.command("sh").args(["-c", undo]))?;
     site.config_status("failed", "network.mgmt: another program keeps undoing the address 10.90.0.11/22")?;
     other.kill()?;
-    site.run("config set --yes --retry configuration")?;
+    site.run("config set --yes configuration")?;
     has_settings(&machine, &configured)?;
     site.config_status("done", "")
 }

@@ -3,6 +3,7 @@
 mod accounts;
 mod changes;
 mod directories;
+mod drift;
 mod footprint;
 mod generated;
 mod machine;

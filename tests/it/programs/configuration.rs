@@ -112,6 +112,10 @@ fn ansible_reads_both_forms_of_the_inventory() {
                 group = ['gpu-a100', '2nd', '_meta', 'ungrouped']\naddress = '10.77.0.9-10.77.0.10'\n";
     operator.write("one.toml", text);
     has(&operator.refused("config check one.toml").unwrap(), &["group._meta", "group.ungrouped", "Ansible"]);
+    operator.write(
+        "one.toml",
+        text.replace(", _meta = {}, ungrouped = {}", "").replace(", '_meta', 'ungrouped'", ""),
+    );
     operator.done("config set --yes one.toml").unwrap();
     operator.write("hosts", operator.printed("inventory --underscores").unwrap());
     operator.write("script", format!("#!/bin/sh\nexec {} inventory \"$@\"\n", this_program()));

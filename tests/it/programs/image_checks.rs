@@ -116,7 +116,7 @@ fn settings_of_the_image_that_defeat_an_entry_are_noted() {
         "Include sshd_config.d/*\nPermitRootLogin no\nAllowUsers root a*@10.*\nAllowUsers cy\nAllowGroups wheel\n\
          Match User git\nPubkeyAuthentication no\n",
     );
-    operator.write("cluster/seed", "#cloud-config\n");
+    operator.write("cluster/seed", "#cloud-config\n{}\n");
     build(&operator, &root, &assets().kernel().unwrap(), "");
     expect(
         &operator,
@@ -327,7 +327,7 @@ fn kernel_arguments_that_would_hide_the_fabric_s_own_are_reported_wherever_they_
         operator
             .write("cluster/cluster.toml", format!("all.kernel-args = 'a'\n{N1}kernel-args = '{wrong}'\n"));
         has(&operator.refused(CHECK).unwrap(), &["cluster.toml:4: node.n1.kernel-args", words]);
-        has(&operator.done(SET).unwrap(), &["Warning: ", words]);
+        has(&operator.refused(SET).unwrap(), &[words]);
         for command in ["image build root", "image set os", "image install os"] {
             let output = operator.run(&format!("{command} --cmdline '{wrong}'"));
             has(&parts::refused(&output), &[words]);
@@ -427,14 +427,15 @@ fn entries_are_checked_against_the_image() {
     ] {
         operator.write("cluster/cluster.toml", good.replace(right, wrong));
         shown += &format!("# {wrong}\n{}", operator.transcript(CHECK));
-        // Machines apply all other entries.
-        shown += &format!("{}\n", operator.done(SET).unwrap());
+        // Only what another image could cure is signed.
+        let signed = operator.done(SET).unwrap_or_else(|_| "not signed\n".to_owned());
+        shown += &format!("{signed}\n");
     }
     assert_snapshot!(shown);
     // The rest of this message depends on the version of visudo.
     operator.write("cluster/cluster.toml", good.replace("ALL=(ALL)", "ALL (ALL)"));
     has(&operator.refused(CHECK).unwrap(), &["cluster.toml:7: ", "visudo refuses it: line 1"]);
-    has(&operator.done(SET).unwrap(), &["Warning: ", "cluster.toml:7: ", "visudo refuses it: line 1"]);
+    has(&operator.refused(SET).unwrap(), &["cluster.toml:7: ", "visudo refuses it: line 1"]);
 
     operator.write("parts/root/usr/lib/modules/6.0/updates/ofed/ib_ipoib.ko.xz", "");
     operator.done(&format!("{build} --version ofed")).unwrap();

@@ -1,6 +1,7 @@
 //! A Debian that the configuration changes: before its init starts, and while it runs. It sends its journal to Debian's
 //! rsyslog.
 
+mod drift;
 mod services;
 
 use std::path::{Path, PathBuf};

@@ -54,7 +54,7 @@ impl Shorthand for Scratch {
 /// The name of an entry. Disks carry it, so it identifies kept data.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]
-pub(crate) struct ScratchName(pub(super) String);
+pub(crate) struct ScratchName(pub(crate) String);
 
 impl TryFrom<String> for ScratchName {
     type Error = String;

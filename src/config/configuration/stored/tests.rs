@@ -44,7 +44,7 @@ fn a_field_is_found_by_its_path() {
         ("group.*.timezone", false),
         ("all.timezone.*", false),
     ] {
-        assert_eq!(has_field(&files, path), expected, "{path}");
+        assert_eq!(first_set(&files, &[path]).is_some(), expected, "{path}");
     }
 }
 

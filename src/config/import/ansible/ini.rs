@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{BUILT_IN, Inventory, Written};
 use crate::import::draft::{Draft, Unreadable};
+use crate::import::list::Choice;
 
 /// Returns the lines that are neither empty nor comments, each with its number.
 fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
@@ -44,8 +45,12 @@ fn assignment(line: usize, text: &str) -> Result<Written, Unreadable> {
     Ok((line, name.trim().to_owned(), Some(vec![unquoted(value.trim())])))
 }
 
-pub(in crate::import) fn read(text: &str, draft: &mut Draft) -> Result<Inventory, Unreadable> {
-    let mut inventory = Inventory::default();
+pub(in crate::import) fn read(
+    text: &str,
+    choices: &[Choice],
+    draft: &mut Draft,
+) -> Result<Inventory, Unreadable> {
+    let mut inventory = Inventory::new(choices);
     let mut declared = BTreeSet::from(BUILT_IN);
     // The groups that need a section, each with the first line that names it.
     let mut named = BTreeMap::new();

@@ -5,7 +5,7 @@ use ipnet::Ipv4Net;
 use super::Written;
 use crate::import::draft::Remarks;
 use crate::import::hosts::is_inside;
-use crate::import::yaml::{Node, Value};
+use crate::yaml::{Node, Value};
 
 /// The keys of an interface and of a BMC, each with the plain variable that means the same.
 const OF_INTERFACE: [(&str, &str); 2] = [("ip4", "ipv4_address"), ("mac", "boot_mac")];

@@ -6,7 +6,8 @@ use ipnet::Ipv4Net;
 
 use super::{Inventory, Written, nested};
 use crate::import::draft::{Draft, Remarks, Unreadable};
-use crate::import::yaml::{self, Node, Value};
+use crate::import::list::Choice;
+use crate::yaml::{self, Node, Value};
 
 /// Whether `text` is YAML with a group that has `hosts` or `children`.
 pub(in crate::import) fn is_yaml(text: &str) -> bool {
@@ -23,10 +24,11 @@ pub(in crate::import) fn is_yaml(text: &str) -> bool {
 
 pub(in crate::import) fn read(
     text: &str,
+    choices: &[Choice],
     subnet: Ipv4Net,
     draft: &mut Draft,
 ) -> Result<Inventory, Unreadable> {
-    let mut inventory = Inventory::default();
+    let mut inventory = Inventory::new(choices);
     for (name, node) in entries("the file", yaml::parse(text)?)? {
         group(&name, node, subnet, &mut inventory, &mut draft.remarks)?;
     }

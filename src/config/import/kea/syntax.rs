@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::import::draft::Unreadable;
 use crate::import::files::{Files, MAX_DEPTH};
-use crate::import::yaml::{Node, Value};
+use crate::yaml::{Node, Value};
 
 /// Most tokens of all files. A reservation has about twenty.
 const MAX_TOKENS: usize = 4 << 20;

@@ -142,6 +142,14 @@ impl std::str::FromStr for Choice {
 }
 
 impl Choice {
+    pub(in crate::import) fn column(&self) -> Column {
+        self.column
+    }
+
+    pub(in crate::import) fn title(&self) -> &str {
+        &self.title
+    }
+
     pub(super) fn is_number(&self) -> bool {
         self.title.parse::<usize>().is_ok()
     }

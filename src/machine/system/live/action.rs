@@ -5,11 +5,11 @@ use std::fmt;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use linux::command::execute;
+use linux::command::{execute, is_installed};
 use serde::{Deserialize, Serialize};
 
-use super::{TIMEOUT, systemd};
-use crate::system::plan::PARAMETERS;
+use super::{TIMEOUT, locale, systemd};
+use crate::system::plan::{PARAMETERS, certificates};
 use crate::system::{is_covered, mounted, mounted_at};
 
 /// systemd's program for kernel parameters.
@@ -43,6 +43,12 @@ pub(super) enum Action {
     Restart(String),
     /// Restarts a unit if it is running.
     TryRestart(String),
+    /// Compiles a locale, unless the system has it.
+    Locale(String),
+    /// Makes programs trust the CAs that the system has now.
+    Trust,
+    /// Does that at a boot, unless systemd has done it.
+    TrustAtBoot,
 }
 
 impl Action {
@@ -122,6 +128,17 @@ impl Action {
                 systemd::queue_job("restart", unit).await
             }
             Self::Restart(unit) | Self::TryRestart(unit) => systemd::queue_job("try-restart", unit).await,
+            Self::Locale(name) => locale::provide(name).await,
+            Self::Trust | Self::TrustAtBoot => {
+                match certificates::STORES.iter().find(|store| is_installed(store.update[0])) {
+                    Some(_) if has_systemd && self == Self::TrustAtBoot => {
+                        systemd::start(certificates::UNIT).await
+                    }
+                    Some(store) => run(&store.update).await,
+                    // The plan reports that.
+                    None => Ok(()),
+                }
+            }
         }
     }
 }
@@ -140,6 +157,8 @@ impl fmt::Display for Action {
             Self::Scratch => f.write_str("scratch"),
             Self::Start(unit) => write!(f, "start {unit}"),
             Self::Restart(unit) | Self::TryRestart(unit) => write!(f, "restart {unit}"),
+            Self::Locale(name) => write!(f, "locale {name}"),
+            Self::Trust | Self::TrustAtBoot => f.write_str("the update of trusted CAs"),
         }
     }
 }
@@ -200,7 +219,7 @@ fn device(what: &str) -> String {
     }
 }
 
-fn is_swapping(what: &str) -> bool {
+pub(super) fn is_swapping(what: &str) -> bool {
     let path = std::fs::canonicalize(device(what));
     let swaps = std::fs::read_to_string("/proc/swaps");
     let swaps = swaps.unwrap_or_default();

@@ -16,6 +16,7 @@ const FOREIGN: &str = "";
 /// What a setting is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
+    CloudInit,
     Module,
     Mount,
     Package,
@@ -26,7 +27,8 @@ enum Kind {
 }
 
 /// The word for each kind in a record.
-const WORDS: [(Kind, &str); 5] = [
+const WORDS: [(Kind, &str); 6] = [
+    (Kind::CloudInit, "cloud-init"),
     (Kind::Module, "module"),
     (Kind::Mount, "mount"),
     (Kind::Package, "package"),
@@ -75,6 +77,7 @@ impl Key {
     pub(super) fn is_there(&self, packages: &Path, mounted: &BTreeSet<String>) -> bool {
         let name = &self.name;
         match self.kind {
+            Kind::CloudInit => true,
             Kind::Module => Path::new("/sys/module").join(name.replace('-', "_")).exists(),
             Kind::Mount => mounted.contains(name),
             Kind::Package => packages.join(format!("{name}.done")).exists(),
@@ -100,7 +103,10 @@ impl Persistent {
             |(point, mount): (&String, &Mount)| Some((Kind::Mount.named(point), mount_line(point, mount)?));
         let mounts = system.mounts.iter().filter_map(mount);
         let swap = system.swap.iter().map(|(what, options)| (Kind::Swap.named(what), options.clone()));
-        Self(sysctl.chain(modules).chain(packages).chain(mounts).chain(swap).collect())
+        // cloud-init reads its seed only at a boot. The key is always there, so that new user data is a change too.
+        let seed = system.user_data.as_ref().map_or_default(|content| blake3::hash(content).to_string());
+        let user_data = [(Kind::CloudInit.named("user-data"), seed)];
+        Self(sysctl.chain(modules).chain(packages).chain(mounts).chain(swap).chain(user_data).collect())
     }
 
     /// Adds the settings that are configured `now`. The mount points in `mounted` still have their previous filesystems.
@@ -194,7 +200,10 @@ mod tests {
         let now = system(
             "[all.mounts]\n'/scratch' = {what = '10.77.0.21:/scratch', type = 'nfs'}\n'/t' = {what = 'tmpfs', options = 'size=1M'}",
         );
-        assert_eq!(serde_json::from_str::<Persistent>(recorded).unwrap(), Persistent::of(&now));
+        let mut read: Persistent = serde_json::from_str(recorded).unwrap();
+        assert_eq!(read.not_in(&Persistent::of(&now)).count(), 0);
+        read.add(&Persistent::of(&now), &BTreeSet::new());
+        assert_eq!(read, Persistent::of(&now));
     }
 
     #[test]

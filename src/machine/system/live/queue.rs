@@ -68,7 +68,10 @@ fn need(action: &Action, other: &Action) -> Need {
         (Unmount(_), Stop(_) | StopIfDisabled(_)) => Need::Attempt,
         (Unmount(point), Unmount(inner)) if is_below(inner, point) => Need::Attempt,
         (Mount(point), Unmount(outer) | Mount(outer)) if is_below(point, outer) => Need::Success,
-        (action, Action::Scratch) if action.started_unit().is_some() => Need::Attempt,
+        (Action::Trust, Action::TrustAtBoot) => Need::Attempt,
+        (action, Action::Scratch | Action::Trust | Action::Locale(_)) if action.started_unit().is_some() => {
+            Need::Attempt
+        }
         (action, Reload) if action.started_unit().is_some() => Need::Success,
         (
             action,

@@ -9,15 +9,17 @@ use std::time::{Duration, Instant};
 
 use config::configuration::progress::{is_retrying, retrying};
 use config::configuration::system::System;
+use model::drift::Difference;
 use model::paths::replace_file;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::drift::{AsApplied, KernelWatch};
 use super::parameters::{EarlierValues, is_of_network};
 use super::persistent::Persistent;
 use super::queue::{Id, Queue};
-use super::systemd::{self, Health};
+use super::systemd::{self, Checked, Health};
 use super::{Action, SystemChange, Units, at_boot, firewall_of, is_still_needed};
 use crate::system::plan::is_of_init;
 use crate::system::units::install::Name;
@@ -51,12 +53,14 @@ struct Record {
     /// What the kernel had for the configured parameters of the network before init. Only an undo of the boot uses that.
     #[serde(default)]
     before_init: EarlierValues,
+    #[serde(default)]
+    as_applied: AsApplied,
 }
 
 /// The result of a task.
 enum Ended {
     Action(Id, Result<(), String>),
-    Check(u64, Result<BTreeMap<String, Health>, String>),
+    Check(u64, Result<Checked, String>),
 }
 
 /// Brings a running system to the state that its files describe.
@@ -81,6 +85,11 @@ pub struct Runner {
     optional: BTreeSet<String>,
     /// The units that are not fine.
     health: BTreeMap<String, Health>,
+    kernel: KernelWatch,
+    /// What somebody has changed in the kernel, and about units, each with the action that repairs it.
+    kernel_drift: Vec<(Difference, Action)>,
+    unit_drift: Vec<(Difference, Action)>,
+    may_differ: BTreeSet<String>,
     /// When to check units next; `None` during a check.
     next_check: Option<Instant>,
     /// Counts scheduled checks. The result of an earlier one is outdated.
@@ -116,6 +125,7 @@ impl Runner {
         }
         let parameters = record.as_ref().map_or_default(|record| record.parameters.clone());
         let before_init = record.as_ref().map_or_default(|record| record.before_init.clone());
+        let kernel = KernelWatch::resume(record.as_ref().map_or_default(|record| record.as_applied.clone()));
         let (units, actions) = record.map(|record| (record.units, record.actions)).unzip();
         let mut queue = Queue::default();
         actions.into_iter().flatten().for_each(|action| queue.add(action, Instant::now()));
@@ -137,6 +147,10 @@ impl Runner {
             background: BTreeSet::new(),
             prepared: BTreeSet::new(),
             optional: BTreeSet::new(),
+            kernel,
+            kernel_drift: Vec::new(),
+            unit_drift: Vec::new(),
+            may_differ: BTreeSet::new(),
             next_check: Some(Instant::now()),
             round: 0,
         }
@@ -185,6 +199,16 @@ impl Runner {
             let mounts = system.mounts.iter().filter(|(_, mount)| mount.has_option(option));
             mounts.map(|(point, _)| point.clone()).collect()
         });
+        self.unit_drift.retain(|(difference, action)| {
+            let is_wanted = match action {
+                Action::Stop(unit) => units.off.contains(unit),
+                _ => action.started_unit().is_some_and(|unit| watched.contains(unit)),
+            };
+            is_wanted && !system.may_differ.contains(&difference.entry)
+        });
+        self.may_differ.clone_from(&system.may_differ);
+        self.kernel.follow(system);
+        self.look_at_kernel();
         self.units = Some(units);
         self.configured = Persistent::of(system);
         self.save();
@@ -202,6 +226,50 @@ impl Runner {
             self.queue.add(Action::TryRestart(unit.to_owned()), Instant::now());
         }
         self.save();
+    }
+
+    /// Queues the actions that repair what somebody has changed, after a [change](Self::change). A drain may have
+    /// stopped units, so they are left alone unless it `includes_units`.
+    pub fn repair(&mut self, includes_units: bool) {
+        let mut drift = std::mem::take(&mut self.kernel_drift);
+        if includes_units {
+            drift.append(&mut self.unit_drift);
+        }
+        for (_, action) in drift {
+            self.queue.add(action, Instant::now());
+        }
+        self.save();
+    }
+
+    /// Returns what somebody has changed since it was applied, except for files.
+    pub fn differences(&self) -> impl Iterator<Item = &Difference> {
+        self.kernel_drift.iter().chain(&self.unit_drift).map(|(difference, _)| difference)
+    }
+
+    fn look_at_kernel(&mut self) {
+        let is_parameter = |action: &Action| matches!(action, Action::Parameter(..) | Action::Patterns);
+        let queued: BTreeSet<&Action> = self.queue.actions().map(|(action, _)| action).collect();
+        // Setting one parameter may change others.
+        let sets_parameters =
+            self.queue.actions().any(|(action, error)| is_parameter(action) && error.is_none());
+        self.kernel_drift =
+            self.kernel.look(|action| queued.contains(action) || sets_parameters && is_parameter(action));
+    }
+
+    fn note_units(&mut self, differences: BTreeMap<String, &str>) {
+        self.unit_drift.clear();
+        for (unit, found) in differences {
+            let difference = Difference::new(format!("unit {unit}"), found);
+            let is_off = self.units.as_ref().is_some_and(|units| units.off.contains(&unit));
+            let is_pending = self.queue.actions().any(|(action, _)| {
+                action.started_unit() == Some(&unit)
+                    || matches!(action, Action::Stop(other) if *other == unit)
+            });
+            if !is_pending && !self.may_differ.contains(&difference.entry) {
+                self.unit_drift
+                    .push((difference, if is_off { Action::Stop(unit) } else { Action::Start(unit) }));
+            }
+        }
     }
 
     /// Retries at once what has failed: a new configuration may have removed the cause.
@@ -223,23 +291,38 @@ impl Runner {
             let work = action.run(self.has_systemd, is_automount, is_background);
             self.running.insert(id, self.tasks.spawn(async move { Ended::Action(id, work.await) }));
         }
-        let watched = self.units.iter().flat_map(Units::watched).chain(self.health.keys());
-        let watched: BTreeSet<String> = watched.filter(|_| self.has_systemd).cloned().collect();
-        if self.next_check.take_if(|due| *due <= now).is_some() && !watched.is_empty() {
-            let round = self.round;
-            self.tasks
-                .spawn(async move { Ended::Check(round, systemd::check(Vec::from_iter(watched)).await) });
+        if self.next_check.take_if(|due| *due <= now).is_some() {
+            self.start_check();
         }
         let deadline = self.queue.deadline().into_iter().chain(self.next_check).min();
         tokio::select! {
             Some(ended) = self.tasks.join_next() => match ended {
                 Ok(Ended::Action(id, result)) => self.action_ended(id, result),
-                Ok(Ended::Check(round, health)) if round == self.round => self.check_ended(health),
+                Ok(Ended::Check(round, checked)) if round == self.round => {
+                    self.look_at_kernel();
+                    let health = checked.map(|Checked { health, differences }| {
+                        self.note_units(differences);
+                        health
+                    });
+                    self.check_ended(health);
+                }
                 // The check is outdated, or the task was aborted.
                 Ok(Ended::Check(..)) | Err(_) => {}
             },
             () = tokio::time::sleep_until(deadline.unwrap_or(now).into()), if deadline.is_some() => {}
             else => std::future::pending().await,
+        }
+    }
+
+    /// Starts to check the units and the kernel, if the configuration has anything for them.
+    fn start_check(&mut self) {
+        let round = self.round;
+        let units = self.units.clone().unwrap_or_default();
+        let watched: BTreeSet<String> = units.watched().chain(self.health.keys()).cloned().collect();
+        if self.has_systemd && !(watched.is_empty() && units.off.is_empty()) {
+            self.tasks.spawn(async move { Ended::Check(round, systemd::check(watched, units).await) });
+        } else if !self.kernel.is_idle() {
+            self.tasks.spawn(async move { Ended::Check(round, Ok(Checked::default())) });
         }
     }
 
@@ -250,6 +333,8 @@ impl Runner {
                 .queue
                 .park(|action| matches!(action, Action::Mount(point) if self.prepared.contains(point)));
         };
+        self.kernel.forget(&action);
+        self.look_at_kernel();
         if let Some(unit) = action.started_unit().filter(|unit| !Name::of(unit).is_template()) {
             self.health.insert(unit.clone(), Health::Starting);
             self.check_in(CHECK_STARTING);
@@ -413,6 +498,7 @@ impl Runner {
             is_booting: false,
             parameters: self.parameters.clone(),
             before_init: self.before_init.clone(),
+            as_applied: self.kernel.applied.clone(),
         };
         save(&self.state.join(RECORD), &record);
         save(&self.state.join(LASTING), &self.lasting);

@@ -1,12 +1,12 @@
 //! Asks a running systemd about its units, and starts and stops them (systemctl(1)).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
 use linux::command::{execute, output};
 
-use super::TIMEOUT;
+use super::{TIMEOUT, Units};
 use crate::system::units::DIRECTORIES;
 use crate::system::units::install::{DEPENDENCIES, Name};
 
@@ -22,8 +22,11 @@ const BOOT_TARGETS: [&str; 7] = [
 ];
 /// Timeout for a job that the caller waits for. The timeouts of the unit itself normally end it earlier.
 const JOB_TIMEOUT: Duration = Duration::from_secs(600);
-/// The properties from which [`Health`] is derived.
-const PROPERTIES: &str = "--property=LoadState,ActiveState,SubState,Result,Job,ConditionTimestampMonotonic,InactiveExitTimestampMonotonic";
+/// The properties from which [`Health`] and differences are derived.
+const PROPERTIES: &str = "--property=LoadState,ActiveState,SubState,Result,Job,UnitFileState,RemainAfterExit,\
+                          BusName,TriggeredBy,WantedBy,RequiredBy,BoundBy,ConditionTimestampMonotonic,\
+                          InactiveExitTimestampMonotonic,ActiveEnterTimestampMonotonic,\
+                          ActiveExitTimestampMonotonic,ExecMainExitTimestampMonotonic";
 
 /// The state of a unit, as far as the configuration is concerned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -136,23 +139,72 @@ pub(super) async fn stop_if_disabled(unit: &str) -> Result<(), String> {
     if is_disabled { stop(unit).await } else { Ok(()) }
 }
 
-/// Returns the health of each unit.
-pub(super) async fn check(units: Vec<String>) -> Result<BTreeMap<String, Health>, String> {
-    let words = ["systemctl", "show", PROPERTIES, "--"].into_iter().chain(units.iter().map(String::as_str));
+/// What systemd says about units.
+#[derive(Debug, Default)]
+pub(super) struct Checked {
+    pub(super) health: BTreeMap<String, Health>,
+    /// What somebody has done to configured units.
+    pub(super) differences: BTreeMap<String, &'static str>,
+}
+
+/// Returns the health of the `watched` units, and how the `configured` ones differ.
+pub(super) async fn check(watched: BTreeSet<String>, configured: Units) -> Result<Checked, String> {
+    let off = configured.off.iter().filter(|unit| !Name::of(unit).is_template());
+    let units: BTreeSet<&String> = watched.iter().chain(off).collect();
+    let words =
+        ["systemctl", "show", PROPERTIES, "--"].into_iter().chain(units.iter().map(|unit| unit.as_str()));
     let shown = output(&words.collect::<Vec<_>>(), TIMEOUT).await.map_err(|failed| failed.why)?;
-    let with_health = |(unit, properties): (String, &str)| {
-        let is_enabled = || wanted_by(&unit).iter().any(|target| BOOT_TARGETS.contains(&target.as_str()));
-        let health = health(properties, is_enabled);
-        (unit, health)
-    };
-    Ok(units.into_iter().zip(shown.split("\n\n")).map(with_health).collect())
+    let mut checked = Checked::default();
+    for (unit, properties) in units.into_iter().zip(shown.split("\n\n")) {
+        let is_enabled = || wanted_by(unit).iter().any(|target| BOOT_TARGETS.contains(&target.as_str()));
+        if watched.contains(unit) {
+            checked.health.insert(unit.clone(), health(properties, is_enabled));
+        }
+        let is_off = configured.off.contains(unit);
+        if is_off || configured.on.contains(unit) {
+            checked
+                .differences
+                .extend(difference(properties, is_off, is_enabled).map(|found| (unit.clone(), found)));
+        }
+    }
+    Ok(checked)
+}
+
+/// Returns a function that looks up a property in the output of `systemctl show`. A missing one is empty.
+fn lookup<'a>(properties: &'a str) -> impl Fn(&str) -> &'a str {
+    let properties: BTreeMap<&str, &str> =
+        properties.lines().filter_map(|line| line.split_once('=')).collect();
+    move |name| properties.get(name).copied().unwrap_or_default()
+}
+
+/// Says what somebody has done to a configured unit. What systemd or the unit itself does is no difference.
+fn difference(properties: &str, is_off: bool, is_enabled: impl FnOnce() -> bool) -> Option<&'static str> {
+    let value = lookup(properties);
+    let time = |name: &str| value(&format!("{name}TimestampMonotonic")).parse::<u64>().unwrap_or(0);
+    let starts_on_demand = !value("TriggeredBy").is_empty();
+    // Another program may have started it through D-Bus.
+    let has_bus_name = !value("BusName").is_empty();
+    let is_pulled_in = ["WantedBy", "RequiredBy", "BoundBy"].iter().any(|name| !value(name).is_empty());
+    // After `systemctl stop`, the unit leaves the active state before its main process ends.
+    let has_ended_itself =
+        value("RemainAfterExit") == "no" && (1..=time("ActiveExit")).contains(&time("ExecMainExit"));
+    match (is_off, value("ActiveState")) {
+        _ if !value("Job").is_empty() => None,
+        (true, _) if value("UnitFileState") == "enabled" => Some("is enabled"),
+        (true, "active") if !starts_on_demand && !is_pulled_in && !has_bus_name => Some("is running"),
+        (false, _) if value("LoadState") == "masked" => Some("is masked"),
+        (false, "inactive")
+            if time("ActiveEnter") > 0 && !has_ended_itself && !starts_on_demand && is_enabled() =>
+        {
+            Some("is stopped")
+        }
+        _ => None,
+    }
 }
 
 /// Derives a unit's health from the output of `systemctl show`.
 fn health(properties: &str, is_enabled: impl FnOnce() -> bool) -> Health {
-    let properties: BTreeMap<&str, &str> =
-        properties.lines().filter_map(|line| line.split_once('=')).collect();
-    let value = |name: &str| properties.get(name).copied().unwrap_or_default();
+    let value = lookup(properties);
     let is_untried =
         value("ConditionTimestampMonotonic") == "0" && value("InactiveExitTimestampMonotonic") == "0";
     match (value("ActiveState"), value("Job")) {
@@ -199,6 +251,31 @@ mod tests {
             let mut escape = std::process::Command::new("systemd-escape");
             let expected = escape.args(["--path", "--suffix=mount", path]).output().unwrap().stdout;
             assert_eq!(unit_of(path, "mount"), String::from_utf8(expected).unwrap().trim_end());
+        }
+    }
+
+    #[test]
+    fn only_what_somebody_has_done_to_a_unit_is_a_difference() {
+        let inactive = |entered: u8, left: u8, ended: u8, more: &str| {
+            format!(
+                "ActiveState=inactive\nRemainAfterExit=no\nActiveEnterTimestampMonotonic={entered}\n\
+                 ActiveExitTimestampMonotonic={left}\nExecMainExitTimestampMonotonic={ended}\n{more}"
+            )
+        };
+        for (properties, is_off, expected) in [
+            (inactive(1, 5, 6, ""), false, Some("is stopped")),
+            (inactive(2, 5, 1, "RemainAfterExit=yes"), false, Some("is stopped")),
+            (inactive(1, 6, 5, ""), false, None),
+            (inactive(0, 0, 5, ""), false, None),
+            (inactive(1, 5, 6, "TriggeredBy=ssh.socket"), false, None),
+            (inactive(1, 5, 6, "Job=7"), false, None),
+            (inactive(0, 0, 0, "LoadState=masked"), false, Some("is masked")),
+            (inactive(1, 5, 6, ""), true, None),
+            (inactive(0, 0, 0, "UnitFileState=enabled"), true, Some("is enabled")),
+            ("ActiveState=active".to_owned(), true, Some("is running")),
+            ("ActiveState=active\nWantedBy=nfs-client.target".to_owned(), true, None),
+        ] {
+            assert_eq!(difference(&properties, is_off, || true), expected, "{properties}");
         }
     }
 

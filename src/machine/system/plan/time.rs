@@ -62,9 +62,14 @@ impl Planner<'_> {
         let Some(zone) = &self.system.timezone else { return };
         let file = format!("{ZONES}/{zone}");
         if !self.exists(&file) {
-            return self.problem(format!(
-                "timezone: the image has no {file}: correct the name, or add the package tzdata"
-            ));
+            // Debian 13 has moved names such as US/Eastern to a package of their own.
+            let remedy = match self.exists(&format!("{ZONES}/Etc/UTC")) {
+                true => {
+                    "write the zone's present name, like America/New_York, or add the package tzdata-legacy"
+                }
+                false => "add the package tzdata",
+            };
+            return self.problem(format!("timezone: the image has no {file}: {remedy}"));
         }
         self.want("/etc/localtime", Wanted::new(Node::Link(file)));
         // Debian has the name in a file as well.

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use config::configuration::file::field;
+use config::configuration::layer::User;
 use linux::root_dir::{Node, Owner};
 
 use super::mounts::mount_point;
 use super::other_accounts::joined;
 use super::{FSTAB, Planner, ROOT, Source, Wanted, is_below};
 use crate::system::accounts::{self, GROUP, GROUPS, GSHADOW, PASSWD, SHADOW, SHELL, USERS};
-use crate::system::inquiry::Question;
+use crate::system::inquiry::{Home, Question};
 use crate::system::is_covered;
 use crate::system::lines::{Changed, redo};
 use crate::system::name_service::Database;
@@ -142,10 +143,20 @@ impl Planner<'_> {
 
     /// Makes the home directory of a new user.
     fn home(&mut self, name: &str) {
-        let Some((home, owner)) = self.home_of_user(name).filter(|(home, _)| !self.is_mounted_later(home))
-        else {
+        let Some((home, owner)) = self.home_of_user(name) else { return };
+        if self.is_mounted_later(&home) {
+            // The account of a service needs no home.
+            let logs_in = |user: &User| user.ssh_keys.is_some() || user.password_hash.is_some();
+            if self.system.users.get(name).is_some_and(logs_in) {
+                self.ask(Question::Home(Home {
+                    user: name.to_owned(),
+                    path: home,
+                    uid: owner.uid,
+                    gid: owner.gid,
+                }));
+            }
             return;
-        };
+        }
         let directory = Node::Directory(Owner { mode: 0o700, ..owner });
         self.want(home.clone(), Wanted { only_at_first: true, ..Wanted::new(directory) });
         for name in self.root.root.names(SKELETON).unwrap_or_default() {

@@ -19,6 +19,7 @@ use fleet::facts::{BootStage, Condition, DhcpFacts, Facts, FaultKind, MachineSta
 use fleet::images::{ImageCopies, Risk};
 use linux::mac::Mac;
 use model::arch;
+use model::drift::Difference;
 use model::families::{Families, Prefix, number_in};
 use model::foreign::LOCAL_DISK;
 use model::foreign::once::{self, Orders};
@@ -36,6 +37,7 @@ use crate::control::copies;
 use crate::control::status::reader::StatusReader;
 use crate::defects::DefectFinder;
 use crate::peers::boot_logs::{BootLogs, FoundLog};
+use crate::peers::differences::Differences;
 use crate::peers::faults::symptoms::Symptoms;
 use crate::peers::hardware::Inventory;
 use crate::peers::machine_states::KnownState;
@@ -55,6 +57,7 @@ pub(crate) struct FleetReader {
     ended_marks: Reader<Generations>,
     inventory: Inventory,
     boot_logs: BootLogs,
+    differences: Differences,
     defects: Arc<DefectFinder>,
     /// The node's start by both clocks. The time of the model does not jump when somebody sets the clock.
     started: (Instant, Time),
@@ -100,6 +103,10 @@ impl Observer for FleetReader {
     async fn boot_log(&self, mac: Mac, is_booting: bool) -> Option<FoundLog> {
         self.boot_logs.find(mac, is_booting).await
     }
+
+    async fn differences(&self, mac: Mac) -> Option<Vec<Difference>> {
+        self.differences.of(mac).await
+    }
 }
 
 impl FleetReader {
@@ -110,6 +117,7 @@ impl FleetReader {
         ended_marks: Reader<Generations>,
         inventory: Inventory,
         boot_logs: BootLogs,
+        differences: Differences,
     ) -> Self {
         let unix = SystemTime::UNIX_EPOCH.elapsed().ok().and_then(|time| time.as_secs().try_into().ok());
         Self {
@@ -120,6 +128,7 @@ impl FleetReader {
             ended_marks,
             inventory,
             boot_logs,
+            differences,
             started: (Instant::now(), unix.unwrap_or(0)),
         }
     }

@@ -27,7 +27,7 @@ import { silence } from './dom.js';
  *   events: Happening[]}} Changes
  * @typedef {{machine: Machine, reached: string, reached_at: number | null, causes: {cause: string, remedy: string}[],
  *   commands: Command[], sources: [string, number][], log?: {at: number, crash?: boolean, lines: string[]} | null,
- *   boots?: {text: string} | null}} Explanation
+ *   boots?: {text: string} | null, differences?: {entry: string, found: string, diff: string[]}[]}} Explanation
  */
 
 /** Seconds that a request waits for a change. A node without power closes no connection, so this bounds the delay. */

@@ -17,7 +17,7 @@ function definitions(rows) {
 }
 
 /** @param {import('./feed.js').Explanation} explanation */
-function explanationParts({ machine, reached, reached_at: reachedAt, causes, commands, sources, log, boots }) {
+function explanationParts({ machine, reached, reached_at: reachedAt, causes, commands, sources, log, boots, differences = [] }) {
   const { id, state, note, began, booted, stage, detail, address, ipv6, image, arch, behind, rack, groups, percent, config } = machine;
   const steps = stage && track(machine);
   if (steps) steps.append(...stageTitles());
@@ -28,6 +28,11 @@ function explanationParts({ machine, reached, reached_at: reachedAt, causes, com
     typeof booted === 'number' && el('p', {}, 'It booted ', age(booted, ' ago.')),
     boots && el('p', {}, ...withCode(boots.text)),
     detail && el('p', { class: 'words' }, detail),
+    differences.length > 0 && el('h3', {}, 'Differences from its configuration'),
+    ...differences.flatMap(({ entry, found, diff }) => [
+      el('p', {}, el('b', {}, entry), `: ${found}`),
+      diff.length > 0 && el('div', { class: 'words log', tabindex: '0' }, el('pre', {}, diff.join('\n'))),
+    ]),
     causes.length > 0 && el('h3', {}, state === 'booting' ? 'If it stays there' : 'Likely causes'),
     el('ol', {}, ...causes.map(({ cause, remedy }) => el('li', {}, ...withCode(cause), el('p', { class: 'dim' }, ...withCode(remedy))))),
     commands.length > 0 && el('h3', {}, 'Commands'),

@@ -431,6 +431,7 @@ fn status_of(known: &KnownState) -> MachineStatus {
     let reboots = state.run.frequent_reboots(known.age);
     let mut conditions = Vec::from_iter((reboots > 0).then_some(Condition::RebootsOften(reboots)));
     conditions.extend(state.needs_reboot.then(|| Condition::NeedsReboot(present(state.reboot_reason))));
+    conditions.extend((!state.drift.is_empty()).then_some(Condition::Differs(state.drift)));
     MachineStatus {
         name: present(state.name),
         address: state.address,

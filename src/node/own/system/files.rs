@@ -1,18 +1,80 @@
-//! Renders this machine's system from settings, and writes its files.
+//! Renders this machine's system from settings, writes its files, and watches them.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use config::configuration::system::{System, SystemQuery};
+use fabric::trust::Settings;
+use machine::system::drift::{Expected, FileWatch};
 use machine::system::{self, Applied, Root, apply_with, read_distribution};
+use model::drift::Difference;
 use model::kernel_line::{self, sealed};
+use tokio::task::JoinSet;
 
-use super::{LeasedServers, OwnSystem, leased_servers, modules};
+use super::{LeasedServers, OwnSystem, last_write, leased_servers, modules};
 use crate::own::trial::Trials;
 use crate::subjects::{ActiveSettings, Shared};
 use crate::supervisor::spawn_change;
+
+/// How often the files are compared.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+/// What a write to the running system needs.
+pub(super) struct Running {
+    /// The file that lists the changes whose steps are still to come.
+    pub(super) notes: PathBuf,
+    pub(super) settings: Settings,
+}
+
+/// Compares the files of the running system with what was written. Its one task ends with it.
+#[derive(Default)]
+pub(super) struct Watch {
+    differences: Vec<Difference>,
+    task: JoinSet<Option<(FileWatch, Vec<Difference>)>>,
+}
+
+impl Watch {
+    pub(super) fn start(system: System, expected: Expected) -> Self {
+        let mut watch = Self::default();
+        match FileWatch::new(Path::new("/"), system, expected) {
+            Ok(files) => drop(watch.task.spawn(next_change(files, Vec::new()))),
+            Err(error) => tracing::warn!(%error, "cannot compare the files with the configuration"),
+        }
+        watch
+    }
+
+    pub(super) fn differences(&self) -> &[Difference] {
+        &self.differences
+    }
+
+    /// Waits until the differences change. Cancel safe.
+    pub(super) async fn changed(&mut self) {
+        let Some(Ok(Some((files, found)))) = self.task.join_next().await else {
+            return std::future::pending().await;
+        };
+        self.differences.clone_from(&found);
+        self.task.spawn(next_change(files, found));
+    }
+}
+
+/// Looks at the files until their differences are not the `known` ones.
+async fn next_change(mut files: FileWatch, known: Vec<Difference>) -> Option<(FileWatch, Vec<Difference>)> {
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let look = move || {
+            let found = files.look();
+            (files, found)
+        };
+        let found;
+        (files, found) = tokio::task::spawn_blocking(look).await.ok()?;
+        if found != known {
+            return Some((files, found));
+        }
+    }
+}
 
 /// A system, and what is missing in it.
 pub(super) struct Rendered {
@@ -96,13 +158,14 @@ impl OwnSystem {
         Ok(rendered)
     }
 
-    /// Writes the files of a system below `root`. Returns it with what the lease and the node's services add.
+    /// Writes the files of a system below `root`. Returns it with what the lease and the node's services add, and
+    /// whether an operator has asked to repair the `running` system.
     pub(super) async fn write(
         &self,
         Rendered { mut system, problems }: Rendered,
         root: PathBuf,
-        options: system::Options,
-    ) -> anyhow::Result<(System, Applied)> {
+        running: Option<Running>,
+    ) -> anyhow::Result<(System, Applied, bool)> {
         system.http_ports = self.services.read(|services| services.open_http_ports.clone());
         let LeasedServers { name_servers, search, time_servers } = self.lease.read(leased_servers);
         system.leased_ntp = time_servers.iter().map(ToString::to_string).collect();
@@ -115,9 +178,16 @@ impl OwnSystem {
         let state = self.options.state.clone();
         let done = spawn_change(move || {
             modules::Loaded::note(&state, &system.modules, root != Path::new("/"));
+            let options = running.as_ref().map_or_default(|Running { notes, settings }| system::Options {
+                notes: Some(notes.clone()),
+                ..last_write::options(&state, settings)
+            });
             let mut applied = Root::open(&root).and_then(|root| apply_with(&system, &root, &options))?;
             applied.problems.splice(0..0, problems);
-            std::io::Result::Ok((system, applied))
+            if let Some(Running { settings, .. }) = running {
+                last_write::save(&state, settings, applied.expected.fingerprints());
+            }
+            std::io::Result::Ok((system, applied, options.repairs))
         });
         done.await?.context("cannot write the files of the configuration")
     }

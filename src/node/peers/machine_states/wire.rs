@@ -11,6 +11,7 @@ use fabric::trust::Arch;
 use fleet::facts::{
     BootStage, ConfigProblem, ConfigProgress, Failure, FailureKind, LastStep, Lazy, OtherFile, ProblemKind,
 };
+use model::drift::Drift;
 use model::names::is_host_name;
 use model::text::Printable;
 use rollout::{Baseline, Step};
@@ -23,7 +24,7 @@ use crate::subjects::Fetched;
 /// Name of a state in errors.
 const STATE: &str = "machine state";
 /// Enough zeros for the defaults of the fields that a state may lack: `step` and all after it.
-const OPTIONAL_FIELDS: [u8; 48] = [0; 48];
+const OPTIONAL_FIELDS: [u8; 50] = [0; 50];
 /// Maximum string lengths in bytes, which leave room for a failure reason.
 const MAX_NAME: usize = 48;
 const MAX_IMAGE: usize = 40;
@@ -73,6 +74,7 @@ struct Wire {
     reboot_reason: String,
     /// The encoded [`ProblemKind`] of `config_problem`; empty for the usual one.
     problem_kind: Vec<u8>,
+    drift: Drift,
 }
 
 /// Decodes a peer's state, and makes it safe to print. It may end before `step` or anywhere after that.
@@ -126,6 +128,7 @@ pub(super) fn decode(value: &[u8]) -> Result<MachineState, CodecError> {
         downloaded: wire.downloaded.min(100),
         busy: printable(&wire.busy),
         reboot_reason: printable(&wire.reboot_reason),
+        drift: Drift { named: wire.drift.named.iter().map(|entry| printable(entry)).collect(), ..wire.drift },
     })
 }
 
@@ -172,6 +175,7 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
         is_u_boot: state.boot.is_u_boot,
         busy: state.busy,
         reboot_reason: state.reboot_reason,
+        drift: state.drift,
         ..Wire::default()
     };
     if let Some(problem) = state.config.problem().filter(|problem| problem.kind != ProblemKind::Other) {
@@ -192,6 +196,7 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
     if excess(&wire)? > 0 {
         wire.fetched.sources.clear();
     }
+    while excess(&wire)? > 0 && wire.drift.shorten() {}
     let room = wire.reboot_reason.len().saturating_sub(excess(&wire)?);
     shorten(&mut wire.reboot_reason, room);
     let too_long = excess(&wire)?;
@@ -213,6 +218,7 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
         wire.problem_kind.clear();
         wire.run = Run::default();
         wire.baseline = None;
+        wire.drift = Drift::default();
     }
     bytes(&wire)
 }
@@ -220,7 +226,12 @@ pub(super) fn encode(state: MachineState) -> Result<Vec<u8>, CodecError> {
 /// Encodes a state as it is. Empty last fields are left out, because a reader takes them for granted.
 fn bytes(wire: &Wire) -> Result<Vec<u8>, CodecError> {
     let mut bytes = codec::encode(STATE, wire)?;
-    let last_fields = [wire.problem_kind.is_empty(), wire.reboot_reason.is_empty()];
+    let last_fields = [
+        wire.drift.more == 0,
+        wire.drift.named.is_empty(),
+        wire.problem_kind.is_empty(),
+        wire.reboot_reason.is_empty(),
+    ];
     bytes.truncate(bytes.len() - last_fields.into_iter().take_while(|is_empty| *is_empty).count());
     Ok(bytes)
 }

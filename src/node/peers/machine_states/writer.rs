@@ -12,6 +12,7 @@ use fabric::id::Hash;
 use fabric::swarm::{MAX_AGE, NewRecord, Succession, SwarmHandle};
 use fleet::facts::{BootStage, ConfigProblem, ConfigProgress, Failure, Lazy};
 use linux::mac::Mac;
+use model::drift::Drift;
 use model::foreign::once;
 use operator::marks;
 use pxe::dhcp::ClientKey;
@@ -227,6 +228,7 @@ impl StateWriter {
             config: self.settings_problem.get().map_or(configured.progress, ConfigProgress::Failed),
             needs_reboot: !configured.until_reboot.is_empty(),
             reboot_reason: configured.until_reboot.join(", "),
+            drift: Drift::of(&configured.differences),
             failure: (!why.is_empty()).then(|| Failure::in_rollout(&why, trouble)),
             step: step.unwrap_or_default(),
             baseline,

@@ -13,6 +13,7 @@ use crate::control::history::HistoryRecorder;
 use crate::control::requests::{Answers, Control, Successor};
 use crate::own::sources::RootSources;
 use crate::peers::boot_logs::BootLogs;
+use crate::peers::differences::Differences;
 use crate::peers::hardware::Inventory;
 use crate::peers::hardware::memory::HardwareCollector;
 use crate::peers::publish::Publisher;
@@ -55,6 +56,11 @@ impl Wiring {
             self.read.ended_marks.clone(),
             inventory,
             boot_logs,
+            Differences {
+                swarm: self.swarm.clone(),
+                key: self.key.clone(),
+                own: self.read.configured.clone(),
+            },
         )))
     }
 

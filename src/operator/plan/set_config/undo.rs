@@ -51,7 +51,6 @@ pub(in crate::plan) fn undo(planner: &mut Planner<'_>, request: &UndoConfig) -> 
         checks: request.checks,
         parent: request.parent.clone(),
         no_undo: false,
-        retry: false,
         allowed: request.allowed.clone(),
         waves: None,
     };

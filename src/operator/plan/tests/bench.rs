@@ -287,7 +287,6 @@ pub(super) fn set_config(text: &str, allowed: &[Harm]) -> SetConfig {
         checks: Checks::default(),
         parent: None,
         no_undo: false,
-        retry: false,
         subnet: None,
         allowed: allowed.to_vec(),
         waves: None,
@@ -347,7 +346,7 @@ impl Lookups for &Bench {
 
     fn review(&self, folder: Folder, settings: &Settings, _: Checks) -> anyhow::Result<Reviewed> {
         let config = LoadedConfig { configuration: self.read(&folder.files, settings)?, files: folder.files };
-        Ok(Reviewed { config, faults: Vec::new(), remarks: Vec::new() })
+        Ok(Reviewed { config, errors: Vec::new(), faults: Vec::new(), remarks: Vec::new() })
     }
 
     fn secret(&self, _: &str) -> anyhow::Result<Option<Vec<u8>>> {

@@ -109,14 +109,21 @@ fn an_undo_asks_before_it_brings_back_what_a_revert_has_removed() {
 }
 
 #[test]
-fn the_same_files_again_name_the_option_that_makes_machines_try_again() {
+fn the_same_files_are_signed_again_only_for_a_machine_that_has_failed_or_differs() {
     let mut bench = Bench::new("");
-    let notes = |bench: &Bench| {
-        let request = Request::SetConfig(Box::new(set_config(&files(""), &[])));
-        let notes = plan(&bench.view(&bench.fabric()), &bench.author(), request).notes;
-        notes.iter().map(ToString::to_string).collect::<String>()
+    let repeat = |bench: &mut Bench| {
+        let request = || Request::SetConfig(Box::new(set_config(&files(""), &[])));
+        let notes = plan(&bench.view(&bench.fabric()), &bench.author(), request()).notes;
+        let before = bench.fabric().settings().unwrap().generation;
+        bench.run(request()).unwrap();
+        let is_signed = bench.fabric().settings().unwrap().generation > before;
+        (is_signed, notes.iter().map(ToString::to_string).collect::<String>())
     };
-    assert_eq!(notes(&bench), "");
+    assert_eq!(repeat(&mut bench), (false, String::new()));
     bench.machines[1].has_config_problem = true;
-    assert!(notes(&bench).contains("on m2:") && notes(&bench).contains("--retry"));
+    let (is_signed, notes) = repeat(&mut bench);
+    assert!(is_signed && notes.contains("m2 will try again"), "{notes}");
+    bench.machines[1].has_config_problem = false;
+    bench.machines[1].drift = Some(model::drift::Drift { named: vec!["/etc/motd".into()], more: 0 });
+    assert_eq!(repeat(&mut bench), (true, "this overwrites what was changed on m2: /etc/motd".into()));
 }

@@ -108,7 +108,7 @@ impl Lookups for Answers<'_> {
     /// Checks no image, so the plan alone must refuse a version that is missing or cannot boot.
     fn review(&self, folder: Folder, settings: &Settings, _: Checks) -> anyhow::Result<Reviewed> {
         let config = LoadedConfig { configuration: self.read(&folder.files, settings)?, files: folder.files };
-        Ok(Reviewed { config, faults: Vec::new(), remarks: Vec::new() })
+        Ok(Reviewed { config, errors: Vec::new(), faults: Vec::new(), remarks: Vec::new() })
     }
 
     fn secret(&self, _: &str) -> anyhow::Result<Option<Vec<u8>>> {

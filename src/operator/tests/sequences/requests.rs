@@ -152,7 +152,6 @@ fn set_config(files: &Files, allowed: Vec<Harm>) -> SetConfig {
         checks: Checks::default(),
         parent: None,
         no_undo: false,
-        retry: false,
         subnet: None,
         allowed,
         waves: None,

@@ -37,7 +37,7 @@ fn entries_of_different_layers_conflict_without_an_image() {
 }
 
 #[test]
-fn entries_that_a_machine_would_refuse_or_ignore_fail_the_check_but_can_be_signed() {
+fn entries_that_a_machine_would_refuse_or_ignore_fail_the_check_and_are_not_signed() {
     // A right entry, and how to spoil it.
     let ib = "{ports = 'pci:0000:5e:00.0', mtu = 65520, mode = 'connected'}";
     let guids = "ports = ['0c:42:a1:03:00:11:22:33', '0c:42:a1:03:00:11:22:34']";
@@ -74,9 +74,7 @@ fn entries_that_a_machine_would_refuse_or_ignore_fail_the_check_but_can_be_signe
     assert_eq!(operator.done(CHECK).unwrap(), "");
     write(cases.iter().map(|(entry, right, wrong)| entry.replacen(right, wrong, 1)).collect());
     assert_snapshot!(operator.transcript(CHECK));
-    operator.done(SET).unwrap();
-    // Nodes read it in this way.
-    operator.done("inventory").unwrap();
+    has(&operator.refused(SET).unwrap(), &["cluster.toml:2: "]);
 }
 
 #[test]

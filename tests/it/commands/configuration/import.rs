@@ -238,3 +238,26 @@ fn a_result_beyond_the_limit_of_a_configuration_is_an_error() {
     has(&messages, &["the limit of a configuration is 4096 KiB"]);
     assert!(import(&operator, "large.csv", list(4000)).is_success);
 }
+
+#[test]
+fn rows_and_variables_can_be_chosen_and_runs_become_ranges() {
+    let operator = Operator::with_fabric("");
+    let mut list = "Name,Role,Rack,IP,MAC\npdu1,PDU,r1,10.77.0.9,52:54:00:00:00:99\n".to_owned();
+    list.extend((1..=5).map(|n| format!("n0{n},Server,r1,10.77.0.10{n},52:54:00:00:00:0{n}\n")));
+    has(&import(&operator, "all.csv", &list).messages, &["--only Role=Server"]);
+    let servers = import(&operator, "all.csv --only role=server", &list);
+    has(&servers.text, &["[node.\"n[01-05]\"]\nrack = \"r1\"\naddress = \"10.77.0.101-10.77.0.105\"\n"]);
+    assert!(!servers.text.contains("pdu1"));
+    assert!(!import(&operator, "all.csv --only role=server --only role=swich", &list).is_success);
+    has(&errors_of(&operator, "bare.csv", "Name,Role\nn1,Server\n"), &["no column has addresses"]);
+
+    let inventory = "[compute]\nc1 int_ip_addr=10.77.0.11 ansible_host=10.77.0.99 mac=52:54:00:00:00:01\n";
+    has(
+        &import(&operator, "hosts --column address=int_ip_addr", inventory).text,
+        &["address = \"10.77.0.11\""],
+    );
+    assert!(!import(&operator, "hosts --column address=other", inventory).is_success);
+    // `ansible-inventory` prints this for an unquoted 52:54:00:12:34:56.
+    let printed = "all:\n  hosts:\n    c1:\n      mac: 41135085296\n";
+    has(&import(&operator, "hosts.yml", printed).text, &["mac = \"52:54:00:12:34:56\""]);
+}

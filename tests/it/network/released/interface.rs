@@ -31,6 +31,8 @@ const UNLISTED_COMMANDS: [&str; 7] =
 const UNLISTED_FLAGS: [&str; 1] = ["inventory --list"];
 /// The routes that only members get since 0.6.0, as the changelog says.
 const FOR_MEMBERS: [&str; 3] = ["route /blob/BLOB", "route /status", "json /status "];
+/// What is gone since 0.6.0. The changelog has the step to take.
+const REMOVED: [&str; 1] = ["flag config set --retry"];
 
 #[test]
 fn everything_that_was_released_is_still_there() -> anyhow::Result<()> {
@@ -49,7 +51,9 @@ fn everything_that_was_released_is_still_there() -> anyhow::Result<()> {
     let released: Lines = fs::read_to_string(data("interface.txt"))?.lines().map(str::to_owned).collect();
     let mut gone = Vec::from_iter(&released - &seen);
     gone.retain(|line| {
-        !is_there(line, operator, &seen) && !FOR_MEMBERS.iter().any(|start| line.starts_with(start))
+        !is_there(line, operator, &seen)
+            && !FOR_MEMBERS.iter().any(|start| line.starts_with(start))
+            && !REMOVED.contains(&line.as_str())
     });
     ensure!(gone.is_empty(), "released, but gone:\n{}", gone.join("\n"));
 

@@ -7,6 +7,7 @@ mod commands;
 
 use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use config::configuration::Configuration;
 use fabric::heads::Heads;
@@ -63,7 +64,7 @@ struct World {
     /// The builds that some operator has chosen for each machine.
     chosen: BTreeMap<&'static str, BTreeSet<ObjectId>>,
     /// Reading a configuration takes longer than all else.
-    configurations: BTreeMap<Option<ObjectId>, Configuration>,
+    configurations: BTreeMap<Option<ObjectId>, Arc<Configuration>>,
     history: Vec<String>,
     reached: BTreeSet<&'static str>,
 }

@@ -135,9 +135,15 @@ impl Machine {
 
     /// Returns a command of the operator.
     pub(super) fn operator(&self, arguments: &[&str]) -> Command {
-        let own = self.link.lab.directory().join("origin.own");
+        let mut command = self.ask(arguments);
+        command.arg("--fabric").arg(self.link.lab.directory().join("origin.own"));
+        command
+    }
+
+    /// Returns a command that only asks the operator's node.
+    pub(super) fn ask(&self, arguments: &[&str]) -> Command {
         let mut command = self.origin.host.command(this_program());
-        command.args(arguments).arg("--fabric").arg(&own).arg("--state").arg(own.join("state"));
+        command.args(arguments).arg("--state").arg(self.link.lab.directory().join("origin.own/state"));
         command
     }
 

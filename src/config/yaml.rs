@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 
-use super::draft::Unreadable;
+/// The line at which a file cannot be read, and the reason.
+pub(crate) type Unreadable = (usize, String);
 
 /// Deepest nesting. Warewulf needs 7 levels.
 const MAX_DEPTH: usize = 32;
@@ -13,13 +14,13 @@ const MAX_COPIED: usize = 64 << 20;
 
 /// A value, and the line of its key.
 #[derive(Debug, Clone)]
-pub(super) struct Node {
-    pub(super) line: usize,
-    pub(super) value: Value,
+pub(crate) struct Node {
+    pub(crate) line: usize,
+    pub(crate) value: Value,
 }
 
 #[derive(Debug, Clone)]
-pub(super) enum Value {
+pub(crate) enum Value {
     /// Empty for `null`.
     Text(String),
     List(Vec<Node>),
@@ -43,7 +44,7 @@ impl Node {
 }
 
 /// Parses a file with one document.
-pub(super) fn parse(text: &str) -> Result<Node, Unreadable> {
+pub(crate) fn parse(text: &str) -> Result<Node, Unreadable> {
     let mut reader = Reader { parser: Parser::new_from_str(text), anchors: BTreeMap::new(), copied: 0 };
     let mut document: Option<Node> = None;
     loop {
