@@ -139,6 +139,17 @@ fn a_node_behind_a_firewall_is_named_and_one_witness_does_not_take_it_out_of_ser
 }
 
 #[test]
+fn opening_the_ports_is_not_advised_if_the_configuration_does_it_already() -> anyhow::Result<()> {
+    let Some(site) = Site::new("opened-in-vain", 1, "all.agent.open-ports = true")? else { return Ok(()) };
+    let machine = site.boot(1, 0)?;
+    let rules = "table inet f { chain i { type filter hook input priority 0; udp dport 69 drop; }; }";
+    ensure!(machine.host.command("nft").arg(rules).status()?.success());
+    let explained = wait_for_gap(&site, "m1", "firewall")?.to_string();
+    ensure!(explained.contains("sudo nft ") && !explained.contains("open-ports"), "{explained}");
+    Ok(())
+}
+
+#[test]
 fn a_node_that_two_others_cannot_reach_steps_back_until_they_can() -> anyhow::Result<()> {
     let Some(site) = Site::new("two-witnesses", 1, "")? else { return Ok(()) };
     let machine = site.boot(1, 0)?;

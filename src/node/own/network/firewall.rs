@@ -31,8 +31,8 @@ pub(super) struct Traffic {
     pub(super) ports: Ports,
     /// Whether firmware gets its boot file only from port 4011.
     pub(super) needs_boot_server: bool,
-    /// Whether the fabric has booted this computer.
-    pub(super) is_machine: bool,
+    /// Whether the fabric has booted this computer, and the configuration does not open its ports yet.
+    pub(super) could_be_opened: bool,
 }
 
 /// Tests the firewall, and believes real traffic more than its probes.
@@ -51,7 +51,7 @@ impl Firewall {
         traffic: Traffic,
         tftp: Option<&TftpCounters>,
     ) -> io::Result<Option<Blocked>> {
-        let is_machine = traffic.is_machine;
+        let could_be_opened = traffic.could_be_opened;
         let probed =
             tokio::task::spawn_blocking(move || traffic.find_blocked()).await.map_err(io::Error::other)?;
         let Some(blocked) = probed? else {
@@ -63,7 +63,10 @@ impl Firewall {
             Some((known, at_first)) if *known == blocked && arrived > *at_first => return Ok(None),
             _ => self.finding = Some((blocked.clone(), arrived)),
         }
-        let manager = if is_machine { Manager::Configuration } else { manager::find().await };
+        let found = manager::find().await;
+        // `agent.open-ports` does not edit the saved rules of iptables.
+        let manager =
+            if could_be_opened && found != Manager::Iptables { Manager::Configuration } else { found };
         Ok(Some(Blocked { manager, ..blocked }))
     }
 }

@@ -270,7 +270,7 @@ impl Network {
                 ..configuration.ports()
             },
             needs_boot_server: self.options.dhcp == DhcpMode::Proxy4011,
-            is_machine: self.options.role.owns_machine(),
+            could_be_opened: self.options.role.owns_machine() && !configuration.opens_ports(),
         };
         let tftp = self.serving.services.get().tftp;
         match self.serving.firewall.test(traffic, tftp.as_deref()).await {

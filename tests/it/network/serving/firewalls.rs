@@ -22,13 +22,31 @@ fn follow_the_remedy(laptop: &Laptop, program: &str) -> anyhow::Result<()> {
     laptop.wait_until_it_serves().map(drop)
 }
 
+fn enable_ufw(laptop: &Laptop) -> anyhow::Result<()> {
+    let set_up = "cp /usr/share/ufw/iptables/*.rules /etc/ufw; printf 'ENABLED=no\\nLOGLEVEL=off\\n' >/etc/ufw/ufw.conf
+        printf 'IPT_SYSCTL=\\nIPT_MODULES=\\n' >>/etc/default/ufw; /usr/sbin/ufw --force enable";
+    laptop.run(&format!("{}\n{set_up}", install("ufw"))).map(drop)
+}
+
 #[test]
 fn the_command_that_up_prints_opens_ufw() -> anyhow::Result<()> {
     let Some(laptop) = Laptop::new("own-ufw")? else { return Ok(()) };
-    let set_up = "cp /usr/share/ufw/iptables/*.rules /etc/ufw; printf 'ENABLED=no\\nLOGLEVEL=off\\n' >/etc/ufw/ufw.conf
-        printf 'IPT_SYSCTL=\\nIPT_MODULES=\\n' >>/etc/default/ufw; /usr/sbin/ufw --force enable";
-    laptop.run(&format!("{}\n{set_up}", install("ufw")))?;
+    enable_ufw(&laptop)?;
     follow_the_remedy(&laptop, "ufw")
+}
+
+#[test]
+fn ufw_is_not_blamed_for_another_table_that_drops() -> anyhow::Result<()> {
+    let Some(laptop) = Laptop::new("ufw-and-table")? else { return Ok(()) };
+    enable_ufw(&laptop)?;
+    laptop.run(
+        "/usr/sbin/ufw allow in on eth0
+         nft 'table inet filter { chain input { type filter hook input priority 0; policy drop; iif lo accept; }; }'",
+    )?;
+    let _node = laptop.up("")?;
+    let remedy = laptop.wait_until_explained("firewall blocks 67/udp")?;
+    ensure!(remedy.contains("nft list ruleset") && !remedy.contains("ufw allow"), "{remedy}");
+    Ok(())
 }
 
 #[test]

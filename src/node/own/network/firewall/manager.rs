@@ -46,12 +46,15 @@ impl Chain {
 
 pub(super) async fn find() -> Manager {
     let ufw = fs::read_to_string("/etc/ufw/ufw.conf").unwrap_or_default();
-    if ufw.lines().any(|line| line.trim() == "ENABLED=yes") {
-        return Manager::Ufw;
-    }
+    let has_ufw = ufw.lines().any(|line| line.trim() == "ENABLED=yes");
     let listing = output(&["nft", "--json", "list", "chains"], TIMEOUT).await.unwrap_or_default();
     let legacy_tables = fs::read_to_string("/proc/net/ip_tables_names").unwrap_or_default();
-    choose(&listing, legacy_tables.lines().any(|table| table == "filter"))
+    match choose(&listing, legacy_tables.lines().any(|table| table == "filter")) {
+        // ufw sets the rules of iptables, and needs no nft.
+        Manager::Iptables if has_ufw => Manager::Ufw,
+        Manager::Unknown if has_ufw && listing.is_empty() => Manager::Ufw,
+        manager => manager,
+    }
 }
 
 /// Returns the owner of the chain that drops packets. Each chain of a hook can drop them, so several leave it unknown.
