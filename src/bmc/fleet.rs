@@ -2,7 +2,7 @@
 //!
 //! Only one request at a time goes to a BMC. A password that it has refused is not sent to it again.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::process::{ChildStdin, ChildStdout};
 use std::time::Duration;
 
@@ -22,9 +22,9 @@ use crate::vault::{self, Password, Source, Vault};
 pub struct Fleet {
     vault: Vault,
     timeout: Duration,
-    logins: BTreeMap<String, Result<(Bmc, Password), Failure>>,
+    logins: HashMap<String, Result<(Bmc, Password), Failure>>,
     /// For each BMC, the users and passwords that it has refused. Locked while the BMC is in use.
-    refused: BTreeMap<String, Mutex<Vec<(String, Password)>>>,
+    refused: HashMap<String, Mutex<Vec<(String, Password)>>>,
     /// The machines whose keys were pinned.
     pinned: Mutex<Vec<String>>,
 }
@@ -38,7 +38,7 @@ impl Fleet {
         timeout: Duration,
     ) -> anyhow::Result<Self> {
         let passwords = vault.passwords()?;
-        let mut asked = BTreeMap::new();
+        let mut asked = HashMap::new();
         let mut login = |name: &str| -> Result<(Bmc, Password), Failure> {
             let bmc = configuration.bmc(name).ok_or(Failure::NoBmc)?;
             let (_, source) =
@@ -52,7 +52,7 @@ impl Fleet {
             };
             Ok((bmc.clone(), password))
         };
-        let logins: BTreeMap<_, _> = names.iter().map(|name| (name.clone(), login(name))).collect();
+        let logins: HashMap<_, _> = names.iter().map(|name| (name.clone(), login(name))).collect();
         let refused = logins.values().flatten().map(|(bmc, _)| (bmc.authority(), Mutex::default())).collect();
         Ok(Self { vault, timeout, logins, refused, pinned: Mutex::default() })
     }

@@ -3,7 +3,7 @@
 mod csv;
 mod fold;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use anyhow::{Context, ensure};
 use config::configuration::{Configuration, names};
@@ -94,7 +94,7 @@ fn choose(
     configuration: &Configuration,
     seen: &[MachineEntry],
 ) -> anyhow::Result<Vec<(String, String)>> {
-    let mut by_name: BTreeMap<&str, Vec<&MachineEntry>> =
+    let mut by_name: HashMap<&str, Vec<&MachineEntry>> =
         configuration.names().map(|name| (name, Vec::new())).collect();
     let range = range.filter(|range| !matches!(*range, "all" | "@all"));
     // An operator's own computer runs no image of the fabric, and is shown only if it is named.
@@ -106,7 +106,7 @@ fn choose(
     if let Some(range) = range {
         // The configuration does not list the machines that are called `node-MAC`.
         let wanted = configuration.select_among(range, &naming::with_seen(Some(configuration), seen));
-        let wanted: BTreeSet<String> = wanted.map_err(anyhow::Error::msg)?.into_iter().collect();
+        let wanted: HashSet<String> = wanted.map_err(anyhow::Error::msg)?.into_iter().collect();
         by_name.retain(|name, _| wanted.contains(*name));
     }
     let mut chosen = Vec::new();

@@ -1,6 +1,6 @@
 //! `bootfabric inventory`: lists all machines for tools such as Ansible.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io::{ErrorKind, IsTerminal};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -83,7 +83,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     if let Some(server) = args.dhcp_server {
         return print_reservations(&configuration, server, args.subnet);
     }
-    let mut machines: BTreeMap<String, Option<Ipv4Addr>> = configuration
+    let mut machines: HashMap<String, Option<Ipv4Addr>> = configuration
         .names()
         .map(|name| (name.to_owned(), configuration.addresses_of(name).first().copied()))
         .collect();
@@ -221,10 +221,12 @@ fn for_ansible<'a>(
 
 /// Returns the JSON of an Ansible dynamic inventory.
 fn ansible(machines: &Machines<'_>, groups: &BTreeMap<String, Vec<&str>>) -> Value {
-    let hosts = machines.iter().filter_map(|(name, address)| {
-        Some(((*name).to_owned(), json!({ "ansible_host": (*address)?.to_string() })))
-    });
-    let mut all = json!({ "_meta": { "hostvars": hosts.collect::<serde_json::Map<_, _>>() } });
+    let mut all = json!({ "_meta": { "hostvars": {} } });
+    for (name, address) in machines {
+        if let Some(address) = address {
+            all["_meta"]["hostvars"][name] = json!({ "ansible_host": address.to_string() });
+        }
+    }
     all[ALL] = json!({ "hosts": machines.iter().map(|(name, _)| name).collect::<Vec<_>>() });
     for (group, members) in groups {
         all[group] = json!({ "hosts": members });

@@ -4,7 +4,7 @@ mod long;
 mod select;
 mod watch;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{HashMap, HashSet};
 
 use anyhow::{Context, ensure};
 use fleet::State;
@@ -94,7 +94,7 @@ fn needs_person(selection: &Selection, fleet: &Changes) -> bool {
 
 /// Adds to the JSON of a node's status what the summary of the `fleet` says.
 fn add_summary(answer: &mut Value, selection: &Selection, fleet: &Changes) {
-    let states: BTreeMap<&str, State> =
+    let states: HashMap<&str, State> =
         fleet.machines.iter().map(|machine| (machine.id.as_str(), machine.state)).collect();
     for machine in answer.get_mut("machines").and_then(Value::as_array_mut).into_iter().flatten() {
         machine["state"] = json!(machine["mac"].as_str().and_then(|mac| states.get(mac)));
@@ -123,7 +123,7 @@ fn show(args: &Args) -> anyhow::Result<()> {
         let fleet = everything()?;
         let selection = selection.resolve(node, &fleet)?;
         add_summary(&mut answer, &selection, &fleet);
-        let ids: BTreeSet<&str> =
+        let ids: HashSet<&str> =
             selection.of(&fleet).into_iter().map(|machine| machine.id.as_str()).collect();
         if let Some(Value::Array(machines)) = answer.get_mut("machines") {
             machines.retain(|machine| machine["mac"].as_str().is_some_and(|mac| ids.contains(mac)));

@@ -5,7 +5,7 @@
 
 mod members;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -82,7 +82,7 @@ fn sign(signer: &mut Signer<'_>) -> anyhow::Result<Settings> {
     }
     // First the release that machines boot, then the others from newest to oldest.
     let mut versions = BTreeSet::new();
-    let mut images = BTreeSet::new();
+    let mut images = HashSet::new();
     let mut image = None;
     for ((is_booted, generation, mut id), release) in releases.into_iter().rev() {
         let mut release = Release { version: release.version.replace(['/', '@'], "-"), ..release };

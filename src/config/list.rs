@@ -11,7 +11,7 @@
 //! A revoked key never returns. The key of a machine that only a configuration has dropped [does](Secret::restored), so
 //! that the right files undo the wrong ones.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::anyhow;
 use fabric::heads::{Heads, KnownHead};
@@ -49,7 +49,7 @@ pub fn is_revoked(heads: &Heads, machine: &str) -> bool {
 
 /// Returns the machines that the list can admit: those with a MAC address, a UUID, and room for the suffix.
 pub fn machines(configuration: &Configuration) -> BTreeSet<&str> {
-    let with_mac: BTreeSet<&str> = configuration.by_hardware().map(|(_, name)| name).collect();
+    let with_mac: HashSet<&str> = configuration.by_hardware().map(|(_, name)| name).collect();
     let with_uuid = configuration.by_uuid().map(|(_, name)| name);
     with_uuid.filter(|name| with_mac.contains(name) && name.len() + LISTED.len() <= MAX_NAME).collect()
 }
@@ -76,7 +76,7 @@ pub fn with_other_uuids<'a>(now: &Configuration, next: &'a Configuration) -> BTr
         return BTreeSet::new();
     }
     let admitted = machines(now);
-    let earlier: BTreeSet<_> = now.by_uuid().map(|(uuid, name)| (name, uuid.0)).collect();
+    let earlier: HashSet<_> = now.by_uuid().map(|(uuid, name)| (name, uuid.0)).collect();
     let mut changed = machines(next);
     changed.retain(|name| admitted.contains(name));
     for (uuid, name) in next.by_uuid() {
@@ -160,7 +160,7 @@ pub fn changes(
     secret: Option<&Secret>,
 ) -> anyhow::Result<Vec<Head>> {
     let mut changes = Vec::new();
-    let mut wanted = BTreeSet::new();
+    let mut wanted = HashSet::new();
     if let Some(secret) = secret {
         for machine in machines(configuration) {
             if !is_revoked(heads, machine) && wanted.insert(member_name(machine)) {

@@ -43,7 +43,7 @@ mod sysctl;
 mod units;
 mod user_data;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -257,7 +257,7 @@ impl Configuration {
             *has_more.entry(Arc::as_ptr(layer)).or_insert_with(|| layer.has_more_than_vars_and_network())
         };
         let mut kinds = Vec::new();
-        let mut indexes = BTreeMap::new();
+        let mut indexes = HashMap::new();
         let time_serving_machines = self.time_serving_machines();
         for machine in
             self.names_in_order().into_iter().map(Some).chain(self.allows_strangers().then_some(None))
@@ -393,7 +393,7 @@ fn check_size(texts: &Texts<'_>, written: &Written) -> Result<(), Problem> {
 fn drop_consequences(problems: &mut Vec<Problem>, causes: &[Problem]) {
     // A syntax error has no field and can hide anything.
     let hides_all = causes.iter().any(|cause| cause.field.is_empty());
-    let invalid: BTreeSet<&str> = causes.iter().flat_map(|cause| cause.field.split('.').skip(1)).collect();
+    let invalid: HashSet<&str> = causes.iter().flat_map(|cause| cause.field.split('.').skip(1)).collect();
     problems.retain(|problem| {
         let inputs: &[&str] = match problem.field.split_once('.') {
             Some(("network", _)) => &["network", "address", "group"],

@@ -3,7 +3,7 @@
 //! The file reserves their fixed addresses, and keeps the server from naming a boot file for the machines.
 //! Names are host names, so they need no escaping.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
@@ -51,7 +51,7 @@ struct Host<'a> {
 pub fn include(configuration: &Configuration, server: Server) -> Include {
     let hosts = hosts(configuration);
     let mut file = Include { lines: vec![HEADING.to_owned()], warnings: Vec::new() };
-    let known: BTreeSet<&str> = hosts.iter().map(|host| host.name).collect();
+    let known: HashSet<&str> = hosts.iter().map(|host| host.name).collect();
     let listed = configuration.names().chain(configuration.devices().map(|(name, _)| name));
     file.warn(
         "these hosts are left out, because they have no `mac`",

@@ -1,6 +1,6 @@
 //! A YAML document as a tree of texts with their lines. Nothing is read as a number: `00:11:22:33:44:55` stays as it is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 
@@ -45,7 +45,7 @@ impl Node {
 
 /// Parses a file with one document.
 pub(crate) fn parse(text: &str) -> Result<Node, Unreadable> {
-    let mut reader = Reader { parser: Parser::new_from_str(text), anchors: BTreeMap::new(), copied: 0 };
+    let mut reader = Reader { parser: Parser::new_from_str(text), anchors: HashMap::new(), copied: 0 };
     let mut document: Option<Node> = None;
     loop {
         match reader.next()? {
@@ -64,7 +64,7 @@ pub(crate) fn parse(text: &str) -> Result<Node, Unreadable> {
 
 struct Reader<'a> {
     parser: Parser<'a, StrInput<'a>>,
-    anchors: BTreeMap<usize, Node>,
+    anchors: HashMap<usize, Node>,
     copied: usize,
 }
 

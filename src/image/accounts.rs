@@ -2,7 +2,7 @@
 //!
 //! Packages get their ids in the order of their installation, so one more package shifts those of the others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 use std::io::Read;
 use std::ops::Range;
@@ -204,7 +204,7 @@ fn changed(changes: &BTreeMap<u32, u32>, id: u32) -> u32 {
 fn renumber(own: &Ids, earlier: &Ids) -> BTreeMap<u32, u32> {
     let range_of = |id: &u32| DYNAMIC.into_iter().find(|range| range.contains(id));
     let mut changes = BTreeMap::new();
-    let mut given = BTreeSet::new();
+    let mut given = HashSet::new();
     for (name, id) in own.iter().filter(|(_, id)| range_of(id).is_some()) {
         // Several names can have one id.
         if let Some(before) = earlier.get(name).filter(|id| range_of(id).is_some())

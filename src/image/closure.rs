@@ -3,7 +3,7 @@
 //! Owns the search order of the dynamic loader (ld.so(8), without its cache). Names files only; [`crate::first_stage`]
 //! copies them.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::io::Read;
 use std::path::{Component, Path, PathBuf};
 
@@ -28,7 +28,7 @@ pub(crate) fn closure(tool: &Path, arch: Arch) -> anyhow::Result<Vec<PathBuf>> {
         bail!("`{}` is not an absolute path without `..`: give the tool's full path", tool.display());
     }
     let mut files = vec![tool.to_owned()];
-    let mut known: BTreeSet<PathBuf> = files.iter().cloned().collect();
+    let mut known: HashSet<PathBuf> = files.iter().cloned().collect();
     let mut next = 0;
     while let Some(path) = files.get(next).cloned() {
         next += 1;

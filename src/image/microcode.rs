@@ -1,6 +1,6 @@
 //! Collects the processor microcode of a root for [`machine::microcode`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -112,7 +112,7 @@ fn joined(
     is_wanted: fn(&str) -> bool,
 ) -> anyhow::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let mut seen = BTreeSet::new();
+    let mut seen = HashSet::new();
     for path in files(places, version, maker, is_wanted).values() {
         let update = firmware::unpacked(path)?;
         // Intel ships an update under the name of each processor that it fits.

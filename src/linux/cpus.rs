@@ -1,6 +1,6 @@
 //! The CPUs on which this process runs (sched_setaffinity(2)).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -68,7 +68,7 @@ pub fn unpin_child(command: &mut Command) -> &mut Command {
 
 /// Sets the CPUs of each thread. Repeats that for threads that start meanwhile, which may have inherited the old ones.
 fn move_threads(cpus: &CpuSet) -> io::Result<()> {
-    let mut moved = BTreeSet::new();
+    let mut moved = HashSet::new();
     loop {
         let before = moved.len();
         for entry in std::fs::read_dir("/proc/self/task")? {

@@ -4,7 +4,7 @@
 
 pub(crate) mod visitor;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
@@ -179,7 +179,7 @@ impl Download<'_> {
             releases.values().flat_map(Release::blobs).map(|blob| blob.index).collect();
         try_join_all(indexes.into_iter().map(|id| self.object(id))).await?;
         // One after the other, so that a version reuses the chunks of the previous one.
-        let mut tried = BTreeSet::new();
+        let mut tried = HashSet::new();
         for (id, release) in &releases {
             let holders = self.holders(&Root::of(*id, release)).await;
             for (role, blob) in release.roles() {

@@ -23,7 +23,7 @@ pub mod shims;
 mod unknown;
 mod usage;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 
 use config::configuration::Authority;
@@ -144,7 +144,7 @@ impl<'a> ColdStart<'a> {
         let missing_loaders = self.missing_loaders(contents);
         let withheld = self.withheld(contents);
         let for_unknown = self.chooser.for_unknown();
-        let mut known = BTreeMap::new();
+        let mut known = HashMap::new();
         for (machine, prospect) in machines.iter().zip(&mut prospects) {
             if machine.stage == Stage::Operator {
                 continue;
@@ -180,7 +180,7 @@ impl<'a> ColdStart<'a> {
     /// Finds each machine in the configuration. The prospects have no obstacles yet.
     pub(crate) fn recognise(&self, machines: &[Machine]) -> Vec<Prospect<'a>> {
         let configuration = self.configuration;
-        let by_mac: BTreeMap<_, _> =
+        let by_mac: HashMap<_, _> =
             configuration.by_hardware().filter_map(|(key, name)| Some((key.mac()?, name))).collect();
         // Nodes do not report the UUID or the client identifier of a machine, so its name stands for them.
         let otherwise = configuration.identified_without_mac();

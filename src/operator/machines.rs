@@ -1,6 +1,6 @@
 //! Core: a machine, as far as the rules of commands need to know it. A node derives it from its assessment.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::net::Ipv4Addr;
 
 use anyhow::ensure;
@@ -165,7 +165,7 @@ pub fn complete(
     let configured = by_hardware.chain(configuration.names().map(|name| (name, None))).map(|(name, mac)| {
         Machine { name: name.to_owned(), mac, mark: marks::kind(heads, name), ..Machine::default() }
     });
-    let mut names: BTreeSet<String> = machines.iter().map(|machine| machine.name.clone()).collect();
+    let mut names: HashSet<String> = machines.iter().map(|machine| machine.name.clone()).collect();
     for machine in listed.into_iter().chain(configured) {
         if names.insert(machine.name.clone()) {
             machines.push(Machine { stage: unseen, ..machine });

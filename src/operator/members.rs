@@ -1,6 +1,6 @@
 //! The members of a fabric, and the rules for admitting and revoking machines. No I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::{bail, ensure};
 use config::configuration::Configuration;
@@ -316,7 +316,7 @@ pub fn to_revoke(wanted: &str, members: &Members) -> BTreeSet<String> {
         [&member.name, machine_name(&member.name)].contains(&wanted)
             || member.node.is_some_and(|node| node.to_string() == wanted)
     };
-    let keys: BTreeSet<_> = valid().filter(is_meant).map(|member| member.node).collect();
+    let keys: HashSet<_> = valid().filter(is_meant).map(|member| member.node).collect();
     let machines: BTreeSet<&str> = valid()
         .filter(|member| keys.contains(&member.node))
         .map(|member| machine_name(&member.name))

@@ -1,6 +1,6 @@
 //! Core: which of a fabric's heads are of no use any more.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use config::configuration::Configuration;
 use config::list::machine_name;
@@ -29,7 +29,7 @@ pub fn dead<'a>(
     configuration: &Configuration,
     now: Option<u64>,
 ) -> Vec<(&'a KnownHead, Vec<u8>)> {
-    let listed: BTreeSet<String> = configuration.names().map(str::to_ascii_lowercase).collect();
+    let listed: HashSet<String> = configuration.names().map(str::to_ascii_lowercase).collect();
     // The node in a version without a number reads no archives, and would admit a revoked machine.
     let has_old_nodes = builds::below(heads, "version/").any(|(known, ..)| known.basis.number == 0);
     let is_dead = |known: &&KnownHead| {

@@ -2,7 +2,7 @@
 //!
 //! [`model::foreign::once`] describes how an order is stored, and when it ends.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use anyhow::ensure;
 use config::configuration::Configuration;
@@ -52,7 +52,7 @@ pub fn check_firmware(fabric: &Fabric, image: &str, release: &Release, is_bios: 
 
 /// Refuses machines that the configuration lists without anything by which a node could recognise them.
 pub fn check_identified(configuration: &Configuration, machines: &[&str]) -> anyhow::Result<()> {
-    let listed: BTreeSet<&str> = configuration.names().collect();
+    let listed: HashSet<&str> = configuration.names().collect();
     let identified = configuration.identified();
     let unknown = machines.iter().copied().filter(|name| listed.contains(name) && !identified.contains(name));
     let unknown = fold(unknown);

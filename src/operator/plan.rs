@@ -50,7 +50,7 @@ mod tests;
 pub mod upgrade;
 mod waves;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use config::configuration::Configuration;
@@ -433,7 +433,7 @@ fn claim_versions(view: &View<'_>, after: &Choices<'_>, signer: &mut Signer<'_>)
     let before = view.choices().map_or_default(|before| ColdStart::of(before).needs(now));
     let mut needs = ColdStart::of(after).needs(now);
     needs.retain(|need| need.why.is_use() && !before.iter().any(|known| known.is_same_choice(need)));
-    let claimed: BTreeSet<ObjectId> = needs.iter().map(|need| need.release).collect();
+    let claimed: HashSet<ObjectId> = needs.iter().map(|need| need.release).collect();
     let heads = &view.fabric.heads;
     for (known, release, _) in builds::below(heads, "version/") {
         // Both builds of a name in conflict stay anyway.

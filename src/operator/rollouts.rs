@@ -1,7 +1,7 @@
 //! Reads and signs the rollouts in a fabric's store, and reads all else that decides what machines boot.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -174,7 +174,7 @@ pub fn start(
 /// Lets an unfinished reboot, and the waves of a configuration, skip the machines of `rollout`. They would otherwise
 /// continue with those machines after the rollout.
 fn take_over_machines(signer: &mut Signer<'_>, rollout: &Rollout) -> anyhow::Result<()> {
-    let taken: BTreeSet<&rollout::Mac> = rollout.machines.iter().collect();
+    let taken: HashSet<&rollout::Mac> = rollout.machines.iter().collect();
     let is_open = |it: &Rollout| it.keeps_version() && it.action != Action::Finished;
     for (scope, known) in signer.fabric.rollouts().into_iter().filter(|(_, it)| is_open(it)) {
         let mut next = known.clone();
@@ -243,7 +243,7 @@ fn add_progress(status: &mut RolloutStatus, seen: &RolloutStatus) {
     status.held_by_member = seen.held_by_member;
     status.blocked = seen.blocked;
     let listed = seen.rollout.machines.iter().zip(seen.machines.iter().enumerate());
-    let by_mac: BTreeMap<_, _> = listed.collect();
+    let by_mac: HashMap<_, _> = listed.collect();
     for (mac, machine) in status.rollout.machines.iter().zip(&mut status.machines) {
         if let Some((number, known)) = by_mac.get(mac).copied() {
             let is_taken_over = known.skipped && !seen.rollout.is_skipped(number);

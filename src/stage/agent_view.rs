@@ -2,7 +2,7 @@
 //!
 //! Pure: takes events, answers questions.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::time::Duration;
 
 use fabric::id::BlobId;
@@ -146,7 +146,7 @@ pub(crate) struct AgentView {
     /// Whether a node of this fabric has answered the agent.
     pub(crate) has_met_node: bool,
     failure: Option<Failure>,
-    downloads: BTreeMap<String, Download>,
+    downloads: HashMap<String, Download>,
 }
 
 impl AgentView {

@@ -3,7 +3,7 @@
 //! systemd runs `ldconfig` at each boot of a pristine root, and that reads a part of every library. A root that is
 //! still arriving should not do so for nothing.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
@@ -30,7 +30,7 @@ pub(crate) fn is_current(root: &Path) -> bool {
             .split(|byte| *byte == 0)
             .filter_map(|text| text.get(text.iter().position(|byte| *byte == b'/')?..));
         let paths = paths.filter_map(|path| str::from_utf8(path).ok()).filter(|path| path.contains(".so"));
-        let known: BTreeSet<PathBuf> = paths.map(|path| real_path(root, path).ok()).collect::<Option<_>>()?;
+        let known: HashSet<PathBuf> = paths.map(|path| real_path(root, path).ok()).collect::<Option<_>>()?;
         let mut directories = TRUSTED.map(str::to_owned).to_vec();
         configured(&opened, "/etc/ld.so.conf", MAX_DEPTH, &mut directories)?;
         // `ldconfig` runs when local filesystems and system extensions are mounted, and those may bring libraries.

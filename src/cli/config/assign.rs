@@ -3,7 +3,7 @@
 mod by_bmc;
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use anyhow::ensure;
 use config::configuration::names::expand;
@@ -51,7 +51,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
         names: expand(&args.names).map_err(anyhow::Error::msg)?,
         seen: known.configuration.by_hardware().map(|(key, _)| key.to_string()).collect(),
     };
-    let named: BTreeSet<&str> = known.configuration.by_hardware().map(|(_, name)| name).collect();
+    let named: HashSet<&str> = known.configuration.by_hardware().map(|(_, name)| name).collect();
     waiting.names.retain(|name| !named.contains(name.as_str()));
     waiting.names.reverse();
     ensure!(!waiting.names.is_empty(), "all these machines have a MAC address already");

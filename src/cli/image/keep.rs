@@ -50,7 +50,10 @@ pub(in crate::cli) fn present(pending: &Pending<'_>, retired: &Retired) -> anyho
     let rule = |version: Version| (version.name.clone(), Retention::of(&fabric.heads, Some(&version.name)));
     let rules: BTreeMap<String, Retention> = versions::list(&fabric)?.into_iter().map(rule).collect();
     if session.wants_json() {
-        let images: BTreeMap<&String, _> = rules.iter().map(|(image, rule)| (image, rule.count())).collect();
+        let mut images = serde_json::Map::new();
+        for (image, rule) in &rules {
+            images.insert(image.clone(), serde_json::json!(rule.count()));
+        }
         return session.print_json(&serde_json::json!({
             "removed": retired.versions, "rollouts": retired.rollouts, "freed": freed,
             "default": default.count(), "images": images,

@@ -1,6 +1,6 @@
 //! Creates a lab's fabric (images and configuration) with the user's privileges.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::path::Path;
 use std::process::Command;
 
@@ -52,7 +52,7 @@ pub(super) fn fabric(topology: &Topology, folder: &Path, home: &Path) -> anyhow:
 fn build_minimal(topology: &Topology, home: &Path) -> anyhow::Result<()> {
     let parts = tempfile::tempdir()?;
     minimal_image::write(parts.path())?;
-    let mut built = BTreeSet::new();
+    let mut built = HashSet::new();
     for image in topology.minimal_images(&open(home)?.settings()?)? {
         let (name, version) = model::names::split(&image);
         let version = version.unwrap_or("1");

@@ -1,6 +1,6 @@
 //! `rollout status --follow --reset-hung`: resets each machine that hangs, once.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -31,7 +31,7 @@ fn is_own(machine: &RolloutMachine) -> bool {
 pub(super) struct Resets<'a> {
     args: &'a GroupArgs,
     /// The machines that were found hung, by rollout and hardware address, each with the time of its reset.
-    handled: BTreeMap<(u32, String), Option<Instant>>,
+    handled: HashMap<(u32, String), Option<Instant>>,
 }
 
 impl<'a> Resets<'a> {
@@ -56,7 +56,7 @@ impl<'a> Resets<'a> {
                 lacking.escape_debug()
             );
         }
-        Ok(Self { args, handled: BTreeMap::new() })
+        Ok(Self { args, handled: HashMap::new() })
     }
 
     /// Resets the first machine that hangs, and returns whether the command must keep following.

@@ -1,6 +1,6 @@
 //! Describes the rules and limits of a new rollout, and which of its machines are busy now.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use config::configuration::names::fold;
 use linux::mac::Mac;
@@ -42,7 +42,7 @@ impl Outlook {
         // A node of the previous release does not know the request.
         let answers: Vec<(Mac, String)> =
             session.target.node.ask(&Request::Busy { macs }, None).unwrap_or_default();
-        let answers = BTreeMap::from_iter(answers);
+        let answers: HashMap<Mac, String> = answers.into_iter().collect();
         for (mac, name) in machines {
             match answers.get(&Mac(*mac)) {
                 Some(reason) if reason.is_empty() => {}

@@ -1,6 +1,6 @@
 //! Selects the machines that `bootfabric status` shows, and summarizes them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use anyhow::ensure;
 use config::configuration::names::{expand, fold};
@@ -102,7 +102,7 @@ impl Selection {
                 );
             }
         }
-        let known: BTreeSet<&str> =
+        let known: HashSet<&str> =
             fleet.machines.iter().flat_map(|machine| [machine.name.as_str(), &machine.id]).collect();
         let is_known = |word: &str| known.contains(word) || groups.contains(word.trim_start_matches('@'));
         let typed: Vec<&str> =

@@ -1,7 +1,5 @@
 //! Finding content of a store by the name of an image or a head, or by a hash.
 
-use std::collections::BTreeSet;
-
 use anyhow::{Context, bail};
 use fabric::store::{Item, Store};
 use image::versions;
@@ -44,7 +42,7 @@ fn by_hash(store: &Store, digits: &str) -> anyhow::Result<Option<Item>> {
     let blobs = blobs.filter(|blob| blob.to_string().starts_with(&digits)).map(Item::Blob);
     let objects = store.objects()?.into_iter();
     let objects = objects.filter(|object| object.to_string().starts_with(&digits)).map(Item::Object);
-    let found: BTreeSet<Item> = blobs.chain(objects).collect();
+    let found: Vec<Item> = blobs.chain(objects).collect();
     match (found.first(), found.len()) {
         (Some(one), 1) => Ok(Some(*one)),
         (None, _) => Ok(None),

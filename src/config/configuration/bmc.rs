@@ -2,7 +2,7 @@
 //!
 //! A configuration has no BMC passwords, because all nodes can read it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
 
@@ -279,7 +279,7 @@ type Systems = BTreeMap<Option<String>, String>;
 #[derive(Default)]
 pub(super) struct Bmcs {
     /// The machines at each address and port, by their systems. The default ports of both protocols lead to one BMC.
-    owners: BTreeMap<(String, Option<u16>), Systems>,
+    owners: HashMap<(String, Option<u16>), Systems>,
     /// The BMCs that have a `mac`.
     pub(super) devices: Vec<Device>,
 }

@@ -1,6 +1,6 @@
 //! Validates and interprets a configuration. Reports all errors at once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -126,7 +126,7 @@ impl<'a> Checker<'a> {
         let paths = malformed.iter().flat_map(|Problem { field, .. }| {
             field.match_indices('.').filter_map(|(at, _)| field.get(..at)).chain([field.as_str()])
         });
-        let incomplete: BTreeSet<&str> = paths.collect();
+        let incomplete: HashSet<&str> = paths.collect();
         self.problems.retain(|problem| !incomplete.contains(problem.field.as_str()));
         malformed.append(&mut self.problems);
         self.problems = malformed;

@@ -2,7 +2,7 @@
 //!
 //! Each gets a fixed address by DHCP, and a name in `/etc/hosts`. Nothing else knows of them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::ops::Range;
 
@@ -92,13 +92,13 @@ pub(super) fn add(checker: &mut Checker<'_>, devices: Vec<Device>, base: &mut Co
     if devices.is_empty() {
         return;
     }
-    let mut names: BTreeMap<String, &str> = BTreeMap::new();
-    let mut addresses = BTreeMap::new();
+    let mut names: HashMap<String, &str> = HashMap::new();
+    let mut addresses = HashMap::new();
     for (name, machine) in &base.machines {
         names.insert(name.to_ascii_lowercase(), "a machine");
         addresses.extend(machine.addresses.iter().map(|address| (*address, name.clone())));
     }
-    let listed: BTreeSet<&String> = devices.iter().map(|device| &device.name.value).collect();
+    let listed: HashSet<&String> = devices.iter().map(|device| &device.name.value).collect();
     for (name, machine) in &base.machines {
         let is_static = !listed.contains(&format!("{name}-bmc"));
         if let Some(address) =

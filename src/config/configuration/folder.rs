@@ -6,7 +6,7 @@
 mod fields;
 mod used;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -386,7 +386,7 @@ impl Reader {
             Secrets::StandIns => self.add_stand_ins(&parsed)?,
         }
         let mut templates = Vec::new();
-        let mut interfaces = BTreeSet::new();
+        let mut interfaces = HashSet::new();
         for (name, fields, _) in &mut parsed {
             for Field { kind, value, .. } in fields {
                 if *kind == Kind::Interface {
@@ -477,7 +477,7 @@ fn signed_names<'a>(
         let part = part.replace(|c: char| !c.is_ascii_alphanumeric() && !"._@+-".contains(c), "_");
         if part.starts_with('.') { format!("_{part}") } else { part }
     };
-    let mut taken: BTreeSet<String> = names.clone().cloned().collect();
+    let mut taken: HashSet<String> = names.clone().cloned().collect();
     let signed = |name: &String| {
         let mut plain = name.split('/').map(plain_part).collect::<Vec<_>>().join("/");
         match (texts.contains(name), is_text(&plain)) {

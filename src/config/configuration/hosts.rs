@@ -1,6 +1,6 @@
 //! The lines of `/etc/hosts`: the machines, their further interfaces, the devices, and the section `[hosts]`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -38,9 +38,9 @@ pub(super) fn check(
         std::iter::once(address).chain(number.map(IpAddr::V4))
     };
     let written_names = written.values().flat_map(|names| &names.get_ref().0);
-    let written_names: BTreeSet<String> =
+    let written_names: HashSet<String> =
         written_names.flat_map(|names| names.split_whitespace()).map(str::to_ascii_lowercase).collect();
-    let mut taken = BTreeMap::new();
+    let mut taken = HashMap::new();
     for (address, names) in &known {
         for name in names.iter().filter(|name| written_names.contains(&name.to_ascii_lowercase())) {
             taken.extend(with_number(*address).map(|address| (key(name, address), address)));

@@ -1,6 +1,6 @@
 //! Validates the nodes of a configuration: their identifiers, addresses and merged layers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -211,7 +211,7 @@ impl<'a, 'b> Nodes<'a, 'b> {
                 overrides: own.dhcp.clone(),
             });
         }
-        let mut distinct = BTreeSet::new();
+        let mut distinct = HashSet::new();
         addresses.retain(|address| distinct.insert(*address));
         for group in BTreeSet::from_iter(&groups) {
             base.members.entry(group.clone()).or_default().push(name.to_owned());

@@ -5,7 +5,7 @@
 
 mod syntax;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
@@ -58,7 +58,7 @@ pub(super) fn read(
 
 /// Removes the hosts of a dhcpd.leases that a later entry deletes or replaces (dhcpd.leases(5)).
 fn replay_journal(statements: &mut Vec<Statement>) {
-    let mut replaced = BTreeSet::new();
+    let mut replaced = HashSet::new();
     let mut kept = Vec::new();
     for statement in std::mem::take(statements).into_iter().rev() {
         if let Some([name]) = statement.after(&["host"]) {

@@ -4,7 +4,7 @@
 
 mod ranges;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::net::Ipv4Addr;
 
@@ -309,7 +309,7 @@ impl Draft {
             let cards = macs.iter().map(|mac| ("mac", mac.to_string()));
             keys.into_iter().flatten().chain(cards).for_each(|key| users.entry(key).or_default().push(index));
         }
-        let mut removed = BTreeSet::new();
+        let mut removed = HashSet::new();
         for ((field, value), indexes) in users.into_iter().filter(|(_, indexes)| indexes.len() > 1) {
             let machines = || indexes.iter().filter_map(|index| self.machines.get(*index));
             let lines = machines().take(MAX_LINES).map(|machine| self.lines.label(machine.line));
@@ -333,7 +333,7 @@ impl Draft {
                 |key: &str| machine.entries.iter().find(|it| it.key == key).map(|it| it.value.to_lowercase());
             value("bmc.address").map(|address| (address, value("bmc.port")))
         };
-        let mut counts = BTreeMap::<_, usize>::new();
+        let mut counts = HashMap::<_, usize>::new();
         self.machines.iter().filter_map(bmc).for_each(|key| *counts.entry(key).or_default() += 1);
         for machine in &mut self.machines {
             let Some((address, _)) = bmc(machine).filter(|key| counts.get(key) > Some(&1)) else { continue };

@@ -2,7 +2,7 @@
 //!
 //! Their lines are numbered through, so that one number names a place. `Lines` turns it back into a file and a line.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 /// Most included files. dnsmasq may have one for each host.
@@ -59,7 +59,7 @@ pub(super) struct Files<'a> {
     disk: &'a dyn Disk,
     /// The directory of the first file, where relative paths begin.
     directory: &'a Path,
-    opened: BTreeSet<PathBuf>,
+    opened: HashSet<PathBuf>,
     bytes: usize,
     last_line: usize,
     pub(super) lines: Lines,
@@ -71,7 +71,7 @@ impl<'a> Files<'a> {
         Self {
             disk,
             directory: path.parent().unwrap_or(path),
-            opened: BTreeSet::from([path.to_owned()]),
+            opened: HashSet::from([path.to_owned()]),
             bytes: 0,
             last_line: text.split('\n').count(),
             lines: Lines::default(),

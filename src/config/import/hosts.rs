@@ -2,7 +2,7 @@
 //!
 //! Such a file has one host for each card, so several may be one machine, and a BMC is a host like any other.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
@@ -92,7 +92,7 @@ fn identifiers(host: &Listed) -> Vec<String> {
 
 /// Removes the hosts outside of `subnet` whose name or card has an address inside it too.
 fn remove_other_networks(hosts: &mut Vec<Listed>, subnet: Ipv4Net, remarks: &mut Remarks) {
-    let inside: BTreeSet<String> =
+    let inside: HashSet<String> =
         hosts.iter().filter(|host| is_inside(&host.address, subnet)).flat_map(identifiers).collect();
     hosts.retain(|host| {
         let is_outside = host.address.parse::<Ipv4Addr>().is_ok_and(|address| !subnet.contains(&address));
@@ -139,7 +139,7 @@ fn join(hosts: Vec<Listed>) -> Vec<Listed> {
     let agree = |a: &str, b: &str| a.is_empty() || b.is_empty() || a == b;
     let has_id = |host: &Listed| host.has("client-id");
     let mut machines: Vec<Listed> = Vec::new();
-    let mut known = BTreeMap::<String, usize>::new();
+    let mut known = HashMap::<String, usize>::new();
     for host in hosts {
         let keys = identifiers(&host);
         let fits = |other: &Listed| {
@@ -183,10 +183,10 @@ fn add_bmcs(machines: &mut Vec<Listed>, user: Option<&str>, remarks: &mut Remark
         .iter()
         .enumerate()
         .filter(|(_, it)| machine_of_bmc(&it.name).is_none() && !it.has("bmc.address"));
-    let mut owners: BTreeMap<String, usize> =
+    let mut owners: HashMap<String, usize> =
         owners.map(|(at, it)| (short(&it.name).to_owned(), at)).collect();
-    let mut entries = BTreeMap::new();
-    let mut bmcs = BTreeSet::new();
+    let mut entries = HashMap::new();
+    let mut bmcs = HashSet::new();
     for (at, host) in machines.iter().enumerate() {
         let is_plain = !host.address.is_empty() && host.macs.len() < 2 && !host.has("client-id");
         let Some(name) = machine_of_bmc(&host.name).filter(|_| is_plain) else { continue };

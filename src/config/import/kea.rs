@@ -4,7 +4,7 @@
 
 mod syntax;
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use ipnet::Ipv4Net;
 
@@ -61,7 +61,7 @@ pub(super) fn read(
     let server =
         server.ok_or((1, "there is no \"Dhcp4\" at the top: name Kea's kea-dhcp4.conf".to_owned()))?;
     let mut reader =
-        Reader { subnets, remarks: &mut draft.remarks, hosts: Vec::new(), fields: BTreeMap::new() };
+        Reader { subnets, remarks: &mut draft.remarks, hosts: Vec::new(), fields: HashMap::new() };
     reader.scope(server, "");
     let Reader { hosts, mut fields, .. } = reader;
     draft.subnet.extend(SUBNET_FIELDS.iter().filter_map(|(_, _, field)| fields.remove(field).flatten()));
@@ -115,7 +115,7 @@ struct Reader<'a> {
     remarks: &'a mut Remarks,
     hosts: Vec<Listed>,
     /// The fields of the fabric's subnet that are known so far. One without a value takes none from an outer scope.
-    fields: BTreeMap<&'static str, Option<Entry>>,
+    fields: HashMap<&'static str, Option<Entry>>,
 }
 
 impl Reader<'_> {

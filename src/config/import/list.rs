@@ -3,7 +3,7 @@
 mod columns;
 mod filter;
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use csv_core::{ReadFieldResult, ReaderBuilder};
 use ipnet::Ipv4Net;
@@ -182,7 +182,7 @@ pub(super) fn read(
             draft.remarks.note(row.line, "row", "", &why);
         }
     }
-    let mut seen = BTreeSet::from([&header.cells]);
+    let mut seen = HashSet::from([&header.cells]);
     for row in &rows {
         if row.is_comment(header) {
             draft.remarks.note(row.line, "row", "", "rows that begin with `#` are comments");
@@ -252,7 +252,7 @@ fn add(draft: &mut Draft, row: &Row, columns: &Columns, bmc_user: Option<&str>) 
     let words = kernel_words(get(Column::KernelArgs));
     entries.extend(kernel_args(&words, line, name, &mut draft.remarks));
     entries.extend(bmc(line, filled, bmc_user, &mut draft.remarks));
-    let mut seen = BTreeSet::new();
+    let mut seen = HashSet::new();
     let groups = columns.cells(row, Column::Group).flat_map(|cell| cell.split([',', ';', '|', ' ', '\n']));
     let groups = groups.filter(|group| !group.is_empty() && seen.insert(*group));
     draft.add(Listed {

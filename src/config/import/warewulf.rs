@@ -6,7 +6,7 @@
 mod device;
 mod network;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use ipnet::Ipv4Net;
 
@@ -360,7 +360,7 @@ pub(super) fn read(text: &str, subnet: Ipv4Net, bmc_user: Option<&str>) -> Resul
         nodes.into_iter().map(|(name, own)| Machine::new(name, own, &profiles, is_old, &mut draft.remarks));
     let machines: Vec<Machine> = machines.collect();
     let words = words_of_groups(&profiles, &machines);
-    let used: BTreeSet<&String> = machines.iter().flat_map(|machine| &machine.profiles).collect();
+    let used: HashSet<&String> = machines.iter().flat_map(|machine| &machine.profiles).collect();
     for (name, layer) in profiles {
         let line = layer.line;
         let of_machines = layer

@@ -1,6 +1,6 @@
 //! Decides when to stop restoring a setting that does not stay. Does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use super::links::{Kind, Links, Step};
@@ -20,7 +20,7 @@ pub struct Attempts {
     pause: Duration,
     rows: Vec<Row>,
     /// The last index of each card.
-    indexes: BTreeMap<String, u32>,
+    indexes: HashMap<String, u32>,
 }
 
 /// The repetitions of one step.
@@ -42,7 +42,7 @@ impl Default for Attempts {
 impl Attempts {
     /// Returns no attempts. A setting that is `lasting` so long ends a row, and a `pause` follows a full one.
     pub fn with_times(lasting: Duration, pause: Duration) -> Self {
-        Self { lasting, pause, rows: Vec::new(), indexes: BTreeMap::new() }
+        Self { lasting, pause, rows: Vec::new(), indexes: HashMap::new() }
     }
 
     /// Returns the cards of `links` that are new since the last call. A new card is a new start for all steps.

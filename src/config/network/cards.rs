@@ -1,6 +1,6 @@
 //! The names of cards, and the cards of entries that do not resolve. Does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 
 use super::links::{Kind, Links, Step};
 use super::observed::Observed;
@@ -114,7 +114,7 @@ pub fn keep_unresolved(old: &Links, next: &mut Links, mistakes: &[Mistake]) {
         let own = old.iter().filter(|(_, link)| link.entry.as_ref() == Some(entry));
         let kept = stacked_with(old, own.map(|(name, _)| name.clone()).collect());
         let replaced = stacked_with(next, kept.clone());
-        let entries: BTreeSet<&String> =
+        let entries: HashSet<&String> =
             kept.iter().filter_map(|name| old.get(name)?.entry.as_ref()).collect();
         let mut claims = replaced.iter().filter_map(|name| next.get(name)?.entry.as_ref());
         // The configuration has given one of these cards to another entry.

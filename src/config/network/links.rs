@@ -1,6 +1,6 @@
 //! The desired state of a machine's interfaces, and the steps from one state to another. Does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -281,7 +281,7 @@ fn depth(links: &Links, name: &str, left: usize) -> Option<usize> {
 pub fn steps(old: &Links, new: &Links) -> Vec<Step> {
     let (Some(old_order), Some(new_order)) = (order(old), order(new)) else { return Vec::new() };
     // A VLAN is deleted with its parent.
-    let mut kept: BTreeSet<&String> = BTreeSet::new();
+    let mut kept: HashSet<&String> = HashSet::new();
     for name in &old_order {
         let same = new.get(*name).zip(old.get(*name)).is_some_and(|(new, old)| new.kind == old.kind);
         let stays = match old.get(*name).map(|link| &link.kind) {

@@ -2,7 +2,7 @@
 //!
 //! It only adds: the interfaces, addresses, routes and rules of other programs stay.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use ipnet::{IpNet, Ipv4Net};
 
@@ -145,7 +145,7 @@ impl Comparison<'_> {
     fn without_subnet_route(&self, link: &Link, seen: &Seen) -> Vec<Ipv4Net> {
         let configured = self.links.values().flat_map(|link| &link.routes);
         let in_main = configured.chain(&seen.routes).filter(|route| route.place().1 == MAIN_TABLE);
-        let mut routed: BTreeSet<IpNet> = in_main.map(|route| route.to).collect();
+        let mut routed: HashSet<IpNet> = in_main.map(|route| route.to).collect();
         let mut lacking = Vec::new();
         for address in link.addresses.intersection(&seen.addresses).filter(|_| !link.dhcp) {
             let IpNet::V4(own) = *address else { continue };

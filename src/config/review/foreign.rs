@@ -1,6 +1,6 @@
 //! Finds machines that cannot boot the foreign image that the configuration gives them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use fabric::trust::ConfigurationFiles;
 
@@ -16,7 +16,7 @@ pub fn foreign_images<'a>(
     files: &ConfigurationFiles,
     open: &dyn Fn(&str) -> Option<Assignment<'a>>,
 ) -> Vec<Problem> {
-    let mut images = BTreeMap::new();
+    let mut images = HashMap::new();
     let mut refused = BTreeMap::<_, Vec<_>>::new();
     for machine in configuration.names().map(Some).chain(configuration.allows_strangers().then_some(None)) {
         if let Some(image) = configuration.image_of(machine)

@@ -1,6 +1,6 @@
 //! Checks what each machine gets once its layers are merged: its templates and its IDs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use super::places::Places;
 use super::{Findings, Kind, for_machines, host_name};
@@ -54,7 +54,7 @@ impl<'a> Trials<'a> {
         let mut failures = self.failures(kinds, &usual);
         for os in others {
             if !failures.is_empty() {
-                let failing: BTreeSet<_> = self.failures(kinds, &os).into_values().flatten().collect();
+                let failing: HashSet<_> = self.failures(kinds, &os).into_values().flatten().collect();
                 failures.values_mut().for_each(|machines| machines.retain(|one| failing.contains(one)));
                 failures.retain(|_, machines| !machines.is_empty());
             }
@@ -137,7 +137,7 @@ fn templates(layer: &SystemLayer) -> impl Iterator<Item = &str> {
 fn clashes(layer: &SystemLayer) -> Vec<(String, String)> {
     let users = super::present(&layer.users).filter_map(|(name, user)| Some(("users", name, user.uid?)));
     let groups = super::present(&layer.groups).filter_map(|(name, group)| Some(("groups", name, group.gid?)));
-    let mut known = BTreeMap::new();
+    let mut known = HashMap::new();
     let clashes = users.chain(groups).filter_map(|(kind, name, id)| {
         let other = known.insert((kind, id), name)?;
         Some((field(kind, name), format!("{} also has the ID {id}: choose another", other.0)))

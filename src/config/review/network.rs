@@ -1,6 +1,6 @@
 //! Checks the network interfaces of each machine, and that no two share an address, a subnet or a route by mistake.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -46,7 +46,7 @@ impl Configuration {
         let problem = |name: &str, why: String| places.problem(&field("network", name), &[], why);
         // Machines with the same layers have the same interfaces. Whether these work depends only on the size of the
         // host part of their address.
-        let mut known: BTreeMap<Vec<_>, (Interfaces, BTreeSet<u32>)> = BTreeMap::new();
+        let mut known: HashMap<Vec<_>, (Interfaces, BTreeSet<u32>)> = HashMap::new();
         let mut mistakes = BTreeMap::new();
         let mut parts = BTreeSet::new();
         let mut whole = BTreeSet::new();
@@ -54,13 +54,13 @@ impl Configuration {
             let addresses = machine.addresses.iter().flat_map(|number| self.addresses_at(*number));
             addresses.map(move |address| (address, name.as_str()))
         });
-        let mut owners: BTreeMap<IpAddr, &str> = fabric.collect();
+        let mut owners: HashMap<IpAddr, &str> = fabric.collect();
         for machine in self.names().map(Some).chain(self.allows_strangers().then_some(None)) {
             let layers = self.layers_of(machine).filter(|layer| !layer.network.is_empty());
             let new = || (merged(self, machine), BTreeSet::new());
             let (wanted, tried) = known.entry(layers.map(Arc::as_ptr).collect()).or_insert_with(new);
             let machine_name = machine.unwrap_or("other machines");
-            let mut entries: BTreeMap<IpAddr, &String> = BTreeMap::new();
+            let mut entries: HashMap<IpAddr, &String> = HashMap::new();
             for (name, interface) in &*wanted {
                 if tried.is_empty() {
                     if is_complete(interface) { &mut whole } else { &mut parts }.insert(name.clone());

@@ -4,7 +4,7 @@
 //! and the same templates change for them.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -61,8 +61,8 @@ pub fn find<'a>(
     let [old, new] = configurations;
     let mut templates = Templates::new(configurations);
     let mut restarts = Restarts::default();
-    let mut by_inputs = BTreeMap::new();
-    let mut by_kinds = BTreeMap::<Kinds, BTreeSet<String>>::new();
+    let mut by_inputs = HashMap::new();
+    let mut by_kinds = HashMap::<Kinds, BTreeSet<String>>::new();
     for (kinds, machine) in in_order(configurations, machines) {
         let image = old.image_of(machine);
         let Some(os) = images.os(image) else { continue };

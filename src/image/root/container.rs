@@ -1,6 +1,6 @@
 //! What a root from a container image has that a machine trips over.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{HashMap, HashSet};
 
 use super::add::Added;
 use super::{Root, firmware, rules};
@@ -49,7 +49,7 @@ impl Root {
     pub(super) fn link_targets(&self) -> Vec<Added> {
         let members: HashMap<_, _> = self.members().collect();
         let mut added = Vec::new();
-        let mut made: BTreeSet<&[u8]> = self.plan.implied.iter().map(Vec::as_slice).collect();
+        let mut made: HashSet<&[u8]> = self.plan.implied.iter().map(Vec::as_slice).collect();
         let mut targets = Vec::new();
         for (name, mode) in LINKED {
             if let Some(link) = members.get(name.as_bytes()).filter(|member| member.kind == Kind::Symlink) {

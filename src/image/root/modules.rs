@@ -1,6 +1,6 @@
 //! What a root says about kernel modules: its settings for kmod, and its DKMS drivers.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use fabric::trust::Arch;
 use linux::{file_head, root_dir};
@@ -65,7 +65,7 @@ impl Root {
     pub(crate) fn unbuilt_drivers(&self, version: &str, arch: Arch) -> BTreeSet<&str> {
         let entries = || self.paths().filter_map(|path| path.strip_prefix("var/lib/dkms/")?.split_once('/'));
         let link = format!("kernel-{version}-{arch}");
-        let built: BTreeSet<_> = entries().filter(|(_, rest)| *rest == link).map(|(name, _)| name).collect();
+        let built: HashSet<_> = entries().filter(|(_, rest)| *rest == link).map(|(name, _)| name).collect();
         let known = entries().filter(|(_, rest)| rest.ends_with("/source")).map(|(name, _)| name);
         known.filter(|name| !built.contains(name)).collect()
     }

@@ -1,6 +1,6 @@
 //! Turns a directory with a root into tar members, sorted by name, and notices if it changes afterwards.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read};
@@ -74,7 +74,7 @@ pub(super) fn walk(root: &Path, skip: &Path) -> anyhow::Result<(Listing, Snapsho
         skip: fs::metadata(skip).ok().map(|metadata| (metadata.dev(), metadata.ino())),
         listing: Listing::default(),
         stamps: Vec::new(),
-        linked: BTreeMap::new(),
+        linked: HashMap::new(),
     };
     walk.directory(b"")?;
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -91,7 +91,7 @@ struct Walk<'a> {
     listing: Listing,
     stamps: Vec<Stamp>,
     /// Files with several names: the name that was found first, by device and inode.
-    linked: BTreeMap<(u64, u64), Vec<u8>>,
+    linked: HashMap<(u64, u64), Vec<u8>>,
 }
 
 impl Walk<'_> {

@@ -4,7 +4,7 @@
 //! This file stands in for iPXE and for the agent's download task. Times are microseconds since power-on.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BinaryHeap, HashMap};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -93,7 +93,7 @@ struct Crowd<'a> {
     clients: Vec<Client>,
     /// The ids by which scripts rank the machines.
     ids: Vec<NodeId>,
-    servers: BTreeMap<usize, Server>,
+    servers: HashMap<usize, Server>,
     /// Machines without a kernel.
     waiting: usize,
     /// Machines without a first stage.
@@ -115,7 +115,7 @@ pub(super) fn run(scenario: &Scenario, machine: Machine) -> Boots {
         members: Members::new(scenario),
         clients: (0..=count).map(|_| Client::default()).collect(),
         ids: (0..=count).map(id).collect(),
-        servers: BTreeMap::new(),
+        servers: HashMap::new(),
         waiting: count,
         loading: count,
         draws: 0,

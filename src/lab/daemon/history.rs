@@ -1,6 +1,6 @@
 //! What each node has done. The timeline forgets old events, and a hundred machines write many.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use netlab::{Event, Timeline};
@@ -50,7 +50,7 @@ impl NodeHistory {
 pub(super) struct History {
     /// The index of the first event that is not yet part of it.
     next: u64,
-    nodes: BTreeMap<String, NodeHistory>,
+    nodes: HashMap<String, NodeHistory>,
 }
 
 impl History {

@@ -1,6 +1,6 @@
 //! Finds the mistakes in a topology file.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::ops::Range;
 
 use linux::mac::Mac;
@@ -96,7 +96,7 @@ impl Topology {
             });
             names.map(move |one| (one, "machine", name))
         });
-        let mut known: BTreeMap<String, &str> = BTreeMap::new();
+        let mut known: HashMap<String, &str> = HashMap::new();
         for (name, kind, at) in switches.chain(hosts).chain(machines) {
             let field = format!("{kind}.{}", at.get_ref());
             if !is_name(&name) {
@@ -115,7 +115,7 @@ impl Topology {
 
     /// Checks that no two machines have the same hardware address or UUID.
     fn check_identities(&self, mistakes: &mut Mistakes) {
-        let mut owners: BTreeMap<String, (String, Option<&Spanned<String>>)> = BTreeMap::new();
+        let mut owners: HashMap<String, (String, Option<&Spanned<String>>)> = HashMap::new();
         for MachineInstance { name, mac, text } in self.machines() {
             let uuid = text.uuid.as_ref().map(|uuid| ("uuid", uuid.get_ref().to_lowercase(), Some(uuid)));
             for (field, identity, written) in

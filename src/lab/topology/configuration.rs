@@ -1,7 +1,7 @@
 //! The configuration of the lab's fabric: that of the cluster or a new one, with the lab's own kernel arguments and its
 //! health check.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
@@ -104,7 +104,7 @@ pub fn keep_own_entries(files: &mut ConfigurationFiles, active: &ConfigurationFi
         texts.flat_map(|(_, text)| sections(&parse(text), "node")).collect();
     let macs = nodes.iter().filter_map(|(_, node)| node.get("mac"));
     let macs = macs.flat_map(|mac| mac.as_array().map_or(std::slice::from_ref(mac), Vec::as_slice));
-    let macs: BTreeSet<String> = macs.filter_map(|mac| Some(mac.as_str()?.to_lowercase())).collect();
+    let macs: HashSet<String> = macs.filter_map(|mac| Some(mac.as_str()?.to_lowercase())).collect();
     let names = |list: &str| config::configuration::names::expand(list).unwrap_or_default();
     let is_set = |name: &str, field: &str| {
         nodes.iter().any(|(list, node)| node.get(field).is_some() && names(list).iter().any(|it| it == name))

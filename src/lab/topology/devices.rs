@@ -1,6 +1,6 @@
 //! The network cards and disks of a lab machine, as a topology file and `lab try` name them.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::fmt;
 use std::str::FromStr;
 
@@ -117,7 +117,7 @@ pub fn check_disks(disks: &[Disk]) -> Result<(), String> {
     if disks.len() > most || disks.iter().filter(|disk| disk.bus == DiskBus::Sata).count() > most_sata {
         return Err(format!("a machine takes {most} disks, of which {most_sata} on SATA: remove some"));
     }
-    let mut seen = BTreeSet::new();
+    let mut seen = HashSet::new();
     match serials(disks).find(|serial| !seen.insert(serial.clone())) {
         Some(serial) => Err(format!("two disks have the serial number `{serial}`: change one")),
         None => Ok(()),

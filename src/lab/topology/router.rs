@@ -4,7 +4,7 @@
 //! Each such switch gets an uplink to a switch of its own, to which only the router is connected. So the rate, the faults
 //! and the metrics of uplinks apply to the cable between rack and router.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
@@ -93,7 +93,7 @@ impl Topology {
                 address.span(),
             ));
         }
-        let mut taken = BTreeMap::new();
+        let mut taken = HashMap::new();
         for (kind, name, switch, address, at) in all {
             let is_first = self.address_of(name) == Some(address);
             let subnet = self.subnet_at(switch).filter(|_| is_first);

@@ -2,7 +2,7 @@
 //!
 //! The copies belong to the caller, have no setuid bits, and include no devices. Nothing is written through a link.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
@@ -26,7 +26,7 @@ pub struct Excerpt {
     /// All names. A directory has no index in [`Tree::entries`].
     names: BTreeMap<PathBuf, Option<usize>>,
     directory: PathBuf,
-    copied: BTreeSet<PathBuf>,
+    copied: HashSet<PathBuf>,
 }
 
 impl Source for File {
@@ -55,7 +55,7 @@ impl Excerpt {
         let entries = tree.entries.iter().enumerate().map(|(index, entry)| (entry.path.clone(), Some(index)));
         let links = tree.links.iter().map(|(path, index)| (path.clone(), Some(*index)));
         let names = directories.chain(entries).chain(links).collect();
-        Ok(Self { file, tree, names, directory: directory.to_owned(), copied: BTreeSet::new() })
+        Ok(Self { file, tree, names, directory: directory.to_owned(), copied: HashSet::new() })
     }
 
     /// Whether the squashfs has a file at `path`, following links.

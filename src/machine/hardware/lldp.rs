@@ -7,7 +7,7 @@
 pub mod fuzz;
 mod senders;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -65,7 +65,7 @@ struct Announcement {
 impl Announcement {
     /// Parses a frame without its Ethernet header; `None` if it lacks a mandatory field.
     fn parse(mut frame: &[u8]) -> Option<Self> {
-        let mut fields = BTreeMap::new();
+        let mut fields = HashMap::new();
         // 7 bits of type, 9 bits of length.
         while let Some(([first, second], rest)) = frame.split_first_chunk::<2>()
             && first >> 1 != END

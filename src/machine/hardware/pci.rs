@@ -1,6 +1,6 @@
 //! The PCI devices that matter to an operator, and their names.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::fs;
 use std::path::Path;
 
@@ -59,7 +59,7 @@ pub fn name_cards<'a>(cards: impl Iterator<Item = &'a mut Card>) {
     }
     let database = DATABASES.iter().find_map(|path| fs::read(path).ok()).unwrap_or_default();
     let database = String::from_utf8_lossy(&database);
-    let mut names = BTreeMap::new();
+    let mut names = HashMap::new();
     for card in cards {
         card.name.clone_from(names.entry(card.id.clone()).or_insert_with(|| name(&database, &card.id)));
     }

@@ -1,6 +1,6 @@
 //! Parses the firmware's tables (SMBIOS, DMTF DSP0134) for what `/sys` does not show. Does no I/O.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use super::Module;
 
@@ -88,7 +88,7 @@ impl Tables {
             bytes = rest;
         }
         // Some boards number the slots of each bank from the start.
-        let slots: BTreeSet<&String> = modules.iter().map(|(_, module)| &module.slot).collect();
+        let slots: HashSet<&String> = modules.iter().map(|(_, module)| &module.slot).collect();
         let needs_bank = slots.len() < modules.len();
         for (bank, mut module) in modules {
             if needs_bank {

@@ -3,7 +3,7 @@
 //! Each line has a key: the name of the user, the address, the mount point. [`redo`] saves the original line, and
 //! [`undo`] restores it. If somebody has changed the line since, the [`Format`] of the file decides.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
@@ -126,7 +126,7 @@ pub(super) fn undo(text: &str, changed: &Changed, format: Format) -> String {
     }
     let ours = |line: &str| changed.lines.get_key_value((format.key)(line)?);
     // Whether each key still has the line that was written. A key may occur again in lines that are not ours.
-    let mut left: BTreeMap<&str, bool> = BTreeMap::new();
+    let mut left: HashMap<&str, bool> = HashMap::new();
     for line in text.split_terminator('\n') {
         if let Some((key, ours)) = ours(line) {
             *left.entry(key).or_default() |= ours.is(line);

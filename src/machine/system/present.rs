@@ -3,7 +3,7 @@
 //! These lines come last and end with a marker. A line of the configuration that contradicts one becomes a comment. The
 //! node changes both whenever an address changes, and [`apply_with`](super::apply_with) preserves them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
 
 /// Path of the file.
@@ -35,7 +35,7 @@ pub(super) fn without(text: &str) -> String {
 /// Makes the changes of `found` in `text`: disables the same lines, and appends the marked lines, except those whose
 /// address or name `text` already has.
 pub(super) fn keep(text: String, found: &str) -> String {
-    let disabled: BTreeSet<&str> = found.lines().filter_map(|line| line.strip_prefix(DISABLED)).collect();
+    let disabled: HashSet<&str> = found.lines().filter_map(|line| line.strip_prefix(DISABLED)).collect();
     let text = if disabled.is_empty() { text } else { disable(&text, |line| disabled.contains(line)) };
     append(text, marked(found))
 }
@@ -46,7 +46,7 @@ pub(super) fn renew(text: &str, now: &BTreeMap<IpAddr, Vec<String>>, wrong: &BTr
     let is_wrong = |line: &str| address_of(line).is_some_and(|address| wrong.contains(&address));
     let plain = without(text);
     // A machine takes the other names of its fixed address along.
-    let mut disabled = BTreeMap::new();
+    let mut disabled = HashMap::new();
     for line in plain.lines().filter(|line| is_wrong(line)) {
         disabled.extend(words(line).map(|name| (name, line)));
     }
@@ -71,8 +71,8 @@ fn disable(text: &str, is_wrong: impl Fn(&str) -> bool) -> String {
 
 /// Appends the `lines` whose address and names `text` lacks. Among them, a name may have one line for each family.
 fn append(mut text: String, lines: impl Iterator<Item = String>) -> String {
-    let taken: BTreeSet<String> = text.lines().flat_map(words).map(str::to_owned).collect();
-    let mut added: BTreeSet<(String, bool)> = BTreeSet::new();
+    let taken: HashSet<String> = text.lines().flat_map(words).map(str::to_owned).collect();
+    let mut added: HashSet<(String, bool)> = HashSet::new();
     for line in lines {
         let is_ipv6 = address_of(&line).is_some_and(|address| address.is_ipv6());
         let key = |word: &str| (word.to_owned(), is_ipv6);

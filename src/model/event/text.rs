@@ -2,7 +2,7 @@
 //!
 //! Selects the events worth reporting, and formats a line for each. The caller prints it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 
 use crate::event::Event;
@@ -23,13 +23,13 @@ pub const GIVES_ADDRESSES: &str = "gives addresses and boot files";
 #[derive(Default)]
 pub struct Report {
     /// The latest line about each machine or download, by node and subject.
-    latest: BTreeMap<(String, String), String>,
+    latest: HashMap<(String, String), String>,
     /// The nodes that cannot serve, and whether they would have asked to power the machines on.
-    unable: BTreeMap<String, bool>,
+    unable: HashMap<String, bool>,
     /// The nodes that boot only listed machines because of another fabric.
     deferring: BTreeSet<String>,
     /// The DHCP requests without an answer, by node and reason.
-    unanswered: BTreeMap<(String, String), Unanswered>,
+    unanswered: HashMap<(String, String), Unanswered>,
 }
 
 /// The DHCP requests that one node has left unanswered for one reason.

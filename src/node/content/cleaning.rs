@@ -1,6 +1,6 @@
 //! Gathers the facts about the releases in a node's store, and deletes those that the [`plan`] gives up.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use fabric::heads::Heads;
 use fabric::id::{BlobId, ObjectId};
@@ -85,7 +85,7 @@ impl Cleaning {
     fn releases(&self, role: Role) -> anyhow::Result<Vec<ReleaseFacts>> {
         let mut ids: BTreeSet<ObjectId> = self.known.keys().copied().collect();
         ids.extend(publish::protected_releases(&self.store)?);
-        let signed: BTreeSet<ObjectId> = self.swarm.heads(|heads| builds::releases(heads).collect());
+        let signed: HashSet<ObjectId> = self.swarm.heads(|heads| builds::releases(heads).collect());
         let mut releases = Vec::new();
         for id in ids {
             let is_signed = signed.contains(&id);

@@ -5,7 +5,7 @@ pub(crate) mod reader;
 mod replaced;
 pub mod versions;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::net::Ipv4Addr;
 
 use fabric::exchange::{BadChunk, Route, ShareReport};
@@ -355,7 +355,7 @@ impl From<&LeaseRecord> for LeaseStatus {
 /// Returns the leases to show. Omits a declined address if a known client or node has it.
 fn leases(records: &[LeaseRecord], nodes: &BTreeSet<Ipv4Addr>) -> Vec<LeaseStatus> {
     let is_client = |lease: &&LeaseRecord| matches!(lease.holder, Holder::Client(_));
-    let ours: BTreeSet<_> = records.iter().filter(is_client).map(|lease| lease.address).collect();
+    let ours: HashSet<_> = records.iter().filter(is_client).map(|lease| lease.address).collect();
     let is_shown = |lease: &&LeaseRecord| {
         lease.state != LeaseState::Declined
             || !ours.contains(&lease.address) && !nodes.contains(&lease.address)

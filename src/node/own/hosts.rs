@@ -12,7 +12,7 @@
 pub(crate) mod ssh_client;
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -287,7 +287,7 @@ fn accept(
 /// Returns the fixed addresses whose lines mislead: their machine is among the `machines` that run elsewhere, or one of
 /// those has the address. The line of this machine's `own` address is always right.
 fn wrong_addresses(configuration: &Configuration, machines: &Addresses, own: Ipv4Addr) -> BTreeSet<IpAddr> {
-    let in_use: BTreeSet<&Ipv4Addr> = machines.values().collect();
+    let in_use: HashSet<&Ipv4Addr> = machines.values().collect();
     let listed =
         configuration.names().filter_map(|name| Some((name, *configuration.addresses_of(name).first()?)));
     let mut wrong = BTreeSet::new();

@@ -4,7 +4,7 @@
 //!
 //! [`ApplicantWriter`] reads `asked` and `heads`. It writes no subject.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -87,9 +87,9 @@ impl ApplicantWriter {
     /// Writes the `waiting` machines that no member has written lately, and withdraws those that have left the list.
     async fn write(&self, waiting: &[Waiting]) -> anyhow::Result<()> {
         let Applicants(recorded) = self.applicants.read().await;
-        let listed: BTreeSet<NodeId> = waiting.iter().map(|machine| machine.node).collect();
+        let listed: HashSet<NodeId> = waiting.iter().map(|machine| machine.node).collect();
         let record = |node: NodeId, value| topic::record(APPLICANTS, node.0.as_bytes().to_vec(), value);
-        let mut fresh = BTreeSet::new();
+        let mut fresh = HashSet::new();
         let mut records = Vec::new();
         for (machine, known) in recorded {
             if known.author == self.swarm.node() && !listed.contains(&machine.node) {

@@ -5,7 +5,7 @@
 //! A member with the same hardware address may be this machine before its last reboot, so it counts only if it goes on
 //! writing the machine's state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ impl Clones {
         let Mac(mac) = self.mac?;
         let members = self.members.get();
         let same = members.iter().filter(|member| member.info.mac == Some(mac));
-        let addresses: BTreeMap<_, _> = same.map(|member| (member.info.node, member.info.address)).collect();
+        let addresses: HashMap<_, _> = same.map(|member| (member.info.node, member.info.address)).collect();
         let mut states = if addresses.is_empty() { Vec::new() } else { self.states.records().await };
         states.retain(|record| record.key == mac && addresses.contains_key(&record.author));
         addresses.get(&nodes.update(states)?).copied()

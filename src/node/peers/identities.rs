@@ -5,7 +5,7 @@
 //!
 //! [`IdentityWriter`] writes that record and the public key once. [`Applicants`] reads `settings`, the heads and the swarm's members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use config::list::Gate;
@@ -91,7 +91,7 @@ pub(crate) async fn add_to_status(status: &mut Value, swarm: &SwarmHandle) {
     let identities = all(swarm).await;
     let nodes = swarm.members();
     let by_mac = nodes.iter().filter_map(|it| Some((Mac(it.mac?).to_string(), identities.get(&it.node)?)));
-    let by_mac: BTreeMap<String, &Identity> = by_mac.collect();
+    let by_mac: HashMap<String, &Identity> = by_mac.collect();
     let machines = status.get_mut("machines").and_then(Value::as_array_mut).into_iter().flatten();
     for machine in machines.filter_map(Value::as_object_mut) {
         let identity = machine.get("mac").and_then(Value::as_str).and_then(|mac| by_mac.get(mac));

@@ -4,7 +4,7 @@
 //! [topics](Topics) which records have arrived. The swarm stalls while this task waits, so it waits only for the
 //! DHCP service, which never waits for it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use fabric::id::NodeId;
 use fabric::peering::{Peering, PeeringEvent};
@@ -44,7 +44,7 @@ impl Task for Neighbours {
     const STOPS: Stops = Stops::Last;
 
     async fn run(&mut self) -> anyhow::Result<()> {
-        let mut connected = BTreeSet::new();
+        let mut connected = HashSet::new();
         while let Some(event) = self.peering.next().await {
             if let Some(event) = report(&event, |peer| self.address_of(peer)) {
                 self.events.emit(event);

@@ -1,6 +1,6 @@
 //! Publishing for an operator: the node stores what a command built and signed, applies it, and passes it on.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ pub struct Reach {
 impl Reach {
     pub(crate) fn new(swarm: &SwarmHandle, confirmed: usize) -> Self {
         // A machine that has just rebooted is listed under its old key too.
-        let addresses: BTreeSet<_> = swarm.members().iter().map(MemberInfo::swarm_address).collect();
+        let addresses: HashSet<_> = swarm.members().iter().map(MemberInfo::swarm_address).collect();
         Self { confirmed, online: addresses.len().saturating_sub(1).max(confirmed) }
     }
 }

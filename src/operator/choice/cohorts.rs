@@ -1,6 +1,6 @@
 //! Sorts all machines by what they boot, for the commands that talk about many of them.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use config::configuration::names::fold;
 use fabric::trust::Arch;
@@ -46,7 +46,7 @@ impl Chooser<'_> {
     pub fn cohorts(&self, group: &str, arch: Arch) -> Vec<Cohort> {
         let mut cohorts = Vec::<Cohort>::new();
         // Machines with the same image and the same rollout boot the same.
-        let mut places = BTreeMap::new();
+        let mut places = HashMap::new();
         for machine in self.configuration.names().map(Some).chain([None]) {
             if !self.is_in(machine, group) {
                 continue;

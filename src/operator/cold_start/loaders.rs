@@ -1,6 +1,6 @@
 //! Which boot files nodes have, and which machines would be offered one that is missing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 
 use config::configuration::{Architecture, ClientClass, Loader};
 use fabric::id::ObjectId;
@@ -89,7 +89,7 @@ struct ClassLoaders<'a> {
     arch: Arch,
     class: ClientClass,
     common: Option<&'a Loader>,
-    by_machine: BTreeMap<&'a str, &'a Loader>,
+    by_machine: HashMap<&'a str, &'a Loader>,
 }
 
 /// The files of `loaders` that no node has, and the machines that get them.

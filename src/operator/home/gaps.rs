@@ -1,6 +1,6 @@
 //! Core: finds what the heads of a fabric name, and a store or a backup lacks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::ensure;
 use bytes::Bytes;
@@ -94,7 +94,7 @@ impl Inventory<'_> {
 
     /// Returns the gaps among the signed heads themselves. `heads` are the valid ones.
     fn of_signatures(&self, heads: &Heads) -> Vec<Gap> {
-        let valid: BTreeSet<&Bytes> = heads.signed().collect();
+        let valid: HashSet<&Bytes> = heads.signed().collect();
         // A head that lost against another one, or against a revocation, is not damaged.
         let is_damaged = |bytes: &&Bytes| {
             !valid.contains(bytes)

@@ -5,7 +5,7 @@
 //!
 //! A restore leaves an empty list, because its fabric may have machines that this computer has not met.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::io::ErrorKind;
 use std::net::SocketAddrV4;
 use std::path::Path;
@@ -92,7 +92,7 @@ pub fn address_of(member: &MemberInfo) -> Option<SocketAddrV4> {
 #[must_use]
 pub fn spread(addresses: impl IntoIterator<Item = SocketAddrV4>) -> Vec<SocketAddrV4> {
     let by_hash: BTreeSet<_> = addresses.into_iter().map(|at| (Hash::of(&at.ip().octets()), at)).collect();
-    let mut count_by_network = BTreeMap::<u32, usize>::new();
+    let mut count_by_network = HashMap::<u32, usize>::new();
     let mut turns = Vec::new();
     for (_, address) in by_hash {
         let count = count_by_network.entry(address.ip().to_bits() >> 8).or_default();

@@ -1,6 +1,6 @@
 //! Judges the head of a rollout, of a reboot, or of a configuration's waves.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use config::configuration::names::fold;
 use model::decision::Decision;
@@ -216,7 +216,7 @@ impl Judge<'_> {
     fn beside_others(&self, scope: &Scope, new: &Rollout) -> anyhow::Result<()> {
         // A rollout waits for no machine that it skips.
         let awaited = new.machines.iter().enumerate().filter(|(number, _)| !new.is_skipped(*number));
-        let mut counted: BTreeSet<&rollout::Mac> = awaited.map(|(_, mac)| mac).collect();
+        let mut counted: HashSet<&rollout::Mac> = awaited.map(|(_, mac)| mac).collect();
         let mut machines = new.machines.clone();
         let mut down = machines.len().min(new.max_down as usize);
         let mut busy = Vec::new();

@@ -1,6 +1,6 @@
 //! The plans that concern single machines: marks, their power, and one-time boots.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::slice;
 
 use anyhow::Context;
@@ -168,7 +168,7 @@ pub(super) fn power(planner: &Planner<'_>, request: &Power) -> Decided {
 /// If a machine would reboot into nothing, and that is not `allowed`.
 fn power_cycle(view: &View<'_>, wanted: &[String], allowed: &[Harm]) -> anyhow::Result<Vec<Effect>> {
     let Ok(choices) = view.choices() else { return Ok(Vec::new()) };
-    let wanted: BTreeSet<&String> = wanted.iter().collect();
+    let wanted: HashSet<&String> = wanted.iter().collect();
     let prospects = ColdStart::of(choices).prospects(&view.machines, view);
     let mut stopped = BTreeMap::<_, Vec<String>>::new();
     for (machine, prospect) in view.machines.iter().zip(prospects) {
@@ -191,7 +191,7 @@ fn power_cycle(view: &View<'_>, wanted: &[String], allowed: &[Harm]) -> anyhow::
 /// Returns the names by which one-time boots know the machines in `range`.
 fn select_for_order(view: &View<'_>, range: &str) -> anyhow::Result<Vec<String>> {
     view.require_node(NEEDS_NODE)?;
-    let listed: BTreeSet<&str> = view.configuration()?.names().collect();
+    let listed: HashSet<&str> = view.configuration()?.names().collect();
     let mut seen = view.machines.clone();
     // Operators' computers do not boot from the network.
     seen.retain(|machine| {
@@ -240,7 +240,7 @@ fn resolve(fabric: &Fabric, image: &str, cycle: Option<Cycle>) -> anyhow::Result
 fn check_machines(view: &View<'_>, image: &str, names: &[&str]) -> anyhow::Result<()> {
     let configuration = view.configuration()?;
     foreign::check_machines(view.fabric, configuration, image, names.iter().copied())?;
-    let wanted: BTreeSet<&str> = names.iter().copied().collect();
+    let wanted: HashSet<&str> = names.iter().copied().collect();
     let is_meant = |machine: &&Machine| {
         wanted.contains(machine.name.as_str()) || wanted.contains(once::machine(None, machine.mac).as_str())
     };

@@ -1,6 +1,6 @@
 //! The heads of `config set`: the settings, the builds of pinned versions, and the memberships by the list.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use config::configuration::Configuration;
@@ -233,9 +233,9 @@ fn list_changes(
 
 /// Returns the members of `next` that have the same hardware as when the list last admitted them.
 fn with_same_hardware(view: &View<'_>, next: &Configuration) -> anyhow::Result<BTreeSet<String>> {
-    let mut earlier = BTreeMap::new();
+    let mut earlier = HashMap::new();
     for configuration in view.log()?.iter().rev().filter(|configuration| configuration.admits_listed()) {
-        let admitted: BTreeSet<String> =
+        let admitted: HashSet<String> =
             list::machines(configuration).into_iter().map(list::member_name).collect();
         earlier.extend(
             list::hardware(configuration).into_iter().filter(|(member, _)| admitted.contains(member)),

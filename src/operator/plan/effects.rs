@@ -1,6 +1,6 @@
 //! Compares the cold start before and after a change, and refuses what cannot be right.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 
 use config::configuration::Authority;
@@ -207,9 +207,9 @@ fn prospects<'a>(view: &View<'_>, choices: &'a Choices<'_>, machines: &[Machine]
 /// Returns the machines that `after` lists by MAC address, and that are not among the `known` ones. They need addresses too.
 fn added(known: &[Machine], after: &Choices<'_>) -> Vec<Machine> {
     let configuration = &after.configuration;
-    let known_macs: BTreeSet<Mac> = known.iter().filter_map(|machine| machine.mac).collect();
+    let known_macs: HashSet<Mac> = known.iter().filter_map(|machine| machine.mac).collect();
     let listed = || configuration.by_hardware().filter_map(|(key, name)| Some((Mac(key.mac()?), name)));
-    let mut names: BTreeSet<&str> =
+    let mut names: HashSet<&str> =
         listed().filter(|(mac, _)| known_macs.contains(mac)).map(|(_, name)| name).collect();
     // The name of a known machine stands for its UUID or its client identifier.
     let otherwise = configuration.identified_without_mac();
@@ -401,7 +401,7 @@ fn rebooting<'a>(view: &View<'_>, choices: &'a Choices<'_>) -> BTreeMap<rollout:
     for (scope, rollout) in going {
         let label = format!("{}@{}", rollout.image, rollout.to);
         let targets = scope.group().map_or_default(|group| ColdStart::of(choices).rolled_out(group, &label));
-        let mut done = BTreeSet::new();
+        let mut done = HashSet::new();
         for status in view.rollouts.iter().filter(|it| it.scope == *scope && it.rollout.id == rollout.id) {
             let machines = status.rollout.machines.iter().zip(&status.machines);
             done.extend(machines.filter(|(_, it)| it.state.is_done() || it.skipped).map(|(mac, _)| *mac));
@@ -436,7 +436,7 @@ fn stopped_reboot(
 
 /// Returns the releases that exist `before`, and not `after`.
 fn removed(before: &Choices<'_>, after: &Choices<'_>) -> BTreeSet<ObjectId> {
-    let remaining: BTreeSet<ObjectId> = builds::releases(&after.heads).collect();
+    let remaining: HashSet<ObjectId> = builds::releases(&after.heads).collect();
     builds::releases(&before.heads).filter(|id| !remaining.contains(id)).collect()
 }
 

@@ -1,6 +1,6 @@
 //! Refuses a change of IPv4 or IPv6 that would cut running nodes off.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::Ipv4Addr;
 
 use anyhow::ensure;
@@ -80,7 +80,7 @@ fn check_nodes(planner: &mut Planner<'_>, next: &Configuration) -> anyhow::Resul
         return Ok(());
     };
     let marked = view.machines.iter().filter(|machine| machine.is_excused());
-    let marked: BTreeSet<String> = marked.map(|machine| machine.name.to_ascii_lowercase()).collect();
+    let marked: HashSet<String> = marked.map(|machine| machine.name.to_ascii_lowercase()).collect();
     let mut cut_off = BTreeMap::<Obstacle, Vec<&str>>::new();
     for node in local.all() {
         if let Some(obstacle) = obstacle(node, next) {

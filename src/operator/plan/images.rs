@@ -1,6 +1,6 @@
 //! The plans that add, release and remove versions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use anyhow::{Context, bail, ensure};
 use derive_more::Display;
@@ -153,7 +153,7 @@ fn pinned(view: &View<'_>, versions: &[Version]) -> BTreeSet<String> {
     if let Ok(Some(candidate)) = view.candidate() {
         needs.extend(cold_start.needs_with(&candidate));
     }
-    let booted: BTreeSet<ObjectId> = cold_start.booted().iter().map(|need| need.release).collect();
+    let booted: HashSet<ObjectId> = cold_start.booted().iter().map(|need| need.release).collect();
     needs.retain(|need| matches!(need.why, Why::Pinned | Why::Booted(_, Reason::Pinned)));
     needs.retain(|need| {
         !booted.contains(&need.release) && versions.iter().any(|gone| gone.id == need.release)

@@ -1,6 +1,6 @@
 //! The plans of `key add`, `key replace` and `key revoke`, which the root key signs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 
 use anyhow::{bail, ensure};
 use derive_more::Display;
@@ -226,8 +226,8 @@ fn explain(planner: &mut Planner<'_>, key: &Key, kept: &[&KnownHead], computers:
 fn only_on_its_computers(view: &View<'_>, key: OperatorId) -> Vec<String> {
     let heads = &view.fabric.heads;
     let own = heads.signed_by(key).chain(heads.lost().filter(|lost| lost.operator == key));
-    let built: BTreeSet<_> = own.filter_map(|known| known.head.object()).collect();
-    let running: BTreeSet<_> =
+    let built: HashSet<_> = own.filter_map(|known| known.head.object()).collect();
+    let running: HashSet<_> =
         view.machines.iter().filter(|machine| machine.is_online).filter_map(Machine::release).collect();
     let mut versions = versions::list_with(view.fabric, view.choices().ok()).unwrap_or_default();
     versions.retain(|version| version.is_booted() && built.contains(&version.id));

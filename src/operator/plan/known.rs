@@ -1,6 +1,6 @@
 //! Accepts unlisted machines, and withdraws that. [`config::known`] says which machines are known.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use anyhow::anyhow;
@@ -237,7 +237,7 @@ pub(super) fn accept_admitted(
         return Ok(());
     }
     // Two waiting machines can report one MAC address.
-    let mut done = BTreeSet::new();
+    let mut done = HashSet::new();
     for (name, node) in chosen {
         let waiting = members.waiting.iter().find(|waiting| waiting.node == *node);
         if let Some(mac) = waiting.and_then(|waiting| waiting.mac.parse().ok())
@@ -258,7 +258,7 @@ pub(super) fn withdraw(
     typed: &str,
     names: &BTreeSet<String>,
 ) -> anyhow::Result<Vec<Mac>> {
-    let mut meant: BTreeSet<Mac> = typed.parse().into_iter().collect();
+    let mut meant: HashSet<Mac> = typed.parse().into_iter().collect();
     for name in names.iter().map(String::as_str).chain([typed]) {
         meant.extend(seen(view, name).and_then(|machine| machine.mac));
     }

@@ -1,6 +1,6 @@
 //! The plans that change the members of a fabric.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::{bail, ensure};
 use config::configuration::Configuration;
@@ -198,7 +198,7 @@ fn macs_of(view: &View<'_>, name: &str) -> BTreeSet<Mac> {
 /// Returns the names of those `admitted` machines that have encrypted files.
 fn with_encrypted_files(view: &View<'_>, admitted: &[(String, NodeId)]) -> Vec<String> {
     let readers = view.configuration().map_or_default(Configuration::readers);
-    let readers: BTreeSet<String> = readers.into_values().flatten().map(str::to_ascii_lowercase).collect();
+    let readers: HashSet<String> = readers.into_values().flatten().map(str::to_ascii_lowercase).collect();
     admitted.iter().map(|(name, _)| name).filter(|name| readers.contains(*name)).cloned().collect()
 }
 

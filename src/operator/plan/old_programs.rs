@@ -3,7 +3,7 @@
 //! A release works beside the previous one, and has no code for any older one. Building and rolling out images,
 //! restoring, and revoking are never refused here: an upgrade or an emergency needs them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use anyhow::{bail, ensure};
 use config::configuration::stored::first_set;
@@ -107,7 +107,7 @@ pub(super) fn check_vouchers(view: &View<'_>, plan: &Plan) -> anyhow::Result<()>
 ///
 /// A version whose first stage is not in this store does not count.
 pub(super) fn older_than(edition: u32, view: &View<'_>, choices: Option<&Choices<'_>>) -> Option<String> {
-    let mut seen = BTreeSet::new();
+    let mut seen = HashSet::new();
     let mut versions = BTreeSet::new();
     for need in choices.map_or_default(|choices| ColdStart::of(choices).needs(view.moment.seconds)) {
         if need.why.is_use()

@@ -1,6 +1,6 @@
 //! Sorts the machines of a group into those that a rollout concerns, and those that it leaves out.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use anyhow::ensure;
 use fabric::heads::Heads;
@@ -60,7 +60,7 @@ pub(super) struct Participants<'a> {
     pub(super) ordered: BTreeSet<rollout::Mac>,
     left_out: BTreeMap<Absence, Vec<&'a Machine>>,
     /// The versions of the image by their releases. Two builds may call themselves the same.
-    versions: BTreeMap<ObjectId, String>,
+    versions: HashMap<ObjectId, String>,
 }
 
 impl<'a> Participants<'a> {
@@ -85,7 +85,7 @@ impl<'a> Participants<'a> {
     ) -> anyhow::Result<Self> {
         let choices = view.choices()?;
         let configuration = &choices.configuration;
-        let members: BTreeSet<&str> = configuration.members(group).into_iter().collect();
+        let members: HashSet<&str> = configuration.members(group).into_iter().collect();
         let groups: Vec<&str> = configuration.group_names().into_iter().chain([ALL]).collect();
         ensure!(
             group == ALL || !members.is_empty(),
@@ -168,7 +168,7 @@ impl<'a> Participants<'a> {
 
     /// Returns the names of the machines in `rollout`, in the order of their turns.
     pub(super) fn names_in(&self, rollout: &Rollout) -> Vec<String> {
-        let by_mac: BTreeMap<_, _> =
+        let by_mac: HashMap<_, _> =
             self.concerned().filter_map(|machine| Some((machine.mac?.0, machine))).collect();
         rollout.machines.iter().filter_map(|mac| by_mac.get(mac)).map(|machine| machine.label()).collect()
     }
@@ -177,7 +177,7 @@ impl<'a> Participants<'a> {
         let mut absent = self.left_out.clone();
         if let Some(rollout) = rollout {
             // A machine that has booted from another card has two entries.
-            let listed: BTreeSet<String> = self.names_in(rollout).into_iter().collect();
+            let listed: HashSet<String> = self.names_in(rollout).into_iter().collect();
             for machine in self.concerned().filter(|machine| !listed.contains(&machine.label())) {
                 absent.entry(Absence::Off).or_default().push(machine);
             }
@@ -205,7 +205,7 @@ impl<'a> Participants<'a> {
         if absent.contains_key(&Absence::Off) && rollout.can_return() {
             notes.push(Note::OffAreNoCanaries { image: image.clone(), from: from.clone(), to: to.clone() });
         }
-        let listed: BTreeSet<String> = self.names_in(rollout).into_iter().collect();
+        let listed: HashSet<String> = self.names_in(rollout).into_iter().collect();
         let is_awaited = |machine: &&Machine| !machine.is_online && listed.contains(&machine.label());
         let awaited = Names::of(self.free.iter().copied().filter(is_awaited));
         if !awaited.is_empty() && rollout.action != Action::Finished {

@@ -1,6 +1,6 @@
 //! The plan of `reboot`: a rollout that changes no version.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use anyhow::{Context, ensure};
 use config::configuration::names::{fold, sorted};
@@ -80,9 +80,9 @@ impl<'a> Reboot<'a> {
     fn of(view: &'a View<'_>, wanted: &[&str], own: Option<Mac>) -> anyhow::Result<Self> {
         require_contact(view, "")?;
         let runs = |it: &&Machine| it.is_online && it.stage == Stage::Running && it.system.is_some();
-        let running: BTreeMap<&str, &Machine> =
+        let running: HashMap<&str, &Machine> =
             view.machines.iter().filter(runs).map(|it| (it.name.as_str(), it)).collect();
-        let marked: BTreeMap<&str, &Machine> =
+        let marked: HashMap<&str, &Machine> =
             view.machines.iter().filter(|it| it.is_excused()).map(|it| (it.name.as_str(), it)).collect();
         let mut reboot = Self { machines: Vec::new(), left_out: Vec::new() };
         let mut absent = Vec::new();

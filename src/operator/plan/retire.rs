@@ -1,7 +1,7 @@
 //! The plan of `image keep`: which old versions and rollouts the rules remove.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use anyhow::ensure;
 use fabric::heads::Heads;
@@ -98,7 +98,7 @@ fn remove(view: &View<'_>, mut signer: Signer<'_>, rules: &Heads) -> anyhow::Res
         let mut needed = running(view)?;
         needed.extend(needs.iter().map(|need| need.release));
         // A version stays for all architectures, or goes for all.
-        let labels: BTreeSet<String> =
+        let labels: HashSet<String> =
             all.iter().filter(|it| needed.contains(&it.id)).map(Version::label).collect();
         old.retain(|version| !labels.contains(&version.label()));
     }
@@ -123,7 +123,7 @@ fn beyond_rules(all: &[Version], rules: &Heads) -> Vec<Version> {
 }
 
 fn beyond_count(newest_first: &[Version], rules: &Heads) -> BTreeSet<ObjectId> {
-    let mut seen = BTreeMap::<(&str, &str), usize>::new();
+    let mut seen = HashMap::<(&str, &str), usize>::new();
     let mut old = BTreeSet::new();
     for version in newest_first {
         let place = seen.entry((&version.name, &version.arch)).or_default();

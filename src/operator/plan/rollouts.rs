@@ -4,7 +4,7 @@ mod note;
 pub(super) mod start;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 
 use anyhow::{Context, bail, ensure};
 use config::configuration::names::typed;
@@ -75,7 +75,7 @@ pub(super) fn refuse_busy(view: &View<'_>, machines: &[&Machine], own: &Scope) -
     let chooser = view.choices()?.chooser();
     for known in view.rollouts.iter().filter(|known| known.scope != *own && is_unfinished(known)) {
         let scope = &known.scope;
-        let listed: BTreeSet<&rollout::Mac> = known.rollout.machines.iter().collect();
+        let listed: HashSet<&rollout::Mac> = known.rollout.machines.iter().collect();
         // A machine that was off at the start is not listed, and has its version from the rollout too.
         let shared = names(machines.iter().copied().filter(|machine| {
             machine.mac.is_some_and(|mac| listed.contains(&mac.0))
@@ -236,7 +236,7 @@ fn all_get_target(planner: &mut Planner<'_>, scope: &Scope, rollout: &Rollout, p
 /// Lets a way back skip the machines that are marked, and offline.
 pub(super) fn skip_excused(view: &View<'_>, rollout: &mut Rollout) {
     let excused = view.machines.iter().filter(|machine| machine.is_excused() && !machine.is_online);
-    let excused: BTreeSet<rollout::Mac> = excused.filter_map(|machine| Some(machine.mac?.0)).collect();
+    let excused: HashSet<rollout::Mac> = excused.filter_map(|machine| Some(machine.mac?.0)).collect();
     rollout.skipped.extend(
         (0..).zip(&rollout.machines).filter(|(_, mac)| excused.contains(*mac)).map(|(number, _)| number),
     );
@@ -326,7 +326,7 @@ pub(super) fn complete(planner: &Planner<'_>, id: u32, allowed: &[Harm]) -> Deci
     let known = view.rollouts.iter().find(|known| known.rollout.id == id);
     let known = known.context("another command has replaced the rollout: see `bootfabric log`")?;
     let excused = view.machines.iter().filter(|machine| machine.is_excused());
-    let excused: BTreeSet<&str> = excused.map(|machine| machine.name.as_str()).collect();
+    let excused: HashSet<&str> = excused.map(|machine| machine.name.as_str()).collect();
     let present = without_replaced(view, known).machines;
     let without_turn = present.iter().filter(|machine| !machine.state.is_done());
     let without_turn: Names = without_turn.map(|machine| machine.name.as_str()).collect();
@@ -372,7 +372,7 @@ fn sign_finished(
 fn without_replaced(view: &View<'_>, known: &RolloutStatus) -> RolloutStatus {
     let mut known = known.clone();
     if view.sight == Sight::Current {
-        let macs: BTreeSet<String> =
+        let macs: HashSet<String> =
             view.machines.iter().filter_map(|machine| Some(machine.mac?.to_string())).collect();
         known
             .machines
@@ -383,7 +383,7 @@ fn without_replaced(view: &View<'_>, known: &RolloutStatus) -> RolloutStatus {
 
 /// Returns `known` without the marked and the replaced machines that have not become healthy. Nobody expects that of them.
 pub(crate) fn without_excused(view: &View<'_>, known: &RolloutStatus) -> RolloutStatus {
-    let excused: BTreeSet<String> = view
+    let excused: HashSet<String> = view
         .machines
         .iter()
         .filter(|it| it.is_excused())

@@ -3,7 +3,7 @@
 //! A person's option overrides the configuration. A proposer's cannot loosen it, and a policy's commands are for the
 //! machines to which the configuration gives none.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::ensure;
 use config::configuration::Configuration;
@@ -183,7 +183,7 @@ impl Limits {
         let mut groups = Vec::new();
         let mut others = all.clone();
         for section in configuration.section_limits() {
-            let members: BTreeSet<&str> = section.machines.iter().map(String::as_str).collect();
+            let members: HashSet<&str> = section.machines.iter().map(String::as_str).collect();
             let is_member = |mac: &Mac| names.get(mac).is_some_and(|name| members.contains(name));
             let machines: BTreeSet<Mac> = all.iter().copied().filter(is_member).collect();
             if !machines.is_empty() {

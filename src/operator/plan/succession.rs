@@ -5,7 +5,7 @@
 
 mod lineage;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use config::configuration::Configuration;
 use derive_more::Display;
@@ -227,7 +227,7 @@ impl Succession {
 
     /// Warns of the machines that lose their version with a group that is split, merged or dropped.
     fn note_lost_versions(&mut self, before: &Choices<'_>, next: &Configuration, lineage: &Lineage<'_>) {
-        let moved: BTreeSet<String> =
+        let moved: HashSet<String> =
             self.rollouts.values().filter_map(|next| next.former.clone().map(String::from)).collect();
         let remaining = next.group_names();
         let old = before.chooser();

@@ -1,6 +1,6 @@
 //! The plans of a configuration that goes in waves: its start, its end, and the two ways back.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use anyhow::ensure;
 use fabric::id::{Hash, ObjectId};
@@ -45,7 +45,7 @@ pub(super) fn machines<'a>(
     own: Option<Mac>,
 ) -> anyhow::Result<Vec<&'a Machine>> {
     require_contact(view, "")?;
-    let mut down = BTreeSet::new();
+    let mut down = HashSet::new();
     for known in view.rollouts.iter().filter(|known| known.rollout.as_waves().is_some()) {
         let listed = known.rollout.machines.iter().zip(&known.machines);
         down.extend(listed.filter(|(_, machine)| known.may_take_down(machine)).map(|(mac, _)| Mac(*mac)));
@@ -156,7 +156,7 @@ pub(super) fn withdrawal(view: &View<'_>, known: &RolloutStatus) -> anyhow::Resu
 pub(super) fn refuse_reboots(view: &View<'_>, rollout: &Rollout) -> anyhow::Result<()> {
     let is_open = |known: &&RolloutStatus| known.rollout.as_waves().is_some() && is_unfinished(known);
     let Some(waves) = view.rollouts.iter().find(is_open).map(|known| &known.rollout) else { return Ok(()) };
-    let listed: BTreeSet<&rollout::Mac> = waves.machines.iter().collect();
+    let listed: HashSet<&rollout::Mac> = waves.machines.iter().collect();
     ensure!(
         !rollout.machines.iter().any(|mac| listed.contains(mac)),
         "configuration {} goes in waves on these machines, so nothing was changed: {END_WAVES}",

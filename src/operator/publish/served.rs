@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use config::configuration::Configuration;
 use config::release::released;
@@ -23,7 +23,7 @@ pub fn booted<'a>(
     let unlisted = configuration.allows_strangers().then_some(None);
     let machines = unlisted.into_iter().chain(configuration.names().map(Some));
     // Machines with the same image and the same rollout boot the same.
-    let mut seen = BTreeSet::new();
+    let mut seen = HashSet::new();
     let machines = machines.filter(move |machine| {
         seen.insert((chooser.image_of(*machine), chooser.rollout_of(*machine).map(|(group, _)| group)))
     });

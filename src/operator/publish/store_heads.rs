@@ -1,6 +1,6 @@
 //! Makes what a store keeps follow the signed heads.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use bytes::Bytes;
 use fabric::heads::Heads;
@@ -81,7 +81,7 @@ pub(super) fn clean(
     releases: BTreeSet<ObjectId>,
     in_use: &[ObjectId],
 ) -> anyhow::Result<Published> {
-    let signed: BTreeSet<ObjectId> = builds::releases(&fabric.heads).collect();
+    let signed: HashSet<ObjectId> = builds::releases(&fabric.heads).collect();
     let mut facts = StoreFacts::new(Role::Command, None);
     for id in releases {
         let standing = if signed.contains(&id) { Standing::Signed } else { Standing::Unsigned };
@@ -155,7 +155,7 @@ fn remove_blobs(store: &Store, releases: &[Release]) -> anyhow::Result<Published
     if releases.is_empty() {
         return Ok(done);
     }
-    let garbage: BTreeSet<BlobId> = store.garbage()?.freed_blobs().collect();
+    let garbage: HashSet<BlobId> = store.garbage()?.freed_blobs().collect();
     for part in releases.iter().flat_map(Release::blobs).filter(|part| garbage.contains(&part.blob)) {
         if store.forget(&part.blob)? {
             done.removed.push(part.blob);

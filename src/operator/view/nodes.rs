@@ -1,6 +1,6 @@
 //! The running nodes, as far as the rules of commands need to know them.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use fabric::id::NodeId;
@@ -73,7 +73,7 @@ impl LocalNode {
     /// Returns those of the `machines` whose nodes are older than an `edition`.
     #[must_use]
     pub fn old_machines<'a>(&self, machines: &[&'a Machine], edition: u32) -> Vec<&'a Machine> {
-        let editions: BTreeMap<Ipv4Addr, u32> =
+        let editions: HashMap<Ipv4Addr, u32> =
             self.peers.iter().filter_map(|peer| Some((peer.address?, peer.edition))).collect();
         let is_old = |machine: &&Machine| {
             machine.address.and_then(|address| editions.get(&address)).is_some_and(|own| *own < edition)

@@ -1,6 +1,6 @@
 //! Loads modules into the kernel.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::ffi::CString;
 use std::fs::File;
 use std::io::Write;
@@ -33,7 +33,7 @@ pub(crate) struct Modules {
     index: ModuleIndex,
     policy: Policy,
     /// The loaded modules.
-    loaded: BTreeSet<ModuleName>,
+    loaded: HashSet<ModuleName>,
     /// The modaliases whose modules are loaded.
     seen: BTreeSet<String>,
     /// The errors from loading device drivers. Most of them do not matter for the boot.
@@ -51,7 +51,7 @@ impl Modules {
             directory: Path::new(ROOT).join(release),
             index: ModuleIndex::of_kernel(Path::new(ROOT), release)?,
             policy: Policy::new(Rules::parse(&module_index::read(rules::OF_IMAGE.as_ref())?), line),
-            loaded: BTreeSet::new(),
+            loaded: HashSet::new(),
             seen: BTreeSet::new(),
             failures: Vec::new(),
         })

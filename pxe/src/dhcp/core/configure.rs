@@ -1,6 +1,6 @@
 //! Changes settings while the server runs, and remembers how clients were identified.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::net::Ipv4Addr;
 
 use super::Core;
@@ -19,7 +19,7 @@ const MAX_IDENTIFIED: usize = 8192;
 /// Firmware sends these identifiers, but the operating system may not.
 #[derive(Debug, Default)]
 pub(super) struct Identified {
-    by_key: BTreeMap<ClientKey, ClientMatch>,
+    by_key: HashMap<ClientKey, ClientMatch>,
     /// The oldest first.
     order: VecDeque<ClientKey>,
 }

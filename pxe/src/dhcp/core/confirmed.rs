@@ -4,7 +4,7 @@
 //! Lease records come from other nodes, and anybody can write them. They decide which addresses a client is offered, but
 //! they never take an address from a client whose use of it is confirmed.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::Ipv4Addr;
 
 use super::{Core, TAKEN_HOLD};
@@ -35,7 +35,7 @@ pub(super) struct Confirmed {
     by_address: BTreeSet<(Ipv4Addr, ClientKey)>,
     by_end: BTreeSet<(Time, ClientKey)>,
     /// Clients that were refused an address because of a lease that this node cannot confirm.
-    refused: BTreeSet<ClientKey>,
+    refused: HashSet<ClientKey>,
 }
 
 impl Confirmed {

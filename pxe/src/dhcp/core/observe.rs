@@ -5,7 +5,7 @@
 //! with an INFORM, which takes no address from its pool (RFC 2131 §3.4). The INFORM has the client's hardware address
 //! and classes, because the file may depend on them, and this node's address, to which the answer goes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use dhcproto::v4::{DhcpOption, Message, UnknownOption};
@@ -41,7 +41,7 @@ const DESCRIBING: [OptionCode; 8] = [
 /// The clients that have a proxy's offer from this node, and the observations that wait.
 #[derive(Debug, Default)]
 pub(super) struct Observer {
-    watched: BTreeMap<ClientKey, Exchange>,
+    watched: HashMap<ClientKey, Exchange>,
     /// The oldest first.
     order: VecDeque<ClientKey>,
     waiting: VecDeque<Observation>,

@@ -3,7 +3,7 @@
 //! A host may have many addresses, so their number proves nothing. The node asks for [samples](arp::samples) from all over
 //! the subnet instead, and counts the device's answers to those.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ struct Device {
     last_claim: Time,
     asked: Option<Time>,
     /// The samples for which it has answered.
-    samples: BTreeSet<Ipv4Addr>,
+    samples: HashSet<Ipv4Addr>,
 }
 
 impl Device {

@@ -6,7 +6,7 @@
 //! A node in [reserve](Standing::Reserve) waits for the targets that answer. Then it takes its turn in the same way among
 //! the nodes that do not, so that several reserves in one subnet share its clients and its pool.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub(super) struct Responders {
     /// The computers whose nodes have configured their address themselves.
     leaseless: BTreeSet<ClientKey>,
     /// The other nodes that were live at any moment of [`JOIN_TIME`].
-    met: BTreeSet<MemberId>,
+    met: HashSet<MemberId>,
 }
 
 /// The nodes that answer for one subnet.

@@ -13,7 +13,7 @@
 //! probes of its fabric with a reminder. A reminder does not count if it is older than the latest takeover, or about
 //! another subnet: a laptop may remember the server of an office.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ struct OtherServer {
     /// Since when its clients are counted.
     first: Option<Time>,
     reported: Time,
-    clients: BTreeSet<ClientKey>,
+    clients: HashSet<ClientKey>,
     /// Whether it has answered a probe, and this node has not yielded.
     is_rival: bool,
 }
@@ -482,7 +482,7 @@ impl Core {
                     self.site.others.remove(&oldest);
                 }
             }
-            let other = OtherServer { first: None, reported: now, clients: BTreeSet::new(), is_rival: false };
+            let other = OtherServer { first: None, reported: now, clients: HashSet::new(), is_rival: false };
             self.site.others.insert(server, other);
         }
         self.emit_about(server, Stage::OtherServer, why.to_owned());

@@ -3,7 +3,7 @@
 //! iPXE waits 13 s for IPv6 autoconfiguration unless a router advertisement ends the wait. Over IPv6 it even asks
 //! for no address without one. Only booting clients get one, and only while this node acts as a full DHCP server.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use super::{Core, Request};
@@ -36,7 +36,7 @@ struct Boot {
 /// The booting clients.
 #[derive(Debug, Default)]
 pub(super) struct Booting {
-    clients: BTreeMap<ClientKey, Boot>,
+    clients: HashMap<ClientKey, Boot>,
     by_age: BTreeSet<(Time, ClientKey)>,
 }
 

@@ -1,6 +1,6 @@
 //! Requests that wait for this node's turn, and replies of other servers seen on the link.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ struct Waiting {
 /// The latest request of each client, until its turn comes.
 #[derive(Debug, Default)]
 pub(super) struct Standby {
-    waiting: BTreeMap<ClientKey, Waiting>,
+    waiting: HashMap<ClientKey, Waiting>,
     by_due: BTreeSet<(Time, ClientKey)>,
     by_arrival: BTreeSet<(Time, ClientKey)>,
 }
@@ -106,8 +106,8 @@ struct Reply {
 /// Its address counts as taken until the lease record arrives; a record may be lost with the node that wrote it.
 #[derive(Debug, Default)]
 pub(super) struct SeenReplies {
-    by_client: BTreeMap<ClientKey, Reply>,
-    by_address: BTreeMap<Ipv4Addr, ClientKey>,
+    by_client: HashMap<ClientKey, Reply>,
+    by_address: HashMap<Ipv4Addr, ClientKey>,
     by_end: BTreeSet<(Time, ClientKey)>,
 }
 

@@ -8,7 +8,7 @@
 //! If an answer comes after the offer, the client is refused and starts again. Some firmware gives up then, so
 //! its offer waits for the answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -73,7 +73,7 @@ pub(super) struct Sweep {
     /// The offers that were delayed in the last second. Each has sent a probe, which limits their number.
     delayed: BTreeMap<ClientKey, Delayed>,
     /// The only host that has answered for each address of the pool that this node has blocked.
-    strangers: BTreeMap<Ipv4Addr, ClientKey>,
+    strangers: HashMap<Ipv4Addr, ClientKey>,
 }
 
 impl Sweep {
@@ -87,7 +87,7 @@ impl Sweep {
             rounds: 0,
             asked,
             delayed: BTreeMap::new(),
-            strangers: BTreeMap::new(),
+            strangers: HashMap::new(),
         }
     }
 

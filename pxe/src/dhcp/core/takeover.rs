@@ -6,7 +6,7 @@
 //!
 //! It also frees an address of a full pool that [may be in use](super::choose::Choice::may_be_in_use).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ pub(super) struct Takeovers {
     /// The checks of the last second.
     checks: BTreeMap<Ipv4Addr, Check>,
     /// For each reserved address, the card that has last begun to get it, and when.
-    starters: BTreeMap<Ipv4Addr, (ClientKey, Time)>,
+    starters: HashMap<Ipv4Addr, (ClientKey, Time)>,
 }
 
 impl Takeovers {

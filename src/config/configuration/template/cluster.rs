@@ -1,6 +1,6 @@
 //! What a worker is told about a configuration, and about the machine that it renders a template for.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -141,7 +141,7 @@ impl Configuration {
             return None;
         }
         let mut changed = BTreeSet::new();
-        let mut compared = BTreeSet::new();
+        let mut compared = HashSet::new();
         for (before, after) in old.hosts.iter().zip(&new.hosts).chain([(&old.stranger, &new.stranger)]) {
             if before.facts() != after.facts() {
                 return None;
@@ -191,7 +191,7 @@ impl Cluster {
             (name.clone(), text)
         });
         let mut vars = Vec::new();
-        let mut indexes: BTreeMap<*const SystemLayer, usize> = BTreeMap::new();
+        let mut indexes: HashMap<*const SystemLayer, usize> = HashMap::new();
         let mut host = |machine: Option<&str>| {
             let layers =
                 configuration.layers_of(machine).filter(|layer| !layer.vars.is_empty()).map(|layer| {

@@ -2,7 +2,7 @@
 
 #![expect(clippy::needless_pass_by_value, reason = "the engine passes these arguments by value")]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use minijinja::value::{Kwargs, Rest, Tuple, ValueKind, ValueOrKwargs, from_args};
 use minijinja::{Environment, Error, ErrorKind, State, Value};
@@ -180,7 +180,7 @@ fn select(first: &Value, second: &Value, keep: fn(bool, bool) -> bool) -> Result
     let second = items(second)?;
     let in_first = BTreeSet::from_iter(&first);
     let in_second = BTreeSet::from_iter(&second);
-    let mut seen = BTreeSet::new();
+    let mut seen = HashSet::new();
     let all = first.iter().chain(&second).filter(|item| seen.insert(*item));
     Ok(all.filter(|item| keep(in_first.contains(item), in_second.contains(item))).cloned().collect())
 }

@@ -4,7 +4,7 @@
 
 mod variables;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use minijinja::machinery::{Token, tokenize};
 
@@ -68,7 +68,7 @@ impl Reach {
     ) -> Self {
         let mut reach = Self::default();
         let mut waiting: Vec<Pattern> = templates.into_iter().cloned().map(Pattern::Exact).collect();
-        let mut read = BTreeSet::new();
+        let mut read = HashSet::new();
         while let Some(pattern) = waiting.pop() {
             if !reach.patterns.insert(pattern.clone()) {
                 continue;

@@ -1,6 +1,6 @@
 //! Reads an inventory in Ansible's INI notation. An error never repeats a line, which may have a password.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 
 use super::{BUILT_IN, Inventory, Written};
 use crate::import::draft::{Draft, Unreadable};
@@ -51,7 +51,7 @@ pub(in crate::import) fn read(
     draft: &mut Draft,
 ) -> Result<Inventory, Unreadable> {
     let mut inventory = Inventory::new(choices);
-    let mut declared = BTreeSet::from(BUILT_IN);
+    let mut declared = HashSet::from(BUILT_IN);
     // The groups that need a section, each with the first line that names it.
     let mut named = BTreeMap::new();
     let mut group = "ungrouped";

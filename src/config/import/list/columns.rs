@@ -1,6 +1,6 @@
 //! Decides what each column of a list means: by `--column`, else by its title, else by its cells.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::net::Ipv4Addr;
 
 use clap::ValueEnum;
@@ -297,7 +297,7 @@ impl Columns {
             }
             found.entry(choice.column).or_default().extend(named);
         }
-        let mut taken: BTreeSet<usize> = found.values().flatten().map(|column| column.index).collect();
+        let mut taken: HashSet<usize> = found.values().flatten().map(|column| column.index).collect();
         for &column in Column::value_variants() {
             let best = found
                 .entry(column)

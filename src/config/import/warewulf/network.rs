@@ -2,7 +2,7 @@
 //!
 //! The device in the fabric's subnet gives the machine its `mac` and `address`. The others become entries of `network`.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
@@ -235,7 +235,7 @@ pub(super) fn convert(
     }
     // Warewulf's resolv.conf has the tags of all devices.
     let of_all = |of: fn(&Device) -> &Vec<String>| {
-        let mut seen = BTreeSet::new();
+        let mut seen = HashSet::new();
         [boot].into_iter().chain(&all).flat_map(of).filter(|it| seen.insert(*it)).cloned().collect::<Vec<_>>()
     };
     let mut domains = of_all(|device| &device.domains);

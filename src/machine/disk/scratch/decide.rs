@@ -6,7 +6,7 @@
 //! - it is unchanged scratch of this fabric with no files to keep: unfinished, or made in an earlier boot and not kept;
 //! - the entry lists the code of its present content in `erase`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use config::configuration::layer::scratch::{Disks, Kind, Rule, Volume};
 use model::disk_name::DiskName;
@@ -270,7 +270,7 @@ impl<'a> Facts<'a> {
                 None => format!("{path} {what}{partial}: repair it, or set {erase}"),
             });
         }
-        let places: BTreeSet<usize> = labels().map(|label| label.index).collect();
+        let places: HashSet<usize> = labels().map(|label| label.index).collect();
         if labels().any(|label| label.set != first.set) || places.len() < own.len() {
             return Decision::refusal(format!(
                 "{paths} hold different filesystems of this name: remove a disk, or see `bootfabric disks` for erase codes"

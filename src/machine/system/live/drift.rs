@@ -3,7 +3,7 @@
 //! An entry is compared with what the kernel showed after its action, because the kernel prints many values in another
 //! form than it takes them, and an alias or a built-in module has no directory in `/sys/module`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::Path;
 
 use config::configuration::system::System;
@@ -173,7 +173,7 @@ impl KernelWatch {
     /// Watches the entries of `system` from now on.
     pub(super) fn follow(&mut self, system: &System) {
         self.entries = entries(system);
-        let names: BTreeSet<&String> = self.entries.iter().map(|entry| &entry.name).collect();
+        let names: HashSet<&String> = self.entries.iter().map(|entry| &entry.name).collect();
         self.applied.0.retain(|name, _| names.contains(name));
     }
 

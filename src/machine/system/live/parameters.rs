@@ -2,7 +2,7 @@
 //!
 //! Init sets the parameters of the boot before the node can look, so their values in the image stay unknown.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 
 use linux::wildcard;
@@ -39,7 +39,7 @@ impl EarlierValues {
     /// Returns whether it has found one.
     pub(super) fn read(&mut self) -> bool {
         // A pattern and another entry may share a file, which one of them has changed already.
-        let known: BTreeMap<PathBuf, String> =
+        let known: HashMap<PathBuf, String> =
             self.0.values().flat_map(|parameter| parameter.values.clone()).collect();
         let mut has_found = false;
         for (name, earlier) in self.0.iter_mut().filter(|(_, earlier)| earlier.values.is_empty()) {

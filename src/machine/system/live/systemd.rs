@@ -1,6 +1,6 @@
 //! Asks a running systemd about its units, and starts and stops them (systemctl(1)).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::time::Duration;
 
@@ -172,7 +172,7 @@ pub(super) async fn check(watched: BTreeSet<String>, configured: Units) -> Resul
 
 /// Returns a function that looks up a property in the output of `systemctl show`. A missing one is empty.
 fn lookup<'a>(properties: &'a str) -> impl Fn(&str) -> &'a str {
-    let properties: BTreeMap<&str, &str> =
+    let properties: HashMap<&str, &str> =
         properties.lines().filter_map(|line| line.split_once('=')).collect();
     move |name| properties.get(name).copied().unwrap_or_default()
 }

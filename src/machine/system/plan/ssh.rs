@@ -3,7 +3,7 @@
 //! Keys go outside of home directories if possible, where users cannot change them and no mount hides them. The places
 //! in which the server looks for keys otherwise stay as they are.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use config::configuration::file::field;
 use linux::root_dir::{Node, Owner};
@@ -37,7 +37,7 @@ struct Server {
     reads_ours: bool,
     files: usize,
     /// The words of all other directives outside of `Match` blocks, by keyword.
-    others: BTreeMap<String, Vec<String>>,
+    others: HashMap<String, Vec<String>>,
 }
 
 /// A value of `AuthorizedKeysFile`, and the file that sets it.

@@ -1,6 +1,6 @@
 //! Finds kernel modules in an image, as modprobe(8) would.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::io::Read;
 use std::path::Path;
 
@@ -38,7 +38,7 @@ pub(super) struct Modules {
     /// The aliases and the built-in modules that the root lists for the kernel.
     index: ModuleIndex,
     /// The versions of the kernels for which the root has the file of each module.
-    files: BTreeMap<ModuleName, Vec<String>>,
+    files: HashMap<ModuleName, Vec<String>>,
     /// Whether the root has modules or an index for the kernel.
     has_own: bool,
 }
@@ -46,7 +46,7 @@ pub(super) struct Modules {
 impl Modules {
     /// Reads the modules of the root, whose `excerpt` is in `directory`.
     pub(super) fn read(excerpt: &mut Excerpt, directory: &Path, kernel: Kernel) -> anyhow::Result<Self> {
-        let mut files: BTreeMap<ModuleName, Vec<String>> = BTreeMap::new();
+        let mut files: HashMap<ModuleName, Vec<String>> = HashMap::new();
         let all = MODULES.iter().flat_map(|top| excerpt.files_below(top)).map(Path::to_path_buf);
         // Enterprise Linux links the modules of a compatible kernel into `weak-updates`.
         let own = MODULES.iter().flat_map(|top| excerpt.files_below(&format!("{top}/{}", kernel.version)));

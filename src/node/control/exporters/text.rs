@@ -1,6 +1,6 @@
 //! Checks metrics in the text format of Prometheus, and writes them in the one spelling that all its parsers accept.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 /// The types of a metric.
 const TYPES: [&str; 5] = ["counter", "gauge", "histogram", "summary", "untyped"];
@@ -32,8 +32,8 @@ pub(super) fn without_prefix(text: &str, prefix: &str) -> String {
 
 /// Drops each help text and type that is not the first of its metric, or follows its samples. `text` is clean.
 pub(super) fn without_repeats(text: &str) -> String {
-    let mut sampled = BTreeSet::new();
-    let mut described = BTreeSet::new();
+    let mut sampled = HashSet::new();
+    let mut described = HashSet::new();
     let mut kept = String::with_capacity(text.len());
     for line in text.split_inclusive('\n') {
         let mut words = line.split([' ', '{']);
@@ -99,7 +99,7 @@ fn sample(line: &str) -> Option<String> {
 
 /// Reads the labels after an opening brace. Returns them with their braces, and the rest of the text.
 fn labels(mut text: &str) -> Option<(String, &str)> {
-    let mut names = BTreeSet::from(["__name__"]);
+    let mut names = HashSet::from(["__name__"]);
     let mut labels = Vec::new();
     loop {
         if let Some(rest) = symbol(text, '}') {

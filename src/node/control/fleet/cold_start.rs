@@ -1,6 +1,6 @@
 //! Asks the [cold start](operator::cold_start) about the machines that this node knows.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use config::review::boot::BootSettings;
 use fabric::id::ObjectId;
@@ -70,7 +70,7 @@ pub(super) fn ask(catalog: &Catalog, finder: &DefectFinder, served: &BTreeSet<St
         machine.conditions.extend(unknown.remove(&machine.id).map(Condition::Unknown));
     }
     for finding in &findings {
-        let labels: BTreeSet<String> = finding.machines.iter().map(|machine| machine.label()).collect();
+        let labels: HashSet<String> = finding.machines.iter().map(|machine| machine.label()).collect();
         for machine in machines.iter_mut().filter(|it| labels.contains(it.label()) || labels.contains(&it.id))
         {
             machine.conditions.push(Condition::WouldNotBoot(finding.obstacle.clone()));

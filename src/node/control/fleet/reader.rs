@@ -1,6 +1,6 @@
 //! Collects the [`Facts`] from the subjects and the swarm.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
@@ -371,7 +371,7 @@ fn hide_sole_arch(machines: &mut [MachineStatus], heads: &Heads) {
 /// Lists a machine with several network cards once: keeps the cards that are online, else the one seen last.
 fn keep_one_card(machines: &mut Vec<MachineStatus>) {
     machines.sort_by_key(|machine| (!machine.online, machine.age.unwrap_or(u64::MAX)));
-    let mut names = BTreeSet::new();
+    let mut names = HashSet::new();
     machines.retain(|machine| {
         let is_first = names.insert(machine.name.clone());
         is_first || machine.online || machine.name.is_none()

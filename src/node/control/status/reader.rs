@@ -1,6 +1,6 @@
 //! Collects the [`Status`] from the subjects, the store and the services.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Instant;
@@ -262,7 +262,7 @@ impl StatusReader {
     ///
     /// A running node may be too old for the configuration, or may not have followed it yet, so what it announces counts.
     fn families(&self) -> impl Fn(Ipv4Addr) -> Families + use<> {
-        let mut running = BTreeMap::new();
+        let mut running = HashMap::new();
         for Member { info } in self.members.get().iter() {
             running.insert(info.address, families_of(info));
         }
@@ -345,7 +345,7 @@ impl StatusReader {
             };
             states.iter().filter(|(mac, known)| is_behind(**mac, &known.state)).map(|(mac, _)| *mac).collect()
         });
-        let behind: BTreeSet<Mac> = behind.unwrap_or_default();
+        let behind: HashSet<Mac> = behind.unwrap_or_default();
         let named = settings.iter().flat_map(|settings| settings.configuration.by_hardware());
         let named: BTreeMap<Mac, &str> =
             named.filter_map(|(key, name)| Some((Mac(key.mac()?), name))).collect();

@@ -3,7 +3,7 @@
 //! The last state of a machine stays for days, with the name that it had. While the machine is offline it cannot
 //! correct that name, so the configuration decides.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
 use config::configuration::Configuration;
@@ -28,7 +28,7 @@ pub(super) fn correct(
 ) {
     let named: BTreeMap<Mac, &str> =
         configuration.by_hardware().filter_map(|(key, name)| Some((Mac(key.mac()?), name))).collect();
-    let listed: BTreeSet<&str> = configuration.names().collect();
+    let listed: HashSet<&str> = configuration.names().collect();
     let by_mac_alone = &named.values().copied().collect::<BTreeSet<&str>>() - &list::machines(configuration);
     // A machine that is listed with its UUID may boot over any port. Its latest state stands for it.
     let mut latest = BTreeMap::<&str, (bool, Duration, Mac)>::new();

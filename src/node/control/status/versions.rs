@@ -2,7 +2,7 @@
 //!
 //! Other crates build [`Status`] by literal, so it cannot get new fields: these exist in its JSON only.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use fabric::id::NodeId;
 use model::version::Version;
@@ -41,7 +41,7 @@ impl Versions {
 
 /// Returns the status as the node sends it: with `version`, `commit` and `edition` of itself and of each peer.
 pub(super) fn with_versions(status: &Status, members: &[Member]) -> Value {
-    let announced: BTreeMap<NodeId, Version> = members
+    let announced: HashMap<NodeId, Version> = members
         .iter()
         .map(|member| (member.info.node, Version::from_announced(&member.info.version)))
         .collect();

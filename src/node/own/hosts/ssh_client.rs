@@ -8,7 +8,7 @@
 //!
 //! [`SshClient`] reads `settings`, `heads`, the topic of host keys, and the swarm's members. It writes no subject.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write;
 use std::mem::DropGuard;
 use std::net::Ipv4Addr;
@@ -128,7 +128,7 @@ impl Task for SshClient {
             let HostKeys(records) = self.host_keys.read().await;
             let keys = keys_by_node(&records);
             let live = self.nodes.get();
-            let online: BTreeSet<NodeId> = live.iter().map(|member| member.node).collect();
+            let online: HashSet<NodeId> = live.iter().map(|member| member.node).collect();
             seen.retain(|member| !online.contains(&member.node) && keys.contains_key(&member.node));
             if let Some(settings) = self.settings.get() {
                 let configuration = &settings.configuration;
@@ -166,8 +166,8 @@ fn keys_by_node(records: &[Record]) -> Keys<'_> {
 
 /// Adds the claims of `offline` nodes whose name and address no live node claims.
 fn with_offline(mut live: Vec<Claim>, mut offline: Vec<Claim>) -> Vec<Claim> {
-    let names: BTreeSet<&str> = live.iter().map(|claim| claim.name.as_str()).collect();
-    let addresses: BTreeSet<Ipv4Addr> = live.iter().map(|claim| claim.address).collect();
+    let names: HashSet<&str> = live.iter().map(|claim| claim.name.as_str()).collect();
+    let addresses: HashSet<Ipv4Addr> = live.iter().map(|claim| claim.address).collect();
     offline.retain(|claim| !names.contains(claim.name.as_str()) && !addresses.contains(&claim.address));
     live.append(&mut offline);
     live

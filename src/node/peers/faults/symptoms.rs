@@ -1,6 +1,6 @@
 //! Core: combines what all nodes report into the faults of each machine.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 
 use fabric::swarm::MemberInfo;
 use fleet::facts::{FaultKind, Symptom};
@@ -20,7 +20,7 @@ pub(crate) fn by_machine(nodes: &[MemberInfo], reports: &Reports, obstacles: &Ob
             all.entry(mac).or_default().push(symptom);
         }
     };
-    let online: BTreeSet<Mac> = nodes.iter().filter_map(|node| node.mac.map(Mac)).collect();
+    let online: HashSet<Mac> = nodes.iter().filter_map(|node| node.mac.map(Mac)).collect();
     let files = Files::of(nodes, reports);
     for node in nodes {
         let mac = node.mac.map(Mac);
@@ -63,7 +63,7 @@ fn same_key(report: &Report) -> Option<&Fault> {
 /// The `up --files` of all nodes.
 #[derive(Default)]
 struct Files {
-    digests: BTreeSet<u64>,
+    digests: HashSet<u64>,
     /// Whether a node without such files boots machines.
     has_plain_server: bool,
 }

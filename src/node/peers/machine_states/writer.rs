@@ -4,7 +4,7 @@
 //! this machine, `boots` and `rollouts` for the others, `contradicted` and `faults`. It writes no subject. The
 //! swarm renews this machine's record.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -116,7 +116,7 @@ impl Task for StateWriter {
 impl StateWriter {
     async fn write(&self, changed: Vec<NewProgress>, own: Option<&(Mac, MachineState)>) {
         let macs = changed.iter().map(|change| change.mac).chain(own.map(|(mac, _)| *mac));
-        let macs: BTreeSet<[u8; 6]> = macs.map(|mac| mac.0).collect();
+        let macs: HashSet<[u8; 6]> = macs.map(|mac| mac.0).collect();
         let known = self.states.read_some(|key| macs.contains(key)).await;
         let rollouts = self.rollouts.get();
         let mut records = Vec::new();

@@ -1,6 +1,6 @@
 //! Finds the machines to which a change gives other versions. Only x86-64 has shims, so only that counts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use fabric::heads::Heads;
 use fabric::id::ObjectId;
@@ -46,7 +46,7 @@ impl Boots {
     /// Adds the orders to boot once that are new in `after`.
     pub(super) fn add_orders(&mut self, before: &Heads, after: &Heads, now: Option<u64>) {
         let known = once::signed(before, now);
-        let listed: BTreeMap<String, String> =
+        let listed: HashMap<String, String> =
             self.0.keys().flatten().map(|name| (once::head(name), name.clone())).collect();
         for (head, order) in once::signed(after, now) {
             if known.get(&head) != Some(&order)

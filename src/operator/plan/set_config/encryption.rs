@@ -2,7 +2,7 @@
 //!
 //! Each encryption takes fresh random bytes. Nothing else in a plan is random.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 
 use anyhow::{bail, ensure};
@@ -189,7 +189,7 @@ pub fn check_exposure(
     let (own, shared): (Vec<_>, Vec<_>) =
         next.files.iter().partition(|(name, _)| readers.contains_key(*name));
     let secrets = active.iter().chain(&proposed).chain(own).filter(|(name, _)| access.allows(name));
-    let secrets: BTreeMap<_, _> = secrets.map(|(name, content)| (content, name)).collect();
+    let secrets: HashMap<_, _> = secrets.map(|(name, content)| (content, name)).collect();
     for (name, content) in shared.into_iter().filter(|(_, it)| !it.is_empty() && !Encrypted::is_marked(it)) {
         if let Some(secret) = secrets.get(content) {
             bail!(
@@ -243,7 +243,7 @@ fn refuse_leftovers(
 /// The public keys of members. A membership names only the hash of a key, so each key is found by its hash.
 struct Keys<'a> {
     fabric: &'a Fabric,
-    by_node: BTreeMap<NodeId, Key>,
+    by_node: HashMap<NodeId, Key>,
 }
 
 impl<'a> Keys<'a> {

@@ -1,6 +1,6 @@
 //! The machines of `config set --waves`, and what other files mean for waves that are pending.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use anyhow::{Context, bail, ensure};
 use config::configuration::Configuration;
@@ -142,10 +142,10 @@ fn concerned<'a>(
     let view = planner.view;
     let policy = planner.author.policy();
     let changes = now.changes_to(next);
-    let changed: BTreeSet<Option<&str>> = changes.systems().collect();
+    let changed: HashSet<Option<&str>> = changes.systems().collect();
     let generation = view.choices()?.settings.generation;
     let ahead = view.machines.iter().filter(|machine| machine.configured > generation);
-    let mut macs: BTreeSet<Mac> = ahead.filter_map(|machine| machine.mac).collect();
+    let mut macs: HashSet<Mac> = ahead.filter_map(|machine| machine.mac).collect();
     // The change may give a machine its name.
     let listed = next.configuration.by_hardware().filter(|(_, name)| changed.contains(&Some(*name)));
     macs.extend(listed.filter_map(|(key, _)| key.mac().map(Mac)));

@@ -1,6 +1,6 @@
 //! Core: which machines and groups of two configurations are the same, whatever their names are.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use config::configuration::Configuration;
 
@@ -48,8 +48,8 @@ impl<'a> Lineage<'a> {
         lineage.replaced.retain(|name| identified.contains(name) && !kept.contains(name));
 
         let online = seen.iter().filter(|machine| machine.is_online);
-        let online: BTreeSet<rollout::Mac> = online.filter_map(|machine| Some(machine.mac?.0)).collect();
-        let with_mac: BTreeSet<&str> = new_macs.values().copied().collect();
+        let online: HashSet<rollout::Mac> = online.filter_map(|machine| Some(machine.mac?.0)).collect();
+        let with_mac: HashSet<&str> = new_macs.values().copied().collect();
         lineage.retired = old_macs;
         lineage.retired.retain(|mac, name| {
             let has_other = with_mac.contains(lineage.machines.get(name).unwrap_or(name))
@@ -69,8 +69,8 @@ impl<'a> Lineage<'a> {
         let old_groups = before.group_names();
         let new_groups = next.group_names();
         let new_name = |former: &'a str| self.machines.get(former).copied().unwrap_or(former);
-        let staying: BTreeSet<&str> = before.names().map(new_name).filter(|name| next.lists(name)).collect();
-        let mut added = BTreeMap::<BTreeSet<&str>, Vec<&str>>::new();
+        let staying: HashSet<&str> = before.names().map(new_name).filter(|name| next.lists(name)).collect();
+        let mut added = HashMap::<BTreeSet<&str>, Vec<&str>>::new();
         for group in new_groups.difference(&old_groups) {
             let members = next.members(group).into_iter().filter(|name| staying.contains(name));
             added.entry(members.collect()).or_default().push(*group);

@@ -1,6 +1,6 @@
 //! Sorts the running machines by what an upgrade does to them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use fabric::id::ObjectId;
 use fabric::trust::Arch;
@@ -83,7 +83,7 @@ impl<'a> Fleet<'a> {
 
     /// Returns what is left to do, if these `trials` come first.
     pub(super) fn describe(&self, switches: &[Switch], trials: &[Trial<'_>]) -> Upgrading {
-        let rebooted: BTreeSet<rollout::Mac> =
+        let rebooted: HashSet<rollout::Mac> =
             trials.iter().flat_map(|trial| &trial.machines).map(|running| running.mac).collect();
         let named = |is_meant: &dyn Fn(&Running<'_>) -> bool| {
             Names::of(self.outdated.iter().filter(|running| is_meant(running)).map(|running| running.machine))
@@ -124,7 +124,7 @@ impl<'a> Fleet<'a> {
 /// Returns the machines that run. This computer is the last one, because its reboot would end the command.
 fn running<'a>(view: &'a View<'_>, switches: &[Switch]) -> Vec<Running<'a>> {
     let old = with_older_nodes(view, HANDS_OVER);
-    let mut targets = BTreeMap::new();
+    let mut targets = HashMap::new();
     let mut all = Vec::new();
     for machine in view.machines.iter().filter(|machine| machine.is_online && machine.stage == Stage::Running)
     {
@@ -179,7 +179,7 @@ pub(super) fn with_roots_at_stake(
         release.and_then(|release| view.lookups.edition(&release)).is_none_or(|edition| edition < HANDS_OVER)
     };
     let for_disks = switches.iter().filter(|switch| switch.is_for_disks).filter(is_old);
-    let at_stake: BTreeMap<ObjectId, &Switch> = for_disks.map(|switch| (switch.old, switch)).collect();
+    let at_stake: HashMap<ObjectId, &Switch> = for_disks.map(|switch| (switch.old, switch)).collect();
     if at_stake.is_empty() {
         return Ok(None);
     }

@@ -1,6 +1,6 @@
 //! The heads that give a version another build, and that let each decision about the old build name the new one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use anyhow::Context;
 use fabric::heads::KnownHead;
@@ -52,7 +52,7 @@ impl Switch {
 #[derive(Debug, Default)]
 pub(super) struct Drafts {
     all: Vec<Draft>,
-    places: BTreeMap<String, usize>,
+    places: HashMap<String, usize>,
 }
 
 impl Drafts {

@@ -4,7 +4,7 @@
 //! version. No other machine then boots anything but the two builds. The group gets its own rollout back afterwards.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use anyhow::{bail, ensure};
 use model::builds;
@@ -55,7 +55,7 @@ pub(super) fn plan<'a>(
     switches: &[Switch],
     fleet: &Fleet<'a>,
 ) -> anyhow::Result<Vec<Trial<'a>>> {
-    let switches: BTreeMap<_, _> = switches.iter().map(|switch| (Some(switch.new), switch)).collect();
+    let switches: HashMap<_, _> = switches.iter().map(|switch| (Some(switch.new), switch)).collect();
     let mut concerned = fleet.outdated.clone();
     concerned.retain(|running| switches.contains_key(&running.target));
     if concerned.is_empty() {
@@ -72,7 +72,7 @@ pub(super) fn plan<'a>(
     let named = named_canaries(view, request, &concerned, &able)?;
     // A machine with many equals is the least likely to be a server that the others need.
     let groups = |running: &Running<'_>| choices.configuration.groups_of(Some(&running.machine.name));
-    let mut equals = BTreeMap::<_, usize>::new();
+    let mut equals = HashMap::<_, usize>::new();
     for running in &fleet.running {
         *equals.entry(groups(running)).or_default() += 1;
     }
@@ -279,7 +279,7 @@ pub(super) fn restore_rollouts(
 /// Returns the way back from the trial `known`, for its machines and for those that have booted the twin meanwhile.
 pub(in crate::plan) fn back(view: &View<'_>, known: &RolloutStatus) -> anyhow::Result<Rollout> {
     let chooser = view.choices()?.chooser();
-    let twins: BTreeSet<_> =
+    let twins: HashSet<_> =
         builds::twins(&view.fabric.heads).filter(|twin| twin.is_on_trial).map(|twin| twin.release).collect();
     let mut participants = Vec::new();
     for machine in view.machines.iter().filter(|machine| machine.is_online) {
