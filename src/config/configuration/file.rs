@@ -9,9 +9,10 @@ use std::ops::Range;
 
 use pxe::dhcp::Authority;
 use serde::Deserialize;
+use serde::de::value::MapDeserializer;
 use serde::de::{DeserializeOwned, Deserializer, Error, SeqAccess, Visitor};
 use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use toml::de::{DeTable, DeValue, ValueDeserializer};
 
 use super::admission::Admit;
 use super::bmc::BmcLayer;
@@ -80,6 +81,13 @@ impl Written {
         reader.end(top);
         (written, reader.mistakes)
     }
+}
+
+/// Reads the `[os.NAME]` sections of a text that has no mistake.
+pub(super) fn systems(text: &str) -> BTreeMap<String, SystemLayer> {
+    let mut top = Section { table: DeTable::parse_recoverable(text).0.into_inner(), ..Section::default() };
+    let sections = Reader { mistakes: Vec::new() }.named(&mut top, "os", Reader::whole);
+    sections.into_iter().map(|(name, layer)| (name.into_inner(), layer)).collect()
 }
 
 #[derive(Default, Deserialize)]
@@ -196,11 +204,17 @@ impl Reader {
         }
         // Serde stops at the first mistake: it is removed, and the rest is read again.
         while !part.is_empty() {
-            let error = match T::deserialize(toml::de::Deserializer::from(Spanned::new(0..0, part.clone()))) {
+            // toml's deserializer of a whole table would add four copies of the code for `T` to the program.
+            let mut last = 0..0;
+            let fields = part.clone().into_iter().map(|(name, value)| {
+                last = value.span();
+                (name.into_inner(), ValueDeserializer::from(value))
+            });
+            let error: toml::de::Error = match T::deserialize(MapDeserializer::new(fields)) {
                 Ok(part) => return part,
                 Err(error) => error,
             };
-            let at = error.span().unwrap_or_default();
+            let at = error.span().unwrap_or(last);
             let removed = remove(&mut part, &at, &section.path);
             let is_removed = removed.is_some();
             let field = removed.unwrap_or_else(|| section.path.clone());

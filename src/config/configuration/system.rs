@@ -7,7 +7,6 @@ use std::sync::{Arc, LazyLock};
 use model::families::Families;
 use pxe::dhcp::host::search_list;
 use pxe::dhcp::packet::OptionCode;
-use serde::Deserialize;
 
 use super::hosts::Hosts;
 pub use super::interfaces::Interfaces;
@@ -19,6 +18,14 @@ use super::{Configuration, Problem};
 
 /// Names that differ between distributions, in the language of the configuration.
 pub(crate) const DISTRIBUTIONS: &str = include_str!("distributions.toml");
+
+/// Whether `user_data` has only comments. cloud-init complains of such a file, so it must not get it.
+pub fn has_no_settings(user_data: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(user_data);
+    let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+    lines.next().is_some_and(|first| first.eq_ignore_ascii_case("#cloud-config"))
+        && lines.all(|line| line.starts_with('#') || line == "---")
+}
 
 /// The system of a machine. Unset fields keep the image's values.
 #[derive(Debug, Clone, Default)]
@@ -259,14 +266,8 @@ pub struct SystemQuery<'a> {
 }
 
 /// The built-in settings by distribution.
-static BUILT_IN: LazyLock<BTreeMap<String, SystemLayer>> = LazyLock::new(|| {
-    #[derive(Default, Deserialize)]
-    struct Text {
-        os: BTreeMap<String, SystemLayer>,
-    }
-    // A test checks that the text parses.
-    toml::from_str::<Text>(DISTRIBUTIONS).unwrap_or_default().os
-});
+static BUILT_IN: LazyLock<BTreeMap<String, SystemLayer>> =
+    LazyLock::new(|| super::file::systems(DISTRIBUTIONS));
 
 impl Configuration {
     /// Returns the system of a machine, and a problem for each file that cannot be rendered.
@@ -407,20 +408,13 @@ impl Configuration {
         names.iter().filter_map(|name| BUILT_IN.get(name)).for_each(|layer| whole.override_with(layer));
         self.system.iter().for_each(|layer| whole.override_with(layer));
         names.iter().filter_map(|name| self.systems.get(name)).for_each(|layer| whole.override_with(layer));
-        if let Some(machine) = machine.and_then(|name| self.machines.get(name)) {
-            let groups = machine.groups.iter().filter_map(|group| self.groups.get(group));
-            groups.chain(&machine.systems).for_each(|layer| whole.override_with(layer));
-        }
+        self.layers_above_distribution(machine).for_each(|layer| whole.override_with(layer));
         whole
     }
 
     /// Returns the layers that a machine has with any distribution.
     pub(crate) fn own_layers(&self, machine: Option<&str>) -> impl Iterator<Item = &SystemLayer> {
-        let machine = machine.and_then(|name| self.machines.get(name));
-        let own = machine.into_iter().flat_map(|machine| {
-            machine.groups.iter().filter_map(|group| self.groups.get(group)).chain(&machine.systems)
-        });
-        self.system.iter().chain(own).map(Arc::as_ref)
+        self.layers_of(machine).map(Arc::as_ref)
     }
 
     /// Returns the content of a file of the configuration, if there is one with this `name`.
@@ -474,7 +468,9 @@ impl Configuration {
 
     /// Returns the groups of a machine, lowest precedence first.
     pub fn groups_of(&self, machine: Option<&str>) -> &[String] {
-        machine.and_then(|name| self.machines.get(name)).map_or(&[], |machine| &machine.groups)
+        machine
+            .and_then(|name| self.machines.get(name))
+            .map_or(&self.unlisted_groups, |machine| &machine.groups)
     }
 
     /// Returns the addresses of a machine, one for each interface that boots.
@@ -560,6 +556,13 @@ fn may_differ(entries: &BTreeMap<Watched, bool>, names: &BTreeMap<UnitName, Unit
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_built_in_settings_have_no_mistake() {
+        let written: BTreeMap<String, BTreeMap<String, SystemLayer>> = toml::from_str(DISTRIBUTIONS).unwrap();
+        assert!(written["os"].keys().eq(BUILT_IN.keys()));
+        assert!(BUILT_IN["debian"].admin_group.is_some());
+    }
 
     #[test]
     fn a_named_distribution_has_the_layers_of_the_real_one() {

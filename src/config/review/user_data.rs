@@ -3,6 +3,7 @@
 //! cloud-init judges all else when it runs, and the node reports its verdict.
 
 use super::Remark;
+use crate::configuration::system::has_no_settings;
 use crate::yaml::{self, Node, Value};
 
 /// The first line of the format that is read here.
@@ -41,10 +42,8 @@ pub(super) fn check(content: &[u8]) -> Vec<Remark> {
         };
         return vec![Remark::Fault(format!("cloud-init would ignore this file: {remedy}"))];
     }
-    if text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#') || line == "---") {
-        return vec![Remark::Fault(
-            "cloud-init complains of a file without settings: add the line {}".to_owned(),
-        )];
+    if has_no_settings(content) {
+        return Vec::new();
     }
     match yaml::parse(&text) {
         Ok(Node { value: Value::Map(keys), .. }) => {
@@ -128,7 +127,6 @@ mod tests {
         for (text, words) in [
             ("users: [ann]\n", "begin it with the line #cloud-config"),
             ("\u{feff}#cloud-config\n", "byte order mark"),
-            ("#cloud-config\n# none yet\n", "without settings"),
             ("#cloud-config\nusers: [ann\n", "this is not YAML"),
             ("#cloud-config\nautoinstall:\n  version: 1\n", "`autoinstall` in line 2"),
             ("#cloud-config\r\npower_state:\r\n  mode: reboot\r\n", "`power_state`"),
@@ -146,6 +144,7 @@ mod tests {
     fn ordinary_user_data_is_accepted() {
         for text in [
             "\n#cloud-config\n{}\n",
+            "#cloud-config\n# none yet\n",
             "#!/bin/sh\ndate\n",
             "## template: jinja\n#cloud-config\n{% if x %}",
             "#cloud-config\nmanage_etc_hosts: false\npackage_reboot_if_required: false\nruncmd: [echo reboot]\n",

@@ -418,7 +418,7 @@ fn an_image_with_cloud_init_gets_a_seed() {
     let seed = |name: &str| read(&format!("var/lib/cloud/seed/nocloud/{name}"));
     assert_eq!(
         (seed("user-data"), seed("network-config")),
-        ("#cloud-config\n".into(), "config: disabled\n".into())
+        ("#cloud-config\n{}\n".into(), "config: disabled\n".into())
     );
     assert!(seed("meta-data").contains("local-hostname: n1\n"));
     let settings = read("etc/cloud/cloud.cfg.d/99-bootfabric.cfg");

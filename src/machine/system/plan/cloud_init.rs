@@ -1,5 +1,6 @@
 //! The part of the plan that concerns cloud-init.
 
+use config::configuration::system::has_no_settings;
 use linux::root_dir::{Node, Owner};
 
 use super::{Planner, ROOT, Wanted};
@@ -34,7 +35,7 @@ impl Planner<'_> {
             return self.want(SETTINGS, Wanted::text(own));
         }
         let nothing = b"#cloud-config\n{}\n".to_vec();
-        let user_data = self.system.user_data.as_ref().unwrap_or(&nothing);
+        let user_data = self.system.user_data.as_ref().filter(|it| !has_no_settings(it)).unwrap_or(&nothing);
         // A new instance id makes cloud-init run again.
         let id: String = blake3::hash(user_data).to_hex().chars().take(16).collect();
         let instance = format!("bootfabric-{id}");
