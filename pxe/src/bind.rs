@@ -13,7 +13,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, UdpSocket};
 
-pub use owner::{PortOwner, listening_users};
+pub use owner::{PortOwner, listening_users, second_owner};
 
 /// Listen backlog: enough for all machines of a switch that are powered on together.
 /// The kernel limits it to `net.core.somaxconn`.

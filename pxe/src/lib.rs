@@ -12,6 +12,7 @@ pub mod firewall;
 pub mod http;
 pub mod ipv6;
 pub mod link_changes;
+pub mod netlink;
 pub mod other_cards;
 pub mod pages;
 pub mod ping;

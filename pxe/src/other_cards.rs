@@ -11,6 +11,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use ipnet::Ipv4Net;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 use socket2::SockRef;
@@ -18,8 +19,9 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep_until};
 
 use crate::bind;
-use crate::dhcp::interface::name_of;
+use crate::dhcp::interface::ipv4_of;
 use crate::link_changes::{LinkChanges, rest_for};
+use crate::netlink::{self, Address};
 
 /// Most further sockets for one port. A server has up to eight cards, but may have hundreds of interfaces of containers.
 const MAX_SOCKETS: usize = 16;
@@ -102,11 +104,12 @@ impl CardSockets {
 
     fn update(&mut self) {
         let Ok(entries) = getifaddrs() else { return };
+        let Ok(addresses) = netlink::addresses() else { return };
         let entries: Vec<_> = entries.collect();
         let is_interface =
             |entry: &&InterfaceAddress| entry.address.is_some_and(|address| address.as_link_addr().is_some());
         self.rest = rest_for(entries.iter().filter(is_interface).count());
-        let wanted = places(&entries, &self.interface, self.cards);
+        let wanted = places(&entries, &addresses, &self.interface, self.cards);
         self.sockets.retain(|place, _| wanted.contains(place));
         for place in wanted {
             let port = self.port;
@@ -124,18 +127,25 @@ fn open((card, address): &Place, port: u16) -> Option<UdpSocket> {
 }
 
 /// Returns where requests for the addresses of `interface` may arrive too.
-fn places(entries: &[InterfaceAddress], interface: &str, cards: OtherCards) -> BTreeSet<Place> {
-    let addresses_of = |name: &str| -> Vec<(Ipv4Addr, Ipv4Addr)> {
-        entries.iter().filter(|entry| name_of(entry) == name).filter_map(address_and_mask).collect()
+fn places(
+    entries: &[InterfaceAddress],
+    addresses: &[Address],
+    interface: &str,
+    cards: OtherCards,
+) -> BTreeSet<Place> {
+    let addresses_of = |card: &InterfaceAddress| -> Vec<Ipv4Net> {
+        let index = card.address.and_then(|address| u32::try_from(address.as_link_addr()?.ifindex()).ok());
+        index.into_iter().flat_map(|index| ipv4_of(addresses, index)).collect()
     };
-    let own = addresses_of(interface);
+    let own: Vec<Ipv4Net> =
+        entries.iter().filter(|entry| entry.interface_name == interface).flat_map(addresses_of).collect();
     let mut near = Vec::new();
     let mut unused = Vec::new();
     for card in entries.iter().filter(|entry| entry.interface_name != interface && answers_arp(entry)) {
-        let others = addresses_of(&card.interface_name);
-        for &(address, mask) in &own {
-            let place = (card.interface_name.clone(), address);
-            if others.iter().any(|&(other, _)| other & mask == address & mask) {
+        let others = addresses_of(card);
+        for address in &own {
+            let place = (card.interface_name.clone(), address.addr());
+            if others.iter().any(|other| address.contains(&other.addr())) {
                 near.push(place);
             } else if others.is_empty() && cards == OtherCards::SameSubnetOrUnused {
                 unused.push(place);
@@ -143,10 +153,6 @@ fn places(entries: &[InterfaceAddress], interface: &str, cards: OtherCards) -> B
         }
     }
     near.into_iter().chain(unused).take(MAX_SOCKETS).collect()
-}
-
-fn address_and_mask(entry: &InterfaceAddress) -> Option<(Ipv4Addr, Ipv4Addr)> {
-    Some((entry.address?.as_sockaddr_in()?.ip(), entry.netmask?.as_sockaddr_in()?.ip()))
 }
 
 /// Whether an entry stands for an interface that answers ARP by itself.

@@ -84,17 +84,6 @@ pub fn lacks_ethernet(interface: &str) -> bool {
     !own.is_empty() && !own.iter().any(is_ethernet)
 }
 
-/// Returns the first IPv4 address of `interface`, of whatever kind that is.
-pub fn first_address(interface: &str) -> Option<Ipv4Net> {
-    // An address may have a label, such as `eth0:1`.
-    getifaddrs().ok()?.filter(|entry| entry.interface_name.split(':').next() == Some(interface)).find_map(
-        |entry| {
-            let address = entry.address?.as_sockaddr_in()?.ip();
-            Ipv4Net::with_netmask(address, entry.netmask?.as_sockaddr_in()?.ip()).ok()
-        },
-    )
-}
-
 /// Returns the name of the interface with the hardware address `mac`.
 ///
 /// # Errors

@@ -1,10 +1,11 @@
 //! Finds the process that uses a port, in `/proc`.
 
-use std::fmt;
-use std::fs;
+use std::net::Ipv4Addr;
 use std::path::Path;
+use std::{fmt, fs, io};
 
 use super::Transport;
+use crate::netlink;
 
 /// Columns of a table of sockets, counted from the one after the state.
 const USER: usize = 3;
@@ -39,14 +40,45 @@ impl PortOwner {
             .filter_map(|table| fs::read_to_string(format!("/proc/thread-self/net/{table}")).ok())
             .flat_map(|text| listening_inodes(transport, &text, port))
             .collect();
+        Self::of_sockets(&inodes)
+    }
+
+    fn of_sockets(inodes: &[u64]) -> Option<Self> {
         if inodes.is_empty() {
             return None;
         }
         fs::read_dir("/proc").ok()?.flatten().find_map(|entry| {
             let pid = entry.file_name().to_str()?.parse().ok()?;
-            holds_socket(&entry.path(), &inodes).then(|| Self { pid, command: command(&entry.path()) })
+            holds_socket(&entry.path(), inodes).then(|| Self { pid, command: command(&entry.path()) })
         })
     }
+}
+
+/// Finds another program that has bound one of the UDP `ports` of this process, for the interface `index` with its `address`.
+///
+/// [`udp`](super::udp) lets that happen, because a server for another interface may choose its device only afterwards.
+///
+/// # Errors
+/// If the kernel does not list the sockets.
+pub fn second_owner(ports: &[u16], index: u32, address: Ipv4Addr) -> io::Result<Option<(u16, PortOwner)>> {
+    let mut sockets = netlink::udp_sockets()?;
+    sockets.retain(|socket| {
+        [0, index].contains(&socket.index) && [Ipv4Addr::UNSPECIFIED, address].contains(socket.local.ip())
+    });
+    let this = Path::new("/proc/self");
+    for port in ports {
+        let sharing = sockets.iter().filter(|socket| socket.local.port() == *port);
+        let inodes: Vec<u64> = sharing.map(|socket| socket.inode).collect();
+        if inodes.len() < 2 {
+            continue;
+        }
+        let (own, others): (Vec<u64>, Vec<u64>) =
+            inodes.iter().partition(|inode| holds_socket(this, &[**inode]));
+        if let Some(owner) = PortOwner::of_sockets(&others).filter(|_| !own.is_empty()) {
+            return Ok(Some((*port, owner)));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the ids of the users whose sockets may accept a connection to a TCP `port` of 127.0.0.1.

@@ -2,8 +2,11 @@
 
 use std::net::Ipv4Addr;
 
-use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use ipnet::{IpNet, Ipv4Net};
+use nix::ifaddrs::getifaddrs;
 use nix::net::if_::if_nametoindex;
+
+use crate::netlink::{self, Address};
 
 /// An interface and its current addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,12 +37,15 @@ pub enum InterfaceError {
     NotEthernet(String),
     /// The kernel did not list the interfaces.
     #[error("cannot list the network interfaces")]
-    List(#[source] nix::Error),
+    List(#[source] std::io::Error),
 }
 
-/// Returns the interface of an address. getifaddrs(3) gives its label, such as `eth0:1`, and no interface's name has a colon.
-pub(crate) fn name_of(entry: &InterfaceAddress) -> &str {
-    entry.interface_name.split(':').next().unwrap_or_default()
+/// Returns the IPv4 addresses among `all` that the interface with this `index` has.
+pub fn ipv4_of(all: &[Address], index: u32) -> impl Iterator<Item = Ipv4Net> {
+    all.iter().filter(move |own| own.index == index).filter_map(|own| match own.address {
+        IpNet::V4(address) => Some(address),
+        IpNet::V6(_) => None,
+    })
 }
 
 impl Interface {
@@ -50,28 +56,24 @@ impl Interface {
     pub fn find(name: &str) -> Result<Self, InterfaceError> {
         let mut present: Vec<String> = Vec::new();
         let mut mac = None;
-        let mut addresses = Vec::new();
-        for entry in getifaddrs().map_err(InterfaceError::List)? {
-            present.push(name_of(&entry).to_owned());
-            if name_of(&entry) != name {
+        for entry in getifaddrs().map_err(|errno| InterfaceError::List(errno.into()))? {
+            // An IPv4 address comes under its label, which need not be the name of an interface.
+            if entry.address.is_some_and(|address| address.as_sockaddr_in().is_some()) {
                 continue;
             }
-            let Some(address) = entry.address else { continue };
-            if let Some(link) = address.as_link_addr() {
+            let link = entry.address.and_then(|address| address.as_link_addr().copied());
+            if let Some(link) = link.filter(|_| entry.interface_name == name) {
                 mac = link.addr().filter(|mac| link.halen() == 6 && *mac != [0; 6]).or(mac);
-            } else if let Some(inet) = address.as_sockaddr_in() {
-                let mask = entry
-                    .netmask
-                    .and_then(|mask| mask.as_sockaddr_in().map(nix::sys::socket::SockaddrIn::ip));
-                let prefix = mask.map_or(32, |mask| u32::from(mask).leading_ones());
-                addresses.push((inet.ip(), u8::try_from(prefix).unwrap_or(32)));
             }
+            present.push(entry.interface_name);
         }
         present.sort_unstable();
         present.dedup();
         let not_found = || InterfaceError::NotFound { name: name.to_owned(), present: present.join(", ") };
         let index = if_nametoindex(name).map_err(|_| not_found())?;
         let mac = mac.ok_or_else(|| InterfaceError::NotEthernet(name.to_owned()))?;
+        let all = netlink::addresses().map_err(InterfaceError::List)?;
+        let addresses = ipv4_of(&all, index).map(|own| (own.addr(), own.prefix_len())).collect();
         Ok(Self { name: name.to_owned(), index, mac, addresses })
     }
 }

@@ -29,4 +29,13 @@ pub enum Observation {
         /// The name as the server sent it; empty for a PXE boot menu.
         file: String,
     },
+    /// A server outside of the fabric sends the client to a node for a boot file, which the node may lack.
+    FileAtNode {
+        /// The client's hardware address.
+        client: ClientKey,
+        /// That server.
+        server: Ipv4Addr,
+        /// The name as the server sent it.
+        file: String,
+    },
 }

@@ -65,6 +65,23 @@ pub enum Problem {
     },
     /// The computer's own firewall drops packets.
     Firewall(Blocked),
+    /// The interface belongs to a VRF, whose routes and sockets are apart from the node's.
+    Vrf {
+        /// The name of that.
+        name: String,
+    },
+    /// Another program on the computer has bound a port of the node.
+    SecondServer {
+        /// The UDP port.
+        port: u16,
+        /// The name of that program.
+        program: String,
+    },
+    /// Machines take leases, and no request for a boot script follows. The computer has rules of netfilter.
+    NoRequests {
+        /// The HTTP port.
+        port: u16,
+    },
 }
 
 /// What a firewall drops.
@@ -133,6 +150,14 @@ impl NetworkFault {
                 )
             }
             Problem::Firewall(blocked) => format!("its own firewall blocks {} on {name}", blocked.describe()),
+            Problem::Vrf { name: vrf } => format!("the interface {name} is in the VRF {}", plain(vrf)),
+            Problem::SecondServer { port, program } => format!(
+                "another server on this computer ({}) also listens on {port}/udp of {name}",
+                if is_plain(program) && program.len() <= MAX_NAME { program } else { "a program" }
+            ),
+            Problem::NoRequests { port } => {
+                format!("machines get their leases on {name}, but their requests do not reach {port}/tcp")
+            }
         }
     }
 
@@ -180,6 +205,16 @@ impl NetworkFault {
                 format!("Remove the address of {} in that subnet, or move {OTHER_SUBNET}.", plain(other))
             }
             Problem::Firewall(blocked) => blocked.remedy(name),
+            Problem::Vrf { .. } => {
+                format!("Run `sudo ip link set {name} nomaster`, or serve on an interface outside of a VRF.")
+            }
+            Problem::SecondServer { port, .. } => format!(
+                "Stop and disable it, or bind it to another interface. `sudo ss -ulpn sport = :{port}` shows its process."
+            ),
+            Problem::NoRequests { port } => format!(
+                "Remove the rule that redirects or drops port {port}: `sudo nft list ruleset` or `sudo iptables-save` shows \
+                 it. Or set another `http-port` in the configuration."
+            ),
         }
     }
 }

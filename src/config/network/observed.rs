@@ -34,6 +34,8 @@ pub struct Seen {
     pub mtu: u32,
     /// The index of its bond or bridge.
     pub master: Option<u32>,
+    /// The index of its VRF.
+    pub vrf: Option<u32>,
     /// Its addresses.
     pub addresses: BTreeSet<IpNet>,
     /// The routes over it, in all tables.

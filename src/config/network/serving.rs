@@ -75,6 +75,9 @@ pub fn conflict(added: &[IpNet], seen: &Seen, observed: &Observed) -> Option<Pro
     if let Some(master) = seen.master {
         return Some(Problem::Port { master: observed.name_of(master).unwrap_or_default().to_owned() });
     }
+    if let Some(vrf) = seen.vrf {
+        return Some(Problem::Vrf { name: observed.name_of(vrf).unwrap_or_default().to_owned() });
+    }
     for other in observed.interfaces.iter().filter(|other| other.index != seen.index && other.has_link) {
         // The longer prefix wins, so the computer would lose a part of the wider network.
         let is_hidden = |network: &&IpNet| {

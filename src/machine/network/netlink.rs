@@ -10,9 +10,8 @@ use config::network::links::{Kind, Route, Rule};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use linux::mac::Mac;
 use netlink_packet_core::{
-    Emitable, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_EXCL, NLM_F_REPLACE,
-    NLM_F_REQUEST, NetlinkBuffer, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
-    NetlinkMessagePayload, NetlinkPayload,
+    Emitable, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST,
+    NetlinkDeserializable, NetlinkHeader, NetlinkMessage, NetlinkMessagePayload, NetlinkPayload,
 };
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::link::{
@@ -26,8 +25,7 @@ use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use netlink_sys::{Socket, SocketAddr};
 use nix::errno::Errno;
-use nix::libc::{NETLINK_ROUTE, NLMSG_DONE, NLMSG_ERROR};
-use nix::sys::socket::SockaddrStorage;
+use nix::libc::NETLINK_ROUTE;
 
 /// Index of a network interface, from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -277,12 +275,9 @@ pub fn remove_address(link: LinkIndex, address: IpNet) -> Result<(), NetlinkErro
 /// Removes all IPv4 addresses of an interface, also those with a label such as `eth0:1`.
 pub(super) fn clear(name: &str) -> Result<(), NetlinkError> {
     let link = LinkIndex::of(name)?;
-    let known = nix::ifaddrs::getifaddrs().map_err(io::Error::from)?;
-    for entry in known.filter(|entry| entry.interface_name.split(':').next() == Some(name)) {
-        let address = |part: Option<SockaddrStorage>| Some(part?.as_sockaddr_in()?.ip());
-        let own = address(entry.address).zip(address(entry.netmask));
-        let own = own.and_then(|(own, mask)| Ipv4Net::with_netmask(own, mask).ok());
-        match own.map_or(Ok(()), |own| remove_address(link, own.into())) {
+    let known = pxe::netlink::addresses()?;
+    for own in known.iter().filter(|own| own.index == link.0 && own.address.addr().is_ipv4()) {
+        match remove_address(link, own.address) {
             // Removing one address may remove another, or the image's network manager may remove it first.
             Err(error) if !error.is_gone() => return Err(error),
             _ => {}
@@ -442,27 +437,8 @@ where
 ///
 /// The caller decodes what it needs: a library would refuse a whole interface for one attribute of a newer kernel.
 pub(super) fn dump(message: RouteNetlinkMessage, mut take: impl FnMut(&[u8])) -> Result<(), NetlinkError> {
-    let socket = send(NETLINK_ROUTE, message, NLM_F_DUMP)?;
-    loop {
-        let (answer, _) = socket.recv_from_full()?;
-        let mut rest = answer.as_slice();
-        while !rest.is_empty() {
-            let message = NetlinkBuffer::new(rest)?;
-            let code = message.payload().first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
-            if message.flags() & NLM_F_DUMP_INTR != 0 {
-                return Err(io::Error::from(io::ErrorKind::Interrupted).into());
-            }
-            match i32::from(message.message_type()) {
-                NLMSG_DONE | NLMSG_ERROR if code == 0 => return Ok(()),
-                NLMSG_DONE | NLMSG_ERROR => {
-                    let source = io::Error::from_raw_os_error(code.saturating_neg());
-                    return Err(NetlinkError::Refused { what: "list the network's settings", source });
-                }
-                _ => take(message.payload()),
-            }
-            rest = rest.get(message.length().next_multiple_of(4) as usize..).unwrap_or_default();
-        }
-    }
+    pxe::netlink::dump(NETLINK_ROUTE, &encode(message, NLM_F_DUMP)?, &mut take)
+        .map_err(|source| NetlinkError::Refused { what: "list the network's settings", source })
 }
 
 /// Sends a request, and returns the socket that gets the answer.
@@ -470,13 +446,16 @@ fn send(protocol: i32, message: impl NetlinkMessagePayload, flags: u16) -> Resul
     let socket = Socket::new(protocol)?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
+    socket.send(&encode(message, flags)?, 0)?;
+    Ok(socket)
+}
 
+fn encode(message: impl NetlinkMessagePayload, flags: u16) -> Result<Vec<u8>, NetlinkError> {
     let mut header = NetlinkHeader::default();
     header.flags = NLM_F_REQUEST | flags;
     let mut bytes = Vec::new();
     NetlinkMessage::new(header, NetlinkPayload::InnerMessage(message)).emit(&mut bytes)?;
-    socket.send(&bytes, 0)?;
-    Ok(socket)
+    Ok(bytes)
 }
 
 #[cfg(test)]

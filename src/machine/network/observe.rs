@@ -6,9 +6,10 @@ use config::network::links::{Route, Rule};
 use config::network::observed::{Observed, Seen};
 use ipnet::IpNet;
 use netlink_packet_core::DefaultNla;
-use netlink_packet_route::RouteNetlinkMessage::{GetAddress, GetLink, GetRoute, GetRule};
+use netlink_packet_route::RouteNetlinkMessage::{GetLink, GetRoute, GetRule};
 use netlink_packet_route::link::{LinkAttribute, LinkExtMask, LinkMessage};
 use nix::libc;
+use pxe::netlink::Address;
 
 use super::generic::{find, read};
 use super::netlink::{NetlinkError, dump};
@@ -38,12 +39,11 @@ fn try_to_observe() -> Result<Observed, NetlinkError> {
     // Without a mask, the kernel sizes its answer for an ordinary interface.
     links.attributes.push(LinkAttribute::ExtMask(LinkExtMask::SkipStats));
     dump(GetLink(links), |message| observed.interfaces.extend(interface(message)))?;
-    dump(GetAddress(Default::default()), |message| {
-        let Some((index, address, is_tentative)) = address(message) else { return };
-        let Some(seen) = observed.interfaces.iter_mut().find(|seen| seen.index == index) else { return };
+    for Address { index, address, is_tentative } in pxe::netlink::addresses()? {
+        let Some(seen) = observed.interfaces.iter_mut().find(|seen| seen.index == index) else { continue };
         seen.addresses.insert(address);
         seen.is_ready &= !is_tentative;
-    })?;
+    }
     dump(GetRoute(Default::default()), |message| {
         let Some((index, route)) = route(message) else { return };
         let Some(seen) = observed.interfaces.iter_mut().find(|seen| seen.index == index) else { return };
@@ -58,6 +58,9 @@ fn interface(message: &[u8]) -> Option<Seen> {
     let (&[_, _, _, _, i0, i1, i2, i3, f0, f1, f2, f3, _, _, _, _], rest) = message.split_first_chunk()?;
     let flags = i32::from_ne_bytes([f0, f1, f2, f3]);
     let attributes = read(rest).ok()?;
+    let master = number(&attributes, libc::IFLA_MASTER);
+    let is_in_vrf = text(&inner(&attributes, libc::IFLA_LINKINFO), libc::IFLA_INFO_SLAVE_KIND)
+        .is_some_and(|kind| kind == "vrf");
     Some(Seen {
         index: u32::from_ne_bytes([i0, i1, i2, i3]),
         name: text(&attributes, libc::IFLA_IFNAME)?,
@@ -66,7 +69,8 @@ fn interface(message: &[u8]) -> Option<Seen> {
         has_link: flags & libc::IFF_LOWER_UP != 0,
         is_ready: flags & libc::IFF_RUNNING != 0,
         mtu: number(&attributes, libc::IFLA_MTU)?,
-        master: number(&attributes, libc::IFLA_MASTER),
+        master: master.filter(|_| !is_in_vrf),
+        vrf: master.filter(|_| is_in_vrf),
         ..Seen::default()
     })
 }
@@ -88,16 +92,6 @@ fn card(attributes: &[DefaultNla]) -> Option<String> {
     let address = permanent.or_else(|| find(attributes, libc::IFLA_ADDRESS)).filter(|_| is_card)?;
     let bytes = address.iter().skip(address.len().saturating_sub(GUID));
     Some(bytes.map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(":"))
-}
-
-/// Decodes `ifaddrmsg`. Returns the interface, the address, and whether the kernel still tests it.
-fn address(message: &[u8]) -> Option<(u32, IpNet, bool)> {
-    let (&[_, prefix, flags, _, i0, i1, i2, i3], rest) = message.split_first_chunk()?;
-    let attributes = read(rest).ok()?;
-    let address = ip(&attributes, libc::IFA_LOCAL).or_else(|| ip(&attributes, libc::IFA_ADDRESS))?;
-    let is_tentative =
-        u32::from(flags) & (libc::IFA_F_TENTATIVE | libc::IFA_F_DADFAILED) == libc::IFA_F_TENTATIVE;
-    Some((u32::from_ne_bytes([i0, i1, i2, i3]), IpNet::new(address, prefix).ok()?, is_tentative))
 }
 
 /// Decodes `rtmsg`. Returns the interface and the route. Of a route with several paths, only the first counts.

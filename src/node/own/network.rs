@@ -12,6 +12,7 @@ mod firewall;
 mod lease;
 mod repair;
 mod serving;
+mod silence;
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -160,7 +160,7 @@ impl MachineState {
             ..
         } = progress;
         let has_left_firmware = last == Some(LastStep::Report) || stage == BootStage::Node;
-        self.boot.other_file = other_file.filter(|_| stage == BootStage::Dhcp);
+        self.boot.other_file = other_file.filter(|_| matches!(stage, BootStage::Dhcp | BootStage::Loader));
         if has_left_firmware {
             self.boot.is_u_boot = false;
             self.boot.class.clear();

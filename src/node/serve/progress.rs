@@ -28,7 +28,7 @@ use self::dhcp::{Class, record_dhcp};
 use self::files::{reach_foreign, record_file};
 use self::reports::record_report;
 use super::probes::is_probe;
-use super::step::Step;
+use super::step::{Ending, Step};
 use crate::subjects::boots::{Boot, BootProgress, Boots};
 
 /// After a pause of this length the next packet belongs to a new boot.
@@ -49,6 +49,11 @@ pub(super) fn record(Boots(boots): &mut Boots, step: &Step, now: Instant) -> Opt
             boot.progress.other_file = Some(OtherFile { server: *server, name: file.clone() });
             None
         }
+        Step::Observed(Observation::FileAtNode { client, server, file }) => {
+            let named = OtherFile { server: *server, name: file.clone() };
+            boots.get_mut(&client.to_string())?.progress.file_at_node = Some(named);
+            None
+        }
         Step::Observed(Observation::UBoot { client }) => {
             boots.get_mut(&client.to_string())?.progress.is_u_boot = true;
             None
@@ -67,6 +72,11 @@ pub(super) fn record(Boots(boots): &mut Boots, step: &Step, now: Instant) -> Opt
             }
             update_boot(boots, address, now, |boot| {
                 record_file(boot, transfer, now);
+                let is_missing =
+                    |named: &&OtherFile| transfer.ending == Ending::Missing && named.name.ends_with(name);
+                if let Some(named) = boot.progress.file_at_node.as_ref().filter(is_missing) {
+                    boot.progress.other_file = Some(named.clone());
+                }
                 (transfer.bytes, transfer.millis)
             })
         }

@@ -367,7 +367,11 @@ fn take_tunnel_address(config: &mut NodeConfig, has_ipv4: bool) -> anyhow::Resul
         has_ipv4,
         "a fabric with `ipv4 = false` cannot be joined through {name}: see docs/guide/remote.md"
     );
-    let address = config.address.or_else(|| interface::first_address(name));
+    let present = || {
+        let index = nix::net::if_::if_nametoindex(name.as_str()).ok()?;
+        pxe::dhcp::interface::ipv4_of(&pxe::netlink::addresses().ok()?, index).next()
+    };
+    let address = config.address.or_else(present);
     config.address =
         Some(address.with_context(|| format!("{name} has no IPv4 address: connect the tunnel first"))?);
     Ok(())

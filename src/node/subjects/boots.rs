@@ -77,6 +77,8 @@ pub(crate) struct BootProgress {
     pub(crate) missing: String,
     /// What another DHCP server has named in its latest exchange, unless it has loaded a file from this node since.
     pub(crate) other_file: Option<OtherFile>,
+    /// The file for which another DHCP server has sent it to a node.
+    pub(crate) file_at_node: Option<OtherFile>,
     pub(crate) is_u_boot: bool,
 }
 

@@ -135,7 +135,10 @@ impl Fault {
             Self::Clock { .. } => FaultKind::Clock,
             Self::LeaseRefused { .. } | Self::LeaseEnded { .. } | Self::NoLease => FaultKind::Lease,
             Self::ProxyArp { .. } => FaultKind::ProxyArp,
-            Self::Network(NetworkFault { problem: Problem::Firewall(_), .. }) => FaultKind::Blocked,
+            Self::Network(NetworkFault {
+                problem: Problem::Firewall(_) | Problem::NoRequests { .. },
+                ..
+            }) => FaultKind::Blocked,
             Self::Network(_) => FaultKind::Network,
         }
     }

@@ -11,7 +11,7 @@ const LAYERS: [(&str, &[&str]); 12] = [
     ("model", &["linux", "fabric", "pxe"]),
     ("config", &["linux", "model", "rollout", "fabric", "pxe"]),
     ("operator", &["linux", "model", "config", "rollout", "fabric"]),
-    ("machine", &["linux", "model", "config", "fabric"]),
+    ("machine", &["linux", "model", "config", "fabric", "pxe"]),
     ("fleet", &["linux", "model", "config", "operator", "rollout", "fabric", "pxe"]),
     ("node", &["linux", "model", "config", "operator", "machine", "fleet", "rollout", "fabric", "pxe"]),
     ("stage", &["linux", "model", "config", "operator", "machine", "fabric", "pxe"]),

@@ -144,12 +144,19 @@ impl Core {
         if !answers_inform && reply.xid != exchange.xid || self.is_of_fabric(server) {
             return false;
         }
-        let file = boot_file(reply).filter(|file| !self.points_at_fabric(reply, file));
+        let observation = boot_file(reply).map(|file| {
+            if self.points_at_fabric(reply, &file) {
+                Observation::FileAtNode { client, server, file }
+            } else {
+                Observation::OtherBootFile { client, server, file }
+            }
+        });
         let Some(exchange) = self.observer.watched.get_mut(&client) else { return false };
         exchange.needs_no_inform |= !reply.yiaddr.is_unspecified();
-        if let Some(file) = file.filter(|_| !exchange.is_reported) {
-            exchange.is_reported = true;
-            self.observer.report(Observation::OtherBootFile { client, server, file });
+        if let Some(observation) = observation.filter(|_| !exchange.is_reported) {
+            // A later reply may still lead away from the fabric.
+            exchange.is_reported = matches!(observation, Observation::OtherBootFile { .. });
+            self.observer.report(observation);
         }
         answers_inform
     }

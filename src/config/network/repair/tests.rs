@@ -37,6 +37,7 @@ fn applied(text: &str) -> (Links, Observed) {
             is_ready: true,
             mtu: link.mtu,
             master: link.master.as_ref().map(index_of),
+            vrf: None,
             addresses: link.addresses.clone(),
             routes: link.addresses.iter().map(of_subnet).chain(link.routes.iter().cloned()).collect(),
         });

@@ -134,3 +134,9 @@ fn a_lost_address_is_replaced_by_one_that_machines_reach() {
         assert_eq!(replacement(OWN.parse().unwrap(), &present, addressing), expected, "{present:?}");
     }
 }
+
+#[test]
+fn an_interface_in_a_vrf_is_no_port() {
+    let both = [Seen { vrf: Some(3), ..interface(1, "eth1", &[OWN]) }, interface(3, "blue", &[])];
+    assert_eq!(result(false, &both), ("eth1".into(), vec![], Some(Problem::Vrf { name: "blue".into() })));
+}

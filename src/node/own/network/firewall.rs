@@ -12,8 +12,10 @@ use pxe::bind::Transport;
 use pxe::firewall::{self, Fate, Probe};
 use pxe::tftp::TftpCounters;
 
+pub(super) use self::manager::has_rules;
+
 /// The ports of DHCP (RFC 2131), and that of PXE's boot server.
-const DHCP_SERVER: u16 = 67;
+pub(super) const DHCP_SERVER: u16 = 67;
 const DHCP_CLIENT: u16 = 68;
 const BOOT_SERVER: u16 = 4011;
 /// Stand for the port of a client or of a TFTP transfer. By default Linux gives them to no connection.
@@ -54,7 +56,7 @@ impl Firewall {
         let could_be_opened = traffic.could_be_opened;
         let probed =
             tokio::task::spawn_blocking(move || traffic.find_blocked()).await.map_err(io::Error::other)?;
-        let Some(blocked) = probed? else {
+        let Some(Found { blocked, untested }) = probed? else {
             self.finding = None;
             return Ok(None);
         };
@@ -67,8 +69,17 @@ impl Firewall {
         // `agent.open-ports` does not edit the saved rules of iptables.
         let manager =
             if could_be_opened && found != Manager::Iptables { Manager::Configuration } else { found };
+        // ufw's default for incoming packets is to drop them, so one command should open both directions.
+        let blocked = if manager == Manager::Ufw { untested } else { blocked };
         Ok(Some(Blocked { manager, ..blocked }))
     }
+}
+
+/// What the probes have found.
+struct Found {
+    blocked: Blocked,
+    /// The same, with the ports whose probes the rules for outgoing packets have dropped.
+    untested: Blocked,
 }
 
 /// Counts the packets of other hosts that could not have come if those ports were `blocked`.
@@ -85,35 +96,39 @@ fn arrivals(blocked: &Blocked, tftp: &TftpCounters) -> u64 {
 
 impl Traffic {
     /// Returns what the firewall blocks; `None` if machines can boot. Blocks for a moment if it does.
-    fn find_blocked(&self) -> io::Result<Option<Blocked>> {
+    fn find_blocked(&self) -> io::Result<Option<Found>> {
         let first = self.test()?;
         // An overloaded kernel drops packets too.
         if first.is_some() { self.test() } else { Ok(first) }
     }
 
-    fn test(&self) -> io::Result<Option<Blocked>> {
+    fn test(&self) -> io::Result<Option<Found>> {
         // Connection tracking would treat a repeated probe as the rules did the first time.
         let any_port = fastrand::u16(ANY_PORTS);
         let requests = self.requests(any_port);
         let fates = firewall::test(&self.interface, &requests)?;
-        let closed = |transport: Transport| {
+        let ports = |transport: Transport, meant: &[Fate]| {
             let mut ports = Vec::new();
             for (probe, fate) in requests.iter().zip(&fates) {
-                if probe.transport == transport && *fate == Fate::DroppedIncoming {
+                if probe.transport == transport && meant.contains(fate) {
                     ports.push(probe.to.port());
                 }
             }
             ports
         };
-        let tcp = closed(Transport::Tcp);
-        let udp = closed(Transport::Udp);
+        let tcp = ports(Transport::Tcp, &[Fate::DroppedIncoming]);
+        let udp = ports(Transport::Udp, &[Fate::DroppedIncoming]);
         let replies =
             firewall::test(&self.interface, &self.replies(any_port))?.contains(&Fate::DroppedOutgoing);
         // Chunks take the swarm's own streams if their port is closed.
         let stops_boots = replies
             || tcp.iter().any(|port| Some(*port) != self.ports.bulk)
             || udp.iter().any(|port| *port != BOOT_SERVER || self.needs_boot_server);
-        Ok(stops_boots.then_some(Blocked { tcp, udp, replies, manager: Manager::Unknown }))
+        let blocked = Blocked { tcp, udp, replies, manager: Manager::Unknown };
+        let dropped = |transport| ports(transport, &[Fate::DroppedIncoming, Fate::DroppedOutgoing]);
+        let untested =
+            Blocked { tcp: dropped(Transport::Tcp), udp: dropped(Transport::Udp), ..blocked.clone() };
+        Ok(stops_boots.then_some(Found { blocked, untested }))
     }
 
     /// Returns a machine's first packet to each port of the node.

@@ -2,6 +2,7 @@
 //!
 //! The node follows its interface and its address, and restores the addresses that it has added to an operator's
 //! computer. Anything else becomes its fault. Only while it has one does it check without a notification.
+//! The kernel announces neither a second server nor a redirected request, so an operator's computer polls for those.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use machine::network::netlink::LinkIndex;
 use machine::network::serving::{self, Checked};
 use model::event::Event;
 use model::node_options::DhcpMode;
-use model::ports::Ports;
+use model::ports::{Ports, TFTP};
 use pxe::dhcp::interface::Interface;
 use pxe::dhcp::pool::Pool;
 use pxe::dhcp::{Authority, Mode, arp};
@@ -27,7 +28,9 @@ use pxe::link_changes::LinkChanges;
 use tokio::time::{Instant, sleep_until};
 
 use crate::own::network::Network;
-use crate::own::network::firewall::{Firewall, Traffic};
+use crate::own::network::firewall::{self, DHCP_SERVER, Firewall, Traffic};
+use crate::own::network::silence::Silence;
+use crate::subjects::boots::Boots;
 use crate::subjects::{
     ActiveSettings, Fault, FaultOutput, Link, Options, Phase, Reader, Services, Shared, Writer, any_change,
 };
@@ -39,6 +42,8 @@ const SETTLE: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(2);
 /// The same for a firewall. The legacy iptables sends no notifications, and `ufw limit` allows five probes in 30 s.
 const FIREWALL_RETRY: Duration = Duration::from_secs(8);
+/// Pause between two looks for what the kernel does not announce.
+const POLL: Duration = Duration::from_secs(2);
 /// How long an address may be missing before the node takes another. A DHCP client removes it before it renews it.
 const ADDRESS_GRACE: Duration = Duration::from_secs(2);
 /// How long a restored address must stay, and the pause after it has not for several times.
@@ -50,6 +55,9 @@ const SAMPLES: u32 = 16;
 pub(crate) struct Serving {
     settings: Reader<Option<Shared<ActiveSettings>>>,
     services: Reader<Services>,
+    boots: Reader<Boots>,
+    /// How many nodes are connected.
+    connected: Reader<usize>,
     fault: FaultOutput,
     is_checked: Writer<bool>,
     /// The interface that the node has started on, and its permanent MAC address if it is a NIC.
@@ -57,6 +65,9 @@ pub(crate) struct Serving {
     nic: Option<String>,
     attempts: Attempts,
     firewall: Firewall,
+    silence: Silence,
+    /// The index and the address of the interface to poll for, and when that is due; `None` on a booted machine.
+    polled: Option<(u32, Ipv4Addr, Instant)>,
     started: Instant,
     /// When the next check is due; `None` at rest.
     due: Option<Instant>,
@@ -82,18 +93,24 @@ impl Serving {
         interface: String,
         settings: Reader<Option<Shared<ActiveSettings>>>,
         services: Reader<Services>,
+        boots: Reader<Boots>,
+        connected: Reader<usize>,
         fault: FaultOutput,
         is_checked: Writer<bool>,
     ) -> Self {
         Self {
             settings,
             services,
+            boots,
+            connected,
             fault,
             is_checked,
             interface,
             nic: None,
             attempts: Attempts::with_times(CONTEST, CONTEST),
             firewall: Firewall::default(),
+            silence: Silence::default(),
+            polled: None,
             started: Instant::now(),
             due: None,
             lost_address_at: None,
@@ -107,12 +124,51 @@ impl Serving {
                 biased;
                 Some(()) = OptionFuture::from(self.due.map(sleep_until)) => return,
                 () = additions.routes.any() => {}
-                Some(()) = OptionFuture::from(additions.firewall.as_ref().map(LinkChanges::any)) => {}
+                Some(()) = OptionFuture::from(additions.firewall.as_ref().map(LinkChanges::any)) => {
+                    self.silence.reset(Instant::now().into_std());
+                }
+                Some(()) = OptionFuture::from(self.polled.map(|(.., due)| sleep_until(due))) => {
+                    self.polled = self.polled.map(|(index, address, _)| (index, address, Instant::now() + POLL));
+                    if self.second_server().is_none() && !self.has_silent_machines() {
+                        continue;
+                    }
+                }
                 // The ports may have changed.
                 () = any_change([&mut self.settings, &mut self.services]) => {}
             }
             self.due.get_or_insert_with(|| Instant::now() + SETTLE.max(rest));
         }
+    }
+
+    /// Returns the problem, if another program shares a port of DHCP or TFTP.
+    fn second_server(&self) -> Option<Problem> {
+        let (index, address, _) = self.polled?;
+        let found = pxe::bind::second_owner(&[DHCP_SERVER, TFTP], index, address);
+        let (port, owner) =
+            found.inspect_err(|error| tracing::debug!(%error, "cannot list the sockets")).ok()??;
+        Some(Problem::SecondServer { port, program: owner.command })
+    }
+
+    /// Whether no request follows the leases of a node that is alone. Neighbours test its ports, and may serve its machines.
+    fn has_silent_machines(&mut self) -> bool {
+        let now = Instant::now().into_std();
+        if self.polled.is_none() || self.connected.get() > 0 {
+            self.silence.reset(now);
+            return false;
+        }
+        self.boots.read(|boots| self.silence.is_found(boots, now))
+    }
+
+    /// Returns the problem, if this computer has rules that may keep the requests of machines from the node.
+    async fn missing_requests(&mut self) -> Option<Problem> {
+        if !self.has_silent_machines() {
+            return None;
+        }
+        if !firewall::has_rules().await {
+            self.silence.reset(Instant::now().into_std());
+            return None;
+        }
+        Some(Problem::NoRequests { port: self.services.read(|services| services.http_port) })
     }
 }
 
@@ -129,7 +185,9 @@ impl Network {
             let found = self.find_fault().await;
             let pause = match &found {
                 Ok(None) => None,
-                Ok(Some(NetworkFault { problem: Problem::Firewall(_), .. })) => Some(FIREWALL_RETRY),
+                Ok(Some(NetworkFault {
+                    problem: Problem::Firewall(_) | Problem::NoRequests { .. }, ..
+                })) => Some(FIREWALL_RETRY),
                 _ => Some(RETRY),
             };
             self.serving.due = pause.map(|pause| Instant::now() + pause);
@@ -168,10 +226,18 @@ impl Network {
             Some(Problem::SameSubnet { other }) if self.is_on_same_switch(&other).await => None,
             problem => problem,
         };
-        let problem = match (problem, machines.first()) {
-            (None, Some(machine)) => self.test_firewall(&seen.name, *machine, configuration).await,
-            (problem, _) => problem,
-        };
+        let is_polled = boots_machines && !self.options.role.owns_machine();
+        let poll_at = self.serving.polled.map_or_else(|| Instant::now() + POLL, |(.., due)| due);
+        self.serving.polled = is_polled.then_some((seen.index, self.options.address.addr(), poll_at));
+        let mut problem = problem.or_else(|| self.serving.second_server());
+        if problem.is_none()
+            && let Some(machine) = machines.first()
+        {
+            problem = self.test_firewall(&seen.name, *machine, configuration).await;
+        }
+        if problem.is_none() {
+            problem = self.serving.missing_requests().await;
+        }
         Ok(problem.map(|problem| NetworkFault { interface: seen.name, problem }))
     }
 

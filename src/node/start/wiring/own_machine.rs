@@ -164,6 +164,8 @@ impl Wiring {
                 self.read.link.get().name,
                 self.read.settings.clone(),
                 self.read.services.clone(),
+                self.read.boots.clone(),
+                self.read.connected.clone(),
                 self.fault_slot(FaultSource::Network),
                 write.is_network_checked,
             ),

@@ -1,18 +1,23 @@
 //! Disturbs a node's interface, link, address, routes and filters at random. `SEED=N` draws another order.
 
-use std::time::Duration;
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use netlab::Port;
+use netlab::{Host, Port};
 
-use crate::network::serving::{Laptop, boot};
-use testkit::eventually;
+use crate::network::serving::{ANSWER, Laptop, boot};
+use testkit::link::{Farm, PXE_CLIENT};
 use testkit::random::{Dice, number};
+use testkit::{TIMEOUT, eventually};
 
 /// The time within which the node must serve, or name the cause.
 const LIMIT: Duration = Duration::from_secs(10);
 /// Gives `eth0` the node's address again, unless the node has added that itself.
 const READDRESS: &str = "[ $added ] || ip address replace 10.77.0.1/22 dev eth0";
+
+/// The cause that shows only after a machine's lease.
+const NO_REQUESTS: &str = "their requests do not reach 80/tcp";
 
 /// Something that happens to a computer.
 #[derive(Debug, Clone, Copy)]
@@ -37,7 +42,15 @@ const fn scripts(begin: &'static str, end: &'static str, causes: [&'static str; 
 }
 
 /// Those of the interface. Only one is in force at a time.
-const OF_INTERFACE: [Disturbance; 8] = [
+const OF_INTERFACE: [Disturbance; 9] = [
+    Disturbance {
+        begin: Step::Run(
+            "ip -4 address flush dev eth0",
+            "ip address replace 10.77.0.1/22 dev eth0 label eth0:1",
+        ),
+        end: Step::Run("ip -4 address flush dev eth0", READDRESS),
+        causes: ["", ""],
+    },
     scripts("ip link set eth0 down", "ip link set eth0 up", ["eth0 is down"; 2]),
     Disturbance { begin: Step::PullCable, end: Step::PlugCable, causes: ["eth0 has no link"; 2] },
     Disturbance {
@@ -72,7 +85,12 @@ const OF_INTERFACE: [Disturbance; 8] = [
 ];
 
 /// Those of routes and filters.
-const OF_RULES: [Disturbance; 8] = [
+const OF_RULES: [Disturbance; 9] = [
+    scripts(
+        "nft 'table ip n { chain p { type nat hook prerouting priority dstnat; tcp dport 80 redirect to :8080; }; }'",
+        "nft delete table ip n",
+        [NO_REQUESTS; 2],
+    ),
     scripts(
         "ip link add vpn0 up type veth peer far; ip link set far up; ip route add 10.0.0.0/8 dev vpn0 table 52
         ip rule add preference 5270 lookup 52",
@@ -113,6 +131,25 @@ const OF_RULES: [Disturbance; 8] = [
         ["firewall blocks outgoing replies on"; 2],
     ),
 ];
+
+/// A DHCP server on the same computer. It needs the interface with its address.
+const SECOND_SERVER: Disturbance = scripts(
+    "dnsmasq -C /dev/null --port=0 --interface=eth0 --bind-interfaces --dhcp-range=10.77.0.0,static \
+    --dhcp-leasefile=/run/leases --pid-file=/run/dnsmasq.pid --user=root --log-facility=/run/dnsmasq.log",
+    "kill $(cat /run/dnsmasq.pid)",
+    ["(dnsmasq) also listens on 67/udp"; 2],
+);
+
+/// Takes a lease as iPXE does.
+fn lease_as_ipxe(client: &Host) -> anyhow::Result<()> {
+    let farm = Farm::new(client)?;
+    let class = [&PXE_CLIENT[..], b"\x4d\x04iPXE"].concat();
+    farm.send(2, 1, Ipv4Addr::UNSPECIFIED, &class)?;
+    let offer = farm.next(Instant::now() + ANSWER).context("no node answers DHCP")?;
+    let server = offer.server_id().context("the offer names no server")?;
+    let chosen = [&[54, 4][..], &server.octets(), &[50, 4], &offer.yiaddr.octets(), &class].concat();
+    farm.send(2, 3, Ipv4Addr::UNSPECIFIED, &chosen)
+}
 
 /// A laptop with the disturbances that are in force.
 struct Disturbed {
@@ -163,6 +200,13 @@ impl Disturbed {
         }
         let named =
             || causes.iter().find(|cause| laptop.fault().is_some_and(|fault| fault.contains(**cause)));
+        if causes == [NO_REQUESTS] {
+            // A node that starts again with another address forgets the lease.
+            eventually("the node misses the request", TIMEOUT, || {
+                lease_as_ipxe(&laptop.client)?;
+                eventually("the fault", LIMIT, named)
+            })?;
+        }
         eventually("the node names the cause", LIMIT, named)
             .with_context(|| format!("{:?} is none of {causes:?}", laptop.fault()))?;
         // Of two causes, the node may go on to name the other.
@@ -198,6 +242,8 @@ fn disturb(name: &'static str, is_added: bool) -> anyhow::Result<()> {
         order.iter().try_for_each(|disturbance| disturbed.begin(disturbance)).with_context(context)?;
         order.iter().try_for_each(|disturbance| disturbed.end(disturbance)).with_context(context)?;
     }
+    disturbed.begin(&SECOND_SERVER).with_context(context)?;
+    disturbed.end(&SECOND_SERVER).with_context(context)?;
     ensure!(node.is_running(), "{}", context());
     Ok(())
 }

@@ -36,6 +36,20 @@ fn the_command_that_up_prints_opens_ufw() -> anyhow::Result<()> {
 }
 
 #[test]
+fn one_command_opens_a_ufw_that_also_denies_outgoing_packets() -> anyhow::Result<()> {
+    let Some(laptop) = Laptop::new("ufw-outgoing")? else { return Ok(()) };
+    enable_ufw(&laptop)?;
+    laptop.run("/usr/sbin/ufw default deny outgoing")?;
+    let _node = laptop.up("")?;
+    let remedy = laptop.wait_until_explained("outgoing replies")?;
+    laptop.run(&format!(
+        "PATH=/usr/sbin:$PATH; {}",
+        remedy.split('`').nth(1).context("there is no command")?
+    ))?;
+    laptop.wait_until_it_serves().map(drop)
+}
+
+#[test]
 fn ufw_is_not_blamed_for_another_table_that_drops() -> anyhow::Result<()> {
     let Some(laptop) = Laptop::new("ufw-and-table")? else { return Ok(()) };
     enable_ufw(&laptop)?;

@@ -114,6 +114,53 @@ fn the_dnsmasq_of_libvirt_starts_after_the_node() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_router_that_sends_machines_to_the_node_for_an_old_file_is_named() -> anyhow::Result<()> {
+    const OWN: [u8; 4] = [10, 77, 3, 250];
+    const ROUTER: [u8; 4] = [10, 77, 0, 254];
+    let Some(laptop) = Laptop::new("old-file")? else { return Ok(()) };
+    let router = laptop.link.host("router", "10.77.0.254/22")?;
+    let mut dnsmasq = router.command("dnsmasq");
+    dnsmasq.args([
+        "-d",
+        "-C",
+        "/dev/null",
+        "--port=0",
+        "--no-ping",
+        "--leasefile-ro",
+        "--dhcp-range=10.77.0.0,static",
+    ]);
+    dnsmasq.args(["--dhcp-host=02:bf:00:00:00:02,10.77.3.250", "--dhcp-boot=menu.kpxe,,10.77.0.1"]);
+    let dnsmasq = router.spawn("dnsmasq", &mut dnsmasq)?;
+    dnsmasq.wait_for_log("DHCP", TIMEOUT)?;
+    let _node = laptop.up_after("ip address add 10.77.0.1/22 dev eth0", "--dhcp proxy")?;
+    // The node learns by ARP which machine asks for a file.
+    let own_mac = ["link", "set", laptop.client.interface(), "address", "02:bf:00:00:00:02"];
+    ensure!(laptop.client.command("ip").args(own_mac).status()?.success());
+    let farm = testkit::link::Farm::new(&laptop.client)?;
+    let send = |kind, options: &[u8]| {
+        farm.send(2, kind, 0.into(), &[options, &testkit::link::PXE_CLIENT].concat())?;
+        anyhow::Ok(farm.within(super::ANSWER).count())
+    };
+    testkit::eventually("the router is named", TIMEOUT, || {
+        send(1, &[])?;
+        send(3, &[&[54, 4][..], &ROUTER, &[50, 4], &OWN].concat())?;
+        laptop.client.run_in(|| {
+            let socket = std::net::UdpSocket::bind("0.0.0.0:0")?;
+            socket.set_read_timeout(Some(super::ANSWER))?;
+            socket.send_to(b"\0\x01menu.kpxe\0octet\0", "10.77.0.1:69")?;
+            socket.recv(&mut [0; 100])
+        })??;
+        std::thread::sleep(super::ANSWER);
+        let causes = laptop.operator.json("explain 02:bf:00:00:00:02")?["causes"].to_string();
+        ensure!(
+            causes.contains("`menu.kpxe` from the DHCP server 10.77.0.254") && !causes.contains("image"),
+            "{causes}"
+        );
+        Ok(())
+    })
+}
+
+#[test]
 fn however_up_ends_its_address_does_not_stay_and_those_of_the_operator_do() -> anyhow::Result<()> {
     let Some(laptop) = Laptop::new("leftovers")? else { return Ok(()) };
     laptop.up("--address 10.77.0.3/22")?.kill()?;

@@ -60,9 +60,10 @@ fn only_a_boot_file_that_leads_away_from_the_fabric_is_reported() {
         let mut bench = proxy();
         let bytes = offer.end();
         see(&mut bench, &bytes);
-        assert_eq!(bench.core.poll_observation(), expected.map(other));
+        let leads_away = |seen: &Observation| !matches!(seen, Observation::FileAtNode { .. });
+        assert_eq!(bench.core.poll_observation().filter(leads_away), expected.map(other));
         see(&mut bench, &bytes);
-        assert_eq!(bench.core.poll_observation(), None, "once for each exchange");
+        assert_eq!(bench.core.poll_observation().filter(leads_away), None, "once for each exchange");
     }
 }
 

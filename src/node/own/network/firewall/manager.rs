@@ -44,12 +44,31 @@ impl Chain {
     }
 }
 
+async fn list_chains() -> String {
+    output(&["nft", "--json", "list", "chains"], TIMEOUT).await.unwrap_or_default()
+}
+
+fn legacy_tables() -> String {
+    fs::read_to_string("/proc/net/ip_tables_names").unwrap_or_default()
+}
+
+fn chains(listing: &str) -> Vec<Chain> {
+    let entries = serde_json::from_str(listing).map_or_else(|_| Vec::new(), |all: Listing| all.nftables);
+    entries.into_iter().filter_map(|entry| entry.chain).collect()
+}
+
+/// Whether incoming packets meet any chain of netfilter.
+pub(in crate::own::network) async fn has_rules() -> bool {
+    let is_incoming =
+        |chain: &Chain| matches!(chain.hook.as_deref(), Some("ingress" | "prerouting" | "input"));
+    chains(&list_chains().await).iter().any(is_incoming) || !legacy_tables().is_empty()
+}
+
 pub(super) async fn find() -> Manager {
     let ufw = fs::read_to_string("/etc/ufw/ufw.conf").unwrap_or_default();
     let has_ufw = ufw.lines().any(|line| line.trim() == "ENABLED=yes");
-    let listing = output(&["nft", "--json", "list", "chains"], TIMEOUT).await.unwrap_or_default();
-    let legacy_tables = fs::read_to_string("/proc/net/ip_tables_names").unwrap_or_default();
-    match choose(&listing, legacy_tables.lines().any(|table| table == "filter")) {
+    let listing = list_chains().await;
+    match choose(&listing, legacy_tables().lines().any(|table| table == "filter")) {
         // ufw sets the rules of iptables, and needs no nft.
         Manager::Iptables if has_ufw => Manager::Ufw,
         Manager::Unknown if has_ufw && listing.is_empty() => Manager::Ufw,
@@ -59,9 +78,12 @@ pub(super) async fn find() -> Manager {
 
 /// Returns the owner of the chain that drops packets. Each chain of a hook can drop them, so several leave it unknown.
 fn choose(listing: &str, has_legacy_filter: bool) -> Manager {
-    let entries = serde_json::from_str(listing).map_or_else(|_| Vec::new(), |all: Listing| all.nftables);
-    let mut chains: Vec<Chain> =
-        entries.into_iter().filter_map(|entry| entry.chain).filter(Chain::filters_input).collect();
+    let mut chains = chains(listing);
+    // With its backend for iptables, firewalld has no table of its own.
+    if chains.iter().any(|chain| chain.name == "INPUT_ZONES") {
+        return Manager::Firewalld;
+    }
+    chains.retain(Chain::filters_input);
     if chains.iter().any(Chain::drops_by_default) {
         chains.retain(Chain::drops_by_default);
     }
@@ -104,6 +126,7 @@ mod tests {
         assert_eq!(manager_of(&[docker, ("inet firewalld filter_INPUT", "accept")]), Manager::Firewalld);
         assert_eq!(manager_of(&[docker, ("ip6 filter INPUT", "drop")]), Manager::Iptables);
         assert_eq!(manager_of(&[("inet own $(id)", "drop")]), Manager::Unknown);
+        assert_eq!(manager_of(&[docker, ("ip filter INPUT_ZONES", "accept")]), Manager::Firewalld);
         assert_eq!(choose("", true), Manager::Iptables);
         assert_eq!(choose("", false), Manager::Unknown);
     }
