@@ -28,6 +28,8 @@ const MAX_RETRIES: u32 = 4;
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// How long one command waits in all for a BMC that sends `Retry-After`. An iDRAC asks for 30 s at a time.
 const MAX_WAIT: Duration = Duration::from_secs(120);
+/// How often a task is read. The caller then goes by the state of the machine.
+const MAX_TASK_READS: u32 = 10;
 /// Most members of a collection that are read.
 const MAX_MEMBERS: usize = 256;
 /// Longest path or entity tag that a BMC may name, in bytes.
@@ -128,6 +130,46 @@ impl<H: Https> Redfish<H> {
         self.call(Request { method: "GET", path, body: None, if_match: None })
     }
 
+    /// Sends a request that changes something. If the BMC makes a task of it, this returns the task's outcome.
+    fn change(&mut self, request: Request<'_>) -> Result<Response, Failure> {
+        let accepted = self.call(request)?;
+        let monitor = accepted.location.as_deref().and_then(path_of).or_else(|| link(&accepted.body));
+        let Some(monitor) = monitor.filter(|_| accepted.status == 202) else { return Ok(accepted) };
+        for _ in 0..MAX_TASK_READS {
+            let task = self.get(monitor)?;
+            match (task.status, task.body["TaskState"].as_str()) {
+                (_, Some("Exception" | "Killed" | "Cancelled")) => return Err(task.failed_task()),
+                (_, Some("Completed")) if task.body["TaskStatus"] == "Critical" => {
+                    return Err(task.failed_task());
+                }
+                // Such a task waits for the next boot.
+                (_, Some("Pending" | "Suspended")) => break,
+                (202, _) | (200, Some("New" | "Starting" | "Running")) => self.https.pause(RETRY_PAUSE),
+                // A BMC may forget a task that has ended, or let only an administrator read it.
+                (403 | 404 | 410, _) => break,
+                _ => return Ok(task),
+            }
+        }
+        Ok(accepted)
+    }
+
+    /// Returns the paths of the members of a collection that begins with this `page`. `what` is for errors.
+    fn paths(&mut self, mut page: Value, what: &str) -> Result<Vec<String>, Failure> {
+        let mut paths = Vec::new();
+        loop {
+            let known = paths.len();
+            for path in links(&page["Members"]).map(str::to_owned) {
+                if !paths.contains(&path) {
+                    paths.push(path);
+                }
+            }
+            let next = page["Members@odata.nextLink"].as_str().and_then(path_of);
+            let Some(next) = next.filter(|_| (known + 1..MAX_MEMBERS).contains(&paths.len())) else { break };
+            page = self.get(next)?.success(what)?.body;
+        }
+        Ok(paths)
+    }
+
     /// Returns the path of the machine, and its present resource.
     fn system(&mut self) -> Result<(String, Response), Failure> {
         if let Some(path) = self.path.clone() {
@@ -149,8 +191,10 @@ impl<H: Https> Redfish<H> {
         fn id_of(path: &str) -> &str {
             path.trim_end_matches('/').rsplit('/').next().unwrap_or_default()
         }
-        let collection = self.get(SYSTEMS)?.success("list its systems")?.body;
-        let all: Vec<&str> = links(&collection["Members"]).collect();
+        const WHAT: &str = "list its systems";
+        let first = self.get(SYSTEMS)?.success(WHAT)?.body;
+        let paths = self.paths(first, WHAT)?;
+        let all: Vec<&str> = paths.iter().map(String::as_str).collect();
         let mut matching = Vec::new();
         for &path in &all {
             let is_matching = match &self.id {
@@ -208,7 +252,8 @@ impl<H: Https> Controller for Redfish<H> {
             let path = action["target"].as_str().and_then(path_of).unwrap_or(&usual);
             // iDRAC refuses an action with `If-Match`.
             let body = json!({ "ResetType": kind });
-            let response = self.call(Request { method: "POST", path, body: Some(&body), if_match: None })?;
+            let response =
+                self.change(Request { method: "POST", path, body: Some(&body), if_match: None })?;
             // iLO refuses a command for some seconds after a change.
             if !matches!(response.status, 400 | 409) || retries == MAX_RETRIES {
                 return response.success(&format!("switch {wanted}")).map(drop);
@@ -301,6 +346,66 @@ mod tests {
             let mut bmc = Redfish::new(Same(answer, 0, Duration::ZERO), None);
             let why = bmc.state().unwrap_err().to_string();
             assert!(why.contains(expected) && bmc.https.1 == requests, "{answer}: {why}, {}", bmc.https.1);
+        }
+    }
+
+    /// Gives its answers in turn, each to the request whose method and path it names.
+    struct Script(Vec<(&'static str, &'static str, Value)>);
+
+    impl Https for Script {
+        fn send(&mut self, request: Request<'_>) -> Result<Response, Failure> {
+            let (expected, head, body) = self.0.remove(0);
+            assert_eq!(format!("{} {}", request.method, request.path), expected);
+            Ok(Response::parse(&format!("HTTP/1.1 {head}\n\n{body}")).unwrap())
+        }
+        fn recall(&mut self) -> Option<String> {
+            None
+        }
+        fn remember(&mut self, _: &str) {}
+        fn pause(&mut self, _: Duration) {}
+    }
+
+    fn page(member: &str, next: Option<&str>) -> Value {
+        json!({"Members": [{"@odata.id": member}], "Members@odata.nextLink": next})
+    }
+
+    #[test]
+    fn all_pages_of_a_collection_are_read() {
+        let nic = |last: u8| json!({"MACAddress": format!("52:54:00:00:00:0{last}"), "LinkStatus": "LinkUp"});
+        let script = vec![
+            ("GET /redfish/v1/Systems", "200 OK", page("/s/1", Some("/s?$skip=1"))),
+            // This page leads to itself.
+            ("GET /s?$skip=1", "200 OK", page("/s/2", Some("/s?$skip=1"))),
+            ("GET /s?$skip=1", "200 OK", page("/s/2", Some("/s?$skip=1"))),
+            ("GET /s/2", "200 OK", json!({"EthernetInterfaces": {"@odata.id": "/n"}})),
+            ("GET /n", "200 OK", page("/n/1", Some("/n?$skip=1"))),
+            ("GET /n?$skip=1", "200 OK", page("/n/2", None)),
+            ("GET /n/1", "200 OK", nic(1)),
+            ("GET /n/2", "200 OK", nic(2)),
+        ];
+        assert_eq!(Redfish::new(Script(script), Some("2".into())).hardware().unwrap().cards.len(), 2);
+    }
+
+    #[test]
+    fn a_task_that_fails_gives_its_reason() {
+        let messages = json!([{"Message": "Started", "Severity": "OK"}, {"Message": "No power budget", "Severity": "Critical"}]);
+        for (head, end, expected) in [
+            ("200 OK", json!({"TaskState": "Exception", "Messages": messages}), Some("No power budget")),
+            ("200 OK", json!({"TaskState": "Completed", "TaskStatus": "Critical"}), Some("has failed")),
+            ("405 No", json!({"error": {"message": "Locked"}}), Some("Locked")),
+            ("204 Done", Value::Null, None),
+            ("404 Gone", Value::Null, None),
+        ] {
+            let script = vec![
+                ("GET /redfish/v1/Systems", "200 OK", page("/s", None)),
+                ("GET /s", "200 OK", json!({"PowerState": "Off"})),
+                ("POST /s/Actions/ComputerSystem.Reset", "202 Accepted\nLocation: /task", Value::Null),
+                ("GET /task", "202 Accepted", json!({"TaskState": "Running"})),
+                ("GET /task", head, end),
+            ];
+            let why = Redfish::new(Script(script), None).request(State::On).err().map(|why| why.to_string());
+            assert_eq!(why.is_some(), expected.is_some(), "{why:?}");
+            assert!(why.unwrap_or_default().contains(expected.unwrap_or_default()));
         }
     }
 

@@ -93,12 +93,12 @@ impl<H: Https> Redfish<H> {
         let strong = tag.and_then(|tag| tag.strip_prefix("W/"));
         let request = Request { method: "PATCH", path, body: Some(body), if_match: None };
         for tag in tag.into_iter().chain(strong) {
-            let response = self.call(Request { if_match: Some(tag), ..request })?;
+            let response = self.change(Request { if_match: Some(tag), ..request })?;
             if response.status != 412 {
                 return Ok(response);
             }
         }
-        self.call(request)
+        self.change(request)
     }
 }
 

@@ -50,8 +50,8 @@ impl<H: Https> Redfish<H> {
         if collection.status == 404 {
             return Ok(Vec::new());
         }
-        let collection = collection.success(WHAT)?.body;
-        links(&collection["Members"]).map(|path| Ok(self.get(path)?.success(WHAT)?.body)).collect()
+        let paths = self.paths(collection.success(WHAT)?.body, WHAT)?;
+        paths.iter().map(|path| Ok(self.get(path)?.success(WHAT)?.body)).collect()
     }
 }
 

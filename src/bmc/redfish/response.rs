@@ -20,6 +20,15 @@ pub(super) const NEW_PASSWORD: &str = "PasswordChangeRequired";
 /// The message of an iDRAC that is not ready. It comes with the status 400.
 const NOT_READY: &str = "SWC0700";
 
+/// Returns the error message of a response, or the last message of a task that is no good news.
+fn message_of(body: &Value) -> Option<&str> {
+    let of_task = || {
+        let is_good = |message: &Value| message["Severity"] == "OK" || message["MessageSeverity"] == "OK";
+        body["Messages"].as_array()?.iter().rfind(|message| !is_good(message))?["Message"].as_str()
+    };
+    MESSAGES.iter().find_map(|place| body.pointer(place)?.as_str()).or_else(of_task)
+}
+
 /// An HTTP response.
 #[derive(Debug)]
 pub(crate) struct Response {
@@ -52,7 +61,7 @@ impl Response {
                 etag: field("etag"),
                 location: field("location"),
                 retry_after: field("retry-after").and_then(|it| it.parse().ok()).map(Duration::from_secs),
-                message: MESSAGES.iter().find_map(|place| body.pointer(place)?.as_str()).map(str::to_owned),
+                message: message_of(&body).map(str::to_owned),
                 body,
             });
         }
@@ -87,6 +96,14 @@ impl Response {
         };
         let message = self.message.map_or_default(|message| format!(", {}", quoted(&message)));
         Err(Failure::Refused(format!("the BMC refuses to {what} (HTTP {}{message}): {remedy}", self.status)))
+    }
+
+    /// Returns the failure of the task that it describes.
+    pub(super) fn failed_task(&self) -> Failure {
+        let message = self.message.as_ref().map_or_default(|message| format!(" ({})", quoted(message)));
+        Failure::Refused(format!(
+            "the BMC has accepted the request, but its task has failed{message}: check the event log of the BMC"
+        ))
     }
 
     pub(super) fn entity_tag(&self) -> Option<&str> {
