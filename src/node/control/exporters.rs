@@ -25,6 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_TEXT: u64 = 8 << 20;
 /// How the names of the node's own metrics begin. No other source may use them.
 const OWN_PREFIX: &str = "bootfabric_";
+const MALFORMED: &str = "bootfabric_metrics_file_malformed";
 
 /// Whether a user id is that of a service: of a system user, of systemd's `DynamicUser=`, or `nobody`.
 fn is_service(uid: u64) -> bool {
@@ -68,14 +69,15 @@ pub(crate) async fn collect(state: &Path, settings: Option<Shared<ActiveSettings
         let scraped = scraped.map(|text| ("node_exporter".to_owned(), Some(text)));
         let sources = scraped.into_iter().chain(read(&directory).unwrap_or_default());
         let mut all = String::new();
+        let mut skipped = String::new();
         for (name, text) in sources {
             // One malformed line would make Prometheus reject the whole response.
             match text.and_then(|text| text::clean(&text)) {
                 Some(cleaned) => all.push_str(&text::without_prefix(&cleaned, OWN_PREFIX)),
-                None => all.push_str(&malformed(&name)),
+                None => skipped.push_str(&malformed(&name)),
             }
         }
-        text::without_repeats(&all)
+        text::without_repeats(&(all + &skipped))
     };
     tokio::task::spawn_blocking(join).await.unwrap_or_default()
 }
@@ -83,7 +85,10 @@ pub(crate) async fn collect(state: &Path, settings: Option<Shared<ActiveSettings
 /// Returns the sample that stands for a source that is skipped.
 fn malformed(name: &str) -> String {
     let name = name.replace(|c: char| c.is_control() || c == '\\' || c == '"', "_");
-    format!("bootfabric_metrics_file_malformed{{file=\"{name}\"}} 1\n")
+    format!(
+        "# HELP {MALFORMED} 1 for each source of other metrics that is skipped.\n# TYPE {MALFORMED} gauge\n\
+         {MALFORMED}{{file=\"{name}\"}} 1\n"
+    )
 }
 
 async fn scrape(exporter: TcpStream) -> anyhow::Result<Option<String>> {
@@ -142,6 +147,19 @@ mod tests {
             std::fs::write(directory.join(name), text).unwrap();
         }
         let all = collect(state.path(), None).await;
-        assert!(all.ends_with("a 1\nbootfabric_metrics_file_malformed{file=\"a2.prom\"} 1\nb 1\n"), "{all}");
+        assert!(all.starts_with("a 1\nb 1\n# HELP bootfabric_metrics_file_malformed "), "{all}");
+        assert!(all.ends_with("gauge\nbootfabric_metrics_file_malformed{file=\"a2.prom\"} 1\n"), "{all}");
+    }
+
+    #[test]
+    fn quoted_names_get_the_spelling_of_older_scrapers() {
+        let text = "# TYPE \"gpu.temp\" GAUGE\n{\"gpu.temp\", \"1 slot\"=\"a\"} 5\n{x=\"y\",\"é\"} 1\n";
+        assert_eq!(
+            text::clean(text).unwrap(),
+            "# TYPE gpu_temp gauge\ngpu_temp{__slot=\"a\"} 5\n_{x=\"y\"} 1\n"
+        );
+        for malformed in ["{x=\"y\"} 1", "a{\"b\"} 1", "{\"a\",\"b\"} 1", "{\"\"} 1", "\"a\" 1"] {
+            assert_eq!(text::clean(malformed), None, "{malformed}");
+        }
     }
 }

@@ -16,13 +16,15 @@ use testkit::link::*;
 const PAGE: &str = "docs/guide/monitor.md";
 
 /// Files as scripts write them, and whether each is valid.
-const FILES: [(&str, bool); 16] = [
+const FILES: [(&str, bool); 18] = [
+    ("# TYPE \"r.s\" gauge\n{\"r.s\",\"t u\"=\"v\"} 1\n", true),
     ("# HELP a Text.\r\n# TYPE a gauge\r\na 1\r\n", true),
     ("\u{feff}b{x=\"} \\\"y\\\\\",} -1.5e3", true),
     ("  c:d { x = \"é\" , y=\"\" }\t+Inf \n\n#\n# HELP e\n#TYPE e counter\ne{} NaN\n", true),
     ("f{x=1} 1", false),
     ("g{x=\"a\"b\"} 1", false),
-    ("# TYPE h Gauge\nh 1", false),
+    ("# TYPE h Gauge\nh 1", true),
+    ("# TYPE u level\nu 1", false),
     ("i{x=\"a\",x=\"b\"} 1", false),
     ("j{x-y=\"a\"} 1", false),
     ("k{x=\"a\" y=\"b\"} 1", false),

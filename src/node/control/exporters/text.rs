@@ -77,16 +77,20 @@ fn comment(text: &str) -> Option<String> {
     if keyword == "HELP" && rest.is_empty() {
         return Some(String::new());
     }
-    let is_valid = value != rest && (keyword == "HELP" || TYPES.contains(&value));
-    is_valid.then(|| format!("# {keyword} {name} {}\n", escaped(value, &['\\', 'n'])))
+    let text = if keyword == "HELP" { escaped(value, &['\\', 'n']) } else { value.to_ascii_lowercase() };
+    let is_valid = value != rest && (keyword == "HELP" || TYPES.contains(&text.as_str()));
+    is_valid.then(|| format!("# {keyword} {name} {text}\n"))
 }
 
 /// Returns the line for a sample: a name, perhaps labels, a number, and perhaps a time.
 fn sample(line: &str) -> Option<String> {
-    let (name, rest) = name(line, true)?;
-    let (labels, rest) = match symbol(rest, '{') {
-        Some(rest) => labels(rest)?,
-        None => (String::new(), rest.strip_prefix(BLANKS)?),
+    let (before, rest) = match bare_name(line, true) {
+        Some((name, rest)) => (Some(name.to_owned()), rest),
+        None => (None, line),
+    };
+    let (series, rest) = match symbol(rest, '{') {
+        Some(rest) => series(before, rest)?,
+        None => (before?, rest.strip_prefix(BLANKS)?),
     };
     let mut words = rest.split(BLANKS).filter(|word| !word.is_empty());
     let value = words.next().filter(|word| is_number(word))?;
@@ -94,24 +98,29 @@ fn sample(line: &str) -> Option<String> {
     let is_time = |time: &str| time.starts_with(|c: char| c.is_ascii_digit()) && time.parse::<i64>().is_ok();
     let is_valid = time.is_none_or(is_time) && words.next().is_none();
     let time = time.map_or_default(|time| format!(" {time}"));
-    is_valid.then(|| format!("{name}{labels} {value}{time}\n"))
+    is_valid.then(|| format!("{series} {value}{time}\n"))
 }
 
-/// Reads the labels after an opening brace. Returns them with their braces, and the rest of the text.
-fn labels(mut text: &str) -> Option<(String, &str)> {
-    let mut names = HashSet::from(["__name__"]);
+/// Reads the labels after an opening brace. The name of the `metric` may be among them, in quotes. Returns that name with
+/// the labels, and the rest of the text.
+fn series(mut metric: Option<String>, mut text: &str) -> Option<(String, &str)> {
+    let mut names = HashSet::from(["__name__".to_owned()]);
     let mut labels = Vec::new();
     loop {
         if let Some(rest) = symbol(text, '}') {
-            return Some((format!("{{{}}}", labels.join(",")), rest));
+            return Some((format!("{}{{{}}}", metric?, labels.join(",")), rest));
         }
-        let (name, rest) = name(text, false)?;
-        let is_new = names.insert(name);
-        if !is_new {
+        let (label, mut rest) = name(text, false)?;
+        if let Some(value) = symbol(rest, '=') {
+            let (value, after) = quoted(symbol(value, '"')?)?;
+            labels.push(format!("{label}=\"{}\"", escaped(value, &['\\', 'n', '"'])));
+            names.insert(label).then_some(())?;
+            rest = after;
+        } else if metric.is_none() && symbol(text, '"').is_some() {
+            metric = Some(name(text, true)?.0);
+        } else {
             return None;
         }
-        let (value, rest) = quoted(symbol(symbol(rest, '=')?, '"')?)?;
-        labels.push(format!("{name}=\"{}\"", escaped(value, &['\\', 'n', '"'])));
         // Only the last label needs no comma.
         text = if symbol(rest, '}').is_some() { rest } else { symbol(rest, ',')? };
     }
@@ -131,8 +140,22 @@ fn quoted(text: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// Splits a text after the name at its start. Only the name of a metric may have colons.
-fn name(text: &str, is_metric: bool) -> Option<(&str, &str)> {
+/// Splits a text after the name at its start. A name in quotes may have any character, and gets underscores for those that
+/// older scrapers refuse.
+fn name(text: &str, is_metric: bool) -> Option<(String, &str)> {
+    let Some(inside) = symbol(text, '"') else {
+        return bare_name(text, is_metric).map(|(name, rest)| (name.to_owned(), rest));
+    };
+    let (written, rest) = quoted(inside).filter(|(written, _)| !written.is_empty())?;
+    let spelt = written.chars().enumerate().map(|(index, c)| {
+        let is_allowed = c.is_ascii_alphabetic() || index > 0 && c.is_ascii_digit() || is_metric && c == ':';
+        if is_allowed { c } else { '_' }
+    });
+    Some((spelt.collect(), rest))
+}
+
+/// Splits a text after the name without quotes at its start. Only the name of a metric may have colons.
+fn bare_name(text: &str, is_metric: bool) -> Option<(&str, &str)> {
     let text = text.trim_start_matches(BLANKS);
     let rest =
         text.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_' || is_metric && c == ':');
