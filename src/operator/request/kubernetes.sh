@@ -72,11 +72,16 @@ is_etcd_ready() {
 # that kind, or the account may not list it.
 count_slices() {
     listed=$(kubectl --request-timeout=20s get resourceslices --field-selector "spec.nodeName=$node" \
-        -o jsonpath="{range .items[*]}{.spec.driver} {.spec.devices[*].name};{end}" 2>&1) ||
+        -o jsonpath="{range .items[*]}{.spec.driver} {.spec.pool.name} {.spec.pool.generation} {.spec.devices[*].name};{end}" 2>&1) ||
         case $listed in *Forbidden* | *'have a resource type'*) return 0 ;; *) return 1 ;; esac
     # kubectl may have added warnings.
-    printf '%s\n' "$listed" | tr ';' '\n' | grep -E '^[a-z0-9.-]+ ' |
-        while read -r driver names; do for _ in $names; do echo "$driver"; done; done | sort | uniq -c |
+    printf '%s\n' "$listed" | tr ';' '\n' | grep -E '^[a-z0-9.-]+ ' | LC_ALL=C sort -k 1,2 -k 3,3nr |
+        while read -r driver pool generation names; do
+            # Only the slices with the highest generation of a pool count.
+            [ "$driver $pool" = "${last-}" ] || newest=$generation
+            last="$driver $pool"
+            [ "$generation" != "$newest" ] || for _ in $names; do echo "$driver"; done
+        done | sort | uniq -c |
         while read -r count driver; do printf 'dra/%s=%s ' "$driver" "$count"; done
 }
 

@@ -4,7 +4,7 @@
 # The cluster is a directory:
 #   node/cordoned, node/annotated   exist while the node has that
 #   devices, taints, before         the node's allocatable resources, its taints, and the annotation with both
-#   slices                          `DRIVER DEVICE...;` for each resource slice
+#   slices                          `DRIVER POOL GENERATION DEVICE...;` for each resource slice
 #   ready, boot-id                  the node's status
 #   pods/NAME                       `plain`, `empty-dir`, `daemon-set`, `budget`, `two-budgets`, `orphan` or `no-controller`
 #   etcd                            the status of the last of three members

@@ -196,10 +196,10 @@ fn a_machine_is_healthy_only_with_its_devices_and_without_a_new_taint() -> anyho
     let devices =
         |gpus: u8, memory: u8| format!(r#"{{"cpu":"2","memory":"{memory}Gi","nvidia.com/gpu":"{gpus}"}}"#);
     set(&site, &[("devices", &devices(8, 9)), ("taints", "taint:site/own "), ("kubelet", "[::1]")]);
-    let slices = "gpu.nvidia.com gpu-0 gpu-1;gpu.nvidia.com gpu-2;net.example.com ;";
+    let slices = "gpu.nvidia.com w1 9 old-0 old-1;gpu.nvidia.com w1 10 gpu-0 gpu-1;gpu.nvidia.com w1 10 gpu-2;net.example.com w1 1 ;";
     set(&site, &[("slices", slices)]);
     w1.ends("drain", 0);
-    set(&site, &[("slices", "gpu.nvidia.com gpu-0 gpu-1;")]);
+    set(&site, &[("slices", "gpu.nvidia.com w1 10 gpu-0 gpu-1;")]);
     w1.says("health", 1, "less dra/gpu.nvidia.com than the 3");
     set(&site, &[("slices", slices)]);
     for gpus in [0, 7] {
