@@ -169,23 +169,24 @@ fn inspect(image: &str, plain_http: bool) -> Result<Vec<u8>, ToolError> {
 
 /// Copies the variant of `image` for exactly this `platform`. `skopeo` shows its progress on standard error.
 fn copy(image: &str, platform: &Platform, directory: &Path, plain_http: bool) -> Result<(), ToolError> {
-    let run = |options: &[&str]| {
-        let mut command = skopeo()?;
-        command.args(options);
-        command.args(["--override-os=linux", &format!("--override-arch={}", arch::debian(platform.arch))]);
-        command.args(platform.variant.iter().map(|variant| format!("--override-variant={variant}")));
-        // A layout cannot hold signatures. `skopeo` verifies them before it drops them.
-        command.args(["copy", "--remove-signatures"]).args(plain_http.then_some("--src-tls-verify=false"));
-        command.arg(format!("docker://{image}")).arg(format!("oci:{}", directory.display()));
-        command.stdout(io::stderr());
-        SKOPEO.start(command)?.finish()
-    };
-    match run(&[]) {
-        Err(ToolError::Failed { stderr, .. }) if NO_POLICY.iter().any(|words| stderr.contains(words)) => {
-            run(&["--insecure-policy"])
-        }
-        done => done,
-    }
+    let mut command = skopeo()?;
+    command.args(lacks_policy()?.then_some("--insecure-policy"));
+    command.args(["--override-os=linux", &format!("--override-arch={}", arch::debian(platform.arch))]);
+    command.args(platform.variant.iter().map(|variant| format!("--override-variant={variant}")));
+    // A layout cannot hold signatures. `skopeo` verifies them before it drops them.
+    command.args(["copy", "--remove-signatures"]).args(plain_http.then_some("--src-tls-verify=false"));
+    command.arg(format!("docker://{image}")).arg(format!("oci:{}", directory.display()));
+    command.stdout(io::stderr());
+    SKOPEO.start(command)?.finish()
+}
+
+/// Whether `skopeo` finds no signature policy. It loads that before it refuses the names of this copy.
+///
+/// The errors of a real copy cannot tell, because they quote the registry.
+fn lacks_policy() -> Result<bool, ToolError> {
+    let output = skopeo()?.args(["copy", "none", "none"]).output().map_err(|source| SKOPEO.io(source))?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    Ok(NO_POLICY.iter().any(|words| said.contains(words)))
 }
 
 #[cfg(test)]

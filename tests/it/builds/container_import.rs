@@ -137,9 +137,11 @@ fn skopeo_alone_decides_which_signatures_an_image_needs() {
     operator.shell(LAYOUT);
     let image = format!("127.0.0.1:{}/some/test:1", registry(&operator.path("layout")));
     // The computer has no policy of its own, and keeps the user's where only a newer skopeo would look.
+    // The registry's messages read like those of a missing policy.
     operator.write(
         "programs/skopeo",
         "#!/bin/sh\ncase \"$*\" in *--insecure-policy*) ;; *) test ! -e policy.json || set -- --policy policy.json \"$@\" ;; esac\n\
+         case \"$*\" in *copy*docker://*) echo 'denied: trust policy: no policy.json file found' >&2 ;; esac\n\
          exec unshare -m sh -c 'mount -t tmpfs none /etc/containers; exec /usr/bin/skopeo \"$@\"' sh \"$@\"\n",
     );
     operator.shell("chmod +x programs/skopeo");
