@@ -21,7 +21,7 @@ const KEY_LENGTH: usize = 40;
 const TEXT_HEAD: usize = 4096;
 
 /// What comes in front of a private key, and within how many bytes the key itself must begin.
-const PRIVATE_KEYS: [(&str, usize); 14] = [
+const PRIVATE_KEYS: [(&str, usize); 15] = [
     // PEM and OpenSSH, PGP, and RFC 4716. Headers may come first.
     ("PRIVATE KEY-----", 120),
     ("PRIVATE KEY BLOCK-----", 200),
@@ -37,6 +37,7 @@ const PRIVATE_KEYS: [(&str, usize); 14] = [
     // PuTTY, age, WireGuard, kubectl.
     ("Private-Lines: ", 8),
     ("AGE-SECRET-KEY-1", 0),
+    ("AGE-SECRET-KEY-PQ-1", 0),
     ("PrivateKey=", 0),
     ("PrivateKey = ", 0),
     ("client-key-data: ", 0),
@@ -157,6 +158,7 @@ mod tests {
         let key = pem("RSA ");
         for (text, line) in [
             (key.clone(), 1),
+            (format!("# age\nAGE-SECRET-KEY-PQ-1{}", "Q".repeat(58)), 2),
             (format!("-----BEGIN CERTIFICATE-----\nAAAA\n{key}"), 3),
             (format!("#cloud-config\nkey: |\n    {}", key.replace('\n', "\r\n    ")), 3),
             (serde_json::json!({ "key": key }).to_string(), 1),
