@@ -26,6 +26,7 @@ use report::{others, print_parts, row};
 
 mod build;
 mod cache;
+mod derived;
 mod diff;
 mod export;
 mod foreign;
@@ -245,7 +246,7 @@ pub(super) fn print_what_boots(target: &TargetArgs, id: ObjectId) -> anyhow::Res
             }
             lines.join("\n")
         }
-        (_, Some(old)) if old.id == id => format!("{label} is released for {} too.", new.arch),
+        (_, Some(old)) if old.id == id => format!("{label} is released for {}.", new.arch),
         (_, None) if versions.iter().any(|other| other.released && other.name == *name) => format!(
             "No version is released for {}. To change that: bootfabric image release {}",
             new.arch,

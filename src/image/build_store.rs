@@ -4,6 +4,7 @@
 //! The directory is removed at the end. If a build is killed, the next one removes it.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use fabric::content::BlobRef;
@@ -95,5 +96,15 @@ impl BuildStore {
     /// [`StoreError::Io`].
     pub fn directory(&self) -> Result<PathBuf, StoreError> {
         self.store.scratch()
+    }
+
+    /// Creates such a directory for a root, which may have passwords and setuid programs.
+    ///
+    /// # Errors
+    /// If that fails.
+    pub fn private_directory(&self) -> anyhow::Result<PathBuf> {
+        let directory = self.directory()?;
+        fs::set_permissions(&directory, PermissionsExt::from_mode(0o700))?;
+        Ok(directory)
     }
 }

@@ -38,6 +38,13 @@ pub(crate) fn arguments(release: &Release) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
+/// Whether `root` has the kernel `version` in one of the usual places.
+pub(crate) fn has_kernel(root: &Excerpt, version: &str) -> bool {
+    let in_boot = ["boot/vmlinuz-", "boot/Image-"].map(|start| format!("{start}{version}"));
+    let in_modules = ["lib", "usr/lib"].map(|lib| format!("{lib}/modules/{version}/vmlinuz"));
+    in_boot.iter().chain(&in_modules).any(|path| root.has(path))
+}
+
 /// A version whose first stage is in a store.
 pub(crate) struct Earlier<'a> {
     store: &'a Store,
@@ -93,8 +100,6 @@ impl<'a> Earlier<'a> {
         let is_own = |name: &&str| firmware::candidates(name, version).iter().all(|path| lacks(path));
         let names =
             self.release.loaders.iter().filter(|loader| !is_signed(loader)).map(|loader| &loader.name);
-        let kernels = ["boot/vmlinuz-", "boot/Image-"].map(|start| format!("{start}{version}"));
-        let modules = ["lib", "usr/lib"].map(|lib| format!("{lib}/modules/{version}/vmlinuz"));
         Recorded {
             tools: self
                 .facts
@@ -116,7 +121,7 @@ impl<'a> Earlier<'a> {
             } else {
                 Vec::new()
             },
-            own_kernel: kernels.iter().chain(&modules).all(|path| lacks(path)),
+            own_kernel: root.as_ref().is_some_and(|root| !has_kernel(root, version)),
             loaders: names.filter(|name| !USUAL_LOADERS.contains(&name.as_str())).cloned().collect(),
             shim: model::shim::of(self.release).is_some(),
             unpacks_zstd: Some(self.is_zstd),

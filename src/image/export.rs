@@ -4,7 +4,7 @@
 //! it is complete. Until then it is unnamed (`O_TMPFILE`) where possible, so that a killed export leaves no file.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -14,14 +14,17 @@ use anyhow::{Context, anyhow, bail, ensure};
 use fabric::content::BlobRef;
 use fabric::store::Store;
 use fabric::trust::Release;
-use linux::tool::{COMPRESSING_SQFS2TAR, SQFS2TAR};
+use linux::squashfs::excerpt::Excerpt;
+use linux::tool::{GZIP, SQFS2TAR, Tool, XZ};
 use model::root_memory;
 use nix::fcntl::{AT_FDCWD, AtFlags};
 use nix::unistd::linkat;
 
+use crate::earlier::has_kernel;
 use crate::progress::{Progress, Step};
 use crate::space;
 use crate::stored::Stored;
+use crate::tar::{Kind, Member, padding};
 
 /// The mode of an exported root, which has files that only root may read.
 const ROOT_MODE: u32 = 0o600;
@@ -31,18 +34,26 @@ const RECORD: u64 = 10_240;
 /// The context of errors of `sqfs2tar`.
 const NO_TAR: &str = "cannot make a tar of the root";
 
-/// Suffixes of tars, and the names of their compressions for `sqfs2tar`.
-const ENDINGS: [(&str, Option<&str>); 6] = [
-    (".tar", None),
-    (".tar.zst", Some("zstd")),
-    (".tar.gz", Some("gzip")),
-    (".tgz", Some("gzip")),
-    (".tar.xz", Some("xz")),
-    (".txz", Some("xz")),
+/// What compresses a tar.
+#[derive(Debug, Clone, Copy)]
+enum Compressor {
+    None,
+    Zstd,
+    Program(Tool),
+}
+
+/// Suffixes of tars, and their compressors.
+const ENDINGS: [(&str, Compressor); 6] = [
+    (".tar", Compressor::None),
+    (".tar.zst", Compressor::Zstd),
+    (".tar.gz", Compressor::Program(GZIP)),
+    (".tgz", Compressor::Program(GZIP)),
+    (".tar.xz", Compressor::Program(XZ)),
+    (".txz", Compressor::Program(XZ)),
 ];
 
 /// Writes the root of `release` to the tar `out`, compressed according to its suffix, with owners, permissions, times,
-/// attributes, devices and hard links. Returns its size.
+/// attributes, devices and hard links. A root that has only the modules of its kernel also gets that. Returns its size.
 ///
 /// # Errors
 /// If the root is incomplete or damaged, or `out` exists or cannot be written. No new file is left then.
@@ -59,28 +70,58 @@ pub fn export_root(
             out.display()
         );
     };
-    let needed = if compressor.is_some() { COMPRESSING_SQFS2TAR } else { SQFS2TAR };
-    needed.check().context(NO_TAR)?;
+    SQFS2TAR.check().context(NO_TAR)?;
     let mut command = SQFS2TAR.command().context(NO_TAR)?;
     command.args(["--root-becomes", ".", "--no-skip"]);
-    if let Some(compressor) = compressor {
-        command.args(["--compressor", compressor]);
-    }
     let target = Target::new(out, root_memory::unpacked_mib(release) << 20, ROOT_MODE)?;
     let path = copy_verified(store, &release.root, "the root", &mut io::sink(), &target, progress)?;
+    let kernel = missing_kernel(store, release, &path, &target, progress)?;
     progress.begin(Step::Export, None);
     // If this process is killed, the broken pipe ends `sqfs2tar`.
     command.arg(&path).stdout(Stdio::piped());
     let mut running = SQFS2TAR.start(command).context(NO_TAR)?;
-    if let Some(mut stdout) = running.child.stdout.take() {
-        let size = io::copy(&mut stdout, &mut target.file()).map_err(|source| target.error(source))?;
-        if compressor.is_none() {
-            target.file().set_len(size.next_multiple_of(RECORD)).map_err(|source| target.error(source))?;
+    let mut tar = kernel.as_slice().chain(running.child.stdout.take().context(NO_TAR)?);
+    let mut file = target.file();
+    let written = match compressor {
+        Compressor::None => {
+            io::copy(&mut tar, &mut file).and_then(|size| file.set_len(size.next_multiple_of(RECORD)))
         }
-    }
+        Compressor::Zstd => zstd::stream::copy_encode(&mut tar, file, zstd::DEFAULT_COMPRESSION_LEVEL),
+        Compressor::Program(tool) => {
+            let mut command = tool.command()?;
+            command.stdin(Stdio::piped()).stdout(file.try_clone()?);
+            let mut compressing = tool.start(command)?;
+            let copied = io::copy(&mut tar, &mut compressing.child.stdin.take().context(NO_TAR)?);
+            compressing.finish().with_context(|| format!("cannot write `{}`", out.display()))?;
+            copied.map(drop)
+        }
+    };
+    written.map_err(|source| target.error(source))?;
     running.finish().context(NO_TAR)?;
     progress.end();
     target.finish()
+}
+
+/// Returns the member of a tar with the kernel of `release`. Empty unless its `root` has the modules and lacks the kernel.
+fn missing_kernel(
+    store: &Store,
+    release: &Release,
+    root: &Path,
+    target: &Target,
+    progress: &dyn Progress,
+) -> anyhow::Result<Vec<u8>> {
+    let root = Excerpt::open(root, Path::new("")).context("cannot read the image's root")?;
+    let version = &release.kernel_version;
+    let has_modules = ["lib", "usr/lib"].iter().any(|lib| root.has(&format!("{lib}/modules/{version}")));
+    if !has_modules || has_kernel(&root, version) {
+        return Ok(Vec::new());
+    }
+    let size = release.kernel.size;
+    let path = format!("./boot/vmlinuz-{version}");
+    let mut member = Member { size, ..Member::new(path.as_bytes(), Kind::File, 0o644) }.header();
+    copy_verified(store, &release.kernel, "the kernel", &mut member, target, progress)?;
+    member.extend(padding(size));
+    Ok(member)
 }
 
 /// Writes the blob `name` of `release` (`root`, `kernel`, `first-stage` or a loader) to the file `out`.

@@ -65,6 +65,13 @@ impl Drop for Inside<'_> {
 impl<'a> Inside<'a> {
     /// Mounts the usual filesystems in `root`. The caller must be in a mount namespace of its own.
     pub fn prepare(root: &'a Path) -> anyhow::Result<Self> {
+        let mut inside = Self::without_name_servers(root)?;
+        inside.name_servers()?;
+        Ok(inside)
+    }
+
+    /// Like [`Inside::prepare`], but `/etc/resolv.conf` is the root's own, and can be written.
+    pub(crate) fn without_name_servers(root: &'a Path) -> anyhow::Result<Self> {
         let mut inside = Self { root, mounted: Vec::new(), created: None };
         for name in ["dev", "proc", "run", "sys"] {
             let is_directory = root.join(name).symlink_metadata().is_ok_and(|found| found.is_dir());
@@ -75,7 +82,6 @@ impl<'a> Inside<'a> {
         inside.mount("tmpfs", "run", "tmpfs", safe | MsFlags::MS_NODEV, Some("mode=755"))?;
         inside.mount("sysfs", "sys", "sysfs", safe | MsFlags::MS_NODEV | MsFlags::MS_RDONLY, NONE)?;
         inside.devices()?;
-        inside.name_servers()?;
         Ok(inside)
     }
 

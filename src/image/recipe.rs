@@ -8,6 +8,7 @@
 //! | `keys`, `credentials` | the keys and passwords of repositories |
 //! | `make` | the two steps: installing packages, and customizing that system |
 //! | `mmdebstrap`, `hooks`, `hints` | running `mmdebstrap`, and explaining its errors |
+//! | [`derive`](mod@derive) | changing the root of another image, for a recipe with `from` |
 //! | `cache`, `key` | keeping installed systems, and what decides whether one can be reused |
 //!
 //! The result is a tar, which becomes an image like any other root. No privileges are needed where user namespaces are
@@ -16,6 +17,7 @@
 pub mod cache;
 mod credentials;
 mod date;
+pub mod derive;
 mod file;
 mod hints;
 mod hooks;
@@ -44,6 +46,8 @@ pub struct Recipe {
     pub version: Option<String>,
     /// The architecture of its packages.
     pub arch: Arch,
+    /// The image that it changes: `NAME` or `NAME@VERSION`. It then has no suite.
+    pub from: Option<String>,
     suite: String,
     /// Addresses or lines of an apt source list; empty: this machine's own.
     mirrors: Vec<String>,

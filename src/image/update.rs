@@ -19,8 +19,12 @@ use crate::{Effort, Program, bootable, cross};
 /// The changes to an image.
 #[derive(Debug, Clone, Default)]
 pub struct Update {
+    /// The name of the image that a changed root goes to, if that is another one.
+    pub name: Option<String>,
     /// The new version.
     pub version: String,
+    /// The modules for the first stage of a changed root; empty to keep them.
+    pub modules: Vec<String>,
     /// How nodes hold the root.
     pub root_mode: Option<RootMode>,
     /// Kernel arguments.
@@ -118,11 +122,11 @@ impl<'a> Rebuild<'a> {
         let old_root = earlier.root()?;
         let request = BuildRequest {
             root: RootSource::Directory(path.to_owned()),
-            name: release.name.clone(),
+            name: update.name.as_ref().unwrap_or(&release.name).clone(),
             version: update.version.clone(),
             cmdline: checked_line(release, update)?,
             root_mode: release.root_mode,
-            modules: earlier.modules().to_vec(),
+            modules: if update.modules.is_empty() { earlier.modules() } else { &update.modules }.to_vec(),
             // The root has those that the build has added.
             root_modules: RootModules::Leave,
             firmware: earlier.firmware(&options, &place.directory()?)?,

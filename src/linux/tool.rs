@@ -48,8 +48,6 @@ impl fmt::Display for Version {
 
 /// Turns a packed root into a tar.
 pub const SQFS2TAR: Tool = Tool::new("sqfs2tar", "squashfs-tools-ng").since(1, 0, "--version");
-/// The same, if it must also compress the tar.
-pub const COMPRESSING_SQFS2TAR: Tool = SQFS2TAR.since(1, 1, "--version");
 /// Installs the Debian of a recipe. It gives hooks apt's configuration from 0.8 on.
 pub const MMDEBSTRAP: Tool = Tool::new("mmdebstrap", "mmdebstrap").since(0, 8, "--version");
 /// Prints the configuration of apt.
@@ -62,11 +60,11 @@ pub const DPKG_DEB: Tool = Tool::new("dpkg-deb", "dpkg");
 pub const TAR: Tool = Tool::new("tar", "tar");
 /// Indexes kernel modules.
 pub const DEPMOD: Tool = Tool::new("depmod", "kmod");
-/// Unpacks gzip files.
+/// Packs and unpacks gzip files.
 pub const GZIP: Tool = Tool::new("gzip", "gzip");
 /// Copies container images.
 pub const SKOPEO: Tool = Tool::new("skopeo", "skopeo");
-/// Unpacks xz files.
+/// Packs and unpacks xz files.
 pub const XZ: Tool = Tool::new("xz", "xz-utils");
 /// Makes ext4 filesystems. It fills them from 1.43 on.
 pub const MKE2FS: Tool = Tool::new("mke2fs", "e2fsprogs").since(1, 43, "-V");

@@ -1,9 +1,11 @@
 //! `bootfabric image build`: an image from a recipe, a root filesystem or a container image.
 
+use std::path::Path;
+
 use anyhow::Context;
 use fabric::trust::Arch;
 use image::accounts::Accounts;
-use image::build::{build_with, check, check_kernel};
+use image::build::{BuildRequest, Built, build_with, check, check_kernel};
 use image::build_store::BuildStore;
 use image::oci::{self, ImageSource, Platform};
 use image::options::Options;
@@ -12,6 +14,7 @@ use image::recipe::make::{Caching, make_cached};
 use image::recipe::{Recipe, make};
 use image::secure_boot::{self, Keys};
 use image::shim::ShimSource;
+use image::update::Update;
 use image::versions::{self, Version};
 use image::{KernelSource, RootSource};
 use model::arch;
@@ -19,6 +22,7 @@ use model::kernel_features::modes::WantedMode;
 use model::text::Printable;
 use operator::publish::Fabric;
 
+use super::derived::Derived;
 use super::parts::{self, Parts};
 use super::progress::Bars;
 use super::proposed::{self, FabricFacts};
@@ -34,7 +38,7 @@ use crate::cli::target::TargetArgs;
     override_usage = "bootfabric image build [OPTIONS] <SOURCE>",
     after_help = "\
 Sources:
-  NAME.toml                      a recipe: packages, files, commands, kernel
+  NAME.toml                      a recipe: suite or base, packages, files
   DIR, FILE.tar[.gz|.xz|.zst]    a root filesystem with an init
   oci:DIR[:TAG]                  an OCI image layout
   oci-archive:FILE[:TAG]         the same in a tar
@@ -103,7 +107,7 @@ pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
     if draft.is_none() {
         args.target.home()?.operator()?;
     }
-    let recipe = match &source {
+    let mut recipe = match &source {
         ImageSource::Root(path)
             if path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("toml")) =>
         {
@@ -138,11 +142,6 @@ pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
         options.fill_from(recipe.options.clone());
     }
     let last = last_version(fabric, &name, arch)?;
-    let mut kept = None;
-    if let Some(last) = last.as_ref().filter(|_| !args.defaults) {
-        kept = follow(last, &mut options, recipe.is_some(), &build_store);
-    }
-    let wanted = options.root_mode.unwrap_or(WantedMode::Any);
     if args.no_cache {
         build_store.reuse_nothing();
     }
@@ -151,79 +150,81 @@ pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
         None if recipe.is_some() && !args.new_ids => last_accounts(fabric, &name, arch)?,
         None => None,
     };
-    let work = build_store.directory()?;
-    let bars = Bars::default();
-    // Checked before the source, which can take minutes.
-    let pending = RootSource::Tar(work.join("root.tar"));
-    let private = destination.is_private;
-    let mut shim = ShimSource::None;
-    if options.shim {
-        shim = ShimSource::Distribution(recipe.is_some().then(|| make::downloads(&work)));
-    }
-    image::shim::check(&shim, &options.loaders, arch)?;
-    let mut request = parts::request(options, name, version, arch, pending, private)?;
-    request.allows_secrets = args.allow_private_keys;
-    let published =
-        last.as_ref().and_then(|last| last.release.as_ref()).map_or("", |release| &release.cmdline);
-    for warning in image::inputs::check_arguments(&request.cmdline, published, request.allows_secrets)? {
-        eprintln!("Warning: {warning}");
-    }
-    check(&request)?;
-    let loaders = request.loaders.iter().map(|loader| (loader.name.as_str(), loader.path.as_path()));
-    for doubt in image::inputs::doubts(&request.program, loaders)? {
-        eprintln!("Warning: {doubt}");
-    }
-    if draft.is_none() {
-        secure_boot::check(fabric, &Keys::of(&args.target.home()?), &request.cmdline)?;
-    }
-    versions::check_new(fabric, &request.name, &request.version, arch)?;
-    versions::check_kind(fabric, &request.name, false)?;
-    if recipe.is_some() || !matches!(source, ImageSource::Root(_)) {
-        check_kernel(&request, wanted)?;
-    }
-    let mut variant_note = None;
-    let mut reused_system = false;
-    if let Some(mut recipe) = recipe {
+    if let Some(recipe) = &mut recipe {
         recipe.arch = arch;
         recipe.shim |= args.shim;
-        if request.kernel.is_some() {
-            recipe.kernel = None;
-        }
-        let caching = Caching {
-            cache: &Cache::at(destination.cache.clone()),
-            reuse: !args.no_cache,
-            warn: &|error| eprintln!("Warning: {error:#}"),
-        };
-        let (made, reused) = make_cached(&recipe, &work, &caching, &bars)?;
-        if reused {
-            eprintln!("Reused the installed system: its packages have not changed.");
-        } else {
-            eprintln!("Installed the packages from nothing.");
-        }
-        reused_system = reused;
-        request.root = RootSource::Tar(made.root);
-        request.kernel = request.kernel.or(made.kernel.map(KernelSource::Directory));
-    } else {
-        let opened = oci::open_for(&platform, &source, &work, args.plain_http, &bars)?;
-        request.root = opened.root;
-        variant_note = opened.note;
     }
-    let mut built = build_with(&request, wanted, &shim, &fabric.trust_root, &build_store, &bars)?;
-    built.notes.extend(variant_note);
-    if let Some(draft) = draft {
-        report::warnings(&built, &request.modules, request.shell, private)
-            .iter()
-            .for_each(|it| eprintln!("{it}"));
-        return proposed::write(draft, &build_store, &built.release, has_version);
-    }
-    let id = add(&session, &build_store, &mut built.release, None, &bars)?;
-    let report = Report {
-        id,
-        built: &built,
-        modules: &request.modules,
-        last: last.as_ref(),
-        wants_shell: request.shell,
+    let bars = Bars::default();
+    let private = destination.is_private;
+    // Checked before the source, which can take minutes.
+    let check_version = |cmdline: &str| {
+        let published =
+            last.as_ref().and_then(|last| last.release.as_ref()).map_or("", |release| &release.cmdline);
+        for warning in image::inputs::check_arguments(cmdline, published, args.allow_private_keys)? {
+            eprintln!("Warning: {warning}");
+        }
+        if draft.is_none() {
+            secure_boot::check(fabric, &Keys::of(&args.target.home()?), cmdline)?;
+        }
+        versions::check_new(fabric, &name, &version, arch)?;
+        versions::check_kind(fabric, &name, false)
     };
+    let mut kept = None;
+    let mut made = if let Some(recipe) = &recipe
+        && let Some(from) = &recipe.from
+    {
+        let update = Update {
+            name: Some(name.clone()),
+            version: version.clone(),
+            allows_secrets: args.allow_private_keys,
+            ..Update::default()
+        };
+        let derived = Derived::check(fabric, recipe, from, options, update)?;
+        check_version(derived.cmdline())?;
+        let (built, modules) = derived.build(fabric, &build_store, &bars)?;
+        Made { built, modules, wants_shell: false, reused_system: false }
+    } else {
+        if let Some(last) = last.as_ref().filter(|_| !args.defaults) {
+            kept = follow(last, &mut options, recipe.is_some(), &build_store);
+        }
+        let wanted = options.root_mode.unwrap_or(WantedMode::Any);
+        let work = build_store.directory()?;
+        let pending = RootSource::Tar(work.join("root.tar"));
+        let mut shim = ShimSource::None;
+        if options.shim {
+            shim = ShimSource::Distribution(recipe.is_some().then(|| make::downloads(&work)));
+        }
+        image::shim::check(&shim, &options.loaders, arch)?;
+        let mut request = parts::request(options, name.clone(), version.clone(), arch, pending, private)?;
+        request.allows_secrets = args.allow_private_keys;
+        check_parts(&request)?;
+        check_version(&request.cmdline)?;
+        if recipe.is_some() || !matches!(source, ImageSource::Root(_)) {
+            check_kernel(&request, wanted)?;
+        }
+        let mut variant_note = None;
+        let mut reused_system = false;
+        if let Some(recipe) = recipe {
+            let cache = Cache::at(destination.cache.clone());
+            reused_system = install(recipe, &mut request, &work, &cache, !args.no_cache, &bars)?;
+        } else {
+            let opened = oci::open_for(&platform, &source, &work, args.plain_http, &bars)?;
+            request.root = opened.root;
+            variant_note = opened.note;
+        }
+        let mut built = build_with(&request, wanted, &shim, &fabric.trust_root, &build_store, &bars)?;
+        built.notes.extend(variant_note);
+        Made { built, modules: request.modules, wants_shell: request.shell, reused_system }
+    };
+    if let Some(draft) = draft {
+        for warning in report::warnings(&made.built, &made.modules, made.wants_shell, private) {
+            eprintln!("{warning}");
+        }
+        return proposed::write(draft, &build_store, &made.built.release, has_version);
+    }
+    let id = add(&session, &build_store, &mut made.built.release, None, &bars)?;
+    let Made { built, modules, wants_shell, reused_system } = made;
+    let report = Report { id, built: &built, modules: &modules, last: last.as_ref(), wants_shell };
     if args.target.common.json {
         let mut value = report.json()?;
         value["reused_system"] = reused_system.into();
@@ -232,6 +233,48 @@ pub(super) fn run(args: BuildArgs, draft: Option<Draft>) -> anyhow::Result<()> {
     }
     report.print(&args.target)?;
     print_what_boots(&args.target, id)
+}
+
+/// A new image, with what the report says about its build.
+struct Made {
+    built: Built,
+    modules: Vec<String>,
+    wants_shell: bool,
+    reused_system: bool,
+}
+
+/// Checks the parts of `request` that need no root.
+fn check_parts(request: &BuildRequest) -> anyhow::Result<()> {
+    check(request)?;
+    let loaders = request.loaders.iter().map(|loader| (loader.name.as_str(), loader.path.as_path()));
+    for doubt in image::inputs::doubts(&request.program, loaders)? {
+        eprintln!("Warning: {doubt}");
+    }
+    Ok(())
+}
+
+/// Makes the root and the kernel of `request` from a recipe. Returns whether it could `reuse` a system of the `cache`.
+fn install(
+    mut recipe: Recipe,
+    request: &mut BuildRequest,
+    work: &Path,
+    cache: &Cache,
+    reuse: bool,
+    bars: &Bars,
+) -> anyhow::Result<bool> {
+    if request.kernel.is_some() {
+        recipe.kernel = None;
+    }
+    let caching = Caching { cache, reuse, warn: &|error| eprintln!("Warning: {error:#}") };
+    let (made, reused) = make_cached(&recipe, work, &caching, bars)?;
+    if reused {
+        eprintln!("Reused the installed system: its packages have not changed.");
+    } else {
+        eprintln!("Installed the packages from nothing.");
+    }
+    request.root = RootSource::Tar(made.root);
+    request.kernel = request.kernel.take().or(made.kernel.map(KernelSource::Directory));
+    Ok(reused)
 }
 
 /// Adds to `options` those of the `last` version, and returns them. A recipe has all its options, so it only gets a warning.

@@ -57,6 +57,7 @@ pub(super) fn run(args: SetArgs) -> anyhow::Result<()> {
         root_mode: args.root_mode,
         cmdline: args.cmdline,
         allows_secrets: args.allow_private_keys,
+        ..Update::default()
     };
     warn_of_older_source(&fabric, &args.name, &found, &changes.version)?;
     let mut program = Program::choose(release.arch, args.program.as_deref())?;

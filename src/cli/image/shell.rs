@@ -21,7 +21,7 @@ use image::versions::{self, Version};
 use self::changes::Unsaved;
 use super::progress::Bars;
 use super::report::Report;
-use super::{add, last_version, print_what_boots};
+use super::{add, default_version, last_version, print_what_boots};
 use crate::cli::output::{print_json, print_line};
 use crate::cli::session::Session;
 use crate::cli::target::TargetArgs;
@@ -30,6 +30,7 @@ use crate::cli::target::TargetArgs;
 #[command(after_help = "\
 Examples:
   bootfabric image shell debian
+  bootfabric image shell debian --name gpu
   bootfabric image shell debian -- sh -c 'apt-get update &&
     apt-get -y upgrade && apt-get clean && rm -r /var/lib/apt/lists/*'
 
@@ -41,6 +42,9 @@ pub(super) struct ShellArgs {
     /// NAME (the newest version) or NAME@VERSION; /ARCH may follow
     #[arg(value_name = "IMAGE")]
     name: String,
+    /// Save the result as this other image
+    #[arg(long = "name", value_name = "NAME", conflicts_with = "discard")]
+    new_name: Option<String>,
     /// New version [default: the next number]
     #[arg(long, conflicts_with = "discard")]
     version: Option<String>,
@@ -70,14 +74,18 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     let fabric = session.open()?;
     let (found, release) = versions::find_built(&fabric, &args.name)?;
     ensure!(found.complete, "{} is incomplete in the store", args.name);
+    let other = args.new_name.as_ref().filter(|name| **name != found.name);
+    let name = other.unwrap_or(&found.name);
     let version = match &args.version {
         Some(version) => version.clone(),
+        None if other.is_some() => default_version(&fabric, name, release.arch)?,
         None => versions::version_after(&fabric, &release)?,
     };
-    versions::check_new(&fabric, &found.name, &version, release.arch)?;
+    versions::check_new(&fabric, name, &version, release.arch)?;
+    versions::check_kind(&fabric, name, false)?;
     super::warn_of_older_source(&fabric, &args.name, &found, &version)?;
     // What can be checked is checked before the operator begins to work.
-    Release { version: version.clone(), ..release.clone() }.to_payload()?;
+    Release { name: name.clone(), version: version.clone(), ..release.clone() }.to_payload()?;
     secure_boot::check(&fabric, &Keys::of(&args.target.home()?), &release.cmdline)?;
     secure_boot::check_arch(&fabric, release.arch)?;
     let blob = verified_root(&fabric.store, &release)?;
@@ -88,10 +96,17 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     let rebuild =
         program.as_ref().map(|program| Rebuild::prepare(&release, program, &build_store)).transpose()?;
     // For resumed changes, any version after their own counts as a colleague's.
-    let last = if args.resume.is_some() { None } else { last_version(&fabric, &found.name, release.arch)? };
+    let last = if args.resume.is_some() { None } else { last_version(&fabric, name, release.arch)? };
+    if let Some(last) = last.as_ref().filter(|_| other.is_some()) {
+        eprintln!(
+            "Warning: {name}@{version} starts from {}, without the changes of {}. To keep those: bootfabric image shell {name}",
+            found.label(),
+            last.label()
+        );
+    }
     let unsaved = match &args.resume {
-        Some(name) => Unsaved::open(&fabric, name, &found)?,
-        None => Unsaved::create(&fabric, &found)?,
+        Some(changes) => Unsaved::open(&fabric, changes, &found, other)?,
+        None => Unsaved::create(&fabric, &found, other)?,
     };
     for other in Unsaved::all(&fabric) {
         eprintln!("An earlier shell has unsaved changes. To continue or --discard them: {}", other.command());
@@ -103,7 +118,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
     }
     if args.command.is_empty() && !args.discard {
         let otherwise = if args.resume.is_some() { "keeps them unsaved" } else { "discards them" };
-        eprintln!("`exit 0` saves your changes as version {version}, and `exit 1` {otherwise}.");
+        eprintln!("`exit 0` saves your changes as {name}@{version}, and `exit 1` {otherwise}.");
         // The operator's connection may break.
         unsaved.directory.keep()?;
     }
@@ -130,7 +145,7 @@ pub(super) fn run(args: &ShellArgs) -> anyhow::Result<()> {
         unsaved.directory.keep()?;
     }
     let changes = changes(&tree.upper(), &tree.lower())?;
-    let Some(rebuild) = rebuild.filter(|_| changes != Changes::default()) else {
+    let Some(rebuild) = rebuild.filter(|_| other.is_some() || changes != Changes::default()) else {
         unsaved.directory.release()?;
         return report_nothing(args, &changes);
     };
@@ -185,7 +200,12 @@ struct Saving<'a> {
 impl Saving<'_> {
     fn run(&self, rebuild: Rebuild<'_>, root: &Path, version: String) -> anyhow::Result<(ObjectId, Built)> {
         let bars = Bars::default();
-        let update = Update { version, allows_secrets: self.args.allow_private_keys, ..Update::default() };
+        let update = Update {
+            name: self.args.new_name.clone(),
+            version,
+            allows_secrets: self.args.allow_private_keys,
+            ..Update::default()
+        };
         let mut built = rebuild.with(root, &update, &bars).context("the changes give no new version")?;
         self.check_colleagues(&built.release)?;
         let id = add(self.session, self.build_store, &mut built.release, None, &bars)?;

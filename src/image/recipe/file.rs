@@ -19,7 +19,7 @@ use super::keys::Keys;
 use super::{Content, PlacedFile, Problem, Recipe, credentials, date};
 
 /// The variants of `mmdebstrap`: base sets of packages that are installed in addition to the named ones.
-const VARIANTS: [&str; 6] = ["essential", "apt", "minbase", "buildd", "important", "standard"];
+const VARIANTS: [&str; 7] = ["essential", "apt", "required", "minbase", "buildd", "important", "standard"];
 /// Essential packages and apt.
 const DEFAULT_VARIANT: &str = "minbase";
 
@@ -33,7 +33,8 @@ struct RawRecipe {
     name: Option<String>,
     version: Option<String>,
     arch: Option<Spanned<String>>,
-    suite: Spanned<String>,
+    from: Option<Spanned<String>>,
+    suite: Option<Spanned<String>>,
     mirror: Option<Spanned<OneOrMany>>,
     #[serde(default)]
     repositories: Vec<Spanned<String>>,
@@ -140,8 +141,15 @@ impl Checker<'_> {
 
     fn recipe(&mut self, raw: RawRecipe) -> Recipe {
         let options = self.options(&raw);
+        self.origin(&raw);
         let files = self.files(raw.files);
-        let mut keys = Keys { base: self.base, files: &files, uses_host_keyrings: true, found: Vec::new() };
+        let mut keys = Keys {
+            base: self.base,
+            files: &files,
+            uses_host_keyrings: true,
+            has_base: raw.from.is_some(),
+            found: Vec::new(),
+        };
         let mirrors = raw.mirror.map_or_else(Vec::new, |mirror| self.mirrors(mirror, &mut keys));
         keys.uses_host_keyrings = false;
         let repositories = raw.repositories.iter().map(|line| self.repository(line, &mut keys)).collect();
@@ -164,7 +172,8 @@ impl Checker<'_> {
             name: raw.name,
             arch: arch.unwrap_or(arch::OWN),
             version: raw.version,
-            suite: self.word(raw.suite, "a suite such as trixie", word),
+            from: raw.from.map(Spanned::into_inner),
+            suite: raw.suite.map_or_default(|suite| self.word(suite, "a suite such as trixie", word)),
             mirrors,
             repositories,
             keys: keys.found,
@@ -182,6 +191,35 @@ impl Checker<'_> {
             files,
             commands: self
                 .words(raw.commands, "a command", |text| !text.trim().is_empty() && !text.contains('\0')),
+        }
+    }
+
+    /// Checks that the recipe either installs a system or changes an image.
+    fn origin(&mut self, raw: &RawRecipe) {
+        let Some(from) = &raw.from else {
+            if raw.suite.is_none() {
+                self.problem(
+                    0..0,
+                    "missing field `suite`: name a release such as \"trixie\", or an image in `from`",
+                );
+            }
+            return;
+        };
+        for (field, at) in [
+            ("suite", raw.suite.as_ref().map(Spanned::span)),
+            ("mirror", raw.mirror.as_ref().map(Spanned::span)),
+            ("components", raw.components.first().map(Spanned::span)),
+            ("keyring", raw.keyring.as_ref().map(Spanned::span)),
+            ("variant", raw.variant.as_ref().map(Spanned::span)),
+            ("date", raw.date.as_ref().map(Spanned::span)),
+            ("kernel", raw.kernel.as_ref().map(Spanned::span)),
+        ] {
+            if let Some(at) = at {
+                self.problem(
+                    at,
+                    format!("`{field}` comes from the image `{}`: set it in its recipe", from.get_ref()),
+                );
+            }
         }
     }
 

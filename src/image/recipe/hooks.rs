@@ -17,20 +17,20 @@ use super::{Content, PlacedFile, Recipe, credentials};
 use crate::tar::{END, Kind, Member, padding};
 
 /// The source list with the recipe's `repositories`.
-const LIST: &str = "/etc/apt/sources.list.d/recipe.list";
+pub(super) const LIST: &str = "/etc/apt/sources.list.d/recipe.list";
 /// The recipe's `auth` file during the build.
 const AUTH: &str = "/etc/apt/auth.conf.d/recipe.conf";
 /// The proxies of this computer during the build. A file that the recipe places comes later, and takes precedence.
 const PROXY: &str = "/etc/apt/apt.conf.d/00bootfabric-proxy";
 /// Directory in the root for local packages, until they are installed.
-const PACKAGES: &str = "bootfabric-packages";
+pub(super) const PACKAGES: &str = "bootfabric-packages";
 /// The private key that DKMS generates to sign modules, on Debian and on Ubuntu.
 const DKMS_KEYS: [&str; 2] = ["/var/lib/dkms/mok.key", "/var/lib/shim-signed/mok/MOK.priv"];
 
 /// Directory in the root for the kernel's packages, until they are copied out.
 pub(super) const KERNEL: &str = "bootfabric-kernel";
 /// Archive in the root with the files to place.
-const FILES: &str = "bootfabric-files.tar";
+pub(super) const FILES: &str = "bootfabric-files.tar";
 /// Archive in the scratch directory with the files that apt needs.
 const SETUP: &str = "setup.tar";
 
@@ -81,7 +81,7 @@ const REMOVE_HOST_FILE: &str =
     r#"if [ -f "$1$file" ] && [ ! -L "$1$file" ] && cmp -s "$file" "$1$file"; then rm "$1$file"; fi"#;
 
 /// Returns the files that apt needs before it reads its sources.
-fn setup_files(recipe: &Recipe, proxy: &str) -> Vec<PlacedFile> {
+pub(super) fn setup_files(recipe: &Recipe, proxy: &str) -> Vec<PlacedFile> {
     let file = |path: &str, content, mode| PlacedFile { path: path.to_owned(), content, mode, owner: None };
     let mut files = recipe.keys.clone();
     // The owners of the pin files may not exist yet.
@@ -161,17 +161,20 @@ pub(super) fn customize(recipe: &Recipe, scratch: &Path) -> Vec<String> {
     }
     hooks.extend(recipe.commands.iter().map(|command| in_root(command)));
     hooks.push(format!("{} install-module {}", in_root(INSTALL_MODULE), quoted(SELINUX_MODULE)));
-    // What the recipe places itself stays as it is.
+    hooks.push(in_root(&remove_secrets(recipe)));
     let is_placed = |path: &str| recipe.files.iter().any(|file| file.path == path);
-    let placed: Vec<&str> =
-        ["/etc/apt/sources.list", LIST].into_iter().filter(|path| is_placed(path)).collect();
-    hooks.push(format!("{} remove-credentials {}", in_root(&credentials::remove()), placed.join(" ")));
-    let secrets: Vec<&str> =
-        DKMS_KEYS.into_iter().chain([AUTH, PROXY]).filter(|path| !is_placed(path)).collect();
-    hooks.push(in_root(&format!("rm -f {}", secrets.join(" "))));
     let copied: Vec<&str> = HOST_FILES.into_iter().filter(|path| !is_placed(path)).collect();
     hooks.push(format!("for file in {}; do {REMOVE_HOST_FILE}; done", copied.join(" ")));
     hooks
+}
+
+/// Returns the script that removes passwords and private keys from the root. What the recipe places itself stays as it is.
+pub(super) fn remove_secrets(recipe: &Recipe) -> String {
+    let is_placed = |path: &&str| recipe.files.iter().any(|file| file.path == *path);
+    let placed: Vec<&str> = ["/etc/apt/sources.list", LIST].into_iter().filter(is_placed).collect();
+    let secrets: Vec<&str> =
+        DKMS_KEYS.into_iter().chain([AUTH, PROXY]).filter(|path| !is_placed(path)).collect();
+    format!("set -- {}\n{}\nrm -f {}", placed.join(" "), credentials::remove(), secrets.join(" "))
 }
 
 /// Returns the hook that copies `file` to `path` in the root.
@@ -191,7 +194,7 @@ fn in_root(script: &str) -> String {
 
 /// Returns the script that unpacks the archive of files to place.
 /// Modes are set last, as changing the owner clears setuid bits.
-fn placing(files: &[PlacedFile]) -> String {
+pub(super) fn placing(files: &[PlacedFile]) -> String {
     let mut script = format!("tar -xf /{FILES} -C /\nrm /{FILES}\n");
     for file in files {
         let path = quoted(&file.path);
@@ -203,7 +206,7 @@ fn placing(files: &[PlacedFile]) -> String {
     script
 }
 
-fn write_files(files: &[PlacedFile], archive: &Path) -> anyhow::Result<()> {
+pub(super) fn write_files(files: &[PlacedFile], archive: &Path) -> anyhow::Result<()> {
     let temporary = || cannot_write(archive);
     let mut out = io::BufWriter::new(File::create(archive).with_context(temporary)?);
     for file in files {
@@ -268,7 +271,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         write_uploads(&recipe, "", dir.path()).unwrap();
         let hooks = customize(&recipe, dir.path());
-        assert_eq!(hooks.len(), 8, "{hooks:?}");
+        assert_eq!(hooks.len(), 7, "{hooks:?}");
         assert!(hooks[0].starts_with("upload "), "{hooks:?}");
         assert!(hooks[1].find("chown").unwrap() < hooks[1].find("chmod -- 4755").unwrap(), "{hooks:?}");
         assert_eq!(hooks[2], "chroot \"$1\" /bin/sh -euc one </dev/null");

@@ -22,6 +22,8 @@ pub(super) struct Keys<'a> {
     pub(super) files: &'a [PlacedFile],
     /// Whether a keyring of this computer is used where it is. The root gets that of its mirror from a package.
     pub(super) uses_host_keyrings: bool,
+    /// Whether the root comes from another image, which has keys with numbers already.
+    pub(super) has_base: bool,
     /// The keys to place before the installation.
     pub(super) found: Vec<PlacedFile>,
 }
@@ -71,6 +73,7 @@ impl Keys<'_> {
         let (bytes, ending) = normalised(bytes).ok_or_else(|| {
             format!("signed-by: `{name}` is not an OpenPGP public key: download it again, or write it with `gpg --export`")
         })?;
+        let hash = blake3::hash(&bytes).to_hex();
         // apt refuses a repository that is listed twice with different keys.
         let content = Content::Bytes(bytes);
         if let Some(known) = self.found.iter().find(|known| known.content == content) {
@@ -78,6 +81,7 @@ impl Keys<'_> {
         }
         let path = match placed {
             Some(_) if name.ends_with(ending) => name.to_owned(),
+            _ if self.has_base => format!("/etc/apt/keyrings/recipe-{hash:.16}{ending}"),
             _ => format!("/etc/apt/keyrings/recipe-{}{ending}", self.found.len() + 1),
         };
         let written = format!("{ROOT}{path}");

@@ -223,7 +223,7 @@ fn failure(error: ToolError, recipe: &Recipe, access: &Access) -> anyhow::Error 
 }
 
 /// Refuses a local package for another architecture. apt reports one that cannot be read.
-fn check_package(path: &Path, recipe: &Recipe) -> anyhow::Result<()> {
+pub(super) fn check_package(path: &Path, recipe: &Recipe) -> anyhow::Result<()> {
     let field = DPKG_DEB.filter(&["--field", "/dev/stdin", "Architecture"], path).unwrap_or_default();
     let field = String::from_utf8_lossy(&field);
     let wanted = arch::debian(recipe.arch);

@@ -148,6 +148,59 @@ fn an_exported_root_equals_the_original() {
 }
 
 #[test]
+fn an_exported_root_builds_again_with_its_kernel() {
+    if !netlab::ready_or_skip().unwrap() {
+        return;
+    }
+    let operator = with_parts();
+    let first = operator.done_json(&format!("{} root", BUILD.replace("--no-root-modules", ""))).unwrap();
+    for file in ["out.tar", "out.tar.gz", "out.tar.xz", "out.tar.zst"] {
+        operator.done(&format!("image export test@1 -o {file}")).unwrap();
+        has(
+            &operator.shell(&format!("tar -tf {file}")),
+            &[&format!("./boot/vmlinuz-{KERNEL}\n"), "./sbin/init"],
+        );
+        let build =
+            format!("image build {file} --name again --modules virtio --no-shell --program /bin/busybox");
+        assert_eq!(
+            operator.done_json(&build).unwrap()["release"]["kernel"],
+            first["release"]["kernel"],
+            "{file}"
+        );
+    }
+}
+
+#[test]
+fn a_shell_saves_its_result_under_another_name() {
+    if !netlab::ready_or_skip().unwrap() {
+        return;
+    }
+    let operator = with_image();
+    for (script, version) in [(":", "1"), ("echo gpu >/etc/kind", "2")] {
+        let made = json_of(&shell(&operator, "--name gpu", script));
+        assert_eq!((&made["release"]["name"], &made["release"]["version"]), (&"gpu".into(), &version.into()));
+    }
+    assert_eq!(
+        operator.printed("image shell gpu --discard -- /bin/busybox cat /etc/kind").unwrap().trim(),
+        "gpu"
+    );
+    has(
+        &failed(&shell(&operator, "--name gpu", "false")),
+        &["gpu@3 starts from test@1, without the changes of gpu@2"],
+    );
+    assert_eq!(operator.done_json("image show test").unwrap()["release"]["version"], "1");
+    has(&failed(&shell(&operator, "--name NO!", "echo ran")), &["name"]);
+
+    operator.write("gpu.toml", "name = 'gpu'\nfrom = 'test'\npackages = ['htop']");
+    has(&operator.refused("image build gpu.toml").unwrap(), &["need apt"]);
+    operator.write("gpu.toml", "name = 'gpu'\nfrom = 'test'\nsuite = 'trixie'");
+    has(&operator.refused("image build gpu.toml").unwrap(), &["line 3: `suite` comes from the image `test`"]);
+    operator.write("gpu.toml", "name = 'gpu'\nfrom = 'test'\ndisk = true");
+    has(&operator.refused("image build gpu.toml").unwrap(), &["set them when you build `test`"]);
+    assert_eq!(leftovers(&operator), 0);
+}
+
+#[test]
 fn changes_in_a_shell_become_a_new_version() {
     // Mounting requires root, which the lab needs too.
     if !netlab::ready_or_skip().unwrap() {

@@ -95,7 +95,49 @@ fn a_recipe_is_built() {
         assert!(!listing.contains(gone), "{gone}");
     }
     assert!(line("squashfs-root/srv/seen").contains(" 14 "), "wrong size of /srv/seen: {listing}");
+    derives_an_image(&operator, &built);
     assert_eq!(leftovers(&operator), 0);
+}
+
+/// Builds a second image on the real Debian `base`, with a package of the archive and a package file.
+fn derives_an_image(operator: &Operator, base: &serde_json::Value) {
+    operator.shell(
+        "mkdir -p p/DEBIAN; printf 'Package: own\\nVersion: 1\\nArchitecture: all\\nDepends: hello\\nMaintainer: x\\nDescription: x\\n' \
+         >p/DEBIAN/control; dpkg-deb -Znone -b p own.deb",
+    );
+    operator.write("auth.conf", "machine example.org login site password chestnut\n");
+    operator.write(
+        "gpu.toml",
+        "name = 'gpu'\nfrom = 'small'\npackages = ['tree', 'own.deb']\nauth = 'auth.conf'\ncmdline = 'quiet'\n\
+         program = '/bin/busybox'\ncommands = ['hello >/srv/hello', 'cat /etc/kind']\n\
+         [[files]]\npath = '/etc/kind'\ncontent = 'gpu'\nowner = 'worker'\n\
+         [[files]]\npath = '/etc/resolv.conf'\ncontent = 'nameserver 10.77.0.1'",
+    );
+    let built = operator.done_json("image build gpu.toml").unwrap();
+    assert_eq!(
+        (&built["release"]["name"], &built["release"]["kernel"]),
+        (&"gpu".into(), &base["release"]["kernel"])
+    );
+    assert!(built["release"]["cmdline"].as_str().unwrap().starts_with("quiet "), "{built}");
+    let reused = &built["reused"];
+    assert!(
+        reused["from"] == "small@1"
+            && reused["bytes"].as_u64() > reused["new_bytes"].as_u64().map(|new| 10 * new),
+        "{reused}"
+    );
+    let listing = listing(operator, &built);
+    has(
+        &listing,
+        &["root/usr/bin/tree", "root/srv/hello", "root/srv/seen", "root/etc/kind", "root/etc/resolv.conf"],
+    );
+    for gone in ["bootfabric-", "policy-rc.d\n", "auth.conf.d/recipe", "_Packages", "recipe.list"] {
+        assert!(!listing.replace("README.policy-rc.d", "").contains(gone), "{gone}");
+    }
+
+    // The package has new content, and the version that the base has.
+    operator.shell("touch p/rebuilt; dpkg-deb -Znone -b p own.deb");
+    operator.write("next.toml", "name = 'next'\nfrom = 'gpu'\npackages = ['own.deb']\nprogram = '/bin/busybox'\ncommands = ['ls /rebuilt']");
+    operator.done("image build next.toml").unwrap();
 }
 
 #[test]

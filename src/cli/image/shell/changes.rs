@@ -12,7 +12,7 @@ use linux::work_dir::WorkDir;
 use operator::home::SHELLS;
 use operator::publish::Fabric;
 
-/// The file with the version that was changed: its label in the first line, and its id in the second.
+/// The file with the version that was changed: its label in the first line, its id in the second, and any `--name` in the third.
 const BASE: &str = "base";
 
 pub(super) struct Unsaved {
@@ -24,15 +24,16 @@ fn parent(fabric: &Fabric) -> PathBuf {
 }
 
 impl Unsaved {
-    /// Creates an empty one for changes of `base`.
-    pub(super) fn create(fabric: &Fabric, base: &Version) -> anyhow::Result<Self> {
+    /// Creates an empty one for changes of `base`, which may be meant for an `other` image.
+    pub(super) fn create(fabric: &Fabric, base: &Version, other: Option<&String>) -> anyhow::Result<Self> {
         let parent = parent(fabric);
         let create = || {
             fs::create_dir_all(&parent)?;
             let directory = WorkDir::create(&parent, "")?;
             // The directory may get setuid programs.
             fs::set_permissions(directory.path(), PermissionsExt::from_mode(0o700))?;
-            fs::write(directory.path().join(BASE), format!("{}\n{}", base.full_label(), base.id))?;
+            let other = other.map_or("", String::as_str);
+            fs::write(directory.path().join(BASE), format!("{}\n{}\n{other}", base.full_label(), base.id))?;
             std::io::Result::Ok(Self { directory })
         };
         create().with_context(|| format!("cannot write to {}", parent.display()))
@@ -44,7 +45,12 @@ impl Unsaved {
     }
 
     /// Opens that with this `name`, which must belong to `base`.
-    pub(super) fn open(fabric: &Fabric, name: &str, base: &Version) -> anyhow::Result<Self> {
+    pub(super) fn open(
+        fabric: &Fabric,
+        name: &str,
+        base: &Version,
+        other: Option<&String>,
+    ) -> anyhow::Result<Self> {
         let is_name = !name.is_empty() && name.chars().all(|letter| letter.is_ascii_alphanumeric());
         let opened =
             if is_name { WorkDir::open(&parent(fabric).join(name)) } else { Err(ErrorKind::NotFound.into()) };
@@ -63,6 +69,11 @@ impl Unsaved {
             unsaved.command(),
             stored_changes(unsaved.directory.path()).display()
         );
+        anyhow::ensure!(
+            other.is_some() || unsaved.base().lines().nth(2).is_none(),
+            "these changes were meant for another image. To continue with them: {}",
+            unsaved.command()
+        );
         Ok(unsaved)
     }
 
@@ -73,6 +84,8 @@ impl Unsaved {
     /// Returns the command that continues with them.
     pub(super) fn command(&self) -> String {
         let name = self.directory.path().file_name().unwrap_or_default().display();
-        format!("bootfabric image shell {} --resume {name}", self.base().lines().next().unwrap_or("IMAGE"))
+        let base = self.base();
+        let other = base.lines().nth(2).map_or_default(|other| format!(" --name {other}"));
+        format!("bootfabric image shell {}{other} --resume {name}", base.lines().next().unwrap_or("IMAGE"))
     }
 }

@@ -62,7 +62,7 @@ impl Reader {
         let table: Table = toml::from_str(&text).map_err(|error| error.to_string())?;
         let lists_files = table.get("files").is_some_and(Value::is_array);
         if lists_files || OF_RECIPES.iter().any(|key| table.contains_key(*key)) {
-            if !table.contains_key("suite") {
+            if !table.contains_key("suite") && !table.contains_key("from") {
                 text.insert_str(0, "suite = 'trixie'\n");
             }
             self.save("", "example.toml", &text);
